@@ -194,6 +194,14 @@ impl Store {
         self.actor = Actor::new(self.scribe.node, incarnation);
     }
 
+    /// Lets time pass: old Events go, and what is kept ready for objects that nobody writes any more.
+    pub fn tick(&mut self, now: Now) {
+        self.advance(now);
+        self.expire();
+        self.documents.tick(now.mono);
+        self.images.take_if(|images| !self.documents.has(images.uid));
+    }
+
     /// Notes that time has passed.
     pub(super) fn advance(&mut self, now: Now) {
         self.now = now;

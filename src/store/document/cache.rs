@@ -1,14 +1,19 @@
 //! Documents that are kept alive, since whoever changes an object once mostly does so again.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use crate::ids::Uid;
+use crate::time::Mono;
 
 use super::live::Document;
 
 /// How many documents are kept alive, and how many bytes their changes have together; the one used last always is.
 const ALIVE: usize = 128;
 const ALIVE_BYTES: usize = 4 << 20;
+/// A document that nobody has used for so long, or twice as long at most, is let go of: alive it takes several times what its
+/// changes take.
+const IDLE: Duration = Duration::from_secs(30);
 
 /// The documents used last.
 #[derive(Debug, Default)]
@@ -17,15 +22,17 @@ pub struct Cache {
     alive: VecDeque<(Uid, Document)>,
     /// Of the changes of all of them.
     bytes: usize,
+    /// When idle ones were last let go of.
+    swept: Mono,
+    /// How many of the oldest were not used since.
+    idle: usize,
 }
 
 impl Cache {
     /// Takes a document out, if it is alive.
     pub fn take(&mut self, uid: Uid) -> Option<Document> {
         let at = self.alive.iter().rposition(|(u, _)| *u == uid)?;
-        let (_, document) = self.alive.remove(at)?;
-        self.bytes -= document.bytes;
-        Some(document)
+        self.remove(at)
     }
 
     /// Puts a document (back) in.
@@ -33,9 +40,31 @@ impl Cache {
         self.bytes += document.bytes;
         self.alive.push_back((uid, document));
         while self.alive.len() > ALIVE || self.bytes > ALIVE_BYTES && self.alive.len() > 1 {
-            let Some((_, oldest)) = self.alive.pop_front() else { break };
-            self.bytes -= oldest.bytes;
+            self.remove(0);
         }
+    }
+
+    /// Tells whether a document is alive.
+    pub fn has(&self, uid: Uid) -> bool {
+        self.alive.iter().any(|(alive, _)| *alive == uid)
+    }
+
+    /// Lets go of those that nobody uses.
+    pub fn tick(&mut self, now: Mono) {
+        if now.since(self.swept) < IDLE {
+            return;
+        }
+        for _ in 0..self.idle {
+            self.remove(0);
+        }
+        (self.swept, self.idle) = (now, self.alive.len());
+    }
+
+    fn remove(&mut self, at: usize) -> Option<Document> {
+        let (_, document) = self.alive.remove(at)?;
+        self.bytes -= document.bytes;
+        self.idle -= usize::from(at < self.idle);
+        Some(document)
     }
 }
 
@@ -48,7 +77,7 @@ mod tests {
     #[test]
     fn few_large_documents_are_kept_alive_and_many_small_ones() {
         let uid = |n: u8| Uid([n; 16]);
-        let alive = |cache: &Cache| (0..200).filter(|n| cache.alive.iter().any(|(u, _)| *u == uid(*n))).count();
+        let alive = |cache: &Cache| (0..200).filter(|n| cache.has(uid(*n))).count();
         let document = |bytes: usize| {
             let mut document = Document::default();
             let leaf = Leaf::Text("x".repeat(bytes));
@@ -65,5 +94,20 @@ mod tests {
         assert_eq!(alive(&cache), 1);
         assert!(cache.take(uid(9)).is_some());
         assert_eq!(cache.bytes, 0);
+    }
+
+    #[test]
+    fn what_is_used_stays_alive_and_the_rest_goes() {
+        let (used, idle) = (Uid([1; 16]), Uid([2; 16]));
+        let mut cache = Cache::default();
+        [used, idle].into_iter().for_each(|uid| cache.put(uid, Document::default()));
+        cache.tick(Mono(IDLE));
+        assert!(cache.has(idle));
+        let document = cache.take(used).unwrap();
+        cache.put(used, document);
+        cache.tick(Mono(2 * IDLE));
+        assert_eq!((cache.has(used), cache.has(idle)), (true, false));
+        cache.tick(Mono(3 * IDLE));
+        assert!(!cache.has(used));
     }
 }

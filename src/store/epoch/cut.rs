@@ -16,8 +16,8 @@ pub const MOST_CHANGES: usize = 256;
 const TIMES_FRESH: usize = 4;
 /// ... and more bytes than this, so that small objects are not cut all the time.
 const LEAST_BYTES: usize = 8 << 10;
-/// What is kept of the former epoch is let go of by cutting once more, if it takes as many times what the object takes and more
-/// bytes than this: writes of a large object would stay in memory until somebody writes it again.
+/// What is kept of the former epoch counts too where all together has more bytes than this: writes of a large object would stay in
+/// memory until somebody writes it again.
 const LEAST_FORMER_BYTES: usize = 1 << 20;
 /// What a change's record takes beside what is asked of the object: signature, envelope, columns.
 const OVERHEAD: usize = 512;
@@ -122,7 +122,10 @@ fn is_overgrown(object: &Object) -> bool {
         return true;
     }
     let most = TIMES_FRESH * (object.working.intent.len() + OVERHEAD);
-    let bytes: usize = object.changes.iter().map(|kept| kept.record.len()).sum();
+    let size = |kept: &Kept| kept.record.len() + kept.image.as_ref().map_or(0, |image| image.chunk.len());
+    let bytes: usize = object.changes.iter().map(size).sum();
+    // Every cut leaves the decision before it. Many short leaves under long paths make that far larger than the object's JSON.
+    let left = object.epoch.as_ref().map_or(0, |epoch| 2 * epoch.record.len());
     let former: usize = object.former.iter().map(|record| record.len()).sum();
-    bytes > LEAST_BYTES.max(most) || former > LEAST_FORMER_BYTES.max(most)
+    bytes > LEAST_BYTES.max(most) || bytes + former > LEAST_FORMER_BYTES.max(most).max(left)
 }

@@ -140,6 +140,28 @@ fn what_writes_of_a_large_object_leave_is_let_go_of_everywhere() {
 }
 
 #[test]
+fn a_large_object_at_rest_takes_little_wherever_the_last_cut_fell() {
+    for late in 0..4 {
+        let mut rig = Rig::new(1);
+        let write = |rig: &mut Rig, n: usize| set(rig, "m", "k", &n.to_string().repeat(300_000));
+        rig.create(config_map("m", json!({"k": ""})));
+        (0..5).for_each(|n| write(&mut rig, n));
+        let mut late = 5..5 + late;
+        while let Some(at) = rig.store.overgrown(1).pop() {
+            late.by_ref().for_each(|n| write(&mut rig, n));
+            assert!(rig.store.cut(rig.now, at));
+            rig.flush();
+        }
+        for _ in 0..2 {
+            rig.wait(Duration::from_secs(30));
+            rig.store.tick(rig.now);
+        }
+        assert!(!rig.store.documents.has(rig.entry(&map_key("m")).uid));
+        assert!(bytes(&rig) < 5 * 305_000, "{}", bytes(&rig));
+    }
+}
+
+#[test]
 fn a_node_that_has_nothing_needs_only_the_decision() {
     let mut a = Rig::new(1);
     a.create(config_map("x", json!({"k": "1"})));

@@ -202,12 +202,7 @@ impl Store {
     }
 
     /// Lets go of ephemeral objects that are too old or too many. To be called with every tick.
-    pub fn tick(&mut self, now: crate::time::Now) {
-        self.advance(now);
-        self.expire();
-    }
-
-    fn expire(&mut self) {
+    pub(in crate::store) fn expire(&mut self) {
         while let Some(key) = self.ephemerals.pop(self.now.mono) {
             self.reveal_or_follow(&key);
         }

@@ -84,6 +84,48 @@ const BANNED: &[&str] = &[
 /// Rooms whose files stand in layers. A folder's `mod.rs` stands above all in it.
 const LAYERED: &[&str] = &["api"];
 
+/// A folder of the store, and the parts of `Store` that its methods may name.
+const STORE: &[(&str, &str)] = &[
+    (
+        "change",
+        "names clock documents allocations decided disorder tombstones batches snapshot revisions steps projections sights",
+    ),
+    ("conflicts", "names allocations disorder notices tombstones snapshot"),
+    ("epoch", "documents waiting quarantine epochs notices"),
+    ("intake", "clock documents outbox waiting quarantine epochs tombstones batches held snapshot steps"),
+    ("peers", "strangers outbox tombstones batches news held revisions ephemerals"),
+    ("tombstones", "documents outbox waiting quarantine tombstones batches news held snapshot steps"),
+    (
+        "view",
+        "names clock outbox decided tombstones batches news snapshot revisions steps ephemerals projections sights",
+    ),
+];
+/// What all of those may name.
+const STORE_FOR_ALL: &str = "now objects scribe";
+
+#[test]
+fn folders_of_the_store_touch_only_their_parts() {
+    let mut named: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    for (_, path, code) in sources().into_iter().filter(|(room, ..)| room == "store") {
+        let folder = path.parent().unwrap().file_name().unwrap().to_string_lossy();
+        for methods in code.split("\nimpl Store {").skip(1).filter(|_| folder != "store") {
+            let parts = fields_named(methods.split("\n}").next().unwrap());
+            let parts = parts.filter(|part| !STORE_FOR_ALL.split(' ').any(|common| common == part));
+            named.entry(folder.to_string()).or_default().extend(parts);
+        }
+    }
+    let table = STORE.iter().map(|(folder, parts)| (folder.to_string(), parts.split(' ').map(Into::into).collect()));
+    assert_eq!(named, table.collect());
+}
+
+/// What follows `self.` and is not called.
+fn fields_named(code: &str) -> impl Iterator<Item = String> {
+    code.split("self").skip(1).filter_map(|rest| {
+        let rest = rest.trim_start().strip_prefix('.')?;
+        head(rest).filter(|name| !rest[name.len()..].starts_with('('))
+    })
+}
+
 #[test]
 fn rooms_see_only_what_the_table_allows() {
     let table: BTreeMap<_, BTreeSet<_>> =

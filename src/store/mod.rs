@@ -27,7 +27,7 @@
 //! | `peers` | which records other members are given, and how two of them compare what they hold |
 //! | `view` | what readers see, and when |
 //!
-//! `state` is the [`Store`] itself, whose fields the groups share; `open` makes one of the records on a disk. `class`
+//! `state` is the [`Store`] itself, made of parts that belong to the groups; `open` makes one of the records on a disk. `class`
 //! is the table of what is intent, decision, observation or projection. `history` reads an object's history to people
 //! and puts a change back, `restore` makes a new cluster's first records of a backup.
 //!

@@ -13,13 +13,13 @@ use serde_json::Value;
 use sha2::{Digest, Sha256};
 
 use crate::ids::{NodeId, PersistId, Revision, Uid};
-use crate::object::{Key, Note, kinds};
+use crate::object::{Key, kinds};
 use crate::time::Now;
 
-use super::change::{Allocations, Committed, Precondition, Rejected};
-use super::conflicts::Disorder;
+use super::change::{Allocations, Committed, Decided, Precondition, Rejected};
+use super::conflicts::{Disorder, Notices};
 use super::document::{Actor, Cache, ListKeys, Shape};
-use super::epoch::Images;
+use super::epoch::Pending;
 use super::intake::{Quarantine, Waiting};
 use super::parts::{HybridClock, Names, Object, Register, observation, render};
 use super::peers::{Index, Untold};
@@ -86,48 +86,62 @@ pub struct News {
 }
 
 /// The replicated cluster state of one node.
+///
+/// Each part belongs to a folder, which alone knows its insides. Which other folders may name it stands in `tests/imports.rs`.
 #[derive(Debug)]
 pub struct Store {
     pub(super) list_keys: ListKeys,
-    pub(super) scribe: Scribe,
-    pub(super) actor: Actor,
-    pub(super) random: StdRng,
-    pub(super) revisions: Revisions,
+    random: StdRng,
     /// The moment of the last call.
     pub(super) now: Now,
-    pub(super) clock: HybridClock,
+    /// Records of a newer version found on disk: kept, not understood.
+    pub(super) strangers: Vec<Arc<[u8]>>,
+
+    // Of `parts` and `document`.
     pub(super) objects: BTreeMap<Uid, Object>,
     pub(super) names: Names,
-    pub(super) tombstones: Tombstones,
-    /// How tombstones are collected.
-    pub(super) batches: Batches,
-    pub(super) allocations: Allocations,
+    pub(super) clock: HybridClock,
     pub(super) documents: Cache,
-    pub(super) ephemerals: Ephemerals,
-    pub(super) projections: Projections,
-    /// What quorum registers say of objects that are unique decisions: JSON.
-    pub(super) decided: BTreeMap<Key, Arc<[u8]>>,
-    /// How nodes are.
-    pub(super) sights: Sights,
+
+    // Of `record`.
+    pub(super) scribe: Scribe,
+    pub(super) outbox: Outbox,
+
+    // Of `change`.
+    pub(super) allocations: Allocations,
+    pub(super) decided: Decided,
+
+    // Of `intake`.
     pub(super) waiting: Waiting,
     /// What members have signed and nobody can take.
     pub(super) quarantine: Quarantine,
-    /// What late changes of one object were taken over with last.
-    pub(super) images: Option<Images>,
-    /// Objects about which a decision came that is wrong, and the number of the epoch.
-    pub(super) refused_epochs: BTreeMap<Uid, u64>,
-    /// Records of a newer version found on disk: kept, not understood.
-    pub(super) strangers: Vec<Arc<[u8]>>,
-    pub(super) snapshot: Snapshot,
-    pub(super) outbox: Outbox,
+
+    // Of `epoch`.
+    pub(super) epochs: Pending,
+
+    // Of `conflicts`.
+    pub(super) disorder: Disorder,
+    pub(super) notices: Notices,
+
+    // Of `tombstones`.
+    pub(super) tombstones: Tombstones,
+    /// How tombstones are collected.
+    pub(super) batches: Batches,
+
+    // Of `peers`.
     /// What peers are to be told.
     pub(super) news: Untold,
-    /// What users are to be told of merges.
-    pub(super) notes: Vec<Note>,
     /// The records that peers should have.
     pub(super) held: Index,
-    pub(super) disorder: Disorder,
+
+    // Of `view`.
+    pub(super) snapshot: Snapshot,
+    pub(super) revisions: Revisions,
     pub(super) steps: Steps,
+    pub(super) ephemerals: Ephemerals,
+    pub(super) projections: Projections,
+    /// How nodes are.
+    pub(super) sights: Sights,
 }
 
 impl Store {
@@ -135,7 +149,6 @@ impl Store {
         Self {
             list_keys: config.list_keys,
             random: StdRng::from_seed(seed(&config)),
-            actor: Actor::new(config.node, config.incarnation),
             scribe: Scribe::new(config.node, config.incarnation, config.key),
             snapshot: Snapshot::starting_at(revisions.last()),
             revisions,
@@ -149,16 +162,15 @@ impl Store {
             documents: Cache::default(),
             ephemerals: Ephemerals::default(),
             projections: Projections::default(),
-            decided: BTreeMap::new(),
+            decided: Decided::default(),
             sights: Sights::default(),
             waiting: Waiting::default(),
             quarantine: Quarantine::default(),
-            images: None,
-            refused_epochs: BTreeMap::new(),
+            epochs: Pending::default(),
             strangers: Vec::new(),
             outbox: Outbox::default(),
             news: Untold::default(),
-            notes: Vec::new(),
+            notices: Notices::default(),
             held: Index::default(),
             disorder: Disorder::new(now.mono),
             steps: Steps::default(),
@@ -191,7 +203,11 @@ impl Store {
     /// Has this node write under another run's number from now on, in records as in documents.
     pub(super) fn begin_run(&mut self, incarnation: u64) {
         self.scribe.incarnation = incarnation;
-        self.actor = Actor::new(self.scribe.node, incarnation);
+    }
+
+    /// Returns who this run of the node is in documents.
+    pub(super) fn actor(&self) -> Actor {
+        Actor::new(self.scribe.node, self.scribe.incarnation)
     }
 
     /// Lets time pass: old Events go, and what is kept ready for objects that nobody writes any more.
@@ -199,7 +215,7 @@ impl Store {
         self.advance(now);
         self.expire();
         self.documents.tick(now.mono);
-        self.images.take_if(|images| !self.documents.has(images.uid));
+        self.epochs.keep_images_if(|uid| self.documents.has(uid));
     }
 
     /// Notes that time has passed.

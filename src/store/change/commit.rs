@@ -223,14 +223,14 @@ impl Store {
         let mut delta = leaves::diff(document.leaves(), leaves);
         if delta.is_empty() && (birth.is_some() || document.is_forked()) {
             // An object of which nothing is asked but to be there, or which two sides left as it is wanted.
-            let written = document.write_nothing(&self.actor);
+            let written = document.write_nothing(&self.actor());
             self.keep_written(uid, birth, spec, written);
         }
         // A large one goes as several. What a user may write of a new object is always one.
         let mut spec = spec;
         while !delta.is_empty() {
             let rest = delta.split_off(document.affordable(&delta).min(delta.len()));
-            let Some(written) = document.write(&self.actor, std::mem::replace(&mut delta, rest)) else { break };
+            let Some(written) = document.write(&self.actor(), std::mem::replace(&mut delta, rest)) else { break };
             self.keep_written(uid, birth, std::mem::take(&mut spec), written);
         }
         // Most objects are never edited: what was just made is not kept alive.

@@ -3,7 +3,7 @@
 //! The store thinks a change to one through, as it would be on what is shown here, and shows what was decided. Deciding is
 //! the node's: it has the leader compare what was shown with what is in effect.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde_json::Value;
@@ -19,6 +19,22 @@ use crate::time::Now;
 use super::delete::with_propagation;
 use super::plan::{check_finalizers, check_size};
 use super::request::{Change, Committed, DeleteOptions, Precondition, Rejected};
+
+/// What quorum registers say of objects, as JSON. Only [`Store::show_decided`] changes it.
+#[derive(Debug, Default)]
+pub(in crate::store) struct Decided(BTreeMap<Key, Arc<[u8]>>);
+
+impl Decided {
+    /// Finds an object.
+    pub fn get(&self, key: &Key) -> Option<&[u8]> {
+        self.0.get(key).map(|json| &**json)
+    }
+
+    /// Tells whether there is one.
+    pub fn has(&self, key: &Key) -> bool {
+        self.0.contains_key(key)
+    }
+}
 
 /// What a change to such an object comes to.
 #[derive(Clone, Debug, PartialEq)]
@@ -79,8 +95,8 @@ impl Store {
     pub fn show_decided(&mut self, now: Now, key: &Key, object: Option<&Value>) {
         self.advance(now);
         match object.filter(|object| uid_of(object).is_some()) {
-            Some(object) => self.decided.insert(key.clone(), to_json(object)),
-            None => self.decided.remove(key),
+            Some(object) => self.decided.0.insert(key.clone(), to_json(object)),
+            None => self.decided.0.remove(key),
         };
         self.reveal_or_follow(key);
     }
@@ -111,7 +127,7 @@ impl Store {
             return Err(Rejected::Projection { key });
         }
         let home = self.home(&key)?;
-        if self.snapshot.get(&key).is_some() || self.holder(&key).is_some() || self.decided.contains_key(&key) {
+        if self.snapshot.get(&key).is_some() || self.holder(&key).is_some() || self.decided.has(&key) {
             return Err(Rejected::AlreadyExists { key });
         }
         let uid = self.random_uid();
@@ -182,7 +198,7 @@ impl Store {
 
     fn shown_decided(&self, key: &Key, when: &Precondition) -> Result<&Arc<Entry>, Rejected> {
         let Some(entry) = self.snapshot.get(key) else {
-            if self.decided.contains_key(key) {
+            if self.decided.has(key) {
                 // It is there; after a start it is shown only once the disk has taken a new version for it.
                 return Err(Rejected::Stale { key: key.clone() });
             }

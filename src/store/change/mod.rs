@@ -25,6 +25,7 @@ mod request;
 pub(super) mod uid;
 
 pub(super) use allocate::Allocations;
+pub(super) use decided::Decided;
 pub use decided::{After, Decision};
 pub use plan::MAX_OBJECT_BYTES;
 pub(super) use plan::check_size;

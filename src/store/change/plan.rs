@@ -120,7 +120,7 @@ impl Store {
             return Err(Rejected::Projection { key });
         }
         let namespace = self.home(&key)?;
-        if self.holder(&key).is_some() || self.projections.has(&key) || self.decided.contains_key(&key) {
+        if self.holder(&key).is_some() || self.projections.has(&key) || self.decided.has(&key) {
             return Err(Rejected::AlreadyExists { key });
         }
         check_size(&key, &object)?;

@@ -14,7 +14,7 @@ mod notices;
 mod order;
 mod repair;
 
-pub(super) use notices::COMPONENT;
+pub(super) use notices::Notices;
 pub(super) use order::Disorder;
 pub use order::Orders;
 pub(super) use repair::settle;

@@ -12,16 +12,31 @@ use crate::store::record::Record;
 use crate::store::state::Store;
 
 /// Who says so.
-pub(in crate::store) const COMPONENT: &str = "skein-merge";
+pub(super) const COMPONENT: &str = "skein-merge";
 /// How much of a value is told, in characters.
 const SHOWN: usize = 60;
 /// How many things of one merge are told.
 const MOST: usize = 10;
 
+/// What users are still to be told.
+#[derive(Debug, Default)]
+pub(in crate::store) struct Notices(Vec<Note>);
+
+impl Notices {
+    /// Adds a warning about an object, unless the same one waits already.
+    pub fn add(&mut self, key: &Key, uid: Uid, field_path: String, reason: &'static str, message: String) {
+        let (regarding, kind) = (key.clone(), NoteType::Warning);
+        let note = Note { regarding, uid, field_path, kind, reason, message, component: COMPONENT };
+        if !self.0.contains(&note) {
+            self.0.push(note);
+        }
+    }
+}
+
 impl Store {
     /// Takes what users are to be told of merges since the last call.
     pub fn take_notes(&mut self) -> Vec<Note> {
-        std::mem::take(&mut self.notes)
+        std::mem::take(&mut self.notices.0)
     }
 
     /// Notes what `after` has lost of this node's edits that `before` had not.
@@ -53,15 +68,13 @@ impl Store {
             losses.push((String::new(), "MergeRefused", message));
         }
         for (path, reason, message) in losses {
-            let (regarding, field_path) = (key.clone(), shown_path(&path));
-            let kind = NoteType::Warning;
-            self.notes.push(Note { regarding, uid, field_path, kind, reason, message, component: COMPONENT });
+            self.notices.add(key, uid, shown_path(&path), reason, message);
         }
     }
 
     /// Lists the actors under which this node has written to an object, in this run and earlier ones.
     fn own_actors(&self, uid: Uid) -> Vec<Actor> {
-        let mut actors = vec![self.actor.clone()];
+        let mut actors = vec![self.actor()];
         for kept in self.objects.get(&uid).map(|object| &*object.changes).unwrap_or_default() {
             let ours = Record::read(std::sync::Arc::clone(&kept.record)).is_ok_and(|r| r.author == self.scribe.node);
             if let (true, Ok(chunk)) = (ours, Chunk::read(kept.in_document())) {

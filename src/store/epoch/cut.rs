@@ -51,7 +51,7 @@ impl Store {
     /// Lists objects about which a wrong decision came in: every node that noticed may cut their history, for those
     /// that could not notice.
     pub fn misled(&self) -> Vec<Overgrown> {
-        self.refused_epochs.keys().filter_map(|uid| Overgrown::of(*uid, self.objects.get(uid)?)).collect()
+        self.epochs.misled().filter_map(|uid| Overgrown::of(uid, self.objects.get(&uid)?)).collect()
     }
 
     /// Decides to cut an object's history as it was when [`Store::overgrown`] said so. Returns whether it was cut: not
@@ -62,10 +62,10 @@ impl Store {
     pub fn cut(&mut self, now: Now, at: Overgrown) -> bool {
         self.advance(now);
         let Some(object) = self.objects.get(&at.uid).filter(|object| !object.working.gone) else {
-            self.refused_epochs.remove(&at.uid);
+            self.epochs.put_right(at.uid);
             return false;
         };
-        let refused = self.refused_epochs.get(&at.uid).copied().unwrap_or(0);
+        let refused = self.epochs.refused(at.uid);
         let next = number(object).max(refused) + 1;
         if number(object) != at.epoch || at.changes > object.changes.len() || next > MOST_EPOCHS {
             return false;
@@ -92,7 +92,7 @@ impl Store {
         let raw = self.scribe.write(Draft::Epoch(at.uid, &birth, &decision, &begun.chunk));
         let record = Record::read(raw.clone()).expect("a record that was just written can be read");
         let Some((uid, Ok(epoch))) = Epoch::of(&record) else { return false };
-        self.refused_epochs.remove(&uid);
+        self.epochs.put_right(uid);
         self.announce(raw);
         self.adopt(uid, epoch);
         true

@@ -6,8 +6,7 @@ use std::sync::Arc;
 use serde_json::{Map, Value};
 
 use crate::ids::{NodeId, Uid};
-use crate::object::{Note, NoteType};
-use crate::store::conflicts::{COMPONENT, settle};
+use crate::store::conflicts::settle;
 use crate::store::document::{Chunk, DocumentError};
 use crate::store::intake::{MergeError, Merged};
 use crate::store::parts::{Kept, Object, Parts, to_json};
@@ -17,7 +16,7 @@ use crate::store::state::Store;
 use super::assemble::assemble;
 use super::begin::begin;
 use super::decision::{Epoch, Judged, MOST_EPOCHS, Serial};
-use super::images::{Found, Images, NoImage};
+use super::images::{Found, NoImage};
 
 /// Where a change goes.
 pub(in crate::store) enum Place {
@@ -58,12 +57,7 @@ impl Store {
             Judged::TooLate => return Err(self.too_late(uid, found.serial.author)),
             Judged::Late => {}
         }
-        let changes = object.changes.clone();
-        let images = match &mut self.images {
-            Some(images) if images.fits(uid, &epoch, &changes) => images,
-            images => images.insert(Images::new(uid, epoch, &changes)),
-        };
-        match images.image(found) {
+        match self.epochs.images(uid, epoch, &object.changes).image(found) {
             Ok(image) => Ok(Place::Late(Box::new(image))),
             Err(NoImage::Missing) => Ok(Place::Waits),
             Err(NoImage::TooLate) => Err(self.too_late(uid, found.serial.author)),
@@ -81,12 +75,7 @@ impl Store {
                 "a change by node {author} came long after others had replaced what it builds on: it is dropped, \
                  make it again if it is still wanted"
             );
-            let (regarding, field_path) = (object.working.birth.key.clone(), String::new());
-            let (kind, reason) = (NoteType::Warning, "ChangeTooLate");
-            let note = Note { regarding, uid, field_path, kind, reason, message, component: COMPONENT };
-            if !self.notes.contains(&note) {
-                self.notes.push(note);
-            }
+            self.notices.add(&object.working.birth.key, uid, String::new(), "ChangeTooLate", message);
         }
         MergeError::TooLate { uid, author }
     }
@@ -107,11 +96,11 @@ impl Store {
             }
         }
         let number = epoch.name.number;
-        let refused = self.refused_epochs.get(&uid).is_some_and(|refused| number <= *refused);
+        let refused = number <= self.epochs.refused(uid);
         // There must be room for one that puts it right: the last word stands, whatever it says.
         if number < MOST_EPOCHS && (refused || self.contradicts(uid, &epoch)) {
             // Those who cannot check it follow it. One more epoch, from what is true here, brings them back.
-            self.refused_epochs.entry(uid).and_modify(|refused| *refused = number.max(*refused)).or_insert(number);
+            self.epochs.refuse(uid, number);
             return Err(MergeError::Epoch { uid, number });
         }
         self.adopt(uid, epoch);
@@ -215,7 +204,7 @@ impl Store {
         }
         object.working.spec_changes = made.spec_changes;
         self.hold(uid);
-        self.images = None;
+        self.epochs.forget_images();
         self.documents.take(uid);
         if made.sole.is_none() {
             self.documents.put(uid, made.document);

@@ -22,9 +22,11 @@ mod cut;
 mod decision;
 mod images;
 mod merge;
+mod pending;
 
 pub(super) use assemble::assemble;
 pub use cut::Overgrown;
 pub use decision::{Clock, Decision, Epoch, Judged, MOST_EPOCHS, MOST_RUNS, Name, Serial};
-pub(super) use images::{Found, Images, NoImage};
+pub(super) use images::{Found, NoImage};
 pub(super) use merge::Place;
+pub(super) use pending::Pending;

@@ -117,7 +117,7 @@ impl Store {
     /// Takes changes out of an object again. Should none be left, the object is born anew as `instead` says.
     fn evict(&mut self, uid: Uid, gone: &BTreeSet<Hash>, instead: Option<&Birth>) {
         self.release(uid);
-        self.images = None;
+        self.epochs.forget_images();
         let Some(object) = self.objects.get_mut(&uid) else { return };
         let (evicted, kept): (Vec<Kept>, Vec<Kept>) =
             std::mem::take(&mut object.changes).into_iter().partition(|kept| gone.contains(&kept.hash));

@@ -240,8 +240,8 @@ impl Store {
         if let Some(object) = self.objects.get_mut(&uid) {
             object.keep_change(found.kept(image.as_ref()));
         }
-        if let (Some(image), Some(images)) = (image, &mut self.images) {
-            images.add(found.serial, image);
+        if let Some(image) = image {
+            self.epochs.add_image(found.serial, image);
         }
         self.save(record.raw);
         self.settle_merged(uid, after, true);

@@ -79,7 +79,7 @@ impl Store {
     pub(in crate::store) fn rename(&mut self, uid: Uid, birth: &Birth) {
         self.release(uid);
         self.documents.take(uid);
-        self.images = None;
+        self.epochs.forget_images();
         self.quarantine.forget_object(uid);
         let Some(object) = self.objects.get(&uid) else { return };
         let former = object.working.birth.key.clone();

@@ -35,6 +35,8 @@ use super::warden::Board;
 
 /// A turn of the loop longer than this is worth a word in the log.
 const SLOW: Duration = Duration::from_millis(100);
+/// And one longer than this for those who ask for details.
+const LONG: Duration = Duration::from_millis(20);
 
 /// What answers one that asks to be admitted.
 pub type Verdict = Result<Admission, Declined>;
@@ -155,6 +157,8 @@ impl Driver {
             let took = clock::now().mono.since(now.mono);
             if took > SLOW {
                 tracing::warn!(milliseconds = took.as_millis(), "a turn of the node was slow");
+            } else if took > LONG {
+                tracing::debug!(milliseconds = took.as_millis(), "a turn of the node was slow");
             }
             self.node.took(took);
             self.execute(outputs, &mut callers);

@@ -311,7 +311,7 @@ impl Node {
         let decides = self.cluster.decides().is_some();
         if self.desk.work.must_look_again() {
             if decides {
-                self.desk.look_at_everything(self.ledger.store.snapshot());
+                self.desk.look_at_everything();
             }
             self.host.look_again(now, &mut self.ledger);
         }

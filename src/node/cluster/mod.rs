@@ -221,7 +221,7 @@ impl Node {
     pub(super) fn merge_arrivals(&mut self, now: Now) {
         let is_another = self.cluster.merge_arrivals(now, &mut self.ledger, &mut self.host.health);
         if is_another && self.cluster.leading.is_leader() {
-            self.desk.look_at_everything(self.ledger.store.snapshot());
+            self.desk.look_at_everything();
         }
     }
 

@@ -147,7 +147,7 @@ impl Desk {
         if !sole && settled && !self.collecting.sure {
             self.collecting.sure = true;
             store.set_complete(true);
-            self.look_at_everything(store.snapshot());
+            self.look_at_everything();
         }
         if !cluster.leading.may_use(Feature::Horizon) {
             return None;

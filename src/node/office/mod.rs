@@ -80,7 +80,7 @@ impl Desk {
         self.forget_reviews(now, ledger);
         self.granting = Granting::default();
         self.collecting.begin(now.mono, &mut ledger.store, cluster.peers.members.iter().count());
-        self.look_at_everything(ledger.store.snapshot());
+        self.look_at_everything();
     }
 
     /// Another node decides from now on, or nobody.
@@ -92,9 +92,9 @@ impl Desk {
     }
 
     /// Wakes controllers and scheduler with all there is.
-    pub fn look_at_everything(&mut self, view: &Snapshot) {
+    pub fn look_at_everything(&mut self) {
         self.work.look_at_everything();
-        self.placement.start(view);
+        self.placement.start();
     }
 
     /// Wakes controllers and scheduler with a visible change.

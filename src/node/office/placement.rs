@@ -31,6 +31,8 @@ const SOON: Duration = Duration::from_millis(200);
 const REMINDER: Duration = Duration::from_secs(300);
 /// How many pods are told another reason in one second: a node that is away for a moment changes those of all.
 const CORRECTIONS: u32 = 50;
+/// How many pods a new leader looks at in one go to find those that wait.
+const STRETCH: usize = 512;
 
 /// A pod's place in the line.
 type Place = (Rank, Key);
@@ -40,6 +42,8 @@ type Place = (Rank, Key);
 pub(super) struct Placement {
     /// The rank of each that waits. It keeps that as long as it is the same pod.
     ranks: BTreeMap<Key, Rank>,
+    /// While all pods are gone through to find those that wait: the last that was looked at.
+    search: Option<Key>,
     /// Pods to be tried now.
     fresh: BTreeSet<Place>,
     /// Pods that others may have bound, and when they are tried again.
@@ -92,10 +96,20 @@ struct Verdict {
 }
 
 impl Placement {
-    /// Finds all pods that wait.
-    pub fn start(&mut self, view: &Snapshot) {
+    /// Has all pods found that wait.
+    pub fn start(&mut self) {
         self.rest();
-        view.list(&kinds::POD, None).filter(|pod| waits(pod)).for_each(|pod| self.line_up(pod));
+        self.search = Some(Key::new(&kinds::POD, "", ""));
+    }
+
+    /// Finds some more of them. Returns whether all are found: until then the most important one may be missing.
+    fn find_more(&mut self, view: &Snapshot) -> bool {
+        let Some(last) = self.search.take() else { return true };
+        let pods = view.all_after(Some(&last)).take_while(|entry| entry.key.kind == &kinds::POD);
+        let pods: Vec<_> = pods.take(STRETCH).collect();
+        pods.iter().filter(|pod| waits(pod)).for_each(|pod| self.line_up(pod));
+        self.search = pods.get(STRETCH - 1).map(|pod| pod.key.clone());
+        self.search.is_none()
     }
 
     /// Forgets the pods that wait: another node decides now.
@@ -173,7 +187,7 @@ impl Placement {
 
     /// Tells whether there are more to be tried than went into the last turn.
     pub fn has_more(&self) -> bool {
-        self.bindings == 0 && (!self.fresh.is_empty() || self.round.is_some())
+        self.bindings == 0 && (self.search.is_some() || !self.fresh.is_empty() || self.round.is_some())
     }
 
     /// Takes the pods that are to be tried in this turn, `most` of them, in the order of their ranks.
@@ -256,7 +270,7 @@ impl Desk {
         slice: &mut Slice,
         office: Office,
     ) {
-        if self.placement.bindings > 0 {
+        if self.placement.bindings > 0 || !self.placement.find_more(ledger.store.snapshot()) {
             return;
         }
         let due = self.placement.take_due(now.mono, slice.room());

@@ -81,7 +81,7 @@ pub enum Step {
 }
 
 /// What a sandbox is made of.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct SandboxSpec {
     /// The pod's host name (`spec.hostname`, or the pod's name).
     pub hostname: String,

@@ -7,7 +7,9 @@ use clap::Args;
 use ipnet::Ipv4Net;
 use serde::Deserialize;
 
+use crate::kubelet;
 use crate::object::pod_security::Level;
+use crate::object::sysctl;
 
 /// Where the API listens if nothing else is said.
 pub const API_PORT: u16 = 6443;
@@ -64,6 +66,12 @@ pub struct Settings {
     /// What pods may ask for where their namespace does not say, in the whole cluster: privileged, baseline or restricted
     #[arg(long, env = "SKEIN_POD_SECURITY", value_name = "LEVEL")]
     pub pod_security: Option<Level>,
+    /// Settings of the kernel that pods may have here beyond the safe ones, such as net.core.somaxconn,kernel.msg*
+    #[arg(long, env = "SKEIN_ALLOWED_UNSAFE_SYSCTLS", value_name = "NAMES", value_delimiter = ',')]
+    pub allowed_unsafe_sysctls: Option<Vec<String>>,
+    /// Most processes and threads of a container; 0 for no limit [default: a quarter of the kernel's]
+    #[arg(long, env = "SKEIN_PIDS_LIMIT", value_name = "NUMBER")]
+    pub pids_limit: Option<u32>,
 }
 
 /// The settings, complete and checked.
@@ -89,6 +97,10 @@ pub struct Config {
     pub audit_log: u32,
     /// What the cluster's default Pod Security Standard is raised to.
     pub pod_security: Option<Level>,
+    /// The most processes of a container, 0 for no limit; `None` to go by the kernel's.
+    pub pids_limit: Option<u32>,
+    /// What is said about pods on this machine.
+    pub kubelet: kubelet::Options,
     /// What of this was not left to a default. A node that is a member has the rest from its cluster.
     pub given: Given,
 }
@@ -160,6 +172,8 @@ impl Settings {
             docker: self.docker.or(weaker.docker),
             audit_log: self.audit_log.or(weaker.audit_log),
             pod_security: self.pod_security.or(weaker.pod_security),
+            allowed_unsafe_sysctls: self.allowed_unsafe_sysctls.or(weaker.allowed_unsafe_sysctls),
+            pids_limit: self.pids_limit.or(weaker.pids_limit),
         }
     }
 
@@ -178,6 +192,7 @@ impl Settings {
         };
         let config = Config {
             given,
+            kubelet: self.kubelet()?,
             data: self.data.unwrap_or_else(|| DATA.into()),
             node_name: self.node_name.unwrap_or_else(|| host_name.to_ascii_lowercase()),
             address: self.address,
@@ -188,9 +203,19 @@ impl Settings {
             docker: self.docker.unwrap_or_else(|| DOCKER.into()),
             audit_log: self.audit_log.unwrap_or(AUDIT_LOG),
             pod_security: self.pod_security,
+            pids_limit: self.pids_limit,
         };
         config.check()?;
         Ok(config)
+    }
+
+    fn kubelet(&self) -> Result<kubelet::Options, ConfigError> {
+        let bad = |setting, value: &str, reason| ConfigError::Bad { setting, value: value.to_owned(), reason };
+        let sysctls = self.allowed_unsafe_sysctls.clone().unwrap_or_default();
+        if let Some(name) = sysctls.iter().find(|name| sysctl::namespace(name).is_none()) {
+            return Err(bad("allowed-unsafe-sysctls", name, "no pod has that for itself: set it on the host"));
+        }
+        Ok(kubelet::Options { sysctls })
     }
 }
 
@@ -277,6 +302,7 @@ mod tests {
         assert!(why("node-name: -x").starts_with("node-name \"-x\":"), "{}", why("node-name: -x"));
         assert!(why("pods: 10.0.0.0/28").contains("10.0.0.0/28"));
         assert!(why("services: 10.241.0.0/16").contains("overlaps"));
+        assert!(why("allowed-unsafe-sysctls: [net.*, vm.swappiness]").contains("\"vm.swappiness\": no pod"));
         assert!(why("mesh-port: 6443").contains("same port"));
         assert!(serde_yaml_ng::from_str::<Settings>("potato: 1").is_err());
     }

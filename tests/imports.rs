@@ -47,7 +47,7 @@ const PURE: &[Row] = &[
 
 /// The handle, and the pure rooms whose words they speak.
 const EDGE: &[Row] = &[
-    ("config", &["object"]),
+    ("config", &["object", "kubelet"]),
     ("handle", &["ids", "time", "store", "node", "routing"]),
     ("hostnet", &[]),
     ("runtime", &["ids", "time", "object", "kubelet", "handle", "hostnet"]),

@@ -23,6 +23,12 @@ pub fn names() -> Machine {
     }
 }
 
+/// Returns a quarter of the processes and threads that the kernel allows: a container that forks without end leaves the rest.
+pub fn share_of_processes() -> Option<u32> {
+    let read = |name| std::fs::read_to_string(format!("/proc/sys/kernel/{name}")).ok()?.trim().parse::<u32>().ok();
+    Some(read("pid_max")?.min(read("threads-max")?) / 4)
+}
+
 /// Looks at the host's resolv.conf and tells when it says something else: a router may give out its name servers late.
 pub async fn follow_resolver(resolver: watch::Sender<DnsSpec>, shutdown: CancellationToken) {
     while shutdown.run_until_cancelled(tokio::time::sleep(LOOK)).await.is_some() {

@@ -52,6 +52,7 @@ pub(super) fn node_config(
         port: config.api_port,
         machine: machine::names(),
         issuer: Some(Issuer::new(genesis.key.clone())),
+        options: config.kubelet.clone(),
     };
     node::Config {
         name: config.node_name.clone(),
@@ -96,6 +97,7 @@ pub(super) fn docker_config(config: &Config, genesis: &Genesis) -> docker::Confi
         bridge: format!("{}b{}", checks::OUR_LINKS, tag(genesis)),
         pod_range: genesis.identity.pod_range,
         cluster_range: config.pods,
+        most_processes: config.pids_limit.or_else(machine::share_of_processes),
         service_range: config.services,
     }
 }

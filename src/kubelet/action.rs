@@ -47,6 +47,8 @@ pub enum Step {
         always: bool,
         /// Never ask the registry.
         never: bool,
+        /// As whom to ask the registry, one after the other; without any, as nobody.
+        logins: Vec<Login>,
     },
     /// Create and start a container in the sandbox. Answer: `ContainerStarted` or `ContainerFailed`.
     StartContainer(ContainerSpec),
@@ -80,6 +82,22 @@ pub enum Step {
     Probe(ProbeSpec),
 }
 
+/// A user of a registry.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Login {
+    /// The user's name.
+    pub user: String,
+    /// The password.
+    pub password: String,
+}
+
+/// Steps are logged.
+impl std::fmt::Debug for Login {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Login").field("user", &self.user).finish_non_exhaustive()
+    }
+}
+
 /// What a sandbox is made of.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct SandboxSpec {
@@ -95,6 +113,8 @@ pub struct SandboxSpec {
     pub host_aliases: Vec<(String, Vec<String>)>,
     /// Whether the pod must never run twice: what runs of it must be found without the runtime.
     pub held: bool,
+    /// Settings of the kernel for its namespaces, their names with dots.
+    pub sysctls: Vec<(String, String)>,
 }
 
 /// Contents of a pod's resolv.conf.
@@ -157,7 +177,7 @@ pub struct FileSpec {
 }
 
 /// A container to start.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct ContainerSpec {
     /// Its name in the pod.
     pub name: String,
@@ -189,6 +209,8 @@ pub struct ContainerSpec {
     pub tty: bool,
     /// `terminationMessagePath`: what the container leaves there is its exit message.
     pub termination_message_path: String,
+    /// Whether the end of its log is that message if it fails and leaves none.
+    pub message_from_log: bool,
     /// As [`SandboxSpec::held`].
     pub held: bool,
     /// Whether it may mount the agent's own data folder.
@@ -240,6 +262,26 @@ pub struct SecuritySpec {
     pub drop_capabilities: Vec<String>,
     /// `allowPrivilegeEscalation: false`.
     pub no_new_privileges: bool,
+    /// It sees all processes of the host.
+    pub host_pid: bool,
+    /// It has the host's shared memory, semaphores and message queues.
+    pub host_ipc: bool,
+    /// Which system calls it may make; a name is that of a file in the folder of such profiles.
+    pub seccomp: Profile,
+    /// What AppArmor lets it do; a name is that of a profile that the kernel has loaded.
+    pub apparmor: Profile,
+}
+
+/// What confines a container.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Profile {
+    /// The runtime's own profile.
+    #[default]
+    Runtime,
+    /// Nothing.
+    Unconfined,
+    /// A profile of the host.
+    Named(String),
 }
 
 /// One try of a probe.
@@ -556,6 +598,8 @@ pub mod labels {
     pub const ADDRESS: &str = "skein.dev/address";
     /// Which node of which cluster made it: several agents may share one daemon in tests.
     pub const NODE: &str = "skein.dev/node";
+    /// On a container whose log stands in for its termination message.
+    pub const MESSAGE_FROM_LOG: &str = "skein.dev/message-from-log";
     /// The termination message path, on a container.
     pub const TERMINATION_MESSAGE_PATH: &str = "skein.dev/termination-message-path";
 }

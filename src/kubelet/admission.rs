@@ -6,17 +6,22 @@ use k8s_openapi::api::core::v1::{Node, NodeCondition, Pod};
 
 use crate::ids::Uid;
 use crate::object::fit::{self, Misfit, Resources, Usage};
-use crate::object::{Key, Quantity, kinds};
+use crate::object::{Key, Quantity, kinds, sysctl};
 use crate::store::Snapshot;
 
+use super::Config;
 use super::pod::Worker;
+use super::sandbox::sysctls;
 
 /// Why a pod is refused, as upstream words it: reason and message.
 pub(super) type Refusal = (&'static str, String);
 
 /// Decides on a pod that has not run here yet, against those that were admitted before it.
-pub(super) fn refusal(view: &Snapshot, node: &str, workers: &BTreeMap<Uid, Worker>, pod: &Pod) -> Option<Refusal> {
-    let mut node: Node = view.get(&Key::cluster(&kinds::NODE, node))?.typed()?;
+pub(super) fn refusal(view: &Snapshot, config: &Config, workers: &BTreeMap<Uid, Worker>, pod: &Pod) -> Option<Refusal> {
+    if let Some(one) = sysctls(pod.spec.as_ref()?).find(|one| !sysctl::is_allowed(&one.name, &config.options.sysctls)) {
+        return Some(("SysctlForbidden", format!("forbidden sysctl: {:?} not allowlisted", one.name)));
+    }
+    let mut node: Node = view.get(&Key::cluster(&kinds::NODE, &config.node))?.typed()?;
     // Taints and cordons, and those that a node has while it is not ready, are the scheduler's business: a pod that is
     // bound is bound.
     node.spec = None;

@@ -10,6 +10,7 @@ use crate::time::{Mono, Now, Wall};
 
 use super::action::{ContainerSpec, SandboxSpec, Step, VolumeSource, VolumeSpec};
 use super::launch::container_spec;
+use super::logins::logins;
 use super::pod::{Context, Doing, Worker};
 use super::restart::Policy;
 use super::sandbox::sandbox_spec;
@@ -261,7 +262,7 @@ impl Worker {
             return Some((Doing::RemoveContainer { id: id.clone() }, Step::RemoveContainer { id: id.clone() }));
         }
         if !slot.puller.is_ready() {
-            return self.fetch(cx, i);
+            return self.fetch(cx, i, pod);
         }
         let (name, attempt) = (slot.name().to_owned(), slot.next_attempt());
         let user = slot.puller.user();
@@ -289,7 +290,7 @@ impl Worker {
         }
     }
 
-    fn fetch(&mut self, cx: &mut Context<'_>, i: usize) -> Move {
+    fn fetch(&mut self, cx: &mut Context<'_>, i: usize, pod: &Pod) -> Move {
         let slot = &mut self.slots[i];
         let name = slot.name().to_owned();
         if let Some(at) = slot.puller.pending(cx.now.mono) {
@@ -302,9 +303,17 @@ impl Worker {
             }
             return None;
         }
-        let step = slot.puller.step(&slot.container, cx.now.mono)?;
+        let (logins, missing) = logins(cx.view, pod, slot.container.image.as_deref().unwrap_or_default());
+        let step = slot.puller.step(&slot.container, logins, cx.now.mono)?;
         let Step::PullImage { image, never, .. } = &step else { return None };
         let image = image.clone();
+        if !never && !missing.is_empty() {
+            let names = missing.join(", ");
+            let message = format!(
+                "Unable to retrieve some image pull secrets ({names}); attempting to pull the image may not succeed."
+            );
+            self.note(cx, Warning, "FailedToRetrieveImagePullSecret", message);
+        }
         if !never {
             self.note_on(cx, &name, Normal, "Pulling", format!("Pulling image {image:?}"));
         }

@@ -45,6 +45,24 @@ impl Env {
         expansion::expand(text, |name| self.lookup(name))
     }
 
+    /// The same for a path, which would be another one if a variable were missing or empty.
+    ///
+    /// # Errors
+    /// Which are, in upstream's words.
+    pub fn expand_all(&self, text: &str) -> Result<String, String> {
+        let mut missing = std::collections::BTreeSet::new();
+        let expanded = expansion::expand(text, |name| {
+            let value = self.lookup(name).filter(|value| !value.is_empty());
+            missing.extend(value.is_none().then(|| name.to_owned()));
+            value
+        });
+        if missing.is_empty() {
+            Ok(expanded)
+        } else {
+            Err(format!("missing value for {}", Vec::from_iter(missing).join(", ")))
+        }
+    }
+
     /// Returns all variables: the container's own in order, then those of services that it did not set itself.
     pub fn variables(&self) -> Vec<(String, String)> {
         let services = self.services.iter().filter(|(name, _)| self.own.iter().all(|(own, _)| own != *name));

@@ -18,6 +18,9 @@ impl Worker {
     /// # Errors
     /// That container does not run.
     pub(super) fn processes(&self, pod: &Pod, slot: &Slot) -> Result<Option<String>, String> {
+        if pod.spec.as_ref().is_some_and(|spec| spec.share_process_namespace == Some(true)) {
+            return Ok(self.sandbox.as_ref().map(|sandbox| sandbox.id.clone()));
+        }
         if slot.role != Role::Ephemeral {
             return Ok(None);
         }

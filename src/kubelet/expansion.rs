@@ -1,7 +1,7 @@
 //! `$(VAR)` in commands, arguments and values (upstream's `third_party/forked/golang/expansion`).
 
 /// Replaces each `$(NAME)` for which `lookup` knows a value; the others stay as they are, and `$$` is a plain `$`.
-pub(super) fn expand<'a>(text: &str, lookup: impl Fn(&str) -> Option<&'a str>) -> String {
+pub(super) fn expand<'a>(text: &str, mut lookup: impl FnMut(&str) -> Option<&'a str>) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
     while let Some(at) = rest.find('$') {

@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::Container;
 
 use crate::time::Mono;
 
-use super::action::{ImageError, Step};
+use super::action::{ImageError, Login, Step};
 use super::restart::Retry;
 
 /// How long a failed pull shows as ErrImagePull before it shows as ImagePullBackOff.
@@ -67,7 +67,7 @@ impl Puller {
     }
 
     /// Returns the step that brings the image nearer; `None` if it has to wait.
-    pub fn step(&self, container: &Container, now: Mono) -> Option<Step> {
+    pub fn step(&self, container: &Container, logins: Vec<Login>, now: Mono) -> Option<Step> {
         if self.retry.pending(now).is_some() {
             return None;
         }
@@ -78,7 +78,7 @@ impl Puller {
             // A look first, so that Pulling can be told before it takes its time.
             _ => (false, self.stage != Stage::Absent),
         };
-        Some(Step::PullImage { image, always, never })
+        Some(Step::PullImage { image, always, never, logins })
     }
 
     /// Takes note of a failure. Returns `false` if it only says that the image has to be pulled.
@@ -217,17 +217,17 @@ mod tests {
     fn an_absent_image_is_looked_for_first_and_pulled_then() {
         let web = container("web:1", None);
         let mut puller = Puller::default();
-        let pull = |never| Some(Step::PullImage { image: "web:1".into(), always: false, never });
+        let pull = |never| Some(Step::PullImage { image: "web:1".into(), always: false, never, logins: vec![] });
         let now = Mono(Duration::from_secs(1));
-        assert_eq!(puller.step(&web, now), pull(true));
+        assert_eq!(puller.step(&web, vec![], now), pull(true));
         assert!(!puller.failed(&web, ImageError::NeverPull, "no such image".into(), now));
-        assert_eq!(puller.step(&web, now), pull(false));
+        assert_eq!(puller.step(&web, vec![], now), pull(false));
         assert!(puller.failed(&web, ImageError::PullFailed, "no route".into(), now));
-        assert_eq!(puller.step(&web, now), None);
+        assert_eq!(puller.step(&web, vec![], now), None);
         let shown = |puller: &Puller, secs| puller.waiting(&web, now + Duration::from_secs(secs)).map(|w| w.0);
         assert_eq!(shown(&puller, 0), Some("ErrImagePull"));
         assert_eq!(shown(&puller, 3), Some("ImagePullBackOff"));
-        assert_eq!(puller.step(&web, now + Duration::from_secs(10)), pull(true));
+        assert_eq!(puller.step(&web, vec![], now + Duration::from_secs(10)), pull(true));
         puller.ready(None);
         assert_eq!((puller.is_ready(), shown(&puller, 0)), (true, None));
     }

@@ -2,13 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
-use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, SecurityContext};
+use k8s_openapi::api::core::v1::{AppArmorProfile, Container, Pod, PodSpec, SecurityContext};
 use sha2::{Digest, Sha256};
 
 use crate::object::{Key, kinds, pod_security};
 use crate::store::Snapshot;
 
-use super::action::{ContainerSpec, MountSpec, SecuritySpec};
+use super::action::{ContainerSpec, MountSpec, Profile, SecuritySpec};
 use super::env::Env;
 use super::fields::Subject;
 use super::resources::resources;
@@ -39,7 +39,7 @@ pub(super) fn container_spec(
         command: expand(&container.command),
         args: expand(&container.args),
         working_dir: container.working_dir.clone().filter(|d| !d.is_empty()),
-        mounts: mounts(spec, container, &env),
+        mounts: mounts(spec, container, &env)?,
         resources: resources(spec, container, subject.capacity),
         security: security(subject.pod, spec, container, image_user)?,
         stdin: container.stdin.unwrap_or(false),
@@ -50,6 +50,7 @@ pub(super) fn container_spec(
             Some("") => String::new(),
             Some(path) => absolute(path),
         },
+        message_from_log: container.termination_message_policy.as_deref() == Some("FallbackToLogsOnError"),
         env: env.variables(),
         held: false,
         sees_data: sees_data(view, subject.pod),
@@ -75,7 +76,7 @@ pub(super) fn hash(container: &Container) -> String {
     hex::encode(&hash.finalize()[..8])
 }
 
-fn mounts(spec: &PodSpec, container: &Container, env: &Env) -> Vec<MountSpec> {
+fn mounts(spec: &PodSpec, container: &Container, env: &Env) -> Result<Vec<MountSpec>, String> {
     let of_ours = |name: &str| spec.volumes.iter().flatten().any(|v| v.name == name && is_written_here(v));
     let mut mounts: Vec<MountSpec> = Vec::new();
     for m in container.volume_mounts.iter().flatten() {
@@ -86,13 +87,24 @@ fn mounts(spec: &PodSpec, container: &Container, env: &Env) -> Vec<MountSpec> {
             volume: m.name.clone(),
             path,
             sub_path: match &m.sub_path_expr {
-                Some(expression) if !expression.is_empty() => env.expand(expression),
+                Some(expression) if !expression.is_empty() => inside(env.expand_all(expression)?)?,
                 _ => m.sub_path.clone().unwrap_or_default(),
             },
             read_only: m.read_only.unwrap_or(false) || of_ours(&m.name),
         });
     }
-    mounts
+    Ok(mounts)
+}
+
+/// Refuses a sub path that its variables lead out of the volume.
+fn inside(path: String) -> Result<String, String> {
+    if path.starts_with('/') {
+        return Err(format!("error SubPath `{path}` must not be an absolute path"));
+    }
+    if path.split('/').any(|part| part == "..") {
+        return Err(format!("unable to provision SubPath `{path}`: must not contain '..'"));
+    }
+    Ok(path)
 }
 
 /// A path as it is from the root, where upstream's kubelet begins too, without needless slashes.
@@ -114,6 +126,9 @@ fn security(of: &Pod, spec: &PodSpec, container: &Container, image_user: Option<
         return Err(format!("{problem} (pod: {:?}, container: {})", full_name(of), container.name));
     }
     let capabilities = own.capabilities.clone().unwrap_or_default();
+    let seccomp = own.seccomp_profile.clone().or(pod.seccomp_profile);
+    let armor = |of: Option<AppArmorProfile>| of.map(|of| profile(&of.type_, of.localhost_profile));
+    let apparmor = armor(own.app_armor_profile.clone()).or_else(|| annotated(of, container));
     Ok(SecuritySpec {
         user: match (user, group) {
             (Some(user), Some(group)) => Some(format!("{user}:{group}")),
@@ -127,6 +142,27 @@ fn security(of: &Pod, spec: &PodSpec, container: &Container, image_user: Option<
         add_capabilities: capabilities.add.unwrap_or_default(),
         drop_capabilities: capabilities.drop.unwrap_or_default(),
         no_new_privileges: own.allow_privilege_escalation == Some(false),
+        host_pid: spec.host_pid == Some(true),
+        host_ipc: spec.host_ipc == Some(true),
+        seccomp: seccomp.map(|of| profile(&of.type_, of.localhost_profile)).unwrap_or_default(),
+        apparmor: apparmor.or_else(|| armor(pod.app_armor_profile)).unwrap_or_default(),
+    })
+}
+
+fn profile(kind: &str, name: Option<String>) -> Profile {
+    match kind {
+        "Unconfined" => Profile::Unconfined,
+        "Localhost" => Profile::Named(name.unwrap_or_default()),
+        _ => Profile::Runtime,
+    }
+}
+
+/// Reads a container's AppArmor profile as manifests from before Kubernetes 1.30 name it.
+fn annotated(pod: &Pod, container: &Container) -> Option<Profile> {
+    let key = format!("container.apparmor.security.beta.kubernetes.io/{}", container.name);
+    Some(match pod.metadata.annotations.as_ref()?.get(&key)?.as_str() {
+        "unconfined" => Profile::Unconfined,
+        other => other.strip_prefix("localhost/").map_or(Profile::Runtime, |name| Profile::Named(name.into())),
     })
 }
 
@@ -262,5 +298,30 @@ mod tests {
         let web = hash_of(json!({"name": "web", "image": "web:1"}));
         assert_eq!(web, hash_of(json!({"name": "web", "image": "web:1", "tty": true})));
         assert_ne!(web, hash_of(json!({"name": "web", "image": "web:2"})));
+    }
+
+    #[test]
+    fn a_sub_path_needs_all_its_variables_and_stays_in_its_volume() {
+        for (expression, why) in [
+            ("$(UNSET)/$(EMPTY)", "missing value for EMPTY, UNSET"),
+            ("a/$(UP)", "unable to provision SubPath `a/..`: must not contain '..'"),
+            ("$(ROOT)", "error SubPath `/tmp` must not be an absolute path"),
+        ] {
+            let env = json!([{"name": "EMPTY"}, {"name": "UP", "value": ".."}, {"name": "ROOT", "value": "/tmp"}]);
+            let mounts = json!([{"name": "v", "mountPath": "/v", "subPathExpr": expression}]);
+            assert_eq!(
+                build(&json!({"containers": [{"name": "web", "env": env, "volumeMounts": mounts}]})).unwrap_err(),
+                why
+            );
+        }
+    }
+
+    #[test]
+    fn a_containers_profile_overrides_the_pods() {
+        let (free, named) = (json!({"type": "Unconfined"}), json!({"type": "Localhost", "localhostProfile": "p"}));
+        let pod = json!({"securityContext": {"seccompProfile": free, "appArmorProfile": free},
+            "containers": [{"name": "web", "securityContext": {"appArmorProfile": named}}]});
+        let security = build(&pod).unwrap().security;
+        assert_eq!((security.seccomp, security.apparmor), (Profile::Unconfined, Profile::Named("p".into())));
     }
 }

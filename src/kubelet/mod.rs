@@ -36,6 +36,7 @@ mod held;
 mod hooks;
 mod image;
 mod launch;
+mod logins;
 pub mod node_status;
 mod observe;
 mod pod;
@@ -82,6 +83,15 @@ pub struct Config {
     pub machine: Machine,
     /// What signs service account tokens for pods; without it, volumes that ask for one are not made.
     pub issuer: Option<Issuer>,
+    /// What the machine's owner has said.
+    pub options: Options,
+}
+
+/// What a machine's owner says about pods.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Options {
+    /// Settings of the kernel that pods may have beyond the safe ones: names, or their beginnings followed by `*`.
+    pub sysctls: Vec<String>,
 }
 
 /// Names of the machine, as `Node.status.nodeInfo` has them; empty if not known.
@@ -292,7 +302,7 @@ impl Kubelet {
         let waiting = |w: &&Worker| !w.admitted && w.dirty && !w.over && w.verdict.is_none() && w.teardown.is_none();
         for uid in self.workers.values().filter(waiting).map(|w| w.pod.uid).collect::<Vec<_>>() {
             let Some(pod) = self.workers[&uid].object.clone() else { continue };
-            let refusal = admission::refusal(view, &self.config.node, &self.workers, &pod);
+            let refusal = admission::refusal(view, &self.config, &self.workers, &pod);
             let Some(worker) = self.workers.get_mut(&uid) else { continue };
             let mut cx = context(now, true, view, &self.config, self.capacity, &mut self.addresses, out);
             worker.admit(&mut cx, refusal);

@@ -46,14 +46,15 @@ pub(super) fn resources(pod: &PodSpec, container: &Container, capacity: Capacity
         nano_cpus: cpu.map(|milli| milli.saturating_mul(1_000_000)),
         // 2 is the kernel's least, and what upstream gives to who asks for nothing.
         cpu_shares: Some(shares.clamp(2, 262_144)),
-        oom_score_adj: Some(oom_score_adj(qos_class(pod), container, capacity)),
+        oom_score_adj: Some(oom_score_adj(pod, container, capacity)),
     }
 }
 
 /// As upstream's `GetContainerOOMScoreAdjust`: the more of the memory a Burstable container asked for, the later
 /// it is killed.
-fn oom_score_adj(class: &str, container: &Container, capacity: Capacity) -> i64 {
-    match class {
+fn oom_score_adj(pod: &PodSpec, container: &Container, capacity: Capacity) -> i64 {
+    match qos_class(pod) {
+        _ if pod.priority_class_name.as_deref() == Some("system-node-critical") => OOM_GUARANTEED,
         "Guaranteed" => OOM_GUARANTEED,
         "BestEffort" => OOM_BEST_EFFORT,
         _ => {
@@ -115,5 +116,7 @@ mod tests {
         let nothing = pod(&json!({}));
         let given = resources(&nothing, &nothing.containers[0], capacity);
         assert_eq!((given.cpu_shares, given.oom_score_adj, given.memory_limit), (Some(2), Some(1000), None));
+        let critical = PodSpec { priority_class_name: Some("system-node-critical".into()), ..nothing };
+        assert_eq!(resources(&critical, &critical.containers[0], capacity).oom_score_adj, Some(-997));
     }
 }

@@ -2,7 +2,9 @@
 
 use std::net::Ipv4Addr;
 
-use k8s_openapi::api::core::v1::{Pod, PodSpec};
+use k8s_openapi::api::core::v1::{Pod, PodSpec, Sysctl};
+
+use crate::object::sysctl;
 
 use super::Config;
 use super::action::{DnsSpec, SandboxSpec, VolumeSpec};
@@ -28,7 +30,15 @@ pub(super) fn sandbox_spec(
     }
     let aliases = spec.host_aliases.iter().flatten();
     host_aliases.extend(aliases.map(|a| (a.ip.clone(), a.hostnames.clone().unwrap_or_default())));
-    SandboxSpec { hostname, address, dns: dns(config, namespace, spec), volumes, host_aliases, held: false }
+    // A pod that an older agent began was not asked about them.
+    let allowed = sysctls(spec).filter(|one| sysctl::is_allowed(&one.name, &config.options.sysctls));
+    let sysctls = allowed.map(|one| (sysctl::dotted(&one.name), one.value.clone())).collect();
+    SandboxSpec { hostname, address, dns: dns(config, namespace, spec), volumes, host_aliases, held: false, sysctls }
+}
+
+/// Lists the settings of the kernel that a pod asks for.
+pub(super) fn sysctls(spec: &PodSpec) -> impl Iterator<Item = &Sysctl> {
+    spec.security_context.iter().flat_map(|context| context.sysctls.iter().flatten())
 }
 
 fn hostname(pod: &Pod, spec: &PodSpec) -> String {

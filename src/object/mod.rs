@@ -39,5 +39,6 @@ pub mod protobuf;
 pub mod quota;
 pub mod raw;
 pub mod schema;
+pub mod sysctl;
 pub mod view;
 pub mod write;

@@ -119,7 +119,7 @@ fn answer(mut stream: UnixStream, reply: &dyn Fn(&str) -> Option<String>) {
 /// Returns how a runtime words that there is no daemon at `socket`, and shows that it answers actions all the same.
 fn down(driver: &DockerDriver, socket: &Path) -> String {
     let pod = PodRef { namespace: "contract".into(), name: "liar".into(), uid: Uid::derived(&[b"liar"]) };
-    let step = Step::PullImage { image: "x".into(), always: false, never: false };
+    let step = Step::PullImage { image: "x".into(), always: false, never: false, logins: vec![] };
     // Which of the two is told first is open: the runtime looks for its daemon while it acts.
     let of_a_pod = |seen: &Observation| matches!(seen, Observation::Pod { .. });
     let answer = observe(driver, socket, |docker| docker.act(Action { pod, step }), of_a_pod);
@@ -147,6 +147,7 @@ fn observe(
         bridge: "skbr0".into(),
         pod_range: crate::driver::POD_RANGE.parse().expect("a range"),
         cluster_range: "10.240.0.0/12".parse().expect("a range"),
+        most_processes: None,
         service_range: "10.96.0.0/16".parse().expect("a range"),
     };
     driver.block_on(async {

@@ -81,6 +81,7 @@ pub fn config_of(member: &Member, key: SigningKey, incarnation: u64, seed: [u8; 
             port: 6443,
             machine: kubelet::Machine::default(),
             issuer: Some(Issuer::new(key)),
+            options: kubelet::Options::default(),
         },
         routing: routing::Config { node: name, cluster_domain: "cluster.local".into(), service_range },
     }

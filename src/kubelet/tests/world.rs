@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::ids::{Revision, Uid};
 use crate::kubelet::action::DnsSpec;
-use crate::kubelet::{Config, Machine};
+use crate::kubelet::{Config, Machine, Options};
 use crate::object::Key;
 use crate::store::{Entry, Snapshot};
 use crate::time::{Mono, Now, Wall};
@@ -37,6 +37,7 @@ pub fn config() -> Config {
         port: 6443,
         machine: Machine::default(),
         issuer: Some(Issuer::new(SigningKey::from_bytes(&[1; 32]))),
+        options: Options::default(),
     }
 }
 

@@ -117,7 +117,7 @@ fn a_pod_starts_exits_restarts_stops_and_goes(driver: &mut dyn Driver) {
 
     let first = Behaviour::Exit { code: 3, message: "no more wool".into() };
     let image = pod.driver.program(&first).image;
-    pod.act(Step::PullImage { image: image.clone(), always: false, never: false });
+    pod.act(Step::PullImage { image: image.clone(), always: false, never: false, logins: vec![] });
     let size = pod.expect("ImageReady", |e| match e {
         PodEvent::ImageReady { image: i, pulled_in: None, size, .. } if *i == image => Some(*size),
         _ => None,
@@ -170,7 +170,7 @@ fn images_that_are_not_to_be_had_say_why(driver: &mut dyn Driver) {
         (absent, false, ImageError::PullFailed),
         ("No Such/IMAGE::", false, ImageError::InvalidName),
     ] {
-        pod.act(Step::PullImage { image: image.into(), always: false, never });
+        pod.act(Step::PullImage { image: image.into(), always: false, never, logins: vec![] });
         let (kind, message) = pod.expect("ImageFailed", |e| match e {
             PodEvent::ImageFailed { image: i, kind, message } if i == image => Some((*kind, message.clone())),
             _ => None,

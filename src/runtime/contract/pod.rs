@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::ids::Uid;
 use crate::kubelet::action::{
     Action, ContainerSpec, DnsSpec, Exit, ListedPod, ListedSandbox, Observation, PodEvent, PodRef, ProbeHandler,
-    ProbeId, ProbeKind, ProbeSpec, ResourceSpec, SandboxSpec, SecuritySpec, Step, VolumeSpec,
+    ProbeId, ProbeKind, ProbeSpec, SandboxSpec, Step, VolumeSpec,
 };
 use crate::time::Wall;
 
@@ -103,8 +103,7 @@ impl<'a, D: Driver + ?Sized> Pod<'a, D> {
                 options: vec!["ndots:5".into()],
             },
             volumes: self.plan.volumes.clone(),
-            host_aliases: vec![],
-            held: false,
+            ..SandboxSpec::default()
         }
     }
 
@@ -140,19 +139,8 @@ impl<'a, D: Driver + ?Sized> Pod<'a, D> {
             hash: format!("hash-{name}"),
             image: program.image,
             command: program.command,
-            args: vec![],
-            working_dir: None,
-            env: vec![],
-            mounts: vec![],
-            resources: ResourceSpec::default(),
-            security: SecuritySpec::default(),
-            stdin: false,
-            stdin_once: false,
-            tty: false,
             termination_message_path: "/dev/termination-log".into(),
-            held: false,
-            sees_data: false,
-            processes: None,
+            ..ContainerSpec::default()
         }
     }
 

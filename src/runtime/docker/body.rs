@@ -50,6 +50,7 @@ pub fn sandbox(node: &str, pod: &PodRef, spec: &SandboxSpec, image: &str) -> Con
     let host = HostConfig {
         network_mode: Some(if spec.address.is_some() { "none" } else { "host" }.into()),
         ipc_mode: Some("shareable".into()),
+        sysctls: Some(spec.sysctls.iter().cloned().collect()),
         cpu_shares: Some(2),
         // The last to be killed for memory: with it the whole pod goes.
         oom_score_adj: Some(-998),
@@ -85,6 +86,7 @@ pub fn container(
     labels.insert(labels::ATTEMPT.into(), spec.attempt.to_string());
     labels.insert(labels::HASH.into(), spec.hash.clone());
     labels.insert(labels::TERMINATION_MESSAGE_PATH.into(), spec.termination_message_path.clone());
+    labels.extend(spec.message_from_log.then(|| (labels::MESSAGE_FROM_LOG.into(), "true".into())));
     // With an entry point given, Docker forgets the image's command, as Kubernetes wants it.
     let given = |words: &[String]| (!words.is_empty()).then(|| words.to_vec());
     ContainerCreateBody {
@@ -108,12 +110,13 @@ pub fn container(
 fn container_host(spec: &ContainerSpec, sandbox: &str, mounts: Vec<Mount>) -> HostConfig {
     let (resources, security) = (&spec.resources, &spec.security);
     let join = Some(format!("container:{sandbox}"));
+    let of_host = |wanted: bool| wanted.then(|| "host".to_owned());
     let memory = resources.memory_limit.map(|bytes| bytes.max(LEAST_MEMORY));
     let log = HashMap::from([("max-size".into(), "10m".into()), ("max-file".into(), "2".into())]);
     HostConfig {
         network_mode: join.clone(),
-        ipc_mode: join,
-        pid_mode: spec.processes.as_ref().map(|id| format!("container:{id}")),
+        ipc_mode: of_host(security.host_ipc).or(join),
+        pid_mode: of_host(security.host_pid).or(spec.processes.as_ref().map(|id| format!("container:{id}"))),
         mounts: Some(mounts),
         memory,
         // As much as memory alone: no swap.
@@ -193,20 +196,8 @@ mod tests {
             attempt: 3,
             hash: "h".into(),
             image: "nginx:1".into(),
-            command: vec![],
-            args: vec![],
-            working_dir: None,
-            env: vec![],
-            mounts: vec![],
-            resources: ResourceSpec::default(),
-            security: SecuritySpec::default(),
-            stdin: false,
-            stdin_once: false,
-            tty: false,
             termination_message_path: "/dev/termination-log".into(),
-            held: false,
-            sees_data: false,
-            processes: None,
+            ..ContainerSpec::default()
         }
     }
 
@@ -250,7 +241,7 @@ mod tests {
             add_capabilities: words(&["NET_ADMIN"]),
             drop_capabilities: words(&["ALL"]),
             no_new_privileges: true,
-            privileged: false,
+            ..SecuritySpec::default()
         };
         let body = container("n", &pod(), &ContainerSpec { resources, security, ..spec() }, "s", vec![]);
         assert_eq!(body.user.as_deref(), Some("1000:2000"));

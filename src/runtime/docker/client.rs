@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::path::Path;
 use std::time::Duration;
 
+use bollard::auth::DockerCredentials;
 use bollard::models::{
     ContainerCreateBody, ContainerInspectResponse, ContainerStatsResponse, ContainerSummary, EventMessage,
     ImageInspect, SystemInfo,
@@ -17,12 +18,13 @@ use futures_util::stream::BoxStream;
 use futures_util::{Stream, StreamExt};
 
 use crate::handle::Streams;
+use crate::kubelet::action::Login;
 
 use super::error::Error;
 use super::hijack::{self, Hijacked};
 
 /// Whatever only looks something up.
-const LOOK: Duration = Duration::from_secs(10);
+pub const LOOK: Duration = Duration::from_secs(10);
 /// Whatever makes or starts something: tens of starts may be in front of it on a small machine.
 const MAKE: Duration = Duration::from_secs(120);
 /// An image pull that shows no progress for so long has failed.
@@ -42,7 +44,8 @@ impl Client {
         // Limits are ours, call by call; the library's own would cut long stops.
         let day = 24 * 60 * 60;
         let docker = bollard::Docker::connect_with_unix(&name, day, bollard::API_DEFAULT_VERSION)
-            .map_err(|e| Error::sort(&name, e))?;
+            .map_err(|e| Error::sort(&name, e))?
+            .with_request_modifier(url_safe_login);
         let docker = match tokio::time::timeout(LOOK, docker.negotiate_version()).await {
             Ok(docker) => docker.map_err(|e| Error::sort(&name, e))?,
             Err(_) => {
@@ -145,9 +148,14 @@ impl Client {
     }
 
     /// Pulls an image; `reference` has a tag or a digest.
-    pub async fn pull(&self, reference: &str) -> Result<(), Error> {
+    pub async fn pull(&self, reference: &str, login: Option<&Login>) -> Result<(), Error> {
         let options = CreateImageOptionsBuilder::default().from_image(reference).build();
-        self.drain(self.docker.create_image(Some(options), None, None)).await
+        let credentials = login.cloned().map(|Login { user, password }| DockerCredentials {
+            username: Some(user),
+            password: Some(password),
+            ..DockerCredentials::default()
+        });
+        self.drain(self.docker.create_image(Some(options), None, credentials)).await
     }
 
     /// Makes an image of a root file system in a tar archive.
@@ -263,4 +271,15 @@ impl Client {
             Err(_) => Err(Error::Late { what, limit }),
         }
     }
+}
+
+/// bollard writes a login in base64's standard alphabet, and the daemon reads the one for URLs: it would pull as nobody for some
+/// passwords with `?`, `>` or `~`.
+fn url_safe_login<B>(mut request: hyper::Request<B>) -> hyper::Request<B> {
+    if let Some(login) = request.headers_mut().get_mut("x-registry-auth")
+        && let Ok(safe) = login.to_str().unwrap_or_default().replace('+', "-").replace('/', "_").parse()
+    {
+        *login = safe;
+    }
+    request
 }

@@ -9,7 +9,7 @@ use crate::kubelet::action::{ContainerSpec, Exit, PodEvent, PodRef, labels};
 
 use super::client::Client;
 use super::error::Error;
-use super::{Engine, blocking, body, host_paths, mounts, now, wall, worker};
+use super::{Engine, blocking, body, host_paths, logs, mounts, now, wall, worker};
 
 /// A container that did not start: whether it was made, and why.
 struct Failed {
@@ -66,7 +66,8 @@ impl Engine {
         let sandbox = sandbox.ok_or_else(|| Error::Files("the pod has no sandbox".into()))?;
         let mounts = self.mounts(pod, &spec).await?;
         let name = body::container_name(pod, &spec.name, spec.attempt);
-        let body = self.found(pod, spec.held, body::container(&self.config.node, pod, &spec, &sandbox, mounts));
+        let mut body = self.found(pod, spec.held, body::container(&self.config.node, pod, &spec, &sandbox, mounts));
+        self.confine(&spec.security, body.host_config.get_or_insert_default()).await?;
 
         let _permit = self.starts.acquire().await.expect("nobody closes the semaphore");
         let mut tries = NAME_TRIES;
@@ -291,8 +292,11 @@ impl Engine {
     pub(super) async fn exit(&self, pod: &PodRef, found: &ContainerInspectResponse) -> Exit {
         let (folder, attempt) = (self.folder(pod.uid), attempt_of(found));
         let name = label_of(found, labels::CONTAINER_NAME).unwrap_or_default().to_owned();
-        let message = blocking(move || Ok(folder.read_message(&name, attempt))).await.unwrap_or_default();
+        let mut message = blocking(move || Ok(folder.read_message(&name, attempt))).await.unwrap_or_default();
         let state = state_of(found);
+        if message.is_empty() && state.exit_code != Some(0) && label_of(found, labels::MESSAGE_FROM_LOG).is_some() {
+            message = logs::last_words(self, found.id.as_deref().unwrap_or_default()).await.unwrap_or_default();
+        }
         let started = wall(state.started_at.as_deref());
         Exit {
             code: state.exit_code.and_then(|code| i32::try_from(code).ok()).unwrap_or(-1),

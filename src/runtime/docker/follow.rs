@@ -107,6 +107,8 @@ impl Session<'_> {
         let client = Client::connect(&engine.config.socket).await?;
         let info = client.info().await?;
         engine.systemd.store(info.cgroup_driver == Some(SystemInfoCgroupDriverEnum::SYSTEMD), Ordering::Relaxed);
+        let apparmor = info.security_options.iter().flatten().any(|option| option.starts_with("name=apparmor"));
+        engine.apparmor.store(apparmor, Ordering::Relaxed);
         self.info = describe(info);
         *lock(&engine.client) = Ok(client.clone());
         if let Err(error) = engine.ensure_network().await {

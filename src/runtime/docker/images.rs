@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use bollard::models::ImageInspect;
 
-use crate::kubelet::action::{ImageError, PodEvent};
+use crate::kubelet::action::{ImageError, Login, PodEvent};
 
 use super::client::Client;
 use super::error::Error;
@@ -35,7 +35,13 @@ fn pause_archive() -> Result<Vec<u8>, Error> {
 }
 
 /// Makes sure that `image` is there and says so, or why not.
-pub async fn ensure(client: Result<Client, Error>, image: &str, always: bool, never: bool) -> PodEvent {
+pub async fn ensure(
+    client: Result<Client, Error>,
+    image: &str,
+    always: bool,
+    never: bool,
+    logins: &[Login],
+) -> PodEvent {
     let failed = |kind, message| PodEvent::ImageFailed { image: image.into(), kind, message };
     let Some(reference) = normal(image) else {
         let message = format!(
@@ -43,7 +49,7 @@ pub async fn ensure(client: Result<Client, Error>, image: &str, always: bool, ne
         );
         return failed(ImageError::InvalidName, message);
     };
-    match look_or_pull(client, &reference, always, never).await {
+    match look_or_pull(client, &reference, always, never, logins).await {
         Ok(Some((Found { id, size, user }, pulled_in))) => {
             PodEvent::ImageReady { image: image.into(), id, pulled_in, size, user }
         }
@@ -69,6 +75,7 @@ async fn look_or_pull(
     reference: &str,
     always: bool,
     never: bool,
+    logins: &[Login],
 ) -> Result<Option<(Found, Option<Duration>)>, Error> {
     let client = client?;
     if never || !always {
@@ -80,9 +87,20 @@ async fn look_or_pull(
         }
     }
     let began = Instant::now();
-    client.pull(reference).await?;
+    pull(&client, reference, logins).await?;
     let pulled_in = Some(began.elapsed());
     Ok(Some((look(&client, reference).await?, pulled_in)))
+}
+
+/// Pulls as one user after the other. The error is the first one's, who is the most likely to be meant.
+async fn pull(client: &Client, reference: &str, logins: &[Login]) -> Result<(), Error> {
+    let Err(first) = client.pull(reference, logins.first()).await else { return Ok(()) };
+    for login in logins.iter().skip(1) {
+        if client.pull(reference, Some(login)).await.is_ok() {
+            return Ok(());
+        }
+    }
+    Err(first)
 }
 
 async fn look(client: &Client, reference: &str) -> Result<Found, Error> {

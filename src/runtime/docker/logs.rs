@@ -5,12 +5,13 @@ use std::sync::Arc;
 use bollard::query_parameters::{LogsOptions, LogsOptionsBuilder};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use futures_util::{Stream, StreamExt, stream};
+use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 
 use crate::handle::{LogOptions, LogStream};
 use crate::kubelet::action::labels;
 
 use super::Engine;
+use super::client::LOOK;
 use super::container::label_of;
 
 /// Opens the log of a container of ours.
@@ -28,6 +29,19 @@ pub fn open(
         let pieces = client.logs(&container, query(options)).map(|piece| piece.map_err(|e| e.to_string()));
         Ok(limited(pieces, options.limit_bytes).boxed())
     })
+}
+
+/// Returns the end of a container's log, as much as Kubernetes takes for a termination message: 80 lines, and 2,048 bytes of them.
+pub async fn last_words(engine: &Engine, container: &str) -> Option<String> {
+    let options = LogOptions { tail_lines: Some(80), ..LogOptions::default() };
+    let pieces = engine.client().ok()?.logs(container, query(options));
+    let end = pieces.try_fold(Vec::new(), |mut end, piece| {
+        end.extend_from_slice(&piece);
+        end.drain(..end.len().saturating_sub(2_048));
+        std::future::ready(Ok(end))
+    });
+    let end = tokio::time::timeout(LOOK, end).await.ok()?.ok()?;
+    Some(String::from_utf8_lossy(&end).into_owned())
 }
 
 fn query(options: LogOptions) -> LogsOptions {

@@ -11,6 +11,7 @@
 mod beneath;
 mod body;
 mod client;
+mod confine;
 mod container;
 mod error;
 mod files;
@@ -84,6 +85,8 @@ pub struct Config {
     pub cluster_range: Ipv4Net,
     /// Virtual addresses of Services: traffic to them keeps the pod's own address too.
     pub service_range: Ipv4Net,
+    /// The most processes and threads of a container; `None` and 0 for no limit.
+    pub most_processes: Option<u32>,
 }
 
 /// The Docker runtime.
@@ -114,6 +117,7 @@ impl Docker {
             doubtful: AtomicBool::new(false),
             network_ready: AtomicBool::new(false),
             systemd: AtomicBool::new(false),
+            apparmor: AtomicBool::new(false),
             oom_score_floor: AtomicBool::new(false),
             meter: tokio::sync::Mutex::default(),
         };
@@ -173,6 +177,8 @@ struct Engine {
     network_ready: AtomicBool,
     /// The daemon has systemd make cgroups.
     systemd: AtomicBool,
+    /// The daemon has AppArmor confine containers.
+    apparmor: AtomicBool,
     /// The daemon may not lower oom scores (it lacks CAP_SYS_RESOURCE).
     oom_score_floor: AtomicBool,
     /// What was measured last.

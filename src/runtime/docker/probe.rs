@@ -140,6 +140,7 @@ mod tests {
         let port = listener.local_addr().unwrap().port();
         let (out, mut told) = mpsc::channel(4);
         let config = Config {
+            most_processes: None,
             socket: "/nonexistent/docker.sock".into(),
             folder: "unused".into(),
             node: "n1".into(),

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 use crate::ids::Uid;
-use crate::kubelet::action::{Action, ImageError, PodEvent, PodRef, Step};
+use crate::kubelet::action::{Action, ImageError, Login, PodEvent, PodRef, Step};
 
 use super::error::Error;
 use super::{Engine, blocking, images, lock, probe};
@@ -101,7 +101,7 @@ async fn perform(engine: &Engine, pod: &PodRef, step: Step) {
     engine.with_pod(pod.uid, |known| known.gone = false);
     let event = match step {
         Step::CreateSandbox(spec) => engine.create_sandbox(pod, spec).await,
-        Step::PullImage { image, always, never } => pull(engine, pod.uid, image, always, never).await,
+        Step::PullImage { image, always, never, logins } => pull(engine, pod.uid, image, always, never, &logins).await,
         Step::StartContainer(spec) => return engine.start_container(pod, spec).await,
         Step::StopContainer { id, name, grace } => engine.stop_container(pod, id, name, grace).await,
         Step::RemoveContainer { id } => engine.remove_container(pod, id).await,
@@ -127,10 +127,10 @@ async fn perform(engine: &Engine, pod: &PodRef, step: Step) {
     engine.report(pod, event).await;
 }
 
-async fn pull(engine: &Engine, uid: Uid, image: String, always: bool, never: bool) -> PodEvent {
+async fn pull(engine: &Engine, uid: Uid, image: String, always: bool, never: bool, logins: &[Login]) -> PodEvent {
     let cut = CancellationToken::new();
     engine.with_pod(uid, |known| known.pulling = Some(cut.clone()));
-    let event = cut.run_until_cancelled(images::ensure(engine.client(), &image, always, never)).await;
+    let event = cut.run_until_cancelled(images::ensure(engine.client(), &image, always, never, logins)).await;
     engine.with_pod(uid, |known| known.pulling = None);
     event.unwrap_or_else(|| {
         let message = "the pull was cut short: the pod goes".into();

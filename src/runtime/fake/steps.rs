@@ -31,7 +31,7 @@ impl FakeRuntime {
                 self.wait(self.knobs.hang_for)
             }
             Step::CreateSandbox(_) | Step::StartContainer(_) => self.soon(self.knobs.start),
-            Step::PullImage { image, always, never } if !never && (*always || !self.is_local(image)) => {
+            Step::PullImage { image, always, never, .. } if !never && (*always || !self.is_local(image)) => {
                 self.soon(self.knobs.pull)
             }
             Step::StopContainer { id, grace, .. } => {
@@ -121,7 +121,7 @@ impl FakeRuntime {
     pub(super) fn carry_out(&mut self, pod: &PodRef, step: Step) -> Vec<PodEvent> {
         match step {
             Step::CreateSandbox(spec) => self.create_sandbox(pod, spec),
-            Step::PullImage { image, always, never } => vec![self.pull(image, always, never)],
+            Step::PullImage { image, always, never, .. } => vec![self.pull(image, always, never)],
             Step::StartContainer(spec) => vec![self.start_container(pod, &spec)],
             Step::StopContainer { id, name, .. } => vec![self.stop_container(id, name)],
             Step::RemoveContainer { id } => {

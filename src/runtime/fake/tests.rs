@@ -106,7 +106,12 @@ fn the_same_seed_tells_the_same_story() {
             name: "web".into(),
             uid: crate::ids::Uid([7; 16]),
         };
-        let pull = crate::kubelet::action::Step::PullImage { image: "web:1".into(), always: true, never: false };
+        let pull = crate::kubelet::action::Step::PullImage {
+            image: "web:1".into(),
+            always: true,
+            never: false,
+            logins: vec![],
+        };
         for _ in 0..20 {
             driver.act(Action { pod: pod.clone(), step: pull.clone() });
         }

@@ -4,25 +4,9 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::{Breach, Pod, containers, plural, quoted, setters, text};
+use crate::object::sysctl;
 
-/// The sysctls that a pod may set, and the first version that lets it.
-const SYSCTLS: [(&str, u64); 14] = [
-    ("kernel.shm_rmid_forced", 0),
-    ("net.ipv4.ip_local_port_range", 0),
-    ("net.ipv4.tcp_syncookies", 0),
-    ("net.ipv4.ping_group_range", 0),
-    ("net.ipv4.ip_unprivileged_port_start", 0),
-    ("net.ipv4.ip_local_reserved_ports", 27),
-    ("net.ipv4.tcp_keepalive_time", 29),
-    ("net.ipv4.tcp_fin_timeout", 29),
-    ("net.ipv4.tcp_keepalive_intvl", 29),
-    ("net.ipv4.tcp_keepalive_probes", 29),
-    ("net.ipv4.tcp_rmem", 32),
-    ("net.ipv4.tcp_wmem", 32),
-    ("net.ipv4.tcp_slow_start_after_idle", 37),
-    ("net.ipv4.tcp_notsent_lowat", 37),
-];
+use super::{Breach, Pod, containers, plural, quoted, setters, text};
 
 /// The types of SELinux that a pod may name, and the first version that lets it.
 const SE_LINUX_TYPES: [(&str, u64); 5] =
@@ -161,6 +145,6 @@ pub(super) fn seccomp_given(pod: &Pod<'_>, _: u64) -> Option<Breach> {
 
 pub(super) fn sysctls(pod: &Pod<'_>, minor: u64) -> Option<Breach> {
     let set = pod.spec["securityContext"]["sysctls"].as_array().into_iter().flatten().map(|s| text(&s["name"]));
-    let bad: Vec<_> = set.filter(|name| !lets(&SYSCTLS, name, minor)).collect();
+    let bad: Vec<_> = set.filter(|name| !lets(&sysctl::SAFE, name, minor)).collect();
     (!bad.is_empty()).then(|| Breach { reason: "forbidden sysctls", detail: bad.join(", ") })
 }

@@ -190,6 +190,7 @@ fn devices(devices: &Field<'_>, volumes: &Volumes, causes: &mut Causes) {
 fn security(context: &Field<'_>, causes: &mut Causes) {
     user_id(&context.child("runAsUser"), causes);
     user_id(&context.child("runAsGroup"), causes);
+    super::kernel::profiles(context, causes);
     let escalation = context.child("allowPrivilegeEscalation");
     if escalation.value == &serde_json::Value::Bool(false) {
         if context.child("privileged").is_true() {

@@ -4,6 +4,7 @@ mod container;
 mod env;
 mod ephemeral;
 mod handler;
+mod kernel;
 mod placement;
 mod resources;
 mod status;
@@ -74,6 +75,7 @@ fn pod_spec(spec: &Field<'_>, is_pod: bool, causes: &mut Causes) {
     dns(spec, causes);
     meta::labels(&spec.child("nodeSelector"), causes);
     security(&spec.child("securityContext"), causes);
+    kernel::of_pod(spec, causes);
     placement::affinity(&spec.child("affinity"), causes);
     placement::gates(&spec.child("schedulingGates"), causes);
     placement::spread(&spec.child("topologySpreadConstraints"), causes);

@@ -1,0 +1,133 @@
+//! As whom an image is pulled: the entries of a pod's `imagePullSecrets` that are for the image's registry.
+
+use std::cmp::Reverse;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
+use k8s_openapi::api::core::v1::{Pod, Secret};
+use serde_json::Value;
+
+use crate::store::Snapshot;
+
+use super::action::Login;
+use super::env::secret;
+
+/// The registry of images that name none, and its other names.
+const HUB: [&str; 3] = ["docker.io", "index.docker.io", "registry-1.docker.io"];
+
+/// Returns the logins for an image, that of the longest path first, and the names of the Secrets that are not there.
+pub(super) fn logins<'a>(view: &Snapshot, pod: &'a Pod, image: &str) -> (Vec<Login>, Vec<&'a str>) {
+    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+    let named = pod.spec.iter().flat_map(|spec| spec.image_pull_secrets.iter().flatten());
+    let (mut found, mut missing) = (Vec::new(), Vec::new());
+    for name in named.map(|one| one.name.as_str()).filter(|name| !name.is_empty()) {
+        match secret(view, namespace, name) {
+            Some(secret) => found.extend(entries(&secret).into_iter().flatten()),
+            None => missing.push(name),
+        }
+    }
+    found.retain(|(place, _)| is_for(place, image));
+    found.sort_by_key(|(place, _)| Reverse(parts(place).1.len()));
+    (found.into_iter().map(|(_, login)| login).collect(), missing)
+}
+
+/// Reads for which place a Secret has which login, in either of Docker's formats.
+fn entries(secret: &Secret) -> Option<Vec<(String, Login)>> {
+    let read = |key: &str| serde_json::from_slice::<Value>(&secret.data.as_ref()?.get(key)?.0).ok();
+    let all = match secret.type_.as_deref()? {
+        "kubernetes.io/dockerconfigjson" => read(".dockerconfigjson")?.get_mut("auths")?.take(),
+        "kubernetes.io/dockercfg" => read(".dockercfg")?,
+        _ => return None,
+    };
+    Some(all.as_object()?.iter().filter_map(|(place, entry)| Some((place.clone(), login(entry)?))).collect())
+}
+
+fn login(entry: &Value) -> Option<Login> {
+    let Some(both) = entry["auth"].as_str().filter(|both| !both.is_empty()) else {
+        return Some(Login { user: entry["username"].as_str()?.into(), password: entry["password"].as_str()?.into() });
+    };
+    // The command `base64` breaks long lines.
+    let both = both.replace(['\r', '\n', '='], "");
+    let both = String::from_utf8(STANDARD_NO_PAD.decode(both).ok()?).ok()?;
+    both.split_once(':').map(|(user, password)| Login { user: user.into(), password: password.into() })
+}
+
+/// Returns registry and path of a place, which may be the URL of a registry's API.
+fn parts(place: &str) -> (&str, &str) {
+    let place = place.split_once("://").map_or(place, |(_, rest)| rest);
+    let (registry, path) = place.split_once('/').unwrap_or((place, ""));
+    let path = ["v1/", "v2/"].iter().find_map(|api| path.strip_prefix(api)).unwrap_or(path);
+    (canonical(registry), path)
+}
+
+fn canonical(registry: &str) -> &str {
+    if HUB.contains(&registry) { HUB[0] } else { registry }
+}
+
+/// Tells whether an image is at a place: the same port, the same host, in each part of which `*` stands for anything, and a path that
+/// begins alike.
+fn is_for(place: &str, image: &str) -> bool {
+    let is_host =
+        |first: &str| first == "localhost" || first.contains(['.', ':']) || first.contains(char::is_uppercase);
+    let (registry, path) = image.split_once('/').filter(|(first, _)| is_host(first)).unwrap_or((HUB[0], image));
+    let (pattern, prefix) = parts(place);
+    let [(pattern, wanted), (host, port)] =
+        [pattern, canonical(registry)].map(|at| at.split_once(':').unwrap_or((at, "")));
+    let matches = |(pattern, part): (&str, &str)| match pattern.split_once('*') {
+        Some((head, tail)) => part.strip_prefix(head).is_some_and(|rest| rest.ends_with(tail)),
+        None => pattern == part,
+    };
+    wanted == port
+        && path.starts_with(prefix)
+        && pattern.split('.').count() == host.split('.').count()
+        && pattern.split('.').zip(host.split('.')).all(matches)
+}
+
+#[cfg(test)]
+mod tests {
+    use base64::engine::general_purpose::STANDARD;
+    use serde_json::json;
+
+    use super::*;
+    use crate::kubelet::tests::world;
+
+    #[test]
+    fn a_password_goes_to_its_registry_alone() {
+        for (place, image, expected) in [
+            ("https://index.docker.io/v1/", "nginx:1", true),
+            ("docker.io", "team/app", true),
+            ("https://index.docker.io/v1/", "r.example/team/app", false),
+            ("r.example", "r.example/app:1", true),
+            ("r.example", "r.example:5000/app", false),
+            ("r.example", "r.example.evil.example/app", false),
+            ("r.example", "r.example:1", false),
+            ("http://r.example:5000/v2/", "r.example:5000/app", true),
+            ("*.r.example", "eu.r.example/app", true),
+            ("*.r.example", "a.b.r.example/app", false),
+            ("r.example/team", "r.example/team/app", true),
+            ("r.example/team", "r.example/other/app", false),
+        ] {
+            assert_eq!(is_for(place, image), expected, "{place} {image}");
+        }
+    }
+
+    #[test]
+    fn both_formats_are_read_and_the_nearest_comes_first() {
+        let secret = |name: &str, format: &str, text: Value| {
+            json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name, "namespace": "shop"},
+                "type": format!("kubernetes.io/{format}"), "data": {format!(".{format}"): STANDARD.encode(text.to_string())}})
+        };
+        let view = world::view(&[
+            secret("new", "dockerconfigjson", json!({"auths": {"r.example": {"auth": STANDARD.encode("all:p:w")}}})),
+            secret("old", "dockercfg", json!({"r.example/team": {"username": "team", "password": "hunter2"}})),
+            secret("odd", "dockerconfigjson", json!([])),
+        ]);
+        let names = ["new", "gone", "old", "odd"].map(|name| json!({"name": name}));
+        let pod = json!({"metadata": {"namespace": "shop"}, "spec": {"containers": [], "imagePullSecrets": names}});
+        let pod = serde_json::from_value(pod).unwrap();
+        let (found, missing) = logins(&view, &pod, "r.example/team/app");
+        let pairs: Vec<_> = found.iter().map(|login| (&*login.user, &*login.password)).collect();
+        assert_eq!((pairs, missing), (vec![("team", "hunter2"), ("all", "p:w")], vec!["gone"]));
+        assert!(!format!("{found:?}").contains("hunter2"));
+    }
+}

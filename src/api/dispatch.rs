@@ -190,13 +190,15 @@ impl Api {
     async fn subresource(&self, key: Key, subresource: Subresource, call: Call) -> Result<Response<Body>, Status> {
         match (subresource, &call.head.method) {
             (Subresource::Proxy, _) => proxied::pass(self, &key, call.head, call.body).await,
-            (Subresource::Status | Subresource::Approval | Subresource::EphemeralContainers, &Method::GET) => {
-                read::get(self, &key, &call.head.headers, &call.params).await
-            }
+            (
+                Subresource::Status | Subresource::Approval | Subresource::EphemeralContainers | Subresource::Resize,
+                &Method::GET,
+            ) => read::get(self, &key, &call.head.headers, &call.params).await,
             (Subresource::EphemeralContainers, &Method::PUT | &Method::PATCH) => {
                 write::change(self, &key, Part::EphemeralContainers, call).await
             }
             (Subresource::Status, &Method::PUT | &Method::PATCH) => write::change(self, &key, Part::Status, call).await,
+            (Subresource::Resize, &Method::PUT | &Method::PATCH) => write::change(self, &key, Part::Resize, call).await,
             (Subresource::Eviction, &Method::POST) => evict::evict(self, &key, call).await,
             (Subresource::Approval, &Method::PUT | &Method::PATCH) => {
                 write::change(self, &key, Part::Approval, call).await

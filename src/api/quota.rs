@@ -39,10 +39,12 @@ impl Api {
     /// # Errors
     /// 403, in upstream's words.
     pub(super) fn limit(&self, asked: &Proposed<'_>, objects: Objects<'_>) -> Result<(), Status> {
-        if asked.part != Part::Spec || !limits::concern(asked.key.kind) {
+        if !matches!(asked.part, Part::Spec | Part::Resize) || !limits::concern(asked.key.kind) {
             return Ok(());
         }
-        let breach = |range: LimitRange| limits::breach(&range, asked.key.kind, objects.new, objects.old);
+        // A pod that is resized is held to them as a new one.
+        let old = if asked.part == Part::Resize { &Value::Null } else { objects.old };
+        let breach = |range: LimitRange| limits::breach(&range, asked.key.kind, objects.new, old);
         self.ranges(asked).into_iter().find_map(breach).map_or(Ok(()), |why| Err(Status::forbidden(asked.key, &why)))
     }
 
@@ -59,9 +61,11 @@ impl Api {
     pub(super) async fn charge(&self, asked: &Proposed<'_>, objects: Objects<'_>) -> Result<Option<Uid>, Status> {
         let (kind, view) = (asked.key.kind.stored(), self.handle.snapshot());
         let grows = !objects.old.is_null();
-        // What a pod takes is settled when it is made.
+        // What a pod takes is settled when it is made or resized.
         let counts = is_counted(kind) && !(grows && (*kind == POD || !may_grow(kind)));
-        if asked.part != Part::Spec || !counts || view.tally(&asked.key.namespace).is_none() {
+        if !(asked.part == Part::Resize || asked.part == Part::Spec && counts)
+            || view.tally(&asked.key.namespace).is_none()
+        {
             return Ok(None);
         }
         let (cost, before) =

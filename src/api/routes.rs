@@ -199,6 +199,7 @@ fn subresource(name: &str) -> Option<Subresource> {
         "portforward" => Some(Subresource::PortForward),
         "eviction" => Some(Subresource::Eviction),
         "ephemeralcontainers" => Some(Subresource::EphemeralContainers),
+        "resize" => Some(Subresource::Resize),
         "proxy" => Some(Subresource::Proxy),
         "token" => Some(Subresource::Token),
         _ => None,
@@ -218,6 +219,7 @@ pub fn subresource_name(subresource: Subresource) -> &'static str {
         Subresource::PortForward => "portforward",
         Subresource::Eviction => "eviction",
         Subresource::EphemeralContainers => "ephemeralcontainers",
+        Subresource::Resize => "resize",
         Subresource::Proxy => "proxy",
         Subresource::Token => "token",
     }

@@ -61,6 +61,13 @@ pub enum Step {
         /// How long it may take.
         grace: Duration,
     },
+    /// Give a running container other limits. Answer: `ContainerResized`.
+    ResizeContainer {
+        /// The runtime's id.
+        id: String,
+        /// The limits.
+        resources: ResourceSpec,
+    },
     /// Forget an exited container and its logs. Answer: `ContainerRemoved`.
     RemoveContainer {
         /// The runtime's id.
@@ -547,6 +554,8 @@ pub enum PodEvent {
         /// How.
         exit: Exit,
     },
+    /// A container has the limits that were asked for, or the runtime says why not.
+    ContainerResized(Result<(), String>),
     /// A container is gone.
     ContainerRemoved {
         /// The runtime's id.

@@ -11,6 +11,7 @@ use crate::store::Snapshot;
 
 use super::Config;
 use super::pod::Worker;
+use super::resources::Capacity;
 use super::sandbox::sysctls;
 
 /// Why a pod is refused, as upstream words it: reason and message.
@@ -31,13 +32,39 @@ pub(super) fn refusal(view: &Snapshot, config: &Config, workers: &BTreeMap<Uid, 
     if allocatable.is_empty() {
         return None;
     }
-    let mut usage = Usage::default();
-    for spec in workers.values().filter(|worker| worker.takes_room()).filter_map(Worker::spec) {
-        usage.add(&fit::requests(spec), &fit::host_ports(spec));
-    }
+    let usage = usage_of(workers.values());
     let misfit = fit::misfits(pod, &node, &usage).into_iter().next()?;
     let requested = pod.spec.as_ref().map(fit::requests).unwrap_or_default();
     Some(worded(&misfit, &requested, &usage, &allocatable))
+}
+
+/// Decides whether a pod that runs can have what its spec asks for now: never, or not beside the others.
+pub(super) fn resize_refusal(capacity: Capacity, workers: &BTreeMap<Uid, Worker>, uid: Uid) -> Option<Refusal> {
+    let worker = workers.get(&uid)?;
+    let (asked, has) = (fit::requests(worker.spec()?), fit::requests(&*worker.allocated()?));
+    let others = usage_of(workers.values().filter(|other| other.pod.uid != uid)).requested;
+    let all =
+        [("cpu", i64::from(capacity.cpus) * 1_000), ("memory", i64::try_from(capacity.memory).unwrap_or(i64::MAX))];
+    let refusals = all.into_iter().filter_map(|(name, all)| {
+        let [asked, has, used] =
+            [&asked, &has, &others].map(|of| shown(name, of.get(name).copied().unwrap_or_default()));
+        if asked > all {
+            return Some((
+                "Infeasible",
+                format!("Node didn't have enough capacity: {name}, requested: {asked}, capacity: {all}"),
+            ));
+        }
+        (asked > has && asked > all - used).then(|| ("Deferred", short(name, asked, used, all).1))
+    });
+    refusals.max_by_key(|(reason, _)| *reason == "Infeasible")
+}
+
+fn usage_of<'a>(workers: impl Iterator<Item = &'a Worker>) -> Usage {
+    let mut usage = Usage::default();
+    for spec in workers.filter(|worker| worker.takes_room()).filter_map(Worker::allocated) {
+        usage.add(&fit::requests(&spec), &fit::host_ports(&spec));
+    }
+    usage
 }
 
 fn ready() -> NodeCondition {

@@ -27,6 +27,7 @@ impl Worker {
         }
         if let Some(seed) = self.seed.take() {
             self.recall(cx, &seed);
+            self.look_at_size();
         }
     }
 
@@ -53,6 +54,11 @@ fn recall_slot(slot: &mut Slot, status: &ContainerStatus, now: Now) {
         Some(run) if run.id == id && run.end.is_none() => {
             let (started, ready) = (status.started.unwrap_or(false), status.ready);
             run.probes = Probes::begin(&slot.container, mono_of(run.started, now), started, ready);
+            if status.resources.is_some() {
+                // The spec may have been changed since.
+                run.resources.clone_from(&status.resources);
+                slot.container.resources.clone_from(&status.resources);
+            }
         }
         Some(run) if run.attempt >= attempt => {}
         _ if id.is_empty() && !has_ended(status) => {}

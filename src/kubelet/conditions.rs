@@ -28,6 +28,11 @@ impl Transitions {
         Self(known.collect())
     }
 
+    /// Forgets the conditions that are not there any more.
+    pub fn keep(&mut self, is_there: impl Fn(&str) -> bool) {
+        self.0.retain(|name, _| is_there(name));
+    }
+
     /// Notes a condition's status, and returns since when it is so.
     pub fn since(&mut self, condition: &str, status: &str, now: Wall) -> Time {
         match self.0.get(condition) {

@@ -60,6 +60,7 @@ impl Worker {
         }
         self.condemn_changed(cx);
         self.kill_next(cx)
+            .or_else(|| self.resize_next(cx, spec))
             .or_else(|| self.rewrite_volumes(cx, &pod))
             .or_else(|| self.start_next(cx, &pod, spec))
             .or_else(|| self.tidy())

@@ -41,6 +41,7 @@ pub mod node_status;
 mod observe;
 mod pod;
 mod probes;
+mod resize;
 mod resources;
 mod restart;
 mod sandbox;
@@ -309,6 +310,19 @@ impl Kubelet {
         }
     }
 
+    /// Looks at the pods that ask for other resources than they have.
+    fn resize(&mut self, now: Now, view: &Snapshot, out: &mut Vec<Output>) {
+        let asking = |w: &&Worker| w.resize.asked && w.under_way.is_none() && w.takes_room();
+        for uid in self.workers.values().filter(asking).map(|w| w.pod.uid).collect::<Vec<_>>() {
+            let refusal = admission::resize_refusal(self.capacity, &self.workers, uid);
+            let Some(worker) = self.workers.get_mut(&uid) else { continue };
+            worker.allocate(
+                &mut context(now, true, view, &self.config, self.capacity, &mut self.addresses, out),
+                refusal,
+            );
+        }
+    }
+
     /// Lets every worker act that has reason to; while the runtime is away they only watch.
     fn advance(&mut self, now: Now, view: &Snapshot, out: &mut Vec<Output>) {
         out.extend(self.report.publish(now, view, &self.config, &self.runtime).map(Output::NodeStatus));
@@ -319,6 +333,7 @@ impl Kubelet {
         let up = self.runtime == Runtime::Up;
         if up {
             self.admit(now, view, out);
+            self.resize(now, view, out);
         }
         for worker in self.workers.values_mut().filter(|w| up || w.is_alive()) {
             if worker.dirty || worker.due.is_some_and(|due| due <= now.mono) {

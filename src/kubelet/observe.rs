@@ -62,6 +62,7 @@ impl Worker {
                 self.container_failed(cx, &name, attempt, created, &message);
             }
             PodEvent::ContainerExited { name, id, exit } => self.container_exited(cx, &name, &id, exit),
+            PodEvent::ContainerResized(result) => self.resized(cx, result),
             PodEvent::ContainerRemoved { id } => self.container_removed(cx, &id),
             PodEvent::VolumesWritten => {
                 if let Some(Doing::Volumes(volumes)) = self.settle(|d| matches!(d, Doing::Volumes(_))) {
@@ -157,6 +158,7 @@ impl Worker {
             hash,
             image: slot.container.image.clone().unwrap_or_default(),
             image_id,
+            resources: slot.container.resources.clone(),
             started,
             end: None,
             here: true,

@@ -27,6 +27,7 @@ use super::admission::Refusal;
 use super::conditions::Transitions;
 use super::ephemeral;
 use super::fields::Subject;
+use super::resize::Resize;
 use super::resources::Capacity;
 use super::restart::{Policy, Retry};
 use super::slot::{List, Slot};
@@ -75,6 +76,7 @@ pub(super) struct Worker {
     pub early: Option<(String, Exit)>,
     pub volumes: Volumes,
     pub sandbox_retry: Retry,
+    pub resize: Resize,
     pub teardown: Option<Teardown>,
     /// The status in the view when the pod was seen first: what an earlier agent knew.
     pub seed: Option<PodStatus>,
@@ -118,6 +120,7 @@ pub(super) enum Doing {
     Image { container: String, image: String },
     Start { container: String, attempt: u32, hash: String },
     Stop { id: String, deadline: Mono },
+    Resize { id: String },
     RemoveContainer { id: String },
     EndSandbox,
     Volumes(Vec<VolumeSpec>),
@@ -154,6 +157,7 @@ impl Worker {
             early: None,
             volumes: Volumes::default(),
             sandbox_retry: Retry::new(Duration::from_secs(2), Duration::from_secs(60)),
+            resize: Resize::default(),
             teardown: None,
             seed: None,
             start_time: None,
@@ -217,6 +221,7 @@ impl Worker {
         self.dirty |= before.is_some_and(|old| conditions(&old) != conditions(&pod));
         let terminating = pod.metadata.deletion_timestamp.is_some();
         self.object = Some(Arc::new(pod));
+        self.look_at_size();
         if terminating {
             self.begin_teardown(now, first);
         } else {

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{Container, ContainerStateTerminated};
+use k8s_openapi::api::core::v1::{Container, ContainerStateTerminated, ResourceRequirements};
 
 use crate::time::{Mono, Now, Wall};
 
@@ -72,6 +72,8 @@ pub(super) struct Run {
     pub hash: String,
     pub image: String,
     pub image_id: String,
+    /// What is in effect for it.
+    pub resources: Option<ResourceRequirements>,
     pub started: Wall,
     pub end: Option<End>,
     /// Whether it runs, or ran, in the sandbox that the pod has now.
@@ -161,7 +163,8 @@ impl Slot {
         }
     }
 
-    /// Takes the container's part of a changed manifest; another image starts with a clean slate.
+    /// Takes the container's part of a changed manifest; another image starts with a clean slate. Other resources have to
+    /// be allocated first.
     pub fn update(&mut self, container: Container) {
         let hash = launch::hash(&container);
         if hash != self.hash {
@@ -171,7 +174,7 @@ impl Slot {
             self.retry = Retry::kubernetes();
             self.problem = None;
         }
-        self.container = container;
+        self.container = Container { resources: self.container.resources.take(), ..container };
     }
 
     pub fn name(&self) -> &str {
@@ -349,6 +352,7 @@ fn run_of(listed: &ListedContainer, container: &Container, here: bool, now: Now)
         hash: listed.hash.clone(),
         image: listed.image.clone(),
         image_id: listed.image_id.clone(),
+        resources: container.resources.clone(),
         started,
         end: None,
         here,
@@ -411,6 +415,7 @@ pub(super) fn failed_run(container: &Container, attempt: u32, hash: String, now:
         hash,
         image: container.image.clone().unwrap_or_default(),
         image_id: String::new(),
+        resources: None,
         started: now.wall,
         end: None,
         here: true,

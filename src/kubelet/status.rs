@@ -15,7 +15,15 @@ use super::restart::Policy;
 use super::slot::{Next, Role, Slot, shown_id};
 
 /// Conditions that the kubelet owns; the others are left as they are.
-const OWN: [&str; 5] = ["PodReadyToStartContainers", "Initialized", "Ready", "ContainersReady", "PodScheduled"];
+const OWN: [&str; 7] = [
+    "PodReadyToStartContainers",
+    "Initialized",
+    "Ready",
+    "ContainersReady",
+    "PodScheduled",
+    "PodResizePending",
+    "PodResizeInProgress",
+];
 
 /// Why a pod that must never run twice does not run.
 const NO_LEASE: &str = "WaitingForRunLease";
@@ -143,6 +151,8 @@ impl Worker {
                     Role::Sidecar | Role::Main => slot.ready(),
                     Role::Ephemeral => false,
                 },
+            allocated_resources: slot.container.resources.as_ref().and_then(|r| r.requests.clone()),
+            resources: slot.running().and_then(|run| run.resources.clone()),
             restart_count: i32::try_from(run.map_or(0, |r| r.attempt)).unwrap_or(i32::MAX),
             started: Some(started),
             state: Some(state),
@@ -183,6 +193,14 @@ impl Worker {
                 ..PodCondition::default()
             }),
         ];
+        if let Some((reason, message)) = self.resize.pending.clone() {
+            out.push(self.condition(cx, OWN[5], true, Some((reason.into(), Some(message)))));
+        }
+        if self.slots.iter().any(|slot| !slot.unresized().is_empty()) {
+            let why = self.resize.error.clone().map(|error| ("Error".into(), Some(error)));
+            out.push(self.condition(cx, OWN[6], true, why));
+        }
+        self.transitions.keep(|name| out.iter().any(|condition| condition.type_ == name));
         out.extend(known.filter(|c| !OWN.contains(&c.type_.as_str())).cloned());
         out
     }

@@ -66,6 +66,8 @@ pub enum Subresource {
     PortForward,
     /// `/ephemeralcontainers` of a Pod: containers that are added to look at it.
     EphemeralContainers,
+    /// `/resize` of a Pod: processors and memory of its containers.
+    Resize,
     /// `/eviction` of a Pod: its deletion, if its disruption budget allows that.
     Eviction,
     /// `/proxy/...` of a Pod, Service or Node: HTTP requests that are passed on to it.

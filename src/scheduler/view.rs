@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Node, Pod, PodAffinityTerm, PodSpec};
+use k8s_openapi::api::core::v1::{Node, Pod, PodAffinityTerm, PodSpec, PodStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde::Deserialize;
 
@@ -411,12 +411,7 @@ impl Taken {
             metadata: Ending,
             spec: PodSpec,
             #[serde(default)]
-            status: Begun,
-        }
-        #[derive(Default, Deserialize)]
-        #[serde(default, rename_all = "camelCase")]
-        struct Begun {
-            start_time: Option<Time>,
+            status: PodStatus,
         }
         #[derive(Deserialize)]
         #[serde(rename_all = "camelCase")]
@@ -425,7 +420,10 @@ impl Taken {
             deletion_grace_period_seconds: i64,
         }
         let Specified { metadata, spec, status } = pod.typed()?;
-        let taken = Self::new(&pod.key.namespace, &spec, status.start_time.as_ref());
+        let mut taken = Self::new(&pod.key.namespace, &spec, status.start_time.as_ref());
+        if status.container_statuses.is_some() {
+            taken.requests = fit::requests_while_resized(&spec, &status);
+        }
         Some(Self {
             controller: pod.controller.filter(|_| !pod.terminating),
             leaves: pod.terminating && metadata.deletion_grace_period_seconds <= SHORT,

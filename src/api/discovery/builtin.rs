@@ -199,9 +199,11 @@ pub fn verbs(kind: &Kind) -> &'static [&'static str] {
 
 fn subresource_verbs(subresource: Subresource) -> &'static [&'static str] {
     match subresource {
-        Subresource::Status | Subresource::Scale | Subresource::Approval | Subresource::EphemeralContainers => {
-            &["get", "patch", "update"]
-        }
+        Subresource::Status
+        | Subresource::Scale
+        | Subresource::Approval
+        | Subresource::EphemeralContainers
+        | Subresource::Resize => &["get", "patch", "update"],
         Subresource::Finalize => &["update"],
         Subresource::Log => &["get"],
         Subresource::Eviction => &["create"],

@@ -69,7 +69,7 @@ pub fn change_of(key: Key, part: Part, entry: &Entry, mut object: Value) -> Chan
 /// Answers a write of a part with what that part is.
 pub fn shown(lens: &Lens, part: Part, code: StatusCode, committed: &Committed) -> Response<Body> {
     match part {
-        Part::Spec | Part::Status | Part::Approval | Part::EphemeralContainers | Part::Finalize => {
+        Part::Spec | Part::Status | Part::Approval | Part::EphemeralContainers | Part::Resize | Part::Finalize => {
             lens.object(code, &committed.entry)
         }
         Part::Scale => {

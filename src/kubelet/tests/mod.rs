@@ -10,6 +10,7 @@ mod lifecycle;
 mod looking;
 mod outages;
 mod probing;
+mod resizing;
 mod tokens;
 mod volumes;
 pub mod world;

@@ -107,7 +107,7 @@ pub fn empty_status(kind: &Kind) -> Option<Value> {
 
 /// Computes a pod's quality of service: `Guaranteed` if every container's processor and memory requests equal its
 /// limits, `BestEffort` if none states any, else `Burstable`.
-fn qos_class(pod: &Value) -> &'static str {
+pub fn qos_class(pod: &Value) -> &'static str {
     let lists = ["containers", "initContainers"].map(|list| pod["spec"][list].as_array());
     let (mut any, mut guaranteed) = (false, true);
     for container in lists.into_iter().flatten().flatten() {

@@ -18,7 +18,7 @@ use super::{Kind, kinds};
 
 pub use batch::{CONTROLLER_UID, JOB_NAME, name_pods};
 pub use carry::carry_over;
-pub use core::{empty_status, initial_status};
+pub use core::{empty_status, initial_status, qos_class};
 
 /// Adds to `object` every default of its kind (upstream's `SetDefaults_*`, and what its admission adds for
 /// everybody). Unknown fields are kept; parts that have not the right shape are left for validation to name.

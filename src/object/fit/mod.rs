@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1::{Node, Pod, PodSpec, Taint};
 use super::Quantity;
 
 pub use affinity::{matches_node, only_node, preference};
-pub use resources::{Resources, amounts, limits, requests, scored_requests, without_overhead};
+pub use resources::{Resources, amounts, limits, requests, requests_while_resized, scored_requests, without_overhead};
 pub use taints::{tolerates, untolerated};
 
 /// What is taken on a node.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::{Container, PodSpec};
+use k8s_openapi::api::core::v1::{Container, PodSpec, PodStatus};
 use k8s_openapi::apimachinery::pkg::api::resource;
 
 use super::is_sidecar;
@@ -34,6 +34,21 @@ fn raise(most: &mut Resources, other: &Resources) {
 /// needs beside the sidecars started before it, whichever is more; plus the overhead.
 pub fn requests(spec: &PodSpec) -> Resources {
     requests_with(spec, &|container| stated(container))
+}
+
+/// Returns what a pod takes that is being resized: of what it asks for and what it has the larger, since it may have either. What its
+/// node can never give does not count.
+pub fn requests_while_resized(spec: &PodSpec, status: &PodStatus) -> Resources {
+    let mut conditions = status.conditions.iter().flatten();
+    let never = conditions.any(|c| c.type_ == "PodResizePending" && c.reason.as_deref() == Some("Infeasible"));
+    requests_with(spec, &|container| {
+        let mut statuses = status.container_statuses.iter().chain(&status.init_container_statuses).flatten();
+        let mut has = amounts(statuses.find(|s| s.name == container.name).and_then(|s| s.allocated_resources.as_ref()));
+        if !never {
+            raise(&mut has, &stated(container));
+        }
+        has
+    })
 }
 
 fn stated(container: &Container) -> Resources {

@@ -2,7 +2,8 @@
 
 use super::Kind;
 use super::Subresource::{
-    Approval, Attach, EphemeralContainers, Eviction, Exec, Finalize, Log, PortForward, Proxy, Scale, Status, Token,
+    Approval, Attach, EphemeralContainers, Eviction, Exec, Finalize, Log, PortForward, Proxy, Resize, Scale, Status,
+    Token,
 };
 
 macro_rules! kinds {
@@ -56,7 +57,7 @@ kinds! { stored {
         singular: "persistentvolume", short_names: &["pv"], namespaced: false, subresources: &[Status],
         is_shown_when_deleted: true, is_inert: true, definition: "io.k8s.api.core.v1.PersistentVolume", ..KIND };
     POD = Kind { group: "", version: "v1", kind: "Pod", plural: "pods", singular: "pod", short_names: &["po"],
-        categories: &["all"], subresources: &[Status, Log, Exec, Attach, PortForward, EphemeralContainers, Proxy, Eviction],
+        categories: &["all"], subresources: &[Status, Log, Exec, Attach, PortForward, EphemeralContainers, Resize, Proxy, Eviction],
         is_shown_when_deleted: true,
         since: 1, definition: "io.k8s.api.core.v1.Pod", ..KIND };
     POD_TEMPLATE = Kind { group: "", version: "v1", kind: "PodTemplate", plural: "podtemplates",

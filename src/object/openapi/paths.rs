@@ -35,6 +35,7 @@ pub(super) fn of(kind: &'static Kind, shape: &str) -> Vec<(String, Value)> {
             Subresource::Attach => ("attach", at("Attach")),
             Subresource::PortForward => ("portforward", at("Portforward")),
             Subresource::EphemeralContainers => ("ephemeralcontainers", at("Ephemeralcontainers")),
+            Subresource::Resize => ("resize", at("Resize")),
             Subresource::Eviction => ("eviction", Place { shape: EVICTION, ..at("Eviction") }),
             Subresource::Proxy => ("proxy", at("Proxy")),
             Subresource::Token => ("token", Place { shape: TOKEN, ..at("Token") }),
@@ -49,7 +50,11 @@ pub(super) fn of(kind: &'static Kind, shape: &str) -> Vec<(String, Value)> {
                 vec![("get", connect("Get", &place)), ("post", connect("Post", &place))]
             }
             Subresource::Proxy => METHODS.iter().map(|method| (*method, connect(&capital(method), &place))).collect(),
-            Subresource::Status | Subresource::Scale | Subresource::Approval | Subresource::EphemeralContainers => {
+            Subresource::Status
+            | Subresource::Scale
+            | Subresource::Approval
+            | Subresource::EphemeralContainers
+            | Subresource::Resize => {
                 vec![("get", read(&place)), ("put", replace(&place)), ("patch", patch(&place))]
             }
         };

@@ -173,6 +173,13 @@ pub fn on_ephemeral_containers(new: &Value, old: &Value) -> Vec<Cause> {
     causes.distinct()
 }
 
+/// Judges a change of the resources of a Pod's containers alone.
+pub fn on_resize(new: &Value, old: &Value) -> Vec<Cause> {
+    let mut causes = Causes::default();
+    pod::on_resize(&Field::root(new), &Field::root(old), &mut causes);
+    causes.distinct()
+}
+
 /// The rules that hold for new and changed objects alike, metadata and pods apart.
 fn judge(kind: &'static Kind, root: &Field<'_>, causes: &mut Causes) {
     match kind {

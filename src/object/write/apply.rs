@@ -153,7 +153,7 @@ fn of_part(rules: Rules<'_>, mut config: Value, part: Part) -> Value {
             config = bare(kind, &config);
             config["spec"] = json!({"ephemeralContainers": containers});
         }
-        Part::Spec | Part::Scale | Part::Finalize => {}
+        Part::Spec | Part::Scale | Part::Resize | Part::Finalize => {}
     }
     config
 }

@@ -44,6 +44,8 @@ pub enum Part {
     Scale,
     /// A Pod's ephemeral containers alone (`/ephemeralcontainers`).
     EphemeralContainers,
+    /// The resources of a Pod's containers alone (`/resize`).
+    Resize,
     /// Whether a Namespace waits for what is in it before it goes (`/finalize`).
     Finalize,
 }
@@ -60,6 +62,7 @@ impl Part {
             Self::Approval => "approval",
             Self::Scale => "scale",
             Self::EphemeralContainers => "ephemeralcontainers",
+            Self::Resize => "resize",
             Self::Finalize => "finalize",
         }
     }
@@ -261,6 +264,13 @@ fn changed(rules: Rules<'_>, current: &Value, mut new: Value, part: Part) -> Res
             WriteError::invalid(kind, &after, causes)?;
             Ok(after)
         }
+        Part::Resize => {
+            let mut after = resized(current, &new);
+            rules.complete(&mut after);
+            let causes = rules.on_resize(&after, current);
+            WriteError::invalid(kind, &after, causes)?;
+            Ok(after)
+        }
         Part::EphemeralContainers => {
             let mut after = current.clone();
             let containers = new["spec"].get("ephemeralContainers").cloned();
@@ -273,6 +283,24 @@ fn changed(rules: Rules<'_>, current: &Value, mut new: Value, part: Part) -> Res
             Ok(after)
         }
     }
+}
+
+/// Returns a pod whose containers have the resources that they have in `new`. Other containers than before are taken as they are, to
+/// be refused.
+fn resized(pod: &Value, new: &Value) -> Value {
+    let mut after = pod.clone();
+    for list in ["containers", "initContainers"] {
+        let Some(given) = new["spec"][list].as_array() else { continue };
+        let known = pod["spec"][list].as_array();
+        let sized = given.iter().map(|given| {
+            let mut container =
+                known.into_iter().flatten().find(|c| c["name"] == given["name"]).unwrap_or(given).clone();
+            set(&mut container, "resources", given.get("resources").cloned());
+            container
+        });
+        after["spec"][list] = sized.collect();
+    }
+    after
 }
 
 /// Sets a member of an object, or takes it away.

@@ -152,6 +152,10 @@ impl<'a> Rules<'a> {
         if self.lenient { Vec::new() } else { validation::on_ephemeral_containers(new, old) }
     }
 
+    pub(super) fn on_resize(self, new: &Value, old: &Value) -> Vec<Cause> {
+        if self.lenient { Vec::new() } else { validation::on_resize(new, old) }
+    }
+
     pub(super) fn on_status(self, new: &Value, old: &Value) -> Vec<Cause> {
         if self.lenient {
             return Vec::new();

@@ -4,11 +4,11 @@ use std::collections::HashMap;
 use std::path::Path;
 
 use bollard::models::{
-    ContainerCreateBody, HealthConfig, HostConfig, HostConfigLogConfig, Mount, MountType, RestartPolicy,
-    RestartPolicyNameEnum,
+    ContainerCreateBody, ContainerUpdateBody, HealthConfig, HostConfig, HostConfigLogConfig, Mount, MountType,
+    RestartPolicy, RestartPolicyNameEnum,
 };
 
-use crate::kubelet::action::{ContainerSpec, PodRef, SandboxSpec, labels};
+use crate::kubelet::action::{ContainerSpec, PodRef, ResourceSpec, SandboxSpec, labels};
 use crate::runtime::cgroup_parents;
 
 /// Docker takes no lower limit of memory.
@@ -111,7 +111,7 @@ fn container_host(spec: &ContainerSpec, sandbox: &str, mounts: Vec<Mount>) -> Ho
     let (resources, security) = (&spec.resources, &spec.security);
     let join = Some(format!("container:{sandbox}"));
     let of_host = |wanted: bool| wanted.then(|| "host".to_owned());
-    let memory = resources.memory_limit.map(|bytes| bytes.max(LEAST_MEMORY));
+    let ContainerUpdateBody { memory, memory_swap, cpu_period, cpu_quota, cpu_shares, .. } = limits(resources);
     let log = HashMap::from([("max-size".into(), "10m".into()), ("max-file".into(), "2".into())]);
     HostConfig {
         network_mode: join.clone(),
@@ -119,11 +119,10 @@ fn container_host(spec: &ContainerSpec, sandbox: &str, mounts: Vec<Mount>) -> Ho
         pid_mode: of_host(security.host_pid).or(spec.processes.as_ref().map(|id| format!("container:{id}"))),
         mounts: Some(mounts),
         memory,
-        // As much as memory alone: no swap.
-        memory_swap: memory,
-        cpu_period: resources.nano_cpus.map(|_| CPU_PERIOD),
-        cpu_quota: resources.nano_cpus.map(cpu_quota),
-        cpu_shares: resources.cpu_shares,
+        memory_swap,
+        cpu_period,
+        cpu_quota,
+        cpu_shares,
         oom_score_adj: resources.oom_score_adj,
         privileged: Some(security.privileged),
         readonly_rootfs: Some(security.read_only_root),
@@ -133,6 +132,20 @@ fn container_host(spec: &ContainerSpec, sandbox: &str, mounts: Vec<Mount>) -> Ho
         security_opt: security.no_new_privileges.then(|| vec!["no-new-privileges".into()]),
         log_config: Some(HostConfigLogConfig { typ: Some("json-file".into()), config: Some(log) }),
         ..never_restarted()
+    }
+}
+
+/// The limits of a container, as they can be changed while it runs.
+pub fn limits(resources: &ResourceSpec) -> ContainerUpdateBody {
+    let memory = resources.memory_limit.map(|bytes| bytes.max(LEAST_MEMORY));
+    ContainerUpdateBody {
+        memory,
+        // As much as memory alone: no swap.
+        memory_swap: memory,
+        cpu_period: resources.nano_cpus.map(|_| CPU_PERIOD),
+        cpu_quota: resources.nano_cpus.map(cpu_quota),
+        cpu_shares: resources.cpu_shares,
+        ..Default::default()
     }
 }
 
@@ -184,7 +197,7 @@ fn pod_labels(node: &str, pod: &PodRef, kind: &str) -> HashMap<String, String> {
 mod tests {
     use super::*;
     use crate::ids::Uid;
-    use crate::kubelet::action::{ResourceSpec, SecuritySpec};
+    use crate::kubelet::action::SecuritySpec;
 
     fn pod() -> PodRef {
         PodRef { namespace: "shop".into(), name: "web".into(), uid: Uid::derived(&[b"x"]) }

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use bollard::auth::DockerCredentials;
 use bollard::models::{
-    ContainerCreateBody, ContainerInspectResponse, ContainerStatsResponse, ContainerSummary, EventMessage,
-    ImageInspect, SystemInfo,
+    ContainerCreateBody, ContainerInspectResponse, ContainerStatsResponse, ContainerSummary, ContainerUpdateBody,
+    EventMessage, ImageInspect, SystemInfo,
 };
 use bollard::query_parameters::{
     CreateContainerOptionsBuilder, CreateImageOptionsBuilder, EventsOptionsBuilder, ListContainersOptionsBuilder,
@@ -110,6 +110,11 @@ impl Client {
     /// Starts a container.
     pub async fn start(&self, id: &str) -> Result<(), Error> {
         self.call("start a container", MAKE, self.docker.start_container(id, None)).await
+    }
+
+    /// Changes a container's limits.
+    pub async fn update(&self, id: &str, limits: ContainerUpdateBody) -> Result<(), Error> {
+        self.call("change a container's limits", MAKE, self.docker.update_container(id, limits)).await
     }
 
     /// Asks a container to stop by its image's stop signal and kills it after `grace`. One that does not run is fine.

@@ -10,7 +10,7 @@ use crate::ids::Uid;
 use crate::kubelet::action::{Action, ImageError, Login, PodEvent, PodRef, Step};
 
 use super::error::Error;
-use super::{Engine, blocking, images, lock, probe};
+use super::{Engine, blocking, body, images, lock, probe};
 
 /// What is known of a pod between its steps.
 #[derive(Debug, Default)]
@@ -104,6 +104,10 @@ async fn perform(engine: &Engine, pod: &PodRef, step: Step) {
         Step::PullImage { image, always, never, logins } => pull(engine, pod.uid, image, always, never, &logins).await,
         Step::StartContainer(spec) => return engine.start_container(pod, spec).await,
         Step::StopContainer { id, name, grace } => engine.stop_container(pod, id, name, grace).await,
+        Step::ResizeContainer { id, resources } => {
+            let resized = async { engine.client()?.update(&id, body::limits(&resources)).await };
+            PodEvent::ContainerResized(resized.await.map_err(|error| error.to_string()))
+        }
         Step::RemoveContainer { id } => engine.remove_container(pod, id).await,
         Step::WriteVolumes(volumes) => {
             let folder = engine.folder(pod.uid);

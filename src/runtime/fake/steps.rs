@@ -124,6 +124,7 @@ impl FakeRuntime {
             Step::PullImage { image, always, never, .. } => vec![self.pull(image, always, never)],
             Step::StartContainer(spec) => vec![self.start_container(pod, &spec)],
             Step::StopContainer { id, name, .. } => vec![self.stop_container(id, name)],
+            Step::ResizeContainer { .. } => vec![PodEvent::ContainerResized(Ok(()))],
             Step::RemoveContainer { id } => {
                 self.daemon.pod(pod).containers.retain(|c| c.listed.id != id);
                 vec![PodEvent::ContainerRemoved { id }]
@@ -367,6 +368,7 @@ fn failure(step: &Step, message: &str) -> PodEvent {
         Step::StartContainer(spec) => {
             PodEvent::ContainerFailed { name: spec.name.clone(), attempt: spec.attempt, created: false, message }
         }
+        Step::ResizeContainer { .. } => PodEvent::ContainerResized(Err(message)),
         _ => PodEvent::SandboxFailed { message },
     }
 }

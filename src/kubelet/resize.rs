@@ -1,0 +1,139 @@
+//! Other processors and memory for a pod that runs.
+//!
+//! ```text
+//! asked for (the spec) --the node has room--> allocated (the slot) --the runtime did it--> in effect (the run)
+//!            `PodResizePending`                         `PodResizeInProgress`
+//! ```
+
+use std::borrow::Cow;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::{Container, PodSpec};
+
+use crate::object::NoteType::{Normal, Warning};
+
+use super::action::Step;
+use super::admission::Refusal;
+use super::decide::Move;
+use super::pod::{Context, Doing, Worker};
+use super::resources::{limit, request, resources};
+use super::restart::Retry;
+use super::slot::{Kill, Revive, Slot};
+
+/// What holds up a resize.
+#[derive(Debug)]
+pub(super) struct Resize {
+    /// Whether the spec asks for something else than is allocated.
+    pub asked: bool,
+    /// Why the node has no room for that.
+    pub pending: Option<Refusal>,
+    /// Why the runtime did not do what is allocated.
+    pub error: Option<String>,
+    retry: Retry,
+}
+
+impl Default for Resize {
+    fn default() -> Self {
+        let retry = Retry::new(Duration::from_secs(2), Duration::from_secs(60));
+        Self { asked: false, pending: None, error: None, retry }
+    }
+}
+
+impl Worker {
+    /// Returns the pod's spec with the resources that the node has given it.
+    pub fn allocated(&self) -> Option<Cow<'_, PodSpec>> {
+        if !self.resize.asked {
+            return self.spec().map(Cow::Borrowed);
+        }
+        let mut spec = self.spec()?.clone();
+        let containers = spec.init_containers.iter_mut().flatten().chain(&mut spec.containers);
+        containers.zip(&self.slots).for_each(|(c, slot)| c.resources.clone_from(&slot.container.resources));
+        Some(Cow::Owned(spec))
+    }
+
+    /// Notes whether the spec asks for something else than that.
+    pub fn look_at_size(&mut self) {
+        let asked = self.object.iter().flat_map(|pod| &pod.spec).flat_map(containers);
+        self.resize.asked =
+            asked.zip(&self.slots).any(|(asked, slot)| differences(asked, &slot.container).next().is_some());
+        self.resize.pending.take_if(|_| !self.resize.asked);
+    }
+
+    /// Takes the node's word on whether there is room for what the spec asks for.
+    pub fn allocate(&mut self, cx: &mut Context<'_>, refusal: Option<Refusal>) {
+        if refusal.is_some() && refusal == self.resize.pending {
+            return;
+        }
+        self.dirty = true;
+        if let Some((reason, message)) = &refusal {
+            let reason = if *reason == "Infeasible" { "ResizeInfeasible" } else { "ResizeDeferred" };
+            self.note(cx, Warning, reason, message);
+            self.resize.pending = refusal;
+            return;
+        }
+        let asked = self.object.iter().flat_map(|pod| &pod.spec).flat_map(containers);
+        asked.zip(&mut self.slots).for_each(|(asked, slot)| slot.container.resources.clone_from(&asked.resources));
+        self.resize = Resize::default();
+    }
+
+    /// Gives the next container what is allocated to it: while it runs, or by a restart if it wants that.
+    pub fn resize_next(&mut self, cx: &mut Context<'_>, spec: &PodSpec) -> Move {
+        let i = self.slots.iter().position(|slot| slot.kill.is_none() && !slot.unresized().is_empty())?;
+        let slot = &self.slots[i];
+        let mut policies = slot.container.resize_policy.iter().flatten();
+        if policies.any(|p| p.restart_policy == "RestartContainer" && slot.unresized().contains(&&*p.resource_name)) {
+            self.note_on(
+                cx,
+                slot.name(),
+                Normal,
+                "Killing",
+                format!("Container {} resize requires restart", slot.name()),
+            );
+            self.slots[i].kill = Some(Kill { deadline: cx.now.mono + self.grace(), revive: Revive::AtOnce });
+            return self.kill_next(cx);
+        }
+        if let Some(at) = self.resize.retry.pending(cx.now.mono) {
+            self.wake(at);
+            return None;
+        }
+        let (id, resources) = (slot.running()?.id.clone(), resources(spec, &slot.container, cx.capacity));
+        Some((Doing::Resize { id: id.clone() }, Step::ResizeContainer { id, resources }))
+    }
+
+    /// Takes the runtime's answer. Nothing is allocated while a step is under way, so it is about what the slot has.
+    pub fn resized(&mut self, cx: &mut Context<'_>, result: Result<(), String>) {
+        let Some(Doing::Resize { id }) = self.settle(|d| matches!(d, Doing::Resize { .. })) else { return };
+        self.resize.error = result.err();
+        if let Some(error) = &self.resize.error {
+            self.note(cx, Warning, "ResizeError", error);
+            self.resize.retry.fail(cx.now.mono);
+            return;
+        }
+        for slot in &mut self.slots {
+            if let Some(run) = slot.run.as_mut().filter(|run| run.id == id) {
+                run.resources.clone_from(&slot.container.resources);
+            }
+        }
+    }
+}
+
+impl Slot {
+    /// Names the resources of which the running container has other amounts than are allocated.
+    pub fn unresized(&self) -> Vec<&'static str> {
+        let Some(run) = self.running().filter(|run| run.resources != self.container.resources) else {
+            return Vec::new();
+        };
+        differences(&Container { resources: run.resources.clone(), ..Container::default() }, &self.container).collect()
+    }
+}
+
+/// Lists a pod's containers in the order of its slots.
+fn containers(spec: &PodSpec) -> impl Iterator<Item = &Container> {
+    spec.init_containers.iter().flatten().chain(&spec.containers)
+}
+
+fn differences(a: &Container, b: &Container) -> impl Iterator<Item = &'static str> {
+    ["cpu", "memory"]
+        .into_iter()
+        .filter(|name| (request(a, name), limit(a, name)) != (request(b, name), limit(b, name)))
+}

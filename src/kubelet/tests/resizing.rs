@@ -1,0 +1,56 @@
+//! Pods get other resources while they run.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::drive::{Drive, web};
+use crate::kubelet::action::Step;
+
+fn running(policy: &str) -> Drive {
+    let (mut drive, mut spec) = (Drive::new(), web());
+    spec["containers"][0]["resources"] = json!({"requests": {"cpu": "1"}});
+    spec["containers"][0]["resizePolicy"] = json!([{"resourceName": "cpu", "restartPolicy": policy}]);
+    ["web", "other"].into_iter().for_each(|name| drive.pod(name, spec.clone()));
+    drive.secs(5);
+    drive
+}
+
+fn ask(drive: &mut Drive, cpu: &Value) {
+    drive.edit("web", |pod| pod["spec"]["containers"][0]["resources"]["requests"]["cpu"] = cpu.clone());
+    drive.secs(5);
+}
+
+fn has(drive: &Drive) -> Value {
+    let status = drive.container("web");
+    json!([status["resources"]["requests"]["cpu"], status["restartCount"]])
+}
+
+#[test]
+fn a_container_is_restarted_only_if_it_wants_to_be() {
+    for (policy, restarts) in [("NotRequired", 0), ("RestartContainer", 1)] {
+        let mut drive = running(policy);
+        ask(&mut drive, &json!("500m"));
+        assert_eq!(has(&drive), json!(["500m", restarts]));
+        let resizes =
+            |step: &&Step| matches!(step, Step::ResizeContainer { resources, .. } if resources.cpu_shares == Some(512));
+        assert_eq!(drive.steps().into_iter().filter(resizes).count(), 1 - restarts);
+    }
+}
+
+#[test]
+fn what_finds_no_room_waits_for_it_through_a_restart_of_the_agent() {
+    let mut drive = running("NotRequired");
+    let all = drive.node[0]["capacity"]["cpu"].clone();
+    ask(&mut drive, &json!("1000"));
+    assert_eq!(drive.condition("web", "PodResizePending")["reason"], "Infeasible");
+    ask(&mut drive, &all);
+    drive.crash(Duration::from_secs(1));
+    drive.secs(5);
+    assert_eq!(drive.condition("web", "PodResizePending")["reason"], "Deferred");
+    assert_eq!(has(&drive), json!(["1", 0]));
+    drive.delete("other", 1);
+    drive.secs(5);
+    assert_eq!(has(&drive), json!([all, 0]));
+    assert!(!drive.status("web").to_string().contains("PodResize"));
+}

@@ -72,6 +72,9 @@ pub struct Settings {
     /// Most processes and threads of a container; 0 for no limit [default: a quarter of the kernel's]
     #[arg(long, env = "SKEIN_PIDS_LIMIT", value_name = "NUMBER")]
     pub pids_limit: Option<u32>,
+    /// Devices that pods may ask for, such as example.com/zigbee=/dev/ttyUSB0,nvidia.com/gpu=gpu:0
+    #[arg(long, env = "SKEIN_DEVICES", value_name = "RESOURCE=PATH", value_delimiter = ',')]
+    pub devices: Option<Vec<String>>,
 }
 
 /// The settings, complete and checked.
@@ -174,6 +177,7 @@ impl Settings {
             pod_security: self.pod_security.or(weaker.pod_security),
             allowed_unsafe_sysctls: self.allowed_unsafe_sysctls.or(weaker.allowed_unsafe_sysctls),
             pids_limit: self.pids_limit.or(weaker.pids_limit),
+            devices: self.devices.or(weaker.devices),
         }
     }
 
@@ -215,7 +219,8 @@ impl Settings {
         if let Some(name) = sysctls.iter().find(|name| sysctl::namespace(name).is_none()) {
             return Err(bad("allowed-unsafe-sysctls", name, "no pod has that for itself: set it on the host"));
         }
-        Ok(kubelet::Options { sysctls })
+        let devices = self.devices.iter().flatten().map(|text| text.parse().map_err(|why| bad("devices", text, why)));
+        Ok(kubelet::Options { sysctls, devices: devices.collect::<Result<_, _>>()? })
     }
 }
 
@@ -303,6 +308,8 @@ mod tests {
         assert!(why("pods: 10.0.0.0/28").contains("10.0.0.0/28"));
         assert!(why("services: 10.241.0.0/16").contains("overlaps"));
         assert!(why("allowed-unsafe-sysctls: [net.*, vm.swappiness]").contains("\"vm.swappiness\": no pod"));
+        assert!(why("devices: [zigbee=/dev/ttyUSB0]").contains("named like"));
+        assert!(why("devices: [a.example/b=ttyUSB0]").contains("below /dev"));
         assert!(why("mesh-port: 6443").contains("same port"));
         assert!(serde_yaml_ng::from_str::<Settings>("potato: 1").is_err());
     }

@@ -12,6 +12,8 @@ use std::time::Duration;
 use crate::ids::Uid;
 use crate::time::Wall;
 
+use super::devices::Device;
+
 /// Which pod.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PodRef {
@@ -206,6 +208,8 @@ pub struct ContainerSpec {
     pub mounts: Vec<MountSpec>,
     /// Limits.
     pub resources: ResourceSpec,
+    /// Devices of the machine.
+    pub devices: Vec<Device>,
     /// What it may do.
     pub security: SecuritySpec,
     /// `stdin`.
@@ -451,6 +455,8 @@ pub struct ListedContainer {
     pub image: String,
     /// The image's id (`sha256:…`).
     pub image_id: String,
+    /// Its devices, from the label.
+    pub devices: Vec<Device>,
     /// What it does.
     pub state: ContainerState,
 }
@@ -599,6 +605,8 @@ pub mod labels {
     pub const CONTAINER_NAME: &str = "io.kubernetes.container.name";
     /// `container` or `sandbox`.
     pub const TYPE: &str = "skein.dev/type";
+    /// A container's devices, with commas between them.
+    pub const DEVICES: &str = "skein.dev/devices";
     /// The attempt.
     pub const ATTEMPT: &str = "skein.dev/attempt";
     /// The spec's hash.

@@ -269,7 +269,7 @@ impl Worker {
         let user = slot.puller.user();
         let built = self.processes(pod, slot).and_then(|processes| {
             let built = container_spec(cx.view, &self.subject(cx, pod), spec, &slot.container, attempt, user)?;
-            Ok(ContainerSpec { held: self.slot.is_some(), processes, ..built })
+            Ok(ContainerSpec { held: self.slot.is_some(), processes, devices: slot.devices.clone(), ..built })
         });
         match built {
             Ok(spec) => {

@@ -52,6 +52,7 @@ pub(super) fn container_spec(
         },
         message_from_log: container.termination_message_policy.as_deref() == Some("FallbackToLogsOnError"),
         env: env.variables(),
+        devices: Vec::new(),
         held: false,
         sees_data: sees_data(view, subject.pod),
         processes: None,

@@ -28,6 +28,7 @@ mod admission;
 mod adopt;
 mod conditions;
 mod decide;
+pub mod devices;
 mod env;
 mod ephemeral;
 mod expansion;
@@ -93,6 +94,8 @@ pub struct Config {
 pub struct Options {
     /// Settings of the kernel that pods may have beyond the safe ones: names, or their beginnings followed by `*`.
     pub sysctls: Vec<String>,
+    /// What pods may ask for of its devices.
+    pub devices: Vec<devices::Device>,
 }
 
 /// Names of the machine, as `Node.status.nodeInfo` has them; empty if not known.
@@ -304,6 +307,7 @@ impl Kubelet {
         for uid in self.workers.values().filter(waiting).map(|w| w.pod.uid).collect::<Vec<_>>() {
             let Some(pod) = self.workers[&uid].object.clone() else { continue };
             let refusal = admission::refusal(view, &self.config, &self.workers, &pod);
+            let refusal = refusal.or(devices::hand_out(&self.config.options.devices, &mut self.workers, uid));
             let Some(worker) = self.workers.get_mut(&uid) else { continue };
             let mut cx = context(now, true, view, &self.config, self.capacity, &mut self.addresses, out);
             worker.admit(&mut cx, refusal);

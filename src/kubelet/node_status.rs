@@ -15,7 +15,7 @@ use crate::time::Now;
 
 use super::action::RuntimeInfo;
 use super::conditions::Transitions;
-use super::{Config, Disk};
+use super::{Config, Disk, devices};
 
 /// The condition that says that this node's disk has lost records, and which; not there while it has not.
 pub const DATA_LOST: &str = "DataLost";
@@ -117,11 +117,13 @@ impl NodeReport {
 
     fn status(&mut self, now: Now, config: &Config, runtime: &Runtime) -> NodeStatus {
         let info = self.info.clone().unwrap_or_default();
-        let capacity: BTreeMap<String, Quantity> = BTreeMap::from([
+        let mut capacity: BTreeMap<String, Quantity> = BTreeMap::from([
             ("cpu".into(), Quantity(info.cpus.to_string())),
             ("memory".into(), Quantity(format!("{}Ki", info.memory / 1024))),
             ("pods".into(), Quantity(config.max_pods.to_string())),
         ]);
+        let devices = devices::counted(&config.options.devices).into_iter();
+        capacity.extend(devices.map(|(resource, count)| (resource.to_owned(), Quantity(count.to_string()))));
         let address = |kind: &str, address: String| NodeAddress { address, type_: kind.into() };
         NodeStatus {
             addresses: Some(vec![

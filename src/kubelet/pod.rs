@@ -207,6 +207,10 @@ impl Worker {
         if first {
             self.seed(status.clone());
         }
+        if status.phase.as_deref() == Some("Failed") && self.takes_room() {
+            self.verdict = Some(("Failed", "A client has set the pod's phase to Failed".into()));
+            self.dirty = true;
+        }
         self.check_shown(now, &status);
         let before = self.object.take();
         let same = before.as_ref().is_some_and(|old| old.spec == pod.spec && same_metadata(old, &pod));
@@ -277,8 +281,13 @@ impl Worker {
     /// Tells whether the room that the pod asked for is taken. The scheduler gives it to others from when the pod says that it
     /// has ended, though its sandbox may still be there.
     pub fn takes_room(&self) -> bool {
+        self.admitted && !self.has_left_room()
+    }
+
+    /// Tells whether the pod has no claim to room any more, admitted or not.
+    pub fn has_left_room(&self) -> bool {
         let phase = self.shown.as_ref().and_then(|status| status["phase"].as_str());
-        self.admitted && !self.over && self.verdict.is_none() && !matches!(phase, Some("Succeeded" | "Failed"))
+        self.object.is_none() || self.over || self.verdict.is_some() || matches!(phase, Some("Succeeded" | "Failed"))
     }
 
     /// Tells whether the worker has nothing left to do, for ever.

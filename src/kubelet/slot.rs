@@ -8,6 +8,7 @@ use k8s_openapi::api::core::v1::{Container, ContainerStateTerminated, ResourceRe
 use crate::time::{Mono, Now, Wall};
 
 use super::action::{ContainerState, Exit, ListedContainer};
+use super::devices::Device;
 use super::image::Puller;
 use super::launch;
 use super::probes::Probes;
@@ -46,6 +47,8 @@ pub(super) struct Slot {
     pub run: Option<Run>,
     /// The run before that.
     pub last: Option<Past>,
+    /// What it was given of the machine's devices.
+    pub devices: Vec<Device>,
     pub crash: CrashLoop,
     pub puller: Puller,
     /// Why the container could not be made, and when that is tried again.
@@ -151,6 +154,7 @@ impl Slot {
             role,
             run: None,
             last: None,
+            devices: Vec::new(),
             crash: CrashLoop::default(),
             puller: Puller::default(),
             problem: None,
@@ -327,6 +331,9 @@ impl Slot {
         let alive = matches!(listed.state, ContainerState::Running { .. });
         // One that was said to have ended, and lives, is taken anew: a list is the runtime's own word.
         if !same || (alive && self.running().is_none()) {
+            if alive {
+                self.devices.clone_from(&listed.devices);
+            }
             self.run = Some(run_of(listed, &self.container, here, now));
             self.kill = None;
         }

@@ -229,7 +229,7 @@ impl Drive {
         self.die();
         self.run(pause);
         self.dead = false;
-        self.kubelet = Kubelet::new(world::config());
+        self.kubelet = Kubelet::new(self.kubelet.config.clone());
         self.fake.restart_agent(self.now());
         self.forget();
         self.give(Input::Changed);

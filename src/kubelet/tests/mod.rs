@@ -1,6 +1,7 @@
 //! The kubelet and a simulated runtime on virtual time.
 
 mod chaos;
+mod devices;
 mod drive;
 mod ending;
 mod finished;

@@ -1,14 +1,15 @@
 //! Kubernetes' words turned into Docker's: pure translation, no calls.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::path::Path;
 
 use bollard::models::{
-    ContainerCreateBody, ContainerUpdateBody, HealthConfig, HostConfig, HostConfigLogConfig, Mount, MountType,
-    RestartPolicy, RestartPolicyNameEnum,
+    ContainerCreateBody, ContainerUpdateBody, DeviceMapping, DeviceRequest, HealthConfig, HostConfig,
+    HostConfigLogConfig, Mount, MountType, RestartPolicy, RestartPolicyNameEnum,
 };
 
 use crate::kubelet::action::{ContainerSpec, PodRef, ResourceSpec, SandboxSpec, labels};
+use crate::kubelet::devices::{Device, Part};
 use crate::runtime::cgroup_parents;
 
 /// Docker takes no lower limit of memory.
@@ -87,6 +88,9 @@ pub fn container(
     labels.insert(labels::HASH.into(), spec.hash.clone());
     labels.insert(labels::TERMINATION_MESSAGE_PATH.into(), spec.termination_message_path.clone());
     labels.extend(spec.message_from_log.then(|| (labels::MESSAGE_FROM_LOG.into(), "true".into())));
+    if !spec.devices.is_empty() {
+        labels.insert(labels::DEVICES.into(), spec.devices.iter().map(Device::to_string).collect::<Vec<_>>().join(","));
+    }
     // With an entry point given, Docker forgets the image's command, as Kubernetes wants it.
     let given = |words: &[String]| (!words.is_empty()).then(|| words.to_vec());
     ContainerCreateBody {
@@ -131,8 +135,27 @@ fn container_host(spec: &ContainerSpec, sandbox: &str, mounts: Vec<Mount>) -> Ho
         group_add: Some(security.groups.iter().map(i64::to_string).collect()),
         security_opt: security.no_new_privileges.then(|| vec!["no-new-privileges".into()]),
         log_config: Some(HostConfigLogConfig { typ: Some("json-file".into()), config: Some(log) }),
-        ..never_restarted()
+        ..with_devices(&spec.devices, never_restarted())
     }
+}
+
+fn with_devices(devices: &[Device], mut host: HostConfig) -> HostConfig {
+    let mut gpus = Vec::new();
+    for part in devices.iter().flat_map(|device| &device.parts).collect::<BTreeSet<_>>() {
+        match part {
+            Part::Gpu(id) => gpus.push(id.clone()),
+            Part::Path(path) => host.devices.get_or_insert_default().push(DeviceMapping {
+                path_on_host: Some(path.clone()),
+                path_in_container: Some(path.clone()),
+                cgroup_permissions: Some("rw".into()),
+            }),
+        }
+    }
+    if !gpus.is_empty() {
+        let capabilities = Some(vec![vec!["gpu".into()]]);
+        host.device_requests = Some(vec![DeviceRequest { device_ids: Some(gpus), capabilities, ..Default::default() }]);
+    }
+    host
 }
 
 /// The limits of a container, as they can be changed while it runs.

@@ -93,6 +93,7 @@ impl Engine {
             hash: label_of(found, labels::HASH).unwrap_or_default().to_owned(),
             image: found.config.as_ref().and_then(|c| c.image.clone()).unwrap_or_default(),
             image_id: found.image.clone().unwrap_or_default(),
+            devices: label_of(found, labels::DEVICES).unwrap_or_default().split(',').flat_map(str::parse).collect(),
             state,
         })
     }

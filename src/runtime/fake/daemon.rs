@@ -105,6 +105,7 @@ impl Daemon {
                 hash: spec.hash.clone(),
                 image: spec.image.clone(),
                 image_id: format!("sha256:{}", spec.image),
+                devices: spec.devices.clone(),
                 state: ContainerState::Running { started },
             },
             life,

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value, json};
 
-use crate::object::{custom, kinds};
+use crate::object::{Kind, custom, kinds};
 use crate::store::class;
 
 use super::object::Parts;
@@ -55,7 +55,49 @@ pub fn compose(
     lay(Layer::Decided, parts.decided_status().and_then(|json| serde_json::from_slice(&json).ok()));
     lay(Layer::Bound, parts.binding(intent).and_then(|(_, at)| at).map(|at| scheduled(&at)));
     lay(Layer::Observed, observed.and_then(read));
+    if let Some(status) =
+        status.as_mut().filter(|_| wanted(Layer::Told) && observed.is_some() && !parts.told.is_empty())
+    {
+        shine_through(parts.birth.key.kind, &told_fields(&parts.told), status);
+    }
     status
+}
+
+/// Shows what of a client's word stands although the node speaks of the same field: that a pod has failed, upon which its node ends
+/// it, and resources of a Node that the node knows nothing of.
+fn shine_through(kind: &Kind, told: &Value, status: &mut Fields) {
+    if *kind == kinds::POD && told["phase"] == "Failed" {
+        status.insert("phase".into(), "Failed".into());
+    } else if *kind == kinds::NODE {
+        for field in ["capacity", "allocatable"] {
+            let Some(amounts) = status.get_mut(field) else { continue };
+            let more = extended(&told["capacity"], amounts);
+            if let Some(amounts) = amounts.as_object_mut() {
+                amounts.extend(more);
+            }
+        }
+    }
+}
+
+/// Returns what of a part that a client gives would shine through what lies `above` it.
+fn shining(kind: &Kind, part: &str, given: Value, above: &Value) -> Option<Value> {
+    match part.strip_prefix(FIELD)? {
+        "phase" if *kind == kinds::POD && given == "Failed" && (above == "Pending" || above == "Running") => {
+            Some(given)
+        }
+        "capacity" if *kind == kinds::NODE => {
+            Some(extended(&given, above)).filter(|more| !more.is_empty()).map(Value::Object)
+        }
+        _ => None,
+    }
+}
+
+/// Picks the extended resources, such as `example.com/dongle`, that are not among those `known`.
+fn extended(amounts: &Value, known: &Value) -> Fields {
+    let all = amounts.as_object().into_iter().flatten();
+    all.filter(|(name, _)| name.contains('/') && known.get(name).is_none())
+        .map(|(n, a)| (n.clone(), a.clone()))
+        .collect()
 }
 
 /// Picks of `given` what a writer on layer `own` adds: by field, or by condition.
@@ -68,8 +110,14 @@ pub fn novel(
 ) -> BTreeMap<String, Value> {
     let others = by_part(&compose(parts, intent, observed, |layer| layer != own).unwrap_or_default());
     let above = by_part(&compose(parts, intent, observed, |layer| layer > own).unwrap_or_default());
-    let adds = |(part, value): &(String, Value)| !above.contains_key(part) && others.get(part) != Some(value);
-    by_part(given).into_iter().filter(adds).collect()
+    let adds = |(part, value): (String, Value)| {
+        let value = match above.get(&part) {
+            None => Some(value).filter(|value| others.get(&part) != Some(value)),
+            Some(above) => shining(parts.birth.key.kind, &part, value, above).filter(|_| own == Layer::Told),
+        };
+        Some((part, value?))
+    };
+    by_part(given).into_iter().filter_map(adds).collect()
 }
 
 /// Puts together what [`novel`] took apart.

@@ -68,7 +68,7 @@ fn the_builtin_writer_wins_field_by_field_and_conditions_merge() {
     )
     .unwrap();
     let mut read = shown(&rig, &key);
-    read["phase"] = "Failed".into();
+    read["phase"] = "Unknown".into();
     read["message"] = "not so busy".into();
     read["conditions"].as_array_mut().unwrap().push(condition("example.com/gate", "True"));
     rig.done(status(&key, read.clone())).unwrap();
@@ -210,4 +210,28 @@ fn a_status_and_what_is_asked_for_are_changed_in_one_step() {
     assert_eq!(rig.get(&key), None);
     rig.crash();
     assert_eq!(rig.get(&key), None);
+}
+
+#[test]
+fn a_client_adds_resources_to_a_node_and_takes_them_away() {
+    let (mut rig, key) = (Rig::new(1), Key::cluster(&kinds::NODE, "n1"));
+    rig.create(json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}}));
+    let has = |amounts: Value| json!({"capacity": amounts, "allocatable": amounts});
+    rig.done_as(Author::Kubelet, status(&key, has(json!({"cpu": "2", "a.example/own": "1"})))).unwrap();
+    rig.done(status(&key, has(json!({"cpu": "9", "a.example/own": "1", "a.example/dongle": "4"})))).unwrap();
+    rig.done_as(Author::Kubelet, status(&key, has(json!({"cpu": "4"})))).unwrap();
+    assert_eq!(rig.get(&key).unwrap()["status"]["allocatable"], json!({"cpu": "4", "a.example/dongle": "4"}));
+    rig.done(status(&key, has(json!({"cpu": "4"})))).unwrap();
+    assert_eq!(rig.get(&key).unwrap()["status"]["allocatable"], json!({"cpu": "4"}));
+}
+
+#[test]
+fn a_pod_has_failed_if_a_client_says_so_unless_it_has_succeeded() {
+    for (seen, shown) in [("Running", "Failed"), ("Succeeded", "Succeeded")] {
+        let (mut rig, key) = (Rig::new(1), pod_key("p"));
+        rig.create(pod("p"));
+        rig.done_as(Author::Kubelet, status(&key, json!({"phase": seen}))).unwrap();
+        rig.done(status(&key, json!({"phase": "Failed"}))).unwrap();
+        assert_eq!(rig.get(&key).unwrap()["status"]["phase"], shown);
+    }
 }

@@ -9,7 +9,7 @@ use serde::Deserialize;
 
 use crate::kubelet;
 use crate::object::pod_security::Level;
-use crate::object::sysctl;
+use crate::object::{Quantity, sysctl};
 
 /// Where the API listens if nothing else is said.
 pub const API_PORT: u16 = 6443;
@@ -27,6 +27,8 @@ pub const NODE_PREFIX: u8 = 24;
 pub const DOCKER: &str = "/var/run/docker.sock";
 /// MiB of each of the two files of the audit log if nothing else is said.
 pub const AUDIT_LOG: u32 = 10;
+/// Pods are evicted when less memory is left, if nothing else is said: upstream's.
+pub const LEAST_MEMORY: &str = "100Mi";
 /// NodePorts, first and last.
 pub const NODE_PORTS: (u16, u16) = (30_000, 32_767);
 /// The domain of Services' names.
@@ -75,6 +77,12 @@ pub struct Settings {
     /// Devices that pods may ask for, such as example.com/zigbee=/dev/ttyUSB0,nvidia.com/gpu=gpu:0
     #[arg(long, env = "SKEIN_DEVICES", value_name = "RESOURCE=PATH", value_delimiter = ',')]
     pub devices: Option<Vec<String>>,
+    /// Evict pods when less memory is left; 0 for never [default: 100Mi]
+    #[arg(long, env = "SKEIN_LEAST_MEMORY", value_name = "SIZE")]
+    pub least_memory: Option<String>,
+    /// Evict pods when less of a disk is left; 0 for never [default: a twentieth of it, 1Gi at most]
+    #[arg(long, env = "SKEIN_LEAST_DISK", value_name = "SIZE")]
+    pub least_disk: Option<String>,
 }
 
 /// The settings, complete and checked.
@@ -178,6 +186,8 @@ impl Settings {
             allowed_unsafe_sysctls: self.allowed_unsafe_sysctls.or(weaker.allowed_unsafe_sysctls),
             pids_limit: self.pids_limit.or(weaker.pids_limit),
             devices: self.devices.or(weaker.devices),
+            least_memory: self.least_memory.or(weaker.least_memory),
+            least_disk: self.least_disk.or(weaker.least_disk),
         }
     }
 
@@ -220,7 +230,20 @@ impl Settings {
             return Err(bad("allowed-unsafe-sysctls", name, "no pod has that for itself: set it on the host"));
         }
         let devices = self.devices.iter().flatten().map(|text| text.parse().map_err(|why| bad("devices", text, why)));
-        Ok(kubelet::Options { sysctls, devices: devices.collect::<Result<_, _>>()? })
+        let size = |setting, text: &str| {
+            let size = text.parse::<Quantity>().ok().filter(|size| size.is_whole());
+            size.and_then(|size| size.value().try_into().ok()).ok_or(bad(
+                setting,
+                text,
+                "a size is written like 500Mi or 2Gi",
+            ))
+        };
+        Ok(kubelet::Options {
+            sysctls,
+            devices: devices.collect::<Result<_, _>>()?,
+            least_memory: size("least-memory", self.least_memory.as_deref().unwrap_or(LEAST_MEMORY))?,
+            least_disk: self.least_disk.as_deref().map(|text| size("least-disk", text)).transpose()?,
+        })
     }
 }
 
@@ -310,6 +333,8 @@ mod tests {
         assert!(why("allowed-unsafe-sysctls: [net.*, vm.swappiness]").contains("\"vm.swappiness\": no pod"));
         assert!(why("devices: [zigbee=/dev/ttyUSB0]").contains("named like"));
         assert!(why("devices: [a.example/b=ttyUSB0]").contains("below /dev"));
+        assert!(why("least-disk: 2GB").starts_with("least-disk \"2GB\": a size"));
+        assert!(why("least-memory: -1").contains("a size"));
         assert!(why("mesh-port: 6443").contains("same port"));
         assert!(serde_yaml_ng::from_str::<Settings>("potato: 1").is_err());
     }

@@ -230,6 +230,7 @@ impl Driver {
                 Effect::Partitions(partitions) => drop(self.door.partitions.send_replace(partitions)),
                 Effect::Route(routes) => drop(self.door.routes.send_replace(routes)),
                 Effect::Act(action) => self.runtime.act(*action),
+                Effect::Chore(chore) => self.runtime.see_to(chore),
                 Effect::Peers(peers) => {
                     let peer = |(name, addresses)| Peer { name, addresses };
                     let directory = Arc::new(peers.into_iter().map(|(id, p)| (id, peer(p))).collect::<Directory>());

@@ -202,6 +202,7 @@ impl Site<'_> {
         let config = settings::docker_config(self.config, self.genesis);
         let docker = Arc::new(Docker::new(config, observer, self.shutdown.clone()));
         self.tasks.spawn(Arc::clone(&docker).run());
+        self.tasks.spawn(Arc::clone(&docker).gauge());
         (Arc::clone(&docker) as _, docker)
     }
 

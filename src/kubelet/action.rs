@@ -13,6 +13,7 @@ use crate::ids::Uid;
 use crate::time::Wall;
 
 use super::devices::Device;
+use super::gauges::{Gauges, Weights};
 
 /// Which pod.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -388,6 +389,10 @@ pub enum Observation {
         /// One sentence why.
         message: String,
     },
+    /// What the machine has left.
+    Gauged(Gauges),
+    /// What pods take.
+    Weighed(Weights),
     /// Something about one pod.
     Pod {
         /// The pod.

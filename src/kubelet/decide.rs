@@ -144,6 +144,10 @@ impl Worker {
     /// Takes away all but the containers, once the pod is shown to have ended: its address may be another's after that.
     fn end_sandbox(&self) -> Move {
         let runs = self.slots.iter().any(|s| s.running().is_some());
+        if self.over && self.evicted && self.touched && !runs {
+            // What its containers have written is what the machine wants back.
+            return Some((Doing::RemovePod { deadline: Mono::default() }, Step::RemovePod { grace: Duration::ZERO }));
+        }
         (self.over && self.sandboxed && !runs).then_some((Doing::EndSandbox, Step::EndSandbox))
     }
 

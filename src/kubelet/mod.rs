@@ -31,8 +31,10 @@ mod decide;
 pub mod devices;
 mod env;
 mod ephemeral;
+mod eviction;
 mod expansion;
 mod fields;
+pub mod gauges;
 mod held;
 mod hooks;
 mod image;
@@ -41,6 +43,7 @@ mod logins;
 pub mod node_status;
 mod observe;
 mod pod;
+mod pressure;
 mod probes;
 mod resize;
 mod resources;
@@ -58,6 +61,7 @@ use action::{Action, DnsSpec, ListedPod, Observation, PodRef};
 use address::Addresses;
 use node_status::{NodeReport, Runtime};
 use pod::{Context, Worker};
+use pressure::Pressure;
 use resources::Capacity;
 
 /// What a kubelet has to know about its node.
@@ -96,6 +100,10 @@ pub struct Options {
     pub sysctls: Vec<String>,
     /// What pods may ask for of its devices.
     pub devices: Vec<devices::Device>,
+    /// Pods are evicted where fewer bytes of memory are left.
+    pub least_memory: u64,
+    /// The same for disks; `None` to go by their size.
+    pub least_disk: Option<u64>,
 }
 
 /// Names of the machine, as `Node.status.nodeInfo` has them; empty if not known.
@@ -135,6 +143,8 @@ pub enum Input {
 pub enum Output {
     /// Have the runtime do something.
     Act(Action),
+    /// Have the runtime do something for the machine.
+    Chore(gauges::Chore),
     /// Write a pod's status.
     Status {
         /// The pod.
@@ -166,6 +176,7 @@ pub struct Kubelet {
     addresses: Addresses,
     workers: BTreeMap<Uid, Worker>,
     report: NodeReport,
+    pressure: Pressure,
     /// Observations that came before the view was loaded; `None` since it is.
     early: Option<Vec<Observation>>,
     /// Until when each pod may run that must never run twice; `None` while that is not asked for.
@@ -184,6 +195,7 @@ impl Kubelet {
             capacity: Capacity::default(),
             workers: BTreeMap::new(),
             report: NodeReport::default(),
+            pressure: Pressure::default(),
             early: Some(Vec::new()),
             leases: None,
             due: None,
@@ -269,6 +281,18 @@ impl Kubelet {
             Observation::Down { message } => {
                 self.runtime = Runtime::Down(message);
                 self.workers.values_mut().for_each(Worker::forget_commands);
+            }
+            Observation::Gauged(gauges) => {
+                let chores = self.pressure.gauged(now, &self.config.options, &gauges, &self.workers);
+                out.extend(chores.into_iter().map(Output::Chore));
+                self.report.gauged(gauges, self.pressure.shown());
+            }
+            Observation::Weighed(weights) => {
+                let mut cx = context(now, true, view, &self.config, self.capacity, &mut self.addresses, out);
+                for (uid, message) in self.pressure.weighed(now.mono, &weights, &self.workers) {
+                    let Some(worker) = self.workers.get_mut(&uid) else { continue };
+                    worker.evict(&mut cx, "Evicted", message, now.mono + teardown::LEAST);
+                }
             }
             Observation::Pod { pod, event } => {
                 let Some(worker) = self.workers.get_mut(&pod.uid) else { return };

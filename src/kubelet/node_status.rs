@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{
-    DaemonEndpoint, Node, NodeAddress, NodeCondition, NodeDaemonEndpoints, NodeStatus, NodeSystemInfo,
+    ContainerImage, DaemonEndpoint, Node, NodeAddress, NodeCondition, NodeDaemonEndpoints, NodeStatus, NodeSystemInfo,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use serde_json::Value;
@@ -15,6 +15,8 @@ use crate::time::Now;
 
 use super::action::RuntimeInfo;
 use super::conditions::Transitions;
+use super::eviction::STORAGE;
+use super::gauges::Gauges;
 use super::{Config, Disk, devices};
 
 /// The condition that says that this node's disk has lost records, and which; not there while it has not.
@@ -25,6 +27,8 @@ pub const CLOCK_SKEWED: &str = "ClockSkewed";
 const NETWORK_UNAVAILABLE: &str = "NetworkUnavailable";
 /// How many lost pieces are named.
 const SHOWN: usize = 20;
+/// How many images are named, the largest, and how many names of each: as upstream.
+const IMAGES: (usize, usize) = (50, 5);
 
 /// Whether the runtime answers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -55,6 +59,17 @@ pub(super) struct NodeReport {
     pub clock: Option<String>,
     /// Why pods cannot be connected, if they cannot.
     pub network: Option<String>,
+    gauged: Gauged,
+}
+
+/// What is shown of the runtime's gauges.
+#[derive(Debug, Default, PartialEq)]
+struct Gauged {
+    /// Whether memory is short, and disk.
+    short: (bool, bool),
+    /// The size of the disk.
+    storage: Option<Quantity>,
+    images: Vec<ContainerImage>,
 }
 
 impl NodeReport {
@@ -62,6 +77,22 @@ impl NodeReport {
     pub fn learn(&mut self, info: RuntimeInfo) {
         self.stale |= self.info.as_ref() != Some(&info);
         self.info = Some(info);
+    }
+
+    /// Takes what the machine has, and whether that is too little memory, and disk.
+    pub fn gauged(&mut self, mut gauges: Gauges, short: (bool, bool)) {
+        gauges.images.sort_by(|a, b| (b.size, &b.id).cmp(&(a.size, &a.id)));
+        let images =
+            gauges.images.into_iter().filter(|image| !image.names.is_empty()).take(IMAGES.0).map(|mut image| {
+                image.names.truncate(IMAGES.1);
+                ContainerImage { names: Some(image.names), size_bytes: image.size.try_into().ok() }
+            });
+        // To three digits or so: the size of a file system on ZFS or btrfs changes all the time, and each status is written to disks.
+        let rounded = |kib: u64| kib & (u64::MAX << kib.max(1).ilog2().saturating_sub(8));
+        let storage = gauges.volumes.map(|space| Quantity(format!("{}Ki", rounded(space.capacity / 1024))));
+        let gauged = Gauged { short, storage, images: images.collect() };
+        self.stale |= gauged != self.gauged;
+        self.gauged = gauged;
     }
 
     /// Returns the node's status if it is another than before.
@@ -110,6 +141,11 @@ impl NodeReport {
         let node: Option<Node> = view.get(&Key::cluster(&kinds::NODE, config.node.as_str())).and_then(|e| e.typed());
         let status = node.and_then(|n| n.status).unwrap_or_default();
         self.transitions = Some(Transitions::of_node(&status));
+        if self.gauged == Gauged::default() {
+            // Else a pod that asks for storage would be refused until the first gauges have come.
+            self.gauged.storage = status.capacity.as_ref().and_then(|capacity| capacity.get(STORAGE).cloned());
+            self.gauged.images = status.images.clone().unwrap_or_default();
+        }
         if self.info.is_none() {
             self.info = recalled(&status);
         }
@@ -124,6 +160,7 @@ impl NodeReport {
         ]);
         let devices = devices::counted(&config.options.devices).into_iter();
         capacity.extend(devices.map(|(resource, count)| (resource.to_owned(), Quantity(count.to_string()))));
+        capacity.extend(self.gauged.storage.clone().map(|size| (STORAGE.to_owned(), size)));
         let address = |kind: &str, address: String| NodeAddress { address, type_: kind.into() };
         NodeStatus {
             addresses: Some(vec![
@@ -136,6 +173,7 @@ impl NodeReport {
             daemon_endpoints: Some(NodeDaemonEndpoints {
                 kubelet_endpoint: Some(DaemonEndpoint { port: config.port.into() }),
             }),
+            images: Some(self.gauged.images.clone()).filter(|images| !images.is_empty()),
             node_info: Some(NodeSystemInfo {
                 architecture: info.architecture,
                 boot_id: config.machine.boot_id.clone(),
@@ -160,14 +198,31 @@ impl NodeReport {
         };
         let pressure = match &self.disk.trouble {
             Some(why) => ("DiskPressure", "True", "DataDiskUnwritable", why.clone()),
+            None if self.gauged.short.1 => {
+                ("DiskPressure", "True", "KubeletHasDiskPressure", "kubelet has disk pressure".into())
+            }
             None => ("DiskPressure", "False", "KubeletHasNoDiskPressure", "kubelet has no disk pressure".into()),
+        };
+        let memory = match self.gauged.short.0 {
+            true => (
+                "MemoryPressure",
+                "True",
+                "KubeletHasInsufficientMemory",
+                "kubelet has insufficient memory available".into(),
+            ),
+            false => (
+                "MemoryPressure",
+                "False",
+                "KubeletHasSufficientMemory",
+                "kubelet has sufficient memory available".into(),
+            ),
         };
         let lost = lost(&self.disk.lost).map(|what| (DATA_LOST, "True", "RecordsLost", what));
         let clock = self.clock.clone().map(|what| (CLOCK_SKEWED, "True", "DisagreesWithMembers", what));
         let network = self.network.clone().map(|what| (NETWORK_UNAVAILABLE, "True", "NoFreeAddress", what));
         let transitions = self.transitions.get_or_insert_default();
         [
-            ("MemoryPressure", "False", "KubeletHasSufficientMemory", "kubelet has sufficient memory available".into()),
+            memory,
             pressure,
             ("PIDPressure", "False", "KubeletHasSufficientPID", "kubelet has sufficient PID available".into()),
             ("Ready", ready, reason, message),

@@ -85,6 +85,8 @@ pub(super) struct Worker {
     pub transitions: Transitions,
     /// Reason and message for which the pod has failed as a whole.
     pub verdict: Option<(&'static str, String)>,
+    /// That is its node's decision, and no fault of its own.
+    pub evicted: bool,
     /// The pod has ended for good, and its status with it.
     pub over: bool,
     /// Whether the node has found room for it.
@@ -163,6 +165,7 @@ impl Worker {
             start_time: None,
             transitions: Transitions::default(),
             verdict: None,
+            evicted: false,
             over: false,
             admitted: false,
             slot: None,

@@ -6,6 +6,7 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
+use crate::object::disruption::TARGET;
 use crate::time::Wall;
 
 use super::Output;
@@ -117,7 +118,7 @@ impl Worker {
         let policy = self.policy();
         let stops = self.over || self.verdict.is_some() || self.teardown.is_some() || self.has_ended(cx.now);
         let has_init = self.slots.iter().any(|s| matches!(s.role, Role::Init | Role::Sidecar));
-        let leaving = self.teardown.is_some();
+        let leaving = self.is_leaving();
         let pod = self.full_name();
         let unleased = !self.may_run(cx.now);
         let slot = &self.slots[i];
@@ -200,8 +201,12 @@ impl Worker {
             let why = self.resize.error.clone().map(|error| ("Error".into(), Some(error)));
             out.push(self.condition(cx, OWN[6], true, why));
         }
+        if let Some((_, message)) = self.verdict.clone().filter(|_| self.evicted) {
+            out.push(self.condition(cx, TARGET, true, Some(("TerminationByKubelet".into(), Some(message)))));
+        }
         self.transitions.keep(|name| out.iter().any(|condition| condition.type_ == name));
-        out.extend(known.filter(|c| !OWN.contains(&c.type_.as_str())).cloned());
+        let is_own = |name: &str| OWN.contains(&name) || self.evicted && name == TARGET;
+        out.extend(known.filter(|c| !is_own(&c.type_)).cloned());
         out
     }
 
@@ -242,8 +247,13 @@ impl Worker {
         Some(Err(("ContainersNotInitialized".into(), Some(message))))
     }
 
+    /// Tells whether the pod is about to be stopped, and so is to get no more traffic.
+    fn is_leaving(&self) -> bool {
+        self.teardown.is_some() || self.evicted
+    }
+
     fn unready(&self) -> Option<(String, Option<String>)> {
-        let leaving = self.teardown.is_some();
+        let leaving = self.is_leaving();
         let counts = |s: &&Slot| matches!(s.role, Role::Sidecar | Role::Main);
         let unready = || self.slots.iter().filter(counts).filter(move |s| leaving || !s.ready());
         unready().next()?;

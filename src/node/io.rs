@@ -8,6 +8,7 @@ use crate::controllers::{Measured, Unsigned};
 use crate::election::{Ballot, Registers, SaveId};
 use crate::ids::{NodeId, PersistId, RequestId, Uid};
 use crate::kubelet::action::{Action, DnsSpec, Observation};
+use crate::kubelet::gauges::Chore;
 use crate::routing::Routes;
 use crate::store::{Change, Committed, Rejected, Snapshot};
 use crate::time::Mono;
@@ -150,6 +151,8 @@ pub enum Effect {
     Route(Arc<Routes>),
     /// Have the runtime do something.
     Act(Box<Action>),
+    /// Have the runtime do something for the machine.
+    Chore(Chore),
     /// Have all containers of a pod killed that still run at its moment; before what comes after. The whole list: other
     /// pods are not to be watched.
     Deadlines(BTreeMap<Uid, Mono>),

@@ -88,7 +88,7 @@ pub enum Disruption {
 }
 
 /// The type of the condition.
-const TARGET: &str = "DisruptionTarget";
+pub const TARGET: &str = "DisruptionTarget";
 
 impl Disruption {
     fn words(self) -> (&'static str, &'static str) {

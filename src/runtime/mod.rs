@@ -7,6 +7,7 @@
 
 use crate::ids::Uid;
 use crate::kubelet::action::Action;
+use crate::kubelet::gauges::Chore;
 
 pub mod contract;
 pub mod docker;
@@ -29,4 +30,7 @@ pub trait Runtime: Send + Sync {
     /// Queues an action and returns at once. Steps of one pod are carried out in the order given, except probes, which
     /// run beside.
     fn act(&self, action: Action);
+
+    /// Begins a chore and returns at once. A runtime that reports no gauges gets none.
+    fn see_to(&self, _chore: Chore) {}
 }

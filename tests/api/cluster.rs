@@ -283,6 +283,7 @@ async fn drive(mut door: Door, machine: Arc<Mutex<Machine>>, api: Arc<Api>) {
                     machine.give(Input::Request { id: next, request });
                 }
                 Effect::Send { .. }
+                | Effect::Chore(_)
                 | Effect::Deadlines(_)
                 | Effect::Displaced { .. }
                 | Effect::Partitions(_)

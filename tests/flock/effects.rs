@@ -83,7 +83,7 @@ impl World {
                     self.at(REVIEW, Due::Reviewed(index, self.hosts[index].incarnation, review));
                 }
                 // Nobody here makes a Secret that waits for one, or an autoscaler.
-                Effect::Sign(_) | Effect::Measure(_) => {}
+                Effect::Chore(_) | Effect::Sign(_) | Effect::Measure(_) => {}
                 Effect::Admit { id, result } => self.admitted(id, result)?,
                 Effect::Recovered { result, .. } => self.line(format!("n{} recovers: {result:?}", index + 1)),
             }

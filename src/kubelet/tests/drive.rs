@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::kubelet::action::{Action, Observation, Step};
+use crate::kubelet::gauges::Chore;
 use crate::kubelet::{Input, Kubelet, Output};
 use crate::object::{Key, Note, kinds};
 use crate::runtime::fake::{FakeRuntime, Image, Knobs};
@@ -29,6 +30,7 @@ pub struct Drive {
     pub statuses: Vec<(String, Value)>,
     pub node: Vec<Value>,
     pub finished: Vec<String>,
+    pub chores: Vec<Chore>,
     /// The agent is dead: nobody listens.
     pub dead: bool,
     saved: BTreeMap<Key, Value>,
@@ -54,6 +56,7 @@ impl Drive {
             statuses: Vec::new(),
             node: Vec::new(),
             finished: Vec::new(),
+            chores: Vec::new(),
             dead: false,
             saved: BTreeMap::new(),
         };
@@ -116,6 +119,10 @@ impl Drive {
             Output::Act(action) => {
                 self.actions.push((self.time, action.clone()));
                 self.fake.act(self.now(), action);
+                false
+            }
+            Output::Chore(chore) => {
+                self.chores.push(chore);
                 false
             }
             Output::Note(note) => {

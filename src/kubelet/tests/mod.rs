@@ -10,6 +10,7 @@ mod images;
 mod lifecycle;
 mod looking;
 mod outages;
+mod pressure;
 mod probing;
 mod resizing;
 mod tokens;

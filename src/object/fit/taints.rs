@@ -17,12 +17,19 @@ pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
     }
 }
 
-/// Returns the first taint of one of `effects` that the pod does not tolerate. A node that is not Ready, or has no network
-/// for a pod that needs one, counts as tainted so, whether or not somebody has written the taint.
+/// Returns the first taint of one of `effects` that the pod does not tolerate. A node that is not Ready, or lacks something that the pod
+/// needs, counts as tainted so, whether or not somebody has written the taint.
 pub fn untolerated(spec: &PodSpec, node: &Node, effects: &[&str]) -> Option<Taint> {
     let written = node.spec.as_ref().and_then(|s| s.taints.as_ref()).into_iter().flatten();
-    let network = network_taint(node).filter(|_| spec.host_network != Some(true));
-    let own = [readiness_taint(node), network];
+    let lacks = |name: &str, key: &str| (condition(node, name) == Some("True")).then(|| unschedulable(key));
+    let is_best_effort = || !super::requests(spec).keys().any(|name| name == "cpu" || name == "memory");
+    let own = [
+        readiness_taint(node),
+        lacks("NetworkUnavailable", "node.kubernetes.io/network-unavailable")
+            .filter(|_| spec.host_network != Some(true)),
+        lacks("MemoryPressure", "node.kubernetes.io/memory-pressure").filter(|_| is_best_effort()),
+        lacks("DiskPressure", "node.kubernetes.io/disk-pressure"),
+    ];
     let bad = |taint: &&Taint| {
         effects.contains(&taint.effect.as_str()) && !spec.tolerations.iter().flatten().any(|t| tolerates(t, taint))
     };
@@ -37,12 +44,6 @@ fn readiness_taint(node: &Node) -> Option<Taint> {
         _ => "node.kubernetes.io/not-ready",
     };
     Some(unschedulable(key))
-}
-
-/// The same for a node whose pods get no network.
-fn network_taint(node: &Node) -> Option<Taint> {
-    let unavailable = condition(node, "NetworkUnavailable") == Some("True");
-    unavailable.then(|| unschedulable("node.kubernetes.io/network-unavailable"))
 }
 
 fn condition<'a>(node: &'a Node, name: &str) -> Option<&'a str> {

@@ -7,12 +7,12 @@ use std::time::Duration;
 use bollard::auth::DockerCredentials;
 use bollard::models::{
     ContainerCreateBody, ContainerInspectResponse, ContainerStatsResponse, ContainerSummary, ContainerUpdateBody,
-    EventMessage, ImageInspect, SystemInfo,
+    EventMessage, ImageInspect, ImageSummary, SystemInfo,
 };
 use bollard::query_parameters::{
-    CreateContainerOptionsBuilder, CreateImageOptionsBuilder, EventsOptionsBuilder, ListContainersOptionsBuilder,
-    LogsOptions, RemoveContainerOptionsBuilder, ResizeContainerTTYOptionsBuilder, StatsOptionsBuilder,
-    StopContainerOptionsBuilder,
+    CreateContainerOptionsBuilder, CreateImageOptionsBuilder, EventsOptionsBuilder, InspectContainerOptions,
+    ListContainersOptionsBuilder, ListImagesOptions, LogsOptions, RemoveContainerOptionsBuilder, RemoveImageOptions,
+    ResizeContainerTTYOptionsBuilder, StatsOptionsBuilder, StopContainerOptionsBuilder,
 };
 use futures_util::stream::BoxStream;
 use futures_util::{Stream, StreamExt};
@@ -92,6 +92,12 @@ impl Client {
         self.call("describe a container", LOOK, self.docker.inspect_container(container, None)).await
     }
 
+    /// The same with how much it has written, for which the daemon looks at all of that.
+    pub async fn inspect_with_size(&self, id: &str) -> Result<ContainerInspectResponse, Error> {
+        let options = Some(InspectContainerOptions { size: true });
+        self.call("weigh a container", MAKE, self.docker.inspect_container(id, options)).await
+    }
+
     /// Returns what a container has used up to now.
     pub async fn stats(&self, id: &str) -> Result<ContainerStatsResponse, Error> {
         let options = StatsOptionsBuilder::default().stream(false).one_shot(true).build();
@@ -150,6 +156,18 @@ impl Client {
     /// Describes an image.
     pub async fn image(&self, reference: &str) -> Result<ImageInspect, Error> {
         self.call("describe an image", LOOK, self.docker.inspect_image(reference)).await
+    }
+
+    /// Lists all images.
+    pub async fn images(&self) -> Result<Vec<ImageSummary>, Error> {
+        self.call("list images", LOOK, self.docker.list_images(None::<ListImagesOptions>)).await
+    }
+
+    /// Removes an image. The daemon refuses if a container is made of it, or if it has names in several repositories.
+    pub async fn remove_image(&self, id: &str) -> Result<(), Error> {
+        self.call("remove an image", MAKE, self.docker.remove_image(id, None::<RemoveImageOptions>, None))
+            .await
+            .map(drop)
     }
 
     /// Pulls an image; `reference` has a tag or a digest.

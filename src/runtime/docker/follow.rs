@@ -109,12 +109,14 @@ impl Session<'_> {
         engine.systemd.store(info.cgroup_driver == Some(SystemInfoCgroupDriverEnum::SYSTEMD), Ordering::Relaxed);
         let apparmor = info.security_options.iter().flatten().any(|option| option.starts_with("name=apparmor"));
         engine.apparmor.store(apparmor, Ordering::Relaxed);
+        *lock(&engine.root) = info.docker_root_dir.clone().unwrap_or_default().into();
         self.info = describe(info);
         *lock(&engine.client) = Ok(client.clone());
         if let Err(error) = engine.ensure_network().await {
             tracing::warn!(%error, "the pod network is not in place");
         }
         self.list(&client).await?;
+        engine.images_changed.notify_one();
         let mut events = client.events(&body::node_label(&engine.config.node), &ACTIONS, &since);
         let mut ticks = interval(Duration::from_secs(1));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);

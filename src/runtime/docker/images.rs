@@ -6,6 +6,7 @@ use bollard::models::ImageInspect;
 
 use crate::kubelet::action::{ImageError, Login, PodEvent};
 
+use super::Engine;
 use super::client::Client;
 use super::error::Error;
 
@@ -35,13 +36,7 @@ fn pause_archive() -> Result<Vec<u8>, Error> {
 }
 
 /// Makes sure that `image` is there and says so, or why not.
-pub async fn ensure(
-    client: Result<Client, Error>,
-    image: &str,
-    always: bool,
-    never: bool,
-    logins: &[Login],
-) -> PodEvent {
+pub async fn ensure(engine: &Engine, image: &str, always: bool, never: bool, logins: &[Login]) -> PodEvent {
     let failed = |kind, message| PodEvent::ImageFailed { image: image.into(), kind, message };
     let Some(reference) = normal(image) else {
         let message = format!(
@@ -49,8 +44,9 @@ pub async fn ensure(
         );
         return failed(ImageError::InvalidName, message);
     };
-    match look_or_pull(client, &reference, always, never, logins).await {
+    match look_or_pull(engine, &reference, always, never, logins).await {
         Ok(Some((Found { id, size, user }, pulled_in))) => {
+            engine.pulled().wanted(&id);
             PodEvent::ImageReady { image: image.into(), id, pulled_in, size, user }
         }
         Ok(None) => {
@@ -71,25 +67,29 @@ struct Found {
 
 /// Finds or pulls an image; with it, how long the pull took. `None` if it is not there and may not be pulled.
 async fn look_or_pull(
-    client: Result<Client, Error>,
+    engine: &Engine,
     reference: &str,
     always: bool,
     never: bool,
     logins: &[Login],
 ) -> Result<Option<(Found, Option<Duration>)>, Error> {
-    let client = client?;
-    if never || !always {
-        match look(&client, reference).await {
-            Ok(found) => return Ok(Some((found, None))),
-            Err(error) if !error.is_missing() => return Err(error),
-            Err(_) if never => return Ok(None),
-            Err(_) => {}
-        }
+    let client = engine.client()?;
+    let before = match look(&client, reference).await {
+        Err(error) if error.is_missing() => None,
+        found => Some(found?),
+    };
+    if never || !always && before.is_some() {
+        return Ok(before.map(|found| (found, None)));
     }
     let began = Instant::now();
     pull(&client, reference, logins).await?;
     let pulled_in = Some(began.elapsed());
-    Ok(Some((look(&client, reference).await?, pulled_in)))
+    let found = look(&client, reference).await?;
+    if before.is_none_or(|before| before.id != found.id) {
+        engine.pulled().add(&found.id);
+        engine.images_changed.notify_one();
+    }
+    Ok(Some((found, pulled_in)))
 }
 
 /// Pulls as one user after the other. The error is the first one's, who is the most likely to be meant.

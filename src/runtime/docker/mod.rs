@@ -16,6 +16,7 @@ mod container;
 mod error;
 mod files;
 mod follow;
+mod gauges;
 mod hijack;
 mod host_paths;
 mod images;
@@ -28,10 +29,12 @@ mod network;
 mod probe;
 mod probe_grpc;
 mod probe_http;
+mod pulled;
 mod sandbox;
 mod sessions;
 mod usage;
 mod volumes;
+mod weigh;
 mod worker;
 
 use std::collections::BTreeMap;
@@ -43,13 +46,14 @@ use std::time::{Duration, SystemTime};
 use bollard::models::ContainerCreateBody;
 use futures_util::future::BoxFuture;
 use ipnet::Ipv4Net;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::{Notify, Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::handle::{LogOptions, LogStream, Logs, Meters, Session, Sessions, Talk, Usage};
 use crate::ids::Uid;
 use crate::kubelet::action::{Action, Observation, PodEvent, PodRef};
+use crate::kubelet::gauges::Chore;
 use crate::time::Wall;
 
 use super::Runtime;
@@ -120,8 +124,15 @@ impl Docker {
             apparmor: AtomicBool::new(false),
             oom_score_floor: AtomicBool::new(false),
             meter: tokio::sync::Mutex::default(),
+            root: Mutex::default(),
+            images_changed: Notify::new(),
         };
         Self { engine: Arc::new(engine) }
+    }
+
+    /// Reports what the machine has left, every few seconds until the shutdown token is cancelled.
+    pub async fn gauge(self: Arc<Self>) {
+        self.engine.shutdown.run_until_cancelled(gauges::run(&self.engine)).await;
     }
 
     /// Follows the daemon until the shutdown token is cancelled. Pods run on after that.
@@ -137,6 +148,10 @@ impl Docker {
 impl Runtime for Docker {
     fn act(&self, action: Action) {
         worker::act(&self.engine, action);
+    }
+
+    fn see_to(&self, chore: Chore) {
+        worker::spawn(&self.engine, gauges::see_to(self.engine.clone(), chore));
     }
 }
 
@@ -181,6 +196,10 @@ struct Engine {
     apparmor: AtomicBool,
     /// The daemon may not lower oom scores (it lacks CAP_SYS_RESOURCE).
     oom_score_floor: AtomicBool,
+    /// Where the daemon keeps images and containers.
+    root: Mutex<PathBuf>,
+    /// Has the images listed again.
+    images_changed: Notify,
     /// What was measured last.
     meter: tokio::sync::Mutex<usage::Meter>,
 }

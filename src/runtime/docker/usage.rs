@@ -75,6 +75,15 @@ pub fn usage(engine: Arc<Engine>) -> BoxFuture<'static, Result<Usage, String>> {
     })
 }
 
+/// Returns how many bytes of memory each pod uses now, by namespace and name.
+pub async fn memory_by_pod(engine: &Engine) -> BTreeMap<(String, String), u64> {
+    let mut pods = BTreeMap::new();
+    for (whose, counts) in look(engine).await.into_iter().flat_map(|seen| seen.containers.into_values()) {
+        *pods.entry((whose.namespace, whose.pod)).or_default() += counts.memory;
+    }
+    pods
+}
+
 async fn look(engine: &Engine) -> Result<Seen, String> {
     let client = engine.client().map_err(|e| e.to_string())?;
     let wanted = [node_label(&engine.config.node), format!("{}={CONTAINER}", labels::TYPE)];
@@ -132,12 +141,18 @@ fn busy(stat: &str) -> u64 {
 
 /// Reads from `/proc/meminfo` how much memory could not be had for new programs, in bytes.
 fn unavailable(meminfo: &str) -> u64 {
-    let of = |name: &str| {
-        let line = meminfo.lines().find_map(|line| line.strip_prefix(name))?;
-        line.split_whitespace().next()?.parse::<u64>().ok()
-    };
-    let (all, free) = (of("MemTotal:").unwrap_or_default(), of("MemAvailable:").unwrap_or_default());
-    all.saturating_sub(free).saturating_mul(1024)
+    let of = |name| bytes_of(meminfo, name).unwrap_or_default();
+    of("MemTotal:").saturating_sub(of("MemAvailable:"))
+}
+
+/// Returns how many bytes of memory could be had for new programs.
+pub fn available_memory() -> Option<u64> {
+    bytes_of(&std::fs::read_to_string("/proc/meminfo").ok()?, "MemAvailable:")
+}
+
+fn bytes_of(meminfo: &str, name: &str) -> Option<u64> {
+    let line = meminfo.lines().find_map(|line| line.strip_prefix(name))?;
+    line.split_whitespace().next()?.parse::<u64>().ok()?.checked_mul(1024)
 }
 
 fn between(start: &Seen, end: &Seen) -> Usage {

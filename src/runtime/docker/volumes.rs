@@ -45,6 +45,11 @@ impl PodFolder {
         self.0.join("resolv.conf")
     }
 
+    /// The folder of the volumes that hold no secrets.
+    pub fn volumes(&self) -> PathBuf {
+        self.0.join("volumes")
+    }
+
     /// Where sub paths of a container's mounts are mounted.
     pub fn parts(&self, container: &str) -> PathBuf {
         self.0.join("parts").join(file_name(container))

@@ -69,7 +69,8 @@ pub fn act(engine: &Arc<Engine>, action: Action) {
     }
 }
 
-fn spawn(engine: &Arc<Engine>, task: impl Future<Output = ()> + Send + 'static) {
+/// Runs a task until it ends, or the agent does.
+pub fn spawn(engine: &Arc<Engine>, task: impl Future<Output = ()> + Send + 'static) {
     let shutdown = engine.shutdown.clone();
     let until_shutdown = async move { shutdown.run_until_cancelled(task).await };
     engine.tasks.spawn_on(until_shutdown, &engine.executor);
@@ -134,7 +135,7 @@ async fn perform(engine: &Engine, pod: &PodRef, step: Step) {
 async fn pull(engine: &Engine, uid: Uid, image: String, always: bool, never: bool, logins: &[Login]) -> PodEvent {
     let cut = CancellationToken::new();
     engine.with_pod(uid, |known| known.pulling = Some(cut.clone()));
-    let event = cut.run_until_cancelled(images::ensure(engine.client(), &image, always, never, logins)).await;
+    let event = cut.run_until_cancelled(images::ensure(engine, &image, always, never, logins)).await;
     engine.with_pod(uid, |known| known.pulling = None);
     event.unwrap_or_else(|| {
         let message = "the pull was cut short: the pod goes".into();

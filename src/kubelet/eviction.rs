@@ -1,0 +1,106 @@
+//! Which pod its node ends: one that has written more than it may, or the one whose end helps most where something runs out.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::PodSpec;
+
+use crate::ids::Uid;
+use crate::object::NoteType::Warning;
+use crate::object::{Quantity, fit};
+use crate::time::Mono;
+
+use super::gauges::Files;
+use super::pod::{Context, Worker};
+use super::resources::limit;
+use super::slot::Revive;
+
+/// The resource that files count as.
+pub(super) const STORAGE: &str = "ephemeral-storage";
+/// From this priority on a pod is one that the node cannot do without: the two built-in classes.
+const CRITICAL: i32 = 2_000_000_000;
+/// A pod that takes less is not what the machine suffers from. Logs alone take up to 20 MB.
+const WORTH: u64 = 32 << 20;
+
+/// There is less of something than there should be, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Lack {
+    pub least: u64,
+    pub available: u64,
+}
+
+impl Worker {
+    /// Tells whether the node cannot do without the pod.
+    pub fn is_critical(&self) -> bool {
+        self.spec().and_then(|spec| spec.priority).is_some_and(|priority| priority >= CRITICAL)
+    }
+
+    /// Has the pod fail by its node's decision, its containers killed at `deadline` if they have not stopped.
+    pub fn evict(&mut self, cx: &mut Context<'_>, reason: &'static str, message: String, deadline: Mono) {
+        self.note(cx, Warning, reason, &message);
+        self.verdict = Some((reason, message));
+        (self.evicted, self.dirty) = (true, true);
+        self.condemn_all(deadline, Revive::ByPolicy);
+    }
+}
+
+/// Picks of the pods that use more than they have requested the least important, and of those the one that is furthest over. None while
+/// what an evicted one had is not back yet.
+pub(super) fn victim(
+    resource: &str,
+    lack: Lack,
+    used: &BTreeMap<Uid, u64>,
+    workers: &BTreeMap<Uid, Worker>,
+) -> Option<(Uid, String)> {
+    if workers.values().any(|worker| worker.evicted && worker.touched) {
+        return None;
+    }
+    let candidates = used.iter().filter(|(_, used)| **used >= WORTH).filter_map(|(uid, used)| {
+        let spec = workers.get(uid).filter(|worker| worker.takes_room() && !worker.is_critical())?.allocated()?;
+        let requested = fit::requests(&spec).get(resource).copied().unwrap_or_default();
+        let mut over = bytes(*used);
+        over -= requested;
+        (over > Quantity::ZERO).then_some((spec.priority.unwrap_or_default(), Reverse(over), *uid, requested))
+    });
+    let (.., uid, requested) = candidates.min()?;
+    let [least, available, used] = [lack.least, lack.available, used[&uid]].map(|n| bytes(n / 1024 * 1024));
+    let message = format!(
+        "The node was low on resource: {resource}. Threshold quantity: {least}, available: {available}. \
+         The pod was using {used}, request is {requested}."
+    );
+    Some((uid, message))
+}
+
+/// Tells whether a pod says how much it may write.
+pub(super) fn limits_files(spec: &PodSpec) -> bool {
+    volume_limits(spec).next().is_some() || fit::limits(spec).contains_key(STORAGE)
+}
+
+/// Says in upstream's words which of its limits a pod has passed.
+pub(super) fn over_limit(worker: &Worker, files: &Files) -> Option<String> {
+    let spec = worker.spec().filter(|_| worker.takes_room() && !worker.is_critical())?;
+    let exceeds = |used: Option<&u64>, most: Quantity| !most.is_zero() && used.is_some_and(|used| bytes(*used) > most);
+    if let Some((name, most)) = volume_limits(spec).find(|(name, most)| exceeds(files.volumes.get(*name), *most)) {
+        return Some(format!("Usage of EmptyDir volume {name:?} exceeds the limit \"{most}\"."));
+    }
+    let all = files.volumes.values().chain(files.containers.values()).sum();
+    if let Some(most) = fit::limits(spec).get(STORAGE).filter(|most| exceeds(Some(&all), **most)) {
+        return Some(format!("Pod ephemeral local storage usage exceeds the total limit of containers {most}."));
+    }
+    worker.slots.iter().find_map(|slot| {
+        let most = limit(&slot.container, STORAGE).filter(|most| exceeds(files.containers.get(slot.name()), *most))?;
+        Some(format!("Container {} exceeded its local ephemeral storage limit \"{most}\".", slot.name()))
+    })
+}
+
+/// Lists the volumes on disk that have a limit. The kernel holds those in memory to theirs.
+fn volume_limits(spec: &PodSpec) -> impl Iterator<Item = (&str, Quantity)> {
+    spec.volumes.iter().flatten().filter_map(|volume| {
+        let empty = volume.empty_dir.as_ref().filter(|empty| empty.medium.as_deref() != Some("Memory"))?;
+        Some((&*volume.name, empty.size_limit.as_ref()?.try_into().ok()?))
+    })
+}
+
+fn bytes(number: u64) -> Quantity {
+    Quantity::binary(i64::try_from(number).unwrap_or(i64::MAX))
+}

@@ -1,0 +1,115 @@
+//! A machine runs out of memory or disk.
+
+use serde_json::{Value, json};
+
+use super::drive::{Drive, key, web};
+use super::world;
+use crate::kubelet::action::Observation;
+use crate::kubelet::gauges::{Chore, Files, Gauges, Image, Space, Weights};
+
+const MI: u64 = 1 << 20;
+
+fn condition(drive: &Drive, at: usize) -> &Value {
+    &drive.node.last().unwrap()["conditions"][at]["status"]
+}
+
+fn evicted(drive: &Drive) -> Vec<&str> {
+    drive.notes.iter().filter(|(_, note)| note.reason == "Evicted").map(|(_, note)| &*note.regarding.name).collect()
+}
+
+fn written(name: &str, container: u64, volume: u64) -> Observation {
+    let files =
+        Files { containers: [("web".into(), container * MI)].into(), volumes: [("v".into(), volume * MI)].into() };
+    Observation::Weighed(Weights::Files([(world::uid(&key(name)), files)].into()))
+}
+
+#[test]
+fn who_is_over_its_request_goes_one_at_a_time_the_least_important_first() {
+    let mut drive = Drive::new();
+    drive.kubelet.config.options.least_memory = 100 * MI;
+    // Name, priority, request and use.
+    let pods = [
+        ("modest", -5, 900, 800),
+        ("tiny", -5, 0, 1),
+        ("critical", 2_000_000_000, 0, 900),
+        ("important", 5, 0, 900),
+        ("over", 0, 500, 600),
+        ("far-over", 0, 0, 200),
+    ];
+    for (name, priority, request, _) in pods {
+        let mut spec = web();
+        spec["priority"] = priority.into();
+        spec["containers"][0]["resources"] = json!({"requests": {"memory": format!("{request}Mi")}});
+        drive.pod(name, spec);
+    }
+    let left = |mi| Observation::Gauged(Gauges { memory: Some(mi * MI), ..Gauges::default() });
+    let used = Weights::Memory(pods.map(|(name, .., used)| (world::uid(&key(name)), used * MI)).into());
+    for round in 1..=5 {
+        drive.secs(5);
+        drive.say(left(50));
+        assert_eq!(drive.chores.len(), round);
+        (0..2).for_each(|_| drive.say(Observation::Weighed(used.clone())));
+        assert_eq!(evicted(&drive), ["far-over", "over", "important"][..round.min(3)]);
+    }
+    let status = drive.status("over");
+    assert_eq!((&status["phase"], &status["reason"]), (&json!("Failed"), &json!("Evicted")));
+    assert_eq!(
+        drive.condition("over", "DisruptionTarget")["message"],
+        "The node was low on resource: memory. Threshold quantity: 100Mi, available: 50Mi. The pod was using 600Mi, request is 500Mi."
+    );
+    drive.say(left(2_000));
+    assert_eq!(condition(&drive, 0), "True", "or the substitutes come right back");
+    drive.secs(300);
+    drive.say(left(2_000));
+    assert_eq!(condition(&drive, 0), "False");
+}
+
+#[test]
+fn images_go_before_pods_and_only_those_that_were_pulled_for_pods() {
+    let mut drive = Drive::new();
+    drive.pod("web", web());
+    drive.secs(200);
+    let images =
+        [("owners", None), ("young", Some(190)), ("old", Some(20)), ("oldest", Some(10))].map(|(id, since)| Image {
+            id: id.into(),
+            names: vec![id.into()],
+            size: 1_000 * MI,
+            unused_since: since.map(|at| world::at(at).wall),
+        });
+    let left = |drive: &mut Drive, mi| {
+        let containers = Some(Space { capacity: 10_000 * MI, available: mi * MI });
+        drive.say(Observation::Gauged(Gauges { containers, images: images.to_vec(), ..Gauges::default() }));
+        std::mem::take(&mut drive.chores)
+    };
+    assert_eq!(left(&mut drive, 1_600), []);
+    assert_eq!(left(&mut drive, 1_400), [Chore::RemoveImages(vec!["oldest".into()])]);
+    assert_eq!(condition(&drive, 1), "False");
+    assert_eq!(left(&mut drive, 400), [Chore::RemoveImages(vec!["old".into()])]);
+    assert!(matches!(left(&mut drive, 400)[..], [Chore::WeighFiles(_)]));
+    assert_eq!(condition(&drive, 1), "True");
+    drive.say(written("web", 1, 500));
+    assert_eq!(evicted(&drive), [""; 0], "its volume is on another disk");
+    drive.say(written("web", 500, 0));
+    assert_eq!(evicted(&drive), ["web"]);
+}
+
+#[test]
+fn a_pod_is_held_to_what_it_said_it_would_write() {
+    for (container, volume, why) in [
+        (10, 10, Value::Null),
+        (0, 11, json!("Usage of EmptyDir volume \"v\" exceeds the limit \"10Mi\".")),
+        (15, 6, json!("Pod ephemeral local storage usage exceeds the total limit of containers 20Mi.")),
+    ] {
+        let (mut drive, mut spec) = (Drive::new(), web());
+        spec["volumes"] = json!([{"name": "v", "emptyDir": {"sizeLimit": "10Mi"}}]);
+        spec["containers"][0]["resources"] = json!({"limits": {"ephemeral-storage": "20Mi"}});
+        drive.pod("web", spec);
+        drive.pod("unlimited", web());
+        drive.secs(5);
+        drive.say(Observation::Gauged(Gauges::default()));
+        assert!(matches!(&drive.chores[..], [Chore::WeighFiles(pods)] if pods.len() == 1));
+        drive.say(written("web", container, volume));
+        drive.secs(5);
+        assert_eq!(drive.status("web")["message"], why);
+    }
+}

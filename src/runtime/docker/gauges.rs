@@ -1,0 +1,90 @@
+//! Reads what the machine has left, and does the chores that follow from it.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::kubelet::action::Observation;
+use crate::kubelet::gauges::{Chore, Gauges, Image, Space};
+
+use super::error::Error;
+use super::{Engine, blocking, lock, usage, weigh};
+
+/// How often memory and disks are looked at.
+const EVERY: Duration = Duration::from_secs(5);
+/// Every so many times the images are listed too, for what others have done to them.
+const IMAGES_EVERY: u64 = 12;
+
+/// Reports for ever, while the daemon answers.
+pub async fn run(engine: &Engine) {
+    let mut images = Vec::new();
+    for round in 0_u64.. {
+        let changed = tokio::time::timeout(EVERY, engine.images_changed.notified()).await.is_ok();
+        if engine.client().is_err() {
+            continue;
+        }
+        if changed || round.is_multiple_of(IMAGES_EVERY) {
+            images = list_images(engine).await.unwrap_or(images);
+        }
+        let (own, daemons, images) = (engine.config.folder.clone(), lock(&engine.root).clone(), images.clone());
+        let read = move || {
+            Ok(Gauges { memory: usage::available_memory(), volumes: space(&own), containers: space(&daemons), images })
+        };
+        if let Ok(gauges) = blocking(read).await {
+            engine.reporter.send(Observation::Gauged(gauges)).await;
+        }
+    }
+}
+
+#[allow(clippy::useless_conversion, reason = "the numbers have 32 bits on some machines")]
+fn space(path: &Path) -> Option<Space> {
+    let found = nix::sys::statvfs::statvfs(path).ok()?;
+    let bytes = |blocks| u64::from(blocks).saturating_mul(found.fragment_size().into());
+    // A file system that has no fixed number of inodes says that it has none.
+    let out_of_inodes = found.files_available() < (found.files() / 20).min(10_000);
+    Some(Space {
+        capacity: bytes(found.blocks()),
+        available: if out_of_inodes { 0 } else { bytes(found.blocks_available()) },
+    })
+}
+
+async fn list_images(engine: &Engine) -> Result<Vec<Image>, Error> {
+    let client = engine.client()?;
+    let used: BTreeSet<String> = client.list(&[]).await?.into_iter().filter_map(|c| c.image_id).collect();
+    let images = client.images().await?.into_iter().map(|image| Image {
+        unused_since: engine.pulled().last_wanted(&image.id).filter(|_| !used.contains(&image.id)),
+        names: image
+            .repo_tags
+            .into_iter()
+            .chain(image.repo_digests)
+            .filter(|name| !name.starts_with("<none>"))
+            .collect(),
+        size: image.size.try_into().unwrap_or_default(),
+        id: image.id,
+    });
+    Ok(images.collect())
+}
+
+/// Does a chore.
+pub async fn see_to(engine: Arc<Engine>, chore: Chore) {
+    let weights = match chore {
+        Chore::WeighMemory(pods) => weigh::memory(&engine, pods).await,
+        Chore::WeighFiles(pods) => weigh::files(&engine, pods).await,
+        Chore::RemoveImages(ids) => return remove_images(&engine, ids).await,
+    };
+    engine.reporter.send(Observation::Weighed(weights)).await;
+}
+
+async fn remove_images(engine: &Engine, ids: Vec<String>) {
+    for id in ids {
+        match async { engine.client()?.remove_image(&id).await }.await {
+            Ok(()) => {
+                engine.pulled().forget(&id);
+                tracing::info!(id, "the disk is filling up: removed an image that no pod uses");
+            }
+            Err(error) => tracing::info!(id, %error, "an image stays"),
+        }
+    }
+    engine.images_changed.notify_one();
+}

@@ -1,0 +1,81 @@
+//! How much memory and disk each pod takes. What cannot be measured counts as nothing, so that nobody is evicted on a guess.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::Path;
+
+use walkdir::WalkDir;
+use walkdir::os::unix::MetadataExt;
+
+use crate::kubelet::action::{PodRef, labels};
+use crate::kubelet::gauges::{Files, Weights};
+
+use super::container::{is_running, label_of};
+use super::error::Error;
+use super::{Engine, blocking, usage};
+
+/// Weighs the memory of pods.
+pub async fn memory(engine: &Engine, pods: Vec<PodRef>) -> Weights {
+    let used = usage::memory_by_pod(engine).await;
+    Weights::Memory(
+        pods.into_iter().filter_map(|pod| Some((pod.uid, *used.get(&(pod.namespace, pod.name))?))).collect(),
+    )
+}
+
+/// Weighs the files of pods, one after the other.
+pub async fn files(engine: &Engine, pods: Vec<PodRef>) -> Weights {
+    let mut all = BTreeMap::new();
+    for pod in pods {
+        let folder = engine.folder(pod.uid).volumes();
+        let volumes = blocking(move || Ok(of_volumes(&folder))).await.unwrap_or_default();
+        all.insert(pod.uid, Files { volumes, containers: of_containers(engine, &pod).await.unwrap_or_default() });
+    }
+    Weights::Files(all)
+}
+
+async fn of_containers(engine: &Engine, pod: &PodRef) -> Result<BTreeMap<String, u64>, Error> {
+    let (client, mut sizes) = (engine.client()?, BTreeMap::new());
+    for id in client.list(&engine.labels_of(pod)).await?.into_iter().filter_map(|container| container.id) {
+        let found = client.inspect_with_size(&id).await?;
+        let Some(name) = label_of(&found, labels::CONTAINER_NAME).filter(|_| is_running(&found)) else { continue };
+        let logs = found.log_path.iter().flat_map(|log| [log.clone(), format!("{log}.1")]);
+        let logged: u64 = logs.flat_map(fs::metadata).map(|log| log.len()).sum();
+        sizes.insert(
+            name.to_owned(),
+            logged + found.size_rw.and_then(|size| u64::try_from(size).ok()).unwrap_or_default(),
+        );
+    }
+    Ok(sizes)
+}
+
+/// Adds up what is in each folder of `folder` on the same disk. Links are not followed, so paths of the host do not count.
+fn of_volumes(folder: &Path) -> BTreeMap<String, u64> {
+    let (mut sizes, mut linked, mut volume) = (BTreeMap::new(), BTreeSet::new(), String::new());
+    for entry in WalkDir::new(folder).min_depth(1).same_file_system(true).into_iter().flatten() {
+        if entry.depth() == 1 {
+            volume = entry.file_name().to_string_lossy().into_owned();
+        } else if let Ok(file) = entry.metadata()
+            && (file.is_dir() || file.nlink() == 1 || linked.insert(file.ino()))
+        {
+            *sizes.entry(volume.clone()).or_default() += file.blocks() * 512;
+        }
+    }
+    sizes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_takes_room_counts_and_once() {
+        let folder = tempfile::tempdir().unwrap();
+        let at = |path: &str| folder.path().join(path);
+        fs::create_dir(at("data")).unwrap();
+        fs::write(at("data/file"), vec![1; 1 << 20]).unwrap();
+        fs::hard_link(at("data/file"), at("data/same")).unwrap();
+        fs::File::create(at("data/sparse")).unwrap().set_len(1 << 30).unwrap();
+        std::os::unix::fs::symlink(at("data"), at("host")).unwrap();
+        assert_eq!(of_volumes(folder.path()), [("data".to_owned(), 1 << 20)].into());
+    }
+}

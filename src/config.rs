@@ -2,6 +2,7 @@
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use clap::Args;
 use ipnet::Ipv4Net;
@@ -29,6 +30,8 @@ pub const DOCKER: &str = "/var/run/docker.sock";
 pub const AUDIT_LOG: u32 = 10;
 /// Pods are evicted when less memory is left, if nothing else is said: upstream's.
 pub const LEAST_MEMORY: &str = "100Mi";
+/// Seconds that pods have when the machine is shut down, if nothing else is said: some systems give a unit 45.
+pub const SHUTDOWN_GRACE: u32 = 30;
 /// NodePorts, first and last.
 pub const NODE_PORTS: (u16, u16) = (30_000, 32_767);
 /// The domain of Services' names.
@@ -83,6 +86,12 @@ pub struct Settings {
     /// Evict pods when less of a disk is left; 0 for never [default: a twentieth of it, 1Gi at most]
     #[arg(long, env = "SKEIN_LEAST_DISK", value_name = "SIZE")]
     pub least_disk: Option<String>,
+    /// How long pods may take to stop when the machine is shut down; 0 leaves that to Docker [default: 30]
+    #[arg(long, env = "SKEIN_SHUTDOWN_GRACE", value_name = "SECONDS")]
+    pub shutdown_grace: Option<u32>,
+    /// Folder of manifests of pods that this machine runs by itself
+    #[arg(long, env = "SKEIN_STATIC_PODS", value_name = "FOLDER")]
+    pub static_pods: Option<PathBuf>,
 }
 
 /// The settings, complete and checked.
@@ -110,6 +119,10 @@ pub struct Config {
     pub pod_security: Option<Level>,
     /// The most processes of a container, 0 for no limit; `None` to go by the kernel's.
     pub pids_limit: Option<u32>,
+    /// How long pods may take to stop when the machine is shut down.
+    pub shutdown_grace: Duration,
+    /// Where the manifests of static pods are.
+    pub static_pods: Option<PathBuf>,
     /// What is said about pods on this machine.
     pub kubelet: kubelet::Options,
     /// What of this was not left to a default. A node that is a member has the rest from its cluster.
@@ -166,7 +179,8 @@ impl Settings {
     pub fn read(path: &Path) -> Result<Self, ConfigError> {
         let text =
             std::fs::read_to_string(path).map_err(|error| ConfigError::Unreadable { path: path.to_owned(), error })?;
-        serde_yaml_ng::from_str(&text).map_err(|error| ConfigError::Malformed { path: path.to_owned(), error })
+        serde_yaml_ng::from_str(text.trim_start_matches('\u{feff}'))
+            .map_err(|error| ConfigError::Malformed { path: path.to_owned(), error })
     }
 
     /// Takes from `weaker` what is left out here.
@@ -188,6 +202,8 @@ impl Settings {
             devices: self.devices.or(weaker.devices),
             least_memory: self.least_memory.or(weaker.least_memory),
             least_disk: self.least_disk.or(weaker.least_disk),
+            shutdown_grace: self.shutdown_grace.or(weaker.shutdown_grace),
+            static_pods: self.static_pods.or(weaker.static_pods),
         }
     }
 
@@ -218,6 +234,8 @@ impl Settings {
             audit_log: self.audit_log.unwrap_or(AUDIT_LOG),
             pod_security: self.pod_security,
             pids_limit: self.pids_limit,
+            shutdown_grace: Duration::from_secs(self.shutdown_grace.unwrap_or(SHUTDOWN_GRACE).into()),
+            static_pods: self.static_pods,
         };
         config.check()?;
         Ok(config)

@@ -91,9 +91,15 @@ pub struct Driver {
     pub pulse: Pulse,
 }
 
-/// How an agent that stops leaves its office first.
+/// How an agent that stops leaves its office first, and before that has its pods stop if the machine does.
 #[derive(Clone, Debug, Default)]
 pub struct Parting {
+    /// Says that the machine is being shut down.
+    pub halting: CancellationToken,
+    /// How long its pods may take to stop then.
+    pub grace: Duration,
+    /// Says that they have.
+    pub halted: CancellationToken,
     /// Says that it is about to stop.
     pub asked: CancellationToken,
     /// Says that others do not wait for it.
@@ -103,7 +109,7 @@ pub struct Parting {
 impl Driver {
     /// Runs until `shutdown`, then writes what waits.
     pub async fn run(mut self, parting: Parting, shutdown: CancellationToken) {
-        let mut leaving = false;
+        let (mut halting, mut leaving) = (false, false);
         let mut callers = Callers::default();
         let mut tick = tokio::time::interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Skip);
@@ -123,6 +129,10 @@ impl Driver {
                 biased;
                 Some(letter) = std::future::ready(asked) => callers.admit(letter),
                 () = shutdown.cancelled() => break,
+                () = parting.halting.cancelled(), if !halting => {
+                    halting = true;
+                    Input::Shutdown(parting.grace)
+                }
                 () = parting.asked.cancelled(), if !leaving => {
                     leaving = true;
                     Input::Leave
@@ -162,6 +172,9 @@ impl Driver {
             }
             self.node.took(took);
             self.execute(outputs, &mut callers);
+            if self.node.has_shut_down() {
+                parting.halted.cancel();
+            }
             if leaving && !self.node.is_in_office() {
                 parting.done.cancel();
             }

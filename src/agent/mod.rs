@@ -33,6 +33,8 @@ mod reach;
 mod sessions;
 mod settings;
 mod signer;
+mod static_pods;
+mod stopping;
 pub mod waiting;
 pub mod warden;
 pub mod welcome;
@@ -49,7 +51,6 @@ use std::time::Duration;
 use anyhow::{anyhow, bail};
 use sd_notify::NotifyState;
 use tokio::net::TcpListener;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -71,7 +72,7 @@ const UNREADY: Duration = Duration::from_secs(30);
 /// How long tasks may take to end after a signal.
 const DRAIN: Duration = Duration::from_secs(10);
 
-/// Runs an agent until SIGTERM or SIGINT. With a `token` the machine joins its cluster first, unless it is a member.
+/// Runs an agent until SIGTERM, SIGINT or SIGPWR. With a `token` the machine joins its cluster first, unless it is a member.
 ///
 /// # Errors
 /// One sentence on why it cannot start, or is not admitted.
@@ -91,7 +92,7 @@ pub async fn run(mut config: Config, ticket: Option<Ticket>) -> anyhow::Result<(
     let genesis = genesis::load_traced(&mut folder.files()?, &config, now, &|me| damage::traces(&folder, me))?;
     understands(&genesis)?;
     let (shutdown, tasks) = (CancellationToken::new(), TaskTracker::new());
-    let parting = Parting::default();
+    let parting = Parting { grace: config.shutdown_grace, ..Parting::default() };
     let site = Site {
         config: &config,
         genesis: &genesis,
@@ -101,8 +102,7 @@ pub async fn run(mut config: Config, ticket: Option<Ticket>) -> anyhow::Result<(
         shutdown: &shutdown,
     };
     parts::start(&site, listener).await?;
-    wait_for_signal().await?;
-    tracing::info!("stopping; pods go on running");
+    stopping::wait(&parting).await?;
     parting.asked.cancel();
     // Whom the others cannot do without for longer than this, they replace as one that has crashed.
     tokio::time::timeout(HAND_OVER, parting.done.cancelled()).await.ok();
@@ -217,14 +217,4 @@ fn tell_systemd(handle: &Handle, name: String, tasks: &TaskTracker, shutdown: &C
         }
     };
     tasks.spawn(async move { shutdown.run_until_cancelled(work).await });
-}
-
-async fn wait_for_signal() -> anyhow::Result<()> {
-    let (mut term, mut int) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-    tokio::select! {
-        _ = term.recv() => {}
-        _ = int.recv() => {}
-    }
-    let _ = sd_notify::notify(&[NotifyState::Stopping]);
-    Ok(())
 }

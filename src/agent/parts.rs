@@ -44,7 +44,7 @@ use super::reach::Reach;
 use super::signer;
 use super::warden::Board;
 use super::welcome::Welcome;
-use super::{address, announce, clock, machine, settings, tell_systemd};
+use super::{address, announce, clock, machine, settings, static_pods, tell_systemd};
 
 /// How many observations may wait for the loop.
 const OBSERVATIONS: usize = 1_024;
@@ -149,6 +149,8 @@ pub async fn start(site: &Site<'_>, listener: TcpListener) -> anyhow::Result<()>
         pulse: Pulse::default(),
     };
     site.tasks.spawn(driver.run(site.parting.clone(), site.shutdown.clone()));
+    let (name, folder) = (site.config.node_name.clone(), site.config.static_pods.clone());
+    site.tasks.spawn(static_pods::keep(handle.clone(), name, folder, site.shutdown.clone()));
     tell_systemd(&handle, site.config.node_name.clone(), site.tasks, site.shutdown);
     Ok(())
 }

@@ -43,7 +43,7 @@ impl Worker {
     pub fn decide(&mut self, cx: &mut Context<'_>) -> Move {
         let pod = Arc::clone(self.object.as_ref()?);
         let spec = pod.spec.as_ref()?;
-        if self.over || self.verdict.is_some() || self.has_ended(cx.now) {
+        if self.over || self.halted || self.verdict.is_some() || self.has_ended(cx.now) {
             self.condemn_all(cx.now.mono + self.grace(), Revive::ByPolicy);
             return self.kill_next(cx).or_else(|| self.tidy()).or_else(|| self.end_sandbox());
         }
@@ -144,7 +144,7 @@ impl Worker {
     /// Takes away all but the containers, once the pod is shown to have ended: its address may be another's after that.
     fn end_sandbox(&self) -> Move {
         let runs = self.slots.iter().any(|s| s.running().is_some());
-        if self.over && self.evicted && self.touched && !runs {
+        if self.over && self.evicted && !self.halted && self.touched && !runs {
             // What its containers have written is what the machine wants back.
             return Some((Doing::RemovePod { deadline: Mono::default() }, Step::RemovePod { grace: Duration::ZERO }));
         }

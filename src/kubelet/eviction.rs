@@ -30,9 +30,10 @@ pub(super) struct Lack {
 }
 
 impl Worker {
-    /// Tells whether the node cannot do without the pod.
+    /// Tells whether the node cannot do without the pod: a static one, or one of such a priority.
     pub fn is_critical(&self) -> bool {
-        self.spec().and_then(|spec| spec.priority).is_some_and(|priority| priority >= CRITICAL)
+        self.controller() == Some("Node")
+            || self.spec().and_then(|spec| spec.priority).is_some_and(|priority| priority >= CRITICAL)
     }
 
     /// Has the pod fail by its node's decision, its containers killed at `deadline` if they have not stopped.

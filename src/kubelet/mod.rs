@@ -11,6 +11,7 @@
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
+use std::time::Duration;
 
 use ipnet::Ipv4Net;
 use serde_json::Value;
@@ -49,7 +50,9 @@ mod resize;
 mod resources;
 mod restart;
 mod sandbox;
+mod shutdown;
 mod slot;
+pub mod static_pods;
 mod status;
 mod teardown;
 mod tokens;
@@ -63,6 +66,7 @@ use node_status::{NodeReport, Runtime};
 use pod::{Context, Worker};
 use pressure::Pressure;
 use resources::Capacity;
+use shutdown::Shutdown;
 
 /// What a kubelet has to know about its node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -133,6 +137,8 @@ pub enum Input {
     Changed,
     /// The runtime reports.
     Observed(Observation),
+    /// The machine is being shut down: all pods are to stop within this time.
+    Shutdown(Duration),
     /// Time has passed.
     Tick,
 }
@@ -177,6 +183,7 @@ pub struct Kubelet {
     workers: BTreeMap<Uid, Worker>,
     report: NodeReport,
     pressure: Pressure,
+    shutdown: Option<Shutdown>,
     /// Observations that came before the view was loaded; `None` since it is.
     early: Option<Vec<Observation>>,
     /// Until when each pod may run that must never run twice; `None` while that is not asked for.
@@ -196,6 +203,7 @@ impl Kubelet {
             workers: BTreeMap::new(),
             report: NodeReport::default(),
             pressure: Pressure::default(),
+            shutdown: None,
             early: Some(Vec::new()),
             leases: None,
             due: None,
@@ -226,12 +234,22 @@ impl Kubelet {
         self.report.refresh();
     }
 
+    /// Tells whether the machine is being shut down, and nothing is left that could be stopped.
+    pub fn has_shut_down(&self) -> bool {
+        self.shutdown.is_some() && (self.runtime != Runtime::Up || !self.workers.values().any(Worker::runs))
+    }
+
     /// Takes one input and returns what is to be done, in order. A tick before anything is due costs nothing.
     pub fn handle(&mut self, now: Now, view: &Snapshot, input: Input) -> Vec<Output> {
         let mut out = Vec::new();
         match input {
             Input::Tick if self.due.is_none_or(|due| now.mono < due) => return out,
             Input::Tick => {}
+            Input::Shutdown(time) => {
+                self.shutdown = Some(Shutdown::within(now.mono, time));
+                self.report.shutting_down = true;
+                self.report.refresh();
+            }
             Input::Changed => {
                 self.look(now, view, &mut out);
                 for observation in self.early.take().into_iter().flatten() {
@@ -362,6 +380,11 @@ impl Kubelet {
         if up {
             self.admit(now, view, out);
             self.resize(now, view, out);
+        }
+        if let Some(shutdown) = self.shutdown {
+            let mut cx = context(now, up, view, &self.config, self.capacity, &mut self.addresses, out);
+            shutdown.advance(&mut cx, &mut self.workers);
+            self.due = Some(now.mono);
         }
         for worker in self.workers.values_mut().filter(|w| up || w.is_alive()) {
             if worker.dirty || worker.due.is_some_and(|due| due <= now.mono) {

@@ -59,6 +59,8 @@ pub(super) struct NodeReport {
     pub clock: Option<String>,
     /// Why pods cannot be connected, if they cannot.
     pub network: Option<String>,
+    /// Whether the machine is being shut down.
+    pub shutting_down: bool,
     gauged: Gauged,
 }
 
@@ -193,6 +195,7 @@ impl NodeReport {
 
     fn conditions(&mut self, now: Now, runtime: &Runtime) -> Vec<NodeCondition> {
         let (ready, reason, message) = match runtime {
+            _ if self.shutting_down => ("False", "KubeletNotReady", "node is shutting down".into()),
             Runtime::Down(why) => ("False", "KubeletNotReady", format!("container runtime is down: {why}")),
             _ => ("True", "KubeletReady", "kubelet is posting ready status".into()),
         };

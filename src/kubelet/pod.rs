@@ -87,6 +87,8 @@ pub(super) struct Worker {
     pub verdict: Option<(&'static str, String)>,
     /// That is its node's decision, and no fault of its own.
     pub evicted: bool,
+    /// The machine is being shut down, and it is this pod's turn to stop.
+    pub halted: bool,
     /// The pod has ended for good, and its status with it.
     pub over: bool,
     /// Whether the node has found room for it.
@@ -166,6 +168,7 @@ impl Worker {
             transitions: Transitions::default(),
             verdict: None,
             evicted: false,
+            halted: false,
             over: false,
             admitted: false,
             slot: None,

@@ -10,7 +10,7 @@ use crate::object::disruption::TARGET;
 use crate::time::Wall;
 
 use super::Output;
-use super::pod::{Context, Doing, Worker};
+use super::pod::{Context, Worker};
 use super::resources::qos_class;
 use super::restart::Policy;
 use super::slot::{Next, Role, Slot, shown_id};
@@ -95,12 +95,10 @@ impl Worker {
     /// Upstream's `getPhase`. A pod has not ended as long as something of it runs, or may be about to: what a start
     /// under way comes to is known when it is answered.
     fn phase(&self, cx: &Context<'_>) -> &'static str {
-        let starting = matches!(self.under_way.as_ref().map(|u| &u.doing), Some(Doing::Start { .. }));
-        let running = starting || self.slots.iter().any(|s| s.running().is_some());
         let mains = || self.slots.iter().filter(|s| s.role == Role::Main);
         let ran = mains().any(|s| s.run.is_some());
         let failed = |s: &Slot| s.ended().is_some_and(|end| end.state.exit_code != 0);
-        if !running {
+        if !self.runs() {
             if self.verdict.is_some() {
                 return "Failed";
             }
@@ -249,7 +247,7 @@ impl Worker {
 
     /// Tells whether the pod is about to be stopped, and so is to get no more traffic.
     fn is_leaving(&self) -> bool {
-        self.teardown.is_some() || self.evicted
+        self.teardown.is_some() || self.evicted || self.halted
     }
 
     fn unready(&self) -> Option<(String, Option<String>)> {

@@ -84,6 +84,8 @@ pub enum Input {
     },
     /// What [`Effect::Measure`] asked for. What could not be measured is left out.
     Measured(Measured),
+    /// The machine is being shut down: its pods are to stop within this time.
+    Shutdown(std::time::Duration),
     /// The agent is about to stop: if this node leads, another shall.
     Leave,
     /// Nothing has happened: go on with what the last turn left ([`super::Node::is_busy`]).

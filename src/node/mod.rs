@@ -198,6 +198,7 @@ impl Node {
             Input::Observed(observation) => self.host.observed(now, &mut self.ledger, observation),
             Input::Tick => self.tick(now),
             Input::Disk { trouble } => self.disk_changed(now, trouble),
+            Input::Shutdown(time) => self.host.wake(now, &mut self.ledger, kubelet::Input::Shutdown(time)),
             Input::Leave => self.leave(now),
             Input::Recover { id, force } => self.recover(now, id, force),
             Input::Reviewed { id, result } => self.reviewed(now, id, result),

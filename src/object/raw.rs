@@ -78,6 +78,8 @@ impl Raw {
     /// # Errors
     /// The reason in one sentence: a syntax error, too deep, or too large once its aliases are resolved.
     pub fn yaml(body: &[u8]) -> Result<Self, String> {
+        // The reader takes a byte order mark for a column, and the lines below it for another document.
+        let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
         check_yaml(body)?;
         let left = Cell::new(MAX_EXPANSION.max(body.len()));
         let seed = Seed { depth: 0, left: &left };

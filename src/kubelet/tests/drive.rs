@@ -98,7 +98,7 @@ impl Drive {
         self.give(Input::Observed(observation));
     }
 
-    fn give(&mut self, input: Input) {
+    pub fn give(&mut self, input: Input) {
         let mut inputs = vec![input];
         while let Some(input) = inputs.pop() {
             if self.dead {

@@ -13,6 +13,7 @@ mod outages;
 mod pressure;
 mod probing;
 mod resizing;
+mod shutdown;
 mod tokens;
 mod volumes;
 pub mod world;

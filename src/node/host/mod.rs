@@ -122,6 +122,11 @@ impl Node {
         self.host.lost_records(&mut self.ledger.store, lost);
     }
 
+    /// Tells whether the machine is being shut down, and its pods have stopped.
+    pub fn has_shut_down(&self) -> bool {
+        self.host.kubelet.has_shut_down()
+    }
+
     /// Tells whether nothing is lost, as far as this node knows.
     pub fn is_whole(&self) -> bool {
         self.host.health.is_whole()

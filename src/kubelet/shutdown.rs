@@ -1,0 +1,60 @@
+//! The machine is being shut down: its pods stop in good order first, the critical ones last.
+//!
+//! A pod that a controller can replace elsewhere fails, as upstream. One that belongs to this machine, or to nobody, only stops, and runs
+//! again when the machine is back: nobody would make it anew.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::ids::Uid;
+use crate::time::Mono;
+
+use super::pod::{Context, Doing, Worker};
+use super::restart::Policy;
+use super::slot::Revive;
+
+const TERMINATED: &str = "Pod was terminated in response to imminent node shutdown.";
+
+/// Until when pods may take to stop.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Shutdown {
+    ordinary: Mono,
+    critical: Mono,
+}
+
+impl Shutdown {
+    /// Leaves the last third of the time to critical pods.
+    pub fn within(now: Mono, time: Duration) -> Self {
+        Self { ordinary: now + time * 2 / 3, critical: now + time }
+    }
+
+    /// Has those pods stop whose turn it is.
+    pub fn advance(self, cx: &mut Context<'_>, workers: &mut BTreeMap<Uid, Worker>) {
+        let others_run = workers.values().any(|w| !w.is_critical() && w.runs()) && cx.now.mono < self.ordinary;
+        let begun = |w: &Worker| w.halted || w.has_left_room() || w.teardown.is_some();
+        for worker in workers.values_mut().filter(|w| !(begun(w) || others_run && w.is_critical())) {
+            let deadline = if worker.is_critical() { self.critical } else { self.ordinary };
+            let deadline = deadline.min(cx.now.mono + worker.grace());
+            (worker.halted, worker.dirty) = (true, true);
+            if worker.policy() == Policy::Always && matches!(worker.controller(), None | Some("DaemonSet" | "Node")) {
+                worker.condemn_all(deadline, Revive::AtOnce);
+            } else {
+                worker.evict(cx, "Terminated", TERMINATED.into(), deadline);
+            }
+        }
+    }
+}
+
+impl Worker {
+    /// Tells whether a container of the pod runs, or may be about to.
+    pub fn runs(&self) -> bool {
+        let starting = matches!(self.under_way.as_ref().map(|u| &u.doing), Some(Doing::Start { .. }));
+        starting || self.slots.iter().any(|s| s.running().is_some())
+    }
+
+    /// Returns the kind of the pod's controller.
+    pub fn controller(&self) -> Option<&str> {
+        let mut owners = self.object.as_ref()?.metadata.owner_references.iter().flatten();
+        owners.find(|owner| owner.controller == Some(true)).map(|owner| &*owner.kind)
+    }
+}

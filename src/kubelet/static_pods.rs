@@ -1,0 +1,105 @@
+//! Static pods: those that a machine runs because their manifests are in a folder of it.
+//!
+//! Every node takes writes by itself, so they need no way of their own: the node keeps a Pod for each file, bound to itself. It looks
+//! like upstream's mirror pod, which is what `kubectl drain` leaves alone.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+
+use crate::object::raw::Raw;
+use crate::object::write::{self, FieldValidation};
+use crate::object::{Key, kinds};
+use crate::store::{Change, DeleteOptions, Entry, Precondition, Snapshot};
+
+/// The annotation that names a pod's file.
+const FILE: &str = "skein.dev/file";
+const HASH: &str = "kubernetes.io/config.hash";
+
+/// What each file says: a pod, or why it is none.
+pub type Manifests = BTreeMap<String, Result<Value, String>>;
+
+/// Reads the pod of a file, in YAML or JSON, as `node` is to run it.
+///
+/// # Errors
+/// What is wrong with it, as the API would say it.
+pub fn read(node: &str, file: &str, text: &[u8]) -> Result<Value, String> {
+    let raw = Raw::yaml(text)?;
+    let namespace = raw.member("metadata").and_then(|meta| meta.member("namespace")).and_then(Raw::as_str);
+    let namespace = namespace.filter(|name| !name.is_empty()).unwrap_or("default");
+    let read = write::create(&kinds::POD, namespace, text, "application/yaml", FieldValidation::Strict, "");
+    let mut pod = read.map_err(|error| error.to_string())?.object;
+    // Of the text, so that a new default in a newer agent restarts nothing.
+    let hash = hex::encode(&Sha256::digest(text)[..16]);
+    let meta = &mut pod["metadata"];
+    meta["name"] = format!("{}-{node}", meta["name"].as_str().unwrap_or_default()).into();
+    for (name, value) in
+        [(FILE, file), (HASH, &hash), ("kubernetes.io/config.mirror", &hash), ("kubernetes.io/config.source", "file")]
+    {
+        meta["annotations"][name] = value.into();
+    }
+    pod["spec"]["nodeName"] = node.into();
+    pod["spec"]["automountServiceAccountToken"] = false.into();
+    // It stays whatever others think of its node.
+    pod["spec"]["tolerations"] = json!([{"operator": "Exists", "effect": "NoExecute"}]);
+    Ok(write::create_value(&kinds::POD, namespace, pod).map_err(|error| error.to_string())?.object)
+}
+
+/// Returns what brings the static pods of a Node nearer to its files, and for which file. A file that is broken keeps the pod it had.
+pub fn plan(view: &Snapshot, node: &Entry, manifests: &Manifests) -> Vec<(String, Change)> {
+    let (mut changes, mut there) = (Vec::new(), BTreeSet::new());
+    for entry in view.controlled_by(node.uid, &kinds::POD) {
+        let said = entry.value()["metadata"]["annotations"].take();
+        let Some(file) = said[FILE].as_str() else { continue };
+        let is_current =
+            |read: &Result<Value, String>| read.iter().all(|pod| pod["metadata"]["annotations"][HASH] == said[HASH]);
+        if !entry.terminating && !manifests.get(file).is_some_and(is_current) {
+            let options = DeleteOptions { when: Precondition::same(entry), grace_seconds: None, propagation: None };
+            changes.push((file.to_owned(), Change::Delete { key: entry.key.clone(), options }));
+        }
+        there.insert(file.to_owned());
+    }
+    for (file, read) in manifests.iter().filter(|(file, _)| !there.contains(*file)) {
+        let Some((key, mut object)) = read.as_ref().ok().and_then(|pod| Some((Key::of(pod)?, pod.clone()))) else {
+            continue;
+        };
+        object["metadata"]["ownerReferences"] =
+            json!([{"apiVersion": "v1", "kind": "Node", "name": node.key.name, "uid": node.uid, "controller": true}]);
+        changes.push((file.clone(), Change::Create { key, object }));
+    }
+    changes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kubelet::tests::world;
+
+    const POD: &str =
+        "apiVersion: v1\nkind: Pod\nmetadata: {name: dns}\nspec: {containers: [{name: c, image: 'web:1'}]}\n";
+
+    fn planned(view: &Snapshot, text: Option<&str>) -> Option<Change> {
+        let manifests =
+            text.map(|text| ("dns.yaml".into(), read("n1", "dns.yaml", text.as_bytes()))).into_iter().collect();
+        plan(view, view.get(&Key::cluster(&kinds::NODE, "n1")).unwrap(), &manifests).pop().map(|(_, change)| change)
+    }
+
+    #[test]
+    fn a_pod_follows_its_file_and_outlives_a_typing_error() {
+        let mut view = world::view(&[json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}})]);
+        let Some(Change::Create { key, object }) = planned(&view, Some(POD)) else { panic!("it is not made") };
+        assert_eq!(key, Key::new(&kinds::POD, "default", "dns-n1"));
+        world::show(&mut view, object);
+        assert_eq!(planned(&view, Some(POD)), None);
+        assert_eq!(planned(&view, Some(&POD.replace("image", "imgae"))), None);
+        assert!(matches!(planned(&view, Some(&POD.replace("web:1", "web:2"))), Some(Change::Delete { .. })));
+        assert!(matches!(planned(&view, None), Some(Change::Delete { .. })));
+    }
+
+    #[test]
+    fn a_file_may_come_from_windows() {
+        let text = format!("\u{feff}{}", POD.replace('\n', "\r\n"));
+        assert_eq!(read("n1", "f", text.as_bytes()).unwrap()["spec"], read("n1", "f", POD.as_bytes()).unwrap()["spec"]);
+    }
+}

@@ -6,9 +6,10 @@ use serde_json::{Value, json};
 
 use crate::ids::Uid;
 use crate::object::Key;
+use crate::store::Snapshot;
 use crate::store::class::{MANAGED_BY, MANAGER};
-use crate::store::{Entry, Snapshot, class};
 
+use super::mirror::is_written;
 use super::slices::SERVICE_NAME;
 use crate::object::kinds;
 
@@ -21,8 +22,7 @@ pub const OVER_CAPACITY: &str = "endpoints.kubernetes.io/over-capacity";
 pub fn endpoints(view: &Snapshot, service: &Key, slices: &[Value]) -> Option<Value> {
     let owner = view.get(service)?;
     let key = Key::new(&kinds::ENDPOINTS, &*service.namespace, &*service.name);
-    let made = |entry: &Entry| !class::is_projection(&key, entry.labels.get(MANAGED_BY).map(String::as_str));
-    if slices.is_empty() || view.get(&key).is_some_and(|entry| made(entry)) {
+    if slices.is_empty() || view.get(&key).is_some_and(|entry| is_written(entry)) {
         return None;
     }
     let mut labels = BTreeMap::clone(&owner.labels);
@@ -107,6 +107,7 @@ mod tests {
 
     use super::*;
     use crate::ids::Revision;
+    use crate::store::Entry;
 
     fn view(objects: &[Value]) -> Snapshot {
         let mut view = Snapshot::starting_at(Revision(1 << 16));

@@ -14,6 +14,7 @@
 pub mod answer;
 pub mod balance;
 mod endpoints;
+mod mirror;
 mod project;
 pub mod router;
 pub mod routes;

@@ -16,6 +16,8 @@ use crate::object::{Key, Selector, kinds};
 use crate::store::class::{MANAGED_BY, MANAGER};
 use crate::store::{Entry, Snapshot, WatchEvent};
 
+use super::mirror;
+
 /// The label that names a slice's Service.
 pub const SERVICE_NAME: &str = "kubernetes.io/service-name";
 /// The most endpoints in one slice, as upstream's default.
@@ -23,13 +25,14 @@ pub const MAX_ENDPOINTS: usize = 100;
 
 const HEADLESS: &str = "service.kubernetes.io/headless";
 
-/// Computes the EndpointSlices of a Service: none if it is gone, has no selector or is an ExternalName; else at
+/// Computes the EndpointSlices of a Service: none if it is gone; those of its Endpoints if it selects no pods; else at
 /// least one, which is empty if no pod matches.
 ///
 /// All but the resourceVersion is set. Names, uids and times derive from the Service, so that every node computes
 /// the same objects.
 pub fn endpoint_slices(view: &Snapshot, service: &Key) -> Vec<Value> {
-    let Some(subject) = view.get(service).and_then(|entry| Subject::of(entry)) else { return Vec::new() };
+    let Some(entry) = view.get(service) else { return Vec::new() };
+    let Some(subject) = Subject::of(entry) else { return mirror::slices(view, service) };
     let mut groups: BTreeMap<Vec<Port>, Vec<Endpoint>> = BTreeMap::new();
     for entry in subject.pods(view) {
         if let Some((ports, endpoint)) = entry.typed().and_then(|pod: Pod| subject.endpoint(&pod)) {
@@ -61,6 +64,9 @@ pub fn affected(view: &Snapshot, event: &WatchEvent) -> Vec<Key> {
     let key = event.key();
     if key.kind == &kinds::SERVICE {
         return vec![key.clone()];
+    }
+    if key.kind == &kinds::ENDPOINTS && event.old.iter().chain(&event.new).any(|side| mirror::is_written(side)) {
+        return vec![Key::new(&kinds::SERVICE, &*key.namespace, &*key.name)];
     }
     if key.kind != &kinds::POD {
         return Vec::new();
@@ -224,7 +230,7 @@ impl<'a> Subject<'a> {
 }
 
 /// Five characters of the alphabet of Kubernetes' generated names.
-fn suffix(service: Uid, index: usize) -> String {
+pub(super) fn suffix(service: Uid, index: usize) -> String {
     const ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
     let digest = Sha256::new().chain_update(service.0).chain_update((index as u64).to_be_bytes()).finalize();
     digest.iter().take(5).map(|byte| char::from(ALPHABET[usize::from(*byte) % ALPHABET.len()])).collect()

@@ -39,7 +39,7 @@ kinds! { stored {
     CONFIG_MAP = Kind { group: "", version: "v1", kind: "ConfigMap", plural: "configmaps", singular: "configmap",
         short_names: &["cm"], since: 1, definition: "io.k8s.api.core.v1.ConfigMap", ..KIND };
     ENDPOINTS = Kind { group: "", version: "v1", kind: "Endpoints", plural: "endpoints", singular: "endpoints",
-        short_names: &["ep"], is_inert: true, definition: "io.k8s.api.core.v1.Endpoints", ..KIND };
+        short_names: &["ep"], definition: "io.k8s.api.core.v1.Endpoints", ..KIND };
     EVENT = Kind { group: "", version: "v1", kind: "Event", plural: "events", singular: "event", short_names: &["ev"],
         since: 1, definition: "io.k8s.api.core.v1.Event", ..KIND };
     LIMIT_RANGE = Kind { group: "", version: "v1", kind: "LimitRange", plural: "limitranges", singular: "limitrange",

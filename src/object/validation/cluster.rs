@@ -84,6 +84,22 @@ const ENDPOINTS: usize = 1_000;
 const PORTS: usize = 20_000;
 const ADDRESSES: usize = 100;
 
+/// Checks Endpoints.
+pub(super) fn endpoints(root: &Field<'_>, causes: &mut Causes) {
+    for subset in root.child("subsets").items() {
+        for address in subset.child("addresses").items().chain(subset.child("notReadyAddresses").items()) {
+            let ip = address.child("ip");
+            causes.invalid_each(&ip, names::ip_address(ip.text()));
+            if let Some(fault) = ip.text().parse().ok().and_then(names::special_address) {
+                causes.invalid(&ip, fault);
+            }
+        }
+        for port in subset.child("ports").items().map(|port| port.child("port")) {
+            causes.invalid_each(&port, names::port_number(port.number().unwrap_or_default()));
+        }
+    }
+}
+
 /// Checks an EndpointSlice.
 pub(super) fn endpoint_slice(root: &Field<'_>, causes: &mut Causes) {
     let kind = root.child("addressType");

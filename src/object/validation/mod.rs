@@ -194,6 +194,7 @@ fn judge(kind: &'static Kind, root: &Field<'_>, causes: &mut Causes) {
         k if *k == kinds::NODE => cluster::node(root, causes),
         k if *k == kinds::LEASE => cluster::lease(root, causes),
         k if *k == kinds::ENDPOINT_SLICE => cluster::endpoint_slice(root, causes),
+        k if *k == kinds::ENDPOINTS => cluster::endpoints(root, causes),
         k if *k == kinds::EVENT => cluster::event(root, causes),
         k if *k == kinds::DAEMON_SET => apps::daemon_set(root, causes),
         k if *k == kinds::STATEFUL_SET => apps::stateful_set(root, causes),

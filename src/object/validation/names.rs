@@ -209,6 +209,21 @@ pub fn cidr(text: &str) -> Vec<String> {
     vec!["must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)".into()]
 }
 
+/// Says why no Service may lead to an address: it would be the node itself, or what only the node reaches.
+pub fn special_address(address: std::net::IpAddr) -> Option<&'static str> {
+    let address = address.to_canonical();
+    let is_link_local = match address {
+        std::net::IpAddr::V4(address) => address.is_link_local(),
+        std::net::IpAddr::V6(address) => address.is_unicast_link_local(),
+    };
+    let faults = [
+        (address.is_unspecified(), "may not be unspecified"),
+        (address.is_loopback(), "may not be in the loopback range (127.0.0.0/8, ::1/128)"),
+        (is_link_local, "may not be in the link-local range (169.254.0.0/16, fe80::/10)"),
+    ];
+    faults.into_iter().find_map(|(is, fault)| is.then_some(fault))
+}
+
 fn too_long(text: &str, most: usize) -> Vec<String> {
     if text.len() <= most { Vec::new() } else { vec![format!("must be no more than {most} bytes")] }
 }

@@ -11,23 +11,34 @@ use crate::store::Entry;
 /// No pod that goes makes this any better.
 pub(super) const NOT_BESIDE: &str = "node(s) didn't match pod affinity rules";
 
-/// The domains of a topology: label key and value.
-type Domains = BTreeSet<(String, String)>;
+/// The domains of a topology: the values of each label key.
+#[derive(Default)]
+struct Domains<'a>(BTreeMap<String, BTreeSet<&'a str>>);
+
+impl<'a> Domains<'a> {
+    fn add(&mut self, key: &str, node: &'a NodeView) {
+        self.0.entry(key.to_owned()).or_default().extend(node.label(key));
+    }
+
+    fn have(&self, node: &NodeView) -> bool {
+        self.0.iter().any(|(key, values)| node.label(key).is_some_and(|value| values.contains(value)))
+    }
+}
 
 /// What required affinity asks of a node, found once for all nodes.
-pub(super) struct Affinity {
+pub(super) struct Affinity<'a> {
     /// Keys that the node must have, each with the domains that hold a pod to be beside; `None` if the pod is the
     /// first of its kind and may be anywhere.
     beside: Vec<(String, Option<BTreeSet<String>>)>,
     /// Domains that hold a pod not to be beside.
-    apart: Domains,
+    apart: Domains<'a>,
     /// Domains in which a pod that is there refuses this one.
-    refused: Domains,
+    refused: Domains<'a>,
 }
 
-impl Affinity {
+impl<'a> Affinity<'a> {
     /// Finds what the affinity of `pod`, and that of the pods that are there, asks.
-    pub(super) fn required(view: &View, pod: &Pod) -> Self {
+    pub(super) fn required(view: &'a View, pod: &Pod) -> Self {
         let own = Facts::of(pod);
         let affinity = pod.spec.as_ref().and_then(|s| s.affinity.as_ref());
         let beside = affinity.and_then(|a| a.pod_affinity.as_ref());
@@ -44,12 +55,11 @@ impl Affinity {
         let is_beside = |(key, domains): &(String, Option<BTreeSet<String>>)| {
             node.label(key).is_some_and(|domain| domains.as_ref().is_none_or(|d| d.contains(domain)))
         };
-        let lies_in = |domains: &Domains| domains.iter().any(|(key, value)| node.label(key) == Some(value));
         if !self.beside.iter().all(is_beside) {
             Some(NOT_BESIDE)
-        } else if lies_in(&self.apart) {
+        } else if self.apart.have(node) {
             Some("node(s) didn't match pod anti-affinity rules")
-        } else if lies_in(&self.refused) {
+        } else if self.refused.have(node) {
             Some("node(s) didn't satisfy existing pods anti-affinity rules")
         } else {
             None
@@ -79,27 +89,31 @@ fn beside_whom(view: &View, own: &Facts, terms: &[PodAffinityTerm]) -> Vec<(Stri
 }
 
 /// The domains in which one of the terms matches a pod.
-fn holding(view: &View, own: &Facts, terms: &[PodAffinityTerm]) -> Domains {
-    let mut domains = Domains::new();
+fn holding<'a>(view: &'a View, own: &Facts, terms: &[PodAffinityTerm]) -> Domains<'a> {
+    let mut domains = Domains::default();
     for term in terms {
-        let matcher = Matcher::of(term, &own.namespace);
-        domains.extend(matcher.found(view).filter_map(|(node, _)| domain(node, &term.topology_key)));
+        Matcher::of(term, &own.namespace).found(view).for_each(|(node, _)| domains.add(&term.topology_key, node));
     }
     domains
 }
 
 /// The domains in which a pod that is there wants none like this one.
-fn refusing(view: &View, own: &Facts) -> Domains {
-    let mut domains = Domains::new();
-    for (node, namespace, terms) in view.shy() {
-        let refuses = |term: &&PodAffinityTerm| Matcher::of(term, namespace).matches(view, &own.namespace, &own.labels);
-        domains.extend(terms.iter().filter(refuses).filter_map(|term| domain(node, &term.topology_key)));
+fn refusing<'a>(view: &'a View, own: &Facts) -> Domains<'a> {
+    let mut domains = Domains::default();
+    // Replicas say the same.
+    let mut last = None;
+    for (node, namespace, terms) in view.shy(Some(&own.labels)) {
+        for term in terms {
+            let known = last.filter(|(asked, _)| *asked == (namespace, term)).map(|(_, refuses)| refuses);
+            let refuses =
+                known.unwrap_or_else(|| Matcher::of(term, namespace).matches(view, &own.namespace, &own.labels));
+            last = Some(((namespace, term), refuses));
+            if refuses {
+                domains.add(&term.topology_key, node);
+            }
+        }
     }
     domains
-}
-
-fn domain(node: &NodeView, key: &str) -> Option<(String, String)> {
-    Some((key.to_owned(), node.label(key)?.to_owned()))
 }
 
 /// Returns the sum of the weights of the pod's preferences that each node meets, those against it taken off.
@@ -161,7 +175,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// The pods on nodes that it matches, each with its node.
-    fn found<'v>(&'v self, view: &'v View) -> impl Iterator<Item = (&'v NodeView, &'v Entry)> {
+    fn found<'s, 'v: 's>(&'s self, view: &'v View) -> impl Iterator<Item = (&'v NodeView, &'s Entry)> {
         let only = match (self.namespaces.as_slice(), &self.namespace_selector) {
             ([only], None) => Some(*only),
             _ => None,

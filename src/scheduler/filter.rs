@@ -14,7 +14,7 @@ pub(super) struct Filter<'a> {
     pod: &'a Pod,
     wish: Wish<'a>,
     spread: Spread<'a>,
-    affinity: Affinity,
+    affinity: Affinity<'a>,
     kept: Vec<Kept<'a>>,
 }
 

@@ -6,6 +6,8 @@
 
 mod affinity;
 mod filter;
+mod images;
+mod indexes;
 mod needs;
 mod preempt;
 mod queue;

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{Pod, PodSpec, Taint};
 
 use super::affinity;
+use super::images;
 use super::spread;
 use super::view::{Facts, NodeView, View};
 use crate::ids::Uid;
@@ -12,10 +13,11 @@ use crate::object::Quantity;
 use crate::object::fit;
 use crate::store::Entry;
 
-const BEST: i64 = 100;
+pub(super) const BEST: i64 = 100;
 
 /// Weights of upstream's default profile.
 const LEAST_ALLOCATED: i64 = 1;
+const IMAGES: i64 = 1;
 const NODE_PREFERENCE: i64 = 2;
 const POD_PREFERENCE: i64 = 2;
 const SPREAD: i64 = 2;
@@ -28,6 +30,7 @@ pub(super) fn scores(view: &View, pod: &Pod, nodes: &[&NodeView]) -> Vec<i64> {
     let requested = fit::scored_requests(spec);
     let aspects = [
         (LEAST_ALLOCATED, each(&|node| least_allocated(node, requested))),
+        (IMAGES, images::scores(spec, nodes)),
         (NODE_PREFERENCE, more_is_better(&each(&|node| fit::preference(spec, &node.node)))),
         (POD_PREFERENCE, more_is_better(&affinity::preferences(view, pod, nodes))),
         (SPREAD, spread_out(view, pod, nodes)),

@@ -77,20 +77,21 @@ impl<'a> Counted<'a> {
         let same: Vec<_> =
             constraint.match_label_keys.iter().flatten().filter(|k| own.labels.contains_key(*k)).collect();
         let alike = |labels: &BTreeMap<String, String>| same.iter().all(|key| labels.get(*key) == own.labels.get(*key));
-        let nodes = view.nodes().filter(|node| counts_in(constraint, spec, node));
-        let domains: BTreeMap<&str, &str> =
-            nodes.filter_map(|node| Some((&*node.name, node.label(&constraint.topology_key)?))).collect();
-        let mut counts: BTreeMap<&str, i64> = domains.values().map(|domain| (*domain, 0)).collect();
+        let mut counts: BTreeMap<&str, i64> = BTreeMap::new();
         for (node, pod) in view.pods(Some(&own.namespace), &selector) {
-            if let Some(domain) = domains.get(&*node.name).filter(|_| !pod.terminating && alike(&pod.labels)) {
-                *counts.entry(*domain).or_default() += 1;
+            let is_counted = !pod.terminating && alike(&pod.labels) && counts_in(constraint, spec, node);
+            if let Some(domain) = node.label(&constraint.topology_key).filter(|_| is_counted) {
+                *counts.entry(domain).or_default() += 1;
             }
         }
+        let has_empty = view.domains(&constraint.topology_key).any(|(domain, mut nodes)| {
+            !counts.contains_key(domain) && nodes.any(|node| counts_in(constraint, spec, node))
+        });
         let enough = counts.len() >= usize::try_from(constraint.min_domains.unwrap_or(1)).unwrap_or_default();
         Self {
             key: constraint.topology_key.clone(),
             max_skew: i64::from(constraint.max_skew),
-            least: if enough { counts.values().copied().min().unwrap_or_default() } else { 0 },
+            least: if enough && !has_empty { counts.values().copied().min().unwrap_or_default() } else { 0 },
             own: i64::from(selector.matches(&own.labels)),
             counts,
         }

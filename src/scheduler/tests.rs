@@ -425,3 +425,15 @@ fn a_refreshed_view_is_the_view_of_the_newer_snapshot() {
         assert!(schedule(&newer, &pod).is_err());
     }
 }
+
+#[test]
+fn a_node_that_has_a_large_image_is_preferred() {
+    for name in ["n1", "n2", "n3"] {
+        let mut cluster = Cluster::of(3);
+        let mut node = cluster.snapshot.get(&Key::cluster(&kinds::NODE, name)).unwrap().value();
+        node["status"]["images"] = json!([{"names": ["db:latest"], "sizeBytes": 400 << 20}]);
+        cluster.show(node);
+        let pod = json!({"spec": {"containers": [{"name": "c", "image": "docker.io/library/db"}]}});
+        assert_eq!(cluster.place(pod).unwrap(), name);
+    }
+}

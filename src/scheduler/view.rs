@@ -17,6 +17,9 @@ use crate::object::{Key, Selector, kinds};
 use crate::store::{Entry, Snapshot, UNREACHABLE, WatchEvent};
 use crate::time::Wall;
 
+use super::images;
+use super::indexes::{ANY, ByLabel, hooks, pairs};
+
 /// How many seconds a pod may take to go, for another to wait for its room and have nobody else go.
 const SHORT: i64 = 60;
 
@@ -27,8 +30,10 @@ pub struct View {
     nodes: BTreeMap<String, NodeView>,
     /// Where each pod counts that takes room, and what it takes.
     taken: BTreeMap<Uid, (String, Taken)>,
-    /// Pods that refuse to run beside others.
-    shy: BTreeSet<Uid>,
+    /// The names of nodes, by their labels.
+    domains: ByLabel<String>,
+    /// Pods that refuse to run beside others, by labels of those.
+    shy: ByLabel<Uid>,
     /// How many pods of a controller each node has, but for those on their way out.
     siblings: BTreeMap<Uid, BTreeMap<String, i64>>,
     /// Pods for which others make room: where, and what they will take.
@@ -47,6 +52,8 @@ pub(super) struct NodeView {
     pub(super) name: String,
     pub(super) node: Arc<Node>,
     pub(super) allocatable: Resources,
+    /// The sizes of its images.
+    pub(super) images: BTreeMap<String, i64>,
     pub(super) usage: Usage,
     /// How many pods of each priority are there to stay.
     staying: BTreeMap<i32, usize>,
@@ -150,10 +157,18 @@ impl View {
     }
 
     fn look_at_node(&mut self, name: &str) {
-        let node = self.cluster.get(&Key::cluster(&kinds::NODE, name)).and_then(|entry| entry.typed()).map(Arc::new);
+        let node: Option<Arc<Node>> =
+            self.cluster.get(&Key::cluster(&kinds::NODE, name)).and_then(|entry| entry.typed()).map(Arc::new);
+        if let Some(known) = self.nodes.get(name) {
+            pairs(known.node.metadata.labels.as_ref()).for_each(|label| self.domains.remove(label, &known.name));
+        }
+        if let Some(node) = &node {
+            pairs(node.metadata.labels.as_ref()).for_each(|label| self.domains.add(label, name.to_owned()));
+        }
         match (node, self.nodes.get_mut(name)) {
             (Some(node), Some(known)) => {
                 known.allocatable = fit::allocatable(&node);
+                known.images = images::of_node(&node);
                 known.node = node;
             }
             (Some(node), None) => {
@@ -196,7 +211,7 @@ impl View {
 
     fn count_out(&mut self, uid: Uid) -> Option<Lifted> {
         let (node, taken) = self.taken.remove(&uid)?;
-        self.shy.remove(&uid);
+        taken.anti_affinity.iter().flat_map(hooks).for_each(|label| self.shy.remove(label, &uid));
         if let Some(controller) = taken.controller {
             self.count_sibling(controller, &node, -1);
         }
@@ -219,9 +234,7 @@ impl View {
             node.usage.add(&taken.requests, &taken.ports);
             node.scored = (node.scored.0.saturating_add(taken.scored.0), node.scored.1.saturating_add(taken.scored.1));
         }
-        if !taken.anti_affinity.is_empty() {
-            self.shy.insert(uid);
-        }
+        taken.anti_affinity.iter().flat_map(hooks).for_each(|label| self.shy.add(label, uid));
         if let Some(controller) = taken.controller {
             self.count_sibling(controller, &name, 1);
         }
@@ -317,12 +330,19 @@ impl View {
         self.nodes.values()
     }
 
+    /// The domains of a topology, each with its nodes.
+    pub(super) fn domains(&self, key: &str) -> impl Iterator<Item = (&str, impl Iterator<Item = &NodeView>)> {
+        self.domains
+            .values(key)
+            .map(|(domain, names)| (&**domain, names.iter().filter_map(|name| self.nodes.get(name))))
+    }
+
     /// The pods on nodes that a selector selects, in one namespace or in all, each with its node.
-    pub(super) fn pods<'a>(
+    pub(super) fn pods<'n, 'a: 'n>(
         &'a self,
-        namespace: Option<&'a str>,
+        namespace: Option<&'n str>,
         selector: &Selector,
-    ) -> impl Iterator<Item = (&'a NodeView, &'a Entry)> {
+    ) -> impl Iterator<Item = (&'a NodeView, &'n Entry)> {
         self.cluster.selected(&kinds::POD, namespace, selector).into_iter().filter_map(|entry| self.placed(entry))
     }
 
@@ -331,14 +351,17 @@ impl View {
         self.siblings.get(&controller).into_iter().flatten().map(|(node, count)| (&**node, *count))
     }
 
-    fn placed<'a>(&'a self, entry: &'a Entry) -> Option<(&'a NodeView, &'a Entry)> {
+    fn placed<'a>(&self, entry: &'a Entry) -> Option<(&NodeView, &'a Entry)> {
         let node = self.nodes.get(entry.node.as_ref()?)?;
         Some((node, entry)).filter(|_| !is_finished(entry) && !self.away.contains(&entry.uid))
     }
 
-    /// The pods that refuse to run beside others: node, namespace, and which.
-    pub(super) fn shy(&self) -> impl Iterator<Item = (&NodeView, &str, &[PodAffinityTerm])> {
-        self.shy.iter().filter_map(|uid| {
+    /// The pods that may refuse to run beside one with these labels: node, namespace, and which.
+    pub(super) fn shy(
+        &self,
+        labels: Option<&BTreeMap<String, String>>,
+    ) -> impl Iterator<Item = (&NodeView, &str, &[PodAffinityTerm])> {
+        pairs(labels).chain([ANY]).flat_map(|label| self.shy.with(label)).filter_map(|uid| {
             let (node, taken) = self.taken.get(uid)?;
             Some((self.nodes.get(node)?, &*taken.namespace, &*taken.anti_affinity))
         })
@@ -371,6 +394,7 @@ impl NodeView {
         Self {
             name: name.to_owned(),
             allocatable: fit::allocatable(&node),
+            images: images::of_node(&node),
             node,
             usage: Usage::default(),
             staying: BTreeMap::new(),

@@ -11,6 +11,7 @@
 #[path = "../harness/mod.rs"]
 mod harness;
 mod names;
+mod placing;
 mod script;
 mod show;
 mod story;

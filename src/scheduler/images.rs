@@ -1,0 +1,37 @@
+//! Nodes that have a pod's images already are better for it.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::{Node, PodSpec};
+
+use super::score::BEST;
+use super::view::NodeView;
+
+/// Upstream's bounds: fewer bytes are not worth a thought, and more of one container make no node better still.
+const LEAST: i64 = 23 << 20;
+const MOST: i64 = 1_000 << 20;
+
+/// Returns the sizes of a node's images, by their names.
+pub(super) fn of_node(node: &Node) -> BTreeMap<String, i64> {
+    let images = node.status.iter().flat_map(|status| status.images.iter().flatten());
+    let sized = images.map(|image| (&image.names, image.size_bytes.unwrap_or_default().clamp(0, 1 << 40)));
+    sized.flat_map(|(names, size)| names.iter().flatten().map(move |name| (short(name).to_owned(), size))).collect()
+}
+
+/// Scores nodes. An image counts by the share of them that have it, lest the first node to pull it get all its pods.
+pub(super) fn scores(spec: &PodSpec, nodes: &[&NodeView]) -> Vec<i64> {
+    let (mut sums, mut most) = (vec![0; nodes.len()], 0);
+    for container in spec.init_containers.iter().flatten().chain(&spec.containers) {
+        let name = short(container.image.as_deref().unwrap_or_default());
+        let sizes: Vec<i64> = nodes.iter().map(|node| node.images.get(name).copied().unwrap_or_default()).collect();
+        let (have, all) = sizes.iter().fold((0, 0), |(have, all), size| (have + i64::from(*size > 0), all + 1));
+        sums.iter_mut().zip(sizes).for_each(|(sum, size)| *sum += size * have / all);
+        most += MOST;
+    }
+    sums.into_iter().map(|sum| BEST * (sum.min(most) - LEAST).max(0) / (most - LEAST)).collect()
+}
+
+/// Leaves out of a name what goes without saying.
+fn short(name: &str) -> &str {
+    name.trim_start_matches("docker.io/").trim_start_matches("library/").trim_end_matches(":latest")
+}

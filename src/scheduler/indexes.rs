@@ -1,0 +1,61 @@
+//! What keeps a placement from going through all nodes, or through all pods that mind their neighbours.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use k8s_openapi::api::core::v1::PodAffinityTerm;
+
+/// Things by the name and value of a label.
+#[derive(Clone, Debug)]
+pub(super) struct ByLabel<T>(BTreeMap<String, BTreeMap<String, BTreeSet<T>>>);
+
+impl<T> Default for ByLabel<T> {
+    fn default() -> Self {
+        Self(BTreeMap::new())
+    }
+}
+
+impl<T: Ord> ByLabel<T> {
+    pub fn add(&mut self, (name, value): (&str, &str), thing: T) {
+        self.0.entry(name.to_owned()).or_default().entry(value.to_owned()).or_default().insert(thing);
+    }
+
+    pub fn remove(&mut self, (name, value): (&str, &str), thing: &T) {
+        let Some(values) = self.0.get_mut(name) else { return };
+        if values.get_mut(value).is_some_and(|things| things.remove(thing) && things.is_empty()) {
+            values.remove(value);
+        }
+        if values.is_empty() {
+            self.0.remove(name);
+        }
+    }
+
+    /// Lists what has a label.
+    pub fn with<'a>(&'a self, (name, value): (&str, &str)) -> impl Iterator<Item = &'a T> + use<'a, T> {
+        self.0.get(name).and_then(|values| values.get(value)).into_iter().flatten()
+    }
+
+    /// Lists the values of a label, each with what has it.
+    pub fn values<'a>(&'a self, name: &str) -> impl Iterator<Item = (&'a String, &'a BTreeSet<T>)> + use<'a, T> {
+        self.0.get(name).into_iter().flatten()
+    }
+}
+
+/// Stands for a label that every pod has.
+pub(super) const ANY: (&str, &str) = ("", "");
+
+/// Returns labels of which a pod has one if the term matches it.
+pub(super) fn hooks(term: &PodAffinityTerm) -> Vec<(&str, &str)> {
+    let Some(selector) = &term.label_selector else { return Vec::new() };
+    if let Some(label) = pairs(selector.match_labels.as_ref()).last() {
+        return vec![label];
+    }
+    match selector.match_expressions.iter().flatten().find(|one| one.operator == "In") {
+        Some(one) => one.values.iter().flatten().map(|value| (&*one.key, &**value)).collect(),
+        None => vec![ANY],
+    }
+}
+
+/// Lists names and values.
+pub(super) fn pairs(labels: Option<&BTreeMap<String, String>>) -> impl Iterator<Item = (&str, &str)> {
+    labels.into_iter().flatten().map(|(name, value)| (&**name, &**value))
+}

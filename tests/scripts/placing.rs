@@ -1,0 +1,73 @@
+//! How many pods the scheduler places in a second, by itself.
+
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "it is timed")]
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Instant;
+
+use k8s_openapi::api::core::v1::Pod;
+use serde_json::{Value, json};
+use skein::ids::Uid;
+use skein::object::Key;
+use skein::scheduler::{View, schedule};
+use skein::store::{Entry, Snapshot};
+
+const HOST: &str = "kubernetes.io/hostname";
+const ZONE: &str = "topology.kubernetes.io/zone";
+const REPLICAS: usize = 10;
+const PLACED: usize = 3_000;
+
+fn show(snapshot: &mut Snapshot, mut object: Value) -> Arc<Entry> {
+    let (key, revision) = (Key::of(&object).expect("it has a name"), snapshot.revision().next());
+    object["metadata"]["uid"] = json!(Uid::derived(&[key.name.as_bytes()]));
+    let entry = Arc::new(Entry::of(key.clone(), revision, &object));
+    snapshot.show(&key, Some(Arc::clone(&entry)), revision);
+    entry
+}
+
+fn node(n: usize) -> Value {
+    let name = format!("n{n}");
+    let conditions =
+        [("MemoryPressure", "False"), ("DiskPressure", "False"), ("PIDPressure", "False"), ("Ready", "True")];
+    json!({"apiVersion": "v1", "kind": "Node",
+        "metadata": {"name": name, "labels": {HOST: name, ZONE: format!("z{}", n % 3), "kubernetes.io/os": "linux"}},
+        "status": {"allocatable": {"cpu": "16", "memory": "64Gi", "pods": "110"},
+            "conditions": conditions.map(|(name, status)| json!({"type": name, "status": status}))}})
+}
+
+/// Every pod wants a kind of node, a node without its siblings, and its app spread over the zones.
+fn pod(n: usize, node: Option<usize>) -> Value {
+    const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
+    let app = format!("app-{}", n / REPLICAS);
+    let siblings = json!({"matchLabels": {"app": app}});
+    let owner = json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": app, "uid": Uid::derived(&[app.as_bytes()]), "controller": true});
+    json!({"apiVersion": "v1", "kind": "Pod",
+        "metadata": {"name": format!("p{n}"), "namespace": "shop", "labels": {"app": app}, "ownerReferences": [owner]},
+        "spec": {"nodeName": node.map(|n| format!("n{n}")), "nodeSelector": {"kubernetes.io/os": "linux"},
+            "containers": [{"name": "c", "image": "web:1", "resources": {"requests": {"cpu": "100m", "memory": "128Mi"}}}],
+            "affinity": {"podAntiAffinity": {REQUIRED: [{"labelSelector": siblings, "topologyKey": HOST}]}},
+            "topologySpreadConstraints": [{"labelSelector": siblings, "topologyKey": ZONE, "maxSkew": 1, "whenUnsatisfiable": "DoNotSchedule"}]}})
+}
+
+#[test]
+#[ignore = "a measurement"]
+fn long_pods_are_placed_by_the_thousand() {
+    for (nodes, there) in [(100, 600), (5_000, 30_000)] {
+        let mut snapshot = Snapshot::default();
+        for object in (0..nodes).map(node).chain((0..there).map(|n| pod(n, Some(n % nodes)))) {
+            show(&mut snapshot, object);
+        }
+        let waiting: Vec<_> = (there..there + PLACED).map(|n| show(&mut snapshot, pod(n, None))).collect();
+        let pods: Vec<Pod> = waiting.iter().filter_map(|entry| entry.typed()).collect();
+        let (mut view, mut places) = (View::of(&snapshot), BTreeSet::new());
+        let began = Instant::now();
+        for (entry, pod) in waiting.iter().zip(&pods) {
+            let node = schedule(&view, pod).expect("there is room");
+            view.assume(entry, &node);
+            places.insert((entry.controller, node));
+        }
+        println!("{nodes} nodes with {there} pods: {:.0} pods/s", PLACED as f64 / began.elapsed().as_secs_f64());
+        assert_eq!(places.len(), PLACED, "no two of an app share a node");
+    }
+}

@@ -220,6 +220,7 @@ impl Node {
         self.cluster.give_up_on_joining(now, &mut self.ledger.out);
         self.give_up_on_reviews(now);
         self.measure_load(now);
+        self.rebalance(now);
         self.look_after_duty(now);
         self.give_up_on_leases(now);
         self.keep_leases(now);
@@ -321,6 +322,7 @@ impl Node {
             if decides {
                 self.desk.notice(now, self.ledger.store.snapshot(), event);
             }
+            self.desk.rebalancing.notice(now.mono, event);
             self.ledger.recorder.notice(event);
             self.host.notice(now, &mut self.ledger, event);
         }

@@ -11,6 +11,7 @@ mod indexes;
 mod needs;
 mod preempt;
 mod queue;
+mod rebalance;
 mod score;
 mod spread;
 mod unschedulable;
@@ -24,6 +25,7 @@ use sha2::{Digest, Sha256};
 pub use needs::needs;
 pub use preempt::{Preemption, Refusal, preempt};
 pub use queue::{Rank, is_waiting};
+pub use rebalance::misplaced;
 pub use unschedulable::Unschedulable;
 pub use view::View;
 

@@ -38,6 +38,7 @@ mod priorities;
 mod quiet;
 mod quotas;
 mod rare;
+mod rebalancing;
 mod recovery;
 mod reviews;
 mod seeds;

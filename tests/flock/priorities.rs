@@ -2,22 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::{Value, json};
+use serde_json::json;
 use skein::ids::Uid;
-use skein::object::{Key, kinds, write};
-use skein::store::Change;
+use skein::object::{Key, kinds};
 
 use crate::quiet::{leader, wait};
-use crate::stories::{ask, pass, world};
+use crate::stories::{make, pass, world};
 use crate::world::World;
-
-fn make(world: &mut World, host: usize, key: &Key, mut object: Value) {
-    object["apiVersion"] = key.kind.api_version().into();
-    object["kind"] = key.kind.kind.into();
-    object["metadata"] = json!({"name": key.name, "namespace": key.namespace});
-    let written = write::create_value(key.kind, &key.namespace, object).expect("it is valid");
-    ask(world, host, Change::Create { key: key.clone(), object: written.object });
-}
 
 /// Makes a Deployment whose pods take three of a node's four processors each.
 fn deploy(world: &mut World, host: usize, name: &str, replicas: usize, class: &str) {

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use serde_json::{Value, json};
 use skein::ids::RequestId;
 use skein::node::{Input, Request};
+use skein::object::{Key, write};
 use skein::store::Change;
 
 use crate::world::{Plan, World};
@@ -26,4 +28,13 @@ pub fn pass(world: &mut World, seconds: u64) {
 pub fn ask(world: &mut World, host: usize, change: Change) {
     let request = Request { change, dry_run: false, user: None };
     world.give(host, Input::Request { id: RequestId(1 << 40), request }).expect("keeps its promises");
+}
+
+/// Asks a host to make an object.
+pub fn make(world: &mut World, host: usize, key: &Key, mut object: Value) {
+    object["apiVersion"] = key.kind.api_version().into();
+    object["kind"] = key.kind.kind.into();
+    object["metadata"] = json!({"name": key.name, "namespace": key.namespace});
+    let written = write::create_value(key.kind, &key.namespace, object).expect("it is valid");
+    ask(world, host, Change::Create { key: key.clone(), object: written.object });
 }

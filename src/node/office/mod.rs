@@ -4,7 +4,7 @@
 //! ```text
 //! visible change -> work ──keys due──> controllers ──plan──> reviewing (webhooks) -> securing -> store
 //!                └> placement ──pods that wait──> scheduler ──bindings──> store
-//! now and then   -> upkeep, merging, collecting (tombstones), epochs (long histories), granting (run-leases)
+//! now and then   -> upkeep, merging, collecting (tombstones), epochs (long histories), granting (run-leases), rebalancing
 //! ```
 //!
 //! `duty` watches whether any of that gets done, and has another node lead if not.
@@ -17,6 +17,7 @@ mod merging;
 mod placement;
 mod preempting;
 mod queue;
+mod rebalancing;
 mod reviewing;
 mod scaling;
 mod securing;
@@ -35,6 +36,7 @@ use duty::Duty;
 use epochs::Epochs;
 use granting::Granting;
 use placement::Placement;
+use rebalancing::Rebalancing;
 use reviewing::Reviews;
 use scaling::Scaling;
 use securing::Securing;
@@ -49,6 +51,7 @@ pub(super) use work::Work;
 pub(super) struct Desk {
     pub work: WorkQueue,
     pub upkeep: Upkeep,
+    pub rebalancing: Rebalancing,
     reviews: Reviews,
     scaling: Scaling,
     securing: Securing,
@@ -64,6 +67,7 @@ impl Desk {
         Self {
             upkeep: Upkeep::default(),
             work: WorkQueue::default(),
+            rebalancing: Rebalancing::default(),
             reviews: Reviews::default(),
             scaling: Scaling::default(),
             securing: Securing::new(config.folder.clone(), config.pod_security),

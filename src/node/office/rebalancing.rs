@@ -1,0 +1,90 @@
+//! Gives nodes that have come back their share of what was placed without them: once they have stayed for a while, the leader goes through
+//! the ReplicaSets once, and deletes a pod now and then whose substitute would go there.
+//!
+//! Every node notes who comes back, since any may lead by then. Nothing of it is stored: a round that is lost harms nobody.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use crate::node::Node;
+use crate::node::cluster::Office;
+use crate::object::{Key, NoteType, kinds};
+use crate::scheduler;
+use crate::store::{Author, Change, DeleteOptions, Entry, Precondition, WatchEvent};
+use crate::time::{Mono, Now};
+
+use super::placement::note;
+
+/// For how long no node must have come or gone.
+const CALM: Duration = Duration::from_secs(300);
+/// How long it is between two pods that are moved.
+const PAUSE: Duration = Duration::from_secs(30);
+/// How many ReplicaSets are looked at in one turn.
+const STRETCH: usize = 16;
+
+/// How far it is.
+#[derive(Default)]
+pub(in crate::node) struct Rebalancing {
+    /// Nodes that are Ready again.
+    back: BTreeSet<String>,
+    next: Mono,
+    /// The last ReplicaSet that is done.
+    done: Option<Key>,
+    /// How many pods of the next one were on those nodes when one was last moved. If it is no more since, moving does not help.
+    arrived: Option<usize>,
+}
+
+impl Rebalancing {
+    /// Notes a node that comes back, or goes.
+    pub fn notice(&mut self, now: Mono, event: &WatchEvent) {
+        let (Some(old), Some(new)) = (&event.old, &event.new) else { return };
+        if *new.key.kind != kinds::NODE {
+            return;
+        }
+        match (readiness(old), readiness(new)) {
+            (Some(false), Some(true)) => self.back.insert(new.key.name.clone()),
+            (Some(true), Some(false)) => self.back.remove(&new.key.name),
+            _ => return,
+        };
+        (self.next, self.done, self.arrived) = (now + CALM, None, None);
+    }
+}
+
+/// Tells whether a node is Ready; `None` of a new one that has not said.
+fn readiness(node: &Entry) -> Option<bool> {
+    let node = node.value();
+    node["status"]["conditions"].as_array()?.iter().find(|c| c["type"] == "Ready").map(|c| c["status"] == "True")
+}
+
+impl Node {
+    /// Goes on with the round, if there is one and it is time.
+    pub(in crate::node) fn rebalance(&mut self, now: Now) {
+        if self.desk.rebalancing.back.is_empty() || now.mono < self.desk.rebalancing.next {
+            return;
+        }
+        if self.may_act(now) != Some(Office::Leader) {
+            return self.desk.rebalancing.back.clear();
+        }
+        let (round, cluster) = (&mut self.desk.rebalancing, self.ledger.store.snapshot().clone());
+        let from = round.done.clone().unwrap_or_else(|| Key::new(&kinds::REPLICA_SET, "", ""));
+        let mut sets = cluster.all_after(Some(&from)).take_while(|entry| *entry.key.kind == kinds::REPLICA_SET);
+        for _ in 0..STRETCH {
+            let Some(set) = sets.next() else { return round.back.clear() };
+            let nodes = cluster.controlled_by(set.uid, &kinds::POD).filter_map(|pod| pod.node.as_ref());
+            let arrived = Some(nodes.filter(|node| round.back.contains(*node)).count());
+            let found =
+                self.desk.placement.with_view(&cluster, |view| scheduler::misplaced(view, &cluster, set, &round.back));
+            let Some((pod, to)) = found.filter(|_| arrived > round.arrived) else {
+                (round.done, round.arrived) = (Some(set.key.clone()), None);
+                continue;
+            };
+            (round.next, round.arrived) = (now.mono + PAUSE, arrived);
+            let options = DeleteOptions { when: Precondition::same(&pod), ..DeleteOptions::default() };
+            if self.ledger.write(now, Author::Leader, Change::Delete { key: pod.key.clone(), options }).is_ok() {
+                let message = format!("Deleted pod {} to have one on node {to}, which is back", pod.key.name);
+                self.ledger.note(now, &note(set, NoteType::Normal, "Rebalanced", message));
+            }
+            return;
+        }
+    }
+}

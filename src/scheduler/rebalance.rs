@@ -1,0 +1,59 @@
+//! Which pod of a ReplicaSet would better run on a node that has come back. Only what nobody will miss is ever named.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::Pod;
+
+use crate::object::{Key, hold, kinds};
+use crate::store::{Entry, Snapshot};
+
+use super::view::View;
+
+/// With the value `false` on a pod, its Deployment or its namespace: it stays. On a Node: nothing is moved there.
+const REBALANCE: &str = "skein.dev/rebalance";
+
+/// Returns a pod from the node that has most of the set's, and the one of the nodes that are `back` which its substitute would get: if
+/// that has at least two fewer.
+pub fn misplaced(
+    view: &View,
+    cluster: &Snapshot,
+    set: &Entry,
+    back: &BTreeSet<String>,
+) -> Option<(Arc<Entry>, String)> {
+    let (crowded, most) = view.siblings(set.uid).max_by_key(|(_, count)| *count).filter(|(_, most)| *most > 1)?;
+    let deployment = cluster.by_uid(set.controller?).filter(|owner| is_whole_deployment(owner))?;
+    let mut there = cluster.controlled_by(set.uid, &kinds::POD).filter(|pod| pod.node.as_deref() == Some(crowded));
+    let entry = there.find(|pod| may_move(view, pod))?;
+    let mut substitute: Pod = entry.typed()?;
+    substitute.spec.as_mut()?.node_name = None;
+    let to = super::schedule(view, &substitute).ok().filter(|node| back.contains(node))?;
+    let has = view.siblings(set.uid).find(|(node, _)| *node == to).map_or(0, |(_, count)| count);
+    let namespace = cluster.get(&Key::cluster(&kinds::NAMESPACE, &set.key.namespace))?;
+    let node = cluster.get(&Key::cluster(&kinds::NODE, &to))?;
+    let agree = [deployment, namespace, node].into_iter().all(|entry| agrees(entry));
+    (super::is_waiting(&substitute) && has + 2 <= most && agree).then(|| (Arc::clone(entry), to))
+}
+
+/// Tells whether all its replicas are of today's template and available, and it can do without one for a moment.
+fn is_whole_deployment(entry: &Entry) -> bool {
+    let object = entry.value();
+    let (spec, status) = (&object["spec"], &object["status"]);
+    let spare = &spec["strategy"]["rollingUpdate"]["maxUnavailable"];
+    *entry.key.kind == kinds::DEPLOYMENT
+        && ["replicas", "updatedReplicas", "availableReplicas"].iter().all(|count| status[count] == spec["replicas"])
+        && !(spec["paused"] == true || spare == 0 || spare == "0%" || spec["template"]["spec"]["nodeName"].is_string())
+}
+
+fn may_move(view: &View, entry: &Entry) -> bool {
+    let pod = entry.value();
+    let mut volumes = pod["spec"]["volumes"].as_array().into_iter().flatten();
+    let has_no_data =
+        volumes.all(|v| ["configMap", "secret", "downwardAPI", "projected"].iter().any(|of| v[of].is_object()));
+    let runs = !entry.terminating && entry.phase.as_deref() == Some("Running");
+    runs && has_no_data && agrees(entry) && !hold::holds(&pod) && view.budgets_of(entry).is_empty()
+}
+
+fn agrees(entry: &Entry) -> bool {
+    entry.value()["metadata"]["annotations"][REBALANCE] != "false"
+}

@@ -12,9 +12,10 @@
 //! | 3 | [`Feature::Epochs`], [`Feature::Horizon`], [`Feature::Caretakers`] |
 //! | 4 | [`Feature::FiveVoters`], [`Feature::Generations`], [`Feature::Leases`], [`Feature::RunLeases`] |
 //! | 5 | [`Feature::ServiceAccounts`]; kinds of objects beyond the first twelve: [`Kind::since`](crate::object::Kind) |
+//! | 6 | the kind APIService |
 
 /// This build's level.
-pub const LEVEL: u32 = 5;
+pub const LEVEL: u32 = 6;
 /// The level of builds that tell none.
 pub const FIRST: u32 = 1;
 /// The quorum register with the cluster's level, as decimal digits.

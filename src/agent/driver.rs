@@ -255,9 +255,9 @@ impl Driver {
                     self.reviews
                         .spawn(async move { Input::Reviewed { id: review.id, result: api.review(*review).await } });
                 }
-                Effect::Measure(nodes) => {
+                Effect::Measure(survey) => {
                     let api = Arc::clone(&self.api);
-                    self.reviews.spawn(async move { Input::Measured(api.measure(nodes).await) });
+                    self.reviews.spawn(async move { Input::Measured(api.measure(survey).await) });
                 }
                 // One that finds no room is asked for again.
                 Effect::Sign(unsigned) => drop(self.unsigned.try_send(unsigned)),

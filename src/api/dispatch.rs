@@ -26,7 +26,7 @@ use super::state::{Api, Call, REQUEST_TIMEOUT};
 use super::status::Status;
 use super::unstored::MEASURED;
 use super::verbs::{delete, evict, read, review, token, write};
-use super::{body, discovery, forward, impersonate, logs, metrics, proxied, sessions, version};
+use super::{adapters, body, discovery, forward, impersonate, logs, metrics, proxied, sessions, version};
 
 impl Api {
     /// Answers a request of `user`, or of anybody.
@@ -74,7 +74,8 @@ impl Api {
         head.extensions.insert(trace.notes.clone());
         let call = Call { head, params, body, user: who.name.clone(), who };
         let kind = route.as_ref().and_then(Route::kind);
-        let answer = self.dispatch(route.ok_or_else(Status::no_such_path)?, call).await?;
+        let Some(route) = route else { return adapters::pass(self, call).await };
+        let answer = self.dispatch(route, call).await?;
         Ok(self.warn_of_version(kind, answer))
     }
 

@@ -13,7 +13,7 @@ use futures_util::future::join_all;
 use serde_json::{Value, json};
 
 use crate::handle::{Amounts, Usage};
-use crate::node::{Measured, PodUse};
+use crate::node::{Measured, PodUse, Survey};
 use crate::object::fit::Resources;
 use crate::object::kinds::{NODE, POD};
 use crate::object::{Key, Kind, Quantity, json as text};
@@ -75,10 +75,11 @@ pub async fn metrics(
 }
 
 impl Api {
-    /// Has nodes measure what their pods use, for autoscalers. One that does not answer is left out.
-    pub async fn measure(&self, nodes: BTreeSet<String>) -> Measured {
-        let mut pods = Measured::new();
-        for usage in measured(self, nodes).await.into_values() {
+    /// Asks nodes and adapters what autoscalers want to know. A node that does not answer is left out.
+    pub async fn measure(&self, Survey { nodes, questions, rivals }: Survey) -> Measured {
+        let (nodes, answers) = tokio::join!(measured(self, nodes), super::adapters::ask_all(self, questions));
+        let mut pods = BTreeMap::new();
+        for usage in nodes.into_values() {
             let (at, window) = (usage.at, usage.window);
             for container in usage.containers {
                 let nothing = || PodUse { at, window, containers: BTreeMap::new() };
@@ -86,7 +87,7 @@ impl Api {
                 pod.containers.insert(container.name, resources(container.amounts));
             }
         }
-        pods
+        Measured { pods, answers, rivals }
     }
 }
 

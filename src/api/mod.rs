@@ -26,6 +26,7 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
+mod adapters;
 mod admission;
 mod answer;
 mod asked;
@@ -50,6 +51,7 @@ mod logs;
 mod metrics;
 mod negotiate;
 mod openapi;
+mod outbound;
 mod params;
 mod places;
 mod pod_security;

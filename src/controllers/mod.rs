@@ -28,6 +28,7 @@
 //! deleted, or a user deletes it by force.
 
 mod affected;
+mod api_service;
 mod caretaker;
 mod cluster_role;
 mod cron_job;
@@ -64,7 +65,7 @@ use std::time::Duration;
 pub use affected::{affected, always, concerned};
 pub use caretaker::{MADE_BY_CARETAKER, is_made_by_caretaker, look_after};
 pub use horizontal_pod_autoscaler::{
-    Measured, Memory as Load, PodUse, nodes as nodes_under_load, plan as scale_by_load,
+    Answer, Measured, Memory as Load, PodUse, Question, Survey, plan as scale_by_load, survey,
 };
 pub use registry::Controller;
 pub use service_account_token::Unsigned;

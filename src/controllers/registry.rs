@@ -15,7 +15,7 @@ use crate::time::Now;
 
 use super::caretaker::Care;
 use super::{
-    Plan, cluster_role, cron_job, custom_resources, daemon_set, deployment, disruption, garbage,
+    Plan, api_service, cluster_role, cron_job, custom_resources, daemon_set, deployment, disruption, garbage,
     horizontal_pod_autoscaler, job, namespace, pod_garbage, priority_class, replica_set, replication_controller,
     resource_quota, service_account, service_account_token, stateful_set, taint_eviction,
 };
@@ -63,6 +63,8 @@ pub enum Controller {
     ResourceQuota,
     /// Scales workloads by their load. Keys are HorizontalPodAutoscalers.
     HorizontalPodAutoscaler,
+    /// Says whether adapters of metrics are there. Keys are APIServices.
+    ApiService,
 }
 
 impl Controller {
@@ -354,6 +356,17 @@ pub const ROWS: &[Row] = &[
         reconcile: horizontal_pod_autoscaler::reconcile,
         refused: None,
         // Half of the load may be on another side.
+        caretaker: Care::Nothing,
+    },
+    Row {
+        controller: Controller::ApiService,
+        account: "apiservice-controller",
+        keys: Keys::Of(&[&kinds::API_SERVICE]),
+        owns: None,
+        watches: &[Watch { kind: None, wakes: api_service::concerned }],
+        reconcile: api_service::reconcile,
+        refused: None,
+        // Only a leader asks adapters.
         caretaker: Care::Nothing,
     },
 ];

@@ -1,10 +1,10 @@
 //! The words between the node and the world: inputs, outputs, requests.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 
-use crate::controllers::{Measured, Unsigned};
+use crate::controllers::{Measured, Survey, Unsigned};
 use crate::election::{Ballot, Registers, SaveId};
 use crate::ids::{NodeId, PersistId, RequestId, Uid};
 use crate::kubelet::action::{Action, DnsSpec, Observation};
@@ -191,8 +191,8 @@ pub enum Effect {
     /// Sign a ServiceAccount's token and have it written into its Secret by an [`Input::Request`]. It may be lost: then it is asked for
     /// again.
     Sign(Unsigned),
-    /// Have these nodes measure what their pods use. Answered by one [`Input::Measured`], or by none if the agent ends.
-    Measure(BTreeSet<String>),
+    /// Ask nodes and adapters for the load. Answered by one [`Input::Measured`], or by none if the agent ends.
+    Measure(Survey),
     /// Answer one that asked to be admitted.
     Admit {
         /// Which.

@@ -65,7 +65,7 @@ pub use cluster::{CARETAKER, LEADER, leases, partition};
 pub use io::{Effect, Input, Request, Review};
 pub use office::classify;
 
-pub use crate::controllers::{Measured, PodUse};
+pub use crate::controllers::{Answer, Measured, PodUse, Question, Survey};
 
 /// What a node is told at its start.
 pub struct Config {

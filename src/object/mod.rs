@@ -23,6 +23,7 @@ pub use note::{Note, NoteType};
 pub use quantity::Quantity;
 pub use selector::Selector;
 
+pub mod adapter;
 pub mod admission;
 pub mod cel;
 pub mod classes;

@@ -56,3 +56,53 @@ async fn an_autoscaler_says_what_it_lacks() {
     cluster.until(&format!("{SCALERS}/none"), |scaler| says(scaler, why)).await;
     assert_eq!(cluster.get(&format!("{DEPLOYMENTS}/web")).await.1["spec"]["replicas"], 2);
 }
+
+#[tokio::test]
+async fn two_autoscalers_of_the_same_pods_do_nothing() {
+    let cluster = Cluster::new().await;
+    cluster.create(DEPLOYMENTS, &deployment("web", 2)).await;
+    for name in ["a", "b"] {
+        let scaler = json!({"metadata": {"name": name}, "spec": {"maxReplicas": 7,
+            "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"}}});
+        cluster.create(SCALERS, &scaler).await;
+    }
+    for name in ["a", "b"] {
+        cluster.until(&format!("{SCALERS}/{name}"), |scaler| scaler.to_string().contains("AmbiguousSelector")).await;
+    }
+}
+
+#[tokio::test]
+async fn a_custom_resource_is_scaled_where_its_definition_says() {
+    let cluster = Cluster::new().await;
+    let version = json!({"name": "v1", "served": true, "storage": true,
+        "schema": {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}},
+        "subresources": {"status": {}, "scale": {"specReplicasPath": ".spec.geese", "statusReplicasPath": ".status.geese"}}});
+    let definition = json!({"metadata": {"name": "flocks.example.com"}, "spec": {"group": "example.com", "scope": "Namespaced",
+        "names": {"plural": "flocks", "kind": "Flock"}, "versions": [version]}});
+    cluster.create("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", &definition).await;
+    let flocks = "/apis/example.com/v1/namespaces/default/flocks";
+    cluster
+        .create(
+            flocks,
+            &json!({"apiVersion": "example.com/v1", "kind": "Flock", "metadata": {"name": "f"}, "spec": {"geese": 9}}),
+        )
+        .await;
+    let target = json!({"apiVersion": "example.com/v1", "kind": "Flock", "name": "f"});
+    cluster
+        .create(SCALERS, &json!({"metadata": {"name": "f"}, "spec": {"maxReplicas": 7, "scaleTargetRef": target}}))
+        .await;
+    cluster.until(&format!("{flocks}/f"), |flock| flock["spec"] == json!({"geese": 7})).await;
+}
+
+#[tokio::test]
+async fn a_metric_without_an_adapter_is_named() {
+    let cluster = Cluster::new().await;
+    cluster.create(DEPLOYMENTS, &deployment("web", 1)).await;
+    let metric = json!({"type": "Pods", "pods": {"metric": {"name": "hits"}, "target": {"type": "AverageValue", "averageValue": "1"}}});
+    let scaler = json!({"metadata": {"name": "web"}, "spec": {"maxReplicas": 7, "metrics": [metric],
+        "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"}}});
+    cluster.create(SCALERS, &scaler).await;
+    let why = "unable to get pods metric hits: no APIService for custom.metrics.k8s.io is registered";
+    let told = cluster.until(&format!("{SCALERS}/web"), |scaler| scaler.to_string().contains(why)).await;
+    assert!(told.to_string().contains("FailedGetPodsMetric"), "{told}");
+}

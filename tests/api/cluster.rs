@@ -272,9 +272,9 @@ async fn drive(mut door: Door, machine: Arc<Mutex<Machine>>, api: Arc<Api>) {
                     let api = Arc::clone(&api);
                     reviews.spawn(async move { Input::Reviewed { id: review.id, result: api.review(*review).await } });
                 }
-                Effect::Measure(nodes) => {
+                Effect::Measure(survey) => {
                     let api = Arc::clone(&api);
-                    reviews.spawn(async move { Input::Measured(api.measure(nodes).await) });
+                    reviews.spawn(async move { Input::Measured(api.measure(survey).await) });
                 }
                 Effect::Sign(unsigned) => {
                     next = next.next();

@@ -1,27 +1,16 @@
 //! One question to one webhook: HTTPS to a Service, through any of its ready pods wherever they run, or to a URL.
 
 use std::fmt::Display;
-use std::sync::Arc;
 
 use axum::http::header::{ACCEPT, CONTENT_TYPE, HOST};
-use axum::http::{HeaderValue, Method, Request, Uri};
-use bytes::Bytes;
-use http_body_util::{BodyExt as _, Full, Limited};
-use hyper_util::rt::TokioIo;
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{ClientConfig, RootCertStore};
+use axum::http::{Request, Uri};
 use serde_json::Value;
 use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
 
-use crate::api::body::MAX_BODY;
-use crate::api::proxied::find;
+use crate::api::outbound;
 use crate::api::state::Api;
 use crate::handle::Stream;
-use crate::object::Key;
 use crate::object::admission::{Hook, Place};
-use crate::object::kinds::SERVICE;
 
 /// Where a question goes.
 struct Target {
@@ -68,73 +57,24 @@ fn target(hook: &Hook) -> Result<Target, String> {
 }
 
 async fn post(api: &Api, hook: &Hook, target: &Target, review: &Value) -> Result<Vec<u8>, String> {
-    let text = |e: &dyn Display| e.to_string();
-    let stream = connect(api, hook, target).await?;
-    let name = ServerName::try_from(target.host.trim_matches(['[', ']']).to_owned()).map_err(|e| text(&e))?;
-    let tls = TlsConnector::from(Arc::new(trusting(&hook.authorities)?));
-    let stream = tls.connect(name, stream).await.map_err(|e| format!("tls: failed to verify certificate: {e}"))?;
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake::<_, Full<Bytes>>(TokioIo::new(stream)).await.map_err(|e| text(&e))?;
-    let connection = tokio::spawn(api.shutdown.clone().run_until_cancelled_owned(connection));
-    let mut request = Request::new(Full::new(Bytes::from(review.to_string())));
-    *request.method_mut() = Method::POST;
-    *request.uri_mut() = target.path.parse().map_err(|e: axum::http::uri::InvalidUri| text(&e))?;
-    let json = HeaderValue::from_static("application/json");
-    request.headers_mut().insert(CONTENT_TYPE, json.clone());
-    request.headers_mut().insert(ACCEPT, json);
-    let host = HeaderValue::from_str(&format!("{}:{}", target.host, target.port)).map_err(|e| text(&e))?;
-    request.headers_mut().insert(HOST, host);
-    let response = sender.send_request(request).await.map_err(|e| text(&e))?;
-    let status = response.status();
-    let body = Limited::new(response.into_body(), MAX_BODY).collect().await.map_err(|e| text(&e));
-    connection.abort();
-    let body = body?.to_bytes().to_vec();
-    if !status.is_success() {
-        let shown: String = String::from_utf8_lossy(&body).trim().chars().take(256).collect();
-        return Err(format!("the server answered {status}: {shown}"));
-    }
-    Ok(body)
+    let stream = outbound::verified(connect(api, hook, target).await?, &target.host, &hook.authorities).await?;
+    let request = Request::post(&target.path)
+        .header(CONTENT_TYPE, "application/json")
+        .header(ACCEPT, "application/json")
+        .header(HOST, format!("{}:{}", target.host, target.port))
+        .body(review.to_string().into());
+    outbound::successful(outbound::send(stream, request.map_err(|e| e.to_string())?).await?)
 }
 
 async fn connect(api: &Api, hook: &Hook, target: &Target) -> Result<Stream, String> {
     match &hook.at {
-        Place::Service { namespace, name, port, .. } => {
-            let service = Key::new(&SERVICE, &**namespace, &**name);
-            if api.handle.snapshot().get(&service).is_none() {
-                return Err(format!("service {name:?} not found"));
-            }
-            let key = Key::new(&SERVICE, &**namespace, format!("{name}:{port}"));
-            let place = find(&api.handle.snapshot(), &key).map_err(|status| status.message)?;
-            place.connect(&api.containers).await
-        }
+        Place::Service { namespace, name, port, .. } => outbound::to_service(api, namespace, name, *port).await,
         Place::Url(_) => {
             let host = target.host.trim_matches(['[', ']']);
             let stream = TcpStream::connect((host, target.port)).await;
             Ok(Box::new(stream.map_err(|e| format!("dial tcp {}:{}: connect: {e}", target.host, target.port))?))
         }
     }
-}
-
-/// Believes what these authorities have signed.
-fn trusting(authorities: &[u8]) -> Result<ClientConfig, String> {
-    let mut roots = RootCertStore::empty();
-    for certificate in CertificateDer::pem_slice_iter(authorities) {
-        let certificate = certificate.map_err(|e| format!("caBundle: {e}"))?;
-        roots.add(certificate).map_err(|e| format!("caBundle: {e}"))?;
-    }
-    if roots.is_empty() {
-        return Err(
-            "tls: failed to verify certificate: x509: certificate signed by unknown authority: caBundle is empty"
-                .into(),
-        );
-    }
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let config = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(|e| e.to_string())?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-    Ok(config)
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@
 mod carry;
 mod place;
 
+pub use carry::encrypted;
 pub use place::find;
 
 use axum::body::Body;

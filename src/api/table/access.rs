@@ -131,6 +131,29 @@ pub(super) const RUNTIME_CLASSES: Printer = Printer {
     cells: |o, now| vec![name(o), or(&o["handler"], "").into(), age(o, now)],
 };
 
+pub(super) const API_SERVICES: Printer = Printer {
+    columns: &[
+        NAME,
+        text("Service", "The reference to the service that hosts this API endpoint."),
+        text("Available", "Whether this service is available."),
+        AGE,
+    ],
+    cells: api_service,
+};
+
+fn api_service(object: &Value, now: Wall) -> Vec<Value> {
+    let service = match &object["spec"]["service"] {
+        Value::Null => "Local".to_owned(),
+        named => format!("{}/{}", or(&named["namespace"], ""), or(&named["name"], "")),
+    };
+    let available = match items(&object["status"]["conditions"]).iter().find(|c| c["type"] == "Available") {
+        None => "Unknown".to_owned(),
+        Some(said) if said["status"] == "True" => "True".to_owned(),
+        Some(said) => format!("{} ({})", or(&said["status"], ""), or(&said["reason"], "")),
+    };
+    vec![name(object), service.into(), available.into(), age(object, now)]
+}
+
 fn binding(object: &Value, now: Wall) -> Vec<Value> {
     let role = &object["roleRef"];
     let role = format!("{}/{}", or(&role["kind"], ""), or(&role["name"], ""));

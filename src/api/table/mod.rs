@@ -75,6 +75,7 @@ fn printer(kind: &'static Kind) -> &'static Printer {
         ("admissionregistration.k8s.io", "validatingadmissionpolicies") => &access::ADMISSION_POLICIES,
         ("admissionregistration.k8s.io", "validatingadmissionpolicybindings") => &access::ADMISSION_POLICY_BINDINGS,
         ("scheduling.k8s.io", _) => &access::PRIORITY_CLASSES,
+        ("apiregistration.k8s.io", _) => &access::API_SERVICES,
         ("node.k8s.io", _) => &access::RUNTIME_CLASSES,
         ("apps", "deployments") => &workloads::DEPLOYMENTS,
         ("apps", "replicasets") => &workloads::REPLICA_SETS,

@@ -1,35 +1,33 @@
 //! Gives a workload as many replicas as its load asks for.
 //!
-//! What pods use is in no view: the office has nodes measure it now and then (`node::office::scaling`) and hands it in. How many
-//! replicas follow from that (`usage`), and how fast their number may change (`pace`), are upstream's rules.
+//! What pods use is in no view: the office has nodes and adapters asked now and then (`node::office::scaling`) and hands it in. How
+//! many replicas follow from that (`usage`, `adapters`), and how fast their number may change (`pace`), are upstream's rules.
 
+mod adapters;
 mod pace;
 mod status;
+mod target;
 mod usage;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::autoscaling::v2::{
-    CrossVersionObjectReference, HorizontalPodAutoscaler, HorizontalPodAutoscalerSpec,
-};
-use serde_json::Value;
+use k8s_openapi::api::autoscaling::v2::{HorizontalPodAutoscaler, HorizontalPodAutoscalerSpec};
 
 use crate::object::fit::Resources;
-use crate::object::kinds::{
-    DEPLOYMENT, HORIZONTAL_POD_AUTOSCALER, POD, REPLICA_SET, REPLICATION_CONTROLLER, STATEFUL_SET,
-};
-use crate::object::write::scale;
-use crate::object::{Key, Kind, NoteType, Selector};
-use crate::store::{Change, Entry, Precondition, Snapshot};
+use crate::object::kinds::HORIZONTAL_POD_AUTOSCALER;
+use crate::object::{Key, NoteType};
+use crate::store::Snapshot;
 use crate::time::{Now, Wall};
 
-use super::{Plan, deployment, note, replica_set, replication_controller, stateful_set};
+use super::{Plan, note};
 
+pub use adapters::{Answer, Question};
 pub use pace::Memory;
 
+use adapters::Metric;
 use status::Told;
+use target::Target;
 
 /// Who says it.
 const COMPONENT: &str = "horizontal-pod-autoscaler";
@@ -45,72 +43,46 @@ pub struct PodUse {
     pub containers: BTreeMap<String, Resources>,
 }
 
-/// What was measured: pods by namespace and name.
-pub type Measured = BTreeMap<(String, String), PodUse>;
-
-/// How a controller finds the pods of its object.
-type Select = fn(&Entry) -> Option<Selector>;
-
-/// What can be scaled, and how its own controller finds its pods.
-const SCALED: [(&Kind, Select); 4] = [
-    (&DEPLOYMENT, deployment::selector),
-    (&REPLICA_SET, replica_set::selector),
-    (&REPLICATION_CONTROLLER, replication_controller::selector),
-    (&STATEFUL_SET, stateful_set::selector),
-];
-
-/// What an autoscaler scales.
-struct Target {
-    entry: Arc<Entry>,
-    object: Value,
-    /// How many replicas it is to have, and has.
-    wanted: i32,
-    there: i32,
-    selector: Selector,
+/// What autoscalers want to know.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Survey {
+    /// The nodes that have to measure what runs on them.
+    pub nodes: BTreeSet<String>,
+    /// What adapters are to be asked.
+    pub questions: BTreeSet<Question>,
+    /// Autoscalers that have pods in common with another, and the name of that. Handed back with what was measured.
+    pub rivals: BTreeMap<Key, String>,
 }
 
-impl Target {
-    /// Finds it, or says why there is none.
-    fn of(view: &Snapshot, namespace: &str, named: &CrossVersionObjectReference) -> Result<Self, String> {
-        let version = named.api_version.as_deref().unwrap_or("v1");
-        let (group, _) = version.split_once('/').unwrap_or(("", version));
-        let kind = view.kind_of(version, &named.kind);
-        let kind = kind.ok_or_else(|| format!("no matches for kind {:?} in group {group:?}", named.kind))?;
-        let Some((_, select)) = SCALED.iter().find(|(scaled, _)| *scaled == kind) else {
-            return Err(format!("{} {:?} cannot be scaled by load", named.kind, named.name));
-        };
-        let entry = view.get(&Key::new(kind, namespace, named.name.as_str()));
-        let entry = entry.ok_or_else(|| format!("{kind} {:?} not found", named.name))?;
-        let object = entry.value();
-        let scale = scale(&object);
-        let count =
-            |part: &str| i32::try_from(scale[part]["replicas"].as_i64().unwrap_or_default()).unwrap_or(i32::MAX);
-        let selector = select(entry).unwrap_or_else(Selector::nothing);
-        Ok(Self { entry: Arc::clone(entry), wanted: count("spec"), there: count("status"), selector, object })
-    }
-
-    fn pods<'a>(&'a self, view: &'a Snapshot) -> Vec<&'a Arc<Entry>> {
-        view.selected(&POD, Some(&self.entry.key.namespace), &self.selector)
-    }
-
-    /// Gives it so many replicas.
-    fn scaled(&self, replicas: i32) -> Change {
-        let mut object = self.object.clone();
-        object["spec"]["replicas"] = replicas.into();
-        Change::Update { key: self.entry.key.clone(), object, when: Precondition::unchanged(&self.entry) }
-    }
+/// What came of a [`Survey`].
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Measured {
+    /// Pods by namespace and name.
+    pub pods: BTreeMap<(String, String), PodUse>,
+    /// What adapters have said.
+    pub answers: BTreeMap<Question, Answer>,
+    /// As it was in the survey.
+    pub rivals: BTreeMap<Key, String>,
 }
 
-/// Returns the nodes that have to measure what runs on them.
-pub fn nodes(view: &Snapshot) -> BTreeSet<String> {
-    let mut nodes = BTreeSet::new();
-    for entry in view.list(&HORIZONTAL_POD_AUTOSCALER, None) {
-        let named = entry.typed::<HorizontalPodAutoscaler>().and_then(|scaler| scaler.spec).map(|s| s.scale_target_ref);
-        if let Some(Ok(target)) = named.map(|named| Target::of(view, &entry.key.namespace, &named)) {
-            nodes.extend(target.pods(view).into_iter().filter_map(|pod| pod.node.clone()));
+/// Returns what all autoscalers want to know.
+pub fn survey(view: &Snapshot) -> Survey {
+    let (mut survey, mut scalers) = (Survey::default(), BTreeMap::new());
+    for entry in view.list(&HORIZONTAL_POD_AUTOSCALER, None).filter(|entry| !entry.terminating) {
+        let Some(spec) = entry.typed::<HorizontalPodAutoscaler>().and_then(|scaler| scaler.spec) else { continue };
+        let Ok(target) = Target::of(view, &entry.key.namespace, &spec.scale_target_ref) else { continue };
+        let pods = target.pods(view);
+        for other in pods.iter().filter_map(|pod| scalers.insert(pod.uid, &entry.key)) {
+            survey.rivals.extend([(other.clone(), entry.key.name.clone()), (entry.key.clone(), other.name.clone())]);
+        }
+        for metric in spec.metrics.iter().flatten() {
+            match Metric::of(metric) {
+                Some(metric) => survey.questions.extend(metric.question(view, &target)),
+                None => survey.nodes.extend(pods.iter().filter_map(|pod| pod.node.clone())),
+            }
         }
     }
-    nodes
+    survey
 }
 
 /// Without a measurement nothing is planned. What comes of one says [`plan`].
@@ -129,6 +101,11 @@ pub fn plan(view: &Snapshot, key: &Key, measured: &Measured, memory: &mut Memory
         Err(why) => {
             let why = format!("the HPA controller was unable to get the target's current scale: {why}");
             told.warn(&mut plan, "AbleToScale", "FailedGetScale", why);
+        }
+        Ok(target) if measured.rivals.contains_key(key) => {
+            let (selector, rival) = (&target.selector, &measured.rivals[key]);
+            let why = format!("pods by selector {selector} are controlled by multiple HPAs: [{} {rival}]", key.name);
+            told.warn(&mut plan, "ScalingActive", "AmbiguousSelector", why);
         }
         Ok(target) => {
             told.say(
@@ -182,7 +159,11 @@ fn decide(
         return (least, "Current number of replicas below Spec.MinReplicas".into());
     }
     let pods = usage::Pods::of(target.pods(view).into_iter(), measured, told.now());
-    let wanted: Vec<_> = spec.metrics.iter().flatten().map(|metric| usage::wanted(metric, &pods, current)).collect();
+    let wanted = spec.metrics.iter().flatten().map(|metric| match Metric::of(metric) {
+        Some(metric) => metric.wanted(view, target, &pods, &measured.answers),
+        None => usage::wanted(metric, &pods, current),
+    });
+    let wanted: Vec<_> = wanted.collect();
     told.metrics(wanted.iter().filter_map(|wanted| Some(wanted.as_ref().ok()?.status.clone())).collect());
     let failed = wanted.iter().find_map(|wanted| wanted.as_ref().err());
     let most_wanted = wanted

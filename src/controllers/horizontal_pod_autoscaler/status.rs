@@ -101,7 +101,7 @@ fn is_about(old: &Value, new: &Value) -> bool {
                         .as_f64()
                         .zip(new.as_f64())
                         .is_some_and(|(old, new)| near(old, new) || (old - new).abs() <= 2.0),
-                    ("averageValue", Some(new)) => {
+                    ("averageValue" | "value", Some(new)) => {
                         let amount = |value: &Value| Quantity::of(value).ok().map(Quantity::as_f64);
                         // A thousandth of a core, or what idle memory changes by.
                         amount(old)

@@ -47,7 +47,7 @@ fn measured(millis: &[i64]) -> Measured {
         let measured = PodUse { at: at(10_000).wall, window: Duration::from_secs(10), containers };
         (("shop".to_owned(), format!("web-{n}")), measured)
     };
-    millis.iter().enumerate().map(use_of).collect()
+    Measured { pods: millis.iter().enumerate().map(use_of).collect(), ..Measured::default() }
 }
 
 fn metric(name: &str, target: &Value) -> MetricSpec {
@@ -123,12 +123,6 @@ fn what_is_not_known_is_said() {
     for (pods, metric, why) in table {
         assert_eq!(ask(pods, &[1], &metric, 1).unwrap_err(), why);
     }
-    let custom: MetricSpec = serde_json::from_value(json!({"type": "Pods",
-        "pods": {"metric": {"name": "requests"}, "target": {"type": "AverageValue", "averageValue": "1"}}}))
-    .unwrap();
-    assert!(
-        ask("r", &[1], &custom, 1).unwrap_err().ends_with("no custom metrics API (custom.metrics.k8s.io) registered")
-    );
 }
 
 fn scaler() -> Entry {

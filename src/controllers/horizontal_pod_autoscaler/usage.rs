@@ -8,8 +8,10 @@ use std::time::Duration;
 
 use k8s_openapi::api::autoscaling::v2::{MetricSpec, MetricTarget};
 use k8s_openapi::api::core::v1::{Container, Pod};
+use k8s_openapi::apimachinery::pkg::api::resource;
 use serde_json::{Value, json};
 
+use crate::controllers::pod::ready_since;
 use crate::object::Quantity;
 use crate::object::fit::amounts;
 use crate::store::Entry;
@@ -61,8 +63,33 @@ enum Standing {
 impl<'a> Pods<'a> {
     pub fn of<'b>(entries: impl Iterator<Item = &'b Arc<Entry>>, measured: &'a Measured, now: Now) -> Self {
         let all = entries.filter(|entry| !entry.terminating && entry.phase.as_deref() != Some("Failed"));
-        let used = |entry: &Entry| measured.get(&(entry.key.namespace.to_string(), entry.key.name.to_string()));
+        let used = |entry: &Entry| measured.pods.get(&(entry.key.namespace.to_string(), entry.key.name.to_string()));
         Self { all: all.filter_map(|entry| Some((entry.typed()?, used(entry)))).collect(), now }
+    }
+
+    /// Counts those that are ready.
+    pub fn ready(&self) -> i32 {
+        self.all.iter().map(|(pod, _)| i32::from(ready_since(pod).is_some())).sum()
+    }
+
+    /// Returns what a value for each pod, by its name, asks for.
+    pub fn ask_by_name(
+        &self,
+        values: &BTreeMap<&str, f64>,
+        target: &MetricTarget,
+        current: i32,
+    ) -> Result<Found, String> {
+        let fair = amount(target.average_value.as_ref()).ok_or("no average value target was set")?;
+        let rows = self.all.iter().map(|(pod, _)| {
+            let used = values.get(pod.metadata.name.as_deref().unwrap_or_default()).copied();
+            let standing = match (pod.status.as_ref().and_then(|status| status.phase.as_deref()), used) {
+                (Some("Pending"), _) => Standing::Unready,
+                (_, None) => Standing::Unmeasured,
+                (_, Some(_)) => Standing::Ready,
+            };
+            Row { standing, used: used.unwrap_or_default(), fair: Ok(fair) }
+        });
+        of_rows(&rows.collect::<Vec<_>>(), None, current)
     }
 }
 
@@ -76,7 +103,7 @@ pub(super) fn wanted(metric: &MetricSpec, pods: &Pods<'_>, current: i32) -> Resu
             let source = Source { resource: &of.name, container: Some(&of.container) };
             (source, &of.target, "FailedGetContainerResourceMetric", "containerResource")
         }
-        _ => return Err(served_by_nobody(metric)),
+        _ => return Err(("InvalidMetricSourceType", format!("unknown metric source type {:?}", metric.type_))),
     };
     let found = source.ask(target, pods, current).map_err(|why| {
         let what = if target.average_value.is_some() { "usage" } else { "utilization" };
@@ -93,100 +120,65 @@ pub(super) fn wanted(metric: &MetricSpec, pods: &Pods<'_>, current: i32) -> Resu
     Ok(Wanted { replicas: found.replicas, name, status })
 }
 
-/// Other metrics come from adapters, for which there is no room here yet.
-fn served_by_nobody(metric: &MetricSpec) -> Unknown {
-    let (reason, group) = match metric.type_.as_str() {
-        "Pods" => ("FailedGetPodsMetric", "custom"),
-        "Object" => ("FailedGetObjectMetric", "custom"),
-        _ => ("FailedGetExternalMetric", "external"),
-    };
-    (
-        reason,
-        format!(
-            "unable to fetch metrics from {group} metrics API: no {group} metrics API ({group}.metrics.k8s.io) registered"
-        ),
-    )
+/// How many replicas, and the value as a status shows it.
+pub(super) struct Found {
+    pub replicas: i32,
+    pub current: Value,
 }
 
-struct Found {
-    replicas: i32,
-    current: Value,
+/// What a pod uses, and should.
+struct Row {
+    standing: Standing,
+    used: f64,
+    fair: Result<f64, String>,
+}
+
+/// Returns what pods ask for together. `share`: which percentage of their requests is fair, if it goes by those.
+fn of_rows(rows: &[Row], share: Option<f64>, current: i32) -> Result<Found, String> {
+    if rows.is_empty() {
+        return Err("no pods returned by selector while calculating replica count".into());
+    }
+    if rows.iter().all(|row| row.standing != Standing::Ready) {
+        return Err("did not receive metrics for targeted pods (pods might be unready)".into());
+    }
+    let fair: Vec<f64> = rows.iter().map(|row| row.fair.clone()).collect::<Result<_, _>>()?;
+    let rows = rows.iter().zip(fair);
+    let ready = rows.clone().filter(|(row, _)| row.standing == Standing::Ready);
+    let mut counted: Vec<(f64, f64)> = ready.map(|(row, fair)| (row.used, fair)).collect();
+    let measured = counted.len();
+    let sums = |counted: &[(f64, f64)]| counted.iter().fold((0.0, 0.0), |sum, one| (sum.0 + one.0, sum.1 + one.1));
+    let ratio = |(used, fair): (f64, f64)| if fair > 0.0 { used / fair } else { 1.0 };
+    let first = ratio(sums(&counted));
+    let mut value = json!({"averageValue": shown(sums(&counted).0 / count(measured))});
+    if let Some(share) = share {
+        value["averageUtilization"] = whole(first * share + 1e-9).into();
+    }
+    counted.extend(rows.filter_map(|(row, fair)| match row.standing {
+        // At least all that it asks for.
+        Standing::Unmeasured if first < 1.0 => Some((fair * share.map_or(1.0, |share| share.max(100.0) / share), fair)),
+        Standing::Unmeasured | Standing::Unready if first > 1.0 => Some((0.0, fair)),
+        _ => None,
+    }));
+    let second = ratio(sums(&counted));
+    let replicas = up(second * count(counted.len()));
+    let turned = first < 1.0 && second > 1.0 || first > 1.0 && second < 1.0;
+    let contradicts = second < 1.0 && replicas > current || second > 1.0 && replicas < current;
+    let stays = is_near(second) || turned || contradicts && counted.len() > measured;
+    Ok(Found { replicas: if stays { current } else { replicas }, current: value })
 }
 
 impl Source<'_> {
     fn ask(&self, target: &MetricTarget, pods: &Pods<'_>, current: i32) -> Result<Found, String> {
-        if pods.all.is_empty() {
-            return Err("no pods returned by selector while calculating replica count".into());
-        }
-        let mut uses: BTreeMap<usize, f64> = BTreeMap::new();
-        let mut others = Vec::new();
-        for (at, (pod, measured)) in pods.all.iter().enumerate() {
-            let used = measured.and_then(|measured| self.used(measured));
-            match (self.standing(pod, *measured, used, pods.now.wall), used) {
-                (Standing::Ready, Some(used)) => drop(uses.insert(at, used)),
-                (standing, _) => others.push((at, standing)),
-            }
-        }
-        if uses.is_empty() {
-            return Err("did not receive metrics for targeted pods (pods might be unready)".into());
-        }
         let share = target.average_utilization.map(f64::from);
-        // What each pod should use: a share of what it asks for, or an amount.
-        let mut fair = BTreeMap::new();
-        for (at, (pod, _)) in pods.all.iter().enumerate() {
-            let asked = if share.is_some() { Some(self.requested(pod)?) } else { None };
-            let amount = target.average_value.as_ref().and_then(|amount| Quantity::try_from(amount).ok());
-            let own = asked.zip(share).map(|(asked, share)| asked * share / 100.0);
-            fair.insert(at, own.or_else(|| amount.map(Quantity::as_f64)).unwrap_or_default());
-        }
-        let ratio = |uses: &BTreeMap<usize, f64>| {
-            let should: f64 = uses.keys().map(|at| fair[at]).sum();
-            if should > 0.0 { uses.values().sum::<f64>() / should } else { 1.0 }
-        };
-        let sum: f64 = uses.values().sum();
-        let average = Quantity::millis(whole(sum * 1_000.0 / count(uses.len())));
-        let first = ratio(&uses);
-        let mut shown = json!({"averageValue": average.to_string()});
-        if let Some(share) = share {
-            shown["averageUtilization"] = whole(first * share + 1e-9).into();
-        }
-        let replicas = self.replicas(&mut uses, &others, &fair, share, ratio, first, current);
-        Ok(Found { replicas, current: shown })
-    }
-
-    #[allow(clippy::too_many_arguments, reason = "they are one table: what pods use, and should")]
-    fn replicas(
-        &self,
-        uses: &mut BTreeMap<usize, f64>,
-        others: &[(usize, Standing)],
-        fair: &BTreeMap<usize, f64>,
-        share: Option<f64>,
-        ratio: impl Fn(&BTreeMap<usize, f64>) -> f64,
-        first: f64,
-        current: i32,
-    ) -> i32 {
-        let near = |ratio: f64| (ratio - 1.0).abs() <= TOLERANCE;
-        let has = |standing| others.iter().any(|(_, other)| *other == standing);
-        let dampens_rise = first > 1.0 && has(Standing::Unready);
-        if !dampens_rise && !has(Standing::Unmeasured) {
-            return if near(first) { current } else { up(first * count(uses.len())) };
-        }
-        for (at, standing) in others {
-            match standing {
-                // At least all that it asks for.
-                Standing::Unmeasured if first < 1.0 => {
-                    uses.insert(*at, fair[at] * share.map_or(1.0, |share| share.max(100.0) / share));
-                }
-                Standing::Unmeasured if first > 1.0 => drop(uses.insert(*at, 0.0)),
-                Standing::Unready if dampens_rise => drop(uses.insert(*at, 0.0)),
-                _ => {}
-            }
-        }
-        let second = ratio(uses);
-        let replicas = up(second * count(uses.len()));
-        let turned = first < 1.0 && second > 1.0 || first > 1.0 && second < 1.0;
-        let contradicts = second < 1.0 && replicas > current || second > 1.0 && replicas < current;
-        if near(second) || turned || contradicts { current } else { replicas }
+        let rows = pods.all.iter().map(|(pod, measured)| {
+            let used = measured.and_then(|measured| self.used(measured));
+            let fair = match share {
+                Some(share) => self.requested(pod).map(|asked| asked * share / 100.0),
+                None => Ok(amount(target.average_value.as_ref()).unwrap_or_default()),
+            };
+            Row { standing: self.standing(pod, *measured, used, pods.now.wall), used: used.unwrap_or_default(), fair }
+        });
+        of_rows(&rows.collect::<Vec<_>>(), share, current)
     }
 
     /// What was used of it, in units.
@@ -242,12 +234,27 @@ impl Source<'_> {
     }
 }
 
+/// Tells whether use is so near to its target that nothing is done.
+pub(super) fn is_near(ratio: f64) -> bool {
+    (ratio - 1.0).abs() <= TOLERANCE
+}
+
+/// Reads a target. Nothing can be divided by one of zero.
+pub(super) fn amount(target: Option<&resource::Quantity>) -> Option<f64> {
+    Some(Quantity::try_from(target?).ok()?.as_f64()).filter(|amount| *amount > 0.0)
+}
+
+/// Writes an amount as a status has it.
+pub(super) fn shown(amount: f64) -> String {
+    Quantity::millis(whole(amount * 1_000.0)).to_string()
+}
+
 fn count(of: usize) -> f64 {
     f64::from(u32::try_from(of).unwrap_or(u32::MAX))
 }
 
 /// Rounds up, but for what is no more than an error of counting.
-fn up(replicas: f64) -> i32 {
+pub(super) fn up(replicas: f64) -> i32 {
     i32::try_from(whole((replicas - 1e-9).ceil())).unwrap_or(i32::MAX)
 }
 

@@ -57,8 +57,8 @@ impl Node {
             return;
         }
         self.desk.scaling.memories.retain(|uid, _| there.contains(uid));
-        let nodes = controllers::nodes_under_load(self.ledger.store.snapshot());
-        self.ledger.out.push(Effect::Measure(nodes));
+        let survey = controllers::survey(self.ledger.store.snapshot());
+        self.ledger.out.push(Effect::Measure(survey));
     }
 
     /// Has all autoscalers look at what was measured.

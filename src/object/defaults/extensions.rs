@@ -29,3 +29,9 @@ pub(super) fn custom_resource_definition(object: &mut Value) {
         }
     }
 }
+
+pub(super) fn api_service(object: &mut Value) {
+    if let Some(service) = object.pointer_mut("/spec/service").and_then(Value::as_object_mut) {
+        service.entry("port").or_insert(443.into());
+    }
+}

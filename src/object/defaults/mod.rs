@@ -33,6 +33,7 @@ pub fn apply(kind: &'static Kind, object: &mut Value) {
         k if *k == kinds::NODE => core::node(object),
         k if *k == kinds::CUSTOM_RESOURCE_DEFINITION => extensions::custom_resource_definition(object),
         k if *k == kinds::ENDPOINT_SLICE => core::endpoint_slice(object),
+        k if *k == kinds::API_SERVICE => extensions::api_service(object),
         other => of_level_5(other, object),
     }
 }

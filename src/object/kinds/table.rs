@@ -171,6 +171,9 @@ kinds! { stored {
         plural: "customresourcedefinitions", singular: "customresourcedefinition", short_names: &["crd", "crds"],
         categories: &["api-extensions"], namespaced: false, subresources: &[Status],
         definition: "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.CustomResourceDefinition", ..KIND };
+    API_SERVICE = Kind { group: "apiregistration.k8s.io", version: "v1", kind: "APIService", plural: "apiservices",
+        singular: "apiservice", categories: &["api-extensions"], namespaced: false, subresources: &[Status], since: 6,
+        definition: "io.k8s.kube-aggregator.pkg.apis.apiregistration.v1.APIService", ..KIND };
     PRIORITY_CLASS = Kind { group: "scheduling.k8s.io", version: "v1", kind: "PriorityClass",
         plural: "priorityclasses", singular: "priorityclass", short_names: &["pc"], namespaced: false,
         definition: "io.k8s.api.scheduling.v1.PriorityClass", ..KIND };

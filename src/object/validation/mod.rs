@@ -25,6 +25,7 @@ use serde_json::Value;
 pub(in crate::object) use field::shown;
 pub use field::{Cause, CauseReason};
 
+use super::adapter::{self, Server};
 use super::{Kind, kinds};
 use field::{Causes, Field};
 
@@ -34,6 +35,7 @@ pub fn warnings(kind: &Kind, object: &Value) -> Vec<String> {
         k if *k == kinds::CUSTOM_RESOURCE_DEFINITION => extensions::warnings(object),
         k if *k == kinds::STATEFUL_SET => stateful_set::warnings(&Field::root(object)),
         k if *k == kinds::RUNTIME_CLASS => policy::runtime_class_warnings(object),
+        k if *k == kinds::API_SERVICE && adapter::server(object) == Server::Nobody => vec![adapter::NOT_SERVED.into()],
         _ => Vec::new(),
     }
 }
@@ -191,6 +193,7 @@ fn judge(kind: &'static Kind, root: &Field<'_>, causes: &mut Causes) {
         k if *k == kinds::CUSTOM_RESOURCE_DEFINITION => extensions::definition(root, causes),
         k if *k == kinds::MUTATING_WEBHOOK_CONFIGURATION => webhooks::configuration(root, true, causes),
         k if *k == kinds::VALIDATING_WEBHOOK_CONFIGURATION => webhooks::configuration(root, false, causes),
+        k if *k == kinds::API_SERVICE => policy::api_service(root, causes),
         k if *k == kinds::NODE => cluster::node(root, causes),
         k if *k == kinds::LEASE => cluster::lease(root, causes),
         k if *k == kinds::ENDPOINT_SLICE => cluster::endpoint_slice(root, causes),

@@ -112,8 +112,11 @@ pub(super) fn binding_update(new: &Field<'_>, old: &Field<'_>, causes: &mut Caus
 pub(super) fn autoscaler(root: &Field<'_>, causes: &mut Causes) {
     let spec = root.child("spec");
     let (least, most) = (spec.child("minReplicas"), spec.child("maxReplicas"));
-    if least.number().is_some_and(|n| n < 1) {
-        causes.invalid(&least, "must be greater than or equal to 1");
+    causes.not_negative(&least);
+    let needs_no_pod = |metric: Field<'_>| ["Object", "External"].contains(&metric.child("type").text());
+    if least.number() == Some(0) && !spec.child("metrics").items().any(needs_no_pod) {
+        let why = "must specify at least one Object or External metric to support scaling to zero replicas";
+        causes.forbidden(&spec.child("metrics"), why);
     }
     if most.number().unwrap_or_default() < 1 {
         let shown = most.number().unwrap_or_default().to_string();
@@ -137,6 +140,27 @@ pub(super) fn autoscaler(root: &Field<'_>, causes: &mut Causes) {
         if sorts.contains(&metric.child("type").text()) && !metric.has(&member) {
             causes.required(&metric.child(&member), "must populate information for the given metric source");
         }
+    }
+}
+
+/// Checks an APIService.
+pub(super) fn api_service(root: &Field<'_>, causes: &mut Causes) {
+    let (spec, name) = (root.child("spec"), root.child("metadata").child("name"));
+    let (version, service, unchecked) =
+        (spec.child("version"), spec.child("service"), spec.child("insecureSkipTLSVerify"));
+    let wanted = format!("{}.{}", version.text(), spec.child("group").text());
+    if name.text() != wanted {
+        causes.invalid(&name, &format!("must be `spec.version+\".\"+spec.group`: {wanted:?}"));
+    }
+    causes.invalid_each(&version, names::dns1035_label(version.text()));
+    if unchecked.is_true() && !spec.child("caBundle").text().is_empty() {
+        causes.invalid(&unchecked, "may not be true if caBundle is present");
+    }
+    if service.is_set() {
+        let parts = ["namespace", "name"].map(|part| service.child(part));
+        parts.iter().filter(|part| part.text().is_empty()).for_each(|part| causes.required(part, ""));
+        let port = service.child("port");
+        causes.invalid_each(&port, names::port_number(port.number().unwrap_or_default()));
     }
 }
 

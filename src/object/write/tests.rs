@@ -116,6 +116,9 @@ fn every_kind_can_be_written_and_written_again() {
                 "names": {"plural": "webs", "kind": "Web"}, "versions": [{"name": "v1", "served": true, "storage": true,
                     "schema": {"openAPIV3Schema": {"type": "object"}}}]}})
             }
+            "APIService" => {
+                json!({"metadata": {"name": "v1.test.dev"}, "spec": {"group": "test.dev", "version": "v1"}})
+            }
             "EndpointSlice" => json!({"metadata": {"name": "web"}, "addressType": "IPv4", "endpoints": []}),
             other => {
                 let mut object = of_level_5(other);

@@ -1,0 +1,106 @@
+//! Asks adapters for metrics: for autoscalers, and for whoever wants to see what those see.
+//!
+//! It asks with a token of the autoscaler's ServiceAccount, which adapters have reviewed as any other. So there is no certificate with
+//! which somebody could speak in any user's name, as that of upstream's front proxy.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::http::header::{ACCEPT, AUTHORIZATION, HOST};
+use axum::http::{Method, Request, Response, StatusCode};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use futures_util::{StreamExt as _, stream};
+use serde_json::Value;
+use tokio::time::{Instant, timeout_at};
+
+use crate::node::{Answer, Question};
+use crate::object::adapter::{self, CUSTOM, EXTERNAL, Server};
+use crate::object::kinds::API_SERVICE;
+use crate::object::{Key, Quantity};
+use crate::trust::service_account::{Bound, Claims, ISSUER, Kubernetes};
+
+use super::asked::Asked;
+use super::clock::now;
+use super::proxied::encrypted;
+use super::state::{Api, Call};
+use super::status::Status;
+use super::{answer, outbound};
+
+/// How long all questions of a round may take together: the next one comes after 10 s.
+const PATIENCE: Duration = Duration::from_secs(8);
+const AT_ONCE: usize = 8;
+const TOKEN_LIFE: Duration = Duration::from_secs(600);
+
+/// Asks all that autoscalers want to know.
+pub async fn ask_all(api: &Api, questions: BTreeSet<Question>) -> BTreeMap<Question, Answer> {
+    let until = Instant::now() + PATIENCE;
+    let asked = stream::iter(questions).map(|question| async move {
+        let answer = timeout_at(until, ask(api, &question)).await;
+        (question, answer.unwrap_or_else(|_| Err("the adapter did not answer in time".into())))
+    });
+    asked.buffer_unordered(AT_ONCE).collect().await
+}
+
+async fn ask(api: &Api, Question { group, path }: &Question) -> Answer {
+    let found =
+        ["v1beta2", "v1beta1"].into_iter().find_map(|version| Some((version, registered(api, group, version)?)));
+    let (version, adapter) = found.ok_or_else(|| format!("no APIService for {group} is registered"))?;
+    let body = outbound::successful(get(api, &adapter, &format!("/apis/{group}/{version}/{path}")).await?)?;
+    let list: Value = serde_json::from_slice(&body).map_err(|e| format!("the adapter's answer is no JSON: {e}"))?;
+    let read = |item: &Value| {
+        let value = Quantity::of(&item["value"]).map_err(|e| format!("a value of the adapter: {e}"))?;
+        Ok((item["describedObject"]["name"].as_str().unwrap_or_default().to_owned(), value))
+    };
+    list["items"].as_array().into_iter().flatten().map(read).collect()
+}
+
+/// Answers a request for a path that the agent does not serve itself.
+///
+/// # Errors
+/// 404 unless an adapter serves it; 403 unless the user may read all of its group, as the autoscaler may.
+pub async fn pass(api: &Api, call: Call) -> Result<Response<Body>, Status> {
+    let path = call.head.uri.path_and_query().map_or("", |path| path.as_str());
+    let found = [CUSTOM, EXTERNAL].into_iter().find_map(|group| {
+        let version = path.strip_prefix(&format!("/apis/{group}/"))?.split(['/', '?']).next()?;
+        Some((group, registered(api, group, version)?))
+    });
+    let (group, adapter) = found.filter(|_| call.head.method == Method::GET).ok_or_else(Status::no_such_path)?;
+    api.authorize(&call.who, &Asked { verb: "get".into(), group, resource: "*", ..Asked::default() })?;
+    let (status, body) = get(api, &adapter, path).await.map_err(Status::unavailable)?;
+    Ok(answer::with_type(status, "application/json", body))
+}
+
+/// Finds an adapter: its Service, and the spec of its APIService.
+fn registered(api: &Api, group: &str, version: &str) -> Option<(Key, Value)> {
+    let mut object = api.handle.snapshot().get(&Key::cluster(&API_SERVICE, format!("{version}.{group}")))?.value();
+    let Server::Adapter(service) = adapter::server(&object) else { return None };
+    Some((service, object["spec"].take()))
+}
+
+async fn get(api: &Api, (service, spec): &(Key, Value), path: &str) -> Result<(StatusCode, Vec<u8>), String> {
+    let port = spec["service"]["port"].as_u64().and_then(|port| port.try_into().ok()).unwrap_or(443);
+    let stream = outbound::to_service(api, &service.namespace, &service.name, port).await?;
+    let host = format!("{}.{}.svc", service.name, service.namespace);
+    let stream = if spec["insecureSkipTLSVerify"] == true {
+        encrypted(stream).await.map_err(|e| e.to_string())?
+    } else {
+        let authorities = STANDARD.decode(spec["caBundle"].as_str().unwrap_or_default()).unwrap_or_default();
+        outbound::verified(stream, &host, &authorities).await?
+    };
+    let token = token(api).ok_or_else(|| format!("{} is not there yet", adapter::account()))?;
+    let request = Request::get(path)
+        .header(HOST, host)
+        .header(ACCEPT, "application/json")
+        .header(AUTHORIZATION, format!("Bearer {token}"));
+    outbound::send(stream, request.body(Default::default()).map_err(|e| e.to_string())?).await
+}
+
+fn token(api: &Api) -> Option<String> {
+    let (issuer, account) = (&api.tokens.as_ref()?.issuer, adapter::account());
+    let uid = api.handle.snapshot().get(&account)?.uid.to_string();
+    let serviceaccount = Bound { name: account.name, uid };
+    let whose = Kubernetes { namespace: account.namespace, node: None, pod: None, secret: None, serviceaccount };
+    Some(issuer.sign(&Claims::new(issuer.id(), whose, vec![ISSUER.to_owned()], now(), Some(TOKEN_LIFE))))
+}

@@ -1,0 +1,81 @@
+//! The API as a client: one request by HTTPS to a webhook or an adapter.
+
+use std::sync::Arc;
+
+use axum::http::{Request, StatusCode};
+use bytes::Bytes;
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper_util::rt::TokioIo;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::{ClientConfig, RootCertStore};
+use tokio_rustls::TlsConnector;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::handle::Stream;
+use crate::object::Key;
+use crate::object::kinds::SERVICE;
+
+use super::body::MAX_BODY;
+use super::proxied::find;
+use super::state::Api;
+
+/// Connects to a Service, through any of its ready pods wherever they run.
+pub async fn to_service(api: &Api, namespace: &str, name: &str, port: u16) -> Result<Stream, String> {
+    let view = api.handle.snapshot();
+    if view.get(&Key::new(&SERVICE, namespace, name)).is_none() {
+        return Err(format!("service {name:?} not found"));
+    }
+    let place =
+        find(&view, &Key::new(&SERVICE, namespace, format!("{name}:{port}"))).map_err(|status| status.message)?;
+    place.connect(&api.containers).await
+}
+
+/// Speaks TLS with a host whose certificate one of these authorities, in PEM, has signed.
+pub async fn verified(stream: Stream, host: &str, authorities: &[u8]) -> Result<Stream, String> {
+    let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned()).map_err(|e| e.to_string())?;
+    let tls = TlsConnector::from(Arc::new(trusting(authorities)?));
+    Ok(Box::new(tls.connect(name, stream).await.map_err(|e| format!("tls: failed to verify certificate: {e}"))?))
+}
+
+/// Sends a request, and returns the answer's status and body.
+pub async fn send(stream: Stream, request: Request<Full<Bytes>>) -> Result<(StatusCode, Vec<u8>), String> {
+    let (mut sender, connection) =
+        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(|e| e.to_string())?;
+    let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
+    let response = sender.send_request(request).await.map_err(|e| e.to_string())?;
+    let status = response.status();
+    let body = Limited::new(response.into_body(), MAX_BODY).collect().await.map_err(|e| e.to_string())?;
+    Ok((status, body.to_bytes().to_vec()))
+}
+
+/// Returns the body of an answer that is a success, and the beginning of any other as the error.
+pub fn successful((status, body): (StatusCode, Vec<u8>)) -> Result<Vec<u8>, String> {
+    if status.is_success() {
+        return Ok(body);
+    }
+    let shown: String = String::from_utf8_lossy(&body).trim().chars().take(256).collect();
+    Err(format!("the server answered {status}: {shown}"))
+}
+
+/// Believes what these authorities have signed.
+fn trusting(authorities: &[u8]) -> Result<ClientConfig, String> {
+    let mut roots = RootCertStore::empty();
+    for certificate in CertificateDer::pem_slice_iter(authorities) {
+        let certificate = certificate.map_err(|e| format!("caBundle: {e}"))?;
+        roots.add(certificate).map_err(|e| format!("caBundle: {e}"))?;
+    }
+    if roots.is_empty() {
+        return Err(
+            "tls: failed to verify certificate: x509: certificate signed by unknown authority: caBundle is empty"
+                .into(),
+        );
+    }
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let config = ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .map_err(|e| e.to_string())?
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+    Ok(config)
+}

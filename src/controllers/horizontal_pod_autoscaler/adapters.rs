@@ -1,0 +1,161 @@
+//! Metrics that adapters serve: what they are asked, and how many replicas their answer asks for.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::autoscaling::v2::{MetricIdentifier, MetricSpec, MetricTarget};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::{Value, json};
+
+use crate::object::adapter::{CUSTOM, EXTERNAL};
+use crate::object::{Quantity, Selector, kinds};
+use crate::store::Snapshot;
+
+use super::target::{Target, kind_of};
+use super::usage::{Found, Pods, Unknown, Wanted, amount, is_near, shown, up};
+
+/// What is escaped of names in a path.
+const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
+
+/// What an adapter is asked.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Question {
+    /// The group that it serves.
+    pub group: &'static str,
+    /// Path and query, after the version.
+    pub path: String,
+}
+
+/// The values that it gives, each with the name of the object that it is about, if of any; or why there are none.
+pub type Answer = Result<Vec<(String, Quantity)>, String>;
+
+/// A metric that an adapter serves.
+pub(super) struct Metric<'a> {
+    spec: &'a MetricSpec,
+    id: &'a MetricIdentifier,
+    goal: &'a MetricTarget,
+    /// Its member in spec and status.
+    part: &'static str,
+    reason: &'static str,
+}
+
+impl<'a> Metric<'a> {
+    /// `None` of one that nodes measure.
+    pub fn of(spec: &'a MetricSpec) -> Option<Self> {
+        let ((id, goal), part, reason) = match spec.type_.as_str() {
+            "Pods" => (spec.pods.as_ref().map(|m| (&m.metric, &m.target))?, "pods", "FailedGetPodsMetric"),
+            "Object" => (spec.object.as_ref().map(|m| (&m.metric, &m.target))?, "object", "FailedGetObjectMetric"),
+            "External" => {
+                (spec.external.as_ref().map(|m| (&m.metric, &m.target))?, "external", "FailedGetExternalMetric")
+            }
+            _ => return None,
+        };
+        Some(Self { spec, id, goal, part, reason })
+    }
+
+    /// Returns what is to be asked, as upstream's clients ask it.
+    pub fn question(&self, view: &Snapshot, target: &Target) -> Result<Question, String> {
+        let series = self.id.selector.as_ref().map(Selector::of_typed).transpose().map_err(|e| e.to_string())?;
+        let query = |selector: &Selector| utf8_percent_encode(&selector.to_string(), RESERVED).to_string();
+        let (name, series) = (segment(&self.id.name)?, series.as_ref().map(query).unwrap_or_default());
+        let (group, rest) = match (self.part, &self.spec.object) {
+            ("external", _) => (EXTERNAL, format!("{name}?labelSelector={series}")),
+            ("object", Some(object)) => {
+                let about = match kind_of(view, &object.described_object)? {
+                    kind if *kind == kinds::NAMESPACE => "metrics".to_owned(),
+                    kind => format!("{kind}/{}", segment(&object.described_object.name)?),
+                };
+                (CUSTOM, format!("{about}/{name}?metricLabelSelector={series}"))
+            }
+            _ => (
+                CUSTOM,
+                format!("pods/*/{name}?labelSelector={}&metricLabelSelector={series}", query(&target.selector)),
+            ),
+        };
+        Ok(Question { group, path: format!("namespaces/{}/{rest}", target.namespace()) })
+    }
+
+    /// Returns what the answer to that asks for.
+    pub fn wanted(
+        &self,
+        view: &Snapshot,
+        target: &Target,
+        pods: &Pods<'_>,
+        answers: &BTreeMap<Question, Answer>,
+    ) -> Result<Wanted, Unknown> {
+        let name = format!("{} metric {}", self.part, self.id.name);
+        let found = self.question(view, target).and_then(|question| {
+            let values = answers.get(&question).ok_or("not asked yet")?.as_ref()?;
+            if values.is_empty() {
+                return Err(format!("no metrics returned from {}", question.group));
+            }
+            if self.part == "pods" {
+                return pods.ask_by_name(
+                    &values.iter().map(|(pod, value)| (&**pod, value.as_f64())).collect(),
+                    self.goal,
+                    target.wanted,
+                );
+            }
+            of_sum(
+                values.iter().map(|(_, value)| value.as_f64()).sum(),
+                self.goal,
+                [target.wanted, target.there, pods.ready()],
+            )
+        });
+        let Found { replicas, current } = found.map_err(|why| (self.reason, format!("unable to get {name}: {why}")))?;
+        let mut status: Value = json!({"type": self.spec.type_, self.part: {"metric": self.id, "current": current}});
+        if let Some(object) = &self.spec.object {
+            status[self.part]["describedObject"] = json!(object.described_object);
+        }
+        Ok(Wanted { replicas, name, status })
+    }
+}
+
+/// Escapes a user's name for a path. An adapter may undo that before it looks for slashes, and then read another namespace.
+fn segment(name: &str) -> Result<String, String> {
+    match crate::object::validation::names::path_segment(name).pop() {
+        Some(fault) => Err(format!("{name:?} {fault}")),
+        None => Ok(utf8_percent_encode(name, RESERVED).to_string()),
+    }
+}
+
+/// What one value for the whole workload asks for, where so many replicas are wanted, there, and ready.
+fn of_sum(sum: f64, goal: &MetricTarget, [wanted, there, ready]: [i32; 3]) -> Result<Found, String> {
+    if let Some(each) = amount(goal.average_value.as_ref()) {
+        let average = sum / f64::from(there.max(1));
+        let replicas = if there > 0 && is_near(average / each) { wanted } else { up(sum / each) };
+        return Ok(Found { replicas, current: json!({"averageValue": shown(average)}) });
+    }
+    let ratio =
+        sum / amount(goal.value.as_ref()).ok_or("neither a value target nor an average value target was set")?;
+    // While the first pod starts none is ready, which is no reason to have none.
+    let replicas = if wanted > 0 && is_near(ratio) { wanted } else { up(ratio * f64::from(ready.max(1))) };
+    Ok(Found { replicas, current: json!({"value": shown(sum)}) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_value_is_shared_out_or_kept_at_its_target_also_from_and_to_zero() {
+        for (sum, goal, counts, expected) in [
+            (45.0, "averageValue", [2, 2, 2], 5),
+            (21.0, "averageValue", [2, 2, 2], 2),
+            (0.0, "averageValue", [2, 2, 2], 0),
+            (10.0, "averageValue", [0, 0, 0], 1),
+            (20.0, "value", [3, 3, 2], 4),
+            (10.5, "value", [3, 3, 3], 3),
+            (10.0, "value", [0, 0, 0], 1),
+            (5.0, "value", [1, 1, 0], 1),
+        ] {
+            let target = serde_json::from_value(json!({"type": "", goal: "10"})).unwrap();
+            assert_eq!(of_sum(sum, &target, counts).unwrap().replicas, expected, "{sum} {goal} {counts:?}");
+        }
+    }
+
+    #[test]
+    fn a_name_stays_one_part_of_the_path() {
+        assert_eq!(segment("queue|length?x").unwrap(), "queue%7Clength%3Fx");
+        assert!(segment("../other").is_err() && segment("..").is_err());
+    }
+}

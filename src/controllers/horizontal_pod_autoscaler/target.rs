@@ -1,0 +1,77 @@
+//! What an autoscaler scales: whatever has a `/scale`.
+
+use std::sync::Arc;
+
+use k8s_openapi::api::autoscaling::v2::CrossVersionObjectReference;
+use serde_json::Value;
+
+use crate::object::custom::{self, Definition};
+use crate::object::kinds::{CUSTOM_RESOURCE_DEFINITION, POD, Subresource};
+use crate::object::{Key, Kind, Selector, write};
+use crate::store::{Change, Entry, Precondition, Snapshot};
+
+/// An object that has replicas.
+pub(super) struct Target {
+    entry: Arc<Entry>,
+    /// Where it says how many it is to have.
+    path: String,
+    /// How many that is, and how many it has.
+    pub wanted: i32,
+    pub there: i32,
+    /// Selects nothing if it does not say which pods are its own.
+    pub selector: Selector,
+}
+
+impl Target {
+    /// Finds it, or says why there is none.
+    pub fn of(view: &Snapshot, namespace: &str, named: &CrossVersionObjectReference) -> Result<Self, String> {
+        let kind = kind_of(view, named)?;
+        let entry = view.get(&Key::new(kind, namespace, named.name.as_str()));
+        let entry = entry.ok_or_else(|| format!("{kind} {:?} not found", named.name))?;
+        let (scale, path) =
+            scale_of(view, entry).ok_or_else(|| format!("{kind} {:?} has no subresource scale", named.name))?;
+        let count =
+            |part: &str| i32::try_from(scale[part]["replicas"].as_i64().unwrap_or_default()).unwrap_or(i32::MAX);
+        let selector =
+            scale["status"]["selector"].as_str().filter(|text| !text.is_empty()).and_then(|text| text.parse().ok());
+        let selector = selector.unwrap_or_else(Selector::nothing);
+        Ok(Self { entry: Arc::clone(entry), path, wanted: count("spec"), there: count("status"), selector })
+    }
+
+    pub fn namespace(&self) -> &str {
+        &self.entry.key.namespace
+    }
+
+    pub fn pods<'a>(&'a self, view: &'a Snapshot) -> Vec<&'a Arc<Entry>> {
+        view.selected(&POD, Some(self.namespace()), &self.selector)
+    }
+
+    /// Gives it so many replicas.
+    pub fn scaled(&self, replicas: i32) -> Change {
+        let mut object = self.entry.value();
+        custom::put(&mut object, &self.path, replicas.into());
+        write::to_store(self.entry.key.kind, &mut object);
+        Change::Update { key: self.entry.key.clone(), object, when: Precondition::unchanged(&self.entry) }
+    }
+}
+
+/// Finds the kind that a reference names.
+pub(super) fn kind_of(view: &Snapshot, named: &CrossVersionObjectReference) -> Result<&'static Kind, String> {
+    let version = named.api_version.as_deref().unwrap_or("v1");
+    let (group, _) = version.split_once('/').unwrap_or(("", version));
+    view.kind_of(version, &named.kind).ok_or_else(|| format!("no matches for kind {:?} in group {group:?}", named.kind))
+}
+
+/// Returns an object's Scale, and where the object says how many replicas it is to have.
+fn scale_of(view: &Snapshot, entry: &Entry) -> Option<(Value, String)> {
+    let kind = entry.key.kind;
+    if !kind.is_custom() {
+        return kind.has(Subresource::Scale).then(|| (write::scale(&entry.value()), ".spec.replicas".into()));
+    }
+    let definition = view.get(&Key::cluster(&CUSTOM_RESOURCE_DEFINITION, kind.to_string()))?;
+    let definition = Definition::of(&definition.value())?;
+    definition
+        .versions
+        .iter()
+        .find_map(|version| Some((version.scale(&entry.value()), version.scale.as_ref()?.wanted.clone())))
+}

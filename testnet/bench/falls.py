@@ -61,8 +61,8 @@ class Swarm:
     """A service of Docker Swarm with all hosts as managers, on engines beside those of Skein: Swarm does not go with
     live-restore."""
 
-    def __init__(self, nodes):
-        self.nodes, self.engines = nodes, []
+    def __init__(self, nodes, bridge="none"):
+        self.nodes, self.engines, self.bridge = nodes, [], bridge
         self.replicas = replicas(nodes)
         self.shares = self.replicas // len(nodes)
         # Not through the testnet's run folder of a node: `down` must find nothing unexpected there.
@@ -75,9 +75,13 @@ class Swarm:
         for node in nodes[1:]:
             self.docker(node, "swarm", "join", "--token", token, "--advertise-addr", address[node], f"{address[nodes[0]]}:2377")
         self.ids = {n: self.ask(n, "/info")["Swarm"]["NodeID"] for n in nodes}
-        self.docker(nodes[0], "service", "create", "--detach", "--name", "idle", "--network", "host", "--no-resolve-image",
-                    "--replicas", str(self.replicas), "--restart-delay", "0s", "--stop-grace-period", "0s", "web:1",
-                    "/bin/sleep", "100000")
+
+    def create(self, replicas, network="host"):
+        """Makes the service, through the API: starting Docker's command line would count as Swarm's time."""
+        task = {"ContainerSpec": {"Image": "web:1", "Command": ["/bin/sleep", "100000"], "StopGracePeriod": 0},
+                "RestartPolicy": {"Delay": 0}, "Networks": [] if network == "bridge" else [{"Target": network}]}
+        service = {"Name": "idle", "TaskTemplate": task, "Mode": {"Replicated": {"Replicas": replicas}}}
+        client.Docker(self.folder / self.nodes[0] / "docker.sock").ask("POST", "/services/create", service)
 
     def start(self, node):
         folder = self.folder / node
@@ -86,7 +90,7 @@ class Swarm:
         with open(folder / "log", "a") as log:
             self.engines.append(net.started(
                 node, "dockerd", "--config-file", f"{folder}/docker.json", "--data-root", f"{folder}/docker", "--exec-root",
-                f"{folder}/exec", "--pidfile", f"{folder}/pid", "-H", f"unix://{folder}/docker.sock", "--bridge=none",
+                f"{folder}/exec", "--pidfile", f"{folder}/pid", "-H", f"unix://{folder}/docker.sock", f"--bridge={self.bridge}",
                 "--iptables=false", stdout=log, stderr=log, stdin=subprocess.DEVNULL))
         client.wait(f"Swarm's engine on {node}", lambda: self.docker(node, "version"))
         image = subprocess.Popen(["docker", "-H", f"unix://{net.RUN}/{node}/docker.sock", "save", "web:1"], stdout=subprocess.PIPE)

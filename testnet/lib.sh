@@ -137,6 +137,7 @@ start_agent() {
     [ -s "$dir/token" ] || die "$1 is not in the cluster yet: ./testnet/up joins it"
     command=(join "$(cat "$dir/token")")
   fi
+  [ ! -e "$dir/config.yaml" ] || command+=(--config "$dir/config.yaml")
   # The shell becomes the agent, so its id is the agent's. The agent finds its address itself.
   setsid bash -c 'echo $$ >"$0"; exec "$@"' "$dir/agent.pid" nsenter --net="/run/netns/$(ns "$1")" \
     env -i PATH="$PATH" HOME=/root RUST_LOG="${RUST_LOG:-info}" ${RUST_BACKTRACE:+RUST_BACKTRACE=$RUST_BACKTRACE} \

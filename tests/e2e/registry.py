@@ -1,0 +1,55 @@
+"""A registry on the loopback address with one image, for those who know the password. Prints its port.
+
+    python3 registry.py FOLDER USER:PASSWORD
+"""
+
+import base64
+import hashlib
+import json
+import subprocess
+import sys
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+MANIFEST = "application/vnd.docker.distribution.manifest.v2+json"
+blobs = {"": b"{}"}
+
+
+def part(media, content):
+    digest = f"sha256:{hashlib.sha256(content).hexdigest()}"
+    blobs[digest] = content
+    return {"mediaType": f"application/vnd.docker.{media}", "size": len(content), "digest": digest}
+
+
+layer = part("image.rootfs.diff.tar", subprocess.check_output(["tar", "-C", sys.argv[1], "-c", "bin"]))
+config = {"os": "linux", "rootfs": {"type": "layers", "diff_ids": [layer["digest"]]}, "config": {}}
+blobs["1"] = json.dumps({"schemaVersion": 2, "mediaType": MANIFEST, "layers": [layer],
+                         "config": part("container.image.v1+json", json.dumps(config).encode())}).encode()
+part("", blobs["1"])
+
+
+class Registry(BaseHTTPRequestHandler):
+    def handle(self):
+        # Docker tries TLS first, and would wait 10 s for an answer to that.
+        if self.rfile.peek(1)[:1].isalpha():
+            super().handle()
+
+    def do_GET(self):
+        known = self.headers["Authorization"] == f"Basic {base64.b64encode(sys.argv[2].encode()).decode()}"
+        body = blobs[self.path.rsplit("/", 1)[1]] if known else b'{"errors": [{"code": "UNAUTHORIZED", "message": "who?"}]}'
+        self.send_response(200 if known else 401)
+        self.send_header("WWW-Authenticate", 'Basic realm="tests"')
+        self.send_header("Content-Type", MANIFEST if known else "application/json")
+        self.send_header("Content-Length", len(body))
+        self.end_headers()
+        if self.command == "GET":
+            self.wfile.write(body)
+
+    do_HEAD = do_GET
+
+    def log_message(self, *_):
+        pass
+
+
+server = ThreadingHTTPServer(("127.0.0.1", 0), Registry)
+print(server.server_port, flush=True)
+server.serve_forever()

@@ -82,8 +82,9 @@ impl World {
                     self.trace.count("reviews");
                     self.at(REVIEW, Due::Reviewed(index, self.hosts[index].incarnation, review));
                 }
-                // Nobody here makes a Secret that waits for one, or an autoscaler.
-                Effect::Chore(_) | Effect::Sign(_) | Effect::Measure(_) => {}
+                Effect::Measure(survey) => self.at(REVIEW, Due::Measured(index, survey)),
+                // No machine here runs out of anything, and nobody makes a Secret that waits for a token.
+                Effect::Chore(_) | Effect::Sign(_) => {}
                 Effect::Admit { id, result } => self.admitted(id, result)?,
                 Effect::Recovered { result, .. } => self.line(format!("n{} recovers: {result:?}", index + 1)),
             }

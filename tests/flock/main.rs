@@ -41,6 +41,7 @@ mod rare;
 mod rebalancing;
 mod recovery;
 mod reviews;
+mod scaling;
 mod seeds;
 mod stateful;
 mod steady;

@@ -9,7 +9,8 @@ use rand::{RngExt, SeedableRng};
 use skein::election::SaveId;
 use skein::gossip;
 use skein::ids::{PersistId, RequestId};
-use skein::node::{Input, Node, Review, io::TICK};
+use skein::node::{Input, Measured, Node, Review, Survey, io::TICK};
+use skein::object::Quantity;
 use skein::runtime::fake::{FakeRuntime, Image, Knobs};
 use skein::store::record::{Body, Record};
 use skein::store::{Change, Snapshot};
@@ -101,12 +102,16 @@ pub enum Due {
     CleanAir,
     /// Webhooks have looked at what a controller of a host wants to make.
     Reviewed(usize, u64, Box<Review>),
+    /// Adapters have answered a host.
+    Measured(usize, Survey),
 }
 
 /// The simulated cluster.
 pub struct World {
     pub plan: Plan,
     pub random: StdRng,
+    /// What adapters say of any metric.
+    pub load: i64,
     pub now: Duration,
     due: BTreeMap<(Duration, u64), Due>,
     pub turn: u64,
@@ -188,6 +193,7 @@ impl World {
             clocks: None,
             heard_already: BTreeMap::new(),
             agreeable: false,
+            load: 0,
             webhook: |change| Some(Ok(change)),
         };
         world.hosts[0].found();
@@ -357,6 +363,11 @@ impl World {
                 if let Some(result) = answer.filter(|_| asked) {
                     return self.give(host, Input::Reviewed { id: review.id, result });
                 }
+            }
+            Due::Measured(host, Survey { questions, rivals, .. }) => {
+                let answer = Ok(vec![(String::new(), Quantity::units(self.load))]);
+                let answers = questions.into_iter().map(|question| (question, answer.clone())).collect();
+                return self.give(host, Input::Measured(Measured { answers, rivals, ..Measured::default() }));
             }
             Due::CleanAir => (self.network.loss, self.network.twice) = (0, 0),
         }

@@ -84,7 +84,8 @@ impl Epochs {
             self.next = now.mono + SOON;
             if let Some(at) = found.histories.pop() {
                 let cut = ledger.store.cut(now, at);
-                tracing::debug!(uid = %at.uid, epoch = at.epoch, cut, "a long history");
+                let joined = !cut && ledger.store.join(at.uid);
+                tracing::debug!(uid = %at.uid, epoch = at.epoch, cut, joined, "a long history");
             }
             if !found.histories.is_empty() {
                 self.next = now.mono;

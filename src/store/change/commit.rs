@@ -6,9 +6,10 @@ use std::sync::Arc;
 use crate::ids::{Term, Uid};
 use crate::object::kinds;
 use crate::store::class::{self, Class};
+use crate::store::conflicts::settle;
 use crate::store::document::{Chunk, Document, Leaves, Written, leaves};
 use crate::store::epoch::Serial;
-use crate::store::parts::{Birth, Kept, Mark, Object, Register, Slot, Stamp, observation, render};
+use crate::store::parts::{Birth, Kept, Mark, Object, Register, Slot, Stamp, observation, render, to_json};
 use crate::store::record::{Body, Credit, Draft, Record};
 use crate::store::state::{Receipt, Store, entry_of};
 use crate::store::tombstones::Tombstone;
@@ -237,6 +238,27 @@ impl Store {
         if birth.is_none() {
             self.documents.put(uid, document);
         }
+    }
+
+    /// Writes a change that says nothing and builds on all others, if an object's history is forked and the object would stay as it
+    /// is. Returns whether it did. Only a history that is joined can be cut, and late changes fork it until somebody writes again.
+    pub fn join(&mut self, uid: Uid) -> bool {
+        let Some(parts) = self.objects.get(&uid).map(|object| object.working.clone()).filter(|parts| !parts.gone)
+        else {
+            return false;
+        };
+        let (mut document, key) = (self.document(uid), &parts.birth.key);
+        if !document.is_forked() {
+            return false;
+        }
+        let written = document.write_nothing(&self.actor());
+        // What a merge has to mend is mended only while it is forked.
+        let stays = to_json(&settle(self.shape(key), key, &document).intent) == parts.intent;
+        if stays {
+            self.keep_written(uid, None, false, written);
+            self.documents.put(uid, document);
+        }
+        stays
     }
 
     fn keep_written(&mut self, uid: Uid, birth: Option<&Birth>, spec: bool, written: Written) {

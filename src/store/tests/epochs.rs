@@ -149,7 +149,7 @@ fn a_large_object_at_rest_takes_little_wherever_the_last_cut_fell() {
         let mut late = 5..5 + late;
         while let Some(at) = rig.store.overgrown(1).pop() {
             late.by_ref().for_each(|n| write(&mut rig, n));
-            assert!(rig.store.cut(rig.now, at));
+            assert!(rig.store.cut(rig.now, at) || rig.store.join(at.uid));
             rig.flush();
         }
         for _ in 0..2 {

@@ -28,6 +28,7 @@ fn name(kind: &Kind) -> &'static str {
     match kind.kind {
         "IPAddress" => "192.0.2.9",
         "CustomResourceDefinition" => "samples.test.dev",
+        "APIService" => "v1.served.test.dev",
         _ => "sample",
     }
 }
@@ -61,6 +62,11 @@ fn sample(kind: &Kind) -> Sample {
         "EndpointSlice" => {
             let endpoints = json!([{"addresses": ["192.0.2.7"]}]);
             (label, text(), json!({"addressType": "IPv4", "endpoints": endpoints, "ports": []}))
+        }
+        "APIService" => {
+            let spec =
+                json!({"group": "served.test.dev", "version": "v1", "groupPriorityMinimum": 1, "versionPriority": 1});
+            (label, text(), json!({"spec": spec}))
         }
         other => match of_level_5(other) {
             Some((field, body)) if field == label => (field, text(), body),

@@ -24,7 +24,7 @@ use crate::trust::{Member, Members, Token};
 use super::{WALL, corpus, now};
 
 /// Every level of which there is a corpus.
-const LEVELS: [u32; 4] = [1, 3, 4, 5];
+const LEVELS: [u32; 5] = [1, 3, 4, 5, 6];
 
 /// The name of the file that holds a record of this kind.
 pub fn record_name(record: &Record) -> String {

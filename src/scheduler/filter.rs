@@ -24,6 +24,14 @@ impl<'a> Filter<'a> {
         Self { view, pod, wish: Wish::of(pod), spread, affinity, kept: view.kept_from(pod) }
     }
 
+    /// Tells whether the pod may go on `node`. What is cheap and turns most nodes away is asked first.
+    pub fn fits(&self, node: &NodeView) -> bool {
+        self.spread.misfit(node).is_none()
+            && self.affinity.misfit(node).is_none()
+            && self.shortages(node).is_empty()
+            && self.view.crowding(node, self.pod).is_empty()
+    }
+
     /// Tells why the pod may not go on `node`; empty if it may.
     pub fn misfits(&self, node: &NodeView) -> Vec<String> {
         let misfits = self.shortages(node);
@@ -37,12 +45,13 @@ impl<'a> Filter<'a> {
     /// Compares the pod with the node and what is taken there, the room among it that is kept for others.
     fn shortages(&self, node: &NodeView) -> Vec<Misfit> {
         let mut kept = self.kept.iter().filter(|kept| kept.node == node.name).peekable();
+        let misfits = if node.is_open { Wish::misfits_if_open } else { Wish::misfits };
         if kept.peek().is_none() {
-            return self.wish.misfits(&node.node, &node.allocatable, &node.usage);
+            return misfits(&self.wish, &node.node, &node.allocatable, &node.usage);
         }
         let mut usage = node.usage.clone();
         kept.for_each(|kept| kept.count_in(&mut usage));
-        self.wish.misfits(&node.node, &node.allocatable, &usage)
+        misfits(&self.wish, &node.node, &node.allocatable, &usage)
     }
 }
 

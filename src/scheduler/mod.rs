@@ -34,6 +34,8 @@ use view::NodeView;
 
 /// The one scheduler that there is.
 pub const NAME: &str = "default-scheduler";
+/// How many nodes that would do are compared. Upstream compares as many up to 200 nodes, and 500 of 5,000.
+const ENOUGH: usize = 100;
 
 /// Chooses a node for `pod`. To place several pods in one pass, tell the view of each choice with [`View::assume`].
 ///
@@ -43,7 +45,7 @@ pub fn schedule(view: &View, pod: &Pod) -> Result<String, Unschedulable> {
     let filter = Filter::of(view, pod);
     // Others have made room for it there.
     let nominated = pod.status.as_ref().and_then(|status| status.nominated_node_name.as_ref());
-    if let Some(node) = nominated.and_then(|name| view.node(name)).filter(|node| filter.misfits(node).is_empty()) {
+    if let Some(node) = nominated.and_then(|name| view.node(name)).filter(|node| filter.fits(node)) {
         return Ok(node.name.clone());
     }
     let nodes = feasible(view, pod, &filter)?;
@@ -54,34 +56,20 @@ pub fn schedule(view: &View, pod: &Pod) -> Result<String, Unschedulable> {
     Ok(best.max_by_key(|name| tie_break(uid, name)).expect("there is a feasible node").clone())
 }
 
-/// The nodes that would do; at least one. In a large cluster they are not all, but [`enough`], and each pod begins elsewhere.
+/// The nodes that would do; at least one. In a large cluster they are not all, but [`ENOUGH`], and each pod begins elsewhere.
 fn feasible<'a>(view: &'a View, pod: &Pod, filter: &Filter<'_>) -> Result<Vec<&'a NodeView>, Unschedulable> {
-    let (mut nodes, mut reasons) = (Vec::new(), BTreeMap::<String, usize>::new());
     let all = view.nodes().len();
-    let (enough, first) = (enough(all), first_of(all, pod));
-    for node in view.nodes().skip(first).chain(view.nodes().take(first)) {
-        if nodes.len() >= enough {
-            break;
-        }
-        let why = filter.misfits(node);
-        if why.is_empty() {
-            nodes.push(node);
-        }
-        for reason in why {
-            *reasons.entry(reason).or_default() += 1;
-        }
-    }
+    let first = first_of(all, pod);
+    let round = view.nodes().skip(first).chain(view.nodes().take(first));
+    let nodes: Vec<_> = round.filter(|node| filter.fits(node)).take(ENOUGH).collect();
     if !nodes.is_empty() {
         return Ok(nodes);
     }
+    let mut reasons = BTreeMap::new();
+    for reason in view.nodes().flat_map(|node| filter.misfits(node)) {
+        *reasons.entry(reason).or_default() += 1;
+    }
     Err(Unschedulable { nodes: all, reasons, preemption: None })
-}
-
-/// How many nodes that would do are compared, of so many: upstream's default.
-fn enough(nodes: usize) -> usize {
-    const LEAST: usize = 100;
-    let percentage = 50_usize.saturating_sub(nodes / 125).max(5);
-    (nodes * percentage / 100).max(LEAST)
 }
 
 /// Where a pod begins to look, of so many nodes.

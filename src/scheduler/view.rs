@@ -52,6 +52,8 @@ pub(super) struct NodeView {
     pub(super) name: String,
     pub(super) node: Arc<Node>,
     pub(super) allocatable: Resources,
+    /// Whether it asks no pod for a toleration.
+    pub(super) is_open: bool,
     /// The sizes of its images.
     pub(super) images: BTreeMap<String, i64>,
     pub(super) usage: Usage,
@@ -168,6 +170,7 @@ impl View {
         match (node, self.nodes.get_mut(name)) {
             (Some(node), Some(known)) => {
                 known.allocatable = fit::allocatable(&node);
+                known.is_open = fit::is_open(&node);
                 known.images = images::of_node(&node);
                 known.node = node;
             }
@@ -394,6 +397,7 @@ impl NodeView {
         Self {
             name: name.to_owned(),
             allocatable: fit::allocatable(&node),
+            is_open: fit::is_open(&node),
             images: images::of_node(&node),
             node,
             usage: Usage::default(),

@@ -154,6 +154,12 @@ impl<'a> Wish<'a> {
         if let Some(Taint { key, value, .. }) = untolerated(spec, node, &["NoSchedule", "NoExecute"]) {
             return vec![Misfit::Taint { key, value: value.unwrap_or_default() }];
         }
+        self.misfits_if_open(node, allocatable, usage)
+    }
+
+    /// As [`Wish::misfits`], of a node that [`is_open`].
+    pub fn misfits_if_open(&self, node: &Node, allocatable: &Resources, usage: &Usage) -> Vec<Misfit> {
+        let Some(spec) = self.spec else { return Vec::new() };
         if !matches_node(spec, node) {
             return vec![Misfit::Affinity];
         }
@@ -162,6 +168,12 @@ impl<'a> Wish<'a> {
         }
         shortages(&self.requests, allocatable, usage)
     }
+}
+
+/// Tells whether a node asks no pod for a toleration.
+pub fn is_open(node: &Node) -> bool {
+    let plain = PodSpec::default();
+    !is_unschedulable(&plain, node) && untolerated(&plain, node, &["NoSchedule", "NoExecute"]).is_none()
 }
 
 fn is_unschedulable(spec: &PodSpec, node: &Node) -> bool {

@@ -115,9 +115,10 @@ impl WorkQueue {
         self.sweep.is_some() || self.due.is_due(now)
     }
 
-    /// Has what was put off done.
-    fn go_on(&mut self) {
-        for (work, at) in std::mem::take(&mut self.parked) {
+    /// Has more of what was put off done: more than a turn takes, so that the next one follows at once.
+    fn go_on(&mut self, room: usize) {
+        for _ in 0..=room {
+            let Some((work, at)) = self.parked.pop_first() else { return };
             self.add(work, at);
         }
     }
@@ -144,9 +145,11 @@ impl Node {
             Office::Caretaker => controllers::look_after,
         };
         if !self.cluster.returns.waits_for_others() {
-            self.desk.work.go_on();
+            self.desk.work.go_on(self.slice.room());
         }
-        self.desk.work.sweep(now, &self.ledger.store);
+        if self.slice.room() > 0 {
+            self.desk.work.sweep(now, &self.ledger.store);
+        }
         while self.slice.room() > 0 {
             let Some(work) = self.desk.work.due.next(now.mono) else { break };
             self.slice.spend(slice::LOOK);

@@ -33,7 +33,7 @@ fn pods_move_one_by_one_after_a_while_unless_they_are_to_stay() {
     }
     pass(&mut world, 20);
     world.heal();
-    pass(&mut world, 290);
+    pass(&mut world, 50);
     assert_eq!(shares(&world, "web")[away], 0);
     for _ in 0..120 {
         pass(&mut world, 1);

@@ -16,9 +16,9 @@ use crate::time::{Mono, Now};
 use super::placement::note;
 
 /// For how long no node must have come or gone.
-const CALM: Duration = Duration::from_secs(300);
+const CALM: Duration = Duration::from_secs(60);
 /// How long it is between two pods that are moved.
-const PAUSE: Duration = Duration::from_secs(30);
+const PAUSE: Duration = Duration::from_secs(10);
 /// How many ReplicaSets are looked at in one turn.
 const STRETCH: usize = 16;
 

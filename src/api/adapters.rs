@@ -12,6 +12,7 @@ use axum::http::{Method, Request, Response, StatusCode};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures_util::{StreamExt as _, stream};
+use percent_encoding::percent_decode_str;
 use serde_json::Value;
 use tokio::time::{Instant, timeout_at};
 
@@ -66,7 +67,10 @@ pub async fn pass(api: &Api, call: Call) -> Result<Response<Body>, Status> {
         let version = path.strip_prefix(&format!("/apis/{group}/"))?.split(['/', '?']).next()?;
         Some((group, registered(api, group, version)?))
     });
-    let (group, adapter) = found.filter(|_| call.head.method == Method::GET).ok_or_else(Status::no_such_path)?;
+    // The adapter would resolve it to a path outside the group, and answer that as to the autoscaler.
+    let climbs = percent_decode_str(call.head.uri.path()).decode_utf8_lossy().split('/').any(|step| step == "..");
+    let found = found.filter(|_| call.head.method == Method::GET && !climbs);
+    let (group, adapter) = found.ok_or_else(Status::no_such_path)?;
     api.authorize(&call.who, &Asked { verb: "get".into(), group, resource: "*", ..Asked::default() })?;
     let (status, body) = get(api, &adapter, path).await.map_err(Status::unavailable)?;
     Ok(answer::with_type(status, "application/json", body))

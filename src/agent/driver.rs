@@ -179,6 +179,10 @@ impl Driver {
                 parting.done.cancel();
             }
             self.look_at_damage(now);
+            if self.node.has_work() || self.node.is_busy() {
+                // The task that was woken last waits for this very thread, and no other can take it: it may be what sends the beats.
+                tokio::task::yield_now().await;
+            }
         }
         // The threads end only when all of it is on disk.
         tokio::task::spawn_blocking(move || drop((self.votes, self.writer))).await.ok();

@@ -9,10 +9,11 @@ use super::Node;
 
 /// How long a turn may take.
 const TURN: Duration = Duration::from_millis(15);
-/// How much goes into a turn at first, at least and at most.
+/// How much goes into a turn at first, at least and at most. After work that was cheap the slice is at its most, and what comes next
+/// may be dear.
 const FIRST: usize = 64;
 const LEAST: usize = 4;
-const MOST: usize = 1_024;
+const MOST: usize = 128;
 
 /// What a key costs that is looked at, or a pod that is tried, and each change that is made.
 pub(super) const LOOK: usize = 1;

@@ -222,6 +222,10 @@ impl Placement {
         self.put_off.0.insert(place);
     }
 
+    fn has_corrections_left(&self, now: Mono) -> bool {
+        self.corrected.1 < CORRECTIONS || now.since(self.corrected.0) >= Duration::from_secs(1)
+    }
+
     /// Tells whether a pod may be told another reason now.
     fn may_correct(&mut self, now: Mono) -> bool {
         if now.since(self.corrected.0) >= Duration::from_secs(1) {
@@ -289,7 +293,9 @@ impl Desk {
             let known = self.placement.stuck.get(&self.placement.place_of(&key));
             if known.is_some_and(|stuck| {
                 let found = stuck.needs.and_then(|needs| turn.misfits.get(&needs));
-                found == Some(&stuck.told) && now.mono.since(stuck.at) < REMINDER
+                let has_no_news =
+                    found.is_some_and(|found| *found == stuck.told || !self.placement.has_corrections_left(now.mono));
+                has_no_news && now.mono.since(stuck.at) < REMINDER
             }) {
                 continue;
             }
@@ -376,8 +382,15 @@ impl Desk {
                 return;
             }
         }
-        self.placement.stuck.insert(place, Stuck { needs, told, at: now.mono });
-        let (condition, known) = unschedulable(&entry.value()["status"], &reason, now);
+        let status = &entry.value()["status"];
+        let (condition, known) = unschedulable(status, &reason, now);
+        // To a new leader all pods are new, and the node that has led has just changed the reasons of all.
+        let is_correction = is_first && !known && !moved && status["conditions"][0]["reason"] == "Unschedulable";
+        let has_to_wait = is_correction && !self.placement.may_correct(now.mono);
+        self.placement.stuck.insert(place, Stuck { needs, told: if has_to_wait { 0 } else { told }, at: now.mono });
+        if has_to_wait {
+            return;
+        }
         if !known || moved {
             // Nothing but its own: the store lays it over what others say, and that may have changed meanwhile.
             let mut status = json!({"conditions": [condition]});

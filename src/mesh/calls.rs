@@ -27,7 +27,7 @@ pub(super) async fn open(link: &Arc<Link>, call: &Call) -> io::Result<Stream> {
     let mut stream = link.open(Purpose::Call).await?.compat();
     stream.write_all(&head).await?;
     stream.flush().await?;
-    Ok(Box::new(Carried { stream, link: link.clone(), _slot: slot }))
+    Ok(Box::new(Carried { stream, link: link.clone(), _slot: slot, broken: None }))
 }
 
 fn head_of(call: &Call) -> io::Result<Vec<u8>> {
@@ -42,7 +42,7 @@ fn head_of(call: &Call) -> io::Result<Vec<u8>> {
 /// Takes a call that comes in, if it is well-formed and allowed to who calls.
 pub(super) async fn accept(link: Arc<Link>, slot: Slot, stream: Raw, events: mpsc::Sender<Event>) {
     let from = link.node;
-    let mut stream = Carried { stream: stream.compat(), link, _slot: slot };
+    let mut stream = Carried { stream: stream.compat(), link, _slot: slot, broken: None };
     let head = tokio::time::timeout(limits::CALL_HEAD_PATIENCE, read_head(&mut stream)).await;
     match head.unwrap_or_else(|late| Err(late.into())) {
         Ok(call) if stream.link.member.load().is_some() || matches!(call, Call::Join) => {
@@ -69,12 +69,20 @@ struct Carried {
     stream: Compat<Raw>,
     link: Arc<Link>,
     _slot: Slot,
+    /// How reading has failed. multistream-select panics at any use of a stream whose negotiation has, which shows in the first read.
+    broken: Option<io::ErrorKind>,
+}
+
+impl Carried {
+    fn whole(&mut self) -> io::Result<Pin<&mut Compat<Raw>>> {
+        self.broken.map_or(Ok(Pin::new(&mut self.stream)), |kind| Err(kind.into()))
+    }
 }
 
 impl AsyncRead for Carried {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
-        ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
+        ready!(self.whole()?.poll_read(cx, buffer)).inspect_err(|error| self.broken = Some(error.kind()))?;
         if buffer.filled().len() > before {
             self.link.hear();
         }
@@ -84,15 +92,15 @@ impl AsyncRead for Carried {
 
 impl AsyncWrite for Carried {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(cx, bytes)
+        self.whole()?.poll_write(cx, bytes)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
+        self.whole()?.poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
+        self.whole()?.poll_shutdown(cx)
     }
 }
 

@@ -24,6 +24,7 @@ pub mod trust;
 // Edge rooms.
 pub mod agent;
 pub mod api;
+pub mod beneath;
 pub mod cli;
 pub mod config;
 pub mod disk;

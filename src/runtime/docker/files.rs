@@ -14,9 +14,9 @@ use std::path::{Component, Path, PathBuf};
 
 use cap_std::fs::{Dir, MetadataExt, OpenOptions, OpenOptionsExt};
 
+use crate::beneath;
 use crate::kubelet::action::FileSpec;
 
-use super::beneath;
 use super::error::Error;
 use super::volumes::{failed, is_plain};
 

@@ -8,7 +8,6 @@
 //! Reports keep an order: a list never contradicts what was reported before it, and a container's end never comes
 //! before its start.
 
-mod beneath;
 mod body;
 mod client;
 mod confine;

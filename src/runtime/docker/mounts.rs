@@ -8,7 +8,8 @@ use cap_std::fs::{Dir, File};
 use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
-use super::beneath;
+use crate::beneath;
+
 use super::error::Error;
 use super::volumes::{failed, is_plain};
 

@@ -15,11 +15,12 @@ use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::{FileTypeExt, PermissionsExt, chown, symlink};
 use std::path::{Component, Path, PathBuf};
 
+use crate::beneath;
 use crate::ids::Uid;
 use crate::kubelet::action::{FileSpec, SandboxSpec, VolumeSource, VolumeSpec};
 
 use super::error::{Error, reason};
-use super::{beneath, files, host_paths, mounts};
+use super::{files, host_paths, mounts};
 
 /// Kubernetes keeps so much of a termination message, from its end.
 const MESSAGE_LIMIT: u64 = 4_096;

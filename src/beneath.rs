@@ -8,6 +8,7 @@
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::os::fd::{AsFd, AsRawFd};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
 
 use cap_std::ambient_authority;
@@ -22,6 +23,49 @@ pub fn enter(folder: &Path) -> io::Result<Dir> {
 /// Opens a path below `root` only to look at it or to mount it: nothing happens to a device or pipe, as reading one might.
 pub fn find(root: &Dir, path: &Path) -> io::Result<File> {
     root.open_with(path, OpenOptions::new().read(true).custom_flags(OFlag::O_PATH.bits()))
+}
+
+/// The same, and if its last step is a link, that link.
+pub fn find_itself(root: &Dir, path: &Path) -> io::Result<fs::File> {
+    let flags = OFlag::O_PATH | OFlag::O_NOFOLLOW;
+    Ok(root.open_with(path, OpenOptions::new().read(true).custom_flags(flags.bits()))?.into_std())
+}
+
+/// Gives a folder and all in it to a group, to read and write, as `fsGroup` asks. The folder itself comes last, so that with
+/// `trusts_root` nothing more is looked at once that is done.
+pub fn give_to_group(folder: &Path, group: u32, trusts_root: bool) -> io::Result<()> {
+    let bits = |found: &fs::Metadata| found.mode() | if found.is_dir() { 0o2770 } else { 0o660 };
+    let is_given = |found: &fs::Metadata| found.is_symlink() || found.gid() == group && found.mode() == bits(found);
+    if trusts_root && is_given(&fs::metadata(folder)?) {
+        return Ok(());
+    }
+    let root = enter(folder)?;
+    let give = |path: &Path| {
+        let opened = find_itself(&root, &Path::new(".").join(path.strip_prefix(folder).unwrap_or(path)))?;
+        let found = opened.metadata()?;
+        if !is_given(&found) {
+            chown(itself(&opened), None, Some(group))?;
+            fs::set_permissions(itself(&opened), fs::Permissions::from_mode(bits(&found)))?;
+        }
+        io::Result::Ok(())
+    };
+    let mut all = walkdir::WalkDir::new(folder).contents_first(true).into_iter();
+    // Another pod may be at work there.
+    all.try_for_each(|entry| unless_gone(entry.map_err(io::Error::from).and_then(|entry| give(entry.path()))).map(drop))
+}
+
+/// Takes it for no error that something is not there.
+pub fn unless_gone<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+/// Renames something, and returns when the disk knows.
+pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
+    fs::rename(from, to)?;
+    [to, from].iter().filter_map(|path| path.parent()).try_for_each(|folder| fs::File::open(folder)?.sync_all())
 }
 
 /// Returns a path that is what was opened, whatever has become of its name.

@@ -27,6 +27,7 @@ pub mod api;
 pub mod beneath;
 pub mod cli;
 pub mod config;
+pub mod copies;
 pub mod disk;
 pub mod dns;
 #[doc(hidden)]

@@ -52,6 +52,7 @@ const EDGE: &[Row] = &[
     ("hostnet", &[]),
     ("runtime", &["ids", "time", "object", "kubelet", "handle", "hostnet", "beneath"]),
     ("beneath", &[]),
+    ("copies", &["beneath"]),
     ("mesh", &["ids", "node", "handle"]),
     ("api", &["ids", "time", "object", "store", "trust", "authorization", "node", "routing", "handle"]),
     ("proxy", &["time", "routing", "handle", "hostnet"]),

@@ -1,0 +1,101 @@
+//! Does steps to a copy. Nobody else touches that meanwhile.
+
+use std::ffi::OsStr;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::{FileExt as _, symlink};
+use std::path::{Path, PathBuf};
+
+use cap_std::fs::Dir;
+use rustix::fs::{CWD, FallocateFlags, FileType, Mode, fallocate, mknodat};
+use rustix::io::Errno;
+
+use crate::beneath::{self, unless_gone};
+
+use super::item::Shape;
+use super::wire::{Step, at, nonsense};
+
+/// A copy's files.
+pub struct Tree {
+    root: Dir,
+    /// Where what is deleted goes first.
+    heap: PathBuf,
+    /// The file that was written last.
+    open: Option<(Vec<u8>, File)>,
+}
+
+impl Tree {
+    pub fn open(folder: &Path) -> io::Result<Self> {
+        Ok(Self { root: beneath::enter(folder)?, heap: folder.with_extension("old"), open: None })
+    }
+
+    pub fn apply(&mut self, path: &[u8], step: &Step) -> io::Result<()> {
+        self.try_apply(path, step).map_err(at(path))
+    }
+
+    fn try_apply(&mut self, path: &[u8], step: &Step) -> io::Result<()> {
+        match step {
+            Step::Resize(size) => self.file(path)?.set_len(*size),
+            Step::Write(offset, bytes) => self.file(path)?.write_all_at(bytes, *offset),
+            Step::Clear(offset, length) => clear(self.file(path)?, *offset, *length),
+            Step::Finish(attributes) => attributes.write(&self.find(path)?.1),
+            Step::Remove => self.remove(&self.find(path)?.1),
+            Step::Make(shape) => self.make(&self.find(path)?.1, shape),
+        }
+    }
+
+    /// Returns the folder of a path, and a way to its last step that holds while that is open.
+    fn find(&self, path: &[u8]) -> io::Result<(Dir, PathBuf)> {
+        let (parent, name) = path.split_at(path.iter().rposition(|byte| *byte == b'/').ok_or_else(nonsense)? + 1);
+        if name.is_empty() || name == b".." {
+            return Err(nonsense());
+        }
+        let folder = self.root.open_dir(OsStr::from_bytes(parent))?;
+        let place = beneath::itself(&folder).join(OsStr::from_bytes(name));
+        Ok((folder, place))
+    }
+
+    fn file(&mut self, path: &[u8]) -> io::Result<&File> {
+        let open = match self.open.take().filter(|(known, _)| known == path) {
+            Some(open) => open,
+            None => {
+                let (_folder, place) = self.find(path)?;
+                if !fs::symlink_metadata(&place)?.is_file() {
+                    return Err(ErrorKind::NotFound.into());
+                }
+                (path.to_vec(), File::options().write(true).open(place)?)
+            }
+        };
+        Ok(&self.open.insert(open).1)
+    }
+
+    fn remove(&mut self, place: &Path) -> io::Result<()> {
+        self.open = None;
+        match unless_gone(fs::symlink_metadata(place))? {
+            Some(found) if found.is_dir() => beneath::delete(place, &self.heap),
+            Some(_) => fs::remove_file(place),
+            None => Ok(()),
+        }
+    }
+
+    fn make(&mut self, place: &Path, shape: &Shape) -> io::Result<()> {
+        self.remove(place)?;
+        match shape {
+            Shape::Folder => fs::create_dir(place),
+            Shape::File(size) => File::create_new(place)?.set_len(*size),
+            Shape::Symlink(target) => symlink(OsStr::from_bytes(target), place),
+            Shape::Link(first) => fs::hard_link(&self.find(first)?.1, place),
+            Shape::Special(kind, device) => {
+                Ok(mknodat(CWD, place, FileType::from_raw_mode(*kind), Mode::empty(), *device)?)
+            }
+        }
+    }
+}
+
+fn clear(file: &File, offset: u64, length: u32) -> io::Result<()> {
+    match fallocate(file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, offset, length.into()) {
+        Err(Errno::NOTSUP) if length <= 1 << 20 => file.write_all_at(&vec![0; length as usize], offset),
+        other => Ok(other?),
+    }
+}

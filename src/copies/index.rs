@@ -1,0 +1,118 @@
+//! What a copy holds, as the original's side knows it: on the disk, so that memory does not grow with the volume.
+//!
+//! One table. `FOLDER 0 NAME` has an [`Item`], the folder's own attributes under the name `.`; `FILE 0 SEGMENT` has the hashes of a
+//! segment's blocks; the empty key has the number of the round.
+
+use std::fs::{self, File};
+use std::io::{self, Error};
+use std::path::Path;
+
+use redb::{Database, ReadableTable as _, Table, TableDefinition};
+
+use super::item::Item;
+
+const TABLE: TableDefinition<&[u8], &[u8]> = TableDefinition::new("rows-1");
+/// Bytes of it that are kept in memory. The kernel caches the rest.
+const CACHE: usize = 1 << 20;
+
+/// An index. Keep it between rounds: opening one writes to the disk.
+pub struct Index(Database);
+
+impl Index {
+    /// Opens one, or begins anew.
+    pub fn open(path: &Path) -> io::Result<Self> {
+        let open = || Self::of(File::options().read(true).write(true).create(true).truncate(false).open(path)?);
+        open().or_else(|error| fs::remove_file(path).map_err(|_| error).and_then(|()| open()))
+    }
+
+    /// Makes one for a single round.
+    pub fn passing(folder: &Path) -> io::Result<Self> {
+        Self::of(nameless(folder)?)
+    }
+
+    fn of(file: File) -> io::Result<Self> {
+        Database::builder()
+            .set_cache_size(CACHE)
+            .create_with_backend(redb::backends::FileBackend::new(file))
+            .map(Self)
+            .map_err(Error::other)
+    }
+
+    /// Lends the rows. What is done to them counts only if `work` succeeds.
+    pub(super) fn with<T>(&self, work: impl FnOnce(&mut Rows<'_>) -> io::Result<T>) -> io::Result<T> {
+        let transaction = self.0.begin_write().map_err(Error::other)?;
+        let mut rows = Rows { table: transaction.open_table(TABLE).map_err(Error::other)?, changed: false };
+        let (done, changed) = (work(&mut rows)?, rows.changed);
+        drop(rows);
+        if changed {
+            transaction.commit().map_err(Error::other)?;
+        }
+        Ok(done)
+    }
+}
+
+/// Makes a file that goes when it is closed.
+pub(super) fn nameless(folder: &Path) -> io::Result<File> {
+    let path = folder.join(format!("spool-{:x}", rand::random::<u64>()));
+    let file = File::create_new(&path)?;
+    fs::remove_file(path).map(|()| file)
+}
+
+/// The rows of an index, within a round.
+pub(super) struct Rows<'a> {
+    table: Table<'a, &'static [u8], &'static [u8]>,
+    changed: bool,
+}
+
+pub(super) fn key(path: &[u8], rest: &[u8]) -> Vec<u8> {
+    [path, &[0], rest].concat()
+}
+
+impl Rows<'_> {
+    pub fn get(&self, key: &[u8]) -> io::Result<Vec<u8>> {
+        Ok(self.table.get(key).map_err(Error::other)?.map(|row| row.value().to_vec()).unwrap_or_default())
+    }
+
+    /// An empty value takes the row away.
+    pub fn set(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
+        self.changed = true;
+        if value.is_empty() { self.table.remove(key) } else { self.table.insert(key, value) }
+            .map(drop)
+            .map_err(Error::other)
+    }
+
+    pub fn item(&self, key: &[u8]) -> io::Result<Option<Item>> {
+        let row = self.table.get(key).map_err(Error::other)?;
+        row.map(|row| minicbor::decode(row.value()).map_err(Error::other)).transpose()
+    }
+
+    pub fn set_item(&mut self, key: &[u8], item: &Item) -> io::Result<()> {
+        self.set(key, &minicbor::to_vec(item).map_err(Error::other)?)
+    }
+
+    /// Lists the names in a folder, or the segments of a file, from one on.
+    pub fn within<'s>(
+        &'s self,
+        path: &[u8],
+        from: &[u8],
+    ) -> io::Result<impl Iterator<Item = io::Result<Vec<u8>>> + use<'s>> {
+        let (from, end) = (key(path, from), [path, &[1]].concat());
+        let rows = self.table.range(&from[..]..&end[..]).map_err(Error::other)?;
+        Ok(rows.map(move |row| Ok(row.map_err(Error::other)?.0.value()[end.len()..].to_vec())))
+    }
+
+    /// Goes through all rows.
+    pub fn each(&self, mut take: impl FnMut(&[u8], &[u8]) -> io::Result<()>) -> io::Result<()> {
+        let mut rows = self.table.iter().map_err(Error::other)?;
+        rows.try_for_each(|row| row.map_err(Error::other).and_then(|(key, value)| take(key.value(), value.value())))
+    }
+
+    /// Forgets all that is in a file or below a folder.
+    pub fn empty(&mut self, path: &[u8]) -> io::Result<()> {
+        self.changed = true;
+        [0, b'/'].into_iter().try_for_each(|step| {
+            let [from, end] = [step, step + 1].map(|byte| [path, &[byte]].concat());
+            self.table.retain_in(&from[..]..&end[..], |_, _| false).map_err(Error::other)
+        })
+    }
+}

@@ -1,0 +1,139 @@
+//! What there is to know of a file, a folder or a link, but for its content.
+
+use std::collections::BTreeMap;
+use std::fs::{self, Metadata};
+use std::io;
+use std::os::unix::ffi::OsStringExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, lchown};
+use std::path::Path;
+use std::time::SystemTime;
+
+use minicbor::bytes::ByteVec;
+use minicbor::{Decode, Encode};
+use rustix::buffer::spare_capacity;
+use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, XattrFlags, lgetxattr, llistxattr, lremovexattr, lsetxattr};
+use rustix::io::Errno;
+
+/// The most bytes of a list of extended attributes, of one's value, and here of all values of a file.
+const MOST_ATTRIBUTES: usize = 64 << 10;
+/// For how many nanoseconds after a change another may leave the same time: some file systems count whole seconds.
+const BLUR: i128 = 1_100_000_000;
+
+/// What something is.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum Shape {
+    #[n(0)]
+    Folder,
+    /// A file of that size.
+    #[n(1)]
+    File(#[n(0)] u64),
+    #[n(2)]
+    Symlink(#[n(0)] ByteVec),
+    /// Another name of the file at that path.
+    #[n(3)]
+    Link(#[n(0)] ByteVec),
+    /// A socket, pipe or device: the type's bits of the mode, and the device's number.
+    #[n(4)]
+    Special(#[n(0)] u32, #[n(1)] u64),
+}
+
+impl Shape {
+    pub fn read(path: &Path, found: &Metadata) -> io::Result<Self> {
+        Ok(match found.file_type() {
+            kind if kind.is_dir() => Self::Folder,
+            kind if kind.is_file() => Self::File(found.len()),
+            kind if kind.is_symlink() => Self::Symlink(fs::read_link(path)?.into_os_string().into_vec().into()),
+            _ => Self::Special(found.mode() & !0o7777, found.rdev()),
+        })
+    }
+}
+
+/// Owner, permissions, time and extended attributes, ACLs among them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Attributes {
+    #[n(0)]
+    owner: (u32, u32),
+    #[n(1)]
+    mode: u32,
+    #[n(2)]
+    modified: (i64, i64),
+    #[n(3)]
+    extended: BTreeMap<ByteVec, ByteVec>,
+}
+
+impl Attributes {
+    pub fn read(path: &Path, found: &Metadata) -> io::Result<Self> {
+        let (mut extended, mut room) = (BTreeMap::new(), MOST_ATTRIBUTES);
+        for name in names(path)? {
+            let mut value = vec![0; room.max(1)];
+            match lgetxattr(path, &name[..], &mut value[..]) {
+                Err(Errno::NODATA) => {}
+                length => {
+                    room = room.saturating_sub(length?);
+                    extended.insert(name, value[..length?].to_vec().into());
+                }
+            }
+        }
+        let modified = (found.mtime(), found.mtime_nsec());
+        Ok(Self { owner: (found.uid(), found.gid()), mode: found.mode() & 0o7777, modified, extended })
+    }
+
+    /// Gives them to something that nobody else can touch. The owner comes first: that takes capabilities and set-user-ID away.
+    pub fn write(&self, path: &Path) -> io::Result<()> {
+        lchown(path, Some(self.owner.0), Some(self.owner.1))?;
+        for name in names(path)?.iter().filter(|name| !self.extended.contains_key(*name)) {
+            lremovexattr(path, &name[..])?;
+        }
+        for (name, value) in &self.extended {
+            lsetxattr(path, &name[..], value, XattrFlags::empty())?;
+        }
+        if !fs::symlink_metadata(path)?.is_symlink() {
+            fs::set_permissions(path, fs::Permissions::from_mode(self.mode))?;
+        }
+        let time = Timespec { tv_sec: self.modified.0, tv_nsec: self.modified.1 };
+        let times = Timestamps { last_access: time, last_modification: time };
+        Ok(rustix::fs::utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW)?)
+    }
+}
+
+/// Lists extended attributes, but for the label of SELinux, which is each machine's own, and what NFS makes up for every file.
+fn names(path: &Path) -> io::Result<Vec<ByteVec>> {
+    let mut list = Vec::with_capacity(MOST_ATTRIBUTES);
+    match llistxattr(path, spare_capacity(&mut list)) {
+        Ok(_) | Err(Errno::NOTSUP) => {}
+        Err(error) => return Err(error.into()),
+    }
+    let names = list
+        .split(|byte| *byte == 0)
+        .filter(|name| !name.is_empty() && *name != b"security.selinux" && !name.starts_with(b"system.nfs4"));
+    Ok(names.map(|name| name.to_vec().into()).collect())
+}
+
+/// What stays the same until a file is changed in any way: its number, and the time that no program can set.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Stamp(#[n(0)] u64, #[n(1)] i64, #[n(2)] i64);
+
+impl Stamp {
+    pub fn of(found: &Metadata) -> Self {
+        Self(found.ino(), found.ctime(), found.ctime_nsec())
+    }
+
+    /// Tells whether a change from now on would show in it.
+    pub fn is_settled(&self) -> bool {
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos().cast_signed();
+        (now - i128::from(self.1) * 1_000_000_000 - i128::from(self.2)).abs() > BLUR
+    }
+}
+
+/// What the index knows of one name.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Item {
+    #[n(0)]
+    pub shape: Shape,
+    /// `None` of a folder's name, and of a file's second.
+    #[n(1)]
+    pub attributes: Option<Attributes>,
+    /// The original's when it was read; `None`: it has to be read again.
+    #[n(2)]
+    pub stamp: Option<Stamp>,
+}

@@ -1,0 +1,223 @@
+//! The end of a round that receives.
+//!
+//! ```text
+//! data/        the files
+//! state        there once they are whole: of which round
+//! journal/     a round that is coming: a file of steps for each pass
+//! committed/   the same once all has come, until it is applied
+//! ```
+//!
+//! Until it is whole there is nothing to keep safe, so steps are done as they come, and a first round that is cut off goes on later.
+
+use std::fs::{self, File};
+use std::io::{self, BufRead, BufReader, BufWriter, ErrorKind, Write};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use crate::beneath::{self, unless_gone};
+
+use super::apply::Tree;
+use super::index::Index;
+use super::scan::{Mode, Scan};
+use super::wire::{Message, Step, nonsense, refusal};
+
+/// After so many bytes it is looked again whether there is room.
+const STRETCH: u64 = 1 << 20;
+/// What a file takes at least.
+const PAGE: u64 = 4 << 10;
+/// A tenth of a disk is left to others, and at most so much: more than that at which a node evicts pods.
+const RESERVE: u64 = 2 << 30;
+
+/// What a copy that is whole says of itself.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct State {
+    /// Its last round; `None` if it was a volume before.
+    pub round: Option<u64>,
+}
+
+/// A copy, by its folder.
+#[derive(Clone, Debug)]
+pub struct Replica(pub PathBuf);
+
+/// A round that is coming.
+#[derive(Default)]
+struct Coming {
+    pass: Option<BufWriter<File>>,
+    passes: usize,
+    /// Bytes that its steps may take, and as many when room was last looked at.
+    bytes: u64,
+    looked: u64,
+}
+
+impl Replica {
+    /// Returns where its files are.
+    pub fn data(&self) -> PathBuf {
+        self.0.join("data")
+    }
+
+    /// Reads its state; `None` unless it is whole.
+    pub fn state(&self) -> Option<State> {
+        serde_json::from_slice(&fs::read(self.0.join("state")).ok()?).ok().filter(|_| self.data().is_dir())
+    }
+
+    /// Makes its folders. Returns whether they are new.
+    pub fn prepare(&self) -> io::Result<bool> {
+        if self.data().is_dir() {
+            return Ok(false);
+        }
+        self.doubt()?;
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(self.data()).map(|()| true)
+    }
+
+    /// Makes a folder the copy, of which there is none.
+    pub fn adopt(&self, folder: &Path) -> io::Result<()> {
+        fs::create_dir_all(&self.0)?;
+        write_state(&self.0, State::default())?;
+        beneath::rename(folder, &self.data())
+    }
+
+    /// Applies a round that is committed, and drops one that is not.
+    pub fn settle(&self) -> io::Result<()> {
+        // A backup may be on a disk that is only read.
+        if self.0.join("journal").exists() {
+            fs::remove_dir_all(self.0.join("journal"))?;
+        }
+        let committed = self.0.join("committed");
+        let Some(passes) = unless_gone(fs::read_dir(&committed))? else { return Ok(()) };
+        let mut passes: Vec<PathBuf> = passes.map(|entry| Ok(entry?.path())).collect::<io::Result<_>>()?;
+        passes.sort();
+        for pass in passes.iter().filter(|path| !path.ends_with("state")) {
+            if let Err(error) = self.replay(pass) {
+                if matches!(
+                    error.kind(),
+                    ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::InvalidData | ErrorKind::UnexpectedEof
+                ) {
+                    self.doubt()?;
+                }
+                return Err(error);
+            }
+            fs::remove_file(pass)?;
+            File::open(&committed)?.sync_all()?;
+        }
+        unless_gone(beneath::rename(&committed.join("state"), &self.0.join("state")))?;
+        fs::remove_dir(committed)
+    }
+
+    /// Somebody has been at the files or the journal: it is not whole until the next round has read all of it.
+    fn doubt(&self) -> io::Result<()> {
+        unless_gone(fs::remove_file(self.0.join("state")))?;
+        unless_gone(fs::remove_dir_all(self.0.join("committed"))).map(drop)
+    }
+
+    fn replay(&self, pass: &Path) -> io::Result<()> {
+        let (mut tree, mut steps) = (Tree::open(&self.data())?, BufReader::new(File::open(pass)?));
+        while !steps.fill_buf()?.is_empty() {
+            let (Message::Step(path, step), _) = Message::read(&mut steps)? else { return Err(nonsense()) };
+            tree.apply(&path, &step)?;
+        }
+        self.sync()
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        Ok(rustix::fs::syncfs(File::open(&self.0)?)?)
+    }
+
+    /// Takes one round.
+    ///
+    /// # Errors
+    /// Why it has not come about. The other end is told too.
+    pub fn receive(&self, mut stream: &UnixStream) -> io::Result<()> {
+        self.converse(&mut BufReader::with_capacity(64 << 10, stream), stream).inspect_err(|error| {
+            fs::remove_dir_all(self.0.join("journal")).ok();
+            // The other end hangs up when it has read why; were this the first to, that might be lost on the way.
+            stream.write_all(&refusal(&error.to_string())).and_then(|()| io::copy(&mut stream, &mut io::sink())).ok();
+        })
+    }
+
+    fn converse(&self, input: &mut impl BufRead, mut out: &UnixStream) -> io::Result<()> {
+        self.prepare()?;
+        self.settle()?;
+        let (state, mut coming, mut tree) = (self.state(), Coming::default(), Tree::open(&self.data())?);
+        let had = state.and_then(|state| state.round);
+        out.write_all(&Message::Has(had).frame())?;
+        let round = loop {
+            match Message::read(input)? {
+                (Message::Describe, _) => self.describe(BufWriter::new(out))?,
+                (Message::Step(path, step), frame) => {
+                    self.mind_room(&mut coming, &step, state.is_some())?;
+                    if state.is_some() {
+                        self.journal(&mut coming)?.write_all(&frame)?;
+                    } else {
+                        tree.apply(&path, &step)?;
+                    }
+                }
+                (Message::Pass, _) => coming.pass.take().map_or(Ok(()), |pass| pass.into_inner()?.sync_all())?,
+                (Message::Commit(round), _) if coming.pass.is_none() => break Some(round),
+                _ => return Err(nonsense()),
+            }
+        };
+        if round != had {
+            if state.is_none() {
+                self.sync()?;
+            }
+            let journal = self.0.join("journal");
+            fs::create_dir_all(&journal)?;
+            write_state(&journal, State { round })?;
+            beneath::rename(&journal, &self.0.join("committed"))?;
+            self.settle()?;
+        }
+        out.write_all(&Message::Done.frame())
+    }
+
+    fn journal<'a>(&self, coming: &'a mut Coming) -> io::Result<&'a mut BufWriter<File>> {
+        let pass = coming.pass.take().map(Ok).unwrap_or_else(|| {
+            coming.passes += 1;
+            fs::create_dir_all(self.0.join("journal"))?;
+            File::create(self.0.join(format!("journal/{:08}", coming.passes))).map(BufWriter::new)
+        });
+        Ok(coming.pass.insert(pass?))
+    }
+
+    /// Refuses a round while that is harmless: one that ran out of room while it is applied would leave no copy at all.
+    fn mind_room(&self, coming: &mut Coming, step: &Step, is_deferred: bool) -> io::Result<()> {
+        coming.bytes += match step {
+            Step::Write(_, bytes) => bytes.len() as u64,
+            Step::Make(_) => PAGE,
+            _ => 0,
+        };
+        if coming.bytes == coming.looked || coming.looked > 0 && coming.bytes < coming.looked + STRETCH {
+            return Ok(());
+        }
+        coming.looked = coming.bytes;
+        let disk = rustix::fs::statvfs(&self.0)?;
+        let (left, reserve) = (disk.f_bavail * disk.f_frsize, RESERVE.min(disk.f_blocks * disk.f_frsize / 10));
+        if left < reserve + if is_deferred { coming.bytes } else { 0 } {
+            let why = format!(
+                "the disk of the copy is too full: {} MiB are left, of which {} are kept free",
+                left >> 20,
+                reserve >> 20
+            );
+            return Err(io::Error::new(ErrorKind::StorageFull, why));
+        }
+        Ok(())
+    }
+
+    fn describe(&self, mut out: impl Write) -> io::Result<()> {
+        Index::passing(&self.0)?.with(|rows| {
+            Scan::new(rows, &mut io::sink(), Mode::Describe).run(&beneath::enter(&self.data())?)?;
+            rows.each(|key, value| out.write_all(&Message::Row(key.to_vec().into(), value.to_vec().into()).frame()))
+        })?;
+        out.write_all(&Message::Done.frame())?;
+        out.flush()
+    }
+}
+
+fn write_state(folder: &Path, state: State) -> io::Result<()> {
+    let mut file = File::create(folder.join("state"))?;
+    file.write_all(&serde_json::to_vec(&state)?)?;
+    file.sync_all()?;
+    File::open(folder)?.sync_all()
+}

@@ -1,0 +1,237 @@
+//! Rounds between real folders, compared by a walk that knows nothing of them.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, BufReader, Write as _};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, lchown, symlink};
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use rand::rngs::StdRng;
+use rand::{Rng as _, RngExt as _, SeedableRng as _};
+use rustix::fs::XattrFlags;
+
+use super::apply::Tree;
+use super::item::Shape;
+use super::scan::{Mode, Scan};
+use super::wire::{Message, Step};
+use super::*;
+
+struct Pair {
+    top: tempfile::TempDir,
+    from: PathBuf,
+    to: Replica,
+    index: Index,
+}
+
+impl Pair {
+    fn new() -> Self {
+        let top = tempfile::tempdir().unwrap();
+        let (from, to) = (top.path().join("from"), Replica(top.path().join("to")));
+        fs::create_dir(&from).unwrap();
+        Self { from, to, index: Index::passing(top.path()).unwrap(), top }
+    }
+
+    fn round(&self, freeze: Freeze<'_>) -> io::Result<Report> {
+        Round { folder: &self.from, spool: self.top.path(), index: &self.index, freeze }.copy(&self.to)
+    }
+
+    fn sync(&self) -> Report {
+        let report = self.round(&nobody_writes).unwrap();
+        assert_eq!(listing(&self.to.data()), listing(&self.from));
+        report
+    }
+}
+
+fn listing(root: &Path) -> Vec<String> {
+    let mut first = BTreeMap::new();
+    let all = walkdir::WalkDir::new(root).sort_by_file_name().into_iter().map(|entry| {
+        let path = entry.unwrap().into_path();
+        let (name, m) = (path.strip_prefix(root).unwrap().to_owned(), path.symlink_metadata().unwrap());
+        let file = m.is_file().then(|| {
+            (crc32fast::hash(&fs::read(&path).unwrap()), m.len(), first.entry(m.ino()).or_insert(name.clone()))
+        });
+        let mut note = [0_u8; 1];
+        let noted = rustix::fs::lgetxattr(&path, "user.note", &mut note[..]).ok();
+        format!(
+            "{:?}",
+            (name, m.mode(), m.uid(), m.gid(), m.modified().unwrap(), file, path.read_link().ok(), noted, note)
+        )
+    });
+    all.collect()
+}
+
+fn noise(random: &mut StdRng, length: usize) -> Vec<u8> {
+    let mut bytes = vec![0; length];
+    random.fill_bytes(&mut bytes);
+    bytes
+}
+
+/// Does what programs do, among so few names that each is a file, a folder and a link in turn. What cannot be done is left.
+fn stir(random: &mut StdRng, root: &Path) {
+    const NAMES: [&str; 8] = ["a", "b", "c", "a-", "a/a", "a/b", "b/a", "a/a/ü\n"];
+    for _ in 0..12 {
+        let [one, other] = [(); 2].map(|()| root.join(NAMES[random.random_range(0..NAMES.len())]));
+        let file = || File::options().write(true).create(true).truncate(false).open(&one);
+        let at =
+            [0, 8_192, 1 << 20][random.random_range(0..3)] + random.random_range(0..2) * random.random_range(0..20_000);
+        let done = match random.random_range(0..16) {
+            0..4 => file().and_then(|file| file.write_all_at(&noise(random, 9_000), at)),
+            4 => file().and_then(|file| file.write_all_at(&[0; 17_000], at)),
+            5 => file().and_then(|file| file.set_len(at)),
+            6 | 7 => fs::create_dir_all(&one),
+            8 => fs::remove_file(&one).or_else(|_| fs::remove_dir_all(&one)),
+            9 => fs::rename(&one, &other),
+            10 | 11 => fs::hard_link(&one, &other),
+            12 => symlink("nowhere/at/all", &one),
+            13 => UnixListener::bind(&one).map(drop),
+            14 => lchown(&one, Some(random.random_range(0..3)), Some(7))
+                .and_then(|()| fs::set_permissions(&one, fs::Permissions::from_mode(0o6750))),
+            _ => rustix::fs::lremovexattr(&one, "user.note")
+                .or_else(|_| rustix::fs::lsetxattr(&one, "user.note", b"x", XattrFlags::empty()))
+                .map_err(Into::into),
+        };
+        done.ok();
+    }
+}
+
+#[test]
+fn a_copy_is_as_the_folder_was_while_it_was_frozen() {
+    for seed in 0..6 {
+        let (mut pair, random) = (Pair::new(), RefCell::new(StdRng::seed_from_u64(seed)));
+        for round in 0..12 {
+            stir(&mut random.borrow_mut(), &pair.from);
+            if round % 5 == 4 {
+                pair.index = Index::passing(pair.top.path()).unwrap();
+            }
+            let then = RefCell::new(listing(&pair.from));
+            let freeze = || -> io::Result<Thaw> {
+                stir(&mut random.borrow_mut(), &pair.from);
+                then.replace(listing(&pair.from));
+                let from = pair.from.clone();
+                Ok(Box::new(move || {
+                    stir(&mut StdRng::seed_from_u64(seed * 100 + round), &from);
+                    Ok(Duration::ZERO)
+                }))
+            };
+            pair.round(&freeze).unwrap();
+            assert_eq!(listing(&pair.to.data()), then.take(), "seed {seed}, round {round}");
+        }
+    }
+}
+
+#[test]
+fn a_journal_that_was_applied_in_part_is_applied_again() {
+    let (pair, mut random) = (Pair::new(), StdRng::seed_from_u64(1));
+    pair.sync();
+    for round in 0..60 {
+        stir(&mut random, &pair.from);
+        let mut journal = Vec::new();
+        pair.index
+            .with(|rows| Scan::new(rows, &mut journal, Mode::Live).run(&crate::beneath::enter(&pair.from)?))
+            .unwrap();
+        fs::create_dir(pair.to.0.join("committed")).unwrap();
+        fs::write(pair.to.0.join("committed/1"), &journal).unwrap();
+        let (mut tree, mut done) =
+            (Tree::open(&pair.to.data()).unwrap(), &journal[..random.random_range(0..=journal.len())]);
+        while let Ok((Message::Step(path, step), _)) = Message::read(&mut done) {
+            tree.apply(&path, &step).unwrap();
+        }
+        pair.to.settle().unwrap();
+        assert_eq!(listing(&pair.to.data()), listing(&pair.from), "round {round}");
+    }
+}
+
+#[test]
+fn a_round_that_fails_changes_no_whole_copy_and_a_first_one_goes_on() {
+    let (pair, mut random) = (Pair::new(), StdRng::seed_from_u64(1));
+    let fails = || -> io::Result<Thaw> { Ok(Box::new(|| Err(io::Error::other("thawed early")))) };
+    fs::write(pair.from.join("file"), noise(&mut random, 3 << 20)).unwrap();
+    assert_eq!(pair.round(&fails).unwrap_err().to_string(), "thawed early");
+    assert_eq!(pair.to.state(), None);
+    assert!(pair.sync().sent < 100_000);
+    let before = listing(&pair.from);
+    fs::write(pair.from.join("file"), noise(&mut random, 1 << 20)).unwrap();
+    pair.round(&fails).unwrap_err();
+    pair.to.settle().unwrap();
+    assert_eq!(listing(&pair.to.data()), before);
+    pair.sync();
+}
+
+#[test]
+fn of_a_huge_file_only_what_has_changed_travels_and_holes_stay() {
+    let (pair, mut random) = (Pair::new(), StdRng::seed_from_u64(1));
+    let file = File::create(pair.from.join("disk")).unwrap();
+    file.set_len(1 << 40).unwrap();
+    file.write_all_at(&noise(&mut random, 8 << 20), 10 << 30).unwrap();
+    pair.round(&nobody_writes).unwrap();
+    file.write_all_at(b"new", (10 << 30) + 5_000_000).unwrap();
+    assert!(pair.round(&nobody_writes).unwrap().sent < 9_000);
+    let (copy, mut read) = (File::open(pair.to.data().join("disk")).unwrap(), [0; 3]);
+    copy.read_exact_at(&mut read, (10 << 30) + 5_000_000).unwrap();
+    assert_eq!((&read, copy.metadata().unwrap().len()), (b"new", 1 << 40));
+    assert!(copy.metadata().unwrap().blocks() * 512 < 9 << 20);
+}
+
+#[test]
+fn a_quiet_folder_is_not_frozen_and_a_forged_time_hides_nothing() {
+    let (pair, frozen) = (Pair::new(), Cell::new(false));
+    let file = File::create(pair.from.join("file")).unwrap();
+    file.write_all_at(b"one", 0).unwrap();
+    std::thread::sleep(Duration::from_millis(1_200));
+    pair.sync();
+    let (state, time) = (pair.to.state(), file.metadata().unwrap().modified().unwrap());
+    let report = pair.round(&|| nobody_writes().inspect(|_| frozen.set(true))).unwrap();
+    assert_eq!((report.changed, frozen.get(), pair.to.state()), (false, false, state));
+    file.write_all_at(b"two", 0).and_then(|()| file.set_modified(time)).unwrap();
+    assert!(pair.sync().changed);
+}
+
+#[test]
+fn a_copy_that_lacks_a_file_is_not_whole_until_it_is_mended() {
+    let pair = Pair::new();
+    fs::write(pair.from.join("file"), "one").unwrap();
+    pair.sync();
+    fs::remove_file(pair.to.data().join("file")).unwrap();
+    fs::write(pair.from.join("file"), "two").unwrap();
+    assert!(pair.round(&nobody_writes).unwrap_err().to_string().starts_with("\"./file\": "));
+    assert_eq!(pair.to.state(), None);
+    pair.sync();
+}
+
+#[test]
+fn no_step_leaves_the_copy() {
+    let pair = Pair::new();
+    fs::write(pair.from.join("own"), "mine").unwrap();
+    pair.to.prepare().unwrap();
+    symlink(&pair.from, pair.to.data().join("folder")).unwrap();
+    symlink(pair.from.join("own"), pair.to.data().join("file")).unwrap();
+    let (before, mut tree) = (listing(&pair.from), Tree::open(&pair.to.data()).unwrap());
+    for path in ["./../../from/own", "./folder/own", pair.from.join("own").to_str().unwrap(), "./..", "own"] {
+        for step in [Step::Remove, Step::Resize(0), Step::Make(Shape::Folder), Step::Finish(Default::default())] {
+            tree.apply(path.as_bytes(), &step).unwrap_err();
+        }
+        tree.apply(b"./link", &Step::Make(Shape::Link(path.as_bytes().to_vec().into()))).unwrap_err();
+    }
+    tree.apply(b"./file", &Step::Resize(0)).unwrap_err();
+    tree.apply(b"./file", &Step::Finish(Default::default())).unwrap();
+    assert_eq!(listing(&pair.from), before);
+}
+
+#[test]
+fn a_damaged_frame_is_refused_and_its_sender_told() {
+    let frame = Message::Step(b"./a".to_vec().into(), Step::Write(1, b"text".to_vec().into())).frame();
+    for bit in 0..frame.len() * 8 {
+        let mut damaged = frame.clone();
+        damaged[bit / 8] ^= 1 << (bit % 8);
+        Message::read(&mut &damaged[..]).unwrap_err();
+    }
+    let (pair, (mut here, there)) = (Pair::new(), UnixStream::pair().unwrap());
+    here.write_all(&[0xff; 8]).and_then(|()| here.shutdown(std::net::Shutdown::Write)).unwrap();
+    pair.to.receive(&there).unwrap_err();
+    let mut said = BufReader::new(here);
+    assert_eq!(Message::read(&mut said).unwrap().0, Message::Has(None));
+    assert_eq!(Message::read(&mut said).unwrap_err().to_string(), "a message of the round is damaged or out of place");
+}

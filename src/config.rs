@@ -32,6 +32,10 @@ pub const AUDIT_LOG: u32 = 10;
 pub const LEAST_MEMORY: &str = "100Mi";
 /// Seconds that pods have when the machine is shut down, if nothing else is said: some systems give a unit 45.
 pub const SHUTDOWN_GRACE: u32 = 30;
+/// What is sent of volumes in a second if nothing else is said: a sixth of a gigabit link.
+pub const COPY_BANDWIDTH: &str = "20Mi";
+/// The folder that the manifests of CSI drivers name.
+pub const KUBELET_DIR: &str = "/var/lib/kubelet";
 /// NodePorts, first and last.
 pub const NODE_PORTS: (u16, u16) = (30_000, 32_767);
 /// The domain of Services' names.
@@ -92,6 +96,15 @@ pub struct Settings {
     /// Folder of manifests of pods that this machine runs by itself
     #[arg(long, env = "SKEIN_STATIC_PODS", value_name = "FOLDER")]
     pub static_pods: Option<PathBuf>,
+    /// Folder for the data of claims, their copies and snapshots [default: volumes, in the data folder]
+    #[arg(long, env = "SKEIN_VOLUMES", value_name = "FOLDER")]
+    pub volumes: Option<PathBuf>,
+    /// Bytes a second that this node sends of volumes; 0 for no limit [default: 20Mi]
+    #[arg(long, env = "SKEIN_COPY_BANDWIDTH", value_name = "SIZE")]
+    pub copy_bandwidth: Option<String>,
+    /// Folder in which CSI drivers register and mount [default: /var/lib/kubelet]
+    #[arg(long, env = "SKEIN_KUBELET_DIR", value_name = "FOLDER")]
+    pub kubelet_dir: Option<PathBuf>,
 }
 
 /// The settings, complete and checked.
@@ -123,6 +136,12 @@ pub struct Config {
     pub shutdown_grace: Duration,
     /// Where the manifests of static pods are.
     pub static_pods: Option<PathBuf>,
+    /// Where volumes are kept.
+    pub volumes: PathBuf,
+    /// Bytes a second that are sent of them; 0 for no limit.
+    pub copy_bandwidth: u64,
+    /// Where CSI drivers expect a kubelet's files.
+    pub kubelet_dir: PathBuf,
     /// What is said about pods on this machine.
     pub kubelet: kubelet::Options,
     /// What of this was not left to a default. A node that is a member has the rest from its cluster.
@@ -204,6 +223,9 @@ impl Settings {
             least_disk: self.least_disk.or(weaker.least_disk),
             shutdown_grace: self.shutdown_grace.or(weaker.shutdown_grace),
             static_pods: self.static_pods.or(weaker.static_pods),
+            volumes: self.volumes.or(weaker.volumes),
+            copy_bandwidth: self.copy_bandwidth.or(weaker.copy_bandwidth),
+            kubelet_dir: self.kubelet_dir.or(weaker.kubelet_dir),
         }
     }
 
@@ -223,6 +245,9 @@ impl Settings {
         let config = Config {
             given,
             kubelet: self.kubelet()?,
+            volumes: self.volumes.unwrap_or_else(|| self.data.as_deref().unwrap_or(DATA.as_ref()).join("volumes")),
+            copy_bandwidth: size("copy-bandwidth", self.copy_bandwidth.as_deref().unwrap_or(COPY_BANDWIDTH))?,
+            kubelet_dir: self.kubelet_dir.unwrap_or_else(|| KUBELET_DIR.into()),
             data: self.data.unwrap_or_else(|| DATA.into()),
             node_name: self.node_name.unwrap_or_else(|| host_name.to_ascii_lowercase()),
             address: self.address,
@@ -248,14 +273,6 @@ impl Settings {
             return Err(bad("allowed-unsafe-sysctls", name, "no pod has that for itself: set it on the host"));
         }
         let devices = self.devices.iter().flatten().map(|text| text.parse().map_err(|why| bad("devices", text, why)));
-        let size = |setting, text: &str| {
-            let size = text.parse::<Quantity>().ok().filter(|size| size.is_whole());
-            size.and_then(|size| size.value().try_into().ok()).ok_or(bad(
-                setting,
-                text,
-                "a size is written like 500Mi or 2Gi",
-            ))
-        };
         Ok(kubelet::Options {
             sysctls,
             devices: devices.collect::<Result<_, _>>()?,
@@ -302,6 +319,12 @@ impl Config {
     pub fn dns_address(&self) -> Ipv4Addr {
         nth_address(self.services, 10)
     }
+}
+
+fn size(setting: &'static str, text: &str) -> Result<u64, ConfigError> {
+    let size = text.parse::<Quantity>().ok().filter(|size| size.is_whole());
+    let bad = ConfigError::Bad { setting, value: text.to_owned(), reason: "a size is written like 500Mi or 2Gi" };
+    size.and_then(|size| size.value().try_into().ok()).ok_or(bad)
 }
 
 fn nth_address(range: Ipv4Net, n: u32) -> Ipv4Addr {

@@ -17,9 +17,10 @@ const PURE: &[Row] = &[
     ("store", &["ids", "time", "object"]),
     ("trust", &["ids", "time", "object"]),
     ("authorization", &["ids", "object", "store", "trust"]),
-    ("scheduler", &["ids", "time", "object", "store"]),
-    ("controllers", &["ids", "time", "object", "store", "authorization"]),
-    ("kubelet", &["ids", "time", "object", "store", "trust"]),
+    ("storage", &["ids", "time", "object", "store"]),
+    ("scheduler", &["ids", "time", "object", "store", "storage"]),
+    ("controllers", &["ids", "time", "object", "store", "storage", "authorization"]),
+    ("kubelet", &["ids", "time", "object", "store", "storage", "trust"]),
     ("routing", &["ids", "time", "object", "store"]),
     ("membership", &["ids", "time"]),
     ("election", &["ids", "time"]),
@@ -32,6 +33,7 @@ const PURE: &[Row] = &[
             "features",
             "object",
             "store",
+            "storage",
             "trust",
             "authorization",
             "membership",
@@ -48,17 +50,18 @@ const PURE: &[Row] = &[
 /// The handle, and the pure rooms whose words they speak.
 const EDGE: &[Row] = &[
     ("config", &["object", "kubelet"]),
-    ("handle", &["ids", "time", "store", "node", "routing"]),
+    ("handle", &["ids", "time", "object", "store", "node", "routing"]),
     ("hostnet", &[]),
     ("runtime", &["ids", "time", "object", "kubelet", "handle", "hostnet", "beneath"]),
     ("beneath", &[]),
     ("copies", &["beneath"]),
+    ("volumes", &["ids", "time", "object", "store", "storage", "kubelet", "handle", "runtime", "beneath", "copies"]),
     ("mesh", &["ids", "node", "handle"]),
-    ("api", &["ids", "time", "object", "store", "trust", "authorization", "node", "routing", "handle"]),
+    ("api", &["ids", "time", "object", "store", "storage", "trust", "authorization", "node", "routing", "handle"]),
     ("proxy", &["time", "routing", "handle", "hostnet"]),
     ("dns", &["routing", "handle"]),
     ("disk", &["ids", "time", "election"]),
-    ("cli", &["agent", "config"]),
+    ("cli", &["agent", "config", "storage"]),
 ];
 
 /// Rooms that see all: the composition root, and the fuzz targets.

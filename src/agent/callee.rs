@@ -1,4 +1,4 @@
-//! Answers calls of other agents: traffic, logs, sessions, certificates, admission.
+//! Answers calls of other agents: traffic, logs, sessions, volumes, certificates, admission.
 
 use std::future::Future;
 use std::io;
@@ -14,6 +14,7 @@ use crate::handle::{Call, Containers, Stream};
 use crate::ids::NodeId;
 use crate::proxy::Exit;
 use crate::trust::Authority;
+use crate::volumes::Keeper;
 
 use super::places::Places;
 use super::welcome::Welcome;
@@ -23,6 +24,8 @@ use super::{certificates, logs, meters, sessions};
 const LOGS: usize = 256;
 /// How many sessions of other nodes may be open.
 const SESSIONS: usize = 256;
+/// How many rounds of other nodes may be under way: each has a thread.
+const ROUNDS: usize = 16;
 /// How many other calls may be under way.
 const ERRANDS: usize = 16;
 /// How long a call other than for traffic, logs and sessions may take; a stranger's connection lives no longer either.
@@ -32,9 +35,21 @@ const PATIENCE: Duration = Duration::from_secs(15);
 #[derive(Clone)]
 pub struct Callee(Arc<Inner>);
 
+/// What this machine has that others may call for.
+pub struct Local {
+    /// The way to its pods.
+    pub exit: Exit,
+    /// Its containers.
+    pub containers: Arc<dyn Containers>,
+    /// Its volumes; a witness has none.
+    pub keeper: Option<Arc<Keeper>>,
+}
+
 struct Inner {
     exit: Exit,
     containers: Arc<dyn Containers>,
+    keeper: Option<Arc<Keeper>>,
+    round_room: Arc<Semaphore>,
     authority: Option<Arc<Authority>>,
     welcome: Welcome,
     places: watch::Receiver<Places>,
@@ -49,8 +64,7 @@ impl Callee {
     /// Makes what serves calls until `shutdown`: traffic by `exit`, logs and sessions by `containers`, certificates if it holds the
     /// authority's key, strangers by `welcome`.
     pub fn new(
-        exit: Exit,
-        containers: Arc<dyn Containers>,
+        Local { exit, containers, keeper }: Local,
         authority: Option<Arc<Authority>>,
         welcome: Welcome,
         places: watch::Receiver<Places>,
@@ -62,6 +76,8 @@ impl Callee {
         Self(Arc::new(Inner {
             exit,
             containers,
+            keeper,
+            round_room: room(ROUNDS),
             authority,
             welcome,
             places,
@@ -89,6 +105,10 @@ impl Callee {
                     async move { sessions::serve(&*inner.containers, session, stream).await },
                 );
             }
+            Call::Volume { volume, home, tenure, errand } => self.spawn(&self.0.round_room, async move {
+                let keeper = inner.keeper.as_ref().ok_or(io::ErrorKind::Unsupported)?;
+                keeper.serve(&volume, (&home, tenure), errand, stream).await
+            }),
             Call::Usage => self.spawn(&self.0.errand_room, async move {
                 timeout(PATIENCE, meters::serve(&*inner.containers, stream)).await?
             }),

@@ -159,6 +159,7 @@ impl Driver {
                 Some(Ok(input)) = self.reviews.join_next() => input,
                 Some(join) = self.joins.recv() => callers.admit_member(join),
                 Some(recovery) = self.door.recoveries.recv() => callers.admit_recovery(recovery),
+                Some(note) = self.door.notes.recv() => Input::Note(note),
                 Some(letter) = self.door.requests.recv() => callers.admit(letter),
                 () = std::future::ready(()), if self.node.has_work() => Input::Continue,
             };

@@ -9,7 +9,7 @@ use tokio::sync::{oneshot, watch};
 use tokio_util::task::TaskTracker;
 
 use super::*;
-use crate::agent::callee::Callee;
+use crate::agent::callee::{Callee, Local};
 use crate::agent::driver::Verdict;
 use crate::agent::frames::{self, Inlets};
 use crate::agent::genesis::Genesis;
@@ -82,7 +82,14 @@ impl Cluster {
         };
         let (exit, tasks) = (Exit::new(proxy::Config::default()), TaskTracker::new());
         let places = watch::Sender::new(places).subscribe();
-        let callee = Callee::new(exit, Arc::new(NoLogs), None, welcome, places, tasks.clone(), stop.clone());
+        let callee = Callee::new(
+            Local { exit, containers: Arc::new(NoLogs), keeper: None },
+            None,
+            welcome,
+            places,
+            tasks.clone(),
+            stop.clone(),
+        );
         let inlets = Inlets { urgent: mpsc::channel(1).0, bulk: mpsc::channel(1).0 };
         tasks.spawn(frames::run(events, inlets, callee, tasks.clone(), stop.clone()));
         tokio::spawn(async move {

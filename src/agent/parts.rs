@@ -26,11 +26,12 @@ use crate::mesh::{self, Directory, Mesh};
 use crate::node::Node;
 use crate::runtime::{Docker, Nothing, Runtime};
 use crate::trust::{Authority, Issuer, JoinRequest};
+use crate::volumes::{Keeper, Mounter};
 use crate::{api, dns, proxy};
 
 use super::access::Access;
 use super::account_secrets::{self, Filler};
-use super::callee::Callee;
+use super::callee::{Callee, Local};
 use super::certificates::Certificates;
 use super::damage::Damage;
 use super::driver::{Driver, Parting, Verdict};
@@ -76,6 +77,7 @@ struct Watched {
     places: watch::Sender<Places>,
 }
 
+type Pods = (Arc<dyn Runtime>, Arc<dyn Containers>, Option<Arc<Keeper>>);
 type Joins = mpsc::Sender<(JoinRequest, oneshot::Sender<Verdict>)>;
 
 /// Starts all tasks. `listener`: where the API is served.
@@ -88,7 +90,6 @@ pub async fn start(site: &Site<'_>, listener: TcpListener) -> anyhow::Result<()>
     let (node, log, damage) = site.open_node(address, seeds)?;
     let (handle, door) = handle::door(node.snapshot().clone());
     let (observer, observations) = mpsc::channel(OBSERVATIONS);
-    let (runtime, local) = site.start_runtime(observer);
 
     let own = address::to_dial(address, site.config.mesh_port, site.config.address);
     let watched = Watched {
@@ -99,6 +100,7 @@ pub async fn start(site: &Site<'_>, listener: TcpListener) -> anyhow::Result<()>
     let (events_in, events) = mpsc::channel(frames::EVENTS);
     let mesh = site.start_mesh(events_in).await?;
     let calls: Arc<dyn Calls> = Arc::new(mesh.clone());
+    let (runtime, local, keeper) = site.start_runtime(observer, &handle, Arc::clone(&calls));
     let exit = site.start_traffic(&handle, Arc::clone(&calls)).await?;
     let authority = site.authority()?;
     let reach = Reach { node: site.config.node_name.clone(), local: Arc::clone(&local), calls: Arc::clone(&calls) };
@@ -108,7 +110,7 @@ pub async fn start(site: &Site<'_>, listener: TcpListener) -> anyhow::Result<()>
     let (joins_in, joins) = mpsc::channel(JOINS);
     let (urgent_in, urgent) = mpsc::channel(frames::URGENT);
     let (bulk_in, bulk) = mpsc::channel(frames::BULK);
-    let callee = site.callee(exit, local, authority, joins_in, &watched);
+    let callee = site.callee(Local { exit, containers: local, keeper }, authority, joins_in, &watched);
     let inlets = Inlets { urgent: urgent_in, bulk: bulk_in };
     site.tasks.spawn(frames::run(events, inlets, callee, site.tasks.clone(), site.shutdown.clone()));
 
@@ -194,18 +196,24 @@ impl Site<'_> {
         seen.iter().chain(joined_by).copied().collect()
     }
 
-    /// Starts what runs pods, and reaches into their containers.
-    fn start_runtime(&self, observer: mpsc::Sender<Observation>) -> (Arc<dyn Runtime>, Arc<dyn Containers>) {
+    /// Starts what runs pods, reaches into their containers, and keeps their volumes.
+    fn start_runtime(&self, observer: mpsc::Sender<Observation>, handle: &Handle, calls: Arc<dyn Calls>) -> Pods {
         if self.genesis.identity.witness {
             tracing::info!("a witness: it votes and runs no pods");
             let nothing = Arc::new(Nothing::new(&observer));
-            return (Arc::clone(&nothing) as _, nothing);
+            return (Arc::clone(&nothing) as _, nothing, None);
         }
         let config = settings::docker_config(self.config, self.genesis);
         let docker = Arc::new(Docker::new(config, observer, self.shutdown.clone()));
         self.tasks.spawn(Arc::clone(&docker).run());
         self.tasks.spawn(Arc::clone(&docker).gauge());
-        (Arc::clone(&docker) as _, docker)
+        let config = settings::volumes_config(self.config);
+        let mounter = Arc::new(Mounter::new(&config));
+        docker.mount_by(Arc::clone(&mounter) as _);
+        let keeper =
+            Arc::new(Keeper::new(config, handle.clone(), calls, Arc::clone(&docker) as _, || clock::now().wall));
+        self.tasks.spawn(Arc::clone(&keeper).run(mounter, self.shutdown.clone()));
+        (Arc::clone(&docker) as _, docker, Some(keeper))
     }
 
     async fn start_mesh(&self, events: mpsc::Sender<mesh::Event>) -> anyhow::Result<Mesh> {
@@ -311,14 +319,7 @@ impl Site<'_> {
         wanted_in
     }
 
-    fn callee(
-        &self,
-        exit: proxy::Exit,
-        containers: Arc<dyn Containers>,
-        authority: Option<Arc<Authority>>,
-        joins: Joins,
-        watched: &Watched,
-    ) -> Callee {
+    fn callee(&self, local: Local, authority: Option<Arc<Authority>>, joins: Joins, watched: &Watched) -> Callee {
         let identity = &self.genesis.identity;
         let welcome = Welcome {
             chain: identity.chain.clone(),
@@ -328,7 +329,7 @@ impl Site<'_> {
             joins,
         };
         let places = watched.places.subscribe();
-        Callee::new(exit, containers, authority, welcome, places, self.tasks.clone(), self.shutdown.clone())
+        Callee::new(local, authority, welcome, places, self.tasks.clone(), self.shutdown.clone())
     }
 
     /// Starts what watches this host's address, and what writes down where members are.

@@ -1,11 +1,12 @@
 //! How each room is told to be, from the agent's settings and the node's identity.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
+use std::path::PathBuf;
 
 use crate::config::{Config, DOMAIN, NODE_PORTS};
 use crate::features;
 use crate::runtime::docker;
-use crate::{api, dns, kubelet, node, proxy, routing, store};
+use crate::{api, dns, kubelet, node, proxy, routing, store, volumes};
 
 use super::genesis::Genesis;
 use super::open_files::Shares;
@@ -99,6 +100,17 @@ pub(super) fn docker_config(config: &Config, genesis: &Genesis) -> docker::Confi
         cluster_range: config.pods,
         most_processes: config.pids_limit.or_else(machine::share_of_processes),
         service_range: config.services,
+    }
+}
+
+pub(super) fn volumes_config(config: &Config) -> volumes::Config {
+    let absolute = |path: &PathBuf| std::path::absolute(path).unwrap_or_else(|_| path.clone());
+    volumes::Config {
+        node: config.node_name.clone(),
+        folder: absolute(&config.volumes),
+        bandwidth: config.copy_bandwidth,
+        kubelet: absolute(&config.kubelet_dir),
+        socket: super::backup::socket(&config.data),
     }
 }
 

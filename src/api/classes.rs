@@ -1,27 +1,51 @@
-//! What PriorityClasses and RuntimeClasses say of clients' pods, and which PriorityClass may say it of all.
+//! What classes say of clients' pods and claims, and which PriorityClass may say it of all.
 
 use serde_json::Value;
 
 use crate::node::classify;
 use crate::object::admission::Operation;
 use crate::object::classes;
-use crate::object::kinds::{POD, PRIORITY_CLASS};
+use crate::object::kinds::{PERSISTENT_VOLUME_CLAIM, POD, PRIORITY_CLASS};
 use crate::object::write::Part;
+use crate::storage;
+use crate::storage::class::{self, Class};
 
 use super::admission::Proposed;
 use super::state::Api;
 use super::status::Status;
 
 impl Api {
-    /// Writes into a pod that a client wants to make what its classes say.
+    /// Writes into a pod or claim that a client wants to make what its classes say.
     ///
     /// # Errors
     /// 403 for a class that is not there, or values that are not its class's.
     pub(super) fn classify(&self, asked: &Proposed<'_>, object: &mut Value) -> Result<(), Status> {
-        if asked.operation != Operation::Create || asked.part != Part::Spec || *asked.key.kind != POD {
+        if asked.operation != Operation::Create || asked.part != Part::Spec {
             return Ok(());
         }
-        classify(&self.handle.snapshot(), object).map_err(|why| Status::forbidden(asked.key, &why))
+        let view = self.handle.snapshot();
+        storage::admit(&view, asked.key.kind, object);
+        if *asked.key.kind != POD {
+            return Ok(());
+        }
+        classify(&view, object).map_err(|why| Status::forbidden(asked.key, &why))
+    }
+
+    /// Lets a claim that is bound grow only if its class allows that.
+    ///
+    /// # Errors
+    /// 403 if it does not.
+    pub(super) fn check_growth(&self, asked: &Proposed<'_>, new: &Value, old: &Value) -> Result<(), Status> {
+        let size = |claim: &Value| storage::bytes(&claim["spec"]["resources"]["requests"]["storage"]);
+        if *asked.key.kind != PERSISTENT_VOLUME_CLAIM || old["status"]["phase"] != "Bound" || size(new) <= size(old) {
+            return Ok(());
+        }
+        let class = class::named_by(old).and_then(|name| Class::named(&self.handle.snapshot(), name));
+        if class.is_some_and(|class| class.0["allowVolumeExpansion"] == true) {
+            return Ok(());
+        }
+        let why = "only dynamically provisioned pvc can be resized and the storageclass that provisions the pvc must support resize";
+        Err(Status::forbidden(asked.key, why))
     }
 
     /// Refuses a second PriorityClass for all pods that name none.

@@ -3,8 +3,13 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use crate::agent::backup;
+use anyhow::{Context as _, ensure};
+
+use crate::agent::backup::{self, Vault};
 use crate::config::Config;
+
+use super::client::{self, Client};
+use super::{kubeconfig, volume};
 
 /// Writes a backup and says what is in it.
 pub fn create(folder: &Path, to: &Path) -> anyhow::Result<()> {
@@ -14,6 +19,25 @@ pub fn create(folder: &Path, to: &Path) -> anyhow::Result<()> {
     }
     let (header, objects) = (&made.header, made.header.objects.values().sum::<usize>());
     println!("{objects} objects of cluster {} are in {}", short(&header.cluster), to.display());
+    Ok(())
+}
+
+/// Writes the state and all local volumes to a folder or URL. A volume that cannot be had keeps no other from being written.
+pub fn create_with_volumes(folder: &Path, to: &Path) -> anyhow::Result<()> {
+    let volumes = client::wait(volume::local(&Client::of(&kubeconfig::read(folder)?)?))?;
+    let vault = Vault::open(to).with_context(|| format!("{} cannot be written", to.display()))?;
+    create(folder, &vault.folder.join(backup::STATE))?;
+    let mut failed = 0;
+    for volume::Local { name, claim, .. } in &volumes {
+        match vault.fetch(&backup::socket(folder), name) {
+            Ok(()) => println!("the volume of {claim} is in {}", to.join(name).display()),
+            Err(why) => {
+                failed += 1;
+                eprintln!("agent: the volume of {claim} is not backed up: {why}");
+            }
+        }
+    }
+    ensure!(failed == 0, "{failed} of {} volumes are as the backup before had them, or missing", volumes.len());
     Ok(())
 }
 
@@ -28,6 +52,9 @@ pub fn restore(config: Config, from: &Path) -> anyhow::Result<()> {
     println!("Backup   cluster {}, written at {} on {}", short(&header.cluster), header.time, header.node);
     println!("Cluster  {} (a new one) in {}", short(&done.cluster), data.display());
     println!("Objects  {}", done.kept);
+    for (name, had) in &done.volumes {
+        println!("Volume   {name}: {}", if *had { "on this machine now" } else { "its data is not in the backup" });
+    }
     let mut left: BTreeMap<(String, &str), usize> = BTreeMap::new();
     for (key, why) in &done.left {
         *left.entry((key.kind.to_string(), why)).or_default() += 1;

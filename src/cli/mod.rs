@@ -1,4 +1,4 @@
-//! The command line: `agent up | join | token | status | kubeconfig | backup | restore | history | undo | recover`.
+//! The command line: `agent up | join | token | status | kubeconfig | backup | restore | history | undo | volume | recover`.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -9,6 +9,7 @@ mod kubeconfig;
 mod recover;
 mod status;
 mod token;
+mod volume;
 
 use std::io::IsTerminal;
 use std::path::PathBuf;
@@ -82,10 +83,14 @@ enum Command {
     /// Write the cluster's state, as this node has it, into a file
     ///
     /// The agent may run meanwhile. The file holds all objects, Secrets among them: only its owner can read it; keep it so.
-    /// It holds no keys of the cluster and nothing of what pods have written.
+    /// It holds no keys of the cluster and, without --volumes, nothing of what pods have written.
     Backup {
         /// The file; one that is there is replaced
-        file: PathBuf,
+        #[arg(required_unless_present = "volumes")]
+        file: Option<PathBuf>,
+        /// Write the state and the local volumes of all nodes there, or to nfs://SERVER/PATH; the next time only what has changed
+        #[arg(long, value_name = "FOLDER|URL")]
+        volumes: Option<PathBuf>,
         #[command(flatten)]
         place: Place,
     },
@@ -94,7 +99,7 @@ enum Command {
     /// Needs a fresh data folder. Afterwards start the agent with `agent up`; other machines join with a token. The
     /// cluster is a new one: kubeconfigs, tokens and members of the old one are not its own.
     Restore {
-        /// The backup
+        /// The backup: a file, or where `agent backup --volumes` has written
         file: PathBuf,
         #[command(flatten)]
         settings: Settings,
@@ -129,6 +134,11 @@ enum Command {
         home: history::Home,
         #[command(flatten)]
         place: Place,
+    },
+    /// Decide about local volumes
+    Volume {
+        #[command(subcommand)]
+        command: volume::Command,
     },
     /// Go on without the voters that are gone for good
     ///
@@ -165,7 +175,13 @@ pub fn main() -> ExitCode {
         }
         Command::Status { place, output } => folder(place, cli.config).and_then(|f| status::run(&f, output)),
         Command::Kubeconfig { place } => folder(place, cli.config).and_then(|f| kubeconfig::run(&f)),
-        Command::Backup { file, place } => folder(place, cli.config).and_then(|f| backup::create(&f, &file)),
+        Command::Backup { file, volumes, place } => folder(place, cli.config).and_then(|f| {
+            file.map_or(Ok(()), |file| backup::create(&f, &file))?;
+            volumes.map_or(Ok(()), |to| backup::create_with_volumes(&f, &to))
+        }),
+        Command::Volume { command: volume::Command::Promote { claim, namespace, to, place } } => {
+            folder(place, cli.config).and_then(|f| volume::promote(&f, &namespace, &claim, to.as_deref()))
+        }
         Command::Restore { file, settings } => complete(settings, cli.config).and_then(|c| backup::restore(c, &file)),
         Command::History { object, home, output, place } => {
             folder(place, cli.config).and_then(|f| history::show(&f, &object, &home, output))

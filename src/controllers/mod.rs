@@ -56,6 +56,7 @@ mod service_account;
 mod service_account_token;
 mod stateful_set;
 mod taint_eviction;
+mod volumes;
 
 #[cfg(test)]
 mod tests;

@@ -10,6 +10,7 @@
 //! What is read and not watched is missed: a key that nothing wakes is not looked at before the next leader takes office.
 
 use crate::object::{Key, Kind, Note, Selector, kinds};
+use crate::storage::snapshots;
 use crate::store::{Change, Entry, Snapshot, WatchEvent};
 use crate::time::Now;
 
@@ -17,7 +18,7 @@ use super::caretaker::Care;
 use super::{
     Plan, api_service, cluster_role, cron_job, custom_resources, daemon_set, deployment, disruption, garbage,
     horizontal_pod_autoscaler, job, namespace, pod_garbage, priority_class, replica_set, replication_controller,
-    resource_quota, service_account, service_account_token, stateful_set, taint_eviction,
+    resource_quota, service_account, service_account_token, stateful_set, taint_eviction, volumes,
 };
 
 /// Which controller a key belongs to. Of keys that are due at the same moment, those of the first controller here have the
@@ -65,6 +66,16 @@ pub enum Controller {
     HorizontalPodAutoscaler,
     /// Says whether adapters of metrics are there. Keys are APIServices.
     ApiService,
+    /// Binds and protects claims. Keys are PersistentVolumeClaims.
+    Claim,
+    /// Releases, moves and attaches volumes. Keys are PersistentVolumes, and their deeds.
+    Volume,
+    /// Makes the claims that are a pod's own. Keys are Pods.
+    EphemeralVolume,
+    /// Makes what storage comes with. Keys are the built-in StorageClass and the definitions of snapshots.
+    Storage,
+    /// Says why no node takes a snapshot. Keys are VolumeSnapshots.
+    VolumeSnapshot,
 }
 
 impl Controller {
@@ -172,7 +183,10 @@ pub const ROWS: &[Row] = &[
         account: "statefulset-controller",
         keys: Keys::Of(&[&kinds::STATEFUL_SET]),
         owns: Some(Owns { kinds: &[&kinds::POD, &kinds::CONTROLLER_REVISION], selector: stateful_set::selector }),
-        watches: &[Watch { kind: Some(&kinds::POD), wakes: stateful_set::heir_of_name }],
+        watches: &[
+            Watch { kind: Some(&kinds::POD), wakes: stateful_set::heir_of_name },
+            Watch { kind: Some(&kinds::PERSISTENT_VOLUME_CLAIM), wakes: stateful_set::sets_of_claim },
+        ],
         reconcile: stateful_set::reconcile,
         refused: Some(stateful_set::refused),
         // Another side may have a pod of any name.
@@ -367,6 +381,61 @@ pub const ROWS: &[Row] = &[
         reconcile: api_service::reconcile,
         refused: None,
         // Only a leader asks adapters.
+        caretaker: Care::Nothing,
+    },
+    Row {
+        controller: Controller::Claim,
+        account: "persistent-volume-binder",
+        keys: Keys::Of(&[&kinds::PERSISTENT_VOLUME_CLAIM]),
+        owns: None,
+        watches: &[Watch { kind: None, wakes: volumes::wakes::claims }],
+        reconcile: volumes::claim::reconcile,
+        refused: None,
+        // A deed takes a majority.
+        caretaker: Care::Nothing,
+    },
+    Row {
+        controller: Controller::Volume,
+        account: "persistent-volume-binder",
+        keys: Keys::Any(volumes::wakes::is_volume),
+        owns: None,
+        watches: &[Watch { kind: None, wakes: volumes::wakes::volumes }],
+        reconcile: volumes::volume::reconcile,
+        refused: None,
+        // Its pods may run on another side.
+        caretaker: Care::Nothing,
+    },
+    Row {
+        controller: Controller::EphemeralVolume,
+        account: "ephemeral-volume-controller",
+        keys: Keys::Any(volumes::ephemeral::may_lack),
+        owns: None,
+        watches: &[Watch { kind: None, wakes: volumes::ephemeral::lacking }],
+        reconcile: volumes::ephemeral::reconcile,
+        refused: Some(volumes::ephemeral::refused),
+        // Nobody would bind them.
+        caretaker: Care::Nothing,
+    },
+    Row {
+        controller: Controller::Storage,
+        account: "persistent-volume-binder",
+        keys: Keys::Always(&[], volumes::built_in::wanted),
+        owns: None,
+        watches: &[Watch { kind: None, wakes: volumes::built_in::missed }],
+        reconcile: volumes::built_in::reconcile,
+        refused: None,
+        // Another side would make them too.
+        caretaker: Care::Nothing,
+    },
+    Row {
+        controller: Controller::VolumeSnapshot,
+        account: "snapshot-controller",
+        keys: Keys::Any(snapshots::is_wanted),
+        owns: None,
+        watches: &[Watch { kind: None, wakes: volumes::built_in::snapshot_itself }],
+        reconcile: volumes::built_in::explain_snapshot,
+        refused: None,
+        // Its claim may be on another side.
         caretaker: Care::Nothing,
     },
 ];

@@ -15,6 +15,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::node::Request;
 use crate::node::partition::Partition;
+use crate::object::Note;
 use crate::routing::Routes;
 use crate::store::{Change, Committed, Rejected, Snapshot};
 
@@ -38,6 +39,7 @@ pub type Recovery = (bool, oneshot::Sender<Result<String, String>>);
 pub struct Handle {
     requests: mpsc::Sender<Letter>,
     recoveries: mpsc::Sender<Recovery>,
+    notes: mpsc::Sender<Note>,
     snapshot: watch::Receiver<Snapshot>,
     routes: watch::Receiver<Arc<Routes>>,
     partitions: watch::Receiver<Arc<Vec<Partition>>>,
@@ -50,6 +52,8 @@ pub struct Door {
     pub requests: mpsc::Receiver<Letter>,
     /// Who wants a new generation of the cluster.
     pub recoveries: mpsc::Receiver<Recovery>,
+    /// What users are to be told.
+    pub notes: mpsc::Receiver<Note>,
     /// Snapshots go in here.
     pub snapshot: watch::Sender<Snapshot>,
     /// Routes go in here.
@@ -62,11 +66,13 @@ pub struct Door {
 pub fn door(snapshot: Snapshot) -> (Handle, Door) {
     let (requests_in, requests) = mpsc::channel(MAILBOX);
     let (recoveries_in, recoveries) = mpsc::channel(1);
+    let (notes_in, notes) = mpsc::channel(MAILBOX);
     let (snapshot_in, snapshot) = watch::channel(snapshot);
     let (routes_in, routes) = watch::channel(Arc::default());
     let (partitions_in, partitions) = watch::channel(Arc::default());
-    let handle = Handle { requests: requests_in, recoveries: recoveries_in, snapshot, routes, partitions };
-    (handle, Door { requests, recoveries, snapshot: snapshot_in, routes: routes_in, partitions: partitions_in })
+    let handle =
+        Handle { requests: requests_in, recoveries: recoveries_in, notes: notes_in, snapshot, routes, partitions };
+    (handle, Door { requests, recoveries, notes, snapshot: snapshot_in, routes: routes_in, partitions: partitions_in })
 }
 
 impl Handle {
@@ -104,6 +110,11 @@ impl Handle {
     /// As [`Handle::commit`].
     pub async fn commit_for(&self, user: &str, change: Change, dry_run: bool) -> Answer {
         self.ask(Request { change, dry_run, user: Some(user.to_owned()) }).await
+    }
+
+    /// Tells users something in an Event. What finds no room is dropped.
+    pub fn note(&self, note: Note) {
+        self.notes.try_send(note).ok();
     }
 
     /// Makes this node the first voter of a new generation of the cluster. Returns what has been done and what is given up.
@@ -187,6 +198,29 @@ pub enum Call {
     /// A stranger asks to be admitted; the one call that is open to strangers. One JSON document each way, cut at
     /// 64 KiB.
     Join,
+    /// Something about a local volume.
+    Volume {
+        /// Its name.
+        volume: String,
+        /// The node that has it, as far as the caller knows.
+        home: String,
+        /// How many have had it before.
+        tenure: u32,
+        /// What the far agent is to do.
+        errand: Errand,
+    },
+}
+
+/// What an agent is asked to do about a volume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Errand {
+    /// Take a round for its copy: the frames of `copies`, both ways.
+    Receive,
+    /// Send one, for a backup.
+    Send,
+    /// Delete its copy, then send one byte, 0x01.
+    Discard,
 }
 
 /// Pieces of a log; an error ends it.

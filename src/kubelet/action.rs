@@ -14,6 +14,7 @@ use crate::time::Wall;
 
 use super::devices::Device;
 use super::gauges::{Gauges, Weights};
+use super::lasting::Lasting;
 
 /// Which pod.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -40,7 +41,7 @@ pub struct Action {
 #[allow(clippy::large_enum_variant, reason = "steps are few and short-lived")]
 pub enum Step {
     /// Make the sandbox: volumes on disk, the pause container that holds the namespaces, the pod's address.
-    /// A half-made or dead sandbox of the same pod is removed first. Answer: `SandboxReady` or `SandboxFailed`.
+    /// A half-made or dead sandbox of the same pod is removed first. Answer: `SandboxReady`, `MountFailed` or `SandboxFailed`.
     CreateSandbox(SandboxSpec),
     /// Make sure that an image is there. Answer: `ImageReady` or `ImageFailed`.
     PullImage {
@@ -166,6 +167,13 @@ pub enum VolumeSource {
         /// Whether some are of a secret, or a token: then none is ever written to a disk.
         secret: bool,
     },
+    /// Data that outlives the pod.
+    Lasting {
+        /// Where it is.
+        place: Lasting,
+        /// Whether all in it is taken to be the group's if its root is.
+        trusts_root: bool,
+    },
     /// A path of the host.
     Host {
         /// The path.
@@ -207,6 +215,8 @@ pub struct ContainerSpec {
     pub env: Vec<(String, String)>,
     /// Where volumes appear.
     pub mounts: Vec<MountSpec>,
+    /// Which of them, by their paths, see what the host mounts there later; with `true` the host sees what they mount too.
+    pub propagation: Vec<(String, bool)>,
     /// Limits.
     pub resources: ResourceSpec,
     /// Devices of the machine.
@@ -505,6 +515,8 @@ pub enum PodEvent {
         /// The runtime's words.
         message: String,
     },
+    /// The sandbox was not made, since a volume that outlives the pod cannot be had.
+    MountFailed(String),
     /// The sandbox has died under its pod.
     SandboxDied,
     /// Only the containers of a finished pod are left.

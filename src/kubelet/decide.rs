@@ -9,6 +9,7 @@ use crate::object::NoteType::{Normal, Warning};
 use crate::time::{Mono, Now, Wall};
 
 use super::action::{ContainerSpec, SandboxSpec, Step, VolumeSource, VolumeSpec};
+use super::lasting;
 use super::launch::container_spec;
 use super::logins::logins;
 use super::pod::{Context, Doing, Worker};
@@ -156,6 +157,7 @@ impl Worker {
             self.wake(at);
             return None;
         }
+        let lasting = self.find_lasting(cx, pod)?;
         let volumes = self.resolve_volumes(cx, pod)?;
         if !self.host_network() && self.address.is_none() {
             self.address = cx.addresses.give(self.pod.uid);
@@ -168,8 +170,26 @@ impl Worker {
         }
         self.volumes.written = Some(volumes.clone());
         let address = self.address.filter(|_| !self.host_network());
-        let made = sandbox_spec(cx.config, pod, spec, address, volumes);
+        let made = sandbox_spec(cx.config, pod, spec, address, [volumes, lasting].concat());
         Some((Doing::Sandbox, Step::CreateSandbox(SandboxSpec { held: self.slot.is_some(), ..made })))
+    }
+
+    /// Finds the volumes that outlive the pod. That it has to wait is told from the second try on: a new claim takes a moment.
+    fn find_lasting(&mut self, cx: &mut Context<'_>, pod: &Pod) -> Option<Vec<VolumeSpec>> {
+        if self.volumes.are_taken {
+            self.wake(cx.now.mono + Duration::from_millis(100));
+            return None;
+        }
+        let found = lasting::find(cx.view, &cx.config.node, pod);
+        let has_waited = std::mem::replace(&mut self.volumes.are_awaited, found.is_err());
+        if let Err(message) = &found {
+            if has_waited {
+                self.note(cx, Warning, "FailedMount", message);
+            }
+            self.sandbox_retry.fail(cx.now.mono);
+            self.wake(self.sandbox_retry.pending(cx.now.mono)?);
+        }
+        found.ok()
     }
 
     /// Resolves the pod's volumes; what is missing is told, and tried again later or when it appears.

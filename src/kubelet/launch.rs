@@ -11,6 +11,7 @@ use crate::store::Snapshot;
 use super::action::{ContainerSpec, MountSpec, Profile, SecuritySpec};
 use super::env::Env;
 use super::fields::Subject;
+use super::lasting::is_read_only;
 use super::resources::resources;
 use super::volumes::is_written_here;
 
@@ -40,6 +41,7 @@ pub(super) fn container_spec(
         args: expand(&container.args),
         working_dir: container.working_dir.clone().filter(|d| !d.is_empty()),
         mounts: mounts(spec, container, &env)?,
+        propagation: propagation(container),
         resources: resources(spec, container, subject.capacity),
         security: security(subject.pod, spec, container, image_user)?,
         stdin: container.stdin.unwrap_or(false),
@@ -78,7 +80,8 @@ pub(super) fn hash(container: &Container) -> String {
 }
 
 fn mounts(spec: &PodSpec, container: &Container, env: &Env) -> Result<Vec<MountSpec>, String> {
-    let of_ours = |name: &str| spec.volumes.iter().flatten().any(|v| v.name == name && is_written_here(v));
+    let is_only_read =
+        |name: &str| spec.volumes.iter().flatten().any(|v| v.name == name && (is_written_here(v) || is_read_only(v)));
     let mut mounts: Vec<MountSpec> = Vec::new();
     for m in container.volume_mounts.iter().flatten() {
         let path = absolute(&m.mount_path);
@@ -91,10 +94,19 @@ fn mounts(spec: &PodSpec, container: &Container, env: &Env) -> Result<Vec<MountS
                 Some(expression) if !expression.is_empty() => inside(env.expand_all(expression)?)?,
                 _ => m.sub_path.clone().unwrap_or_default(),
             },
-            read_only: m.read_only.unwrap_or(false) || of_ours(&m.name),
+            read_only: m.read_only.unwrap_or(false) || is_only_read(&m.name),
         });
     }
     Ok(mounts)
+}
+
+/// Validation allows `Bidirectional` to privileged containers only.
+fn propagation(container: &Container) -> Vec<(String, bool)> {
+    let mounts = container.volume_mounts.iter().flatten().filter_map(|mount| {
+        let mode = mount.mount_propagation.as_deref().filter(|mode| *mode != "None")?;
+        Some((absolute(&mount.mount_path), mode == "Bidirectional"))
+    });
+    mounts.collect()
 }
 
 /// Refuses a sub path that its variables lead out of the volume.

@@ -39,6 +39,7 @@ pub mod gauges;
 mod held;
 mod hooks;
 mod image;
+pub mod lasting;
 mod launch;
 mod logins;
 pub mod node_status;
@@ -275,6 +276,7 @@ impl Kubelet {
                 Worker::new(PodRef { namespace, name, uid: entry.uid })
             });
             worker.look(now, view, entry);
+            worker.look_at_claims(view, &self.config.node);
         }
         let here = |worker: &Worker| {
             let entry = view.by_uid(worker.pod.uid);
@@ -369,6 +371,17 @@ impl Kubelet {
         }
     }
 
+    /// Holds back pods whose claims a pod may still write to that was deleted by force.
+    fn mind_former_users(&mut self) {
+        let former = self.workers.values().filter(|w| w.object.is_none() && w.touched);
+        let former: Vec<_> = former.map(|w| (w.pod.namespace.clone(), w.known, w.volumes.claims.clone())).collect();
+        for Worker { pod, volumes, .. } in self.workers.values_mut() {
+            volumes.are_taken = former.iter().any(|(namespace, known, theirs)| {
+                *namespace == pod.namespace && volumes.claims.iter().any(|claim| !known || theirs.contains(claim))
+            });
+        }
+    }
+
     /// Lets every worker act that has reason to; while the runtime is away they only watch.
     fn advance(&mut self, now: Now, view: &Snapshot, out: &mut Vec<Output>) {
         out.extend(self.report.publish(now, view, &self.config, &self.runtime).map(Output::NodeStatus));
@@ -380,6 +393,7 @@ impl Kubelet {
         if up {
             self.admit(now, view, out);
             self.resize(now, view, out);
+            self.mind_former_users();
         }
         if let Some(shutdown) = self.shutdown {
             let mut cx = context(now, up, view, &self.config, self.capacity, &mut self.addresses, out);

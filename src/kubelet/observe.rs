@@ -27,6 +27,12 @@ impl Worker {
                 }
             }
             PodEvent::SandboxFailed { message } => self.sandbox_failed(cx, &message),
+            PodEvent::MountFailed(message) => {
+                if self.settle(|d| *d == Doing::Sandbox).is_some() {
+                    self.note(cx, Warning, "FailedMount", message);
+                    self.sandbox_retry.fail(cx.now.mono);
+                }
+            }
             PodEvent::SandboxDied => {
                 if self.sandbox.take().is_some() {
                     let message = "Pod sandbox changed, it will be killed and re-created.";

@@ -27,6 +27,7 @@ use super::admission::Refusal;
 use super::conditions::Transitions;
 use super::ephemeral;
 use super::fields::Subject;
+use super::lasting;
 use super::resize::Resize;
 use super::resources::Capacity;
 use super::restart::{Policy, Retry};
@@ -140,6 +141,12 @@ pub(super) struct Volumes {
     pub stale: bool,
     /// The tokens in them.
     pub tokens: Tokens,
+    /// The names of its claims.
+    pub claims: Box<[String]>,
+    /// Whether it has found that it has to wait for one.
+    pub are_awaited: bool,
+    /// Whether a pod that is being ended may still write to one.
+    pub are_taken: bool,
 }
 
 impl Worker {
@@ -188,6 +195,7 @@ impl Worker {
             self.revision = Some(entry.revision);
             if !self.known {
                 self.learn_slot(&entry.value());
+                self.volumes.claims.clone_from(&entry.ties);
             }
             if let Some(pod) = entry.typed::<Pod>() {
                 self.take(now, view, pod);
@@ -204,6 +212,14 @@ impl Worker {
             self.sandbox_retry.hurry();
             // What could not be made for lack of one of these is worth a try at once.
             self.slots.iter_mut().filter(|s| s.problem.is_some()).for_each(|s| s.retry.hurry());
+        }
+    }
+
+    /// Ends the wait for claims that can be mounted by now.
+    pub fn look_at_claims(&mut self, view: &Snapshot, node: &str) {
+        if self.volumes.are_awaited && self.object.as_ref().is_some_and(|pod| lasting::find(view, node, pod).is_ok()) {
+            (self.dirty, self.volumes.are_awaited) = (true, false);
+            self.sandbox_retry.hurry();
         }
     }
 

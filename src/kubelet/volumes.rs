@@ -11,11 +11,12 @@ use crate::store::Snapshot;
 use super::action::{FileSpec, VolumeSource, VolumeSpec};
 use super::env::{config_map, found, secret};
 use super::fields::Subject;
+use super::lasting::is_lasting;
 use super::tokens::{Mint, account_key};
 
 const DEFAULT_MODE: i32 = 0o644;
 
-/// Resolves all volumes of the pod.
+/// Resolves the pod's volumes, but for those of `lasting`.
 ///
 /// # Errors
 /// What is missing or not supported, as the FailedMount event has it.
@@ -23,6 +24,7 @@ pub(super) fn volumes(view: &Snapshot, subject: &Subject<'_>, mint: &mut Mint<'_
     let spec = subject.pod.spec.as_ref();
     let volumes = spec.and_then(|s| s.volumes.as_ref()).into_iter().flatten();
     volumes
+        .filter(|volume| !is_lasting(volume))
         .map(|volume| {
             let source = source(view, subject, mint, volume)
                 .map_err(|e| format!("MountVolume.SetUp failed for volume {:?} : {e}", volume.name))?;
@@ -32,7 +34,7 @@ pub(super) fn volumes(view: &Snapshot, subject: &Subject<'_>, mint: &mut Mint<'_
 }
 
 /// Returns the group that owns the pod's volumes.
-fn fs_group(pod: &Pod) -> Option<u32> {
+pub(super) fn fs_group(pod: &Pod) -> Option<u32> {
     pod.spec.as_ref()?.security_context.as_ref()?.fs_group.and_then(|group| group.try_into().ok())
 }
 
@@ -350,10 +352,7 @@ mod tests {
                 json!({"name": "v", "configMap": {"name": "c", "items": [{"key": "a.conf", "path": "a/../../b"}]}}),
                 "invalid path: must be relative and not contain '..': a/../../b",
             ),
-            (
-                json!({"name": "v", "persistentVolumeClaim": {"claimName": "data"}}),
-                "volume type persistentVolumeClaim is not supported",
-            ),
+            (json!({"name": "v", "gitRepo": {"repository": "data"}}), "volume type gitRepo is not supported"),
         ] {
             assert_eq!(resolve(&volume), Err(format!("MountVolume.SetUp failed for volume \"v\" : {message}")));
         }

@@ -9,6 +9,7 @@ use crate::election::{Ballot, Registers, SaveId};
 use crate::ids::{NodeId, PersistId, RequestId, Uid};
 use crate::kubelet::action::{Action, DnsSpec, Observation};
 use crate::kubelet::gauges::Chore;
+use crate::object::Note;
 use crate::routing::Routes;
 use crate::store::{Change, Committed, Rejected, Snapshot};
 use crate::time::Mono;
@@ -84,6 +85,8 @@ pub enum Input {
     },
     /// What [`Effect::Measure`] asked for. What could not be measured is left out.
     Measured(Measured),
+    /// Users are to be told something.
+    Note(Note),
     /// The machine is being shut down: its pods are to stop within this time.
     Shutdown(std::time::Duration),
     /// The agent is about to stop: if this node leads, another shall.

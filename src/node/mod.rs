@@ -203,6 +203,7 @@ impl Node {
             Input::Recover { id, force } => self.recover(now, id, force),
             Input::Reviewed { id, result } => self.reviewed(now, id, result),
             Input::Measured(measured) => self.measured(now, measured),
+            Input::Note(note) => self.ledger.note(now, &note),
             Input::Continue => {}
         }
         self.merge_arrivals(now);

@@ -5,9 +5,15 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+
 use crate::ids::Uid;
 use crate::kubelet::action::Action;
 use crate::kubelet::gauges::Chore;
+use crate::kubelet::lasting::Lasting;
 
 pub mod contract;
 pub mod docker;
@@ -33,4 +39,25 @@ pub trait Runtime: Send + Sync {
 
     /// Begins a chore and returns at once. A runtime that reports no gauges gets none.
     fn see_to(&self, _chore: Chore) {}
+}
+
+/// Brings pods the data that outlives them. Errors are one sentence for the user.
+pub trait Mounts: Send + Sync {
+    /// Mounts it at `place`, or makes that a link to it. May be called again.
+    fn mount<'a>(&'a self, pod: Uid, data: &'a Lasting, place: &'a Path) -> BoxFuture<'a, Result<(), String>>;
+
+    /// Undoes what was done elsewhere for the places in `folder`.
+    fn unmount<'a>(&'a self, folder: &'a Path) -> BoxFuture<'a, Result<(), String>>;
+}
+
+/// Lets what was frozen go on, when it is awaited or dropped. Tells for how long that stood still, or why it has not all the time.
+pub type Frozen = BoxFuture<'static, Result<Duration, String>>;
+
+/// The pods that were given a folder by a link. Errors: the runtime does not answer, so anything may run.
+pub trait Writers: Send + Sync {
+    /// Tells whether anything of them runs.
+    fn run_on(&self, folder: PathBuf) -> BoxFuture<'_, Result<bool, String>>;
+
+    /// Stops their processes, for a few seconds at most, and lets no container start meanwhile.
+    fn freeze(&self, folder: PathBuf) -> BoxFuture<'_, Result<Frozen, String>>;
 }

@@ -7,6 +7,7 @@ use crate::object::fit::{Misfit, Usage, Wish};
 use super::affinity::Affinity;
 use super::spread::Spread;
 use super::view::{Kept, NodeView, View};
+use super::volumes::Volumes;
 
 /// What a pod asks of nodes, found once for all of them.
 pub(super) struct Filter<'a> {
@@ -16,12 +17,21 @@ pub(super) struct Filter<'a> {
     spread: Spread<'a>,
     affinity: Affinity<'a>,
     kept: Vec<Kept<'a>>,
+    pub volumes: Volumes,
 }
 
 impl<'a> Filter<'a> {
     pub fn of(view: &'a View, pod: &'a Pod) -> Self {
         let (spread, affinity) = (Spread::required(view, pod), Affinity::required(view, pod));
-        Self { view, pod, wish: Wish::of(pod), spread, affinity, kept: view.kept_from(pod) }
+        Self {
+            view,
+            pod,
+            wish: Wish::of(pod),
+            spread,
+            affinity,
+            kept: view.kept_from(pod),
+            volumes: Volumes::of(view, pod),
+        }
     }
 
     /// Tells whether the pod may go on `node`. What is cheap and turns most nodes away is asked first.
@@ -30,6 +40,7 @@ impl<'a> Filter<'a> {
             && self.affinity.misfit(node).is_none()
             && self.shortages(node).is_empty()
             && self.view.crowding(node, self.pod).is_empty()
+            && self.volumes.misfit(self.view, node).is_none()
     }
 
     /// Tells why the pod may not go on `node`; empty if it may.
@@ -38,7 +49,11 @@ impl<'a> Filter<'a> {
         if !misfits.is_empty() {
             return misfits.iter().map(ToString::to_string).collect();
         }
-        let misfit = self.spread.misfit(node).or_else(|| self.affinity.misfit(node));
+        let misfit = self
+            .volumes
+            .misfit(self.view, node)
+            .or_else(|| self.spread.misfit(node))
+            .or_else(|| self.affinity.misfit(node));
         misfit.map_or_else(|| self.view.crowding(node, self.pod), |why| vec![why.to_owned()])
     }
 

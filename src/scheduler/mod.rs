@@ -16,6 +16,7 @@ mod score;
 mod spread;
 mod unschedulable;
 mod view;
+mod volumes;
 
 use std::collections::BTreeMap;
 
@@ -48,7 +49,12 @@ pub fn schedule(view: &View, pod: &Pod) -> Result<String, Unschedulable> {
     if let Some(node) = nominated.and_then(|name| view.node(name)).filter(|node| filter.fits(node)) {
         return Ok(node.name.clone());
     }
-    let nodes = feasible(view, pod, &filter)?;
+    let mut nodes = feasible(view, pod, &filter)?;
+    // Where a copy is, only the last changes have to travel.
+    let has_copy = |node: &&NodeView| filter.volumes.copies.contains(&node.name);
+    if nodes.iter().any(has_copy) {
+        nodes.retain(has_copy);
+    }
     let scores = score::scores(view, pod, &nodes);
     let most = scores.iter().max();
     let best = nodes.iter().zip(&scores).filter(|(_, score)| Some(*score) == most).map(|(node, _)| &node.name);
@@ -59,6 +65,9 @@ pub fn schedule(view: &View, pod: &Pod) -> Result<String, Unschedulable> {
 /// The nodes that would do; at least one. In a large cluster they are not all, but [`ENOUGH`], and each pod begins elsewhere.
 fn feasible<'a>(view: &'a View, pod: &Pod, filter: &Filter<'_>) -> Result<Vec<&'a NodeView>, Unschedulable> {
     let all = view.nodes().len();
+    if let Some(why) = &filter.volumes.obstacle {
+        return Err(Unschedulable { nodes: all, reasons: [(why.clone(), 0)].into(), preemption: None });
+    }
     let first = first_of(all, pod);
     let round = view.nodes().skip(first).chain(view.nodes().take(first));
     let nodes: Vec<_> = round.filter(|node| filter.fits(node)).take(ENOUGH).collect();

@@ -3,6 +3,7 @@
 #![allow(clippy::needless_pass_by_value, reason = "tables hand over JSON literals")]
 
 mod preemption;
+mod volumes;
 
 use std::sync::Arc;
 

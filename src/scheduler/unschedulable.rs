@@ -8,7 +8,7 @@ use std::fmt;
 pub struct Unschedulable {
     /// How many nodes there are.
     pub nodes: usize,
-    /// How many of them each reason holds for.
+    /// How many of them each reason holds for; 0 for one that lies with the pod.
     pub reasons: BTreeMap<String, usize>,
     /// Why nobody makes room for it, if that was asked.
     pub preemption: Option<String>,
@@ -21,7 +21,9 @@ impl fmt::Display for Unschedulable {
             return f.write_str("no nodes available to schedule pods");
         }
         write!(f, "0/{} nodes are available:", self.nodes)?;
-        let mut reasons: Vec<_> = self.reasons.iter().map(|(reason, count)| format!("{count} {reason}")).collect();
+        let counted =
+            |(reason, count): (&String, &usize)| if *count == 0 { reason.clone() } else { format!("{count} {reason}") };
+        let mut reasons: Vec<_> = self.reasons.iter().map(counted).collect();
         reasons.sort();
         if !reasons.is_empty() {
             write!(f, " {}.", reasons.join(", "))?;

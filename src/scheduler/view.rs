@@ -311,6 +311,16 @@ impl View {
         self.cautious = cautious;
     }
 
+    /// Tells whether a caretaker asks, who can neither bind nor move a volume.
+    pub(super) fn is_cautious(&self) -> bool {
+        self.cautious
+    }
+
+    /// The cluster, in which pods that were just placed are bound.
+    pub(super) fn cluster(&self) -> &Snapshot {
+        &self.cluster
+    }
+
     /// Names what a node would have too little of, if that is to be cared about.
     pub(super) fn crowding(&self, node: &NodeView, pod: &Pod) -> Vec<String> {
         let Some(spec) = pod.spec.as_ref().filter(|_| self.cautious) else { return Vec::new() };

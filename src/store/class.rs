@@ -9,7 +9,7 @@
 //! | a Lease | unique decision | quorum register (`node::leases`), shown by `change::decided` |
 //! | spec of a Lease, below feature level 4 | decision | elected register |
 //! | status of a Pod or Node by its kubelet | observation | register (uid, node) |
-//! | status by a client; of a ResourceQuota by anybody | told | register a field, conditions by type |
+//! | status by a client; of quotas, claims and volumes by anybody | told | register a field, conditions by type |
 //! | Events | ephemeral | memory |
 //! | our EndpointSlices and Endpoints, Leases in kube-node-lease, ConfigMaps `kube-root-ca.crt` | projection | memory |
 //!
@@ -86,6 +86,8 @@ pub fn of_status(kind: &Kind, author: Author) -> Option<StatusClass> {
         Author::Client => Some(StatusClass::Told),
         // As upstream, what a client says of it is shown until it is counted anew.
         Author::Leader | Author::Caretaker if *kind == kinds::RESOURCE_QUOTA => Some(StatusClass::Told),
+        // Nodes and storage drivers say their parts beside the leader's.
+        Author::Leader | Author::Caretaker if is_kept_whole(kind) => Some(StatusClass::Told),
         Author::Leader | Author::Caretaker => Some(StatusClass::Decision),
         Author::Kubelet => has_kubelet_status(kind).then_some(StatusClass::Observation),
     }

@@ -143,10 +143,9 @@ async fn a_kind_on_which_nothing_acts_is_stored_with_a_warning() {
             response.headers().get("warning").map(|value| value.to_str().expect("text").to_owned())
         }
     };
-    let driver =
-        json!({"apiVersion": "storage.k8s.io/v1", "kind": "CSIDriver", "metadata": {"name": "disks"}, "spec": {}});
-    let said = warnings(driver, "/apis/storage.k8s.io/v1/csidrivers").await;
-    assert_eq!(said.as_deref(), Some("299 - \"CSIDriver is stored, but nothing acts on it yet\""));
+    let capacity = json!({"apiVersion": "storage.k8s.io/v1", "kind": "CSIStorageCapacity", "metadata": {"name": "disks"}, "storageClassName": "disks"});
+    let said = warnings(capacity, "/apis/storage.k8s.io/v1/namespaces/default/csistoragecapacities").await;
+    assert_eq!(said.as_deref(), Some("299 - \"CSIStorageCapacity is stored, but nothing acts on it yet\""));
     assert_eq!(warnings(job("pi", "pi:1", &json!({"suspend": true})), JOBS).await, None);
 }
 

@@ -90,19 +90,21 @@ async fn a_revision_undoes_a_rollout() {
 }
 
 #[tokio::test]
-async fn a_pod_whose_claim_nobody_makes_says_so() {
+async fn a_pod_whose_claim_finds_no_disk_says_so() {
     let cluster = Cluster::new().await;
     let mut set = stateful_set(1);
     set["spec"]["volumeClaimTemplates"] = json!([{"metadata": {"name": "data"},
         "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}}]);
     cluster.create(SETS, &set).await;
-    let is_told = |list: &Value| {
-        let why = "volume type persistentVolumeClaim is not supported";
-        items(list).iter().any(|e| e["reason"] == "FailedMount" && e["message"].as_str().unwrap().contains(why))
-    };
-    cluster.until("/api/v1/namespaces/default/events", is_told).await;
-    let waits =
-        |pod: &Value| pod["status"]["containerStatuses"][0]["state"]["waiting"]["reason"] == "ContainerCreating";
-    let pod = cluster.until(&format!("{PODS}/db-0"), waits).await;
+    let is_told = |pod: &Value| pod["status"]["conditions"].to_string().contains("did not have enough free storage");
+    let pod = cluster.until(&format!("{PODS}/db-0"), is_told).await;
+    let path = "/api/v1/namespaces/default/persistentvolumeclaims/data-db-0";
+    assert_eq!(cluster.get(path).await.1["spec"]["storageClassName"], "local");
+    for (name, value) in [("copies", "two"), ("when-lost", "promote"), ("copy-every", "0s"), ("copies-on", "a b")] {
+        let name = format!("skein.dev/{name}");
+        let (code, answer) = cluster.patch("merge", path, &json!({"metadata": {"annotations": {&name: value}}})).await;
+        let words = format!("metadata.annotations[{name}]: Invalid value: {value:?}: must be");
+        assert!(code == 422 && answer["message"].as_str().unwrap().contains(&words), "{answer}");
+    }
     assert_eq!(pod["spec"]["volumes"][0]["persistentVolumeClaim"]["claimName"], "data-db-0");
 }

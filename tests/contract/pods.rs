@@ -9,7 +9,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use skein::handle::{LogOptions, Logs};
 use skein::kubelet::action::{
-    ContainerSpec, ContainerState, MountSpec, Observation, PodEvent, ProbeHandler, ResourceSpec, SandboxSpec,
+    ContainerSpec, ContainerState, MountSpec, Observation, PodEvent, ProbeHandler, Profile, ResourceSpec, SandboxSpec,
     SecuritySpec, Step, VolumeSource, VolumeSpec,
 };
 use skein::runtime::contract::{Behaviour, Driver, Pod};
@@ -19,6 +19,7 @@ use crate::driver::{DockerDriver, shell};
 use crate::place;
 
 pub const SCENARIOS: &[(&str, Play)] = &[
+    ("mounts_are_passed_on_as_asked", mounts_are_passed_on_as_asked),
     ("a_container_finds_what_its_pod_promises", a_container_finds_what_its_pod_promises),
     ("whatever_kubernetes_allows_is_made", whatever_kubernetes_allows_is_made),
     ("volumes_are_shared_kept_and_cleaned_up", volumes_are_shared_kept_and_cleaned_up),
@@ -192,6 +193,31 @@ fn the_agents_own_folder_is_for_few_to_mount(driver: &mut DockerDriver) {
     let table = fs::read_to_string("/proc/self/mountinfo").expect("the kernel's table");
     assert!(!table.contains("/parts/"), "nothing of the host stays mounted in the data folder: {table}");
     pod.remove();
+}
+
+fn mounts_are_passed_on_as_asked(driver: &mut DockerDriver) {
+    let shared = driver.folder.join("shared");
+    fs::create_dir_all(shared.join("disk")).expect("a folder");
+    let mut pod = Pod::new(driver, "mounting");
+    let source = VolumeSource::Host { path: shared.display().to_string(), kind: String::new() };
+    pod.plan.volumes = vec![VolumeSpec { name: "shared".into(), source, group: None }];
+    pod.sandbox();
+    let ids = [("mounts", Some(true)), ("looks", Some(false)), ("apart", None)].map(|(name, both_ways)| {
+        let mut spec = pod.container(name, 0, &Behaviour::Run);
+        spec.mounts =
+            vec![MountSpec { volume: "shared".into(), path: "/s".into(), sub_path: String::new(), read_only: false }];
+        spec.propagation.extend(both_ways.map(|both| ("/s".into(), both)));
+        (spec.security.add_capabilities, spec.security.apparmor) = (vec!["SYS_ADMIN".into()], Profile::Unconfined);
+        pod.start_spec(spec).0
+    });
+    let mut run = |id: &str, script: &str| pod.probe(id, ProbeHandler::Exec { command: shell(script) }, SOON).1;
+    assert_eq!(run(&ids[0], "mount -t tmpfs tmpfs /s/disk && echo > /s/disk/new"), "");
+    let seen = (shared.join("disk/new").exists(), run(&ids[1], "ls /s/disk"), run(&ids[2], "ls /s/disk"));
+    pod.remove();
+    for mount in [shared.join("disk"), shared] {
+        nix::mount::umount(&mount).ok();
+    }
+    assert_eq!(seen, (true, "new\n".into(), String::new()));
 }
 
 fn only_logs_are_left_of_a_finished_pod(driver: &mut DockerDriver) {

@@ -11,7 +11,7 @@ mod file;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
 
@@ -20,17 +20,20 @@ use crate::disk::identity::{REGISTERS, VOTE};
 use crate::disk::{DataFolder, Files, FolderFiles, Log, Vote, look, registry, sealed};
 use crate::features;
 use crate::ids::{NodeId, Term, Uid};
-use crate::object::Key;
+use crate::object::{Key, kinds};
 use crate::store::record::{Body, Record};
 use crate::store::{self, Slot};
 use crate::trust::Members;
 
+pub use crate::volumes::backup::Vault;
 pub use file::{BadBackup, Header};
 
 use super::{clock, genesis, invite, settings};
 
 /// The file that is there while a restore is under way.
 const RESTORING: &str = "restoring";
+/// The cluster's state in a backup that has volumes too.
+pub const STATE: &str = "cluster.backup";
 /// How many records are appended at once.
 const AT_ONCE: usize = 1_024;
 
@@ -71,6 +74,11 @@ pub fn create(folder: &Path, to: &Path) -> anyhow::Result<Made> {
     };
     file::write(to, &header, &records).with_context(|| format!("{} cannot be written", to.display()))?;
     Ok(Made { header, damage: log.damage.into_iter().map(|piece| piece.what).collect() })
+}
+
+/// Returns where the agent of a data folder is asked for volumes.
+pub fn socket(folder: &Path) -> PathBuf {
+    super::warden::folder_of(folder).join("volumes.sock")
 }
 
 /// Leaves out of a log what has been replaced since, and counts objects by kind. What is not understood stays.
@@ -124,20 +132,25 @@ pub struct Done {
     pub cluster: String,
     /// How many objects there are now.
     pub kept: usize,
+    /// The PersistentVolumes among them, and whether the backup had the data of each.
+    pub volumes: Vec<(String, bool)>,
     /// What was left out, and why.
     pub left: Vec<(Key, &'static str)>,
     /// Records of the backup that could not be used, one sentence each.
     pub refused: Vec<String>,
 }
 
-/// Makes the data folder of `config` that of the founder of a new cluster with the state of a backup.
+/// Makes the data folder of `config` that of the founder of a new cluster with the state of a backup, and with its volumes if it
+/// is a folder.
 ///
 /// # Errors
 /// One sentence: the backup is damaged or too new, the settings are not its own, the folder holds something, or it cannot
 /// be written. Nothing has been written then, except in the last case.
 pub fn restore(mut config: Config, from: &Path) -> anyhow::Result<Done> {
     let named = || format!("the backup {} is refused", from.display());
-    let (header, records) = file::read(from).with_context(named)?;
+    let vault = Vault::is_at(from).then(|| Vault::open(from)).transpose().with_context(named)?;
+    let state = vault.as_ref().map_or(from.to_owned(), |vault| vault.folder.join(STATE));
+    let (header, records) = file::read(&state).with_context(named)?;
     if header.level > features::LEVEL {
         let sentence = features::too_old(features::LEVEL, header.level);
         bail!("{}: {sentence}", named());
@@ -162,12 +175,18 @@ pub fn restore(mut config: Config, from: &Path) -> anyhow::Result<Done> {
         log.append(records)?;
         log.sync()?;
     }
+    let mut volumes = Vec::new();
+    for Key { name, .. } in restored.kept.iter().filter(|key| *key.kind == kinds::PERSISTENT_VOLUME) {
+        let had = vault.as_ref().map_or(Ok(false), |vault| vault.restore(name, &config.volumes));
+        volumes.push((name.clone(), had.with_context(|| format!("volume {name} cannot be restored"))?));
+    }
     files.remove(RESTORING)?;
     files.sync_folder()?;
     Ok(Done {
         header,
         cluster: genesis.cluster.to_string(),
         kept: restored.kept.len(),
+        volumes,
         left: restored.left,
         refused: restored.refused,
     })

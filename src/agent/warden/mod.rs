@@ -48,13 +48,17 @@ pub struct Board {
     trouble: Option<String>,
 }
 
+/// Returns where the agent of a data folder keeps what does not outlive a boot.
+pub fn folder_of(data: &Path) -> PathBuf {
+    let data = std::path::absolute(data).unwrap_or_else(|_| data.to_owned());
+    let name = hex::encode(&Sha256::digest(data.as_os_str().as_encoded_bytes())[..8]);
+    Path::new(RUN).join(format!("skein-{name}"))
+}
+
 impl Board {
     /// Makes the board of a data folder.
     pub fn new(data: &Path) -> Self {
-        let data = std::path::absolute(data).unwrap_or_else(|_| data.to_owned());
-        let name = hex::encode(&Sha256::digest(data.as_os_str().as_encoded_bytes())[..8]);
-        let folder = Path::new(RUN).join(format!("skein-{name}"));
-        Self { folder, boot: boot_id(), child: None, trouble: None }
+        Self { folder: folder_of(data), boot: boot_id(), child: None, trouble: None }
     }
 
     /// Reads what an earlier agent of this boot has written last.

@@ -169,6 +169,7 @@ impl Request<'_> {
         let warnings = self.api.secure(asked, Objects { new: &written.object, old: current }, self.notes)?;
         written.warnings.extend(warnings);
         self.api.check_default_class(asked, &written.object)?;
+        self.api.check_growth(asked, &written.object, current)?;
         if self.api.is_judged(asked) {
             let (new, old) = (self.shown(asked.part, &written.object), self.shown(asked.part, current));
             written.warnings.extend(self.api.judge(asked, Objects { new: &new, old: &old }).await?);

@@ -8,6 +8,7 @@
 //! the pod is deleted by a user, or if the pod holds a run-lease (`object::hold`): then nothing of it can run when the next one of its
 //! name starts, and it is deleted here.
 
+mod claims;
 mod create;
 mod member;
 mod status;
@@ -23,6 +24,8 @@ use crate::time::Now;
 use super::node::Nodes;
 use super::revisions::Revisions;
 use super::{Plan, note, owner};
+use claims::Claims;
+pub use claims::sets_of_claim;
 use member::{Members, ordinal};
 use step::Step;
 use wanted::Wanted;
@@ -65,8 +68,20 @@ fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Pla
             plan.changes.extend(revisions.changes.iter().cloned());
         }
         let update = revisions.current();
-        Step { view, entry, wanted: &wanted, members: &members, current, update, leaderless, nodes, plan: &mut plan }
-            .run();
+        let claims = Claims::of(view, entry);
+        Step {
+            view,
+            entry,
+            claims,
+            wanted: &wanted,
+            members: &members,
+            current,
+            update,
+            leaderless,
+            nodes,
+            plan: &mut plan,
+        }
+        .run();
         if !leaderless && let Some(limit) = wanted.history {
             let live = |name: &str| name == current.name || members.all().any(|member| member.revision() == name);
             plan.changes.extend(revisions.surplus(limit, |revision| live(&revision.name)));

@@ -9,6 +9,7 @@ use crate::store::{Change, DeleteOptions, Entry, Precondition, Snapshot};
 use super::super::node::{Nodes, Standing};
 use super::super::revisions::Revision;
 use super::super::{BURST, Plan, edit, note, open};
+use super::claims::Claims;
 use super::member::{Member, Members};
 use super::wanted::Wanted;
 use super::{COMPONENT, create};
@@ -20,6 +21,7 @@ const PATIENCE: Duration = Duration::from_secs(1);
 pub struct Step<'a, 'p> {
     pub view: &'a Snapshot,
     pub entry: &'a Entry,
+    pub claims: Claims<'a>,
     pub wanted: &'a Wanted,
     pub members: &'a Members,
     /// The revision that a rollout comes from.
@@ -38,7 +40,13 @@ impl Step<'_, '_> {
             // It may hold a pod of a name that the view does not show yet, and a size of the set.
             return self.plan.look_again(PATIENCE);
         }
-        if self.leaderless {
+        // Before any pod goes, its claims know whether they go with it.
+        let pods = self.members.numbered();
+        let owned = pods.flat_map(|(ordinal, pod)| self.claims.owned(&self.wanted.ordinals, ordinal, &pod.entry));
+        let owned: Vec<Change> = owned.take(BURST).collect();
+        if !owned.is_empty() {
+            self.plan.changes.extend(owned.into_iter().filter(|_| !self.leaderless));
+        } else if self.leaderless {
             let (members, wanted) = (self.members, self.wanted);
             let is_available = |ordinal| members.get(ordinal).is_some_and(Member::is_available);
             if !wanted.ordered || wanted.ordinals.clone().all(is_available) {
@@ -55,6 +63,9 @@ impl Step<'_, '_> {
         let is_open = open(self.view, &self.entry.key.namespace);
         let mut missing = 0;
         for ordinal in wanted.ordinals.clone() {
+            if is_open && members.get(ordinal).is_none_or(|pod| pod.entry.node.is_none()) {
+                self.claim(ordinal);
+            }
             let goes_on = match members.get(ordinal) {
                 Some(member) => self.keep(ordinal, member),
                 None => {
@@ -166,13 +177,23 @@ impl Step<'_, '_> {
     /// Plans the pod of an ordinal, unless its name is taken. Those below the partition have the older template.
     fn make(&mut self, ordinal: u64) {
         let key = create::key(self.entry, ordinal);
-        if self.view.get(&key).is_some() {
+        if self.view.get(&key).is_some() || !self.claims.are_ready(ordinal) {
             return;
         }
         let is_old = self.wanted.rolling && ordinal < self.wanted.partition;
         let object = create::pod(self.entry, ordinal, if is_old { self.current } else { self.update });
         self.tell("SuccessfulCreate", "create", &key.name);
         self.plan.changes.push(Change::Create { key, object });
+    }
+
+    /// Plans the claims that an ordinal lacks.
+    fn claim(&mut self, ordinal: u64) {
+        for change in self.claims.missing(ordinal) {
+            let (claim, set) = (&change.key().name, &self.entry.key.name);
+            let message = format!("create Claim {claim} Pod {set}-{ordinal} in StatefulSet {set} success");
+            self.plan.notes.push(note(self.entry, NoteType::Normal, COMPONENT, "SuccessfulCreate", message));
+            self.plan.changes.push(change);
+        }
     }
 
     /// Gives a pod that was adopted the label that names it.

@@ -217,8 +217,8 @@ impl Cluster {
         for (controller, key) in all(&self.view) {
             let plan = reconcile(controller, &self.view, &key, self.now);
             assert!(plan.changes.is_empty(), "{controller:?} {key} was not woken for {:#?}", plan.changes);
-            // Why nothing is started of a CronJob is said whenever it is looked at, as upstream does.
-            let may_talk = controller == Controller::CronJob;
+            // Why nothing is started of a CronJob, and why a claim waits, is said whenever it is looked at, as upstream does.
+            let may_talk = matches!(controller, Controller::CronJob | Controller::Claim | Controller::Volume);
             assert!(may_talk || plan.notes.is_empty(), "{controller:?} {key} talks at rest: {:#?}", plan.notes);
             assert!(plan.unsigned.is_none(), "{key} was not woken for its token");
         }

@@ -23,3 +23,4 @@ mod service_account_tokens;
 mod stateful_sets;
 mod store;
 mod taint_eviction;
+mod volumes;

@@ -9,7 +9,7 @@ use crate::controllers::{BURST, Controller, look_after, reconcile, refused};
 use crate::object::{Key, kinds};
 use crate::store::{Change, Propagation, RETURNING};
 
-fn stateful_set(name: &str, replicas: usize) -> Value {
+pub fn stateful_set(name: &str, replicas: usize) -> Value {
     json!({
         "apiVersion": "apps/v1",
         "kind": "StatefulSet",

@@ -7,6 +7,7 @@ use crate::kubelet::{Input, Output};
 use crate::node::Effect;
 use crate::node::ledger::Ledger;
 use crate::object::{Key, kinds};
+use crate::storage;
 use crate::store::{Author, Change, DeleteOptions, Precondition, Rejected, Snapshot, WatchEvent};
 use crate::time::Now;
 
@@ -24,6 +25,9 @@ pub(super) fn concerns(event: &WatchEvent, name: &str, view: &Snapshot) -> bool 
             side.as_ref().is_some_and(|e: &std::sync::Arc<crate::store::Entry>| e.node.as_deref() == Some(name))
         };
         return here(&event.old) || here(&event.new);
+    }
+    if storage::concerns(event) {
+        return view.on_node(name).any(|pod| !pod.ties.is_empty() && pod.phase.as_deref() == Some("Pending"));
     }
     // What is in a namespace is for the pods there.
     [&kinds::CONFIG_MAP, &kinds::SECRET, &kinds::SERVICE].contains(&kind)

@@ -17,6 +17,7 @@ use crate::node::ledger::{Ledger, Waiter};
 use crate::node::slice::Slice;
 use crate::object::{Key, Note, NoteType, kinds};
 use crate::scheduler::{self, Rank, View};
+use crate::storage::{self, disk};
 use crate::store::{Change, Entry, Precondition, Snapshot, WatchEvent};
 use crate::time::{Mono, Now};
 
@@ -245,14 +246,14 @@ fn finished(pod: &Entry) -> bool {
     matches!(pod.phase.as_deref(), Some("Succeeded" | "Failed"))
 }
 
-/// Whether the event may let a pod fit that did not: a node came or is another, a pod went.
+/// Whether the event may let a pod fit that did not: a node came or is another, a pod went, a claim was bound.
 fn frees_room(event: &WatchEvent) -> bool {
     match (event.key().kind, &event.old, &event.new) {
         (kind, None, Some(_)) if kind == &kinds::NODE => true,
         (kind, Some(old), Some(new)) if kind == &kinds::NODE => offer(old) != offer(new),
         (kind, Some(old), None) if kind == &kinds::POD => old.node.is_some(),
         (kind, Some(old), Some(new)) if kind == &kinds::POD => !finished(old) && finished(new),
-        _ => false,
+        _ => storage::concerns(event),
     }
 }
 
@@ -261,7 +262,8 @@ fn offer(node: &Entry) -> impl PartialEq + use<> {
     let NodeObject { metadata, spec, status } = node.typed().unwrap_or_default();
     let status = status.unwrap_or_default();
     let conditions: Vec<_> = status.conditions.into_iter().flatten().map(|c| (c.type_, c.status)).collect();
-    (metadata.labels, spec, status.allocatable, conditions)
+    let disk = metadata.annotations.and_then(|mut all| all.remove(disk::CAPACITY));
+    (metadata.labels, spec, status.allocatable, conditions, disk)
 }
 
 impl Desk {

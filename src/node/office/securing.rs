@@ -12,6 +12,7 @@ use crate::object::classes::{self, Classes};
 use crate::object::kinds::{NAMESPACE, POD, PRIORITY_CLASS};
 use crate::object::pod_security::{DEFAULT, Level, Rules, SYSTEM};
 use crate::object::{Key, Kind};
+use crate::storage;
 use crate::store::{Author, Change, Precondition, Snapshot};
 use crate::time::Now;
 
@@ -81,7 +82,7 @@ impl Securing {
     }
 }
 
-/// Writes into a new pod what its PriorityClass and RuntimeClass say, as into a client's.
+/// Writes into a new pod what its PriorityClass and RuntimeClass say, and into a claim its class, as into a client's.
 ///
 /// # Errors
 /// Why the pod may not be made, as a client would be told.
@@ -90,6 +91,7 @@ pub(super) fn classified(view: &Snapshot, change: Change) -> Result<Change, Stri
     if *key.kind == POD {
         classify(view, &mut object).map_err(|why| format!("pods {:?} is forbidden: {why}", key.name))?;
     }
+    storage::admit(view, key.kind, &mut object);
     Ok(Change::Create { key, object })
 }
 

@@ -2,15 +2,21 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::{Node, NodeAffinity, NodeSelectorRequirement, NodeSelectorTerm, PodSpec};
+use k8s_openapi::api::core::v1::{
+    Node, NodeAffinity, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, PodSpec,
+};
 
 /// Tells whether the node is one that the pod's `nodeSelector` and required affinity ask for.
 pub fn matches_node(spec: &PodSpec, node: &Node) -> bool {
     let labels = labels_of(node);
     let selected = spec.node_selector.iter().flatten().all(|(key, value)| labels.get(key) == Some(value));
     let required = node_affinity(spec).and_then(|a| a.required_during_scheduling_ignored_during_execution.as_ref());
-    // Terms are alternatives, and one that says nothing matches nothing.
-    selected && required.is_none_or(|r| r.node_selector_terms.iter().any(|t| !is_empty(t) && matches(t, node)))
+    selected && required.is_none_or(|required| selects(required, node))
+}
+
+/// Tells whether a node is selected. Terms are alternatives, and one that says nothing matches nothing.
+pub fn selects(selector: &NodeSelector, node: &Node) -> bool {
+    selector.node_selector_terms.iter().any(|term| !is_empty(term) && matches(term, node))
 }
 
 /// Returns the one node on which a pod can go that names it in its affinity, as upstream ties daemon pods to theirs.

@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::{Node, Pod, PodSpec, Taint};
 
 use super::Quantity;
 
-pub use affinity::{matches_node, only_node, preference};
+pub use affinity::{matches_node, only_node, preference, selects};
 pub use resources::{Resources, amounts, limits, requests, requests_while_resized, scored_requests, without_overhead};
 pub use taints::{tolerates, untolerated};
 

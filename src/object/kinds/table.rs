@@ -51,11 +51,11 @@ kinds! { stored {
         namespaced: false, subresources: &[Status, Proxy], since: 1, definition: "io.k8s.api.core.v1.Node", ..KIND };
     PERSISTENT_VOLUME_CLAIM = Kind { group: "", version: "v1", kind: "PersistentVolumeClaim",
         plural: "persistentvolumeclaims", singular: "persistentvolumeclaim", short_names: &["pvc"],
-        subresources: &[Status], is_shown_when_deleted: true, is_inert: true,
+        subresources: &[Status], is_shown_when_deleted: true,
         definition: "io.k8s.api.core.v1.PersistentVolumeClaim", ..KIND };
     PERSISTENT_VOLUME = Kind { group: "", version: "v1", kind: "PersistentVolume", plural: "persistentvolumes",
         singular: "persistentvolume", short_names: &["pv"], namespaced: false, subresources: &[Status],
-        is_shown_when_deleted: true, is_inert: true, definition: "io.k8s.api.core.v1.PersistentVolume", ..KIND };
+        is_shown_when_deleted: true, definition: "io.k8s.api.core.v1.PersistentVolume", ..KIND };
     POD = Kind { group: "", version: "v1", kind: "Pod", plural: "pods", singular: "pod", short_names: &["po"],
         categories: &["all"], subresources: &[Status, Log, Exec, Attach, PortForward, EphemeralContainers, Resize, Proxy, Eviction],
         is_shown_when_deleted: true,
@@ -136,20 +136,20 @@ kinds! { stored {
     ROLE = Kind { group: "rbac.authorization.k8s.io", version: "v1", kind: "Role", plural: "roles", singular: "role",
         definition: "io.k8s.api.rbac.v1.Role", ..KIND };
     CSI_DRIVER = Kind { group: "storage.k8s.io", version: "v1", kind: "CSIDriver", plural: "csidrivers",
-        singular: "csidriver", namespaced: false, is_shown_when_deleted: true, is_inert: true,
+        singular: "csidriver", namespaced: false, is_shown_when_deleted: true,
         definition: "io.k8s.api.storage.v1.CSIDriver", ..KIND };
     CSI_NODE = Kind { group: "storage.k8s.io", version: "v1", kind: "CSINode", plural: "csinodes",
-        singular: "csinode", namespaced: false, is_shown_when_deleted: true, is_inert: true,
+        singular: "csinode", namespaced: false, is_shown_when_deleted: true,
         definition: "io.k8s.api.storage.v1.CSINode", ..KIND };
     CSI_STORAGE_CAPACITY = Kind { group: "storage.k8s.io", version: "v1", kind: "CSIStorageCapacity",
         plural: "csistoragecapacities", singular: "csistoragecapacity", is_inert: true,
         definition: "io.k8s.api.storage.v1.CSIStorageCapacity", ..KIND };
     STORAGE_CLASS = Kind { group: "storage.k8s.io", version: "v1", kind: "StorageClass", plural: "storageclasses",
         singular: "storageclass", short_names: &["sc"], namespaced: false, is_shown_when_deleted: true,
-        is_inert: true, definition: "io.k8s.api.storage.v1.StorageClass", ..KIND };
+        definition: "io.k8s.api.storage.v1.StorageClass", ..KIND };
     VOLUME_ATTACHMENT = Kind { group: "storage.k8s.io", version: "v1", kind: "VolumeAttachment",
         plural: "volumeattachments", singular: "volumeattachment", namespaced: false, subresources: &[Status],
-        is_shown_when_deleted: true, is_inert: true, definition: "io.k8s.api.storage.v1.VolumeAttachment", ..KIND };
+        is_shown_when_deleted: true, definition: "io.k8s.api.storage.v1.VolumeAttachment", ..KIND };
     MUTATING_WEBHOOK_CONFIGURATION = Kind { group: "admissionregistration.k8s.io", version: "v1",
         kind: "MutatingWebhookConfiguration", plural: "mutatingwebhookconfigurations",
         singular: "mutatingwebhookconfiguration", categories: &["api-extensions"], namespaced: false,

@@ -5,6 +5,7 @@ use serde_json::Value;
 use super::field::{Causes, Field, same};
 use super::{names, selector};
 use crate::object::Quantity;
+use crate::object::copies::{self, Wish};
 
 const MODES: &[&str] = &["ReadOnlyMany", "ReadWriteMany", "ReadWriteOnce", "ReadWriteOncePod"];
 
@@ -93,6 +94,17 @@ pub(super) fn claim(root: &Field<'_>, causes: &mut Causes) {
         selector::label_selector(&spec.child("selector"), causes);
     }
     causes.one_of(&spec.child("volumeMode"), &["Block", "Filesystem"]);
+    let annotations = root.child("metadata").child("annotations");
+    for name in copies::SETTINGS {
+        setting(name, &annotations.key(&format!("{}{name}", copies::PREFIX)), causes);
+    }
+}
+
+/// Checks what is said about copies: who mistypes it would believe the data safe.
+fn setting(name: &str, field: &Field<'_>, causes: &mut Causes) {
+    if let Some(Err(why)) = field.value.as_str().map(|text| Wish::default().set(name, text)) {
+        causes.invalid(field, why);
+    }
 }
 
 /// Checks what may become of a claim: it may grow, and find its volume.
@@ -101,6 +113,7 @@ pub(super) fn claim_update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes
     if let Some(now) = now.as_object_mut() {
         let unbound = was["volumeName"].as_str().unwrap_or_default().is_empty();
         let may = ["resources", "volumeAttributesClassName"].into_iter().chain(unbound.then_some("volumeName"));
+        let may = may.chain(was["storageClassName"].is_null().then_some("storageClassName"));
         may.for_each(|name| drop(now.insert(name.to_owned(), was[name].clone())));
     }
     if !same(&now, was) {
@@ -111,6 +124,7 @@ pub(super) fn claim_update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes
     let size = |root: &Field<'_>| Quantity::of(&root.child("spec").value["resources"]["requests"]["storage"]).ok();
     if let (Some(now), Some(was)) = (size(new), size(old))
         && now < was
+        && Quantity::of(&old.value["status"]["capacity"]["storage"]).ok().is_none_or(|has| now < has)
     {
         let field = new.child("spec").child("resources").child("requests").child("storage");
         causes.forbidden(&field, "field can not be less than status.capacity");
@@ -124,6 +138,19 @@ pub(super) fn class(root: &Field<'_>, causes: &mut Causes) {
         causes.required(&provisioner, "");
     } else {
         causes.invalid_each(&provisioner, names::qualified_name(&provisioner.text().to_lowercase()));
+    }
+    let parameters = root.child("parameters");
+    if provisioner.text() == copies::LOCAL {
+        for (name, _) in parameters.value.as_object().into_iter().flatten() {
+            setting(name, &parameters.key(name), causes);
+        }
+    } else if provisioner.text() == copies::NFS {
+        if parameters.key("server").text().is_empty() {
+            causes.required(&parameters.key("server"), "");
+        }
+        if !parameters.key("path").text().starts_with('/') {
+            causes.invalid(&parameters.key("path"), "must be an absolute path");
+        }
     }
     causes.one_of(&root.child("reclaimPolicy"), &["Delete", "Retain"]);
     causes.one_of(&root.child("volumeBindingMode"), &["Immediate", "WaitForFirstConsumer"]);

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bollard::models::{ContainerCreateBody, ContainerInspectResponse, Mount};
+use bollard::models::{ContainerCreateBody, ContainerInspectResponse, Mount, MountBindOptions};
 
 use crate::kubelet::action::{ContainerSpec, Exit, PodEvent, PodRef, labels};
 
@@ -70,6 +70,7 @@ impl Engine {
         self.confine(&spec.security, body.host_config.get_or_insert_default()).await?;
 
         let _permit = self.starts.acquire().await.expect("nobody closes the semaphore");
+        let _thawed = if self.folder(pod.uid).lasting().exists() { Some(self.thawed.read().await) } else { None };
         let mut tries = NAME_TRIES;
         let made = loop {
             match self.create(&client, pod, &name, body.clone()).await {
@@ -132,17 +133,24 @@ impl Engine {
             let mut binds = Vec::new();
             for (index, mount) in spec.mounts.iter().enumerate() {
                 let mut source = folder.volume(&mount.volume)?;
+                let both_ways = spec.propagation.iter().find(|(path, _)| *path == mount.path).map(|(_, both)| *both);
                 if !spec.sees_data && folder.is_of_host(&mount.volume) {
                     let place = folder.parts(&spec.name).join(format!("{index}.host"));
                     host_paths::pin(&source, &place, &own)?;
-                    source = place;
+                    // What is pinned passes no mounts back. Who may do that is the machine's master anyway.
+                    if both_ways != Some(true) {
+                        source = place;
+                    }
                 }
                 if !mount.sub_path.is_empty() {
                     let place = folder.parts(&spec.name).join(index.to_string());
                     mounts::mount_part(&source, &mount.sub_path, &place)?;
                     source = place;
                 }
-                binds.push(body::bind(&source, &mount.path, mount.read_only));
+                let propagation = both_ways.map(|both| host_paths::propagation(&source, both)).transpose()?;
+                let bind_options =
+                    propagation.map(|is| MountBindOptions { propagation: Some(is), ..Default::default() });
+                binds.push(Mount { bind_options, ..body::bind(&source, &mount.path, mount.read_only) });
             }
             let is_free = |path: &str| !path.is_empty() && !spec.mounts.iter().any(|m| m.path == path);
             if is_free("/etc/hosts") {

@@ -9,6 +9,7 @@ use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
+use bollard::models::MountBindOptionsPropagationEnum as Propagation;
 use nix::fcntl::OFlag;
 use nix::mount::{MsFlags, mount};
 
@@ -27,6 +28,10 @@ struct Mount {
     root: PathBuf,
     /// Where.
     point: PathBuf,
+    /// Whether what is mounted below it is passed on to its peers.
+    is_shared: bool,
+    /// Whether it gets what is mounted below another.
+    is_slave: bool,
 }
 
 /// Something opened: by which mount, and its path.
@@ -49,6 +54,24 @@ pub fn pin(path: &Path, place: &Path, own: &Path) -> Result<(), Error> {
         // Else what is unmounted here would be unmounted there.
         .and_then(|()| at(None, MsFlags::MS_SLAVE | MsFlags::MS_REC))
         .map_err(|errno| failed("mount", path)(errno.into()))
+}
+
+/// Returns how Docker is to pass on mounts below a path, to the container or `both_ways`. It refuses either where the host's mount is
+/// private, as without systemd: then a container that would only look goes without, and for another the path is made shared.
+pub fn propagation(path: &Path, both_ways: bool) -> Result<Propagation, Error> {
+    let id = spot(&open(path)?)?.mount;
+    let found = table()?.into_iter().find(|mount| mount.id == id);
+    if !both_ways {
+        let follows = found.is_some_and(|mount| mount.is_shared || mount.is_slave);
+        return Ok(if follows { Propagation::RSLAVE } else { Propagation::RPRIVATE });
+    }
+    if !found.as_ref().is_some_and(|mount| mount.is_shared) {
+        let at = |source: Option<&Path>, flag| mount(source, path, None::<&str>, flag | MsFlags::MS_REC, None::<&str>);
+        let own =
+            if found.is_some_and(|mount| mount.point == path) { Ok(()) } else { at(Some(path), MsFlags::MS_BIND) };
+        own.and_then(|()| at(None, MsFlags::MS_SHARED)).map_err(|errno| failed("share", path)(errno.into()))?;
+    }
+    Ok(Propagation::RSHARED)
 }
 
 /// Refuses to make what is not there if that would be in `own`: the agent would take it for its own.
@@ -106,7 +129,9 @@ fn read(text: &str) -> Vec<Mount> {
         let mut fields = line.split(' ');
         let (id, device) = (fields.next()?.parse().ok()?, fields.nth(1)?.to_owned());
         let mut path = || Some(PathBuf::from(unescape(fields.next()?)));
-        Some(Mount { id, device, root: path()?, point: path()? })
+        let (root, point) = (path()?, path()?);
+        let has = |tag: &str| fields.clone().take_while(|field| *field != "-").any(|field| field.starts_with(tag));
+        Some(Mount { id, device, root, point, is_shared: has("shared:"), is_slave: has("master:") })
     };
     text.lines().filter_map(line).collect()
 }

@@ -9,16 +9,19 @@
 //! before its start.
 
 mod body;
+mod cgroup;
 mod client;
 mod confine;
 mod container;
 mod error;
 mod files;
 mod follow;
+mod freezer;
 mod gauges;
 mod hijack;
 mod host_paths;
 mod images;
+mod lasting;
 mod leftovers;
 mod listing;
 mod logs;
@@ -38,14 +41,14 @@ mod worker;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use bollard::models::ContainerCreateBody;
 use futures_util::future::BoxFuture;
 use ipnet::Ipv4Net;
-use tokio::sync::{Notify, Semaphore, mpsc};
+use tokio::sync::{Notify, RwLock, Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -55,7 +58,7 @@ use crate::kubelet::action::{Action, Observation, PodEvent, PodRef};
 use crate::kubelet::gauges::Chore;
 use crate::time::Wall;
 
-use super::Runtime;
+use super::{Mounts, Runtime};
 use client::Client;
 use error::Error;
 use network::Network;
@@ -125,8 +128,16 @@ impl Docker {
             meter: tokio::sync::Mutex::default(),
             root: Mutex::default(),
             images_changed: Notify::new(),
+            lasting: OnceLock::new(),
+            thawed: Arc::default(),
+            freezes: AtomicU32::new(0),
         };
         Self { engine: Arc::new(engine) }
+    }
+
+    /// Says who mounts the volumes that outlive pods. The first word counts.
+    pub fn mount_by(&self, mounts: Arc<dyn Mounts>) {
+        self.engine.lasting.get_or_init(|| mounts);
     }
 
     /// Reports what the machine has left, every few seconds until the shutdown token is cancelled.
@@ -136,6 +147,7 @@ impl Docker {
 
     /// Follows the daemon until the shutdown token is cancelled. Pods run on after that.
     pub async fn run(self: Arc<Self>) {
+        self.engine.thaw_leftovers().await;
         follow::run(&self.engine).await;
         self.engine.tasks.close();
         if tokio::time::timeout(DRAIN, self.engine.tasks.wait()).await.is_err() {
@@ -199,6 +211,11 @@ struct Engine {
     root: Mutex<PathBuf>,
     /// Has the images listed again.
     images_changed: Notify,
+    lasting: OnceLock<Arc<dyn Mounts>>,
+    /// Held to write while containers are frozen, and to read by what must not happen then.
+    thawed: Arc<RwLock<()>>,
+    /// How often any were.
+    freezes: AtomicU32,
     /// What was measured last.
     meter: tokio::sync::Mutex<usage::Meter>,
 }

@@ -3,6 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::net::{TcpStream, lookup_host};
@@ -19,7 +20,18 @@ const OUTPUT_LIMIT: usize = 10 * 1024;
 /// Tries a probe once and reports.
 pub async fn run(engine: Arc<Engine>, pod: PodRef, spec: ProbeSpec) {
     let hook = matches!(spec.id.probe, ProbeKind::PostStart | ProbeKind::PreStop);
-    let (ok, message) = match try_once(&engine, &spec).await {
+    let may_freeze = || engine.folder(pod.uid).lasting().exists();
+    if (hook || engine.thawed.try_read().is_err()) && may_freeze() {
+        engine.make_way_for_command().await;
+    }
+    let freezes = engine.freezes.load(Ordering::Relaxed);
+    let mut tried = try_once(&engine, &spec).await;
+    // A container that was frozen meanwhile is not to blame.
+    if tried.is_err() && !hook && engine.freezes.load(Ordering::Relaxed) != freezes && may_freeze() {
+        engine.make_way_for_command().await;
+        tried = try_once(&engine, &spec).await;
+    }
+    let (ok, message) = match tried {
         Ok(message) => (true, message),
         // It says nothing about the container. The daemon's absence, or a list, is on its way and settles it.
         Err(Failure::Daemon(error)) if !hook => return engine.doubt(&error),

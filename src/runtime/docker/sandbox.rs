@@ -16,6 +16,9 @@ use super::{Engine, blocking, body, images, wall, worker};
 impl Engine {
     /// Makes a pod's sandbox, or finds it.
     pub(super) async fn create_sandbox(&self, pod: &PodRef, spec: SandboxSpec) -> PodEvent {
+        if let Err(message) = self.mount_lasting(pod, &spec.volumes).await {
+            return PodEvent::MountFailed(message);
+        }
         match self.make_sandbox(pod, spec).await {
             Ok(sandbox) => PodEvent::SandboxReady(sandbox),
             Err(error) => {
@@ -145,6 +148,7 @@ impl Engine {
     }
 
     async fn try_end_sandbox(&self, pod: &PodRef) -> Result<(), Error> {
+        self.unmount_lasting(pod).await?;
         let client = self.client()?;
         let _permit = self.removals.acquire().await.expect("nobody closes the semaphore");
         // The sandbox goes last: as long as it is listed, an agent that comes back knows that something is left to do.
@@ -172,6 +176,7 @@ impl Engine {
             client.list(&self.labels_of(pod)).await?.into_iter().partition(is_sandbox);
         let running = containers.iter().filter(|c| seems_to_run(c));
         join_all(running.map(|container| self.stop_and_report(&client, pod, container, grace))).await;
+        self.unmount_lasting(pod).await?;
         let _permit = self.removals.acquire().await.expect("nobody closes the semaphore");
         for group in [containers, sandboxes] {
             let ids = group.iter().filter_map(|c| c.id.as_deref());
@@ -202,7 +207,7 @@ fn label<'a>(container: &'a ContainerSummary, name: &str) -> Option<&'a str> {
     container.labels.as_ref()?.get(name).map(String::as_str)
 }
 
-fn is_sandbox(container: &ContainerSummary) -> bool {
+pub(super) fn is_sandbox(container: &ContainerSummary) -> bool {
     label(container, labels::TYPE) == Some(body::SANDBOX)
 }
 

@@ -66,6 +66,7 @@ impl Engine {
 
 async fn exec(engine: &Arc<Engine>, container: &str, command: Vec<String>, streams: Streams) -> Result<Talk, Error> {
     let (client, _) = running(engine, container).await?;
+    engine.make_way_for_command().await;
     let id = client.prepare(container, command, streams).await?;
     let stream = client.run_prepared(&id, streams.tty).await?;
     let (here, there) = talk();

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! FOLDER/pods/UID/volumes/NAME             a volume; for a hostPath a symbolic link to it
+//! FOLDER/pods/UID/lasting/NAME             a volume that outlives the pod, mounted here, or a symbolic link to it
 //! FOLDER/pods/UID/secrets                  memory, mounted here when the pod has secrets
 //! FOLDER/pods/UID/secrets/NAME             a volume that holds secrets
 //! FOLDER/pods/UID/etc-hosts                what containers see as /etc/hosts
@@ -45,6 +46,17 @@ impl PodFolder {
         self.0.join("volumes")
     }
 
+    /// The folder of the volumes that outlive the pod.
+    pub fn lasting(&self) -> PathBuf {
+        self.0.join("lasting")
+    }
+
+    /// Makes that folder, and returns the place of one of them.
+    pub fn lasting_place(&self, name: &str) -> Result<PathBuf, Error> {
+        folder(&self.lasting(), 0o700, None)?;
+        self.place("lasting", name)
+    }
+
     /// Where sub paths of a container's mounts are mounted.
     pub fn parts(&self, container: &str) -> PathBuf {
         self.0.join("parts").join(file_name(container))
@@ -79,6 +91,7 @@ impl PodFolder {
                         write_files(&path, files, volume.group)?;
                     }
                 }
+                VolumeSource::Lasting { .. } => {}
                 VolumeSource::Host { path: target, kind } => {
                     host_paths::spare(Path::new(target), self.agents())?;
                     host_path(Path::new(target), kind)?;
@@ -105,7 +118,8 @@ impl PodFolder {
         if secret.exists() {
             return Ok(secret);
         }
-        let path = self.place("volumes", name)?;
+        let lasting = self.place("lasting", name)?;
+        let path = if fs::symlink_metadata(&lasting).is_ok() { lasting } else { self.place("volumes", name)? };
         match fs::symlink_metadata(&path) {
             Ok(found) if found.is_symlink() => fs::read_link(&path).map_err(failed("read", &path)),
             Ok(_) => Ok(path),
@@ -164,7 +178,7 @@ impl PodFolder {
     /// Unmounts and deletes what a pod that has run to its end needs no more: all but how its containers ended.
     pub fn clear(&self) -> Result<(), Error> {
         mounts::unmount_below(&self.0)?;
-        for part in ["volumes", "parts"].map(|part| self.0.join(part)) {
+        for part in ["volumes", "lasting", "parts"].map(|part| self.0.join(part)) {
             match fs::remove_dir_all(&part) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed("delete", &part)(error)),
                 _ => {}

@@ -7,6 +7,7 @@
 //! Of several labels that all have to be there, the rarest is looked at. The lists of all of them are gone through in step
 //! until one ends, so that nothing has to be counted and a label that everything has costs nothing.
 
+use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
@@ -33,6 +34,8 @@ pub(super) enum Facet<'a> {
     Node(&'a str),
     /// It is an Event about an object.
     About(Uid),
+    /// It names a claim or a volume: see [`ties`].
+    Tied(&'a str),
     /// Its selector asks for a label, maybe among others.
     Selects(&'a str, &'a str),
     /// Its selector asks for no certain label.
@@ -125,7 +128,29 @@ fn own(entry: &Entry) -> impl Iterator<Item = u64> {
     let labels = entry.labels.iter().map(|(name, value)| Facet::Label(name, value));
     let owners = entry.owners.iter().map(|owner| Facet::Owner(*owner));
     let node = entry.node.iter().map(|node| Facet::Node(node));
-    labels.chain(owners).chain(node).map(|facet| facet.hash())
+    let ties = entry.ties.iter().map(|name| Facet::Tied(name));
+    labels.chain(owners).chain(node).chain(ties).map(|facet| facet.hash())
+}
+
+/// Returns the claims that a pod, a volume or a VolumeSnapshot names, or the volume that a claim or an attachment does. A claim or volume
+/// that has no partner yet has the empty name.
+pub(super) fn ties(key: &Key, spec: &Value) -> Box<[String]> {
+    let name = match (key.kind.group, key.kind.plural) {
+        ("", "pods") => {
+            let claim = |volume: &Value| match volume.get("ephemeral") {
+                Some(_) => Some(format!("{}-{}", key.name, volume["name"].as_str()?)),
+                None => volume["persistentVolumeClaim"]["claimName"].as_str().map(str::to_owned),
+            };
+            let claims: BTreeSet<_> = spec["volumes"].as_array().into_iter().flatten().filter_map(claim).collect();
+            return claims.into_iter().collect();
+        }
+        ("", "persistentvolumes") => &spec["claimRef"]["name"],
+        ("", "persistentvolumeclaims") => &spec["volumeName"],
+        ("storage.k8s.io", "volumeattachments") => &spec["source"]["persistentVolumeName"],
+        ("snapshot.storage.k8s.io", "volumesnapshots") => &spec["source"]["persistentVolumeClaimName"],
+        _ => return Box::default(),
+    };
+    Box::new([name.as_str().unwrap_or_default().to_owned()])
 }
 
 /// Returns the facets of which one is enough to find an object by what it says of others: an Event by what it is about, what

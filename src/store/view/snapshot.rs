@@ -41,6 +41,8 @@ pub struct Entry {
     pub phase: Option<String>,
     /// Whether `metadata.deletionTimestamp` is set.
     pub terminating: bool,
+    /// The names of a pod's claims, of a volume's claim, of a claim's volume.
+    pub ties: Box<[String]>,
     /// By what it is found besides: facets of which one will do.
     pub(super) hooks: Box<[u64]>,
 }
@@ -68,6 +70,7 @@ impl Entry {
             node: text(&object["spec"]["nodeName"]),
             phase: text(&object["status"]["phase"]),
             terminating: meta["deletionTimestamp"].is_string(),
+            ties: facets::ties(&key, &object["spec"]),
             hooks: facets::hooks(key.kind, object),
             key,
         }
@@ -98,7 +101,7 @@ fn owners_of(object: &Value) -> Vec<Uid> {
 
 /// What of an entry is in the indexes.
 fn indexed(entry: &Arc<Entry>) -> impl PartialEq {
-    (entry.uid, &entry.labels, &entry.owners, &entry.node, &entry.hooks)
+    (entry.uid, &entry.labels, &entry.owners, &entry.node, &entry.ties, &entry.hooks)
 }
 
 /// One step of an object's visible life.
@@ -277,6 +280,17 @@ impl Snapshot {
     pub fn on_node<'a>(&'a self, node: &'a str) -> impl Iterator<Item = &'a Arc<Entry>> + 'a {
         let bound = self.facets.of(Facet::Node(node).hash(), &kinds::POD, None);
         bound.filter_map(|key| self.get(key)).filter(move |entry| entry.node.as_deref() == Some(node))
+    }
+
+    /// Lists the objects of a kind that have a name among their [`Entry::ties`].
+    pub fn tied<'a>(
+        &'a self,
+        kind: &'static Kind,
+        namespace: Option<&'a str>,
+        name: &'a str,
+    ) -> impl Iterator<Item = &'a Arc<Entry>> + 'a {
+        let tied = self.facets.of(Facet::Tied(name).hash(), kind, namespace);
+        tied.filter_map(|key| self.get(key)).filter(move |entry| entry.ties.iter().any(|tie| tie == name))
     }
 
     /// Tells whether any pod of a namespace is bound to a node.

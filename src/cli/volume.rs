@@ -1,0 +1,90 @@
+//! `agent volume`: gives the word that a copy is to take a lost volume's place.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+
+use crate::storage::{HOME, PROMOTE, copies, items, text};
+
+use super::client::{self, Client};
+use super::{Place, kubeconfig};
+
+#[derive(clap::Subcommand)]
+pub enum Command {
+    /// Go on with a copy of a volume whose node is lost
+    ///
+    /// What was written since the copy's last round is given up. Should the node come back, what it has is kept aside there.
+    Promote {
+        /// The PersistentVolumeClaim
+        claim: String,
+        /// Its namespace
+        #[arg(short, long, default_value = "default")]
+        namespace: String,
+        /// The node whose copy it is to be [default: the one with the newest]
+        #[arg(long, value_name = "NODE")]
+        to: Option<String>,
+        #[command(flatten)]
+        place: Place,
+    },
+}
+
+/// A local volume.
+pub struct Local {
+    pub name: String,
+    /// Namespace and name.
+    pub claim: String,
+    pub home: String,
+}
+
+/// Lists all.
+pub async fn local(client: &Client) -> anyhow::Result<Vec<Local>> {
+    let list = client.get(&format!("/api/v1/persistentvolumes?labelSelector={HOME}")).await?;
+    let all = items(&list["items"]).map(|volume| {
+        let (metadata, claim) = (&volume["metadata"], &volume["spec"]["claimRef"]);
+        let claim = format!("{}/{}", text(&claim["namespace"]), text(&claim["name"]));
+        Local { name: text(&metadata["name"]).into(), claim, home: text(&metadata["labels"][HOME]).into() }
+    });
+    Ok(all.collect())
+}
+
+/// Gives the word, and waits for what comes of it.
+pub fn promote(folder: &Path, namespace: &str, name: &str, to: Option<&str>) -> anyhow::Result<()> {
+    let client = Client::of(&kubeconfig::read(folder)?)?;
+    let [within, named] = [namespace, name].map(|part| utf8_percent_encode(part, NON_ALPHANUMERIC));
+    let path = format!("/api/v1/namespaces/{within}/persistentvolumeclaims/{named}");
+    let look = || {
+        client::wait(async {
+            let claim = client.get(&path).await?;
+            let volume = local(&client).await?.into_iter().find(|volume| claim["spec"]["volumeName"] == volume.name);
+            Ok((claim, volume.with_context(|| format!("claim {namespace}/{name} has no local volume"))?.home))
+        })
+    };
+    let (mut claim, former) = look()?;
+    let known = copies::told(&claim);
+    if !known.iter().any(|copy| copy.of.is_some() && to.is_none_or(|to| to == copy.node)) {
+        bail!("claim {namespace}/{name} has no copy on {}", to.map_or("any node".into(), |to| format!("node {to:?}")));
+    }
+    loop {
+        claim["metadata"]["annotations"][PROMOTE] = to.unwrap_or("true").into();
+        if client::wait(client.put(&path, &claim))? {
+            break;
+        }
+        claim = look()?.0;
+    }
+    for _ in 0..150 {
+        std::thread::sleep(Duration::from_millis(200));
+        let (claim, home) = look()?;
+        if let Some(of) = known.iter().find(|copy| copy.node == home && home != former).and_then(|copy| copy.of) {
+            println!("the volume of {namespace}/{name} is on node {home} now, as it was at {of}");
+            return Ok(());
+        }
+        if claim["metadata"]["annotations"][PROMOTE].is_null() {
+            bail!("the volume of {namespace}/{name} is on node {home}, which answers: drain that to move it");
+        }
+    }
+    bail!(
+        "the word stands, and waits for a leader or for a node with a copy: kubectl describe -n {namespace} pvc {name}"
+    )
+}

@@ -1,0 +1,259 @@
+//! Claims and volumes. The cluster checks at each rest that nobody was left unwoken, and that a second run plans nothing.
+
+#![allow(clippy::needless_pass_by_value, reason = "tables hand over JSON literals")]
+
+use serde_json::{Value, json};
+
+use super::cluster::Cluster;
+use super::stateful_sets::stateful_set;
+use crate::object::{Key, kinds};
+use crate::storage::chores::{self, Chore, Held};
+use crate::storage::{Claim, Deed, PROMOTE, Volume, copies, disk};
+use crate::store::{Propagation::Background, UNREACHABLE};
+
+fn over(mut object: Value, more: Value) -> Value {
+    json_patch::merge(&mut object, &more);
+    object
+}
+
+fn asking(size: &str) -> Value {
+    json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": size}}, "volumeMode": "Filesystem"})
+}
+
+fn claim(c: &mut Cluster, name: &str, size: &str, more: Value) -> Key {
+    c.create(
+        json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name, "namespace": "shop"},
+        "spec": over(asking(size), more)}),
+    )
+}
+
+fn volume(c: &mut Cluster, name: &str, size: &str, more: Value) -> Key {
+    let spec = json!({"accessModes": ["ReadWriteOnce"], "capacity": {"storage": size}, "volumeMode": "Filesystem",
+        "persistentVolumeReclaimPolicy": "Retain"});
+    c.create(
+        json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": name, "labels": {"name": name}},
+        "spec": over(spec, more)}),
+    )
+}
+
+fn pod(c: &mut Cluster, name: &str, node: &str) -> Key {
+    let key = c.create(json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "namespace": "shop"},
+        "spec": {"nodeName": node, "containers": [], "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]}}));
+    c.settle();
+    key
+}
+
+fn phase(c: &Cluster, key: &Key) -> Value {
+    c.value(key)["status"]["phase"].take()
+}
+
+/// Two nodes of 10 GiB.
+fn with_disks() -> Cluster {
+    let mut c = Cluster::new(1);
+    for node in ["n1", "n2"] {
+        c.edit(&Key::cluster(&kinds::NODE, node), |node| {
+            node["metadata"]["annotations"][disk::CAPACITY] = "10Gi".into()
+        });
+    }
+    c
+}
+
+/// The claim `data`, whose volume n1 has made for the pod `db`.
+fn with_local() -> (Cluster, Key, String) {
+    let mut c = with_disks();
+    let key = claim(&mut c, "data", "1Gi", json!({}));
+    pod(&mut c, "db", "n1");
+    let name = Deed::of_node(&c.view, "n1").next().unwrap().volume;
+    let Some(Chore::Make(deed, claim)) = chores::next(&c.view, "n1", &name, &Held::default()) else {
+        panic!("n1 makes it")
+    };
+    c.apply(Volume::made(&deed, &claim, &claim.class(&c.view).unwrap())).unwrap();
+    c.settle();
+    assert_eq!(phase(&c, &key), "Bound");
+    (c, key, name)
+}
+
+#[test]
+fn a_claim_gets_the_smallest_volume_that_will_do() {
+    for (name, size, more, gets) in [
+        ("data", "1Gi", json!({}), "small"),
+        ("data", "2Gi", json!({}), "large"),
+        ("data", "1Gi", json!({"accessModes": ["ReadWriteMany"]}), "shared"),
+        ("data", "1Gi", json!({"storageClassName": "fast"}), "fast"),
+        ("data", "1Gi", json!({"volumeMode": "Block"}), "raw"),
+        ("data", "1Gi", json!({"selector": {"matchLabels": {"name": "large"}}}), "large"),
+        ("data", "1Gi", json!({"volumeName": "large", "storageClassName": null}), "large"),
+        ("heir", "1Gi", json!({}), "kept"),
+    ] {
+        let mut c = Cluster::new(1);
+        volume(&mut c, "small", "1Gi", json!({}));
+        volume(&mut c, "large", "5Gi", json!({}));
+        volume(&mut c, "shared", "9Gi", json!({"accessModes": ["ReadWriteOnce", "ReadWriteMany"]}));
+        volume(&mut c, "fast", "2Gi", json!({"storageClassName": "fast"}));
+        volume(&mut c, "raw", "2Gi", json!({"volumeMode": "Block"}));
+        volume(&mut c, "kept", "2Gi", json!({"claimRef": {"namespace": "shop", "name": "heir"}}));
+        let key = claim(&mut c, name, size, over(json!({"storageClassName": ""}), more));
+        c.settle();
+        let (claim, volume) = (c.value(&key), c.value(&Key::cluster(&kinds::PERSISTENT_VOLUME, gets)));
+        assert_eq!(claim["spec"]["volumeName"], gets);
+        assert_eq!(claim["status"]["capacity"], volume["spec"]["capacity"]);
+        assert_eq!([&claim["status"]["phase"], &volume["status"]["phase"]], ["Bound"; 2]);
+    }
+}
+
+#[test]
+fn of_claims_that_race_on_a_lagging_view_each_volume_gets_one() {
+    for seed in 0..10 {
+        let mut c = Cluster::new(seed);
+        c.lags = true;
+        let claims = ["a", "b", "c", "d"].map(|name| claim(&mut c, name, "1Gi", json!({"storageClassName": ""})));
+        for name in ["one", "two"] {
+            volume(&mut c, name, "1Gi", json!({}));
+        }
+        c.settle();
+        let mut bound = Vec::from_iter(
+            claims.iter().filter_map(|key| c.value(key)["spec"]["volumeName"].as_str().map(String::from)),
+        );
+        bound.sort();
+        assert_eq!(bound, ["one", "two"]);
+    }
+}
+
+#[test]
+fn a_claim_that_waits_says_why() {
+    for (size, more, reason, words) in [
+        ("1Gi", json!({}), "WaitForFirstConsumer", "waiting for first consumer to be created before binding"),
+        ("1Ti", json!({}), "ProvisioningFailed", "it asks for 1Ti, and the most that it can have is 10Gi, on node n2"),
+        (
+            "1Gi",
+            json!({"storageClassName": "no"}),
+            "ProvisioningFailed",
+            "storageclass.storage.k8s.io \"no\" not found",
+        ),
+        ("2Gi", json!({"storageClassName": ""}), "FailedBinding", "and no storage class is set"),
+        ("2Gi", json!({"volumeName": "small"}), "VolumeMismatch", "\"small\": requested PV is too small"),
+        ("1Gi", json!({"volumeMode": "Block"}), "ProvisioningFailed", "volumeMode Block is not supported"),
+    ] {
+        let mut c = with_disks();
+        volume(&mut c, "small", "1Gi", json!({}));
+        claim(&mut c, "data", size, more);
+        c.settle();
+        assert!(c.messages(reason).last().is_some_and(|said| said.ends_with(words)), "{:?}", c.notes);
+    }
+}
+
+#[test]
+fn what_is_in_use_stays_and_a_retained_volume_is_had_again_by_hand() {
+    let mut c = Cluster::new(1);
+    let (volume, key) =
+        (volume(&mut c, "one", "1Gi", json!({})), claim(&mut c, "data", "1Gi", json!({"storageClassName": ""})));
+    let pod = pod(&mut c, "db", "n1");
+    c.delete(&key, Background);
+    c.settle();
+    assert_eq!(phase(&c, &key), "Bound");
+    c.delete(&pod, Background);
+    c.settle();
+    claim(&mut c, "data", "1Gi", json!({"storageClassName": ""}));
+    c.settle();
+    assert_eq!(phase(&c, &volume), "Released");
+    c.edit(&volume, |volume| volume["spec"]["claimRef"] = Value::Null);
+    c.settle();
+    c.delete(&volume, Background);
+    c.settle();
+    assert_eq!([phase(&c, &key), phase(&c, &volume)], ["Bound"; 2]);
+    c.delete(&key, Background);
+    c.settle();
+    assert!(!c.exists(&volume) && Deed::count(&c.view) == 0);
+}
+
+#[test]
+fn a_claim_that_has_not_come_here_is_not_taken_for_deleted() {
+    let (c, key, name) = with_local();
+    let (mut view, uid) = (c.view.clone(), c.view.get(&key).unwrap().uid);
+    view.show(&key, None, view.revision().next());
+    let volume = Volume::named(&view, &name).unwrap();
+    assert!(!volume.is_doomed(&view));
+    view.set_gone(uid, true);
+    assert!(!volume.is_doomed(&view), "an older one has its name");
+    view.set_gone(uid, false);
+    assert!(volume.is_doomed(&view));
+}
+
+#[test]
+fn a_local_volume_grows_within_its_disk_and_gets_its_deed_back() {
+    let (mut c, key, name) = with_local();
+    for size in ["4Gi", "11Gi"] {
+        c.edit(&key, |claim| claim["spec"]["resources"]["requests"]["storage"] = size.into());
+        c.settle();
+        assert_eq!(c.value(&key)["status"]["capacity"]["storage"], "4Gi");
+    }
+    assert_eq!(c.messages("VolumeResizeFailed")[0], "node n1 has room for 10Gi, not for 11Gi");
+    let read = |c: &Cluster| Deed { entry: None, ..Deed::of(&c.view, &name).unwrap() };
+    let before = read(&c);
+    c.delete(&Deed::key(&name), Background);
+    c.settle();
+    assert_eq!(read(&c), before);
+}
+
+#[test]
+fn a_copy_is_promoted_only_when_its_time_has_come_and_no_old_word_counts() {
+    let (mut c, key, name) = with_local();
+    let wishes = json!({"skein.dev/copies": "1", "skein.dev/when-lost": "promote-after=10s", PROMOTE: "true"});
+    c.edit(&key, |claim| json_patch::merge(&mut claim["metadata"]["annotations"], &wishes));
+    c.apply(copies::copied(&Claim::named(&c.view, "shop", "data").unwrap(), "n2", c.now.wall, "").unwrap()).unwrap();
+    c.settle();
+    let lost = json!([{"key": UNREACHABLE, "effect": "NoExecute", "timeAdded": c.now.wall.to_string()}]);
+    c.edit(&Key::cluster(&kinds::NODE, "n1"), |node| node["spec"]["taints"] = lost);
+    c.wait(9);
+    assert_eq!(Deed::of(&c.view, &name).unwrap().to, None);
+    assert!(c.messages("VolumeUnavailable")[0].contains("Node n2 has a copy of 2025-11-23T12:13:20Z"));
+    c.wait(1);
+    let deed = Deed::of(&c.view, &name).unwrap();
+    assert_eq!((deed.to.as_deref(), deed.forced, c.pod_names().len()), (Some("n2"), true, 1));
+    c.apply(deed.take("n2")).unwrap();
+    c.settle();
+    assert!(c.pod_names().is_empty());
+}
+
+#[test]
+fn claims_of_a_stateful_set_go_as_its_policy_says() {
+    for (scaled, deleted, left) in [
+        ("Retain", "Retain", [2, 2]),
+        ("Delete", "Retain", [1, 1]),
+        ("Retain", "Delete", [2, 0]),
+        ("Delete", "Delete", [1, 0]),
+    ] {
+        let mut c = Cluster::new(2);
+        c.lags = true;
+        let key = c.create(over(
+            stateful_set("my-db", 2),
+            json!({"spec": {
+            "volumeClaimTemplates": [{"metadata": {"name": "my-data"}, "spec": asking("1Gi")}],
+            "persistentVolumeClaimRetentionPolicy": {"whenScaled": scaled, "whenDeleted": deleted}}}),
+        ));
+        c.settle();
+        c.edit(&key, |set| set["spec"]["replicas"] = 1.into());
+        c.settle();
+        let then = c.entries(&kinds::PERSISTENT_VOLUME_CLAIM);
+        assert_eq!((&*then[0].key.name, &*then[0].labels["app"]), ("my-data-my-db-0", "my-db"));
+        c.delete(&key, Background);
+        c.settle();
+        assert_eq!([then.len(), c.entries(&kinds::PERSISTENT_VOLUME_CLAIM).len()], left, "{scaled} {deleted}");
+    }
+}
+
+#[test]
+fn a_volume_for_one_node_is_attached_to_one_after_the_other() {
+    let mut c = Cluster::new(1);
+    volume(&mut c, "one", "1Gi", json!({"csi": {"driver": "disks", "volumeHandle": "h"}}));
+    claim(&mut c, "data", "1Gi", json!({"volumeName": "one"}));
+    let nodes =
+        |c: &Cluster| Vec::from_iter(c.view.list(&kinds::VOLUME_ATTACHMENT, None).filter_map(|a| a.node.clone()));
+    let first = pod(&mut c, "b", "n1");
+    pod(&mut c, "a", "n2");
+    assert_eq!(nodes(&c), ["n1"]);
+    assert!(c.messages("FailedAttachVolume")[0].starts_with("Multi-Attach error for volume \"one\""));
+    c.delete(&first, Background);
+    c.settle();
+    assert_eq!(nodes(&c), ["n2"]);
+}

@@ -1,0 +1,157 @@
+//! Finds a volume for a claim, has one made, or says why not. The deed comes first; the volume names its claim only after that.
+
+use crate::object::NoteType::{Normal, Warning};
+use crate::object::Quantity;
+use crate::storage::class::Class;
+use crate::storage::disk::{self, Disk};
+use crate::storage::{self, Claim, Deed, MOST_DEEDS, Sort, Volume, text};
+use crate::store::Snapshot;
+
+use super::super::{Plan, edit};
+use super::claim::{CHOSEN, COMPLETED};
+use super::{doing, telling};
+
+const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
+const PROVISIONERS: [&str; 2] =
+    ["volume.kubernetes.io/storage-provisioner", "volume.beta.kubernetes.io/storage-provisioner"];
+
+/// Takes the next step for a claim that has no volume.
+pub fn next(view: &Snapshot, claim: &Claim) -> Plan {
+    if let Some(name) = claim.volume_name() {
+        return named(view, claim, name);
+    }
+    if let Some(deed) = Deed::of_claim(view, claim.entry.uid) {
+        let volume = Volume::named(view, &deed.volume).filter(|volume| volume.is_for(claim));
+        return volume.map(|volume| bind(view, claim, &volume)).unwrap_or_default();
+    }
+    let class = claim.class(view);
+    let node = claim.users(view).find(|(pod, _)| !pod.terminating).map(|(_, node)| node);
+    let node = node.or(edit::annotation(&claim.object, SELECTED_NODE)).and_then(|node| Disk::of(view, node));
+    let waits = node.is_none() && class.as_ref().is_some_and(Class::waits);
+    let will_do = |v: &Volume| v.is_reserved() || !waits && node.as_ref().is_none_or(|disk| v.reaches(&disk.node));
+    if let Some(volume) = claim.candidates(view).into_iter().find(will_do) {
+        return bind(view, claim, &volume);
+    }
+    let name = claim.class_name();
+    let Some(class) = class else {
+        if name.is_empty() {
+            let message = "no persistent volumes available for this claim and no storage class is set";
+            return telling(&claim.entry, Normal, "FailedBinding", message);
+        }
+        return telling(
+            &claim.entry,
+            Warning,
+            "ProvisioningFailed",
+            format!("storageclass.storage.k8s.io {name:?} not found"),
+        );
+    };
+    let planned = match class.makes() {
+        None | Some(Sort::Foreign) if waits => Ok(waiting(claim)),
+        None => Err("it makes no volumes, and none of its volumes will do".into()),
+        Some(Sort::Foreign) => Ok(ask_driver(claim, &class, node.as_ref())),
+        Some(sort) => choose_home(view, claim, &class, sort, node).map(|home| match home.filter(|_| !waits) {
+            Some(home) => decide(view, claim, &Deed::new(&format!("pvc-{}", claim.entry.uid), sort, None, &home)),
+            None => waiting(claim),
+        }),
+    };
+    planned.unwrap_or_else(|why| {
+        let message = format!("failed to provision volume with StorageClass {name:?}: {why}");
+        telling(&claim.entry, Warning, "ProvisioningFailed", message)
+    })
+}
+
+fn waiting(claim: &Claim) -> Plan {
+    telling(&claim.entry, Normal, "WaitForFirstConsumer", "waiting for first consumer to be created before binding")
+}
+
+/// Binds a claim to the volume that it names.
+fn named(view: &Snapshot, claim: &Claim, name: &str) -> Plan {
+    let is_taken = Deed::of(view, name).and_then(|deed| deed.claim).is_some_and(|uid| uid != claim.entry.uid);
+    let (reason, message) = match Volume::named(view, name) {
+        Some(volume) if volume.is_for(claim) && !is_taken => match claim.mismatch(&volume) {
+            None => return bind(view, claim, &volume),
+            Some(why) => ("VolumeMismatch", format!("Cannot bind to requested volume {name:?}: {why}")),
+        },
+        _ if edit::annotation(&claim.object, COMPLETED).is_some() => return lost(claim),
+        Some(_) => ("FailedBinding", format!("volume {name:?} already bound to a different claim.")),
+        None => ("FailedBinding", format!("persistentvolume {name:?} not found")),
+    };
+    telling(&claim.entry, Warning, reason, message)
+}
+
+fn lost(claim: &Claim) -> Plan {
+    let mut status = claim.object["status"].clone();
+    if std::mem::replace(&mut status["phase"], "Lost".into()) == "Lost" {
+        let message = "Bound claim has lost its PersistentVolume. Data on the volume is lost!";
+        return telling(&claim.entry, Warning, "ClaimLost", message);
+    }
+    doing([storage::report(&claim.entry, status)])
+}
+
+fn bind(view: &Snapshot, claim: &Claim, volume: &Volume) -> Plan {
+    match Deed::of(view, volume.name()) {
+        Some(deed) if deed.claim == Some(claim.entry.uid) => {
+            let mut object = volume.object.clone();
+            object["spec"]["claimRef"] = claim.reference();
+            if !volume.is_reserved() {
+                edit::annotate(&mut object, CHOSEN, "yes");
+            }
+            doing([edit::update(&volume.entry, object)])
+        }
+        Some(deed) => decide(view, claim, &deed),
+        None if volume.sort() == Sort::Foreign => {
+            decide(view, claim, &Deed::new(volume.name(), Sort::Foreign, None, ""))
+        }
+        // It is about to get one that names its home.
+        None => Plan::default(),
+    }
+}
+
+/// Has a deed name the claim.
+fn decide(view: &Snapshot, claim: &Claim, deed: &Deed) -> Plan {
+    if deed.entry.is_none() && Deed::count(view) >= MOST_DEEDS {
+        let message = format!("a cluster binds at most {MOST_DEEDS} volumes, beside those that CSI drivers make");
+        return telling(&claim.entry, Warning, "FailedBinding", message);
+    }
+    doing([Deed { claim: Some(claim.entry.uid), ..deed.clone() }.write()])
+}
+
+/// Chooses the node that makes the folder: that of what it is filled with, that of its pod, or the one with most room. `None`: only a pod
+/// can say.
+fn choose_home(
+    view: &Snapshot,
+    claim: &Claim,
+    class: &Class,
+    sort: Sort,
+    node: Option<Disk>,
+) -> Result<Option<String>, String> {
+    let disks: Vec<Disk> = match (claim.source(view, sort)?, node) {
+        (Some(source), _) => Vec::from_iter(Disk::of(view, &source.home)),
+        (None, Some(node)) => vec![node],
+        (None, None) => Disk::open(view).filter(|disk| class.allows(&disk.entry.labels)).collect(),
+    };
+    match disks.iter().map(|disk| (disk::free(view, &disk.node).max(0), disk.name())).max() {
+        Some((free, node)) if sort == Sort::Local && free < claim.size() => {
+            let [asked, free] = [claim.size(), free].map(Quantity::binary);
+            Err(format!("it asks for {asked}, and the most that it can have is {free}, on node {node}"))
+        }
+        best => Ok(best.map(|(_, node)| node.to_owned())),
+    }
+}
+
+/// Says in the claim who is to make its volume, and for which node: that is what upstream's external-provisioner waits for.
+fn ask_driver(claim: &Claim, class: &Class, node: Option<&Disk>) -> Plan {
+    let (mut object, driver) = (claim.object.clone(), text(&class.0["provisioner"]));
+    let selected = node.filter(|_| class.waits()).map(|node| (SELECTED_NODE, node.name()));
+    for (name, value) in PROVISIONERS.map(|name| (name, driver)).into_iter().chain(selected) {
+        edit::annotate(&mut object, name, value);
+    }
+    if object != claim.object {
+        return doing([edit::update(&claim.entry, object)]);
+    }
+    let message = format!(
+        "Waiting for a volume to be created either by the external provisioner '{driver}' or manually by the system \
+         administrator. If volume creation is delayed, please verify that the provisioner is running and correctly registered."
+    );
+    telling(&claim.entry, Normal, "ExternalProvisioning", message)
+}

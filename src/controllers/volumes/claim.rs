@@ -1,0 +1,84 @@
+//! Looks after a claim: keeps it while it is used, has it bound (`bind`), tells what it has, and lets it grow.
+
+use crate::object::NoteType::{Normal, Warning};
+use crate::object::{Key, Quantity, kinds};
+use crate::storage::disk::{self, Disk};
+use crate::storage::{self, CLAIM_PROTECTION, Claim, Deed, Sort, Volume};
+use crate::store::{Entry, Snapshot};
+use crate::time::Now;
+
+use super::super::{Plan, edit};
+use super::{bind, doing, telling};
+
+/// The annotation of a claim that is bound, or was.
+pub(super) const COMPLETED: &str = "pv.kubernetes.io/bind-completed";
+/// The annotation of a claim or volume whose partner no user has chosen.
+pub(super) const CHOSEN: &str = "pv.kubernetes.io/bound-by-controller";
+
+/// Takes the next step for the claim at `key`.
+pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {
+    let Some(claim) = Claim::named(view, &key.namespace, &key.name) else { return Plan::default() };
+    let (mut object, volume) = (claim.object.clone(), claim.volume(view));
+    if let Some(volume) = &volume {
+        if claim.volume_name().is_none() {
+            object["spec"]["volumeName"] = volume.name().into();
+            edit::annotate(&mut object, CHOSEN, "yes");
+        }
+        edit::annotate(&mut object, COMPLETED, "yes");
+    }
+    if !claim.entry.terminating {
+        storage::admit(view, key.kind, &mut object);
+    } else if edit::has_finalizer(&object, CLAIM_PROTECTION)
+        && !view.tied(&kinds::POD, Some(&key.namespace), &key.name).any(|pod| keeps(pod))
+    {
+        edit::unfinalize(&mut object, CLAIM_PROTECTION);
+    }
+    match volume {
+        _ if object != claim.object => doing([edit::update(&claim.entry, object)]),
+        Some(volume) => bound(view, &claim, &volume),
+        None if claim.entry.terminating => Plan::default(),
+        None => bind::next(view, &claim),
+    }
+}
+
+/// Tells whether a pod keeps its claims. One that only finalizers hold does not: it may be waiting for them to go.
+fn keeps(pod: &Entry) -> bool {
+    pod.node.is_some() && !(pod.terminating && pod.value()["metadata"]["deletionGracePeriodSeconds"] == 0)
+}
+
+fn bound(view: &Snapshot, claim: &Claim, volume: &Volume) -> Plan {
+    let (mut status, spec) = (claim.object["status"].clone(), &volume.object["spec"]);
+    let is_ours = volume.sort() != Sort::Foreign;
+    // A driver's volume is larger before its file system is, and the driver tells when that is.
+    if is_ours || status["phase"] != "Bound" {
+        status["capacity"] = spec["capacity"].clone();
+    }
+    (status["phase"], status["accessModes"]) = ("Bound".into(), spec["accessModes"].clone());
+    if status != claim.object["status"] {
+        return doing([storage::report(&claim.entry, status)]);
+    }
+    if is_ours && claim.size() > volume.size() { grow(view, claim, volume) } else { Plan::default() }
+}
+
+fn grow(view: &Snapshot, claim: &Claim, volume: &Volume) -> Plan {
+    let asked = &claim.object["spec"]["resources"]["requests"]["storage"];
+    if volume.sort() == Sort::Local {
+        let Some(home) = Deed::of(view, volume.name()).and_then(|deed| Disk::of(view, &deed.home)) else {
+            return Plan::default();
+        };
+        let most = disk::free(view, &home.node).max(0).saturating_add(volume.size());
+        if claim.size() > most {
+            let message = format!(
+                "node {} has room for {}, not for {}",
+                home.name(),
+                Quantity::binary(most),
+                storage::text(asked)
+            );
+            return telling(&claim.entry, Warning, "VolumeResizeFailed", message);
+        }
+    }
+    let mut object = volume.object.clone();
+    object["spec"]["capacity"]["storage"] = asked.clone();
+    let told = telling(&claim.entry, Normal, "VolumeResizeSuccessful", "Resize volume succeeded");
+    Plan { changes: vec![edit::update(&volume.entry, object)], ..told }
+}

@@ -1,0 +1,31 @@
+//! Claims and volumes: binding, protection, moves, attachments. What they mean, and what nodes do for them, says `storage`.
+
+pub mod built_in;
+pub mod claim;
+pub mod ephemeral;
+pub mod volume;
+pub mod wakes;
+
+mod attach;
+mod bind;
+mod home;
+
+use std::time::Duration;
+
+use crate::object::NoteType;
+use crate::store::{Change, Entry};
+
+use super::{Plan, note};
+
+/// Who says what these controllers have to say.
+const COMPONENT: &str = "persistentvolume-controller";
+/// How often what waits is told why, since Events do not last.
+const REMINDER: Duration = Duration::from_secs(300);
+
+fn doing(changes: impl IntoIterator<Item = Change>) -> Plan {
+    Plan { changes: changes.into_iter().collect(), ..Plan::default() }
+}
+
+fn telling(about: &Entry, kind: NoteType, reason: &'static str, message: impl Into<String>) -> Plan {
+    Plan { notes: vec![note(about, kind, COMPONENT, reason, message.into())], again: Some(REMINDER), ..Plan::default() }
+}

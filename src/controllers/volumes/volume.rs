@@ -1,0 +1,98 @@
+//! Looks after a volume and its deed: keeps both in step with the claim, tells its phase, and lets it go. Either may be there without the
+//! other.
+
+use crate::object::Key;
+use crate::storage::disk::Disk;
+use crate::storage::{self, Claim, Deed, Sort, VOLUME_PROTECTION, Volume, text};
+use crate::store::{Change, Snapshot};
+use crate::time::{Now, Wall};
+
+use super::super::{Plan, edit};
+use super::{attach, doing, home};
+
+/// Takes the next step for the volume at `key`, or for the deed there.
+pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
+    if Deed::is_at(key) {
+        let alone = view.get(key).and_then(Deed::read).filter(|deed| Volume::named(view, &deed.volume).is_none());
+        return doing(alone.and_then(|deed| end_alone(view, &deed)));
+    }
+    let deed = Deed::of(view, &key.name);
+    let Some(volume) = Volume::named(view, &key.name) else {
+        return doing(deed.and_then(|deed| end_alone(view, &deed)));
+    };
+    let claim = volume.claim().and_then(|uid| Claim::with(view, uid));
+    let change = mend_deed(view, &volume, deed.as_ref(), claim.as_ref())
+        .or_else(|| tell_phase(view, &volume, claim.as_ref(), now.wall))
+        .or_else(|| mend_object(view, &volume, deed.as_ref()));
+    match (change, deed, claim) {
+        (Some(change), ..) => doing([change]),
+        (None, Some(deed), Some(claim)) if deed.sort == Sort::Local => home::next(view, &deed, &claim, now.wall),
+        (None, _, claim) => attach::next(view, &volume, claim.as_ref()),
+    }
+}
+
+/// Ends the deed of a volume that is no more, or will never be.
+fn end_alone(view: &Snapshot, deed: &Deed) -> Option<Change> {
+    let is_homeless = deed.sort != Sort::Foreign && Disk::of(view, &deed.home).is_none();
+    deed.end().filter(|_| deed.claim.is_none() || is_left(view, deed) || is_homeless)
+}
+
+/// Tells whether the claim that a deed names is gone, or has chosen another volume.
+fn is_left(view: &Snapshot, deed: &Deed) -> bool {
+    let has_another = |claim: Claim| claim.volume_name().is_some_and(|name| name != deed.volume);
+    deed.claim.is_some_and(|uid| view.is_gone(uid) || Claim::with(view, uid).is_some_and(has_another))
+}
+
+fn mend_deed(view: &Snapshot, volume: &Volume, deed: Option<&Deed>, claim: Option<&Claim>) -> Option<Change> {
+    let own = claim.filter(|claim| claim.volume_name().is_none_or(|name| name == volume.name())).map(|c| c.entry.uid);
+    let Some(deed) = deed else {
+        let deed = match volume.sort() {
+            Sort::Local => volume.shown_deed()?,
+            Sort::Nfs => Deed::new(volume.name(), Sort::Nfs, None, Disk::open(view).next()?.name()),
+            Sort::Foreign => return None,
+        };
+        return Some(Deed { claim: own, ..deed }.write());
+    };
+    let is_given_away = deed.claim.and_then(|uid| Claim::with(view, uid)).is_some_and(|claim| !volume.is_for(&claim));
+    let is_free = deed.claim.is_none() || is_left(view, deed) || is_given_away;
+    match deed.sort {
+        Sort::Foreign if is_free => deed.end(),
+        Sort::Nfs if Disk::of(view, &deed.home).is_none() => deed.end(),
+        _ => {
+            (is_free && deed.claim != own).then(|| Deed { claim: own, to: None, forced: false, ..deed.clone() }.write())
+        }
+    }
+}
+
+fn tell_phase(view: &Snapshot, volume: &Volume, claim: Option<&Claim>, now: Wall) -> Option<Change> {
+    let (phase, message) = match claim {
+        None if text(&volume.object["spec"]["claimRef"]["uid"]).is_empty() => ("Available", None),
+        None if !volume.is_released(view) => return None,
+        None if volume.policy() == "Recycle" => ("Failed", Some("the reclaim policy Recycle is not supported")),
+        None if volume.policy() == "Delete" && volume.made_as().is_none() => {
+            ("Failed", Some("no provisioner has made this volume, so none deletes it"))
+        }
+        Some(claim) if claim.volume_name().is_none_or(|name| name == volume.name()) => ("Bound", None),
+        _ => ("Released", None),
+    };
+    let mut status = serde_json::json!({"phase": phase, "lastPhaseTransitionTime": now.to_string()});
+    if let Some(message) = message {
+        status["message"] = message.into();
+    }
+    (volume.entry.phase.as_deref() != Some(phase)).then(|| storage::report(&volume.entry, status))
+}
+
+fn mend_object(view: &Snapshot, volume: &Volume, deed: Option<&Deed>) -> Option<Change> {
+    let mut object = volume.object.clone();
+    if let Some(deed) = deed.filter(|deed| deed.sort == Sort::Local) {
+        Volume::show(&mut object, deed);
+    }
+    let is_bound = volume.entry.phase.as_deref() == Some("Bound") || deed.is_some_and(|deed| deed.claim.is_some());
+    let awaits_home = volume.is_doomed(view) && deed.is_some_and(|deed| Disk::of(view, &deed.home).is_some());
+    if !volume.entry.terminating {
+        storage::admit(view, volume.entry.key.kind, &mut object);
+    } else if !is_bound && !awaits_home && edit::has_finalizer(&object, VOLUME_PROTECTION) {
+        edit::unfinalize(&mut object, VOLUME_PROTECTION);
+    }
+    (object != volume.object).then(|| edit::update(&volume.entry, object))
+}

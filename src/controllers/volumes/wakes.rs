@@ -1,0 +1,87 @@
+//! Which claims and volumes a change concerns.
+
+use std::sync::Arc;
+
+use crate::object::kinds::{CSI_DRIVER, NODE, PERSISTENT_VOLUME, PERSISTENT_VOLUME_CLAIM, POD, STORAGE_CLASS};
+use crate::object::{Key, kinds};
+use crate::storage::disk::{self, Disk};
+use crate::storage::{Deed, snapshots, text};
+use crate::store::{Entry, Snapshot, WatchEvent};
+
+/// Names the claims.
+pub fn claims(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
+    let claim = |namespace: &str, name: &str| Key::new(&PERSISTENT_VOLUME_CLAIM, namespace, name);
+    let naming =
+        |volume: &str| Vec::from_iter(view.tied(&PERSISTENT_VOLUME_CLAIM, None, volume).map(|c| c.key.clone()));
+    let (kind, mut keys) = (event.key().kind, Vec::new());
+    let mut offers = *kind == STORAGE_CLASS || kind.group == snapshots::GROUP || is_other_disk(event, view);
+    for entry in sides(event) {
+        if *kind == POD {
+            keys.extend(entry.ties.iter().map(|name| claim(&entry.key.namespace, name)));
+        } else if *kind == PERSISTENT_VOLUME {
+            let named = &entry.value()["spec"]["claimRef"];
+            keys.push(claim(text(&named["namespace"]), text(&named["name"])));
+            keys.extend(naming(&entry.key.name));
+            // It may be had, or be what another is to be filled with.
+            offers |= named.is_null() || event.old.is_none();
+        } else if let Some(deed) = Deed::read(entry) {
+            keys.extend(deed.claim.and_then(|uid| view.by_uid(uid)).map(|claim| claim.key.clone()));
+            keys.extend(naming(&deed.volume));
+            offers |= deed.claim.is_none() || event.new.is_none();
+        }
+    }
+    if offers {
+        keys.extend(naming(""));
+    }
+    keys
+}
+
+/// Tells whether an object is a volume or a deed.
+pub fn is_volume(entry: &Entry) -> bool {
+    *entry.key.kind == PERSISTENT_VOLUME || Deed::is_at(&entry.key)
+}
+
+/// Names the volumes.
+pub fn volumes(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
+    let (kind, mut names) = (event.key().kind, Vec::new());
+    for entry in sides(event) {
+        let Key { namespace, name, .. } = &entry.key;
+        if *kind == POD {
+            let claims =
+                entry.ties.iter().filter_map(|name| view.get(&Key::new(&PERSISTENT_VOLUME_CLAIM, namespace, name)));
+            names.extend(claims.flat_map(|claim| claim.ties.iter().cloned()));
+        } else if *kind == PERSISTENT_VOLUME_CLAIM {
+            names.extend(entry.ties.iter().cloned().chain(Deed::of_claim(view, entry.uid).map(|deed| deed.volume)));
+            if event.new.is_none() || event.old.as_ref().is_none_or(|old| old.ties != entry.ties) {
+                names.extend(view.tied(&PERSISTENT_VOLUME, None, name).map(|volume| volume.key.name.clone()));
+            }
+        } else if *kind == kinds::VOLUME_ATTACHMENT {
+            names.extend(entry.ties.iter().cloned());
+        } else if *kind == PERSISTENT_VOLUME {
+            names.push(name.clone());
+        } else {
+            names.extend(Deed::read(entry).map(|deed| deed.volume));
+        }
+    }
+    // Any volume may have a copy or a pod on that node.
+    if *kind == CSI_DRIVER || *kind == STORAGE_CLASS || is_other_disk(event, view) {
+        names.extend(view.list(&PERSISTENT_VOLUME, None).map(|volume| volume.key.name.clone()));
+        names.extend(Deed::of_node(view, &event.key().name).map(|deed| deed.volume));
+    }
+    names.into_iter().filter(|name| !name.is_empty()).map(|name| Key::cluster(&PERSISTENT_VOLUME, name)).collect()
+}
+
+fn sides(event: &WatchEvent) -> impl Iterator<Item = &Arc<Entry>> {
+    event.old.iter().chain(&event.new)
+}
+
+/// Tells whether a node has come, gone or changed in what matters for volumes, in a cluster that has any.
+fn is_other_disk(event: &WatchEvent, view: &Snapshot) -> bool {
+    let state = |side: &Option<Arc<Entry>>| {
+        let Disk { node, .. } = Disk::read(side.as_ref()?)?;
+        Some((disk::capacity(&node), node.spec, node.metadata.labels))
+    };
+    *event.key().kind == NODE
+        && view.list(&PERSISTENT_VOLUME_CLAIM, None).chain(view.list(&PERSISTENT_VOLUME, None)).next().is_some()
+        && state(&event.old) != state(&event.new)
+}

@@ -1,0 +1,252 @@
+//! The volumes of a pod that are not its own: claims, NFS shares, what CSI drivers have. They are found once, for its sandbox.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::{Pod, Volume as PodVolume};
+use serde_json::{Value, json};
+
+use crate::storage::disk::Disk;
+use crate::storage::{Claim, Deed, Sort, Volume, drivers, items, text};
+use crate::store::Snapshot;
+
+use super::action::{VolumeSource, VolumeSpec};
+use super::env::secret;
+use super::volumes::fs_group;
+
+/// Texts by name.
+pub type Texts = BTreeMap<String, String>;
+
+/// Where data is that outlives a pod.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Lasting {
+    /// A volume of which this node is the home.
+    Local {
+        /// Its name.
+        volume: String,
+        /// As its deed says.
+        tenure: u32,
+    },
+    /// A folder that the machine's owner has made.
+    Folder(String),
+    /// A folder of an NFS server.
+    Nfs(Share),
+    /// What a CSI driver mounts.
+    Csi(Box<Csi>),
+}
+
+/// A folder of an NFS server.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Share {
+    /// The server's name or address.
+    pub server: String,
+    /// The folder.
+    pub path: String,
+    /// Options of the mount.
+    pub options: Vec<String>,
+}
+
+impl Share {
+    /// Reads `server`, `path` and `readOnly`, and a list of options.
+    pub fn of(nfs: &Value, options: &Value) -> Self {
+        let options = items(options).map(text).chain((nfs["readOnly"] == true).then_some("ro"));
+        Self {
+            server: text(&nfs["server"]).into(),
+            path: text(&nfs["path"]).into(),
+            options: options.map(Into::into).collect(),
+        }
+    }
+}
+
+/// What a CSI driver is told of a volume.
+#[derive(Clone, Default, PartialEq)]
+pub struct Csi {
+    /// The driver's name.
+    pub driver: String,
+    /// Its name for the volume.
+    pub handle: String,
+    /// Whether it is written into the pod, and so is not staged.
+    pub inline: bool,
+    /// The first of its access modes.
+    pub mode: String,
+    /// Its file system.
+    pub fs_type: String,
+    /// Options of the mount.
+    pub options: Vec<String>,
+    /// Whether nothing may be written.
+    pub read_only: bool,
+    /// Its attributes, and what the driver wants to know of the pod.
+    pub context: Texts,
+    /// What attaching it has answered.
+    pub attached: Texts,
+    /// The Secret for staging it.
+    pub stage_secret: Texts,
+    /// The Secret for publishing it.
+    pub publish_secret: Texts,
+}
+
+/// Steps are logged.
+impl std::fmt::Debug for Csi {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Csi").field("driver", &self.driver).field("handle", &self.handle).finish_non_exhaustive()
+    }
+}
+
+/// Tells whether a volume is one of these.
+pub(super) fn is_lasting(volume: &PodVolume) -> bool {
+    volume.persistent_volume_claim.is_some()
+        || volume.ephemeral.is_some()
+        || volume.nfs.is_some()
+        || volume.csi.is_some()
+}
+
+/// Tells whether a pod asks for a claim only to read it.
+pub(super) fn is_read_only(volume: &PodVolume) -> bool {
+    volume.persistent_volume_claim.as_ref().is_some_and(|claim| claim.read_only == Some(true))
+}
+
+/// Finds all of a pod on `node`.
+///
+/// # Errors
+/// What it has to wait for, as the FailedMount event has it.
+pub fn find(view: &Snapshot, node: &str, pod: &Pod) -> Result<Vec<VolumeSpec>, String> {
+    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).filter(|volume| is_lasting(volume));
+    let found = volumes.map(|volume| {
+        let found = Finder { view, node, pod, volume }.find();
+        found.map_err(|why| format!("MountVolume.SetUp failed for volume {:?} : {why}", volume.name))
+    });
+    found.collect()
+}
+
+struct Finder<'a> {
+    view: &'a Snapshot,
+    node: &'a str,
+    pod: &'a Pod,
+    volume: &'a PodVolume,
+}
+
+impl Finder<'_> {
+    fn find(&self) -> Result<VolumeSpec, String> {
+        let Some(claim) = Claim::behind(self.view, self.pod, self.volume)? else {
+            return self.of_source(&json!(self.volume), None);
+        };
+        let key = &claim.entry.key;
+        let volume =
+            claim.volume(self.view).ok_or_else(|| format!("PVC {}/{} is not bound", key.namespace, key.name))?;
+        let mut others =
+            claim.users(self.view).filter(|(pod, _)| Some(&pod.key.name) != self.pod.metadata.name.as_ref());
+        if claim.has_mode("ReadWriteOncePod") && others.any(|(pod, _)| pod.phase.as_deref() == Some("Running")) {
+            return Err("volume uses the ReadWriteOncePod access mode and is already in use by another pod".into());
+        }
+        if volume.object["spec"]["volumeMode"] == "Block" {
+            return Err("volumeMode Block is not supported".into());
+        }
+        if volume.sort() == Sort::Local {
+            return self.local(volume.name());
+        }
+        if !Disk::of(self.view, self.node).is_some_and(|disk| volume.reaches(&disk.node)) {
+            return Err(format!("the node affinity of volume {} does not allow node {}", volume.name(), self.node));
+        }
+        self.of_source(&volume.object["spec"], Some(&volume))
+    }
+
+    fn local(&self, name: &str) -> Result<VolumeSpec, String> {
+        let deed = Deed::of(self.view, name).ok_or_else(|| format!("no leader has said yet where volume {name} is"))?;
+        match deed.to {
+            Some(to) => Err(format!("volume {name} is moving from node {} to node {to}", deed.home)),
+            None if deed.home != self.node => {
+                Err(format!("volume {name} is on node {}, and only pods there can have it", deed.home))
+            }
+            None => Ok(self.spec(Lasting::Local { volume: deed.volume, tenure: deed.tenure }, true)),
+        }
+    }
+
+    /// `spec`: of the volume, or what the pod says if there is none.
+    fn of_source(&self, spec: &Value, volume: Option<&Volume>) -> Result<VolumeSpec, String> {
+        if let Some(host) = spec.get("hostPath") {
+            let source = VolumeSource::Host { path: text(&host["path"]).into(), kind: text(&host["type"]).into() };
+            Ok(VolumeSpec { name: self.volume.name.clone(), source, group: None })
+        } else if let Some(local) = spec.get("local") {
+            Ok(self.spec(Lasting::Folder(text(&local["path"]).into()), true))
+        } else if let Some(nfs) = spec.get("nfs") {
+            Ok(self.spec(Lasting::Nfs(Share::of(nfs, &spec["mountOptions"])), false))
+        } else if spec["csi"].is_object() {
+            self.csi(spec, volume)
+        } else {
+            Err("of PersistentVolumes only the types hostPath, local, nfs and csi are supported".into())
+        }
+    }
+
+    /// `owned`: whether the pod's `fsGroup` is to own it.
+    fn spec(&self, place: Lasting, owned: bool) -> VolumeSpec {
+        let context = self.pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
+        let trusts_root =
+            context.and_then(|context| context.fs_group_change_policy.as_deref()) == Some("OnRootMismatch");
+        let group = fs_group(self.pod).filter(|_| owned && !is_read_only(self.volume));
+        VolumeSpec { name: self.volume.name.clone(), source: VolumeSource::Lasting { place, trusts_root }, group }
+    }
+
+    fn csi(&self, spec: &Value, volume: Option<&Volume>) -> Result<VolumeSpec, String> {
+        let (source, meta) = (&spec["csi"], &self.pod.metadata);
+        let name = text(&source["driver"]);
+        let driver = drivers::spec(self.view, name);
+        // Else whoever may make a pod could have any volume of the driver, by its attributes.
+        if volume.is_none() && !items(&driver["volumeLifecycleModes"]).any(|mode| mode == "Ephemeral") {
+            return Err(format!("volume mode \"Ephemeral\" not supported by driver {name}"));
+        }
+        let own_handle = || format!("csi-{}-{}", meta.uid.as_deref().unwrap_or_default(), self.volume.name);
+        let mut csi = Csi {
+            driver: name.into(),
+            handle: source["volumeHandle"].as_str().map_or_else(own_handle, Into::into),
+            inline: volume.is_none(),
+            mode: spec["accessModes"][0].as_str().unwrap_or("ReadWriteOnce").into(),
+            fs_type: text(&source["fsType"]).into(),
+            options: items(&spec["mountOptions"]).map(|option| text(option).into()).collect(),
+            read_only: source["readOnly"] == true || is_read_only(self.volume),
+            context: texts(&source["volumeAttributes"]),
+            attached: volume.map_or(Ok(Texts::new()), |volume| self.attached(volume))?,
+            stage_secret: self.secret(&source["nodeStageSecretRef"])?,
+            publish_secret: self.secret(&source["nodePublishSecretRef"])?,
+        };
+        if driver["podInfoOnMount"] == true {
+            let account = self.pod.spec.as_ref().and_then(|spec| spec.service_account_name.as_ref());
+            let info = json!({"pod.name": meta.name, "pod.namespace": meta.namespace, "pod.uid": meta.uid,
+                "serviceAccount.name": account, "ephemeral": csi.inline.to_string()});
+            csi.context
+                .extend(texts(&info).into_iter().map(|(name, value)| (format!("csi.storage.k8s.io/{name}"), value)));
+        }
+        let owned = !csi.read_only
+            && match text(&driver["fsGroupPolicy"]) {
+                "None" => false,
+                "File" => true,
+                _ => !csi.fs_type.is_empty() && csi.mode.starts_with("ReadWriteOnce"),
+            };
+        Ok(self.spec(Lasting::Csi(Box::new(csi)), owned))
+    }
+
+    fn attached(&self, volume: &Volume) -> Result<Texts, String> {
+        let Some(key) = drivers::attachment(self.view, volume, self.node) else { return Ok(Texts::new()) };
+        let entry = self.view.get(&key).filter(|entry| !entry.terminating);
+        let status = entry.map(|entry| entry.value()["status"].take()).unwrap_or_default();
+        if status["attached"] == true {
+            return Ok(texts(&status["attachmentMetadata"]));
+        }
+        let why = status["attachError"]["message"].as_str().unwrap_or("waiting for its driver");
+        Err(format!("volume {} is not attached to node {}: {why}", volume.name(), self.node))
+    }
+
+    fn secret(&self, reference: &Value) -> Result<Texts, String> {
+        let Some(name) = reference["name"].as_str() else { return Ok(Texts::new()) };
+        let namespace = reference["namespace"].as_str().or(self.pod.metadata.namespace.as_deref()).unwrap_or_default();
+        let found = secret(self.view, namespace, name).ok_or_else(|| format!("secret {name:?} not found"))?;
+        Ok(found
+            .data
+            .into_iter()
+            .flatten()
+            .map(|(name, value)| (name, String::from_utf8_lossy(&value.0).into()))
+            .collect())
+    }
+}
+
+fn texts(map: &Value) -> Texts {
+    map.as_object().into_iter().flatten().map(|(name, value)| (name.clone(), text(value).into())).collect()
+}

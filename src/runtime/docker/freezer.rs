@@ -1,0 +1,146 @@
+//! Holds the containers of a volume still while the last changes are read.
+//!
+//! Not by Docker's `pause`: if that meets a command that is just being started, as a probe's is, containerd's shim waits for the frozen
+//! `runc`, and the container can be neither thawed nor described any more.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use bollard::models::ContainerSummary;
+use futures_util::future::BoxFuture;
+use tokio::sync::oneshot;
+use tokio::time::{sleep, timeout};
+
+use crate::ids::Uid;
+use crate::kubelet::action::labels;
+use crate::runtime::{Frozen, Writers};
+
+use super::cgroup::Switch;
+use super::container::state_of;
+use super::error::Error;
+use super::sandbox::{is_sandbox, seems_to_run};
+use super::volumes::failed;
+use super::{Docker, Engine, body, worker};
+
+/// How long a pod stands still at most, whatever the disk does.
+const LONGEST: Duration = Duration::from_secs(5);
+/// How long Docker may take to start a command after it has said that it would.
+const COMMAND: Duration = Duration::from_millis(300);
+
+impl Writers for Docker {
+    fn run_on(&self, folder: PathBuf) -> BoxFuture<'_, Result<bool, String>> {
+        Box::pin(async { Ok(!self.engine.running_on(folder).await.map_err(|error| error.to_string())?.is_empty()) })
+    }
+
+    fn freeze(&self, folder: PathBuf) -> BoxFuture<'_, Result<Frozen, String>> {
+        let ((frozen_in, frozen), (release, released)) = (oneshot::channel(), oneshot::channel());
+        // Not cut off when the agent stops: it would leave the pod frozen.
+        let held = self.engine.tasks.spawn(hold(Arc::clone(&self.engine), folder, frozen_in, released));
+        let thaw: Frozen = Box::pin(async move {
+            drop(release);
+            held.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+        });
+        Box::pin(async move { if frozen.await.is_ok() { Ok(thaw) } else { Err(thaw.await.err().unwrap_or_default()) } })
+    }
+}
+
+async fn hold(
+    engine: Arc<Engine>,
+    folder: PathBuf,
+    frozen: oneshot::Sender<()>,
+    released: oneshot::Receiver<()>,
+) -> Result<Duration, Error> {
+    let _gate = engine.thawed.write().await;
+    let switches = engine.switches(folder).await?;
+    let (list, lines) =
+        (engine.frozen_list(), String::from_iter(switches.iter().map(|one| format!("{}\n", one.0.display()))));
+    fs::write(&list, lines).map_err(failed("write", &list))?;
+    engine.freezes.fetch_add(1, Ordering::Relaxed);
+    let began = Instant::now();
+    let held = timeout(LONGEST, engine.shutdown.run_until_cancelled(keep_frozen(&switches, frozen, released))).await;
+    thaw(&switches, &list);
+    match held {
+        Ok(Some(done)) => done.map(|()| if switches.is_empty() { Duration::ZERO } else { began.elapsed() }),
+        Ok(None) => Err(Error::Files("the agent stops".into())),
+        Err(_) => Err(Error::Files(format!(
+            "the files that are being written cannot be read within the {LONGEST:?} for which a pod is frozen at most; \
+             on XFS or Btrfs they need not be"
+        ))),
+    }
+}
+
+async fn keep_frozen(
+    switches: &[Switch],
+    frozen: oneshot::Sender<()>,
+    released: oneshot::Receiver<()>,
+) -> Result<(), Error> {
+    let are_frozen = || switches.iter().all(|switch| switch.is_frozen().unwrap_or(false));
+    while !are_frozen() {
+        // With the first version of cgroups it has to be said again to those who were busy.
+        switches.iter().try_for_each(|switch| switch.set(true).map_err(failed("freeze", &switch.0)))?;
+        sleep(Duration::from_millis(1)).await;
+    }
+    frozen.send(()).ok();
+    released.await.ok();
+    if are_frozen() { Ok(()) } else { Err(Error::Files("a container was thawed or has ended during the round".into())) }
+}
+
+fn thaw(switches: &[Switch], list: &Path) {
+    // One that has ended has no switch any more.
+    switches.iter().for_each(|switch| drop(switch.set(false)));
+    fs::remove_file(list).ok();
+}
+
+impl Engine {
+    /// Where it says what is frozen, for the next agent should this one die.
+    fn frozen_list(&self) -> PathBuf {
+        format!("/run/skein-frozen-{}", self.config.node).into()
+    }
+
+    async fn switches(&self, folder: PathBuf) -> Result<Vec<Switch>, Error> {
+        let mut switches = Vec::new();
+        for id in self.running_on(folder).await?.into_iter().filter(|c| !is_sandbox(c)).filter_map(|c| c.id) {
+            let state = state_of(&self.client()?.inspect(&id).await?);
+            // What somebody has paused stays so.
+            let Some(pid) = state.pid.filter(|pid| *pid > 0 && state.paused != Some(true)) else { continue };
+            let found =
+                fs::read_to_string(format!("/proc/{pid}/cgroup")).ok().and_then(|table| Switch::of(&table, &id));
+            switches.push(found.ok_or_else(|| Error::Files(format!("the cgroup of container {id} is not found")))?);
+        }
+        Ok(switches)
+    }
+
+    /// Lists the running containers and sandboxes of pods that have a link to a folder.
+    async fn running_on(&self, folder: PathBuf) -> Result<Vec<ContainerSummary>, Error> {
+        let inside = |folder: PathBuf| fs::read_dir(folder).into_iter().flatten().flatten();
+        let pods = inside(self.config.folder.join("pods")).filter_map(|pod| pod.file_name().to_str()?.parse().ok());
+        let has = |pod: &Uid| {
+            inside(self.folder(*pod).lasting()).any(|link| fs::read_link(link.path()).is_ok_and(|to| to == folder))
+        };
+        let mut running = Vec::new();
+        for pod in pods.filter(has).collect::<Vec<_>>() {
+            let labels = [body::node_label(&self.config.node), format!("{}={pod}", labels::POD_UID)];
+            running.extend(self.client()?.list(&labels).await?.into_iter().filter(seems_to_run));
+        }
+        Ok(running)
+    }
+
+    /// Thaws what an agent has left frozen when it died.
+    pub(super) async fn thaw_leftovers(&self) {
+        let (_gate, list) = (self.thawed.read().await, self.frozen_list());
+        let lines = fs::read_to_string(&list).unwrap_or_default();
+        thaw(&Vec::from_iter(lines.lines().map(|path| Switch(path.into()))), &list);
+    }
+
+    /// Waits until nothing is frozen, and keeps it so for a moment: Docker starts no command in a frozen container.
+    pub(super) async fn make_way_for_command(self: &Arc<Self>) {
+        let gate = Arc::clone(&self.thawed).read_owned().await;
+        worker::spawn(self, async move {
+            sleep(COMMAND).await;
+            drop(gate);
+        });
+    }
+}

@@ -1,0 +1,34 @@
+//! Has the volumes of a pod mounted that outlive it, before its sandbox is made, and unmounted when that has gone.
+
+use crate::beneath;
+use crate::kubelet::action::{PodRef, VolumeSource, VolumeSpec};
+
+use super::error::Error;
+use super::volumes::failed;
+use super::{Engine, blocking};
+
+impl Engine {
+    /// Errors are worded as the FailedMount event has them.
+    pub(super) async fn mount_lasting(&self, pod: &PodRef, volumes: &[VolumeSpec]) -> Result<(), String> {
+        for volume in volumes {
+            let mounted = self.mount_one(pod, volume).await;
+            mounted.map_err(|why| format!("MountVolume.SetUp failed for volume {:?} : {why}", volume.name))?;
+        }
+        Ok(())
+    }
+
+    async fn mount_one(&self, pod: &PodRef, volume: &VolumeSpec) -> Result<(), Error> {
+        let VolumeSource::Lasting { place: data, trusts_root } = volume.source.clone() else { return Ok(()) };
+        let mounts = self.lasting.get().ok_or_else(|| Error::Files("this node keeps no volumes".into()))?;
+        let folder = self.folder(pod.uid);
+        mounts.mount(pod.uid, &data, &folder.lasting_place(&volume.name)?).await.map_err(Error::Files)?;
+        let Some(group) = volume.group else { return Ok(()) };
+        let path = folder.volume(&volume.name)?;
+        blocking(move || beneath::give_to_group(&path, group, trusts_root).map_err(failed("give a group", &path))).await
+    }
+
+    pub(super) async fn unmount_lasting(&self, pod: &PodRef) -> Result<(), Error> {
+        let Some(mounts) = self.lasting.get() else { return Ok(()) };
+        mounts.unmount(&self.folder(pod.uid).lasting()).await.map_err(Error::Files)
+    }
+}

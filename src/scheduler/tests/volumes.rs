@@ -1,0 +1,62 @@
+//! Where claims let pods go.
+
+use super::*;
+use crate::storage::{class, disk};
+
+/// Two nodes of which n1 has 10 GiB for volumes, and the claims `a` and `b` of 6 GiB.
+fn cluster(class: &str, mode: &str) -> Cluster {
+    let mut cluster = Cluster::of(2);
+    let mut node = cluster.snapshot.get(&Key::cluster(&kinds::NODE, "n1")).unwrap().value();
+    node["metadata"]["annotations"][disk::CAPACITY] = "10Gi".into();
+    cluster.show(node);
+    for (name, provisioner) in [(class::BUILT_IN, "local.skein.dev"), ("manual", "kubernetes.io/no-provisioner")] {
+        cluster.show(json!({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": name},
+            "provisioner": provisioner, "volumeBindingMode": "WaitForFirstConsumer"}));
+    }
+    for name in ["a", "b"] {
+        cluster.show(
+            json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name, "namespace": "shop"},
+            "spec": {"accessModes": [mode], "storageClassName": class, "resources": {"requests": {"storage": "6Gi"}}}}),
+        );
+    }
+    cluster
+}
+
+fn with(claim: &str) -> Value {
+    json!({"spec": {"volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": claim}}]}, "status": {"phase": "Pending"}})
+}
+
+fn nowhere(why: &str) -> Result<String, String> {
+    Err(format!("0/2 nodes are available: {why}."))
+}
+
+#[test]
+fn room_is_promised_once_and_pods_of_one_claim_stay_together() {
+    let mut cluster = cluster("local", "ReadWriteOnce");
+    assert_eq!(cluster.place(with("b")), Ok("n1".into()));
+    cluster.bound("first", "n1", with("a"));
+    assert_eq!(cluster.place(with("a")), Ok("n1".into()));
+    assert_eq!(cluster.place(with("b")), nowhere("2 node(s) did not have enough free storage"));
+}
+
+#[test]
+fn a_volume_that_is_written_by_hand_is_promised_once() {
+    let mut cluster = cluster("manual", "ReadWriteOnce");
+    let term = json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": ["n2"]}]});
+    cluster.show(json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "disk"}, "spec": {"storageClassName": "manual",
+        "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Ti"}, "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}}}}));
+    assert_eq!(cluster.place(with("b")), Ok("n2".into()));
+    cluster.bound("first", "n2", with("a"));
+    assert_eq!(cluster.place(with("b")), nowhere("2 node(s) didn't find available persistent volumes to bind"));
+}
+
+#[test]
+fn what_lies_with_the_claim_is_said_in_upstreams_words() {
+    let unbound = cluster("", "ReadWriteOnce");
+    assert_eq!(unbound.place(with("c")), nowhere("persistentvolumeclaim \"c\" not found"));
+    assert_eq!(unbound.place(with("a")), nowhere("pod has unbound immediate PersistentVolumeClaims"));
+    let mut single = cluster("local", "ReadWriteOncePod");
+    single.bound("first", "n1", with("a"));
+    let why = "2 node has pod using PersistentVolumeClaim with the same name and ReadWriteOncePod access mode";
+    assert_eq!(single.place(with("a")), nowhere(why));
+}

@@ -1,0 +1,145 @@
+//! Where a pod's claims let it run. A claim that waits for its first pod is bound after that has its node, so what such pods will take
+//! there is counted first.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use k8s_openapi::api::core::v1::Pod;
+
+use crate::storage::class::Class;
+use crate::storage::disk::{self, Disk};
+use crate::storage::{Claim, Deed, Sort, Volume, copies};
+use crate::store::Snapshot;
+
+use super::view::{NodeView, View};
+
+const ELSEWHERE: &str = "node(s) had volume node affinity conflict";
+const NO_VOLUME: &str = "node(s) didn't find available persistent volumes to bind";
+const NO_ROOM: &str = "node(s) did not have enough free storage";
+const IN_USE: &str = "node has pod using PersistentVolumeClaim with the same name and ReadWriteOncePod access mode";
+const UNBOUND: &str = "pod has unbound immediate PersistentVolumeClaims";
+
+/// What a pod's claims ask of nodes.
+#[derive(Default)]
+pub(super) struct Volumes {
+    /// Why no node will do, whichever it is.
+    pub obstacle: Option<String>,
+    /// Nodes that have a copy of a volume that has to move.
+    pub copies: Vec<String>,
+    is_in_use: bool,
+    /// The node must be each of these.
+    homes: Vec<String>,
+    /// These must reach it.
+    bound: Vec<Volume>,
+    unbound: Vec<Unbound>,
+    /// Bytes of volumes that would have to move there.
+    moving: i64,
+}
+
+/// A claim that waits for a pod's node.
+struct Unbound {
+    claim: Claim,
+    class: Class,
+    candidates: Vec<Volume>,
+}
+
+impl Unbound {
+    fn of(cluster: &Snapshot, claim: Claim) -> Option<Self> {
+        let class = claim.class(cluster).filter(|class| class.waits() && claim.volume_name().is_none())?;
+        Some(Self { candidates: claim.candidates(cluster), claim, class })
+    }
+}
+
+impl Volumes {
+    pub fn of(view: &View, pod: &Pod) -> Self {
+        let mut all = Self::default();
+        for volume in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
+            let claim = Claim::behind(view.cluster(), pod, volume);
+            if let Err(why) = claim.and_then(|claim| claim.map_or(Ok(()), |claim| all.add(view, claim))) {
+                all.obstacle.get_or_insert(why);
+            }
+        }
+        all
+    }
+
+    fn add(&mut self, view: &View, claim: Claim) -> Result<(), String> {
+        let (cluster, name) = (view.cluster(), claim.entry.key.name.clone());
+        if claim.entry.terminating {
+            return Err(format!("persistentvolumeclaim {name:?} is being deleted"));
+        }
+        self.is_in_use |= claim.has_mode("ReadWriteOncePod") && claim.users(cluster).next().is_some();
+        let deed = Deed::of_claim(cluster, claim.entry.uid);
+        let volume = claim.volume(cluster).or_else(|| Volume::named(cluster, &deed.as_ref()?.volume));
+        match (deed, volume) {
+            (Some(deed), _) if deed.sort == Sort::Local => self.add_local(view, &claim, deed),
+            (_, Some(volume)) => self.bound.push(volume),
+            (Some(_), None) => {}
+            (None, None) => {
+                let unbound = Unbound::of(cluster, claim).filter(|_| !view.is_cautious()).ok_or(UNBOUND)?;
+                if unbound.class.makes() == Some(Sort::Local) && unbound.candidates.is_empty() {
+                    let source = unbound.claim.source(cluster, Sort::Local);
+                    let source = source.map_err(|why| format!("persistentvolumeclaim {name:?}: {why}"))?;
+                    self.homes.extend(source.map(|source| source.home));
+                }
+                self.homes.extend(unbound.claim.users(cluster).next().map(|(_, node)| node.to_owned()));
+                self.unbound.push(unbound);
+            }
+        }
+        Ok(())
+    }
+
+    /// A pod follows its volume. Only one that has copies follows its pod, when its node is being drained.
+    fn add_local(&mut self, view: &View, claim: &Claim, deed: Deed) {
+        let cluster = view.cluster();
+        let is_drained = Disk::of(cluster, &deed.home).is_some_and(|home| home.is_cordoned() && home.answers());
+        let is_idle = claim.users(cluster).next().is_none();
+        if is_drained && is_idle && !view.is_cautious() && claim.wish(cluster).copies > 0 {
+            self.moving = self.moving.saturating_add(claim.size());
+            self.copies.extend(copies::known(claim).into_iter().filter(|copy| copy.of.is_some()).map(|copy| copy.node));
+        } else {
+            self.homes.push(deed.home);
+        }
+    }
+
+    /// Tells why the pod may not go on `node`, if so.
+    pub fn misfit(&self, view: &View, node: &NodeView) -> Option<&str> {
+        if self.obstacle.is_some() {
+            self.obstacle.as_deref()
+        } else if self.is_in_use {
+            Some(IN_USE)
+        } else if self.homes.iter().any(|home| *home != node.name) || !self.bound.iter().all(|v| v.reaches(&node.node))
+        {
+            Some(ELSEWHERE)
+        } else if self.unbound.is_empty() && self.moving == 0 {
+            None
+        } else {
+            self.shortage(view.cluster(), node)
+        }
+    }
+
+    /// Hands out the node's volumes and room, first to the claims of pods that are there.
+    fn shortage(&self, cluster: &Snapshot, node: &NodeView) -> Option<&'static str> {
+        let pods = cluster.on_node(&node.name).filter(|pod| pod.phase.as_deref() == Some("Pending"));
+        let claims =
+            pods.flat_map(|pod| pod.ties.iter().filter_map(|name| Claim::named(cluster, &pod.key.namespace, name)));
+        let claims = claims.filter(|claim| Deed::of_claim(cluster, claim.entry.uid).is_none());
+        let earlier: Vec<Unbound> = claims.filter_map(|claim| Unbound::of(cluster, claim)).collect();
+        let mut free = disk::free(cluster, &node.node).max(0).saturating_sub(self.moving);
+        let (labels, mut taken) = (node.node.metadata.labels.clone().unwrap_or_default(), BTreeSet::new());
+        let mut lacks = BTreeMap::new();
+        for Unbound { claim, class, candidates } in earlier.iter().chain(&self.unbound) {
+            lacks.entry(claim.entry.uid).or_insert_with(|| {
+                if candidates.iter().any(|volume| volume.reaches(&node.node) && taken.insert(volume.name())) {
+                    return None;
+                }
+                match class.makes().filter(|_| class.allows(&labels)) {
+                    None => return Some(NO_VOLUME),
+                    Some(Sort::Local) if free < claim.size() => return Some(NO_ROOM),
+                    Some(Sort::Local) => free -= claim.size(),
+                    Some(_) => {}
+                }
+                None
+            });
+        }
+        self.unbound.iter().find_map(|own| lacks[&own.claim.entry.uid]).or((free < 0).then_some(NO_ROOM))
+    }
+}

@@ -1,0 +1,113 @@
+//! What a node has to do next for one volume: what the view says of it x what the node's disk holds of it.
+
+use std::collections::BTreeSet;
+
+use crate::ids::Uid;
+use crate::store::{Change, Snapshot};
+
+use super::{Claim, Deed, Sort, VOLUME_PROTECTION, Volume, delete, items, update};
+
+/// What a node's disk holds of a volume.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Held {
+    /// The tenures of which it has the volume itself.
+    pub tenures: BTreeSet<u32>,
+    /// Its copy.
+    pub copy: Option<HeldCopy>,
+}
+
+/// A copy on a node's disk.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct HeldCopy {
+    /// The uid of the volume.
+    pub of: Option<Uid>,
+    /// Whether a round has ever ended.
+    pub is_whole: bool,
+    /// Whether it came out of a backup, to be the volume of a new cluster.
+    pub is_restored: bool,
+}
+
+/// What to do.
+#[derive(Clone, Debug)]
+pub enum Chore {
+    /// Make the folder, then say so with [`Volume::made`].
+    Make(Deed, Claim),
+    /// It is here: see to its limit, snapshots and copies.
+    Tend(Deed, Volume),
+    /// It should be here, and is not.
+    Miss(Deed),
+    /// Once no container has it, send a last round to a node, then [`Deed::give`] it.
+    Give(Deed, String),
+    /// [`Deed::take`] it.
+    Take(Deed),
+    /// Make the copy the volume of this tenure.
+    Promote(u32),
+    /// All of this tenure was passed on: make it a copy.
+    Demote(u32),
+    /// This tenure ended without a last round: once no container has its folder, keep that aside.
+    SetAside(u32),
+    /// Once no container has it, delete the data, then the volume: [`erased`].
+    Erase(Deed, Volume),
+    /// Delete the copy.
+    Discard,
+}
+
+/// Returns what node `me` has to do for a volume, if anything.
+pub fn next(view: &Snapshot, me: &str, name: &str, held: &Held) -> Option<Chore> {
+    if held.copy.and_then(|copy| copy.of).is_some_and(|uid| view.is_gone(uid) && !view.is_displaced(uid)) {
+        return Some(Chore::Discard);
+    }
+    let deed = Deed::of(view, name)?;
+    if let Some(&old) = held.tenures.first().filter(|tenure| **tenure < deed.tenure) {
+        let was_given = old + 1 == deed.tenure && deed.given_by.as_deref() == Some(me);
+        return Some(if was_given { Chore::Demote(old) } else { Chore::SetAside(old) });
+    }
+    let copy = held.copy.filter(|copy| copy.is_whole);
+    if deed.home != me {
+        let is_asked = deed.forced && deed.to.as_deref() == Some(me);
+        return copy.filter(|copy| is_asked || copy.is_restored).map(|_| Chore::Take(deed));
+    }
+    let claim = deed.claim.and_then(|uid| Claim::with(view, uid));
+    let Some(volume) = Volume::named(view, name) else {
+        let waits = |claim: &Claim| deed.tenure == 0 && claim.volume_name().is_none() && !claim.entry.terminating;
+        return claim.filter(waits).map(|claim| Chore::Make(deed, claim));
+    };
+    if deed.claim.is_none() && volume.is_doomed(view) {
+        return Some(Chore::Erase(deed, volume));
+    }
+    if deed.sort != Sort::Local {
+        return None;
+    }
+    if !held.tenures.contains(&deed.tenure) {
+        return Some(if copy.is_some() { Chore::Promote(deed.tenure) } else { Chore::Miss(deed) });
+    }
+    let is_idle = claim.is_some_and(|claim| claim.users(view).all(|(_, node)| node != me));
+    Some(match deed.to.clone().filter(|_| is_idle && !deed.forced) {
+        Some(to) => Chore::Give(deed, to),
+        None => Chore::Tend(deed, volume),
+    })
+}
+
+/// Returns the next change that ends a volume whose data is deleted.
+pub fn erased(volume: &Volume) -> Option<Change> {
+    if !volume.entry.terminating {
+        return Some(delete(&volume.entry));
+    }
+    let (mut object, finalizers) = (volume.object.clone(), &volume.object["metadata"]["finalizers"]);
+    object["metadata"]["finalizers"] = items(finalizers).filter(|name| *name != VOLUME_PROTECTION).cloned().collect();
+    (object != volume.object).then(|| update(&volume.entry, object))
+}
+
+/// Tells whether a node takes a round for its copy from a home of that tenure.
+///
+/// # Errors
+/// Why not.
+pub fn accepts(view: &Snapshot, name: &str, held: &Held, from: &str, tenure: u32) -> Result<(), &'static str> {
+    if Deed::of(view, name).is_none_or(|deed| deed.home != from || deed.tenure != tenure || deed.forced) {
+        return Err("it knows of another home of the volume");
+    }
+    if !held.tenures.is_empty() || held.copy.is_some_and(|copy| copy.is_restored) {
+        return Err("it has not put away yet what it has of the volume");
+    }
+    Ok(())
+}

@@ -1,0 +1,204 @@
+//! A PersistentVolumeClaim: what it asks for, who uses it, and which volumes would do.
+
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+
+use crate::ids::Uid;
+use crate::object::copies::Wish;
+use crate::object::{Key, Quantity, Selector, kinds};
+use crate::store::{Entry, Snapshot};
+
+use super::class::{self, Class};
+use super::{Deed, Sort, Volume, bytes, items, snapshots, text};
+
+/// The finalizer that keeps a claim while a pod has it.
+pub const CLAIM_PROTECTION: &str = "kubernetes.io/pvc-protection";
+/// The annotation by which a user has a copy take the volume's place: `true`, or the node that has the copy.
+pub const PROMOTE: &str = "skein.dev/promote";
+
+/// A claim, read.
+#[derive(Clone, Debug)]
+pub struct Claim {
+    /// As it is shown.
+    pub entry: Arc<Entry>,
+    /// The same, parsed.
+    pub object: Value,
+}
+
+/// What a new volume is filled with.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Source {
+    /// The name of a volume, or of a snapshot's content.
+    pub name: String,
+    /// The volume's tenure; `None` of a snapshot.
+    pub tenure: Option<u32>,
+    /// The node that has it.
+    pub home: String,
+    /// The least size of a claim for it.
+    pub size: i64,
+}
+
+impl Claim {
+    /// Finds one.
+    pub fn named(view: &Snapshot, namespace: &str, name: &str) -> Option<Self> {
+        view.get(&Key::new(&kinds::PERSISTENT_VOLUME_CLAIM, namespace, name)).map(Self::read)
+    }
+
+    /// Finds one by its uid.
+    pub fn with(view: &Snapshot, uid: Uid) -> Option<Self> {
+        view.by_uid(uid).map(Self::read)
+    }
+
+    fn read(entry: &Arc<Entry>) -> Self {
+        Self { entry: Arc::clone(entry), object: entry.value() }
+    }
+
+    /// Finds the claim behind a volume of a pod; `None` if that is of another type.
+    ///
+    /// # Errors
+    /// Upstream's sentence if it is not there, or not the pod's.
+    pub fn behind(
+        view: &Snapshot,
+        pod: &k8s_openapi::api::core::v1::Pod,
+        volume: &k8s_openapi::api::core::v1::Volume,
+    ) -> Result<Option<Self>, String> {
+        let [namespace, owner] =
+            [&pod.metadata.namespace, &pod.metadata.name].map(|n| n.as_deref().unwrap_or_default());
+        if let Some(name) = volume.persistent_volume_claim.as_ref().map(|source| &source.claim_name) {
+            let found = Self::named(view, namespace, name);
+            return found.map(Some).ok_or_else(|| format!("persistentvolumeclaim {name:?} not found"));
+        }
+        if volume.ephemeral.is_none() {
+            return Ok(None);
+        }
+        let name = format!("{owner}-{}", volume.name);
+        match Self::named(view, namespace, &name) {
+            None => {
+                Err(format!("waiting for ephemeral volume controller to create the persistentvolumeclaim {name:?}"))
+            }
+            Some(claim) if claim.entry.controller.map(|uid| uid.to_string()) == pod.metadata.uid => Ok(Some(claim)),
+            Some(_) => {
+                Err(format!("PVC {namespace}/{name} was not created for pod {namespace}/{owner} (pod is not owner)"))
+            }
+        }
+    }
+
+    /// Returns how many bytes it asks for.
+    pub fn size(&self) -> i64 {
+        bytes(&self.object["spec"]["resources"]["requests"]["storage"])
+    }
+
+    /// Returns the name of its class; empty for none.
+    pub fn class_name(&self) -> &str {
+        class::named_by(&self.object).unwrap_or_default()
+    }
+
+    /// Finds its class.
+    pub fn class(&self, view: &Snapshot) -> Option<Class> {
+        Class::named(view, self.class_name())
+    }
+
+    /// Returns the volume that its spec names.
+    pub fn volume_name(&self) -> Option<&str> {
+        Some(text(&self.object["spec"]["volumeName"])).filter(|name| !name.is_empty())
+    }
+
+    /// Finds the volume that is its own.
+    pub fn volume(&self, view: &Snapshot) -> Option<Volume> {
+        let is_own = |volume: &Volume| volume.claim() == Some(self.entry.uid);
+        match self.volume_name() {
+            Some(name) => Volume::named(view, name).filter(is_own),
+            None => view.tied(&kinds::PERSISTENT_VOLUME, None, &self.entry.key.name).map(Volume::read).find(is_own),
+        }
+    }
+
+    /// Tells whether it asks for an access mode.
+    pub fn has_mode(&self, mode: &str) -> bool {
+        items(&self.object["spec"]["accessModes"]).any(|own| own == mode)
+    }
+
+    /// Reads what is wished of copies.
+    pub fn wish(&self, view: &Snapshot) -> Wish {
+        let class = self.class(view).map_or(Value::Null, |class| class.0);
+        Wish::of(&self.object["metadata"]["annotations"], &class["parameters"])
+    }
+
+    /// Lists the pods that name it, have a node and have not run to their end, each with that node.
+    pub fn users<'a>(&'a self, view: &'a Snapshot) -> impl Iterator<Item = (&'a Arc<Entry>, &'a str)> {
+        let Key { namespace, name, .. } = &self.entry.key;
+        let pods = view.tied(&kinds::POD, Some(namespace), name);
+        let pods = pods.filter(|pod| !matches!(pod.phase.as_deref(), Some("Succeeded" | "Failed")));
+        pods.filter_map(|pod| Some((pod, pod.node.as_deref()?)))
+    }
+
+    /// Returns how a volume names it.
+    pub fn reference(&self) -> Value {
+        let Entry { key, uid, .. } = &*self.entry;
+        json!({"apiVersion": "v1", "kind": key.kind.kind, "namespace": key.namespace, "name": key.name, "uid": uid})
+    }
+
+    /// Lists the volumes that are to be had for it: first those that are kept for it by name, then the smallest.
+    pub fn candidates(&self, view: &Snapshot) -> Vec<Volume> {
+        let selector = self.object["spec"].get("selector").and_then(|selector| Selector::of_object(selector).ok());
+        let free = view.tied(&kinds::PERSISTENT_VOLUME, None, "");
+        let free = free.filter(|volume| selector.as_ref().is_none_or(|selector| selector.matches(&volume.labels)));
+        let all = view.tied(&kinds::PERSISTENT_VOLUME, None, &self.entry.key.name).chain(free).map(Volume::read);
+        let is_untaken = |volume: &Volume| Deed::of(view, volume.name()).is_none_or(|deed| deed.claim.is_none());
+        let mut all: Vec<_> = all.filter(|v| v.is_for(self) && self.mismatch(v).is_none() && is_untaken(v)).collect();
+        all.sort_by_key(|volume| (!volume.is_reserved(), volume.size()));
+        all
+    }
+
+    /// Tells in upstream's words why a volume will not do.
+    pub fn mismatch(&self, volume: &Volume) -> Option<&'static str> {
+        let (own, its) = (&self.object["spec"], &volume.object["spec"]);
+        let any_class = volume.is_reserved() || self.volume_name().is_some() && class::named_by(&self.object).is_none();
+        if volume.entry.terminating {
+            Some("the volume is marked for deletion")
+        } else if volume.size() < self.size() {
+            Some("requested PV is too small")
+        } else if !any_class && class::named_by(&volume.object).unwrap_or_default() != self.class_name() {
+            Some("storageClassName does not match")
+        } else if own["volumeMode"] != its["volumeMode"] {
+            Some("incompatible volumeMode")
+        } else if !items(&own["accessModes"]).all(|mode| items(&its["accessModes"]).any(|has| has == mode)) {
+            Some("incompatible accessMode")
+        } else {
+            None
+        }
+    }
+
+    /// Finds what a folder that is made for it is to be filled with.
+    ///
+    /// # Errors
+    /// Why no folder of that sort can be made for it, or not yet.
+    pub fn source(&self, view: &Snapshot, sort: Sort) -> Result<Option<Source>, String> {
+        let (spec, namespace) = (&self.object["spec"], &self.entry.key.namespace);
+        if spec["volumeMode"] == "Block" {
+            return Err("its volumes are folders: volumeMode Block is not supported".into());
+        }
+        if spec["selector"].is_object() {
+            return Err("claim.Spec.Selector is not supported for dynamic provisioning".into());
+        }
+        let Some(from) = spec.get("dataSource").or(spec.get("dataSourceRef")) else { return Ok(None) };
+        let (kind, name) = (text(&from["kind"]), text(&from["name"]));
+        let is_near = from.get("namespace").is_none_or(|other| other == namespace);
+        let source = match (sort, kind) {
+            (Sort::Local, "VolumeSnapshot") if is_near => snapshots::source(view, namespace, name),
+            (Sort::Local, "PersistentVolumeClaim") if is_near => Self::named(view, namespace, name).and_then(|other| {
+                let volume = other.volume(view)?;
+                let deed = Deed::of(view, volume.name()).filter(|deed| deed.sort == Sort::Local)?;
+                Some(Source { name: deed.volume, tenure: Some(deed.tenure), home: deed.home, size: volume.size() })
+            }),
+            _ => return Err(format!("its volumes cannot be filled from {kind} {name:?}")),
+        };
+        let source =
+            source.ok_or_else(|| format!("{kind} {name:?} is not there, not ready or not of a local volume"))?;
+        if source.size > self.size() {
+            let [asked, least] = [self.size(), source.size].map(Quantity::binary);
+            return Err(format!("requested volume size {asked} is less than the size {least} of {kind} {name:?}"));
+        }
+        Ok(Some(source))
+    }
+}

@@ -1,0 +1,128 @@
+//! VolumeSnapshots of local volumes. They are custom resources, as upstream, so that other drivers' snapshots can stand beside them.
+//!
+//! The volume's home takes one, makes its VolumeSnapshotContent, and deletes both folder and content after the snapshot.
+
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+
+use crate::object::copies::LOCAL;
+use crate::object::custom::Definition;
+use crate::object::{Key, Kind, Quantity, kinds};
+use crate::store::{Change, Entry, Snapshot};
+use crate::time::Wall;
+
+use super::{Claim, HOME, Source, Volume, is_deleted, labelled, report, text};
+
+/// Their API group.
+pub const GROUP: &str = "snapshot.storage.k8s.io";
+/// Its resources.
+pub const PLURALS: [&str; 3] = ["volumesnapshots", "volumesnapshotcontents", "volumesnapshotclasses"];
+
+/// Returns where the definition of one of the [`PLURALS`] is.
+pub fn definition_key(plural: &str) -> Key {
+    Key::cluster(&kinds::CUSTOM_RESOURCE_DEFINITION, format!("{plural}.{GROUP}"))
+}
+
+/// Returns a definition as it is made.
+pub fn definition(key: &Key) -> Option<Value> {
+    let all: Vec<Value> = serde_yaml_ng::from_str(include_str!("snapshots.yaml")).expect("it is a list");
+    all.into_iter().find(|definition| definition["metadata"]["name"] == key.name)
+}
+
+fn kind(view: &Snapshot, name: &str) -> Option<&'static Kind> {
+    view.kinds().find(|kind| kind.group == GROUP && kind.kind == name)
+}
+
+fn find<'a>(view: &'a Snapshot, of: &str, namespace: &str, name: &str) -> Option<&'a Arc<Entry>> {
+    view.get(&Key::new(kind(view, of)?, namespace, name))
+}
+
+/// Tells whether an object is a VolumeSnapshot that is still to be taken.
+pub fn is_wanted(entry: &Entry) -> bool {
+    (entry.key.kind.group, entry.key.kind.plural) == (GROUP, PLURALS[0])
+        && !entry.terminating
+        && entry.value()["status"]["readyToUse"] != true
+}
+
+/// Lists those of a claim.
+pub fn wanted(view: &Snapshot, claim: &Claim) -> Vec<Arc<Entry>> {
+    let Key { namespace, name, .. } = &claim.entry.key;
+    let all = kind(view, "VolumeSnapshot").into_iter().flat_map(|kind| view.tied(kind, Some(namespace), name));
+    all.filter(|snapshot| is_wanted(snapshot)).cloned().collect()
+}
+
+/// Returns the name of a snapshot's content, and of its folder.
+pub fn content_name(snapshot: &Entry) -> String {
+    format!("snapcontent-{}", snapshot.uid)
+}
+
+/// Finds a snapshot's content.
+pub fn content<'a>(view: &'a Snapshot, snapshot: &Entry) -> Option<&'a Arc<Entry>> {
+    find(view, "VolumeSnapshotContent", "", &content_name(snapshot))
+}
+
+/// Returns the change that makes a snapshot's content. It comes before the folder, so that no folder is ever forgotten.
+///
+/// # Errors
+/// Its class is not there, or is another driver's.
+pub fn begun(view: &Snapshot, snapshot: &Entry, volume: &Volume, home: &str) -> Result<Change, String> {
+    let Entry { key, uid, .. } = snapshot;
+    let mut spec = json!({"driver": LOCAL, "deletionPolicy": "Delete", "source": {"volumeHandle": volume.name()},
+        "volumeSnapshotRef": {"apiVersion": format!("{GROUP}/v1"), "kind": key.kind.kind, "namespace": key.namespace,
+            "name": key.name, "uid": uid}});
+    if let Some(name) = snapshot.value()["spec"]["volumeSnapshotClassName"].as_str() {
+        let class = find(view, "VolumeSnapshotClass", "", name).map(|class| class.value());
+        let class = class.filter(|class| class["driver"] == LOCAL);
+        let class = class.ok_or_else(|| format!("there is no VolumeSnapshotClass {name:?} with the driver {LOCAL}"))?;
+        (spec["volumeSnapshotClassName"], spec["deletionPolicy"]) = (name.into(), class["deletionPolicy"].clone());
+    }
+    let defined = definition_key(PLURALS[1]);
+    let kind = view.get(&defined).and_then(|entry| Some(Definition::of(&entry.value())?.version("v1")?.kind.stored()));
+    let key = Key::cluster(kind.ok_or_else(|| format!("{defined} is not there"))?, content_name(snapshot));
+    let object = json!({"apiVersion": format!("{GROUP}/v1"), "kind": key.kind.kind,
+        "metadata": {"name": key.name, "labels": {HOME: home}}, "spec": spec});
+    Ok(Change::Create { key, object })
+}
+
+/// Returns the changes that tell that a snapshot was taken, of a volume of that size.
+pub fn taken(snapshot: &Entry, content: &Entry, size: i64, at: Wall) -> [Change; 2] {
+    let name = &content.key.name;
+    let nanos = at.0.saturating_mul(1_000);
+    [
+        report(
+            content,
+            json!({"readyToUse": true, "snapshotHandle": name, "restoreSize": size, "creationTime": nanos}),
+        ),
+        report(
+            snapshot,
+            json!({"readyToUse": true, "boundVolumeSnapshotContentName": name,
+            "restoreSize": Quantity::binary(size).to_string(), "creationTime": at.to_string()}),
+        ),
+    ]
+}
+
+/// Returns the change that tells why it was not.
+pub fn failed(snapshot: &Entry, why: &str) -> Change {
+    report(snapshot, json!({"readyToUse": false, "error": {"message": why}}))
+}
+
+/// Finds a snapshot that is ready, to fill a volume with.
+pub(super) fn source(view: &Snapshot, namespace: &str, name: &str) -> Option<Source> {
+    let content = content(view, find(view, "VolumeSnapshot", namespace, name)?)?;
+    let size = content.value()["status"]["restoreSize"].as_i64()?;
+    Some(Source { name: content.key.name.clone(), tenure: None, home: content.labels.get(HOME)?.clone(), size })
+}
+
+/// Lists the contents of a node that are to be deleted.
+pub fn doomed<'a>(view: &'a Snapshot, home: &str) -> Vec<&'a Arc<Entry>> {
+    let mut all = kind(view, "VolumeSnapshotContent").map(|kind| labelled(view, kind, HOME, home)).unwrap_or_default();
+    all.retain(|content| {
+        let spec = &content.value()["spec"];
+        let snapshot = &spec["volumeSnapshotRef"]["uid"];
+        spec["deletionPolicy"] == "Delete"
+            && content.key.name.strip_prefix("snapcontent-") == Some(text(snapshot))
+            && is_deleted(view, snapshot)
+    });
+    all
+}

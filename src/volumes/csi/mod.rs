@@ -1,0 +1,154 @@
+//! The kubelet's side of CSI drivers: has them stage a volume once for the node and publish it for each pod, at the paths that upstream
+//! has, since drivers' manifests mount those.
+//!
+//! What is asked of a driver is written down first, beside the pod's link, so that an agent that comes back can undo it.
+
+mod registry;
+mod wire;
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{self, Error};
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+use tokio::sync::watch;
+
+use crate::beneath::unless_gone;
+use crate::ids::Uid;
+use crate::kubelet::lasting::Csi;
+
+use super::locks::Locks;
+use wire::{Access, Capabilities, Mount, Number, Publish, Stage, Undo, call};
+
+/// Capabilities of a driver's node service.
+const STAGE_UNSTAGE_VOLUME: i64 = 1;
+const SINGLE_NODE_MULTI_WRITER: i64 = 5;
+
+/// The drivers of this node.
+pub struct Drivers {
+    /// What they take for the kubelet's folder.
+    root: PathBuf,
+    /// Their sockets, by their names.
+    sockets: watch::Sender<BTreeMap<String, PathBuf>>,
+    /// A driver is asked one thing at a time about a volume.
+    locks: Locks,
+}
+
+/// A volume that a driver may have mounted for a pod.
+#[derive(Serialize, Deserialize)]
+struct Published {
+    driver: String,
+    handle: String,
+    target: PathBuf,
+    staging: Option<PathBuf>,
+}
+
+impl Published {
+    /// Returns the folder that has a file for each user of what is staged, and this one's file.
+    fn user(&self) -> Option<(PathBuf, PathBuf)> {
+        let users = self.staging.as_ref()?.with_file_name("users");
+        Some((users.clone(), users.join(hash(&text(&self.target)))))
+    }
+}
+
+impl Drivers {
+    pub fn new(root: PathBuf) -> Self {
+        Self { root, sockets: watch::Sender::default(), locks: Locks::default() }
+    }
+
+    fn socket(&self, driver: &str) -> io::Result<PathBuf> {
+        let missing = || Error::other(format!("driver name {driver} not found in the list of registered CSI drivers"));
+        self.sockets.borrow().get(driver).cloned().ok_or_else(missing)
+    }
+
+    fn staging(&self, driver: &str, handle: &str) -> PathBuf {
+        self.root.join(format!("plugins/kubernetes.io/csi/{driver}/{}/globalmount", hash(handle)))
+    }
+
+    fn target(&self, pod: Uid, handle: &str) -> PathBuf {
+        self.root.join(format!("pods/{pod}/volumes/kubernetes.io~csi/{}/mount", &hash(handle)[..32]))
+    }
+
+    /// Has a volume mounted for a pod, whose link will be at `place`. Returns where.
+    pub async fn publish(&self, pod: Uid, csi: &Csi, place: &Path) -> io::Result<PathBuf> {
+        let (socket, _lock) = (self.socket(&csi.driver)?, self.locks.lock(&csi.handle).await);
+        let Capabilities { all } = call(&socket, "/csi.v1.Node/NodeGetCapabilities", ()).await?;
+        let can = |value| all.iter().any(|one| one.rpc == Some(Number { value }));
+        let staging = (can(STAGE_UNSTAGE_VOLUME) && !csi.inline).then(|| self.staging(&csi.driver, &csi.handle));
+        let record = Published {
+            driver: csi.driver.clone(),
+            handle: csi.handle.clone(),
+            target: self.target(pod, &csi.handle),
+            staging,
+        };
+        fs::write(place.with_extension("csi"), serde_json::to_vec(&record)?)?;
+        let Csi { handle: volume, attached, context, read_only, publish_secret: secrets, .. } = csi.clone();
+        let (access, staging) =
+            (Some(access(csi, can(SINGLE_NODE_MULTI_WRITER))), record.staging.as_deref().map(text).unwrap_or_default());
+        let publish =
+            Publish { volume, attached, staging, target: text(&record.target), access, read_only, secrets, context };
+        if let Some((users, own)) = record.user() {
+            let Publish { volume, attached, staging, access, context, .. } = publish.clone();
+            fs::create_dir_all(&staging).and(fs::create_dir_all(users)).and_then(|()| fs::write(own, ""))?;
+            let stage = Stage { volume, attached, staging, access, secrets: csi.stage_secret.clone(), context };
+            call::<_, ()>(&socket, "/csi.v1.Node/NodeStageVolume", stage).await?;
+        }
+        fs::create_dir_all(record.target.parent().expect("it is in a folder of its own"))?;
+        call::<_, ()>(&socket, "/csi.v1.Node/NodePublishVolume", publish).await?;
+        Ok(record.target)
+    }
+
+    /// Has all unmounted that was for the places in a folder.
+    pub async fn unpublish(&self, folder: &Path) -> io::Result<()> {
+        let files = unless_gone(fs::read_dir(folder))?.into_iter().flatten().flatten().map(|entry| entry.path());
+        for file in files.filter(|path| path.extension() == Some("csi".as_ref())) {
+            // One that is cut short was being written when the power went, and the mounts with it.
+            if let Ok(record) = serde_json::from_slice(&fs::read(&file)?) {
+                self.undo(&record).await?;
+            }
+            fs::remove_file(file)?;
+        }
+        Ok(())
+    }
+
+    async fn undo(&self, record: &Published) -> io::Result<()> {
+        let (socket, _lock) = (self.socket(&record.driver)?, self.locks.lock(&record.handle).await);
+        let undo = |path: &Path| Undo { volume: record.handle.clone(), path: text(path) };
+        // Only what is empty: a driver that has not unmounted must lose nothing.
+        let tidy = |path: &Path, levels| path.ancestors().take(levels).for_each(|folder| drop(fs::remove_dir(folder)));
+        call::<_, ()>(&socket, "/csi.v1.Node/NodeUnpublishVolume", undo(&record.target)).await?;
+        tidy(&record.target, 5);
+        let Some(((users, own), staging)) = record.user().zip(record.staging.as_ref()) else { return Ok(()) };
+        unless_gone(fs::remove_file(own))?;
+        if unless_gone(fs::remove_dir(users)).is_ok() {
+            call::<_, ()>(&socket, "/csi.v1.Node/NodeUnstageVolume", undo(staging)).await?;
+            tidy(staging, 2);
+        }
+        Ok(())
+    }
+}
+
+/// `counts_writers`: whether the driver tells one pod of a node from several.
+fn access(csi: &Csi, counts_writers: bool) -> Access {
+    let value = match &*csi.mode {
+        "ReadOnlyMany" => 3,
+        "ReadWriteMany" => 5,
+        "ReadWriteOncePod" if counts_writers => 6,
+        _ if counts_writers => 7,
+        _ => 1,
+    };
+    Access {
+        mount: Some(Mount { fs_type: csi.fs_type.clone(), flags: csi.options.clone() }),
+        mode: Some(Number { value }),
+    }
+}
+
+fn hash(text: &str) -> String {
+    hex::encode(Sha256::digest(text))
+}
+
+fn text(path: &Path) -> String {
+    path.display().to_string()
+}

@@ -1,0 +1,115 @@
+//! Finds drivers by the sockets that their registrars make, tells the cluster of them, and has them grow what has to.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{self, Error};
+use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use crate::object::{NoteType, kinds};
+use crate::storage::drivers::{self, Driver};
+use crate::storage::{self, Claim};
+
+use super::super::keeper::{Keeper, LOOK};
+use super::wire::{Expand, NodeInfo, Number, PluginInfo, RegistrationStatus, call};
+use super::{Drivers, text};
+
+/// How often the folder of registrars is looked at, if there is one.
+const OFTEN: Duration = Duration::from_secs(1);
+
+/// A registrar's socket, and when it was made: one that starts again makes another at the same path.
+type Socket = (PathBuf, i64, i64);
+
+impl Drivers {
+    /// Keeps up with drivers that come and go, for ever.
+    pub async fn follow(&self, keeper: &Keeper) {
+        let (mut news, mut known) = (keeper.news.subscribe(), BTreeMap::<Socket, (Driver, PathBuf)>::new());
+        let (registry, node) = (self.root.join("plugins_registry"), &keeper.config.node);
+        loop {
+            // Drivers' manifests insist that these are there. A machine without drivers is spared them.
+            if !registry.exists() && keeper.handle.snapshot().list(&kinds::CSI_DRIVER, None).next().is_some() {
+                let made = ["pods", "plugins", "plugins_registry"].map(|name| fs::create_dir_all(self.root.join(name)));
+                tracing::debug!(?made, "folders for CSI drivers");
+            }
+            let Ok(there) = sockets(&registry) else {
+                timeout(LOOK, news.changed()).await.ok();
+                continue;
+            };
+            known.retain(|socket, _| there.contains(socket));
+            for socket in Vec::from_iter(there.into_iter().filter(|socket| !known.contains_key(socket))) {
+                match timeout(LOOK, register(&socket.0)).await.unwrap_or_else(|late| Err(late.into())) {
+                    Ok(found) => drop(known.insert(socket, found)),
+                    Err(error) => tracing::debug!(socket = ?socket.0, ?error, "no CSI driver is registered by it"),
+                }
+            }
+            self.sockets
+                .send_replace(known.values().map(|(driver, socket)| (driver.name.clone(), socket.clone())).collect());
+            let all: BTreeMap<_, _> = known.values().map(|(driver, _)| (&driver.name, driver)).collect();
+            let all = Vec::from_iter(all.into_values());
+            if let Err(error) = keeper.write(|view| drivers::announce(view, node, &all)).await {
+                tracing::debug!(%error, "CSI drivers are announced later");
+            }
+            self.expand(keeper).await;
+            tokio::time::sleep(OFTEN).await;
+        }
+    }
+
+    /// Has file systems grown whose volumes have.
+    async fn expand(&self, keeper: &Keeper) {
+        let pending = drivers::growing(&keeper.handle.snapshot(), &keeper.config.node);
+        for (pod, claim, volume) in pending {
+            let csi = &volume.object["spec"]["csi"];
+            let (driver, handle) = (storage::text(&csi["driver"]), storage::text(&csi["volumeHandle"]));
+            let staging = Some(self.staging(driver, handle))
+                .filter(|path| path.exists())
+                .as_deref()
+                .map(text)
+                .unwrap_or_default();
+            let (path, size) = (text(&self.target(pod, handle)), Some(Number { value: volume.size() }));
+            let grown = async {
+                let (_lock, expand) =
+                    (self.locks.lock(handle).await, Expand { volume: handle.into(), path, size, staging });
+                call::<_, ()>(&self.socket(driver)?, "/csi.v1.Node/NodeExpandVolume", expand).await?;
+                keeper.write(|view| Some(drivers::grown(&Claim::with(view, claim.entry.uid)?, &volume))).await
+            };
+            if let Err(why) = grown.await {
+                keeper.tell(&claim.entry, NoteType::Warning, "VolumeResizeFailed", why.to_string());
+                tokio::time::sleep(LOOK).await;
+            }
+        }
+    }
+}
+
+fn sockets(registry: &Path) -> io::Result<Vec<Socket>> {
+    let all = fs::read_dir(registry)?.flatten().filter_map(|entry| Some((entry.path(), entry.metadata().ok()?)));
+    Ok(all
+        .filter(|(_, found)| found.file_type().is_socket())
+        .map(|(path, found)| (path, found.ctime(), found.ctime_nsec()))
+        .collect())
+}
+
+/// Asks a registrar for its driver, and tells it whether that is taken. Returns the driver and its socket.
+async fn register(registrar: &Path) -> io::Result<(Driver, PathBuf)> {
+    let info: PluginInfo = call(registrar, "/pluginregistration.Registration/GetInfo", ()).await?;
+    let socket = if info.endpoint.is_empty() { registrar.to_owned() } else { info.endpoint.clone().into() };
+    let found = ask(info, &socket).await;
+    let error = found.as_ref().err().map(ToString::to_string).unwrap_or_default();
+    let status = RegistrationStatus { registered: found.is_ok(), error };
+    call::<_, ()>(registrar, "/pluginregistration.Registration/NotifyRegistrationStatus", status).await?;
+    tracing::info!(?registrar, ?found, "a CSI driver registers");
+    Ok((found?, socket))
+}
+
+async fn ask(PluginInfo { kind, name, versions, .. }: PluginInfo, socket: &Path) -> io::Result<Driver> {
+    if kind != "CSIPlugin" || !versions.iter().any(|version| version.trim_start_matches('v').starts_with("1.")) {
+        return Err(Error::other(format!("only CSIPlugin 1.x is supported, not {kind} {versions:?}")));
+    }
+    if Path::new(&name).file_name() != Some(name.as_ref()) {
+        return Err(Error::other(format!("{name:?} is no name of a driver")));
+    }
+    let NodeInfo { id, most_volumes, topology } = call(socket, "/csi.v1.Node/NodeGetInfo", ()).await?;
+    Ok(Driver { name, id, most_volumes, topology: topology.unwrap_or_default().segments })
+}

@@ -1,0 +1,185 @@
+//! What is used of the Container Storage Interface (`csi.v1`) and of the kubelet's plugin registration, and a call of either.
+
+use std::io::{self, Error};
+use std::path::Path;
+use std::time::Duration;
+
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use prost::Message;
+use tokio::net::UnixStream;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::beneath;
+use crate::kubelet::lasting::Texts;
+
+/// As long as the kubelet waits for a driver.
+const PATIENCE: Duration = Duration::from_secs(120);
+
+/// Calls a method at a socket, on a connection of its own: calls are rare, and drivers come and go.
+pub async fn call<Q: Message + 'static, A: Message + Default + 'static>(
+    socket: &Path,
+    method: &'static str,
+    question: Q,
+) -> io::Result<A> {
+    let asked = async {
+        // The address of a socket has 107 bytes at most, and the driver has made it by a shorter path.
+        let found = rustix::fs::open(
+            socket,
+            rustix::fs::OFlags::PATH | rustix::fs::OFlags::CLOEXEC,
+            rustix::fs::Mode::empty(),
+        )?;
+        let stream = TokioIo::new(UnixStream::connect(beneath::itself(&found)).await?);
+        let (mut sender, connection) =
+            hyper::client::conn::http2::handshake(TokioExecutor::new(), stream).await.map_err(Error::other)?;
+        let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
+        let service = tower::service_fn(move |request| sender.send_request(request));
+        let mut client = tonic::client::Grpc::with_origin(service, hyper::Uri::from_static("http://localhost"));
+        let path = hyper::http::uri::PathAndQuery::from_static(method);
+        match client.unary(tonic::Request::new(question), path, tonic_prost::ProstCodec::default()).await {
+            Ok(answer) => Ok(answer.into_inner()),
+            Err(status) => {
+                Err(Error::other(format!("rpc error: code = {:?} desc = {}", status.code(), status.message())))
+            }
+        }
+    };
+    tokio::time::timeout(PATIENCE, asked).await?
+}
+
+/// What a registrar says of its driver.
+#[derive(Clone, PartialEq, Message)]
+pub struct PluginInfo {
+    #[prost(string, tag = "1")]
+    pub kind: String,
+    #[prost(string, tag = "2")]
+    pub name: String,
+    #[prost(string, tag = "3")]
+    pub endpoint: String,
+    #[prost(string, repeated, tag = "4")]
+    pub versions: Vec<String>,
+}
+
+/// What it is answered.
+#[derive(Clone, PartialEq, Message)]
+pub struct RegistrationStatus {
+    #[prost(bool, tag = "1")]
+    pub registered: bool,
+    #[prost(string, tag = "2")]
+    pub error: String,
+}
+
+/// `NodeGetInfoResponse`.
+#[derive(Clone, PartialEq, Message)]
+pub struct NodeInfo {
+    #[prost(string, tag = "1")]
+    pub id: String,
+    #[prost(int64, tag = "2")]
+    pub most_volumes: i64,
+    #[prost(message, tag = "3")]
+    pub topology: Option<Topology>,
+}
+
+/// Labels for the node.
+#[derive(Clone, PartialEq, Message)]
+pub struct Topology {
+    #[prost(btree_map = "string, string", tag = "1")]
+    pub segments: Texts,
+}
+
+/// `NodeGetCapabilitiesResponse`.
+#[derive(Clone, PartialEq, Message)]
+pub struct Capabilities {
+    #[prost(message, repeated, tag = "1")]
+    pub all: Vec<Capability>,
+}
+
+/// `NodeServiceCapability`.
+#[derive(Clone, PartialEq, Message)]
+pub struct Capability {
+    #[prost(message, tag = "1")]
+    pub rpc: Option<Number>,
+}
+
+/// A message that is one number: a capability, an access mode, a size.
+#[derive(Clone, PartialEq, Message)]
+pub struct Number {
+    #[prost(int64, tag = "1")]
+    pub value: i64,
+}
+
+/// `VolumeCapability`.
+#[derive(Clone, PartialEq, Message)]
+pub struct Access {
+    #[prost(message, tag = "2")]
+    pub mount: Option<Mount>,
+    #[prost(message, tag = "3")]
+    pub mode: Option<Number>,
+}
+
+/// `VolumeCapability.MountVolume`.
+#[derive(Clone, PartialEq, Message)]
+pub struct Mount {
+    #[prost(string, tag = "1")]
+    pub fs_type: String,
+    #[prost(string, repeated, tag = "2")]
+    pub flags: Vec<String>,
+}
+
+/// `NodeStageVolumeRequest`.
+#[derive(Clone, PartialEq, Message)]
+pub struct Stage {
+    #[prost(string, tag = "1")]
+    pub volume: String,
+    #[prost(btree_map = "string, string", tag = "2")]
+    pub attached: Texts,
+    #[prost(string, tag = "3")]
+    pub staging: String,
+    #[prost(message, tag = "4")]
+    pub access: Option<Access>,
+    #[prost(btree_map = "string, string", tag = "5")]
+    pub secrets: Texts,
+    #[prost(btree_map = "string, string", tag = "6")]
+    pub context: Texts,
+}
+
+/// `NodePublishVolumeRequest`.
+#[derive(Clone, PartialEq, Message)]
+pub struct Publish {
+    #[prost(string, tag = "1")]
+    pub volume: String,
+    #[prost(btree_map = "string, string", tag = "2")]
+    pub attached: Texts,
+    #[prost(string, tag = "3")]
+    pub staging: String,
+    #[prost(string, tag = "4")]
+    pub target: String,
+    #[prost(message, tag = "5")]
+    pub access: Option<Access>,
+    #[prost(bool, tag = "6")]
+    pub read_only: bool,
+    #[prost(btree_map = "string, string", tag = "7")]
+    pub secrets: Texts,
+    #[prost(btree_map = "string, string", tag = "8")]
+    pub context: Texts,
+}
+
+/// `NodeUnpublishVolumeRequest` and `NodeUnstageVolumeRequest`.
+#[derive(Clone, PartialEq, Message)]
+pub struct Undo {
+    #[prost(string, tag = "1")]
+    pub volume: String,
+    #[prost(string, tag = "2")]
+    pub path: String,
+}
+
+/// `NodeExpandVolumeRequest`.
+#[derive(Clone, PartialEq, Message)]
+pub struct Expand {
+    #[prost(string, tag = "1")]
+    pub volume: String,
+    #[prost(string, tag = "2")]
+    pub path: String,
+    #[prost(message, tag = "3")]
+    pub size: Option<Number>,
+    #[prost(string, tag = "4")]
+    pub staging: String,
+}

@@ -1,0 +1,172 @@
+//! Watches the cluster for volumes that concern this node, and keeps a tender for each.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{Mutex, Semaphore, watch};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout_at};
+use tokio_util::sync::CancellationToken;
+
+use crate::handle::{Calls, Handle};
+use crate::ids::Revision;
+use crate::object::{Note, NoteType, kinds};
+use crate::runtime::Writers;
+use crate::storage::disk::Disk;
+use crate::storage::{self, Deed, snapshots};
+use crate::store::{Change, Entry, Rejected, Snapshot};
+use crate::time::Wall;
+
+use super::locks::Locks;
+use super::shelf::{self, Shelf};
+use super::tender::Tender;
+use super::{Config, Mounter, apart, backup};
+
+/// How often all is looked at without a reason: folders go and disks fail unannounced.
+pub(super) const LOOK: Duration = Duration::from_secs(5);
+/// How long changes are gathered, so that a busy cluster does not keep this busy too.
+const GATHER: Duration = Duration::from_millis(10);
+/// How many rounds a node sends at once: a long one shall not hold up all others.
+const ROUNDS: usize = 2;
+
+/// What all work on volumes shares.
+pub struct Keeper {
+    pub(super) config: Config,
+    pub(super) handle: Handle,
+    pub(super) calls: Arc<dyn Calls>,
+    pub(super) writers: Arc<dyn Writers>,
+    pub(super) clock: fn() -> Wall,
+    pub(super) locks: Locks,
+    pub(super) rounds: Semaphore,
+    /// When the bandwidth that was used is paid for.
+    pub(super) paid: Mutex<Instant>,
+    /// Something about claims, volumes or deeds is new.
+    pub(super) news: watch::Sender<()>,
+}
+
+impl Keeper {
+    /// Makes one that does nothing before [`Keeper::run`].
+    pub fn new(
+        config: Config,
+        handle: Handle,
+        calls: Arc<dyn Calls>,
+        writers: Arc<dyn Writers>,
+        clock: fn() -> Wall,
+    ) -> Self {
+        let (rounds, paid) = (Semaphore::new(ROUNDS), Mutex::new(Instant::now()));
+        Self {
+            config,
+            handle,
+            calls,
+            writers,
+            clock,
+            locks: Locks::default(),
+            rounds,
+            paid,
+            news: watch::Sender::new(()),
+        }
+    }
+
+    /// Looks after volumes and CSI drivers until `shutdown`.
+    pub async fn run(self: Arc<Self>, mounter: Arc<Mounter>, shutdown: CancellationToken) {
+        let all =
+            async { tokio::join!(self.watch(), self.tend_all(), mounter.drivers.follow(&self), backup::serve(&self)) };
+        shutdown.run_until_cancelled(all).await;
+    }
+
+    async fn watch(&self) {
+        let (mut views, mut seen) = (self.handle.snapshots(), Revision::default());
+        while views.changed().await.is_ok() {
+            let view = views.borrow_and_update().clone();
+            if has_news(&view, std::mem::replace(&mut seen, view.revision())) {
+                self.news.send_replace(());
+            }
+            drop(view);
+            sleep(GATHER).await;
+        }
+    }
+
+    async fn tend_all(self: &Arc<Self>) {
+        let (mut news, mut tasks, mut tended) = (self.news.subscribe(), JoinSet::new(), BTreeMap::new());
+        loop {
+            let Config { node, folder, .. } = &self.config;
+            let place = folder.clone();
+            let looked = tokio::task::spawn_blocking(move || (shelf::volumes(&place), shelf::capacity(&place)));
+            let Ok((mut names, capacity)) = looked.await else { return };
+            names.extend(Deed::of_node(&self.handle.snapshot(), node).map(|deed| deed.volume));
+            while tasks.try_join_next().is_some() {}
+            tended.retain(|_, task: &mut tokio::task::AbortHandle| !task.is_finished());
+            for (shelf, name) in names.into_iter().filter_map(|name| Some((self.shelf(&name).ok()?, name))) {
+                tended
+                    .entry(name.clone())
+                    .or_insert_with(|| tasks.spawn(Tender::new(Arc::clone(self), name, shelf).run()));
+            }
+            let told = self.write(|view| Disk::of(view, node)?.measured(capacity?)).await;
+            if let Err(error) = told.and(self.erase_snapshots().await) {
+                tracing::debug!(%error, "volumes are looked after again later");
+            }
+            timeout_at(Instant::now() + LOOK, news.changed()).await.ok();
+        }
+    }
+
+    async fn erase_snapshots(&self) -> io::Result<()> {
+        let doomed: Vec<_> =
+            snapshots::doomed(&self.handle.snapshot(), &self.config.node).into_iter().cloned().collect();
+        for content in doomed {
+            // A volume may be being filled with it.
+            let Ok(_lock) = tokio::time::timeout(GATHER, self.locks.lock(&content.key.name)).await else { continue };
+            let shelf = self.shelf(&content.key.name)?;
+            apart(move || shelf.erase()).await?;
+            self.commit(storage::delete(&content)).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn shelf(&self, name: &str) -> io::Result<Shelf> {
+        Shelf::of(&self.config.folder, name)
+    }
+
+    /// Makes a change. That somebody was faster is no error: there will be news.
+    pub(super) async fn commit(&self, change: Change) -> io::Result<bool> {
+        match self.handle.commit(change, false).await {
+            Ok(_) => Ok(true),
+            Err(Rejected::Stale { .. } | Rejected::NotFound { .. } | Rejected::AlreadyExists { .. }) => Ok(false),
+            Err(rejected) => Err(io::Error::other(rejected.to_string())),
+        }
+    }
+
+    /// Makes the change that `plan` wants, if any, and has it thought out again if somebody was faster.
+    pub(super) async fn write(&self, plan: impl Fn(&Snapshot) -> Option<Change>) -> io::Result<()> {
+        for _ in 0..20 {
+            let Some(change) = plan(&self.handle.snapshot()) else { return Ok(()) };
+            if self.commit(change).await? {
+                return Ok(());
+            }
+            sleep(5 * GATHER).await;
+        }
+        Err(io::Error::other("others change the object all the time"))
+    }
+
+    pub(super) fn tell(&self, about: &Entry, kind: NoteType, reason: &'static str, message: String) {
+        tracing::info!(about = %about.key, reason, said = ?message, "volume");
+        let (regarding, uid) = (about.key.clone(), about.uid);
+        self.handle.note(Note {
+            regarding,
+            uid,
+            field_path: String::new(),
+            kind,
+            reason,
+            message,
+            component: "volume-keeper",
+        });
+    }
+}
+
+fn has_news(view: &Snapshot, since: Revision) -> bool {
+    view.kinds().filter(|kind| view.last_change(kind) > since).any(|kind| {
+        let Ok(mut events) = view.events_since(kind, since) else { return true };
+        events.any(|event| storage::concerns(event) || *kind == kinds::NODE && event.old.is_none())
+    })
+}

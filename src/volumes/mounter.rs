@@ -1,0 +1,72 @@
+//! Gives the runtime the volumes that outlive pods.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+
+use crate::beneath::unless_gone;
+use crate::ids::Uid;
+use crate::kubelet::lasting::Lasting;
+use crate::runtime::Mounts;
+
+use super::csi::Drivers;
+use super::shelf::Shelf;
+use super::{Config, apart, nfs};
+
+/// What mounts.
+pub struct Mounter {
+    folder: PathBuf,
+    pub(super) drivers: Arc<Drivers>,
+}
+
+impl Mounter {
+    /// Makes one. It knows of CSI drivers once a [`Keeper`](super::Keeper) runs with it.
+    pub fn new(config: &Config) -> Self {
+        Self { folder: config.folder.clone(), drivers: Arc::new(Drivers::new(config.kubelet.clone())) }
+    }
+
+    async fn provide(&self, pod: Uid, data: &Lasting, place: &Path) -> io::Result<()> {
+        let folder = match data {
+            Lasting::Local { volume, tenure } => local(&Shelf::of(&self.folder, volume)?, *tenure).await?,
+            Lasting::Folder(path) if Path::new(path).is_dir() => path.into(),
+            Lasting::Folder(path) => {
+                return Err(io::Error::other(format!("path {path:?} does not exist or is no folder")));
+            }
+            Lasting::Csi(volume) => self.drivers.publish(pod, volume, place).await?,
+            Lasting::Nfs(share) => {
+                let (share, place) = (share.clone(), place.to_owned());
+                return apart(move || nfs::mount(&share, &place)).await;
+            }
+        };
+        if std::fs::read_link(place).is_ok_and(|to| to == folder) {
+            return Ok(());
+        }
+        unless_gone(std::fs::remove_file(place))?;
+        std::os::unix::fs::symlink(folder, place)
+    }
+}
+
+/// A folder that is gone is never made again: a database would begin anew in it, and its copies would follow.
+async fn local(shelf: &Shelf, tenure: u32) -> io::Result<PathBuf> {
+    // The keeper hears at the same moment as the kubelet that the copy here is the volume now.
+    for _ in 0..100 {
+        if shelf.data(tenure).exists() || !shelf.copy().0.exists() {
+            break;
+        }
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    shelf.fault(tenure).map_or_else(|| Ok(shelf.data(tenure)), |why| Err(io::Error::other(why)))
+}
+
+impl Mounts for Mounter {
+    fn mount<'a>(&'a self, pod: Uid, data: &'a Lasting, place: &'a Path) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async move { self.provide(pod, data, place).await.map_err(|error| error.to_string()) })
+    }
+
+    fn unmount<'a>(&'a self, folder: &'a Path) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async move { self.drivers.unpublish(folder).await.map_err(|error| error.to_string()) })
+    }
+}

@@ -1,0 +1,92 @@
+//! Mounts folders of NFS servers with `mount`, which uses the helper of nfs-utils if that is installed, and else asks the kernel itself.
+
+use std::fs;
+use std::io::{self, Error};
+use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use nix::mount::{MntFlags, umount2};
+
+use crate::beneath;
+use crate::kubelet::lasting::Share;
+
+/// What is tried where neither the user nor the helper chooses. Locks of version 3 need a daemon that comes with the helper.
+const VERSIONS: [&str; 3] = ["vers=4.1", "vers=4.0", "vers=3,tcp,nolock"];
+/// Seconds that one try may take.
+const PATIENCE: &str = "20";
+
+/// Mounts a share at `place`, which is made, unless something is mounted there.
+pub fn mount(share: &Share, place: &Path) -> io::Result<()> {
+    fs::create_dir_all(place)?;
+    if fs::metadata(place)?.dev() != fs::metadata(place.join(".."))?.dev() {
+        return Ok(());
+    }
+    if !is_in_kernel() {
+        Command::new("modprobe").arg("nfs").output().ok();
+    }
+    if !is_in_kernel() {
+        return Err(Error::other("this node's kernel has no NFS"));
+    }
+    let host = share.server.trim_matches(['[', ']']);
+    let source = if host.contains(':') { format!("[{host}]:{}", share.path) } else { format!("{host}:{}", share.path) };
+    let mut first = None;
+    for options in tries(share, host)? {
+        let mut command = Command::new("timeout");
+        let done = command.args([PATIENCE, "mount", "-t", "nfs", "-o", &options, "--", &source]).arg(place).output()?;
+        match String::from_utf8_lossy(&done.stderr).lines().next() {
+            _ if done.status.success() => return Ok(()),
+            Some(why) => first = first.or(Some(why.to_owned())),
+            None => break,
+        }
+    }
+    Err(Error::other(format!("cannot mount {source}: {}", first.as_deref().unwrap_or("the server does not answer"))))
+}
+
+fn is_in_kernel() -> bool {
+    fs::read_to_string("/proc/filesystems").is_ok_and(|all| all.split_whitespace().any(|name| name == "nfs"))
+}
+
+/// Lists the options to try.
+fn tries(share: &Share, host: &str) -> io::Result<Vec<String>> {
+    let with =
+        |ours: String| share.options.iter().fold(format!("nosuid,nodev,{ours}"), |all, own| format!("{all},{own}"));
+    if Path::new("/sbin/mount.nfs").exists() {
+        return Ok(vec![with("retry=0".into())]);
+    }
+    let found = (host, 0).to_socket_addrs().ok().and_then(|all| all.min_by_key(SocketAddr::is_ipv6));
+    let address = found.ok_or_else(|| Error::other(format!("this node cannot resolve the NFS server {host:?}")))?.ip();
+    if share.options.iter().any(|option| option.contains("vers=")) {
+        return Ok(vec![with(format!("addr={address}"))]);
+    }
+    Ok(VERSIONS.map(|version| with(format!("addr={address},{version}"))).into())
+}
+
+/// A share that is mounted for a while.
+pub struct Visit(pub PathBuf);
+
+impl Visit {
+    /// Mounts it where nobody tidies up, should a crash leave it there.
+    pub fn begin(share: &Share) -> io::Result<Self> {
+        let visit = Self(format!("/run/skein-nfs-{:x}", rand::random::<u64>()).into());
+        mount(share, &visit.0).map(|()| visit)
+    }
+
+    /// Makes a volume's folder, open to any user.
+    pub fn make(&self, volume: &str) -> io::Result<()> {
+        fs::create_dir_all(self.0.join(volume))?;
+        fs::set_permissions(self.0.join(volume), fs::Permissions::from_mode(0o777))
+    }
+
+    pub fn erase(&self, volume: &str) -> io::Result<()> {
+        beneath::delete(&self.0.join(volume), &self.0.join(format!("{volume}.old")))
+    }
+}
+
+impl Drop for Visit {
+    fn drop(&mut self) {
+        umount2(&self.0, MntFlags::MNT_DETACH).ok();
+        fs::remove_dir(&self.0).ok();
+    }
+}

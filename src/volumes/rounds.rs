@@ -1,0 +1,145 @@
+//! Keeps the copies of one volume on its home: when each has its next round, and what the claim says of it.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::copies::{Index, Report};
+use crate::object::NoteType::Warning;
+use crate::storage::disk::Disk;
+use crate::storage::{Claim, Deed, copies, disk};
+use crate::store::Change;
+use crate::time::Wall;
+
+use super::apart;
+use super::keeper::Keeper;
+use super::shelf::Shelf;
+use super::transfer::FROZEN_IN_VAIN;
+
+/// How often it is said again that a copy is up to date, or that one is missing. The former is a write on every node.
+const REMINDER: Duration = Duration::from_secs(600);
+/// A pod runs at least so many times as long as it was frozen.
+const RESPITE: u32 = 20;
+
+/// The copies of one volume.
+#[derive(Default)]
+pub struct Rounds {
+    copies: BTreeMap<String, Course>,
+    /// When it was said that there are too few.
+    warned: Option<Instant>,
+}
+
+/// How it goes with one copy.
+#[derive(Default)]
+struct Course {
+    index: Option<Arc<Index>>,
+    /// When its last round ended, and how long it is to the next at least.
+    last: Option<(Instant, Duration)>,
+    failures: u32,
+}
+
+impl Course {
+    fn wait(&self, every: Duration) -> Duration {
+        let usual =
+            if self.failures > 0 { every.min(Duration::from_millis(500 << self.failures.min(10))) } else { every };
+        self.last.map_or(Duration::ZERO, |(at, least)| usual.max(least).saturating_sub(at.elapsed()))
+    }
+}
+
+impl Rounds {
+    /// Makes the rounds that are due, and has copies deleted that nobody wants. Returns how long it is until the next.
+    pub async fn keep(&mut self, keeper: &Keeper, shelf: &Shelf, deed: &Deed, claim: &Claim) -> io::Result<Duration> {
+        let view = keeper.handle.snapshot();
+        let (wish, wanted) = (claim.wish(&view), copies::wanted(&view, claim, deed, (keeper.clock)()));
+        let surplus = copies::surplus(&view, claim, &deed.home, &wanted).into_iter();
+        let surplus: Vec<_> =
+            surplus.map(|node| (Disk::of(&view, &node).filter(|_| node != deed.home), node)).collect();
+        drop(view);
+        if wanted.len() < wish.copies && self.warned.is_none_or(|at| at.elapsed() > REMINDER) {
+            self.warned = Some(Instant::now());
+            let message = format!(
+                "{} of {} copies can be kept: no other node answers, takes pods and has room",
+                wanted.len(),
+                wish.copies
+            );
+            keeper.tell(&claim.entry, Warning, "TooFewCopies", message);
+        }
+        for (disk, node) in surplus {
+            if disk.is_none()
+                || disk.is_some_and(|disk| disk.answers()) && keeper.have_discarded(deed, &node).await.is_ok()
+            {
+                self.copies.remove(&node);
+                std::fs::remove_file(shelf.index(&node)).ok();
+                report(keeper, deed, |claim| copies::dropped(claim, &node)).await?;
+            }
+        }
+        let mut next = Duration::MAX;
+        for node in wanted {
+            if self.copies.entry(node.clone()).or_default().wait(wish.every).is_zero() {
+                // The claim says why it has failed.
+                self.make(keeper, shelf, deed, &node).await.ok();
+            }
+            next = next.min(self.copies[&node].wait(wish.every));
+        }
+        Ok(next)
+    }
+
+    /// Makes one round, and has the claim tell of it.
+    pub async fn make(&mut self, keeper: &Keeper, shelf: &Shelf, deed: &Deed, node: &str) -> io::Result<()> {
+        let course = self.copies.entry(node.to_owned()).or_default();
+        let known = |claim: &Claim| copies::known(claim).into_iter().find(|copy| copy.node == node);
+        let first =
+            |claim: &Claim| copies::behind(claim, node, "Copying", "the first round is under way", (keeper.clock)());
+        let began = Instant::now();
+        let sent = async {
+            report(keeper, deed, |claim| first(claim).filter(|_| known(claim).is_none())).await?;
+            send(keeper, shelf, deed, node, &mut course.index).await
+        };
+        let (sent, now) = (sent.await, (keeper.clock)());
+        let cost = match &sent {
+            Ok(done) => done.frozen,
+            Err(error) if error.kind() == FROZEN_IN_VAIN => began.elapsed().min(Duration::from_secs(30)),
+            Err(_) => Duration::ZERO,
+        };
+        course.last = Some((Instant::now(), cost * RESPITE));
+        course.failures = if sent.is_ok() { 0 } else { course.failures + 1 };
+        let is_in_trouble = course.failures > 1;
+        let told = report(keeper, deed, |claim| match &sent {
+            Ok(done) => {
+                let is_told =
+                    known(claim).is_some_and(|copy| copy.is_sound && copy.of.is_some_and(|of| now < of + REMINDER));
+                let of = Wall(now.0 - i64::try_from(done.of.elapsed().as_micros()).ok()?);
+                let message = format!("{} KiB sent, frozen for {} ms", done.sent >> 10, done.frozen.as_millis());
+                copies::copied(claim, node, of, &message).filter(|_| done.changed || !is_told)
+            }
+            Err(why) => copies::behind(claim, node, "Behind", &why.to_string(), now).filter(|_| is_in_trouble),
+        });
+        told.await?;
+        sent.map(drop)
+    }
+}
+
+async fn send(
+    keeper: &Keeper,
+    shelf: &Shelf,
+    deed: &Deed,
+    node: &str,
+    kept: &mut Option<Arc<Index>>,
+) -> io::Result<Report> {
+    if !disk::answers(&keeper.handle.snapshot(), node) {
+        return Err(io::Error::other(format!("node {node} does not answer")));
+    }
+    // After an error of its disk an index has to be opened again.
+    let (open, path) = (kept.take(), shelf.index(node));
+    let index = apart(move || open.map_or_else(|| Index::open(&path).map(Arc::new), Ok)).await?;
+    let done = keeper.copy_to(deed, node, Arc::clone(&index)).await?;
+    *kept = Some(index);
+    Ok(done)
+}
+
+async fn report(keeper: &Keeper, deed: &Deed, plan: impl Fn(&Claim) -> Option<Change>) -> io::Result<()> {
+    keeper.write(|view| plan(&Claim::with(view, deed.claim?)?)).await
+}

@@ -1,0 +1,167 @@
+//! What a node's disk holds of one volume.
+//!
+//! ```text
+//! VOLUME/data-TENURE/   the volume itself, on its home
+//! VOLUME/claim          there: whose it is, for people
+//! VOLUME/index-NODE     there: what that node's copy holds
+//! VOLUME/copy/          a copy, with the volume's uid in `of`, and `restored` if it came out of a backup
+//! VOLUME/new/           a volume that is being filled
+//! VOLUME/kept-TENURE/   what a home had when a copy took its place. Only people delete it
+//! snapcontent-UID/copy/ a snapshot
+//! ```
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+
+use crate::beneath::{self, unless_gone};
+use crate::copies::Replica;
+use crate::ids::Uid;
+use crate::storage::chores::{Held, HeldCopy};
+
+use super::quota;
+
+/// A volume's folder.
+#[derive(Clone, Debug)]
+pub struct Shelf(pub PathBuf);
+
+/// Lists the volumes of which a folder has anything.
+pub fn volumes(folder: &Path) -> BTreeSet<String> {
+    names(folder).unwrap_or_default().into_iter().filter(|name| name.starts_with("pvc-")).collect()
+}
+
+fn names(folder: &Path) -> io::Result<Vec<String>> {
+    let entries = unless_gone(fs::read_dir(folder))?.into_iter().flatten();
+    entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
+}
+
+/// Returns the size of the disk that a folder is on, or would be.
+pub fn capacity(folder: &Path) -> Option<i64> {
+    let disk = folder.ancestors().find_map(|path| rustix::fs::statvfs(path).ok())?;
+    (disk.f_blocks * disk.f_frsize).try_into().ok()
+}
+
+impl Shelf {
+    pub fn of(folder: &Path, volume: &str) -> io::Result<Self> {
+        if Path::new(volume).file_name() != Some(volume.as_ref()) {
+            return Err(io::Error::other(format!("volume name {volume:?} is no file name")));
+        }
+        Ok(Self(folder.join(volume)))
+    }
+
+    pub fn data(&self, tenure: u32) -> PathBuf {
+        self.0.join(format!("data-{tenure}"))
+    }
+
+    pub fn index(&self, node: &str) -> PathBuf {
+        self.0.join(format!("index-{}", node.replace('/', "_")))
+    }
+
+    pub fn copy(&self) -> Replica {
+        Replica(self.0.join("copy"))
+    }
+
+    pub fn held(&self) -> io::Result<Held> {
+        let tenures = names(&self.0)?.iter().filter_map(|name| name.strip_prefix("data-")?.parse().ok()).collect();
+        let copy = Some(self.copy()).filter(|copy| copy.0.exists()).map(|copy| HeldCopy {
+            of: fs::read_to_string(copy.0.join("of")).ok().and_then(|uid| uid.parse().ok()),
+            is_whole: copy.state().is_some(),
+            is_restored: copy.0.join("restored").exists(),
+        });
+        Ok(Held { tenures, copy })
+    }
+
+    /// Makes the folders of a copy, unless they are there.
+    pub fn begin_copy(&self, of: Option<Uid>) -> io::Result<Replica> {
+        let (copy, label) = (prepared(self.copy())?, self.copy().0.join("of"));
+        if let Some(uid) =
+            of.map(|uid| uid.to_string()).filter(|uid| fs::read_to_string(&label).ok().as_ref() != Some(uid))
+        {
+            fs::write(label, uid)?;
+        }
+        Ok(copy)
+    }
+
+    pub fn mark_restored(&self) -> io::Result<()> {
+        File::create(self.copy().0.join("restored"))?;
+        File::open(self.copy().0)?.sync_all()
+    }
+
+    /// Makes the folders of a new volume, open to any user as an emptyDir is.
+    pub fn begin_new(&self) -> io::Result<Replica> {
+        let new = prepared(Replica(self.0.join("new")))?;
+        fs::set_permissions(new.data(), fs::Permissions::from_mode(0o777))?;
+        self.0.ancestors().skip(1).take(2).try_for_each(|above| File::open(above)?.sync_all())?;
+        Ok(new)
+    }
+
+    /// Makes a copy, or what is new, the volume.
+    pub fn promote(&self, from: &Replica, tenure: u32) -> io::Result<()> {
+        from.settle()?;
+        beneath::rename(&from.data(), &self.data(tenure))?;
+        fs::remove_dir_all(&from.0)
+    }
+
+    pub fn demote(&self, tenure: u32, of: Option<Uid>) -> io::Result<()> {
+        self.delete(|name| name.starts_with("index-") || name == "copy")?;
+        // The volume may grow while this is its copy.
+        quota::limit(&self.data(tenure), 0).ok();
+        self.copy().adopt(&self.data(tenure))?;
+        self.begin_copy(of).map(drop)
+    }
+
+    /// Returns where it is kept.
+    pub fn set_aside(&self, tenure: u32) -> io::Result<PathBuf> {
+        let kept = self.0.join(format!("kept-{tenure}"));
+        self.delete(|name| name.starts_with("index-"))?;
+        beneath::rename(&self.data(tenure), &kept).map(|()| kept)
+    }
+
+    pub fn discard_copy(&self) -> io::Result<()> {
+        self.delete(|name| name == "copy" || name == "claim")
+    }
+
+    pub fn erase(&self) -> io::Result<()> {
+        self.delete(|name| !name.starts_with("kept-"))
+    }
+
+    /// Deletes what `goes`, and the folder if that was all.
+    fn delete(&self, goes: impl Fn(&str) -> bool) -> io::Result<()> {
+        for name in names(&self.0)?.iter().filter(|name| *name == "heap" || goes(name)) {
+            // What a crash has left on the heap goes with anything, even with nothing.
+            beneath::delete(&self.0.join(if name == "heap" { "nothing" } else { name }), &self.0.join("heap"))?;
+        }
+        fs::remove_dir(&self.0).ok();
+        Ok(())
+    }
+
+    /// Writes down whose it is.
+    pub fn label(&self, claim: &str) -> io::Result<()> {
+        let (path, line) = (self.0.join("claim"), format!("{claim}\n"));
+        if fs::read_to_string(&path).is_ok_and(|known| known == line) { Ok(()) } else { fs::write(path, line) }
+    }
+
+    /// Says why the volume cannot be used, if so.
+    pub fn fault(&self, tenure: u32) -> Option<String> {
+        let data = self.data(tenure);
+        if let Err(error) = fs::metadata(&data) {
+            let why =
+                if error.kind() == ErrorKind::NotFound { "is gone".into() } else { format!("cannot be read: {error}") };
+            return Some(format!("the volume's folder {} {why}", data.display()));
+        }
+        // ext4 that has given up after errors does not show that in the flags of its mount.
+        let is_read_only =
+            File::options().append(true).open(self.0.join("claim")).err()?.kind() == ErrorKind::ReadOnlyFilesystem;
+        is_read_only.then(|| format!("the disk of {} has become read-only", data.display()))
+    }
+}
+
+/// Files count for a quota only if their folder was a project when they were made.
+fn prepared(replica: Replica) -> io::Result<Replica> {
+    if replica.prepare()? {
+        quota::make_project(&replica.data()).ok();
+    }
+    Ok(replica)
+}

@@ -1,0 +1,279 @@
+//! Does the chores of one volume, one after the other.
+
+use std::io::{self, Error};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::kubelet::lasting::Share;
+use crate::object::NoteType::{self, Normal, Warning};
+use crate::object::Quantity;
+use crate::storage::chores::{self, Chore};
+use crate::storage::{Claim, Deed, Sort, Volume, copies, snapshots};
+use crate::store::{Change, Entry};
+
+use super::keeper::{Keeper, LOOK};
+use super::nfs::Visit;
+use super::rounds::Rounds;
+use super::shelf::Shelf;
+use super::{apart, quota};
+
+/// How soon it is looked again whether containers have ended.
+const SOON: Duration = Duration::from_millis(250);
+/// How long it is after a failure at most.
+const LONGEST: Duration = Duration::from_secs(30);
+
+/// Who looks after one volume.
+pub struct Tender {
+    keeper: Arc<Keeper>,
+    name: String,
+    shelf: Shelf,
+    rounds: Rounds,
+    /// The tenure and size for which the quota was set.
+    limited: Option<(u32, i64)>,
+    /// When snapshots are tried again after one has failed.
+    snapshots_at: Instant,
+}
+
+impl Tender {
+    pub fn new(keeper: Arc<Keeper>, name: String, shelf: Shelf) -> Self {
+        Self { keeper, name, shelf, rounds: Rounds::default(), limited: None, snapshots_at: Instant::now() }
+    }
+
+    /// Works until there is nothing to do and nothing of the volume here.
+    pub async fn run(mut self) {
+        let (mut news, mut pause) = (self.keeper.news.subscribe(), SOON);
+        loop {
+            match self.step().await {
+                Ok(None) => return,
+                Ok(Some(wait)) => {
+                    pause = SOON;
+                    timeout(wait, news.changed()).await.ok();
+                }
+                Err((reason, error)) => {
+                    // At first another node may just not have heard yet what this one has.
+                    if pause > SOON {
+                        self.tell(Warning, reason, format!("On node {}: {error}", self.keeper.config.node));
+                    }
+                    sleep(pause).await;
+                    pause = LONGEST.min(pause * 2);
+                }
+            }
+        }
+    }
+
+    /// Does the next chore. Returns how long it may be until the next look.
+    async fn step(&mut self) -> Result<Option<Duration>, (&'static str, Error)> {
+        let _lock = self.keeper.locks.lock(&self.name).await;
+        let (held, is_here) = match self.on_shelf(|shelf| Ok((shelf.held()?, shelf.0.exists()))).await {
+            Ok(found) => found,
+            // Of a disk that cannot be read nothing is of any use.
+            Err(_) => (chores::Held::default(), true),
+        };
+        let Some(chore) = chores::next(&self.keeper.handle.snapshot(), &self.keeper.config.node, &self.name, &held)
+        else {
+            return Ok(is_here.then_some(LOOK));
+        };
+        let reason = match chore {
+            Chore::Make(..) => "ProvisioningFailed",
+            Chore::Erase(..) | Chore::Discard => "VolumeFailedDelete",
+            Chore::Tend(..) | Chore::Miss(_) => "VolumeFailed",
+            _ => "MoveFailed",
+        };
+        self.carry_out(chore).await.map(Some).map_err(|error| (reason, error))
+    }
+
+    async fn carry_out(&mut self, chore: Chore) -> io::Result<Duration> {
+        let given_up = match &chore {
+            Chore::Give(deed, _) | Chore::Erase(deed, _) => Some(deed.tenure),
+            Chore::Demote(tenure) | Chore::SetAside(tenure) => Some(*tenure),
+            _ => None,
+        };
+        if let Some(tenure) = given_up
+            && self.keeper.writers.run_on(self.shelf.data(tenure)).await.map_err(Error::other)?
+        {
+            return Ok(SOON);
+        }
+        if !matches!(chore, Chore::Tend(..) | Chore::Give(..)) {
+            self.rounds = Rounds::default();
+        }
+        match chore {
+            Chore::Tend(deed, volume) => return self.tend(&deed, &volume).await,
+            Chore::Miss(deed) => return self.is_sound(&deed).await.map(|_| LOOK),
+            Chore::Make(deed, claim) => self.make(&deed, &claim).await?,
+            Chore::Give(deed, to) => self.give(&deed, &to).await?,
+            Chore::Take(deed) => self.take(&deed).await?,
+            Chore::Promote(tenure) => self.on_shelf(move |shelf| shelf.promote(&shelf.copy(), tenure)).await?,
+            Chore::Demote(tenure) => self.demote(tenure).await?,
+            Chore::SetAside(tenure) => self.set_aside(tenure).await?,
+            Chore::Erase(deed, volume) => self.erase(&deed, &volume).await?,
+            Chore::Discard => self.on_shelf(Shelf::discard_copy).await?,
+        }
+        Ok(SOON)
+    }
+
+    async fn make(&self, deed: &Deed, claim: &Claim) -> io::Result<()> {
+        let view = self.keeper.handle.snapshot();
+        let missing = || Error::other(format!("storageclass.storage.k8s.io {:?} not found", claim.class_name()));
+        let (class, source) = (claim.class(&view).ok_or_else(missing)?, claim.source(&view, deed.sort));
+        drop(view);
+        if deed.sort == Sort::Nfs {
+            let (share, name) = (Share::of(&class.0["parameters"], &class.0["mountOptions"]), self.name.clone());
+            apart(move || Visit::begin(&share)?.make(&name)).await?;
+        } else if !self.shelf.data(0).exists() {
+            let (source, new) = (source.map_err(Error::other)?, self.on_shelf(Shelf::begin_new).await?);
+            if let Some(source) = source {
+                let (_lock, from) = (self.keeper.locks.lock(&source.name).await, self.keeper.shelf(&source.name)?);
+                let folder = source.tenure.map_or_else(|| from.copy().data(), |tenure| from.data(tenure));
+                self.keeper.copy_here(folder, new.clone()).await?;
+            }
+            self.on_shelf(move |shelf| shelf.promote(&new, 0)).await?;
+        }
+        if self.keeper.commit(Volume::made(deed, claim, &class)).await? {
+            self.tell(Normal, "ProvisioningSucceeded", format!("Successfully provisioned volume {}", self.name));
+        }
+        Ok(())
+    }
+
+    async fn tend(&mut self, deed: &Deed, volume: &Volume) -> io::Result<Duration> {
+        let Some(claim) = self.claim() else { return Ok(LOOK) };
+        if !self.is_sound(deed).await? {
+            return Ok(LOOK);
+        }
+        let (tenure, size) = (deed.tenure, volume.size());
+        if self.limited.replace((tenure, size)) != Some((tenure, size)) {
+            let whose = format!("{}/{}", claim.entry.key.namespace, claim.entry.key.name);
+            if let Err(why) = self.on_shelf(move |shelf| quota::limit(&shelf.data(tenure), size.unsigned_abs())).await {
+                let (folder, size) = (self.shelf.data(tenure), Quantity::binary(size));
+                self.tell(
+                    Normal,
+                    "SizeNotEnforced",
+                    format!("{} on node {} can grow beyond {size}: {why}", folder.display(), deed.home),
+                );
+            }
+            self.on_shelf(move |shelf| shelf.label(&whose)).await?;
+        }
+        if self.snapshots_at <= Instant::now() {
+            let wanted = snapshots::wanted(&self.keeper.handle.snapshot(), &claim);
+            for snapshot in wanted {
+                if let Err(why) = self.snapshot(deed, volume, &snapshot).await {
+                    self.snapshots_at = Instant::now() + LOOK;
+                    self.keeper.commit(snapshots::failed(&snapshot, &why.to_string())).await?;
+                }
+            }
+        }
+        Ok(LOOK.min(self.rounds.keep(&self.keeper, &self.shelf, deed, &claim).await?))
+    }
+
+    /// Looks whether the volume can be used, and has its claim say so if not.
+    async fn is_sound(&self, &Deed { tenure, .. }: &Deed) -> io::Result<bool> {
+        let fault = self.on_shelf(move |shelf| Ok(shelf.fault(tenure))).await?;
+        let fault = fault.map(|why| format!("On node {} {why}", self.keeper.config.node));
+        self.report(|claim| copies::damaged(claim, fault.as_deref(), (self.keeper.clock)())).await?;
+        Ok(fault.is_none())
+    }
+
+    async fn snapshot(&self, deed: &Deed, volume: &Volume, snapshot: &Entry) -> io::Result<()> {
+        let (keeper, name) = (&self.keeper, snapshots::content_name(snapshot));
+        let (_lock, copy) = (keeper.locks.lock(&name).await, keeper.shelf(&name)?.copy());
+        let begun = snapshots::begun(&keeper.handle.snapshot(), snapshot, volume, &deed.home);
+        keeper.commit(begun.map_err(Error::other)?).await?;
+        if copy.state().is_none() {
+            keeper.copy_here(self.shelf.data(deed.tenure), copy).await?;
+        }
+        let content = snapshots::content(&keeper.handle.snapshot(), snapshot).cloned();
+        for change in content
+            .map(|content| snapshots::taken(snapshot, &content, volume.size(), (keeper.clock)()))
+            .into_iter()
+            .flatten()
+        {
+            if !keeper.commit(change).await? {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    async fn give(&mut self, deed: &Deed, to: &str) -> io::Result<()> {
+        self.rounds.make(&self.keeper, &self.shelf, deed, to).await?;
+        if self.keeper.commit(deed.give(to)).await? {
+            self.tell(
+                Normal,
+                "Moved",
+                format!("The volume has moved from node {} to node {to}, with all that was written", deed.home),
+            );
+        }
+        Ok(())
+    }
+
+    async fn take(&self, deed: &Deed) -> io::Result<()> {
+        let me = &self.keeper.config.node;
+        self.on_shelf(|shelf| shelf.copy().settle()).await?;
+        if self.keeper.commit(deed.take(me)).await? {
+            self.tell(
+                Warning,
+                "Promoted",
+                format!("The copy on node {me} has taken the place of the volume on node {}", deed.home),
+            );
+        }
+        Ok(())
+    }
+
+    async fn demote(&self, tenure: u32) -> io::Result<()> {
+        let (me, now) = (&self.keeper.config.node, (self.keeper.clock)());
+        let of = Volume::named(&self.keeper.handle.snapshot(), &self.name).map(|volume| volume.entry.uid);
+        self.on_shelf(move |shelf| shelf.demote(tenure, of)).await?;
+        self.report(|claim| copies::copied(claim, me, now, "it was the volume until then")).await
+    }
+
+    async fn set_aside(&self, tenure: u32) -> io::Result<()> {
+        let kept = self.on_shelf(move |shelf| shelf.set_aside(tenure)).await?;
+        let (me, kept) = (&self.keeper.config.node, kept.display());
+        let message = format!(
+            "What node {me} had of the volume may be newer than the copy that took its place: it is kept there in {kept} until you delete it"
+        );
+        self.tell(Warning, "NewerDataKept", message);
+        Ok(())
+    }
+
+    async fn erase(&self, deed: &Deed, volume: &Volume) -> io::Result<()> {
+        if deed.sort == Sort::Nfs {
+            let (spec, name) = (&volume.object["spec"], self.name.clone());
+            let share = Share::of(&spec["nfs"], &spec["mountOptions"]);
+            let above =
+                share.path.strip_suffix(&name).ok_or_else(|| Error::other("its folder is not called after it"))?;
+            let share = Share { path: above.to_owned(), ..share };
+            apart(move || Visit::begin(&share)?.erase(&name)).await?;
+        } else {
+            self.on_shelf(Shelf::erase).await?;
+        }
+        self.keeper.write(|view| chores::erased(&Volume::named(view, &self.name)?)).await
+    }
+
+    async fn on_shelf<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Shelf) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let shelf = self.shelf.clone();
+        apart(move || work(&shelf)).await
+    }
+
+    fn claim(&self) -> Option<Claim> {
+        let view = self.keeper.handle.snapshot();
+        Claim::with(&view, Deed::of(&view, &self.name)?.claim?)
+    }
+
+    async fn report(&self, plan: impl Fn(&Claim) -> Option<Change>) -> io::Result<()> {
+        self.keeper.write(|_| plan(&self.claim()?)).await
+    }
+
+    /// Tells the claim, or the volume if it has none.
+    fn tell(&self, kind: NoteType, reason: &'static str, message: String) {
+        let volume = || Some(Volume::named(&self.keeper.handle.snapshot(), &self.name)?.entry);
+        match self.claim().map(|claim| claim.entry).or_else(volume) {
+            Some(about) => self.keeper.tell(&about, kind, reason, message),
+            None => tracing::warn!(volume = ?self.name, reason, said = ?message, "volume"),
+        }
+    }
+}

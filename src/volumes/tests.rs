@@ -1,0 +1,71 @@
+//! What takes a kernel with project quotas and NFS: `tests/kernel/run` boots one.
+
+use std::fs;
+use std::os::unix::process::CommandExt as _;
+use std::path::Path;
+use std::process::Command;
+
+use crate::copies::{Index, Replica, Round, nobody_writes};
+use crate::kubelet::lasting::Share;
+
+use super::backup::Vault;
+use super::nfs::{self, Visit};
+use super::quota;
+use super::shelf::Shelf;
+
+#[test]
+#[ignore = "for tests/kernel/run"]
+fn kernel_holds_a_volume_to_its_size_which_can_grow() {
+    for disk in ["/mnt/xfs", "/mnt/ext4"] {
+        let shelf = Shelf::of(Path::new(disk), "pvc-1").unwrap();
+        shelf.promote(&shelf.begin_new().unwrap(), 0).unwrap();
+        fs::create_dir(shelf.data(0).join("below")).unwrap();
+        // Root may pass the limits of ext4; a container's root may not.
+        let takes = |size: &str| {
+            let file = fs::File::create(shelf.data(0).join("below/file")).unwrap();
+            Command::new("head").args(["-c", size, "/dev/zero"]).uid(1).stdout(file).output().unwrap().status.success()
+        };
+        quota::limit(&shelf.data(0), 2 << 20).unwrap();
+        assert_eq!([takes("1M"), takes("3M")], [true, false], "{disk}");
+        quota::limit(&shelf.data(0), 4 << 20).unwrap();
+        assert_eq!([takes("3M"), takes("5M")], [true, false], "{disk}");
+        shelf.demote(0, None).and_then(|()| shelf.erase()).unwrap();
+        assert!(!shelf.0.exists());
+    }
+}
+
+#[test]
+#[ignore = "for tests/kernel/run"]
+fn kernel_mounts_nfs_for_claims_and_backups() {
+    let share = |path: &str, option: &str| Share {
+        server: "127.0.0.1".into(),
+        path: path.into(),
+        options: vec![option.into()],
+    };
+    Visit::begin(&share("/", "noatime")).unwrap().make("pvc-2").unwrap();
+    let (writer, reader) = (Path::new("/run/writer"), Path::new("/run/reader"));
+    for (place, option) in [(writer, "hard"), (writer, "hard"), (reader, "ro")] {
+        nfs::mount(&share("/pvc-2", option), place).unwrap();
+    }
+    fs::write(writer.join("note"), "one").unwrap();
+    fs::write(reader.join("note"), "two").unwrap_err();
+    assert_eq!(fs::read("/mnt/xfs/pvc-2/note").unwrap(), b"one");
+    let refused = nfs::mount(&share("/none", "hard"), Path::new("/run/none")).unwrap_err().to_string();
+    assert!(refused.starts_with("cannot mount 127.0.0.1:/none: "), "{refused}");
+
+    let (vault, run) = (Vault::open(Path::new("nfs://127.0.0.1/")).unwrap(), Path::new("/run"));
+    for word in ["six", "ten"] {
+        fs::write(writer.join("note"), word).unwrap();
+        let round = Round {
+            folder: Path::new("/mnt/xfs/pvc-2"),
+            spool: run,
+            index: &Index::passing(run).unwrap(),
+            freeze: &nobody_writes,
+        };
+        round.copy(&Replica(vault.folder.join("pvc-3"))).unwrap();
+    }
+    assert!(vault.restore("pvc-3", Path::new("/mnt/ext4")).unwrap());
+    assert_eq!(fs::read("/mnt/ext4/pvc-3/copy/data/note").unwrap(), b"ten");
+    Visit::begin(&share("/", "hard")).unwrap().erase("pvc-2").unwrap();
+    assert!(!Path::new("/mnt/xfs/pvc-2").exists());
+}

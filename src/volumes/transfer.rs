@@ -1,0 +1,199 @@
+//! Rounds between threads and the mesh: at low priority, within the bandwidth, and only as long as the volume's deed stays as it is.
+
+use std::io::{self, Error, ErrorKind};
+use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::time::{Instant, sleep_until, timeout};
+
+use crate::copies::{self, Index, Replica, Report, Round, Thaw};
+use crate::handle::{Call, Errand, Stream};
+use crate::storage::{Deed, Volume, chores};
+
+use super::apart;
+use super::keeper::{Keeper, LOOK};
+
+/// The kind of error of a round for which a pod has stood still.
+pub(super) const FROZEN_IN_VAIN: ErrorKind = ErrorKind::ResourceBusy;
+/// The niceness of rounds, by which the kernel also ranks their reading.
+const LOW: i32 = 15;
+/// For how long bandwidth that was not used may be made up for.
+const BURST: Duration = Duration::from_millis(50);
+
+impl Keeper {
+    /// Makes a round to a folder of this machine.
+    pub(super) async fn copy_here(&self, folder: PathBuf, to: Replica) -> io::Result<Report> {
+        apart(self.round(folder, None, move |round| round.copy(&to))).await
+    }
+
+    /// Makes a round to the copy on another node.
+    pub(super) async fn copy_to(&self, deed: &Deed, node: &str, index: Arc<Index>) -> io::Result<Report> {
+        // A pod waits for a volume that moves.
+        let _turn = if deed.to.is_some() { None } else { self.rounds.acquire().await.ok() };
+        let stream = self.call(deed, node, Errand::Receive).await?;
+        self.send(deed, Some(index), stream).await
+    }
+
+    /// Has another node delete its copy.
+    pub(super) async fn have_discarded(&self, deed: &Deed, node: &str) -> io::Result<()> {
+        let answer = timeout(LOOK, async { self.call(deed, node, Errand::Discard).await?.read_u8().await }).await??;
+        if answer == 1 { Ok(()) } else { Err(Error::other("it keeps its copy")) }
+    }
+
+    pub(super) async fn call(&self, deed: &Deed, node: &str, errand: Errand) -> io::Result<Stream> {
+        let Deed { volume, home, tenure, .. } = deed.clone();
+        self.calls.call(node, Call::Volume { volume, home, tenure, errand }).await
+    }
+
+    /// Serves a call about a volume that has this home and tenure, as far as the caller knows.
+    ///
+    /// # Errors
+    /// Why it is not done. The caller is told too.
+    pub async fn serve(
+        &self,
+        volume: &str,
+        (home, tenure): (&str, u32),
+        errand: Errand,
+        mut stream: Stream,
+    ) -> io::Result<()> {
+        let (_lock, shelf) = (self.locks.lock(volume).await, self.shelf(volume)?);
+        let checked = {
+            let view = self.handle.snapshot();
+            let deed = Deed::of(&view, volume).ok_or("it does not know the volume");
+            let deed = match errand {
+                Errand::Send => deed.and_then(|deed| {
+                    (deed.home == self.config.node).then_some(deed).ok_or("it is not the volume's home")
+                }),
+                _ => chores::accepts(&view, volume, &shelf.held()?, home, tenure).and(deed),
+            };
+            deed.map(|deed| (deed, Volume::named(&view, volume).map(|volume| volume.entry.uid)))
+        };
+        match (checked, errand) {
+            (Err(why), _) => refuse(stream, &format!("node {} refuses: {why}", self.config.node)).await,
+            (Ok((deed, _)), Errand::Send) => self.send(&deed, None, stream).await.map(drop),
+            (Ok((deed, of)), Errand::Receive) => {
+                let copy = match apart(move || shelf.begin_copy(of)).await {
+                    Ok(copy) => copy,
+                    Err(why) => {
+                        return refuse(stream, &format!("node {} cannot keep a copy: {why}", self.config.node)).await;
+                    }
+                };
+                let (here, there) = UnixStream::pair()?;
+                let work = move || {
+                    be_nice(LOW);
+                    copy.receive(&there)
+                };
+                self.carry(&deed, here, stream, apart(work)).await
+            }
+            (Ok(_), Errand::Discard) => {
+                apart(move || shelf.discard_copy()).await?;
+                stream.write_u8(1).await?;
+                stream.shutdown().await
+            }
+        }
+    }
+
+    async fn send(&self, deed: &Deed, index: Option<Arc<Index>>, stream: Stream) -> io::Result<Report> {
+        let (here, there) = UnixStream::pair()?;
+        let work = self.round(self.shelf(&deed.volume)?.data(deed.tenure), index, move |round| round.send(&there));
+        self.carry(deed, here, stream, apart(work)).await
+    }
+
+    /// Returns the work of a thread that makes a round of a folder.
+    fn round<F: FnOnce(&Round<'_>) -> io::Result<Report>>(
+        &self,
+        folder: PathBuf,
+        index: Option<Arc<Index>>,
+        make: F,
+    ) -> impl FnOnce() -> io::Result<Report> + use<F> {
+        let (writers, executor) = (Arc::clone(&self.writers), tokio::runtime::Handle::current());
+        move || {
+            let freeze = || -> io::Result<Thaw> {
+                // A pod waits for this thread now.
+                be_nice(0);
+                let frozen = executor.block_on(async { writers.freeze(folder.clone()).await }).map_err(Error::other)?;
+                let executor = executor.clone();
+                Ok(Box::new(move || {
+                    executor.block_on(frozen).inspect(|_| be_nice(LOW)).map_err(|why| Error::new(FROZEN_IN_VAIN, why))
+                }))
+            };
+            be_nice(LOW);
+            let spool = folder.parent().unwrap_or(&folder);
+            let index = index.map_or_else(|| Index::passing(spool).map(Arc::new), Ok)?;
+            make(&Round { folder: &folder, spool, index: &index, freeze: &freeze })
+        }
+    }
+
+    /// Connects a thread's socket with a stream. Returns only when the thread has ended, since that works under the caller's lock.
+    async fn carry<T>(
+        &self,
+        deed: &Deed,
+        near: UnixStream,
+        far: Stream,
+        work: impl Future<Output = io::Result<T>>,
+    ) -> io::Result<T> {
+        near.set_nonblocking(true)?;
+        let near = tokio::net::UnixStream::from_std(near)?;
+        let carried = async move {
+            let ((from_near, mut to_near), (mut from_far, to_far)) = (near.into_split(), tokio::io::split(far));
+            let inward = async {
+                tokio::io::copy(&mut from_far, &mut to_near).await.ok();
+                drop(to_near);
+                std::future::pending::<()>().await;
+            };
+            tokio::select! {
+                _ = self.pour(from_near, to_far) => {}
+                () = inward => {}
+                () = self.until_overtaken(deed) => {}
+            }
+        };
+        tokio::join!(work, carried).0.map_err(|error| match error.kind() {
+            ErrorKind::UnexpectedEof | ErrorKind::BrokenPipe | ErrorKind::ConnectionReset => {
+                Error::other("the round was cut off")
+            }
+            _ => error,
+        })
+    }
+
+    async fn pour(&self, mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> io::Result<()> {
+        let mut piece = vec![0; 64 << 10];
+        loop {
+            let length = from.read(&mut piece).await.unwrap_or_default();
+            if length == 0 {
+                return to.shutdown().await;
+            }
+            to.write_all(&piece[..length]).await?;
+            to.flush().await?;
+            if let Some(nanos) = (length as u64 * 1_000_000_000).checked_div(self.config.bandwidth) {
+                let mut paid = self.paid.lock().await;
+                *paid = (*paid).max(Instant::now()) + Duration::from_nanos(nanos);
+                if *paid > Instant::now() + BURST {
+                    sleep_until(*paid - BURST / 2).await;
+                }
+            }
+        }
+    }
+
+    /// Returns when the volume has another home or claim, or is to be taken by force.
+    async fn until_overtaken(&self, deed: &Deed) {
+        let mut news = self.news.subscribe();
+        let holds = |now: Deed| (now.tenure, now.claim) == (deed.tenure, deed.claim) && !now.forced;
+        while Deed::of(&self.handle.snapshot(), &deed.volume).is_some_and(holds) && news.changed().await.is_ok() {}
+    }
+}
+
+/// Tells the other end of a round why that does not begin.
+pub(super) async fn refuse(mut stream: impl AsyncRead + AsyncWrite + Unpin, why: &str) -> io::Result<()> {
+    stream.write_all(&copies::refusal(why)).await?;
+    stream.shutdown().await?;
+    timeout(LOOK, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await.ok();
+    Err(Error::other(why.to_owned()))
+}
+
+/// On Linux each thread has a niceness of its own.
+fn be_nice(niceness: i32) {
+    rustix::process::setpriority_process(None, niceness).ok();
+}

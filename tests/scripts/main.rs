@@ -42,6 +42,8 @@ macro_rules! scripts {
 scripts! {
     adoption_after_restart
     crash_loop
+    cron_job
+    daemon_set
     docker_down_and_up
     garbage_collection
     graceful_deletion
@@ -49,6 +51,7 @@ scripts! {
     namespace_deletion
     readiness_moves_endpoints
     rollout
+    stateful_set
     unschedulable_pod_gets_room
 }
 

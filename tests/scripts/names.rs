@@ -20,7 +20,8 @@ impl Names {
         self.uids.insert(entry.uid.to_string());
         let object = entry.value();
         let Some(owner) = object["metadata"]["ownerReferences"][0]["name"].as_str() else { return };
-        if self.pairs.iter().any(|(real, _)| *real == entry.key.name) {
+        let is_numbered = entry.labels.contains_key("apps.kubernetes.io/pod-index");
+        if is_numbered || self.pairs.iter().any(|(real, _)| *real == entry.key.name) {
             return;
         }
         let owner = self.short(owner);
@@ -44,9 +45,9 @@ impl Names {
     }
 }
 
-/// A letter for a ReplicaSet, a number for a pod or a slice.
+/// A letter for a ReplicaSet or a revision, a number for a pod or a slice.
 fn name_of(key: &Key, taken: u8) -> Option<String> {
-    if *key.kind == kinds::REPLICA_SET {
+    if [&kinds::REPLICA_SET, &kinds::CONTROLLER_REVISION].contains(&key.kind) {
         Some(char::from(b'A' + taken).to_string())
     } else if *key.kind == kinds::POD || *key.kind == kinds::ENDPOINT_SLICE {
         Some((taken + 1).to_string())

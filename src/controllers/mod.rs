@@ -30,6 +30,7 @@
 mod affected;
 mod api_service;
 mod caretaker;
+mod claim;
 mod cluster_role;
 mod cron_job;
 mod custom_resources;
@@ -37,6 +38,7 @@ mod daemon_set;
 mod deployment;
 mod disruption;
 mod edit;
+mod ephemeral_volume;
 mod garbage;
 mod horizontal_pod_autoscaler;
 mod job;
@@ -55,7 +57,10 @@ mod revisions;
 mod service_account;
 mod service_account_token;
 mod stateful_set;
+mod storage_defaults;
 mod taint_eviction;
+mod volume;
+mod volume_snapshot;
 mod volumes;
 
 #[cfg(test)]

@@ -16,9 +16,10 @@ use crate::time::Now;
 
 use super::caretaker::Care;
 use super::{
-    Plan, api_service, cluster_role, cron_job, custom_resources, daemon_set, deployment, disruption, garbage,
-    horizontal_pod_autoscaler, job, namespace, pod_garbage, priority_class, replica_set, replication_controller,
-    resource_quota, service_account, service_account_token, stateful_set, taint_eviction, volumes,
+    Plan, api_service, claim, cluster_role, cron_job, custom_resources, daemon_set, deployment, disruption,
+    ephemeral_volume, garbage, horizontal_pod_autoscaler, job, namespace, pod_garbage, priority_class, replica_set,
+    replication_controller, resource_quota, service_account, service_account_token, stateful_set, storage_defaults,
+    taint_eviction, volume, volume_snapshot, volumes,
 };
 
 /// Which controller a key belongs to. Of keys that are due at the same moment, those of the first controller here have the
@@ -73,7 +74,7 @@ pub enum Controller {
     /// Makes the claims that are a pod's own. Keys are Pods.
     EphemeralVolume,
     /// Makes what storage comes with. Keys are the built-in StorageClass and the definitions of snapshots.
-    Storage,
+    StorageDefaults,
     /// Says why no node takes a snapshot. Keys are VolumeSnapshots.
     VolumeSnapshot,
 }
@@ -389,18 +390,18 @@ pub const ROWS: &[Row] = &[
         keys: Keys::Of(&[&kinds::PERSISTENT_VOLUME_CLAIM]),
         owns: None,
         watches: &[Watch { kind: None, wakes: volumes::wakes::claims }],
-        reconcile: volumes::claim::reconcile,
+        reconcile: claim::reconcile,
         refused: None,
         // A deed takes a majority.
         caretaker: Care::Nothing,
     },
     Row {
         controller: Controller::Volume,
-        account: "persistent-volume-binder",
+        account: "attachdetach-controller",
         keys: Keys::Any(volumes::wakes::is_volume),
         owns: None,
         watches: &[Watch { kind: None, wakes: volumes::wakes::volumes }],
-        reconcile: volumes::volume::reconcile,
+        reconcile: volume::reconcile,
         refused: None,
         // Its pods may run on another side.
         caretaker: Care::Nothing,
@@ -408,21 +409,21 @@ pub const ROWS: &[Row] = &[
     Row {
         controller: Controller::EphemeralVolume,
         account: "ephemeral-volume-controller",
-        keys: Keys::Any(volumes::ephemeral::may_lack),
+        keys: Keys::Any(ephemeral_volume::may_lack),
         owns: None,
-        watches: &[Watch { kind: None, wakes: volumes::ephemeral::lacking }],
-        reconcile: volumes::ephemeral::reconcile,
-        refused: Some(volumes::ephemeral::refused),
+        watches: &[Watch { kind: None, wakes: ephemeral_volume::lacking }],
+        reconcile: ephemeral_volume::reconcile,
+        refused: Some(ephemeral_volume::refused),
         // Nobody would bind them.
         caretaker: Care::Nothing,
     },
     Row {
-        controller: Controller::Storage,
-        account: "persistent-volume-binder",
-        keys: Keys::Always(&[], volumes::built_in::wanted),
+        controller: Controller::StorageDefaults,
+        account: "storage-defaults-controller",
+        keys: Keys::Always(&[], storage_defaults::wanted),
         owns: None,
-        watches: &[Watch { kind: None, wakes: volumes::built_in::missed }],
-        reconcile: volumes::built_in::reconcile,
+        watches: &[Watch { kind: None, wakes: storage_defaults::missed }],
+        reconcile: storage_defaults::reconcile,
         refused: None,
         // Another side would make them too.
         caretaker: Care::Nothing,
@@ -432,8 +433,8 @@ pub const ROWS: &[Row] = &[
         account: "snapshot-controller",
         keys: Keys::Any(snapshots::is_wanted),
         owns: None,
-        watches: &[Watch { kind: None, wakes: volumes::built_in::snapshot_itself }],
-        reconcile: volumes::built_in::explain_snapshot,
+        watches: &[Watch { kind: None, wakes: volume_snapshot::itself }],
+        reconcile: volume_snapshot::reconcile,
         refused: None,
         // Its claim may be on another side.
         caretaker: Care::Nothing,

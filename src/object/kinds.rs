@@ -205,9 +205,6 @@ mod tests {
         for kind in [&POD, &DEPLOYMENT, &REPLICA_SET, &SERVICE, &NAMESPACE, &CONFIG_MAP, &LEASE] {
             assert_eq!(kind.warning(), None);
         }
-        assert_eq!(
-            VOLUME_ATTACHMENT.warning().as_deref(),
-            Some("VolumeAttachment is stored, but nothing acts on it yet")
-        );
+        assert_eq!(SERVICE_CIDR.warning().as_deref(), Some("ServiceCIDR is stored, but nothing acts on it yet"));
     }
 }

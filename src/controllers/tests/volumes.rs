@@ -52,7 +52,7 @@ fn with_disks() -> Cluster {
     let mut c = Cluster::new(1);
     for node in ["n1", "n2"] {
         c.edit(&Key::cluster(&kinds::NODE, node), |node| {
-            node["metadata"]["annotations"][disk::CAPACITY] = "10Gi".into()
+            node["metadata"]["annotations"][disk::CAPACITY] = "10Gi".into();
         });
     }
     c

@@ -1,14 +1,6 @@
-//! Claims and volumes: binding, protection, moves, attachments. What they mean, and what nodes do for them, says `storage`.
+//! What the controllers of claims and volumes share. What those mean, and what nodes do for them, says `storage`.
 
-pub mod built_in;
-pub mod claim;
-pub mod ephemeral;
-pub mod volume;
 pub mod wakes;
-
-mod attach;
-mod bind;
-mod home;
 
 use std::time::Duration;
 
@@ -22,10 +14,12 @@ const COMPONENT: &str = "persistentvolume-controller";
 /// How often what waits is told why, since Events do not last.
 const REMINDER: Duration = Duration::from_secs(300);
 
-fn doing(changes: impl IntoIterator<Item = Change>) -> Plan {
+/// Plans changes.
+pub fn doing(changes: impl IntoIterator<Item = Change>) -> Plan {
     Plan { changes: changes.into_iter().collect(), ..Plan::default() }
 }
 
-fn telling(about: &Entry, kind: NoteType, reason: &'static str, message: impl Into<String>) -> Plan {
+/// Plans to say something, and to say it again while it holds.
+pub fn telling(about: &Entry, kind: NoteType, reason: &'static str, message: impl Into<String>) -> Plan {
     Plan { notes: vec![note(about, kind, COMPONENT, reason, message.into())], again: Some(REMINDER), ..Plan::default() }
 }

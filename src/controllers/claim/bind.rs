@@ -7,9 +7,9 @@ use crate::storage::disk::{self, Disk};
 use crate::storage::{self, Claim, Deed, MOST_DEEDS, Sort, Volume, text};
 use crate::store::Snapshot;
 
+use super::super::volumes::{doing, telling};
 use super::super::{Plan, edit};
-use super::claim::{CHOSEN, COMPLETED};
-use super::{doing, telling};
+use super::{CHOSEN, COMPLETED};
 
 const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 const PROVISIONERS: [&str; 2] =

@@ -7,8 +7,8 @@ use crate::storage::{self, items, text};
 use crate::store::{Change, Entry, Snapshot, WatchEvent};
 use crate::time::Now;
 
-use super::super::{Plan, note, pod};
-use super::doing;
+use super::volumes::doing;
+use super::{Plan, note, pod};
 
 /// Makes those that the pod at `key` lacks.
 pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {

@@ -1,14 +1,13 @@
 //! What storage needs nobody to install: the class `local`, and from the first local volume on the definitions of snapshots. A cluster
 //! without such volumes has none that could be in the way of upstream's.
 
-use crate::object::NoteType::Warning;
 use crate::object::{Key, kinds};
-use crate::storage::{self, Claim, HOME, class, snapshots};
+use crate::storage::{self, HOME, class, snapshots};
 use crate::store::{Snapshot, WatchEvent};
 use crate::time::Now;
 
-use super::super::Plan;
-use super::{doing, telling};
+use super::Plan;
+use super::volumes::doing;
 
 /// Makes what is missing at `key`.
 pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {
@@ -36,24 +35,4 @@ pub fn missed(event: &WatchEvent, _: &Snapshot) -> Vec<Key> {
         None => [&kinds::STORAGE_CLASS, &kinds::CUSTOM_RESOURCE_DEFINITION].contains(&event.key().kind),
     };
     if may_miss { wanted() } else { Vec::new() }
-}
-
-/// Tells the VolumeSnapshot at `key` why no node takes it.
-pub fn explain_snapshot(view: &Snapshot, key: &Key, _: Now) -> Plan {
-    let Some(entry) = view.get(key).filter(|entry| snapshots::is_wanted(entry)) else { return Plan::default() };
-    let Some(name) = entry.ties.first().filter(|name| !name.is_empty()) else { return Plan::default() };
-    let why = match Claim::named(view, &key.namespace, name).map(|claim| claim.volume(view)) {
-        None => "is not there",
-        Some(None) => "is not bound yet",
-        Some(Some(volume)) if volume.object["spec"]["csi"].is_null() => {
-            "has a volume of which no snapshot can be taken"
-        }
-        Some(Some(_)) => return Plan::default(),
-    };
-    telling(entry, Warning, "SnapshotContentCreationFailed", format!("persistentvolumeclaim {name:?} {why}"))
-}
-
-/// Names a VolumeSnapshot that is still to be taken.
-pub fn snapshot_itself(event: &WatchEvent, _: &Snapshot) -> Vec<Key> {
-    event.new.iter().filter(|new| snapshots::is_wanted(new)).map(|new| new.key.clone()).collect()
 }

@@ -11,8 +11,8 @@ use crate::storage::{Claim, Deed, PROMOTE};
 use crate::store::{Change, DeleteOptions, Entry, Precondition, Snapshot};
 use crate::time::Wall;
 
+use super::super::volumes::{doing, telling};
 use super::super::{Plan, edit};
-use super::{doing, telling};
 
 /// Takes the next step for a local volume that is bound.
 pub fn next(view: &Snapshot, deed: &Deed, claim: &Claim, now: Wall) -> Plan {

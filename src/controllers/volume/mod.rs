@@ -1,14 +1,17 @@
 //! Looks after a volume and its deed: keeps both in step with the claim, tells its phase, and lets it go. Either may be there without the
 //! other.
 
+mod attach;
+mod home;
+
 use crate::object::Key;
 use crate::storage::disk::Disk;
 use crate::storage::{self, Claim, Deed, Sort, VOLUME_PROTECTION, Volume, text};
 use crate::store::{Change, Snapshot};
 use crate::time::{Now, Wall};
 
-use super::super::{Plan, edit};
-use super::{attach, doing, home};
+use super::volumes::doing;
+use super::{Plan, edit};
 
 /// Takes the next step for the volume at `key`, or for the deed there.
 pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {

@@ -1,5 +1,7 @@
 //! Looks after a claim: keeps it while it is used, has it bound (`bind`), tells what it has, and lets it grow.
 
+mod bind;
+
 use crate::object::NoteType::{Normal, Warning};
 use crate::object::{Key, Quantity, kinds};
 use crate::storage::disk::{self, Disk};
@@ -7,13 +9,13 @@ use crate::storage::{self, CLAIM_PROTECTION, Claim, Deed, Sort, Volume};
 use crate::store::{Entry, Snapshot};
 use crate::time::Now;
 
-use super::super::{Plan, edit};
-use super::{bind, doing, telling};
+use super::volumes::{doing, telling};
+use super::{Plan, edit};
 
 /// The annotation of a claim that is bound, or was.
-pub(super) const COMPLETED: &str = "pv.kubernetes.io/bind-completed";
+const COMPLETED: &str = "pv.kubernetes.io/bind-completed";
 /// The annotation of a claim or volume whose partner no user has chosen.
-pub(super) const CHOSEN: &str = "pv.kubernetes.io/bound-by-controller";
+const CHOSEN: &str = "pv.kubernetes.io/bound-by-controller";
 
 /// Takes the next step for the claim at `key`.
 pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {

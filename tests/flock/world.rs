@@ -65,7 +65,7 @@ pub enum Bug {
     WrongClock,
     /// Tombstones do not reach the disk.
     LostTombstones,
-    /// An agent starts on what its disk held long ago.
+    /// An agent starts on a disk that has pods as they were before they were deleted.
     OldDisk,
     /// The disk says that it is done before it is.
     LyingDisk,
@@ -447,8 +447,9 @@ impl World {
             host.ahead -= 3_600_000_000;
         }
         if self.plan.bug == Some(Bug::OldDisk) {
-            let half = host.disk.durable.len() / 2;
-            host.disk.durable.truncate(half);
+            // Of pods, since for what users have written other invariants would speak first.
+            let buries_pod = |record: Record| matches!(record.body, Body::Tombstone { uid, .. } if self.ledger.born.contains_key(&uid));
+            host.disk.durable.retain(|raw| !Record::read(raw.as_slice()).is_ok_and(buries_pod));
         }
         let mut config = host.config(seed);
         config.horizon = self.plan.horizon.unwrap_or(config.horizon);

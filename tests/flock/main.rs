@@ -48,6 +48,7 @@ mod steady;
 mod stories;
 mod trace;
 mod users;
+mod volumes;
 #[path = "../harness/watchers/mod.rs"]
 mod watchers;
 mod watching;

@@ -1,0 +1,118 @@
+//! A volume with copies through cuts, crashes, drains and promotions: on whole nodes here, and in many more orders in `schedules`.
+
+mod schedules;
+mod shelves;
+
+use std::time::Duration;
+
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+use serde_json::{Value, json};
+use skein::object::{Key, kinds};
+use skein::storage::disk::Disk;
+use skein::storage::{self, PROMOTE};
+
+use crate::seeds::number;
+use crate::stories::{ask, make, world};
+use crate::world::World;
+use shelves::{NODES, Shelves};
+
+struct Story {
+    world: World,
+    shelves: Shelves,
+}
+
+impl Story {
+    /// A StatefulSet of one with two copies.
+    fn new(partition: &str) -> Self {
+        let mut story = Self { world: world(3), shelves: Shelves::default() };
+        let labels = json!({"app": "db"});
+        let spec = json!({"selector": {"matchLabels": labels}, "serviceName": "db",
+            "template": {"metadata": {"labels": labels, "annotations": {"skein.dev/partition": partition}},
+                "spec": {"terminationGracePeriodSeconds": 1, "containers": [{"name": "main", "image": "app:1"}]}},
+            "volumeClaimTemplates": [{"metadata": {"name": "data", "annotations": {"skein.dev/copies": "2"}},
+                "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}}]});
+        make(&mut story.world, 0, &Key::new(&kinds::STATEFUL_SET, "default", "db"), json!({"spec": spec}));
+        story.pass(20, None);
+        story
+    }
+
+    fn writers(&self) -> Vec<usize> {
+        (0..3).filter(|host| self.world.hosts[*host].docker.running().next().is_some()).collect()
+    }
+
+    /// Lets pods write and keepers work. `alone`: who is cut off.
+    fn pass(&mut self, seconds: u64, alone: Option<usize>) {
+        for _ in 0..seconds * 2 {
+            self.world.run_until(self.world.now + Duration::from_millis(500)).expect("keeps its promises");
+            let (writers, views) = (self.writers(), [0, 1, 2].map(|host| self.world.hosts[host].view.clone()));
+            assert!(writers.len() <= 1, "at {:?} {writers:?} write", self.world.now);
+            writers.iter().for_each(|host| self.shelves.write(*host));
+            let is_up = [0, 1, 2].map(|host| self.world.hosts[host].node.is_some());
+            for host in (0..3).filter(|host| is_up[*host]) {
+                let other = (host + 1 + self.world.now.as_secs() as usize % 2) % 3;
+                let other = Some(other).filter(|other| is_up[*other] && alone != Some(host) && alone != Some(*other));
+                let measured = Disk::of(&views[host], NODES[host]).and_then(|disk| disk.measured(10 << 30));
+                let done = self.shelves.chore(&views, host, other, writers.contains(&host)).expect("nothing is lost");
+                measured.into_iter().chain(done).for_each(|change| ask(&mut self.world, host, change));
+            }
+        }
+    }
+
+    fn edit(&mut self, host: usize, key: &Key, patch: &Value) {
+        let entry = self.world.hosts[host].view.get(key).expect("it is there").clone();
+        let mut object = entry.value();
+        json_patch::merge(&mut object, patch);
+        ask(&mut self.world, host, storage::update(&entry, object));
+    }
+}
+
+#[test]
+fn the_disk_is_the_lock_with_or_without_a_leader() {
+    let mut story = Story::new("run");
+    let home = story.writers()[0];
+    story.world.isolate(home);
+    story.pass(30, Some(home));
+    story.world.lose_power(home).expect("keeps its promises");
+    let host = &mut story.world.hosts[home];
+    let pod = host.docker.running().next().expect("it has run on");
+    host.docker.kill_pod(host.clock(story.world.now), pod);
+    assert_eq!(story.writers(), [0; 0]);
+    story.pass(90, Some(home));
+    assert_eq!(story.writers(), [home]);
+}
+
+#[test]
+fn a_drain_that_is_cut_at_any_moment_loses_nothing() {
+    let mut story = Story::new("run");
+    for seed in 0..number("SKEIN_SEEDS").unwrap_or(4) {
+        let (mut random, home) = (StdRng::seed_from_u64(seed), story.writers()[0]);
+        let (node, pod) = (Key::cluster(&kinds::NODE, NODES[home]), Key::new(&kinds::POD, "default", "db-0"));
+        story.edit(0, &node, &json!({"spec": {"unschedulable": true}}));
+        ask(&mut story.world, 0, skein::store::Change::Delete { key: pod, options: Default::default() });
+        story.pass(random.random_range(0..4), None);
+        let alone = random.random_range(0..3);
+        story.world.isolate(alone);
+        story.pass(random.random_range(1..25), Some(alone));
+        story.world.heal();
+        story.pass(30, None);
+        assert!(matches!(story.writers()[..], [now] if now != home && story.shelves.has_all(now)), "seed {seed}");
+        story.edit(0, &node, &json!({"spec": {"unschedulable": null}}));
+        story.pass(2, None);
+    }
+}
+
+#[test]
+fn with_a_run_lease_not_even_a_promotion_makes_two_writers() {
+    let mut story = Story::new("hold");
+    let home = story.writers()[0];
+    story.world.isolate(home);
+    story.pass(6, Some(home));
+    let claim = Key::new(&kinds::PERSISTENT_VOLUME_CLAIM, "default", "data-db-0");
+    story.edit((home + 1) % 3, &claim, &json!({"metadata": {"annotations": {PROMOTE: "true"}}}));
+    story.pass(40, Some(home));
+    story.world.heal();
+    story.pass(20, None);
+    assert!(matches!(story.writers()[..], [now] if now != home && !story.shelves.has_all(now)));
+    assert_eq!(story.shelves.set_aside, 1);
+}

@@ -31,10 +31,10 @@ pub mod config;
 pub mod copies;
 pub mod disk;
 pub mod dns;
+pub mod firewall;
 #[doc(hidden)]
 pub mod fuzzing;
 pub mod handle;
-pub mod hostnet;
 pub mod mesh;
 pub mod proxy;
 pub mod runtime;

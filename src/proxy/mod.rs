@@ -28,7 +28,6 @@ mod flow;
 mod guide;
 mod link;
 mod namespace;
-mod redirect;
 mod relay;
 mod server;
 mod target;

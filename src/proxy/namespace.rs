@@ -13,10 +13,9 @@ use nix::sched::{CloneFlags, unshare};
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::hostnet::{FirewallError, Rule};
+use crate::firewall::{FirewallError, Rule, redirect};
 
 use super::link::Links;
-use super::redirect;
 
 /// How many requests may wait for the namespace's thread.
 const MAILBOX: usize = 64;

@@ -15,8 +15,8 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::firewall::FirewallError;
 use crate::handle::Calls;
-use crate::hostnet::FirewallError;
 use crate::routing::Routes;
 use crate::routing::routes::{Backends, Listen, Protocol};
 use crate::time::Mono;

@@ -14,7 +14,7 @@ use ipnet::Ipv4Net;
 use nix::sched::{CloneFlags, setns};
 use tokio::net::{TcpSocket, TcpStream};
 
-use crate::hostnet::{FirewallError, Rule};
+use crate::firewall::{FirewallError, Rule};
 use crate::ids::Uid;
 
 use super::netlink::{Netlink, controller_of, name_of};

@@ -1,7 +1,5 @@
 //! The host's firewall, as far as both the runtime and the proxy need it.
 
-#![allow(clippy::disallowed_methods, clippy::disallowed_types)]
-
 use tokio::process::Command;
 
 /// One iptables rule that has to be there.

@@ -6,20 +6,20 @@ use std::process::{Command, Stdio};
 use ipnet::Ipv4Net;
 
 /// Where that listener is. Nothing else listens in the namespace but on virtual addresses.
-pub(super) const PORT: u16 = 15_001;
+pub const PORT: u16 = 15_001;
 /// The switch by which the namespace answers what it does not carry.
 const FORWARD: &str = "/proc/sys/net/ipv4/ip_forward";
 
 /// Redirects connections to `pods`. To be called on the namespace's thread, because processes and files of `/proc/sys/net`
 /// follow their thread's namespace. Takes some milliseconds.
-pub(super) fn set_up(pods: Ipv4Net) -> io::Result<()> {
+pub fn set_up(pods: Ipv4Net) -> io::Result<()> {
     std::fs::write(FORWARD, "1")?;
     restore(&format!("*nat\n-A PREROUTING -d {pods} -p tcp -j REDIRECT --to-ports {PORT}\nCOMMIT\n"))
 }
 
 /// Spares connections to `services` the tracking that redirection brings with it, which costs a tenth of the time of a
 /// short one. To be called as [`set_up`], after it.
-pub(super) fn spare(services: Ipv4Net) -> io::Result<()> {
+pub fn spare(services: Ipv4Net) -> io::Result<()> {
     let untracked = "-j CT --notrack";
     restore(&format!("*raw\n-A PREROUTING -d {services} {untracked}\n-A OUTPUT -s {services} {untracked}\nCOMMIT\n"))
 }

@@ -84,6 +84,9 @@ fn drop_of_former_type(spec: &mut Members, kind: &str, old: &Value, was: &str) {
     if was == "LoadBalancer" && kind != "LoadBalancer" {
         gone.extend(["allocateLoadBalancerNodePorts", "loadBalancerClass", "healthCheckNodePort"]);
     }
+    if spec.get("externalTrafficPolicy").is_none_or(|policy| policy != "Local") {
+        gone.push("healthCheckNodePort");
+    }
     if with_node_ports(was) && !with_node_ports(kind) {
         gone.push("externalTrafficPolicy");
     }

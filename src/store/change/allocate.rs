@@ -99,6 +99,11 @@ impl Allocations {
                 port["nodePort"] = number.into();
             }
         }
+        if let Some(had) = health_port(spec).filter(|had| taken(self.node_ports.get(had))) {
+            let number = self.free_port(key, uid, given.len(), &given)?;
+            moves.push(format!("{HEALTH} {had} becomes {number}"));
+            spec.insert(HEALTH.into(), number.into());
+        }
         Ok(moves)
     }
 
@@ -220,7 +225,7 @@ impl Allocations {
                 Some(n) if !allows && before.map(u64::from) == Some(n) && had_type.as_deref() != Some(&*kind) => None,
                 // Also while another has it too, which the leader settles.
                 Some(n) if allows && before.map(u64::from) == Some(n) => before,
-                Some(n) => Some(self.check_port(key, uid, i, n)?),
+                Some(n) => Some(self.check_port(key, uid, &format!("spec.ports[{i}].nodePort"), n)?),
                 None => before.filter(|n| allows && !given.contains(n)),
             };
             let number = match number {
@@ -234,11 +239,22 @@ impl Allocations {
                 port.remove("nodePort");
             }
         }
+        if kind == "LoadBalancer" && spec.get("externalTrafficPolicy").is_some_and(|policy| policy == "Local") {
+            let before = old.and_then(health_port);
+            let number = match (spec.get(HEALTH).and_then(Value::as_u64).filter(|n| *n != 0), before) {
+                (Some(asked), _) if before.map(u64::from) != Some(asked) => {
+                    self.check_port(key, uid, "spec.healthCheckNodePort", asked)?
+                }
+                (_, Some(before)) => before,
+                (_, None) => self.free_port(key, uid, given.len(), &given)?,
+            };
+            spec.insert(HEALTH.into(), number.into());
+        }
         Ok(())
     }
 
-    fn check_port(&self, key: &Key, uid: Uid, i: usize, asked: u64) -> Result<u16, Rejected> {
-        let refuse = |why: String| invalid(key, &format!("spec.ports[{i}].nodePort"), asked.to_string(), why);
+    fn check_port(&self, key: &Key, uid: Uid, field: &str, asked: u64) -> Result<u16, Rejected> {
+        let refuse = |why: String| invalid(key, field, asked.to_string(), why);
         let port = u16::try_from(asked).ok().filter(|port| self.ports.contains(port));
         let Some(port) = port else {
             return Err(refuse(format!(
@@ -296,7 +312,14 @@ fn addresses(intent: &Map<String, Value>) -> impl Iterator<Item = Ipv4Addr> {
 fn node_ports(intent: &Map<String, Value>) -> Vec<u16> {
     let ports = intent.get("spec").and_then(|spec| spec["ports"].as_array());
     let number = |port: &Value| u16::try_from(port["nodePort"].as_u64()?).ok();
-    ports.into_iter().flatten().filter_map(number).collect()
+    let health = intent.get("spec").and_then(Value::as_object).and_then(health_port);
+    ports.into_iter().flatten().filter_map(number).chain(health).collect()
+}
+
+const HEALTH: &str = "healthCheckNodePort";
+
+fn health_port(spec: &Map<String, Value>) -> Option<u16> {
+    u16::try_from(spec.get(HEALTH)?.as_u64()?).ok().filter(|port| *port != 0)
 }
 
 fn ports_by_name(spec: &Map<String, Value>) -> BTreeMap<String, u16> {

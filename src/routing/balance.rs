@@ -2,7 +2,7 @@
 //!
 //! Power of two choices: of two endpoints drawn at random, the one with fewer open connections; equal ones by lot.
 //! An endpoint whose last dial failed is passed over for a moment, then let one connection try, and taken back when
-//! that succeeds. With `sessionAffinity: ClientIP` a client keeps its endpoint while that is there and answers.
+//! that succeeds. With `sessionAffinity: ClientIP` a client keeps its endpoint while that is ready; another stands in while it fails.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -79,7 +79,10 @@ impl Balancer {
         }
         .clone();
         if let Some(seconds) = backends.affinity_seconds {
-            self.keep(now, client, chosen.address, seconds);
+            // One that stands in for a moment does not get the client: its session is with the other.
+            let is_listed = |s: &&Sticky| now < s.until && backends.endpoints.iter().any(|e| e.address == s.address);
+            let home = self.sticky.get(&client).filter(is_listed).map_or(chosen.address, |sticky| sticky.address);
+            self.keep(now, client, home, seconds);
         }
         let load = self.loads.entry(chosen.address).or_default();
         load.open += 1;
@@ -109,6 +112,11 @@ impl Balancer {
         if let Some(load) = self.loads.get_mut(&address) {
             load.open = load.open.saturating_sub(1);
         }
+    }
+
+    /// Tells whether any connection is open.
+    pub fn is_busy(&self) -> bool {
+        self.loads.values().any(|load| load.open > 0)
     }
 
     /// Forgets endpoints that are not in `backends` any more and have no connection open.

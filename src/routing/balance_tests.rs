@@ -4,7 +4,7 @@ use super::*;
 
 fn backends(n: u8) -> Backends {
     let endpoint = |i| Endpoint { address: address(i), node: None };
-    Backends { service: "shop/web:http".into(), endpoints: (0..n).map(endpoint).collect(), affinity_seconds: None }
+    Backends { service: "shop/web:http".into(), endpoints: (0..n).map(endpoint).collect(), ..Backends::default() }
 }
 
 fn address(i: u8) -> SocketAddrV4 {
@@ -127,19 +127,19 @@ fn a_client_keeps_its_endpoint_for_as_long_as_asked() {
 }
 
 #[test]
-fn affinity_moves_on_from_an_endpoint_that_fails_or_goes() {
+fn affinity_comes_back_to_an_endpoint_that_failed_and_leaves_one_that_goes() {
     let mut balancer = Balancer::new(7);
     let all = Backends { affinity_seconds: Some(600), ..backends(3) };
     let first = balancer.pick(at(0), client(1), &all, &[]).expect("an endpoint").address;
     balancer.failed(at(0), first);
     let second = balancer.pick(at(1), client(1), &all, &[first]).expect("another").address;
     assert_ne!(first, second);
-    assert_eq!(balancer.pick(at(5_000), client(1), &all, &[]).map(|e| e.address), Some(second), "stays there");
+    assert_eq!(balancer.pick(at(5_000), client(1), &all, &[]).map(|e| e.address), Some(first), "its session is there");
     let mut fewer = all.clone();
-    fewer.endpoints.retain(|e| e.address != second);
+    fewer.endpoints.retain(|e| e.address != first);
     balancer.retain(&fewer);
     let third = balancer.pick(at(5_000), client(1), &fewer, &[]).expect("an endpoint").address;
-    assert_ne!(second, third);
+    assert_ne!(first, third);
 }
 
 #[test]

@@ -2,14 +2,19 @@
 //! definition is, on each node.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use arc_swap::ArcSwapOption;
 
 use crate::handle::Handle;
 use crate::ids::{Revision, Uid};
 use crate::object::custom::{Catalog, Definition};
+use crate::object::gateway;
 use crate::object::kinds::CUSTOM_RESOURCE_DEFINITION;
+
+/// What is served unless a definition of the same name is stored.
+static BUILT_IN: LazyLock<Vec<Arc<Definition>>> =
+    LazyLock::new(|| gateway::definitions().filter_map(|object| Definition::of(&object)).map(Arc::new).collect());
 
 /// What is served, as it was read last.
 #[derive(Debug, Default)]
@@ -44,7 +49,9 @@ impl Customs {
             };
             definitions.extend(read.map(|definition| (entry.uid, (entry.revision, definition))));
         }
-        let catalog = Catalog::of(definitions.values().map(|(_, definition)| Arc::clone(definition)));
+        let stored = || definitions.values().map(|(_, definition)| definition);
+        let built_in = BUILT_IN.iter().filter(|ours| stored().all(|theirs| theirs.name != ours.name));
+        let catalog = Catalog::of(stored().chain(built_in).cloned());
         let read = Arc::new(Read { revision, catalog, definitions });
         self.0.store(Some(Arc::clone(&read)));
         read

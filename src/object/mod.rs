@@ -32,6 +32,7 @@ pub mod cron;
 pub mod custom;
 pub mod decode;
 pub mod disruption;
+pub mod gateway;
 pub mod limits;
 pub mod managed;
 pub mod openapi;

@@ -9,7 +9,7 @@ use crate::api::status::Status;
 use crate::handle::Handle;
 use crate::object::custom::Catalog;
 use crate::object::kinds::CUSTOM_RESOURCE_DEFINITION;
-use crate::object::{Key, openapi};
+use crate::object::{Key, gateway, openapi};
 
 use super::document::Document;
 
@@ -53,8 +53,9 @@ impl Documents {
         }
         let snapshot = handle.snapshot();
         let schema = |crd: &str| {
-            let entry = snapshot.get(&Key::cluster(&CUSTOM_RESOURCE_DEFINITION, crd))?;
-            let mut object = entry.value();
+            let entry = snapshot.get(&Key::cluster(&CUSTOM_RESOURCE_DEFINITION, crd));
+            let built_in = || gateway::definitions().find(|object| object["metadata"]["name"] == crd);
+            let mut object = entry.map(|entry| entry.value()).or_else(built_in)?;
             let versions = object["spec"]["versions"].as_array_mut()?;
             let found = versions.iter_mut().find(|v| v["name"] == version)?;
             Some(found["schema"]["openAPIV3Schema"].take())

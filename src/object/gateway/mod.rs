@@ -1,0 +1,82 @@
+//! The kinds of the Gateway API. They are served by definitions that are stored nowhere, so that upstream's can be installed over
+//! them at any time: objects stay as they are.
+
+use serde_json::{Value, json};
+
+use super::Kind;
+use super::custom::{self, Names};
+use super::kinds::Subresource;
+
+/// Their API group.
+pub const GROUP: &str = "gateway.networking.k8s.io";
+
+/// Each kind, its resource, and the version that is served beside `v1`.
+const KINDS: [(&str, &str, Option<&str>); 9] = [
+    ("BackendTLSPolicy", "backendtlspolicies", Some("v1alpha3")),
+    ("GRPCRoute", "grpcroutes", None),
+    ("Gateway", "gateways", Some("v1beta1")),
+    ("GatewayClass", "gatewayclasses", Some("v1beta1")),
+    ("HTTPRoute", "httproutes", Some("v1beta1")),
+    ("ReferenceGrant", "referencegrants", Some("v1beta1")),
+    ("TCPRoute", "tcproutes", Some("v1alpha2")),
+    ("TLSRoute", "tlsroutes", Some("v1alpha2")),
+    ("UDPRoute", "udproutes", Some("v1alpha2")),
+];
+
+/// Returns one of them by its name.
+///
+/// # Panics
+/// It is none of them.
+pub fn kind(name: &str) -> &'static Kind {
+    let (kind, plural, _) = KINDS.iter().find(|(kind, ..)| *kind == name).expect("callers name a kind of the table");
+    let subresources: &[Subresource] = if name == "ReferenceGrant" { &[] } else { &[Subresource::Status] };
+    let names = Names { group: GROUP, version: "v1", plural, kind, namespaced: name != "GatewayClass", subresources };
+    custom::kind(names).expect("they are asked for at the start, when there is room")
+}
+
+/// Returns their CustomResourceDefinitions, one at a time.
+pub fn definitions() -> impl Iterator<Item = Value> {
+    let all: Value = serde_yaml_ng::from_str(include_str!("schemas.yaml")).expect("it is YAML");
+    KINDS.into_iter().map(move |(name, plural, older)| {
+        let (given, kind) = (&all[name], kind(name));
+        let status = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
+        let schema = json!({"type": "object", "required": ["spec"], "properties": {"spec": expand(&given["spec"]), "status": status}});
+        let columns = given["columns"].as_array().into_iter().flatten();
+        let columns = columns.map(|column| json!({"name": column[0], "type": "string", "jsonPath": column[1]}));
+        let columns: Value = columns.chain([json!({"name": "Age", "type": "date", "jsonPath": ".metadata.creationTimestamp"})]).collect();
+        let subresources = if kind.subresources.is_empty() { json!({}) } else { json!({"status": {}}) };
+        let version = |name| json!({"name": name, "served": true, "storage": name == "v1", "subresources": subresources,
+            "additionalPrinterColumns": columns, "schema": {"openAPIV3Schema": schema}});
+        json!({
+            // Younger than any that is stored, which so keeps its names.
+            "metadata": {"name": format!("{plural}.{GROUP}"), "creationTimestamp": "9999-01-01T00:00:00Z"},
+            "spec": {
+                "group": GROUP, "scope": if kind.namespaced { "Namespaced" } else { "Cluster" },
+                "names": {"kind": name, "plural": plural, "shortNames": given["short"], "categories": ["gateway-api"]},
+                "versions": std::iter::once("v1").chain(older).map(version).collect::<Value>(),
+            },
+        })
+    })
+}
+
+/// Makes a schema of the short form that the head of `schemas.yaml` explains.
+fn expand(short: &Value) -> Value {
+    let mut schema = match short {
+        Value::String(name) => return json!({"type": name}),
+        Value::Array(list) => return json!({"type": "array", "items": expand(&list[0]), "maxItems": list[1]}),
+        _ => json!({"type": if short.get("$enum").or(short.get("$pattern")).is_some() { "string" } else { "object" }}),
+    };
+    let mut required = Vec::new();
+    for (name, value) in short.as_object().into_iter().flatten() {
+        match name.strip_prefix('$') {
+            Some("items") => schema["items"] = expand(value),
+            Some(keyword) => schema[keyword] = value.clone(),
+            None => schema["properties"][name.trim_end_matches('!')] = expand(value),
+        }
+        required.extend(name.strip_suffix('!'));
+    }
+    if !required.is_empty() {
+        schema["required"] = required.into();
+    }
+    schema
+}

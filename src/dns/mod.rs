@@ -9,6 +9,7 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
+mod recent;
 mod reply;
 mod server;
 mod upstream;

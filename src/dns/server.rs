@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::routing::Routes;
 
+use super::recent::Recent;
 use super::reply::{Outcome, Reply, decide};
 use super::upstream::{ForwardError, Forwarder, Upstreams};
 
@@ -78,7 +79,7 @@ impl Server {
 async fn serve_udp(worker: &Arc<Worker>, socket: UdpSocket, shutdown: &CancellationToken) {
     let socket = Arc::new(socket);
     let mut waiting = JoinSet::new();
-    let mut buffer = vec![0; DATAGRAM];
+    let (mut buffer, mut recent) = (vec![0; DATAGRAM], Recent::default());
     loop {
         let received = tokio::select! {
             received = socket.recv_from(&mut buffer) => received,
@@ -91,9 +92,16 @@ async fn serve_udp(worker: &Arc<Worker>, socket: UdpSocket, shutdown: &Cancellat
             continue;
         };
         let packet = &buffer[..length];
+        let known = recent.find(&worker.routes.borrow(), packet);
+        if known.is_some() {
+            send(&socket, client, known).await;
+            continue;
+        }
         match worker.decide(packet, false) {
             Outcome::Ignore => {}
-            Outcome::Send(reply) => send(&socket, client, reply.encode()).await,
+            Outcome::Send(reply) => {
+                send(&socket, client, reply.encode().inspect(|answer| recent.keep(packet, answer))).await
+            }
             outcome => {
                 let (worker, socket, packet) = (Arc::clone(worker), Arc::clone(&socket), packet.to_vec());
                 waiting.spawn(async move {

@@ -1,0 +1,49 @@
+//! Answers that were given by the current routes. Pods ask the same few names over and over.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::routing::Routes;
+
+/// Bytes that are kept; then all is forgotten.
+const MOST: usize = 128 * 1024;
+/// A message begins with its id.
+const ID: usize = 2;
+
+#[derive(Default)]
+pub(super) struct Recent {
+    routes: Arc<Routes>,
+    /// By all of the query but its id.
+    answers: BTreeMap<Vec<u8>, Vec<u8>>,
+    bytes: usize,
+}
+
+impl Recent {
+    pub fn find(&mut self, routes: &Arc<Routes>, query: &[u8]) -> Option<Vec<u8>> {
+        if self.bytes > MOST || !Arc::ptr_eq(&self.routes, routes) {
+            *self = Self { routes: Arc::clone(routes), answers: BTreeMap::new(), bytes: 0 };
+        }
+        let (id, rest) = query.split_at_checked(ID)?;
+        Some([id, self.answers.get(rest)?].concat())
+    }
+
+    /// Keeps the answer to what was just not found.
+    pub fn keep(&mut self, query: &[u8], answer: &[u8]) {
+        self.bytes += query.len() + answer.len();
+        self.answers.extend(query.get(ID..).map(<[u8]>::to_vec).zip(answer.get(ID..).map(<[u8]>::to_vec)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_answer_gets_the_askers_id_and_goes_with_its_routes() {
+        let (mut recent, routes) = (Recent::default(), Arc::default());
+        assert_eq!(recent.find(&routes, b"01web?"), None);
+        recent.keep(b"01web?", b"01here");
+        assert_eq!(recent.find(&routes, b"02web?"), Some(b"02here".to_vec()));
+        assert_eq!([recent.find(&routes, b"0"), recent.find(&Arc::default(), b"02web?")], [None, None]);
+    }
+}

@@ -11,6 +11,8 @@ use serde::Deserialize;
 use crate::kubelet;
 use crate::object::pod_security::Level;
 use crate::object::{Quantity, sysctl};
+use crate::routing::addresses::Pool;
+use crate::routing::certificates::LETS_ENCRYPT;
 
 /// Where the API listens if nothing else is said.
 pub const API_PORT: u16 = 6443;
@@ -105,6 +107,18 @@ pub struct Settings {
     /// Folder in which CSI drivers register and mount [default: /var/lib/kubelet]
     #[arg(long, env = "SKEIN_KUBELET_DIR", value_name = "FOLDER")]
     pub kubelet_dir: Option<PathBuf>,
+    /// Free addresses of the LAN for load balancers and gateways, such as 192.0.2.240-192.0.2.250 [default: the nodes' own]
+    #[arg(long, env = "SKEIN_LAN_ADDRESSES", value_name = "RANGES", value_delimiter = ',')]
+    pub lan_addresses: Option<Vec<String>>,
+    /// Get the certificates that Ingresses and Gateways lack, agreeing to the server's terms: letsencrypt, or a directory's URL
+    #[arg(long, env = "SKEIN_ACME", value_name = "SERVER")]
+    pub acme: Option<String>,
+    /// Where the gateway notes requests, or off [default: /run/skein-*/access.log]
+    #[arg(long, env = "SKEIN_ACCESS_LOG", value_name = "FILE")]
+    pub access_log: Option<PathBuf>,
+    /// Leave new nodes and load balancers to a cloud controller manager
+    #[arg(long, env = "SKEIN_CLOUD_PROVIDER", value_name = "external")]
+    pub cloud_provider: Option<String>,
 }
 
 /// The settings, complete and checked.
@@ -142,6 +156,14 @@ pub struct Config {
     pub copy_bandwidth: u64,
     /// Where CSI drivers expect a kubelet's files.
     pub kubelet_dir: PathBuf,
+    /// Ranges for load balancers, with commas between them.
+    pub lan_addresses: String,
+    /// The directory of an ACME server.
+    pub acme: Option<String>,
+    /// Where the gateway notes requests, as it was given.
+    pub access_log: Option<PathBuf>,
+    /// Whether logs are written as JSON.
+    pub log_json: bool,
     /// What is said about pods on this machine.
     pub kubelet: kubelet::Options,
     /// What of this was not left to a default. A node that is a member has the rest from its cluster.
@@ -226,6 +248,10 @@ impl Settings {
             volumes: self.volumes.or(weaker.volumes),
             copy_bandwidth: self.copy_bandwidth.or(weaker.copy_bandwidth),
             kubelet_dir: self.kubelet_dir.or(weaker.kubelet_dir),
+            lan_addresses: self.lan_addresses.or(weaker.lan_addresses),
+            acme: self.acme.or(weaker.acme),
+            access_log: self.access_log.or(weaker.access_log),
+            cloud_provider: self.cloud_provider.or(weaker.cloud_provider),
         }
     }
 
@@ -261,6 +287,10 @@ impl Settings {
             pids_limit: self.pids_limit,
             shutdown_grace: Duration::from_secs(self.shutdown_grace.unwrap_or(SHUTDOWN_GRACE).into()),
             static_pods: self.static_pods,
+            lan_addresses: self.lan_addresses.unwrap_or_default().join(","),
+            acme: self.acme.map(|server| if server == "letsencrypt" { LETS_ENCRYPT.into() } else { server }),
+            access_log: self.access_log,
+            log_json: false,
         };
         config.check()?;
         Ok(config)
@@ -272,9 +302,13 @@ impl Settings {
         if let Some(name) = sysctls.iter().find(|name| sysctl::namespace(name).is_none()) {
             return Err(bad("allowed-unsafe-sysctls", name, "no pod has that for itself: set it on the host"));
         }
+        if let Some(provider) = self.cloud_provider.as_ref().filter(|provider| *provider != "external") {
+            return Err(bad("cloud-provider", provider, "only external is known"));
+        }
         let devices = self.devices.iter().flatten().map(|text| text.parse().map_err(|why| bad("devices", text, why)));
         Ok(kubelet::Options {
             sysctls,
+            external_cloud: self.cloud_provider.is_some(),
             devices: devices.collect::<Result<_, _>>()?,
             least_memory: size("least-memory", self.least_memory.as_deref().unwrap_or(LEAST_MEMORY))?,
             least_disk: self.least_disk.as_deref().map(|text| size("least-disk", text)).transpose()?,
@@ -289,6 +323,24 @@ impl Config {
             let reason =
                 "a node name has lower-case letters, digits, '-' and '.', and begins and ends with a letter or digit";
             return bad("node-name", self.node_name.clone(), reason);
+        }
+        if let Some(server) =
+            self.acme.as_ref().filter(|url| !url::Url::parse(url).is_ok_and(|url| url.scheme() == "https"))
+        {
+            return bad("acme", server.clone(), "it takes letsencrypt, or a URL that begins with https://");
+        }
+        match self.lan_addresses.parse::<Pool>() {
+            Err(reason) if !self.lan_addresses.is_empty() => {
+                return bad("lan-addresses", self.lan_addresses.clone(), reason);
+            }
+            Ok(pool) if pool.iter().any(|address| self.pods.contains(&address) || self.services.contains(&address)) => {
+                return bad(
+                    "lan-addresses",
+                    self.lan_addresses.clone(),
+                    "a range overlaps that of the pods or Services",
+                );
+            }
+            _ => {}
         }
         if self.mesh_port == self.api_port {
             return bad("mesh-port", self.mesh_port.to_string(), "the API has the same port");

@@ -47,6 +47,11 @@ impl Sub<Duration> for Mono {
 pub struct Wall(pub i64);
 
 impl Wall {
+    /// Returns how much later it is than `earlier`; nothing if it is not.
+    pub fn since(self, earlier: Wall) -> Duration {
+        Duration::from_micros(self.0.saturating_sub(earlier.0).try_into().unwrap_or(0))
+    }
+
     /// Makes a wall time of whole seconds since the Unix epoch.
     pub fn from_secs(secs: i64) -> Self {
         Self(secs.saturating_mul(1_000_000))

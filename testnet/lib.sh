@@ -141,6 +141,7 @@ start_agent() {
   # The shell becomes the agent, so its id is the agent's. The agent finds its address itself.
   setsid bash -c 'echo $$ >"$0"; exec "$@"' "$dir/agent.pid" nsenter --net="/run/netns/$(ns "$1")" \
     env -i PATH="$PATH" HOME=/root SKEIN_KUBELET_DIR="$dir/kubelet" RUST_LOG="${RUST_LOG:-info}" ${RUST_BACKTRACE:+RUST_BACKTRACE=$RUST_BACKTRACE} \
+    ${SSL_CERT_FILE:+SSL_CERT_FILE="$SSL_CERT_FILE"} \
     "$agent" "${command[@]}" --data "$dir/data" --docker "$dir/docker.sock" --node-name "$1" \
     >>"$dir/agent.log" 2>&1 </dev/null &
   disown

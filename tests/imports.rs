@@ -49,9 +49,11 @@ const PURE: &[Row] = &[
 
 /// The handle, and the pure rooms whose words they speak.
 const EDGE: &[Row] = &[
-    ("config", &["object", "kubelet"]),
+    ("config", &["object", "kubelet", "routing"]),
     ("handle", &["ids", "time", "object", "store", "node", "routing"]),
-    ("firewall", &[]),
+    ("firewall", &["routing"]),
+    ("datapath", &["ids", "routing", "handle", "firewall", "mesh", "proxy", "dns"]),
+    ("certificates", &["time", "object", "store", "trust", "node", "routing", "handle", "proxy"]),
     ("runtime", &["ids", "time", "object", "kubelet", "handle", "firewall", "beneath"]),
     ("beneath", &[]),
     ("copies", &["beneath"]),
@@ -61,7 +63,7 @@ const EDGE: &[Row] = &[
     ("proxy", &["time", "routing", "handle", "firewall"]),
     ("dns", &["routing", "handle"]),
     ("disk", &["ids", "time", "election"]),
-    ("cli", &["agent", "config", "storage"]),
+    ("cli", &["agent", "config", "storage", "datapath"]),
 ];
 
 /// Rooms that see all: the composition root, and the fuzz targets.

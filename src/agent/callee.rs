@@ -10,9 +10,9 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::datapath::Door;
 use crate::handle::{Call, Containers, Stream};
 use crate::ids::NodeId;
-use crate::proxy::Exit;
 use crate::trust::Authority;
 use crate::volumes::Keeper;
 
@@ -38,7 +38,7 @@ pub struct Callee(Arc<Inner>);
 /// What this machine has that others may call for.
 pub struct Local {
     /// The way to its pods.
-    pub exit: Exit,
+    pub exit: Door,
     /// Its containers.
     pub containers: Arc<dyn Containers>,
     /// Its volumes; a witness has none.
@@ -46,7 +46,7 @@ pub struct Local {
 }
 
 struct Inner {
-    exit: Exit,
+    exit: Door,
     containers: Arc<dyn Containers>,
     keeper: Option<Arc<Keeper>>,
     round_room: Arc<Semaphore>,
@@ -89,11 +89,16 @@ impl Callee {
         }))
     }
 
+    /// Takes a connection that was dialled for a trunk.
+    pub fn trunk(&self, socket: tokio::net::TcpStream) {
+        self.0.exit.trunk(socket);
+    }
+
     /// Serves a call in a task of its own. What cannot be served is dropped, by which the caller knows.
     pub fn serve(&self, from: NodeId, call: Call, stream: Stream) {
         let inner = Arc::clone(&self.0);
         match call {
-            Call::Tcp(_) | Call::Udp(_) => inner.exit.serve(&call, stream),
+            Call::Tcp(_) | Call::Udp(_) | Call::For { .. } | Call::Packets => inner.exit.call(from, call, stream),
             Call::Log { container, options } => {
                 self.spawn(&self.0.log_room, async move {
                     logs::serve(&*inner.containers, &container, options, stream).await

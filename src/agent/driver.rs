@@ -232,7 +232,10 @@ impl Driver {
     }
 
     fn execute(&mut self, effects: Vec<Effect>, callers: &mut Callers) {
-        for effect in effects {
+        // The runtime waits until what is published is in force, so it hears last.
+        let (actions, others): (Vec<_>, Vec<_>) =
+            effects.into_iter().partition(|effect| matches!(effect, Effect::Act(_)));
+        for effect in others.into_iter().chain(actions) {
             match effect {
                 Effect::Persist { id, records, urgent } => self.writer.write(Job::Append { id, records, urgent }),
                 Effect::Displaced { name, text } => self.keepsakes.keep(name, text),

@@ -62,6 +62,10 @@ pub async fn run(
                 }
                 None
             }
+            Some(Event::Trunk(socket)) => {
+                callee.trunk(socket);
+                None
+            }
             Some(Event::Call { from, call, stream }) => {
                 callee.serve(from, call, stream);
                 None

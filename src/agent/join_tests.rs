@@ -17,8 +17,8 @@ use crate::agent::places::Places;
 use crate::agent::welcome::Welcome;
 use crate::agent::{clock, invite};
 use crate::config::Settings;
+use crate::datapath::Door;
 use crate::handle::{LogOptions, LogStream, Logs, Meters, Session, Sessions, Talk};
-use crate::proxy::{self, Exit};
 use crate::trust::{Admission, JoinRequest, Member, Members};
 
 struct NoLogs;
@@ -80,7 +80,9 @@ impl Cluster {
             authority_key: genesis.identity.authority_key.clone(),
             joins,
         };
-        let (exit, tasks) = (Exit::new(proxy::Config::default()), TaskTracker::new());
+        let quiet = Config { access_log: Some("off".into()), ..config(folder.path(), "n1") };
+        let (exit, tasks) =
+            (Door::new(crate::agent::settings::data_path(&quiet, &genesis).unwrap()), TaskTracker::new());
         let places = watch::Sender::new(places).subscribe();
         let callee = Callee::new(
             Local { exit, containers: Arc::new(NoLogs), keeper: None },

@@ -35,6 +35,7 @@ mod settings;
 mod signer;
 mod static_pods;
 mod stopping;
+pub mod traffic;
 pub mod waiting;
 pub mod warden;
 pub mod welcome;

@@ -57,7 +57,7 @@ impl Shares {
         Self::of(limit())
     }
 
-    /// Three sixteenths stay with the agent itself.
+    /// Three sixteenths are left in either process. A connection takes two files of the data path, and one of the agent at most.
     fn of(limit: u64) -> Self {
         let part = |of: u64| usize::try_from(limit / of).unwrap_or(usize::MAX);
         let most = proxy::Config::default();
@@ -65,7 +65,7 @@ impl Shares {
             api: part(8),
             connections: part(4).min(most.connections),
             flows: part(16).min(most.flows),
-            exits: part(8).min(most.exits),
+            exits: part(4).min(most.exits),
         }
     }
 }
@@ -78,7 +78,7 @@ mod tests {
     fn some_are_left_for_the_agent() {
         for limit in [256, 1_024, 20_000, 65_536, u64::MAX] {
             let Shares { api, connections, flows, exits } = Shares::of(limit);
-            let shared = u64::try_from(api.min(1 << 20) + 2 * connections + flows + exits).unwrap();
+            let shared = u64::try_from(api.min(1 << 20).max(connections) + connections + flows + exits).unwrap();
             assert!(shared <= limit / 16 * 13, "{shared} of {limit}");
             assert!(api >= 32 && connections >= 64 && flows >= 16 && exits >= 32);
         }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   mesh ──events──> frames ──inputs──> driver (node) ──effects──> mesh, disk, runtime, door
-//!                       └──calls──> callee ──> proxy's exit, Docker's containers, certificates, welcome ──joins──> driver
+//!                       └──calls──> callee ──> data path, Docker's containers, certificates, welcome ──joins──> driver
 //!   address, directory (watched) ──> driver, certificates, access (kubeconfig), places (for tokens)
 //! ```
 
@@ -17,8 +17,11 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::api;
+use crate::certificates::Clerk;
 use crate::config::Config;
 use crate::controllers::Unsigned;
+use crate::datapath::Door;
 use crate::disk::{DataFolder, FolderFiles, Log, Votes, Writer};
 use crate::handle::{self, Calls, Containers, Handle};
 use crate::kubelet::action::Observation;
@@ -27,7 +30,6 @@ use crate::node::Node;
 use crate::runtime::{Docker, Nothing, Runtime};
 use crate::trust::{Authority, Issuer, JoinRequest};
 use crate::volumes::{Keeper, Mounter};
-use crate::{api, dns, proxy};
 
 use super::access::Access;
 use super::account_secrets::{self, Filler};
@@ -43,6 +45,7 @@ use super::places::{self, Places};
 use super::pulse::Pulse;
 use super::reach::Reach;
 use super::signer;
+use super::traffic::{Feed, Steward};
 use super::warden::Board;
 use super::welcome::Welcome;
 use super::{address, announce, clock, machine, settings, static_pods, tell_systemd};
@@ -100,8 +103,8 @@ pub async fn start(site: &Site<'_>, listener: TcpListener) -> anyhow::Result<()>
     let (events_in, events) = mpsc::channel(frames::EVENTS);
     let mesh = site.start_mesh(events_in).await?;
     let calls: Arc<dyn Calls> = Arc::new(mesh.clone());
-    let (runtime, local, keeper) = site.start_runtime(observer, &handle, Arc::clone(&calls));
-    let exit = site.start_traffic(&handle, Arc::clone(&calls)).await?;
+    let (exit, feed) = site.start_traffic(&handle, Arc::clone(&calls), &watched).await?;
+    let (runtime, local, keeper) = site.start_runtime(observer, &handle, Arc::clone(&calls), feed);
     let authority = site.authority()?;
     let reach = Reach { node: site.config.node_name.clone(), local: Arc::clone(&local), calls: Arc::clone(&calls) };
     let certificates = site.certificates(authority.clone(), calls, &watched)?;
@@ -197,7 +200,13 @@ impl Site<'_> {
     }
 
     /// Starts what runs pods, reaches into their containers, and keeps their volumes.
-    fn start_runtime(&self, observer: mpsc::Sender<Observation>, handle: &Handle, calls: Arc<dyn Calls>) -> Pods {
+    fn start_runtime(
+        &self,
+        observer: mpsc::Sender<Observation>,
+        handle: &Handle,
+        calls: Arc<dyn Calls>,
+        feed: Arc<Feed>,
+    ) -> Pods {
         if self.genesis.identity.witness {
             tracing::info!("a witness: it votes and runs no pods");
             let nothing = Arc::new(Nothing::new(&observer));
@@ -205,6 +214,7 @@ impl Site<'_> {
         }
         let config = settings::docker_config(self.config, self.genesis);
         let docker = Arc::new(Docker::new(config, observer, self.shutdown.clone()));
+        docker.wait_for(feed);
         self.tasks.spawn(Arc::clone(&docker).run());
         self.tasks.spawn(Arc::clone(&docker).gauge());
         let config = settings::volumes_config(self.config);
@@ -223,19 +233,29 @@ impl Site<'_> {
         mesh.map_err(|error| anyhow!("{error}: stop what has it, or choose another port with --mesh-port"))
     }
 
-    /// Starts what carries traffic. Returns what serves other nodes' connections to pods of this one.
-    async fn start_traffic(&self, handle: &Handle, calls: Arc<dyn Calls>) -> anyhow::Result<proxy::Exit> {
-        let namespace = proxy::Namespace::open(settings::namespace_config(self.config, self.genesis)).await?;
-        let at = SocketAddrV4::new(self.config.dns_address(), 53);
-        let (udp, tcp) = (namespace.udp(at).await?, namespace.tcp(at).await?);
-        let server = dns::Server::new(settings::dns_config(), handle.routes());
-        self.tasks.spawn(server.run(udp, tcp, self.shutdown.clone()));
-        let config = settings::proxy_config(self.config, self.genesis);
-        let exit = proxy::Exit::new(config.clone());
-        self.tasks.spawn(exit.clone().run(self.shutdown.clone()));
-        let proxy = proxy::Proxy::new(config, namespace, handle.routes(), calls);
-        self.tasks.spawn(proxy.run(self.shutdown.clone()));
-        Ok(exit)
+    /// Finds or starts the data path. Returns the way to it, and what tells it all.
+    async fn start_traffic(
+        &self,
+        handle: &Handle,
+        calls: Arc<dyn Calls>,
+        watched: &Watched,
+    ) -> anyhow::Result<(Door, Arc<Feed>)> {
+        let door = Door::new(settings::data_path(self.config, self.genesis)?);
+        let attached = door.attach().await?;
+        let (members, own_pods) = (watched.directory.subscribe(), self.genesis.identity.pod_range);
+        let feed =
+            Arc::new(Feed::new(handle.clone(), members, &self.config.node_name, own_pods, self.config.dns_address()));
+        let steward = Arc::new(Steward::new(handle.clone(), self.config));
+        self.until_shutdown(door.clone().lend(calls)?);
+        self.until_shutdown(Arc::clone(&feed).run(door.clone(), attached, Arc::clone(&steward)));
+        self.until_shutdown(steward.run());
+        let (handle, node) = (handle.clone(), self.config.node_name.clone());
+        self.until_shutdown(Clerk { handle, node, authority: self.authority()?, clock: || clock::now().wall }.run());
+        Ok((door, feed))
+    }
+
+    fn until_shutdown(&self, work: impl Future<Output: Send> + Send + 'static) {
+        self.tasks.spawn(self.shutdown.clone().run_until_cancelled_owned(work));
     }
 
     fn authority(&self) -> anyhow::Result<Option<Arc<Authority>>> {

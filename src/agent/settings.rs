@@ -1,19 +1,22 @@
 //! How each room is told to be, from the agent's settings and the node's identity.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
 use crate::config::{Config, DOMAIN, NODE_PORTS};
 use crate::features;
 use crate::runtime::docker;
-use crate::{api, dns, kubelet, node, proxy, routing, store, volumes};
+use crate::{api, datapath, firewall, kubelet, node, proxy, routing, store, volumes};
 
 use super::genesis::Genesis;
 use super::open_files::Shares;
-use super::warden::Board;
+use super::warden::{self, Board};
 use super::{address, checks, machine};
 use crate::trust::Issuer;
 
+/// How long a data path that was replaced goes on for the connections that it has.
+const RETIREMENT: std::time::Duration = std::time::Duration::from_secs(86_400);
 /// Upstream's default for a node.
 const MAX_PODS: u32 = 110;
 /// How often the horizon advances, if there is something to collect.
@@ -97,9 +100,7 @@ pub(super) fn docker_config(config: &Config, genesis: &Genesis) -> docker::Confi
         node: hex::encode(genesis.node_id().0),
         bridge: format!("{}b{}", checks::OUR_LINKS, tag(genesis)),
         pod_range: genesis.identity.pod_range,
-        cluster_range: config.pods,
         most_processes: config.pids_limit.or_else(machine::share_of_processes),
-        service_range: config.services,
     }
 }
 
@@ -115,7 +116,7 @@ pub(super) fn volumes_config(config: &Config) -> volumes::Config {
 }
 
 /// The proxy's network namespace.
-pub(super) fn namespace_config(config: &Config, genesis: &Genesis) -> proxy::NamespaceConfig {
+fn namespace_config(config: &Config, genesis: &Genesis) -> proxy::NamespaceConfig {
     proxy::NamespaceConfig {
         link: format!("{}v{}", checks::OUR_LINKS, tag(genesis)),
         network: link_network(genesis),
@@ -125,12 +126,13 @@ pub(super) fn namespace_config(config: &Config, genesis: &Genesis) -> proxy::Nam
     }
 }
 
-pub(super) fn proxy_config(config: &Config, genesis: &Genesis) -> proxy::Config {
+fn proxy_config(config: &Config, genesis: &Genesis) -> proxy::Config {
     let Shares { connections, flows, exits, .. } = Shares::now();
     proxy::Config {
         connections,
         flows,
         exits,
+        drain: RETIREMENT,
         node: config.node_name.clone(),
         pods: config.pods,
         own_pods: genesis.identity.pod_range,
@@ -138,8 +140,42 @@ pub(super) fn proxy_config(config: &Config, genesis: &Genesis) -> proxy::Config 
     }
 }
 
-pub(super) fn dns_config() -> dns::Config {
-    dns::Config { domain: DOMAIN.into(), ..dns::Config::default() }
+pub(super) fn data_path(config: &Config, genesis: &Genesis) -> std::io::Result<datapath::Setup> {
+    let namespace = namespace_config(config, genesis);
+    // Named after what only one can have, so that a node finds the data path that another has left in its way.
+    let network = std::fs::metadata("/proc/thread-self/ns/net")?.ino();
+    Ok(datapath::Setup {
+        key: genesis.key.to_bytes(),
+        identity: std::path::absolute(config.data.join(crate::disk::identity::IDENTITY))?,
+        socket: format!("/run/skein-traffic/{network}-{}", config.services.network()).into(),
+        domain: DOMAIN.into(),
+        firewall: firewall::Config {
+            table: format!("skein-{}", tag(genesis)),
+            bridge: docker_config(config, genesis).bridge,
+            link: namespace.link.clone(),
+            proxy: namespace.inside_address(),
+            tunnel: format!("{}t{}", checks::OUR_LINKS, tag(genesis)),
+            pods: config.pods,
+            own_pods: genesis.identity.pod_range,
+            services: config.services,
+            dns: config.dns_address(),
+        },
+        namespace,
+        proxy: proxy::Config { access_log: access_log(config)?, ..proxy_config(config, genesis) },
+        log_json: config.log_json,
+    })
+}
+
+/// Unless it is asked for elsewhere it is in memory: a line a request would wear out a card.
+fn access_log(config: &Config) -> std::io::Result<Option<PathBuf>> {
+    match &config.access_log {
+        Some(off) if off.as_os_str() == "off" => Ok(None),
+        Some(file) => std::path::absolute(file).map(Some),
+        None => {
+            let folder = warden::folder_of(&config.data);
+            std::fs::create_dir_all(&folder).map(|()| Some(folder.join("access.log")))
+        }
+    }
 }
 
 /// A /30 out of 169.254.0.0/16 for the link to the proxy's namespace, by the node's key: agents that share a host

@@ -15,7 +15,7 @@ use super::state::Api;
 use super::status::Status;
 
 impl Api {
-    /// Writes into a pod or claim that a client wants to make what its classes say.
+    /// Writes into a pod, claim or Ingress that a client wants to make what its classes say.
     ///
     /// # Errors
     /// 403 for a class that is not there, or values that are not its class's.
@@ -25,6 +25,7 @@ impl Api {
         }
         let view = self.handle.snapshot();
         storage::admit(&view, asked.key.kind, object);
+        crate::routing::http::admit(&view, asked.key.kind, object);
         if *asked.key.kind != POD {
             return Ok(());
         }

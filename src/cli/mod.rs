@@ -121,6 +121,8 @@ enum Command {
         /// Where the deadlines are
         folder: PathBuf,
     },
+    #[command(hide = true, name = crate::datapath::COMMAND)]
+    Traffic,
     /// Put back what one change has done to an object, as a new change
     Undo {
         /// The object: KIND/NAME, such as deployment/web
@@ -190,6 +192,11 @@ pub fn main() -> ExitCode {
             agent::open_files::as_before();
             agent::warden::run(&folder)
         }
+        Command::Traffic => {
+            #[cfg(target_env = "gnu")]
+            agent::heap::give_back();
+            agent::traffic::carry(|voice, json| log_to(move || voice.clone(), json))
+        }
         Command::Undo { object, change, force, home, place } => {
             folder(place, cli.config).and_then(|f| history::undo(&f, &object, &home, &change, force))
         }
@@ -207,8 +214,8 @@ pub fn main() -> ExitCode {
 fn up(settings: Settings, ticket: Option<agent::Ticket>, log_json: bool, file: Option<PathBuf>) -> anyhow::Result<()> {
     #[cfg(target_env = "gnu")]
     agent::heap::give_back();
-    log_to_stderr(log_json);
-    let config = complete(settings, file)?;
+    log_to(std::io::stderr, log_json);
+    let config = Config { log_json, ..complete(settings, file)? };
     agent::open_files::raise();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(WORKERS).enable_all().build()?;
     runtime.block_on(agent::run(config, ticket))
@@ -225,10 +232,10 @@ const WORKERS: usize = 4;
 /// What is logged if RUST_LOG does not say. What libp2p says of its own doings the mesh says in our words.
 const LOG_FILTER: &str = "info,libp2p=warn,libp2p_mdns=warn,libp2p_swarm=warn,libp2p_tcp=warn";
 
-fn log_to_stderr(json: bool) {
+fn log_to<W: std::io::Write>(writer: impl Fn() -> W + Send + Sync + 'static, json: bool) {
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(LOG_FILTER));
     let colour = std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
-    let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_target(false);
+    let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(writer).with_target(false);
     let log = log.with_ansi(colour);
     if json { log.json().init() } else { log.init() }
 }

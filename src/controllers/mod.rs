@@ -139,7 +139,7 @@ fn note(about: &Entry, kind: NoteType, component: &'static str, reason: &'static
 /// Tells whether every node computes the object for itself: such a one is neither deleted nor waited
 /// for, it goes with what it is computed from.
 fn computed(entry: &Entry) -> bool {
-    class::is_projection(&entry.key, entry.labels.get(class::MANAGED_BY).map(String::as_str))
+    class::is_projection(&entry.key, class::keeper(|label| entry.labels.get(label).map(String::as_str)))
 }
 
 /// Tells whether objects can be created in `namespace`: it exists and is not being deleted.

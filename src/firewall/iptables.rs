@@ -1,10 +1,47 @@
-//! The host's firewall, as far as both the runtime and the proxy need it.
+//! What is written into others' chains, by iptables.
 
 use tokio::process::Command;
 
+use super::table::Config;
+
+/// Lets what comes from a link or goes to it pass the chain FORWARD, whose policy Docker sets to DROP.
+///
+/// # Errors
+/// [`FirewallError`] if iptables is missing or refuses.
+pub async fn let_through(link: &str) -> Result<(), FirewallError> {
+    let [out, back] = passage(link);
+    out.ensure().await.and(back.ensure().await)
+}
+
+/// Undoes [`let_through`].
+///
+/// # Errors
+/// [`FirewallError::Missing`] if iptables cannot be run.
+pub async fn shut_out(link: &str) -> Result<(), FirewallError> {
+    let [out, back] = passage(link);
+    out.remove().await.and(back.remove().await)
+}
+
+fn passage(link: &str) -> [Rule; 2] {
+    ["-o", "-i"].map(|way| Rule::new("filter", "FORWARD", &format!("{way} {link} -j ACCEPT")))
+}
+
+/// Gives what pods send to the world the host's address where the table cannot, or stops doing so.
+pub(super) async fn masquerade(Config { bridge, own_pods, pods, services, .. }: &Config, wanted: bool) {
+    // A rule holds one `! -d` only, so the second goes in front of the first.
+    for spec in [format!("! -d {pods} ! -o {bridge} -j MASQUERADE"), format!("-d {services} -j RETURN")] {
+        let rule = Rule::new("nat", "POSTROUTING", &format!("-s {own_pods} {spec}"));
+        if !wanted {
+            rule.remove().await.ok();
+        } else if let Err(error) = rule.ensure().await {
+            tracing::warn!(%error, "pods may not reach the world");
+        }
+    }
+}
+
 /// One iptables rule that has to be there.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Rule {
+struct Rule {
     table: &'static str,
     chain: &'static str,
     spec: Vec<String>,

@@ -3,7 +3,7 @@
 mod session;
 mod usage;
 
-use std::net::SocketAddrV4;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -17,6 +17,7 @@ use crate::node::Request;
 use crate::node::partition::Partition;
 use crate::object::Note;
 use crate::routing::Routes;
+use crate::routing::routes::Protocol;
 use crate::store::{Change, Committed, Rejected, Snapshot};
 
 pub use session::{Ended, Frame, PIECE, Session, Sessions, Streams, Talk, talk};
@@ -179,6 +180,17 @@ pub enum Call {
     /// Datagrams to and from a pod's UDP port, each with its length before it (two bytes, big-endian), after the
     /// same first byte.
     Udp(SocketAddrV4),
+    /// One of those two in a client's name. The first byte is 0x02 if a policy keeps that client out.
+    For {
+        /// Who asks.
+        client: Ipv4Addr,
+        /// Which of the two.
+        protocol: Protocol,
+        /// The pod's port.
+        to: SocketAddrV4,
+    },
+    /// Packets for the far node's pods, one way. Each: four bytes of length, big-endian, a `virtio_net_hdr`, the packet.
+    Packets,
     /// A container's log. Frames: four bytes of length, big-endian, then so many bytes, of which the first is 0 (a piece
     /// follows) or 1 (an error follows, in one sentence, and ends it).
     Log {

@@ -109,6 +109,8 @@ pub struct Options {
     pub least_memory: u64,
     /// The same for disks; `None` to go by their size.
     pub least_disk: Option<u64>,
+    /// None is placed here before a cloud controller manager has seen to the node.
+    pub external_cloud: bool,
 }
 
 /// Names of the machine, as `Node.status.nodeInfo` has them; empty if not known.

@@ -37,6 +37,7 @@ mod secure;
 mod swarm;
 mod tls;
 mod transport;
+pub mod trunk;
 
 #[cfg(test)]
 mod tests;
@@ -77,7 +78,7 @@ pub struct Config {
 pub type Directory = BTreeMap<NodeId, Peer>;
 
 /// One other member.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Peer {
     /// Its node's name.
     pub name: String,
@@ -113,6 +114,8 @@ pub enum Event {
         /// What.
         frame: Bytes,
     },
+    /// Somebody has dialled the mesh's port for a [`trunk`]. Nothing is read or proven yet.
+    Trunk(tokio::net::TcpStream),
     /// A member calls, or, for [`Call::Join`], a stranger.
     Call {
         /// Who: the connection has proven its key.

@@ -62,7 +62,7 @@ impl Task {
         // libp2p's listener shares its port with others of this user: another agent there would go unnoticed.
         drop(std::net::TcpListener::bind(config.listen).map_err(|e| failed(e.to_string()))?);
         let key = identity::keypair(&config.key);
-        let transport = transport::build(&key).map_err(|e| failed(e.to_string()))?;
+        let transport = transport::build(&key, events.clone()).map_err(|e| failed(e.to_string()))?;
         let (tasks, me) = (TaskTracker::new(), PeerId::from(key.public()));
         let gate = Gate::new(shared.me, events.clone(), tasks.clone(), shutdown.clone());
         let behaviour = Behaviour { gate, mdns: Toggle::from(discovery(config, me)) };

@@ -35,8 +35,8 @@ const ALPN: &[u8] = b"libp2p";
 /// What both sides of a connection need.
 #[derive(Clone)]
 pub(super) struct Tls {
-    client: TlsConnector,
-    server: TlsAcceptor,
+    pub(super) client: Arc<ClientConfig>,
+    pub(super) server: Arc<ServerConfig>,
 }
 
 impl Tls {
@@ -60,7 +60,7 @@ impl Tls {
         (client.alpn_protocols, server.alpn_protocols) = (vec![ALPN.to_vec()], vec![ALPN.to_vec()]);
         // Connections last, and each proves its keys.
         (client.resumption, server.send_tls13_tickets) = (Resumption::disabled(), 0);
-        Ok(Self { client: Arc::new(client).into(), server: Arc::new(server).into() })
+        Ok(Self { client: Arc::new(client), server: Arc::new(server) })
     }
 
     /// Makes a connection safe that this side has dialled; returns who is there.
@@ -70,7 +70,7 @@ impl Tls {
     {
         // An address is never sent as the name of a server, which libp2p forbids.
         let nobody = ServerName::from(std::net::IpAddr::V4(Ipv4Addr::UNSPECIFIED));
-        proven(self.client.connect(nobody, io).await?.into())
+        proven(TlsConnector::from(self.client).connect(nobody, io).await?.into())
     }
 
     /// The same for one that the other side has dialled.
@@ -78,7 +78,7 @@ impl Tls {
     where
         C: AsyncRead + AsyncWrite + Unpin,
     {
-        proven(self.server.accept(io).await?.into())
+        proven(TlsAcceptor::from(self.server).accept(io).await?.into())
     }
 }
 
@@ -88,7 +88,7 @@ fn proven<C>(stream: TlsStream<C>) -> io::Result<(PeerId, TlsStream<C>)> {
     Ok((peer, stream))
 }
 
-fn peer_of(certificate: &CertificateDer<'_>) -> Result<PeerId, Error> {
+pub(super) fn peer_of(certificate: &CertificateDer<'_>) -> Result<PeerId, Error> {
     Ok(certificate::parse(certificate).map_err(|_| CertificateError::BadEncoding)?.peer_id())
 }
 

@@ -8,22 +8,24 @@ use libp2p::core::upgrade::Version;
 use libp2p::futures::io::{BufReader, BufWriter};
 use libp2p::identity::Keypair;
 use libp2p::{PeerId, Transport, tcp, yamux};
+use tokio::sync::mpsc;
 
 use super::gather::Gathering;
-use super::limits;
 use super::secure::Secure;
+use super::{Event, limits, trunk};
 
 /// Builds the transport.
 ///
 /// # Errors
 /// The key cannot sign.
-pub(super) fn build(key: &Keypair) -> io::Result<Boxed<(PeerId, StreamMuxerBox)>> {
+pub(super) fn build(key: &Keypair, events: mpsc::Sender<Event>) -> io::Result<Boxed<(PeerId, StreamMuxerBox)>> {
     keep_memory();
     let mut streams = yamux::Config::default();
     streams.set_max_num_streams(limits::STREAMS);
     let transport = tcp::tokio::Transport::new(tcp::Config::new().nodelay(true))
+        .and_then(move |stream, end| sort_out(stream, end.is_listener(), events))
         // Further out an error is known by its source alone.
-        .map_err(Unreached)
+        .map_err(|error| Unreached(error.into_inner()))
         // The codecs read 4 KiB at a time and write 16, each of which would be a call of the kernel. What is written waits
         // for a flush: see `gather`.
         .map(|stream, _| BufWriter::with_capacity(limits::WRITE_BUFFER, reader(stream)))
@@ -34,6 +36,20 @@ pub(super) fn build(key: &Keypair) -> io::Result<Boxed<(PeerId, StreamMuxerBox)>
         .map(|(peer, muxer), _| (peer, StreamMuxerBox::new(muxer)))
         .boxed();
     Ok(transport)
+}
+
+/// Hands on a connection that is for a trunk, so that members need one open port only.
+async fn sort_out(
+    stream: tcp::tokio::TcpStream,
+    is_incoming: bool,
+    events: mpsc::Sender<Event>,
+) -> io::Result<tcp::tokio::TcpStream> {
+    let mut first = [0];
+    if !is_incoming || stream.0.peek(&mut first).await? == 0 || first[0] != trunk::FIRST_BYTE {
+        return Ok(stream);
+    }
+    events.try_send(Event::Trunk(stream.0)).ok();
+    Err(io::Error::other("it is for a trunk"))
 }
 
 /// Why a host cannot be dialled.

@@ -61,7 +61,7 @@ use ledger::Ledger;
 use office::Desk;
 use slice::Slice;
 
-pub use cluster::{CARETAKER, LEADER, leases, partition};
+pub use cluster::{CARETAKER, LEADER, leads, leases, partition};
 pub use io::{Effect, Input, Request, Review};
 pub use office::classify;
 

@@ -2,29 +2,53 @@
 
 use std::cell::RefCell;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::os::fd::AsRawFd;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use nix::libc::{in_addr, in_pktinfo};
+use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, SockaddrIn, recvmsg, sendmsg};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, Interest};
 use tokio::net::UdpSocket;
 use tokio::time::sleep;
 
+use super::access::Client;
 use super::target::now;
 
 /// The largest datagram, and more.
-pub(super) const DATAGRAM: usize = 65_536;
+const DATAGRAM: usize = 65_536;
 
 thread_local! {
     /// One buffer a thread serves all flows, because nothing waits while it is in use.
-    pub(super) static BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; DATAGRAM]);
+    static BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; DATAGRAM]);
 }
 
-/// Makes a socket that sends to `address` and hears nobody else.
-pub(super) async fn connect(address: SocketAddrV4) -> io::Result<UdpSocket> {
-    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?;
-    socket.connect(SocketAddr::V4(address)).await?;
-    Ok(socket)
+/// Takes a datagram that has come to a listener: who has sent it to which of the host's addresses.
+pub(super) fn accept(listener: &UdpSocket) -> io::Result<(SocketAddrV4, Ipv4Addr, Vec<u8>)> {
+    BUFFER.with_borrow_mut(|buffer| {
+        let (mut space, mut control) = ([io::IoSliceMut::new(buffer)], nix::cmsg_space!(in_pktinfo));
+        let got = recvmsg::<SockaddrIn>(listener.as_raw_fd(), &mut space, Some(&mut control), MsgFlags::empty())?;
+        let to = match got.cmsgs()?.next() {
+            Some(ControlMessageOwned::Ipv4PacketInfo(info)) => u32::from_be(info.ipi_spec_dst.s_addr).into(),
+            _ => Ipv4Addr::UNSPECIFIED,
+        };
+        let (from, length) = (got.address.ok_or(io::ErrorKind::InvalidData)?, got.bytes);
+        Ok((from.into(), to, buffer[..length].to_vec()))
+    })
+}
+
+/// Answers a client from the address that it has asked: it listens to no other.
+pub(super) async fn answer(listener: &UdpSocket, client: Client, datagram: &[u8]) {
+    let ipi_spec_dst = in_addr { s_addr: client.to.ip().to_bits().to_be() };
+    let (info, to) =
+        (in_pktinfo { ipi_ifindex: 0, ipi_spec_dst, ipi_addr: in_addr { s_addr: 0 } }, SockaddrIn::from(client.from));
+    let send = || {
+        let control = [ControlMessage::Ipv4PacketInfo(&info)];
+        Ok(sendmsg(listener.as_raw_fd(), &[io::IoSlice::new(datagram)], &control, MsgFlags::empty(), Some(&to))?)
+    };
+    // The client may have gone; that is not an error of the flow.
+    listener.async_io(Interest::WRITABLE, send).await.ok();
 }
 
 /// Takes one datagram that has come; `None` if none has.

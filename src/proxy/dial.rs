@@ -1,23 +1,34 @@
 //! Dialling endpoints: those of this node over TCP, those of others through the mesh.
 
 use std::io;
-use std::net::{SocketAddr, SocketAddrV4};
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use nix::errno::Errno;
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::handle::{Call, Calls, Stream};
+use crate::handle::{Call, Stream};
+use crate::routing::routes::Protocol;
 
-use super::server::Shared;
+use super::access::Client;
+use super::pieced::Pieced;
+use super::relay::relay;
+use super::shared::Shared;
 use super::target::{Pick, Target};
+use super::tcp::prepare;
+use super::tunnel::tunnel;
 
 /// What the far agent sends when its dial succeeded.
 pub(super) const DIALLED: u8 = 1;
+/// And when a policy keeps the client out.
+pub(super) const FORBIDDEN: u8 = 2;
+/// How often a workload is tried that is waking up.
+const WAKING: Duration = Duration::from_millis(100);
 
 /// A connection to an endpoint.
 pub(super) enum Server {
@@ -27,50 +38,145 @@ pub(super) enum Server {
     Far(Stream),
 }
 
-/// Dials endpoints until one answers. The next is tried as soon as one refuses or its node is not connected; one
-/// that is silent for `config.patience` gets a rival. `None` when all have refused or `config.give_up` has passed.
-pub(super) async fn dial(target: &Arc<Target>, from: SocketAddr, shared: &Shared) -> Option<(Pick, Server)> {
-    let give_up = Instant::now() + shared.config.give_up;
-    let mut tried: Vec<SocketAddrV4> = Vec::new();
-    let mut attempts = FuturesUnordered::new();
+impl Server {
+    /// Copies both ways until both have finished.
+    pub async fn carry(self, client: &mut TcpStream) -> io::Result<()> {
+        match self {
+            Self::Near(mut server) => relay(client, &mut server).await,
+            Self::Far(stream) => tunnel(client, stream).await,
+        }
+    }
+
+    /// Sends something before that.
+    pub async fn say(&mut self, bytes: &[u8]) -> io::Result<()> {
+        match self {
+            Self::Near(server) => server.write_all(bytes).await,
+            Self::Far(stream) => {
+                let mut stream = Pieced::new(stream);
+                stream.write_all(bytes).await?;
+                stream.flush().await
+            }
+        }
+    }
+
+    pub fn into_stream(self) -> Stream {
+        match self {
+            Self::Near(server) => Box::new(server),
+            Self::Far(stream) => Box::new(Pieced::new(stream)),
+        }
+    }
+}
+
+/// Connects a client to an endpoint, beginning with `first` if one was chosen already.
+pub(super) async fn dial(
+    target: &Arc<Target>,
+    client: Client,
+    shared: &Shared,
+    mut first: Option<Pick>,
+) -> io::Result<(Pick, Server)> {
+    let give_up = Instant::now() + shared.config.wake;
     loop {
-        let next = target.pick(from, &tried);
+        match race(target, client, shared, first.take()).await {
+            Ok((pick, mut server)) => {
+                if target.backends().proxy_protocol {
+                    server.say(&proxy_header(client)).await?;
+                }
+                return Ok((pick, server));
+            }
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return Err(error),
+            // Without a probe a pod is ready before it listens.
+            Err(_)
+                if Instant::now() < give_up
+                    && shared.target(target.listen).is_some()
+                    && target.backends().on_demand =>
+            {
+                sleep(WAKING).await;
+            }
+            Err(error) => {
+                shared
+                    .complaints
+                    .say("endpoints", || tracing::warn!(service = target.backends().service, "no endpoint answers"));
+                return Err(error);
+            }
+        }
+    }
+}
+
+/// Version 2 of HAProxy's PROXY protocol: its signature, the command PROXY, TCP over IPv4, twelve bytes of addresses.
+fn proxy_header(Client { from, to, .. }: Client) -> Vec<u8> {
+    const HEAD: &[u8] = b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c";
+    [HEAD, &from.ip().octets(), &to.ip().octets(), &from.port().to_be_bytes(), &to.port().to_be_bytes()].concat()
+}
+
+/// Dials endpoints until one answers. The next is tried as soon as one refuses or its node is not connected; one
+/// that is silent for `config.patience` gets a rival. Fails when all have refused or `config.give_up` has passed, and with
+/// `NotFound` if there are none.
+async fn race(
+    target: &Arc<Target>,
+    client: Client,
+    shared: &Shared,
+    mut first: Option<Pick>,
+) -> io::Result<(Pick, Server)> {
+    let give_up = Instant::now() + shared.config.give_up;
+    // A client's session is worth waiting for a packet that has to be sent again.
+    let patience = target.backends().affinity_seconds.map_or(shared.config.patience, |_| shared.config.give_up / 2);
+    let mut tried: Vec<SocketAddrV4> = Vec::new();
+    let (mut attempts, mut last) = (FuturesUnordered::new(), io::Error::from(io::ErrorKind::NotFound));
+    loop {
+        let next = first.take().or_else(|| target.pick(*client.from.ip(), &tried));
         let mut until = give_up;
         if let Some(pick) = next {
             tried.push(pick.address);
-            attempts.push(attempt(pick, shared));
-            until = until.min(Instant::now() + shared.config.patience);
+            attempts.push(attempt(pick, client.who, shared));
+            until = until.min(Instant::now() + patience);
         }
         tokio::select! {
             biased;
-            answered = attempts.next() => match answered? {
-                (pick, Ok(server)) => {
+            answered = attempts.next() => match answered {
+                None => return Err(last),
+                Some((pick, Ok(server))) => {
                     pick.succeeded();
-                    return Some((pick, server));
+                    return Ok((pick, server));
                 }
-                (pick, Err(error)) => refused(&pick, &error),
+                Some((pick, Err(error))) => {
+                    refused(&pick, &error);
+                    last = error;
+                }
             },
             () = sleep_until(until) => match tried.last() {
                 Some(silent) if until < give_up => target.failed(*silent),
-                _ => return None,
+                _ => return Err(io::ErrorKind::TimedOut.into()),
             },
         }
     }
 }
 
-async fn attempt(pick: Pick, shared: &Shared) -> (Pick, io::Result<Server>) {
+async fn attempt(pick: Pick, who: Ipv4Addr, shared: &Shared) -> (Pick, io::Result<Server>) {
     let server = match shared.far(&pick) {
-        Some(node) => call(&*shared.calls, node, Call::Tcp(pick.address)).await.map(Server::Far),
-        None => TcpStream::connect(SocketAddr::V4(pick.address)).await.map(Server::Near),
+        Some(node) => call(shared, node, Protocol::Tcp, who, pick.address).await.map(Server::Far),
+        None => shared.access.tcp(who, pick.address).await.inspect(prepare).map(Server::Near),
     };
     (pick, server)
 }
 
 /// Calls another node's agent and waits until it says that its dial succeeded.
-pub(super) async fn call(calls: &dyn Calls, node: &str, call: Call) -> io::Result<Stream> {
-    let mut stream = calls.call(node, call).await?;
+pub(super) async fn call(
+    shared: &Shared,
+    node: &str,
+    protocol: Protocol,
+    client: Ipv4Addr,
+    to: SocketAddrV4,
+) -> io::Result<Stream> {
+    shared.access.check(protocol, client, to)?;
+    let call = match protocol {
+        _ if shared.access.routes().machine.peers.contains_key(node) => Call::For { client, protocol, to },
+        Protocol::Tcp => Call::Tcp(to),
+        Protocol::Udp => Call::Udp(to),
+    };
+    let mut stream = shared.calls.call(node, call).await?;
     match stream.read_u8().await {
         Ok(DIALLED) => Ok(stream),
+        Ok(FORBIDDEN) => Err(io::ErrorKind::PermissionDenied.into()),
         Ok(_) => Err(io::Error::new(io::ErrorKind::InvalidData, "the other node's agent speaks another language")),
         Err(e) if e.kind() == io::ErrorKind::UnexpectedEof => {
             Err(io::Error::new(io::ErrorKind::ConnectionRefused, "the other node's agent did not reach the pod"))
@@ -79,10 +185,11 @@ pub(super) async fn call(calls: &dyn Calls, node: &str, call: Call) -> io::Resul
     }
 }
 
-fn refused(pick: &Pick, error: &io::Error) {
+pub(super) fn refused(pick: &Pick, error: &io::Error) {
     tracing::debug!(endpoint = %pick.address, node = pick.node, %error, "dial failed");
-    // A shortage of our own says nothing about the endpoint.
-    if !is_shortage(error) && error.kind() != io::ErrorKind::AddrNotAvailable {
+    // A shortage of our own says nothing about the endpoint, nor does a client that is kept out.
+    if !is_shortage(error) && !matches!(error.kind(), io::ErrorKind::AddrNotAvailable | io::ErrorKind::PermissionDenied)
+    {
         pick.failed();
     }
 }

@@ -1,23 +1,26 @@
 //! The far end: serves other nodes' calls for pods of this one.
 
 use std::io;
-use std::net::{SocketAddr, SocketAddrV4};
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::io::AsyncWriteExt;
-use tokio::net::{TcpStream, UdpSocket};
-use tokio::sync::Semaphore;
+use tokio::net::UdpSocket;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::handle::{Call, Stream};
+use crate::routing::policy::GATEWAY;
+use crate::routing::routes::Protocol;
 
+use super::access::Access;
 use super::datagrams::{self, Silence};
-use super::dial::DIALLED;
+use super::dial::{DIALLED, FORBIDDEN};
 use super::relay::reset;
-use super::server::{Complaints, Config};
+use super::shared::{Complaints, Config};
 use super::tcp::prepare;
 use super::tunnel::tunnel;
 
@@ -28,6 +31,7 @@ pub struct Exit(Arc<Inner>);
 #[derive(Debug)]
 struct Inner {
     config: Config,
+    access: Arc<Access>,
     room: Arc<Semaphore>,
     tasks: TaskTracker,
     /// Cancelled when what is open has to end.
@@ -36,20 +40,34 @@ struct Inner {
 }
 
 impl Exit {
-    /// Makes an exit to the pods of `config.own_pods`.
+    /// Makes an exit to the pods of `config.own_pods`, which no policy guards.
     pub fn new(config: Config) -> Self {
+        let access = Access::new(config.pods, config.own_pods, None, watch::channel(Arc::default()).1);
+        Self::by(config, Arc::new(access))
+    }
+
+    pub(super) fn by(config: Config, access: Arc<Access>) -> Self {
         let (room, tasks) = (Arc::new(Semaphore::new(config.exits)), TaskTracker::new());
-        Self(Arc::new(Inner { config, room, tasks, cut: CancellationToken::new(), complaints: Complaints::default() }))
+        Self(Arc::new(Inner {
+            config,
+            access,
+            room,
+            tasks,
+            cut: CancellationToken::new(),
+            complaints: Complaints::default(),
+        }))
     }
 
     /// Serves a call in a task of its own. What cannot be served is dropped, by which the caller knows. Calls that
     /// are not for traffic are none of its business and dropped too.
     pub fn serve(&self, call: &Call, stream: Stream) {
         let inner = Arc::clone(&self.0);
-        let (is_tcp, address) = match call {
-            Call::Tcp(address) => (true, *address),
-            Call::Udp(address) => (false, *address),
-            Call::Log { .. } | Call::Session(_) | Call::Usage | Call::Sign | Call::Join | Call::Volume { .. } => return,
+        let (protocol, client, address) = match *call {
+            // Older agents do not say for whom they call.
+            Call::Tcp(address) => (Protocol::Tcp, Ipv4Addr::UNSPECIFIED, address),
+            Call::Udp(address) => (Protocol::Udp, Ipv4Addr::UNSPECIFIED, address),
+            Call::For { client, protocol, to } => (protocol, client, to),
+            _ => return,
         };
         if !inner.config.own_pods.contains(address.ip()) {
             tracing::debug!(%address, "a call for a pod that is not of this node");
@@ -65,7 +83,11 @@ impl Exit {
         };
         let tasks = inner.tasks.clone();
         tasks.spawn(async move {
-            let served = if is_tcp { inner.tcp(address, stream).await } else { inner.udp(address, stream).await };
+            let served = match protocol {
+                _ if inner.access.check(protocol, client, address).is_err() => forbid(stream).await,
+                Protocol::Tcp => inner.tcp(client, address, stream).await,
+                Protocol::Udp => inner.udp(client, address, stream).await,
+            };
             if let Err(error) = served {
                 tracing::debug!(%address, %error, "a connection from another node ended early");
             }
@@ -86,21 +108,25 @@ impl Exit {
 }
 
 impl Inner {
-    async fn tcp(&self, address: SocketAddrV4, mut stream: Stream) -> io::Result<()> {
-        let mut pod = self.in_time(TcpStream::connect(SocketAddr::V4(address))).await?;
+    async fn tcp(&self, client: Ipv4Addr, address: SocketAddrV4, mut stream: Stream) -> io::Result<()> {
+        let mut pod = self.in_time(self.access.tcp(client, address)).await?;
         prepare(&pod);
         self.in_time(say_dialled(&mut stream)).await?;
+        // A gateway would go on sending new clients' requests by a connection that it has.
+        let mut routes = self.access.watched.clone();
+        let forbidden =
+            async { routes.wait_for(|routes| !routes.policy.allows(Protocol::Tcp, client, address)).await.is_ok() };
         tokio::select! {
-            ended = tunnel(&mut pod, stream) => ended,
-            () = self.cut.cancelled() => {
-                reset(&pod);
-                Ok(())
-            }
+            ended = tunnel(&mut pod, stream) => return ended,
+            true = forbidden, if client == GATEWAY => {}
+            () = self.cut.cancelled() => {}
         }
+        reset(&pod);
+        Ok(())
     }
 
-    async fn udp(&self, address: SocketAddrV4, mut stream: Stream) -> io::Result<()> {
-        let pod = self.in_time(datagrams::connect(address)).await?;
+    async fn udp(&self, client: Ipv4Addr, address: SocketAddrV4, mut stream: Stream) -> io::Result<()> {
+        let pod = self.in_time(self.access.udp(client, address)).await?;
         self.in_time(say_dialled(&mut stream)).await?;
         tokio::select! {
             ended = carry(&pod, stream, self.config.udp_idle) => ended,
@@ -111,6 +137,11 @@ impl Inner {
     async fn in_time<T>(&self, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
         timeout(self.config.give_up, work).await?
     }
+}
+
+async fn forbid(mut stream: Stream) -> io::Result<()> {
+    stream.write_u8(FORBIDDEN).await?;
+    stream.shutdown().await
 }
 
 async fn say_dialled(stream: &mut Stream) -> io::Result<()> {

@@ -1,18 +1,19 @@
 //! One client's flow of datagrams, to a pod of this node or of another.
 
 use std::io;
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use tokio::net::UdpSocket;
 use tokio::sync::mpsc::{self, error::TrySendError};
 use tokio::time::timeout;
 
-use crate::handle::{Call, Stream};
+use crate::handle::Stream;
+use crate::routing::routes::Protocol;
 
-use super::datagrams::{self, BUFFER, Silence};
-use super::dial::call;
-use super::server::Shared;
+use super::access::Client;
+use super::datagrams::{self, Silence};
+use super::dial::{call, refused};
+use super::shared::Shared;
 use super::target::Pick;
 
 /// Where a client's datagrams go.
@@ -43,7 +44,7 @@ pub(super) fn is_sent(sent: &io::Result<usize>) -> bool {
 
 /// To whom an endpoint's answers go.
 pub(super) struct Answers {
-    pub(super) client: SocketAddr,
+    pub(super) client: Client,
     pub(super) listener: Arc<UdpSocket>,
     pub(super) silence: Arc<Silence>,
     pub(super) pick: Pick,
@@ -65,33 +66,15 @@ impl Near {
 
     async fn carry_all(&self) {
         let Answers { client, listener, silence, pick } = &self.answers;
-        loop {
-            if self.server.readable().await.is_err() {
-                return;
+        while self.server.readable().await.is_ok() {
+            let Ok(received) = datagrams::receive(&self.server) else { return pick.failed() };
+            if let Some(datagram) = received {
+                pick.succeeded();
+                silence.broken();
+                datagrams::answer(listener, *client, &datagram).await;
             }
-            loop {
-                match self.carry_one() {
-                    Ok(None) => pick.succeeded(),
-                    // The client may have gone; that is not an error of the flow.
-                    Ok(Some(waiting)) => drop(listener.send_to(&waiting, *client).await),
-                    Err(e) if e.kind() == io::ErrorKind::WouldBlock => break,
-                    Err(_) => return pick.failed(),
-                }
-                tokio::task::consume_budget().await;
-            }
-            silence.broken();
+            tokio::task::consume_budget().await;
         }
-    }
-
-    /// Carries one datagram; returns it if it has to wait until the listening socket takes more.
-    fn carry_one(&self) -> io::Result<Option<Vec<u8>>> {
-        BUFFER.with_borrow_mut(|buffer| {
-            let length = self.server.try_recv(buffer)?;
-            match self.answers.listener.try_send_to(&buffer[..length], self.answers.client) {
-                Err(e) if e.kind() == io::ErrorKind::WouldBlock => Ok(Some(buffer[..length].to_vec())),
-                _ => Ok(None),
-            }
-        })
     }
 }
 
@@ -107,9 +90,9 @@ impl Far {
     pub(super) async fn carry(mut self) -> Vec<Vec<u8>> {
         let pick = &self.answers.pick;
         let node = pick.node.as_deref().unwrap_or_default();
-        let dialled = call(&*self.shared.calls, node, Call::Udp(pick.address));
-        let Ok(Ok(stream)) = timeout(self.shared.config.patience, dialled).await else {
-            pick.failed();
+        let dialled = call(&self.shared, node, Protocol::Udp, self.answers.client.who, pick.address);
+        let dialled = timeout(self.shared.config.patience, dialled).await.unwrap_or_else(|late| Err(late.into()));
+        let Ok(stream) = dialled.inspect_err(|error| refused(pick, error)) else {
             return self.undelivered();
         };
         let Self { mut inbox, answers, .. } = self;
@@ -144,8 +127,7 @@ async fn exchange(stream: Stream, inbox: &mut mpsc::Receiver<Vec<u8>>, answers: 
             let datagram = datagrams::read(&mut reader).await?;
             answers.pick.succeeded();
             answers.silence.broken();
-            // The client may have gone; that is not an error of the flow.
-            drop(answers.listener.send_to(&datagram, answers.client).await);
+            datagrams::answer(&answers.listener, answers.client, &datagram).await;
         }
     };
     tokio::select! {

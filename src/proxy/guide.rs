@@ -1,77 +1,54 @@
-//! What a TCP listener's clients want: an endpoint of a Service, or a certain pod of another node.
+//! What a client wants that has come to a place.
 
-use std::io;
-use std::net::{SocketAddr, SocketAddrV4};
 use std::sync::Arc;
 
-use socket2::SockRef;
-use tokio::net::TcpStream;
-use tokio::sync::watch;
-use tokio::time::timeout;
+use crate::routing::http::{Mode, Place, Rule, Upstream, draw};
+use crate::routing::policy::GATEWAY;
+use crate::routing::routes::{Backends, Listen};
 
-use crate::handle::Call;
-use crate::routing::Routes;
+use super::access::Client;
+use super::shared::Shared;
+use super::target::Target;
 
-use super::dial::{Server, call, dial};
-use super::server::Shared;
-use super::target::{Pick, Target};
-
-/// Where one listener's clients are led.
-#[derive(Clone)]
-pub(super) enum Guide {
-    /// To an endpoint of a Service.
-    Service(Arc<Target>),
-    /// To the pod that the client dialled: its packets were redirected here on their way to another node.
-    Pods(watch::Receiver<Arc<Routes>>),
+pub(super) enum Want {
+    /// An endpoint, in this client's name.
+    Service(Arc<Target>, Client),
+    /// To know how many endpoints are here.
+    Health(Arc<Backends>),
+    /// The gateway, which finds out more; with TLS or not.
+    Web(bool),
 }
 
-/// A connection that was made for a client.
-pub(super) struct Led {
-    pub(super) to: SocketAddrV4,
-    pub(super) server: Server,
-    /// Counts as a connection to the endpoint while it is there.
-    _pick: Option<Pick>,
-}
-
-impl Guide {
-    /// Says for whom it listens, for the log.
-    pub(super) fn name(&self) -> String {
-        match self {
-            Self::Service(target) => target.backends().service.clone(),
-            Self::Pods(_) => "pods of other nodes".into(),
+/// `None`: it gets nothing.
+pub(super) fn want(shared: &Shared, listen: Listen, client: Client) -> Option<Want> {
+    let (routes, own) = (shared.access.routes(), shared.config.own_pods);
+    if let Some(backends) = routes.backends(listen) {
+        let is_admitted = |ranges: &Vec<ipnet::Ipv4Net>| ranges.iter().any(|range| range.contains(&client.who));
+        if client.who != own.network() && !backends.sources.as_ref().is_none_or(is_admitted) {
+            return None;
         }
-    }
-
-    /// Makes the connection that the client wants. `None`: there is none to be had.
-    pub(super) async fn lead(&self, client: &TcpStream, from: SocketAddr, shared: &Shared) -> Option<Led> {
-        match self {
-            Self::Service(target) => {
-                let dialled = dial(target, from, shared).await;
-                if dialled.is_none() {
-                    let service = self.name();
-                    shared.complaints.say("endpoints", || tracing::warn!(service, "no endpoint answers"));
-                }
-                dialled.map(|(pick, server)| Led { to: pick.address, server, _pick: Some(pick) })
-            }
-            Self::Pods(routes) => match to_pod(client, routes, shared).await {
-                Ok(led) => Some(led),
-                Err(error) => {
-                    tracing::debug!(%from, %error, "no way to a pod of another node");
-                    None
-                }
-            },
+        if backends.health {
+            return Some(Want::Health(Arc::clone(backends)));
         }
+        let listen = backends.inside.filter(|_| own.contains(&client.who)).unwrap_or(listen);
+        return Some(Want::Service(shared.target(listen)?, client));
     }
+    let (entrance, protocol) = (routes.web.entrance(listen)?, listen.parts().0);
+    let gateway = std::net::SocketAddrV4::new(GATEWAY, client.to.port());
+    shared
+        .access
+        .check(protocol, client.who, gateway)
+        .or_else(|_| shared.access.check(protocol, client.who, client.to))
+        .ok()?;
+    if entrance.tls || entrance.sites("").all(|site| site.mode == Mode::Http) {
+        return Some(Want::Web(entrance.tls));
+    }
+    Some(Want::Service(by_rule(shared, routes.web.stream(listen, "")?)?.0, Client { who: GATEWAY, ..client }))
 }
 
-async fn to_pod(client: &TcpStream, routes: &watch::Receiver<Arc<Routes>>, shared: &Shared) -> io::Result<Led> {
-    let wanted = SockRef::from(client).original_dst_v4()?.as_socket_ipv4();
-    let nowhere = |what: String| io::Error::new(io::ErrorKind::AddrNotAvailable, what);
-    let to = wanted.ok_or_else(|| nowhere("the connection was not redirected".into()))?;
-    let node = routes.borrow().node_of(*to.ip()).map(str::to_owned);
-    // A pod of this node comes here only while the bridge is away: dialling it would lead here again.
-    let other = |node: &String| *node != shared.config.node && !shared.config.own_pods.contains(to.ip());
-    let node = node.filter(other).ok_or_else(|| nowhere(format!("{to} is a pod of no other node")))?;
-    let stream = timeout(shared.config.give_up, call(&*shared.calls, &node, Call::Tcp(to))).await??;
-    Ok(Led { to, server: Server::Far(stream), _pick: None })
+/// Draws the Service that a stream goes to.
+pub(super) fn by_rule<'a>(shared: &Shared, rule: &'a Rule) -> Option<(Arc<Target>, &'a Upstream)> {
+    let upstream = draw(&rule.shares, rand::random())?.to.as_ref().ok()?;
+    let Place::Service(listen) = upstream.place else { return None };
+    Some((shared.target(listen)?, upstream))
 }

@@ -100,7 +100,16 @@ impl Links {
             .scope(RouteScope::Host)
             .table_id(LOCAL_TABLE)
             .output_interface(index);
-        self.handle.route().add(route.build()).execute().await.map_err(error)
+        self.handle.route().add(route.build()).replace().execute().await.map_err(error)
+    }
+
+    /// Sends `range` into a link, or stops doing so. A route of the host's owner goes first.
+    pub(super) async fn route_into(&self, range: Ipv4Net, index: u32, wanted: bool) -> io::Result<()> {
+        const LATE: u32 = 10_000;
+        let route = RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(range.network(), range.prefix_len());
+        let (route, table) = (route.output_interface(index).priority(LATE).build(), self.handle.route());
+        if wanted { table.add(route).replace().execute().await } else { table.del(route).execute().await }
+            .map_err(error)
     }
 }
 

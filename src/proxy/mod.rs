@@ -1,12 +1,10 @@
 //! The data path: accepts on virtual addresses and NodePorts, connects to endpoints. Knows nothing but Routes.
 //!
 //! ```text
-//!   pod or host ──> route of the service range ──> Namespace: listeners on ClusterIP:port ─┐
-//!   anywhere    ──> host's addresses ────────────> listeners on 0.0.0.0:nodePort ──────────┤
-//!   pod or host ──> route of other nodes' pods ─> Namespace: one listener, by redirection ─┤
-//!                                                                                          ▼
-//!                endpoint of this node <── dialled from the host side <── Balancer picks
-//!   endpoint of another node <── Exit of its agent <── stream of the mesh <──┘
+//!   a Service whose pods are all here ─────────> the kernel, by the firewall's table ──────────> pod
+//!   any other Service, a hostPort on loopback ─> listener ─> Balancer ─┬─ dialled from the host ─> pod
+//!   an Ingress or Gateway ─────────────────────> listener ─> `http` ───┴─ stream ~~> Exit ──────> pod of another node
+//!   the address of another node's pod ─────────> Tunnel ~~> Tunnel ─────────────────────────────> that pod
 //! ```
 //!
 //! - [`Namespace`]: a network namespace without a name, in which the whole service range is local. Nothing that
@@ -14,6 +12,7 @@
 //! - [`Proxy`]: keeps listeners as [`crate::routing::Routes`] has them. A port without a ready endpoint has no listener,
 //!   so that connections to it are refused at once.
 //! - [`Exit`]: what other nodes' proxies call to reach the pods of this one.
+//! - [`Lan`]: draws the clients of load balancers to this node.
 //!
 //! Invariants: connections outlive changes of the routes; a dial that fails is repeated elsewhere before the client
 //! hears of it; an idle connection costs two sockets (to another node: one, and a stream) and no buffer; nobody takes a
@@ -21,20 +20,32 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
+mod access;
+mod arp;
 mod datagrams;
 mod dial;
 mod exit;
 mod flow;
 mod guide;
+mod http;
 mod link;
 mod namespace;
+mod packets;
+mod pieced;
 mod relay;
 mod server;
+mod shared;
+mod sockets;
 mod target;
 mod tcp;
 mod tunnel;
 mod udp;
 
+pub use arp::Lan;
 pub use exit::Exit;
+pub use http::system_roots;
 pub use namespace::{Namespace, NamespaceConfig, NamespaceError};
-pub use server::{Config, Proxy};
+pub use packets::Tunnel;
+pub use server::{Proxy, Troubles};
+pub use shared::Config;
+pub use sockets::{Lent, Sockets};

@@ -1,19 +1,20 @@
-//! A network namespace of the agent's own in which every virtual address is local.
+//! A network namespace of the proxy's own in which every virtual address is local.
 //!
 //! It has no name: it is the namespace of one thread, and goes when that thread and the last socket in it have gone,
-//! so that a killed agent leaves nothing behind for long. Sockets made in it work from any thread.
+//! so that a killed process leaves nothing behind for long. Sockets made in it work from any thread.
 
 use std::fs::File;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddrV4};
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, OwnedFd};
 
 use ipnet::Ipv4Net;
-use nix::sched::{CloneFlags, unshare};
+use nix::sched::{CloneFlags, setns, unshare};
+use serde::{Deserialize, Serialize};
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::firewall::{FirewallError, Rule, redirect};
+use crate::firewall::{self, FirewallError, redirect};
 
 use super::link::Links;
 
@@ -25,7 +26,7 @@ const BACKLOG: i32 = 1_024;
 const INSIDE: &str = "services";
 
 /// What the namespace is to be like. Several agents on one machine must differ in all three.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NamespaceConfig {
     /// The name of the link on the host that leads to it: at most 15 bytes.
     pub link: String,
@@ -40,11 +41,12 @@ pub struct NamespaceConfig {
 }
 
 impl NamespaceConfig {
-    fn host_address(&self) -> Ipv4Addr {
+    pub(super) fn host_address(&self) -> Ipv4Addr {
         nth(self.network, 1)
     }
 
-    fn inside_address(&self) -> Ipv4Addr {
+    /// Returns the namespace's own address.
+    pub fn inside_address(&self) -> Ipv4Addr {
         nth(self.network, 2)
     }
 }
@@ -80,10 +82,8 @@ type Job = Box<dyn FnOnce() + Send>;
 /// A door to the namespace. Clones lead to the same one.
 #[derive(Clone, Debug)]
 pub struct Namespace {
-    config: NamespaceConfig,
+    pub(super) config: NamespaceConfig,
     jobs: mpsc::Sender<Job>,
-    /// Whether connections to pods of other nodes are redirected here.
-    redirects: bool,
 }
 
 impl Namespace {
@@ -96,11 +96,10 @@ impl Namespace {
     pub async fn open(config: NamespaceConfig) -> Result<Self, NamespaceError> {
         let host = Links::connect().map_err(|e| network("netlink", e))?;
         host.delete(&config.link).await.map_err(|e| network(format!("removing link {}", config.link), e))?;
-        let mut namespace = Self { jobs: start_thread().await?, config, redirects: false };
+        let namespace = Self { jobs: start_thread(None).await?, config };
         namespace.plug(&host).await?;
-        match namespace.lead_pods_here(&host).await {
-            Ok(()) => namespace.redirects = true,
-            Err(error) => tracing::warn!("pods of other nodes are reached by Services only: {error}"),
+        if let Err(error) = namespace.lead_pods_here(&host).await {
+            tracing::warn!("pods of nodes with older agents are reached by Services only: {error}");
         }
         forward_packets().map_err(|e| network("net.ipv4.ip_forward", e))?;
         match namespace.permit().await {
@@ -110,6 +109,36 @@ impl Namespace {
             other => other?,
         }
         Ok(namespace)
+    }
+
+    /// Enters one that another process has opened; `file` is its [`Namespace::file`].
+    ///
+    /// # Errors
+    /// [`NamespaceError::Unshare`].
+    pub async fn enter(config: NamespaceConfig, file: OwnedFd) -> Result<Self, NamespaceError> {
+        Ok(Self { jobs: start_thread(Some(file)).await?, config })
+    }
+
+    /// Opens the file that stands for it.
+    ///
+    /// # Errors
+    /// As open(2).
+    pub async fn file(&self) -> io::Result<OwnedFd> {
+        Ok(self.within(|| File::open("/proc/thread-self/ns/net")).await??.into())
+    }
+
+    /// Tells whether the link to the host is still there.
+    pub async fn is_plugged(&self) -> bool {
+        self.within(|| nix::net::if_::if_nametoindex(INSIDE) != Err(nix::errno::Errno::ENODEV)).await.unwrap_or(false)
+    }
+
+    /// Has the host take the [stand-ins](firewall::stand_in) of pods for its own addresses, as long as the link is there.
+    pub(super) async fn lend_stand_ins(&self) -> io::Result<()> {
+        let (pods, host) = (self.config.pods, Links::connect()?);
+        let range =
+            Ipv4Net::new(firewall::stand_in(pods.network()), pods.prefix_len()).ok().filter(|_| pods.prefix_len() >= 8);
+        let range = range.ok_or_else(|| io::Error::other(format!("the range {pods} is wider than a /8")))?;
+        host.route_local(range, host.up(&self.config.link).await?).await
     }
 
     /// Returns the range of virtual addresses.
@@ -125,16 +154,9 @@ impl Namespace {
         TcpListener::from_std(self.within(move || listen(address)).await??)
     }
 
-    /// Listens for connections to pods of other nodes, each of which knows where it was to go. `None` if they are not
-    /// redirected here.
-    ///
-    /// # Errors
-    /// As bind(2) and listen(2).
-    pub(super) async fn redirected(&self) -> io::Result<Option<TcpListener>> {
-        if !self.redirects {
-            return Ok(None);
-        }
-        self.tcp(SocketAddrV4::new(self.config.inside_address(), redirect::PORT)).await.map(Some)
+    /// Returns where those connections to other nodes' pods arrive for which there is no tunnel.
+    pub(super) fn redirected(&self) -> SocketAddrV4 {
+        SocketAddrV4::new(self.config.inside_address(), redirect::PORT)
     }
 
     /// Receives UDP datagrams at a virtual address.
@@ -153,10 +175,7 @@ impl Namespace {
     /// # Errors
     /// [`FirewallError`] if iptables is missing or refuses.
     pub async fn permit(&self) -> Result<(), FirewallError> {
-        for rule in self.rules() {
-            rule.ensure().await?;
-        }
-        Ok(())
+        firewall::let_through(&self.config.link).await
     }
 
     /// Takes away what is on the host: firewall rules, the link, and with it the route.
@@ -164,20 +183,13 @@ impl Namespace {
     /// # Errors
     /// [`NamespaceError`] if the kernel or iptables refuses.
     pub async fn close(self) -> Result<(), NamespaceError> {
-        for rule in self.rules() {
-            rule.remove().await?;
-        }
+        firewall::shut_out(&self.config.link).await?;
         let host = Links::connect().map_err(|e| network("netlink", e))?;
         host.delete(&self.config.link).await.map_err(|e| network(format!("removing link {}", self.config.link), e))
     }
 
-    fn rules(&self) -> [Rule; 2] {
-        let link = &self.config.link;
-        ["-o", "-i"].map(|way| Rule::new("filter", "FORWARD", &format!("{way} {link} -j ACCEPT")))
-    }
-
     /// Runs `job` on the namespace's thread.
-    async fn within<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
+    pub(super) async fn within<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
         let ended = || io::Error::other("the thread of the service namespace has ended");
         let (answer_in, answer) = oneshot::channel();
         // Nobody listens any more: then the answer, a socket, is closed.
@@ -188,8 +200,7 @@ impl Namespace {
 
     async fn plug(&self, host: &Links) -> Result<(), NamespaceError> {
         let NamespaceConfig { link, network: net, service_range, .. } = &self.config;
-        let file = self.within(|| File::open("/proc/thread-self/ns/net")).await;
-        let file = file.and_then(|f| f).map_err(NamespaceError::Unshare)?;
+        let file = self.file().await.map_err(NamespaceError::Unshare)?;
         let inside = self.within(Links::connect).await.and_then(|c| c).map_err(|e| network("netlink", e))?;
 
         host.add_pair(link, INSIDE, file.as_fd()).await.map_err(|e| network(format!("making link {link}"), e))?;
@@ -241,15 +252,17 @@ fn network(what: impl Into<String>, source: io::Error) -> NamespaceError {
     NamespaceError::Network { what: what.into(), source }
 }
 
-/// Starts a thread that leaves for a namespace of its own and works there until the last door is dropped.
-async fn start_thread() -> Result<mpsc::Sender<Job>, NamespaceError> {
+/// Starts a thread that leaves for a new namespace, or the given one, and works there until the last door is dropped.
+async fn start_thread(given: Option<OwnedFd>) -> Result<mpsc::Sender<Job>, NamespaceError> {
     let (jobs_in, mut jobs) = mpsc::channel::<Job>(MAILBOX);
     let (ready_in, ready) = oneshot::channel();
     // Netlink sockets made on the thread are served by the runtime.
     let runtime = tokio::runtime::Handle::current();
     let body = move || {
         let _runtime = runtime.enter();
-        let left = unshare(CloneFlags::CLONE_NEWNET).map_err(io::Error::from);
+        let left = given
+            .map_or_else(|| unshare(CloneFlags::CLONE_NEWNET), |given| setns(given, CloneFlags::CLONE_NEWNET))
+            .map_err(io::Error::from);
         let failed = left.is_err();
         if ready_in.send(left).is_err() || failed {
             return;
@@ -263,7 +276,7 @@ async fn start_thread() -> Result<mpsc::Sender<Job>, NamespaceError> {
     left.map(|()| jobs_in).map_err(NamespaceError::Unshare)
 }
 
-fn listen(address: SocketAddrV4) -> io::Result<std::net::TcpListener> {
+pub(super) fn listen(address: SocketAddrV4) -> io::Result<std::net::TcpListener> {
     use socket2::{Domain, Socket, Type};
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
     // A port that was closed and is opened again may still have connections.

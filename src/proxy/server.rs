@@ -1,29 +1,31 @@
-//! Keeps listeners as the routes have them.
+//! Keeps listeners and the firewall as the routes have them.
 
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::{IpAddr, Ipv4Addr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::net::{Ipv4Addr, Shutdown, SocketAddrV4};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use ipnet::Ipv4Net;
+use futures_util::Stream;
+use serde::{Deserialize, Serialize};
+use socket2::SockRef;
 use tokio::net::{TcpListener, UdpSocket};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 
-use crate::firewall::FirewallError;
+use crate::firewall::{Firewall, FirewallError, Rules, Shortcut};
 use crate::handle::Calls;
 use crate::routing::Routes;
-use crate::routing::routes::{Backends, Listen, Protocol};
-use crate::time::Mono;
+use crate::routing::routes::{Listen, Protocol};
 
-use super::guide::Guide;
+use super::access::{Access, v4};
+use super::exit::Exit;
 use super::namespace::Namespace;
-use super::target::{Pick, Target, now};
+use super::shared::{Config, Shared, lock};
+use super::sockets::{Lent, Sockets};
 use super::{tcp, udp};
 
 /// How often the host's firewall is looked after.
@@ -31,163 +33,16 @@ const FIREWALL: Duration = Duration::from_secs(30);
 /// When a port that could not be opened is tried again for the first time, and only then complained of: a child process
 /// that is just being started may still have a copy of the socket that was open there before.
 const RETRY_FIRST: Duration = Duration::from_millis(50);
-/// For how long a complaint of one kind is not made again.
-const QUIET: Duration = Duration::from_secs(10);
+/// How often it is told that Services on demand have clients.
+const DEMAND: Duration = Duration::from_secs(1);
 
-/// Limits and patience of the proxy.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Config {
-    /// This node's name: endpoints of other nodes are reached through their agents.
-    pub node: String,
-    /// The pods of all nodes. What is not in it is dialled directly, whatever node it is on.
-    pub pods: Ipv4Net,
-    /// The pods of this node.
-    pub own_pods: Ipv4Net,
-    /// How many TCP connections may be open at once; each takes two files. Beyond, clients wait to be accepted. One client
-    /// may have seven eighths of them; beyond, its connections are reset.
-    pub connections: usize,
-    /// How many UDP flows there may be at once; each takes one file. Beyond, the oldest give way.
-    pub flows: usize,
-    /// How many connections and flows from other nodes' agents there may be at once; each takes one file. Beyond, calls
-    /// are refused.
-    pub exits: usize,
-    /// How long an endpoint may be silent before another one is dialled beside it.
-    pub patience: Duration,
-    /// How long a client waits in all before it is told that no endpoint answers.
-    pub give_up: Duration,
-    /// How long a UDP flow may be silent before it ends.
-    pub udp_idle: Duration,
-    /// How often a port that cannot be opened is tried again.
-    pub retry: Duration,
-    /// How long connections may take to finish when the proxy stops.
-    pub drain: Duration,
-}
-
-impl Default for Config {
-    fn default() -> Self {
-        Self {
-            node: String::new(),
-            pods: Ipv4Net::new_assert(Ipv4Addr::new(10, 240, 0, 0), 12),
-            own_pods: Ipv4Net::new_assert(Ipv4Addr::new(10, 240, 0, 0), 24),
-            connections: 8_192,
-            flows: 2_048,
-            exits: 4_096,
-            patience: Duration::from_millis(250),
-            give_up: Duration::from_secs(5),
-            udp_idle: Duration::from_secs(60),
-            retry: Duration::from_secs(5),
-            drain: Duration::from_secs(5),
-        }
-    }
-}
-
-/// What all listeners share.
-pub(super) struct Shared {
-    pub(super) config: Config,
-    /// Leads to other nodes' agents.
-    pub(super) calls: Arc<dyn Calls>,
-    /// Open connections.
-    pub(super) tasks: TaskTracker,
-    /// Cancelled when connections have to end.
-    pub(super) cut: CancellationToken,
-    pub(super) complaints: Complaints,
-    connections: Arc<Semaphore>,
-    /// How many of them each client's address has.
-    clients: Arc<Mutex<BTreeMap<IpAddr, usize>>>,
-    flows: Arc<Semaphore>,
-}
-
-/// Room for a connection, which is free again when this is dropped.
-pub(super) struct Room {
-    _permit: OwnedSemaphorePermit,
-    clients: Arc<Mutex<BTreeMap<IpAddr, usize>>>,
-    from: IpAddr,
-}
-
-impl Drop for Room {
-    fn drop(&mut self) {
-        let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Entry::Occupied(mut count) = clients.entry(self.from) {
-            *count.get_mut() -= 1;
-            if *count.get() == 0 {
-                count.remove();
-            }
-        }
-    }
-}
-
-impl Shared {
-    fn new(config: Config, calls: Arc<dyn Calls>) -> Self {
-        let (connections, flows) = (Semaphore::new(config.connections), Semaphore::new(config.flows));
-        Self {
-            config,
-            calls,
-            tasks: TaskTracker::new(),
-            cut: CancellationToken::new(),
-            complaints: Complaints::default(),
-            connections: Arc::new(connections),
-            clients: Arc::default(),
-            flows: Arc::new(flows),
-        }
-    }
-
-    /// The node whose agent leads to an endpoint; `None` for one that is dialled directly.
-    pub(super) fn far<'a>(&self, pick: &'a Pick) -> Option<&'a str> {
-        let node = pick.node.as_deref()?;
-        (node != self.config.node && self.config.pods.contains(pick.address.ip())).then_some(node)
-    }
-
-    /// Whether a client has as many connections as one may have: an eighth is always left for others.
-    pub(super) fn has_enough(&self, from: IpAddr) -> bool {
-        let spare = self.config.connections / 8;
-        let most = self.config.connections - spare;
-        let enough = spare > 0 && self.clients().get(&from).is_some_and(|count| *count >= most);
-        if enough {
-            self.complaints.say("client", || tracing::warn!(%from, most, "one client has too many connections"));
-        }
-        enough
-    }
-
-    /// Waits for room for one more connection. `None` when the proxy has stopped.
-    pub(super) async fn connection(&self, from: IpAddr, service: impl FnOnce() -> String) -> Option<Room> {
-        if self.connections.available_permits() == 0 {
-            let (service, limit) = (service(), self.config.connections);
-            self.complaints
-                .say("connections", || tracing::warn!(service, limit, "too many connections: clients have to wait"));
-        }
-        let permit = Arc::clone(&self.connections).acquire_owned().await.ok()?;
-        *self.clients().entry(from).or_default() += 1;
-        Some(Room { _permit: permit, clients: Arc::clone(&self.clients), from })
-    }
-
-    fn clients(&self) -> MutexGuard<'_, BTreeMap<IpAddr, usize>> {
-        self.clients.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(super) fn flow(&self) -> Option<OwnedSemaphorePermit> {
-        Arc::clone(&self.flows).try_acquire_owned().ok()
-    }
-}
-
-/// Keeps the log readable while something goes wrong thousands of times a second.
-#[derive(Debug, Default)]
-pub(super) struct Complaints {
-    /// Until when nothing more is said, by kind.
-    quiet: Mutex<BTreeMap<&'static str, Mono>>,
-}
-
-impl Complaints {
-    /// Makes a complaint unless one of its kind has just been made.
-    pub(super) fn say(&self, kind: &'static str, complaint: impl FnOnce()) {
-        let now = now();
-        let mut quiet = self.quiet.lock().unwrap_or_else(PoisonError::into_inner);
-        let until = quiet.entry(kind).or_default();
-        if *until <= now {
-            *until = now + QUIET;
-            drop(quiet);
-            complaint();
-        }
-    }
+/// What of the routes is not in force.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Troubles {
+    /// Places that cannot be opened, and why.
+    pub closed: Vec<(Listen, String)>,
+    /// Why there is no firewall.
+    pub firewall: Option<String>,
 }
 
 /// The proxy: carries connections from where the routes say to whom they say.
@@ -195,25 +50,19 @@ pub struct Proxy {
     namespace: Namespace,
     routes: watch::Receiver<Arc<Routes>>,
     shared: Arc<Shared>,
+    sockets: Arc<Sockets>,
+    firewall: Option<Firewall>,
+    has_stand_ins: bool,
     open: BTreeMap<Listen, Open>,
-    /// Ports that could not be opened, and how often.
-    failing: BTreeMap<Listen, u32>,
+    /// Ports that could not be opened, how often, and why.
+    failing: BTreeMap<Listen, (u32, String)>,
+    applied: watch::Sender<(Arc<Routes>, Troubles)>,
 }
 
 struct Open {
-    target: Arc<Target>,
-    stop: CancellationToken,
+    /// Where its socket is.
+    bound: SocketAddrV4,
     task: JoinHandle<()>,
-}
-
-impl Open {
-    /// Returns when the socket is closed.
-    async fn close(self) {
-        self.stop.cancel();
-        if let Err(error) = self.task.await {
-            tracing::error!(%error, "a listener failed");
-        }
-    }
 }
 
 impl Proxy {
@@ -224,128 +73,200 @@ impl Proxy {
         routes: watch::Receiver<Arc<Routes>>,
         calls: Arc<dyn Calls>,
     ) -> Self {
-        let shared = Arc::new(Shared::new(config, calls));
-        Self { namespace, routes, shared, open: BTreeMap::new(), failing: BTreeMap::new() }
+        let access = Access::new(config.pods, config.own_pods, Some(namespace.config.host_address()), routes.clone());
+        Self {
+            namespace,
+            routes,
+            shared: Arc::new(Shared::new(config, calls, Arc::new(access))),
+            sockets: Arc::default(),
+            firewall: None,
+            has_stand_ins: false,
+            open: BTreeMap::new(),
+            failing: BTreeMap::new(),
+            applied: watch::Sender::default(),
+        }
+    }
+
+    /// Has it write the firewall too, and keep its sockets where a successor finds them.
+    pub async fn with(self, firewall: Firewall, sockets: Arc<Sockets>) -> Self {
+        let lent = self.namespace.lend_stand_ins().await;
+        let has_stand_ins =
+            lent.inspect_err(|error| tracing::warn!(%error, "pods do not see which pod calls them")).is_ok();
+        Self { firewall: Some(firewall), sockets, has_stand_ins, ..self }
+    }
+
+    /// Makes what serves other nodes by the same policies.
+    pub fn exit(&self) -> Exit {
+        Exit::by(self.shared.config.clone(), Arc::clone(&self.shared.access))
+    }
+
+    /// Tells which routes are in force.
+    pub fn applied(&self) -> watch::Receiver<(Arc<Routes>, Troubles)> {
+        self.applied.subscribe()
+    }
+
+    /// Names the Services on demand that have clients: at once, and then every second.
+    pub fn demand(&self) -> impl Stream<Item = BTreeSet<(String, String)>> + use<> {
+        futures_util::stream::unfold((Arc::clone(&self.shared), false), async |(shared, busy)| {
+            if busy {
+                sleep(DEMAND).await;
+            } else {
+                shared.demand.notified().await;
+            }
+            let services = shared.in_demand();
+            let busy = !services.is_empty();
+            Some((services, (shared, busy)))
+        })
     }
 
     /// Works until `shutdown`, or until nobody sends routes any more; then lets connections finish for a while.
     pub async fn run(mut self, shutdown: CancellationToken) {
-        let mut firewall = ticker(FIREWALL);
-        let _until_the_end = self.open_pods().await.drop_guard();
+        let mut look = Instant::now() + FIREWALL;
         loop {
             let routes = Arc::clone(&self.routes.borrow_and_update());
-            self.apply(&routes).await;
-            let retry = Instant::now() + self.retry();
-            loop {
-                tokio::select! {
-                    () = shutdown.cancelled() => return self.finish().await,
-                    changed = self.routes.changed() => match changed {
-                        Ok(()) => break,
-                        Err(_) => return self.finish().await,
-                    },
-                    () = sleep_until(retry), if !self.failing.is_empty() => break,
-                    _ = firewall.tick() => self.permit().await,
+            self.apply(routes).await;
+            let retry = self.retry();
+            tokio::select! {
+                biased;
+                () = shutdown.cancelled() => break,
+                () = sleep_until(look) => {
+                    self.look_around().await;
+                    look = Instant::now() + FIREWALL;
                 }
+                changed = self.routes.changed() => if changed.is_err() { break },
+                () = sleep(retry), if !self.failing.is_empty() => {}
             }
         }
-    }
-
-    /// Takes in what pods and host send to pods of other nodes, until what it returns is cancelled.
-    async fn open_pods(&self) -> CancellationToken {
-        let stop = CancellationToken::new();
-        match self.namespace.redirected().await {
-            Ok(Some(listener)) => {
-                let guide = Guide::Pods(self.routes.clone());
-                tokio::spawn(tcp::serve(listener, guide, Arc::clone(&self.shared), stop.clone()));
-            }
-            // Said when the namespace was opened.
-            Ok(None) => {}
-            Err(error) => tracing::warn!(%error, "pods of other nodes are reached by Services only"),
-        }
-        stop
+        self.finish().await;
     }
 
     fn retry(&self) -> Duration {
-        let is_new = self.failing.values().any(|attempts| *attempts == 1);
+        let is_new = self.failing.values().any(|(attempts, _)| *attempts == 1);
         if is_new { RETRY_FIRST } else { self.shared.config.retry }
     }
 
-    async fn permit(&self) {
-        match self.namespace.permit().await {
-            // Said once, when the namespace was opened.
-            Ok(()) | Err(FirewallError::Missing(_)) => {}
-            Err(error) => {
-                let complaint = || tracing::warn!(%error, "pods may not reach virtual addresses");
-                self.shared.complaints.say("firewall", complaint);
-            }
+    async fn look_around(&mut self) {
+        // That iptables is missing was said when the namespace was opened.
+        if let Err(error @ FirewallError::Refused { .. }) = self.namespace.permit().await {
+            tracing::warn!(%error, "pods may not reach virtual addresses");
         }
+        if let Some(firewall) = &mut self.firewall {
+            firewall.doubt().await;
+        }
+        self.shared.gateway.tidy(&self.shared.access.routes().web);
     }
 
-    /// Closes what is not wanted any more first: its place may be wanted by another Service.
-    async fn apply(&mut self, routes: &Routes) {
-        let wanted = |listen: &Listen| routes.listeners.get(listen).filter(|b| !b.endpoints.is_empty());
-        let unwanted: Vec<Listen> = self.open.keys().filter(|l| wanted(l).is_none()).copied().collect();
-        for listen in unwanted {
-            if let Some(open) = self.open.remove(&listen) {
-                open.close().await;
+    /// Closes what is not wanted any more first: its port may be wanted by another.
+    async fn apply(&mut self, routes: Arc<Routes>) {
+        self.shared.follow(&routes);
+        let redirected = Listen::Virtual { protocol: Protocol::Tcp, address: self.namespace.redirected() };
+        let wanted: BTreeSet<_> = routes.places().chain([redirected]).collect();
+        let own = routes.machine.address;
+        let has_moved = |listen: &Listen, at: Ipv4Addr| {
+            matches!(listen, Listen::Node { .. }) && !at.is_unspecified() && Some(at) != own
+        };
+        let unwanted =
+            self.open.iter().filter(|(listen, open)| !wanted.contains(listen) || has_moved(listen, *open.bound.ip()));
+        for listen in unwanted.map(|(listen, _)| *listen).collect::<Vec<_>>() {
+            // Closing alone would leave it listening while a child process that is just being started has a copy of it.
+            self.close(listen).await.map(|socket| SockRef::from(&socket).shutdown(Shutdown::Both));
+        }
+        self.failing.retain(|listen, _| wanted.contains(listen));
+        for listen in wanted {
+            if !self.open.contains_key(&listen) {
+                self.open(listen, &routes, listen == redirected).await;
             }
         }
-        self.failing.retain(|listen, _| wanted(listen).is_some());
-        for (listen, backends) in &routes.listeners {
-            match self.open.get(listen) {
-                Some(open) => open.update(backends),
-                None if backends.endpoints.is_empty() => {}
-                None => self.open(*listen, backends).await,
-            }
+        lock(&self.sockets.inherited).clear();
+        let firewall = self.write_firewall(&routes).await.err();
+        let firewall =
+            firewall.map(|why| format!("NetworkPolicies and addresses of the LAN are not in force here: {why}"));
+        if let Some(why) = firewall.as_ref().filter(|_| firewall != self.applied.borrow().1.firewall) {
+            tracing::warn!("{why}");
         }
+        let closed = self
+            .failing
+            .iter()
+            .filter(|(_, (attempts, _))| *attempts > 1)
+            .map(|(listen, (_, why))| (*listen, why.clone()));
+        self.applied.send_replace((routes, Troubles { closed: closed.collect(), firewall }));
     }
 
-    async fn open(&mut self, listen: Listen, backends: &Arc<Backends>) {
-        match self.bind(listen, backends).await {
+    async fn write_firewall(&mut self, routes: &Routes) -> Result<(), String> {
+        let shortcuts =
+            self.open.iter().filter_map(|(listen, open)| self.shortcut(routes, *listen, open.bound)).collect();
+        let Some(firewall) = &mut self.firewall else { return Ok(()) };
+        let lan = routes.lan().into_keys().collect();
+        let outcome = firewall.apply(Rules { shortcuts, lan, policy: Arc::clone(&routes.policy) }).await;
+        self.shared.access.stands_in.store(self.has_stand_ins && outcome.is_ok(), Ordering::Relaxed);
+        outcome
+    }
+
+    /// Only a place that is open has one, so that no port is taken from a program of the host.
+    fn shortcut(&self, routes: &Routes, listen: Listen, bound: SocketAddrV4) -> Option<(Listen, Shortcut)> {
+        let backends = routes.backends(listen);
+        let to = match (backends.filter(|backends| backends.suits_kernel(self.shared.config.own_pods)), listen) {
+            (Some(backends), _) => backends.endpoints.iter().map(|endpoint| endpoint.address).collect(),
+            (None, Listen::Outer { address, .. }) if address != bound => vec![bound],
+            (None, _) => return None,
+        };
+        let place = match listen {
+            Listen::Node { protocol, port } => Listen::outside(protocol, Some(*bound.ip()), port),
+            other => other,
+        };
+        let sticky = backends.is_some_and(|backends| backends.affinity_seconds.is_some());
+        Some((place, Shortcut { to, sticky, sources: backends.and_then(|backends| backends.sources.clone()) }))
+    }
+
+    async fn open(&mut self, listen: Listen, routes: &Routes, redirected: bool) {
+        let service = routes.backends(listen).map_or("gateway", |backends| &backends.service);
+        match self.bind(listen, routes.machine.address, redirected).await {
             Ok(open) => {
-                if self.failing.remove(&listen).is_some_and(|attempts| attempts > 1) {
-                    tracing::info!(service = backends.service, "{} is open now", place(listen));
+                if self.failing.remove(&listen).is_some_and(|(attempts, _)| attempts > 1) {
+                    tracing::info!(service, "{listen} is open now");
                 }
                 self.open.insert(listen, open);
             }
             Err(error) => {
-                let attempts = self.failing.entry(listen).or_default();
+                let (attempts, _) = self.failing.entry(listen).or_insert((0, error.to_string()));
                 *attempts = attempts.saturating_add(1);
                 if *attempts == 2 {
-                    let (service, place) = (&backends.service, place(listen));
-                    tracing::warn!("service {service}: {place} cannot be opened: {error}; it is tried again");
+                    tracing::warn!(service, "{listen} cannot be opened: {error}; it is tried again");
                 }
             }
         }
     }
 
-    async fn bind(&self, listen: Listen, backends: &Arc<Backends>) -> io::Result<Open> {
-        let target = Arc::new(Target::new(Arc::clone(backends)));
-        let stop = CancellationToken::new();
-        let (to, shared, until) = (Arc::clone(&target), Arc::clone(&self.shared), stop.clone());
-        let task = match listen {
-            Listen::Virtual { protocol: Protocol::Tcp, address } => {
-                let listener = self.namespace.tcp(address).await?;
-                tokio::spawn(tcp::serve(listener, Guide::Service(to), shared, until))
+    async fn bind(&self, listen: Listen, own: Option<Ipv4Addr>, redirected: bool) -> io::Result<Open> {
+        let (socket, shared) = (self.sockets.bind(&self.namespace, listen, own).await?, Arc::clone(&self.shared));
+        let bound = v4(SockRef::from(&socket).local_addr()?.as_socket().ok_or(io::ErrorKind::InvalidInput)?);
+        let (lent, task): (Lent, _) = match listen.parts().0 {
+            Protocol::Tcp => {
+                let listener = Arc::new(TcpListener::from_std(socket.into())?);
+                (listener.clone(), tokio::spawn(tcp::serve(listener, Some(listen).filter(|_| !redirected), shared)))
             }
-            Listen::Virtual { protocol: Protocol::Udp, address } => {
-                tokio::spawn(udp::serve(self.namespace.udp(address).await?, to, shared, until))
-            }
-            Listen::Node { protocol: Protocol::Tcp, port } => {
-                let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await?;
-                tokio::spawn(tcp::serve(listener, Guide::Service(to), shared, until))
-            }
-            Listen::Node { protocol: Protocol::Udp, port } => {
-                tokio::spawn(udp::serve(UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).await?, to, shared, until))
+            Protocol::Udp => {
+                let socket = Arc::new(UdpSocket::from_std(socket.into())?);
+                (socket.clone(), tokio::spawn(udp::serve(socket, listen, shared)))
             }
         };
-        Ok(Open { target, stop, task })
+        lock(&self.sockets.open).insert(listen, lent);
+        Ok(Open { bound, task })
+    }
+
+    /// Stops accepting at a place; what was accepted goes on.
+    async fn close(&mut self, listen: Listen) -> Option<Lent> {
+        let Open { task, .. } = self.open.remove(&listen)?;
+        task.abort();
+        task.await.ok();
+        lock(&self.sockets.open).remove(&listen)
     }
 
     async fn finish(mut self) {
-        for open in std::mem::take(&mut self.open).into_values() {
-            open.close().await;
+        while let Some(listen) = self.open.keys().next().copied() {
+            self.close(listen).await;
         }
+        self.shared.stopping.cancel();
         self.shared.tasks.close();
         let open = self.shared.tasks.len();
         if timeout(self.shared.config.drain, self.shared.tasks.wait()).await.is_err() {
@@ -354,29 +275,4 @@ impl Proxy {
             self.shared.tasks.wait().await;
         }
     }
-}
-
-impl Open {
-    fn update(&self, backends: &Arc<Backends>) {
-        if !Arc::ptr_eq(&self.target.backends(), backends) {
-            self.target.replace(Arc::clone(backends));
-        }
-    }
-}
-
-fn place(listen: Listen) -> String {
-    let name = |protocol| match protocol {
-        Protocol::Tcp => "TCP",
-        Protocol::Udp => "UDP",
-    };
-    match listen {
-        Listen::Virtual { protocol, address } => format!("{} port {address}", name(protocol)),
-        Listen::Node { protocol, port } => format!("node port {port}/{}", name(protocol)),
-    }
-}
-
-fn ticker(period: Duration) -> tokio::time::Interval {
-    let mut ticker = interval(period);
-    ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    ticker
 }

@@ -1,6 +1,7 @@
 //! Where one listener's clients go: its backends as they are now, and the choice among them.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -8,19 +9,26 @@ use arc_swap::ArcSwap;
 use nix::time::{ClockId, clock_gettime};
 
 use crate::routing::Balancer;
-use crate::routing::routes::Backends;
+use crate::routing::routes::{Backends, Listen};
 use crate::time::Mono;
 
 /// One listener's backends and balancer.
 #[derive(Debug)]
 pub(super) struct Target {
+    pub(super) listen: Listen,
+    asked: AtomicBool,
     backends: ArcSwap<Backends>,
     balancer: Mutex<Balancer>,
 }
 
 impl Target {
-    pub(super) fn new(backends: Arc<Backends>) -> Self {
-        Self { backends: ArcSwap::new(backends), balancer: Mutex::new(Balancer::new(rand::random())) }
+    pub(super) fn new(listen: Listen, backends: Arc<Backends>) -> Self {
+        Self {
+            listen,
+            asked: AtomicBool::new(false),
+            backends: ArcSwap::new(backends),
+            balancer: Mutex::new(Balancer::new(rand::random())),
+        }
     }
 
     pub(super) fn backends(&self) -> Arc<Backends> {
@@ -29,16 +37,23 @@ impl Target {
 
     /// Sends new clients to `backends` from now on.
     pub(super) fn replace(&self, backends: Arc<Backends>) {
-        self.balancer().retain(&backends);
-        self.backends.store(backends);
+        if !Arc::ptr_eq(&self.backends.load(), &backends) {
+            self.balancer().retain(&backends);
+            self.backends.store(backends);
+        }
+    }
+
+    /// Notes whether a client has asked for it, and returns what was noted.
+    pub(super) fn set_asked(&self, asked: bool) -> bool {
+        self.asked.swap(asked, Ordering::Relaxed)
+    }
+
+    pub(super) fn is_busy(&self) -> bool {
+        self.balancer().is_busy()
     }
 
     /// Chooses an endpoint for a client that none in `tried` would do for.
-    pub(super) fn pick(self: &Arc<Self>, client: SocketAddr, tried: &[SocketAddrV4]) -> Option<Pick> {
-        let client = match client.ip() {
-            IpAddr::V4(address) => address,
-            IpAddr::V6(address) => address.to_ipv4_mapped().unwrap_or(Ipv4Addr::UNSPECIFIED),
-        };
+    pub(super) fn pick(self: &Arc<Self>, client: Ipv4Addr, tried: &[SocketAddrV4]) -> Option<Pick> {
         let endpoint = self.balancer().pick(now(), client, &self.backends.load(), tried)?;
         Some(Pick { target: Arc::clone(self), address: endpoint.address, node: endpoint.node })
     }
@@ -57,7 +72,7 @@ impl Target {
 /// A chosen endpoint; counts as a connection to it until dropped.
 #[derive(Debug)]
 pub(super) struct Pick {
-    target: Arc<Target>,
+    pub(super) target: Arc<Target>,
     pub(super) address: SocketAddrV4,
     /// The node that it is on.
     pub(super) node: Option<String>,

@@ -136,18 +136,18 @@ fn receive_some(
 
 /// Where in the pieces the reader is.
 #[derive(Debug, Default)]
-struct Pieces {
+pub(super) struct Pieces {
     /// What is still to come of this piece.
     left: usize,
     /// The first byte of a header that came in two.
     half: Option<u8>,
     /// The last piece has come; what follows is not looked at.
-    ended: bool,
+    pub ended: bool,
 }
 
 impl Pieces {
     /// Moves the bytes of all pieces in `buffer` to its front and returns how many they are.
-    fn unpack(&mut self, buffer: &mut [u8]) -> usize {
+    pub fn unpack(&mut self, buffer: &mut [u8]) -> usize {
         let (mut read, mut written) = (0, 0);
         while read < buffer.len() && !self.ended {
             if self.left == 0 {

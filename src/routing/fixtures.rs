@@ -7,16 +7,23 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use crate::ids::{Revision, Uid};
-use crate::object::{Key, kinds};
-use crate::store::{Entry, Snapshot, WatchEvent};
+use crate::object::{Key, gateway, kinds};
+use crate::store::{Change, Entry, Snapshot, WatchEvent};
+use crate::time::Wall;
+
+use super::duties;
+use super::reader::{Reader, text};
 
 /// When every object of these tests was made.
 pub(super) const CREATED: &str = "2025-11-23T07:25:30Z";
 
 /// Shows `object` in `view`, as the store would.
 pub(super) fn show(view: &mut Snapshot, mut object: Value) -> Arc<WatchEvent> {
-    let key = Key::of(&object).expect("a served kind");
-    let revision = view.revision().next();
+    let key = Key::of(&object).unwrap_or_else(|| {
+        let meta = &object["metadata"];
+        Key::new(gateway::kind(text(&object["kind"])), text(&meta["namespace"]), text(&meta["name"]))
+    });
+    let revision = next(view);
     let meta = &mut object["metadata"];
     if meta["uid"].is_null() {
         meta["uid"] = json!(uid(&key).to_string());
@@ -29,7 +36,7 @@ pub(super) fn show(view: &mut Snapshot, mut object: Value) -> Arc<WatchEvent> {
 
 /// Takes an object out of `view`.
 pub(super) fn remove(view: &mut Snapshot, key: &Key) -> Arc<WatchEvent> {
-    let revision = view.revision().next();
+    let revision = next(view);
     view.show(key, None, revision).expect("it was there")
 }
 
@@ -99,4 +106,61 @@ pub(super) fn slice(name: &str, service: &str, endpoints: Value) -> Value {
     json!({"apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": "IPv4",
         "metadata": {"namespace": "shop", "name": name, "labels": {"kubernetes.io/service-name": service}},
         "endpoints": endpoints, "ports": [{"name": "http", "port": 8080, "protocol": "TCP"}]})
+}
+
+/// An object of the namespace `shop`, with its spec in YAML.
+pub(super) fn thing(kind: &str, name: &str, spec: &str) -> Value {
+    let version = match kind {
+        "Service" => "v1",
+        "Deployment" => "apps/v1",
+        "Ingress" | "NetworkPolicy" => "networking.k8s.io/v1",
+        _ => "gateway.networking.k8s.io/v1",
+    };
+    let spec: Value = serde_yaml_ng::from_str(&format!("{{{spec}}}")).expect("YAML");
+    json!({"apiVersion": version, "kind": kind, "metadata": {"namespace": "shop", "name": name}, "spec": spec})
+}
+
+/// The node `n<number>` at 192.0.2.`number`, which answers.
+pub(super) fn node(number: u8, mut annotations: Value) -> Value {
+    annotations[super::members::DATA_PATH] = "trunks".into();
+    json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": format!("n{number}"), "annotations": annotations},
+        "spec": {"podCIDR": format!("10.240.{number}.0/24")},
+        "status": {"addresses": [{"type": "InternalIP", "address": format!("192.0.2.{number}")}],
+            "conditions": [{"type": "Ready", "status": "True"}]}})
+}
+
+/// Makes a change.
+pub(super) fn make(view: &mut Snapshot, change: Change) {
+    let object = match change {
+        Change::Create { object, .. } | Change::Update { object, .. } => object,
+        Change::Status { key, status, .. } => {
+            let mut object = view.get(&key).expect("it is there").value();
+            object["status"] = status;
+            object
+        }
+        other => panic!("{other:?}"),
+    };
+    show(view, object);
+}
+
+/// Does a leader's duties, at so many seconds, until none is left. Returns what users are told then.
+pub(super) fn settle(view: &mut Snapshot, seconds: i64) -> Vec<String> {
+    for _ in 0..5 {
+        let (duties, _) = Reader::track(view, |reader| duties::plan(reader, Wall::from_secs(seconds)));
+        if duties.changes.is_empty() {
+            return duties.notes.into_iter().map(|note| format!("{}: {}", note.regarding.name, note.message)).collect();
+        }
+        duties.changes.into_iter().for_each(|change| make(view, change));
+    }
+    panic!("it does not settle");
+}
+
+/// Finds an object by its name alone.
+pub(super) fn named(view: &Snapshot, name: &str) -> Value {
+    view.all().find(|entry| entry.key.name == name).expect("it is there").value()
+}
+
+/// With the same tag, or the view would not tell what has happened since.
+fn next(view: &Snapshot) -> Revision {
+    Revision(view.revision().0 + (1 << 16))
 }

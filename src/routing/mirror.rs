@@ -8,10 +8,11 @@ use serde_json::{Value, json};
 use crate::ids::Uid;
 use crate::object::validation::names::special_address;
 use crate::object::{Key, kinds};
-use crate::store::class::{MANAGED_BY, MANAGER, is_projection};
+use crate::store::class::{COMPUTED_BY, MANAGED_BY, MANAGER, MIRROR_MANAGER, is_projection};
 use crate::store::{Entry, Snapshot};
 
 use super::endpoints::MAX_ADDRESSES;
+use super::reader::items;
 use super::slices::{SERVICE_NAME, suffix};
 
 /// The label of Endpoints whose author writes the slices too.
@@ -29,7 +30,8 @@ pub(super) fn slices(view: &Snapshot, service: &Key) -> Vec<Value> {
     let Some(entry) = found.filter(|entry| is_mirrored(entry)) else { return Vec::new() };
     let (object, mut slices) = (entry.value(), Vec::new());
     let mut labels = BTreeMap::clone(&entry.labels);
-    labels.extend([(SERVICE_NAME.into(), service.name.clone()), (MANAGED_BY.into(), MANAGER.into())]);
+    labels.extend([(SERVICE_NAME.into(), service.name.clone()), (MANAGED_BY.into(), MIRROR_MANAGER.into())]);
+    labels.insert(COMPUTED_BY.into(), MANAGER.into());
     for subset in items(&object["subsets"]) {
         let mut ports: Vec<Value> = items(&subset["ports"]).cloned().collect();
         ports.iter_mut().filter(|port| port["name"].is_null()).for_each(|port| port["name"] = "".into());
@@ -68,10 +70,6 @@ fn endpoints(subset: &Value) -> BTreeMap<&'static str, Vec<Value>> {
         families.entry(if ip.is_ipv4() { "IPv4" } else { "IPv6" }).or_default().push(endpoint);
     }
     families
-}
-
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
 }
 
 #[cfg(test)]

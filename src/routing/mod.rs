@@ -7,17 +7,34 @@
 //! - [`Balancer`]: which endpoint a new connection goes to.
 //! - [`answer()`]: what a DNS question within the cluster domain is answered.
 //!
+//! What needs the whole picture is computed beside the node's loop, and again when something changes that a [`reader`] has read:
+//!
+//! - [`http`]: Ingresses and the Gateway API. [`policy`]: who may reach whom. [`machine`]: host ports, addresses on the LAN.
+//! - [`duties`], what one node writes for all: [`addresses`] of load balancers, statuses, workloads that [`sleep`].
+//! - [`certificates`]: which are to be made. [`lan`]: which node answers for an address.
+//!
 //! Invariants: equal views give equal routes whatever was before (a [`Router`] is only a cache of [`routes()`]);
 //! a part that did not change is the same `Arc` as before; only ready endpoints get traffic, unless none is and some
 //! still serve while they terminate.
 
+pub mod addresses;
 pub mod answer;
 pub mod balance;
+pub mod certificates;
+pub mod delta;
+pub mod duties;
 mod endpoints;
+pub mod http;
+pub mod lan;
+pub mod machine;
+pub mod members;
 mod mirror;
+pub mod policy;
 mod project;
+pub mod reader;
 pub mod router;
 pub mod routes;
+pub mod sleep;
 pub mod slices;
 
 #[cfg(test)]

@@ -6,13 +6,19 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use k8s_openapi::api::discovery::v1::{Endpoint as SliceEndpoint, EndpointSlice};
 
+use crate::ids::Uid;
 use crate::object::Key;
+use crate::store::class::BALANCED;
 
 use super::router::Config;
 use super::routes::{Backends, Endpoint, Listen, Name, Protocol};
+use super::{addresses, sleep};
 
 /// Kubernetes' default of `sessionAffinityConfig.clientIP.timeoutSeconds`: three hours.
 const AFFINITY_SECONDS: u32 = 10_800;
+
+/// The annotation by which a Service's pods are told their clients' addresses.
+const PROXY_PROTOCOL: &str = "skein.dev/proxy-protocol";
 
 /// What one Service contributes.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -21,15 +27,21 @@ pub(super) struct Part {
     pub(super) names: Vec<(String, Arc<Name>)>,
 }
 
-/// Projects a Service and its slices.
-pub(super) fn part(config: &Config, key: &Key, service: &Service, slices: &[EndpointSlice]) -> Part {
+/// Projects a Service and its slices for a node of `zone`.
+pub(super) fn part(
+    config: &Config,
+    zone: Option<&str>,
+    key: &Key,
+    service: &Service,
+    slices: &[EndpointSlice],
+) -> Part {
     let Some(spec) = &service.spec else { return Part::default() };
-    let view = View { config, key, spec, slices };
+    let view = View { config, zone, key, service, spec, slices };
     if spec.type_.as_deref() == Some("ExternalName") {
         return Part { listeners: Vec::new(), names: view.alias() };
     }
     match spec.cluster_ip.as_deref() {
-        Some("None") => Part { listeners: Vec::new(), names: view.headless() },
+        Some("None") => Part { listeners: view.for_gateway(), names: view.headless() },
         Some(text) => match text.parse() {
             Ok(address) => Part { listeners: view.listeners(address), names: view.virtual_names(address) },
             Err(_) => Part::default(),
@@ -47,6 +59,8 @@ pub(super) fn reverse(address: Ipv4Addr) -> String {
 struct View<'a> {
     config: &'a Config,
     key: &'a Key,
+    zone: Option<&'a str>,
+    service: &'a Service,
     spec: &'a ServiceSpec,
     slices: &'a [EndpointSlice],
 }
@@ -54,32 +68,94 @@ struct View<'a> {
 impl View<'_> {
     fn ports(&self) -> impl Iterator<Item = (&ServicePort, Protocol)> {
         let ports = self.spec.ports.iter().flatten();
-        ports.filter_map(|port| Some((port, protocol(port.protocol.as_deref())?)))
+        ports.filter_map(|port| Some((port, Protocol::of(port.protocol.as_deref())?)))
     }
 
     fn listeners(&self, cluster_ip: Ipv4Addr) -> Vec<(Listen, Arc<Backends>)> {
-        let local = |policy: &Option<String>| policy.as_deref() == Some("Local");
-        let mut listeners = Vec::new();
+        let stays = is_local(self.spec.internal_traffic_policy.as_ref());
+        let mut listeners = if stays { self.for_gateway() } else { Vec::new() };
+        // Every node serves the API, also in a cut.
+        let stays = stays || (self.key.namespace == "default" && self.key.name == "kubernetes");
         for (port, protocol) in self.ports() {
             let Ok(number) = u16::try_from(port.port) else { continue };
             let listen = Listen::Virtual { protocol, address: SocketAddrV4::new(cluster_ip, number) };
-            listeners.push((listen, self.backends(port, protocol, local(&self.spec.internal_traffic_policy))));
-            if let Some(port_number) = node_port(port) {
-                let listen = Listen::Node { protocol, port: port_number };
-                listeners.push((listen, self.backends(port, protocol, local(&self.spec.external_traffic_policy))));
-            }
+            listeners.push((listen, Arc::new(self.backends(port, protocol, stays))));
+            listeners.extend(self.outside(port, listen));
         }
+        listeners.extend(self.health());
         listeners
     }
 
-    fn backends(&self, port: &ServicePort, protocol: Protocol, local: bool) -> Arc<Backends> {
+    /// Where clients outside of the cluster reach a port whose virtual address is `inside`.
+    fn outside(&self, port: &ServicePort, inside: Listen) -> Vec<(Listen, Arc<Backends>)> {
+        let (protocol, at) = inside.parts();
+        let local = is_local(self.spec.external_traffic_policy.as_ref());
+        let backends = || Backends { inside: local.then_some(inside), ..self.backends(port, protocol, local) };
+        let outer = |text: &String| Some(Listen::outside(protocol, Some(self.foreign(text)?), at.port()));
+        let node_port = port_number(port.node_port).map(|port| Listen::Node { protocol, port });
+        let open = node_port.into_iter().chain(self.spec.external_ips.iter().flatten().filter_map(outer));
+        let mut places: Vec<_> = open.map(|listen| (listen, Arc::new(backends()))).collect();
+
+        let status = self.service.status.as_ref().filter(|_| self.spec.type_.as_deref() == Some("LoadBalancer"));
+        let Some(status) = status else { return places };
+        let mut conditions = status.conditions.iter().flatten();
+        let balanced = if conditions.any(|c| c.type_ == BALANCED && c.reason == addresses::ON_NODES) {
+            vec![Listen::Node { protocol, port: at.port() }]
+        } else {
+            let points = status.load_balancer.iter().flat_map(|balancer| balancer.ingress.iter().flatten());
+            points.filter(|p| p.ip_mode.as_deref() != Some("Proxy")).filter_map(|p| outer(p.ip.as_ref()?)).collect()
+        };
+        let ranges = self.spec.load_balancer_source_ranges.as_ref().filter(|ranges| !ranges.is_empty());
+        let sources = || ranges.map(|ranges| ranges.iter().filter_map(|range| range.trim().parse().ok()).collect());
+        places.extend(
+            balanced.into_iter().map(|listen| (listen, Arc::new(Backends { sources: sources(), ..backends() }))),
+        );
+        places
+    }
+
+    /// A load balancer is to send nothing new to a node whose pods all terminate, so only those count that are ready.
+    fn health(&self) -> Option<(Listen, Arc<Backends>)> {
+        let port = port_number(self.spec.health_check_node_port)?;
+        let all = self.slices.iter().flat_map(|slice| &slice.endpoints);
+        let here = all.filter(|e| is_ready(e) && e.node_name.as_ref() == Some(&self.config.node));
+        let endpoint = |address| Endpoint { address: SocketAddrV4::new(address, 0), node: None };
+        let endpoints = here.filter_map(|e| self.address(e)).map(endpoint).collect();
+        let service = format!("{}/{}", self.key.namespace, self.key.name);
+        let backends = Backends { service, endpoints, health: true, ..Backends::default() };
+        Some((Listen::Node { protocol: Protocol::Tcp, port }, Arc::new(backends)))
+    }
+
+    fn for_gateway(&self) -> Vec<(Listen, Arc<Backends>)> {
+        let uid: Option<Uid> = self.service.metadata.uid.as_ref().and_then(|uid| uid.parse().ok());
+        let place = |(port, protocol): (&ServicePort, Protocol)| {
+            let listen = Listen::Nowhere { protocol, service: uid?, port: port_number(Some(port.port))? };
+            Some((listen, Arc::new(self.backends(port, protocol, false))))
+        };
+        self.ports().filter_map(place).collect()
+    }
+
+    fn backends(&self, port: &ServicePort, protocol: Protocol, local: bool) -> Backends {
         let label = port.name.clone().filter(|n| !n.is_empty()).unwrap_or_else(|| port.port.to_string());
         let client_ip = self.spec.session_affinity.as_deref() == Some("ClientIP");
-        Arc::new(Backends {
+        let meta = &self.service.metadata;
+        let header = meta.annotations.as_ref().and_then(|all| all.get(PROXY_PROTOCOL));
+        Backends {
             service: format!("{}/{}:{label}", self.key.namespace, self.key.name),
             endpoints: self.endpoints(port.name.as_deref().unwrap_or_default(), protocol, local),
             affinity_seconds: client_ip.then(|| self.affinity_seconds()),
-        })
+            proxy_protocol: protocol == Protocol::Tcp && header.is_some_and(|version| version == "v2"),
+            on_demand: meta.labels.as_ref().is_some_and(|labels| labels.contains_key(sleep::LABEL)),
+            ..Backends::default()
+        }
+    }
+
+    /// Tells whether an endpoint's hints name this node; `None` if they name no nodes.
+    fn is_for_node(&self, endpoint: &SliceEndpoint) -> Option<bool> {
+        Some(endpoint.hints.as_ref()?.for_nodes.as_ref()?.iter().any(|node| node.name == self.config.node))
+    }
+
+    fn is_for_zone(&self, endpoint: &SliceEndpoint) -> Option<bool> {
+        Some(endpoint.hints.as_ref()?.for_zones.as_ref()?.iter().any(|zone| Some(&*zone.name) == self.zone))
     }
 
     fn affinity_seconds(&self) -> u32 {
@@ -99,7 +175,7 @@ impl View<'_> {
                 .filter_map(move |s| Some((s, slice_port(s, port, protocol)?)))
                 .flat_map(move |(slice, number)| slice.endpoints.iter().filter(eligible).map(move |e| (e, number)))
         };
-        let collect = |keep: fn(&SliceEndpoint) -> bool| {
+        let collect = |keep: &dyn Fn(&SliceEndpoint) -> bool| {
             let mut endpoints: Vec<Endpoint> = all()
                 .filter(|(e, _)| keep(e))
                 .filter_map(|(e, number)| {
@@ -111,15 +187,28 @@ impl View<'_> {
             endpoints.dedup_by_key(|e| e.address);
             endpoints
         };
-        let ready = collect(is_ready);
-        if ready.is_empty() { collect(serves_terminating) } else { ready }
+        // Hints count if all ready endpoints have them and some are for here.
+        for hint in [Self::is_for_node, Self::is_for_zone] {
+            if !local && all().all(|(e, _)| !is_ready(e) || hint(self, e).is_some()) {
+                let near = collect(&|e| is_ready(e) && hint(self, e) == Some(true));
+                if !near.is_empty() {
+                    return near;
+                }
+            }
+        }
+        let ready = collect(&is_ready);
+        if ready.is_empty() { collect(&serves_terminating) } else { ready }
     }
 
     /// Only the first address counts, as upstream: the others are not guaranteed to be fungible. What validation
     /// forbids is left out here too (dialled from the host, it would be the host's own), and so are virtual
     /// addresses: a Service whose endpoint is itself would connect to itself for ever.
     fn address(&self, endpoint: &SliceEndpoint) -> Option<Ipv4Addr> {
-        let address: Ipv4Addr = endpoint.addresses.first()?.parse().ok()?;
+        self.foreign(endpoint.addresses.first()?)
+    }
+
+    fn foreign(&self, text: &str) -> Option<Ipv4Addr> {
+        let address: Ipv4Addr = text.parse().ok()?;
         let special = address.is_loopback() || address.is_unspecified() || address.is_link_local();
         let shared = address.is_multicast() || address.is_broadcast();
         (!special && !shared && !self.config.service_range.contains(&address)).then_some(address)
@@ -207,16 +296,12 @@ fn host_label(endpoint: &SliceEndpoint, address: Ipv4Addr) -> String {
     hostname.map_or_else(|| address.to_string().replace('.', "-"), str::to_ascii_lowercase)
 }
 
-fn protocol(text: Option<&str>) -> Option<Protocol> {
-    match text.unwrap_or("TCP") {
-        "TCP" => Some(Protocol::Tcp),
-        "UDP" => Some(Protocol::Udp),
-        _ => None,
-    }
+fn port_number(number: Option<i32>) -> Option<u16> {
+    number.and_then(|p| u16::try_from(p).ok()).filter(|p| *p != 0)
 }
 
-fn node_port(port: &ServicePort) -> Option<u16> {
-    port.node_port.and_then(|p| u16::try_from(p).ok()).filter(|p| *p != 0)
+fn is_local(policy: Option<&String>) -> bool {
+    policy.is_some_and(|policy| policy == "Local")
 }
 
 /// The number that a slice gives to a Service's port, found by name and protocol.
@@ -225,7 +310,7 @@ fn slice_port(slice: &EndpointSlice, name: &str, wanted: Protocol) -> Option<u16
         return None;
     }
     let fits = |p: &&k8s_openapi::api::discovery::v1::EndpointPort| {
-        p.name.as_deref().unwrap_or_default() == name && protocol(p.protocol.as_deref()) == Some(wanted)
+        p.name.as_deref().unwrap_or_default() == name && Protocol::of(p.protocol.as_deref()) == Some(wanted)
     };
     let port = slice.ports.iter().flatten().find(fits)?.port?;
     u16::try_from(port).ok().filter(|p| *p != 0)

@@ -19,8 +19,11 @@ fn routed(objects: impl IntoIterator<Item = Value>) -> Routes {
 /// `tcp 10.96.7.7:80` or `udp *:30053` -> `address@node` of each endpoint.
 fn listeners(routes: &Routes) -> Vec<(String, String)> {
     let place = |listen: &Listen| match listen {
-        Listen::Virtual { protocol, address } => format!("{protocol:?} {address}"),
+        Listen::Virtual { protocol, address } | Listen::Outer { protocol, address } => {
+            format!("{protocol:?} {address}")
+        }
         Listen::Node { protocol, port } => format!("{protocol:?} *:{port}"),
+        Listen::Nowhere { protocol, port, .. } => format!("{protocol:?} gateway:{port}"),
     };
     let whom = |backends: &Backends| {
         let each = backends.endpoints.iter().map(|e| format!("{}@{}", e.address, e.node.as_deref().unwrap_or("-")));
@@ -103,7 +106,25 @@ fn local_policies_keep_traffic_on_this_node() {
             "internalTrafficPolicy": internal, "externalTrafficPolicy": external,
             "ports": [{"port": 80, "targetPort": 8080, "nodePort": 30080}]});
         let routes = routed([service("web", spec)].into_iter().chain(pods.clone()));
-        assert_eq!(listeners(&routes), owned(&[("Tcp 10.96.7.7:80", want.0), ("Tcp *:30080", want.1)]));
+        let expected = [("Tcp 10.96.7.7:80", want.0), ("Tcp *:30080", want.1), ("Tcp gateway:80", all)];
+        assert_eq!(listeners(&routes), owned(&expected[..if internal == "Local" { 3 } else { 2 }]));
+    }
+}
+
+#[test]
+fn traffic_stays_in_its_zone_while_there_is_a_pod() {
+    for (zones, expected) in
+        [(["a", "a", "b"], "10.240.2.2:8080@n2"), (["c", "a", "b"], "10.240.2.2:8080@n2 10.240.3.2:8080@n3")]
+    {
+        let mut objects = vec![web()];
+        objects[0]["spec"]["trafficDistribution"] = "PreferClose".into();
+        for (n, zone) in (1..).zip(zones) {
+            let (mut node, mut pod) = (fixtures::node(n, json!({})), pod(&n.to_string(), &format!("10.240.{n}.2")));
+            node["metadata"]["labels"] = json!({"topology.kubernetes.io/zone": zone});
+            pod["spec"]["nodeName"] = format!("n{n}").into();
+            objects.extend([node, if n == 1 { unready(pod) } else { pod }]);
+        }
+        assert_eq!(listeners(&routed(objects))[0].1, expected);
     }
 }
 
@@ -174,7 +195,7 @@ fn names_of_a_headless_service() {
     first["spec"]["subdomain"] = json!("db");
     let objects = [service("db", spec), first, pod("x", "10.240.0.6"), fixtures::unready(pod("y", "10.240.0.7"))];
     let routes = routed(objects);
-    assert_eq!(routes.listeners.len(), 0);
+    assert_eq!(routes.places().count(), 0);
     let names: Vec<_> = routes.names.iter().map(|(k, v)| (k.as_str(), (**v).clone())).collect();
     let (one, two) = (Ipv4Addr::new(10, 240, 0, 5), Ipv4Addr::new(10, 240, 0, 6));
     let (host, dashed) = ("db-0.db.shop.svc.cluster.local", "10-240-0-6.db.shop.svc.cluster.local");

@@ -15,7 +15,7 @@ use crate::store::{Entry, Snapshot};
 
 use super::project::{Part, part};
 use super::routes::{Backends, Listen, Name, Routes};
-use super::slices::SERVICE_NAME;
+use super::slices::{SERVICE_NAME, zone_of};
 
 /// What routing has to know beside the cluster's objects.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,12 +65,21 @@ pub struct Router {
     routes: Arc<Routes>,
     /// Up to where changes were looked at; `None` before the first time.
     seen: Option<Revision>,
+    /// This node's.
+    zone: Option<String>,
 }
 
 impl Router {
     /// Makes a router that has seen nothing yet.
     pub fn new(config: Config) -> Self {
-        Self { config, listeners: Claims::default(), names: Claims::default(), routes: Arc::default(), seen: None }
+        Self {
+            config,
+            listeners: Claims::default(),
+            names: Claims::default(),
+            routes: Arc::default(),
+            seen: None,
+            zone: None,
+        }
     }
 
     /// Returns the routes as last projected.
@@ -81,6 +90,10 @@ impl Router {
     /// Takes in a view and returns the new routes, or `None` if they are the same as before. To be called when
     /// Services, EndpointSlices, Namespaces or Nodes changed.
     pub fn update(&mut self, view: &Snapshot) -> Option<Arc<Routes>> {
+        let zone = zone_of(view, &self.config.node);
+        if zone != self.zone {
+            (self.zone, self.seen) = (zone, None);
+        }
         let stale = self.seen.and_then(|seen| changed(view, seen)).unwrap_or_else(|| self.all(view));
         self.seen = Some(view.revision());
         // Clones share what does not change.
@@ -121,7 +134,10 @@ impl Router {
         let own = Selector::of_labels([(SERVICE_NAME, &key.name)]);
         let slices = view.selected(&kinds::ENDPOINT_SLICE, Some(&key.namespace), &own);
         let slices: Vec<EndpointSlice> = slices.into_iter().filter_map(|slice| slice.typed()).collect();
-        entry.typed::<Service>().map(|service| part(&self.config, key, &service, &slices)).unwrap_or_default()
+        entry
+            .typed::<Service>()
+            .map(|service| part(&self.config, self.zone.as_deref(), key, &service, &slices))
+            .unwrap_or_default()
     }
 }
 

@@ -1,11 +1,19 @@
 //! What the proxy and the DNS server know of the cluster: nothing but this.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 
 use imbl::OrdMap;
 use ipnet::Ipv4Net;
+use serde::{Deserialize, Serialize};
+
+use crate::ids::Uid;
+
+use super::http::Web;
+use super::machine::Machine;
+use super::policy::Policy;
 
 /// The data path's whole configuration at one moment. Clones share what does not change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -17,9 +25,29 @@ pub struct Routes {
     pub names: OrdMap<String, Arc<Name>>,
     /// Whose pods are where: each node's range, and its name.
     pub pod_ranges: BTreeMap<Ipv4Net, String>,
+    /// What Ingresses and Gateways say.
+    pub web: Arc<Web>,
+    /// What NetworkPolicies say of this node's pods.
+    pub policy: Arc<Policy>,
+    /// This machine's host ports and addresses.
+    pub machine: Arc<Machine>,
 }
 
 impl Routes {
+    /// Returns whom a place leads to. A pod's `hostPort` goes before a Service's port, and both before the gateway's.
+    pub fn backends(&self, listen: Listen) -> Option<&Arc<Backends>> {
+        let own = self.machine.ports.iter().find(|(place, _)| *place == listen);
+        own.map(|(_, backends)| backends).or_else(|| self.listeners.get(&listen))
+    }
+
+    /// Lists the places that have to be open; one may come twice.
+    pub fn places(&self) -> impl Iterator<Item = Listen> {
+        let services = self.listeners.iter().filter(|(_, backends)| backends.is_open()).map(|(listen, _)| *listen);
+        let pods = self.machine.ports.iter().map(|(listen, _)| *listen);
+        let web = self.web.entrances.iter().map(|(listen, _)| *listen);
+        services.chain(pods).chain(web).filter(|listen| !matches!(listen, Listen::Nowhere { .. }))
+    }
+
     /// Returns the node to whose range `address` belongs.
     pub fn node_of(&self, address: Ipv4Addr) -> Option<&str> {
         // Ranges do not overlap, so only the last that begins at or before it can hold it.
@@ -29,7 +57,7 @@ impl Routes {
 }
 
 /// A place to listen at.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Listen {
     /// A Service's virtual address and port, in the agent's own namespace.
     Virtual {
@@ -38,17 +66,64 @@ pub enum Listen {
         /// ClusterIP and port.
         address: SocketAddrV4,
     },
-    /// A NodePort on the host's addresses.
+    /// A port on all of the host's addresses.
     Node {
         /// TCP or UDP.
         protocol: Protocol,
         /// The port.
         port: u16,
     },
+    /// A port of one address outside of the cluster's ranges, which need not be the host's.
+    Outer {
+        /// TCP or UDP.
+        protocol: Protocol,
+        /// A load balancer's address, one of `externalIPs`, or a `hostIP`.
+        address: SocketAddrV4,
+    },
+    /// No place: how the gateway finds all endpoints of a Service whose virtual address is missing or leads to some only.
+    Nowhere {
+        /// TCP or UDP.
+        protocol: Protocol,
+        /// The Service.
+        service: Uid,
+        /// Its port.
+        port: u16,
+    },
+}
+
+impl Listen {
+    /// Returns a port of one address, or without one of all that the host has.
+    pub fn outside(protocol: Protocol, address: Option<Ipv4Addr>, port: u16) -> Self {
+        match address.filter(|address| !address.is_unspecified()) {
+            Some(address) => Self::Outer { protocol, address: SocketAddrV4::new(address, port) },
+            None => Self::Node { protocol, port },
+        }
+    }
+
+    /// Returns its protocol and its address, which is 0.0.0.0 where it has no certain one.
+    pub fn parts(self) -> (Protocol, SocketAddrV4) {
+        match self {
+            Self::Virtual { protocol, address } | Self::Outer { protocol, address } => (protocol, address),
+            Self::Node { protocol, port } | Self::Nowhere { protocol, port, .. } => {
+                (protocol, SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, port))
+            }
+        }
+    }
+}
+
+impl fmt::Display for Listen {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.parts() {
+            (protocol, address) if address.ip().is_unspecified() => {
+                write!(f, "port {}/{}", address.port(), protocol.name())
+            }
+            (protocol, address) => write!(f, "{address}/{}", protocol.name()),
+        }
+    }
 }
 
 /// A transport protocol.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Protocol {
     /// TCP.
     Tcp,
@@ -56,8 +131,31 @@ pub enum Protocol {
     Udp,
 }
 
+impl Protocol {
+    /// Reads the field `protocol`; `None` for one that is not carried.
+    pub fn of(text: Option<&str>) -> Option<Self> {
+        [Self::Tcp, Self::Udp].into_iter().find(|protocol| protocol.name() == text.unwrap_or("TCP"))
+    }
+
+    /// Returns its name in manifests.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Tcp => "TCP",
+            Self::Udp => "UDP",
+        }
+    }
+
+    /// Returns its number in packets.
+    pub fn number(self) -> u8 {
+        match self {
+            Self::Tcp => 6,
+            Self::Udp => 17,
+        }
+    }
+}
+
 /// Whom a listener may connect to.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backends {
     /// `namespace/name:port` of the Service, for logs and metrics.
     pub service: String,
@@ -65,10 +163,41 @@ pub struct Backends {
     pub endpoints: Vec<Endpoint>,
     /// `sessionAffinity: ClientIP`: for how many seconds a client keeps its endpoint.
     pub affinity_seconds: Option<u32>,
+    /// `externalTrafficPolicy: Local`: where clients within the cluster go, for whom it does not hold.
+    pub inside: Option<Listen>,
+    /// `loadBalancerSourceRanges`: who may connect. `None`: all.
+    pub sources: Option<Vec<Ipv4Net>>,
+    /// Pods are told the client's address by the PROXY protocol.
+    pub proxy_protocol: bool,
+    /// Its pods are stopped while nobody asks: clients wait for them.
+    pub on_demand: bool,
+    /// A `healthCheckNodePort`: clients are told how many endpoints there are, and not connected.
+    pub health: bool,
+}
+
+impl Backends {
+    fn is_open(&self) -> bool {
+        !self.endpoints.is_empty() || self.on_demand || self.health || self.inside.is_some()
+    }
+
+    /// Returns the namespace and the name of the Service.
+    pub fn owner(&self) -> (&str, &str) {
+        let whole = self.service.split(':').next().unwrap_or_default();
+        whole.split_once('/').unwrap_or(("", whole))
+    }
+
+    /// Tells whether the kernel can do all that is asked, given the range of this node's pods. It cannot encrypt for another
+    /// node, wait, or speak. It keeps a client with one pod only while the pods stay the same, which is worth it where the
+    /// client's address has to be kept.
+    pub fn suits_kernel(&self, own_pods: Ipv4Net) -> bool {
+        let is_plain = !(self.proxy_protocol || self.on_demand || self.health);
+        let is_here = !self.endpoints.is_empty() && self.endpoints.iter().all(|e| own_pods.contains(e.address.ip()));
+        is_plain && is_here && (self.affinity_seconds.is_none() || self.inside.is_some())
+    }
 }
 
 /// One ready endpoint.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Endpoint {
     /// Address and port of the pod.
     pub address: SocketAddrV4,
@@ -77,7 +206,7 @@ pub struct Endpoint {
 }
 
 /// What a name means.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Name {
     /// Addresses (A records): a ClusterIP, or a headless Service's ready endpoints. Empty: the name exists and has
     /// no address just now.

@@ -5,7 +5,9 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{ObjectReference, Pod, Service, ServicePort};
-use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice};
+use k8s_openapi::api::discovery::v1::{
+    Endpoint, EndpointConditions, EndpointHints, EndpointPort, EndpointSlice, ForNode, ForZone,
+};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde_json::Value;
@@ -13,7 +15,7 @@ use sha2::{Digest, Sha256};
 
 use crate::ids::Uid;
 use crate::object::{Key, Selector, kinds};
-use crate::store::class::{MANAGED_BY, MANAGER};
+use crate::store::class::{COMPUTED_BY, MANAGED_BY, MANAGER, SLICE_MANAGER};
 use crate::store::{Entry, Snapshot, WatchEvent};
 
 use super::mirror;
@@ -23,6 +25,8 @@ pub const SERVICE_NAME: &str = "kubernetes.io/service-name";
 /// The most endpoints in one slice, as upstream's default.
 pub const MAX_ENDPOINTS: usize = 100;
 
+const ZONE: &str = "topology.kubernetes.io/zone";
+const TOPOLOGY_MODE: &str = "service.kubernetes.io/topology-mode";
 const HEADLESS: &str = "service.kubernetes.io/headless";
 
 /// Computes the EndpointSlices of a Service: none if it is gone; those of its Endpoints if it selects no pods; else at
@@ -35,7 +39,7 @@ pub fn endpoint_slices(view: &Snapshot, service: &Key) -> Vec<Value> {
     let Some(subject) = Subject::of(entry) else { return mirror::slices(view, service) };
     let mut groups: BTreeMap<Vec<Port>, Vec<Endpoint>> = BTreeMap::new();
     for entry in subject.pods(view) {
-        if let Some((ports, endpoint)) = entry.typed().and_then(|pod: Pod| subject.endpoint(&pod)) {
+        if let Some((ports, endpoint)) = entry.typed().and_then(|pod: Pod| subject.endpoint(view, &pod)) {
             groups.entry(ports).or_default().push(endpoint);
         }
     }
@@ -68,6 +72,12 @@ pub fn affected(view: &Snapshot, event: &WatchEvent) -> Vec<Key> {
     if key.kind == &kinds::ENDPOINTS && event.old.iter().chain(&event.new).any(|side| mirror::is_written(side)) {
         return vec![Key::new(&kinds::SERVICE, &*key.namespace, &*key.name)];
     }
+    let zone = |side: &Option<Arc<Entry>>| side.as_ref().and_then(|node| node.labels.get(ZONE).cloned());
+    if key.kind == &kinds::NODE && zone(&event.old) != zone(&event.new) {
+        let near =
+            view.on_node(&key.name).flat_map(|pod| view.selecting(&kinds::SERVICE, &pod.key.namespace, &pod.labels));
+        return near.map(|service| service.key.clone()).collect();
+    }
     if key.kind != &kinds::POD {
         return Vec::new();
     }
@@ -81,6 +91,11 @@ pub fn affected(view: &Snapshot, event: &WatchEvent) -> Vec<Key> {
         services.extend(near.filter(|e| Subject::of(e).is_some_and(|s| s.selects(pod))).map(|e| &e.key));
     }
     services.into_iter().cloned().collect()
+}
+
+/// Returns the zone that a node is labelled with.
+pub(super) fn zone_of(view: &Snapshot, node: &str) -> Option<String> {
+    view.get(&Key::cluster(&kinds::NODE, node))?.labels.get(ZONE).cloned()
 }
 
 /// What of a pod its slices show; a pod's ports and host name never change.
@@ -141,14 +156,17 @@ impl<'a> Subject<'a> {
     }
 
     /// The pod as an endpoint, with its ports; `None` if it has no address yet or runs no more.
-    fn endpoint(&self, pod: &Pod) -> Option<(Vec<Port>, Endpoint)> {
+    fn endpoint(&self, view: &Snapshot, pod: &Pod) -> Option<(Vec<Port>, Endpoint)> {
         let address = address(pod)?;
         let spec = pod.spec.as_ref()?;
         let ports = self.ports().iter().filter_map(|port| resolve(port, pod)).collect();
         let terminating = pod.metadata.deletion_timestamp.is_some();
         let serving = is_ready(pod);
         let subdomain = spec.subdomain.as_deref();
+        let zone = spec.node_name.as_ref().and_then(|node| zone_of(view, node));
         let endpoint = Endpoint {
+            hints: self.hints(spec.node_name.as_ref(), zone.as_ref()),
+            zone,
             addresses: vec![address.to_string()],
             conditions: Some(EndpointConditions {
                 ready: Some(self.publishes_unready() || (serving && !terminating)),
@@ -167,6 +185,18 @@ impl<'a> Subject<'a> {
             ..Endpoint::default()
         };
         Some((ports, endpoint))
+    }
+
+    /// For whom an endpoint of this node and zone is meant first.
+    fn hints(&self, node: Option<&String>, zone: Option<&String>) -> Option<EndpointHints> {
+        let wish = self.service.spec.as_ref()?.traffic_distribution.as_deref();
+        let mode = self.service.metadata.annotations.as_ref().and_then(|all| all.get(TOPOLOGY_MODE));
+        let by_zone = wish.is_some() || mode.is_some_and(|mode| mode.eq_ignore_ascii_case("auto"));
+        let hints = EndpointHints {
+            for_nodes: node.filter(|_| wish == Some("PreferSameNode")).map(|name| vec![ForNode { name: name.clone() }]),
+            for_zones: zone.filter(|_| by_zone).map(|name| vec![ForZone { name: name.clone() }]),
+        };
+        Some(hints).filter(|hints| *hints != EndpointHints::default())
     }
 
     fn ports(&self) -> &[ServicePort] {
@@ -224,7 +254,8 @@ impl<'a> Subject<'a> {
             labels.insert(HEADLESS.into(), String::new());
         }
         labels.insert(SERVICE_NAME.into(), self.entry.key.name.clone());
-        labels.insert(MANAGED_BY.into(), MANAGER.into());
+        labels.insert(MANAGED_BY.into(), SLICE_MANAGER.into());
+        labels.insert(COMPUTED_BY.into(), MANAGER.into());
         labels
     }
 }
@@ -237,7 +268,7 @@ pub(super) fn suffix(service: Uid, index: usize) -> String {
 }
 
 /// The pod's address, while it has one and has not run to its end.
-fn address(pod: &Pod) -> Option<Ipv4Addr> {
+pub(super) fn address(pod: &Pod) -> Option<Ipv4Addr> {
     let status = pod.status.as_ref()?;
     if matches!(status.phase.as_deref(), Some("Failed" | "Succeeded")) {
         return None;
@@ -262,7 +293,7 @@ fn resolve(port: &ServicePort, pod: &Pod) -> Option<Port> {
 }
 
 /// Containers first, then sidecars, as upstream looks.
-fn named_port(pod: &Pod, name: &str, protocol: &str) -> Option<i32> {
+pub(super) fn named_port(pod: &Pod, name: &str, protocol: &str) -> Option<i32> {
     let spec = pod.spec.as_ref()?;
     let sidecars = spec.init_containers.iter().flatten().filter(|c| c.restart_policy.as_deref() == Some("Always"));
     let mut ports = spec.containers.iter().chain(sidecars).flat_map(|c| c.ports.iter().flatten());

@@ -41,6 +41,13 @@ pub trait Runtime: Send + Sync {
     fn see_to(&self, _chore: Chore) {}
 }
 
+/// What leads traffic to pods and keeps it from them.
+pub trait Traffic: Send + Sync {
+    /// Returns when all is in force that the node knows now, or when that takes too long. So a container that starts finds its
+    /// policies in place, and one that is stopped gets no more clients.
+    fn settled(&self) -> BoxFuture<'_, ()>;
+}
+
 /// Brings pods the data that outlives them. Errors are one sentence for the user.
 pub trait Mounts: Send + Sync {
     /// Mounts it at `place`, or makes that a link to it. May be called again.

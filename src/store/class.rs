@@ -23,8 +23,17 @@ use super::change::Author;
 
 /// The label that tells who keeps an EndpointSlice, or Endpoints.
 pub const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
-/// The value of that label on slices that are projections.
+/// Its value on computed slices: upstream's, by which tools select them.
+pub const SLICE_MANAGER: &str = "endpointslice-controller.k8s.io";
+/// The same for those that are made of Endpoints.
+pub const MIRROR_MANAGER: &str = "endpointslicemirroring-controller.k8s.io";
+/// The label of slices that are projections. Upstream's value does not tell: a slice restored from elsewhere has it too.
+pub const COMPUTED_BY: &str = "skein.dev/computed-by";
+/// The value of that label, and of [`MANAGED_BY`] on computed Endpoints.
 pub const MANAGER: &str = "skein.dev";
+/// The condition of a Service that the built-in load balancer looks after.
+pub const BALANCED: &str = "skein.dev/LoadBalancer";
+
 /// The ConfigMap with the authority's certificate that every namespace has.
 pub const ROOT_CA: &str = "kube-root-ca.crt";
 /// The namespace whose Leases are projections.
@@ -63,7 +72,7 @@ pub struct Atom {
 
 /// Returns the class of the object at `key`, which looks like `object`.
 pub fn of_object(key: &Key, object: Option<&Value>) -> Class {
-    let managed_by = object.and_then(|o| o["metadata"]["labels"][MANAGED_BY].as_str());
+    let managed_by = object.and_then(|o| keeper(|label| o["metadata"]["labels"][label].as_str()));
     if *key.kind == kinds::EVENT {
         Class::Ephemeral
     } else if is_projection(key, managed_by) {
@@ -73,7 +82,12 @@ pub fn of_object(key: &Key, object: Option<&Value>) -> Class {
     }
 }
 
-/// Tells whether every node computes the object for itself. `managed_by`: its label [`MANAGED_BY`].
+/// Reads from an object's labels who keeps it.
+pub fn keeper<'a>(label: impl Fn(&str) -> Option<&'a str>) -> Option<&'a str> {
+    label(COMPUTED_BY).or_else(|| label(MANAGED_BY))
+}
+
+/// Tells whether every node computes the object for itself. `managed_by`: its [`keeper`].
 pub fn is_projection(key: &Key, managed_by: Option<&str>) -> bool {
     *key.kind == kinds::LEASE && key.namespace == NODE_LEASES
         || (*key.kind == kinds::ENDPOINT_SLICE || *key.kind == kinds::ENDPOINTS) && managed_by == Some(MANAGER)

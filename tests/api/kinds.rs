@@ -349,9 +349,11 @@ async fn what_every_node_computes_cannot_be_written() {
         let label = json!({"metadata": {"labels": {"mine": "yes"}}});
         let mut whole = merged(before.clone(), &label);
         let mut refused = vec![cluster.patch("merge", path, &label).await];
-        if !path.contains("/leases/") {
-            refused.push(cluster.delete(path).await);
-        }
+        assert_eq!(cluster.delete(path).await.0, 200);
+        let before = cluster
+            .until(path, |o| o["metadata"]["uid"].is_string() && o["metadata"]["uid"] != before["metadata"]["uid"])
+            .await;
+        whole["metadata"]["uid"] = before["metadata"]["uid"].clone();
         // A lease is renewed all the time: only the newest may be replaced.
         whole["metadata"]["resourceVersion"] = cluster.get(path).await.1["metadata"]["resourceVersion"].take();
         refused.push(cluster.put(path, &whole).await);

@@ -21,7 +21,7 @@ import rude  # noqa: E402
 import strange  # noqa: E402
 from api import Administrator, Api  # noqa: E402
 from commands import at_once, eventually, sh  # noqa: E402
-from testnet import (CACHE, NODES, RUN, TARGET, all_ready, at, boot, get, is_ready, kubectl, kubectl_said, leader, next_leader,  # noqa: E402
+from testnet import (CACHE, NODES, RUN, TARGET, all_ready, at, boot, fetch, get, is_ready, kubectl, kubectl_said, leader, next_leader,  # noqa: E402
                      ready_nodes, testnet)
 
 
@@ -261,6 +261,27 @@ class Python(unittest.TestCase):
         self.assertEqual(deployments.scale.get(name="shop", namespace="python").spec.replicas, 2)
         metrics = self.k.client.CustomObjectsApi(self.client).list_cluster_custom_object("metrics.k8s.io", "v1beta1", "nodes")
         self.assertEqual(len(metrics["items"]), 3)
+
+    def test_a_cloud_controller_manager(self):
+        core = self.k.client.CoreV1Api(self.client)
+        (RUN / "n3/config.yaml").write_text("cloud-provider: external")
+        testnet("kill", "n3")
+        kubectl("delete", "node", "n3")
+        testnet("start", "n3")
+        waiting = "node.cloudprovider.kubernetes.io/uninitialized"
+        eventually("n3 to wait for its cloud", lambda: get("node", "n3")["metadata"]["annotations"]["skein.dev/cloud-provider"])
+        all_ready()
+        self.assertIn(waiting, [taint.key for taint in core.read_node("n3").spec.taints])
+        node = core.patch_node("n3", {"spec": {"providerID": "test://3", "taints": []}})
+        self.assertEqual((node.spec.provider_id, node.spec.taints or []), ("test://3", []))
+        kubectl("-n", "python", "rollout", "status", "deployment/shop", "--timeout=60s")
+        kubectl("-n", "python", "expose", "service/shop", "--name=cloud", "--type=LoadBalancer", "--port=80")
+        core.patch_namespaced_service_status("cloud", "python", {"status": {"loadBalancer": {"ingress": [{"ip": "203.0.113.7"}]}}})
+        eventually("its address to answer", lambda: fetch("n2", "http://203.0.113.7/", timeout=1)[0] == 0)
+        status = core.read_namespaced_service("cloud", "python").status
+        self.assertEqual(([point.ip for point in status.load_balancer.ingress], status.conditions), (["203.0.113.7"], None))
+        core.delete_namespaced_service("cloud", "python")
+        (RUN / "n3/config.yaml").unlink()
 
     def test_leader_election(self):
         """Two candidates at two nodes: never two at once."""

@@ -93,9 +93,7 @@ fn start_agent(folder: &std::path::Path) -> (tokio::runtime::Runtime, Arc<Docker
         node: "contract/n1".into(),
         bridge: "skbr0".into(),
         pod_range: POD_RANGE.parse().expect("a range"),
-        cluster_range: "10.240.0.0/12".parse().expect("a range"),
         most_processes: None,
-        service_range: "10.96.0.0/16".parse().expect("a range"),
     };
     let docker = {
         let _within = runtime.enter();

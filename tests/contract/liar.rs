@@ -146,9 +146,7 @@ fn observe(
         node: "contract/liar".into(),
         bridge: "skbr0".into(),
         pod_range: crate::driver::POD_RANGE.parse().expect("a range"),
-        cluster_range: "10.240.0.0/12".parse().expect("a range"),
         most_processes: None,
-        service_range: "10.96.0.0/16".parse().expect("a range"),
     };
     driver.block_on(async {
         let docker = Arc::new(Docker::new(config, out, shutdown.clone()));

@@ -23,7 +23,17 @@ pub const SCENARIOS: &[(&str, Play)] = &[
 
 const SOON: Duration = Duration::from_secs(5);
 
+/// Writes the table, as the data path does beside a runtime.
+fn translate_addresses() {
+    let config = serde_json::json!({"table": "contract", "bridge": "skbr0", "link": "skv0", "proxy": "169.254.77.2", "tunnel": "skt0",
+        "pods": "10.240.0.0/12", "own_pods": "10.240.7.0/24", "services": "10.96.0.0/16", "dns": "10.96.0.10"});
+    let mut firewall = skein::firewall::Firewall::new(serde_json::from_value(config).expect("a configuration"));
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    runtime.block_on(firewall.apply(skein::firewall::Rules::default())).expect("nft takes it");
+}
+
 fn pods_reach_each_other_the_host_and_the_world(driver: &mut DockerDriver) {
+    translate_addresses();
     let server = serving(driver, "server");
     let mut client = Pod::new(driver, "client");
     client.sandbox();

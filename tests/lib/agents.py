@@ -49,7 +49,7 @@ def number(node, file, name):
     return next(int(line.split()[1]) for line in lines if line.startswith(f"{name}:"))
 
 
-def cpu_seconds(node="n1"):
-    """Seconds of processor time that a node's agent has used."""
-    fields = Path(f"/proc/{pid_of(node)}/stat").read_text().rsplit(") ", 1)[1].split()
+def cpu_seconds(node="n1", pid=None):
+    """Seconds of processor time that a node's agent has used, or another process."""
+    fields = Path(f"/proc/{pid or pid_of(node)}/stat").read_text().rsplit(") ", 1)[1].split()
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")

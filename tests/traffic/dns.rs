@@ -135,7 +135,7 @@ fn a_pod_finds_services_by_their_short_names() {
         });
         let traffic = Traffic::start().await;
         let endpoints = vec![Endpoint { address: SocketAddrV4::new(server.address, 8080), node: None }];
-        let backends = Backends { service: "shop/web:80".into(), endpoints, affinity_seconds: None };
+        let backends = Backends { service: "shop/web:80".into(), endpoints, ..Backends::default() };
         let listeners = BTreeMap::from([(tcp(vip(1, 80)), Arc::new(backends))]);
         traffic.show(Routes { listeners: listeners.into(), names: cluster().into(), ..Routes::default() });
         serve(&traffic, vec![outside().await]).await;

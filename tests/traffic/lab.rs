@@ -388,7 +388,7 @@ impl Traffic {
     /// The same, to endpoints on nodes.
     pub fn route_to(&self, listeners: Vec<(Listen, Vec<Endpoint>)>) {
         let backends =
-            |endpoints| Arc::new(Backends { service: "shop/web:http".into(), endpoints, affinity_seconds: None });
+            |endpoints| Arc::new(Backends { service: "shop/web:http".into(), endpoints, ..Backends::default() });
         let listeners = listeners.into_iter().map(|(listen, endpoints)| (listen, backends(endpoints))).collect();
         self.show(Routes { listeners, ..Routes::default() });
     }

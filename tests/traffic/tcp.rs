@@ -279,7 +279,8 @@ fn a_client_keeps_its_endpoint_where_the_service_asks_for_it() {
         let _servers = pods.each_ref().map(|pod| pod.serve(8080, greet));
         let traffic = Traffic::start().await;
         let endpoints = pods.iter().map(|pod| Endpoint { address: at(pod), node: None }).collect();
-        let backends = Backends { service: "shop/web:80".into(), endpoints, affinity_seconds: Some(600) };
+        let backends =
+            Backends { service: "shop/web:80".into(), endpoints, affinity_seconds: Some(600), ..Backends::default() };
         let listeners = BTreeMap::from([(tcp(vip(1, 80)), Arc::new(backends))]);
         traffic.show(Routes { listeners: listeners.into(), ..Routes::default() });
         open(vip(1, 80));

@@ -3,7 +3,7 @@
 //! Docker puts the containers of such a pod under a cgroup of the pod's own ([`parent`]), so that all of it is found without
 //! Docker: `skein/<uid>` under Docker's cgroupfs driver, `skein.slice/skein-<uid>.slice` under its systemd driver.
 //!
-//! The warden has one too, `skein/warden` ([`leave_unit`]).
+//! The warden and the data path have one too, `skein/<name>` ([`leave_unit`]).
 
 use std::path::{Path, PathBuf};
 
@@ -17,22 +17,20 @@ const ROOT: &str = "/sys/fs/cgroup";
 /// Kills everything in a cgroup of the second version at once.
 const KILL: &str = "cgroup.kill";
 const PROCESSES: &str = "cgroup.procs";
-/// Beside those of pods.
-const WARDEN: &str = "skein/warden";
 
 /// Puts this process into a cgroup of its own. It was started in the agent's, which under systemd is the unit's: whatever is
 /// in there is killed when the agent dies, is stopped or restarted.
 ///
 /// # Errors
 /// The cgroup by which systemd tells whose a process is cannot be left.
-pub fn leave_unit() -> std::io::Result<()> {
+pub fn leave_unit(name: &str) -> std::io::Result<()> {
     let own = std::fs::read_to_string("/proc/self/cgroup")?;
     let mut result = Ok(());
     for (hierarchy, path) in hierarchies(&own).filter(|(_, path)| *path != "/") {
         // The second version has the root itself, or this folder where both are in use.
         let named = if hierarchy.is_empty() { "unified" } else { hierarchy };
         let root = Some(Path::new(ROOT).join(named)).filter(|root| root.is_dir());
-        let folder = root.unwrap_or_else(|| ROOT.into()).join(WARDEN);
+        let folder = root.unwrap_or_else(|| ROOT.into()).join("skein").join(name);
         // 0 is who writes.
         let moved = std::fs::create_dir_all(&folder).and_then(|()| std::fs::write(folder.join(PROCESSES), "0"));
         if hierarchy.is_empty() || hierarchy == "systemd" {

@@ -21,6 +21,7 @@ use crate::ids::Uid;
 use crate::time::Mono;
 
 use super::clock;
+pub(super) use cgroup::leave_unit;
 
 /// The hidden subcommand that is the warden.
 pub const COMMAND: &str = "warden";
@@ -115,7 +116,7 @@ impl Board {
 /// The folder cannot be read.
 pub fn run(folder: &Path) -> anyhow::Result<()> {
     let Some(_lock) = lock(folder)? else { return Ok(()) };
-    if let Err(error) = cgroup::leave_unit() {
+    if let Err(error) = leave_unit(COMMAND) {
         eprintln!("agent warden: it ends with the agent, for it cannot leave the cgroup {error}");
     }
     let boot = boot_id();

@@ -51,7 +51,7 @@ async fn meet(mut listener: Built, mut dialer: Built) -> [PeerId; 2] {
 async fn members_of_older_builds_are_met_by_noise() {
     let keys = [1, 2].map(|n| identity::keypair(&key(n)));
     let [one, two] = [0, 1].map(|n: usize| keys[n].public().to_peer_id());
-    let ours = || transport::build(&keys[0]).unwrap();
+    let ours = || transport::build(&keys[0], tokio::sync::mpsc::channel(1).0).unwrap();
     let met = [meet(ours(), older(&keys[1])), meet(older(&keys[1]), ours())].map(|met| timeout(PATIENCE, met));
     let [dialled, dialling] = met;
     assert_eq!(dialled.await.unwrap(), [two, one]);

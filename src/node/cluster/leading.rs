@@ -24,6 +24,12 @@ use super::Cluster;
 /// The Lease that shows who leads.
 pub const LEADER: &str = "skein-leader";
 
+/// Tells whether a view shows `node` as the leader.
+pub fn leads(view: &Snapshot, node: &str) -> bool {
+    let lease = view.get(&Key::new(&kinds::LEASE, NODE_LEASES, LEADER));
+    lease.is_some_and(|lease| lease.value()["spec"]["holderIdentity"] == node)
+}
+
 /// The election, and since when this node leads.
 pub(in crate::node) struct Leading {
     pub(super) election: Election,

@@ -54,8 +54,8 @@ pub(super) use caretaking::{Office, signed};
 pub(super) use horizon::REGISTER as HORIZON;
 pub use horizon::Said;
 pub(super) use joining::Asker;
-pub use leading::LEADER;
 pub(super) use leading::Leading;
+pub use leading::{LEADER, leads};
 pub(super) use peers::MESH_ADDRESS;
 
 /// What this node knows of the cluster. Others may ask who leads, who the members are, and how far they have come; the rest is

@@ -9,11 +9,14 @@ use serde_json::{Value, json};
 use crate::ids::{NodeId, Uid};
 use crate::node::Config;
 use crate::node::cluster::MESH_ADDRESS;
-use crate::object::Key;
+use crate::object::{Key, kinds};
+use crate::routing::members::Member;
 use crate::routing::slices::SERVICE_NAME;
 use crate::store::Snapshot;
-use crate::store::class::{MANAGED_BY, MANAGER};
+use crate::store::class::{COMPUTED_BY, MANAGER};
 
+/// The taint of a node that waits for a cloud controller manager.
+const UNINITIALIZED: &str = "node.cloudprovider.kubernetes.io/uninitialized";
 /// The taint of a node that runs no pods.
 const WITNESS: &str = "skein.dev/witness";
 /// Its label.
@@ -27,12 +30,21 @@ pub(in crate::node) struct Machine {
     pod_range: Ipv4Net,
     mesh_port: u16,
     witness: bool,
+    external_cloud: bool,
 }
 
 impl Machine {
     pub fn new(config: &Config) -> Self {
         let Config { address, api_port, api_address, pod_range, mesh_port, witness, .. } = *config;
-        Self { address, api_port, api_address, pod_range, mesh_port, witness }
+        Self {
+            address,
+            api_port,
+            api_address,
+            pod_range,
+            mesh_port,
+            witness,
+            external_cloud: config.kubelet.options.external_cloud,
+        }
     }
 
     /// Tells whether it runs no pods and is a member for its vote.
@@ -68,6 +80,8 @@ impl Machine {
         if self.witness {
             object["metadata"]["labels"][WITNESS_ROLE] = "".into();
             object["spec"]["taints"] = json!([{"key": WITNESS, "effect": "NoSchedule"}]);
+        } else if self.external_cloud {
+            object["spec"]["taints"] = json!([{"key": UNINITIALIZED, "value": "true", "effect": "NoSchedule"}]);
         }
         object
     }
@@ -83,20 +97,28 @@ impl Machine {
         })
     }
 
-    /// Returns that Service's endpoints as this node, `name`, sees them: itself.
+    /// Returns that Service's endpoints as this node, `name`, sees them: itself, and all others that answer.
     pub fn api_slice(&self, view: &Snapshot, name: &str, service: &Key) -> Option<Value> {
         let entry = view.get(service)?;
         let object = entry.value();
+        let others =
+            view.list(&kinds::NODE, None).filter(|node| node.key.name != name).filter_map(|node| Member::of(node));
+        // A slice has one port for all.
+        let others = others.filter(|other| other.answers && other.api_port == Some(self.api_port));
+        let mut servers: Vec<_> = others.map(|other| (other.address, other.name)).collect();
+        servers.push((self.address, name.to_owned()));
+        servers.sort();
+        let endpoint =
+            |(address, node)| json!({"addresses": [address], "conditions": {"ready": true}, "nodeName": node});
         Some(json!({
             "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": "IPv4",
             "metadata": {
                 "name": "kubernetes", "namespace": "default",
                 "uid": Uid::derived(&[b"endpointslice", &entry.uid.0]),
                 "creationTimestamp": object["metadata"]["creationTimestamp"],
-                "labels": {SERVICE_NAME: "kubernetes", MANAGED_BY: MANAGER},
+                "labels": {SERVICE_NAME: "kubernetes", COMPUTED_BY: MANAGER},
             },
-            "endpoints": [{"addresses": [self.address.to_string()], "conditions": {"ready": true},
-                "nodeName": name}],
+            "endpoints": servers.into_iter().map(endpoint).collect::<Vec<_>>(),
             "ports": [{"name": "https", "port": self.api_port, "protocol": "TCP"}],
         }))
     }

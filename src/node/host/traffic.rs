@@ -1,6 +1,7 @@
 //! Keeps EndpointSlices, Endpoints and routes in step with Services and pods.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use serde_json::Value;
 
@@ -8,8 +9,9 @@ use crate::ids::Revision;
 use crate::node::Effect;
 use crate::node::ledger::Ledger;
 use crate::object::{Key, kinds};
+use crate::routing::members::Member;
 use crate::routing::{self, Router};
-use crate::store::{Snapshot, Store, WatchEvent};
+use crate::store::{Entry, Snapshot, Store, WatchEvent};
 use crate::time::Now;
 
 use super::machine::{Machine, is_api_service};
@@ -21,13 +23,15 @@ pub(super) struct Traffic {
     /// The slices each Service has.
     slices: BTreeMap<Key, BTreeSet<Key>>,
     routes_stale: bool,
+    /// Whether the slices that were computed at the start are shown.
+    is_whole: bool,
     router: Router,
 }
 
 impl Traffic {
     pub fn new(config: routing::Config) -> Self {
         let (stale, slices) = (BTreeSet::new(), BTreeMap::new());
-        Self { stale, slices, routes_stale: true, router: Router::new(config) }
+        Self { stale, slices, routes_stale: true, is_whole: false, router: Router::new(config) }
     }
 
     /// Looks at every Service again.
@@ -41,6 +45,10 @@ impl Traffic {
     pub fn notice(&mut self, event: &WatchEvent, view: &Snapshot) {
         self.stale.extend(routing::affected(view, event));
         let kind = event.key().kind;
+        let member = |side: &Option<Arc<Entry>>| side.as_deref().and_then(Member::of);
+        if *kind == kinds::NODE && member(&event.old) != member(&event.new) {
+            self.stale.insert(Key::new(&kinds::SERVICE, "default", "kubernetes"));
+        }
         self.routes_stale |= [&kinds::SERVICE, &kinds::ENDPOINT_SLICE, &kinds::NAMESPACE, &kinds::NODE].contains(&kind);
     }
 
@@ -55,7 +63,10 @@ impl Traffic {
             };
             self.refresh_slices(now, &mut ledger.store, &service, slices);
         }
-        if ledger.store.snapshot().revision() != seen || !std::mem::take(&mut self.routes_stale) {
+        // They wait for the first write to the disk, and routes without them would close all ports of a data path at work.
+        let view = ledger.store.snapshot();
+        self.is_whole = self.is_whole || self.slices.values().flatten().all(|slice| view.get(slice).is_some());
+        if !self.is_whole || view.revision() != seen || !std::mem::take(&mut self.routes_stale) {
             // Slices that were just projected are seen in the next round.
             return;
         }

@@ -107,16 +107,16 @@ kinds! { stored {
         subresources: &[Status, Approval],
         definition: "io.k8s.api.certificates.v1.CertificateSigningRequest", ..KIND };
     INGRESS_CLASS = Kind { group: "networking.k8s.io", version: "v1", kind: "IngressClass", plural: "ingressclasses",
-        singular: "ingressclass", namespaced: false, is_inert: true,
+        singular: "ingressclass", namespaced: false,
         definition: "io.k8s.api.networking.v1.IngressClass", ..KIND };
     INGRESS = Kind { group: "networking.k8s.io", version: "v1", kind: "Ingress", plural: "ingresses",
-        singular: "ingress", short_names: &["ing"], subresources: &[Status], is_inert: true,
+        singular: "ingress", short_names: &["ing"], subresources: &[Status],
         definition: "io.k8s.api.networking.v1.Ingress", ..KIND };
     IP_ADDRESS = Kind { group: "networking.k8s.io", version: "v1", kind: "IPAddress", plural: "ipaddresses",
         singular: "ipaddress", short_names: &["ip"], namespaced: false, is_inert: true,
         definition: "io.k8s.api.networking.v1.IPAddress", ..KIND };
     NETWORK_POLICY = Kind { group: "networking.k8s.io", version: "v1", kind: "NetworkPolicy",
-        plural: "networkpolicies", singular: "networkpolicy", short_names: &["netpol"], is_inert: true,
+        plural: "networkpolicies", singular: "networkpolicy", short_names: &["netpol"],
         definition: "io.k8s.api.networking.v1.NetworkPolicy", ..KIND };
     SERVICE_CIDR = Kind { group: "networking.k8s.io", version: "v1", kind: "ServiceCIDR", plural: "servicecidrs",
         singular: "servicecidr", namespaced: false, subresources: &[Status], is_inert: true,

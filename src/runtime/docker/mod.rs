@@ -58,7 +58,7 @@ use crate::kubelet::action::{Action, Observation, PodEvent, PodRef};
 use crate::kubelet::gauges::Chore;
 use crate::time::Wall;
 
-use super::{Mounts, Runtime};
+use super::{Mounts, Runtime, Traffic};
 use client::Client;
 use error::Error;
 use network::Network;
@@ -87,10 +87,6 @@ pub struct Config {
     pub bridge: String,
     /// Addresses of this node's pods; the first is the bridge's.
     pub pod_range: Ipv4Net,
-    /// Addresses of all nodes' pods: traffic to them keeps the pod's own address.
-    pub cluster_range: Ipv4Net,
-    /// Virtual addresses of Services: traffic to them keeps the pod's own address too.
-    pub service_range: Ipv4Net,
     /// The most processes and threads of a container; `None` and 0 for no limit.
     pub most_processes: Option<u32>,
 }
@@ -104,7 +100,7 @@ impl Docker {
     /// Makes a runtime that reports to `observations`. It does nothing before [`run`](Self::run). Must be called within
     /// a tokio runtime.
     pub fn new(config: Config, observations: mpsc::Sender<Observation>, shutdown: CancellationToken) -> Self {
-        let network = Network::new(config.bridge.clone(), config.pod_range, config.cluster_range, config.service_range);
+        let network = Network::new(config.bridge.clone(), config.pod_range);
         // As the kernel names what is mounted there: without links.
         let folder = std::fs::canonicalize(&config.folder).or_else(|_| std::path::absolute(&config.folder));
         let folder = folder.unwrap_or_else(|_| config.folder.clone());
@@ -129,6 +125,7 @@ impl Docker {
             root: Mutex::default(),
             images_changed: Notify::new(),
             lasting: OnceLock::new(),
+            traffic: OnceLock::new(),
             thawed: Arc::default(),
             freezes: AtomicU32::new(0),
         };
@@ -138,6 +135,11 @@ impl Docker {
     /// Says who mounts the volumes that outlive pods. The first word counts.
     pub fn mount_by(&self, mounts: Arc<dyn Mounts>) {
         self.engine.lasting.get_or_init(|| mounts);
+    }
+
+    /// Has containers start and stop only when traffic is ready for it.
+    pub fn wait_for(&self, traffic: Arc<dyn Traffic>) {
+        self.engine.traffic.get_or_init(|| traffic);
     }
 
     /// Reports what the machine has left, every few seconds until the shutdown token is cancelled.
@@ -212,6 +214,7 @@ struct Engine {
     /// Has the images listed again.
     images_changed: Notify,
     lasting: OnceLock<Arc<dyn Mounts>>,
+    traffic: OnceLock<Arc<dyn Traffic>>,
     /// Held to write while containers are frozen, and to read by what must not happen then.
     thawed: Arc<RwLock<()>>,
     /// How often any were.

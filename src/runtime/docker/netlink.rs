@@ -63,6 +63,12 @@ impl Netlink {
         self.index(name).await?.ok_or_else(|| refused(format!("make bridge {name}"), "it is not there"))
     }
 
+    /// Has what stays within a bridge go through the firewall too, whatever the host says of its other bridges.
+    pub async fn filter(&self, name: &str) -> Result<(), NetworkError> {
+        let bridge = LinkBridge::new(name).nf_call_iptables(true).nf_call_ip6tables(true).build();
+        self.handle.link().change(bridge).execute().await.map_err(failed(format!("have bridge {name} filtered")))
+    }
+
     /// Makes a pair of interfaces: `name` here, `eth0` with this hardware address in `namespace`.
     pub async fn add_pair(&self, name: &str, namespace: &OwnedFd, mac: &[u8]) -> Result<(), NetworkError> {
         let inside = LinkUnspec::new_with_name("eth0").address(mac.to_vec()).setns_by_fd(namespace.as_raw_fd()).build();

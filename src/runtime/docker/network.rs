@@ -1,4 +1,4 @@
-//! The node's pod network: a bridge of our own, a veth pair a pod, and the firewall rules they need.
+//! The node's pod network: a bridge of our own, and a veth pair a pod.
 //!
 //! The host end of a pod's veth gets its name last, when all else is in place: a port of that name means that the pod's
 //! network is complete. Bridge and ports survive the agent, so that what runs is adopted untouched.
@@ -14,7 +14,7 @@ use ipnet::Ipv4Net;
 use nix::sched::{CloneFlags, setns};
 use tokio::net::{TcpSocket, TcpStream};
 
-use crate::firewall::{FirewallError, Rule};
+use crate::firewall::{FirewallError, let_through};
 use crate::ids::Uid;
 
 use super::netlink::{Netlink, controller_of, name_of};
@@ -43,14 +43,12 @@ pub enum NetworkError {
 pub struct Network {
     bridge: String,
     pods: Ipv4Net,
-    cluster: Ipv4Net,
-    services: Ipv4Net,
 }
 
 impl Network {
-    /// Describes a network: this node's `pods` on `bridge`, in a `cluster` whose virtual addresses are `services`.
-    pub fn new(bridge: String, pods: Ipv4Net, cluster: Ipv4Net, services: Ipv4Net) -> Self {
-        Self { bridge, pods, cluster, services }
+    /// Describes a network: this node's `pods` on `bridge`.
+    pub fn new(bridge: String, pods: Ipv4Net) -> Self {
+        Self { bridge, pods }
     }
 
     /// The bridge's own address, which is the pods' gateway: the first of the range.
@@ -63,7 +61,7 @@ impl Network {
     pub async fn ensure(&self) -> Result<(), NetworkError> {
         forward_packets()?;
         self.ensure_bridge(&Netlink::open()?).await?;
-        self.ensure_rules().await
+        Ok(let_through(&self.bridge).await?)
     }
 
     /// Puts ports of `pods` that lost their bridge (somebody deleted it) back on.
@@ -120,22 +118,9 @@ impl Network {
             None => netlink.add_bridge(&self.bridge, &mac_of(self.gateway())).await?,
         };
         netlink.set_only_address(index, self.gateway(), self.pods.prefix_len()).await?;
+        netlink.filter(&self.bridge).await?;
         netlink.raise(index).await?;
         Ok(index)
-    }
-
-    /// With bridge-nf-call-iptables even traffic within the bridge crosses FORWARD, whose policy Docker sets to DROP.
-    async fn ensure_rules(&self) -> Result<(), NetworkError> {
-        let Self { bridge, pods, cluster, services } = self;
-        Rule::new("filter", "FORWARD", &format!("-o {bridge} -j ACCEPT")).ensure().await?;
-        Rule::new("filter", "FORWARD", &format!("-i {bridge} -j ACCEPT")).ensure().await?;
-        let masquerade = format!("-s {pods} ! -d {cluster} ! -o {bridge} -j MASQUERADE");
-        Rule::new("nat", "POSTROUTING", &masquerade).ensure().await?;
-        // Services see who calls. A rule holds one `! -d` only, so this one goes in front of the other.
-        let direct = Rule::new("nat", "POSTROUTING", &format!("-s {pods} -d {services} -j RETURN"));
-        direct.remove().await?;
-        direct.ensure().await?;
-        Ok(())
     }
 }
 
@@ -281,7 +266,7 @@ mod tests {
     #[test]
     fn the_gateway_is_the_ranges_first_address() {
         let net = |text: &str| text.parse().unwrap();
-        let network = Network::new("b".into(), net("10.240.3.0/24"), net("10.240.0.0/12"), net("10.96.0.0/16"));
+        let network = Network::new("b".into(), net("10.240.3.0/24"));
         assert_eq!(network.gateway(), Ipv4Addr::new(10, 240, 3, 1));
     }
 }

@@ -158,8 +158,6 @@ mod tests {
             node: "n1".into(),
             bridge: "none".into(),
             pod_range: "10.240.1.0/24".parse().unwrap(),
-            cluster_range: "10.240.0.0/16".parse().unwrap(),
-            service_range: "10.96.0.0/16".parse().unwrap(),
         };
         let docker = Docker::new(config, out, CancellationToken::new());
         let pod = PodRef { namespace: "default".into(), name: "web".into(), uid: Uid([1; 16]) };

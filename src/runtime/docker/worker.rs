@@ -100,6 +100,13 @@ fn next(engine: &Engine, uid: Uid) -> Option<Action> {
 
 async fn perform(engine: &Engine, pod: &PodRef, step: Step) {
     engine.with_pod(pod.uid, |known| known.gone = false);
+    let waits = match &step {
+        Step::StopContainer { grace, .. } | Step::RemovePod { grace } => !grace.is_zero(),
+        step => matches!(step, Step::StartContainer(_)),
+    };
+    if let Some(traffic) = engine.traffic.get().filter(|_| waits) {
+        traffic.settled().await;
+    }
     let event = match step {
         Step::CreateSandbox(spec) => engine.create_sandbox(pod, spec).await,
         Step::PullImage { image, always, never, logins } => pull(engine, pod.uid, image, always, never, &logins).await,

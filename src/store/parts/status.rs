@@ -60,6 +60,11 @@ pub fn compose(
     {
         shine_through(parts.birth.key.kind, &told_fields(&parts.told), status);
     }
+    if let Some(status) = status.as_mut().filter(|_| *parts.birth.key.kind == kinds::SERVICE && wanted(Layer::Told))
+        && intent.get("spec").is_some_and(|spec| spec["type"] != "LoadBalancer")
+    {
+        forget_balancer(status);
+    }
     status
 }
 
@@ -167,6 +172,17 @@ fn are_told_apart(conditions: &[Value]) -> bool {
 fn told_fields(told: &SmallMap<String, Told>) -> Value {
     let value = |told: &Told| serde_json::from_slice(told.value.as_deref()?).ok();
     Value::Object(joined(told.iter().filter_map(|(part, told)| Some((part.clone(), value(told)?)))))
+}
+
+/// A Service that becomes another type loses its load balancer.
+fn forget_balancer(status: &mut Fields) {
+    status.insert("loadBalancer".into(), json!({}));
+    if let Some(Value::Array(conditions)) = status.get_mut("conditions") {
+        conditions.retain(|condition| condition["type"] != class::BALANCED);
+        if conditions.is_empty() {
+            status.remove("conditions");
+        }
+    }
 }
 
 fn read(register: &Register) -> Option<Value> {

@@ -103,7 +103,7 @@ fn the_builtin_writer_wins_field_by_field_and_conditions_merge() {
 fn a_client_has_the_say_where_nobody_else_has() {
     let mut rig = Rig::new(1);
     let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web", "namespace": "shop"},
-        "spec": {"ports": [{"port": 80, "protocol": "TCP"}]}});
+        "spec": {"type": "LoadBalancer", "ports": [{"port": 80, "protocol": "TCP"}]}});
     rig.create(service);
     let key = Key::new(&kinds::SERVICE, "shop", "web");
     assert_eq!(shown(&rig, &key), json!({"loadBalancer": {}}));

@@ -144,6 +144,7 @@ pub(super) fn ties(key: &Key, spec: &Value) -> Box<[String]> {
             let claims: BTreeSet<_> = spec["volumes"].as_array().into_iter().flatten().filter_map(claim).collect();
             return claims.into_iter().collect();
         }
+        ("", "services") if spec["type"] == "LoadBalancer" => &spec["type"],
         ("", "persistentvolumes") => &spec["claimRef"]["name"],
         ("", "persistentvolumeclaims") => &spec["volumeName"],
         ("storage.k8s.io", "volumeattachments") => &spec["source"]["persistentVolumeName"],

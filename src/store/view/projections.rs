@@ -1,6 +1,6 @@
 //! Projections: objects that every node computes for itself and nobody writes.
 //!
-//! A user may delete some of them. Such a one goes, and is there again at once as another object, as where a controller
+//! A user may delete one. It goes, and is there again at once as another object, as where a controller
 //! would make it anew. This node alone remembers that, and only until it stops.
 
 use std::collections::BTreeMap;
@@ -9,9 +9,8 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use crate::ids::Uid;
-use crate::object::{Key, kinds};
+use crate::object::Key;
 use crate::store::change::{Change, Committed, Precondition, Rejected};
-use crate::store::class;
 use crate::store::parts::to_json;
 use crate::store::state::{Store, without_revision};
 use crate::time::Now;
@@ -112,11 +111,7 @@ impl Store {
     /// Reads a change that is the deletion of a projection which is made anew.
     pub(in crate::store) fn renewal<'a>(&self, change: &'a Change) -> Option<(&'a Key, &'a Precondition)> {
         let Change::Delete { key, options } = change else { return None };
-        // The others follow from Services: their watchers would lose all endpoints for a moment.
-        let is_renewed = [&kinds::CONFIG_MAP, &kinds::LEASE].contains(&key.kind)
-            && class::is_projection(key, None)
-            && self.projections.has(key)
-            && self.holder(key).is_none();
+        let is_renewed = self.projections.has(key) && self.holder(key).is_none();
         is_renewed.then_some((key, &options.when))
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 use skein::object::{Key, kinds};
-use skein::store::class::{MANAGED_BY, is_projection};
+use skein::store::class::{is_projection, keeper};
 
 use crate::host::Host;
 
@@ -29,7 +29,7 @@ pub fn check(hosts: &[Host]) -> Result<(), String> {
 
 fn shown(host: &Host) -> BTreeMap<&Key, Value> {
     let entries = host.view.all().filter(|entry| {
-        let managed_by = entry.labels.get(MANAGED_BY).map(String::as_str);
+        let managed_by = keeper(|label| entry.labels.get(label).map(String::as_str));
         *entry.key.kind != kinds::EVENT && !is_projection(&entry.key, managed_by)
     });
     let value = |entry: &std::sync::Arc<skein::store::Entry>| {

@@ -267,8 +267,9 @@ fn traffic(spec: &Field<'_>, kind: &str, causes: &mut Causes) {
         causes.one_of(&internal, &["Cluster", "Local"]);
     }
     let distribution = spec.child("trafficDistribution");
-    if distribution.is_set() && distribution.text() != "PreferClose" {
-        causes.not_supported(&distribution, &["PreferClose"]);
+    let known = ["PreferClose", "PreferSameZone", "PreferSameNode"];
+    if distribution.is_set() && !known.contains(&distribution.text()) {
+        causes.not_supported(&distribution, &known);
     }
     let health = spec.child("healthCheckNodePort");
     if health.number().unwrap_or_default() != 0 && !(kind == "LoadBalancer" && external.text() == "Local") {

@@ -1,0 +1,152 @@
+//! Writes what follows from traffic: this node's settings and troubles, workloads that are needed, and as leader `routing::duties`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::{StreamExt, stream};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use crate::agent::clock;
+use crate::config::Config;
+use crate::handle::Handle;
+use crate::ids::Uid;
+use crate::node::leads;
+use crate::object::{Key, Note, kinds};
+use crate::proxy::Troubles;
+use crate::routing::duties::{self, warning};
+use crate::routing::reader::Reader;
+use crate::routing::{self, members};
+use crate::store::{Change, Entry, Snapshot};
+
+/// After a change was refused.
+const RETRY: Duration = Duration::from_secs(1);
+/// Events are kept for an hour; what still holds is said again before that.
+const REMINDER: Duration = Duration::from_secs(45 * 60);
+/// Changes that wait for the disk together.
+const TOGETHER: usize = 16;
+/// Closed ports that a Node tells of.
+const MOST_CLOSED: usize = 64;
+
+pub struct Steward {
+    /// Whether the data path has a tunnel, and its troubles.
+    pub(super) state: watch::Sender<(Option<bool>, Troubles)>,
+    pub(super) demand: watch::Sender<BTreeSet<(String, String)>>,
+    handle: Handle,
+    node: String,
+    settings: [(&'static str, String); 3],
+}
+
+impl Steward {
+    pub fn new(handle: Handle, config: &Config) -> Self {
+        let settings = [
+            (members::LAN_ADDRESSES, config.lan_addresses.clone()),
+            (members::ACME, config.acme.clone().unwrap_or_default()),
+            (members::CLOUD_PROVIDER, if config.kubelet.external_cloud { "external" } else { "" }.to_owned()),
+        ];
+        Self {
+            state: watch::Sender::default(),
+            demand: watch::Sender::default(),
+            handle,
+            node: config.node_name.clone(),
+            settings,
+        }
+    }
+
+    /// Ends with the node's loop.
+    pub async fn run(self: Arc<Self>) {
+        tokio::select! {
+            _ = self.describe() => {}
+            _ = self.wake() => {}
+            _ = self.lead() => {}
+        }
+    }
+
+    async fn describe(&self) -> Option<()> {
+        let (mut views, mut state, mut said) = (self.handle.snapshots(), self.state.subscribe(), Said::default());
+        let key = Key::cluster(&kinds::NODE, &self.node);
+        loop {
+            let ((tunnel, troubles), node) = (state.borrow_and_update().clone(), views.borrow().get(&key).cloned());
+            let mut wait = REMINDER;
+            if let (Some(node), Some(tunnel)) = (&node, tunnel) {
+                let closed: Vec<_> =
+                    troubles.closed.iter().take(MOST_CLOSED).map(|(listen, _)| listen.to_string()).collect();
+                let takes = (members::DATA_PATH, if tunnel { "trunks,packets" } else { "trunks" }.to_owned());
+                let all = [&self.settings[..], &[takes, (members::CLOSED_PORTS, closed.join(","))]].concat();
+                said.only(&self.handle, complaints(node, &troubles));
+                if !self.commit(members::tell(node, &all).into_iter().collect()).await {
+                    wait = RETRY;
+                }
+            }
+            let differs =
+                |view: &Snapshot| view.get(&key).map(|node| node.revision) != node.as_ref().map(|node| node.revision);
+            tokio::select! {
+                changed = async { views.wait_for(differs).await.map(drop) } => changed.ok()?,
+                _ = state.changed() => {}
+                () = sleep(wait) => {}
+            }
+        }
+    }
+
+    async fn wake(&self) -> Option<()> {
+        loop {
+            self.demand.subscribe().wait_for(|services| !services.is_empty()).await.ok()?;
+            for (namespace, name) in self.demand.send_replace(BTreeSet::new()) {
+                let (changes, _) = Reader::track(&self.handle.snapshot(), |reader| {
+                    routing::sleep::used(reader, &namespace, &name, clock::now().wall)
+                });
+                // A client that still waits is told of again.
+                self.commit(changes).await;
+            }
+        }
+    }
+
+    async fn lead(&self) -> Option<()> {
+        let (mut views, mut said) = (self.handle.snapshots(), Said::default());
+        loop {
+            let view = views.wait_for(|view| leads(view, &self.node)).await.ok()?.clone();
+            let (began, now) = (Instant::now(), clock::now().wall);
+            let plan = move || Reader::track(&view, |reader| duties::plan(reader, now));
+            let (duties, mut read) = tokio::task::spawn_blocking(plan).await.ok()?;
+            let rest = began.elapsed() * 4;
+            said.only(&self.handle, duties.notes);
+            let due = duties.again.map_or(REMINDER, |at| at.since(now).min(REMINDER));
+            let wait = if self.commit(duties.changes).await { due } else { RETRY };
+            sleep(rest).await;
+            timeout(wait, views.wait_for(|view| read.is_stale(view))).await.ok();
+        }
+    }
+
+    /// Returns whether all were made.
+    async fn commit(&self, changes: Vec<Change>) -> bool {
+        let answers = stream::iter(changes).map(|change| self.handle.commit(change, false)).buffer_unordered(TOGETHER);
+        let refusals = answers.filter_map(|answer| std::future::ready(answer.err()));
+        refusals.map(|why| tracing::debug!(%why, "not written yet")).count().await == 0
+    }
+}
+
+fn complaints(node: &Entry, troubles: &Troubles) -> Vec<Note> {
+    let closed = troubles.closed.iter().take(MOST_CLOSED);
+    let closed =
+        closed.map(|(listen, why)| warning(node, "PortUnavailable", format!("{listen} cannot be opened: {why}")));
+    closed.chain(troubles.firewall.clone().map(|why| warning(node, "FirewallFailed", why))).collect()
+}
+
+/// What users were told, and when.
+#[derive(Default)]
+struct Said(BTreeMap<(Uid, String), Instant>);
+
+impl Said {
+    /// Tells what is new of all that holds now.
+    fn only(&mut self, handle: &Handle, notes: Vec<Note>) {
+        let before = std::mem::take(&mut self.0);
+        for note in notes {
+            let key = (note.uid, note.message.clone());
+            let known = before.get(&key).copied().filter(|at| at.elapsed() < REMINDER);
+            if self.0.insert(key, known.unwrap_or_else(Instant::now)).or(known).is_none() {
+                handle.note(note);
+            }
+        }
+    }
+}

@@ -1,0 +1,12 @@
+//! Gets the certificates that `routing::certificates` asks for: from an ACME server, or from the cluster's authority.
+//!
+//! There is one order at a time in the whole cluster. Who makes it holds a Lease, which takes a majority; so no two sides of a cut
+//! use up a server's limits.
+
+#![allow(clippy::disallowed_methods, clippy::disallowed_types)]
+
+mod acme;
+mod clerk;
+mod client;
+
+pub use clerk::Clerk;

@@ -1,0 +1,126 @@
+//! What a data path has on the host, and how it goes to a successor.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::Ipv4Addr;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::io::AsyncReadExt;
+use tokio::net::{UnixListener, UnixStream};
+use tokio::time::timeout;
+
+use crate::firewall::{self, Firewall};
+use crate::proxy::{Lan, Namespace, NamespaceError, Sockets, Tunnel};
+use crate::routing::lan::Seat;
+use crate::routing::routes::Listen;
+
+use super::wire::{Hello, Setup, receive, receive_file, send, send_file};
+
+/// How long a predecessor may take to answer.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+pub(super) struct Estate {
+    pub control: UnixListener,
+    pub namespace: Namespace,
+    pub tunnel: Option<Tunnel>,
+    pub sockets: Arc<Sockets>,
+    pub lan: Lan,
+}
+
+/// The answer to [`Hello::Succeed`]. One of another node that has no agent says nothing, and ends.
+#[derive(Serialize, Deserialize)]
+pub(super) enum Will {
+    /// It works for a living agent.
+    Refused,
+    /// Files follow: its own socket, the namespace, the tunnel if there is one, and a socket a place. The successor sends one byte when
+    /// it serves.
+    Bequeathed { tunnel: bool, places: Vec<Listen>, seats: BTreeMap<Ipv4Addr, Seat> },
+}
+
+impl Estate {
+    /// Takes over from a predecessor, who is returned too, or makes all anew.
+    pub async fn acquire(setup: &Setup) -> io::Result<(Self, Option<UnixStream>)> {
+        if let Ok(mut other) = UnixStream::connect(&setup.socket).await {
+            send(&mut other, &Hello::Succeed(setup.namespace.clone())).await.ok();
+            match timeout(PATIENCE, receive(&mut other)).await {
+                Ok(Ok(Will::Refused)) => {
+                    return Err(io::Error::other(NamespaceError::RangeTaken(setup.namespace.service_range)));
+                }
+                Ok(Ok(Will::Bequeathed { tunnel, places, seats })) => {
+                    return Ok((Self::inherit(setup, &other, tunnel, places, Lan::of(seats)).await?, Some(other)));
+                }
+                // One that hangs ends when it finds its link gone.
+                _ => {}
+            }
+        }
+        let namespace = Namespace::open(setup.namespace.clone()).await.map_err(io::Error::other)?;
+        let (control, tunnel) = (listen(&setup.socket)?, open_tunnel(setup, None).await);
+        Ok((Self { control, namespace, tunnel, sockets: Arc::default(), lan: Lan::default() }, None))
+    }
+
+    async fn inherit(
+        setup: &Setup,
+        other: &UnixStream,
+        has_tunnel: bool,
+        places: Vec<Listen>,
+        lan: Lan,
+    ) -> io::Result<Self> {
+        let control = UnixListener::from_std(receive_file(other).await?.into())?;
+        let namespace =
+            Namespace::enter(setup.namespace.clone(), receive_file(other).await?).await.map_err(io::Error::other)?;
+        let tunnel = open_tunnel(setup, if has_tunnel { Some(receive_file(other).await?) } else { None }).await;
+        let mut sockets = BTreeMap::new();
+        for place in places {
+            sockets.insert(place, receive_file(other).await?);
+        }
+        Ok(Self { control, namespace, tunnel, sockets: Arc::new(Sockets::inherit(sockets)), lan })
+    }
+
+    /// Returns when the successor serves, and fails if it ends before.
+    pub async fn bequeath(&self, mut heir: UnixStream) -> io::Result<()> {
+        let sockets = self.sockets.all();
+        let (tunnel, places) = (self.tunnel.is_some(), sockets.keys().copied().collect());
+        send(&mut heir, &Will::Bequeathed { tunnel, places, seats: self.lan.seats() }).await?;
+        send_file(&heir, &self.control).await?;
+        send_file(&heir, &self.namespace.file().await?).await?;
+        if let Some(tunnel) = &self.tunnel {
+            send_file(&heir, tunnel).await?;
+        }
+        for socket in sockets.values() {
+            send_file(&heir, socket).await?;
+        }
+        heir.read_u8().await.map(drop)
+    }
+
+    /// Takes from the host what would outlive the process, as far as that goes.
+    pub async fn clear(&self, setup: &Setup) {
+        Firewall::new(setup.firewall.clone()).remove().await;
+        firewall::shut_out(&setup.firewall.tunnel).await.ok();
+        self.namespace.clone().close().await.ok();
+        for socket in [&setup.socket, &setup.agent_socket()] {
+            std::fs::remove_file(socket).ok();
+        }
+    }
+}
+
+async fn open_tunnel(setup: &Setup, inherited: Option<std::os::fd::OwnedFd>) -> Option<Tunnel> {
+    let opened = Tunnel::open(&setup.firewall.tunnel, setup.firewall.own_pods, inherited).await;
+    // Without iptables nothing drops what is forwarded.
+    firewall::let_through(&setup.firewall.tunnel).await.ok();
+    opened
+        .inspect_err(
+            |error| tracing::warn!(%error, "without a TUN device only TCP goes to the addresses of other nodes' pods"),
+        )
+        .ok()
+}
+
+/// Listens where only root can connect.
+pub(super) fn listen(path: &Path) -> io::Result<UnixListener> {
+    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path.parent().unwrap_or(path))?;
+    std::fs::remove_file(path).ok();
+    UnixListener::bind(path)
+}

@@ -1,0 +1,214 @@
+//! The life of a data path: it waits for routes, serves, and retires.
+
+use std::io::{self, Write};
+use std::net::SocketAddrV4;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use tokio::io::AsyncWriteExt;
+use tokio::net::{TcpListener, TcpStream, UdpSocket, UnixStream};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use crate::dns;
+use crate::firewall::Firewall;
+use crate::handle::{Call, Stream};
+use crate::ids::NodeId;
+use crate::mesh::trunk::Trunks;
+use crate::proxy::{Exit, Proxy};
+use crate::routing::routes::{Listen, Protocol};
+
+use super::estate::{Estate, Will};
+use super::session::{Session, Voice};
+use super::ways::Ways;
+use super::wire::{Hello, Report, Setup, receive, receive_file, send};
+
+/// How often it looks whether it is still wanted.
+const LOOK: Duration = Duration::from_secs(5);
+/// After so many looks without an agent its routes count as stale.
+const FORSAKEN: u32 = 12;
+/// For how long one that retires takes the calls that were on their way, and lets the last bytes leave.
+const GRACE: Duration = Duration::from_secs(2);
+
+struct Process {
+    setup: Setup,
+    session: Session,
+    ways: Arc<Ways>,
+    exit: Exit,
+    /// Looks since there was an agent.
+    alone: AtomicU32,
+    /// Cancelled when there are routes to serve by.
+    serving: CancellationToken,
+    retired: CancellationToken,
+    /// What it waits for then.
+    tasks: TaskTracker,
+}
+
+/// Runs a data path. Whether it has started it says on its standard output.
+///
+/// # Errors
+/// It cannot start.
+pub async fn run(setup: Setup, voice: Voice) -> io::Result<()> {
+    let (started, mut word) = (start(setup, voice).await, Vec::new());
+    send(&mut word, &started.as_ref().map(drop).map_err(io::Error::to_string)).await?;
+    io::stdout().write_all(&word).and_then(|()| io::stdout().flush())?;
+    let (process, estate) = started?;
+    if process.attend(estate).await? {
+        process.retired.cancel();
+        sleep(GRACE).await;
+        process.tasks.spawn(process.exit.clone().run(process.retired.clone()));
+        process.tasks.close();
+        timeout(process.setup.proxy.drain + GRACE, process.tasks.wait()).await.ok();
+        sleep(GRACE).await;
+    }
+    Ok(())
+}
+
+async fn start(setup: Setup, voice: Voice) -> io::Result<(Arc<Process>, Arc<Estate>)> {
+    let (estate, predecessor) = Estate::acquire(&setup).await?;
+    let trunks = Arc::new(Trunks::new(&setup.key.into())?);
+    let ways = Arc::new(Ways { trunks: Arc::clone(&trunks), agent: Arc::new(setup.agent_socket()) });
+    let (routes, mut first) = watch::channel(Arc::default());
+    let proxy = Proxy::new(setup.proxy.clone(), estate.namespace.clone(), routes.subscribe(), ways.clone());
+    let proxy = proxy.with(Firewall::new(setup.firewall.clone()), Arc::clone(&estate.sockets)).await;
+    let address = SocketAddrV4::new(setup.firewall.dns, 53);
+    let reserve = |protocol| estate.sockets.reserve(&estate.namespace, Listen::Virtual { protocol, address });
+    let names = (
+        UdpSocket::from_std(reserve(Protocol::Udp).await?.into())?,
+        TcpListener::from_std(reserve(Protocol::Tcp).await?.into())?,
+    );
+    let session = Session { voice, trunks, routes, applied: proxy.applied(), takes_packets: estate.tunnel.is_some() };
+    let (alone, serving, retired, tasks) = Default::default();
+    let both = (
+        Arc::new(Process { setup, session, ways, exit: proxy.exit(), alone, serving, retired, tasks }),
+        Arc::new(estate),
+    );
+    let (process, estate) = both.clone();
+    tokio::spawn(async move {
+        // Without routes it would deny all names and take down all policies.
+        first.changed().await.ok();
+        process.serve(proxy, names, estate);
+        process.session.applied.clone().changed().await.ok();
+        if let Some(mut predecessor) = predecessor {
+            tracing::info!("the data path is replaced; the old one ends with its last connection");
+            predecessor.write_u8(1).await.ok();
+        }
+    });
+    Ok(both)
+}
+
+impl Process {
+    fn serve(self: &Arc<Self>, proxy: Proxy, (udp, tcp): (UdpSocket, TcpListener), estate: Arc<Estate>) {
+        let routes = self.session.routes.subscribe();
+        let names = dns::Server::new(
+            dns::Config { domain: self.setup.domain.clone(), ..dns::Config::default() },
+            routes.clone(),
+        );
+        self.tasks.spawn(names.run(udp, tcp, self.retired.clone()));
+        let voice = self.session.voice.clone();
+        tokio::spawn(proxy.demand().map(move |services| voice.say(Report::Demand(services))).collect::<()>());
+        self.tasks.spawn(proxy.run(self.retired.clone()));
+        let (process, lan, watched) = (Arc::clone(self), Arc::clone(&estate), routes.clone());
+        self.until_retired("addresses of the LAN are not answered for", async move {
+            lan.lan.run(watched, || process.alone.load(Ordering::Relaxed) >= FORSAKEN).await
+        });
+        let ways = Arc::clone(&self.ways);
+        self.until_retired("the tunnel has ended", async move {
+            let Some(tunnel) = &estate.tunnel else { return Ok(()) };
+            tokio::try_join!(tunnel.route(routes.clone()), tunnel.send(routes, ways)).map(drop)
+        });
+        self.serving.cancel();
+    }
+
+    fn until_retired(&self, loss: &'static str, work: impl Future<Output = io::Result<()>> + Send + 'static) {
+        let work = async move { work.await.unwrap_or_else(|error| tracing::error!(%error, "{loss}")) };
+        tokio::spawn(self.retired.clone().run_until_cancelled_owned(work));
+    }
+
+    /// Answers at its socket. Returns whether a successor has taken over, or else when it is to end at once.
+    async fn attend(self: &Arc<Self>, estate: Arc<Estate>) -> io::Result<bool> {
+        let (mut looks, fingerprint) =
+            (tokio::time::interval_at(tokio::time::Instant::now() + LOOK, LOOK), self.setup.fingerprint()?);
+        loop {
+            let mut stream = tokio::select! {
+                Ok((stream, _)) = estate.control.accept() => stream,
+                _ = looks.tick() => if self.is_wanted(&estate).await { continue } else { return Ok(false) },
+            };
+            let Ok(Ok(hello)) = timeout(LOOK, receive(&mut stream)).await else { continue };
+            let (process, weak) = (Arc::clone(self), Arc::downgrade(&estate));
+            match hello {
+                Hello::Attach(theirs) if theirs == fingerprint => {
+                    drop(tokio::spawn(async move { process.session.run(stream).await }));
+                }
+                Hello::Attach(_) => drop(send(&mut stream, &false).await),
+                Hello::Trunk => drop(self.tasks.spawn(async move { process.trunk(stream, weak).await })),
+                Hello::Call(from, call) => drop(tokio::spawn(async move {
+                    process.serving.cancelled().await;
+                    process.answer(&weak, from, &call, Box::new(stream));
+                })),
+                Hello::Succeed(_) if self.session.voice.is_heard() => drop(send(&mut stream, &Will::Refused).await),
+                Hello::Succeed(links) if links == self.setup.namespace && self.serving.is_cancelled() => {
+                    if estate.bequeath(stream).await.is_ok() {
+                        return Ok(true);
+                    }
+                }
+                Hello::Succeed(links) => {
+                    if links != self.setup.namespace {
+                        estate.clear(&self.setup).await;
+                    }
+                    // The successor goes on when the kernel closes this, and with it all ports.
+                    std::mem::forget(stream);
+                    return Ok(false);
+                }
+            }
+        }
+    }
+
+    async fn is_wanted(&self, estate: &Estate) -> bool {
+        if self.session.voice.is_heard() {
+            self.alone.store(0, Ordering::Relaxed);
+            return estate.namespace.is_plugged().await;
+        }
+        self.alone.fetch_add(1, Ordering::Relaxed);
+        if !estate.namespace.is_plugged().await {
+            // An agent of a build without a data path may have taken the link, and knows nothing of the table.
+            if nix::net::if_::if_nametoindex(&*self.setup.namespace.link).is_ok() {
+                Firewall::new(self.setup.firewall.clone()).remove().await;
+            }
+            return false;
+        }
+        let is_gone = self.setup.identity.try_exists().is_ok_and(|exists| !exists);
+        if is_gone {
+            estate.clear(&self.setup).await;
+        }
+        !is_gone && self.serving.is_cancelled()
+    }
+
+    async fn trunk(&self, agent: UnixStream, estate: Weak<Estate>) -> io::Result<()> {
+        let socket = TcpStream::from_std(receive_file(&agent).await?.into())?;
+        drop(agent);
+        self.serving.cancelled().await;
+        self.ways
+            .trunks
+            .serve(socket, &self.retired, |from, call, stream| self.answer(&estate, from, &call, stream))
+            .await
+    }
+
+    /// One that has retired has let go of its estate.
+    fn answer(&self, estate: &Weak<Estate>, from: NodeId, call: &Call, stream: Stream) {
+        if *call != Call::Packets {
+            return self.exit.serve(call, stream);
+        }
+        let (Some(estate), Some(node)) = (estate.upgrade(), self.ways.trunks.name_of(from)) else { return };
+        let routes = self.session.routes.subscribe();
+        tokio::spawn(self.retired.clone().run_until_cancelled_owned(async move {
+            if let Some(tunnel) = &estate.tunnel {
+                tunnel.receive(&node, &routes, stream).await;
+            }
+        }));
+    }
+}

@@ -1,0 +1,48 @@
+//! How the data path reaches another node: by a trunk, or else through both agents. That is the way to older agents, and to a
+//! node that can dial this one but cannot be dialled.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use futures_util::future::{BoxFuture, FutureExt};
+use tokio::net::UnixStream;
+
+use crate::handle::{Call, Calls, Stream};
+use crate::mesh::trunk::Trunks;
+
+use super::wire::{receive, send};
+
+#[derive(Clone)]
+pub(super) struct Ways {
+    pub trunks: Arc<Trunks>,
+    pub agent: Arc<PathBuf>,
+}
+
+impl Calls for Ways {
+    fn call(&self, node: &str, call: Call) -> BoxFuture<'static, io::Result<Stream>> {
+        let (Self { trunks, agent }, node) = (self.clone(), node.to_owned());
+        async move {
+            if matches!(call, Call::For { .. } | Call::Packets)
+                && let Some(stream) = trunks.call(&node, &call).await
+            {
+                return Ok(stream);
+            }
+            let mut stream = UnixStream::connect(&*agent).await.or(Err(io::ErrorKind::NotConnected))?;
+            send(&mut stream, &(node, call)).await?;
+            receive::<Result<(), String>>(&mut stream)
+                .await?
+                .map_err(|why| io::Error::new(io::ErrorKind::NotConnected, why))?;
+            Ok(Box::new(stream) as Stream)
+        }
+        .boxed()
+    }
+}
+
+/// The agent's end of that.
+pub(super) async fn carry(mut near: UnixStream, mesh: &dyn Calls) -> io::Result<()> {
+    let (node, call): (String, Call) = receive(&mut near).await?;
+    let far = mesh.call(&node, call).await;
+    send(&mut near, &far.as_ref().map(drop).map_err(io::Error::to_string)).await?;
+    tokio::io::copy_bidirectional(&mut near, &mut far?).await.map(drop)
+}

@@ -1,0 +1,85 @@
+//! Makes the kernel forget flows of UDP that go where no rule leads any more. A client that keeps sending keeps its flow alive, and
+//! would talk to a pod that is gone for ever.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::{IpAddr, SocketAddrV4, UdpSocket};
+
+use futures_util::StreamExt;
+use netlink_packet_netfilter::conntrack::{
+    self, ConntrackAttribute as Attribute, ConntrackMessage, IPTuple, ProtoTuple, Tuple,
+};
+use netlink_packet_netfilter::{NetfilterHeader, NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily};
+use rtnetlink::packet_core::{NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
+use rtnetlink::sys::{SocketAddr, protocols::NETLINK_NETFILTER};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::routing::routes::{Listen, Protocol};
+
+use super::table::Shortcut;
+
+type Shortcuts = BTreeMap<Listen, Shortcut>;
+
+pub(super) async fn forget_stale(before: &Shortcuts, now: &Shortcuts) {
+    let all: BTreeSet<_> = before.keys().chain(now.keys()).collect();
+    let changed =
+        all.into_iter().filter(|listen| listen.parts().0 == Protocol::Udp && before.get(listen) != now.get(listen));
+    let changed: Vec<_> = changed.map(|listen| (listen.parts().1, now.get(listen))).collect();
+    let is_stale = |asked: SocketAddrV4, answers: SocketAddrV4| {
+        changed.iter().any(|(at, way)| {
+            let is_own =
+                || at.ip().is_unspecified() && at.port() == asked.port() && UdpSocket::bind((*asked.ip(), 0)).is_ok();
+            way.map_or(asked != answers, |way| !way.to.contains(&answers)) && (*at == asked || is_own())
+        })
+    };
+    if !changed.is_empty()
+        && let Err(error) = forget(is_stale).await
+    {
+        tracing::warn!(%error, "flows of UDP may go on to pods that are gone");
+    }
+}
+
+async fn forget(is_stale: impl Fn(SocketAddrV4, SocketAddrV4) -> bool) -> io::Result<()> {
+    let (connection, kernel, _) = rtnetlink::proto::new_connection::<NetfilterMessage>(NETLINK_NETFILTER)?;
+    let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
+    let ask = |message: ConntrackMessage, flags| {
+        let mut request = NetlinkMessage::from(NetfilterMessage::new(
+            NetfilterHeader::new(NetfilterProtoFamily::IPv4, 0, 0),
+            message,
+        ));
+        request.header.flags = NLM_F_REQUEST | flags;
+        kernel.request(request, SocketAddr::new(0, 0)).map_err(|error| io::Error::other(error.to_string()))
+    };
+    let (mut all, mut stale) = (ask(ConntrackMessage::Get(Vec::new()), NLM_F_DUMP)?, Vec::new());
+    while let Some(NetlinkPayload::InnerMessage(message)) = all.next().await.map(|message| message.payload) {
+        if let NetfilterMessageInner::Conntrack(ConntrackMessage::New(flow)) = message.inner
+            && let [Attribute::CtaTupleOrig(there), Attribute::CtaTupleReply(back), ..] = &*flow
+            && let (Some((_, asked)), Some((answers, _))) = (ends(there), ends(back))
+            && is_stale(asked, answers)
+        {
+            stale.push(Attribute::CtaTupleOrig(there.clone()));
+        }
+    }
+    for flow in stale {
+        // It may have ended by itself.
+        ask(ConntrackMessage::Delete(vec![flow]), NLM_F_ACK)?.next().await;
+    }
+    Ok(())
+}
+
+/// The source and destination of a tuple of UDP, whose parts the kernel writes in this order.
+fn ends(tuple: &[Tuple]) -> Option<(SocketAddrV4, SocketAddrV4)> {
+    let [Tuple::Ip(addresses), Tuple::Proto(ports), ..] = tuple else { return None };
+    let [IPTuple::SourceAddress(IpAddr::V4(from)), IPTuple::DestinationAddress(IpAddr::V4(to))] = **addresses else {
+        return None;
+    };
+    let [
+        ProtoTuple::Protocol(conntrack::Protocol::Udp),
+        ProtoTuple::SourcePort(source),
+        ProtoTuple::DestinationPort(port),
+    ] = **ports
+    else {
+        return None;
+    };
+    Some((SocketAddrV4::new(from, source), SocketAddrV4::new(to, port)))
+}

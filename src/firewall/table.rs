@@ -1,0 +1,207 @@
+//! The text of the table. Nothing in it is users' text: only addresses and numbers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::sync::Arc;
+
+use ipnet::Ipv4Net;
+use serde::{Deserialize, Serialize};
+
+use crate::routing::policy::{Gap, Policy};
+use crate::routing::routes::Listen;
+
+/// The links and ranges of one node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Config {
+    /// The table's name.
+    pub table: String,
+    /// Where its pods are.
+    pub bridge: String,
+    /// The link to the proxy's namespace.
+    pub link: String,
+    /// The proxy's address there.
+    pub proxy: Ipv4Addr,
+    /// The link to other nodes' pods.
+    pub tunnel: String,
+    /// The pods of all nodes.
+    pub pods: Ipv4Net,
+    /// Its own.
+    pub own_pods: Ipv4Net,
+    /// Virtual addresses.
+    pub services: Ipv4Net,
+    /// The one of DNS.
+    pub dns: Ipv4Addr,
+}
+
+/// What changes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Rules {
+    /// Places whose clients the kernel sends on.
+    pub shortcuts: BTreeMap<Listen, Shortcut>,
+    /// Addresses of load balancers.
+    pub lan: Vec<Ipv4Addr>,
+    /// Who may reach whom.
+    pub policy: Arc<Policy>,
+}
+
+/// Where the kernel sends a place's clients: to pods, or to a listener of the proxy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Shortcut {
+    /// One of these.
+    pub to: Vec<SocketAddrV4>,
+    /// The same one for the same client.
+    pub sticky: bool,
+    /// Who may connect beside the host; `None`: all.
+    pub sources: Option<Vec<Ipv4Net>>,
+}
+
+/// Returns the address from which the proxy dials in a pod's name. It is one of the reserved 240.0.0.0/4, which the table turns into
+/// the pod's; so the kernel leads answers back to the proxy, and keeps its ports apart from those that the pod uses itself.
+pub fn stand_in(pod: Ipv4Addr) -> Ipv4Addr {
+    let [a, b, c, d] = pod.octets();
+    Ipv4Addr::new(if a == 249 { 250 } else { 249 }, b, c, d)
+}
+
+pub(super) fn script(config: &Config, rules: &Rules) -> String {
+    let Config { table, .. } = config;
+    // Before Docker's chains, at -100 and 100.
+    let mut parts = vec![
+        chain("prerouting", ["type nat hook prerouting priority -101".into(), "jump places".into()]),
+        chain("output", ["type nat hook output priority -101".into(), "jump places".into()]),
+        chain("postrouting", sources(config, rules)),
+        chain("places", places(config, rules)),
+        chain("forward", forward(config, rules)),
+    ];
+    parts.extend(
+        rules
+            .shortcuts
+            .iter()
+            .enumerate()
+            .map(|(n, (listen, way))| chain(&format!("place{n}"), shortcut(*listen, way))),
+    );
+    parts.extend(walls(config, &rules.policy));
+    format!("add table inet {table}\ndelete table inet {table}\ntable inet {table} {{\n{}}}\n", parts.concat())
+}
+
+fn chain(name: &str, lines: impl IntoIterator<Item = String>) -> String {
+    format!("chain {name} {{\n{}}}\n", lines.into_iter().map(|line| line + ";\n").collect::<String>())
+}
+
+/// `None` for an empty one, which nft does not take.
+fn set<T: ToString>(items: impl IntoIterator<Item = T>) -> Option<String> {
+    let items: Vec<_> = items.into_iter().map(|item| item.to_string()).collect();
+    (!items.is_empty()).then(|| format!("{{ {} }}", items.join(", ")))
+}
+
+fn sources(Config { bridge, link, tunnel, pods, own_pods, services, .. }: &Config, rules: &Rules) -> Vec<String> {
+    let (stand_ins, first) =
+        (format!("{}/{}", stand_in(pods.network()), pods.prefix_len().max(8)), pods.network().octets()[0]);
+    let ends: BTreeSet<_> = rules.shortcuts.values().flat_map(|way| &way.to).map(SocketAddrV4::ip).collect();
+    // A pod that is sent to itself would answer itself, from the wrong address.
+    let itself =
+        set(ends.iter().map(|pod| format!("{pod} . {pod}"))).map(|set| format!("ip saddr . ip daddr {set} masquerade"));
+    let mut lines = vec![
+        "type nat hook postrouting priority 99".into(),
+        format!("ip saddr {stand_ins} ip daddr {pods} snat ip to ip saddr & 0.255.255.255 | {first}.0.0.0"),
+        format!("oifname \"{bridge}\" ip saddr 169.254.0.0/16 masquerade"),
+        format!("oifname \"{tunnel}\" ip saddr != {own_pods} masquerade"),
+        format!(
+            "ip saddr {own_pods} ip daddr != {{ {pods}, {services} }} oifname != {{ \"{bridge}\", \"{link}\" }} masquerade"
+        ),
+    ];
+    lines.extend(itself);
+    lines
+}
+
+fn places(config: &Config, rules: &Rules) -> impl Iterator<Item = String> {
+    let (mut certain, mut any) = (BTreeMap::new(), Vec::new());
+    for (n, (protocol, at)) in rules.shortcuts.keys().map(|listen| listen.parts()).enumerate() {
+        let rest = format!("{} . {} : goto place{n}", protocol.number(), at.port());
+        if at.ip().is_unspecified() {
+            any.push(rest);
+        } else {
+            // A pod may name a virtual address as its `hostIP`.
+            certain.entry((protocol, at)).or_insert(format!("{} . {rest}", at.ip()));
+        }
+    }
+    let lines = [
+        // The kernel does not send what is for the loopback to pods; the proxy does.
+        Some("ip daddr 127.0.0.0/8 return".into()),
+        set(certain.values()).map(|map| format!("ip daddr . meta l4proto . th dport vmap {map}")),
+        set(any).map(|map| format!("meta nfproto ipv4 fib daddr type local meta l4proto . th dport vmap {map}")),
+        set(&rules.lan).map(|lan| format!("ip daddr {lan} icmp type echo-request dnat ip to {}", config.proxy)),
+        // Nothing listens there, so other ports refuse.
+        set(&rules.lan).map(|lan| format!("ip daddr {lan} meta l4proto {{ tcp, udp }} dnat ip to {}:1", config.proxy)),
+    ];
+    lines.into_iter().flatten()
+}
+
+fn shortcut(listen: Listen, way: &Shortcut) -> impl Iterator<Item = String> {
+    let strangers =
+        way.sources.as_ref().map(|ranges| set(Ipv4Net::aggregate(ranges)).map(|set| format!("ip saddr != {set}")));
+    let guard = strangers.map(|strangers| format!("{} fib saddr type != local drop", strangers.unwrap_or_default()));
+    let (protocol, count) = (listen.parts().0.number(), way.to.len());
+    guard.into_iter().chain(way.to.iter().enumerate().map(move |(n, to)| {
+        let lot = match count - n {
+            1 => String::new(),
+            _ if way.sticky => format!("jhash ip saddr mod {count} seed 0x1 {n}"),
+            left => format!("numgen random mod {left} 0"),
+        };
+        format!("meta l4proto {protocol} {lot} dnat ip to {to}")
+    }))
+}
+
+fn forward(Config { bridge, .. }: &Config, rules: &Rules) -> Vec<String> {
+    let mut lines = vec!["type filter hook forward priority -1".into()];
+    // Else the host would send it back into the LAN.
+    lines.extend(set(&rules.lan).map(|lan| format!("ip daddr {lan} drop")));
+    if rules.policy.guarded.is_some() {
+        lines.push("ct state established,related accept".into());
+        lines.extend([format!("iifname \"{bridge}\" jump from-pods"), format!("oifname \"{bridge}\" jump to-pods")]);
+    }
+    lines
+}
+
+fn walls(Config { link, dns, own_pods, .. }: &Config, policy: &Policy) -> Vec<String> {
+    if policy.guarded.is_none() {
+        return Vec::new();
+    }
+    let mut parts = Vec::new();
+    for (n, spans) in policy.peers.iter().enumerate() {
+        let span = |(first, last): &(u32, u32)| match [first, last].map(|end| Ipv4Addr::from(*end)) {
+            [first, last] if first == last => first.to_string(),
+            [first, last] => format!("{first}-{last}"),
+        };
+        let elements = set(spans.iter().map(span)).map(|all| format!("elements = {all};")).unwrap_or_default();
+        parts.push(format!("set peers{n} {{ type ipv4_addr; flags interval; {elements} }}\n"));
+    }
+    for (name, own, other) in [("from", "saddr", "daddr"), ("to", "daddr", "saddr")] {
+        let out = name == "from";
+        let gap = |gap: &Gap| {
+            let ports = gap.ports.map(|(protocol, first, last)| {
+                format!("meta l4proto {protocol} th dport >= {first} th dport <= {last}")
+            });
+            format!("ip {other} @peers{} {} return", gap.peers, ports.unwrap_or_default())
+        };
+        let verdicts = set(policy.pods.iter().map(|(pod, walls)| {
+            let Some(gaps) = (if out { &walls.egress } else { &walls.ingress }) else {
+                return format!("{pod} : return");
+            };
+            parts.push(chain(
+                &format!("{name}-{pod}"),
+                gaps.iter().map(gap).chain([format!("ip {other} != {pod} counter drop")]),
+            ));
+            format!("{pod} : goto {name}-{pod}")
+        }));
+        let lines = [
+            // The proxy asks the policy itself, when it knows the endpoint.
+            out.then(|| {
+                format!("ip saddr {own_pods} fib saddr type != local oifname \"{link}\" ip daddr != {dns} return")
+            }),
+            verdicts.map(|map| format!("ip {own} vmap {map}")),
+            Some("counter drop".into()),
+        ];
+        parts.push(chain(&format!("{name}-pods"), lines.into_iter().flatten()));
+    }
+    parts
+}

@@ -1,0 +1,94 @@
+//! The two bodies of a request as one stream of bytes.
+
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use h2::server::SendResponse;
+use h2::{RecvStream, SendStream};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+/// How long what was written may take to leave after the stream is dropped.
+const LINGER: Duration = Duration::from_secs(600);
+
+pub(super) struct Bodies {
+    incoming: Option<RecvStream>,
+    unread: Bytes,
+    out: Out,
+    finished: bool,
+}
+
+enum Out {
+    /// The answer's head goes out at the first use, in one packet with the first bytes.
+    Owed(SendResponse<Bytes>),
+    Open(SendStream<Bytes>),
+}
+
+impl Bodies {
+    pub fn of_caller(incoming: RecvStream, out: SendStream<Bytes>) -> Self {
+        Self { incoming: Some(incoming), unread: Bytes::new(), out: Out::Open(out), finished: false }
+    }
+
+    pub fn of_callee(incoming: RecvStream, answer: SendResponse<Bytes>) -> Self {
+        Self { incoming: Some(incoming), unread: Bytes::new(), out: Out::Owed(answer), finished: false }
+    }
+
+    fn out(&mut self) -> io::Result<&mut SendStream<Bytes>> {
+        if let Out::Owed(answer) = &mut self.out {
+            self.out = Out::Open(answer.send_response(hyper::Response::new(()), false).map_err(broken)?);
+        }
+        if let Out::Open(out) = &mut self.out { Ok(out) } else { Err(io::ErrorKind::NotConnected.into()) }
+    }
+}
+
+fn broken(error: h2::Error) -> io::Error {
+    io::Error::new(io::ErrorKind::ConnectionReset, error)
+}
+
+impl AsyncRead for Bodies {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        self.out()?;
+        let Self { incoming: Some(incoming), unread, .. } = &mut *self else { return Poll::Ready(Ok(())) };
+        while unread.is_empty() {
+            let Some(data) = ready!(incoming.poll_data(cx)) else { return Poll::Ready(Ok(())) };
+            *unread = data.map_err(broken)?;
+            incoming.flow_control().release_capacity(unread.len()).map_err(broken)?;
+        }
+        buffer.put_slice(&unread.split_to(unread.len().min(buffer.remaining())));
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for Bodies {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        let out = self.out()?;
+        out.reserve_capacity(bytes.len());
+        while out.capacity() == 0 && !bytes.is_empty() {
+            ready!(out.poll_capacity(cx)).ok_or(io::ErrorKind::BrokenPipe)?.map_err(broken)?;
+        }
+        // h2 keeps what is beyond the capacity, and has none until that has left.
+        let length = bytes.len().min(super::FRAME as usize);
+        Poll::Ready(out.send_data(Bytes::copy_from_slice(&bytes[..length]), false).map(|()| length).map_err(broken))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.finished = true;
+        // The far side may have all that it waits for, and have gone.
+        Poll::Ready(self.out().map(|out| drop(out.send_data(Bytes::new(), true))))
+    }
+}
+
+impl Drop for Bodies {
+    /// h2 resets a stream that is dropped before both sides have ended it, and with it what is still to be sent.
+    fn drop(&mut self) {
+        if let Some(mut incoming) = self.incoming.take().filter(|incoming| self.finished && !incoming.is_end_stream()) {
+            tokio::spawn(tokio::time::timeout(LINGER, async move { incoming.data().await }));
+        }
+    }
+}

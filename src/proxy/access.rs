@@ -1,0 +1,101 @@
+//! In whose name the proxy dials: asks the policy, and lets pods see the pod that has called.
+
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use ipnet::Ipv4Net;
+use nix::sys::socket::{setsockopt, sockopt};
+use tokio::net::{TcpSocket, TcpStream, UdpSocket};
+use tokio::sync::watch;
+
+use crate::firewall::stand_in;
+use crate::routing::Routes;
+use crate::routing::routes::Protocol;
+
+/// Who has come to the proxy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Client {
+    pub from: SocketAddrV4,
+    /// What it has dialled.
+    pub to: SocketAddrV4,
+    /// Who it is to policies.
+    pub who: Ipv4Addr,
+}
+
+#[derive(Debug)]
+pub(super) struct Access {
+    pub watched: watch::Receiver<Arc<Routes>>,
+    /// Whether the firewall turns stand-ins into pods' addresses.
+    pub stands_in: AtomicBool,
+    pods: Ipv4Net,
+    own_pods: Ipv4Net,
+    /// The host's address towards the proxy's namespace.
+    link: Option<Ipv4Addr>,
+}
+
+impl Access {
+    pub fn new(
+        pods: Ipv4Net,
+        own_pods: Ipv4Net,
+        link: Option<Ipv4Addr>,
+        watched: watch::Receiver<Arc<Routes>>,
+    ) -> Self {
+        Self { watched, stands_in: AtomicBool::new(false), pods, own_pods, link }
+    }
+
+    pub fn routes(&self) -> Arc<Routes> {
+        Arc::clone(&self.watched.borrow())
+    }
+
+    /// Tells who a client is.
+    pub fn client(&self, from: SocketAddrV4, to: SocketAddrV4) -> Client {
+        let address = *from.ip();
+        let is_host = address.is_loopback()
+            || [Some(*to.ip()), self.link, self.own_pods.hosts().next(), self.watched.borrow().machine.address]
+                .contains(&Some(address));
+        Client { from, to, who: if is_host { self.own_pods.network() } else { address } }
+    }
+
+    pub fn check(&self, protocol: Protocol, who: Ipv4Addr, to: SocketAddrV4) -> io::Result<()> {
+        let allowed = self.watched.borrow().policy.allows(protocol, who, to);
+        if allowed {
+            Ok(())
+        } else {
+            Err(io::Error::new(io::ErrorKind::PermissionDenied, "a NetworkPolicy forbids it"))
+        }
+    }
+
+    fn source(&self, who: Ipv4Addr, to: SocketAddrV4) -> Option<Ipv4Addr> {
+        let between_pods = self.pods.contains(&who) && self.pods.contains(to.ip()) && who != self.own_pods.network();
+        (between_pods && who != *to.ip() && self.stands_in.load(Ordering::Relaxed)).then(|| stand_in(who))
+    }
+
+    pub async fn tcp(&self, who: Ipv4Addr, to: SocketAddrV4) -> io::Result<TcpStream> {
+        self.check(Protocol::Tcp, who, to)?;
+        let socket = TcpSocket::new_v4()?;
+        if let Some(source) = self.source(who, to) {
+            // A port that is chosen when connecting may be used again for another pod.
+            setsockopt(&socket, sockopt::IpBindAddressNoPort, &true)?;
+            socket.bind((source, 0).into())?;
+        }
+        socket.connect(to.into()).await
+    }
+
+    /// Makes a socket that sends to `to` and hears nobody else.
+    pub async fn udp(&self, who: Ipv4Addr, to: SocketAddrV4) -> io::Result<UdpSocket> {
+        self.check(Protocol::Udp, who, to)?;
+        let socket = UdpSocket::bind((self.source(who, to).unwrap_or(Ipv4Addr::UNSPECIFIED), 0)).await?;
+        socket.connect(to).await?;
+        Ok(socket)
+    }
+}
+
+/// All of the proxy's sockets are IPv4's.
+pub(super) fn v4(address: SocketAddr) -> SocketAddrV4 {
+    match address {
+        SocketAddr::V4(address) => address,
+        SocketAddr::V6(address) => SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, address.port()),
+    }
+}

@@ -1,0 +1,205 @@
+//! Answers ARP for the addresses of load balancers; `routing::lan` says for which.
+//!
+//! No link is given such an address, so nothing that listens on the host is reached by it, and none is left behind by a crash.
+//! Nodes tell their claims in the padding that every frame of ARP has.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io;
+use std::net::Ipv4Addr;
+use std::os::fd::AsRawFd;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use ipnet::Ipv4Net;
+use nix::net::if_::InterfaceFlags;
+use nix::sys::socket::{LinkAddr, MsgFlags, recvfrom, sendto};
+use socket2::{Domain, Socket, Type};
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use crate::routing::Routes;
+use crate::routing::lan::{Claim, Say, Seat};
+
+use super::shared::{Complaints, lock};
+use super::sockets::watched;
+use super::target::now;
+
+/// How often the host's links are looked at.
+const LOOK: Duration = Duration::from_secs(1);
+const ETHER_TYPE: u16 = 0x0806;
+/// That type; Ethernet, IPv4 and their addresses' lengths; the first byte of the operation.
+const HEAD: [u8; 9] = [8, 6, 0, 1, 8, 0, 6, 4, 0];
+const REQUEST: u8 = 1;
+const REPLY: u8 = 2;
+/// Before a claim, with the version of its form.
+const MARK: &[u8] = b"skn1";
+
+type Mac = [u8; 6];
+
+/// This node's part in the addresses of the LAN.
+#[derive(Default)]
+pub struct Lan {
+    seats: Mutex<BTreeMap<Ipv4Addr, Seat>>,
+    complaints: Complaints,
+}
+
+impl Lan {
+    /// Goes on where a predecessor was.
+    pub fn of(seats: BTreeMap<Ipv4Addr, Seat>) -> Self {
+        Self { seats: Mutex::new(seats), ..Self::default() }
+    }
+
+    /// Returns what a successor needs.
+    pub fn seats(&self) -> BTreeMap<Ipv4Addr, Seat> {
+        lock(&self.seats).clone()
+    }
+
+    /// Works as long as there are routes. While they are `stale` it leaves the addresses to other nodes, if there are any.
+    ///
+    /// # Errors
+    /// The kernel has no sockets for frames.
+    pub async fn run(&self, mut routes: watch::Receiver<Arc<Routes>>, stale: impl Fn() -> bool) -> io::Result<()> {
+        while routes.wait_for(|routes| !routes.lan().is_empty()).await.is_ok() {
+            let socket =
+                Socket::new(Domain::PACKET, Type::RAW.nonblocking(), Some(i32::from(ETHER_TYPE.to_be()).into()))?;
+            let socket = watched(socket.into())?;
+            loop {
+                let current = Arc::clone(&routes.borrow());
+                let (all, links, company) = (current.lan(), links(), current.machine.company);
+                let served = all.iter().filter(|(_, served)| **served && (company < 2 || !stale()));
+                let link_to = |address: &Ipv4Addr| {
+                    links.iter().find(|(net, _)| net.contains(address)).map(|(_, link)| (*address, *link))
+                };
+                let places = served.filter_map(|(address, _)| link_to(address)).collect();
+                let wire = Wire { socket: &socket, places, company: company.try_into().unwrap_or(u16::MAX) };
+                tokio::time::timeout(LOOK, self.attend(&wire)).await.ok();
+                if all.is_empty() {
+                    break;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn attend(&self, wire: &Wire<'_>) {
+        lock(&self.seats).retain(|address, _| wire.places.contains_key(address));
+        let mut bytes = [0; 64];
+        loop {
+            let wait = self.tick(wire);
+            let receive = |socket: &File| Ok(recvfrom::<LinkAddr>(socket.as_raw_fd(), &mut bytes)?);
+            tokio::select! {
+                biased;
+                Ok((length, Some(by))) = wire.socket.async_io(Interest::READABLE, receive) => {
+                    Frame::read(&bytes[..length]).inspect(|frame| self.hear(wire, frame, by.ifindex()));
+                }
+                () = sleep(wait) => {}
+            }
+        }
+    }
+
+    /// Returns how long nothing is to be said.
+    fn tick(&self, wire: &Wire) -> Duration {
+        let (mut seats, now) = (lock(&self.seats), now());
+        for &address in wire.places.keys() {
+            let seat = seats.entry(address).or_insert_with(|| Seat::new(now, rand::random()));
+            let held = seat.holds().is_some();
+            match seat.tick(now, wire.company) {
+                None => {}
+                Some(Say::Ask) => wire.send(address, Ipv4Addr::UNSPECIFIED, None, None),
+                Some(Say::Beat(claim)) => wire.send(address, Ipv4Addr::UNSPECIFIED, None, Some(claim)),
+                Some(Say::Announce(claim)) => wire.send(address, address, None, Some(claim)),
+            }
+            if !held && seat.holds().is_some() {
+                tracing::info!(%address, "this node answers for an address of the LAN");
+            }
+        }
+        seats.values().map(|seat| seat.due().since(now)).min().unwrap_or(LOOK)
+    }
+
+    fn hear(&self, wire: &Wire, frame: &Frame, by: usize) {
+        let mut seats = lock(&self.seats);
+        let is_here = |address| {
+            wire.places.get(&address).is_some_and(|link| link.ifindex() == by && link.addr() != Some(frame.mac))
+        };
+        let claimed = if frame.claim.is_some() && frame.asks { frame.target } else { frame.sender };
+        if let Some(seat) = seats.get_mut(&claimed).filter(|_| is_here(claimed)) {
+            seat.heard(now(), frame.claim);
+            if frame.claim.is_none() {
+                let say = || tracing::warn!(address = %claimed, device = hex::encode(frame.mac), "another device has the address");
+                self.complaints.say("device", say);
+            }
+        } else if let Some(claim) =
+            seats.get(&frame.target).and_then(Seat::holds).filter(|_| frame.asks && is_here(frame.target))
+        {
+            wire.send(frame.target, frame.target, Some(frame), Some(claim));
+        }
+    }
+}
+
+struct Wire<'a> {
+    socket: &'a AsyncFd<File>,
+    /// The link of each address that this node may answer for.
+    places: BTreeMap<Ipv4Addr, LinkAddr>,
+    company: u16,
+}
+
+impl Wire<'_> {
+    /// Answers a `question`, or without one asks everybody about `address`.
+    fn send(&self, address: Ipv4Addr, sender: Ipv4Addr, question: Option<&Frame>, claim: Option<Claim>) {
+        let link = &self.places[&address];
+        let own = link.addr().unwrap_or_default();
+        let (to, operation, known, target) =
+            question.map_or(([0xff; 6], REQUEST, [0; 6], address), |q| (q.mac, REPLY, q.mac, q.sender));
+        let mut frame = [&to[..], &own, &HEAD, &[operation], &own, &sender.octets(), &known, &target.octets()].concat();
+        if let Some(Claim { company, term, lot }) = claim {
+            frame.extend([MARK, &company.to_be_bytes(), &term.to_be_bytes(), &lot.to_be_bytes()].concat());
+        }
+        frame.resize(60, 0);
+        // A link that is down is noticed at the next look.
+        sendto(self.socket.as_raw_fd(), &frame, link, MsgFlags::empty()).ok();
+    }
+}
+
+struct Frame {
+    asks: bool,
+    mac: Mac,
+    sender: Ipv4Addr,
+    target: Ipv4Addr,
+    claim: Option<Claim>,
+}
+
+impl Frame {
+    fn read(bytes: &[u8]) -> Option<Self> {
+        fn at<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
+            bytes.get(at..)?.first_chunk().copied()
+        }
+        let claim = |rest| {
+            let (term, lot) = (u32::from_be_bytes(at(rest, 2)?), u32::from_be_bytes(at(rest, 6)?));
+            Some(Claim { company: u16::from_be_bytes(at(rest, 0)?), term, lot })
+        };
+        (at(bytes, 12)? == HEAD).then_some(Self {
+            asks: at(bytes, 21)? == [REQUEST],
+            mac: at(bytes, 22)?,
+            sender: at::<4>(bytes, 28)?.into(),
+            target: at::<4>(bytes, 38)?.into(),
+            claim: bytes.get(42..)?.strip_prefix(MARK).and_then(claim),
+        })
+    }
+}
+
+/// Lists the networks that the host has a cable in.
+fn links() -> Vec<(Ipv4Net, LinkAddr)> {
+    let all = nix::ifaddrs::getifaddrs().into_iter().flatten();
+    let all: Vec<_> =
+        all.filter(|link| link.flags.contains(InterfaceFlags::IFF_RUNNING | InterfaceFlags::IFF_BROADCAST)).collect();
+    let network = |link: &nix::ifaddrs::InterfaceAddress| {
+        let net =
+            Ipv4Net::with_netmask(link.address?.as_sockaddr_in()?.ip(), link.netmask?.as_sockaddr_in()?.ip()).ok()?;
+        let mut same = all.iter().filter(|other| link.interface_name.split(':').next() == Some(&other.interface_name));
+        Some((net, same.find_map(|other| other.address?.as_link_addr().copied())?))
+    };
+    all.iter().filter_map(network).collect()
+}

@@ -1,0 +1,169 @@
+//! One client's connection.
+
+use std::convert::Infallible;
+use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use hyper::Response;
+use hyper::header::HeaderValue;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::server::conn::auto;
+use tokio::io::copy_bidirectional;
+use tokio::net::TcpStream;
+use tokio::time::{sleep, timeout};
+
+use crate::handle::Stream;
+use crate::proxy::access::Client;
+use crate::proxy::dial::dial;
+use crate::proxy::guide::by_rule;
+use crate::proxy::shared::{Shared, lock};
+use crate::routing::policy::GATEWAY;
+use crate::routing::routes::{Backends, Listen};
+
+use super::exchange;
+use super::tls::{self, Greeted};
+
+/// How long a client may take for its handshake, and for the head of its first request.
+const FIRST: Duration = Duration::from_secs(10);
+/// A connection is closed on which no request was under way between two looks.
+const LOOK: Duration = Duration::from_secs(60);
+/// The longest head of a request or an answer, and what is read of a body at once.
+pub(super) const BUFFER: usize = 64 * 1024;
+
+pub(super) struct Connection {
+    pub shared: Arc<Shared>,
+    pub listen: Listen,
+    /// As pods are dialled for it.
+    pub client: Client,
+    /// Its address and the port that it has dialled, for headers.
+    pub address: HeaderValue,
+    pub port: HeaderValue,
+    /// With TLS: the name that it has asked for, or an empty one.
+    pub greeted: Option<String>,
+    /// What it goes on with after an upgrade.
+    pub upgraded: Mutex<Option<BoxFuture<'static, io::Result<()>>>>,
+    /// Requests that have begun, and that have ended.
+    pub begun: AtomicU64,
+    pub ended: AtomicU64,
+}
+
+impl Connection {
+    pub fn scheme(&self) -> &'static str {
+        if self.greeted.is_some() { "https" } else { "http" }
+    }
+
+    /// Returns when it has been without a request for long enough, which is also what becomes of a head that trickles.
+    async fn idle(&self) {
+        sleep(FIRST).await;
+        let mut ended = 0;
+        while self.begun.load(Ordering::Relaxed) != ended {
+            ended = self.ended.load(Ordering::Relaxed);
+            sleep(LOOK).await;
+        }
+    }
+}
+
+pub(in crate::proxy) async fn serve(
+    stream: TcpStream,
+    client: Client,
+    listen: Listen,
+    tls: bool,
+    shared: &Arc<Shared>,
+) -> io::Result<()> {
+    let client = Client { who: GATEWAY, ..client };
+    if !tls {
+        return requests(Box::new(stream), client, listen, None, shared).await;
+    }
+    match timeout(FIRST, Box::pin(tls::greet(stream, listen, shared))).await?? {
+        (name, Greeted::Http(stream)) => requests(stream, client, listen, Some(name), shared).await,
+        (name, greeted) => Box::pin(hand_on(greeted, &name, client, listen, shared)).await,
+    }
+}
+
+/// Carries a connection by a TLSRoute.
+async fn hand_on(greeted: Greeted, name: &str, client: Client, listen: Listen, shared: &Shared) -> io::Result<()> {
+    let found = shared
+        .access
+        .routes()
+        .web
+        .stream(listen, name)
+        .and_then(|rule| by_rule(shared, rule))
+        .map(|(t, to)| (t, to.clone()));
+    let (target, upstream) = found.ok_or(io::ErrorKind::NotFound)?;
+    let (_pick, mut server) = dial(&target, client, shared, None).await?;
+    match greeted {
+        Greeted::Untouched(mut stream, hello) => {
+            server.say(&hello).await?;
+            server.carry(&mut stream).await
+        }
+        Greeted::Opened(mut stream) | Greeted::Http(mut stream) => {
+            let mut server = shared.gateway.connectors.secure(server.into_stream(), &upstream).await?;
+            copy_bidirectional(&mut stream, &mut server).await.map(drop)
+        }
+    }
+}
+
+async fn requests(
+    stream: Stream,
+    client: Client,
+    listen: Listen,
+    greeted: Option<String>,
+    shared: &Arc<Shared>,
+) -> io::Result<()> {
+    let connection = Arc::new(Connection {
+        shared: Arc::clone(shared),
+        listen,
+        client,
+        address: client.from.ip().to_string().try_into().map_err(io::Error::other)?,
+        port: client.to.port().into(),
+        greeted,
+        upgraded: Mutex::default(),
+        begun: AtomicU64::new(0),
+        ended: AtomicU64::new(0),
+    });
+    let service = service_fn(|request| exchange::answer(Arc::clone(&connection), request).map(Ok::<_, Infallible>));
+    let mut builder = auto::Builder::new(TokioExecutor::new());
+    builder.http1().max_buf_size(BUFFER).header_read_timeout(None).title_case_headers(true);
+    builder.http2().max_header_list_size(BUFFER as u32).max_send_buf_size(BUFFER);
+    let mut serving = std::pin::pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
+    let stopping = async {
+        shared.stopping.cancelled().await;
+        // Who was just accepted, or is just asking, is answered and told to come again.
+        sleep(Duration::from_secs(1)).await;
+    };
+    let served = tokio::select! {
+        biased;
+        served = &mut serving => Some(served),
+        () = connection.idle() => None,
+        () = stopping => None,
+    };
+    if served.transpose().map_err(io::Error::other)?.is_none() && connection.begun.load(Ordering::Relaxed) > 0 {
+        serving.as_mut().graceful_shutdown();
+        tokio::select! {
+            served = serving => served.map_err(io::Error::other)?,
+            () = connection.idle() => {}
+        }
+    }
+    let upgraded = lock(&connection.upgraded).take();
+    if let Some(upgraded) = upgraded { upgraded.await } else { Ok(()) }
+}
+
+/// Answers at a `healthCheckNodePort` as kube-proxy does.
+pub(in crate::proxy) async fn health(stream: TcpStream, backends: &Backends) -> io::Result<()> {
+    let ((namespace, name), count) = (backends.owner(), backends.endpoints.len());
+    let body = serde_json::json!({"service": {"namespace": namespace, "name": name}, "localEndpoints": count, "serviceProxyHealthy": true});
+    let answer = |_| {
+        let head =
+            Response::builder().status(if count == 0 { 503 } else { 200 }).header("content-type", "application/json");
+        std::future::ready(head.header("x-load-balancing-endpoint-weight", count).body(body.to_string()))
+    };
+    let serving = hyper::server::conn::http1::Builder::new()
+        .keep_alive(false)
+        .serve_connection(TokioIo::new(stream), service_fn(answer));
+    timeout(FIRST, serving).await?.map_err(io::Error::other)
+}

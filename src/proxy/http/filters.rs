@@ -1,0 +1,268 @@
+//! Applies a rule's filters.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::BodyExt;
+use hyper::body::Body;
+use hyper::header::{self, HeaderName, HeaderValue};
+use hyper::http::request::Parts;
+use hyper::{HeaderMap, Method, Response};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use tokio::sync::{Semaphore, oneshot};
+
+use crate::routing::http::{Auth, CHALLENGE_PATH, Choice, Cors, Filter, NewPath, Redirect, Rule, Upstream, plain};
+
+use super::bodies::{Answer, Question};
+use super::log::Visit;
+use super::{headers, upstream};
+
+/// How long a mirror or an authorizing server may take.
+const PATIENCE: Duration = Duration::from_secs(30);
+/// Copies under way; a slow mirror gets fewer.
+static MIRRORS: Semaphore = Semaphore::const_new(256);
+
+/// An answer of the gateway's own, none if the request goes on, or the status of a refusal.
+type Outcome = Result<Option<Response<Answer>>, u16>;
+
+/// A request on its way through them.
+pub(super) struct Passage<'a> {
+    pub visit: &'a Visit,
+    pub choice: &'a Choice,
+    pub host: &'a str,
+    pub path: &'a str,
+    pub head: Parts,
+    pub body: Question,
+    /// The origin that may read the answer.
+    pub origin: Option<HeaderValue>,
+}
+
+impl Passage<'_> {
+    pub async fn through(&mut self, steps: [&[Filter]; 2]) -> Outcome {
+        let client = *self.visit.connection.client.from.ip();
+        for filter in steps[0].iter().chain(steps[1]) {
+            let mut own = None;
+            match filter {
+                Filter::Fail(status) => return Err(*status),
+                Filter::Allow(ranges) if !ranges.iter().any(|range| range.contains(&client)) => return Err(403),
+                Filter::Deny(ranges) if ranges.iter().any(|range| range.contains(&client)) => return Err(403),
+                Filter::Redirect(to) => return redirect(&self.location(to), to.status),
+                Filter::Location(url, status) => return redirect(&self.expand(url), *status),
+                Filter::Secure if self.visit.connection.greeted.is_none() && !self.path.starts_with(CHALLENGE_PATH) => {
+                    return redirect(&self.expand("https://$host$request_uri"), 308);
+                }
+                Filter::BodyLimit(most) => self.limit(*most)?,
+                Filter::Request(edit) => headers::edit(&mut self.head.headers, edit),
+                Filter::Host(host) => self.set(header::HOST, host)?,
+                Filter::Path(new) => self.rewrite(new)?,
+                Filter::Cors(cors) => own = self.cors(cors),
+                Filter::Auth(auth) => own = self.authorize(auth).await?,
+                Filter::Allow(_) | Filter::Deny(_) | Filter::Secure | Filter::Mirror(..) | Filter::Response(_) => {}
+            }
+            if own.is_some() {
+                return Ok(own);
+            }
+        }
+        for filter in steps[0].iter().chain(steps[1]) {
+            if let Filter::Mirror(to, some, of) = filter
+                && rand::random_range(0..*of) < *some
+            {
+                self.mirror(to.clone());
+            }
+        }
+        Ok(None)
+    }
+
+    fn set(&mut self, name: HeaderName, value: &str) -> Result<(), u16> {
+        self.head.headers.insert(name, value.parse().or(Err(500_u16))?);
+        Ok(())
+    }
+
+    fn limit(&mut self, most: u64) -> Result<(), u16> {
+        if let Question::Coming(coming) = &mut self.body {
+            coming.left = most;
+        }
+        if self.body.size_hint().lower() > most { Err(413) } else { Ok(()) }
+    }
+
+    fn rewrite(&mut self, new: &NewPath) -> Result<(), u16> {
+        self.head.uri = self.target(Some(new)).parse().or(Err(500_u16))?;
+        // Putting parts together may have made a `..` of `/files..`.
+        plain(self.head.uri.path()).map(drop).ok_or(400)
+    }
+
+    /// Returns the path and the query.
+    fn target(&self, new: Option<&NewPath>) -> String {
+        let mut target =
+            new.map_or_else(|| self.visit.uri.path().to_owned(), |new| self.choice.rewritten(self.path, new));
+        if let Some(query) = self.visit.uri.query() {
+            target.extend([if target.contains('?') { "&" } else { "?" }, query]);
+        }
+        target
+    }
+
+    fn location(&self, to: &Redirect) -> String {
+        let connection = &self.visit.connection;
+        let scheme = to.scheme.as_deref().unwrap_or(connection.scheme());
+        let port = to.port.or(to.scheme.is_none().then_some(connection.client.to.port()));
+        let port =
+            port.filter(|port| !matches!((scheme, port), ("http", 80) | ("https", 443))).map(|port| format!(":{port}"));
+        format!(
+            "{scheme}://{}{}{}",
+            to.host.as_deref().unwrap_or(self.host),
+            port.unwrap_or_default(),
+            self.target(to.path.as_ref())
+        )
+    }
+
+    /// Puts in the variables of nginx that URLs commonly have. What is put in is not looked at again.
+    fn expand(&self, template: &str) -> String {
+        let target = self.target(None);
+        let escaped = utf8_percent_encode(&target, NON_ALPHANUMERIC).to_string();
+        let known = [
+            ("scheme", self.visit.connection.scheme()),
+            ("host", self.host),
+            ("http_host", self.visit.authority()),
+            ("request_method", self.head.method.as_str()),
+            ("request_uri", &target),
+            ("escaped_request_uri", &escaped),
+        ];
+        let mut pieces = template.split('$');
+        let first = pieces.next();
+        let filled = |piece| {
+            known
+                .iter()
+                .find_map(|(name, value)| Some([*value, str::strip_prefix(piece, name)?]))
+                .unwrap_or(["$", piece])
+        };
+        first.into_iter().chain(pieces.flat_map(filled)).collect()
+    }
+
+    /// Answers a browser that asks whether it may ask.
+    fn cors(&mut self, cors: &Cors) -> Option<Response<Answer>> {
+        let asked = &self.head.headers;
+        self.origin = Some(asked.get(header::ORIGIN)?.clone())
+            .filter(|origin| origin.to_str().is_ok_and(|origin| cors.allows(origin)));
+        let method =
+            asked.get(header::ACCESS_CONTROL_REQUEST_METHOD).filter(|_| self.head.method == Method::OPTIONS)?;
+        let allowed = |list: &str, asked: Option<&HeaderValue>| if list == "*" { asked.cloned() } else { filled(list) };
+        let granted = [
+            (header::ACCESS_CONTROL_ALLOW_METHODS, allowed(&cors.methods, Some(method))),
+            (
+                header::ACCESS_CONTROL_ALLOW_HEADERS,
+                allowed(&cors.headers, asked.get(header::ACCESS_CONTROL_REQUEST_HEADERS)),
+            ),
+            (header::ACCESS_CONTROL_MAX_AGE, Some(cors.seconds.into())),
+        ];
+        let mut answer = Answer::own(204, "");
+        answer.headers_mut().extend(
+            granted.into_iter().filter(|_| self.origin.is_some()).filter_map(|(name, value)| Some((name, value?))),
+        );
+        Some(answer)
+    }
+
+    async fn authorize(&mut self, auth: &Auth) -> Outcome {
+        let (rule, head) = (Rule { whole: Some(PATIENCE), ..Rule::default() }, self.question(auth).ok_or(500_u16)?);
+        // Many servers take an underscore for a dash.
+        let is_vouched = |name: &HeaderName| {
+            auth.headers
+                .iter()
+                .any(|ours| ours.replace('_', "-").eq_ignore_ascii_case(&name.as_str().replace('_', "-")))
+        };
+        for forged in self.head.headers.keys().filter(|name| is_vouched(name)).cloned().collect::<Vec<_>>() {
+            self.head.headers.remove(forged);
+        }
+        let verdict = upstream::ask(&self.visit.connection, &auth.to, &rule, head, Question::Whole(Bytes::new()))
+            .await
+            .or(Err(500_u16))?;
+        let said = verdict.headers();
+        let mut answer = match (verdict.status().as_u16(), &auth.sign_in) {
+            (200..300, _) => {
+                self.head.headers.extend(
+                    said.iter().filter(|(name, _)| is_vouched(name)).map(|(name, value)| (name.clone(), value.clone())),
+                );
+                return Ok(None);
+            }
+            (401, Some(url)) => redirect(&self.expand(url), 302)?.ok_or(500_u16)?,
+            (status @ (401 | 403), _) => Answer::own(status, ""),
+            _ => return Err(500),
+        };
+        let passed = said.iter().filter(|(name, _)| [header::WWW_AUTHENTICATE, header::SET_COOKIE].contains(name));
+        answer.headers_mut().extend(passed.map(|(name, value)| (name.clone(), value.clone())));
+        Ok(Some(answer))
+    }
+
+    /// The request without its body, and with what it was for in headers.
+    fn question(&self, auth: &Auth) -> Option<Parts> {
+        let mut head = self.head.clone();
+        (head.method, head.uri) = (Method::GET, self.expand(&auth.path).parse().ok()?);
+        headers::strip(&mut head.headers);
+        head.headers.remove(header::CONTENT_LENGTH);
+        let told = [
+            ("host", auth.host.as_str()),
+            ("x-original-url", "$scheme://$http_host$request_uri"),
+            ("x-original-method", "$request_method"),
+            ("x-original-uri", "$request_uri"),
+            ("x-forwarded-method", "$request_method"),
+            ("x-forwarded-uri", "$request_uri"),
+            ("x-auth-request-redirect", "$request_uri"),
+        ];
+        for (name, template) in told {
+            head.headers.insert(name, self.expand(template).parse().ok()?);
+        }
+        Some(head)
+    }
+
+    fn mirror(&mut self, to: Upstream) {
+        let Ok(room) = MIRRORS.try_acquire() else { return };
+        let (whole, body) = oneshot::channel();
+        match &mut self.body {
+            Question::Whole(bytes) => drop(whole.send(bytes.clone())),
+            Question::Coming(coming) => coming.mirrors.push(whole),
+        }
+        let (connection, head) = (Arc::clone(&self.visit.connection), self.head.clone());
+        tokio::spawn(tokio::time::timeout(PATIENCE, async move {
+            let mut answer = upstream::ask(&connection, &to, &Rule::default(), head, Question::Whole(body.await.ok()?))
+                .await
+                .ok()?;
+            while let Some(Ok(_)) = answer.frame().await {}
+            Some(room)
+        }));
+    }
+}
+
+/// Applies what is about the answer.
+pub(super) fn back(steps: [&[Filter]; 2], origin: Option<&HeaderValue>, answer: &mut HeaderMap) {
+    for filter in steps.into_iter().flatten() {
+        match filter {
+            Filter::Response(edit) => headers::edit(answer, edit),
+            Filter::Cors(cors) => {
+                answer.append(header::VARY, HeaderValue::from_static("Origin"));
+                let granted = [
+                    (header::ACCESS_CONTROL_ALLOW_ORIGIN, origin.cloned()),
+                    (
+                        header::ACCESS_CONTROL_ALLOW_CREDENTIALS,
+                        cors.credentials.then(|| HeaderValue::from_static("true")),
+                    ),
+                    (header::ACCESS_CONTROL_EXPOSE_HEADERS, filled(&cors.exposed)),
+                ];
+                for (name, value) in granted {
+                    answer.remove(&name);
+                    answer.extend(origin.and(value).map(|value| (name, value)));
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
+fn filled(list: &str) -> Option<HeaderValue> {
+    list.parse().ok().filter(|_| !list.is_empty())
+}
+
+fn redirect(to: &str, status: u16) -> Outcome {
+    let mut answer = Answer::own(status, "");
+    answer.headers_mut().insert(header::LOCATION, to.parse().or(Err(500_u16))?);
+    Ok(Some(answer))
+}

@@ -1,0 +1,138 @@
+//! Headers that are about one connection, and those by which pods learn of the client.
+
+use std::borrow::Cow;
+
+use hyper::header::{
+    self, CONNECTION, CONTENT_LENGTH, COOKIE, HOST, HeaderName, HeaderValue, TE, TRANSFER_ENCODING, UPGRADE,
+};
+use hyper::http::request::Parts;
+use hyper::{HeaderMap, Method, Version};
+
+use crate::routing::http::{Asked, Edit};
+
+use super::connection::Connection;
+
+/// How often a request has been sent to something that is no pod, and so may be a gateway of this cluster.
+pub(super) const HOPS: HeaderName = HeaderName::from_static("x-skein-hops");
+const MOST_HOPS: usize = 8;
+
+impl Asked for Parts {
+    fn method(&self) -> &str {
+        self.method.as_str()
+    }
+
+    fn query(&self) -> &str {
+        self.uri.query().unwrap_or_default()
+    }
+
+    fn header(&self, name: &str) -> Option<Cow<'_, str>> {
+        let all = self.headers.get_all(name).iter().map(|value| String::from_utf8_lossy(value.as_bytes()));
+        all.reduce(|all, next| format!("{all},{next}").into())
+    }
+}
+
+/// Makes a client's head one that can be sent on, and returns its `Host`.
+///
+/// # Errors
+/// The status for one that servers may read in different ways.
+pub(super) fn receive(head: &mut Parts, connection: &Connection) -> Result<HeaderValue, u16> {
+    let headers = &mut head.headers;
+    let count = |name| headers.get_all(name).iter().count();
+    let is_odd = |coding: &HeaderValue| {
+        !coding.as_bytes().eq_ignore_ascii_case(b"chunked") || count(TRANSFER_ENCODING) + count(CONTENT_LENGTH) > 1
+    };
+    if count(HOST) > 1 || headers.get(TRANSFER_ENCODING).is_some_and(is_odd) || head.method == Method::CONNECT {
+        return Err(400);
+    }
+    if count(HOPS) > MOST_HOPS {
+        return Err(508);
+    }
+    let host = match head.uri.authority() {
+        Some(authority) => authority.as_str().parse().ok(),
+        None if head.version == Version::HTTP_10 && count(HOST) == 0 => connection.client.to.to_string().parse().ok(),
+        None => headers.get(HOST).cloned(),
+    };
+    let host = host.filter(|host| is_host(host.as_bytes())).ok_or(400_u16)?;
+    // After an upgrade to h2c a client would reach all paths of a pod, whatever the routes say.
+    let is_passed =
+        |to: &&HeaderValue| head.version == Version::HTTP_11 && !tokens(to).any(|to| to.eq_ignore_ascii_case("h2c"));
+    let upgrade = headers.get(UPGRADE).filter(is_passed).cloned();
+    let trailers = headers.get(TE).is_some_and(|wanted| tokens(wanted).any(|token| token == "trailers"));
+    if count(COOKIE) > 1 {
+        let joined = headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes).collect::<Vec<_>>().join(&b"; "[..]);
+        headers.insert(COOKIE, joined.try_into().or(Err(400_u16))?);
+    }
+    strip(headers);
+    if let Some(upgrade) = upgrade {
+        headers.extend([(UPGRADE, upgrade), (CONNECTION, HeaderValue::from_static("upgrade"))]);
+    }
+    if trailers {
+        headers.insert(TE, HeaderValue::from_static("trailers"));
+    }
+    introduce(headers, &host, connection);
+    Ok(host)
+}
+
+fn is_host(host: &[u8]) -> bool {
+    let (name, port) =
+        host.iter().position(|b| *b == b':').map_or((host, &[][..]), |at| (&host[..at], &host[at + 1..]));
+    (1..=254).contains(&name.len())
+        && name.iter().all(|b| b.is_ascii_alphanumeric() || b"-._".contains(b))
+        && port.iter().all(u8::is_ascii_digit)
+}
+
+/// Returns a `Host` as routes name it.
+pub(super) fn host_name(authority: &str) -> Cow<'_, str> {
+    let name = authority.split(':').next().unwrap_or_default().trim_end_matches('.');
+    if name.bytes().any(|b| b.is_ascii_uppercase()) { name.to_ascii_lowercase().into() } else { name.into() }
+}
+
+/// Says who the client is, in the place of what it says itself.
+fn introduce(headers: &mut HeaderMap, host: &HeaderValue, connection: &Connection) {
+    headers.reserve(6);
+    headers.remove(header::FORWARDED);
+    headers.insert(HOST, host.clone());
+    headers.insert(const { HeaderName::from_static("x-forwarded-for") }, connection.address.clone());
+    headers.insert(const { HeaderName::from_static("x-real-ip") }, connection.address.clone());
+    headers.insert(const { HeaderName::from_static("x-forwarded-host") }, host.clone());
+    headers.insert(const { HeaderName::from_static("x-forwarded-port") }, connection.port.clone());
+    headers
+        .insert(const { HeaderName::from_static("x-forwarded-proto") }, HeaderValue::from_static(connection.scheme()));
+}
+
+/// Takes out what is about one connection only (RFC 9110, 7.6.1).
+pub(super) fn strip(headers: &mut HeaderMap) {
+    let is_own = |name: &&HeaderName| {
+        matches!(
+            name.as_str(),
+            "connection" | "keep-alive" | "proxy-connection" | "te" | "transfer-encoding" | "upgrade"
+        )
+    };
+    while let Some(name) = headers.keys().find(is_own).cloned() {
+        match headers.remove(&name) {
+            Some(named) if name == CONNECTION => {
+                // The coding goes by itself, and takes the length with it.
+                tokens(&named)
+                    .filter(|name| !name.eq_ignore_ascii_case("transfer-encoding"))
+                    .for_each(|name| drop(headers.remove(name)));
+            }
+            _ if name == TRANSFER_ENCODING => drop(headers.remove(CONTENT_LENGTH)),
+            _ => {}
+        }
+    }
+}
+
+fn tokens(value: &HeaderValue) -> impl Iterator<Item = &str> {
+    value.to_str().unwrap_or_default().split(',').map(str::trim)
+}
+
+pub(super) fn edit(headers: &mut HeaderMap, edit: &Edit) {
+    let typed =
+        |(name, value): &(String, String)| HeaderName::try_from(name).ok().zip(HeaderValue::try_from(value).ok());
+    for name in edit.remove.iter().chain(edit.set.iter().map(|(name, _)| name)) {
+        headers.remove(name);
+    }
+    for (name, value) in edit.set.iter().chain(&edit.add).filter_map(typed) {
+        headers.append(name, value);
+    }
+}

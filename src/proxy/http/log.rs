@@ -1,0 +1,147 @@
+//! The access log: one object of JSON a line, in a file and its predecessor.
+
+use std::fs::OpenOptions;
+use std::io::{self, Write};
+use std::net::SocketAddrV4;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::PathBuf;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use hyper::header::HeaderValue;
+use hyper::{Method, Request, Uri};
+
+use crate::proxy::shared::{Complaints, lock};
+
+use super::connection::Connection;
+
+/// A file of so many bytes becomes the predecessor; as many may wait for a slow disk.
+const MOST: usize = 4 << 20;
+/// Lines are gathered for so long.
+const GATHER: Duration = Duration::from_millis(100);
+
+pub(super) struct Log {
+    path: PathBuf,
+    /// `Some` while a task is there that writes them.
+    lines: Mutex<Option<Vec<u8>>>,
+    complaints: Complaints,
+}
+
+impl Log {
+    pub fn new(path: PathBuf) -> Arc<Self> {
+        Arc::new(Self { path, lines: Mutex::default(), complaints: Complaints::default() })
+    }
+
+    fn add(self: &Arc<Self>, line: &Line) {
+        let mut lines = lock(&self.lines);
+        let lines = lines.get_or_insert_with(|| {
+            let log = Arc::clone(self);
+            tokio::task::spawn_blocking(move || log.write_all());
+            Vec::new()
+        });
+        if lines.len() < MOST && serde_json::to_writer(&mut *lines, line).is_ok() {
+            lines.push(b'\n');
+        }
+    }
+
+    fn write_all(&self) {
+        let mut spare = Vec::new();
+        loop {
+            std::thread::sleep(GATHER);
+            match &mut *lock(&self.lines) {
+                Some(lines) if !lines.is_empty() => std::mem::swap(lines, &mut spare),
+                none => return *none = None,
+            }
+            if let Err(error) = self.write(&spare) {
+                self.complaints
+                    .say("log", || tracing::warn!(file = ?self.path, %error, "the access log cannot be written"));
+            }
+            spare.clear();
+        }
+    }
+
+    fn write(&self, lines: &[u8]) -> io::Result<()> {
+        if self.path.metadata().is_ok_and(|file| file.is_file() && file.len() >= MOST as u64) {
+            std::fs::rename(&self.path, self.path.with_added_extension("1"))?;
+        }
+        OpenOptions::new().create(true).append(true).mode(0o600).open(&self.path)?.write_all(lines)
+    }
+}
+
+/// The query is left out: it often holds tokens.
+#[derive(serde::Serialize)]
+struct Line<'a> {
+    time: jiff::Timestamp,
+    client: &'a str,
+    method: &'a str,
+    host: &'a str,
+    path: &'a str,
+    status: u16,
+    bytes: usize,
+    micros: u64,
+    route: &'a str,
+    pod: Option<SocketAddrV4>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<&'a str>,
+}
+
+/// A request that is under way; it is noted when this is dropped.
+pub(super) struct Visit {
+    pub connection: Arc<Connection>,
+    pub host: HeaderValue,
+    pub uri: Uri,
+    pub status: u16,
+    pub bytes: usize,
+    pub route: String,
+    pub pod: Option<SocketAddrV4>,
+    pub error: Option<String>,
+    method: Method,
+    began: Instant,
+}
+
+impl Visit {
+    pub fn begin<B>(connection: Arc<Connection>, request: &Request<B>) -> Box<Self> {
+        /// nginx's for a client that has left without its answer.
+        const LEFT: u16 = 499;
+        connection.begun.fetch_add(1, Ordering::Relaxed);
+        let (method, uri, host) = (request.method().clone(), request.uri().clone(), HeaderValue::from_static(""));
+        Box::new(Self {
+            connection,
+            host,
+            uri,
+            status: LEFT,
+            bytes: 0,
+            route: String::new(),
+            pod: None,
+            error: None,
+            method,
+            began: Instant::now(),
+        })
+    }
+
+    /// The `Host` that the client has asked for.
+    pub fn authority(&self) -> &str {
+        self.host.to_str().unwrap_or_default()
+    }
+}
+
+impl Drop for Visit {
+    fn drop(&mut self) {
+        self.connection.ended.fetch_add(1, Ordering::Relaxed);
+        let Some(log) = &self.connection.shared.gateway.log else { return };
+        log.add(&Line {
+            time: jiff::Timestamp::now(),
+            client: self.connection.address.to_str().unwrap_or_default(),
+            method: self.method.as_str(),
+            host: self.authority(),
+            path: self.uri.path(),
+            status: self.status,
+            bytes: self.bytes,
+            micros: self.began.elapsed().as_micros().try_into().unwrap_or(u64::MAX),
+            route: &self.route,
+            pod: self.pod,
+            error: self.error.as_deref(),
+        });
+    }
+}

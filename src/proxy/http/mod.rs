@@ -1,0 +1,43 @@
+//! The gateway: HTTP/1.1 and HTTP/2, with TLS or without, as `routing::http` says.
+//!
+//! Every request is parsed and written anew, so no pod sees a length that the gateway has read otherwise. Bodies are streamed.
+
+mod bodies;
+mod connection;
+mod exchange;
+mod filters;
+mod headers;
+mod lines;
+mod log;
+mod tls;
+mod trust;
+mod upstream;
+
+use std::path::PathBuf;
+
+use crate::routing::http::Web;
+
+pub(super) use connection::{health, serve};
+pub use trust::system_roots;
+
+/// What is kept between requests.
+pub(super) struct Gateway {
+    lines: lines::Pool,
+    certificates: tls::Certificates,
+    connectors: trust::Connectors,
+    log: Option<std::sync::Arc<log::Log>>,
+}
+
+impl Gateway {
+    pub fn new(access_log: Option<PathBuf>) -> Self {
+        let (lines, certificates, connectors) = Default::default();
+        Self { lines, certificates, connectors, log: access_log.map(log::Log::new) }
+    }
+
+    /// Lets go of what is not used any more.
+    pub fn tidy(&self, web: &Web) {
+        self.lines.tidy();
+        self.certificates.tidy(web);
+        self.connectors.tidy();
+    }
+}

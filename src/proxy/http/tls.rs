@@ -1,0 +1,140 @@
+//! TLS towards clients: the name in their first message says which certificate is shown, or who gets the connection as it is.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Mutex};
+
+use rustls::ServerConfig;
+use rustls::crypto::ring;
+use rustls::server::{Accepted, Acceptor, NoServerSessionStorage, ParsedCertificate};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use sha2::{Digest, Sha256};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio_rustls::StartHandshake;
+
+use crate::handle::Stream;
+use crate::proxy::shared::{Shared, lock};
+use crate::routing::http::{Mode, Pair, Site, Web};
+use crate::routing::routes::Listen;
+
+use super::connection::BUFFER;
+
+/// The protocol by which an ACME server asks (RFC 8737).
+const ACME: &[u8] = b"acme-tls/1";
+/// The fatal alert `unrecognized_name`.
+const UNKNOWN_NAME: [u8; 7] = [21, 3, 3, 0, 2, 2, 112];
+
+pub(super) enum Greeted {
+    Http(Stream),
+    Opened(Stream),
+    /// And what was read of it.
+    Untouched(TcpStream, Vec<u8>),
+}
+
+/// Returns the name that a client asks for, and its connection.
+pub(super) async fn greet(mut stream: TcpStream, listen: Listen, shared: &Shared) -> io::Result<(String, Greeted)> {
+    let (accepted, read) = hello(&mut stream).await?;
+    let web = Arc::clone(&shared.access.routes().web);
+    let name = accepted.client_hello().server_name().unwrap_or_default().trim_end_matches('.').to_ascii_lowercase();
+    let is_acme = accepted.client_hello().alpn().is_some_and(|mut all| all.any(|protocol| protocol == ACME));
+    if let Some(answer) = web.challenges.get(&name).filter(|_| is_acme) {
+        let config = config(proof(&name, answer).map_err(io::Error::other)?, &[ACME])?;
+        StartHandshake::from_parts(accepted, stream).into_stream(config).await?.shutdown().await?;
+        return Err(io::Error::other("a challenge is answered"));
+    }
+    let sites = || web.entrance(listen).into_iter().flat_map(|entrance| entrance.sites(&name));
+    let mode = sites().next().map(|site| site.mode).unwrap_or_default();
+    if mode == Mode::Pass {
+        return Ok((name, Greeted::Untouched(stream, read)));
+    }
+    let Some(loaded) = sites().find_map(|site| shared.gateway.certificates.of(&web, site, &name)) else {
+        stream.write_all(&UNKNOWN_NAME).await?;
+        return Err(io::Error::other(format!("there is no certificate for {name:?}")));
+    };
+    let config = Arc::clone(if mode == Mode::Http { &loaded.http } else { &loaded.other });
+    let stream = Box::new(StartHandshake::from_parts(accepted, stream).into_stream(config).await?);
+    Ok((name, if mode == Mode::Http { Greeted::Http(stream) } else { Greeted::Opened(stream) }))
+}
+
+async fn hello(stream: &mut TcpStream) -> io::Result<(Accepted, Vec<u8>)> {
+    let (mut acceptor, mut read) = (Acceptor::default(), Vec::new());
+    // No more at once than the acceptor takes in one step, so that nothing is left over when it has enough.
+    let mut piece = [0; 2_048];
+    while read.len() < BUFFER
+        && let length @ 1.. = stream.read(&mut piece).await?
+    {
+        read.extend(&piece[..length]);
+        acceptor.read_tls(&mut &piece[..length])?;
+        if let Some(accepted) = acceptor.accept().map_err(|(error, _)| io::Error::other(error))? {
+            return Ok((accepted, read));
+        }
+    }
+    Err(io::ErrorKind::UnexpectedEof.into())
+}
+
+/// Those that were asked for, ready for use.
+#[derive(Default)]
+pub(super) struct Certificates(Mutex<BTreeMap<String, Arc<Loaded>>>);
+
+struct Loaded {
+    pair: Pair,
+    leaf: CertificateDer<'static>,
+    http: Arc<ServerConfig>,
+    other: Arc<ServerConfig>,
+}
+
+impl Certificates {
+    /// Returns the first of a site's that is for `name`, or else its first.
+    fn of(&self, web: &Web, site: &Site, name: &str) -> Option<Arc<Loaded>> {
+        let all = || site.certificates.iter().filter_map(|secret| self.load(secret, web.certificates.get(secret)?));
+        all().find(|loaded| site.certificates.len() == 1 || is_for(&loaded.leaf, name)).or_else(|| all().next())
+    }
+
+    fn load(&self, secret: &str, pair: &Pair) -> Option<Arc<Loaded>> {
+        let mut all = lock(&self.0);
+        if all.get(secret).is_none_or(|loaded| loaded.pair != *pair) {
+            let key = pair.load().ok()?;
+            let (leaf, http) =
+                (key.cert.first()?.clone(), config(key.clone(), &[b"h2", b"http/1.1", b"http/1.0"]).ok()?);
+            all.insert(
+                secret.to_owned(),
+                Arc::new(Loaded { pair: pair.clone(), leaf, http, other: config(key, &[]).ok()? }),
+            );
+        }
+        all.get(secret).cloned()
+    }
+
+    pub fn tidy(&self, web: &Web) {
+        lock(&self.0).retain(|secret, _| web.certificates.contains_key(secret));
+    }
+}
+
+pub(super) fn is_for(certificate: &CertificateDer, name: &str) -> bool {
+    let both = ParsedCertificate::try_from(certificate).ok().zip(name.try_into().ok());
+    both.is_some_and(|(certificate, name)| rustls::client::verify_server_name(&certificate, &name).is_ok())
+}
+
+fn config(key: CertifiedKey, protocols: &[&[u8]]) -> io::Result<Arc<ServerConfig>> {
+    let builder =
+        ServerConfig::builder_with_provider(Arc::new(ring::default_provider())).with_safe_default_protocol_versions();
+    let mut config = builder
+        .map_err(io::Error::other)?
+        .with_no_client_auth()
+        .with_cert_resolver(Arc::new(SingleCertAndKey::from(key)));
+    config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
+    // Clients keep what resuming takes. One ticket does, since it can be used again.
+    config.send_tls13_tickets = 1;
+    (config.ticketer, config.session_storage) =
+        (ring::Ticketer::new().map_err(io::Error::other)?, Arc::new(NoServerSessionStorage {}));
+    Ok(Arc::new(config))
+}
+
+/// Makes the certificate that answers a challenge.
+fn proof(name: &str, answer: &str) -> Result<CertifiedKey, Box<dyn std::error::Error + Send + Sync>> {
+    let (key, mut params) = (rcgen::KeyPair::generate()?, rcgen::CertificateParams::new([name.to_owned()])?);
+    params.custom_extensions.push(rcgen::CustomExtension::new_acme_identifier(&Sha256::digest(answer)));
+    let signer = ring::sign::any_supported_type(&PrivateKeyDer::Pkcs8(key.serialize_der().into()))?;
+    Ok(CertifiedKey::new(vec![params.self_signed(&key)?.der().clone()], signer))
+}

@@ -1,0 +1,227 @@
+//! Asks a backend: finds a line, minds the time, and tries again where that does no harm.
+
+use std::io::{self, ErrorKind};
+use std::net::{SocketAddr, SocketAddrV4};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use http_body_util::BodyExt;
+use hyper::body::Body;
+use hyper::header::{HOST, HeaderValue, TRANSFER_ENCODING};
+use hyper::http::request::Parts;
+use hyper::{Request, Response, Uri, Version};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use crate::handle::Stream;
+use crate::proxy::dial::dial;
+use crate::proxy::shared::Shared;
+use crate::proxy::target::Pick;
+use crate::proxy::tcp::prepare;
+use crate::routing::http::{Place, Rule, Upstream};
+use crate::routing::routes::{Listen, Name, Protocol};
+
+use super::bodies::{Answer, Progress, Question};
+use super::connection::{BUFFER, Connection};
+use super::headers::HOPS;
+use super::lines::{Key, Lent, Line};
+
+/// How often a request is repeated if its route does not say.
+const RETRIES: u32 = 2;
+/// How long a body may take that is kept for that.
+const BODY: Duration = Duration::from_secs(60);
+
+/// Returns the status that tells a client of an error.
+pub(super) fn status(error: &io::Error) -> u16 {
+    match error.kind() {
+        ErrorKind::InvalidInput => 400,
+        ErrorKind::FileTooLarge => 413,
+        ErrorKind::NotFound => 503,
+        ErrorKind::TimedOut => 504,
+        _ => 502,
+    }
+}
+
+pub(super) async fn ask(
+    connection: &Connection,
+    to: &Upstream,
+    rule: &Rule,
+    mut head: Parts,
+    mut body: Question,
+) -> io::Result<Response<Answer>> {
+    let deadline = rule.whole.map(|whole| Instant::now() + whole);
+    let mut left = rule.retries.unwrap_or(if head.method.is_idempotent() { RETRIES } else { 0 });
+    if left > 0 && body.size_hint().exact().is_some_and(|length| (1..=BUFFER as u64).contains(&length)) {
+        body = Question::Whole(
+            Box::pin(timeout(BODY, body.collect())).await?.or(Err(ErrorKind::InvalidInput))?.to_bytes(),
+        );
+    }
+    address(&mut head, to, &body).or(Err(ErrorKind::InvalidInput))?;
+    loop {
+        let again =
+            if let (1.., Question::Whole(bytes)) = (left, &body) { Some((head.clone(), bytes.clone())) } else { None };
+        let until = deadline.into_iter().chain(rule.attempt.map(|attempt| Instant::now() + attempt)).min();
+        let connected = until.into_iter().chain(rule.connect.map(|connect| Instant::now() + connect)).min();
+        // Dialling has tried all endpoints already.
+        let line = match kept(connection, to, again.is_some()) {
+            Ok(line) => line,
+            Err(first) => Box::pin(within(connected, connect(connection, to, first, again.is_some()))).await?,
+        };
+        if !connection.shared.config.pods.contains(line.address.ip()) {
+            head.headers.append(HOPS, HeaderValue::from_static("1"));
+        }
+        let outcome = attempt(line, Request::from_parts(head, body), until, rule.silence).await;
+        let has_failed = match &outcome {
+            Ok(answer) => rule.retry_codes.contains(&answer.status().as_u16()),
+            Err(error) => error.kind() != ErrorKind::TimedOut || rule.retries.is_some(),
+        };
+        let pause = rule.backoff.unwrap_or_default();
+        match again.filter(|_| has_failed && deadline.is_none_or(|deadline| Instant::now() + pause < deadline)) {
+            Some((same, bytes)) => (head, body, left) = (same, Question::Whole(bytes), left - 1),
+            None => return outcome,
+        }
+        sleep(pause).await;
+    }
+}
+
+async fn within<T>(until: Option<Instant>, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    match until {
+        Some(until) => timeout_at(until, work).await?,
+        None => work.await,
+    }
+}
+
+/// Writes the target as the backend's version of HTTP wants it.
+fn address(head: &mut Parts, to: &Upstream, body: &Question) -> hyper::http::Result<()> {
+    head.extensions.clear();
+    head.version = if to.h2 { Version::HTTP_2 } else { Version::HTTP_11 };
+    let path = || Uri::builder().path_and_query(head.uri.path_and_query().map_or("/", |path| path.as_str()));
+    if let Some(host) = to.h2.then(|| head.headers.remove(HOST)).flatten() {
+        head.uri = path().scheme(if to.tls.is_some() { "https" } else { "http" }).authority(host.as_bytes()).build()?;
+    } else if head.uri.authority().is_some() {
+        head.uri = path().build()?;
+    }
+    if !to.h2 && body.size_hint().exact().is_none() {
+        // Else hyper takes a GET to have none.
+        head.headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+    }
+    Ok(())
+}
+
+async fn attempt(
+    mut line: Lent,
+    request: Request<Question>,
+    until: Option<Instant>,
+    silence: Option<Duration>,
+) -> io::Result<Response<Answer>> {
+    let progress =
+        if let Question::Coming(coming) = request.body() { Some(Arc::clone(&coming.progress)) } else { None };
+    let is = |flag: fn(&Progress) -> &AtomicBool| {
+        progress.as_deref().is_some_and(|p| flag(p).swap(false, Ordering::Relaxed))
+    };
+    let mut answer = line.send(request);
+    let outcome = loop {
+        let quiet =
+            silence.map(|silence| Instant::now() + silence).filter(|quiet| until.is_none_or(|until| *quiet < until));
+        match within(quiet.or(until), &mut answer).await {
+            // A backend that is still being sent to is not silent.
+            Err(error) if error.kind() == ErrorKind::TimedOut && quiet.is_some() && is(|p| &p.moved) => {}
+            outcome => break outcome,
+        }
+    };
+    drop(answer);
+    match outcome {
+        Ok(answer) => Ok(answer.map(|body| Answer::of(body, line, until, silence))),
+        Err(_) if is(|p| &p.too_long) => Err(ErrorKind::FileTooLarge.into()),
+        Err(_) if is(|p| &p.broken) => Err(ErrorKind::InvalidInput.into()),
+        Err(error) => {
+            // So that the next try goes to another. That a kept line has ended says nothing.
+            line.pick.iter().filter(|_| line.is_new).for_each(Pick::failed);
+            Err(error)
+        }
+    }
+}
+
+/// Chooses an endpoint, and returns a line that is kept to it or else the choice.
+fn kept(connection: &Connection, to: &Upstream, repeatable: bool) -> Result<Lent, Option<Pick>> {
+    let (Connection { shared, client, .. }, Place::Service(listen)) = (connection, &to.place) else { return Err(None) };
+    let pick = shared.target(*listen).and_then(|target| target.pick(*client.from.ip(), &[])).ok_or(None)?;
+    let key = (pick.address, to.clone());
+    match shared
+        .access
+        .check(Protocol::Tcp, client.who, pick.address)
+        .ok()
+        .and_then(|()| shared.gateway.lines.take(&key, repeatable))
+    {
+        Some(line) => {
+            pick.succeeded();
+            Ok(Lent::new(line, key, Some(pick), false, Some(shared)))
+        }
+        None => Err(Some(pick)),
+    }
+}
+
+async fn connect(
+    connection: &Connection,
+    to: &Upstream,
+    mut first: Option<Pick>,
+    repeatable: bool,
+) -> io::Result<Lent> {
+    let (Connection { shared, client, .. }, mut to) = (connection, to.clone());
+    let listen = match &to.place {
+        Place::Service(listen) => *listen,
+        Place::Named(host, port) => {
+            let address = resolve(shared, host, *port).await?;
+            let listen = Listen::Virtual { protocol: Protocol::Tcp, address };
+            if shared.target(listen).is_none() {
+                return outside(connection, (address, to), repeatable).await;
+            }
+            to.place = Place::Service(listen);
+            match kept(connection, &to, repeatable) {
+                Ok(line) => return Ok(line),
+                Err(pick) => first = pick,
+            }
+            listen
+        }
+    };
+    let target = shared.target(listen).ok_or(ErrorKind::NotFound)?;
+    let (pick, server) = dial(&target, *client, shared, first).await?;
+    let line = open(shared, server.into_stream(), &to).await?;
+    // The PROXY protocol names one client for the whole connection.
+    Ok(Lent::new(
+        line,
+        (pick.address, to),
+        Some(pick),
+        true,
+        Some(shared).filter(|_| !target.backends().proxy_protocol),
+    ))
+}
+
+async fn outside(Connection { shared, client, .. }: &Connection, key: Key, repeatable: bool) -> io::Result<Lent> {
+    if let Some(line) = shared.gateway.lines.take(&key, repeatable) {
+        return Ok(Lent::new(line, key, None, false, Some(shared)));
+    }
+    let stream = timeout(shared.config.give_up, shared.access.tcp(client.who, key.0)).await?.inspect(prepare)?;
+    Ok(Lent::new(open(shared, Box::new(stream), &key.1).await?, key, None, true, Some(shared)))
+}
+
+async fn open(shared: &Shared, stream: Stream, to: &Upstream) -> io::Result<Line> {
+    Line::open(shared.gateway.connectors.secure(stream, to).await?, to.h2).await.map_err(io::Error::other)
+}
+
+/// Finds a host in the cluster or outside. What only the node itself may reach is not for those who write Ingresses.
+async fn resolve(shared: &Shared, host: &str, port: u16) -> io::Result<SocketAddrV4> {
+    let routes = shared.access.routes();
+    let mut names =
+        ["", ".cluster.local", ".svc.cluster.local"].into_iter().map(|end| [host.trim_end_matches('.'), end].concat());
+    let found = match names.find_map(|name| routes.names.get(&name)).map(|name| &**name) {
+        Some(Name::Addresses(addresses)) => addresses.first().copied(),
+        _ => tokio::net::lookup_host((host, port))
+            .await?
+            .find_map(|at| if let SocketAddr::V4(at) = at { Some(*at.ip()) } else { None }),
+    };
+    let found = found.filter(|address| !address.is_loopback() && !address.is_link_local() && !address.is_unspecified());
+    found
+        .map(|address| SocketAddrV4::new(address, port))
+        .ok_or_else(|| io::Error::other(format!("{host} has no address that may be dialled")))
+}

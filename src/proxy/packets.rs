@@ -1,0 +1,157 @@
+//! The tunnel: what is sent to the address of another node's pod travels as packets, so that it is that pod which answers or
+//! refuses, by any protocol, and sees who asks.
+//!
+//! The kernel hands over up to 64 KiB of a connection as one packet, with a header that says how to cut it. That is passed on as it
+//! is, so nothing is ever cut.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::net::Ipv4Addr;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use ipnet::Ipv4Net;
+use tokio::io::unix::AsyncFd;
+use tokio::io::{AsyncWriteExt, Interest};
+use tokio::sync::{mpsc, watch};
+use tokio::time::{sleep, timeout};
+use tokio_util::codec::LengthDelimitedCodec;
+
+use crate::handle::{Call, Calls, Stream};
+use crate::routing::Routes;
+
+use super::link::Links;
+use super::sockets::watched;
+
+/// The size of a `virtio_net_hdr`.
+const HEADER: usize = 10;
+const LARGEST: usize = HEADER + 65_536;
+/// Packets that may wait for one node; more are dropped, by which senders know to slow down.
+const WAITING: usize = 128;
+/// A stream that nothing was sent by for so long is ended.
+const IDLE: Duration = Duration::from_secs(30);
+/// How long a node that was not reached is left alone.
+const REST: Duration = Duration::from_millis(100);
+
+/// This node's end.
+pub struct Tunnel {
+    device: AsyncFd<File>,
+    index: u32,
+    own_pods: Ipv4Net,
+}
+
+impl Tunnel {
+    /// Makes the link `name`, which goes with the last process that has it, or takes a predecessor's.
+    ///
+    /// # Errors
+    /// The kernel has no such devices.
+    pub async fn open(name: &str, own_pods: Ipv4Net, inherited: Option<OwnedFd>) -> io::Result<Self> {
+        let links = Links::connect()?;
+        let device = match inherited {
+            Some(device) => device,
+            None => {
+                links.delete(name).await?;
+                let device = tun_rs::DeviceBuilder::new().name(name).offload(true).build_sync()?;
+                device.set_nonblocking(true)?;
+                links.add_address(links.up(name).await?, own_pods.network(), 32).await?;
+                device.as_fd().try_clone_to_owned()?
+            }
+        };
+        Ok(Self { device: watched(device)?, index: links.up(name).await?, own_pods })
+    }
+
+    /// Has the host send here what is for the nodes that take packets.
+    ///
+    /// # Errors
+    /// The kernel refuses.
+    pub async fn route(&self, mut routes: watch::Receiver<Arc<Routes>>) -> io::Result<()> {
+        let (links, mut routed) = (Links::connect()?, BTreeSet::new());
+        loop {
+            let now = Arc::clone(&routes.borrow_and_update());
+            let ranges = now.pod_ranges.iter().filter(|(_, node)| now.machine.peers.get(*node) == Some(&true));
+            let wanted: BTreeSet<_> = ranges.map(|(range, _)| *range).collect();
+            for range in wanted.symmetric_difference(&routed) {
+                if let Err(error) = links.route_into(*range, self.index, wanted.contains(range)).await {
+                    tracing::warn!(%range, %error, "the route to a node's pods cannot be changed");
+                }
+            }
+            routed = wanted;
+            routes.changed().await.map_err(io::Error::other)?;
+        }
+    }
+
+    /// Sends on what the host sends here.
+    ///
+    /// # Errors
+    /// The link is gone.
+    pub async fn send(&self, routes: watch::Receiver<Arc<Routes>>, calls: Arc<dyn Calls>) -> io::Result<()> {
+        let (mut buffer, mut queues) = (vec![0; LARGEST], BTreeMap::<String, mpsc::Sender<Vec<u8>>>::new());
+        loop {
+            let length = self.device.async_io(Interest::READABLE, |mut device| device.read(&mut buffer)).await?;
+            tokio::task::consume_budget().await;
+            let (packet, routes) = (&buffer[..length], routes.borrow());
+            let Some(node) = ends(packet).and_then(|(_, to)| routes.node_of(to)) else { continue };
+            if queues.get(node).is_none_or(mpsc::Sender::is_closed) {
+                let (queue, packets) = mpsc::channel(WAITING);
+                tokio::spawn(pass_on(Arc::clone(&calls), node.to_owned(), packets));
+                queues.insert(node.to_owned(), queue);
+            }
+            if let Ok(room) = queues[node].try_reserve() {
+                room.send([&(length as u32).to_be_bytes(), packet].concat());
+            }
+        }
+    }
+
+    /// Hands the host what `node` sends, as far as it is from that node's pods and for this one's: policies go by addresses.
+    pub async fn receive(&self, node: &str, routes: &watch::Receiver<Arc<Routes>>, stream: Stream) {
+        let mut packets = LengthDelimitedCodec::builder().max_frame_length(LARGEST).new_read(stream);
+        while let Some(Ok(packet)) = packets.next().await {
+            if ends(&packet)
+                .is_some_and(|(from, to)| self.own_pods.contains(&to) && routes.borrow().node_of(from) == Some(node))
+            {
+                // What the kernel does not take is lost, as on any link.
+                self.device.get_ref().write_all(&packet).ok();
+            }
+            tokio::task::consume_budget().await;
+        }
+    }
+}
+
+impl AsFd for Tunnel {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.device.get_ref().as_fd()
+    }
+}
+
+/// The source and the destination, if it is IPv4.
+fn ends(packet: &[u8]) -> Option<(Ipv4Addr, Ipv4Addr)> {
+    let head = packet.get(HEADER..HEADER + 20).filter(|head| head[0] >> 4 == 4)?;
+    let at = |at: usize| Ipv4Addr::new(head[at], head[at + 1], head[at + 2], head[at + 3]);
+    Some((at(12), at(16)))
+}
+
+async fn pass_on(calls: Arc<dyn Calls>, node: String, mut packets: mpsc::Receiver<Vec<u8>>) {
+    let mut next = packets.recv().await;
+    // A stream ends when the far process is replaced, which is no reason to lose a packet.
+    while let Ok(mut stream) = calls.call(&node, Call::Packets).await {
+        let mut has_worked = false;
+        while let Some(packet) = &mut next {
+            while packet.len() < LARGEST / 2
+                && let Ok(more) = packets.try_recv()
+            {
+                packet.extend(more);
+            }
+            if stream.write_all(packet).await.is_err() || stream.flush().await.is_err() {
+                break;
+            }
+            (has_worked, next) = (true, timeout(IDLE, packets.recv()).await.ok().flatten());
+        }
+        if next.is_none() || !has_worked {
+            return;
+        }
+    }
+    sleep(REST).await;
+}

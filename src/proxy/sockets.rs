@@ -1,0 +1,102 @@
+//! The sockets that listen. A process hands them to its successor, so that no client is refused in between.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, ErrorKind};
+use std::net::{Ipv4Addr, SocketAddrV4, UdpSocket};
+use std::os::fd::{AsFd, OwnedFd};
+use std::sync::{Arc, Mutex};
+
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+
+use crate::routing::routes::{Listen, Protocol};
+
+use super::namespace::{self, Namespace};
+use super::shared::lock;
+
+/// A socket that is in use.
+pub type Lent = Arc<dyn AsFd + Send + Sync>;
+
+/// All sockets of a proxy.
+#[derive(Default)]
+pub struct Sockets {
+    pub(super) open: Mutex<BTreeMap<Listen, Lent>>,
+    pub(super) inherited: Mutex<BTreeMap<Listen, OwnedFd>>,
+}
+
+impl Sockets {
+    /// Takes sockets that are used in the place of new ones.
+    pub fn inherit(sockets: BTreeMap<Listen, OwnedFd>) -> Self {
+        Self { inherited: Mutex::new(sockets), ..Self::default() }
+    }
+
+    /// Lists those that are open.
+    pub fn all(&self) -> BTreeMap<Listen, Lent> {
+        lock(&self.open).clone()
+    }
+
+    /// Opens a place for good, for another than the proxy.
+    ///
+    /// # Errors
+    /// As bind(2).
+    pub async fn reserve(&self, namespace: &Namespace, listen: Listen) -> io::Result<OwnedFd> {
+        let socket = self.bind(namespace, listen, None).await?;
+        lock(&self.open).insert(listen, Arc::new(socket.try_clone()?));
+        Ok(socket)
+    }
+
+    /// Opens a place on a host whose address is `own`.
+    pub(super) async fn bind(
+        &self,
+        namespace: &Namespace,
+        listen: Listen,
+        own: Option<Ipv4Addr>,
+    ) -> io::Result<OwnedFd> {
+        if let Some(socket) = lock(&self.inherited).remove(&listen) {
+            return Ok(socket);
+        }
+        let (protocol, address) = listen.parts();
+        let inside = match listen {
+            Listen::Virtual { .. } => address,
+            // The firewall leads there.
+            Listen::Outer { .. } if !is_own(*address.ip()) => SocketAddrV4::new(namespace.config.inside_address(), 0),
+            _ => {
+                return match (bind(protocol, address), own.filter(|_| address.ip().is_unspecified())) {
+                    // Most hosts have port 53 taken on the loopback only.
+                    (Err(error), Some(own)) if error.kind() == ErrorKind::AddrInUse => {
+                        bind(protocol, SocketAddrV4::new(own, address.port()))
+                    }
+                    (bound, _) => bound,
+                };
+            }
+        };
+        namespace.within(move || bind(protocol, inside)).await?
+    }
+}
+
+/// Has the runtime tell when a device or a socket of another kind can be read.
+#[allow(unsafe_code)]
+pub(super) fn watched(file: OwnedFd) -> io::Result<AsyncFd<File>> {
+    // SAFETY: the file owns its descriptor, and nobody takes it out or replaces it.
+    Ok(unsafe { AsyncFd::register_with_interest(file.into(), Interest::READABLE) }?)
+}
+
+/// Binding would not tell: a host may allow that for any address.
+fn is_own(address: Ipv4Addr) -> bool {
+    let mut all =
+        nix::ifaddrs::getifaddrs().into_iter().flatten().filter_map(|link| Some(link.address?.as_sockaddr_in()?.ip()));
+    address.is_loopback() || all.any(|own| own == address)
+}
+
+fn bind(protocol: Protocol, address: SocketAddrV4) -> io::Result<OwnedFd> {
+    match protocol {
+        Protocol::Tcp => Ok(namespace::listen(address)?.into()),
+        Protocol::Udp => {
+            let socket = UdpSocket::bind(address)?;
+            socket.set_nonblocking(true)?;
+            nix::sys::socket::setsockopt(&socket, nix::sys::socket::sockopt::Ipv4PacketInfo, &true)?;
+            Ok(socket.into())
+        }
+    }
+}

@@ -1,0 +1,178 @@
+//! Addresses of load balancers: out of the pool of the LAN, or without one the nodes' own.
+//!
+//! Nothing is kept but the statuses. Who shows an address keeps it; of two that show the same after a partition, the older.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+use std::str::FromStr;
+
+use ipnet::Ipv4Net;
+use serde::{Deserialize, Serialize};
+
+use super::members::{LAN_ADDRESSES, Member};
+use super::routes::Listen;
+
+/// The reason of a load balancer's condition when its ports are opened on all nodes.
+pub const ON_NODES: &str = "NodeAddresses";
+
+/// The most addresses in one range: each that is in use costs three broadcasts a second.
+const WIDEST: u32 = 1_024;
+
+/// Ranges of addresses, each by its first and last.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pool(BTreeSet<(Ipv4Addr, Ipv4Addr)>);
+
+impl FromStr for Pool {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let range = |text: &str| {
+            let (first, last) = text.split_once('-').unwrap_or((text, text));
+            let net = text.parse().ok().and_then(|net: Ipv4Net| net.hosts().next().zip(net.hosts().next_back()));
+            let ends = net.or_else(|| first.trim().parse().ok().zip(last.trim().parse().ok()));
+            let (first, last) = ends.ok_or("a range is written like 192.0.2.240-192.0.2.250 or 192.0.2.240/28")?;
+            match last.to_bits().checked_sub(first.to_bits()) {
+                None => Err("a range ends before it begins"),
+                Some(WIDEST..) => Err("a range has 1024 addresses at most"),
+                _ if first.is_loopback() || first.is_unspecified() || last.is_multicast() => {
+                    Err("no LAN has such addresses")
+                }
+                _ => Ok((first, last)),
+            }
+        };
+        text.split(',').map(str::trim).map(range).collect::<Result<_, _>>().map(Self)
+    }
+}
+
+impl Pool {
+    /// Puts together what the nodes were given.
+    pub(super) fn of(members: &[Member]) -> Self {
+        let given = members.iter().filter_map(|member| member.says(LAN_ADDRESSES)?.parse::<Self>().ok());
+        Self(given.flat_map(|pool| pool.0).collect())
+    }
+
+    /// Tells whether an address is one of it.
+    pub fn contains(&self, address: Ipv4Addr) -> bool {
+        self.0.iter().any(|(first, last)| (*first..=*last).contains(&address))
+    }
+
+    /// Lists its addresses.
+    pub fn iter(&self) -> impl Iterator<Item = Ipv4Addr> {
+        self.0.iter().flat_map(|(first, last)| *first..=*last)
+    }
+}
+
+/// Something that needs an address.
+#[derive(Debug, Default)]
+pub(super) struct Wish {
+    pub who: String,
+    /// Its ports, as if they were opened on the nodes.
+    pub ports: Vec<Listen>,
+    /// The one that it asks for.
+    pub asked: Option<String>,
+    /// What its status shows.
+    pub has: Option<Granted>,
+    /// Those with the same are put on one address, if their ports differ.
+    pub sharing: Option<String>,
+    /// Which pods must be on the node that answers. Two that need different ones cannot share.
+    pub needs_pods: Option<String>,
+    /// The gateway tells its clients apart by names, and gives way to Services on the nodes' addresses.
+    pub is_web: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Granted {
+    Nodes,
+    Lan(Ipv4Addr),
+}
+
+/// Answers each wish, or says in a sentence why not. They come in order of age.
+pub(super) fn grant(wishes: &[Wish], members: &[Member]) -> Vec<Result<Granted, String>> {
+    let mut ledger = Ledger { pool: Pool::of(members), members, given: BTreeMap::new() };
+    let mut answers = vec![Ok(Granted::Nodes); wishes.len()];
+    let mut rest = Vec::new();
+    for (wish, answer) in wishes.iter().zip(&mut answers) {
+        match ledger.kept(wish) {
+            Some(kept) => *answer = Ok(ledger.give(wish, kept)),
+            None => rest.push((wish, answer)),
+        }
+    }
+    // Who asks for a certain one goes before those whom any would do.
+    rest.sort_by_key(|(wish, _)| wish.asked.is_none());
+    for (wish, answer) in rest {
+        *answer = ledger.find(wish).map(|found| ledger.give(wish, found));
+    }
+    answers
+}
+
+struct Ledger<'a> {
+    pool: Pool,
+    members: &'a [Member],
+    given: BTreeMap<Granted, Vec<&'a Wish>>,
+}
+
+impl<'a> Ledger<'a> {
+    fn give(&mut self, wish: &'a Wish, place: Granted) -> Granted {
+        self.given.entry(place).or_default().push(wish);
+        place
+    }
+
+    fn kept(&self, wish: &Wish) -> Option<Granted> {
+        let is_right = match wish.has? {
+            Granted::Nodes => self.pool.0.is_empty() && wish.asked.is_none(),
+            Granted::Lan(has) => {
+                self.is_usable(has) && wish.asked.as_ref().is_none_or(|asked| asked.parse() == Ok(has))
+            }
+        };
+        self.fits(wish, wish.has?).ok().filter(|_| is_right)
+    }
+
+    fn find(&self, wish: &Wish) -> Result<Granted, String> {
+        if let Some(asked) = &wish.asked {
+            return match asked.parse() {
+                Ok(address) if self.is_usable(address) => self.fits(wish, Granted::Lan(address)),
+                Ok(address) if self.is_node(address) => self.fits(wish, Granted::Nodes),
+                _ => Err(format!("the address {asked:?} is no node's, and in no range that --lan-addresses names")),
+            };
+        }
+        if self.pool.0.is_empty() {
+            return self.fits(wish, Granted::Nodes);
+        }
+        let shared = self
+            .given
+            .iter()
+            .filter(|(_, all)| wish.sharing.is_some() && all.iter().any(|o| o.sharing == wish.sharing));
+        let free =
+            self.pool.iter().filter(|a| self.is_usable(*a)).map(Granted::Lan).filter(|a| !self.given.contains_key(a));
+        let found = shared.map(|(place, _)| *place).chain(free).find_map(|place| self.fits(wish, place).ok());
+        found.ok_or_else(|| "all addresses that --lan-addresses names are taken".to_owned())
+    }
+
+    fn is_node(&self, address: Ipv4Addr) -> bool {
+        self.members.iter().any(|member| member.address == address)
+    }
+
+    fn is_usable(&self, address: Ipv4Addr) -> bool {
+        self.pool.contains(address) && !self.is_node(address)
+    }
+
+    fn fits(&self, wish: &Wish, place: Granted) -> Result<Granted, String> {
+        for other in self.given.get(&place).into_iter().flatten() {
+            let at = match place {
+                Granted::Nodes if wish.is_web || other.is_web => continue,
+                Granted::Nodes => "the nodes' addresses".to_owned(),
+                Granted::Lan(address) => address.to_string(),
+            };
+            if let Some(port) = wish.ports.iter().find(|port| other.ports.contains(port)) {
+                return Err(format!("{port} of {at} is taken by {}", other.who));
+            }
+            if place != Granted::Nodes && wish.needs_pods != other.needs_pods {
+                return Err(format!(
+                    "{at} is taken by {}: with externalTrafficPolicy Local only Services of the same pods can share",
+                    other.who
+                ));
+            }
+        }
+        Ok(place)
+    }
+}

@@ -1,0 +1,142 @@
+//! What one node writes about traffic for all: addresses, statuses, the built-in classes.
+//!
+//! These are no controllers of the registry. One route's status depends on all others, so all are computed at once, beside the
+//! node's loop. And they are written as a client's, because a leader's would hide what other load balancers and gateways say.
+
+mod services;
+mod web;
+
+use std::net::Ipv4Addr;
+
+use serde_json::{Value, json};
+
+use crate::object::{Key, Note, NoteType};
+use crate::store::{Change, Entry, Precondition};
+use crate::time::Wall;
+
+use super::addresses::{self, Granted};
+use super::http::Condition;
+use super::members::{self, Member};
+use super::reader::{Object, Reader, items};
+use super::routes::Listen;
+use super::{certificates, http, sleep};
+
+/// The most nodes that a status names: the Gateway API's limit.
+const MOST_ADDRESSES: usize = 16;
+
+/// What is to be done.
+#[derive(Debug)]
+pub struct Duties {
+    /// Changes, each of another object.
+    pub changes: Vec<Change>,
+    /// All that users are to know of just now.
+    pub notes: Vec<Note>,
+    /// When to look again though nothing has changed.
+    pub again: Option<Wall>,
+    pub(super) now: Wall,
+}
+
+/// Compares what is asked with what the view shows. A settled view gives no changes.
+pub fn plan(reader: &Reader, now: Wall) -> Duties {
+    let mut duties = Duties { changes: Vec::new(), notes: Vec::new(), again: None, now };
+    let (members, (_, mut report)) = (members::all(reader), http::compile(reader));
+    duties.notes = certificates::plan(reader, std::mem::take(&mut report.needs)).1;
+    let balanced = services::ours(reader, &members);
+    let wishes: Vec<_> = balanced.iter().map(services::wish).chain(web::wishes(&report)).collect();
+    let mut answers = wishes.iter().zip(addresses::grant(&wishes, &members));
+    for (service, (wish, granted)) in balanced.iter().zip(&mut answers) {
+        if granted == Ok(Granted::Nodes) {
+            web::give_way(&mut report, wish);
+        }
+        services::tell(reader, &mut duties, service, &members, (wish, granted));
+    }
+    web::tell(&mut duties, report, &members, answers);
+    web::classes(reader, &mut duties);
+    sleep::plan(reader, &mut duties);
+    duties
+}
+
+/// Returns a warning about an object.
+pub fn warning(about: &Entry, reason: &'static str, message: String) -> Note {
+    let (regarding, uid) = (about.key.clone(), about.uid);
+    Note {
+        regarding,
+        uid,
+        field_path: String::new(),
+        kind: NoteType::Warning,
+        reason,
+        message,
+        component: "skein-traffic",
+    }
+}
+
+/// Returns the change that makes an object of what it holds.
+pub fn creation(key: Key, mut object: Value) -> Change {
+    object["apiVersion"] = key.kind.api_version().into();
+    object["kind"] = key.kind.kind.into();
+    object["metadata"]["name"] = key.name.clone().into();
+    if key.kind.namespaced {
+        object["metadata"]["namespace"] = key.namespace.clone().into();
+    }
+    Change::Create { key, object }
+}
+
+impl Duties {
+    pub(super) fn warn(&mut self, about: &Entry, reason: &'static str, message: String) {
+        self.notes.push(warning(about, reason, message));
+    }
+
+    /// Has an object show these fields in its status.
+    fn show<const N: usize>(&mut self, object: &Object, fields: [(&str, Value); N]) {
+        let before = &object.value["status"];
+        let mut status = Value::Object(before.as_object().cloned().unwrap_or_default());
+        fields.into_iter().for_each(|(name, value)| status[name] = value);
+        if status != *before {
+            let (key, when) = (object.entry.key.clone(), Precondition::unchanged(&object.entry));
+            self.changes.push(Change::Status { key, status, when });
+        }
+    }
+
+    /// Writes conditions, in the order in which the store shows them. Those of others, whose types have a domain, stay.
+    fn conditions(&self, object: &Object, before: &Value, conditions: &[Condition]) -> Value {
+        let written = conditions.iter().map(|Condition { name, holds, reason, message }| {
+            let status = if *holds { "True" } else { "False" };
+            let same = items(before).find(|old| old["type"] == *name && old["status"] == status);
+            let since = same.map_or_else(|| self.now.to_string().into(), |old| old["lastTransitionTime"].clone());
+            let mut condition = json!({"type": name, "status": status, "reason": reason, "message": message, "lastTransitionTime": since});
+            if let Some(generation) = object.value["metadata"].get("generation") {
+                condition["observedGeneration"] = generation.clone();
+            }
+            condition
+        });
+        let is_foreign = |name: &str| name.contains('/') && conditions.iter().all(|ours| ours.name != name);
+        let mut all: Vec<_> =
+            items(before).filter(|old| old["type"].as_str().is_some_and(is_foreign)).cloned().collect();
+        all.extend(written);
+        all.sort_by_key(|condition| condition["type"].as_str().map(str::to_owned));
+        all.into()
+    }
+}
+
+/// Returns where clients find what was granted, and a sentence on the nodes that cannot open one of its `ports`.
+fn reached_at<'a>(
+    granted: Granted,
+    ports: &[Listen],
+    members: impl Iterator<Item = &'a Member>,
+) -> (Vec<Ipv4Addr>, Option<String>) {
+    if let Granted::Lan(address) = granted {
+        return (vec![address], None);
+    }
+    let (mut open, mut closed) = (Vec::new(), Vec::new());
+    for member in members.filter(|member| member.serves()) {
+        let taken: Vec<_> = ports.iter().filter(|port| member.cannot_open(**port)).collect();
+        open.extend((taken.is_empty() || taken.len() < ports.len()).then_some(member.address));
+        closed.extend(taken.iter().map(|port| format!("{port} is taken on node {}", member.name)));
+    }
+    open.truncate(MOST_ADDRESSES);
+    closed.truncate(MOST_ADDRESSES);
+    (open, (!closed.is_empty()).then(|| closed.join("; ")))
+}
+
+#[cfg(test)]
+mod tests;

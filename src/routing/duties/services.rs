@@ -1,0 +1,100 @@
+//! Services of the type LoadBalancer.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
+
+use crate::object::{Selector, kinds};
+use crate::routing::addresses::{Granted, ON_NODES, Wish};
+use crate::routing::http::Condition;
+use crate::routing::members::{CLOUD_PROVIDER, Member};
+use crate::routing::reader::{Object, Reader, items, number, text};
+use crate::routing::routes::{Listen, Protocol};
+use crate::routing::slices::SERVICE_NAME;
+use crate::store::class::BALANCED;
+
+use super::{Duties, reached_at};
+
+/// The `loadBalancerClass` of the built-in one.
+const CLASS: &str = "skein.dev/lan";
+/// Beside ours MetalLB's, which most manifests for the LAN have.
+const PREFIXES: [&str; 3] = ["skein.dev", "metallb.io", "metallb.universe.tf"];
+
+/// Lists those that the built-in load balancer looks after: not one that has its address from another.
+pub fn ours(reader: &Reader, members: &[Member]) -> Vec<Object> {
+    let has_cloud = members.iter().any(|member| member.says(CLOUD_PROVIDER).is_some());
+    let mut all = reader.tied(&kinds::SERVICE, "LoadBalancer");
+    all.retain(|service| match service.spec()["loadBalancerClass"].as_str() {
+        Some(class) => class == CLASS,
+        None => !has_cloud && (reason(service).is_some() || points(service)[0].is_null()),
+    });
+    all
+}
+
+fn reason(service: &Object) -> Option<&str> {
+    items(&service.value["status"]["conditions"]).find(|condition| condition["type"] == BALANCED)?["reason"].as_str()
+}
+
+fn points(service: &Object) -> &Value {
+    &service.value["status"]["loadBalancer"]["ingress"]
+}
+
+pub fn wish(service: &Object) -> Wish {
+    let spec = service.spec();
+    let annotation = |name| PREFIXES.iter().find_map(|prefix| service.annotation(&format!("{prefix}/{name}")));
+    let listed = annotation("loadBalancerIPs").and_then(|all| all.split(',').find(|address| !address.contains(':')));
+    let port = |port: &Value| {
+        Some(Listen::Node { protocol: Protocol::of(port["protocol"].as_str())?, port: number(&port["port"])? })
+    };
+    Wish {
+        who: service.title(),
+        ports: items(&spec["ports"]).filter_map(port).collect(),
+        asked: listed.or(spec["loadBalancerIP"].as_str()).map(str::trim).filter(|a| !a.is_empty()).map(str::to_owned),
+        has: match reason(service) {
+            Some(ON_NODES) => Some(Granted::Nodes),
+            _ => text(&points(service)[0]["ip"]).parse().ok().map(Granted::Lan),
+        },
+        sharing: annotation("allow-shared-ip").map(str::to_owned),
+        needs_pods: (spec["externalTrafficPolicy"] == "Local")
+            .then(|| format!("{} {}", service.namespace(), spec["selector"])),
+        is_web: false,
+    }
+}
+
+pub fn tell(
+    reader: &Reader,
+    duties: &mut Duties,
+    service: &Object,
+    members: &[Member],
+    (wish, granted): (&Wish, Result<Granted, String>),
+) {
+    let (reason, (addresses, trouble)) = match granted {
+        Err(why) => ("AllocationFailed", (Vec::new(), Some(why))),
+        Ok(Granted::Lan(address)) => ("LanAddress", (vec![address], None)),
+        Ok(Granted::Nodes) => {
+            let with_pods = wish.needs_pods.as_ref().map(|_| nodes_with_pods(reader, service));
+            let members =
+                members.iter().filter(|member| with_pods.as_ref().is_none_or(|nodes| nodes.contains(&member.name)));
+            (ON_NODES, reached_at(Granted::Nodes, &wish.ports, members))
+        }
+    };
+    if let Some(why) = &trouble {
+        duties.warn(&service.entry, "SyncLoadBalancerFailed", why.clone());
+    }
+    let condition =
+        Condition { name: BALANCED, holds: !addresses.is_empty(), reason, message: trouble.unwrap_or_default() };
+    let conditions = duties.conditions(service, &service.value["status"]["conditions"], &[condition]);
+    let points: Vec<_> = addresses.iter().map(|address| json!({"ip": address, "ipMode": "VIP"})).collect();
+    let balancer = if points.is_empty() { json!({}) } else { json!({"ingress": points}) };
+    duties.show(service, [("loadBalancer", balancer), ("conditions", conditions)]);
+}
+
+fn nodes_with_pods(reader: &Reader, service: &Object) -> BTreeSet<String> {
+    let (own, mut nodes) = (Selector::of_labels([(SERVICE_NAME, &service.entry.key.name)]), BTreeSet::new());
+    for slice in reader.any(&kinds::ENDPOINT_SLICE).selected(&kinds::ENDPOINT_SLICE, Some(service.namespace()), &own) {
+        let slice = slice.value();
+        let ready = items(&slice["endpoints"]).filter(|endpoint| endpoint["conditions"]["ready"] != false);
+        nodes.extend(ready.map(|endpoint| text(&endpoint["nodeName"]).to_owned()));
+    }
+    nodes
+}

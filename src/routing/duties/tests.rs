@@ -1,0 +1,166 @@
+use crate::routing::addresses::Pool;
+use crate::routing::certificates::{Desk, Failure};
+use crate::routing::fixtures::{make, named, node, pod, remove, service_key, settle, show, thing, view};
+use crate::routing::members::{ACME, CLOUD_PROVIDER, LAN_ADDRESSES};
+use crate::routing::reader::text;
+use crate::store::Snapshot;
+
+use super::*;
+
+fn balancer(name: &str, port: u16, more: &str) -> Value {
+    thing("Service", name, &format!("type: LoadBalancer, ports: [{{port: {port}}}], {more}"))
+}
+
+fn shown(view: &Snapshot, name: &str) -> String {
+    text(&named(view, name)["status"]["loadBalancer"]["ingress"][0]["ip"]).to_owned()
+}
+
+#[test]
+fn addresses_are_kept_shared_and_given_again() {
+    let asks = "loadBalancerIP: 192.0.2.2";
+    let mut view =
+        view([node(1, json!({LAN_ADDRESSES: "192.0.2.1-192.0.2.3"})), balancer("m", 80, ""), balancer("o", 80, asks)]);
+    settle(&mut view, 0);
+    for late in [
+        balancer("a", 80, ""),
+        balancer("b", 80, asks),
+        balancer("c", 81, asks),
+        balancer("d", 80, "loadBalancerIP: x"),
+    ] {
+        show(&mut view, late);
+    }
+    let told = [
+        "a: all addresses that --lan-addresses names are taken",
+        "b: port 80/TCP of 192.0.2.2 is taken by Service shop/o",
+        "d: the address \"x\" is no node's, and in no range that --lan-addresses names",
+    ];
+    assert_eq!(settle(&mut view, 0), told);
+    assert_eq!(["m", "o", "c"].map(|name| shown(&view, name)), ["192.0.2.3", "192.0.2.2", "192.0.2.2"]);
+    remove(&mut view, &service_key("m"));
+    settle(&mut view, 0);
+    assert_eq!(shown(&view, "a"), "192.0.2.3");
+}
+
+#[test]
+fn what_is_another_load_balancers_is_left_alone() {
+    for (annotations, plain) in [(json!({}), "192.0.2.1"), (json!({CLOUD_PROVIDER: "external"}), "")] {
+        let mut has = balancer("has", 1, "");
+        has["status"] = json!({"loadBalancer": {"ingress": [{"ip": "203.0.113.1"}]}});
+        let (theirs, ours) = (
+            balancer("theirs", 2, "loadBalancerClass: a.b/c"),
+            balancer("ours", 3, "loadBalancerClass: skein.dev/lan"),
+        );
+        let mut view = view([node(1, annotations), has, theirs, ours, balancer("plain", 4, "")]);
+        settle(&mut view, 0);
+        assert_eq!(
+            ["has", "theirs", "ours", "plain"].map(|name| shown(&view, name)),
+            ["203.0.113.1", "", "192.0.2.1", plain]
+        );
+    }
+}
+
+#[test]
+fn ranges_are_read_or_refused() {
+    let size = |text: &str| text.parse::<Pool>().map(|pool| pool.iter().count()).ok();
+    assert_eq!(
+        ["192.0.2.5", "192.0.2.0/29, 192.0.2.10 - 192.0.2.11", "10.0.0.0/22"].map(size),
+        [1, 8, 1_022].map(Some)
+    );
+    assert_eq!(
+        ["", "192.0.2.9-192.0.2.1", "10.0.0.0/8", "127.0.0.1", "2001:db8::1", "192.0.2.1-9"].map(size),
+        [None; 6]
+    );
+}
+
+#[test]
+fn nothing_is_computed_again_for_what_was_not_read() {
+    let mut view = view([node(1, json!({}))]);
+    let (_, mut read) = Reader::track(&view, |reader| plan(reader, Wall(0)));
+    show(&mut view, pod("a", "10.240.1.2"));
+    show(&mut view, thing("Service", "plain", ""));
+    assert!(!read.is_stale(&view));
+    show(&mut view, balancer("plain", 80, ""));
+    assert!(read.is_stale(&view));
+}
+
+#[test]
+fn a_workload_sleeps_when_idle_and_wakes_as_many_as_it_was() {
+    let mut service = thing("Service", "door", "selector: {app: a}");
+    service["metadata"]["labels"] = json!({sleep::LABEL: "100s"});
+    let workload =
+        |name| thing("Deployment", name, &format!("replicas: 3, template: {{metadata: {{labels: {{app: {name}}}}}}}"));
+    let mut view = view([service, workload("a"), workload("b")]);
+    for (seconds, writes, replicas) in
+        [(0, None, 3), (20, Some(0), 3), (90, Some(1), 3), (200, None, 3), (220, None, 0), (900, Some(1), 3)]
+    {
+        if let Some(writes) = writes {
+            let (changes, _) =
+                Reader::track(&view, |reader| sleep::used(reader, "shop", "door", Wall::from_secs(seconds)));
+            assert_eq!(changes.len(), writes);
+            changes.into_iter().for_each(|change| make(&mut view, change));
+        }
+        settle(&mut view, seconds);
+        assert_eq!(
+            ["a", "b"].map(|name| named(&view, name)["spec"]["replicas"].clone()),
+            [replicas, 3],
+            "at {seconds}"
+        );
+    }
+}
+
+fn secured(host: &str, annotations: Value) -> Snapshot {
+    let mut ingress = thing("Ingress", "site", &format!("tls: [{{secretName: s, hosts: ['{host}']}}]"));
+    ingress["metadata"]["annotations"] = annotations;
+    let mut view = view([node(1, json!({ACME: "https://acme.test"})), ingress]);
+    settle(&mut view, 0);
+    view
+}
+
+fn order(view: &Snapshot) -> Option<certificates::Order> {
+    Reader::track(view, certificates::orders).0.pop()
+}
+
+#[test]
+fn who_signs_for_which_name() {
+    let by_acme = |host, annotations| order(&secured(host, annotations)).map(|order| order.acme.is_some());
+    assert_eq!(
+        ["a.example.org", "a.lan", "*.example.org"].map(|host| by_acme(host, json!({}))),
+        [Some(true), Some(false), None]
+    );
+    assert_eq!(by_acme("a.example.org", json!({"cert-manager.io/cluster-issuer": "x"})), None);
+    for host in
+        ["n1", "localhost", "kubernetes.default", "*.default.svc", "Kubernetes.default.svc.cluster.local.", "10.96.0.1"]
+    {
+        assert_eq!(by_acme(host, json!({"skein.dev/certificate": "cluster"})), None, "{host}");
+    }
+}
+
+#[test]
+fn a_certificate_is_renewed_after_two_thirds_unless_it_is_the_users() {
+    let mut view = secured("a.example.org", json!({}));
+    let (key, mut params) = (rcgen::KeyPair::generate().unwrap(), rcgen::CertificateParams::default());
+    (params.not_before, params.not_after) = (rcgen::date_time_ymd(2030, 1, 1), rcgen::date_time_ymd(2030, 1, 31));
+    // As an editor on Windows saves it.
+    let chain = format!("\u{feff}{}", params.self_signed(&key).unwrap().pem().replace('\n', "\r\n"));
+    let mut secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"namespace": "shop", "name": "s"}});
+    order(&view).unwrap().fill(&mut secret, &http::Pair { chain, key: key.serialize_pem() });
+    show(&mut view, secret.clone());
+    assert_eq!(order(&view).unwrap().due.to_string(), "2030-01-21T00:00:00Z");
+    secret["metadata"]["annotations"] = json!({});
+    show(&mut view, secret);
+    assert!(order(&view).is_none());
+}
+
+#[test]
+fn a_server_that_refuses_is_asked_ever_more_rarely_and_not_before_it_says() {
+    let (mut view, mut desk) = (secured("a.example.org", json!({})), Desk::default());
+    let mut map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"namespace": "kube-system", "name": certificates::NAME}});
+    for (reached, not_before, due) in [(false, 0, 60), (true, 0, 900), (true, 5, 2_700), (true, 600_000, 600_000)] {
+        let failure = Failure { why: "too many".into(), reached, not_before: Some(Wall::from_secs(not_before)) };
+        desk.close(&order(&view).unwrap(), Some(&failure), Wall(0));
+        desk.write(&mut map);
+        show(&mut view, map.clone());
+        assert_eq!(order(&view).unwrap().due, Wall::from_secs(due));
+    }
+    assert!(settle(&mut view, 0)[0].ends_with("for a.example.org: too many; next try at 1970-01-07T22:40:00Z"));
+}

@@ -1,0 +1,160 @@
+//! The statuses of Ingresses and of the Gateway API's objects.
+
+use serde_json::{Value, json};
+
+use crate::object::{Key, gateway, kinds};
+use crate::routing::addresses::{Granted, Wish};
+use crate::routing::http::{self, CLASS, CONTROLLER, Condition, DEFAULT_CLASS, Gateway, Report};
+use crate::routing::members::Member;
+use crate::routing::reader::{Object, Reader, items};
+use crate::routing::routes::{Listen, Protocol};
+
+use super::{Duties, creation, reached_at, warning};
+
+const INGRESS_PORTS: [Listen; 2] =
+    [Listen::Node { protocol: Protocol::Tcp, port: 80 }, Listen::Node { protocol: Protocol::Tcp, port: 443 }];
+
+/// Makes the classes `skein` where they are missing.
+pub fn classes(reader: &Reader, duties: &mut Duties) {
+    if reader.get(&kinds::INGRESS_CLASS, "", CLASS).is_none() {
+        let is_default = http::default_class(reader).is_none().to_string();
+        let class =
+            json!({"metadata": {"annotations": {DEFAULT_CLASS: is_default}}, "spec": {"controller": CONTROLLER}});
+        duties.changes.push(creation(Key::cluster(&kinds::INGRESS_CLASS, CLASS), class));
+    }
+    let kind = gateway::kind("GatewayClass");
+    // A definition that is being deleted waits until all its objects are gone.
+    let is_going = reader.get(&kinds::CUSTOM_RESOURCE_DEFINITION, "", &kind.to_string()).is_some_and(|d| d.terminating);
+    if reader.get(kind, "", CLASS).is_none() && !is_going {
+        duties.changes.push(creation(Key::cluster(kind, CLASS), json!({"spec": {"controllerName": CONTROLLER}})));
+    }
+}
+
+/// One for each Gateway, then one for all Ingresses.
+pub fn wishes(report: &Report) -> Vec<Wish> {
+    let gateways = report.gateways.iter().map(|gateway| Wish {
+        who: gateway.object.title(),
+        ports: gateway.listeners.iter().map(|listener| listener.at(None)).collect(),
+        asked: gateway.object.spec()["addresses"][0]["value"].as_str().map(str::to_owned),
+        has: gateway.address.map(Granted::Lan),
+        is_web: true,
+        ..Wish::default()
+    });
+    let ingresses = report.ingresses.first().map(|_| Wish {
+        who: "the Ingresses".into(),
+        ports: INGRESS_PORTS.into(),
+        has: report.ingress_address.map(Granted::Lan),
+        is_web: true,
+        ..Wish::default()
+    });
+    gateways.chain(ingresses).collect()
+}
+
+/// Notes which of the nodes' ports go to a Service.
+pub fn give_way(report: &mut Report, service: &Wish) {
+    for port in &service.ports {
+        let why = format!("{port} of the nodes' addresses is taken by {}", service.who);
+        let listeners = report
+            .gateways
+            .iter_mut()
+            .filter(|gateway| gateway.address.is_none())
+            .flat_map(|gateway| &mut gateway.listeners);
+        for listener in listeners.filter(|listener| listener.at(None) == *port) {
+            listener.accepted = Err(("PortUnavailable", why.clone()));
+        }
+        let ingresses = report.ingresses.iter().filter(|_| INGRESS_PORTS.contains(port));
+        report.notes.extend(ingresses.map(|ingress| warning(&ingress.entry, "PortUnavailable", why.clone())));
+    }
+}
+
+/// Writes all statuses; `answers` are those to [`wishes`].
+pub fn tell<'a>(
+    duties: &mut Duties,
+    report: Report,
+    members: &[Member],
+    mut answers: impl Iterator<Item = (&'a Wish, Result<Granted, String>)>,
+) {
+    duties.notes.extend(report.notes);
+    for (class, accepted) in report.classes {
+        let conditions = duties.conditions(&class, &class.value["status"]["conditions"], &[accepted]);
+        duties.show(&class, [("conditions", conditions)]);
+    }
+    for (gateway, (wish, granted)) in report.gateways.iter().zip(&mut answers) {
+        tell_gateway(duties, gateway, members, wish, &granted);
+    }
+    if let Some((wish, granted)) = answers.next() {
+        let (addresses, trouble) = reached_at(granted.unwrap_or(Granted::Nodes), &wish.ports, members.iter());
+        let points: Vec<_> = addresses.iter().map(|address| json!({"ip": address})).collect();
+        let balancer = if points.is_empty() { json!({}) } else { json!({"ingress": points}) };
+        for ingress in &report.ingresses {
+            duties.show(ingress, [("loadBalancer", balancer.clone())]);
+            trouble.iter().for_each(|why| duties.warn(&ingress.entry, "PortUnavailable", why.clone()));
+        }
+    }
+    for (route, parents) in &report.routes {
+        tell_relatives(duties, route, ("parents", "parentRef"), parents);
+    }
+    for (policy, ancestors) in &report.policies {
+        tell_relatives(duties, policy, ("ancestors", "ancestorRef"), ancestors);
+    }
+}
+
+fn tell_gateway(
+    duties: &mut Duties,
+    gateway: &Gateway,
+    members: &[Member],
+    wish: &Wish,
+    granted: &Result<Granted, String>,
+) {
+    let Gateway { object, accepted, listeners, .. } = gateway;
+    let before = &object.value["status"];
+    let reach = |ports: &[Listen]| match granted {
+        Ok(granted) => reached_at(*granted, ports, members.iter()),
+        Err(why) => (Vec::new(), Some(why.clone())),
+    };
+    let listeners = listeners.iter().map(|listener| {
+        let accepted = match reach(&[listener.at(None)]) {
+            (open, Some(why)) if open.is_empty() && granted.is_ok() => Err(("PortUnavailable", why)),
+            _ => listener.accepted.clone(),
+        };
+        let programmed = accepted.clone().and(listener.secured.clone()).map_err(|(_, why)| ("Invalid", why));
+        let conflict = accepted.clone().err().filter(|(reason, _)| reason.ends_with("Conflict"));
+        let (holds, (reason, message)) = (conflict.is_some(), conflict.unwrap_or(("NoConflicts", String::new())));
+        let conditions = [
+            Condition::of("Accepted", accepted),
+            Condition::of("Programmed", programmed),
+            Condition::of("ResolvedRefs", listener.secured.clone().and(listener.resolved.clone())),
+            Condition { name: "Conflicted", holds, reason, message },
+        ];
+        let old = items(&before["listeners"]).find(|old| old["name"] == listener.name).unwrap_or(&Value::Null);
+        let kinds: Vec<_> = listener.kinds.iter().map(|kind| json!({"group": gateway::GROUP, "kind": kind})).collect();
+        json!({"name": listener.name, "supportedKinds": kinds, "attachedRoutes": listener.attached,
+            "conditions": duties.conditions(object, &old["conditions"], &conditions)})
+    });
+    let listeners: Value = listeners.collect();
+    let (addresses, trouble) = reach(&wish.ports);
+    let (holds, reason) = match (accepted.holds, addresses.is_empty()) {
+        (false, _) => (false, "Invalid"),
+        (true, true) if wish.asked.is_some() => (false, "AddressNotUsable"),
+        (true, true) => (false, "AddressNotAssigned"),
+        (true, false) => (true, "Programmed"),
+    };
+    let programmed = Condition { name: "Programmed", holds, reason, message: trouble.unwrap_or_default() };
+    let conditions = duties.conditions(object, &before["conditions"], &[accepted.clone(), programmed]);
+    let addresses = addresses.iter().map(|address| json!({"type": "IPAddress", "value": address})).collect();
+    duties.show(object, [("addresses", addresses), ("conditions", conditions), ("listeners", listeners)]);
+}
+
+/// Replaces our items in a list to which other controllers add theirs. They may order it as they like.
+fn tell_relatives(duties: &mut Duties, object: &Object, (list, field): (&str, &str), ours: &[(Value, Vec<Condition>)]) {
+    let (before, others): (Vec<_>, Vec<_>) =
+        items(&object.value["status"][list]).partition(|item| item["controllerName"] == CONTROLLER);
+    let item = |(relative, conditions): &(Value, Vec<Condition>)| {
+        let old = before.iter().find(|old| old[field] == *relative).map_or(&Value::Null, |old| &old["conditions"]);
+        json!({field: relative, "controllerName": CONTROLLER, "conditions": duties.conditions(object, old, conditions)})
+    };
+    let after: Vec<_> = ours.iter().map(item).collect();
+    if after.len() != before.len() || after.iter().any(|item| !before.contains(&item)) {
+        duties.show(object, [(list, others.into_iter().cloned().chain(after).collect())]);
+    }
+}

@@ -1,0 +1,224 @@
+//! The annotations of ingress-nginx that have a plain equivalent.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use ipnet::{IpNet, Ipv4Net};
+
+use crate::routing::reader::{Object, text};
+
+use super::builder::Refusal;
+use super::matching::Test;
+use super::rule::{Auth, Cors, Filter, NewPath, Place, Roots, Rule, Trust, Upstream};
+
+const PREFIX: &str = "nginx.ingress.kubernetes.io/";
+/// Those that keep strangers out: better no answer than one for everybody.
+const GUARDS: [&str; 7] = [
+    "allowlist-source-range",
+    "auth-tls-secret",
+    "auth-type",
+    "auth-url",
+    "denylist-source-range",
+    "proxy-ssl-secret",
+    "whitelist-source-range",
+];
+
+/// What an Ingress's annotations say.
+#[derive(Default)]
+pub(super) struct Annotations {
+    /// All but the backends.
+    pub rule: Rule,
+    /// Whether paths are regular expressions.
+    pub patterns: bool,
+    /// Whether clients are sent to HTTPS; `None`: if the host has TLS.
+    pub secure: Option<bool>,
+    pub canary: Option<Canary>,
+    pub complaints: Vec<Refusal>,
+    h2: bool,
+    tls: bool,
+}
+
+pub(super) struct Canary {
+    pub weight: u32,
+    pub total: u32,
+    /// By which a request gets there always, or never.
+    pub headers: Vec<((String, Test), bool)>,
+}
+
+impl Annotations {
+    pub fn of(ingress: &Object) -> Self {
+        let all = ingress.value["metadata"]["annotations"].as_object().into_iter().flatten();
+        let left = all.filter_map(|(name, value)| Some((name.strip_prefix(PREFIX)?, text(value).trim()))).collect();
+        let mut given = Given { left, wrong: Vec::new() };
+        let mut read = given.all();
+        for (name, value) in &given.wrong {
+            read.complaints.push(("InvalidAnnotation", format!("{PREFIX}{name}: {value:?} is not understood")));
+        }
+        if !given.left.is_empty() {
+            let names: Vec<_> = given.left.keys().map(|name| format!("{PREFIX}{name}")).collect();
+            read.complaints.push(("UnsupportedAnnotation", format!("not acted on: {}", names.join(", "))));
+        }
+        if let Some(guard) =
+            given.left.keys().chain(given.wrong.iter().map(|(name, _)| name)).find(|name| GUARDS.contains(name))
+        {
+            read.complaints.push((
+                "Unguarded",
+                format!("all requests are answered with 503, since {PREFIX}{guard} cannot be applied"),
+            ));
+            read.rule.filters = vec![Filter::Fail(503)];
+        }
+        read
+    }
+
+    /// Applies `backend-protocol`. As with nginx, the backend's certificate is not looked at.
+    pub fn spoken(&self, upstream: Upstream) -> Upstream {
+        let name = if let Place::Named(host, _) = &upstream.place { host.clone() } else { String::new() };
+        let tls = self.tls.then(|| Box::new(Trust { name, others: Vec::new(), roots: Roots::Any }));
+        Upstream { h2: upstream.h2 || self.h2, tls, ..upstream }
+    }
+}
+
+struct Given<'a> {
+    /// What has not been asked for yet.
+    left: BTreeMap<&'a str, &'a str>,
+    wrong: Vec<(&'a str, &'a str)>,
+}
+
+impl<'a> Given<'a> {
+    fn read<T>(&mut self, name: &str, read: impl FnOnce(&'a str) -> Option<T>) -> Option<T> {
+        let (name, value) = self.left.remove_entry(name).filter(|(_, value)| !value.is_empty())?;
+        let found = read(value);
+        self.wrong.extend(found.is_none().then_some((name, value)));
+        found
+    }
+
+    fn parsed<T: std::str::FromStr>(&mut self, name: &str) -> Option<T> {
+        self.read(name, |value| value.to_ascii_lowercase().parse().ok())
+    }
+
+    fn text(&mut self, name: &str) -> Option<String> {
+        self.read(name, |value| (!value.contains(char::is_control)).then(|| value.to_owned()))
+    }
+
+    fn is_on(&mut self, name: &str) -> bool {
+        self.parsed(name) == Some(true)
+    }
+
+    fn seconds(&mut self, name: &str) -> Option<Duration> {
+        let seconds: u32 = self.read(name, |value| value.trim_end_matches('s').parse().ok())?;
+        (seconds > 0).then(|| Duration::from_secs(seconds.into()))
+    }
+
+    fn all(&mut self) -> Annotations {
+        let target = self.text("rewrite-target");
+        let patterns = self.is_on("use-regex") || target.is_some();
+        let filters = [
+            self.read("denylist-source-range", ranges).map(Filter::Deny),
+            self.read("whitelist-source-range", ranges).map(Filter::Allow),
+            self.read("allowlist-source-range", ranges).map(Filter::Allow),
+            self.text("permanent-redirect").map(|url| Filter::Location(url, 301)),
+            self.text("temporal-redirect").map(|url| Filter::Location(url, 302)),
+            self.read("proxy-body-size", size).filter(|size| *size > 0).map(Filter::BodyLimit),
+            self.is_on("enable-cors").then(|| Filter::Cors(self.cors())),
+            self.auth().map(Filter::Auth),
+            self.text("upstream-vhost").map(Filter::Host),
+            target.map(|target| Filter::Path(NewPath::Groups(target))),
+        ];
+        let rule = Rule {
+            filters: filters.into_iter().flatten().collect(),
+            silence: self.seconds("proxy-read-timeout").max(self.seconds("proxy-send-timeout")),
+            connect: self.seconds("proxy-connect-timeout"),
+            ..Rule::default()
+        };
+        let protocol = |value: &str| {
+            ["HTTP", "HTTPS", "GRPC", "GRPCS"].into_iter().find(|known| known.eq_ignore_ascii_case(value))
+        };
+        let protocol = self.read("backend-protocol", protocol).unwrap_or_default();
+        Annotations {
+            rule,
+            patterns,
+            secure: self
+                .is_on("force-ssl-redirect")
+                .then_some(true)
+                .or(self.parsed("ssl-redirect").filter(|on: &bool| !on)),
+            canary: self.is_on("canary").then(|| self.canary()),
+            complaints: Vec::new(),
+            h2: protocol.starts_with("GRPC"),
+            tls: protocol.ends_with('S'),
+        }
+    }
+
+    fn auth(&mut self) -> Option<Auth> {
+        // With `$host` in it a client would choose who vouches for it.
+        let is_usable =
+            |url: &url::Url| matches!(url.scheme(), "http" | "https") && !url.authority().contains(['$', '@']);
+        let url = self.read("auth-url", |value| value.parse().ok().filter(is_usable))?;
+        let name = url.host_str()?.to_owned();
+        let tls = (url.scheme() == "https")
+            .then(|| Box::new(Trust { name: name.clone(), others: Vec::new(), roots: Roots::System }));
+        let with_way_back = |url: String| match url.split_once('?') {
+            Some((_, query)) if query.split('&').any(|pair| pair.starts_with("rd=")) => url,
+            query => format!("{url}{}rd=$scheme://$http_host$escaped_request_uri", query.map_or('?', |_| '&')),
+        };
+        Some(Auth {
+            to: Upstream { place: Place::Named(name, url.port_or_known_default()?), h2: false, tls },
+            host: url.authority().to_owned(),
+            path: url[url::Position::BeforePath..url::Position::AfterQuery].to_owned(),
+            sign_in: self.text("auth-signin").map(with_way_back),
+            headers: self
+                .read("auth-response-headers", |all| Some(list(all).map(str::to_owned).collect()))
+                .unwrap_or_default(),
+        })
+    }
+
+    fn cors(&mut self) -> Cors {
+        const HEADERS: &str = "DNT,Keep-Alive,User-Agent,X-Requested-With,If-Modified-Since,Cache-Control,Content-Type,Range,Authorization";
+        let origins: Vec<_> = list(self.read("cors-allow-origin", Some).unwrap_or("*")).map(str::to_owned).collect();
+        Cors {
+            // nginx answers with the star itself, for which browsers send no credentials.
+            credentials: self.parsed("cors-allow-credentials").unwrap_or(true)
+                && origins.iter().all(|origin| origin != "*"),
+            origins,
+            methods: self.text("cors-allow-methods").unwrap_or_else(|| "GET, PUT, POST, DELETE, PATCH, OPTIONS".into()),
+            headers: self.text("cors-allow-headers").unwrap_or_else(|| HEADERS.into()),
+            exposed: self.text("cors-expose-headers").unwrap_or_default(),
+            seconds: self.parsed("cors-max-age").unwrap_or(1_728_000),
+        }
+    }
+
+    fn canary(&mut self) -> Canary {
+        const WORDS: [(&str, bool); 2] = [("always", true), ("never", false)];
+        let mut headers = Vec::new();
+        if let Some(name) = self.parsed::<String>("canary-by-header") {
+            let words = self.read("canary-by-header-value", Some).map_or(WORDS.to_vec(), |value| vec![(value, true)]);
+            headers.extend(words.into_iter().map(|(word, wanted)| ((name.clone(), Test::Exact(word.into())), wanted)));
+        }
+        if let Some(name) = self.text("canary-by-cookie") {
+            let test =
+                |word| Some(Test::Pattern(format!("(^|; *){}={word}(;|$)", regex::escape(&name)).try_into().ok()?, 0));
+            headers
+                .extend(WORDS.into_iter().filter_map(|(word, wanted)| Some((("cookie".into(), test(word)?), wanted))));
+        }
+        let total = self.parsed("canary-weight-total").unwrap_or(100_u32).max(1);
+        Canary { weight: self.parsed("canary-weight").unwrap_or(0), total, headers }
+    }
+}
+
+fn list(text: &str) -> impl Iterator<Item = &str> {
+    text.split(',').map(str::trim).filter(|item| !item.is_empty())
+}
+
+fn ranges(text: &str) -> Option<Vec<Ipv4Net>> {
+    let range = |text: &str| text.parse().ok().or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from));
+    let all: Vec<_> = list(text).map(range).collect::<Option<_>>()?;
+    Some(all.into_iter().filter_map(|range| if let IpNet::V4(range) = range { Some(range) } else { None }).collect())
+}
+
+fn size(text: &str) -> Option<u64> {
+    let text = text.to_ascii_lowercase();
+    let unit =
+        [('k', 10), ('m', 20), ('g', 30)].into_iter().find_map(|(unit, bits)| Some((text.strip_suffix(unit)?, bits)));
+    let (digits, bits) = unit.unwrap_or((&text, 0));
+    digits.parse::<u64>().ok()?.checked_mul(1 << bits)
+}

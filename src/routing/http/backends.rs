@@ -1,0 +1,172 @@
+//! What references lead to: Services' ports, ReferenceGrants, BackendTLSPolicies.
+
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject as _;
+use serde_json::{Value, json};
+
+use crate::object::{gateway, kinds};
+use crate::routing::reader::{Object, Reader, items, number, text};
+use crate::routing::routes::{Listen, Protocol};
+
+use super::builder::{Condition, Refusal, Relatives};
+use super::rule::{Place, Roots, Trust, Upstream};
+
+/// The Gateway API's limit.
+const MOST_ANCESTORS: usize = 16;
+
+pub(super) struct Backends<'a> {
+    reader: &'a Reader<'a>,
+    grants: Vec<Object>,
+    /// Each with the Gateways whose routes have met it.
+    policies: Vec<(Object, Relatives)>,
+}
+
+impl<'a> Backends<'a> {
+    pub fn new(reader: &'a Reader<'a>) -> Self {
+        let policies = reader.by_age(gateway::kind("BackendTLSPolicy")).into_iter().map(|policy| (policy, Vec::new()));
+        Self { reader, grants: reader.by_age(gateway::kind("ReferenceGrant")), policies: policies.collect() }
+    }
+
+    pub fn report(self) -> Vec<(Object, Relatives)> {
+        self.policies
+    }
+
+    /// Returns the namespace and name of the Service or Secret that `from` refers to, if it may.
+    pub fn permitted<'b>(&self, from: &'b Object, to: &'b Value, kind: &str) -> Result<(&'b str, &'b str), Refusal> {
+        let (namespace, name) = (to["namespace"].as_str().unwrap_or(from.namespace()), text(&to["name"]));
+        if !text(&to["group"]).is_empty() || to["kind"].as_str().is_some_and(|given| given != kind) {
+            return Err((
+                "InvalidKind",
+                format!("{name:?} is a {} of the group {}, not a {kind}", to["kind"], to["group"]),
+            ));
+        }
+        let is_from = |f: &Value| {
+            f["group"] == gateway::GROUP && f["kind"] == from.entry.key.kind.kind && f["namespace"] == from.namespace()
+        };
+        let is_to = |t: &Value| {
+            text(&t["group"]).is_empty() && t["kind"] == kind && t["name"].as_str().is_none_or(|n| n == name)
+        };
+        let grants = |g: &Object| {
+            g.namespace() == namespace && items(&g.spec()["from"]).any(is_from) && items(&g.spec()["to"]).any(is_to)
+        };
+        if namespace != from.namespace() && !self.grants.iter().any(grants) {
+            return Err(("RefNotPermitted", format!("no ReferenceGrant allows it to use {kind} {namespace}/{name}")));
+        }
+        Ok((namespace, name))
+    }
+
+    /// Finds a Service's port by its number or name. Returns that name too.
+    pub fn service(
+        &self,
+        namespace: &str,
+        name: &str,
+        wanted: &Value,
+        protocol: Protocol,
+    ) -> Result<(Upstream, String), String> {
+        let entry = self.reader.get(&kinds::SERVICE, namespace, name);
+        let entry = entry.ok_or_else(|| format!("Service {namespace}/{name} does not exist"))?;
+        let spec = entry.value()["spec"].take();
+        let fits = |port: &&Value| {
+            !wanted.is_null()
+                && [&port["port"], &port["name"]].contains(&wanted)
+                && Protocol::of(port["protocol"].as_str()) == Some(protocol)
+        };
+        let found = items(&spec["ports"]).find(fits).unwrap_or(&Value::Null);
+        let is_alias = spec["type"] == "ExternalName";
+        let port = number(&found["port"]).or(number(wanted).filter(|_| is_alias));
+        let port =
+            port.ok_or_else(|| format!("Service {namespace}/{name} has no {} port {wanted}", protocol.name()))?;
+        let place = match text(&spec["clusterIP"]).parse() {
+            _ if is_alias => {
+                Place::Named(text(&spec["externalName"]).to_owned(), number(&found["targetPort"]).unwrap_or(port))
+            }
+            Ok(address) if spec["internalTrafficPolicy"] != "Local" => {
+                Place::Service(Listen::Virtual { protocol, address: std::net::SocketAddrV4::new(address, port) })
+            }
+            _ => Place::Service(Listen::Nowhere { protocol, service: entry.uid, port }),
+        };
+        let h2 = matches!(text(&found["appProtocol"]), "kubernetes.io/h2c" | "grpc");
+        Ok((Upstream { place, h2, tls: None }, text(&found["name"]).to_owned()))
+    }
+
+    /// Follows a `backendRef` of a route that is attached to `gateways`.
+    pub fn of_route(&mut self, route: &Object, to: &Value, gateways: &[&Object]) -> Result<Upstream, Refusal> {
+        let kind = route.entry.key.kind.kind;
+        let (namespace, name) = self.permitted(route, to, "Service")?;
+        let protocol = if kind == "UDPRoute" { Protocol::Udp } else { Protocol::Tcp };
+        let (mut upstream, port) =
+            self.service(namespace, name, &to["port"], protocol).map_err(|why| ("BackendNotFound", why))?;
+        if let Place::Named(..) = upstream.place {
+            // Its name could be that of a Service for which there is no grant.
+            return Err((
+                "InvalidKind",
+                format!("Service {namespace}/{name} is an ExternalName: give it an EndpointSlice"),
+            ));
+        }
+        upstream.h2 |= kind == "GRPCRoute";
+        let [of_port, of_all] = [&*port, ""].map(|section| self.trust((namespace, name, section), gateways));
+        upstream.tls = of_port.or(of_all).transpose().map_err(|(_, why)| ("UnsupportedProtocol", why))?.map(Box::new);
+        Ok(upstream)
+    }
+
+    /// Returns what the oldest policy for a section of a Service says, and notes how all of them fare.
+    fn trust(
+        &mut self,
+        (namespace, name, section): (&str, &str, &str),
+        gateways: &[&Object],
+    ) -> Option<Result<Trust, Refusal>> {
+        let is_meant = |t: &Value| t["kind"] == "Service" && t["name"] == name && text(&t["sectionName"]) == section;
+        let mut first = None;
+        for (policy, ancestors) in &mut self.policies {
+            if policy.namespace() != namespace || !items(&policy.spec()["targetRefs"]).any(is_meant) {
+                continue;
+            }
+            let trust = trust(self.reader, policy);
+            let accepted = match (&first, &trust) {
+                (Some(_), _) => Err(("Conflicted", format!("an older policy is about Service {namespace}/{name}"))),
+                (None, Err((_, why))) => Err(("NoValidCACertificate", why.clone())),
+                (None, Ok(_)) => Ok(()),
+            };
+            let conditions =
+                [Condition::of("Accepted", accepted), Condition::of("ResolvedRefs", trust.clone().map(drop))];
+            for key in gateways.iter().map(|gateway| &gateway.entry.key) {
+                let ancestor =
+                    json!({"group": gateway::GROUP, "kind": "Gateway", "namespace": key.namespace, "name": key.name});
+                if ancestors.len() < MOST_ANCESTORS && ancestors.iter().all(|(known, _)| *known != ancestor) {
+                    ancestors.push((ancestor, conditions.to_vec()));
+                }
+            }
+            first.get_or_insert(trust);
+        }
+        first
+    }
+}
+
+fn trust(reader: &Reader, policy: &Object) -> Result<Trust, Refusal> {
+    let validation = &policy.spec()["validation"];
+    let authority = |to: &Value| {
+        if !text(&to["group"]).is_empty() || to["kind"] != "ConfigMap" {
+            return Err(("InvalidKind", format!("{}: {} is no ConfigMap", policy.title(), to["name"])));
+        }
+        let map = reader
+            .get(&kinds::CONFIG_MAP, policy.namespace(), text(&to["name"]))
+            .map(|map| map.value())
+            .unwrap_or_default();
+        let pem = text(&map["data"]["ca.crt"]).replace('\u{feff}', "");
+        let why = || {
+            (
+                "InvalidCACertificateRef",
+                format!("{}: no ConfigMap {} has a certificate in ca.crt", policy.title(), to["name"]),
+            )
+        };
+        CertificateDer::from_pem_slice(pem.as_bytes()).map(|_| format!("{pem}\n")).map_err(|_| why())
+    };
+    let given: String = items(&validation["caCertificateRefs"]).map(authority).collect::<Result<_, _>>()?;
+    let others =
+        items(&validation["subjectAltNames"]).map(|name| text(&name[text(&name["type"]).to_lowercase()]).to_owned());
+    Ok(Trust {
+        name: text(&validation["hostname"]).to_owned(),
+        others: others.collect(),
+        roots: if validation["wellKnownCACertificates"] == "System" { Roots::System } else { Roots::Given(given) },
+    })
+}

@@ -1,0 +1,149 @@
+//! What Ingresses and Gateways are compiled into, together.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+
+use serde_json::Value;
+
+use crate::object::{Note, kinds};
+use crate::routing::addresses::Pool;
+use crate::routing::certificates::{Desk, Need};
+use crate::routing::duties::warning;
+use crate::routing::members::{self, Member};
+use crate::routing::reader::{Object, Reader, text};
+use crate::routing::routes::Listen;
+
+use super::backends::Backends;
+use super::gateways::{self, Gateway};
+use super::matching::Choice;
+use super::pairs::Pair;
+use super::rule::Rule;
+use super::web::{Entrance, Mode, Site, Web};
+use super::{ingresses, routes};
+
+/// Why not: a condition's reason, and a sentence.
+pub type Refusal = (&'static str, String);
+
+/// For each parent or ancestor its reference, and the conditions.
+pub type Relatives = Vec<(Value, Vec<Condition>)>;
+
+#[derive(Clone, Debug)]
+pub(in crate::routing) struct Condition {
+    pub name: &'static str,
+    pub holds: bool,
+    pub reason: &'static str,
+    pub message: String,
+}
+
+impl Condition {
+    pub fn of(name: &'static str, verdict: Result<(), Refusal>) -> Self {
+        let (holds, (reason, message)) = (verdict.is_ok(), verdict.err().unwrap_or((name, String::new())));
+        Self { name, holds, reason, message }
+    }
+}
+
+/// How each object has fared.
+#[derive(Default)]
+pub(in crate::routing) struct Report {
+    pub classes: Vec<(Object, Condition)>,
+    pub gateways: Vec<Gateway>,
+    pub routes: Vec<(Object, Relatives)>,
+    pub policies: Vec<(Object, Relatives)>,
+    pub ingresses: Vec<Object>,
+    /// The address of the LAN that they share.
+    pub ingress_address: Option<Ipv4Addr>,
+    pub notes: Vec<Note>,
+    /// Which Secrets are named for which hosts.
+    pub needs: Vec<Need>,
+}
+
+pub(super) struct Builder<'a> {
+    pub reader: &'a Reader<'a>,
+    pub backends: Backends<'a>,
+    pub report: Report,
+    pub web: Web,
+    entrances: BTreeMap<Listen, Entrance>,
+    desk: Desk,
+    members: Option<Vec<Member>>,
+}
+
+pub(in crate::routing) fn compile(reader: &Reader) -> (Web, Report) {
+    let (backends, desk) = (Backends::new(reader), Desk::read(reader));
+    let web = Web { challenges: desk.challenges.clone(), ..Web::default() };
+    let mut builder =
+        Builder { reader, backends, report: Report::default(), web, entrances: BTreeMap::new(), desk, members: None };
+    let mut gateways = gateways::open(&mut builder);
+    routes::attach(&mut builder, &mut gateways);
+    ingresses::add(&mut builder);
+    let Builder { backends, report, web, entrances, .. } = builder;
+    (
+        Web { entrances: entrances.into_iter().collect(), ..web },
+        Report { gateways, policies: backends.report(), ..report },
+    )
+}
+
+impl Builder<'_> {
+    /// Read only when needed: every change of a Node has all compiled again then.
+    fn members(&mut self) -> &[Member] {
+        self.members.get_or_insert_with(|| members::all(self.reader))
+    }
+
+    fn is_node(&mut self, address: &Value) -> bool {
+        self.members().iter().any(|member| text(address).parse() == Ok(member.address))
+    }
+
+    /// Reads an address of a status, if it is one of the LAN's pool.
+    pub fn lan_address(&mut self, shown: &Value) -> Option<Ipv4Addr> {
+        text(shown).parse().ok().filter(|address| !self.is_node(shown) && Pool::of(self.members()).contains(*address))
+    }
+
+    /// Tells whether a Gateway that asks for this address, or for none, is served at the nodes' own.
+    pub fn is_on_nodes(&mut self, asked: &Value) -> bool {
+        if asked.is_null() { Pool::of(self.members()) == Pool::default() } else { self.is_node(asked) }
+    }
+
+    /// Opens a site, or finds the one that another has opened in the same way.
+    pub fn site(&mut self, listen: Listen, tls: bool, mode: Mode, host: &str) -> Result<&mut Site, Refusal> {
+        let entrance = self.entrances.entry(listen).or_insert_with(|| Entrance { tls, ..Entrance::default() });
+        // Without TLS nothing tells a stream from a request.
+        let rival = if tls { entrance.sites.get(host) } else { entrance.sites.0.values().next() };
+        if entrance.tls != tls || rival.is_some_and(|rival| rival.mode != mode) {
+            return Err(("PortUnavailable", format!("another Gateway has {listen} for another protocol")));
+        }
+        let site = entrance.sites.entry(host);
+        site.mode = mode;
+        Ok(site)
+    }
+
+    pub fn rule(&mut self, rule: Rule) -> usize {
+        self.web.rules.push(rule);
+        self.web.rules.len() - 1
+    }
+
+    /// Adds a choice to a site that is open. Returns a sentence if another object has all its requests.
+    pub fn choice(&mut self, listen: Listen, site: &str, host: &str, choice: Choice) -> Option<String> {
+        let own = &self.web.rules[choice.rule].source;
+        let rival = self.entrances.get_mut(&listen)?.sites.entry(site).hosts.entry(host).add(choice)?;
+        let (rival, host) = (&self.web.rules[rival].source, if host.is_empty() { "*" } else { host });
+        (rival != own).then(|| format!("{rival} has the same match for the host {host}, and goes first"))
+    }
+
+    /// Takes in the certificate of a Secret; returns its name for a site.
+    pub fn certificate(&mut self, namespace: &str, name: &str) -> Result<String, String> {
+        let whole = format!("{namespace}/{name}");
+        if !self.web.certificates.contains_key(&whole) {
+            let Some(secret) = self.reader.get(&kinds::SECRET, namespace, name) else {
+                let why = self.desk.refusals.get(&whole).map(|refusal| format!(": {refusal}")).unwrap_or_default();
+                return Err(format!("Secret {whole} does not exist{why}"));
+            };
+            let pair = Pair::of(&secret.value());
+            pair.load().map_err(|why| format!("Secret {whole}: {why}"))?;
+            self.web.certificates.insert(whole.clone(), pair);
+        }
+        Ok(whole)
+    }
+
+    pub fn warn(&mut self, about: &Object, reason: &'static str, message: String) {
+        self.report.notes.push(warning(&about.entry, reason, message));
+    }
+}

@@ -1,0 +1,225 @@
+//! GatewayClasses, Gateways and their listeners.
+
+use std::net::Ipv4Addr;
+
+use serde_json::Value;
+
+use crate::object::{Selector, gateway, kinds};
+use crate::routing::reader::{Object, Reader, items, number, text};
+use crate::routing::routes::{Listen, Protocol};
+
+use super::CONTROLLER;
+use super::builder::{Builder, Condition, Refusal};
+use super::web::Mode;
+
+/// One of ours.
+pub(in crate::routing) struct Gateway {
+    pub object: Object,
+    /// Its address on the LAN. Without one it shares the nodes' with all others.
+    pub address: Option<Ipv4Addr>,
+    pub accepted: Condition,
+    pub listeners: Vec<Listener>,
+}
+
+pub(in crate::routing) struct Listener {
+    pub name: String,
+    /// The kinds of routes that it takes.
+    pub kinds: Vec<&'static str>,
+    pub attached: u32,
+    pub accepted: Result<(), Refusal>,
+    /// Whether it has the certificates that it needs.
+    pub secured: Result<(), Refusal>,
+    /// Whether all kinds that it names are known.
+    pub resolved: Result<(), Refusal>,
+    /// Where it is open.
+    pub(super) open: Option<Listen>,
+    /// The hosts of its routes.
+    pub(super) hosts: Vec<String>,
+    pub(super) spec: Value,
+}
+
+/// Reads those of our classes, and opens their listeners.
+pub(super) fn open(builder: &mut Builder) -> Vec<Gateway> {
+    let mut classes = builder.reader.by_age(gateway::kind("GatewayClass"));
+    classes.retain(|class| class.spec()["controllerName"] == CONTROLLER);
+    let mut gateways = Vec::new();
+    for object in builder.reader.by_age(gateway::kind("Gateway")) {
+        if let Some(class) = classes.iter().find(|class| object.spec()["gatewayClassName"] == class.entry.key.name) {
+            let understood = without_parameters(class.spec()).and(understood(object.spec()));
+            gateways.push(Gateway::open(builder, object, understood));
+        }
+    }
+    for class in classes {
+        let accepted = Condition::of("Accepted", without_parameters(class.spec()));
+        builder.report.classes.push((class, accepted));
+    }
+    gateways
+}
+
+fn without_parameters(holder: &Value) -> Result<(), Refusal> {
+    let name = holder["parametersRef"]["name"].as_str();
+    name.map_or(Ok(()), |name| {
+        Err(("InvalidParameters", format!("parametersRef {name:?}: the gateway takes no parameters")))
+    })
+}
+
+fn understood(spec: &Value) -> Result<(), Refusal> {
+    if !spec["addresses"][1].is_null() || spec["addresses"][0]["type"].as_str().is_some_and(|kind| kind != "IPAddress")
+    {
+        return Err(("UnsupportedAddress", "spec.addresses may name one address, of the type IPAddress".into()));
+    }
+    if spec["tls"].as_object().is_some_and(|tls| !tls.is_empty()) {
+        return Err(("Invalid", "spec.tls: client certificates are not supported".into()));
+    }
+    without_parameters(&spec["infrastructure"])
+}
+
+impl Gateway {
+    fn open(builder: &mut Builder, object: Object, understood: Result<(), Refusal>) -> Self {
+        let shown = &object.value["status"]["addresses"][0]["value"];
+        let address = builder.lan_address(shown);
+        // One that waits for an address of its own must not show on the nodes' meanwhile.
+        let has_place = address.is_some() || builder.is_on_nodes(&object.spec()["addresses"][0]["value"]);
+        let mut listeners: Vec<_> =
+            items(&object.spec()["listeners"]).map(|spec| Listener::of(spec, &object)).collect();
+        for listener in &mut listeners {
+            let certificates = listener.certificates(builder, &object);
+            if has_place && understood.is_ok() && listener.accepted.is_ok() {
+                // Also without a certificate: an ACME server may come here to see whether it is to give one.
+                let site = builder.site(listener.at(address), is_tls(&listener.spec), listener.mode(), listener.host());
+                listener.accepted = site.map(|site| {
+                    site.isolated = true;
+                    site.certificates.extend(certificates);
+                    listener.open = Some(listener.at(address));
+                });
+            }
+        }
+        let refused: Vec<_> = listeners.iter().filter(|l| l.accepted.is_err()).map(|l| l.name.as_str()).collect();
+        let mut accepted = Condition::of("Accepted", understood);
+        if accepted.holds && !refused.is_empty() {
+            let (holds, message) = (refused.len() < listeners.len(), format!("not accepted: {}", refused.join(", ")));
+            accepted = Condition { holds, reason: "ListenersNotValid", message, ..accepted };
+        }
+        Self { object, address, accepted, listeners }
+    }
+}
+
+fn is_tls(listener: &Value) -> bool {
+    matches!(text(&listener["protocol"]), "HTTPS" | "TLS")
+}
+
+/// Looks for a listener of the same Gateway from which this one cannot be told.
+fn distinct(spec: &Value, gateway: &Object) -> Result<(), Refusal> {
+    let is_beside = |o: &&Value| {
+        o["name"] != spec["name"]
+            && o["port"] == spec["port"]
+            && (o["protocol"] == "UDP") == (spec["protocol"] == "UDP")
+    };
+    for other in items(&gateway.spec()["listeners"]).filter(is_beside) {
+        if other["protocol"] != spec["protocol"] && !(is_tls(other) && is_tls(spec)) {
+            return Err((
+                "ProtocolConflict",
+                format!("the listener {} has the same port for another protocol", other["name"]),
+            ));
+        }
+        if other["hostname"] == spec["hostname"] {
+            return Err(("HostnameConflict", format!("the listener {} has the same port and hostname", other["name"])));
+        }
+    }
+    Ok(())
+}
+
+impl Listener {
+    fn of(spec: &Value, gateway: &Object) -> Self {
+        let possible: &[&str] = match text(&spec["protocol"]) {
+            "HTTP" | "HTTPS" => &["HTTPRoute", "GRPCRoute"],
+            "TLS" => &["TLSRoute"],
+            "TCP" => &["TCPRoute"],
+            "UDP" => &["UDPRoute"],
+            _ => &[],
+        };
+        let known = |named: &Value| {
+            let is_ours = named["group"].as_str().is_none_or(|group| group == gateway::GROUP);
+            possible.iter().copied().find(|kind| is_ours && named["kind"] == *kind)
+        };
+        let named = || items(&spec["allowedRoutes"]["kinds"]);
+        let unknown = named().find(|named| known(named).is_none());
+        Self {
+            name: text(&spec["name"]).to_owned(),
+            kinds: if named().len() == 0 { possible.to_vec() } else { named().filter_map(known).collect() },
+            attached: 0,
+            accepted: match possible {
+                [] => Err((
+                    "UnsupportedProtocol",
+                    format!("{} is none of HTTP, HTTPS, TLS, TCP and UDP", spec["protocol"]),
+                )),
+                _ => distinct(spec, gateway),
+            },
+            secured: Ok(()),
+            resolved: unknown
+                .map_or(Ok(()), |named| Err(("InvalidRouteKinds", format!("it cannot take a {}", named["kind"])))),
+            open: None,
+            hosts: Vec::new(),
+            spec: spec.clone(),
+        }
+    }
+
+    /// Returns its place at an address, or on the nodes.
+    pub fn at(&self, address: Option<Ipv4Addr>) -> Listen {
+        let protocol = if self.spec["protocol"] == "UDP" { Protocol::Udp } else { Protocol::Tcp };
+        Listen::outside(protocol, address, number(&self.spec["port"]).unwrap_or_default())
+    }
+
+    /// Empty for any, and where clients name none.
+    pub(super) fn host(&self) -> &str {
+        if matches!(text(&self.spec["protocol"]), "TCP" | "UDP") { "" } else { text(&self.spec["hostname"]) }
+    }
+
+    fn mode(&self) -> Mode {
+        match text(&self.spec["protocol"]) {
+            "HTTP" | "HTTPS" => Mode::Http,
+            "TLS" if self.spec["tls"]["mode"] != "Passthrough" => Mode::Terminate,
+            _ => Mode::Pass,
+        }
+    }
+
+    fn certificates(&mut self, builder: &mut Builder, gateway: &Object) -> Vec<String> {
+        const INVALID: &str = "InvalidCertificateRef";
+        let mut found = Vec::new();
+        if !is_tls(&self.spec) || self.mode() == Mode::Pass {
+            return found;
+        }
+        for to in items(&self.spec["tls"]["certificateRefs"]) {
+            let secret = builder.backends.permitted(gateway, to, "Secret");
+            match secret
+                .and_then(|(namespace, name)| builder.certificate(namespace, name).map_err(|why| (INVALID, why)))
+            {
+                Ok(name) => found.push(name),
+                Err(("InvalidKind", why)) => self.secured = Err((INVALID, why)),
+                Err(refusal) => self.secured = Err(refusal),
+            }
+        }
+        if found.is_empty() && self.secured.is_ok() {
+            self.secured = Err((INVALID, "tls.certificateRefs names no Secret".into()));
+        }
+        found
+    }
+
+    /// Tells whether it takes a route; `home` is its Gateway's namespace.
+    pub(super) fn allows(&self, reader: &Reader, home: &str, route: &Object) -> bool {
+        let namespaces = &self.spec["allowedRoutes"]["namespaces"];
+        self.kinds.contains(&route.entry.key.kind.kind)
+            && match text(&namespaces["from"]) {
+                "All" => true,
+                "Selector" => {
+                    let both = Selector::of_object(&namespaces["selector"]).ok().zip(reader.get(
+                        &kinds::NAMESPACE,
+                        "",
+                        route.namespace(),
+                    ));
+                    both.is_some_and(|(selector, namespace)| selector.matches(&namespace.labels))
+                }
+                _ => home == route.namespace(),
+            }
+    }
+}

@@ -1,0 +1,201 @@
+//! Finds routes by host, path, method, headers and query, in the Gateway API's order of precedence.
+
+use std::borrow::Cow;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use regex::{Regex, RegexBuilder};
+use serde::{Deserialize, Serialize};
+
+/// Bytes that one expression may take, compiled.
+const PATTERN_SIZE: usize = 1 << 20;
+
+/// What is asked of a request beside its host and path.
+pub trait Asked {
+    /// Its method.
+    fn method(&self) -> &str;
+    /// What follows the question mark.
+    fn query(&self) -> &str;
+    /// A header by its lower-case name; several are joined.
+    fn header(&self, name: &str) -> Option<Cow<'_, str>>;
+}
+
+/// Something for each host. A wildcard is kept without its star, and any host as the empty name.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Hosts<T>(pub(super) BTreeMap<String, T>);
+
+impl<T: Default> Hosts<T> {
+    pub(super) fn entry(&mut self, pattern: &str) -> &mut T {
+        self.0.entry(pattern.trim_start_matches('*').to_owned()).or_default()
+    }
+
+    pub(super) fn get(&self, pattern: &str) -> Option<&T> {
+        self.0.get(pattern.trim_start_matches('*'))
+    }
+
+    /// Lists what fits a host, the most specific first, each with the number of labels that a star stood for.
+    pub(super) fn find<'a>(&'a self, host: &str) -> impl Iterator<Item = (usize, &'a T)> {
+        let wild = host.match_indices('.').map(|(at, _)| &host[at..]);
+        let names = std::iter::once(host).chain(wild).enumerate().chain([(0, "")]);
+        names.filter_map(|(labels, name)| Some((labels, self.0.get(name)?)))
+    }
+}
+
+/// Returns the more specific of two hosts, if one covers the other.
+pub(super) fn intersection<'a>(one: &'a str, other: &'a str) -> Option<&'a str> {
+    let covers = |wide: &str, host: &str| {
+        wide.is_empty() || wide == host || wide.strip_prefix('*').is_some_and(|end| host.ends_with(end))
+    };
+    if covers(one, other) { Some(other) } else { covers(other, one).then_some(one) }
+}
+
+/// A regular expression. Matching takes time in proportion to the text, whatever the expression.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct Pattern(pub(super) Regex);
+
+impl Pattern {
+    /// Makes one that has to match all of a text.
+    pub(super) fn whole(text: &str) -> Result<Self, String> {
+        format!("^(?:{text})$").try_into()
+    }
+}
+
+impl TryFrom<String> for Pattern {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        let why = |error: regex::Error| {
+            format!("the expression {text:?}: {}", error.to_string().lines().last().unwrap_or_default())
+        };
+        RegexBuilder::new(&text)
+            .size_limit(PATTERN_SIZE)
+            .dfa_size_limit(PATTERN_SIZE / 8)
+            .build()
+            .map(Self)
+            .map_err(why)
+    }
+}
+
+impl From<Pattern> for String {
+    fn from(pattern: Pattern) -> Self {
+        pattern.0.as_str().to_owned()
+    }
+}
+
+impl PartialEq for Pattern {
+    fn eq(&self, other: &Self) -> bool {
+        self.0.as_str() == other.0.as_str()
+    }
+}
+
+impl Eq for Pattern {}
+
+/// What a text has to be like.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Test {
+    Exact(String),
+    /// Whole segments of a path, without a slash at the end.
+    Prefix(String),
+    /// And the length of the longest prefix that it goes before.
+    Pattern(Pattern, usize),
+    /// Whatever nothing else has taken.
+    Rest,
+}
+
+impl Test {
+    fn passes(&self, value: &str) -> bool {
+        match self {
+            Self::Exact(wanted) => wanted == value,
+            Self::Prefix(wanted) => {
+                value.strip_prefix(wanted).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+            }
+            Self::Pattern(pattern, _) => pattern.0.is_match(value),
+            Self::Rest => true,
+        }
+    }
+
+    fn length(&self) -> usize {
+        match self {
+            Self::Exact(text) | Self::Prefix(text) => text.len(),
+            Self::Pattern(_, length) => *length,
+            Self::Rest => 0,
+        }
+    }
+}
+
+/// Which requests go by a rule.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Choice {
+    /// Which of [`Web::rules`](super::Web).
+    pub rule: usize,
+    pub(super) path: Test,
+    pub(super) method: Option<String>,
+    pub(super) headers: Vec<(String, Test)>,
+    pub(super) query: Vec<(String, Test)>,
+}
+
+impl Choice {
+    pub(super) fn of(rule: usize, path: Test) -> Self {
+        Self { rule, path, method: None, headers: Vec::new(), query: Vec::new() }
+    }
+
+    fn takes(&self, path: &str, asked: &impl Asked) -> bool {
+        let parameter =
+            |name: &str| url::form_urlencoded::parse(asked.query().as_bytes()).find(|(found, _)| found == name);
+        self.path.passes(path)
+            && self.method.as_ref().is_none_or(|method| method == asked.method())
+            && self.headers.iter().all(|(name, test)| asked.header(name).is_some_and(|value| test.passes(&value)))
+            && self.query.iter().all(|(name, test)| parameter(name).is_some_and(|(_, value)| test.passes(&value)))
+    }
+
+    fn rank(&self) -> impl Ord + use<> {
+        Reverse((self.path.length(), self.method.is_some(), self.headers.len(), self.query.len()))
+    }
+
+    fn is_like(&self, other: &Self) -> bool {
+        (&self.path, &self.method, &self.headers, &self.query)
+            == (&other.path, &other.method, &other.headers, &other.query)
+    }
+}
+
+/// The routes of one host.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Paths {
+    exact: BTreeMap<String, Vec<Choice>>,
+    prefixes: BTreeMap<String, Vec<Choice>>,
+    patterns: Vec<Choice>,
+    rest: Vec<Choice>,
+}
+
+impl Paths {
+    /// Adds a choice behind those of its rank. Returns the rule of one that takes all its requests already.
+    pub(super) fn add(&mut self, choice: Choice) -> Option<usize> {
+        let list = match &choice.path {
+            Test::Exact(path) => self.exact.entry(path.clone()).or_default(),
+            Test::Prefix(path) => self.prefixes.entry(path.clone()).or_default(),
+            Test::Pattern(..) => &mut self.patterns,
+            Test::Rest => &mut self.rest,
+        };
+        let rival = list.iter().find(|other| other.is_like(&choice)).map(|other| other.rule);
+        if rival.is_none() {
+            list.insert(list.partition_point(|other| other.rank() <= choice.rank()), choice);
+        }
+        rival
+    }
+
+    pub(super) fn root(&self) -> Option<&Choice> {
+        self.rest.first()
+    }
+
+    pub(super) fn find<'a>(&'a self, path: &str, asked: &impl Asked) -> Option<&'a Choice> {
+        let first = |list: &'a Vec<Choice>| list.iter().find(|choice| choice.takes(path, asked));
+        self.exact.get(path).and_then(first).or_else(|| {
+            let mut prefixes = std::iter::once(path).chain(path.rmatch_indices('/').map(|(at, _)| &path[..at]));
+            let prefix = prefixes.find_map(|prefix| first(self.prefixes.get(prefix)?));
+            let pattern =
+                first(&self.patterns).filter(|found| prefix.is_none_or(|p| found.path.length() >= p.path.length()));
+            pattern.or(prefix).or_else(|| first(&self.rest))
+        })
+    }
+}

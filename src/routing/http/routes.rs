@@ -1,0 +1,104 @@
+//! Attaches routes to the listeners that they name and that take them.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+
+use crate::object::gateway;
+use crate::routing::certificates::Need;
+use crate::routing::reader::{Object, Reader, items, text};
+
+use super::builder::{Builder, Condition, Refusal, Relatives};
+use super::gateways::{Gateway, Listener};
+use super::matching::intersection;
+use super::rules;
+
+pub(super) fn attach(builder: &mut Builder, gateways: &mut [Gateway]) {
+    let kinds = ["HTTPRoute", "GRPCRoute", "TLSRoute", "TCPRoute", "UDPRoute"];
+    for route in kinds.map(|kind| builder.reader.by_age(gateway::kind(kind))).into_iter().flatten() {
+        let parents = attach_one(builder, gateways, &route);
+        builder.report.routes.push((route, parents));
+    }
+    for Gateway { object, listeners, .. } in gateways {
+        for listener in listeners.iter().filter(|listener| listener.open.is_some()) {
+            let secret = &listener.spec["tls"]["certificateRefs"][0];
+            // A grant lets a Gateway read another namespace's Secret, not write it.
+            if secret["namespace"].as_str().is_none_or(|namespace| namespace == object.namespace()) {
+                let hosts = listener.hosts.iter().cloned().chain([listener.host().to_owned()]);
+                builder.report.needs.extend(Need::of(object, text(&secret["name"]), hosts));
+            }
+        }
+    }
+}
+
+fn attach_one(builder: &mut Builder, gateways: &mut [Gateway], route: &Object) -> Relatives {
+    let parent = |to| {
+        let found = gateways.iter().position(|gateway| names(route, to, &gateway.object))?;
+        Some((to, found, listeners(builder.reader, &gateways[found], route, to)))
+    };
+    let parents: Vec<_> = items(&route.spec()["parentRefs"]).filter_map(parent).collect();
+    if parents.is_empty() {
+        return Vec::new();
+    }
+    let above: Vec<_> =
+        parents.iter().filter(|(.., taken)| taken.is_ok()).map(|(_, n, _)| &gateways[*n].object).collect();
+    let (choices, resolved) = rules::compile(builder, route, &above);
+    let (mut counted, mut relatives) = (BTreeSet::new(), Vec::new());
+    for (to, n, taken) in parents {
+        let verdict =
+            taken.and_then(|taken| Ok((taken, choices.as_ref().map_err(|why| ("UnsupportedValue", why.clone()))?)));
+        let mut accepted = Condition::of("Accepted", verdict.clone().map(drop));
+        for (index, choices) in
+            verdict.iter().flat_map(|(taken, choices)| taken.iter().map(move |index| (*index, choices)))
+        {
+            let listener = &mut gateways[n].listeners[index];
+            listener.attached += u32::from(counted.insert((n, index)));
+            let (hosts, Some(listen)) = (hosts(listener, route), listener.open) else { continue };
+            for (host, choice) in hosts.iter().flat_map(|host| choices.iter().map(move |choice| (host, choice))) {
+                if let Some(rivalry) = builder.choice(listen, listener.host(), host, choice.clone()) {
+                    accepted.message = rivalry;
+                }
+            }
+            listener.hosts.extend(hosts);
+        }
+        relatives.push((to.clone(), vec![accepted, Condition::of("ResolvedRefs", resolved.clone())]));
+    }
+    relatives
+}
+
+fn names(route: &Object, to: &Value, gateway: &Object) -> bool {
+    to["name"] == gateway.entry.key.name
+        && to["namespace"].as_str().unwrap_or(route.namespace()) == gateway.namespace()
+        && to["kind"].as_str().is_none_or(|kind| kind == "Gateway")
+        && to["group"].as_str().is_none_or(|group| group == gateway::GROUP)
+}
+
+/// Lists the listeners that a `parentRef` attaches a route to.
+fn listeners(reader: &Reader, gateway: &Gateway, route: &Object, to: &Value) -> Result<Vec<usize>, Refusal> {
+    let mut left: Vec<_> = (0..gateway.listeners.len()).collect();
+    let mut keep = |reason, lack: &str, test: &dyn Fn(&Listener) -> bool| {
+        left.retain(|index| test(&gateway.listeners[*index]));
+        if left.is_empty() {
+            Err((reason, format!("no listener of {} {lack}", gateway.object.title())))
+        } else {
+            Ok(())
+        }
+    };
+    let fits = |wanted: &Value, has: &Value| wanted.is_null() || wanted == has;
+    keep("NoMatchingParent", "has this name and port", &|l| {
+        fits(&to["sectionName"], &l.spec["name"]) && fits(&to["port"], &l.spec["port"])
+    })?;
+    keep("NotAllowedByListeners", "takes routes of this kind and namespace", &|l| {
+        l.allows(reader, gateway.object.namespace(), route)
+    })?;
+    keep("NoMatchingListenerHostname", "is for one of these hostnames", &|l| !hosts(l, route).is_empty())?;
+    Ok(left)
+}
+
+fn hosts(listener: &Listener, route: &Object) -> Vec<String> {
+    let named = items(&route.spec()["hostnames"]);
+    if named.len() == 0 {
+        return vec![listener.host().to_owned()];
+    }
+    named.filter_map(|host| intersection(listener.host(), text(host))).map(str::to_owned).collect()
+}

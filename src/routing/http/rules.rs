@@ -1,0 +1,183 @@
+//! The rules of the Gateway API's routes: matches, filters, backends.
+
+use serde_json::Value;
+
+use crate::routing::reader::{Object, duration, items, number, text, texts};
+
+use super::backends::Backends;
+use super::builder::{Builder, Refusal};
+use super::matching::{Choice, Pattern, Test};
+use super::path;
+use super::rule::{Cors, Edit, Filter, NewPath, Redirect, Rule, Share, Upstream};
+
+/// However often a route wants a request repeated.
+const MOST_RETRIES: u32 = 10;
+
+/// Returns a route's choices or what cannot be understood of it, and whether all that it refers to is there.
+pub(super) fn compile(
+    builder: &mut Builder,
+    route: &Object,
+    gateways: &[&Object],
+) -> (Result<Vec<Choice>, String>, Result<(), Refusal>) {
+    let mut reading = Reading { backends: &mut builder.backends, route, gateways, resolved: Ok(()) };
+    let mut choices = Vec::new();
+    let read = items(&route.spec()["rules"]).try_for_each(|spec| {
+        let rule = builder.web.rules.len();
+        builder.web.rules.push(reading.rule(spec)?);
+        let any = spec["matches"][0].is_null().then_some(&Value::Null);
+        for wanted in items(&spec["matches"]).chain(any) {
+            choices.push(choice(route.entry.key.kind.kind, rule, wanted)?);
+        }
+        Ok(())
+    });
+    (read.map(|()| choices), reading.resolved)
+}
+
+fn choice(kind: &str, rule: usize, wanted: &Value) -> Result<Choice, String> {
+    let value = wanted["path"]["value"].as_str().unwrap_or("/");
+    let path = match (kind, text(&wanted["path"]["type"])) {
+        ("HTTPRoute", "RegularExpression") => Test::Pattern(Pattern::whole(value)?, value.len()),
+        ("HTTPRoute", how) => path::test(value, how == "Exact")?,
+        ("GRPCRoute", _) => procedure(&wanted["method"])?,
+        _ => Test::Rest,
+    };
+    Ok(Choice {
+        method: wanted["method"].as_str().map(str::to_owned),
+        headers: tests(&wanted["headers"], str::to_ascii_lowercase)?,
+        query: tests(&wanted["queryParams"], str::to_owned)?,
+        ..Choice::of(rule, path)
+    })
+}
+
+/// A call of gRPC has the path `/service/method`.
+fn procedure(wanted: &Value) -> Result<Test, String> {
+    let pattern = |service: Option<&str>, method: Option<&str>| {
+        let whole = format!("/(?:{})/(?:{})", service.unwrap_or("[^/]+"), method.unwrap_or("[^/]+"));
+        Ok(Test::Pattern(Pattern::whole(&whole)?, service.map_or(0, str::len)))
+    };
+    match (wanted["service"].as_str(), wanted["method"].as_str()) {
+        (service, method) if wanted["type"] == "RegularExpression" => pattern(service, method),
+        (Some(service), Some(method)) => path::test(&format!("/{service}/{method}"), true),
+        (None, Some(method)) => pattern(None, Some(&regex::escape(method))),
+        (service, None) => path::test(&format!("/{}", service.unwrap_or_default()), false),
+    }
+}
+
+/// Of two with the same name the first counts.
+fn tests(list: &Value, spelt: fn(&str) -> String) -> Result<Vec<(String, Test)>, String> {
+    let mut tests: Vec<(String, Test)> = Vec::new();
+    for item in items(list) {
+        let (name, value) = (spelt(text(&item["name"])), text(&item["value"]));
+        if tests.iter().all(|(other, _)| *other != name) {
+            let is_pattern = item["type"] == "RegularExpression";
+            tests.push((
+                name,
+                if is_pattern { Test::Pattern(Pattern::whole(value)?, 0) } else { Test::Exact(value.into()) },
+            ));
+        }
+    }
+    Ok(tests)
+}
+
+struct Reading<'a, 'b> {
+    backends: &'a mut Backends<'b>,
+    route: &'a Object,
+    gateways: &'a [&'a Object],
+    resolved: Result<(), Refusal>,
+}
+
+impl Reading<'_, '_> {
+    fn rule(&mut self, spec: &Value) -> Result<Rule, String> {
+        let share = |to: &Value| {
+            Ok(Share {
+                weight: number(&to["weight"]).unwrap_or(1),
+                to: self.backend(to).ok_or(500),
+                filters: self.filters(to)?,
+            })
+        };
+        let retry = &spec["retry"];
+        Ok(Rule {
+            shares: items(&spec["backendRefs"]).map(share).collect::<Result<_, String>>()?,
+            source: self.route.title(),
+            filters: self.filters(spec)?,
+            whole: duration(text(&spec["timeouts"]["request"])),
+            attempt: duration(text(&spec["timeouts"]["backendRequest"])),
+            retries: retry.is_object().then(|| number(&retry["attempts"]).unwrap_or(2).min(MOST_RETRIES)),
+            retry_codes: items(&retry["codes"]).filter_map(number).collect(),
+            backoff: duration(text(&retry["backoff"])),
+            ..Rule::default()
+        })
+    }
+
+    fn backend(&mut self, to: &Value) -> Option<Upstream> {
+        self.backends.of_route(self.route, to, self.gateways).map_err(|refusal| self.resolved = Err(refusal)).ok()
+    }
+
+    fn filters(&mut self, holder: &Value) -> Result<Vec<Filter>, String> {
+        let mut filters = Vec::new();
+        for spec in items(&holder["filters"]) {
+            let kind = text(&spec["type"]);
+            let body = spec.as_object().into_iter().flatten().find(|(name, _)| name.eq_ignore_ascii_case(kind));
+            let (_, body) = body.ok_or_else(|| format!("a filter of the type {kind} lacks the field of that name"))?;
+            let word = |name: &str| body[name].as_str().map(str::to_owned);
+            match kind {
+                "RequestHeaderModifier" => filters.push(Filter::Request(edit(body)?)),
+                "ResponseHeaderModifier" => filters.push(Filter::Response(edit(body)?)),
+                "RequestRedirect" => filters.push(Filter::Redirect(Redirect {
+                    scheme: word("scheme"),
+                    host: word("hostname"),
+                    port: number(&body["port"]),
+                    path: new_path(&body["path"]),
+                    status: number(&body["statusCode"]).unwrap_or(302),
+                })),
+                "URLRewrite" => filters.extend(
+                    word("hostname").map(Filter::Host).into_iter().chain(new_path(&body["path"]).map(Filter::Path)),
+                ),
+                "RequestMirror" => {
+                    let some = number(&body["percent"]).or(number(&body["fraction"]["numerator"])).unwrap_or(100);
+                    let of = number(&body["fraction"]["denominator"]).unwrap_or(100).max(1);
+                    filters.extend(self.backend(&body["backendRef"]).map(|to| Filter::Mirror(to, some, of)));
+                }
+                "CORS" => filters.push(Filter::Cors(cors(body))),
+                _ => {
+                    // It may be what keeps strangers out.
+                    self.resolved = Err(("InvalidKind", format!("filters of the type {kind} are not supported")));
+                    filters.push(Filter::Fail(500));
+                }
+            }
+        }
+        Ok(filters)
+    }
+}
+
+fn edit(body: &Value) -> Result<Edit, String> {
+    let pair = |item: &Value| {
+        let (name, value) = (text(&item["name"]).to_ascii_lowercase(), text(&item["value"]));
+        // By those a route could make one request look like two to a pod.
+        if matches!(&*name, "content-length" | "transfer-encoding") || value.contains(char::is_control) {
+            return Err(format!("the header {name} cannot be set to {value:?}"));
+        }
+        Ok((name, value.to_owned()))
+    };
+    let pairs = |name: &str| items(&body[name]).map(pair).collect::<Result<_, _>>();
+    Ok(Edit { set: pairs("set")?, add: pairs("add")?, remove: texts(&body["remove"]) })
+}
+
+fn new_path(spec: &Value) -> Option<NewPath> {
+    match spec["type"].as_str()? {
+        "ReplaceFullPath" => Some(NewPath::Whole(text(&spec["replaceFullPath"]).to_owned())),
+        _ => Some(NewPath::Prefix(text(&spec["replacePrefixMatch"]).to_owned())),
+    }
+}
+
+fn cors(body: &Value) -> Cors {
+    let list = |name: &str| texts(&body[name]).join(", ");
+    Cors {
+        origins: texts(&body["allowOrigins"]),
+        methods: list("allowMethods"),
+        headers: list("allowHeaders"),
+        exposed: list("exposeHeaders"),
+        credentials: body["allowCredentials"] == true,
+        seconds: number(&body["maxAge"]).unwrap_or(5),
+    }
+}

@@ -1,0 +1,226 @@
+use std::borrow::Cow;
+
+use serde_json::{Value, json};
+
+use crate::routing::fixtures::{named, node, settle, show, thing, view, web};
+use crate::routing::members::LAN_ADDRESSES;
+use crate::routing::reader::{Reader, items, text};
+use crate::routing::routes::{Listen, Protocol};
+use crate::store::Snapshot;
+
+use super::matching::Test;
+use super::*;
+
+/// A GET with the header `a: 1` and this query.
+struct Get<'a>(&'a str);
+
+impl Asked for Get<'_> {
+    fn method(&self) -> &str {
+        "GET"
+    }
+
+    fn query(&self) -> &str {
+        self.0
+    }
+
+    fn header(&self, name: &str) -> Option<Cow<'_, str>> {
+        (name == "a").then_some("1".into())
+    }
+}
+
+fn cluster(objects: impl IntoIterator<Item = Value>) -> Snapshot {
+    let mut view = view([node(1, json!({})), web()].into_iter().chain(objects));
+    settle(&mut view, 0);
+    view
+}
+
+const HTTP: &str = "{name: http, port: 80, protocol: HTTP}";
+
+fn gateway(listeners: &str) -> Value {
+    thing("Gateway", "door", &format!("gatewayClassName: skein, listeners: [{listeners}]"))
+}
+
+fn route(name: &str, spec: &str) -> Value {
+    thing("HTTPRoute", name, &format!("parentRefs: [{{name: door}}], {spec}"))
+}
+
+/// The name of the object that gets a request at port 80, or the status.
+fn taker(view: &Snapshot, greeted: Option<&str>, host: &str, target: &str) -> String {
+    let web: Web = serde_json::from_value(json!(Reader::track(view, Web::of).0)).unwrap();
+    let (path, query) = target.split_once('?').unwrap_or((target, ""));
+    let found = web.entrance(Listen::Node { protocol: Protocol::Tcp, port: 80 }).unwrap().choose(
+        greeted,
+        host,
+        path,
+        &Get(query),
+    );
+    found.map_or_else(
+        |status| status.to_string(),
+        |choice| web.rules[choice.rule].source.split('/').nth(1).unwrap().into(),
+    )
+}
+
+/// The reasons of the conditions that do not hold.
+fn faults(status: &Value) -> String {
+    assert!(status["conditions"][0].is_object(), "{status}");
+    let failed = items(&status["conditions"]).filter(|c| c["status"] == "False" && c["type"] != "Conflicted");
+    failed.map(|condition| text(&condition["reason"])).collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn each_kind_of_match_goes_before_the_last() {
+    let mut view = cluster([gateway(HTTP)]);
+    let ladder = [
+        ("", ""),
+        ("", "queryParams: [{name: q, value: '1'}]"),
+        ("", "headers: [{name: A, value: '[0-9]', type: RegularExpression}]"),
+        ("", "method: GET"),
+        ("", "path: {value: /x/}"),
+        ("", "path: {value: /x/yz}"),
+        ("", "path: {value: /x/yz, type: Exact}"),
+        ("'*.example'", ""),
+        ("'*.b.example'", ""),
+        ("a.b.example", ""),
+    ];
+    for (n, (host, wanted)) in ladder.iter().enumerate() {
+        show(&mut view, route(&n.to_string(), &format!("hostnames: [{host}], rules: [{{matches: [{{{wanted}}}]}}]")));
+        assert_eq!(taker(&view, None, "a.b.example", "/x/yz?q=1"), n.to_string());
+    }
+    assert_eq!(["/x", "/xy", "/x/yz/", "/X"].map(|path| taker(&view, None, "example", path)), ["4", "3", "5", "3"]);
+}
+
+#[test]
+fn a_listener_keeps_its_requests_to_itself() {
+    let any = thing("HTTPRoute", "any", "parentRefs: [{name: door, sectionName: http}], rules: [{}]");
+    let view =
+        cluster([gateway(&format!("{HTTP}, {{name: own, port: 80, protocol: HTTP, hostname: '*.example'}}")), any]);
+    assert_eq!(["a.test", "a.b.example"].map(|host| taker(&view, None, host, "/")), ["any", "404"]);
+    assert_eq!(["b.test", "a.example"].map(|name| taker(&view, Some(name), "a.test", "/")), ["any", "421"]);
+}
+
+#[test]
+fn a_route_is_told_what_is_wrong_with_it() {
+    let door = || gateway("{name: http, port: 80, protocol: HTTP, hostname: a.example}");
+    let to = |backend: &str| route("r", &format!("rules: [{{backendRefs: [{{{backend}}}]}}]"));
+    for (route, expected) in [
+        (to("name: web, port: 80"), ""),
+        (to("name: web, port: 81"), "BackendNotFound"),
+        (to("name: web, port: 80, kind: Bucket"), "InvalidKind"),
+        (to("name: web, port: 80, namespace: bank"), "RefNotPermitted"),
+        (route("r", "hostnames: [b.example]"), "NoMatchingListenerHostname"),
+        (
+            route("r", "rules: [{matches: [{path: {type: RegularExpression, value: 'a{999}{999}'}}]}]"),
+            "UnsupportedValue",
+        ),
+        (route("r", "rules: [{filters: [{type: CORS}]}]"), "UnsupportedValue"),
+        (thing("HTTPRoute", "r", "parentRefs: [{name: door, port: 81}]"), "NoMatchingParent"),
+        (thing("TCPRoute", "r", "parentRefs: [{name: door}]"), "NotAllowedByListeners"),
+    ] {
+        assert_eq!(faults(&named(&cluster([door(), route]), "r")["status"]["parents"][0]), expected);
+    }
+}
+
+#[test]
+fn other_namespaces_need_leave_and_other_controllers_keep_their_say() {
+    let mut guest = thing(
+        "HTTPRoute",
+        "r",
+        "parentRefs: [{name: door, namespace: shop}], rules: [{backendRefs: [{name: web, namespace: shop, port: 80}]}]",
+    );
+    guest["metadata"]["namespace"] = "bank".into();
+    guest["status"] = json!({"parents": [{"controllerName": "another"}]});
+    let grant = |name| {
+        thing(
+            "ReferenceGrant",
+            "g",
+            &format!(
+                "from: [{{group: gateway.networking.k8s.io, kind: HTTPRoute, namespace: bank}}], to: [{{kind: Service, name: {name}}}]"
+            ),
+        )
+    };
+    let mut view = cluster([gateway(HTTP), guest]);
+    for (change, expected) in [
+        (grant("other"), "NotAllowedByListeners RefNotPermitted"),
+        (grant("web"), "NotAllowedByListeners"),
+        (gateway("{name: http, port: 80, protocol: HTTP, allowedRoutes: {namespaces: {from: All}}}"), ""),
+    ] {
+        show(&mut view, change);
+        settle(&mut view, 0);
+        let parents = &named(&view, "r")["status"]["parents"];
+        assert_eq!((text(&parents[0]["controllerName"]), &*faults(&parents[1])), ("another", expected));
+    }
+    assert_eq!(named(&view, "door")["status"]["listeners"][0]["attachedRoutes"], 1);
+}
+
+#[test]
+fn a_listener_is_told_too() {
+    for (listener, expected) in [
+        ("port: 80, protocol: UDP", ""),
+        ("port: 53, protocol: TCP", "PortUnavailable Invalid"),
+        ("port: 80, protocol: HTTP", "HostnameConflict Invalid"),
+        ("port: 80, protocol: TCP", "ProtocolConflict Invalid"),
+        ("port: 81, protocol: QUIC", "UnsupportedProtocol Invalid"),
+        ("port: 81, protocol: HTTP, allowedRoutes: {kinds: [{kind: TCPRoute}]}", "InvalidRouteKinds"),
+        ("port: 81, protocol: HTTPS, tls: {certificateRefs: [{name: s}]}", "Invalid InvalidCertificateRef"),
+        ("port: 81, protocol: HTTPS, tls: {certificateRefs: [{name: s, namespace: bank}]}", "Invalid RefNotPermitted"),
+    ] {
+        let rival = thing("Service", "dns", "type: LoadBalancer, ports: [{port: 53}]");
+        let view = cluster([rival, gateway(&format!("{{name: l, {listener}}}, {HTTP}"))]);
+        assert_eq!(faults(&named(&view, "door")["status"]["listeners"][0]), expected);
+    }
+}
+
+#[test]
+fn with_a_range_a_gateway_is_at_its_own_address_only() {
+    let view = cluster([node(2, json!({LAN_ADDRESSES: "192.0.2.9"})), gateway(HTTP)]);
+    let places: Vec<_> =
+        Reader::track(&view, Web::of).0.entrances.iter().map(|(listen, _)| listen.to_string()).collect();
+    assert_eq!(places, ["192.0.2.9:80/TCP"]);
+}
+
+#[test]
+fn ingresses_share_hosts_and_the_first_has_a_path() {
+    let backend = "{service: {name: web, port: {name: http}}}";
+    let ingress = |name, host, path| {
+        thing(
+            "Ingress",
+            name,
+            &format!("rules: [{{host: '{host}', http: {{paths: [{{path: {path}, backend: {backend}}}]}}}}]"),
+        )
+    };
+    let rest = thing("Ingress", "rest", &format!("defaultBackend: {backend}"));
+    let mut view =
+        cluster([ingress("a", "a.test", "/x"), ingress("b", "a.test", "/x/"), ingress("wild", "*.example", "/"), rest]);
+    assert_eq!(settle(&mut view, 0), ["b: Ingress shop/a has the same match for the host a.test, and goes first"]);
+    let asked = [("a.test", "/x/y"), ("a.test", "/xy"), ("a.example", "/"), ("a.b.example", "/")];
+    assert_eq!(asked.map(|(host, path)| taker(&view, None, host, path)), ["a", "rest", "wild", "rest"]);
+}
+
+#[test]
+fn paths_have_one_spelling() {
+    for (path, expected) in [
+        ("/a//b%2Fc", Some("/a/b/c")),
+        ("/%2561%3f%é%4", Some("/%2561%3f%é%4")),
+        ("/.a/..b", Some("/.a/..b")),
+        ("/a%2f.%2E", None),
+        ("/..;x/", None),
+    ] {
+        assert_eq!(plain(path).as_deref(), expected);
+    }
+}
+
+#[test]
+fn a_prefix_is_replaced_by_whole_segments() {
+    for (path, new, expected) in
+        [("/a/b", "/x/", "/x/b"), ("/a", "/x", "/x"), ("/a/", "/x", "/x/"), ("/a/b", "", "/b"), ("/a", "/", "/")]
+    {
+        assert_eq!(Choice::of(0, Test::Prefix("/a".into())).rewritten(path, &NewPath::Prefix(new.into())), expected);
+    }
+}
+
+#[test]
+fn shares_are_drawn_by_weight() {
+    let shares = [0, 3, 0, 1].map(|weight| Share { weight, to: Err(500), filters: Vec::new() });
+    assert_eq!([0, 1, 2, 3, 4].map(|lot| draw(&shares, lot).unwrap().weight), [3, 3, 3, 1, 3]);
+    assert_eq!(draw(&shares[..1], 0), None);
+}

@@ -1,0 +1,118 @@
+//! Nodes as traffic knows them. Each agent tells its settings and troubles in annotations of its Node.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+
+use ipnet::Ipv4Net;
+use serde::Deserialize;
+use serde_json::Value;
+
+use crate::object::kinds;
+use crate::store::{Change, Entry, Precondition};
+
+use super::reader::{Reader, items, number, text};
+use super::routes::Listen;
+
+/// What its data path takes: `trunks`, or `trunks,packets`. Older agents have none.
+pub const DATA_PATH: &str = "skein.dev/data-path";
+/// Its `--lan-addresses`.
+pub const LAN_ADDRESSES: &str = "skein.dev/lan-addresses";
+/// Its `--acme`.
+pub const ACME: &str = "skein.dev/acme";
+/// Its `--cloud-provider`.
+pub const CLOUD_PROVIDER: &str = "skein.dev/cloud-provider";
+/// The places that it cannot open, with commas between them.
+pub const CLOSED_PORTS: &str = "skein.dev/closed-ports";
+
+const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
+
+/// A node that has an address.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Member {
+    /// Its name.
+    pub name: String,
+    /// Its host's address.
+    pub address: Ipv4Addr,
+    /// Whether its agent is heard, Ready or not.
+    pub answers: bool,
+    /// Where it serves the API.
+    pub api_port: Option<u16>,
+    pub(super) pods: Option<Ipv4Net>,
+    pub(super) excluded: bool,
+    annotations: BTreeMap<String, String>,
+}
+
+/// What is parsed of a Node, whose list of images alone may be longer than all of this.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Lean {
+    metadata: LeanMeta,
+    spec: Value,
+    status: LeanStatus,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct LeanMeta {
+    annotations: BTreeMap<String, String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct LeanStatus {
+    addresses: Value,
+    conditions: Value,
+    daemon_endpoints: Value,
+}
+
+impl Member {
+    /// Reads a Node.
+    pub fn of(node: &Entry) -> Option<Self> {
+        let Lean { metadata, spec, status } = node.typed()?;
+        let address = items(&status.addresses).find(|address| address["type"] == "InternalIP")?;
+        Some(Self {
+            name: node.key.name.clone(),
+            address: text(&address["address"]).parse().ok()?,
+            answers: items(&status.conditions).any(|c| c["type"] == "Ready" && c["status"] != "Unknown"),
+            api_port: number(&status.daemon_endpoints["kubeletEndpoint"]["Port"]),
+            pods: text(&spec["podCIDR"]).parse().ok(),
+            excluded: node.labels.contains_key(EXCLUDED),
+            annotations: metadata.annotations,
+        })
+    }
+
+    pub(super) fn says(&self, annotation: &str) -> Option<&str> {
+        self.annotations.get(annotation).map(String::as_str)
+    }
+
+    /// Tells whether clients may be sent to it.
+    pub(super) fn serves(&self) -> bool {
+        self.answers && !self.excluded && self.says(DATA_PATH).is_some()
+    }
+
+    pub(super) fn cannot_open(&self, listen: Listen) -> bool {
+        self.says(CLOSED_PORTS).is_some_and(|all| all.split(',').any(|place| place == listen.to_string()))
+    }
+}
+
+pub(super) fn all(reader: &Reader) -> Vec<Member> {
+    reader.any(&kinds::NODE).list(&kinds::NODE, None).filter_map(|node| Member::of(node)).collect()
+}
+
+/// Returns the change by which a Node has these annotations, and lacks those that are empty.
+pub fn tell(node: &Entry, annotations: &[(&str, String)]) -> Option<Change> {
+    let mut object = node.value();
+    let before = object["metadata"]["annotations"].as_object().cloned().unwrap_or_default();
+    let mut after = before.clone();
+    for (name, value) in annotations {
+        if value.is_empty() {
+            after.remove(*name);
+        } else {
+            after.insert((*name).to_owned(), value.clone().into());
+        }
+    }
+    (after != before).then(|| {
+        object["metadata"]["annotations"] = after.into();
+        Change::Update { key: node.key.clone(), object, when: Precondition::unchanged(node) }
+    })
+}

@@ -1,0 +1,82 @@
+use serde_json::json;
+
+use crate::routing::fixtures::{namespace, node, pod, show, thing, view};
+
+use super::*;
+
+/// `web` and `db` are on n1, `far` is on n2, and `other` too, in another namespace.
+fn policy(specs: &[&str]) -> Policy {
+    let pod = |name, address, node, home| {
+        let mut pod = pod(name, address);
+        pod["metadata"] = json!({"name": name, "namespace": home, "labels": {"app": name}});
+        pod["spec"]["nodeName"] = json!(node);
+        pod
+    };
+    let mut view = view([
+        namespace("shop"),
+        namespace("bank"),
+        node(2, json!({})),
+        pod("web", "10.240.1.2", "n1", "shop"),
+        pod("db", "10.240.1.3", "n1", "shop"),
+        pod("far", "10.240.2.2", "n2", "shop"),
+        pod("other", "10.240.2.3", "n2", "bank"),
+    ]);
+    for (n, spec) in specs.iter().enumerate() {
+        show(
+            &mut view,
+            thing("NetworkPolicy", &n.to_string(), &format!("podSelector: {{matchLabels: {{app: db}}}}, {spec}")),
+        );
+    }
+    Reader::track(&view, |reader| Policy::of(reader, "n1", "10.240.1.0/24".parse().unwrap(), [10, 96, 0, 10].into())).0
+}
+
+fn allows(policy: &Policy, from: &str, to: &str) -> bool {
+    policy.allows(Protocol::Tcp, from.parse().unwrap(), to.parse().unwrap())
+}
+
+#[test]
+fn who_is_let_in() {
+    let clients = [
+        ("web", "10.240.1.2"),
+        ("far", "10.240.2.2"),
+        ("other", "10.240.2.3"),
+        ("n2", "10.240.2.0"),
+        ("lan", "192.0.2.200"),
+    ];
+    for (rules, expected) in [
+        ("", ""),
+        ("{}", "web far other n2 lan"),
+        ("{from: [{podSelector: {}}]}", "web far"),
+        ("{from: [{namespaceSelector: {}}]}", "web far other"),
+        ("{from: [{podSelector: {matchLabels: {app: other}}}]}", ""),
+        ("{from: [{namespaceSelector: {}, podSelector: {matchLabels: {app: other}}}]}", "other"),
+        ("{from: [{ipBlock: {cidr: 192.0.2.0/24}}]}", "n2 lan"),
+        ("{from: [{ipBlock: {cidr: 0.0.0.0/0, except: [10.240.2.0/24, 192.0.2.0/25, 0.0.0.0/8]}}]}", "web lan"),
+        ("{from: [{ipBlock: {cidr: '::/0'}}]}", ""),
+        ("{ports: [{port: 8080, protocol: UDP}, {port: 8081, endPort: 9000}, {port: unknown}]}", ""),
+        ("{ports: [{port: 8000, endPort: 8080}], from: [{podSelector: {}}]}", "web far"),
+    ] {
+        let policy = policy(&[&format!("policyTypes: [Ingress], ingress: [{rules}]"), "policyTypes: [Ingress]"]);
+        let found: Vec<_> =
+            clients.iter().filter(|(_, from)| allows(&policy, from, "10.240.1.3:8080")).map(|c| c.0).collect();
+        assert_eq!(found.join(" "), expected, "{rules}");
+        assert!(allows(&policy, "10.240.1.0", "10.240.1.3:1") && allows(&policy, "10.240.1.3", "10.240.1.2:1"));
+    }
+}
+
+#[test]
+fn a_named_port_on_the_way_out_is_the_other_pods() {
+    let policy = policy(&["policyTypes: [Egress], egress: [{ports: [{port: http}]}]"]);
+    let found = ["10.240.2.3:8080", "10.240.2.3:80", "192.0.2.9:8080"].map(|to| allows(&policy, "10.240.1.3", to));
+    assert_eq!(found, [true, false, false]);
+}
+
+#[test]
+fn a_pod_that_is_not_known_yet_is_shut_while_there_is_any_policy() {
+    for (policy, open) in [(policy(&[]), true), (policy(&["policyTypes: [Ingress]"]), false)] {
+        assert_eq!(
+            [allows(&policy, "10.240.1.9", "192.0.2.9:80"), allows(&policy, "10.240.2.2", "10.240.1.9:80")],
+            [open; 2]
+        );
+    }
+}

@@ -1,0 +1,105 @@
+//! Scale to zero: the workloads behind a labelled Service are stopped while nobody asks, and started by the first who does.
+//!
+//! A workload says in an annotation until when it stays awake. Any node that carries its traffic moves that on, a quarter
+//! further than needed, so that it is written four times in the idle time at most.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::Value;
+
+use crate::object::{Selector, kinds};
+use crate::store::{Change, Entry, Precondition};
+use crate::time::Wall;
+
+use super::duties::Duties;
+use super::reader::{Reader, duration, text};
+
+/// The label of such a Service: after how long without a client, as in `10m`.
+pub const LABEL: &str = "skein.dev/scale-to-zero";
+const UNTIL: &str = "skein.dev/awake-until";
+/// How many replicas one had that sleeps.
+const REPLICAS: &str = "skein.dev/replicas-awake";
+/// Nodes tell of their traffic once a second.
+const SHORTEST: Duration = Duration::from_secs(5);
+const LONGEST: Duration = Duration::from_secs(365 * 86_400);
+
+/// Returns what follows from a Service's having clients.
+pub fn used(reader: &Reader, namespace: &str, name: &str, now: Wall) -> Vec<Change> {
+    let service = reader.get(&kinds::SERVICE, namespace, name);
+    let Some((service, idle)) = service.and_then(|service| Some((service, idle(service)?))) else { return Vec::new() };
+    let all = workloads(reader, service).into_iter();
+    let due = all.filter(|(_, object)| is_asleep(object) || until(object).is_none_or(|until| until < now + idle));
+    due.map(|(entry, object)| keep_awake(&entry, object, now, idle)).collect()
+}
+
+/// Stops the workloads whose time is over.
+pub(super) fn plan(reader: &Reader, duties: &mut Duties) {
+    for service in reader.labelled(&kinds::SERVICE, LABEL) {
+        let Some(idle) = idle(&service.entry) else {
+            let why = format!(
+                "the label {LABEL} is {:?}: it takes a time from 5s to a year, such as 10m",
+                service.entry.labels[LABEL]
+            );
+            duties.warn(&service.entry, "InvalidIdleTime", why);
+            continue;
+        };
+        for (entry, mut object) in
+            workloads(reader, &service.entry).into_iter().filter(|(_, object)| !is_asleep(object))
+        {
+            match until(&object) {
+                None => duties.changes.push(keep_awake(&entry, object, duties.now, idle)),
+                Some(until) if duties.now < until => {
+                    duties.again = Some(duties.again.map_or(until, |at| at.min(until)));
+                }
+                Some(_) => {
+                    let replicas = std::mem::replace(&mut object["spec"]["replicas"], 0.into());
+                    duties.changes.push(annotated(&entry, object, (REPLICAS, replicas.to_string()), UNTIL));
+                }
+            }
+        }
+    }
+}
+
+fn keep_awake(entry: &Entry, mut object: Value, now: Wall, idle: Duration) -> Change {
+    if is_asleep(&object) {
+        object["spec"]["replicas"] =
+            text(&object["metadata"]["annotations"][REPLICAS]).parse().unwrap_or(1_i32).max(1).into();
+    }
+    annotated(entry, object, (UNTIL, (now + idle * 5 / 4 + Duration::from_secs(1)).to_string()), REPLICAS)
+}
+
+fn annotated(entry: &Entry, mut object: Value, (name, value): (&str, String), gone: &str) -> Change {
+    let annotations = &mut object["metadata"]["annotations"];
+    annotations[name] = value.into();
+    annotations.as_object_mut().map(|all| all.remove(gone));
+    Change::Update { key: entry.key.clone(), object, when: Precondition::unchanged(entry) }
+}
+
+fn idle(service: &Entry) -> Option<Duration> {
+    duration(service.labels.get(LABEL)?).filter(|idle| (SHORTEST..=LONGEST).contains(idle))
+}
+
+fn is_asleep(workload: &Value) -> bool {
+    workload["spec"]["replicas"] == 0
+}
+
+fn until(workload: &Value) -> Option<Wall> {
+    serde_json::from_value(workload["metadata"]["annotations"][UNTIL].clone()).ok().map(|time| Wall::of(&time))
+}
+
+/// Lists those whose pods a Service selects.
+fn workloads(reader: &Reader, service: &Entry) -> Vec<(Arc<Entry>, Value)> {
+    let labels =
+        |value: &Value| serde_json::from_value::<std::collections::BTreeMap<String, String>>(value.clone()).ok();
+    let Some(wanted) = labels(&service.value()["spec"]["selector"]).filter(|all| !all.is_empty()) else {
+        return Vec::new();
+    };
+    let selector = Selector::of_labels(wanted);
+    let kinds = [&kinds::DEPLOYMENT, &kinds::STATEFUL_SET].into_iter();
+    let all = kinds.flat_map(|kind| reader.any(kind).list(kind, Some(&service.key.namespace)));
+    let is_meant = |object: &Value| {
+        labels(&object["spec"]["template"]["metadata"]["labels"]).is_some_and(|l| selector.matches(&l))
+    };
+    all.map(|entry| (Arc::clone(entry), entry.value())).filter(|(_, object)| is_meant(object)).collect()
+}

@@ -92,6 +92,8 @@ impl Proxy {
         let lent = self.namespace.lend_stand_ins().await;
         let has_stand_ins =
             lent.inspect_err(|error| tracing::warn!(%error, "pods do not see which pod calls them")).is_ok();
+        // Clients come before the table is written, and find the predecessor's.
+        self.shared.access.stands_in.store(has_stand_ins, Ordering::Relaxed);
         Self { firewall: Some(firewall), sockets, has_stand_ins, ..self }
     }
 

@@ -68,6 +68,8 @@ Gateway:
   spec:
     gatewayClassName!: *name
     addresses: [{type: {$type: string, $default: IPAddress}, value: string}, 16]
+    # Kept, so that such a Gateway is refused and not served without its guard.
+    tls: {$x-kubernetes-preserve-unknown-fields: true}
     infrastructure: {labels: *labels, annotations: *labels, parametersRef: *local}
     listeners!:
       $type: array

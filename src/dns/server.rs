@@ -100,7 +100,7 @@ async fn serve_udp(worker: &Arc<Worker>, socket: UdpSocket, shutdown: &Cancellat
         match worker.decide(packet, false) {
             Outcome::Ignore => {}
             Outcome::Send(reply) => {
-                send(&socket, client, reply.encode().inspect(|answer| recent.keep(packet, answer))).await
+                send(&socket, client, reply.encode().inspect(|answer| recent.keep(packet, answer))).await;
             }
             outcome => {
                 let (worker, socket, packet) = (Arc::clone(worker), Arc::clone(&socket), packet.to_vec());

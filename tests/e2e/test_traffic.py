@@ -263,6 +263,9 @@ class Story(unittest.TestCase):
         for name, pair in (("one", one), ("other", other)):
             self.assertEqual(served(lan(1), 443, f"{name}.example", trust=pair[0]).headers["x-forwarded-proto"], "https")
         self.assertEqual(ask(lan(1), 80, "one.example", "/a?b").head["location"], "https://one.example/a?b")
+        # What cert-manager makes to answer a challenge.
+        self.apply(ingress("solver", "c", "one.example", "/.well-known/acme-challenge/token", whitelist_source_range="0.0.0.0/0,::/0"))
+        eventually("the solver", lambda: served(lan(1), 80, "one.example", "/.well-known/acme-challenge/token").pod == "c")
         told = sh("curl", "-sS", "--noproxy", "*", "--cacert", one[0], "--resolve", f"one.example:443:{lan(1)}", "-w", "%{http_version}",
                   "-H", "Cookie: a=1", "-H", "Cookie: b=2", "-d", "x", "https://one.example/")
         self.assertEqual((told[-1], json.loads(told[:-1])["headers"]["cookie"]), ("2", "a=1; b=2"))

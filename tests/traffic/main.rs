@@ -5,8 +5,10 @@
 #![allow(clippy::disallowed_methods, reason = "a test of real sockets waits in real time, on real threads")]
 
 mod dns;
+mod firewall;
 mod lab;
 mod nodes;
 mod speed;
 mod tcp;
+mod trunks;
 mod udp;

@@ -1,0 +1,73 @@
+//! The table, with the kernel as its judge.
+
+use std::net::{SocketAddrV4, TcpStream};
+use std::sync::Arc;
+use std::time::Duration;
+
+use skein::firewall::{Firewall, Rules, Shortcut};
+use skein::routing::policy::{Gap, Policy, Walls};
+use skein::routing::routes::{Listen, Protocol};
+
+use crate::lab::{Pod, greet, machine, run, tcp, vip};
+
+fn firewall() -> Firewall {
+    let config = serde_json::json!({"table": "test", "bridge": "br0", "link": "sk-test", "proxy": "169.254.77.2", "tunnel": "skt0",
+        "pods": "10.240.0.0/12", "own_pods": "10.240.0.0/16", "services": "10.96.0.0/16", "dns": "10.96.0.10"});
+    Firewall::new(serde_json::from_value(config).expect("a configuration"))
+}
+
+#[test]
+fn kernel_and_proxy_read_a_policy_alike_also_after_a_flush() {
+    machine(|| async {
+        let (mut firewall, client, server) = (firewall(), Pod::new(5), Pod::new(6));
+        let (_server, to) = (server.serve(80, greet), SocketAddrV4::new(server.address, 80));
+        run("iptables -w 5 -P FORWARD ACCEPT");
+        for (peers, ports, is_known, allowed) in [
+            (0, None, true, true),
+            (0, None, false, false),
+            (1, None, true, false),
+            (1, None, true, false),
+            (0, Some((6, 0, 65_535)), true, true),
+            (0, Some((6, 81, 90)), true, false),
+            (0, Some((132, 80, 80)), true, false),
+        ] {
+            let walls = Walls { ingress: Some(vec![Gap { peers, ports }]), egress: Some(Vec::new()) };
+            let pods = is_known
+                .then(|| (client.address, Walls::default()))
+                .into_iter()
+                .chain([(server.address, walls)])
+                .collect();
+            let policy =
+                Policy { guarded: "10.240.0.0/16".parse().ok(), pods, peers: vec![vec![(0, u32::MAX)], Vec::new()] };
+            assert_eq!(policy.allows(Protocol::Tcp, client.address, to), allowed);
+            firewall.apply(Rules { policy: Arc::new(policy), ..Rules::default() }).await.expect("nft takes it");
+            run("ip link set br0 type bridge nf_call_iptables 1");
+            let reached =
+                client.within(move || TcpStream::connect_timeout(&to.into(), Duration::from_millis(500)).is_ok());
+            assert_eq!(reached, allowed, "{peers} {ports:?} {is_known}");
+            run("nft delete table inet test");
+            firewall.doubt().await;
+        }
+    });
+}
+
+#[test]
+fn no_service_makes_a_table_that_is_refused() {
+    machine(|| async {
+        for ranges in ["", "0.0.0.0/0", "192.0.2.7/24 192.0.2.0/25 192.0.2.0/24 255.255.255.255/32"] {
+            let sources = Some(ranges.split_whitespace().map(|range| range.parse().expect("a range")).collect());
+            let way = Shortcut {
+                to: ["10.240.0.5:1", "10.240.0.5:65535"].map(|to| to.parse().expect("an address")).into(),
+                sticky: true,
+                sources,
+            };
+            let places = [
+                tcp(vip(1, 80)),
+                Listen::Outer { protocol: Protocol::Tcp, address: vip(1, 80) },
+                Listen::Node { protocol: Protocol::Udp, port: 80 },
+            ];
+            let rules = Rules { shortcuts: places.map(|place| (place, way.clone())).into(), ..Rules::default() };
+            assert_eq!(firewall().apply(rules).await, Ok(()), "{ranges}");
+        }
+    });
+}

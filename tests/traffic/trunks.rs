@@ -1,0 +1,94 @@
+//! Between two data paths: trunks and the tunnel.
+
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::sync::Arc;
+
+use ed25519_dalek::SigningKey;
+use skein::handle::{Call, Stream};
+use skein::ids::NodeId;
+use skein::mesh::Peer;
+use skein::mesh::trunk::Trunks;
+use skein::proxy::Tunnel;
+use skein::routing::Routes;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpListener;
+use tokio::sync::{mpsc, watch};
+use tokio_util::sync::CancellationToken;
+
+use crate::lab::{SOON, machine, run};
+
+const AT: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 7443);
+
+/// Those of the node with the key `own`, which takes that with the key `other` for the member `far`.
+fn trunks(own: u8, other: u8) -> Arc<Trunks> {
+    let trunks = Trunks::new(&SigningKey::from([own; 32])).expect("a key");
+    let other = NodeId(SigningKey::from([other; 32]).verifying_key().to_bytes());
+    trunks.set_directory(Arc::new([(other, Peer { name: "far".into(), addresses: vec![AT] })].into()));
+    Arc::new(trunks)
+}
+
+/// Serves node 2 as node 1, and returns the streams, each after its first byte.
+async fn serve() -> mpsc::Receiver<Stream> {
+    let (listener, (called, streams)) = (TcpListener::bind(AT).await.expect("the port"), mpsc::channel(8));
+    let greet = move |_, _, mut stream: Stream| {
+        let called = called.clone();
+        tokio::spawn(async move { stream.write_u8(1).await.is_ok() && called.send(stream).await.is_ok() });
+    };
+    tokio::spawn(async move {
+        while let (Ok((socket, _)), greet) = (listener.accept().await, greet.clone()) {
+            tokio::spawn(async move { trunks(1, 2).serve(socket, &CancellationToken::new(), greet).await });
+        }
+    });
+    streams
+}
+
+/// The first call does not wait long for its trunk.
+async fn call(trunks: &Trunks) -> Option<Stream> {
+    if let Some(stream) = trunks.call("far", &Call::Packets).await {
+        return Some(stream);
+    }
+    tokio::time::sleep(SOON).await;
+    trunks.call("far", &Call::Packets).await
+}
+
+#[test]
+fn both_ends_have_to_be_who_the_other_expects() {
+    machine(|| async {
+        let _streams = serve().await;
+        for (own, other, expected) in [(3, 1, false), (2, 3, false), (2, 1, true)] {
+            assert_eq!(call(&trunks(own, other)).await.is_some(), expected, "{own} to {other}");
+        }
+    });
+}
+
+#[test]
+fn what_was_finished_arrives_though_its_sender_is_gone_and_what_was_not_is_an_error() {
+    machine(|| async {
+        let (mut streams, trunks) = (serve().await, trunks(2, 1));
+        for finishes in [true, false] {
+            let (mut near, mut far) = (call(&trunks).await.expect("a trunk"), streams.recv().await.expect("a call"));
+            tokio::spawn(async move {
+                near.read_u8().await?;
+                near.write_all(&vec![7; 5_000_000]).await?;
+                if finishes { near.shutdown().await } else { Ok(()) }
+            });
+            assert_eq!(far.read_to_end(&mut Vec::new()).await.ok(), finishes.then_some(5_000_000));
+        }
+    });
+}
+
+#[test]
+fn a_node_sends_packets_for_its_own_pods_and_to_ours_only() {
+    machine(|| async {
+        let range = |text: &str| text.parse().expect("a range");
+        let tunnel = Tunnel::open("skt0", range("10.241.1.0/24"), None).await.expect("a tunnel");
+        let pod_ranges = [(range("10.241.2.0/24"), "n2".into()), (range("10.241.3.0/24"), "n3".into())].into();
+        let (_routes, routes) = watch::channel(Arc::new(Routes { pod_ranges, ..Routes::default() }));
+        for (from, to, length, taken) in [(3, 1, 30, 0), (1, 1, 30, 0), (2, 3, 30, 0), (2, 1, 29, 0), (2, 1, 30, 1)] {
+            let packet =
+                [&[0, 0, 0, length][..], &[0; 10], &[0x45], &[0; 11], &[10, 241, from, 5, 10, 241, to, 5]].concat();
+            tunnel.receive("n2", &routes, Box::new(std::io::Cursor::new(packet))).await;
+            assert_eq!(run("awk '/skt0/ {print $3}' /proc/net/dev"), taken.to_string(), "{from} to {to}");
+        }
+    });
+}

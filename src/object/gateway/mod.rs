@@ -39,7 +39,10 @@ pub fn definitions() -> impl Iterator<Item = Value> {
     let all: Value = serde_yaml_ng::from_str(include_str!("schemas.yaml")).expect("it is YAML");
     KINDS.into_iter().map(move |(name, plural, older)| {
         let (given, kind) = (&all[name], kind(name));
-        let status = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
+        let mut status = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
+        if let Some(names) = given["pending"].as_array() {
+            status["default"] = json!({"conditions": names.iter().map(pending).collect::<Value>()});
+        }
         let schema = json!({"type": "object", "required": ["spec"], "properties": {"spec": expand(&given["spec"]), "status": status}});
         let columns = given["columns"].as_array().into_iter().flatten();
         let columns = columns.map(|column| json!({"name": column[0], "type": "string", "jsonPath": column[1]}));
@@ -59,6 +62,12 @@ pub fn definitions() -> impl Iterator<Item = Value> {
     })
 }
 
+/// A condition that no controller has written yet.
+fn pending(name: &Value) -> Value {
+    json!({"type": name, "status": "Unknown", "reason": "Pending", "message": "Waiting for controller",
+        "lastTransitionTime": "1970-01-01T00:00:00Z"})
+}
+
 /// Makes a schema of the short form that the head of `schemas.yaml` explains.
 fn expand(short: &Value) -> Value {
     let mut schema = match short {
@@ -70,6 +79,7 @@ fn expand(short: &Value) -> Value {
     for (name, value) in short.as_object().into_iter().flatten() {
         match name.strip_prefix('$') {
             Some("items") => schema["items"] = expand(value),
+            Some("rules") => schema["x-kubernetes-validations"] = value.clone(),
             Some(keyword) => schema[keyword] = value.clone(),
             None => schema["properties"][name.trim_end_matches('!')] = expand(value),
         }
@@ -79,4 +89,68 @@ fn expand(short: &Value) -> Value {
         schema["required"] = required.into();
     }
     schema
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::object::custom::Definition;
+
+    /// What is said of an object whose spec is given in YAML, and the object with its defaults.
+    fn judged(kind: &str, spec: &str) -> (String, Value) {
+        let definition = definitions().find(|definition| definition["spec"]["names"]["kind"] == kind).unwrap();
+        let definition = Definition::of(&definition).unwrap();
+        let schema = &definition.versions[0].schema;
+        let mut object: Value = serde_yaml_ng::from_str(&format!("spec: {{{spec}}}")).unwrap();
+        custom::defaults(&mut object, schema);
+        let mut causes = custom::validate(&object, schema);
+        causes.extend(custom::judge(&object, None, schema, &causes));
+        (causes.iter().map(ToString::to_string).collect(), object)
+    }
+
+    #[test]
+    fn what_could_not_act_as_it_is_written_is_refused() {
+        let listener =
+            |more: &str| ("Gateway", format!("gatewayClassName: a, listeners: [{{name: l, port: 1, {more}}}]"));
+        let rule = |rule: &str| ("HTTPRoute", format!("rules: [{{{rule}}}]"));
+        let policy = |more: &str| ("BackendTLSPolicy", format!("targetRefs: [], validation: {{hostname: a, {more}}}"));
+        let prefix = "{path: {type: ReplacePrefixMatch, replacePrefixMatch: /}}";
+        let rewrite = format!("filters: [{{type: URLRewrite, urlRewrite: {prefix}}}]");
+        let redirect = format!("filters: [{{type: RequestRedirect, requestRedirect: {prefix}}}]");
+        for ((kind, spec), words) in [
+            (listener("protocol: HTTPS, hostname: a, tls: {certificateRefs: [{name: s}]}"), ""),
+            (listener("protocol: HTTP, tls: {certificateRefs: [{name: s}]}"), "tls must not be specified"),
+            (listener("protocol: HTTPS, tls: {mode: Passthrough}"), "tls mode must be Terminate"),
+            (listener("protocol: TCP, hostname: a"), "hostname must not be specified"),
+            (
+                rule(&format!(
+                    "{rewrite}, backendRefs: [{{name: a, port: 1}}], timeouts: {{request: 0s, backendRequest: 1s}}"
+                )),
+                "",
+            ),
+            (rule(&redirect), ""),
+            (rule("backendRefs: [{name: a}]"), "Must have port"),
+            (rule(&format!("{redirect}, backendRefs: [{{name: a, port: 1}}]")), "must not be used together"),
+            (rule(&format!("{rewrite}, matches: [{{path: {{type: Exact}}}}]")), "URLRewrite filter with path"),
+            (rule(&format!("{redirect}, matches: [{{}}, {{}}]")), "RequestRedirect filter with path"),
+            (rule("matches: [{path: {value: a}}]"), "must be an absolute path"),
+            (rule("timeouts: {request: 500ms, backendRequest: 1s}"), "cannot be longer"),
+            (("TCPRoute", "rules: [{backendRefs: [{name: a}]}]".into()), "Must have port"),
+            (policy("wellKnownCACertificates: System"), ""),
+            (policy("caCertificateRefs: []"), "must specify either"),
+            (
+                policy("wellKnownCACertificates: System, caCertificateRefs: [{group: '', kind: a, name: a}]"),
+                "must not contain both",
+            ),
+        ] {
+            let (said, _) = judged(kind, &spec);
+            assert!(said.contains(words) && said.is_empty() == words.is_empty(), "{spec}: {said}");
+        }
+    }
+
+    #[test]
+    fn a_class_of_no_controller_is_pending() {
+        let (said, class) = judged("GatewayClass", "controllerName: a.test/b");
+        assert_eq!((&*said, &class["status"]["conditions"][0]["reason"]), ("", &json!("Pending")));
+    }
 }

@@ -1,5 +1,6 @@
 # The fields of the Gateway API that the gateway acts on, in a short form of OpenAPI: a word is a type, [ITEM, MOST] a list, a map
-# an object. A name that ends in ! is required; one that begins with $ is a keyword of the schema.
+# an object. A name that ends in ! is required; one that begins with $ is a keyword of the schema, and $rules stands for
+# x-kubernetes-validations. Their messages are upstream's.
 shared:
   - &port {$type: integer, $minimum: 1, $maximum: 65535}
   - &name {$type: string, $minLength: 1, $maxLength: 253}
@@ -45,17 +46,22 @@ shared:
         maxAge: {$type: integer, $minimum: 1, $default: 5}
       extensionRef: *local
     - 16
-  - &backends [{group: *core, kind: *service, namespace: *name, name!: *name, port: *port, weight: *weight, filters: *filters}, 16]
+  - &ported [{rule: "has(self.port) || self.group != '' || self.kind != 'Service'", message: Must have port for Service reference}]
+  - &backends
+    - {group: *core, kind: *service, namespace: *name, name!: *name, port: *port, weight: *weight, filters: *filters, $rules: *ported}
+    - 16
   - &streams
-    - {name: *name, backendRefs!: [{group: *core, kind: *service, namespace: *name, name!: *name, port: *port, weight: *weight}, 16]}
+    - name: *name
+      backendRefs!: [{group: *core, kind: *service, namespace: *name, name!: *name, port: *port, weight: *weight, $rules: *ported}, 16]
     - 16
   - &root {type: PathPrefix, value: /}
 
 GatewayClass:
   short: [gc]
   columns: [[Controller, .spec.controllerName], [Accepted, '.status.conditions[?(@.type=="Accepted")].status']]
+  pending: [Accepted]
   spec:
-    controllerName!: *name
+    controllerName!: {$type: string, $minLength: 1, $maxLength: 253, $rules: [{rule: self == oldSelf, message: Value is immutable}]}
     description: string
     parametersRef: {group!: string, kind!: string, name!: *name, namespace: *name}
 
@@ -65,6 +71,7 @@ Gateway:
     - [Class, .spec.gatewayClassName]
     - [Address, ".status.addresses[*].value"]
     - [Programmed, '.status.conditions[?(@.type=="Programmed")].status']
+  pending: [Accepted, Programmed]
   spec:
     gatewayClassName!: *name
     addresses: [{type: {$type: string, $default: IPAddress}, value: string}, 16]
@@ -77,6 +84,13 @@ Gateway:
       $maxItems: 64
       $x-kubernetes-list-type: map
       $x-kubernetes-list-map-keys: [name]
+      $rules:
+        - rule: "self.all(l, !has(l.tls) || !(l.protocol in ['HTTP', 'TCP', 'UDP']))"
+          message: "tls must not be specified for protocols ['HTTP', 'TCP', 'UDP']"
+        - rule: "!self.exists(l, l.protocol == 'HTTPS' && has(l.tls) && l.tls.mode != 'Terminate')"
+          message: tls mode must be Terminate for protocol HTTPS
+        - rule: "self.all(l, !has(l.hostname) || !(l.protocol in ['TCP', 'UDP']))"
+          message: "hostname must not be specified for protocols ['TCP', 'UDP']"
       $items:
         name!: *name
         port!: *port
@@ -104,6 +118,17 @@ HTTPRoute:
       $maxItems: 16
       $default: [{matches: [{path: *root}]}]
       $items:
+        $rules:
+          - rule: "!has(self.filters) || !has(self.backendRefs) || size(self.backendRefs) == 0 || !self.filters.exists(f, has(f.requestRedirect))"
+            message: RequestRedirect filter must not be used together with backendRefs
+          - rule: >-
+              !has(self.filters) || size(self.matches) == 1 && self.matches[0].path.type == 'PathPrefix' ||
+              !self.filters.exists(f, has(f.urlRewrite) && has(f.urlRewrite.path) && f.urlRewrite.path.type == 'ReplacePrefixMatch')
+            message: When using URLRewrite filter with path.replacePrefixMatch, exactly one PathPrefix match must be specified
+          - rule: >-
+              !has(self.filters) || size(self.matches) == 1 && self.matches[0].path.type == 'PathPrefix' ||
+              !self.filters.exists(f, has(f.requestRedirect) && has(f.requestRedirect.path) && f.requestRedirect.path.type == 'ReplacePrefixMatch')
+            message: When using RequestRedirect filter with path.replacePrefixMatch, exactly one PathPrefix match must be specified
         name: *name
         matches:
           $type: array
@@ -112,6 +137,9 @@ HTTPRoute:
           $items:
             path:
               $default: *root
+              $rules:
+                - rule: "self.type == 'RegularExpression' || self.value.startsWith('/')"
+                  message: "value must be an absolute path and start with '/' when type one of ['Exact', 'PathPrefix']"
               type: {$enum: [Exact, PathPrefix, RegularExpression], $default: PathPrefix}
               value: {$type: string, $maxLength: 1024, $default: /}
             method: {$enum: [GET, HEAD, POST, PUT, DELETE, CONNECT, OPTIONS, TRACE, PATCH]}
@@ -119,7 +147,14 @@ HTTPRoute:
             queryParams: *pairs
         filters: *filters
         backendRefs: *backends
-        timeouts: {request: *time, backendRequest: *time}
+        timeouts:
+          $rules:
+            - rule: >-
+                !has(self.request) || !has(self.backendRequest) || duration(self.request) == duration('0s') ||
+                duration(self.backendRequest) <= duration(self.request)
+              message: backendRequest timeout cannot be longer than request timeout
+          request: *time
+          backendRequest: *time
         retry: {attempts: integer, backoff: *time, codes: [{$type: integer, $minimum: 400, $maximum: 599}, 200]}
 
 GRPCRoute:
@@ -155,6 +190,11 @@ BackendTLSPolicy:
     targetRefs!: [{group!: string, kind!: string, name!: *name, sectionName: *name}, 16]
     options: *labels
     validation!:
+      $rules:
+        - rule: "has(self.wellKnownCACertificates) || has(self.caCertificateRefs) && size(self.caCertificateRefs) > 0"
+          message: must specify either CACertificateRefs or WellKnownCACertificates
+        - rule: "!has(self.wellKnownCACertificates) || !has(self.caCertificateRefs) || size(self.caCertificateRefs) == 0"
+          message: must not contain both CACertificateRefs and WellKnownCACertificates
       hostname!: *host
       caCertificateRefs: [*local, 8]
       wellKnownCACertificates: {$enum: [System]}

@@ -10,6 +10,7 @@ mod field;
 mod job_policies;
 mod meta;
 pub mod names;
+mod network;
 mod pod;
 mod policies;
 mod policy;
@@ -97,6 +98,8 @@ fn of_clients(kind: &'static Kind, object: &Value, causes: &mut Causes) {
         }
         k if *k == kinds::VALIDATING_ADMISSION_POLICY => policies::policy(&root, causes),
         k if *k == kinds::VALIDATING_ADMISSION_POLICY_BINDING => policies::binding(&root, causes),
+        k if *k == kinds::INGRESS => network::ingress(&root, causes),
+        k if *k == kinds::NETWORK_POLICY => network::policy(&root, causes),
         k if *k == kinds::CRON_JOB => batch::schedule(&root, causes),
         k if *k == kinds::DAEMON_SET => apps::rolling_daemons(&root, causes),
         k if *k == kinds::REPLICATION_CONTROLLER => apps::lasting_pods(&root, causes),

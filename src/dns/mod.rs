@@ -12,6 +12,7 @@
 mod recent;
 mod reply;
 mod server;
+mod shares;
 mod upstream;
 
 pub use server::{Config, Server};

@@ -16,6 +16,7 @@ use crate::routing::Routes;
 
 use super::recent::Recent;
 use super::reply::{Outcome, Reply, decide};
+use super::shares::Shares;
 use super::upstream::{ForwardError, Forwarder, Upstreams};
 
 /// The largest query over UDP.
@@ -78,7 +79,7 @@ impl Server {
 
 async fn serve_udp(worker: &Arc<Worker>, socket: UdpSocket, shutdown: &CancellationToken) {
     let socket = Arc::new(socket);
-    let mut waiting = JoinSet::new();
+    let (mut waiting, mut shares) = (JoinSet::new(), Shares::default());
     let (mut buffer, mut recent) = (vec![0; DATAGRAM], Recent::default());
     loop {
         let received = tokio::select! {
@@ -103,9 +104,14 @@ async fn serve_udp(worker: &Arc<Worker>, socket: UdpSocket, shutdown: &Cancellat
                 send(&socket, client, reply.encode().inspect(|answer| recent.keep(packet, answer))).await;
             }
             outcome => {
+                let Some(share) = shares.take(client.ip(), worker.config.forwards) else {
+                    send(&socket, client, busy(outcome)).await;
+                    continue;
+                };
                 let (worker, socket, packet) = (Arc::clone(worker), Arc::clone(&socket), packet.to_vec());
                 waiting.spawn(async move {
                     let answer = worker.finish(outcome, &packet, false).await;
+                    drop(share);
                     send(&socket, client, answer).await;
                 });
             }
@@ -123,27 +129,28 @@ async fn send(socket: &UdpSocket, client: SocketAddr, packet: Option<Vec<u8>>) {
 
 async fn serve_tcp(worker: &Arc<Worker>, listener: TcpListener, shutdown: &CancellationToken) {
     let room = Arc::new(Semaphore::new(worker.config.connections));
-    let mut clients = JoinSet::new();
+    let (mut clients, mut shares) = (JoinSet::new(), Shares::default());
     loop {
         while clients.try_join_next().is_some() {}
         let accepted = async {
             // The semaphore is never closed.
             let permit = Arc::clone(&room).acquire_owned().await.ok();
-            listener.accept().await.map(|(stream, _)| (stream, permit))
+            listener.accept().await.map(|(stream, client)| (stream, client, permit))
         };
         let accepted = tokio::select! {
             accepted = accepted => accepted,
             () = shutdown.cancelled() => return clients.shutdown().await,
         };
-        let Ok((stream, permit)) = accepted else {
+        let Ok((stream, client, permit)) = accepted else {
             sleep(PAUSE).await;
             continue;
         };
+        let Some(share) = shares.take(client.ip(), worker.config.connections) else { continue };
         let worker = Arc::clone(worker);
         clients.spawn(async move {
             // It ends when the client has hung up or is silent, which is as it should be.
             let _ = worker.converse(stream).await;
-            drop(permit);
+            drop((share, permit));
         });
     }
 }
@@ -190,6 +197,16 @@ impl Worker {
             let framed = [&length.to_be_bytes(), answer.as_slice()].concat();
             timeout(self.config.idle, stream.write_all(&framed)).await??;
         }
+    }
+}
+
+/// The answer to a question for which there is no room.
+fn busy(outcome: Outcome) -> Option<Vec<u8>> {
+    match outcome {
+        Outcome::Forward { question, refusal: reply } | Outcome::Complete { reply, target: question } => {
+            give_up(*reply, &question, &ForwardError::Busy)
+        }
+        Outcome::Ignore | Outcome::Send(_) => None,
     }
 }
 

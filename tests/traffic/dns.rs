@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use tokio::task::block_in_place as blocking;
 use tokio_util::sync::CancellationToken;
 
-use crate::lab::{Pod, Server as Web, Traffic, eventually, is_refused, machine, run, tcp, try_run, vip};
+use crate::lab::{LONG, Pod, Server as Web, Traffic, eventually, is_refused, machine, run, tcp, try_run, vip};
 
 const DNS: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 10);
 const RESOLV_CONF: &str = "nameserver 10.96.0.10\n\
@@ -192,6 +192,44 @@ fn names_outside_fail_in_time_when_nobody_knows_them() {
             shutdown.cancel();
             server.await.expect("the server ends");
             eventually("its port is closed", || is_refused(own(way)));
+        }
+    });
+}
+
+#[test]
+fn one_pod_cannot_take_all_room() {
+    machine(|| async {
+        let (traffic, flooder, at) = (Traffic::start().await, Pod::new(5), SocketAddrV4::new(DNS, 53));
+        let upstream = UdpSocket::bind("127.0.0.1:0").await.expect("a socket");
+        let upstreams = Upstreams::Fixed(vec![upstream.local_addr().expect("an address")]);
+        let config = Config { upstreams, patience: LONG, idle: LONG, forwards: 8, connections: 8, ..Config::default() };
+        let (udp, tcp) = (
+            traffic.namespace.udp(at).await.expect("a UDP socket"),
+            traffic.namespace.tcp(at).await.expect("a TCP socket"),
+        );
+        tokio::spawn(Server::new(config, traffic.routes()).run(udp, tcp, CancellationToken::new()));
+        // It knows nothing of other names, and never says so.
+        tokio::spawn(async move {
+            let mut packet = [0; 512];
+            while let Ok((length, client)) = upstream.recv_from(&mut packet).await {
+                packet[2] |= 0x80;
+                if packet[13..].starts_with(b"known") {
+                    upstream.send_to(&packet[..length], client).await.expect("it is sent");
+                }
+            }
+        });
+        let _held = flooder.within(move || {
+            let socket = std::net::UdpSocket::bind("0.0.0.0:0").expect("a socket");
+            socket.set_read_timeout(Some(LONG)).expect("it is set");
+            for _ in 0..9 {
+                socket.send_to(b"id\x01\0\0\x01\0\0\0\0\0\0\x04slow\0\0\x01\0\x01", at).expect("it is sent");
+            }
+            socket.recv(&mut [0; 512]).expect("it is told that there is no room");
+            [(); 9].map(|()| std::net::TcpStream::connect(at).expect("a connection"))
+        });
+        for question in ["known.test", "+tcp dns-version.cluster.local TXT"] {
+            let answer = blocking(|| dig(question));
+            assert!(answer.contains("status: NOERROR"), "{answer}");
         }
     });
 }

@@ -1,0 +1,27 @@
+//! Shares room out among clients, so that one that floods the server leaves some for the others.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+/// Counts what clients have by the references to its counters.
+#[derive(Default)]
+pub(super) struct Shares {
+    all: Arc<()>,
+    clients: BTreeMap<IpAddr, Arc<()>>,
+}
+
+/// One place, which is free again when this is dropped.
+pub(super) type Share = [Arc<()>; 2];
+
+impl Shares {
+    /// Gives a client one of `room` places, unless it has seven times as many as are free.
+    pub fn take(&mut self, client: IpAddr, room: usize) -> Option<Share> {
+        let count = |counter: &Arc<()>| Arc::strong_count(counter) - 1;
+        if self.clients.len() > 2 * room {
+            self.clients.retain(|_, own| count(own) > 0);
+        }
+        let (free, own) = (room.saturating_sub(count(&self.all)), self.clients.entry(client).or_default());
+        (count(own) < 7 * free).then(|| [Arc::clone(own), Arc::clone(&self.all)])
+    }
+}

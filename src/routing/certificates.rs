@@ -91,7 +91,7 @@ impl Order {
 
     /// Tells whether its Secret may be written: somebody may have brought their own meanwhile.
     pub fn is_free(&self, view: &Snapshot) -> bool {
-        view.get(&self.secret).is_none_or(|secret| secret.value()["metadata"]["annotations"][MADE].is_string())
+        view.get(&self.secret).is_none_or(|secret| is_ours(&secret.value()))
     }
 
     /// Puts a certificate into its Secret.
@@ -189,7 +189,7 @@ pub(super) fn plan(reader: &Reader, needs: Vec<Need>) -> (Vec<Order>, Vec<Note>)
     let (desk, mut orders, mut notes) = (Desk::read(reader), Vec::new(), Vec::new());
     for need in merged.into_values() {
         let secret = reader.get(&kinds::SECRET, &need.secret.namespace, &need.secret.name).map(|secret| secret.value());
-        if secret.as_ref().is_some_and(|secret| secret["metadata"]["annotations"][MADE].is_null()) {
+        if secret.as_ref().is_some_and(|secret| !is_ours(secret)) {
             continue;
         }
         let order = order(&need, &members).map_err(|why| notes.push(warning(&need.by, "CertificateFailed", why)));
@@ -203,6 +203,12 @@ pub(super) fn plan(reader: &Reader, needs: Vec<Need>) -> (Vec<Order>, Vec<Note>)
         orders.push(order);
     }
     (orders, notes)
+}
+
+/// Tells whether a Secret was made here and has not been taken over. cert-manager leaves the annotations that it finds.
+fn is_ours(secret: &Value) -> bool {
+    let annotations = &secret["metadata"]["annotations"];
+    annotations[MADE].is_string() && annotations["cert-manager.io/certificate-name"].is_null()
 }
 
 fn order(need: &Need, members: &[Member]) -> Result<Option<Order>, String> {

@@ -146,6 +146,9 @@ fn a_certificate_is_renewed_after_two_thirds_unless_it_is_the_users() {
     order(&view).unwrap().fill(&mut secret, &http::Pair { chain, key: key.serialize_pem() });
     show(&mut view, secret.clone());
     assert_eq!(order(&view).unwrap().due.to_string(), "2030-01-21T00:00:00Z");
+    secret["metadata"]["annotations"]["cert-manager.io/certificate-name"] = "s".into();
+    show(&mut view, secret.clone());
+    assert!(order(&view).is_none());
     secret["metadata"]["annotations"] = json!({});
     show(&mut view, secret);
     assert!(order(&view).is_none());

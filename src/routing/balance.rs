@@ -4,7 +4,7 @@
 //! An endpoint whose last dial failed is passed over for a moment, then let one connection try, and taken back when
 //! that succeeds. With `sessionAffinity: ClientIP` a client keeps its endpoint while that is ready; another stands in while it fails.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
@@ -121,9 +121,9 @@ impl Balancer {
 
     /// Forgets endpoints that are not in `backends` any more and have no connection open.
     pub fn retain(&mut self, backends: &Backends) {
-        let listed = |address: &SocketAddrV4| backends.endpoints.iter().any(|e| e.address == *address);
-        self.loads.retain(|address, load| load.open > 0 || listed(address));
-        self.sticky.retain(|_, sticky| listed(&sticky.address));
+        let listed: BTreeSet<_> = backends.endpoints.iter().map(|e| e.address).collect();
+        self.loads.retain(|address, load| load.open > 0 || listed.contains(address));
+        self.sticky.retain(|_, sticky| listed.contains(&sticky.address));
     }
 
     fn kept<'a>(&self, now: Mono, client: Ipv4Addr, left: &[&'a Endpoint]) -> Option<&'a Endpoint> {

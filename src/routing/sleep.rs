@@ -3,9 +3,11 @@
 //! A workload says in an annotation until when it stays awake. Any node that carries its traffic moves that on, a quarter
 //! further than needed, so that it is written four times in the idle time at most.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use serde::Deserialize;
 use serde_json::Value;
 
 use crate::object::{Selector, kinds};
@@ -28,13 +30,14 @@ const LONGEST: Duration = Duration::from_secs(365 * 86_400);
 pub fn used(reader: &Reader, namespace: &str, name: &str, now: Wall) -> Vec<Change> {
     let service = reader.get(&kinds::SERVICE, namespace, name);
     let Some((service, idle)) = service.and_then(|service| Some((service, idle(service)?))) else { return Vec::new() };
-    let all = workloads(reader, service).into_iter();
+    let all = selected(service, &workloads(reader, namespace)).into_iter();
     let due = all.filter(|(_, object)| is_asleep(object) || until(object).is_none_or(|until| until < now + idle));
     due.map(|(entry, object)| keep_awake(&entry, object, now, idle)).collect()
 }
 
 /// Stops the workloads whose time is over.
 pub(super) fn plan(reader: &Reader, duties: &mut Duties) {
+    let mut namespaces = BTreeMap::new();
     for service in reader.labelled(&kinds::SERVICE, LABEL) {
         let Some(idle) = idle(&service.entry) else {
             let why = format!(
@@ -44,9 +47,9 @@ pub(super) fn plan(reader: &Reader, duties: &mut Duties) {
             duties.warn(&service.entry, "InvalidIdleTime", why);
             continue;
         };
-        for (entry, mut object) in
-            workloads(reader, &service.entry).into_iter().filter(|(_, object)| !is_asleep(object))
-        {
+        let all =
+            namespaces.entry(service.namespace().to_owned()).or_insert_with(|| workloads(reader, service.namespace()));
+        for (entry, mut object) in selected(&service.entry, all).into_iter().filter(|(_, object)| !is_asleep(object)) {
             match until(&object) {
                 None => duties.changes.push(keep_awake(&entry, object, duties.now, idle)),
                 Some(until) if duties.now < until => {
@@ -88,18 +91,38 @@ fn until(workload: &Value) -> Option<Wall> {
     serde_json::from_value(workload["metadata"]["annotations"][UNTIL].clone()).ok().map(|time| Wall::of(&time))
 }
 
-/// Lists those whose pods a Service selects.
-fn workloads(reader: &Reader, service: &Entry) -> Vec<(Arc<Entry>, Value)> {
-    let labels =
-        |value: &Value| serde_json::from_value::<std::collections::BTreeMap<String, String>>(value.clone()).ok();
-    let Some(wanted) = labels(&service.value()["spec"]["selector"]).filter(|all| !all.is_empty()) else {
-        return Vec::new();
-    };
-    let selector = Selector::of_labels(wanted);
+/// A Deployment or StatefulSet, and the labels of its pods.
+type Workload = (Arc<Entry>, BTreeMap<String, String>);
+
+/// Lists those of a namespace. Of each only the labels are parsed, since few of them sleep.
+fn workloads(reader: &Reader, namespace: &str) -> Vec<Workload> {
+    #[derive(Deserialize)]
+    struct Lean {
+        spec: Spec,
+    }
+    #[derive(Deserialize)]
+    struct Spec {
+        template: Template,
+    }
+    #[derive(Deserialize)]
+    struct Template {
+        metadata: Meta,
+    }
+    #[derive(Deserialize)]
+    struct Meta {
+        labels: BTreeMap<String, String>,
+    }
     let kinds = [&kinds::DEPLOYMENT, &kinds::STATEFUL_SET].into_iter();
-    let all = kinds.flat_map(|kind| reader.any(kind).list(kind, Some(&service.key.namespace)));
-    let is_meant = |object: &Value| {
-        labels(&object["spec"]["template"]["metadata"]["labels"]).is_some_and(|l| selector.matches(&l))
-    };
-    all.map(|entry| (Arc::clone(entry), entry.value())).filter(|(_, object)| is_meant(object)).collect()
+    let all = kinds.flat_map(|kind| reader.any(kind).list(kind, Some(namespace)));
+    all.filter_map(|entry| Some((Arc::clone(entry), entry.typed::<Lean>()?.spec.template.metadata.labels))).collect()
+}
+
+/// Lists those whose pods a Service selects.
+fn selected(service: &Entry, all: &[Workload]) -> Vec<(Arc<Entry>, Value)> {
+    let wanted = serde_json::from_value::<BTreeMap<String, String>>(service.value()["spec"]["selector"].take());
+    let Some(selector) = wanted.ok().filter(|all| !all.is_empty()).map(Selector::of_labels) else { return Vec::new() };
+    all.iter()
+        .filter(|(_, labels)| selector.matches(labels))
+        .map(|(entry, _)| (Arc::clone(entry), entry.value()))
+        .collect()
 }

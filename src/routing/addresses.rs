@@ -80,6 +80,13 @@ pub(super) struct Wish {
     pub is_web: bool,
 }
 
+impl Wish {
+    /// Tells whether a node's address will do for it.
+    pub fn takes(&self, member: &Member) -> bool {
+        self.asked.as_ref().is_none_or(|asked| asked.parse() == Ok(member.address))
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Granted {
     Nodes,
@@ -132,6 +139,7 @@ impl<'a> Ledger<'a> {
             return match asked.parse() {
                 Ok(address) if self.is_usable(address) => self.fits(wish, Granted::Lan(address)),
                 Ok(address) if self.is_node(address) => self.fits(wish, Granted::Nodes),
+                _ if asked.contains(',') => Err(format!("only one of the addresses {asked:?} can be had")),
                 _ => Err(format!("the address {asked:?} is no node's, and in no range that --lan-addresses names")),
             };
         }

@@ -55,7 +55,7 @@ class Echo(http.server.BaseHTTPRequestHandler):
             self.close_connection = True
             while data := self.rfile.read1(65536):
                 self.wfile.write(data)
-        elif last == "drop" and is_first:
+        elif last == "gone" or last == "drop" and is_first:
             self.close_connection = True
         elif last == "endless":
             self.head(200, Transfer_Encoding="chunked")

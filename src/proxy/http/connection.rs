@@ -102,7 +102,8 @@ async fn hand_on(greeted: Greeted, name: &str, client: Client, listen: Listen, s
             server.carry(&mut stream).await
         }
         Greeted::Opened(mut stream) | Greeted::Http(mut stream) => {
-            let mut server = shared.gateway.connectors.secure(server.into_stream(), &upstream).await?;
+            let mut server =
+                shared.gateway.connectors.secure(server.into_stream(), &upstream, &shared.access.routes().web).await?;
             copy_bidirectional(&mut stream, &mut server).await.map(drop)
         }
     }

@@ -65,7 +65,7 @@ async fn route(visit: &mut Visit, request: Request<Incoming>) -> Result<Response
             let answer = upstream::ask(&connection, to, rule, head, body).await;
             answer
                 .inspect_err(|error| visit.error = Some(error.to_string()))
-                .map_err(|error| upstream::status(&error))?
+                .map_err(|error| upstream::status(&error, rule))?
         }
     };
     visit.pod = answer.body().backend.as_ref().map(|backend| backend.line.address);

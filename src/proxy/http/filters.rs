@@ -94,8 +94,8 @@ impl Passage<'_> {
 
     /// Returns the path and the query.
     fn target(&self, new: Option<&NewPath>) -> String {
-        let mut target =
-            new.map_or_else(|| self.visit.uri.path().to_owned(), |new| self.choice.rewritten(self.path, new));
+        let mut target = new
+            .map_or_else(|| self.visit.uri.path().to_owned(), |new| self.choice.rewritten(self.visit.uri.path(), new));
         if let Some(query) = self.visit.uri.query() {
             target.extend([if target.contains('?') { "&" } else { "?" }, query]);
         }

@@ -89,6 +89,16 @@ pub(super) fn host_name(authority: &str) -> Cow<'_, str> {
 
 /// Says who the client is, in the place of what it says itself.
 fn introduce(headers: &mut HeaderMap, host: &HeaderValue, connection: &Connection) {
+    // Many servers take an underscore for a dash, so a client could say the same by `X_Real_IP`.
+    let is_disguised = |name: &&HeaderName| {
+        name.as_str().contains('_') && {
+            let name = name.as_str().replace('_', "-");
+            name == "x-real-ip" || name.starts_with("x-forwarded-")
+        }
+    };
+    while let Some(name) = headers.keys().find(is_disguised).cloned() {
+        headers.remove(name);
+    }
     headers.reserve(6);
     headers.remove(header::FORWARDED);
     headers.insert(HOST, host.clone());

@@ -16,7 +16,7 @@ use tokio_rustls::StartHandshake;
 
 use crate::handle::Stream;
 use crate::proxy::shared::{Shared, lock};
-use crate::routing::http::{Mode, Pair, Site, Web};
+use crate::routing::http::{Entrance, Mode, Pair, Site, Web};
 use crate::routing::routes::Listen;
 
 use super::connection::BUFFER;
@@ -50,7 +50,10 @@ pub(super) async fn greet(mut stream: TcpStream, listen: Listen, shared: &Shared
         return Ok((name, Greeted::Untouched(stream, read)));
     }
     let Some(loaded) = sites().find_map(|site| shared.gateway.certificates.of(&web, site, &name)) else {
-        stream.write_all(&UNKNOWN_NAME).await?;
+        // The alert tells a browser what is wrong. Where there are only streams the Gateway API wants the connection closed.
+        if web.entrance(listen).is_some_and(Entrance::speaks_http) {
+            stream.write_all(&UNKNOWN_NAME).await?;
+        }
         return Err(io::Error::other(format!("there is no certificate for {name:?}")));
     };
     let config = Arc::clone(if mode == Mode::Http { &loaded.http } else { &loaded.other });

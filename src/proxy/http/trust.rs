@@ -1,6 +1,7 @@
 //! TLS towards backends.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::io;
 use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex};
@@ -12,11 +13,12 @@ use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootC
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::TlsConnector;
+use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 
 use crate::handle::Stream;
 use crate::proxy::shared::lock;
-use crate::routing::http::{Roots, Trust, Upstream};
+use crate::routing::http::{Roots, Trust, Upstream, Web};
 
 use super::tls::is_for;
 
@@ -34,9 +36,12 @@ pub(super) struct Connectors(Mutex<BTreeMap<Upstream, Arc<ClientConfig>>>);
 
 impl Connectors {
     /// Begins TLS on a stream, if the backend wants it.
-    pub async fn secure(&self, stream: Stream, upstream: &Upstream) -> io::Result<Stream> {
+    pub async fn secure(&self, stream: Stream, upstream: &Upstream, web: &Web) -> io::Result<Stream> {
         let Some(trust) = &upstream.tls else { return Ok(stream) };
-        let config = Arc::clone(lock(&self.0).entry(upstream.clone()).or_insert_with(|| config(trust, upstream.h2)));
+        let config = match lock(&self.0).entry(upstream.clone()) {
+            Entry::Occupied(known) => Arc::clone(known.get()),
+            Entry::Vacant(place) => Arc::clone(place.insert(config(Judge::of(trust, web)?, upstream.h2))),
+        };
         // An address is not sent as a name.
         let name = ServerName::try_from(trust.name.clone()).unwrap_or_else(|_| Ipv4Addr::UNSPECIFIED.into());
         Ok(Box::new(tokio::time::timeout(HANDSHAKE, TlsConnector::from(config).connect(name, stream)).await??))
@@ -47,20 +52,9 @@ impl Connectors {
     }
 }
 
-fn config(trust: &Trust, h2: bool) -> Arc<ClientConfig> {
-    let roots = match &trust.roots {
-        Roots::Any => None,
-        Roots::System => Some(system_roots()),
-        Roots::Given(pem) => {
-            let mut roots = RootCertStore::empty();
-            roots.add_parsable_certificates(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten());
-            Some(roots)
-        }
-    };
-    let provider = ring::default_provider();
-    let names = if trust.others.is_empty() { vec![trust.name.clone()] } else { trust.others.clone() };
-    let judge = Arc::new(Judge { roots, names, algorithms: provider.signature_verification_algorithms });
-    let builder = ClientConfig::builder_with_provider(Arc::new(provider)).with_safe_default_protocol_versions();
+fn config(judge: Judge, h2: bool) -> Arc<ClientConfig> {
+    let (provider, judge) = (Arc::new(ring::default_provider()), Arc::new(judge));
+    let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let mut config =
         builder.expect("ring has both").dangerous().with_custom_certificate_verifier(judge).with_no_client_auth();
     config.alpn_protocols.extend(h2.then(|| b"h2".to_vec()));
@@ -71,8 +65,41 @@ fn config(trust: &Trust, h2: bool) -> Arc<ClientConfig> {
 #[derive(Debug)]
 struct Judge {
     roots: Option<RootCertStore>,
+    /// Those that a policy has named. A backend may show one of them itself.
+    given: Vec<CertificateDer<'static>>,
     names: Vec<String>,
     algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl Judge {
+    /// Fails if the routes have changed since the request found its rule.
+    fn of(trust: &Trust, web: &Web) -> io::Result<Self> {
+        let mut given = Vec::new();
+        let roots = match &trust.roots {
+            Roots::Any => None,
+            Roots::System => Some(system_roots()),
+            Roots::Given(hash) => {
+                let (pem, mut roots) =
+                    (web.authorities.get(hash).ok_or(io::ErrorKind::NotFound)?, RootCertStore::empty());
+                given.extend(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten());
+                roots.add_parsable_certificates(given.iter().cloned());
+                Some(roots)
+            }
+        };
+        let names = if trust.others.is_empty() { vec![trust.name.clone()] } else { trust.others.clone() };
+        Ok(Self { roots, given, names, algorithms: ring::default_provider().signature_verification_algorithms })
+    }
+
+    /// Tells whether the policy names this very certificate, and it has not run out. `openssl req -x509` marks what it makes as an
+    /// authority, which rustls would not take for a server's.
+    fn is_given(&self, leaf: &CertificateDer, now: UnixTime) -> bool {
+        let is_valid = |(_, parsed): (_, X509Certificate)| {
+            let life = parsed.validity().not_before.timestamp()..=parsed.validity().not_after.timestamp();
+            life.contains(&now.as_secs().cast_signed())
+        };
+        self.given.iter().any(|given| given[..] == leaf[..])
+            && x509_parser::parse_x509_certificate(leaf).is_ok_and(is_valid)
+    }
 }
 
 fn has_uri(certificate: &CertificateDer, uri: &str) -> bool {
@@ -90,13 +117,16 @@ impl ServerCertVerifier for Judge {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         if let Some(roots) = &self.roots {
-            rustls::client::verify_server_cert_signed_by_trust_anchor(
-                &leaf.try_into()?,
-                roots,
-                others,
-                now,
-                self.algorithms.all,
-            )?;
+            if !self.is_given(leaf, now) {
+                let leaf = leaf.try_into()?;
+                rustls::client::verify_server_cert_signed_by_trust_anchor(
+                    &leaf,
+                    roots,
+                    others,
+                    now,
+                    self.algorithms.all,
+                )?;
+            }
             if !self.names.iter().any(|name| is_for(leaf, name) || has_uri(leaf, name)) {
                 return Err(CertificateError::NotValidForName.into());
             }
@@ -124,5 +154,35 @@ impl ServerCertVerifier for Judge {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.algorithms.supported_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backend_may_have_signed_its_own_certificate() {
+        let made = || {
+            let mut params = rcgen::CertificateParams::new(["a.test".to_owned()]).unwrap();
+            (params.is_ca, params.not_after) =
+                (rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained), rcgen::date_time_ymd(2030, 1, 1));
+            params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap()
+        };
+        let (own, other) = (made(), made());
+        let web = Web { authorities: [("own".into(), own.pem())].into(), ..Web::default() };
+        for (shown, name, year, expected) in [
+            (&own, "a.test", 2029, true),
+            (&other, "a.test", 2029, false),
+            (&own, "b.test", 2029, false),
+            (&own, "a.test", 2031, false),
+        ] {
+            let judge =
+                Judge::of(&Trust { name: name.into(), others: Vec::new(), roots: Roots::Given("own".into()) }, &web)
+                    .unwrap();
+            let now = UnixTime::since_unix_epoch(Duration::from_secs((year - 1970) * 365 * 86_400));
+            let verdict = judge.verify_server_cert(shown.der(), &[], &name.try_into().unwrap(), &[], now);
+            assert_eq!(verdict.is_ok(), expected, "{name} in {year}");
+        }
     }
 }

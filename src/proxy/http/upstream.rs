@@ -32,12 +32,14 @@ const RETRIES: u32 = 2;
 const BODY: Duration = Duration::from_secs(60);
 
 /// Returns the status that tells a client of an error.
-pub(super) fn status(error: &io::Error) -> u16 {
+pub(super) fn status(error: &io::Error, rule: &Rule) -> u16 {
     match error.kind() {
         ErrorKind::InvalidInput => 400,
         ErrorKind::FileTooLarge => 413,
         ErrorKind::NotFound => 503,
         ErrorKind::TimedOut => 504,
+        // What the Gateway API expects when a route's own retries are used up.
+        _ if rule.retries.is_some() => 503,
         _ => 502,
     }
 }
@@ -52,8 +54,9 @@ pub(super) async fn ask(
     let deadline = rule.whole.map(|whole| Instant::now() + whole);
     let mut left = rule.retries.unwrap_or(if head.method.is_idempotent() { RETRIES } else { 0 });
     if left > 0 && body.size_hint().exact().is_some_and(|length| (1..=BUFFER as u64).contains(&length)) {
+        let until = deadline.into_iter().fold(Instant::now() + BODY, Instant::min);
         body = Question::Whole(
-            Box::pin(timeout(BODY, body.collect())).await?.or(Err(ErrorKind::InvalidInput))?.to_bytes(),
+            Box::pin(timeout_at(until, body.collect())).await?.or(Err(ErrorKind::InvalidInput))?.to_bytes(),
         );
     }
     address(&mut head, to, &body).or(Err(ErrorKind::InvalidInput))?;
@@ -206,7 +209,8 @@ async fn outside(Connection { shared, client, .. }: &Connection, key: Key, repea
 }
 
 async fn open(shared: &Shared, stream: Stream, to: &Upstream) -> io::Result<Line> {
-    Line::open(shared.gateway.connectors.secure(stream, to).await?, to.h2).await.map_err(io::Error::other)
+    let stream = shared.gateway.connectors.secure(stream, to, &shared.access.routes().web).await?;
+    Line::open(stream, to.h2).await.map_err(io::Error::other)
 }
 
 /// Finds a host in the cluster or outside. What only the node itself may reach is not for those who write Ingresses.

@@ -73,8 +73,8 @@ pub fn tell(
         Ok(Granted::Lan(address)) => ("LanAddress", (vec![address], None)),
         Ok(Granted::Nodes) => {
             let with_pods = wish.needs_pods.as_ref().map(|_| nodes_with_pods(reader, service));
-            let members =
-                members.iter().filter(|member| with_pods.as_ref().is_none_or(|nodes| nodes.contains(&member.name)));
+            let has_pods = |member: &Member| with_pods.as_ref().is_none_or(|nodes| nodes.contains(&member.name));
+            let members = members.iter().filter(|member| wish.takes(member) && has_pods(member));
             (ON_NODES, reached_at(Granted::Nodes, &wish.ports, members))
         }
     };

@@ -14,6 +14,18 @@ use super::{Duties, creation, reached_at, warning};
 const INGRESS_PORTS: [Listen; 2] =
     [Listen::Node { protocol: Protocol::Tcp, port: 80 }, Listen::Node { protocol: Protocol::Tcp, port: 443 }];
 
+/// What a GatewayClass says that it supports, sorted. Upstream's conformance suite chooses its tests by this.
+const FEATURES: &str = "BackendTLSPolicy BackendTLSPolicySANValidation GRPCRoute GRPCRouteNamedRouteRule
+    Gateway GatewayAddressEmpty GatewayHTTPListenerIsolation GatewayHTTPSListenerDetectMisdirectedRequests GatewayPort8080
+    GatewayStaticAddresses HTTPRoute HTTPRoute303RedirectStatusCode HTTPRoute307RedirectStatusCode HTTPRoute308RedirectStatusCode
+    HTTPRouteBackendProtocolH2C HTTPRouteBackendProtocolWebSocket HTTPRouteBackendRequestHeaderModification
+    HTTPRouteBackendRequestRedirect HTTPRouteBackendTimeout HTTPRouteBackendURLRewrite HTTPRouteCORS
+    HTTPRouteDestinationPortMatching HTTPRouteHostRewrite HTTPRouteMethodMatching HTTPRouteNamedRouteRule HTTPRouteParentRefPort
+    HTTPRoutePathRedirect HTTPRoutePathRewrite HTTPRoutePortRedirect HTTPRouteQueryParamMatching HTTPRouteRequestMirror
+    HTTPRouteRequestMultipleMirrors HTTPRouteRequestPercentageMirror HTTPRouteRequestTimeout HTTPRouteResponseHeaderModification
+    HTTPRouteRetry HTTPRouteRetryBackendTimeout HTTPRouteRetryConnectionError HTTPRouteSchemeRedirect
+    ReferenceGrant TCPRoute TLSRoute TLSRouteModeMixed TLSRouteModeTerminate UDPRoute";
+
 /// Makes the classes `skein` where they are missing.
 pub fn classes(reader: &Reader, duties: &mut Duties) {
     if reader.get(&kinds::INGRESS_CLASS, "", CLASS).is_none() {
@@ -35,7 +47,7 @@ pub fn wishes(report: &Report) -> Vec<Wish> {
     let gateways = report.gateways.iter().map(|gateway| Wish {
         who: gateway.object.title(),
         ports: gateway.listeners.iter().map(|listener| listener.at(None)).collect(),
-        asked: gateway.object.spec()["addresses"][0]["value"].as_str().map(str::to_owned),
+        asked: gateway.asked.clone(),
         has: gateway.address.map(Granted::Lan),
         is_web: true,
         ..Wish::default()
@@ -77,7 +89,8 @@ pub fn tell<'a>(
     duties.notes.extend(report.notes);
     for (class, accepted) in report.classes {
         let conditions = duties.conditions(&class, &class.value["status"]["conditions"], &[accepted]);
-        duties.show(&class, [("conditions", conditions)]);
+        let features = FEATURES.split_whitespace().map(|name| json!({"name": name})).collect();
+        duties.show(&class, [("conditions", conditions), ("supportedFeatures", features)]);
     }
     for (gateway, (wish, granted)) in report.gateways.iter().zip(&mut answers) {
         tell_gateway(duties, gateway, members, wish, &granted);
@@ -109,8 +122,14 @@ fn tell_gateway(
     let Gateway { object, accepted, listeners, .. } = gateway;
     let before = &object.value["status"];
     let reach = |ports: &[Listen]| match granted {
-        Ok(granted) => reached_at(*granted, ports, members.iter()),
+        Ok(granted) => reached_at(*granted, ports, members.iter().filter(|member| wish.takes(member))),
         Err(why) => (Vec::new(), Some(why.clone())),
+    };
+    let (addresses, trouble) = reach(&wish.ports);
+    let served = match (accepted.holds, addresses.is_empty()) {
+        (false, _) => Err(("Invalid", "the Gateway is not accepted".to_owned())),
+        (true, true) => Err(("Pending", "the Gateway has no address".to_owned())),
+        (true, false) => Ok(()),
     };
     let listeners = listeners.iter().map(|listener| {
         let accepted = match reach(&[listener.at(None)]) {
@@ -122,7 +141,7 @@ fn tell_gateway(
         let (holds, (reason, message)) = (conflict.is_some(), conflict.unwrap_or(("NoConflicts", String::new())));
         let conditions = [
             Condition::of("Accepted", accepted),
-            Condition::of("Programmed", programmed),
+            Condition::of("Programmed", programmed.and(served.clone())),
             Condition::of("ResolvedRefs", listener.secured.clone().and(listener.resolved.clone())),
             Condition { name: "Conflicted", holds, reason, message },
         ];
@@ -132,7 +151,6 @@ fn tell_gateway(
             "conditions": duties.conditions(object, &old["conditions"], &conditions)})
     });
     let listeners: Value = listeners.collect();
-    let (addresses, trouble) = reach(&wish.ports);
     let (holds, reason) = match (accepted.holds, addresses.is_empty()) {
         (false, _) => (false, "Invalid"),
         (true, true) if wish.asked.is_some() => (false, "AddressNotUsable"),

@@ -35,6 +35,8 @@ pub(super) struct Annotations {
     pub secure: Option<bool>,
     pub canary: Option<Canary>,
     pub complaints: Vec<Refusal>,
+    /// Their bytes, which every path has a copy of.
+    pub size: usize,
     h2: bool,
     tls: bool,
 }
@@ -51,7 +53,8 @@ impl Annotations {
         let all = ingress.value["metadata"]["annotations"].as_object().into_iter().flatten();
         let left = all.filter_map(|(name, value)| Some((name.strip_prefix(PREFIX)?, text(value).trim()))).collect();
         let mut given = Given { left, wrong: Vec::new() };
-        let mut read = given.all();
+        let size = given.left.values().map(|value| value.len()).sum();
+        let mut read = Annotations { size, ..given.all() };
         for (name, value) in &given.wrong {
             read.complaints.push(("InvalidAnnotation", format!("{PREFIX}{name}: {value:?} is not understood")));
         }
@@ -144,6 +147,7 @@ impl<'a> Given<'a> {
                 .or(self.parsed("ssl-redirect").filter(|on: &bool| !on)),
             canary: self.is_on("canary").then(|| self.canary()),
             complaints: Vec::new(),
+            size: 0,
             h2: protocol.starts_with("GRPC"),
             tls: protocol.ends_with('S'),
         }

@@ -1,5 +1,7 @@
 //! What references lead to: Services' ports, ReferenceGrants, BackendTLSPolicies.
 
+use std::collections::BTreeMap;
+
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use serde_json::{Value, json};
@@ -16,19 +18,36 @@ const MOST_ANCESTORS: usize = 16;
 
 pub(super) struct Backends<'a> {
     reader: &'a Reader<'a>,
-    grants: Vec<Object>,
-    /// Each with the Gateways whose routes have met it.
-    policies: Vec<(Object, Relatives)>,
+    /// By namespace, as the policies are.
+    grants: BTreeMap<String, Vec<Object>>,
+    policies: BTreeMap<String, Vec<Policy>>,
+    /// What becomes [`Web::authorities`](super::Web).
+    pub authorities: BTreeMap<String, String>,
+}
+
+struct Policy {
+    object: Object,
+    /// The Gateways whose routes have met it.
+    ancestors: Relatives,
+    /// What it says; read when the first route meets it.
+    trust: Option<Result<Trust, Refusal>>,
 }
 
 impl<'a> Backends<'a> {
     pub fn new(reader: &'a Reader<'a>) -> Self {
-        let policies = reader.by_age(gateway::kind("BackendTLSPolicy")).into_iter().map(|policy| (policy, Vec::new()));
-        Self { reader, grants: reader.by_age(gateway::kind("ReferenceGrant")), policies: policies.collect() }
+        let mut new = Self { reader, grants: BTreeMap::new(), policies: BTreeMap::new(), authorities: BTreeMap::new() };
+        for grant in reader.by_age(gateway::kind("ReferenceGrant")) {
+            new.grants.entry(grant.namespace().to_owned()).or_default().push(grant);
+        }
+        for object in reader.by_age(gateway::kind("BackendTLSPolicy")) {
+            let beside = new.policies.entry(object.namespace().to_owned()).or_default();
+            beside.push(Policy { object, ancestors: Vec::new(), trust: None });
+        }
+        new
     }
 
     pub fn report(self) -> Vec<(Object, Relatives)> {
-        self.policies
+        self.policies.into_values().flatten().map(|policy| (policy.object, policy.ancestors)).collect()
     }
 
     /// Returns the namespace and name of the Service or Secret that `from` refers to, if it may.
@@ -46,10 +65,8 @@ impl<'a> Backends<'a> {
         let is_to = |t: &Value| {
             text(&t["group"]).is_empty() && t["kind"] == kind && t["name"].as_str().is_none_or(|n| n == name)
         };
-        let grants = |g: &Object| {
-            g.namespace() == namespace && items(&g.spec()["from"]).any(is_from) && items(&g.spec()["to"]).any(is_to)
-        };
-        if namespace != from.namespace() && !self.grants.iter().any(grants) {
+        let grants = |g: &Object| items(&g.spec()["from"]).any(is_from) && items(&g.spec()["to"]).any(is_to);
+        if namespace != from.namespace() && !self.grants.get(namespace).into_iter().flatten().any(grants) {
             return Err(("RefNotPermitted", format!("no ReferenceGrant allows it to use {kind} {namespace}/{name}")));
         }
         Ok((namespace, name))
@@ -117,11 +134,11 @@ impl<'a> Backends<'a> {
     ) -> Option<Result<Trust, Refusal>> {
         let is_meant = |t: &Value| t["kind"] == "Service" && t["name"] == name && text(&t["sectionName"]) == section;
         let mut first = None;
-        for (policy, ancestors) in &mut self.policies {
-            if policy.namespace() != namespace || !items(&policy.spec()["targetRefs"]).any(is_meant) {
+        for Policy { object, ancestors, trust: known } in self.policies.get_mut(namespace)? {
+            if !items(&object.spec()["targetRefs"]).any(is_meant) {
                 continue;
             }
-            let trust = trust(self.reader, policy);
+            let trust = known.get_or_insert_with(|| trust(self.reader, object, &mut self.authorities)).clone();
             let accepted = match (&first, &trust) {
                 (Some(_), _) => Err(("Conflicted", format!("an older policy is about Service {namespace}/{name}"))),
                 (None, Err((_, why))) => Err(("NoValidCACertificate", why.clone())),
@@ -142,7 +159,7 @@ impl<'a> Backends<'a> {
     }
 }
 
-fn trust(reader: &Reader, policy: &Object) -> Result<Trust, Refusal> {
+fn trust(reader: &Reader, policy: &Object, authorities: &mut BTreeMap<String, String>) -> Result<Trust, Refusal> {
     let validation = &policy.spec()["validation"];
     let authority = |to: &Value| {
         if !text(&to["group"]).is_empty() || to["kind"] != "ConfigMap" {
@@ -164,9 +181,12 @@ fn trust(reader: &Reader, policy: &Object) -> Result<Trust, Refusal> {
     let given: String = items(&validation["caCertificateRefs"]).map(authority).collect::<Result<_, _>>()?;
     let others =
         items(&validation["subjectAltNames"]).map(|name| text(&name[text(&name["type"]).to_lowercase()]).to_owned());
-    Ok(Trust {
-        name: text(&validation["hostname"]).to_owned(),
-        others: others.collect(),
-        roots: if validation["wellKnownCACertificates"] == "System" { Roots::System } else { Roots::Given(given) },
-    })
+    let roots = if validation["wellKnownCACertificates"] == "System" {
+        Roots::System
+    } else {
+        let hash = blake3::hash(given.as_bytes()).to_string();
+        authorities.insert(hash.clone(), given);
+        Roots::Given(hash)
+    };
+    Ok(Trust { name: text(&validation["hostname"]).to_owned(), others: others.collect(), roots })
 }

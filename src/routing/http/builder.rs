@@ -75,9 +75,13 @@ pub(in crate::routing) fn compile(reader: &Reader) -> (Web, Report) {
     let mut gateways = gateways::open(&mut builder);
     routes::attach(&mut builder, &mut gateways);
     ingresses::add(&mut builder);
-    let Builder { backends, report, web, entrances, .. } = builder;
+    let Builder { mut backends, report, web, entrances, .. } = builder;
     (
-        Web { entrances: entrances.into_iter().collect(), ..web },
+        Web {
+            entrances: entrances.into_iter().collect(),
+            authorities: std::mem::take(&mut backends.authorities),
+            ..web
+        },
         Report { gateways, policies: backends.report(), ..report },
     )
 }
@@ -88,18 +92,24 @@ impl Builder<'_> {
         self.members.get_or_insert_with(|| members::all(self.reader))
     }
 
-    fn is_node(&mut self, address: &Value) -> bool {
-        self.members().iter().any(|member| text(address).parse() == Ok(member.address))
+    fn is_node(&mut self, address: &str) -> bool {
+        self.members().iter().any(|member| address.parse() == Ok(member.address))
     }
 
     /// Reads an address of a status, if it is one of the LAN's pool.
     pub fn lan_address(&mut self, shown: &Value) -> Option<Ipv4Addr> {
-        text(shown).parse().ok().filter(|address| !self.is_node(shown) && Pool::of(self.members()).contains(*address))
+        text(shown)
+            .parse()
+            .ok()
+            .filter(|address| !self.is_node(text(shown)) && Pool::of(self.members()).contains(*address))
     }
 
     /// Tells whether a Gateway that asks for this address, or for none, is served at the nodes' own.
-    pub fn is_on_nodes(&mut self, asked: &Value) -> bool {
-        if asked.is_null() { Pool::of(self.members()) == Pool::default() } else { self.is_node(asked) }
+    pub fn is_on_nodes(&mut self, asked: Option<&str>) -> bool {
+        match asked {
+            Some(asked) => self.is_node(asked),
+            None => Pool::of(self.members()) == Pool::default(),
+        }
     }
 
     /// Opens a site, or finds the one that another has opened in the same way.

@@ -17,6 +17,8 @@ pub(in crate::routing) struct Gateway {
     pub object: Object,
     /// Its address on the LAN. Without one it shares the nodes' with all others.
     pub address: Option<Ipv4Addr>,
+    /// The address that it asks for; several, which it cannot have, with commas between them.
+    pub asked: Option<String>,
     pub accepted: Condition,
     pub listeners: Vec<Listener>,
 }
@@ -64,9 +66,8 @@ fn without_parameters(holder: &Value) -> Result<(), Refusal> {
 }
 
 fn understood(spec: &Value) -> Result<(), Refusal> {
-    if !spec["addresses"][1].is_null() || spec["addresses"][0]["type"].as_str().is_some_and(|kind| kind != "IPAddress")
-    {
-        return Err(("UnsupportedAddress", "spec.addresses may name one address, of the type IPAddress".into()));
+    if items(&spec["addresses"]).any(|address| address["type"].as_str().is_some_and(|kind| kind != "IPAddress")) {
+        return Err(("UnsupportedAddress", "spec.addresses: only the type IPAddress is supported".into()));
     }
     if spec["tls"].as_object().is_some_and(|tls| !tls.is_empty()) {
         return Err(("Invalid", "spec.tls: client certificates are not supported".into()));
@@ -78,8 +79,11 @@ impl Gateway {
     fn open(builder: &mut Builder, object: Object, understood: Result<(), Refusal>) -> Self {
         let shown = &object.value["status"]["addresses"][0]["value"];
         let address = builder.lan_address(shown);
+        let asked = items(&object.spec()["addresses"]).map(|address| text(&address["value"]));
+        let asked =
+            asked.filter(|value| !value.is_empty()).map(str::to_owned).reduce(|all, next| format!("{all}, {next}"));
         // One that waits for an address of its own must not show on the nodes' meanwhile.
-        let has_place = address.is_some() || builder.is_on_nodes(&object.spec()["addresses"][0]["value"]);
+        let has_place = address.is_some() || builder.is_on_nodes(asked.as_deref());
         let mut listeners: Vec<_> =
             items(&object.spec()["listeners"]).map(|spec| Listener::of(spec, &object)).collect();
         for listener in &mut listeners {
@@ -100,7 +104,7 @@ impl Gateway {
             let (holds, message) = (refused.len() < listeners.len(), format!("not accepted: {}", refused.join(", ")));
             accepted = Condition { holds, reason: "ListenersNotValid", message, ..accepted };
         }
-        Self { object, address, accepted, listeners }
+        Self { object, address, asked, accepted, listeners }
     }
 }
 

@@ -12,7 +12,7 @@ use crate::store::Snapshot;
 
 use super::annotations::{Annotations, Canary};
 use super::builder::Builder;
-use super::matching::{Choice, Test};
+use super::matching::{CHOICE_SIZE, Choice, OBJECT_SIZE, PATTERN_SIZE, Test};
 use super::rule::{Filter, Rule, Share};
 use super::web::Mode;
 use super::{CLASS, CONTROLLER, DEFAULT_CLASS, path};
@@ -50,6 +50,13 @@ pub(super) fn add(builder: &mut Builder) {
     let places = [None, address].into_iter().flat_map(ports).collect();
     let mut adding = Adding { builder, places, secured: BTreeSet::new(), mains: BTreeMap::new() };
     let mut all: Vec<_> = ours.iter().map(|ingress| (ingress, Annotations::of(ingress))).collect();
+    all.retain(|(ingress, annotations)| {
+        let fits = size(ingress, annotations) <= OBJECT_SIZE;
+        if !fits {
+            adding.builder.warn(ingress, "InvalidRule", "it has too many paths and is not served: split it".into());
+        }
+        fits
+    });
     all.iter().for_each(|(ingress, _)| adding.certificates(ingress));
     all.sort_by_key(|(_, annotations)| annotations.canary.is_some());
     for (ingress, annotations) in &all {
@@ -58,6 +65,13 @@ pub(super) fn add(builder: &mut Builder) {
             if let Err(why) = adding.way(ingress, annotations, &way) {
                 adding.builder.warn(ingress, "InvalidRule", why);
             }
+        }
+    }
+    // A default backend also takes the hosts that no rule names. Those of Ingresses without rules were added above, and go first.
+    for (ingress, annotations) in all.iter().filter(|(_, annotations)| annotations.canary.is_none()) {
+        if let Some(backend) = ingress.spec().get("defaultBackend").filter(|_| !ingress.spec()["rules"][0].is_null()) {
+            // That another has them already is no fault of this one.
+            adding.way(ingress, annotations, &Way { host: "", path: None, backend }).ok();
         }
     }
     (builder.report.ingresses, builder.report.ingress_address) = (ours, address);
@@ -78,6 +92,13 @@ fn ours(builder: &mut Builder) -> Vec<Object> {
         class.is_some_and(|class| class.spec()["controller"] == CONTROLLER)
     });
     all
+}
+
+/// Returns the bytes that an Ingress is reckoned at. An item of `tls` without hosts is for those of all paths.
+fn size(ingress: &Object, annotations: &Annotations) -> usize {
+    let for_all = items(&ingress.spec()["tls"]).filter(|tls| tls["hosts"][0].is_null()).count();
+    let each = CHOICE_SIZE * (1 + for_all) + annotations.size + if annotations.patterns { PATTERN_SIZE } else { 0 };
+    ways(ingress).len().saturating_mul(each)
 }
 
 /// One path of one host; without a path, what the others leave.

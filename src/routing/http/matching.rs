@@ -4,11 +4,16 @@ use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use regex::{Regex, RegexBuilder};
+use regex::bytes::{Regex, RegexBuilder};
 use serde::{Deserialize, Serialize};
 
 /// Bytes that one expression may take, compiled.
-const PATTERN_SIZE: usize = 1 << 20;
+pub(super) const PATTERN_SIZE: usize = 64 << 10;
+/// Bytes that a choice is reckoned at, beside its texts and expressions.
+pub(super) const CHOICE_SIZE: usize = 1 << 10;
+/// Bytes that the choices of one object may be reckoned at. Hosts, listeners and matches multiply, so without a limit one small
+/// object could take all memory of every node.
+pub(super) const OBJECT_SIZE: usize = 64 << 20;
 
 /// What is asked of a request beside its host and path.
 pub trait Asked {
@@ -49,7 +54,8 @@ pub(super) fn intersection<'a>(one: &'a str, other: &'a str) -> Option<&'a str> 
     if covers(one, other) { Some(other) } else { covers(other, one).then_some(one) }
 }
 
-/// A regular expression. Matching takes time in proportion to the text, whatever the expression.
+/// A regular expression. Matching takes time in proportion to the text, whatever the expression. Its classes are those of ASCII,
+/// as in nginx and Envoy: one `\w` of Unicode would take most of its room.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Pattern(pub(super) Regex);
@@ -69,8 +75,9 @@ impl TryFrom<String> for Pattern {
             format!("the expression {text:?}: {}", error.to_string().lines().last().unwrap_or_default())
         };
         RegexBuilder::new(&text)
+            .unicode(false)
             .size_limit(PATTERN_SIZE)
-            .dfa_size_limit(PATTERN_SIZE / 8)
+            .dfa_size_limit(PATTERN_SIZE)
             .build()
             .map(Self)
             .map_err(why)
@@ -110,7 +117,7 @@ impl Test {
             Self::Prefix(wanted) => {
                 value.strip_prefix(wanted).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
             }
-            Self::Pattern(pattern, _) => pattern.0.is_match(value),
+            Self::Pattern(pattern, _) => pattern.0.is_match(value.as_bytes()),
             Self::Rest => true,
         }
     }
@@ -138,6 +145,13 @@ pub struct Choice {
 impl Choice {
     pub(super) fn of(rule: usize, path: Test) -> Self {
         Self { rule, path, method: None, headers: Vec::new(), query: Vec::new() }
+    }
+
+    /// Returns the bytes that it is reckoned at.
+    pub(super) fn size(&self) -> usize {
+        let size = |test: &Test| if let Test::Pattern(..) = test { PATTERN_SIZE } else { test.length() };
+        let others = self.headers.iter().chain(&self.query).map(|(name, test)| name.len() + size(test));
+        CHOICE_SIZE + size(&self.path) + others.sum::<usize>()
     }
 
     fn takes(&self, path: &str, asked: &impl Asked) -> bool {

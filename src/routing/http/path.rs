@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use super::matching::{Choice, Test};
+use super::matching::{Choice, Pattern, Test};
 use super::rule::NewPath;
 
 /// Returns a path as a server behind the gateway may understand it: without needless escapes or doubled slashes, by which a
@@ -11,20 +11,25 @@ pub fn plain(path: &str) -> Option<Cow<'_, str>> {
     if !path.as_bytes().windows(2).any(|pair| matches!(pair, [b'%', _] | [b'/', b'/' | b'.'])) {
         return Some(Cow::Borrowed(path));
     }
-    let (mut plain, mut rest) = (String::with_capacity(path.len()), path);
-    while let Some(next) = rest.chars().next() {
+    let plain: String = letters(path).map(|(letter, _)| letter).collect();
+    let climbs = plain.split('/').any(|segment| matches!(segment.split(';').next(), Some("." | "..")));
+    (!climbs).then_some(Cow::Owned(plain))
+}
+
+/// Lists the letters of a path's [`plain`] spelling, each with what follows it as it came.
+fn letters(mut rest: &str) -> impl Iterator<Item = (char, &str)> {
+    let all = std::iter::from_fn(move || {
+        let next = rest.chars().next()?;
         let escaped = rest.strip_prefix('%').and_then(|after| u8::from_str_radix(after.get(..2)?, 16).ok());
         let (letter, length) = match escaped.map(char::from) {
             Some(letter) if letter.is_ascii_alphanumeric() || "-._~/!$&'()*+,=:@".contains(letter) => (letter, 3),
             _ => (next, next.len_utf8()),
         };
-        if letter != '/' || !plain.ends_with('/') {
-            plain.push(letter);
-        }
         rest = &rest[length..];
-    }
-    let climbs = plain.split('/').any(|segment| matches!(segment.split(';').next(), Some("." | "..")));
-    (!climbs).then_some(Cow::Owned(plain))
+        Some((letter, rest))
+    });
+    let mut last = None;
+    all.filter(move |(letter, _)| last.replace(*letter) != Some('/') || *letter != '/')
 }
 
 /// Makes the test for a path in a manifest.
@@ -35,26 +40,33 @@ pub(super) fn test(path: &str, exact: bool) -> Result<Test, String> {
 }
 
 impl Choice {
-    /// Returns what becomes of a [`plain`] path that it has taken.
+    /// Returns what becomes of a path that it has taken, given as the client has spelt it.
     pub fn rewritten(&self, path: &str, new: &NewPath) -> String {
         let new = match (new, &self.path) {
-            (NewPath::Prefix(new), Test::Prefix(old)) => [new.trim_end_matches('/'), &path[old.len()..]].concat(),
+            // What follows the prefix keeps its escapes: to many servers `a%2Fb` is one name, and `a/b` two.
+            (NewPath::Prefix(new), Test::Prefix(old)) => match letters(path).nth(old.chars().count()) {
+                Some((_, rest)) => [new.trim_end_matches('/'), "/", rest].concat(),
+                None => new.trim_end_matches('/').to_owned(),
+            },
             (NewPath::Groups(template), Test::Pattern(pattern, _)) => {
-                let (groups, mut pieces) = (pattern.0.captures(path), template.split('$'));
-                let mut new = pieces.next().unwrap_or_default().to_owned();
-                for piece in pieces {
-                    match piece.get(..1).and_then(|digit| digit.parse().ok()) {
-                        Some(n) => new.extend([
-                            groups.as_ref().and_then(|all| all.get(n)).map_or("", |g| g.as_str()),
-                            &piece[1..],
-                        ]),
-                        None => new.extend(["$", piece]),
-                    }
-                }
-                new
+                filled(template, pattern, &plain(path).unwrap_or_default())
             }
             (NewPath::Whole(new) | NewPath::Prefix(new) | NewPath::Groups(new), _) => new.clone(),
         };
         if new.starts_with('/') { new } else { format!("/{new}") }
     }
+}
+
+/// Puts what the groups of an expression have matched in the place of `$1` to `$9`.
+fn filled(template: &str, pattern: &Pattern, path: &str) -> String {
+    let (groups, mut pieces) = (pattern.0.captures(path.as_bytes()), template.split('$'));
+    let group = |n: usize| groups.as_ref().and_then(|all| path.get(all.get(n)?.range())).unwrap_or_default();
+    let mut new = pieces.next().unwrap_or_default().to_owned();
+    for piece in pieces {
+        match piece.get(..1).and_then(|digit| digit.parse().ok()) {
+            Some(n) => new.extend([group(n), &piece[1..]]),
+            None => new.extend(["$", piece]),
+        }
+    }
+    new
 }

@@ -1,10 +1,10 @@
 //! Attaches routes to the listeners that they name and that take them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use crate::object::gateway;
+use crate::object::{Key, gateway};
 use crate::routing::certificates::Need;
 use crate::routing::reader::{Object, Reader, items, text};
 
@@ -13,10 +13,14 @@ use super::gateways::{Gateway, Listener};
 use super::matching::intersection;
 use super::rules;
 
+/// Where in their list the Gateways are.
+type Names = BTreeMap<Key, usize>;
+
 pub(super) fn attach(builder: &mut Builder, gateways: &mut [Gateway]) {
     let kinds = ["HTTPRoute", "GRPCRoute", "TLSRoute", "TCPRoute", "UDPRoute"];
+    let names: Names = gateways.iter().enumerate().map(|(n, gateway)| (gateway.object.entry.key.clone(), n)).collect();
     for route in kinds.map(|kind| builder.reader.by_age(gateway::kind(kind))).into_iter().flatten() {
-        let parents = attach_one(builder, gateways, &route);
+        let parents = attach_one(builder, gateways, &names, &route);
         builder.report.routes.push((route, parents));
     }
     for Gateway { object, listeners, .. } in gateways {
@@ -31,18 +35,20 @@ pub(super) fn attach(builder: &mut Builder, gateways: &mut [Gateway]) {
     }
 }
 
-fn attach_one(builder: &mut Builder, gateways: &mut [Gateway], route: &Object) -> Relatives {
-    let parent = |to| {
-        let found = gateways.iter().position(|gateway| names(route, to, &gateway.object))?;
+fn attach_one(builder: &mut Builder, gateways: &mut [Gateway], names: &Names, route: &Object) -> Relatives {
+    let ours = |to| {
+        let found = *names.get(&parent(route, to)?)?;
         Some((to, found, listeners(builder.reader, &gateways[found], route, to)))
     };
-    let parents: Vec<_> = items(&route.spec()["parentRefs"]).filter_map(parent).collect();
+    let parents: Vec<_> = items(&route.spec()["parentRefs"]).filter_map(ours).collect();
     if parents.is_empty() {
         return Vec::new();
     }
     let above: Vec<_> =
         parents.iter().filter(|(.., taken)| taken.is_ok()).map(|(_, n, _)| &gateways[*n].object).collect();
-    let (choices, resolved) = rules::compile(builder, route, &above);
+    let taken = parents.iter().flat_map(|(_, n, taken)| taken.iter().flatten().map(move |index| (*n, *index)));
+    let copies = taken.map(|(n, index)| hosts(&gateways[n].listeners[index], route).len()).sum();
+    let (choices, resolved) = rules::compile(builder, route, &above, copies);
     let (mut counted, mut relatives) = (BTreeSet::new(), Vec::new());
     for (to, n, taken) in parents {
         let verdict =
@@ -66,11 +72,12 @@ fn attach_one(builder: &mut Builder, gateways: &mut [Gateway], route: &Object) -
     relatives
 }
 
-fn names(route: &Object, to: &Value, gateway: &Object) -> bool {
-    to["name"] == gateway.entry.key.name
-        && to["namespace"].as_str().unwrap_or(route.namespace()) == gateway.namespace()
-        && to["kind"].as_str().is_none_or(|kind| kind == "Gateway")
-        && to["group"].as_str().is_none_or(|group| group == gateway::GROUP)
+/// Returns the Gateway that a `parentRef` names; `None` if it names something else.
+fn parent(route: &Object, to: &Value) -> Option<Key> {
+    let is_gateway = to["kind"].as_str().is_none_or(|kind| kind == "Gateway")
+        && to["group"].as_str().is_none_or(|group| group == gateway::GROUP);
+    let namespace = to["namespace"].as_str().unwrap_or(route.namespace());
+    is_gateway.then(|| Key::new(gateway::kind("Gateway"), namespace, text(&to["name"])))
 }
 
 /// Lists the listeners that a `parentRef` attaches a route to.

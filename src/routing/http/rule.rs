@@ -87,7 +87,7 @@ pub enum Roots {
     Any,
     /// Whom the host believes.
     System,
-    /// These, in PEM.
+    /// Which of [`Web::authorities`](super::Web).
     Given(String),
 }
 

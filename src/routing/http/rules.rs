@@ -6,29 +6,35 @@ use crate::routing::reader::{Object, duration, items, number, text, texts};
 
 use super::backends::Backends;
 use super::builder::{Builder, Refusal};
-use super::matching::{Choice, Pattern, Test};
+use super::matching::{Choice, OBJECT_SIZE, Pattern, Test};
 use super::path;
 use super::rule::{Cors, Edit, Filter, NewPath, Redirect, Rule, Share, Upstream};
 
 /// However often a route wants a request repeated.
 const MOST_RETRIES: u32 = 10;
 
-/// Returns a route's choices or what cannot be understood of it, and whether all that it refers to is there.
+/// Returns a route's choices or what cannot be understood of it, and whether all that it refers to is there. Each choice will be
+/// kept in so many `copies`.
 pub(super) fn compile(
     builder: &mut Builder,
     route: &Object,
     gateways: &[&Object],
+    copies: usize,
 ) -> (Result<Vec<Choice>, String>, Result<(), Refusal>) {
     let mut reading = Reading { backends: &mut builder.backends, route, gateways, resolved: Ok(()) };
-    let mut choices = Vec::new();
+    let (mut choices, mut room) = (Vec::new(), OBJECT_SIZE / copies.max(1));
     let read = items(&route.spec()["rules"]).try_for_each(|spec| {
         let rule = builder.web.rules.len();
         builder.web.rules.push(reading.rule(spec)?);
         let any = spec["matches"][0].is_null().then_some(&Value::Null);
         for wanted in items(&spec["matches"]).chain(any) {
-            choices.push(choice(route.entry.key.kind.kind, rule, wanted)?);
+            let choice = choice(route.entry.key.kind.kind, rule, wanted)?;
+            room = room
+                .checked_sub(choice.size())
+                .ok_or("it has too many matches for its hostnames and listeners: split it")?;
+            choices.push(choice);
         }
-        Ok(())
+        Ok::<_, String>(())
     });
     (read.map(|()| choices), reading.resolved)
 }

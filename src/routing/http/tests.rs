@@ -197,6 +197,110 @@ fn ingresses_share_hosts_and_the_first_has_a_path() {
 }
 
 #[test]
+fn a_default_backend_takes_other_hosts_unless_an_ingress_without_rules_does() {
+    let backend = "defaultBackend: {service: {name: web, port: {number: 80}}}";
+    let ingress = |name| thing("Ingress", name, &format!("rules: [{{host: {name}.test}}], {backend}"));
+    let mut view = cluster([ingress("a"), ingress("b")]);
+    assert_eq!(settle(&mut view, 0), Vec::<String>::new());
+    assert_eq!(["b.test", "c.test"].map(|host| taker(&view, None, host, "/")), ["b", "a"]);
+    show(&mut view, thing("Ingress", "rest", backend));
+    assert_eq!(["b.test", "c.test"].map(|host| taker(&view, None, host, "/")), ["b", "rest"]);
+}
+
+#[test]
+fn no_object_takes_all_memory() {
+    let list = |count, item: &dyn Fn(usize) -> String| (0..count).map(item).collect::<Vec<_>>().join(", ");
+    let matches = list(64, &|n| format!("{{path: {{type: RegularExpression, value: '/{n}/\\w{{32}}'}}}}"));
+    for (hosts, expected) in [(15, ""), (16, "UnsupportedValue")] {
+        let hosts = list(hosts, &|n| format!("h{n}"));
+        let view =
+            cluster([gateway(HTTP), route("r", &format!("hostnames: [{hosts}], rules: [{{matches: [{matches}]}}]"))]);
+        assert_eq!(faults(&named(&view, "r")["status"]["parents"][0]), expected);
+    }
+    let paths = list(1_100, &|n| format!("{{path: /{n}, backend: {{service: {{name: web, port: {{number: 80}}}}}}}}"));
+    for (name, value, told) in
+        [("use-regex", "false".into(), 0), ("use-regex", "true".into(), 1), ("upstream-vhost", "x".repeat(65_000), 1)]
+    {
+        let mut ingress = thing("Ingress", "i", &format!("rules: [{{http: {{paths: [{paths}]}}}}]"));
+        ingress["metadata"]["annotations"] = json!({format!("nginx.ingress.kubernetes.io/{name}"): value});
+        assert_eq!(
+            settle(&mut cluster([ingress]), 0),
+            vec!["i: it has too many paths and is not served: split it"; told]
+        );
+    }
+}
+
+#[test]
+fn a_gateway_is_told_which_addresses_it_can_have() {
+    for (asked, gateway_faults, listener_faults, shown) in [
+        ("{type: IPAddress}", "", "", "192.0.2.9"),
+        ("{value: 192.0.2.10}", "", "", "192.0.2.10"),
+        ("{value: 192.0.2.2}", "", "", "192.0.2.2"),
+        ("{value: 203.0.113.1}", "AddressNotUsable", "Pending", ""),
+        ("{value: 203.0.113.1}, {value: 192.0.2.10}", "AddressNotUsable", "Pending", ""),
+        ("{value: 192.0.2.10}, {type: Hostname, value: a.test}", "UnsupportedAddress Invalid", "Invalid", ""),
+    ] {
+        let mut door =
+            thing("Gateway", "door", &format!("gatewayClassName: skein, addresses: [{asked}], listeners: [{HTTP}]"));
+        door["metadata"]["generation"] = 7.into();
+        let status =
+            &named(&cluster([node(2, json!({LAN_ADDRESSES: "192.0.2.9-192.0.2.10"})), door]), "door")["status"];
+        let addresses: String = items(&status["addresses"]).map(|address| text(&address["value"])).collect();
+        let listener = &status["listeners"][0];
+        assert_eq!([faults(status), faults(listener), addresses], [gateway_faults, listener_faults, shown], "{asked}");
+        assert!(
+            items(&status["conditions"]).chain(items(&listener["conditions"])).all(|c| c["observedGeneration"] == 7)
+        );
+    }
+}
+
+#[test]
+fn a_class_lists_its_features_as_the_api_wants_them() {
+    let class = cluster([]).list(crate::object::gateway::kind("GatewayClass"), None).next().unwrap().value();
+    let names: Vec<_> = items(&class["status"]["supportedFeatures"]).map(|feature| text(&feature["name"])).collect();
+    assert!(names.is_sorted() && names.len() <= 64, "{names:?}");
+    assert!(
+        ["Gateway", "HTTPRoute", "GRPCRoute", "TLSRoute", "ReferenceGrant"].iter().all(|core| names.contains(core))
+    );
+}
+
+#[test]
+fn of_two_policies_for_a_backend_the_older_counts_and_a_bundle_is_kept_once() {
+    let pem = rcgen::generate_simple_self_signed(["a.test".to_owned()]).unwrap().cert.pem();
+    let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"namespace": "shop", "name": "ca"}, "data": {"ca.crt": pem}});
+    let policy = |name, to: &str| {
+        let validation = format!("{{hostname: {name}.test, caCertificateRefs: [{{{to}}}]}}");
+        thing(
+            "BackendTLSPolicy",
+            name,
+            &format!("targetRefs: [{{kind: Service, name: web}}], validation: {validation}"),
+        )
+    };
+    let routes = ["r", "s"].map(|name| route(name, "rules: [{backendRefs: [{name: web, port: 80}]}]"));
+    let mut view =
+        cluster([gateway(HTTP), map, policy("younger", "kind: ConfigMap, name: ca")].into_iter().chain(routes));
+    for (to, expected, bundles) in [
+        ("kind: ConfigMap, name: ca", "", 1),
+        ("kind: ConfigMap, name: lost", "NoValidCACertificate InvalidCACertificateRef", 0),
+        ("kind: Bucket, name: ca", "NoValidCACertificate InvalidKind", 0),
+    ] {
+        show(&mut view, policy("older", to));
+        settle(&mut view, 0);
+        assert_eq!(
+            ["older", "younger"].map(|name| faults(&named(&view, name)["status"]["ancestors"][0])),
+            [expected, "Conflicted"]
+        );
+        let web = Reader::track(&view, Web::of).0;
+        let served = web.rules.iter().filter_map(|rule| rule.shares[0].to.as_ref().ok());
+        assert_eq!(
+            served.map(|to| &*to.tls.as_ref().unwrap().name).collect::<Vec<_>>(),
+            vec!["older.test"; 2 * bundles]
+        );
+        assert_eq!(json!(web).to_string().matches("BEGIN CERTIFICATE").count(), 1);
+    }
+}
+
+#[test]
 fn paths_have_one_spelling() {
     for (path, expected) in [
         ("/a//b%2Fc", Some("/a/b/c")),
@@ -211,9 +315,15 @@ fn paths_have_one_spelling() {
 
 #[test]
 fn a_prefix_is_replaced_by_whole_segments() {
-    for (path, new, expected) in
-        [("/a/b", "/x/", "/x/b"), ("/a", "/x", "/x"), ("/a/", "/x", "/x/"), ("/a/b", "", "/b"), ("/a", "/", "/")]
-    {
+    for (path, new, expected) in [
+        ("/a/b", "/x/", "/x/b"),
+        ("/a", "/x", "/x"),
+        ("/a/", "/x", "/x/"),
+        ("/a/b", "", "/b"),
+        ("/a", "/", "/"),
+        ("/a/b%2Fc//d", "/x", "/x/b%2Fc//d"),
+        ("//%61%2F%2F/b", "/x", "/x/%2F/b"),
+    ] {
         assert_eq!(Choice::of(0, Test::Prefix("/a".into())).rewritten(path, &NewPath::Prefix(new.into())), expected);
     }
 }

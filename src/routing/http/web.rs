@@ -20,6 +20,8 @@ pub struct Web {
     pub rules: Vec<Rule>,
     /// By `namespace/name` of their Secrets.
     pub certificates: BTreeMap<String, Pair>,
+    /// Whom backends must be signed by, in PEM, by its hash. Kept once: a bundle is large, and many rules may name it.
+    pub authorities: BTreeMap<String, String>,
     /// What an ACME server is to be told, by host.
     pub challenges: BTreeMap<String, String>,
 }
@@ -80,6 +82,11 @@ impl Entrance {
     /// Lists the sites for a name, the most specific first. An Ingress's wildcard stands for one label, a listener's for many.
     pub fn sites<'a>(&'a self, name: &str) -> impl Iterator<Item = &'a Site> {
         self.sites.find(name).filter(|(labels, site)| site.isolated || *labels <= 1).map(|(_, site)| site)
+    }
+
+    /// Tells whether any of its sites is for requests, and not for streams.
+    pub fn speaks_http(&self) -> bool {
+        self.sites.0.values().any(|site| site.mode == Mode::Http)
     }
 
     /// Finds what a request is for. `greeted`: the name that its connection was made for by TLS.

@@ -133,6 +133,7 @@ fn proxy_config(config: &Config, genesis: &Genesis) -> proxy::Config {
         flows,
         exits,
         drain: RETIREMENT,
+        reserved: vec![config.api_port, config.mesh_port],
         node: config.node_name.clone(),
         pods: config.pods,
         own_pods: genesis.identity.pod_range,

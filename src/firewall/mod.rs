@@ -47,7 +47,7 @@ impl Firewall {
         }
         let outcome = async {
             filter_bridges().await?;
-            nft(&table::script(&self.config, &rules)).await
+            nft(&table::script(&self.config, &rules)).await.map(drop)
         }
         .await;
         let before = self.last.take();
@@ -64,9 +64,9 @@ impl Firewall {
 
     /// Has the next [`Firewall::apply`] write again if that has failed, or somebody has flushed the table.
     pub async fn doubt(&mut self) {
-        if matches!(self.last, Some((_, Err(_))))
-            || nft(&format!("list chain inet {} output", self.config.table)).await.is_err()
-        {
+        // `flush table` leaves the chains, without their rules.
+        let listed = nft(&format!("list chain inet {} output", self.config.table)).await;
+        if matches!(self.last, Some((_, Err(_)))) || !listed.is_ok_and(|chain| chain.contains("jump places")) {
             self.last = None;
         }
     }
@@ -90,12 +90,13 @@ async fn filter_bridges() -> Result<(), String> {
     ["ip", "ip6", "arp"].into_iter().try_for_each(off).map_err(|_| "the kernel lacks the module br_netfilter".into())
 }
 
-async fn nft(script: &str) -> Result<(), String> {
+/// Returns what it prints.
+async fn nft(script: &str) -> Result<String, String> {
     let ran = async {
         let mut nft = Command::new("nft")
             .args(["-f", "-"])
             .stdin(Stdio::piped())
-            .stdout(Stdio::null())
+            .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()?;
         let mut input = nft.stdin.take().ok_or(io::ErrorKind::BrokenPipe)?;
@@ -103,7 +104,7 @@ async fn nft(script: &str) -> Result<(), String> {
         tokio::join!(async move { input.write_all(script.as_bytes()).await }, nft.wait_with_output()).1
     };
     match ran.await {
-        Ok(done) if done.status.success() => Ok(()),
+        Ok(done) if done.status.success() => Ok(String::from_utf8_lossy(&done.stdout).into()),
         Ok(done) => Err(format!(
             "nft: {}",
             String::from_utf8_lossy(&done.stderr).lines().take(2).collect::<Vec<_>>().join(": ")

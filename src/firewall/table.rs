@@ -7,7 +7,7 @@ use std::sync::Arc;
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
-use crate::routing::policy::{Gap, Policy};
+use crate::routing::policy::{Gap, Policy, Shut};
 use crate::routing::routes::Listen;
 
 /// The links and ranges of one node.
@@ -42,6 +42,8 @@ pub struct Rules {
     pub lan: Vec<Ipv4Addr>,
     /// Who may reach whom.
     pub policy: Arc<Policy>,
+    /// Whom the proxy would accept only to reset.
+    pub shut: Shut,
 }
 
 /// Where the kernel sends a place's clients: to pods, or to a listener of the proxy.
@@ -79,7 +81,7 @@ pub(super) fn script(config: &Config, rules: &Rules) -> String {
             .enumerate()
             .map(|(n, (listen, way))| chain(&format!("place{n}"), shortcut(*listen, way))),
     );
-    parts.extend(walls(config, &rules.policy));
+    parts.extend(walls(config, rules));
     format!("add table inet {table}\ndelete table inet {table}\ntable inet {table} {{\n{}}}\n", parts.concat())
 }
 
@@ -162,7 +164,7 @@ fn forward(Config { bridge, .. }: &Config, rules: &Rules) -> Vec<String> {
     lines
 }
 
-fn walls(Config { link, dns, own_pods, .. }: &Config, policy: &Policy) -> Vec<String> {
+fn walls(Config { link, dns, own_pods, .. }: &Config, Rules { policy, shut, .. }: &Rules) -> Vec<String> {
     if policy.guarded.is_none() {
         return Vec::new();
     }
@@ -174,6 +176,11 @@ fn walls(Config { link, dns, own_pods, .. }: &Config, policy: &Policy) -> Vec<St
         };
         let elements = set(spans.iter().map(span)).map(|all| format!("elements = {all};")).unwrap_or_default();
         parts.push(format!("set peers{n} {{ type ipv4_addr; flags interval; {elements} }}\n"));
+    }
+    let mut doors = Vec::new();
+    for (n, (pods, places)) in shut.iter().enumerate() {
+        parts.push(chain(&format!("shut{n}"), set(pods.iter()).map(|pods| format!("ip saddr {pods} counter drop"))));
+        doors.extend(places.iter().map(|at| format!("{} . {} : jump shut{n}", at.ip(), at.port())));
     }
     for (name, own, other) in [("from", "saddr", "daddr"), ("to", "daddr", "saddr")] {
         let out = name == "from";
@@ -194,6 +201,7 @@ fn walls(Config { link, dns, own_pods, .. }: &Config, policy: &Policy) -> Vec<St
             format!("{pod} : goto {name}-{pod}")
         }));
         let lines = [
+            set(doors.iter().filter(|_| out)).map(|map| format!("ip daddr . tcp dport vmap {map}")),
             // The proxy asks the policy itself, when it knows the endpoint.
             out.then(|| {
                 format!("ip saddr {own_pods} fib saddr type != local oifname \"{link}\" ip daddr != {dns} return")

@@ -19,13 +19,15 @@ use tokio_util::sync::CancellationToken;
 use crate::firewall::{Firewall, FirewallError, Rules, Shortcut};
 use crate::handle::Calls;
 use crate::routing::Routes;
+use crate::routing::machine::Machine;
+use crate::routing::policy::{Doors, Shut};
 use crate::routing::routes::{Listen, Protocol};
 
 use super::access::{Access, v4};
 use super::exit::Exit;
 use super::namespace::Namespace;
 use super::shared::{Config, Shared, lock};
-use super::sockets::{Lent, Sockets};
+use super::sockets::{Lent, Sockets, is_own};
 use super::{tcp, udp};
 
 /// How often the host's firewall is looked after.
@@ -52,6 +54,7 @@ pub struct Proxy {
     shared: Arc<Shared>,
     sockets: Arc<Sockets>,
     firewall: Option<Firewall>,
+    doors: Doors,
     has_stand_ins: bool,
     open: BTreeMap<Listen, Open>,
     /// Ports that could not be opened, how often, and why.
@@ -80,6 +83,7 @@ impl Proxy {
             shared: Arc::new(Shared::new(config, calls, Arc::new(access))),
             sockets: Arc::default(),
             firewall: None,
+            doors: Doors::default(),
             has_stand_ins: false,
             open: BTreeMap::new(),
             failing: BTreeMap::new(),
@@ -194,14 +198,28 @@ impl Proxy {
         self.applied.send_replace((routes, Troubles { closed: closed.collect(), firewall }));
     }
 
-    async fn write_firewall(&mut self, routes: &Routes) -> Result<(), String> {
+    async fn write_firewall(&mut self, routes: &Arc<Routes>) -> Result<(), String> {
         let shortcuts =
             self.open.iter().filter_map(|(listen, open)| self.shortcut(routes, *listen, open.bound)).collect();
+        let shut = self.shut(routes).await;
         let Some(firewall) = &mut self.firewall else { return Ok(()) };
-        let lan = routes.lan().into_keys().collect();
-        let outcome = firewall.apply(Rules { shortcuts, lan, policy: Arc::clone(&routes.policy) }).await;
+        // With other nodes' pods in the rules the table would be written again for each that starts.
+        let (lan, policy) = (routes.lan().into_keys().collect(), Arc::new(routes.policy.near()));
+        let outcome = firewall.apply(Rules { shortcuts, lan, policy, shut }).await;
         self.shared.access.stands_in.store(self.has_stand_ins && outcome.is_ok(), Ordering::Relaxed);
         outcome
+    }
+
+    /// Trying every pod on every Service can take long, so it is done beside the threads that carry traffic.
+    async fn shut(&mut self, routes: &Arc<Routes>) -> Shut {
+        let (mut doors, routes) = (std::mem::take(&mut self.doors), Arc::clone(routes));
+        if routes.policy.guarded.is_none() {
+            return Shut::new();
+        }
+        let (shut, doors) =
+            tokio::task::spawn_blocking(move || (doors.follow(&routes), doors)).await.unwrap_or_default();
+        self.doors = doors;
+        shut
     }
 
     /// Only a place that is open has one, so that no port is taken from a program of the host.
@@ -222,7 +240,7 @@ impl Proxy {
 
     async fn open(&mut self, listen: Listen, routes: &Routes, redirected: bool) {
         let service = routes.backends(listen).map_or("gateway", |backends| &backends.service);
-        match self.bind(listen, routes.machine.address, redirected).await {
+        match self.bind(listen, &routes.machine, redirected).await {
             Ok(open) => {
                 if self.failing.remove(&listen).is_some_and(|(attempts, _)| attempts > 1) {
                     tracing::info!(service, "{listen} is open now");
@@ -239,7 +257,11 @@ impl Proxy {
         }
     }
 
-    async fn bind(&self, listen: Listen, own: Option<Ipv4Addr>, redirected: bool) -> io::Result<Open> {
+    async fn bind(&self, listen: Listen, machine: &Machine, redirected: bool) -> io::Result<Open> {
+        if self.is_reserved(listen, machine) {
+            return Err(io::Error::new(io::ErrorKind::AddrInUse, "it is the agent's"));
+        }
+        let own = machine.address;
         let (socket, shared) = (self.sockets.bind(&self.namespace, listen, own).await?, Arc::clone(&self.shared));
         let bound = v4(SockRef::from(&socket).local_addr()?.as_socket().ok_or(io::ErrorKind::InvalidInput)?);
         let (lent, task): (Lent, _) = match listen.parts().0 {
@@ -254,6 +276,15 @@ impl Proxy {
         };
         lock(&self.sockets.open).insert(listen, lent);
         Ok(Open { bound, task })
+    }
+
+    /// The agent's ports are free while it restarts, and it could not come back if they were taken then. At another node's address they
+    /// would be taken from that node's agent.
+    fn is_reserved(&self, listen: Listen, machine: &Machine) -> bool {
+        let (protocol, at) = listen.parts();
+        protocol == Protocol::Tcp
+            && self.shared.config.reserved.contains(&at.port())
+            && (at.ip().is_unspecified() || machine.addresses.contains(at.ip()) || is_own(*at.ip()))
     }
 
     /// Stops accepting at a place; what was accepted goes on.

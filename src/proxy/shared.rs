@@ -55,6 +55,8 @@ pub struct Config {
     pub wake: Duration,
     /// Where the gateway notes requests.
     pub access_log: Option<PathBuf>,
+    /// The agent's ports of TCP, which nothing else gets on a node's address.
+    pub reserved: Vec<u16>,
 }
 
 impl Default for Config {
@@ -73,6 +75,7 @@ impl Default for Config {
             drain: Duration::from_secs(5),
             wake: Duration::from_secs(120),
             access_log: None,
+            reserved: Vec::new(),
         }
     }
 }
@@ -206,8 +209,11 @@ impl Shared {
         lock(&self.clients)
     }
 
-    pub(super) fn flow(&self) -> Option<OwnedSemaphorePermit> {
-        Arc::clone(&self.flows).try_acquire_owned().ok()
+    /// Room for one more flow of a listener that `has` so many. Each leaves an eighth of what it could have to the others, since none
+    /// can end another's flows.
+    pub(super) fn flow(&self, has: usize) -> Option<OwnedSemaphorePermit> {
+        let is_modest = has < 7 * self.flows.available_permits();
+        Arc::clone(&self.flows).try_acquire_owned().ok().filter(|_| is_modest)
     }
 }
 

@@ -83,7 +83,7 @@ pub(super) fn watched(file: OwnedFd) -> io::Result<AsyncFd<File>> {
 }
 
 /// Binding would not tell: a host may allow that for any address.
-fn is_own(address: Ipv4Addr) -> bool {
+pub(super) fn is_own(address: Ipv4Addr) -> bool {
     let mut all =
         nix::ifaddrs::getifaddrs().into_iter().flatten().filter_map(|link| Some(link.address?.as_sockaddr_in()?.ip()));
     address.is_loopback() || all.any(|own| own == address)

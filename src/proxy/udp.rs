@@ -109,7 +109,7 @@ impl Listener {
         let Some(Want::Service(target, Client { who, .. })) = want(&self.shared, self.listen, client) else { return };
         while let Some(pick) = target.pick(*client.from.ip(), &tried) {
             tried.push(pick.address);
-            let Some(permit) = self.room() else { return };
+            let Some(permit) = self.room(client) else { return };
             if self.shared.far(&pick).is_some() {
                 return self.begin_far((client, who), datagram, pick, tried, permit);
             }
@@ -123,17 +123,21 @@ impl Listener {
         }
     }
 
-    /// Room for one more flow; where there is none, the one of this listener that was silent longest gives way.
-    fn room(&mut self) -> Option<OwnedSemaphorePermit> {
-        if let Some(permit) = self.shared.flow() {
+    /// Room for one more flow; where there is none, the one of this listener that was silent longest gives way. An address
+    /// that has most of them gives up one of its own.
+    fn room(&mut self, new: Client) -> Option<OwnedSemaphorePermit> {
+        if let Some(permit) = self.shared.flow(self.flows.len()) {
             return Some(permit);
         }
         let place = self.listen;
         self.shared.complaints.say("flows", || tracing::warn!(%place, "too many UDP flows: the oldest gives way"));
-        let oldest = self.flows.iter().min_by_key(|(_, flow)| flow.silence.since());
+        let is_own = |client: &Client| client.from.ip() == new.from.ip();
+        let has_most = self.flows.keys().filter(|client| is_own(client)).count() * 2 > self.flows.len();
+        let spare = self.flows.iter().filter(|(client, _)| !has_most || is_own(client));
+        let oldest = spare.min_by_key(|(_, flow)| flow.silence.since());
         let client = oldest.map(|(client, _)| *client)?;
         self.end(client);
-        self.shared.flow()
+        self.shared.flow(0)
     }
 
     fn begin_near(&mut self, client: Client, server: UdpSocket, pick: Pick, permit: OwnedSemaphorePermit) {

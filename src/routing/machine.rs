@@ -1,6 +1,6 @@
 //! What this machine opens and answers for beside Services' ports.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 
@@ -20,6 +20,8 @@ use super::slices::address;
 pub struct Machine {
     /// The host's address.
     pub address: Option<Ipv4Addr>,
+    /// Those of all nodes.
+    pub addresses: BTreeSet<Ipv4Addr>,
     /// Its pods' `hostPort`s.
     pub ports: Vec<(Listen, Arc<Backends>)>,
     /// The addresses of the LAN that it may answer for.
@@ -38,6 +40,7 @@ impl Machine {
         let peers = members.iter().filter(|member| member.name != node);
         Self {
             address: me.map(|me| me.address),
+            addresses: members.iter().map(|member| member.address).collect(),
             ports: reader.pods_on(node).iter().filter_map(|pod| host_ports(pod)).flatten().collect(),
             pool: if me.is_some_and(|me| me.excluded) { Pool::default() } else { Pool::of(&members) },
             company: members.iter().filter(|member| member.answers).count(),

@@ -104,7 +104,7 @@ def route(kind, name, *rules, section="http", **more):
 def rule(path, to="a1", match=None, timeouts=None, retry=None, **filters):
     kinds = {"cors": "CORS", "urlRewrite": "URLRewrite"}
     filters = [{"type": kinds.get(name, name[0].upper() + name[1:]), name: body} for name, body in filters.items()]
-    return {"matches": [{"path": {"value": path}, **(match or {})}], "filters": filters, "timeouts": timeouts, "retry": retry, **backend(to)}
+    return {"matches": [{"path": {"value": path}, **(match or {})}], "filters": filters, "timeouts": timeouts, "retry": retry, **(backend(to) if to else {})}
 
 
 def backend(name, **more):
@@ -229,6 +229,7 @@ class Story(unittest.TestCase):
             self.assertEqual(raw(start + rest + hidden)[:12], "HTTP/1.1 400", rest)
         self.assertEqual(raw(f"{start}Content-Length: 49\nTransfer-Encoding: chunked\n\n0\n\n{hidden}").count("HTTP/1.1 "), 1)
         self.assertEqual(raw(f"{start}Connection: close, content-length\nContent-Length: {len(hidden) + 3}\n\n{hidden}")[:12], "HTTP/1.1 200")
+        self.assertNotIn("203.0.113.9", raw(f"{start}Connection: close\nX_Real_IP: 203.0.113.9\nX-Forwarded_For: 203.0.113.9\n\n"))
         self.assertNotIn("/hidden", ask(lan(1), 80, "odd.example").seen)
         self.assertEqual(ask(lan(1), 80, "odd.example", connection="upgrade", upgrade="h2c").status, 200)
         self.assertEqual(slow.recv(1), b"")
@@ -284,9 +285,10 @@ class Story(unittest.TestCase):
                          rule("/", "c", {"method": "PUT", "queryParams": [{"name": "q", "value": "a b"}]}), rule("/lost", "nothing"),
                          rule("/edit", requestHeaderModifier=edit, responseHeaderModifier=edit),
                          rule("/old", urlRewrite={"hostname": "new.example", "path": {"type": "ReplacePrefixMatch", "replacePrefixMatch": "/"}}),
-                         rule("/away", requestRedirect={"hostname": "there.example", "statusCode": 301}),
+                         rule("/away", None, requestRedirect={"hostname": "there.example", "statusCode": 301}),
                          rule("/twice", requestMirror={"backendRef": {"name": "c", "port": 80}}),
                          rule("/slow", timeouts={"request": "300ms"}), rule("/flaky", retry={"codes": [503]}),
+                         rule("/gone", retry={"attempts": 1}),
                          rule("/cors", cors={"allowOrigins": ["https://*.example"], "allowMethods": ["*"], "allowCredentials": True})))
         kubectl("wait", "--for=condition=Programmed", "gateway/door")
         self.assertRegex(kubectl("get", "gtw"), rf"door +skein +{lan(1)} +True")
@@ -297,11 +299,11 @@ class Story(unittest.TestCase):
         edited = ask(*at, "/edit", x_a="0", x_b="0", x_user="0")
         self.assertEqual([[side.get(name) for name in ("x-a", "x-b", "x-user")] for side in (edited.headers, edited.head)],
                          [["1", "0,2", None], ["1", "2", None]])
-        self.assertEqual(((moved := ask(*at, "/old/x?y")).path, moved.headers["host"]), ("/x?y", "new.example"))
+        self.assertEqual(((moved := ask(*at, "/old/x%2Fz?y")).path, moved.headers["host"]), ("/x%2Fz?y", "new.example"))
         self.assertEqual(((away := ask(*at, "/away?y")).status, away.head["location"]), (301, "http://there.example:8000/away?y"))
         self.assertEqual([ask(*at, "/twice").pod, ask(*at, "/twice", "POST", b"x").pod], ["a1", "a1"])
         eventually("the copies", lambda: ask(lan(3), 5300).seen["/twice"] == 2)
-        self.assertEqual([ask(*at, path).status for path in ("/lost", "/slow", "/flaky")], [500, 504, 200])
+        self.assertEqual([ask(*at, path).status for path in ("/lost", "/slow", "/flaky", "/gone")], [500, 504, 200, 503])
         for origin, allowed in (("https://a.example", ["https://a.example", "PUT", "true"]), ("https://a.test", [None] * 3)):
             head = ask(*at, "/cors", "OPTIONS", origin=origin, access_control_request_method="PUT").head
             self.assertEqual([head[f"access-control-allow-{name}"] for name in ("origin", "methods", "credentials")], allowed)
@@ -313,7 +315,7 @@ class Story(unittest.TestCase):
         listeners = [{"name": "http", "protocol": "HTTP", "port": 8000}, {"name": "tcp", "protocol": "TCP", "port": 8001},
                      {"name": "udp", "protocol": "UDP", "port": 8001},
                      {"name": "pass", "protocol": "TLS", "port": 8443, "hostname": "pod.example", "tls": {"mode": "Passthrough"}},
-                     {"name": "open", "protocol": "TLS", "port": 8443, "tls": {"certificateRefs": [{"name": "front"}]}}]
+                     {"name": "open", "protocol": "TLS", "port": 8443, "hostname": "front.example", "tls": {"certificateRefs": [{"name": "front"}]}}]
 
         def policy(name):
             return thing("BackendTLSPolicy", "secure", targetRefs=[{"group": "", "kind": "Service", "name": "secure"}],
@@ -327,6 +329,7 @@ class Story(unittest.TestCase):
         self.assertEqual((served(lan(1), 8001).pod, flow(lan(1), 8001)()[0]), ("b", "c"))
         self.assertEqual(served(lan(1), 8443, "pod.example", trust=back).pod, "b")
         self.assertEqual(served(lan(1), 8443, "front.example", trust=front[0]).pod, "c")
+        self.assertRaises(ssl.SSLEOFError, connect, lan(1), 8443, "nobody.example", back)
         self.assertEqual(served(lan(1), 8000).pod, "b")
         apply(policy("another.example"))
         served(lan(1), 8000, status=502)
@@ -344,6 +347,8 @@ class Story(unittest.TestCase):
             with pod(name):
                 eventually(f"the wall for {name}", lambda: reaches(target.address, 8080) == allowed, 3)
                 self.assertEqual((reaches(target.vip), reaches(target.address, 80)), (allowed, False), name)
+                if not allowed:
+                    self.assertRaises(TimeoutError, connect, target.vip, timeout=0.3)
                 self.assertEqual("a2" in {ask(everywhere).pod for _ in range(60)}, allowed, name)
 
         for name in ("a1", "b", "c"):

@@ -22,9 +22,12 @@ fn kernel_and_proxy_read_a_policy_alike_also_after_a_flush() {
         let (mut firewall, client, server) = (firewall(), Pod::new(5), Pod::new(6));
         let (_server, to) = (server.serve(80, greet), SocketAddrV4::new(server.address, 80));
         run("iptables -w 5 -P FORWARD ACCEPT");
+        let mut flushes = ["delete", "flush"].into_iter().cycle();
+        // A row that repeats the one before it has the same rules written again after a flush.
         for (peers, ports, is_known, allowed) in [
             (0, None, true, true),
             (0, None, false, false),
+            (1, None, true, false),
             (1, None, true, false),
             (1, None, true, false),
             (0, Some((6, 0, 65_535)), true, true),
@@ -37,17 +40,31 @@ fn kernel_and_proxy_read_a_policy_alike_also_after_a_flush() {
                 .into_iter()
                 .chain([(server.address, walls)])
                 .collect();
-            let policy =
-                Policy { guarded: "10.240.0.0/16".parse().ok(), pods, peers: vec![vec![(0, u32::MAX)], Vec::new()] };
+            let policy = Policy {
+                guarded: "10.240.0.0/16".parse().ok(),
+                pods,
+                peers: vec![vec![(0, u32::MAX)], Vec::new()],
+                ..Policy::default()
+            };
             assert_eq!(policy.allows(Protocol::Tcp, client.address, to), allowed);
             firewall.apply(Rules { policy: Arc::new(policy), ..Rules::default() }).await.expect("nft takes it");
             run("ip link set br0 type bridge nf_call_iptables 1");
             let reached =
                 client.within(move || TcpStream::connect_timeout(&to.into(), Duration::from_millis(500)).is_ok());
             assert_eq!(reached, allowed, "{peers} {ports:?} {is_known}");
-            run("nft delete table inet test");
+            run(&format!("nft {} table inet test", flushes.next().expect("it has no end")));
             firewall.doubt().await;
         }
+    });
+}
+
+#[test]
+fn the_rules_of_an_older_agent_are_taken_away() {
+    machine(|| async {
+        run("iptables -w 5 -t nat -I POSTROUTING -s 10.240.0.0/16 ! -d 10.240.0.0/12 ! -o br0 -j MASQUERADE");
+        run("iptables -w 5 -t nat -I POSTROUTING -s 10.240.0.0/16 -d 10.96.0.0/16 -j RETURN");
+        firewall().apply(Rules::default()).await.expect("nft takes it");
+        assert_eq!(run("iptables -w 5 -t nat -S POSTROUTING"), "-P POSTROUTING ACCEPT");
     });
 }
 

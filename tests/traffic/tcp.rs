@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use skein::proxy::{Config, Namespace, NamespaceError};
 use skein::routing::Routes;
+use skein::routing::machine::Machine;
 use skein::routing::routes::{Backends, Endpoint, Listen, Protocol};
 use tokio::task::block_in_place as blocking;
 
@@ -82,6 +83,49 @@ fn a_port_that_is_taken_is_opened_when_it_is_free_and_holds_up_no_other() {
         assert_eq!(blocking(|| hear(local(30080))).expect("somebody answers"), "host");
         drop(taken);
         eventually("the port is ours", || hear(local(30080)).is_ok_and(|name| name == "10.240.0.5"));
+    });
+}
+
+#[test]
+fn the_agents_ports_are_not_taken_though_they_are_free() {
+    machine(|| async {
+        let a = Pod::new(5);
+        let _server = a.serve(8080, greet);
+        let traffic = Traffic::with(Config { reserved: vec![6443], ..Config::default() }).await;
+        let (local, bridge) = (SocketAddrV4::new(Ipv4Addr::LOCALHOST, 6443), SocketAddrV4::new(GATEWAY, 6443));
+        let node = |port| Listen::Node { protocol: Protocol::Tcp, port };
+        // Places are opened in their order, so this one is the last.
+        let last = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 6444);
+        let outer = |address| Listen::Outer { protocol: Protocol::Tcp, address };
+        let endpoints: &[SocketAddrV4] = &[at(&a)];
+        traffic.route(&[tcp(vip(1, 6443)), node(6443), outer(bridge), outer(last)].map(|listen| (listen, endpoints)));
+        open(last);
+        open(vip(1, 6443));
+        blocking(|| [local, bridge].into_iter().for_each(|address| assert_refused(|| hear(address))));
+    });
+}
+
+#[test]
+fn one_host_port_leads_to_another_pod_on_each_address() {
+    machine(|| async {
+        let pods = [(Ipv4Addr::LOCALHOST, Pod::new(5)), (GATEWAY, Pod::new(6))];
+        let _servers = pods.each_ref().map(|(_, pod)| pod.serve(8080, greet));
+        let ports = pods.iter().map(|(host, pod)| {
+            let endpoints = vec![Endpoint { address: at(pod), node: None }];
+            (
+                Listen::outside(Protocol::Tcp, Some(*host), 54_323),
+                Arc::new(Backends { endpoints, ..Backends::default() }),
+            )
+        });
+        let traffic = Traffic::start().await;
+        traffic.show(Routes {
+            machine: Arc::new(Machine { ports: ports.collect(), ..Machine::default() }),
+            ..Routes::default()
+        });
+        for (host, pod) in &pods {
+            let address = SocketAddrV4::new(*host, 54_323);
+            eventually("its own pod answers", || hear(address).is_ok_and(|name| name == pod.address.to_string()));
+        }
     });
 }
 

@@ -123,6 +123,35 @@ fn flows_are_bounded_and_the_oldest_gives_way() {
 }
 
 #[test]
+fn a_flood_ends_no_flow_of_another_client_and_leaves_room_for_other_services() {
+    machine(|| async {
+        let (server, flooder) = (Pod::new(5), Pod::new(6));
+        let to = at(&server);
+        let socket = server.within(move || UdpSocket::bind(to).expect("the pod's port is free"));
+        // It tells whom it sees, which is another port for every flow.
+        std::thread::spawn(move || {
+            while let Ok((_, flow)) = socket.recv_from(&mut [0; 64]) {
+                socket.send_to(flow.to_string().as_bytes(), flow).ok();
+            }
+        });
+        let traffic = Traffic::with(Config { flows: 16, ..Config::default() }).await;
+        traffic.route(&[(udp(vip(1, 53)), &[to]), (udp(vip(2, 53)), &[to])]);
+        open(vip(1, 53));
+        let quiet = UdpSocket::bind("0.0.0.0:0").expect("a socket");
+        quiet.set_read_timeout(Some(LONG)).expect("it is set");
+        let seen_as = || {
+            let mut answer = [0; 64];
+            quiet.send_to(b"?", vip(1, 53)).and_then(|_| quiet.recv(&mut answer)).expect("an answer");
+            answer
+        };
+        let before = blocking(seen_as);
+        flooder.within(|| (0..50).for_each(|_| drop(ask(vip(1, 53), "?").expect("an answer"))));
+        assert_eq!(blocking(seen_as), before);
+        blocking(|| ask(vip(2, 53), "?")).expect("the other Service has room");
+    });
+}
+
+#[test]
 fn silent_flows_end_and_large_datagrams_arrive_whole() {
     machine(|| async {
         let a = Pod::new(5);

@@ -1,11 +1,19 @@
+use std::sync::Arc;
+
 use serde_json::json;
 
 use crate::routing::fixtures::{namespace, node, pod, show, thing, view};
+use crate::routing::reader::Reader;
+use crate::routing::routes::{Backends, Endpoint, Listen, Routes};
 
 use super::*;
 
 /// `web` and `db` are on n1, `far` is on n2, and `other` too, in another namespace.
 fn policy(specs: &[&str]) -> Policy {
+    policy_of(1, specs)
+}
+
+fn policy_of(number: u8, specs: &[&str]) -> Policy {
     let pod = |name, address, node, home| {
         let mut pod = pod(name, address);
         pod["metadata"] = json!({"name": name, "namespace": home, "labels": {"app": name}});
@@ -27,7 +35,17 @@ fn policy(specs: &[&str]) -> Policy {
             thing("NetworkPolicy", &n.to_string(), &format!("podSelector: {{matchLabels: {{app: db}}}}, {spec}")),
         );
     }
-    Reader::track(&view, |reader| Policy::of(reader, "n1", "10.240.1.0/24".parse().unwrap(), [10, 96, 0, 10].into())).0
+    let (node, own) = (format!("n{number}"), format!("10.240.{number}.0/24").parse().unwrap());
+    Reader::track(&view, |reader| Policy::of(reader, &node, own, [10, 96, 0, 10].into())).0
+}
+
+/// The pods to which a Service with these endpoints is shut.
+fn kept_out(doors: &mut Doors, policy: Policy, endpoints: &[&str]) -> Vec<String> {
+    let endpoints = endpoints.iter().map(|to| Endpoint { address: to.parse().unwrap(), node: None }).collect();
+    let mut routes = Routes { policy: Arc::new(policy), ..Routes::default() };
+    let listen = Listen::Virtual { protocol: Protocol::Tcp, address: "10.96.7.7:80".parse().unwrap() };
+    routes.listeners.insert(listen, Arc::new(Backends { endpoints, ..Backends::default() }));
+    doors.follow(&routes).keys().flat_map(|pods| pods.iter()).map(ToString::to_string).collect()
 }
 
 fn allows(policy: &Policy, from: &str, to: &str) -> bool {
@@ -43,6 +61,7 @@ fn who_is_let_in() {
         ("n2", "10.240.2.0"),
         ("lan", "192.0.2.200"),
     ];
+    let mut doors = Doors::default();
     for (rules, expected) in [
         ("", ""),
         ("{}", "web far other n2 lan"),
@@ -53,10 +72,21 @@ fn who_is_let_in() {
         ("{from: [{ipBlock: {cidr: 192.0.2.0/24}}]}", "n2 lan"),
         ("{from: [{ipBlock: {cidr: 0.0.0.0/0, except: [10.240.2.0/24, 192.0.2.0/25, 0.0.0.0/8]}}]}", "web lan"),
         ("{from: [{ipBlock: {cidr: '::/0'}}]}", ""),
+        ("{from: [{ipBlock: {cidr: 0.0.0.0/0, except: [192.0.2.200]}}]}", ""),
+        ("{from: [{ipBlock: {cidr: 10.240.2.3/32}}], ports: [{port: http}]}", "other"),
+        (
+            "{from: [{namespaceSelector: {matchExpressions: [{key: a, operator: Exists}]}}, {podSelector: {}}]}",
+            "web far",
+        ),
         ("{ports: [{port: 8080, protocol: UDP}, {port: 8081, endPort: 9000}, {port: unknown}]}", ""),
         ("{ports: [{port: 8000, endPort: 8080}], from: [{podSelector: {}}]}", "web far"),
     ] {
-        let policy = policy(&[&format!("policyTypes: [Ingress], ingress: [{rules}]"), "policyTypes: [Ingress]"]);
+        let spec = format!("policyTypes: [Ingress], ingress: [{rules}]");
+        let specs = [spec.as_str(), "policyTypes: [Ingress]"];
+        // The node of `far` and `other` has to foresee what that of `db` says.
+        let refused: Vec<_> = clients[1..3].iter().filter(|(name, _)| !expected.contains(name)).map(|c| c.1).collect();
+        assert_eq!(kept_out(&mut doors, policy_of(2, &specs), &["10.240.1.3:8080"]), refused, "{rules}");
+        let policy = policy(&specs);
         let found: Vec<_> =
             clients.iter().filter(|(_, from)| allows(&policy, from, "10.240.1.3:8080")).map(|c| c.0).collect();
         assert_eq!(found.join(" "), expected, "{rules}");
@@ -69,6 +99,20 @@ fn a_named_port_on_the_way_out_is_the_other_pods() {
     let policy = policy(&["policyTypes: [Egress], egress: [{ports: [{port: http}]}]"]);
     let found = ["10.240.2.3:8080", "10.240.2.3:80", "192.0.2.9:8080"].map(|to| allows(&policy, "10.240.1.3", to));
     assert_eq!(found, [true, false, false]);
+}
+
+#[test]
+fn a_service_is_shut_only_to_those_who_may_reach_none_of_its_endpoints() {
+    let (mut doors, policy) =
+        (Doors::default(), policy(&["policyTypes: [Ingress, Egress], egress: [{ports: [{port: 1}]}]"]));
+    for (endpoints, expected) in [
+        (&["10.240.2.2:2"][..], &["10.240.1.3"][..]),
+        (&["10.240.2.2:2", "10.240.2.3:1"], &[]),
+        (&["10.240.1.3:1"], &["10.240.1.2"]),
+        (&[], &[]),
+    ] {
+        assert_eq!(kept_out(&mut doors, policy.clone(), endpoints), expected, "{endpoints:?}");
+    }
 }
 
 #[test]

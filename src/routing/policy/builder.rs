@@ -1,63 +1,25 @@
-//! NetworkPolicy: who may reach this node's pods and whom they may reach, as addresses and ports.
-//!
-//! The firewall is written from it, and the proxy asks it about what it carries. While there is any policy, an address of
-//! this node that is not known as a pod's is shut: so no pod is open before its policies are in force.
-//!
-//! DNS and the gateway are no pods, but policies written for other clusters name them as such. Each counts as a pod of
-//! `kube-system`.
+//! Turns the selectors of policies into addresses.
 
+use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::Ipv4Addr;
 
-use ipnet::Ipv4Net;
+use ipnet::{IpNet, Ipv4Net};
 use k8s_openapi::api::core::v1::Pod;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use serde_json::Value;
 
+use crate::ids::Uid;
 use crate::object::{Selector, kinds};
+use crate::routing::members::{self, Member};
+use crate::routing::reader::{Object, Reader, items, number, text};
+use crate::routing::routes::Protocol;
+use crate::routing::slices::named_port;
 use crate::store::Entry;
 
-use super::members;
-use super::reader::{Object, Reader, items, number, text};
-use super::routes::Protocol;
-use super::slices::named_port;
-
-/// Stands for the gateway of any node. No packet comes from it.
-pub const GATEWAY: Ipv4Addr = Ipv4Addr::new(0, 0, 0, 1);
+use super::{Far, GATEWAY, Gap, Policy, Span, Walls, contains};
 
 const SCTP: u8 = 132;
-
-/// The first and the last of some addresses.
-pub type Span = (u32, u32);
-
-/// What all policies say of one node's pods.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Policy {
-    /// The node's range of pods; `None` while the cluster has no policy.
-    pub guarded: Option<Ipv4Net>,
-    /// Its pods.
-    pub pods: BTreeMap<Ipv4Addr, Walls>,
-    /// Sets of addresses, each sorted and without overlaps.
-    pub peers: Vec<Vec<Span>>,
-}
-
-/// What is let in and out. `None`: all, for no policy selects the pod.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Walls {
-    /// In.
-    pub ingress: Option<Vec<Gap>>,
-    /// Out.
-    pub egress: Option<Vec<Gap>>,
-}
-
-/// Something that is let through.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Gap {
-    /// Which of [`Policy::peers`] is at the other end.
-    pub peers: usize,
-    /// The protocol's number, the first port and the last. `None`: anything.
-    pub ports: Option<(u8, u16, u16)>,
-}
 
 impl Policy {
     /// Computes it for the node with the pods `own`, whose pods ask `dns` for names.
@@ -70,7 +32,7 @@ impl Policy {
         let here: Vec<_> =
             here.iter().filter_map(|pod| Peer::of(pod)).filter(|pod| own.contains(&pod.address)).collect();
         let mut pods: BTreeMap<_, _> = here.iter().map(|pod| (pod.address, Walls::default())).collect();
-        let mut builder = Builder { reader, dns, peers: Vec::new() };
+        let mut builder = Builder::new(reader, dns);
         for policy in &policies {
             let selector = selector(&policy.spec()["podSelector"]);
             let is_meant = |pod: &Entry| pod.key.namespace == policy.namespace() && selector.matches(&pod.labels);
@@ -83,28 +45,10 @@ impl Policy {
                 }
             }
         }
-        Self { guarded: Some(own), pods, peers: builder.peers }
+        let peers = std::mem::take(&mut builder.peers);
+        let far = if here.is_empty() { Far::default() } else { builder.far(&policies, own) };
+        Self { guarded: Some(own), pods, peers, far }
     }
-
-    /// Tells whether `from` may open a connection, as far as either end is a pod of this node.
-    pub fn allows(&self, protocol: Protocol, from: Ipv4Addr, to: SocketAddrV4) -> bool {
-        let Some(own) = self.guarded.filter(|_| from != *to.ip()) else { return true };
-        let passes = |pod: Ipv4Addr, other: Ipv4Addr, wall: fn(&Walls) -> &Option<Vec<Gap>>| {
-            let fits = |gap: &Gap| {
-                gap.ports.is_none_or(|(p, first, last)| p == protocol.number() && (first..=last).contains(&to.port()))
-                    && contains(&self.peers[gap.peers], other)
-            };
-            let is_open = |walls| wall(walls).as_ref().is_none_or(|gaps| gaps.iter().any(fits));
-            !own.contains(&pod) || self.pods.get(&pod).is_some_and(is_open)
-        };
-        // A node always reaches its own pods; it goes by the lowest address of their range.
-        from == own.network() || passes(from, *to.ip(), |w| &w.egress) && passes(*to.ip(), from, |w| &w.ingress)
-    }
-}
-
-fn contains(spans: &[Span], address: Ipv4Addr) -> bool {
-    let address = address.to_bits();
-    spans.get(spans.partition_point(|(_, last)| *last < address)).is_some_and(|(first, _)| *first <= address)
 }
 
 /// A pod, or without an entry what counts as one.
@@ -148,15 +92,45 @@ struct Builder<'a> {
     reader: &'a Reader<'a>,
     dns: Ipv4Addr,
     peers: Vec<Vec<Span>>,
+    /// The addresses that matter as peers.
+    within: Ipv4Net,
+    /// Which of `peers` a `from` or `to` stands for. Most namespaces have the same few, and some of those mean all pods.
+    known: BTreeMap<(String, String), usize>,
+    /// Each pod is parsed once, however many rules select it.
+    addresses: RefCell<BTreeMap<Uid, Option<Ipv4Addr>>>,
+    members: OnceCell<Vec<Member>>,
 }
 
 impl<'a> Builder<'a> {
+    fn new(reader: &'a Reader<'a>, dns: Ipv4Addr) -> Self {
+        let (peers, within, known, addresses, members) = Default::default();
+        Self { reader, dns, peers, within, known, addresses, members }
+    }
+
+    /// Returns which of the pods `own` the pods of other nodes let in.
+    fn far(mut self, policies: &[Object], own: Ipv4Net) -> Far {
+        (self.within, self.known) = (own, BTreeMap::new());
+        let mut pods: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for policy in policies.iter().filter(|policy| items(&policy.spec()["policyTypes"]).any(|way| way == "Ingress"))
+        {
+            let selector = selector(&policy.spec()["podSelector"]);
+            let all = self.pods(Some(policy.namespace()), &selector);
+            let meant: Vec<_> = all.iter().filter(|pod| pod.entry.is_some() && !own.contains(&pod.address)).collect();
+            if !meant.is_empty() {
+                for (pod, gaps) in meant.iter().zip(self.gaps(policy, false, &meant)) {
+                    pods.entry(pod.address).or_default().extend(gaps);
+                }
+            }
+        }
+        Far { pods, peers: self.peers }
+    }
+
     /// Returns for each of the pods that a policy means what it lets `out`, or in.
     fn gaps(&mut self, policy: &Object, out: bool, meant: &[&Peer]) -> Vec<Vec<Gap>> {
         let (rules, ends) = if out { ("egress", "to") } else { ("ingress", "from") };
         let (mut each, mut all) = (vec![Vec::new(); meant.len()], Vec::new());
         for rule in items(&policy.spec()[rules]) {
-            let peers = self.keep(self.spans(policy.namespace(), &rule[ends]));
+            let peers = self.peers_of(policy.namespace(), &rule[ends]);
             if items(&rule["ports"]).len() == 0 {
                 all.push(Gap { peers, ports: None });
             }
@@ -199,6 +173,14 @@ impl<'a> Builder<'a> {
         found
     }
 
+    fn peers_of(&mut self, home: &str, ends: &Value) -> usize {
+        let is_of_home = items(ends).any(|end| !end["ipBlock"].is_object() && !end["namespaceSelector"].is_object());
+        let key = (if is_of_home { home } else { "" }.to_owned(), ends.to_string());
+        let peers = self.known.get(&key).copied().unwrap_or_else(|| self.keep(self.spans(home, ends)));
+        self.known.insert(key, peers);
+        peers
+    }
+
     fn spans(&self, home: &str, ends: &Value) -> Vec<Span> {
         if items(ends).len() == 0 {
             return vec![(0, u32::MAX)];
@@ -230,10 +212,19 @@ impl<'a> Builder<'a> {
                 && selector.matches(&[("k8s-app".into(), (*name).into())].into())
         });
         let built_in = built_in.map(|(address, _)| Peer { address, entry: None });
-        pods.into_iter().filter_map(|pod| Peer::of(pod)).chain(built_in).collect()
+        let mut addresses = self.addresses.borrow_mut();
+        let pods = pods.into_iter().filter_map(|pod| {
+            let address = *addresses.entry(pod.uid).or_insert_with(|| Peer::of(pod).map(|peer| peer.address));
+            Some(Peer { address: address?, entry: Some(&**pod) })
+        });
+        pods.chain(built_in).collect()
     }
 
     fn block(&self, block: &Value) -> Vec<Span> {
+        // Older agents have stored any text there. Whom it was to keep out is not known, so nobody is let in.
+        if items(&block["except"]).any(|cidr| text(cidr).parse::<IpNet>().is_err()) {
+            return Vec::new();
+        }
         let span =
             |cidr| text(cidr).parse().ok().map(|net: Ipv4Net| (net.network().to_bits(), net.broadcast().to_bits()));
         let mut spans: Vec<_> = span(&block["cidr"]).into_iter().collect();
@@ -244,13 +235,19 @@ impl<'a> Builder<'a> {
             spans = spans.into_iter().flat_map(sides).flatten().collect();
         }
         // What a host sends through the mesh comes from the lowest address of its pods' range.
-        let hosts = members::all(self.reader).into_iter().filter(|member| contains(&spans, member.address));
+        let hosts = self
+            .members
+            .get_or_init(|| members::all(self.reader))
+            .iter()
+            .filter(|member| contains(&spans, member.address));
         let hosts: Vec<_> = hosts.filter_map(|host| Some(host.pods?.network().to_bits())).collect();
         spans.extend(hosts.into_iter().map(|host| (host, host)));
         spans
     }
 
     fn keep(&mut self, mut spans: Vec<Span>) -> usize {
+        let (lowest, highest) = (self.within.network().to_bits(), self.within.broadcast().to_bits());
+        spans.retain(|(first, last)| *last >= lowest && *first <= highest);
         spans.sort_unstable();
         spans.dedup_by(|next, kept| {
             let joins = next.0 <= kept.1.saturating_add(1);
@@ -274,7 +271,3 @@ fn selector(value: &Value) -> Selector {
         Selector::of_object(value).unwrap_or_else(|_| Selector::nothing())
     }
 }
-
-#[cfg(test)]
-#[path = "policy_tests.rs"]
-mod tests;

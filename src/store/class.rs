@@ -10,6 +10,7 @@
 //! | spec of a Lease, below feature level 4 | decision | elected register |
 //! | status of a Pod or Node by its kubelet | observation | register (uid, node) |
 //! | status by a client; of quotas, claims and volumes by anybody | told | register a field, conditions by type |
+//! | status by a client against a workload's controller | decision | the caretaker's register (`change::shared_status`) |
 //! | Events | ephemeral | memory |
 //! | our EndpointSlices and Endpoints, Leases in kube-node-lease, ConfigMaps `kube-root-ca.crt` | projection | memory |
 //!
@@ -105,6 +106,21 @@ pub fn of_status(kind: &Kind, author: Author) -> Option<StatusClass> {
         Author::Leader | Author::Caretaker => Some(StatusClass::Decision),
         Author::Kubelet => has_kubelet_status(kind).then_some(StatusClass::Observation),
     }
+}
+
+/// Tells whether a controller computes a kind's status anew from what there is, so that whatever a client writes there is put right.
+/// A Job's is not: it is the only record of the pods that have ended.
+pub fn is_recounted(kind: &Kind) -> bool {
+    const RECOUNTED: [&Kind; 7] = [
+        &kinds::DEPLOYMENT,
+        &kinds::REPLICA_SET,
+        &kinds::REPLICATION_CONTROLLER,
+        &kinds::STATEFUL_SET,
+        &kinds::DAEMON_SET,
+        &kinds::CRON_JOB,
+        &kinds::HORIZONTAL_POD_AUTOSCALER,
+    ];
+    RECOUNTED.contains(&kind)
 }
 
 /// Tells whether a kind's status is seen by a kubelet.

@@ -20,6 +20,7 @@ mod quotas;
 mod refused;
 mod secrets;
 mod stateful;
+mod statuses;
 mod survives;
 #[path = "../harness/watchers/mod.rs"]
 mod watchers;

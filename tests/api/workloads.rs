@@ -125,10 +125,6 @@ async fn a_replication_controller_runs_scales_and_says_why_pods_are_missing() {
     assert_eq!((code, &scale["status"]["selector"]), (200, &json!("app=web")), "{scale}");
     let settled = |web: &Value| web["status"]["availableReplicas"] == 2 && web["status"]["conditions"].is_null();
     cluster.until(&path, settled).await;
-    // What others say of it counts for nothing.
-    let none = json!({"status": {"readyReplicas": 0, "availableReplicas": 0}});
-    let (code, said) = cluster.patch("strategic-merge", &format!("{path}/status"), &none).await;
-    assert!(code == 200 && settled(&said), "{said}");
 }
 
 #[tokio::test]

@@ -16,6 +16,7 @@ use crate::store::state::Store;
 
 use super::plan::{Plan, Planned, Write, check_size, sized_json};
 use super::request::{Author, Precondition, Rejected};
+use super::shared_status::without_clients_conditions;
 use super::uid::NODE_ID;
 
 impl Store {
@@ -35,6 +36,7 @@ impl Store {
         let given = if let Value::Object(given) = status { given } else { Map::new() };
         let given = if author == Author::Kubelet { given } else { self.unprojected(&key, uid, found, given) };
         let mut plan = self.plan_for(key, uid, found);
+        let is_recounted = class::is_recounted(plan.key.kind);
         let changed = match class {
             StatusClass::Observation => {
                 let value = sized_json(&plan.key, &Value::Object(given))?;
@@ -42,11 +44,17 @@ impl Store {
                 plan.observed = (!same).then_some(value);
                 !same
             }
-            StatusClass::Decision => self.decide_status(&mut plan, found, author, term, given)?,
+            StatusClass::Decision => {
+                let decided = self.decide_status(&mut plan, found, author, term, given)?;
+                let taken_back = is_recounted && self.take_back_fields(&mut plan);
+                decided || taken_back
+            }
             StatusClass::Told => {
                 let given = Value::Object(given);
                 check_size(&plan.key, &given)?;
-                given.as_object().is_some_and(|given| self.tell_status(&mut plan, found, given))
+                let given = given.as_object().expect("it was made an object just now");
+                let overruled = is_recounted && self.overrule(&mut plan, given)?;
+                self.tell_status(&mut plan, found, given) || overruled
             }
         };
         if changed { Ok(plan.planned()) } else { Ok(Planned::Same(plan.key, uid)) }
@@ -85,20 +93,25 @@ impl Store {
             let intent = found.working.intent();
             joined(novel(Layer::Decided, &given, &found.working, &intent, observation(found)))
         } else {
-            given
+            without_clients_conditions(found, given)
         };
-        let value = sized_json(&plan.key, &Value::Object(given))?;
+        let status = Value::Object(given);
+        let value = sized_json(&plan.key, &status)?;
         if found.working.decided_status().map_or(value == b"{}", |old| *old == value) {
             return Ok(false);
         }
         if author == Author::Caretaker {
-            let status: Value = serde_json::from_slice(&value).expect("it was written as JSON just now");
-            let said = json!({"over": found.working.elected_stamp(), "status": status});
-            self.decide(plan, Slot::CaretakerStatus, term, sized_json(&plan.key, &said)?)?;
+            self.decide_for_now(plan, term, &status)?;
         } else {
             self.decide(plan, Slot::Status, term, value)?;
         }
         Ok(true)
+    }
+
+    /// Plans a status that stands until an elected leader decides another.
+    pub(super) fn decide_for_now(&self, plan: &mut Plan, round: Term, status: &Value) -> Result<(), Rejected> {
+        let said = sized_json(&plan.key, &json!({"over": plan.after.elected_stamp(), "status": status}))?;
+        self.decide(plan, Slot::CaretakerStatus, round, said)
     }
 
     /// Returns a node's id, as its Node says.
@@ -158,9 +171,15 @@ impl Store {
         for (part, _) in old.iter().filter(|(part, old)| old.value.is_some() && !adds.contains_key(*part)) {
             fields.insert(part.clone(), None);
         }
+        self.tell_parts(plan, fields)
+    }
+
+    /// Plans that parts of a status are said, or with `None` taken back. Returns whether there are any.
+    pub(super) fn tell_parts(&self, plan: &mut Plan, fields: BTreeMap<String, Option<Arc<[u8]>>>) -> bool {
         if fields.is_empty() {
             return false;
         }
+        let old = &plan.after.told;
         // What is answered is shown, also if somebody's clock was ahead.
         let known = fields.keys().filter_map(|part| old.get(part)).map(|told| told.stamp.major).max().unwrap_or(0);
         let major = self.clock.time(self.now.wall).max(known.saturating_add(1));

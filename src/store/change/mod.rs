@@ -7,8 +7,9 @@
 //!
 //! `request` has the words in which others ask and are answered. `plan` says what a change comes to, without making it,
 //! so that a dry run and a commit never disagree; `decide` does so for a status and a binding, `delete` for a deletion,
-//! `decided` for objects that quorum registers hold. `uid` says where uids come from, `allocate` gives Services their
-//! addresses and ports. `commit` carries a plan out.
+//! `decided` for objects that quorum registers hold; `shared_status` has the rules of a status that a controller and clients
+//! both write. `uid` says where uids come from, `allocate` gives Services their addresses and ports. `commit` carries a
+//! plan out.
 //!
 //! Invariants:
 //! - *rejected is untouched*: a change that is refused has changed nothing;
@@ -22,6 +23,7 @@ mod decided;
 mod delete;
 mod plan;
 mod request;
+mod shared_status;
 pub(super) mod uid;
 
 pub(super) use allocate::Allocations;

@@ -25,7 +25,8 @@ pub enum Slot {
     Status,
     /// A pod's node, by a caretaker: as [`Slot::Binding`], which it gives way to.
     CaretakerBinding,
-    /// Status, by a caretaker: `{"over": stamp, "status": ...}`, with the stamp of the elected register that it was decided over.
+    /// Status, by a caretaker, or by a client against a controller: `{"over": stamp, "status": ...}`, with the stamp of the elected
+    /// register that it was decided over.
     CaretakerStatus,
     /// Status, by the author's kubelet; one for each author.
     Observation,

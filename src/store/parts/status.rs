@@ -146,6 +146,16 @@ pub fn joined(parts: impl IntoIterator<Item = (String, Value)>) -> Fields {
 const FIELD: &str = "field/";
 const CONDITION: &str = "condition/";
 
+/// Tells whether a part of a status is a field, and no condition.
+pub fn is_field(part: &str) -> bool {
+    part.starts_with(FIELD)
+}
+
+/// Names the part of a status that the condition of a type is.
+pub fn part_of_condition(name: &str) -> String {
+    format!("{CONDITION}{name}")
+}
+
 /// Takes a status apart: by field, conditions by type.
 pub fn by_part(fields: &Fields) -> BTreeMap<String, Value> {
     let mut parts = BTreeMap::new();
@@ -153,7 +163,7 @@ pub fn by_part(fields: &Fields) -> BTreeMap<String, Value> {
         match value {
             Value::Array(conditions) if field == "conditions" && are_told_apart(conditions) => {
                 let named = conditions.iter().filter_map(|c| Some((c["type"].as_str()?, c)));
-                parts.extend(named.map(|(name, c)| (format!("{CONDITION}{name}"), c.clone())));
+                parts.extend(named.map(|(name, c)| (part_of_condition(name), c.clone())));
             }
             value => {
                 parts.insert(format!("{FIELD}{field}"), value.clone());

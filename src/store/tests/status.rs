@@ -156,6 +156,49 @@ fn the_leaders_status_is_shown_when_durable_and_a_later_terms_stands() {
 }
 
 #[test]
+fn what_a_client_says_against_a_controller_stands_until_that_counts_again() {
+    for counter in [Author::Leader, Author::Caretaker] {
+        let (mut rig, key) = (Rig::new(1), deployment_key("web"));
+        rig.create(deployment("web", 2, "a"));
+        let counted =
+            json!({"replicas": 2, "readyReplicas": 2, "conditions": [{"type": "Available", "status": "True"}]});
+        rig.done_as(counter, status(&key, counted.clone())).unwrap();
+        let again = rig.try_as(Author::Client, status(&key, counted.clone())).unwrap();
+        assert!(matches!(again, Receipt::Unchanged(_)));
+        // One field is changed, one taken away and one added, and the condition is gone.
+        let said = json!({"replicas": 3, "unavailableReplicas": 3});
+        assert_eq!(rig.done(status(&key, said.clone())).unwrap().entry.value()["status"], said);
+        rig.crash();
+        rig.flush();
+        assert_eq!(shown(&rig, &key), said);
+        rig.done_as(counter, status(&key, counted.clone())).unwrap();
+        assert_eq!(shown(&rig, &key), counted);
+        rig.crash();
+        rig.flush();
+        assert_eq!(shown(&rig, &key), counted);
+    }
+}
+
+#[test]
+fn a_clients_condition_stays_its_own_though_a_controller_writes_it_back() {
+    let (mut rig, key) = (Rig::new(1), deployment_key("web"));
+    rig.create(deployment("web", 2, "a"));
+    let with = |replicas: u64, audited: &str| {
+        status(&key, json!({"replicas": replicas, "conditions": [{"type": "Audited", "status": audited}]}))
+    };
+    rig.done_as(Author::Leader, status(&key, json!({"replicas": 0}))).unwrap();
+    rig.done(with(0, "False")).unwrap();
+    rig.done_as(Author::Leader, with(1, "False")).unwrap();
+    // The controller has not seen the client's next word when it writes again.
+    rig.try_as(Author::Client, with(1, "True")).unwrap();
+    rig.try_as(Author::Leader, with(2, "False")).unwrap();
+    rig.flush();
+    assert_eq!(shown(&rig, &key), json!({"replicas": 2, "conditions": [{"type": "Audited", "status": "True"}]}));
+    rig.done(status(&key, json!({"replicas": 2}))).unwrap();
+    assert_eq!(shown(&rig, &key), json!({"replicas": 2}));
+}
+
+#[test]
 fn a_scheduled_pod_says_so_until_its_kubelet_does() {
     let mut rig = Rig::new(1);
     rig.create(pod("a"));

@@ -1,0 +1,86 @@
+//! What clients write into the status of workloads, as upstream's conformance tests do.
+
+use serde_json::{Value, json};
+
+use crate::cluster::{Cluster, condition, pod_spec};
+use crate::quotas::started;
+
+/// Where each kind of workload is, and which field of its status counts the ready pods.
+pub const WORKLOADS: [(&str, &str); 5] = [
+    ("/apis/apps/v1/namespaces/default/deployments", "readyReplicas"),
+    ("/apis/apps/v1/namespaces/default/replicasets", "readyReplicas"),
+    ("/apis/apps/v1/namespaces/default/statefulsets", "readyReplicas"),
+    ("/apis/apps/v1/namespaces/default/daemonsets", "numberReady"),
+    ("/api/v1/namespaces/default/replicationcontrollers", "readyReplicas"),
+];
+
+/// A workload of one pod, of the kind that a collection has. All have the same selector.
+pub fn workload(collection: &str, name: &str) -> Value {
+    let labels = json!({"app": "same"});
+    let selector = if collection.starts_with("/api/") { labels.clone() } else { json!({"matchLabels": labels}) };
+    json!({"metadata": {"name": name}, "spec": {"selector": selector, "template": {"metadata": {"labels": labels}, "spec": pod_spec()}}})
+}
+
+/// Patches a status, and returns the object as it is answered.
+async fn say(cluster: &Cluster, path: &str, status: Value) -> Value {
+    let (code, said) = cluster.patch("merge", &format!("{path}/status"), &json!({"status": status})).await;
+    assert_eq!(code, 200, "{said}");
+    said
+}
+
+#[tokio::test]
+async fn counts_are_shown_until_the_controller_puts_them_right_and_conditions_stay() {
+    let cluster = started().await;
+    for (collection, ready) in WORKLOADS {
+        let path = format!("{collection}/web");
+        let web = workload(collection, "web");
+        cluster.create(collection, &web).await;
+        cluster.until(&path, |web| web["status"][ready] == 1).await;
+
+        let count = |web: &Value| web["status"][ready].as_i64().unwrap_or(0);
+        let mine = |status: &str| json!([{"type": "Mine", "status": status}]);
+        let said = say(&cluster, &path, json!({ready: 0, "availableReplicas": 0, "conditions": mine("True")})).await;
+        assert_eq!((count(&said), &said["status"]["conditions"]), (0, &mine("True")), "{said}");
+        let counted = cluster.until(&path, |web| web["status"][ready] == 1).await;
+        assert_eq!(condition(&counted, "Mine"), "True", "{counted}");
+
+        let said =
+            say(&cluster, &path, json!({ready: null, "availableReplicas": null, "conditions": mine("False")})).await;
+        assert_eq!((count(&said), condition(&said, "Mine")), (0, "False"), "{said}");
+        cluster.until(&path, |web| web["status"][ready] == 1).await;
+        assert_eq!(condition(&say(&cluster, &path, json!({"conditions": null})).await, "Mine"), "");
+
+        // As Go writes a patch of labels.
+        let label =
+            json!({"metadata": {"creationTimestamp": null, "labels": {"a": "b"}}, "spec": {}, "status": {ready: 0}});
+        let (code, said) = cluster.patch("strategic-merge", &path, &label).await;
+        assert_eq!((code, count(&said)), (200, 1), "{said}");
+        cluster.delete(&path).await;
+    }
+}
+
+#[tokio::test]
+async fn a_job_keeps_its_counts_and_takes_conditions_and_a_cron_job_its_time() {
+    const JOBS: &str = "/apis/batch/v1/namespaces/default/jobs";
+    const CRON_JOBS: &str = "/apis/batch/v1/namespaces/default/cronjobs";
+    let cluster = started().await;
+    let mut spec = json!({"template": {"spec": pod_spec()}});
+    spec["template"]["spec"]["restartPolicy"] = "Never".into();
+    cluster.create(JOBS, &json!({"metadata": {"name": "long"}, "spec": spec})).await;
+    let path = format!("{JOBS}/long");
+    cluster.until(&path, |job| job["status"]["ready"] == 1).await;
+    let said = say(&cluster, &path, json!({"ready": 0, "conditions": [{"type": "Mine", "status": "True"}]})).await;
+    assert_eq!((&said["status"]["ready"], condition(&said, "Mine")), (&json!(1), "True"));
+    // Its controller writes the status again, with the condition that it has read.
+    cluster.patch("merge", &path, &json!({"spec": {"parallelism": 0}})).await;
+    cluster.until(&path, |job| job["status"]["ready"] == 0).await;
+    let said = say(&cluster, &path, json!({"conditions": [{"type": "Mine", "status": "False"}]})).await;
+    assert_eq!(condition(&said, "Mine"), "False");
+
+    let cron = json!({"metadata": {"name": "tidy"}, "spec": {"schedule": "@every 1s", "jobTemplate": {"spec": spec}}});
+    cluster.create(CRON_JOBS, &cron).await;
+    let path = format!("{CRON_JOBS}/tidy");
+    cluster.until(&path, |cron| cron["status"]["lastScheduleTime"].is_string()).await;
+    let said = say(&cluster, &path, json!({"lastScheduleTime": "2100-01-01T00:00:00Z"})).await;
+    assert_eq!(said["status"]["lastScheduleTime"], "2100-01-01T00:00:00Z");
+}

@@ -139,7 +139,7 @@ impl<'a> Rules<'a> {
         if self.lenient {
             return Vec::new();
         }
-        let mut causes = validation::on_update(self.kind(), new, old);
+        let mut causes = brought_by(new, old, |new, old| validation::on_update(self.kind(), new, old));
         causes.extend(validation::on_edit(self.kind(), new, old));
         if let Some(version) = self.version {
             causes.extend(newly_wrong(version, new, old));
@@ -149,11 +149,11 @@ impl<'a> Rules<'a> {
     }
 
     pub(super) fn on_ephemeral_containers(self, new: &Value, old: &Value) -> Vec<Cause> {
-        if self.lenient { Vec::new() } else { validation::on_ephemeral_containers(new, old) }
+        if self.lenient { Vec::new() } else { brought_by(new, old, validation::on_ephemeral_containers) }
     }
 
     pub(super) fn on_resize(self, new: &Value, old: &Value) -> Vec<Cause> {
-        if self.lenient { Vec::new() } else { validation::on_resize(new, old) }
+        if self.lenient { Vec::new() } else { brought_by(new, old, validation::on_resize) }
     }
 
     pub(super) fn on_status(self, new: &Value, old: &Value) -> Vec<Cause> {
@@ -166,6 +166,17 @@ impl<'a> Rules<'a> {
         }
         causes
     }
+}
+
+/// Returns the faults that a change brings. An earlier build may have stored what a rule of today refuses: who changes something else
+/// of such an object, or takes its last finalizer away, is not held up by that.
+fn brought_by(new: &Value, old: &Value, judge: impl Fn(&Value, &Value) -> Vec<Cause>) -> Vec<Cause> {
+    let mut causes = judge(new, old);
+    if !causes.is_empty() {
+        let before = judge(old, old);
+        causes.retain(|cause| !before.contains(cause));
+    }
+    causes
 }
 
 /// What was wrong before the schema came to say so may stay, as long as it is not touched.

@@ -396,3 +396,38 @@ fn what_kubectl_apply_sends_the_second_time_changes_nothing() {
     let written = patched(&applied, &second, PatchType::Strategic, Part::Spec).unwrap();
     assert_eq!(written.object, applied);
 }
+
+#[test]
+fn what_was_stored_before_there_was_a_rule_may_stay_and_not_grow() {
+    let pod = |sysctl: &str| {
+        json!({"securityContext": {"sysctls": [{"name": sysctl, "value": "1"}], "seccompProfile": {"type": "Any"}},
+            "containers": [{"name": "web", "image": "nginx:1.27", "resources": {"requests": {"cpu": "1"}}}]})
+    };
+    let endpoints = |ip: &str| json!({"subsets": [{"addresses": [{"ip": ip}], "ports": [{"port": 80}]}]});
+    let deployment = |sysctl: &str| {
+        let mut web = web();
+        web["spec"]["template"]["spec"] = pod(sysctl);
+        web
+    };
+    let label = json!({"metadata": {"labels": {"a": "b"}}});
+    let resize = json!({"spec": {"containers": [{"name": "web", "resources": {"requests": {"cpu": "2"}}}]}});
+    let scale = json!({"spec": {"replicas": 1}});
+    for (kind, mut stored, change, part, worse) in [
+        (&kinds::ENDPOINTS, endpoints("127.0.0.1"), &label, Part::Spec, Some(endpoints("127.0.0.2"))),
+        (&kinds::DEPLOYMENT, deployment("foo-"), &label, Part::Spec, Some(deployment("bar-"))),
+        (&kinds::DEPLOYMENT, deployment("foo-"), &scale, Part::Scale, None),
+        (&kinds::POD, json!({"spec": pod("foo-")}), &label, Part::Spec, None),
+        (&kinds::POD, json!({"spec": pod("foo-")}), &resize, Part::Resize, None),
+    ] {
+        stored["metadata"] = json!({"name": "web", "namespace": "shop"});
+        (stored["apiVersion"], stored["kind"]) = (kind.api_version().into(), kind.kind.into());
+        crate::object::defaults::apply(kind, &mut stored);
+        assert!(post(kind, &stored).is_err(), "{stored}");
+        let patched =
+            |body: &Value, part| patch(kind, &stored, body.to_string().as_bytes(), PatchType::Strategic, part, STRICT);
+        assert_ne!(patched(change, part).unwrap().object, stored);
+        if let Some(worse) = worse {
+            assert!(patched(&worse, Part::Spec).is_err(), "{worse}");
+        }
+    }
+}

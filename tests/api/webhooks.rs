@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
-use crate::cluster::{Cluster, deployment};
+use crate::cluster::{Cluster, deployment, pod_spec};
 
 const MUTATING: &str = "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations";
 const VALIDATING: &str = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
@@ -193,6 +193,21 @@ async fn what_a_webhook_says_of_a_collections_deletion_is_told_once() {
     let told = response.headers().get_all("warning").iter().map(|text| text.to_str().expect("a text").to_owned());
     let of = |name: &str| format!("299 - \"{name} was dear to somebody\"");
     assert_eq!(Vec::from_iter(told), [r#"299 - "mind the gap""#.to_owned(), of("a"), of("b")]);
+}
+
+#[tokio::test]
+async fn what_a_webhook_says_of_an_eviction_is_told() {
+    let server = Server::start(|_| json!({"allowed": true, "warnings": ["it was dear to somebody"]})).await;
+    let cluster = started().await;
+    cluster.create(PODS, &json!({"metadata": {"name": "dear"}, "spec": pod_spec()})).await;
+    let mut hook = for_pods(&server, "judge.test.dev");
+    hook["rules"][0]["operations"] = json!(["DELETE"]);
+    cluster.create(VALIDATING, &configuration("judges", &[hook])).await;
+    let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "dear"}});
+    let request = Request::post(format!("{PODS}/dear/eviction")).header("content-type", "application/json");
+    let response = cluster.answer(request.body(Body::from(eviction.to_string())).expect("a request")).await;
+    assert_eq!(response.status(), 201);
+    assert_eq!(response.headers()["warning"], r#"299 - "it was dear to somebody""#);
 }
 
 #[tokio::test]

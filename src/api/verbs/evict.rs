@@ -48,8 +48,9 @@ pub async fn evict(api: &Api, key: &Key, call: Call) -> Result<Response<Body>, S
             Ok(()) => {
                 let told = if options.dry_run { None } else { tell(api, pod).await? };
                 let options = told.map_or_else(|| options.clone(), |told| options.after(&told));
-                delete::commit(api, key, &options, &call.who).await?;
-                return Ok(answer::with_type(StatusCode::CREATED, "application/json", status::created()));
+                let (_, warnings) = delete::commit(api, key, &options, &call.who).await?;
+                let created = answer::with_type(StatusCode::CREATED, "application/json", status::created());
+                return Ok(answer::warn(created, &warnings));
             }
             // Somebody else has evicted meanwhile, by this budget.
             Err(Spent::Before) => drop(tokio::time::timeout(SHOWN_WITHIN, snapshots.changed()).await),

@@ -132,6 +132,8 @@ impl Revisions {
         labels.insert(label.to_owned(), hash.clone().into());
         let mut patch = template.clone();
         patch["$patch"] = "replace".into();
+        // Clients find the current revision by comparing bytes with the template as Go writes it, which in 1.33 has this.
+        patch["metadata"]["creationTimestamp"] = Value::Null;
         let revision = json!({
             "apiVersion": "apps/v1",
             "kind": "ControllerRevision",
@@ -158,6 +160,9 @@ impl Revision {
         let mut template = template.unwrap_or_default();
         if let Some(template) = template.as_object_mut() {
             template.remove("$patch");
+        }
+        if let Some(metadata) = template.get_mut("metadata").and_then(Value::as_object_mut) {
+            metadata.remove("creationTimestamp");
         }
         Self {
             name: entry.key.name.clone(),

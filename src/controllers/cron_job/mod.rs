@@ -120,13 +120,13 @@ impl Sync<'_> {
             Ok(found) => {
                 self.plan.look_again(due::until_next(&schedule, &zone, since, now, LOOK));
                 if let Some(due) = found {
-                    self.run(&due, &zone);
+                    self.run(&schedule, &due, &zone);
                 }
             }
         }
     }
 
-    fn run(&mut self, due: &due::Due, zone: &Zone) {
+    fn run(&mut self, schedule: &Schedule, due: &due::Due, zone: &Zone) {
         let key = runs::key(self.entry, due.at);
         if self.view.get(&key).is_some() || !open(self.view, &key.namespace) {
             return;
@@ -149,6 +149,10 @@ impl Sync<'_> {
         if due.is_one_of_many {
             let advice = "Set or decrease .spec.startingDeadlineSeconds or check clock skew";
             self.warn("TooManyMissedTimes", format!("too many missed start times. {advice}"));
+        }
+        if matches!(schedule, Schedule::Every(..60)) {
+            let why = "a Job is named after its minute, so others that are due in the same minute are left out";
+            self.warn("TooFrequent", format!("schedule {:?} asks for too many runs: {why}", self.spec.schedule));
         }
         self.tell(NoteType::Normal, "SuccessfulCreate", format!("Created job {}", key.name));
         let object = job(&self.entry.value()["spec"]["jobTemplate"], self.entry, &key, zone.write(due.at));

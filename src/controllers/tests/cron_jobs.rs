@@ -158,6 +158,16 @@ fn a_run_that_is_there_is_never_made_again() {
 }
 
 #[test]
+fn a_schedule_of_every_second_makes_a_run_a_minute_and_says_so() {
+    let mut c = Cluster::new(4);
+    cron(&mut c, &json!({"schedule": "@every 1s"}));
+    c.wait(130);
+    assert_eq!((runs(&c), c.messages("TooFrequent").len()), (vec![0, 1, 2], 3));
+    let own = c.trace.iter().filter(|change| *change.key().kind == kinds::CRON_JOB).count();
+    assert_eq!(own, 3, "nothing is written for the runs that are left out");
+}
+
+#[test]
 fn what_a_user_starts_is_no_run_and_goes_with_the_others() {
     let mut c = Cluster::new(5);
     let key = cron(&mut c, &json!({"concurrencyPolicy": "Forbid", "successfulJobsHistoryLimit": 1}));

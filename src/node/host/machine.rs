@@ -17,6 +17,9 @@ use crate::store::class::{COMPUTED_BY, MANAGER};
 
 /// The taint of a node that waits for a cloud controller manager.
 const UNINITIALIZED: &str = "node.cloudprovider.kubernetes.io/uninitialized";
+/// For how many seconds a node may use a Secret or ConfigMap after it has changed. Upstream raises that in large clusters; here every
+/// node has them all at hand.
+const TTL: &str = "node.alpha.kubernetes.io/ttl";
 /// The taint of a node that runs no pods.
 const WITNESS: &str = "skein.dev/witness";
 /// Its label.
@@ -66,7 +69,7 @@ impl Machine {
     /// Returns this machine's Node as it is made.
     pub fn node_object(&self, id: NodeId, name: &str) -> Value {
         let mut object = json!({"metadata": {
-            "annotations": {"skein.dev/node-id": id.to_string()},
+            "annotations": {"skein.dev/node-id": id.to_string(), TTL: "0"},
             "labels": {
                 "kubernetes.io/hostname": name,
                 "kubernetes.io/os": "linux",

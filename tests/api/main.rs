@@ -7,6 +7,7 @@
 mod autoscaling;
 mod bad_input;
 mod cluster;
+mod conformance;
 mod custom;
 #[path = "../harness/mod.rs"]
 mod harness;

@@ -10,8 +10,8 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 from commands import at_once, eventually  # noqa: E402
-from testnet import (NODES, ROOT, address, at, boot, create, fetch, get, is_ready, kubectl, kubectl_said, pods,  # noqa: E402
-                     testnet)
+from testnet import (NODES, ROOT, Prober, address, at, boot, create, fetch, get, is_ready, kubectl, kubectl_said,  # noqa: E402
+                     pods, testnet)
 
 MANIFESTS = ROOT / "testnet/manifests"
 HERE = ("-n", "workloads")
@@ -220,6 +220,23 @@ class Story(unittest.TestCase):
         say(f"from load to four pods that are ready: {time.monotonic() - began:.1f} s")
         self.assertIn("SuccessfulRescale", kubectl(*HERE, "get", "events"))
         eventually("one pod at rest", lambda: running() == 1, seconds=90)
+
+    def test_8_ten_replicas_are_replaced_under_load_without_a_failed_request(self):
+        manifest = (MANIFESTS / "careful.yaml").read_text().replace("replicas: 2", "replicas: 10")
+        kubectl(*HERE, "apply", "-f", "-", stdin=manifest.replace("progressDeadlineSeconds: 15", "progressDeadlineSeconds: 90"))
+        rolled_out(HERE, "deployment/careful")
+        before, target = pods("app=careful", "workloads"), f"{get(*HERE, 'service', 'careful')['spec']['clusterIP']}:80"
+        probers = [Prober(node, [target], interval=50, timeout=5000) for node in NODES]
+        kubectl(*HERE, "set", "image", "deployment/careful", "web=web:2")
+        rolled_out(HERE, "deployment/careful")
+        # The last old pods take their leave after the rollout is called done.
+        eventually("the old pods to go", lambda: len(get(*HERE, "pods", "-l", "app=careful")["items"]) == 10)
+        reports = [prober.end() for prober in probers]
+        self.assertEqual((len(before), set(before) & set(pods("app=careful", "workloads"))), (10, set()))
+        for report in reports:
+            self.assertEqual(report["failed"], [])
+            self.assertEqual({answer.split(" on ")[0] for answer in report["who"]}, {"web version 1", "web version 2"})
+        say(f"{sum(report['attempts'] for report in reports)} requests during a rollout, all answered")
 
     def test_9_the_night_comes_once(self):
         def last():

@@ -8,6 +8,7 @@
 //! `web-A`, `web-B` are the ReplicaSets of `web` in the order of their appearance, `web-A-1` is the first one's first
 //! pod. The commands are described at [`story::Story::tell`].
 
+mod failing;
 #[path = "../harness/mod.rs"]
 mod harness;
 mod names;

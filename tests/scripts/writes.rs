@@ -14,13 +14,13 @@ use crate::harness::Machine;
 const DAY: f64 = 86_400.0;
 
 /// A settled node whose user asks for things.
-struct Bench {
-    machine: Machine,
+pub struct Bench {
+    pub machine: Machine,
     next: RequestId,
 }
 
 impl Bench {
-    fn new() -> Self {
+    pub fn new() -> Self {
         let mut machine = Machine::new();
         for image in ["app:1", "app:2"] {
             machine.docker.set_image(image, Image::default());
@@ -34,7 +34,7 @@ impl Bench {
         self.machine.give(Input::Request { id: self.next, request: Request { change, dry_run: false, user: None } });
     }
 
-    fn create(&mut self, key: &Key, object: Value) {
+    pub fn create(&mut self, key: &Key, object: Value) {
         let written = write::create_value(key.kind, &key.namespace, object).expect("it is valid");
         self.ask(Change::Create { key: key.clone(), object: written.object });
         self.machine.run(Duration::from_millis(100));
@@ -49,14 +49,14 @@ impl Bench {
     }
 
     /// Runs something and returns how many bytes were written meanwhile.
-    fn written(&mut self, what: impl FnOnce(&mut Self)) -> u64 {
+    pub fn written(&mut self, what: impl FnOnce(&mut Self)) -> u64 {
         let written = |bench: &Self| bench.machine.files.written() + bench.machine.votes.written();
         let before = written(self);
         what(self);
         written(self) - before
     }
 
-    fn ready(&self, image: &str) -> usize {
+    pub fn ready(&self, image: &str) -> usize {
         let pods = self.machine.view();
         let is = |pod: &Value| {
             let conditions = pod["status"]["conditions"].as_array();
@@ -66,7 +66,7 @@ impl Bench {
         pods.list(&kinds::POD, None).filter(|entry| is(&entry.value())).count()
     }
 
-    fn run_until(&mut self, what: &str, done: impl Fn(&Self) -> bool) {
+    pub fn run_until(&mut self, what: &str, done: impl Fn(&Self) -> bool) {
         for _ in 0..600 {
             if done(self) {
                 return;
@@ -77,7 +77,7 @@ impl Bench {
     }
 }
 
-fn deployment(replicas: u64) -> Value {
+pub fn deployment(replicas: u64) -> Value {
     json!({
         "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web", "namespace": "default"},
         "spec": {

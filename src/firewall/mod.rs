@@ -17,11 +17,17 @@ use std::process::Stdio;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
+use crate::routing::routes::Listen;
+
 pub use iptables::{FirewallError, let_through, shut_out};
 pub use table::{Config, Rules, Shortcut, stand_in};
 
 /// Is there while the kernel can filter what stays within a bridge.
 const BRIDGE_SETTINGS: &str = "/proc/sys/net/bridge";
+
+/// How many virtual addresses the kernel carries; the proxy listens at all of them and gets the rest. Every change writes the whole
+/// table, which takes 0.05 s with so many and a second with 5,000.
+const MOST_VIRTUAL: usize = 256;
 
 /// The table of one node.
 #[derive(Debug)]
@@ -41,7 +47,12 @@ impl Firewall {
     ///
     /// # Errors
     /// One sentence on why they are not. Pods reach the world all the same.
-    pub async fn apply(&mut self, rules: Rules) -> Result<(), String> {
+    pub async fn apply(&mut self, mut rules: Rules) -> Result<(), String> {
+        let mut count = 0;
+        rules.shortcuts.retain(|listen, _| {
+            count += usize::from(matches!(listen, Listen::Virtual { .. }));
+            count <= MOST_VIRTUAL || !matches!(listen, Listen::Virtual { .. })
+        });
         if let Some((_, outcome)) = self.last.as_ref().filter(|(last, _)| *last == rules) {
             return outcome.clone();
         }

@@ -69,6 +69,19 @@ fn the_rules_of_an_older_agent_are_taken_away() {
 }
 
 #[test]
+fn the_table_does_not_grow_with_the_services_but_keeps_what_only_it_can_do() {
+    machine(|| async {
+        let way = Shortcut { to: vec!["10.240.0.5:80".parse().expect("an address")], sticky: false, sources: None };
+        let places =
+            (1..=1_000).map(|port| tcp(vip(1, port))).chain([Listen::Node { protocol: Protocol::Tcp, port: 30_080 }]);
+        let rules = Rules { shortcuts: places.map(|place| (place, way.clone())).collect(), ..Rules::default() };
+        firewall().apply(rules).await.expect("nft takes it");
+        let places = run("nft list chain inet test places");
+        assert_eq!((places.matches("goto").count(), places.contains("30080")), (257, true));
+    });
+}
+
+#[test]
 fn no_service_makes_a_table_that_is_refused() {
     machine(|| async {
         for ranges in ["", "0.0.0.0/0", "192.0.2.7/24 192.0.2.0/25 192.0.2.0/24 255.255.255.255/32"] {

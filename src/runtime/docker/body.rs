@@ -49,14 +49,9 @@ pub fn sandbox(node: &str, pod: &PodRef, spec: &SandboxSpec, image: &str) -> Con
         labels.insert(labels::ADDRESS.into(), address.to_string());
     }
     let host = HostConfig {
-        // `NetworkDisabled` would start faster, but Docker then has no stats of the containers that join the sandbox.
         network_mode: Some(if spec.address.is_some() { "none" } else { "host" }.into()),
         ipc_mode: Some("shareable".into()),
         sysctls: Some(spec.sysctls.iter().cloned().collect()),
-        dns: Some(spec.dns.servers.clone()),
-        // Given none, Docker takes the host's; a point says that there are none.
-        dns_search: Some(if spec.dns.searches.is_empty() { vec![".".into()] } else { spec.dns.searches.clone() }),
-        dns_options: Some(spec.dns.options.clone()),
         cpu_shares: Some(2),
         // The last to be killed for memory: with it the whole pod goes.
         oom_score_adj: Some(-998),
@@ -70,6 +65,9 @@ pub fn sandbox(node: &str, pod: &PodRef, spec: &SandboxSpec, image: &str) -> Con
         image: Some(image.into()),
         entrypoint: Some(vec!["/pause".into()]),
         hostname: Some(spec.hostname.clone()),
+        // It gets a network namespace all the same, of which Docker knows nothing. To set one up, even without a network, Docker
+        // starts its own binary twice, which takes as long as all the rest of a start.
+        network_disabled: Some(spec.address.is_some()),
         labels: Some(labels),
         host_config: Some(host),
         ..Default::default()
@@ -222,7 +220,7 @@ fn pod_labels(node: &str, pod: &PodRef, kind: &str) -> HashMap<String, String> {
 mod tests {
     use super::*;
     use crate::ids::Uid;
-    use crate::kubelet::action::{DnsSpec, SecuritySpec};
+    use crate::kubelet::action::SecuritySpec;
 
     fn pod() -> PodRef {
         PodRef { namespace: "shop".into(), name: "web".into(), uid: Uid::derived(&[b"x"]) }
@@ -305,24 +303,15 @@ mod tests {
     }
 
     #[test]
-    fn a_sandbox_carries_its_address_and_resolver() {
-        let dns = DnsSpec { servers: words(&["10.96.0.10"]), searches: words(&["svc"]), options: words(&["ndots:5"]) };
-        let address = Some([10, 240, 0, 5].into());
-        let (volumes, host_aliases) = (vec![], vec![]);
-        let mut spec =
-            SandboxSpec { hostname: "web".into(), address, dns, volumes, host_aliases, ..SandboxSpec::default() };
+    fn a_sandbox_carries_its_address() {
+        let mut spec = SandboxSpec { address: Some([10, 240, 0, 5].into()), ..SandboxSpec::default() };
         let body = sandbox("n", &pod(), &spec, "pause");
         assert_eq!(body.labels.unwrap()[labels::ADDRESS], "10.240.0.5");
-        let host = body.host_config.unwrap();
-        assert_eq!((host.network_mode.as_deref(), host.dns), (Some("none"), Some(words(&["10.96.0.10"]))));
-
-        assert_eq!(host.dns_search, Some(words(&["svc"])));
+        assert_eq!((body.host_config.unwrap().network_mode, body.network_disabled), (Some("none".into()), Some(true)));
 
         spec.address = None;
-        spec.dns.searches.clear();
         let body = sandbox("n", &pod(), &spec, "pause");
         assert!(!body.labels.unwrap().contains_key(labels::ADDRESS));
-        let host = body.host_config.unwrap();
-        assert_eq!((host.network_mode.as_deref(), host.dns_search), (Some("host"), Some(words(&["."]))));
+        assert_eq!((body.host_config.unwrap().network_mode, body.network_disabled), (Some("host".into()), Some(false)));
     }
 }

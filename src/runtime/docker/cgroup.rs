@@ -14,10 +14,7 @@ pub struct Switch(pub PathBuf);
 impl Switch {
     /// Finds it by /proc/PID/cgroup of the container's first process, which may have moved to a cgroup further down.
     pub fn of(table: &str, container: &str) -> Option<Self> {
-        let place = |hierarchy: &str| {
-            let (_, path) = table.lines().find_map(|line| line.split_once(&format!(":{hierarchy}:/")))?;
-            Path::new(path).ancestors().filter(|above| above.to_string_lossy().contains(container)).last()
-        };
+        let place = |controller| super::counts::place(table, controller, container);
         let first = place("freezer").map(|path| Path::new(ROOT).join("freezer").join(path).join(FIRST));
         first.or_else(|| Some(Path::new(ROOT).join(place("")?).join("cgroup.freeze"))).map(Self)
     }

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use bollard::auth::DockerCredentials;
 use bollard::models::{
-    ContainerCreateBody, ContainerInspectResponse, ContainerStatsResponse, ContainerSummary, ContainerUpdateBody,
-    EventMessage, ImageInspect, ImageSummary, SystemInfo,
+    ContainerCreateBody, ContainerInspectResponse, ContainerSummary, ContainerUpdateBody, EventMessage, ImageInspect,
+    ImageSummary, SystemInfo,
 };
 use bollard::query_parameters::{
     CreateContainerOptionsBuilder, CreateImageOptionsBuilder, EventsOptionsBuilder, InspectContainerOptions,
     ListContainersOptionsBuilder, ListImagesOptions, LogsOptions, RemoveContainerOptionsBuilder, RemoveImageOptions,
-    ResizeContainerTTYOptionsBuilder, StatsOptionsBuilder, StopContainerOptionsBuilder,
+    ResizeContainerTTYOptionsBuilder, StopContainerOptionsBuilder,
 };
 use futures_util::stream::BoxStream;
 use futures_util::{Stream, StreamExt};
@@ -96,14 +96,6 @@ impl Client {
     pub async fn inspect_with_size(&self, id: &str) -> Result<ContainerInspectResponse, Error> {
         let options = Some(InspectContainerOptions { size: true });
         self.call("weigh a container", MAKE, self.docker.inspect_container(id, options)).await
-    }
-
-    /// Returns what a container has used up to now.
-    pub async fn stats(&self, id: &str) -> Result<ContainerStatsResponse, Error> {
-        let options = StatsOptionsBuilder::default().stream(false).one_shot(true).build();
-        let mut stats = self.docker.stats(id, Some(options));
-        let first = async { stats.next().await.transpose().map(Option::unwrap_or_default) };
-        self.call("measure a container", LOOK, first).await
     }
 
     /// Makes a container and returns its id.

@@ -156,6 +156,9 @@ impl Engine {
             if is_free("/etc/hosts") {
                 binds.push(body::bind(&folder.hosts(), "/etc/hosts", false));
             }
+            if is_free("/etc/resolv.conf") && folder.resolver().exists() {
+                binds.push(body::bind(&folder.resolver(), "/etc/resolv.conf", spec.security.read_only_root));
+            }
             let message = folder.make_message(&spec.name, spec.attempt)?;
             if is_free(&spec.termination_message_path) {
                 binds.push(body::bind(&message, &spec.termination_message_path, false));

@@ -13,6 +13,7 @@ mod cgroup;
 mod client;
 mod confine;
 mod container;
+mod counts;
 mod error;
 mod files;
 mod follow;

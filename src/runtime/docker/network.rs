@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::OwnedFd;
 use std::os::linux::fs::MetadataExt;
 
@@ -185,11 +185,12 @@ pub fn namespace_to_dial(pid: u32) -> Result<OwnedFd, NetworkError> {
 ///
 /// # Errors
 /// The kernel's: nobody listens there, or the namespace cannot be entered.
-pub async fn dial_within(namespace: OwnedFd, at: SocketAddrV4) -> io::Result<TcpStream> {
+pub async fn dial_within(namespace: &OwnedFd, at: SocketAddr) -> io::Result<TcpStream> {
+    let namespace = namespace.try_clone()?;
     let (made_in, made) = tokio::sync::oneshot::channel();
     let inside = move || -> io::Result<TcpSocket> {
         setns(&namespace, CloneFlags::CLONE_NEWNET)?;
-        let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None)?;
+        let socket = socket2::Socket::new(socket2::Domain::for_address(at), socket2::Type::STREAM, None)?;
         socket.set_nonblocking(true)?;
         Ok(TcpSocket::from_std_stream(socket.into()))
     };
@@ -197,7 +198,7 @@ pub async fn dial_within(namespace: OwnedFd, at: SocketAddrV4) -> io::Result<Tcp
         let _ = made_in.send(inside());
     })?;
     let socket = made.await.map_err(|_| io::Error::other("the thread died"))??;
-    socket.connect(at.into()).await
+    socket.connect(at).await
 }
 
 /// Configures a pod's end. A namespace belongs to a thread, so one of its own goes in and ends there.
@@ -211,6 +212,8 @@ async fn configure_inside(
     let inside = move || -> Result<(), NetworkError> {
         let failed = |e: io::Error| refused("enter the pod's network namespace", super::error::reason(&e));
         setns(&namespace, CloneFlags::CLONE_NEWNET).map_err(|e| failed(e.into()))?;
+        // Pods have no such addresses, and one must not become the others' router. A kernel may have no IPv6 at all.
+        let _ = std::fs::write("/proc/sys/net/ipv6/conf/eth0/disable_ipv6", "1");
         let local = tokio::runtime::Builder::new_current_thread().enable_io().build().map_err(failed)?;
         local.block_on(async {
             let netlink = Netlink::open()?;

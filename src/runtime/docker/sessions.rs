@@ -1,7 +1,7 @@
 //! Sessions: commands in containers, containers' own terminals, and ports of pods.
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -177,7 +177,14 @@ async fn forward(engine: &Arc<Engine>, container: &str, port: u16) -> Result<Tal
         return Err(Error::Refused { status: 409, message: format!("container {container} is not running") });
     }
     drop(client);
-    let dialled = tokio::time::timeout(DIAL, network::dial_within(namespace, at)).await;
+    let dial = async {
+        match network::dial_within(&namespace, at.into()).await {
+            // Who listens on `localhost` may have taken the other address of that name.
+            Err(error) => network::dial_within(&namespace, (Ipv6Addr::LOCALHOST, port).into()).await.or(Err(error)),
+            connected => connected,
+        }
+    };
+    let dialled = tokio::time::timeout(DIAL, dial).await;
     let failed = |why: String| Error::Refused { status: 502, message: format!("dial tcp {at}: {why}") };
     let stream = dialled.map_err(|_| failed("i/o timeout".into()))?.map_err(|e| failed(reason(&e)))?;
     let (here, there) = talk();

@@ -1,4 +1,4 @@
-//! What the machine and our containers use: cgroups as the daemon reads them, and the kernel's own counts.
+//! What the machine and our containers use: as the kernel counts it.
 //!
 //! Nothing is measured unless somebody asks. What was seen at the last question is the start of the next window, if it is
 //! neither too young nor too old; else one begins now and the answer takes a second.
@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bollard::models::ContainerStatsResponse;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, stream};
 use tokio::time::Instant;
@@ -18,6 +17,7 @@ use crate::time::Wall;
 
 use super::Engine;
 use super::body::{CONTAINER, node_label};
+use super::counts::{self, Counts};
 
 /// A window that begins and ends at questions is between so long and so long.
 const YOUNGEST: Duration = Duration::from_secs(5);
@@ -34,13 +34,6 @@ pub struct Seen {
     at: Wall,
     machine: Counts,
     containers: BTreeMap<String, (ContainerUsage, Counts)>,
-}
-
-/// Processor time so far, in nanoseconds, and memory now, in bytes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Counts {
-    cpu: u64,
-    memory: u64,
 }
 
 /// What was measured last, and the answer that was given.
@@ -93,7 +86,7 @@ async fn look(engine: &Engine) -> Result<Seen, String> {
     let asked = running.map(|(id, labels)| {
         let client = client.clone();
         async move {
-            let stats = client.stats(&id).await.ok()?;
+            let counts = counts::of(&id, client.inspect(&id).await.ok()?.state?.pid?)?;
             let text = |name: &str| labels.get(name).cloned().unwrap_or_default();
             let whose = ContainerUsage {
                 namespace: text(labels::POD_NAMESPACE),
@@ -101,7 +94,7 @@ async fn look(engine: &Engine) -> Result<Seen, String> {
                 name: text(labels::CONTAINER_NAME),
                 amounts: Amounts::default(),
             };
-            Some((id, (whose, counts(&stats)?)))
+            Some((id, (whose, counts)))
         }
     });
     let containers = stream::iter(asked).buffer_unordered(AT_ONCE).filter_map(|found| async move { found }).collect();
@@ -111,17 +104,6 @@ async fn look(engine: &Engine) -> Result<Seen, String> {
         machine: machine().map_err(|e| format!("cannot read /proc: {e}"))?,
         containers: containers.await,
     })
-}
-
-/// Reads what the daemon says of a container; `None` of one that does not run.
-fn counts(stats: &ContainerStatsResponse) -> Option<Counts> {
-    let cpu = stats.cpu_stats.as_ref()?.cpu_usage.as_ref()?.total_usage?;
-    let memory = stats.memory_stats.as_ref()?;
-    let used = memory.usage?;
-    // cgroup v1 and v2 have different names for it.
-    let count = |name: &str| memory.stats.as_ref().and_then(|stats| stats.get(name)).copied();
-    let idle = count("total_inactive_file").or_else(|| count("inactive_file")).unwrap_or_default();
-    Some(Counts { cpu, memory: used.saturating_sub(idle) })
 }
 
 fn machine() -> std::io::Result<Counts> {
@@ -180,16 +162,6 @@ mod tests {
         let meminfo = "MemTotal:        1000 kB\nMemFree:          10 kB\nMemAvailable:     400 kB\n";
         assert_eq!(unavailable(meminfo), 600 * 1024);
         assert!(machine().unwrap().memory > 0, "this machine uses some");
-    }
-
-    #[test]
-    fn cache_that_nobody_uses_does_not_count() {
-        for name in ["total_inactive_file", "inactive_file"] {
-            let stats = serde_json::from_value(serde_json::json!({"cpu_stats": {"cpu_usage": {"total_usage": 5}},
-                "memory_stats": {"usage": 100, "stats": {name: 30}}}));
-            assert_eq!(counts(&stats.unwrap()), Some(Counts { cpu: 5, memory: 70 }));
-        }
-        assert_eq!(counts(&ContainerStatsResponse::default()), None);
     }
 
     #[test]

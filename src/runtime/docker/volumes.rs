@@ -6,6 +6,7 @@
 //! FOLDER/pods/UID/secrets                  memory, mounted here when the pod has secrets
 //! FOLDER/pods/UID/secrets/NAME             a volume that holds secrets
 //! FOLDER/pods/UID/etc-hosts                what containers see as /etc/hosts
+//! FOLDER/pods/UID/resolv.conf              and as /etc/resolv.conf
 //! FOLDER/pods/UID/messages/NAME/ATTEMPT    what a container leaves in its termination message path
 //! FOLDER/pods/UID/parts/NAME/N             a sub path of a volume, mounted here so that it cannot be swapped
 //! ```
@@ -18,7 +19,7 @@ use std::path::{Component, Path, PathBuf};
 
 use crate::beneath;
 use crate::ids::Uid;
-use crate::kubelet::action::{FileSpec, SandboxSpec, VolumeSource, VolumeSpec};
+use crate::kubelet::action::{DnsSpec, FileSpec, SandboxSpec, VolumeSource, VolumeSpec};
 
 use super::error::{Error, reason};
 use super::{files, host_paths, mounts};
@@ -39,6 +40,11 @@ impl PodFolder {
     /// The file that containers see as /etc/hosts.
     pub fn hosts(&self) -> PathBuf {
         self.0.join("etc-hosts")
+    }
+
+    /// The file that containers see as /etc/resolv.conf. Of a sandbox that an older agent made there is none: Docker has written that.
+    pub fn resolver(&self) -> PathBuf {
+        self.0.join("resolv.conf")
     }
 
     /// The folder of the volumes that hold no secrets.
@@ -66,11 +72,13 @@ impl PodFolder {
         self.0.join("messages").join(file_name(container)).join(attempt.to_string())
     }
 
-    /// Makes the pod's /etc/hosts and all its volumes. What an emptyDir holds is kept.
+    /// Makes the pod's /etc/hosts, its resolv.conf and all its volumes. What an emptyDir holds is kept.
     pub fn prepare(&self, spec: &SandboxSpec) -> Result<(), Error> {
         fs::create_dir_all(&self.0).map_err(failed("make", &self.0))?;
-        let hosts = self.hosts();
-        fs::write(&hosts, hosts_file(spec)).map_err(failed("write", &hosts))?;
+        for (path, text) in [(self.hosts(), hosts_file(spec)), (self.resolver(), resolver_file(&spec.dns))] {
+            fs::write(&path, text).map_err(failed("write", &path))?;
+            mode(&path, 0o644)?;
+        }
         self.write_volumes(&spec.volumes)
     }
 
@@ -282,6 +290,17 @@ fn host_path(path: &Path, kind: &str) -> Result<(), Error> {
     }
 }
 
+fn resolver_file(dns: &DnsSpec) -> String {
+    let servers = dns.servers.iter().map(|server| ("nameserver", server.clone()));
+    let lines =
+        [("search", dns.searches.join(" "))].into_iter().chain(servers).chain([("options", dns.options.join(" "))]);
+    // Options are users' text, and must not begin a line of their own.
+    lines
+        .filter(|(_, words)| !words.is_empty())
+        .map(|(name, words)| format!("{name} {}\n", words.replace('\n', " ")))
+        .collect()
+}
+
 /// The lines of a pod's /etc/hosts, as the kubelet writes them: of its own names the full one is the first, which is
 /// what `hostname -f` answers with.
 fn hosts_file(spec: &SandboxSpec) -> String {
@@ -470,5 +489,15 @@ mod tests {
         assert!(text.ends_with("fe00::2\tip6-allrouters\n10.240.0.5\tweb-0.db.shop.svc.cluster.local\tweb-0\n"));
         let host = hosts_file(&SandboxSpec { address: None, host_aliases: vec![], ..spec });
         assert!(host.starts_with("# Kubernetes-managed hosts file (host network).\n"));
+    }
+
+    #[test]
+    fn the_resolver_has_a_line_for_what_there_is() {
+        let dns = DnsSpec {
+            servers: vec!["10.96.0.10".into()],
+            searches: vec![],
+            options: vec!["ndots:5".into(), "a\nb".into()],
+        };
+        assert_eq!(resolver_file(&dns), "nameserver 10.96.0.10\noptions ndots:5 a b\n");
     }
 }

@@ -1,0 +1,89 @@
+//! What a container has used, read from its cgroups in either version.
+//!
+//! Not from Docker's statistics: those are empty for a container in a sandbox of whose network Docker knows nothing.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+const ROOT: &str = "/sys/fs/cgroup";
+
+/// Processor time so far, in nanoseconds, and memory now, in bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Counts {
+    pub cpu: u64,
+    pub memory: u64,
+}
+
+/// Reads the counts of a container whose first process is `pid`; `None` if it has ended, or the kernel does not count.
+pub fn of(container: &str, pid: i64) -> Option<Counts> {
+    read(Path::new(ROOT), &fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?, container)
+}
+
+/// `table` is /proc/PID/cgroup. A controller that no hierarchy of the first version has belongs to the second.
+fn read(root: &Path, table: &str, container: &str) -> Option<Counts> {
+    let folder = |controller: &str| Some(root.join(controller).join(place(table, controller, container)?));
+    let cpu = match folder("cpuacct") {
+        Some(first) => number(&first.join("cpuacct.usage"))?,
+        None => field(&folder("")?.join("cpu.stat"), "usage_usec")?.saturating_mul(1_000),
+    };
+    let (folder, used, idle) = match folder("memory") {
+        Some(first) => (first, "memory.usage_in_bytes", "total_inactive_file"),
+        None => (folder("")?, "memory.current", "inactive_file"),
+    };
+    // Page cache that nobody uses is given up when memory is needed, so Kubernetes does not count it.
+    let idle = field(&folder.join("memory.stat"), idle).unwrap_or_default();
+    Some(Counts { cpu, memory: number(&folder.join(used))?.saturating_sub(idle) })
+}
+
+/// Finds a container's own cgroup in the hierarchy of a controller, or with `""` in that of the second version. Its first process
+/// may have moved to one further down.
+pub fn place(table: &str, controller: &str, container: &str) -> Option<PathBuf> {
+    let path = table.lines().find_map(|line| {
+        let (controllers, path) = line.split_once(':')?.1.split_once(":/")?;
+        controllers.split(',').any(|name| name == controller).then_some(path)
+    })?;
+    let own = Path::new(path).ancestors().filter(|above| above.to_string_lossy().contains(container)).last();
+    own.map(Path::to_owned)
+}
+
+fn number(file: &Path) -> Option<u64> {
+    fs::read_to_string(file).ok()?.trim().parse().ok()
+}
+
+fn field(file: &Path, name: &str) -> Option<u64> {
+    fs::read_to_string(file).ok()?.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_versions_are_read_and_cache_that_nobody_uses_does_not_count() {
+        let root = tempfile::tempdir().unwrap();
+        for (file, text) in [
+            ("cpuacct/docker/c0ffee/cpuacct.usage", "5000\n"),
+            ("memory/docker/c0ffee/memory.usage_in_bytes", "100\n"),
+            ("memory/docker/c0ffee/memory.stat", "inactive_file 1\ntotal_inactive_file 30\n"),
+            ("system.slice/docker-c0ffee.scope/cpu.stat", "usage_usec 7\nuser_usec 6\n"),
+            ("system.slice/docker-c0ffee.scope/memory.current", "200\n"),
+            ("system.slice/docker-c0ffee.scope/memory.stat", "inactive_anon 9\ninactive_file 50\n"),
+        ] {
+            let file = root.path().join(file);
+            fs::create_dir_all(file.parent().unwrap()).unwrap();
+            fs::write(file, text).unwrap();
+        }
+        for (table, expected) in [
+            ("4:memory:/docker/c0ffee\n2:cpu,cpuacct:/docker/c0ffee\n0::/docker/c0ffee\n", Some((5_000, 70))),
+            ("0::/system.slice/docker-c0ffee.scope/init.scope\n", Some((7_000, 150))),
+            // The container has ended, and another process has its number.
+            ("0::/system.slice/ssh.service\n", None),
+        ] {
+            assert_eq!(
+                read(root.path(), table, "c0ffee").map(|counts| (counts.cpu, counts.memory)),
+                expected,
+                "{table}"
+            );
+        }
+    }
+}

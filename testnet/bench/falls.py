@@ -75,10 +75,12 @@ class Swarm:
         for node in nodes[1:]:
             self.docker(node, "swarm", "join", "--token", token, "--advertise-addr", address[node], f"{address[nodes[0]]}:2377")
         self.ids = {n: self.ask(n, "/info")["Swarm"]["NodeID"] for n in nodes}
+        # Given a name, Swarm first asks a registry for every task, and waits 10 s where there is none.
+        self.image = self.ask(nodes[0], "/images/web:1/json")["Id"]
 
     def create(self, replicas, network="host"):
         """Makes the service, through the API: starting Docker's command line would count as Swarm's time."""
-        task = {"ContainerSpec": {"Image": "web:1", "Command": ["/bin/sleep", "100000"], "StopGracePeriod": 0},
+        task = {"ContainerSpec": {"Image": self.image, "Command": ["/bin/sleep", "100000"], "StopGracePeriod": 0},
                 "RestartPolicy": {"Delay": 0}, "Networks": [] if network == "bridge" else [{"Target": network}]}
         service = {"Name": "idle", "TaskTemplate": task, "Mode": {"Replicated": {"Replicas": replicas}}}
         client.Docker(self.folder / self.nodes[0] / "docker.sock").ask("POST", "/services/create", service)

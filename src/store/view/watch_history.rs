@@ -89,8 +89,9 @@ impl History {
 
     /// Returns the events after a revision, oldest first.
     pub fn after(&self, from: Revision) -> impl Iterator<Item = &Arc<WatchEvent>> {
-        let first = self.events.binary_search_by(|e| e.revision.cmp(&from)).map_or_else(|i| i, |i| i + 1);
-        self.events.iter().skip(first)
+        // Whoever asks is mostly up to date or nearly, and asks for every kind after every change.
+        let newer = self.events.iter().rev().take_while(|event| event.revision > from).count();
+        (self.events.len() - newer..self.events.len()).map(|at| &self.events[at])
     }
 
     fn forget_oldest(&mut self) {

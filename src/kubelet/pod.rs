@@ -14,7 +14,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Pod, PodSpec, PodStatus};
-use serde_json::Value;
 
 use crate::ids::Revision;
 use crate::object::{Key, Note, NoteType, hold, kinds};
@@ -102,7 +101,7 @@ pub(super) struct Worker {
     pub leased: bool,
     /// Until when it may run.
     pub lease: Option<Mono>,
-    pub shown: Option<Value>,
+    pub shown: Option<PodStatus>,
     pub shown_at: Mono,
     /// Something changed since the last look.
     pub dirty: bool,
@@ -258,7 +257,7 @@ impl Worker {
     fn seed(&mut self, status: PodStatus) {
         self.transitions = Transitions::of(&status);
         if status.phase.is_some() {
-            self.shown = serde_json::to_value(&status).ok();
+            self.shown = Some(status.clone());
         }
         self.over = matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
         self.seed = Some(status);
@@ -268,7 +267,7 @@ impl Worker {
     fn check_shown(&mut self, now: Now, status: &PodStatus) {
         const SETTLED: Duration = Duration::from_secs(10);
         let settled = now.mono.since(self.shown_at) > SETTLED;
-        if self.shown_at != Mono::default() && settled && serde_json::to_value(status).ok() != self.shown {
+        if self.shown_at != Mono::default() && settled && !self.has_shown(status) {
             self.shown = None;
             self.dirty = true;
         }
@@ -308,7 +307,7 @@ impl Worker {
 
     /// Tells whether the pod has no claim to room any more, admitted or not.
     pub fn has_left_room(&self) -> bool {
-        let phase = self.shown.as_ref().and_then(|status| status["phase"].as_str());
+        let phase = self.shown.as_ref().and_then(|status| status.phase.as_deref());
         self.object.is_none() || self.over || self.verdict.is_some() || matches!(phase, Some("Succeeded" | "Failed"))
     }
 

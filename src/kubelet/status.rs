@@ -42,12 +42,20 @@ impl Worker {
         self.over = matches!(status.phase.as_deref(), Some("Succeeded" | "Failed")) && self.teardown.is_none();
         // What only a pod needs that may still run goes once this is shown.
         self.dirty |= self.over;
-        let Ok(status) = serde_json::to_value(status) else { return };
-        if self.shown.as_ref() != Some(&status) {
-            self.shown = Some(status.clone());
+        if !self.has_shown(&status)
+            && let Ok(status) = serde_json::to_value(&status)
+        {
             self.shown_at = cx.now.mono;
             cx.out.push(Output::Status { key: self.key.clone(), uid: self.pod.uid, status });
         }
+        self.shown = Some(status);
+    }
+
+    /// Tells whether a status reads as the last one did. It is asked twice for every probe, so JSON, which has no fractions of
+    /// seconds, is made only of those that differ.
+    pub fn has_shown(&self, status: &PodStatus) -> bool {
+        let json = |status| serde_json::to_value(status).ok();
+        self.shown.as_ref().is_some_and(|shown| shown == status || json(shown) == json(status))
     }
 
     fn status(&mut self, cx: &Context<'_>, pod: &Pod) -> PodStatus {

@@ -199,10 +199,9 @@ fn replace_file(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
 /// Tells systemd when the node is Ready, or after a while that it is not yet: the agent does all else without Docker, and
 /// would be ended if it said nothing. A unit without Type=notify hears nothing.
 fn tell_systemd(handle: &Handle, name: String, tasks: &TaskTracker, shutdown: &CancellationToken) {
-    let (mut snapshots, shutdown) = (handle.snapshots(), shutdown.clone());
+    let (handle, shutdown) = (handle.clone(), shutdown.clone());
     let work = async move {
-        let mut ready =
-            std::pin::pin!(async { snapshots.wait_for(|view| machine::is_ready(view, &name)).await.is_ok() });
+        let mut ready = std::pin::pin!(async { handle.until(|view| machine::is_ready(view, &name)).await.is_some() });
         let found = match tokio::time::timeout(UNREADY, &mut ready).await {
             Ok(found) => found,
             Err(_) => {

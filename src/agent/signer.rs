@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::handle::Handle;
 use crate::object::kinds::CERTIFICATE_SIGNING_REQUEST;
-use crate::store::{Change, Entry, Precondition};
+use crate::store::{Change, Entry, Precondition, Snapshot};
 use crate::time::Wall;
 use crate::trust::Authority;
 use crate::trust::request::SigningRequest;
@@ -25,16 +25,16 @@ const USAGES: [&str; 3] = ["digital signature", "key encipherment", "client auth
 
 /// Signs until `shutdown`.
 pub async fn run(handle: Handle, authority: Arc<Authority>, shutdown: CancellationToken) {
-    let mut snapshots = handle.snapshots();
     let signing = async {
         let mut done = None;
-        loop {
-            let view = snapshots.borrow_and_update().clone();
-            // Most writes are of other kinds.
-            let now = view.last_change(&CERTIFICATE_SIGNING_REQUEST);
-            let all = (done != Some(now)).then(|| view.list(&CERTIFICATE_SIGNING_REQUEST, None));
-            let mut refused = false;
-            for entry in all.into_iter().flatten().filter(|entry| waits(&entry.value())) {
+        // After a refusal any change is a reason to try again.
+        let news = |view: &Snapshot, refused| {
+            if refused { view.revision() } else { view.last_change(&CERTIFICATE_SIGNING_REQUEST) }
+        };
+        let mut refused = false;
+        while let Some(view) = handle.until(|view| done != Some(news(view, refused))).await {
+            refused = false;
+            for entry in view.list(&CERTIFICATE_SIGNING_REQUEST, None).filter(|entry| waits(&entry.value())) {
                 let status = decided(&entry.value(), &authority, clock::now().wall);
                 if let Err(why) = handle.commit(change(entry, status), false).await {
                     // Somebody else has changed it meanwhile: it comes again with the next snapshot.
@@ -42,10 +42,7 @@ pub async fn run(handle: Handle, authority: Arc<Authority>, shutdown: Cancellati
                     refused = true;
                 }
             }
-            done = (!refused).then_some(now);
-            if snapshots.changed().await.is_err() {
-                return;
-            }
+            done = Some(news(&view, refused));
         }
     };
     shutdown.run_until_cancelled(signing).await;

@@ -43,10 +43,10 @@ pub struct Clerk {
 impl Clerk {
     /// Ends with the node's loop.
     pub async fn run(self) -> Option<()> {
-        let (mut views, mut rest) = (self.handle.snapshots(), REST);
+        let mut rest = REST;
         loop {
             sleep(rest).await;
-            let view = views.wait_for(|view| self.authority.is_some() || leads(view, &self.node)).await.ok()?.clone();
+            let view = self.handle.until(|view| self.authority.is_some() || leads(view, &self.node)).await?;
             let (began, is_leader) = (Instant::now(), leads(&view, &self.node));
             let (orders, mut read) =
                 tokio::task::spawn_blocking(move || Reader::track(&view, certificates::orders)).await.ok()?;
@@ -61,7 +61,7 @@ impl Clerk {
                     }
                 }
                 next => {
-                    let news = views.wait_for(|view| {
+                    let news = self.handle.until(|view| {
                         read.is_stale(view) || !orders.is_empty() && leads(view, &self.node) != is_leader
                     });
                     timeout(next.map_or(LOOK, |(_, wait)| wait.min(LOOK)), news).await.ok();

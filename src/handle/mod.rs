@@ -1,10 +1,13 @@
 //! The one door to the node's loop: a bounded mailbox in, a watchable Snapshot and Routes out.
 
+#![allow(clippy::disallowed_methods)]
+
 mod session;
 mod usage;
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -25,6 +28,9 @@ pub use usage::{Amounts, ContainerUsage, Meters, Usage};
 
 /// How many requests may wait for the loop before callers wait to hand theirs in.
 pub const MAILBOX: usize = 256;
+
+/// How long [`Handle::until`] looks away after a change that was not the one waited for.
+const GLANCE: Duration = Duration::from_millis(20);
 
 /// What answers a request.
 pub type Answer = Result<Committed, Rejected>;
@@ -85,6 +91,21 @@ impl Handle {
     /// Returns a receiver that wakes with every new snapshot.
     pub fn snapshots(&self) -> watch::Receiver<Snapshot> {
         self.snapshot.clone()
+    }
+
+    /// Waits for a snapshot of which something holds; `None` when the node's loop has ended. For tasks that wait for what is rare: a
+    /// busy node shows thousands of snapshots a second, and waking every task for each costs more than making them.
+    pub async fn until(&self, mut holds: impl FnMut(&Snapshot) -> bool) -> Option<Snapshot> {
+        let (mut views, mut was_woken) = (self.snapshots(), false);
+        loop {
+            if let Some(view) = Some(views.borrow_and_update().clone()).filter(&mut holds) {
+                return Some(view);
+            }
+            if std::mem::replace(&mut was_woken, true) {
+                tokio::time::sleep(GLANCE).await;
+            }
+            views.changed().await.ok()?;
+        }
     }
 
     /// Returns a receiver that wakes with every new set of routes.
@@ -251,4 +272,30 @@ pub struct LogOptions {
     pub timestamps: bool,
     /// At most so many bytes.
     pub limit_bytes: Option<u64>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::Revision;
+
+    #[tokio::test]
+    async fn who_waits_for_something_rare_sees_it_and_not_every_snapshot_before() {
+        let (handle, door) = door(Snapshot::default());
+        let mut looks = 0;
+        let waiting = handle.until(|view| {
+            looks += 1;
+            view.revision() == Revision(1_000)
+        });
+        let showing = async {
+            for revision in 1..=1_000 {
+                tokio::task::yield_now().await;
+                door.snapshot.send_replace(Snapshot::starting_at(Revision(revision)));
+            }
+        };
+        assert!(tokio::join!(waiting, showing).0.is_some());
+        assert!(looks < 100, "{looks} looks");
+        drop(door);
+        assert!(handle.until(|_| false).await.is_none());
+    }
 }

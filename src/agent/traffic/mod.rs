@@ -60,11 +60,10 @@ fn follow<T: Eq + Send + Sync + 'static>(
     handle: &Handle,
     compute: impl Fn(&Reader) -> T + Clone + Send + 'static,
 ) -> Followed<T> {
-    let ((value_in, value), (seen_in, seen), mut views) =
-        (watch::channel(None), watch::channel(None), handle.snapshots());
+    let ((value_in, value), (seen_in, seen), handle) = (watch::channel(None), watch::channel(None), handle.clone());
     tokio::spawn(async move {
         loop {
-            let (view, compute, began) = (views.borrow().clone(), compute.clone(), Instant::now());
+            let (view, compute, began) = (handle.snapshot(), compute.clone(), Instant::now());
             let at = view.revision();
             let Ok((new, mut read)) = tokio::task::spawn_blocking(move || Reader::track(&view, compute)).await else {
                 return;
@@ -74,14 +73,14 @@ fn follow<T: Eq + Send + Sync + 'static>(
             }
             seen_in.send_replace(Some(at));
             tokio::time::sleep(began.elapsed() * 2).await;
-            let stale = views.wait_for(|view| {
+            let stale = handle.until(|view| {
                 let is_stale = read.is_stale(view);
                 if !is_stale {
                     seen_in.send_replace(Some(view.revision()));
                 }
                 is_stale
             });
-            if stale.await.is_err() {
+            if stale.await.is_none() {
                 return;
             }
         }

@@ -64,10 +64,11 @@ impl Steward {
     }
 
     async fn describe(&self) -> Option<()> {
-        let (mut views, mut state, mut said) = (self.handle.snapshots(), self.state.subscribe(), Said::default());
+        let (mut state, mut said) = (self.state.subscribe(), Said::default());
         let key = Key::cluster(&kinds::NODE, &self.node);
         loop {
-            let ((tunnel, troubles), node) = (state.borrow_and_update().clone(), views.borrow().get(&key).cloned());
+            let ((tunnel, troubles), node) =
+                (state.borrow_and_update().clone(), self.handle.snapshot().get(&key).cloned());
             let mut wait = REMINDER;
             if let (Some(node), Some(tunnel)) = (&node, tunnel) {
                 let closed: Vec<_> =
@@ -82,7 +83,7 @@ impl Steward {
             let differs =
                 |view: &Snapshot| view.get(&key).map(|node| node.revision) != node.as_ref().map(|node| node.revision);
             tokio::select! {
-                changed = async { views.wait_for(differs).await.map(drop) } => changed.ok()?,
+                changed = self.handle.until(differs) => drop(changed?),
                 _ = state.changed() => {}
                 () = sleep(wait) => {}
             }
@@ -103,9 +104,9 @@ impl Steward {
     }
 
     async fn lead(&self) -> Option<()> {
-        let (mut views, mut said) = (self.handle.snapshots(), Said::default());
+        let mut said = Said::default();
         loop {
-            let view = views.wait_for(|view| leads(view, &self.node)).await.ok()?.clone();
+            let view = self.handle.until(|view| leads(view, &self.node)).await?;
             let (began, now) = (Instant::now(), clock::now().wall);
             let plan = move || Reader::track(&view, |reader| duties::plan(reader, now));
             let (duties, mut read) = tokio::task::spawn_blocking(plan).await.ok()?;
@@ -114,7 +115,7 @@ impl Steward {
             let due = duties.again.map_or(REMINDER, |at| at.since(now).min(REMINDER));
             let wait = if self.commit(duties.changes).await { due } else { RETRY };
             sleep(rest).await;
-            timeout(wait, views.wait_for(|view| read.is_stale(view))).await.ok();
+            timeout(wait, self.handle.until(|view| read.is_stale(view))).await.ok();
         }
     }
 

@@ -162,3 +162,33 @@ fn one_change_costs_the_same_whatever_else_there_is() {
 fn long_one_change_costs_the_same_with_ten_thousand_objects() {
     are_the_same(100, 1_000);
 }
+
+/// The death of a leader changes why pods fit nowhere, so its successor would else write to all of them at once.
+#[test]
+fn a_new_leader_tells_pods_another_reason_bit_by_bit() {
+    const PODS: usize = 300;
+    let mut crowd = Crowd::new(0);
+    for n in 0..PODS {
+        let spec = json!({"nodeSelector": {"there": "none"}, "containers": [{"name": "main", "image": "app:1"}]});
+        crowd.create(&kinds::POD, &format!("p{n}"), json!({"spec": spec}));
+    }
+    crowd.machine.run(Duration::from_secs(1));
+    let node = crowd.machine.view().get(&Key::cluster(&kinds::NODE, "n1")).cloned().expect("it is there");
+    let mut object = node.value();
+    object["spec"]["unschedulable"] = true.into();
+    crowd.ask(Change::Update { key: node.key.clone(), object, when: Precondition::unchanged(&node) });
+    crowd.machine.run(Duration::from_millis(10));
+    crowd.machine.crash(0);
+    crowd.machine.start();
+
+    let told = |crowd: &Crowd| {
+        let view = crowd.machine.view();
+        let reasons =
+            view.list(&kinds::POD, None).map(|pod| pod.value()["status"]["conditions"][0]["message"].to_string());
+        reasons.filter(|reason| reason.contains("were unschedulable")).count()
+    };
+    crowd.machine.run(Duration::from_secs(2));
+    assert!((1..PODS).contains(&told(&crowd)), "{} are told", told(&crowd));
+    crowd.machine.run(Duration::from_secs(90));
+    assert_eq!(told(&crowd), PODS);
+}

@@ -9,7 +9,6 @@ use super::images;
 use super::spread;
 use super::view::{Facts, NodeView, View};
 use crate::ids::Uid;
-use crate::object::Quantity;
 use crate::object::fit;
 use crate::store::Entry;
 
@@ -57,15 +56,14 @@ fn bounds(counts: &[i64]) -> (i64, i64) {
 
 /// How much would be left free, processor and memory alike.
 fn least_allocated(node: &NodeView, (cpu, memory): (i64, i64)) -> i64 {
-    let of = |name: &str| node.allocatable.get(name).copied().unwrap_or(Quantity::ZERO);
     let free = |all: i64, taken: i64| {
         if all <= 0 || taken >= all {
             return 0;
         }
         i64::try_from(i128::from(all - taken) * i128::from(BEST) / i128::from(all)).unwrap_or_default()
     };
-    let cpu = free(of("cpu").milli_value(), node.scored.0.saturating_add(cpu));
-    let memory = free(of("memory").value(), node.scored.1.saturating_add(memory));
+    let cpu = free(node.size.0, node.scored.0.saturating_add(cpu));
+    let memory = free(node.size.1, node.scored.1.saturating_add(memory));
     i64::midpoint(cpu, memory)
 }
 
@@ -104,12 +102,12 @@ fn apart_from_siblings(view: &View, pod: &Pod, nodes: &[&NodeView]) -> Vec<i64> 
     let by_node = less_is_better(&counts);
     let mut zones: BTreeMap<&str, i64> = BTreeMap::new();
     for (node, count) in nodes.iter().zip(&counts) {
-        if let Some(zone) = node.label(ZONE) {
+        if let Some(zone) = &node.zone {
             *zones.entry(zone).or_default() += count;
         }
     }
     let most = zones.values().copied().max().unwrap_or_default();
-    let in_zone = |node: &NodeView| node.label(ZONE).map(|zone| zones[zone]);
+    let in_zone = |node: &NodeView| node.zone.as_deref().map(|zone| zones[zone]);
     let scored = nodes.iter().zip(by_node).map(|(node, score)| match in_zone(node) {
         Some(count) if most > 0 => (score + 2 * ((most - count) * BEST / most)) / 3,
         _ => score,
@@ -121,5 +119,3 @@ fn apart_from_siblings(view: &View, pod: &Pod, nodes: &[&NodeView]) -> Vec<i64> 
 fn alive<'a>(pods: impl Iterator<Item = (&'a NodeView, &'a Entry)>) -> impl Iterator<Item = (Uid, &'a str)> {
     pods.filter(|(_, pod)| !pod.terminating).map(|(node, pod)| (pod.uid, &*node.name))
 }
-
-const ZONE: &str = "topology.kubernetes.io/zone";

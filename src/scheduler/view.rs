@@ -22,6 +22,7 @@ use super::indexes::{ANY, ByLabel, hooks, pairs};
 
 /// How many seconds a pod may take to go, for another to wait for its room and have nobody else go.
 const SHORT: i64 = 60;
+const ZONE: &str = "topology.kubernetes.io/zone";
 
 /// The part of the cluster that matters for placing pods.
 #[derive(Clone, Debug, Default)]
@@ -52,6 +53,9 @@ pub(super) struct NodeView {
     pub(super) name: String,
     pub(super) node: Arc<Node>,
     pub(super) allocatable: Resources,
+    /// Of that, thousandths of a core and bytes of memory.
+    pub(super) size: (i64, i64),
+    pub(super) zone: Option<String>,
     /// Whether it asks no pod for a toleration.
     pub(super) is_open: bool,
     /// The sizes of its images.
@@ -169,10 +173,9 @@ impl View {
         }
         match (node, self.nodes.get_mut(name)) {
             (Some(node), Some(known)) => {
-                known.allocatable = fit::allocatable(&node);
-                known.is_open = fit::is_open(&node);
-                known.images = images::of_node(&node);
-                known.node = node;
+                let NodeView { usage, staying, leaving, scored, .. } = known;
+                let (usage, staying) = (std::mem::take(usage), std::mem::take(staying));
+                *known = NodeView { usage, staying, leaving: *leaving, scored: *scored, ..NodeView::empty(name, node) };
             }
             (Some(node), None) => {
                 self.nodes.insert(name.to_owned(), NodeView::empty(name, node));
@@ -325,10 +328,9 @@ impl View {
     pub(super) fn crowding(&self, node: &NodeView, pod: &Pod) -> Vec<String> {
         let Some(spec) = pod.spec.as_ref().filter(|_| self.cautious) else { return Vec::new() };
         let (cpu, memory) = fit::scored_requests(spec);
-        let amount = |name: &str| node.allocatable.get(name).copied().unwrap_or_default();
         let wanted = [
-            ("cpu", node.scored.0.saturating_add(cpu), amount("cpu").milli_value()),
-            ("memory", node.scored.1.saturating_add(memory), amount("memory").value()),
+            ("cpu", node.scored.0.saturating_add(cpu), node.size.0),
+            ("memory", node.scored.1.saturating_add(memory), node.size.1),
         ];
         wanted.iter().filter(|(_, taken, all)| taken > all).map(|(name, ..)| format!("Insufficient {name}")).collect()
     }
@@ -404,9 +406,13 @@ fn is_finished(pod: &Entry) -> bool {
 
 impl NodeView {
     fn empty(name: &str, node: Arc<Node>) -> Self {
+        let allocatable = fit::allocatable(&node);
+        let amount = |name: &str| allocatable.get(name).copied().unwrap_or_default();
         Self {
             name: name.to_owned(),
-            allocatable: fit::allocatable(&node),
+            size: (amount("cpu").milli_value(), amount("memory").value()),
+            zone: node.metadata.labels.as_ref().and_then(|labels| labels.get(ZONE)).cloned(),
+            allocatable,
             is_open: fit::is_open(&node),
             images: images::of_node(&node),
             node,

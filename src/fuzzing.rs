@@ -20,7 +20,7 @@ use crate::{election, gossip, membership, store};
 pub type Target = fn(&[u8]);
 
 /// Every target, by the name of its corpus.
-pub const TARGETS: [(&str, Target); 22] = [
+pub const TARGETS: [(&str, Target); 23] = [
     ("frame", frame),
     ("gossip", |bytes| again(gossip::Message::of_bytes(bytes).ok(), gossip::Message::to_bytes)),
     ("numbers", |bytes| again(gossip::numbers_of_bytes(bytes).ok(), gossip::numbers_to_bytes)),
@@ -43,6 +43,7 @@ pub const TARGETS: [(&str, Target); 22] = [
     ("quantity", quantity),
     ("expression", expression),
     ("call", |bytes| drop(serde_json::from_slice::<crate::handle::Call>(bytes))),
+    ("round", crate::copies::fuzz),
 ];
 
 /// Runs a target.

@@ -1,5 +1,6 @@
 //! Does steps to a copy. Nobody else touches that meanwhile.
 
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -16,6 +17,9 @@ use crate::beneath::{self, unless_gone};
 use super::item::Shape;
 use super::wire::{Step, at, nonsense};
 
+/// Up to so many files and folders are brought to the disk one by one.
+const FEW: usize = 64;
+
 /// A copy's files.
 pub struct Tree {
     root: Dir,
@@ -23,15 +27,44 @@ pub struct Tree {
     heap: PathBuf,
     /// The file that was written last.
     open: Option<(Vec<u8>, File)>,
+    /// The paths of steps and their folders, until they are more than [`FEW`].
+    touched: BTreeSet<Vec<u8>>,
 }
 
 impl Tree {
     pub fn open(folder: &Path) -> io::Result<Self> {
-        Ok(Self { root: beneath::enter(folder)?, heap: folder.with_extension("old"), open: None })
+        let (root, heap) = (beneath::enter(folder)?, folder.with_extension("old"));
+        Ok(Self { root, heap, open: None, touched: BTreeSet::new() })
     }
 
     pub fn apply(&mut self, path: &[u8], step: &Step) -> io::Result<()> {
+        if self.touched.len() <= FEW {
+            let folder = &path[..path.iter().rposition(|byte| *byte == b'/').unwrap_or_default()];
+            self.touched.extend([path.to_vec(), [folder, b"/."].concat()]);
+        }
         self.try_apply(path, step).map_err(at(path))
+    }
+
+    /// Returns when all steps are on the disk. A sync of the whole file system also writes out what the node's own pods have written,
+    /// and holds those up; so that is only for many files, and for links and sockets, which cannot be opened.
+    pub fn sync(&self) -> io::Result<()> {
+        if self.touched.len() > FEW {
+            return self.sync_all();
+        }
+        for path in &self.touched {
+            let Ok((_folder, place)) = self.find(path) else { return self.sync_all() };
+            match unless_gone(fs::symlink_metadata(&place))? {
+                Some(found) if found.is_file() || found.is_dir() => File::open(&place)?.sync_all()?,
+                Some(_) => return self.sync_all(),
+                None => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns when all of its file system is on the disk, also what an earlier round has left that was cut off.
+    pub fn sync_all(&self) -> io::Result<()> {
+        Ok(rustix::fs::syncfs(File::open(beneath::itself(&self.root))?)?)
     }
 
     fn try_apply(&mut self, path: &[u8], step: &Step) -> io::Result<()> {

@@ -7,6 +7,7 @@ use std::os::unix::fs::FileExt as _;
 use rustix::fs::{SeekFrom, seek};
 use rustix::io::Errno;
 
+use super::cores;
 use super::index::{Rows, key};
 use super::wire::Step;
 
@@ -14,46 +15,81 @@ use super::wire::Step;
 const BLOCK: usize = 8 << 10;
 /// What is read as one, and has a row in the index.
 const SEGMENT: u64 = 1 << 20;
+/// How many segments threads share out at a time. What has changed in them is in memory together.
+const BATCH: usize = 16;
 
 /// Half of a BLAKE3 hash.
 type Hash = [u8; 16];
 /// Stands for a block of zeros, and so for a hole and for what lies beyond the end.
 const ZEROS: Hash = [0; 16];
 
+/// A segment, and the hashes that the index has of it.
+struct Segment {
+    number: u64,
+    known: Vec<u8>,
+}
+
+/// What has become of one.
+struct Difference {
+    steps: Vec<Step>,
+    hashes: Vec<u8>,
+}
+
 /// Compares the first `size` bytes of a file with the index, and brings that up to date. The copy's file has that size already.
+/// So many threads read it.
 pub fn compare(
     rows: &mut Rows<'_>,
     path: &[u8],
-    file: &File,
-    size: u64,
+    (file, size): (&File, u64),
+    threads: usize,
     mut send: impl FnMut(Step) -> io::Result<()>,
 ) -> io::Result<()> {
-    let (mut bytes, mut from) = (Vec::new(), 0);
-    while let Some(segment) = next(rows, path, file, size, from)? {
-        let (key, start) = (key(path, &segment.to_be_bytes()), segment.saturating_mul(SEGMENT));
+    let (mut buffers, mut from) = (vec![Vec::new(); threads], 0);
+    let (most, key) = (if threads > 1 { BATCH } else { 1 }, |number: u64| key(path, &number.to_be_bytes()));
+    loop {
+        let mut batch = Vec::new();
+        while batch.len() < most
+            && let Some(number) = next(rows, path, file, size, from)?
+        {
+            batch.push(Segment { number, known: rows.get(&key(number))? });
+            from = number.saturating_add(1);
+        }
+        let found = cores::map(&batch, &mut buffers, |segment, bytes| segment.compare(file, size, bytes));
+        for (segment, difference) in batch.iter().zip(found) {
+            let Difference { steps, hashes } = difference?;
+            steps.into_iter().try_for_each(&mut send)?;
+            if hashes != segment.known {
+                rows.set(&key(segment.number), &hashes)?;
+            }
+        }
+        if batch.len() < most {
+            return Ok(());
+        }
+    }
+}
+
+impl Segment {
+    fn compare(&self, file: &File, size: u64, bytes: &mut Vec<u8>) -> io::Result<Difference> {
+        let start = self.number.saturating_mul(SEGMENT);
         let length = usize::try_from(size.saturating_sub(start).min(SEGMENT)).expect("a segment fits in memory");
-        read(file, start, length, &mut bytes)?;
-        let (known, hashes) = (rows.get(&key)?, Vec::from_iter(bytes.chunks(BLOCK).map(hash)));
+        read(file, start, length, bytes)?;
+        let hashes = Vec::from_iter(bytes.chunks(BLOCK).map(hash));
         // For each block that differs, whether it has become zeros.
-        let had = known.as_chunks().0.iter().chain(std::iter::repeat(&ZEROS));
+        let had = self.known.as_chunks().0.iter().chain(std::iter::repeat(&ZEROS));
         let news: Vec<_> = hashes.iter().zip(had).map(|(is, was)| (is != was).then_some(*is == ZEROS)).collect();
-        let mut at = 0;
+        let (mut steps, mut at) = (Vec::new(), 0);
         for run in news.chunk_by(PartialEq::eq) {
             let (piece, offset) = (&bytes[at..length.min(at + run.len() * BLOCK)], start + at as u64);
             match run[0] {
-                Some(true) => send(Step::Clear(offset, piece.len().try_into().expect("it is of a segment")))?,
-                Some(false) => send(Step::Write(offset, piece.to_vec().into()))?,
+                Some(true) => steps.push(Step::Clear(offset, piece.len().try_into().expect("it is of a segment"))),
+                Some(false) => steps.push(Step::Write(offset, piece.to_vec().into())),
                 None => {}
             }
             at += piece.len();
         }
-        let hashes = hashes[..hashes.iter().rposition(|hash| *hash != ZEROS).map_or(0, |last| last + 1)].as_flattened();
-        if hashes != known {
-            rows.set(&key, hashes)?;
-        }
-        from = segment.saturating_add(1);
+        let used = hashes.iter().rposition(|hash| *hash != ZEROS).map_or(0, |last| last + 1);
+        Ok(Difference { steps, hashes: hashes[..used].concat() })
     }
-    Ok(())
 }
 
 /// Finds the next segment in which the file or its copy has anything: holes may be terabytes.

@@ -52,13 +52,13 @@ impl Shape {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Attributes {
     #[n(0)]
-    owner: (u32, u32),
+    pub owner: (u32, u32),
     #[n(1)]
-    mode: u32,
+    pub mode: u32,
     #[n(2)]
-    modified: (i64, i64),
+    pub modified: (i64, i64),
     #[n(3)]
-    extended: BTreeMap<ByteVec, ByteVec>,
+    pub extended: BTreeMap<ByteVec, ByteVec>,
 }
 
 impl Attributes {
@@ -110,8 +110,8 @@ fn names(path: &Path) -> io::Result<Vec<ByteVec>> {
 }
 
 /// What stays the same until a file is changed in any way: its number, and the time that no program can set.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Stamp(#[n(0)] u64, #[n(1)] i64, #[n(2)] i64);
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Encode, Decode)]
+pub struct Stamp(#[n(0)] pub u64, #[n(1)] pub i64, #[n(2)] pub i64);
 
 impl Stamp {
     pub fn of(found: &Metadata) -> Self {
@@ -136,4 +136,12 @@ pub struct Item {
     /// The original's when it was read; `None`: it has to be read again.
     #[n(2)]
     pub stamp: Option<Stamp>,
+}
+
+impl Item {
+    /// Tells whether it need not be read again. The stamp alone does not tell: a write sets the time when it begins, and a long one goes
+    /// on making the file larger for seconds.
+    pub fn is_as(&self, found: &Metadata) -> bool {
+        self.stamp == Some(Stamp::of(found)) && (!found.is_file() || self.shape == Shape::File(found.len()))
+    }
 }

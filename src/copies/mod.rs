@@ -21,6 +21,8 @@
 
 mod apply;
 mod blocks;
+mod calm;
+mod cores;
 mod index;
 mod item;
 mod replica;
@@ -34,4 +36,4 @@ mod tests;
 pub use index::Index;
 pub use replica::{Replica, State};
 pub use round::{Freeze, Report, Round, Thaw, nobody_writes};
-pub use wire::refusal;
+pub use wire::{fuzz, refusal};

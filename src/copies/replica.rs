@@ -2,9 +2,10 @@
 //!
 //! ```text
 //! data/        the files
-//! state        there once they are whole: of which round
+//! state        there once they are whole: of which round, and in which format
 //! journal/     a round that is coming: a file of steps for each pass
 //! committed/   the same once all has come, until it is applied
+//! stage/       for a moment: where it is tried whether this disk can do a step
 //! ```
 //!
 //! Until it is whole there is nothing to keep safe, so steps are done as they come, and a first round that is cut off goes on later.
@@ -20,9 +21,10 @@ use serde::{Deserialize, Serialize};
 use crate::beneath::{self, unless_gone};
 
 use super::apply::Tree;
-use super::index::Index;
+use super::index::{Index, nameless};
+use super::item::Shape;
 use super::scan::{Mode, Scan};
-use super::wire::{Message, Step, nonsense, refusal};
+use super::wire::{Message, Step, VERSION, at, check_version, nonsense, refusal};
 
 /// After so many bytes it is looked again whether there is room.
 const STRETCH: u64 = 1 << 20;
@@ -30,12 +32,16 @@ const STRETCH: u64 = 1 << 20;
 const PAGE: u64 = 4 << 10;
 /// A tenth of a disk is left to others, and at most so much: more than that at which a node evicts pods.
 const RESERVE: u64 = 2 << 30;
+/// A size that not every file system takes.
+const HUGE: u64 = 1 << 40;
 
 /// What a copy that is whole says of itself.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct State {
     /// Its last round; `None` if it was a volume before.
     pub round: Option<u64>,
+    /// The format of the copy and its journal.
+    version: Option<u32>,
 }
 
 /// A copy, by its folder.
@@ -60,7 +66,7 @@ impl Replica {
 
     /// Reads its state; `None` unless it is whole.
     pub fn state(&self) -> Option<State> {
-        serde_json::from_slice(&fs::read(self.0.join("state")).ok()?).ok().filter(|_| self.data().is_dir())
+        read_state(&self.0).filter(|_| self.data().is_dir())
     }
 
     /// Makes its folders. Returns whether they are new.
@@ -75,26 +81,28 @@ impl Replica {
     /// Makes a folder the copy, of which there is none.
     pub fn adopt(&self, folder: &Path) -> io::Result<()> {
         fs::create_dir_all(&self.0)?;
-        write_state(&self.0, State::default())?;
+        write_state(&self.0, None)?;
         beneath::rename(folder, &self.data())
     }
 
     /// Applies a round that is committed, and drops one that is not.
     pub fn settle(&self) -> io::Result<()> {
+        let committed = self.0.join("committed");
+        // Else a later build's journal would be taken for damaged, and dropped.
+        [&self.0, &committed]
+            .into_iter()
+            .filter_map(|folder| read_state(folder))
+            .try_for_each(|state| check_version(state.version))?;
         // A backup may be on a disk that is only read.
         if self.0.join("journal").exists() {
             fs::remove_dir_all(self.0.join("journal"))?;
         }
-        let committed = self.0.join("committed");
         let Some(passes) = unless_gone(fs::read_dir(&committed))? else { return Ok(()) };
         let mut passes: Vec<PathBuf> = passes.map(|entry| Ok(entry?.path())).collect::<io::Result<_>>()?;
         passes.sort();
         for pass in passes.iter().filter(|path| !path.ends_with("state")) {
             if let Err(error) = self.replay(pass) {
-                if matches!(
-                    error.kind(),
-                    ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::InvalidData | ErrorKind::UnexpectedEof
-                ) {
+                if is_for_good(&error) {
                     self.doubt()?;
                 }
                 return Err(error);
@@ -106,7 +114,7 @@ impl Replica {
         fs::remove_dir(committed)
     }
 
-    /// Somebody has been at the files or the journal: it is not whole until the next round has read all of it.
+    /// Somebody has been at the files, or the journal cannot be applied: it is not whole until the next round has read all of it.
     fn doubt(&self) -> io::Result<()> {
         unless_gone(fs::remove_file(self.0.join("state")))?;
         unless_gone(fs::remove_dir_all(self.0.join("committed"))).map(drop)
@@ -118,11 +126,7 @@ impl Replica {
             let (Message::Step(path, step), _) = Message::read(&mut steps)? else { return Err(nonsense()) };
             tree.apply(&path, &step)?;
         }
-        self.sync()
-    }
-
-    fn sync(&self) -> io::Result<()> {
-        Ok(rustix::fs::syncfs(File::open(&self.0)?)?)
+        tree.sync()
     }
 
     /// Takes one round.
@@ -142,13 +146,14 @@ impl Replica {
         self.settle()?;
         let (state, mut coming, mut tree) = (self.state(), Coming::default(), Tree::open(&self.data())?);
         let had = state.and_then(|state| state.round);
-        out.write_all(&Message::Has(had).frame())?;
+        out.write_all(&Message::Has(had, Some(VERSION)).frame())?;
         let round = loop {
             match Message::read(input)? {
                 (Message::Describe, _) => self.describe(BufWriter::new(out))?,
                 (Message::Step(path, step), frame) => {
                     self.mind_room(&mut coming, &step, state.is_some())?;
                     if state.is_some() {
+                        self.rehearse(&step).map_err(at(&path))?;
                         self.journal(&mut coming)?.write_all(&frame)?;
                     } else {
                         tree.apply(&path, &step)?;
@@ -161,11 +166,11 @@ impl Replica {
         };
         if round != had {
             if state.is_none() {
-                self.sync()?;
+                tree.sync_all()?;
             }
             let journal = self.0.join("journal");
             fs::create_dir_all(&journal)?;
-            write_state(&journal, State { round })?;
+            write_state(&journal, round)?;
             beneath::rename(&journal, &self.0.join("committed"))?;
             self.settle()?;
         }
@@ -205,6 +210,22 @@ impl Replica {
         Ok(())
     }
 
+    /// Refuses what this disk cannot hold although the original's can, such as a large extended attribute, before any file is touched.
+    fn rehearse(&self, step: &Step) -> io::Result<()> {
+        let tried = match step {
+            Step::Resize(size) | Step::Make(Shape::File(size)) if *size >= HUGE => nameless(&self.0)?.set_len(*size),
+            Step::Finish(attributes) if !attributes.extended.is_empty() => {
+                let stage = self.0.join("stage");
+                fs::create_dir_all(&stage)?;
+                attributes.write(&stage).and(fs::remove_dir(&stage))
+            }
+            _ => Ok(()),
+        };
+        tried.map_err(|why| {
+            io::Error::other(format!("the disk of the copy cannot hold its size or extended attributes: {why}"))
+        })
+    }
+
     fn describe(&self, mut out: impl Write) -> io::Result<()> {
         Index::passing(&self.0)?.with(|rows| {
             Scan::new(rows, &mut io::sink(), Mode::Describe).run(&beneath::enter(&self.data())?)?;
@@ -215,9 +236,32 @@ impl Replica {
     }
 }
 
-fn write_state(folder: &Path, state: State) -> io::Result<()> {
+/// Tells whether a journal would fail in the same way each time, and so keep out the rounds that could mend the copy. A disk that is
+/// full or cannot be written just now is not such a reason: there the journal is what makes the copy whole again.
+fn is_for_good(error: &io::Error) -> bool {
+    use ErrorKind as Is;
+    let is_tampered_with =
+        matches!(error.kind(), Is::NotFound | Is::NotADirectory | Is::IsADirectory | Is::AlreadyExists);
+    let is_damaged = matches!(error.kind(), Is::InvalidData | Is::UnexpectedEof);
+    let is_beyond_the_disk = matches!(
+        error.kind(),
+        Is::InvalidInput
+            | Is::InvalidFilename
+            | Is::FileTooLarge
+            | Is::TooManyLinks
+            | Is::Unsupported
+            | Is::PermissionDenied
+    );
+    is_tampered_with || is_damaged || is_beyond_the_disk
+}
+
+fn read_state(folder: &Path) -> Option<State> {
+    serde_json::from_slice(&fs::read(folder.join("state")).ok()?).ok()
+}
+
+fn write_state(folder: &Path, round: Option<u64>) -> io::Result<()> {
     let mut file = File::create(folder.join("state"))?;
-    file.write_all(&serde_json::to_vec(&state)?)?;
+    file.write_all(&serde_json::to_vec(&State { round, version: Some(VERSION) })?)?;
     file.sync_all()?;
     File::open(folder)?.sync_all()
 }

@@ -12,10 +12,11 @@ use nix::sys::socket::{MsgFlags, recv};
 
 use crate::beneath;
 
+use super::calm::Calm;
 use super::index::{Index, Rows, nameless};
 use super::replica::Replica;
 use super::scan::{Mode, Scan};
-use super::wire::{Message, nonsense, refusal};
+use super::wire::{Message, check_version, nonsense, refusal};
 
 /// How many passes are made at most before the writers are frozen.
 const PASSES: usize = 3;
@@ -95,7 +96,7 @@ impl Round<'_> {
                 break;
             }
             if pass == PASSES || report.of.elapsed() < SHORT {
-                self.last_pass(rows, &root, &mut out, &mut report)?;
+                self.last_pass(rows, (&root, &found.calm), &mut out, &mut report)?;
                 break;
             }
         }
@@ -112,11 +113,17 @@ impl Round<'_> {
     }
 
     /// Makes a pass while nobody writes. It goes to a file first, so that the writers do not wait for the network.
-    fn last_pass(&self, rows: &mut Rows<'_>, root: &Dir, out: &mut impl Write, report: &mut Report) -> io::Result<()> {
+    fn last_pass(
+        &self,
+        rows: &mut Rows<'_>,
+        (root, calm): (&Dir, &Calm),
+        out: &mut impl Write,
+        report: &mut Report,
+    ) -> io::Result<()> {
         let mut spool = BufWriter::new(nameless(self.spool)?);
         let thaw = (self.freeze)()?;
         report.of = Instant::now();
-        let found = Scan::new(rows, &mut spool, Mode::Frozen(self.spool)).run(root);
+        let found = Scan::new(rows, &mut spool, Mode::Frozen(self.spool)).run_past(root, calm.unchanged(root));
         report.frozen = thaw()?;
         let (found, mut spool) = (found?, spool.into_inner()?);
         spool.rewind()?;
@@ -129,7 +136,8 @@ impl Round<'_> {
 /// Makes sure that the index tells of what the copy has. Returns the round that it is of.
 fn learn(rows: &mut Rows<'_>, mut stream: &UnixStream) -> io::Result<Option<u64>> {
     let mut input = BufReader::new(stream);
-    let (Message::Has(had), _) = Message::read(&mut input)? else { return Err(nonsense()) };
+    let (Message::Has(had, version), _) = Message::read(&mut input)? else { return Err(nonsense()) };
+    check_version(version)?;
     if had.map(|round| round.to_be_bytes().to_vec()) == Some(rows.get(&[])?) {
         return Ok(had);
     }

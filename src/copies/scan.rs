@@ -12,10 +12,11 @@ use cap_std::fs::Dir;
 
 use crate::beneath::{self, unless_gone};
 
-use super::blocks;
+use super::calm::{Calm, Unchanged};
 use super::index::{Rows, key, nameless};
 use super::item::{Attributes, Item, Shape, Stamp};
 use super::wire::{Message, Step, at};
+use super::{blocks, cores};
 
 /// From so many bytes on a clone is quicker than reading.
 const LARGE: u64 = 4 << 20;
@@ -40,6 +41,8 @@ pub struct Found {
     pub touched: bool,
     /// How many steps were sent.
     pub steps: u64,
+    /// What spares the next pass work, if that is a frozen one.
+    pub calm: Calm,
     /// Files that are still to be compared.
     clones: Vec<(Vec<u8>, File, Attributes)>,
 }
@@ -53,17 +56,36 @@ pub struct Scan<'a, 'r> {
     /// The first names of files that have several, by their numbers.
     linked: BTreeMap<(u64, u64), Vec<u8>>,
     folders: Vec<Vec<u8>>,
+    /// How many threads read a file.
+    threads: usize,
 }
 
 impl<'a, 'r> Scan<'a, 'r> {
     pub fn new(rows: &'a mut Rows<'r>, out: &'a mut dyn Write, mode: Mode<'a>) -> Self {
-        Self { rows, out, mode, found: Found::default(), linked: BTreeMap::new(), folders: vec![b".".to_vec()] }
+        let threads = if matches!(mode, Mode::Frozen(_)) { cores::count() } else { 1 };
+        Self {
+            rows,
+            out,
+            mode,
+            found: Found::default(),
+            linked: BTreeMap::new(),
+            folders: vec![b".".to_vec()],
+            threads,
+        }
     }
 
     /// Goes through all, in an order that depends on the names alone.
-    pub fn run(mut self, root: &Dir) -> io::Result<Found> {
+    pub fn run(self, root: &Dir) -> io::Result<Found> {
+        self.run_past(root, Unchanged::new())
+    }
+
+    /// The same, but for folders in which there is nothing to do.
+    pub fn run_past(mut self, root: &Dir, mut unchanged: Unchanged) -> io::Result<Found> {
         while let Some(path) = self.folders.pop() {
-            self.folder(root, &path)?;
+            match unchanged.remove(&path) {
+                Some(within) => self.folders.extend(within),
+                None => self.folder(root, &path)?,
+            }
         }
         Ok(self.found)
     }
@@ -98,30 +120,44 @@ impl<'a, 'r> Scan<'a, 'r> {
             self.found.touched = true;
             return Ok(());
         };
+        // `None` from the first name on that has to be looked at again.
+        let mut sum = Some(0);
         for (name, entry) in entries {
-            let looked = entry.metadata().and_then(|found| self.name(&folder, path, &name, &found));
-            if unless_gone(looked).map_err(at(&name))?.is_none() {
+            let looked = entry.metadata().and_then(|found| Ok((self.name(&folder, path, &name, &found)?, found)));
+            let looked = unless_gone(looked).map_err(at(&name))?;
+            if looked.is_none() {
                 self.remove(path, &name)?;
             }
+            let calm = looked.filter(|(is_calm, _)| *is_calm);
+            sum = sum.zip(calm).map(|(sum, (_, found))| self.found.calm.add(sum, &name, &found));
         }
-        self.folder_itself(&folder, path, self.found.steps > before).map_err(at(path))
+        let itself = self.folder_itself(&folder, path, self.found.steps > before).map_err(at(path))?;
+        if let Some((sum, found)) = sum.zip(itself) {
+            let sum = self.found.calm.add(sum, b".", &found);
+            self.found.calm.keep(path, sum);
+        }
+        Ok(())
     }
 
-    /// A folder's attributes come after its names, each of which gives the copy another time.
-    fn folder_itself(&mut self, folder: &Dir, path: &[u8], is_changed: bool) -> io::Result<()> {
+    /// A folder's attributes come after its names, each of which gives the copy another time. Returns what was found, if a change would
+    /// show in that.
+    fn folder_itself(&mut self, folder: &Dir, path: &[u8], is_changed: bool) -> io::Result<Option<Metadata>> {
         let (place, key) = (beneath::itself(folder).join("."), key(path, b"."));
         let (found, known) = (fs::metadata(&place)?, self.rows.item(&key)?);
-        if !is_changed && known.as_ref().is_some_and(|known| known.stamp == Some(Stamp::of(&found))) {
-            return Ok(());
+        if !is_changed && known.as_ref().is_some_and(|known| known.is_as(&found)) {
+            return Ok(Some(found));
         }
         let (stamp, attributes) = (self.stamp(&found), Attributes::read(&place, &found)?);
         if is_changed || known.and_then(|known| known.attributes).as_ref() != Some(&attributes) {
             self.send(&[path, b"/."].concat(), Step::Finish(attributes.clone()))?;
         }
-        self.note(&key, &Item { shape: Shape::Folder, attributes: Some(attributes), stamp })
+        self.note(&key, &Item { shape: Shape::Folder, attributes: Some(attributes), stamp })?;
+        Ok(stamp.map(|_| found))
     }
 
-    fn name(&mut self, folder: &Dir, parent: &[u8], name: &[u8], found: &Metadata) -> io::Result<()> {
+    /// Returns whether the next pass has nothing to do for it as long as it is found the same. A file with several names is never so:
+    /// which is its first depends on other folders.
+    fn name(&mut self, folder: &Dir, parent: &[u8], name: &[u8], found: &Metadata) -> io::Result<bool> {
         let (key, path) = (key(parent, name), [parent, b"/", name].concat());
         let known = self.rows.item(&key)?;
         let number = (found.is_file() && found.nlink() > 1).then(|| (found.dev(), found.ino()));
@@ -131,18 +167,20 @@ impl<'a, 'r> Scan<'a, 'r> {
         } else if let Some(first) = number.and_then(|number| self.linked.get(&number)) {
             Shape::Link(first.clone().into())
         } else {
-            if known.as_ref().is_none_or(|known| known.stamp != Some(Stamp::of(found))) {
+            let mut is_settled = true;
+            if known.as_ref().is_none_or(|known| !known.is_as(found)) {
                 let item = self.read(folder, Path::new(OsStr::from_bytes(name)), &path, found, known.as_ref())?;
                 self.note(&key, &item)?;
+                is_settled = item.stamp.is_some();
             }
             self.linked.extend(number.map(|number| (number, path)));
-            return Ok(());
+            return Ok(is_settled && number.is_none());
         };
         if known.as_ref().is_none_or(|known| known.shape != shape) {
             self.reshape(&path, known.as_ref(), &shape)?;
             self.note(&key, &Item { shape, attributes: None, stamp: None })?;
         }
-        Ok(())
+        Ok(found.is_dir())
     }
 
     /// Reads what may have changed.
@@ -157,9 +195,12 @@ impl<'a, 'r> Scan<'a, 'r> {
         let (place, before) = (beneath::itself(folder).join(name), self.found.steps);
         let (stamp, shape, attributes) =
             (self.stamp(found), Shape::read(&place, found)?, Attributes::read(&place, found)?);
+        // Opened before any step is sent. If it is gone it is removed, and a pass that first changes and then removes a file cannot be
+        // applied again after a crash.
+        let file = found.is_file().then(|| open(folder, name)).transpose()?;
         self.reshape(path, known, &shape)?;
-        if let Shape::File(size) = shape {
-            let file = open(folder, name)?;
+        if let Some(file) = file {
+            let size = found.len();
             if stamp.is_some() {
                 // A write through a mapping gives the file a new time only if the page was on the disk before.
                 write_back(&file)?;
@@ -192,8 +233,8 @@ impl<'a, 'r> Scan<'a, 'r> {
     }
 
     fn content(&mut self, path: &[u8], file: &File, size: u64) -> io::Result<()> {
-        let Self { rows, out, mode, found, .. } = self;
-        blocks::compare(rows, path, file, size, |step| send(out, *mode, found, path, step))
+        let Self { rows, out, mode, found, threads, .. } = self;
+        blocks::compare(rows, path, (file, size), *threads, |step| send(out, *mode, found, path, step))
     }
 
     fn remove(&mut self, parent: &[u8], name: &[u8]) -> io::Result<()> {

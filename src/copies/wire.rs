@@ -1,22 +1,26 @@
 //! What the two ends of a round say, on a stream and in journals. A frame is its length and its CRC-32, four bytes each and big-endian,
 //! then a message: CBOR, compressed as a block of LZ4 behind its own length.
+//!
+//! Fields may be added at the end of a message: who does not know them passes over them. Any other change needs a new [`VERSION`].
 
 use std::io::{self, BufRead, ErrorKind};
 
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 
-use super::item::{Attributes, Shape};
+use super::item::{Attributes, Item, Shape};
 
 /// The most bytes of a message: a segment of a file, and room to spare.
 const MOST: usize = 2 << 20;
+/// The format of rounds and journals. The first builds did not name it.
+pub const VERSION: u32 = 1;
 
 /// One message.
 #[derive(Clone, Debug, PartialEq, Encode, Decode)]
 pub enum Message {
-    /// The copy begins: which round it is of, if it knows.
+    /// The copy begins: which round it is of, if it knows, and the format that it speaks.
     #[n(0)]
-    Has(#[n(0)] Option<u64>),
+    Has(#[n(0)] Option<u64>, #[n(1)] Option<u32>),
     /// It is to tell what it holds: rows of an index, then `Done`.
     #[n(1)]
     Describe,
@@ -59,10 +63,7 @@ pub enum Step {
 
 impl Message {
     pub fn frame(&self) -> Vec<u8> {
-        let body =
-            lz4_flex::compress_prepend_size(&minicbor::to_vec(self).expect("a vector takes any number of bytes"));
-        let length = u32::try_from(body.len()).expect("a message holds a segment at most");
-        [&length.to_be_bytes()[..], &crc32fast::hash(&body).to_be_bytes(), &body].concat()
+        framed(&lz4_flex::compress_prepend_size(&minicbor::to_vec(self).expect("a vector takes any number of bytes")))
     }
 
     /// Reads the next one, and returns it with its frame. `Failed` becomes an error.
@@ -81,6 +82,34 @@ impl Message {
             Self::Failed(why) => Err(io::Error::other(why)),
             message => Ok((message, frame)),
         }
+    }
+}
+
+fn framed(body: &[u8]) -> Vec<u8> {
+    let length = u32::try_from(body.len()).expect("a message holds a segment at most");
+    [&length.to_be_bytes()[..], &crc32fast::hash(body).to_be_bytes(), body].concat()
+}
+
+/// Reads bytes as frames and, since a fuzzer guesses no checksum, as what is in a frame: compressed and not.
+pub fn fuzz(bytes: &[u8]) {
+    for stream in [bytes, &framed(bytes), &framed(&lz4_flex::compress_prepend_size(bytes))] {
+        let mut rest = stream;
+        while let Ok((message, _)) = Message::read(&mut rest) {
+            if let Message::Row(_, value) = &message {
+                drop(minicbor::decode::<Item>(value));
+            }
+            drop(message.frame());
+        }
+    }
+}
+
+/// Refuses a format that this build does not know.
+pub fn check_version(named: Option<u32>) -> io::Result<()> {
+    match named.filter(|named| *named != VERSION) {
+        Some(other) => {
+            Err(io::Error::other(format!("the copy is of format {other}, and this build knows {VERSION}: upgrade it")))
+        }
+        None => Ok(()),
     }
 }
 

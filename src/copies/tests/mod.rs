@@ -1,5 +1,9 @@
 //! Rounds between real folders, compared by a walk that knows nothing of them.
 
+mod changes;
+mod disks;
+mod format;
+
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -61,6 +65,19 @@ fn listing(root: &Path) -> Vec<String> {
         )
     });
     all.collect()
+}
+
+/// A [`Freeze`] that only measures.
+fn stopwatch() -> io::Result<Thaw> {
+    let began = std::time::Instant::now();
+    Ok(Box::new(move || Ok(began.elapsed())))
+}
+
+/// Has a copy take bytes as a round. Returns what came of it, and the stream with its answers.
+fn receive(copy: &Replica, bytes: &[u8]) -> (io::Result<()>, UnixStream) {
+    let (mut here, there) = UnixStream::pair().unwrap();
+    here.write_all(bytes).and_then(|()| here.shutdown(std::net::Shutdown::Write)).unwrap();
+    (copy.receive(&there), here)
 }
 
 fn noise(random: &mut StdRng, length: usize) -> Vec<u8> {
@@ -228,10 +245,9 @@ fn a_damaged_frame_is_refused_and_its_sender_told() {
         damaged[bit / 8] ^= 1 << (bit % 8);
         Message::read(&mut &damaged[..]).unwrap_err();
     }
-    let (pair, (mut here, there)) = (Pair::new(), UnixStream::pair().unwrap());
-    here.write_all(&[0xff; 8]).and_then(|()| here.shutdown(std::net::Shutdown::Write)).unwrap();
-    pair.to.receive(&there).unwrap_err();
+    let (taken, here) = receive(&Pair::new().to, &[0xff; 8]);
+    taken.unwrap_err();
     let mut said = BufReader::new(here);
-    assert_eq!(Message::read(&mut said).unwrap().0, Message::Has(None));
+    assert_eq!(Message::read(&mut said).unwrap().0, Message::Has(None, Some(1)));
     assert_eq!(Message::read(&mut said).unwrap_err().to_string(), "a message of the round is damaged or out of place");
 }

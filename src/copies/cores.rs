@@ -1,0 +1,40 @@
+//! Spreads work over the machine's cores. That is for while a pod is frozen: it waits for the work, and uses none of them.
+
+use std::panic::resume_unwind;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread;
+
+/// More threads than these would only wait for memory.
+const MOST: usize = 8;
+
+/// Returns how many threads are worth it.
+pub fn count() -> usize {
+    thread::available_parallelism().map_or(1, usize::from).min(MOST)
+}
+
+/// Does `work` for all items, and returns the results in their order. Each of `tools` is lent to one thread, the first to this one.
+pub fn map<Item: Sync, Tool: Send, Done: Send>(
+    items: &[Item],
+    tools: &mut [Tool],
+    work: impl Fn(&Item, &mut Tool) -> Done + Sync,
+) -> Vec<Done> {
+    let (own, others) = tools.split_first_mut().expect("there is a tool for this thread");
+    if others.is_empty() {
+        return items.iter().map(|item| work(item, own)).collect();
+    }
+    let next = AtomicUsize::new(0);
+    let share = &|tool: &mut Tool| {
+        let taken = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
+        Vec::from_iter(taken.map_while(|at| Some((at, work(items.get(at)?, tool)))))
+    };
+    let mut all = thread::scope(|scope| {
+        // If a thread cannot be had, the others take its share.
+        let spawned = others.iter_mut().take(items.len().saturating_sub(1));
+        let spawned = spawned.filter_map(|tool| thread::Builder::new().spawn_scoped(scope, move || share(tool)).ok());
+        let (spawned, mut all) = (Vec::from_iter(spawned), share(own));
+        all.extend(spawned.into_iter().flat_map(|thread| thread.join().unwrap_or_else(|panic| resume_unwind(panic))));
+        all
+    });
+    all.sort_by_key(|(at, _)| *at);
+    all.into_iter().map(|(_, done)| done).collect()
+}

@@ -1,0 +1,59 @@
+//! Disks of copies that are slow, or cannot do what the original's can.
+
+use std::process::Command;
+
+use super::super::item::Attributes;
+use super::*;
+
+#[test]
+fn what_the_disk_cannot_hold_is_refused_before_the_copy_is_touched() {
+    let pair = Pair::new();
+    fs::write(pair.from.join("file"), "one").unwrap();
+    pair.sync();
+    let extended = [(b"unheard.of".to_vec().into(), b"x".to_vec().into())].into();
+    for odd in [Step::Finish(Attributes { extended, ..Attributes::default() }), Step::Resize(u64::MAX)] {
+        let steps =
+            [Step::Write(0, b"two".to_vec().into()), odd].map(|step| Message::Step(b"./file".to_vec().into(), step));
+        let round: Vec<_> = steps.iter().chain(&[Message::Pass, Message::Commit(1)]).flat_map(Message::frame).collect();
+        let said = receive(&pair.to, &round).0.unwrap_err().to_string();
+        assert!(said.starts_with("\"./file\": the disk of the copy cannot hold"), "{said}");
+        pair.to.settle().unwrap();
+        assert!(pair.to.state().is_some());
+        assert_eq!(listing(&pair.to.data()), listing(&pair.from));
+    }
+}
+
+#[test]
+fn a_journal_that_can_never_be_applied_does_not_keep_out_later_rounds() {
+    let pair = Pair::new();
+    pair.sync();
+    let too_long = Message::Step([&b"./"[..], &[b'a'; 300]].concat().into(), Step::Make(Shape::Folder));
+    let round: Vec<_> = [too_long, Message::Pass, Message::Commit(1)].iter().flat_map(Message::frame).collect();
+    receive(&pair.to, &round).0.unwrap_err();
+    assert_eq!(pair.to.state(), None);
+    pair.sync();
+}
+
+#[test]
+#[ignore = "long: needs a loop device"]
+fn long_a_copys_disk_that_stalls_holds_up_the_round_and_not_the_pod() {
+    let (pair, stall) = (Pair::new(), Duration::from_secs(3));
+    let shell = |script: &str| {
+        let done = Command::new("sh").args(["-ec", script]).current_dir(pair.top.path()).status()?;
+        if done.success() { Ok(()) } else { Err(io::Error::other(format!("{script}: {done}"))) }
+    };
+    fs::write(pair.from.join("file"), "one").unwrap();
+    shell("truncate -s 200M disk; mkfs.ext4 -q disk; mount --mkdir disk to").unwrap();
+    let first = pair.round(&nobody_writes);
+    let freeze = || {
+        shell("head -c 20000000 /dev/urandom > from/file")?;
+        shell(&format!("fsfreeze -f to; (sleep {}; fsfreeze -u to) &", stall.as_secs()))?;
+        stopwatch()
+    };
+    let second = first.and_then(|_| fs::write(pair.from.join("file"), "two")).and_then(|()| pair.round(&freeze));
+    let copied = second.is_ok().then(|| listing(&pair.to.data()));
+    shell("umount -l to").unwrap();
+    let report = second.unwrap();
+    assert!(report.frozen < stall / 2 && report.of.elapsed() > stall / 2, "{report:?}");
+    assert_eq!(copied, Some(listing(&pair.from)));
+}

@@ -1,0 +1,129 @@
+//! What builds of the first format have sent and left on disks must mean the same for good. It is in `tests/golden/copies-1`.
+
+use super::super::item::{Attributes, Item, Stamp};
+use super::*;
+
+fn golden(name: &str) -> Vec<u8> {
+    fs::read(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/copies-1").join(name)).unwrap()
+}
+
+fn attributes(mode: u32) -> Attributes {
+    let extended = [(b"user.note".to_vec().into(), b"x".to_vec().into())].into();
+    Attributes { owner: (1, 2), mode, modified: (1_700_000_000, 5), extended }
+}
+
+/// The file `journal`: every kind of step.
+fn journal() -> Vec<Message> {
+    let steps = [
+        ("./gone", Step::Remove),
+        ("./folder", Step::Make(Shape::Folder)),
+        ("./folder/file", Step::Make(Shape::File(4))),
+        ("./folder/file", Step::Resize(100)),
+        ("./folder/file", Step::Write(1, vec![b'a'; 99].into())),
+        ("./folder/file", Step::Clear(3, 96)),
+        ("./folder/file", Step::Finish(attributes(0o640))),
+        ("./link", Step::Make(Shape::Symlink(b"folder".to_vec().into()))),
+        ("./pipe", Step::Make(Shape::Special(0o010_000, 0))),
+        ("./second", Step::Make(Shape::Link(b"./folder/file".to_vec().into()))),
+    ];
+    steps.map(|(path, step)| Message::Step(path.as_bytes().to_vec().into(), step)).into()
+}
+
+/// The file `talk`: all other messages.
+fn talk() -> Vec<Message> {
+    let item = Item { shape: Shape::File(3), attributes: Some(attributes(0o600)), stamp: Some(Stamp(7, 8, 9)) };
+    let row = Message::Row(b".\0file".to_vec().into(), minicbor::to_vec(item).unwrap().into());
+    let has = [None, Some(7)].map(|round| Message::Has(round, None));
+    has.into_iter()
+        .chain([
+            Message::Describe,
+            row,
+            Message::Done,
+            Message::Pass,
+            Message::Commit(8),
+            Message::Failed("why".into()),
+        ])
+        .collect()
+}
+
+fn read_all(mut bytes: &[u8]) -> Vec<Message> {
+    let mut all = Vec::new();
+    while !bytes.is_empty() {
+        all.push(Message::read(&mut bytes).map_or_else(|why| Message::Failed(why.to_string()), |(message, _)| message));
+    }
+    all
+}
+
+/// A copy whose node went down with a round committed, of which that is the state.
+fn interrupted(state: &str) -> Pair {
+    let pair = Pair::new();
+    pair.to.prepare().and_then(|_| fs::create_dir(pair.to.0.join("committed"))).unwrap();
+    let files = [
+        ("data/gone", Vec::new()),
+        ("state", br#"{"round":7}"#.into()),
+        ("committed/state", state.into()),
+        ("committed/00000001", golden("journal")),
+    ];
+    files.into_iter().try_for_each(|(name, bytes)| fs::write(pair.to.0.join(name), bytes)).unwrap();
+    pair
+}
+
+#[test]
+fn frames_mean_what_they_meant() {
+    assert_eq!(read_all(&golden("journal")), journal());
+    assert_eq!(read_all(&golden("talk")), talk());
+}
+
+#[test]
+fn a_build_that_knows_no_version_passes_over_it() {
+    #[derive(Debug, PartialEq, minicbor::Decode)]
+    enum Former {
+        #[n(0)]
+        Has(#[n(0)] Option<u64>),
+    }
+    let said = minicbor::to_vec(Message::Has(Some(7), Some(1))).unwrap();
+    assert_eq!(minicbor::decode::<Former>(&said).unwrap(), Former::Has(Some(7)));
+}
+
+#[test]
+fn a_journal_that_an_earlier_build_has_left_is_applied() {
+    let pair = interrupted(r#"{"round":8}"#);
+    pair.to.settle().unwrap();
+    let (data, file) = (pair.to.data(), pair.to.data().join("second").metadata().unwrap());
+    assert_eq!(pair.to.state().unwrap().round, Some(8));
+    assert_eq!(fs::read(data.join("link/file")).unwrap(), [&b"\0aa"[..], &[0; 96], b"a"].concat());
+    assert_eq!((file.nlink(), file.uid(), file.gid(), file.mode(), file.mtime()), (2, 1, 2, 0o100_640, 1_700_000_000));
+    assert_eq!([data.join("gone").exists(), data.join("pipe").exists()], [false, true]);
+}
+
+#[test]
+fn a_later_format_is_refused_and_left_as_it_is() {
+    let (pair, refusal) =
+        (interrupted(r#"{"round":8,"version":2}"#), "the copy is of format 2, and this build knows 1: upgrade it");
+    let before = listing(&pair.to.0);
+    assert_eq!(pair.round(&nobody_writes).unwrap_err().to_string(), refusal);
+    assert_eq!(listing(&pair.to.0), before);
+
+    let (here, mut there) = UnixStream::pair().unwrap();
+    there
+        .write_all(&Message::Has(None, Some(2)).frame())
+        .and_then(|()| there.shutdown(std::net::Shutdown::Write))
+        .unwrap();
+    let round = Round { folder: &pair.from, spool: pair.top.path(), index: &pair.index, freeze: &nobody_writes };
+    assert_eq!(round.send(&here).unwrap_err().to_string(), refusal);
+}
+
+#[test]
+#[ignore = "writes tests/golden, for a format that has none yet, and the seeds of the fuzz target"]
+fn regenerate() {
+    let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests");
+    let (golden, seeds) = (tests.join(format!("golden/copies-{}", wire::VERSION)), tests.join("fuzz/corpus/round"));
+    fs::create_dir(&golden).and_then(|()| fs::create_dir_all(&seeds)).unwrap();
+    for (name, messages, bare) in [("journal", journal(), 6), ("talk", talk(), 3)] {
+        let frames = Vec::from_iter(messages.iter().flat_map(Message::frame));
+        fs::write(golden.join(name), &frames).and_then(|()| fs::write(seeds.join(name), &frames)).unwrap();
+        let message = minicbor::to_vec(&messages[bare]).unwrap();
+        fs::write(seeds.join(format!("{name}-compressed")), lz4_flex::compress_prepend_size(&message)).unwrap();
+        fs::write(seeds.join(format!("{name}-bare")), message).unwrap();
+    }
+}

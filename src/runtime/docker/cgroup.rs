@@ -2,7 +2,9 @@
 
 use std::fs;
 use std::io;
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
 
 const ROOT: &str = "/sys/fs/cgroup";
 const FIRST: &str = "freezer.state";
@@ -20,8 +22,12 @@ impl Switch {
     }
 
     pub fn set(&self, frozen: bool) -> io::Result<()> {
+        fs::write(&self.0, self.word(frozen))
+    }
+
+    fn word(&self, frozen: bool) -> &'static str {
         let words = if self.0.ends_with(FIRST) { ["THAWED", "FROZEN"] } else { ["0", "1"] };
-        fs::write(&self.0, words[usize::from(frozen)])
+        words[usize::from(frozen)]
     }
 
     /// Tells whether all processes have come to a halt: one that waits for the disk does so only after that.
@@ -31,9 +37,73 @@ impl Switch {
     }
 }
 
+/// A shell that thaws containers the moment the agent dies: the kernel then closes the pipe that it waits on. It is ended when dropped.
+pub struct Safeguard(Child);
+
+impl Safeguard {
+    pub fn start(switches: &[Switch]) -> io::Result<Self> {
+        // systemd and terminals send these signals to all that the agent has started.
+        const SCRIPT: &str = r#"trap '' HUP INT TERM; read _; while [ $# -gt 0 ]; do echo "$1" >"$2"; shift 2; done"#;
+        let mut shell = Command::new("/bin/sh");
+        shell.args(["-c", SCRIPT, "skein-thaw"]).process_group(0);
+        for switch in switches {
+            shell.arg(switch.word(false)).arg(&switch.0);
+        }
+        shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().map(Self)
+    }
+}
+
+impl Drop for Safeguard {
+    fn drop(&mut self) {
+        self.0.kill().and_then(|()| self.0.wait()).ok();
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use std::thread::sleep;
+    use std::time::Duration;
+
     use super::*;
+
+    fn soon(holds: impl Fn() -> bool) -> bool {
+        (0..2_000).any(|_| {
+            sleep(Duration::from_millis(5));
+            holds()
+        })
+    }
+
+    /// In each version that this machine has.
+    #[test]
+    fn a_writer_stands_still_until_whoever_has_frozen_it_dies() {
+        let places = [("freezer", FIRST), ("unified", "cgroup.freeze"), ("", "cgroup.freeze")];
+        let places = places.map(|(name, file)| (Path::new(ROOT).join(name), file));
+        let places = Vec::from_iter(places.iter().filter(|(root, _)| root.join("cgroup.procs").exists()));
+        assert!(!places.is_empty(), "this machine has no freezer");
+        for (root, file) in places {
+            let (group, log) =
+                (root.join(format!("skein-test-{}", std::process::id())), tempfile::NamedTempFile::new().unwrap());
+            // As an init system in a container does, the writer moves further down.
+            fs::create_dir_all(group.join("below")).unwrap();
+            let mut writer = Command::new("/bin/sh");
+            let mut writer =
+                writer.args(["-c", "while :; do echo; done"]).stdout(log.reopen().unwrap()).spawn().unwrap();
+            let moved = fs::write(group.join("below/cgroup.procs"), writer.id().to_string()).is_ok();
+            let (switches, size) = ([Switch(group.join(file))], || log.as_file().metadata().unwrap().len());
+            let (mut safeguard, switch) = (Safeguard::start(&switches).unwrap(), &switches[0]);
+            let freezes =
+                soon(|| size() > 0) && soon(|| switch.set(true).and_then(|()| switch.is_frozen()).unwrap_or(false));
+            let then = size();
+            sleep(Duration::from_millis(50));
+            let stands = size() == then;
+            drop(safeguard.0.stdin.take());
+            let goes_on = soon(|| size() > then) && !switch.is_frozen().unwrap();
+            switch.set(false).and_then(|()| writer.kill()).unwrap();
+            writer.wait().unwrap();
+            soon(|| fs::remove_dir(group.join("below")).and_then(|()| fs::remove_dir(&group)).is_ok());
+            assert_eq!([moved, freezes, stands, goes_on], [true; 4], "{}", root.display());
+        }
+    }
 
     #[test]
     fn only_a_containers_own_cgroup_is_ever_found() {

@@ -18,7 +18,7 @@ use crate::ids::Uid;
 use crate::kubelet::action::labels;
 use crate::runtime::{Frozen, Writers};
 
-use super::cgroup::Switch;
+use super::cgroup::{Safeguard, Switch};
 use super::container::state_of;
 use super::error::Error;
 use super::sandbox::{is_sandbox, seems_to_run};
@@ -58,6 +58,9 @@ async fn hold(
     let (list, lines) =
         (engine.frozen_list(), String::from_iter(switches.iter().map(|one| format!("{}\n", one.0.display()))));
     fs::write(&list, lines).map_err(failed("write", &list))?;
+    let _safeguard = Safeguard::start(&switches).inspect_err(
+        |error| tracing::warn!(%error, "should the agent die in this freeze, a pod stands until it is back"),
+    );
     engine.freezes.fetch_add(1, Ordering::Relaxed);
     let began = Instant::now();
     let held = timeout(LONGEST, engine.shutdown.run_until_cancelled(keep_frozen(&switches, frozen, released))).await;
@@ -66,8 +69,8 @@ async fn hold(
         Ok(Some(done)) => done.map(|()| if switches.is_empty() { Duration::ZERO } else { began.elapsed() }),
         Ok(None) => Err(Error::Files("the agent stops".into())),
         Err(_) => Err(Error::Files(format!(
-            "the files that are being written cannot be read within the {LONGEST:?} for which a pod is frozen at most; \
-             on XFS or Btrfs they need not be"
+            "the files that are being written cannot be read within the {LONGEST:?} for which a pod is frozen at most: \
+             the disk is too slow, or they are too large; on XFS or Btrfs their size does not matter"
         ))),
     }
 }
@@ -95,7 +98,7 @@ fn thaw(switches: &[Switch], list: &Path) {
 }
 
 impl Engine {
-    /// Where it says what is frozen, for the next agent should this one die.
+    /// Where it says what is frozen, for the next agent should this one die together with its [`Safeguard`].
     fn frozen_list(&self) -> PathBuf {
         format!("/run/skein-frozen-{}", self.config.node).into()
     }

@@ -7,6 +7,8 @@ use crate::object::disruption::Disruption;
 use crate::store::{Change, Entry, Precondition};
 use crate::time::Wall;
 
+pub use crate::storage::update;
+
 /// Returns an annotation.
 pub fn annotation<'a>(object: &'a Value, name: &str) -> Option<&'a str> {
     object["metadata"]["annotations"].get(name)?.as_str()
@@ -59,11 +61,6 @@ fn drop_if_empty(object: &mut Value, field: &str) {
     {
         metadata.remove(field);
     }
-}
-
-/// The change that makes `entry` look like `object`, unless somebody else changes it first.
-pub fn update(entry: &Entry, object: Value) -> Change {
-    Change::Update { key: entry.key.clone(), object, when: Precondition::unchanged(entry) }
 }
 
 /// The change that tells a pod why it has to go, if it does not know.

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use crate::ids::Uid;
+use crate::ids::{Revision, Uid};
 use crate::store::{Change, Snapshot};
 
-use super::{Claim, Deed, Sort, VOLUME_PROTECTION, Volume, delete, items, update};
+use super::{Claim, Deed, Sort, VOLUME_PROTECTION, Volume, delete, items, snapshots, update};
 
 /// What a node's disk holds of a volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -40,6 +40,8 @@ pub enum Chore {
     Give(Deed, String),
     /// [`Deed::take`] it.
     Take(Deed),
+    /// It is to be taken, and there is no whole copy here: say so with [`copies::missing`](super::copies::missing).
+    Decline,
     /// Make the copy the volume of this tenure.
     Promote(u32),
     /// All of this tenure was passed on: make it a copy.
@@ -65,7 +67,8 @@ pub fn next(view: &Snapshot, me: &str, name: &str, held: &Held) -> Option<Chore>
     let copy = held.copy.filter(|copy| copy.is_whole);
     if deed.home != me {
         let is_asked = deed.forced && deed.to.as_deref() == Some(me);
-        return copy.filter(|copy| is_asked || copy.is_restored).map(|_| Chore::Take(deed));
+        let taken = copy.filter(|copy| is_asked || copy.is_restored).map(|_| Chore::Take(deed));
+        return taken.or(is_asked.then_some(Chore::Decline));
     }
     let claim = deed.claim.and_then(|uid| Claim::with(view, uid));
     let Some(volume) = Volume::named(view, name) else {
@@ -86,6 +89,15 @@ pub fn next(view: &Snapshot, me: &str, name: &str, held: &Held) -> Option<Chore>
         Some(to) => Chore::Give(deed, to),
         None => Chore::Tend(deed, volume),
     })
+}
+
+/// Returns the revisions of a volume's own objects. While they stay the same, news of storage are about other volumes.
+pub fn grounds(view: &Snapshot, name: &str) -> Vec<Revision> {
+    let deed = Deed::of(view, name);
+    let claim = deed.as_ref().and_then(|deed| Claim::with(view, deed.claim?));
+    let snapshots = claim.as_ref().map(|claim| snapshots::wanted(view, claim)).unwrap_or_default();
+    let own = [deed.and_then(|deed| deed.entry), claim.map(|c| c.entry), Volume::named(view, name).map(|v| v.entry)];
+    own.into_iter().flatten().chain(snapshots).map(|entry| entry.revision).collect()
 }
 
 /// Returns the next change that ends a volume whose data is deleted.

@@ -118,10 +118,12 @@ impl Claim {
         items(&self.object["spec"]["accessModes"]).any(|own| own == mode)
     }
 
-    /// Reads what is wished of copies.
+    /// Reads what is wished of copies. Without a class, what that said when the volume was made holds: a class is changed by deleting it,
+    /// and copies shall not go with it.
     pub fn wish(&self, view: &Snapshot) -> Wish {
-        let class = self.class(view).map_or(Value::Null, |class| class.0);
-        Wish::of(&self.object["metadata"]["annotations"], &class["parameters"])
+        let kept = || Some(self.volume(view)?.object["spec"]["csi"]["volumeAttributes"].clone());
+        let parameters = self.class(view).map(|mut class| class.0["parameters"].take()).or_else(kept);
+        Wish::of(&self.object["metadata"]["annotations"], &parameters.unwrap_or_default())
     }
 
     /// Lists the pods that name it, have a node and have not run to their end, each with that node.

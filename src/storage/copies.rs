@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::ids::Uid;
-use crate::store::{Change, Snapshot};
+use crate::store::{Change, Entry, Snapshot, WatchEvent};
 use crate::time::Wall;
 
 use super::disk::{self, Disk};
@@ -15,6 +15,7 @@ use super::{Claim, Deed, items, report, text};
 /// The condition by which a home says that the volume cannot be used.
 pub const DAMAGED: &str = "Damaged";
 const COPY_ON: &str = "CopyOn-";
+const MISSING: &str = "Missing";
 /// How long a lost node is waited for before its copy is made anew elsewhere.
 const PATIENCE: Duration = Duration::from_secs(600);
 
@@ -27,6 +28,8 @@ pub struct Copy {
     pub of: Option<Wall>,
     /// Whether its last round went well.
     pub is_sound: bool,
+    /// Whether its node, asked to promote it, has not found it.
+    pub is_missing: bool,
 }
 
 /// Lists the copies that a claim tells of, the newest first.
@@ -39,7 +42,7 @@ pub fn told(claim: &Value) -> Vec<Copy> {
     let read = |condition: &Value| {
         let node = text(&condition["type"]).strip_prefix(COPY_ON)?.to_owned();
         let of = serde_json::from_value(condition["lastProbeTime"].clone()).ok().map(|time| Wall::of(&time));
-        Some(Copy { node, of, is_sound: condition["reason"] == "Copied" })
+        Some(Copy { node, of, is_sound: condition["reason"] == "Copied", is_missing: condition["reason"] == MISSING })
     };
     let mut all: Vec<Copy> = items(&claim["status"]["conditions"]).filter_map(read).collect();
     all.sort_by_key(|copy| std::cmp::Reverse(copy.of));
@@ -87,6 +90,17 @@ pub fn behind(claim: &Claim, node: &str, reason: &str, message: &str, now: Wall)
     tell(claim, node, of, reason, message, now)
 }
 
+/// Returns the change that tells that a node's copy is being made, and is of no use until then.
+pub fn begun(claim: &Claim, node: &str, now: Wall) -> Option<Change> {
+    tell(claim, node, None, "Copying", "the first round is under way", now)
+}
+
+/// Returns the change by which a node tells that it does not find the copy that it is to promote. The moment stays: its disk may only not
+/// be mounted yet.
+pub fn missing(claim: &Claim, node: &str, now: Wall) -> Option<Change> {
+    behind(claim, node, MISSING, &format!("node {node} finds no whole copy on its disk"), now)
+}
+
 /// Returns the change that tells that a node has no copy.
 pub fn dropped(claim: &Claim, node: &str) -> Option<Change> {
     set(claim, &format!("{COPY_ON}{node}"), None, Wall::default())
@@ -100,6 +114,20 @@ pub fn damaged(claim: &Claim, why: Option<&str>, now: Wall) -> Option<Change> {
 /// Tells whether a claim has a condition.
 pub fn has(claim: &Claim, name: &str) -> bool {
     items(&claim.object["status"]["conditions"]).any(|condition| condition["type"] == name)
+}
+
+/// Tells whether a change of a claim only says how another round has gone. Each volume with copies has those twice a minute, and
+/// they are nothing to wake every node for.
+pub(super) fn is_routine(event: &WatchEvent) -> bool {
+    let gist = |entry: &Entry| {
+        let mut claim = entry.value();
+        (claim["metadata"]["resourceVersion"], claim["metadata"]["managedFields"]) = (Value::Null, Value::Null);
+        let brief = |one: &Value| if text(&one["type"]).starts_with(COPY_ON) { &one["status"] } else { one }.clone();
+        let conditions = items(&claim["status"]["conditions"]).map(|one| (text(&one["type"]).to_owned(), brief(one)));
+        claim["status"]["conditions"] = Value::Object(conditions.collect());
+        claim
+    };
+    event.old.as_deref().zip(event.new.as_deref()).is_some_and(|(old, new)| gist(old) == gist(new))
 }
 
 fn tell(claim: &Claim, node: &str, of: Option<Wall>, reason: &str, message: &str, now: Wall) -> Option<Change> {

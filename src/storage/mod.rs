@@ -49,7 +49,8 @@ pub fn admit(view: &Snapshot, kind: &Kind, object: &mut Value) {
     }
 }
 
-fn protect(object: &mut Value, finalizer: &str) {
+/// Gives an object a finalizer.
+pub fn protect(object: &mut Value, finalizer: &str) {
     match &mut object["metadata"]["finalizers"] {
         Value::Array(all) if all.iter().any(|known| known == finalizer) => {}
         Value::Array(all) => all.push(finalizer.into()),
@@ -60,7 +61,8 @@ fn protect(object: &mut Value, finalizer: &str) {
 /// Tells whether a change may alter where a volume is, or whether it can be mounted.
 pub fn concerns(event: &WatchEvent) -> bool {
     let kind = event.key().kind;
-    [&kinds::PERSISTENT_VOLUME, &kinds::PERSISTENT_VOLUME_CLAIM].contains(&kind)
+    *kind == kinds::PERSISTENT_VOLUME
+        || *kind == kinds::PERSISTENT_VOLUME_CLAIM && !copies::is_routine(event)
         || [kinds::STORAGE_CLASS.group, snapshots::GROUP].contains(&kind.group)
         || Deed::is_at(event.key())
 }

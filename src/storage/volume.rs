@@ -127,6 +127,9 @@ impl Volume {
         });
         if deed.sort == Sort::Local {
             object["spec"]["csi"] = json!({"driver": LOCAL, "volumeHandle": deed.volume});
+            if let Some(parameters) = class.get("parameters") {
+                object["spec"]["csi"]["volumeAttributes"] = parameters.clone();
+            }
             Self::show(&mut object, deed);
         } else {
             let path = format!("{}/{}", text(&class["parameters"]["path"]).trim_end_matches('/'), deed.volume);

@@ -26,10 +26,10 @@ use super::{Config, Mounter, apart, backup};
 
 /// How often all is looked at without a reason: folders go and disks fail unannounced.
 pub(super) const LOOK: Duration = Duration::from_secs(5);
+/// The same while nothing of any volume is here: then only the disk's size can change.
+const IDLE: Duration = Duration::from_secs(600);
 /// How long changes are gathered, so that a busy cluster does not keep this busy too.
 const GATHER: Duration = Duration::from_millis(10);
-/// How many rounds a node sends at once: a long one shall not hold up all others.
-const ROUNDS: usize = 2;
 
 /// What all work on volumes shares.
 pub struct Keeper {
@@ -39,7 +39,8 @@ pub struct Keeper {
     pub(super) writers: Arc<dyn Writers>,
     pub(super) clock: fn() -> Wall,
     pub(super) locks: Locks,
-    pub(super) rounds: Semaphore,
+    /// The turns of rounds, by the node that they go to.
+    pub(super) turns: Mutex<BTreeMap<String, Arc<Semaphore>>>,
     /// When the bandwidth that was used is paid for.
     pub(super) paid: Mutex<Instant>,
     /// Something about claims, volumes or deeds is new.
@@ -55,7 +56,6 @@ impl Keeper {
         writers: Arc<dyn Writers>,
         clock: fn() -> Wall,
     ) -> Self {
-        let (rounds, paid) = (Semaphore::new(ROUNDS), Mutex::new(Instant::now()));
         Self {
             config,
             handle,
@@ -63,8 +63,8 @@ impl Keeper {
             writers,
             clock,
             locks: Locks::default(),
-            rounds,
-            paid,
+            turns: Mutex::default(),
+            paid: Mutex::new(Instant::now()),
             news: watch::Sender::new(()),
         }
     }
@@ -104,24 +104,25 @@ impl Keeper {
                     .or_insert_with(|| tasks.spawn(Tender::new(Arc::clone(self), name, shelf).run()));
             }
             let told = self.write(|view| Disk::of(view, node)?.measured(capacity?)).await;
-            if let Err(error) = told.and(self.erase_snapshots().await) {
-                tracing::debug!(%error, "volumes are looked after again later");
-            }
-            timeout_at(Instant::now() + LOOK, news.changed()).await.ok();
+            let done = told.and(self.erase_snapshots().await);
+            let done = done.inspect_err(|error| tracing::debug!(%error, "volumes are looked after again later"));
+            let is_idle = matches!(done, Ok(0)) && tended.is_empty();
+            timeout_at(Instant::now() + if is_idle { IDLE } else { LOOK }, news.changed()).await.ok();
         }
     }
 
-    async fn erase_snapshots(&self) -> io::Result<()> {
+    /// Returns how many were to be deleted.
+    async fn erase_snapshots(&self) -> io::Result<usize> {
         let doomed: Vec<_> =
             snapshots::doomed(&self.handle.snapshot(), &self.config.node).into_iter().cloned().collect();
-        for content in doomed {
+        for content in &doomed {
             // A volume may be being filled with it.
             let Ok(_lock) = tokio::time::timeout(GATHER, self.locks.lock(&content.key.name)).await else { continue };
             let shelf = self.shelf(&content.key.name)?;
             apart(move || shelf.erase()).await?;
-            self.commit(storage::delete(&content)).await?;
+            self.commit(storage::delete(content)).await?;
         }
-        Ok(())
+        Ok(doomed.len())
     }
 
     pub(super) fn shelf(&self, name: &str) -> io::Result<Shelf> {

@@ -70,3 +70,19 @@ impl Mounts for Mounter {
         Box::pin(async move { self.drivers.unpublish(folder).await.map_err(|error| error.to_string()) })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_folder_that_was_deleted_by_hand_is_not_made_again() {
+        let top = tempfile::tempdir().unwrap();
+        let shelf = Shelf::of(top.path(), "pvc-1").unwrap();
+        shelf.promote(&shelf.begin_new().unwrap(), 0).unwrap();
+        let data = local(&shelf, 0).await.unwrap();
+        std::fs::remove_dir(&data).unwrap();
+        let said = local(&shelf, 0).await.unwrap_err().to_string();
+        assert_eq!((said, data.exists()), (format!("the volume's folder {} is gone", data.display()), false));
+    }
+}

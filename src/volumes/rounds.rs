@@ -91,8 +91,7 @@ impl Rounds {
     pub async fn make(&mut self, keeper: &Keeper, shelf: &Shelf, deed: &Deed, node: &str) -> io::Result<()> {
         let course = self.copies.entry(node.to_owned()).or_default();
         let known = |claim: &Claim| copies::known(claim).into_iter().find(|copy| copy.node == node);
-        let first =
-            |claim: &Claim| copies::behind(claim, node, "Copying", "the first round is under way", (keeper.clock)());
+        let first = |claim: &Claim| copies::begun(claim, node, (keeper.clock)());
         let began = Instant::now();
         let sent = async {
             report(keeper, deed, |claim| first(claim).filter(|_| known(claim).is_none())).await?;

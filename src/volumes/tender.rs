@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::ids::Revision;
 use crate::kubelet::lasting::Share;
 use crate::object::NoteType::{self, Normal, Warning};
 use crate::object::Quantity;
@@ -45,11 +46,13 @@ impl Tender {
     pub async fn run(mut self) {
         let (mut news, mut pause) = (self.keeper.news.subscribe(), SOON);
         loop {
+            let grounds = self.grounds();
             match self.step().await {
                 Ok(None) => return,
                 Ok(Some(wait)) => {
                     pause = SOON;
-                    timeout(wait, news.changed()).await.ok();
+                    let own_news = async { while news.changed().await.is_ok() && self.grounds() == grounds {} };
+                    timeout(wait, own_news).await.ok();
                 }
                 Err((reason, error)) => {
                     // At first another node may just not have heard yet what this one has.
@@ -61,6 +64,10 @@ impl Tender {
                 }
             }
         }
+    }
+
+    fn grounds(&self) -> Vec<Revision> {
+        chores::grounds(&self.keeper.handle.snapshot(), &self.name)
     }
 
     /// Does the next chore. Returns how long it may be until the next look.
@@ -104,6 +111,7 @@ impl Tender {
             Chore::Make(deed, claim) => self.make(&deed, &claim).await?,
             Chore::Give(deed, to) => self.give(&deed, &to).await?,
             Chore::Take(deed) => self.take(&deed).await?,
+            Chore::Decline => return self.decline().await.map(|()| LOOK),
             Chore::Promote(tenure) => self.on_shelf(move |shelf| shelf.promote(&shelf.copy(), tenure)).await?,
             Chore::Demote(tenure) => self.demote(tenure).await?,
             Chore::SetAside(tenure) => self.set_aside(tenure).await?,
@@ -218,6 +226,10 @@ impl Tender {
             );
         }
         Ok(())
+    }
+
+    async fn decline(&self) -> io::Result<()> {
+        self.report(|claim| copies::missing(claim, &self.keeper.config.node, (self.keeper.clock)())).await
     }
 
     async fn demote(&self, tenure: u32) -> io::Result<()> {

@@ -7,19 +7,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::copies::{self, Index, Replica, Report, Round, Thaw};
 use crate::handle::{Call, Errand, Stream};
-use crate::storage::{Deed, Volume, chores};
+use crate::ids::Uid;
+use crate::storage::{self, Claim, Deed, Volume, chores};
 
 use super::apart;
 use super::keeper::{Keeper, LOOK};
+use super::shelf::Shelf;
 
 /// The kind of error of a round for which a pod has stood still.
 pub(super) const FROZEN_IN_VAIN: ErrorKind = ErrorKind::ResourceBusy;
-/// The niceness of rounds, by which the kernel also ranks their reading.
-const LOW: i32 = 15;
+/// The niceness of rounds, which also gives them the last of the usual ranks at the disk. The class "idle" would be lower still, but a
+/// pod that waits for a page which a round is reading or writing back would then wait as long as the round.
+const LOW: i32 = 19;
+/// How many rounds go to one node at once. They are counted for each, so that one with a slow disk holds up no copies elsewhere.
+const ROUNDS: usize = 2;
 /// For how long bandwidth that was not used may be made up for.
 const BURST: Duration = Duration::from_millis(50);
 
@@ -31,10 +37,24 @@ impl Keeper {
 
     /// Makes a round to the copy on another node.
     pub(super) async fn copy_to(&self, deed: &Deed, node: &str, index: Arc<Index>) -> io::Result<Report> {
-        // A pod waits for a volume that moves.
-        let _turn = if deed.to.is_some() { None } else { self.rounds.acquire().await.ok() };
+        let _turn = self.turn(deed, node).await;
+        // While a round waits or goes to another node, the volume could not begin its move.
+        let holds = |now: &Deed| stands(deed, now) && now.to.as_ref().is_none_or(|to| to == node);
+        if !self.holds(deed, &holds) {
+            return Err(Error::other("the volume is about to move"));
+        }
         let stream = self.call(deed, node, Errand::Receive).await?;
-        self.send(deed, Some(index), stream).await
+        self.send(deed, Some(index), stream, holds).await
+    }
+
+    /// Waits for a round's turn, but not once the volume is to move: then a pod waits for it.
+    async fn turn(&self, deed: &Deed, node: &str) -> Option<OwnedSemaphorePermit> {
+        let new = || Arc::new(Semaphore::new(ROUNDS));
+        let turns = Arc::clone(self.turns.lock().await.entry(node.to_owned()).or_insert_with(new));
+        tokio::select! {
+            turn = turns.acquire_owned() => turn.ok(),
+            () = self.as_long_as(deed, |now| stands(deed, now) && now.to.is_none()) => None,
+        }
     }
 
     /// Has another node delete its copy.
@@ -73,9 +93,9 @@ impl Keeper {
         };
         match (checked, errand) {
             (Err(why), _) => refuse(stream, &format!("node {} refuses: {why}", self.config.node)).await,
-            (Ok((deed, _)), Errand::Send) => self.send(&deed, None, stream).await.map(drop),
+            (Ok((deed, _)), Errand::Send) => self.send(&deed, None, stream, |now| stands(&deed, now)).await.map(drop),
             (Ok((deed, of)), Errand::Receive) => {
-                let copy = match apart(move || shelf.begin_copy(of)).await {
+                let copy = match self.begin_copy(&deed, shelf, of).await {
                     Ok(copy) => copy,
                     Err(why) => {
                         return refuse(stream, &format!("node {} cannot keep a copy: {why}", self.config.node)).await;
@@ -86,7 +106,7 @@ impl Keeper {
                     be_nice(LOW);
                     copy.receive(&there)
                 };
-                self.carry(&deed, here, stream, apart(work)).await
+                self.carry(self.as_long_as(&deed, |now| stands(&deed, now)), here, stream, apart(work)).await
             }
             (Ok(_), Errand::Discard) => {
                 apart(move || shelf.discard_copy()).await?;
@@ -96,10 +116,35 @@ impl Keeper {
         }
     }
 
-    async fn send(&self, deed: &Deed, index: Option<Arc<Index>>, stream: Stream) -> io::Result<Report> {
+    /// Makes the folders of a copy. If it is not whole, as on a new disk, the claim must not go on saying that it is: others would be
+    /// deleted for its sake.
+    async fn begin_copy(&self, deed: &Deed, shelf: Shelf, of: Option<Uid>) -> io::Result<Replica> {
+        let (copy, state) = apart(move || shelf.begin_copy(of).map(|copy| (copy.clone(), copy.state()))).await?;
+        if state.is_none() {
+            // It needs a tender, and a keeper without volumes does not look.
+            self.news.send_replace(());
+            let me = &self.config.node;
+            let is_told =
+                |claim: &Claim| storage::copies::known(claim).iter().any(|copy| copy.node == *me && copy.of.is_some());
+            self.write(|view| {
+                storage::copies::begun(&Claim::with(view, deed.claim?).filter(is_told)?, me, (self.clock)())
+            })
+            .await?;
+        }
+        Ok(copy)
+    }
+
+    /// Makes a round of the volume, as long as its deed `holds`.
+    async fn send(
+        &self,
+        deed: &Deed,
+        index: Option<Arc<Index>>,
+        stream: Stream,
+        holds: impl Fn(&Deed) -> bool,
+    ) -> io::Result<Report> {
         let (here, there) = UnixStream::pair()?;
         let work = self.round(self.shelf(&deed.volume)?.data(deed.tenure), index, move |round| round.send(&there));
-        self.carry(deed, here, stream, apart(work)).await
+        self.carry(self.as_long_as(deed, holds), here, stream, apart(work)).await
     }
 
     /// Returns the work of a thread that makes a round of a folder.
@@ -127,10 +172,10 @@ impl Keeper {
         }
     }
 
-    /// Connects a thread's socket with a stream. Returns only when the thread has ended, since that works under the caller's lock.
+    /// Connects a thread's socket with a stream, until `end`. Returns only when the thread has ended, since that works under the caller's lock.
     async fn carry<T>(
         &self,
-        deed: &Deed,
+        end: impl Future<Output = ()>,
         near: UnixStream,
         far: Stream,
         work: impl Future<Output = io::Result<T>>,
@@ -147,7 +192,7 @@ impl Keeper {
             tokio::select! {
                 _ = self.pour(from_near, to_far) => {}
                 () = inward => {}
-                () = self.until_overtaken(deed) => {}
+                () = end => {}
             }
         };
         tokio::join!(work, carried).0.map_err(|error| match error.kind() {
@@ -177,12 +222,20 @@ impl Keeper {
         }
     }
 
-    /// Returns when the volume has another home or claim, or is to be taken by force.
-    async fn until_overtaken(&self, deed: &Deed) {
+    /// Returns when something is true of a volume's deed no more.
+    async fn as_long_as(&self, deed: &Deed, holds: impl Fn(&Deed) -> bool) {
         let mut news = self.news.subscribe();
-        let holds = |now: Deed| (now.tenure, now.claim) == (deed.tenure, deed.claim) && !now.forced;
-        while Deed::of(&self.handle.snapshot(), &deed.volume).is_some_and(holds) && news.changed().await.is_ok() {}
+        while self.holds(deed, &holds) && news.changed().await.is_ok() {}
     }
+
+    fn holds(&self, deed: &Deed, holds: &impl Fn(&Deed) -> bool) -> bool {
+        Deed::of(&self.handle.snapshot(), &deed.volume).is_some_and(|now| holds(&now))
+    }
+}
+
+/// Tells whether a volume has the same home and claim as it had, and is not to be taken by force.
+fn stands(was: &Deed, now: &Deed) -> bool {
+    (now.tenure, now.claim) == (was.tenure, was.claim) && !now.forced
 }
 
 /// Tells the other end of a round why that does not begin.

@@ -94,8 +94,9 @@ class Story(unittest.TestCase):
 
         eventually("a round", caught, 90, every=0.001)
         testnet("kill", "n2")
+        eventually("the thaw without an agent", lambda: not is_frozen(), 5)
         testnet("start", "n2")
-        eventually("the thaw", lambda: inside("redis-0", "rm -f /data/hot; redis-cli ping"))
+        eventually("Redis to answer", lambda: inside("redis-0", "rm -f /data/hot; redis-cli ping"))
         testnet("cut", "n2")
         # A frozen process would not die.
         eventually("the rounds to end", lambda: on("n2", "kubectl", "describe", "pvc").count("n3 does not answer") == 2, 120, every=1)
@@ -199,11 +200,18 @@ class Story(unittest.TestCase):
                 time.sleep(4 * (word == b"two"))
         inside("small", "head -c 9000000 /dev/urandom > /data/large; echo ten > /data/note")
         says("pvc", "small", "the disk of the copy is too full")
+        self.assertEqual((os.listdir(other / "copy/data"), (other / "copy/data/note").read_text()), (["note"], "six\n"))
+        # A copy that is gone is not counted on while it is made anew.
+        (other / "copy").rename(other / "away")
+        eventually("the claim to say so", lambda: copies("small")["n1"]["status"] == "False")
+        shutil.rmtree(other / "away")
+        (home / "data-0/large").unlink()
+        copied("small", 0)
         (home / "data-0").rename(home / "deleted")
         says("pvc", "small", f"On node n3 the volume's folder {home}/data-0 is gone")
         on("n1", "agent", "volume", "promote", "small")
         run("rescued", of("small"))
-        self.assertEqual(inside("rescued", "cat /data/*"), "six")
+        self.assertEqual(inside("rescued", "cat /data/*"), "ten")
         kubectl("delete", "pod/rescued", "pvc/small")
 
     def test_08_a_folder_of_the_host_is_claimed_and_retained(self):

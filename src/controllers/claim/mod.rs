@@ -29,7 +29,10 @@ pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {
         edit::annotate(&mut object, COMPLETED, "yes");
     }
     if !claim.entry.terminating {
-        storage::admit(view, key.kind, &mut object);
+        storage::protect(&mut object, CLAIM_PROTECTION);
+        if may_get_default_class(view, &claim) {
+            storage::admit(view, key.kind, &mut object);
+        }
     } else if edit::has_finalizer(&object, CLAIM_PROTECTION)
         && !view.tied(&kinds::POD, Some(&key.namespace), &key.name).any(|pod| keeps(pod))
     {
@@ -41,6 +44,14 @@ pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {
         None if claim.entry.terminating => Plan::default(),
         None => bind::next(view, &claim),
     }
+}
+
+/// Tells whether a claim that was stored without a class gets the default one now. As upstream, a volume without a class that will do
+/// comes first: it was written for such a claim, and may hold its data.
+fn may_get_default_class(view: &Snapshot, claim: &Claim) -> bool {
+    storage::class::named_by(&claim.object).is_none()
+        && Deed::of_claim(view, claim.entry.uid).is_none()
+        && claim.candidates(view).is_empty()
 }
 
 /// Tells whether a pod keeps its claims. One that only finalizers hold does not: it may be waiting for them to go.

@@ -8,8 +8,8 @@ use super::cluster::Cluster;
 use super::stateful_sets::stateful_set;
 use crate::object::{Key, kinds};
 use crate::storage::chores::{self, Chore, Held};
-use crate::storage::{Claim, Deed, PROMOTE, Volume, copies, disk};
-use crate::store::{Propagation::Background, UNREACHABLE};
+use crate::storage::{self, Claim, Deed, PROMOTE, Volume, copies, disk};
+use crate::store::{Propagation::Background, UNREACHABLE, WatchEvent};
 
 fn over(mut object: Value, more: Value) -> Value {
     json_patch::merge(&mut object, &more);
@@ -20,11 +20,22 @@ fn asking(size: &str) -> Value {
     json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": size}}, "volumeMode": "Filesystem"})
 }
 
+/// A claim as builds stored it that did nothing for claims: without protection, and without a class unless it named one.
+fn stored(name: &str, size: &str, more: Value) -> Value {
+    json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name, "namespace": "shop"},
+        "spec": over(asking(size), more), "status": {"phase": "Pending"}})
+}
+
 fn claim(c: &mut Cluster, name: &str, size: &str, more: Value) -> Key {
-    c.create(
-        json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name, "namespace": "shop"},
-        "spec": over(asking(size), more)}),
-    )
+    let mut object = stored(name, size, more);
+    storage::admit(&c.view, &kinds::PERSISTENT_VOLUME_CLAIM, &mut object);
+    c.create(object)
+}
+
+fn class(c: &mut Cluster, name: &str, provisioner: &str, parameters: Value) -> Key {
+    c.create(json!({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": name},
+        "provisioner": provisioner, "parameters": parameters, "reclaimPolicy": "Delete",
+        "volumeBindingMode": "WaitForFirstConsumer"}))
 }
 
 fn volume(c: &mut Cluster, name: &str, size: &str, more: Value) -> Key {
@@ -60,8 +71,11 @@ fn with_disks() -> Cluster {
 
 /// The claim `data`, whose volume n1 has made for the pod `db`.
 fn with_local() -> (Cluster, Key, String) {
-    let mut c = with_disks();
-    let key = claim(&mut c, "data", "1Gi", json!({}));
+    with_made(with_disks(), "local")
+}
+
+fn with_made(mut c: Cluster, class: &str) -> (Cluster, Key, String) {
+    let key = claim(&mut c, "data", "1Gi", json!({"storageClassName": class}));
     pod(&mut c, "db", "n1");
     let name = Deed::of_node(&c.view, "n1").next().unwrap().volume;
     let Some(Chore::Make(deed, claim)) = chores::next(&c.view, "n1", &name, &Held::default()) else {
@@ -71,6 +85,16 @@ fn with_local() -> (Cluster, Key, String) {
     c.settle();
     assert_eq!(phase(&c, &key), "Bound");
     (c, key, name)
+}
+
+fn data(c: &Cluster) -> Claim {
+    Claim::named(&c.view, "shop", "data").unwrap()
+}
+
+fn tell_of_round(c: &mut Cluster, node: &str) {
+    c.wait(1);
+    c.apply(copies::copied(&data(c), node, c.now.wall, "").unwrap()).unwrap();
+    c.settle();
 }
 
 #[test]
@@ -256,4 +280,100 @@ fn a_volume_for_one_node_is_attached_to_one_after_the_other() {
     c.delete(&first, Background);
     c.settle();
     assert_eq!(nodes(&c), ["n2"]);
+}
+
+#[test]
+fn claims_that_an_earlier_build_has_stored_get_the_volumes_that_were_written_for_them() {
+    for seed in 0..5 {
+        let mut c = Cluster::new(seed);
+        let host = json!({"hostPath": {"path": "/srv"}, "persistentVolumeReclaimPolicy": "Delete"});
+        let volumes = [("small", "1Gi"), ("large", "5Gi")].map(|(name, size)| volume(&mut c, name, size, host.clone()));
+        let claims = [("a", "1Gi", json!({"volumeName": "small"})), ("b", "2Gi", json!({})), ("c", "9Gi", json!({}))];
+        let claims = claims.map(|(name, size, more)| c.create(stored(name, size, more)));
+        c.settle();
+        let specs = claims.each_ref().map(|key| c.value(key)["spec"].take());
+        let got = specs.each_ref().map(|spec| (spec["volumeName"].as_str(), spec["storageClassName"].as_str()));
+        assert_eq!(got, [(Some("small"), None), (Some("large"), None), (None, Some("local"))]);
+        for key in claims.iter().chain(&volumes) {
+            assert_eq!(c.value(key)["metadata"]["finalizers"].as_array().map(Vec::len), Some(1), "{key} is protected");
+        }
+        c.delete(&claims[1], Background);
+        c.settle();
+        assert_eq!(phase(&c, &volumes[1]), "Failed", "nobody deletes a folder of the host");
+    }
+}
+
+#[test]
+fn copies_outlive_the_class_that_asked_for_them() {
+    let mut c = with_disks();
+    let class = class(&mut c, "safe", "local.skein.dev", json!({"copies": "1"}));
+    let (mut c, _, name) = with_made(c, "safe");
+    tell_of_round(&mut c, "n2");
+    c.delete(&class, Background);
+    c.settle();
+    let wanted = copies::wanted(&c.view, &data(&c), &Deed::of(&c.view, &name).unwrap(), c.now.wall);
+    assert_eq!(wanted, ["n2"]);
+    assert!(copies::surplus(&c.view, &data(&c), "n1", &wanted).is_empty());
+}
+
+#[test]
+fn a_copy_that_its_node_does_not_find_makes_way_for_an_older_one() {
+    let (mut c, key, name) = with_local();
+    c.create(json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n3"}}));
+    tell_of_round(&mut c, "n3");
+    tell_of_round(&mut c, "n2");
+    c.edit(&Key::cluster(&kinds::NODE, "n1"), |node| {
+        node["spec"]["taints"] = json!([{"key": UNREACHABLE, "effect": "NoSchedule"}]);
+    });
+    c.edit(&key, |claim| claim["metadata"]["annotations"][PROMOTE] = "true".into());
+    c.settle();
+    assert!(matches!(chores::next(&c.view, "n2", &name, &Held::default()), Some(Chore::Decline)));
+    c.apply(copies::missing(&data(&c), "n2", c.now.wall).unwrap()).unwrap();
+    c.settle();
+    assert_eq!(Deed::of(&c.view, &name).unwrap().to.as_deref(), Some("n3"));
+}
+
+#[test]
+fn a_round_that_only_renews_a_copy_is_no_news_for_other_nodes() {
+    let (mut c, key, name) = with_local();
+    let is_news = |c: &mut Cluster, change: &dyn Fn(&mut Cluster)| {
+        let old = c.view.get(&key).cloned();
+        change(c);
+        c.settle();
+        storage::concerns(&WatchEvent { revision: c.view.revision(), old, new: c.view.get(&key).cloned() })
+    };
+    let rounds = ["n2", "n3", "n2"].map(|node| is_news(&mut c, &|c| tell_of_round(c, node)));
+    assert_eq!(rounds, [true, true, false]);
+    assert!(
+        is_news(&mut c, &|c| c.edit(&key, |claim| claim["metadata"]["annotations"]["skein.dev/copies"] = "2".into()))
+    );
+
+    let grounds = chores::grounds(&c.view, &name);
+    claim(&mut c, "other", "1Gi", json!({}));
+    c.settle();
+    assert_eq!(chores::grounds(&c.view, &name), grounds);
+    c.edit(&key, |claim| claim["metadata"]["annotations"]["skein.dev/copies"] = "1".into());
+    c.settle();
+    assert_ne!(chores::grounds(&c.view, &name), grounds);
+}
+
+#[test]
+fn a_claim_of_an_nfs_class_gets_a_folder_that_any_node_reaches_and_one_deletes() {
+    let mut c = with_disks();
+    class(&mut c, "nfs", "nfs.skein.dev", json!({"server": "nas", "path": "/export/"}));
+    let (mut c, key, name) = with_made(c, "nfs");
+    let spec = Volume::named(&c.view, &name).unwrap().object["spec"].take();
+    assert_eq!(
+        (&spec["nfs"], spec.get("nodeAffinity")),
+        (&json!({"server": "nas", "path": format!("/export/{name}")}), None)
+    );
+    let chore = |c: &Cluster, node: &str| chores::next(&c.view, node, &name, &Held::default());
+    assert!(chore(&c, "n1").is_none());
+    // The node that has made the folder is not needed to delete it.
+    c.delete(&Key::new(&kinds::POD, "shop", "db"), Background);
+    c.settle();
+    c.delete(&Key::cluster(&kinds::NODE, "n1"), Background);
+    c.delete(&key, Background);
+    c.settle();
+    assert!(matches!(chore(&c, "n2"), Some(Chore::Erase(..))));
 }

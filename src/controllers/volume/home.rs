@@ -83,7 +83,9 @@ fn rescue(view: &Snapshot, deed: &Deed, claim: &Claim, home: Option<&Disk>, now:
     let due = lost_since.zip(claim.wish(view).promote_after).map(|(since, after)| since + after);
     let is_meant = |copy: &Copy| word.is_none_or(|word| word == "true" || word == copy.node);
     let usable = |copy: &Copy| copy.node != deed.home && is_meant(copy) && disk::answers(view, &copy.node);
-    let best = copies::known(claim).into_iter().filter(usable).find_map(|copy| Some((copy.node, copy.of?)));
+    let mut known = copies::known(claim);
+    known.sort_by_key(|copy| copy.is_missing);
+    let best = known.into_iter().filter(usable).find_map(|copy| Some((copy.node, copy.of?)));
     if let Some((node, _)) = best.as_ref().filter(|_| word.is_some() || due.is_some_and(|due| due <= now)) {
         return doing((!deed.forced || deed.to.as_ref() != Some(node)).then(|| ask(deed, Some(node), true)));
     }

@@ -14,7 +14,10 @@ pub fn claims(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     let naming =
         |volume: &str| Vec::from_iter(view.tied(&PERSISTENT_VOLUME_CLAIM, None, volume).map(|c| c.key.clone()));
     let (kind, mut keys) = (event.key().kind, Vec::new());
-    let mut offers = *kind == STORAGE_CLASS || kind.group == snapshots::GROUP || is_other_disk(event, view);
+    let any_waits = || view.tied(&PERSISTENT_VOLUME_CLAIM, None, "").next().is_some();
+    let mut offers = *kind == STORAGE_CLASS
+        || kind.group == snapshots::GROUP
+        || *kind == NODE && any_waits() && is_other_disk(event);
     for entry in sides(event) {
         if *kind == POD {
             keys.extend(entry.ties.iter().map(|name| claim(&entry.key.namespace, name)));
@@ -63,8 +66,11 @@ pub fn volumes(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
             names.extend(Deed::read(entry).map(|deed| deed.volume));
         }
     }
-    // Any volume may have a copy or a pod on that node.
-    if *kind == CSI_DRIVER || *kind == STORAGE_CLASS || is_other_disk(event, view) {
+    let any_is_there = || {
+        view.list(&PERSISTENT_VOLUME, None).next().is_some() || Deed::of_node(view, &event.key().name).next().is_some()
+    };
+    // Any volume may have a copy or a pod on that node, and no index finds those by their copies.
+    if *kind == CSI_DRIVER || *kind == STORAGE_CLASS || *kind == NODE && any_is_there() && is_other_disk(event) {
         names.extend(view.list(&PERSISTENT_VOLUME, None).map(|volume| volume.key.name.clone()));
         names.extend(Deed::of_node(view, &event.key().name).map(|deed| deed.volume));
     }
@@ -75,13 +81,11 @@ fn sides(event: &WatchEvent) -> impl Iterator<Item = &Arc<Entry>> {
     event.old.iter().chain(&event.new)
 }
 
-/// Tells whether a node has come, gone or changed in what matters for volumes, in a cluster that has any.
-fn is_other_disk(event: &WatchEvent, view: &Snapshot) -> bool {
+/// Tells whether a node has come, gone or changed in what matters for volumes. It parses the Node twice: ask it last.
+fn is_other_disk(event: &WatchEvent) -> bool {
     let state = |side: &Option<Arc<Entry>>| {
         let Disk { node, .. } = Disk::read(side.as_ref()?)?;
         Some((disk::capacity(&node), node.spec, node.metadata.labels))
     };
-    *event.key().kind == NODE
-        && view.list(&PERSISTENT_VOLUME_CLAIM, None).chain(view.list(&PERSISTENT_VOLUME, None)).next().is_some()
-        && state(&event.old) != state(&event.new)
+    state(&event.old) != state(&event.new)
 }

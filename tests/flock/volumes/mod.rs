@@ -1,5 +1,6 @@
 //! A volume with copies through cuts, crashes, drains and promotions: on whole nodes here, and in many more orders in `schedules`.
 
+mod answers;
 mod schedules;
 mod shelves;
 

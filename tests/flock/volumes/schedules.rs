@@ -3,22 +3,12 @@
 //! Harsher than a cluster: every node takes itself for the leader, each sees deeds and other objects late by amounts of their own, what
 //! a keeper asks for arrives late, and users put pods anywhere and delete them by force. Milder: objects have one history.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
-use serde_json::{Value, json};
-use skein::controllers::{Controller, reconcile};
-use skein::ids::{Revision, Uid};
-use skein::kubelet::lasting;
-use skein::object::{Key, kinds};
-use skein::storage::{self, Deed, PROMOTE, class, disk};
-use skein::store::{Change, Entry, Snapshot, UNREACHABLE};
-use skein::time::{Mono, Now, Wall};
 
-use super::shelves::{NODES, Shelves};
-use crate::seeds::planted_bugs_are_caught;
+use super::answers::{Answers, CLAIM, DEED, Needs, POD, Sight, Text, Write};
+use super::shelves::Shelves;
+use crate::seeds::{number, planted_bugs_are_caught};
 
 const STEPS: usize = 150;
 
@@ -28,158 +18,126 @@ enum Bug {
     NobodyWaitsForContainers,
 }
 
-#[derive(Default)]
-struct Run {
+/// An object at one moment.
+#[derive(Clone, Copy, PartialEq)]
+struct Version {
+    text: Text,
+    revision: u32,
+    /// The revision at which it was made, which stands for its uid.
+    born: u32,
+}
+
+type View = [Option<Version>; 8];
+
+fn sight(view: &View) -> Sight {
+    view.map(|version| version.map(|version| version.text))
+}
+
+struct Run<'a> {
+    answers: &'a mut Answers,
     bug: Option<Bug>,
-    truth: BTreeMap<Key, Arc<Entry>>,
-    /// What has happened to other objects and to deeds, and how much of either each node has seen.
-    logs: [Vec<(Key, Option<Arc<Entry>>)>; 2],
-    seen: [[usize; 2]; 3],
-    views: [Snapshot; 3],
-    asked: [Option<Change>; 3],
+    revision: u32,
+    truth: View,
+    views: [View; 3],
+    /// What each keeper has asked for, and how it saw the object then.
+    asked: [Option<(Write, Option<Version>)>; 3],
     /// The pod that runs on each node, and on which tenure.
-    running: [Option<(Uid, u32)>; 3],
+    running: [Option<(u32, u32)>; 3],
     /// The last tenure that began with a promotion.
     promoted: u32,
     shelves: Shelves,
 }
 
-fn claim() -> Key {
-    Key::new(&kinds::PERSISTENT_VOLUME_CLAIM, "default", "data")
-}
-
-fn pod() -> Key {
-    Key::new(&kinds::POD, "default", "db")
-}
-
-impl Run {
-    fn new(bug: Option<Bug>) -> Self {
-        let mut run = Self { bug, ..Self::default() };
-        for node in NODES {
-            run.apply(storage::create(
-                Key::cluster(&kinds::NODE, node),
-                json!({"metadata": {"annotations": {disk::CAPACITY: "9Gi"}}}),
-            ));
-        }
-        run.apply(storage::create(Key::cluster(&kinds::STORAGE_CLASS, "local"), class::built_in(&Snapshot::default())));
-        run.apply(storage::create(
-            claim(),
-            json!({"metadata": {"annotations": {"skein.dev/copies": "2"}}, "spec": {}, "status": {}}),
-        ));
-        run
+impl<'a> Run<'a> {
+    fn new(answers: &'a mut Answers, bug: Option<Bug>) -> Self {
+        let truth = answers.first.map(|text| text.map(|text| Version { text, revision: 0, born: 0 }));
+        let (views, asked, running, shelves) = Default::default();
+        Self { answers, bug, revision: 0, truth, views, asked, running, promoted: 0, shelves }
     }
 
-    fn apply(&mut self, change: Change) {
-        let (key, revision) = (change.key().clone(), Revision((self.logs[0].len() + self.logs[1].len()) as u64));
-        let (old, is_deed) = (self.truth.get(&key), Deed::is_at(&key));
-        let merges = is_deed && self.bug == Some(Bug::DeedsMerge);
-        let object = match (change, old) {
-            (Change::Create { mut object, .. }, _) if old.is_none() || merges => {
-                object["metadata"]["uid"] = json!(Uid::derived(&[&revision.0.to_be_bytes()]));
-                Some(object)
-            }
-            (Change::Update { object, when, .. }, Some(old)) if merges || when.revision == Some(old.revision) => {
-                Some(object)
-            }
-            (Change::Status { status, when, .. }, Some(old)) if when.revision == Some(old.revision) => {
-                let mut object = old.value();
-                object["status"] = status;
-                Some(object)
-            }
-            (Change::Delete { options, .. }, Some(old)) if options.when.uid == Some(old.uid) => None,
-            _ => return,
+    fn apply(&mut self, Write { place, text, needs }: Write, seen: Option<Version>) {
+        let (old, merges) = (self.truth[place], place == DEED && self.bug == Some(Bug::DeedsMerge));
+        let counts = match needs {
+            Needs::Absent => old.is_none() || merges,
+            Needs::Unchanged => old.is_some() && (old == seen || merges),
+            Needs::Same => old.zip(seen).is_some_and(|(old, seen)| old.born == seen.born),
+            Needs::Nothing => old.is_some(),
         };
-        let entry = object.map(|object| Arc::new(Entry::of(key.clone(), revision, &object)));
-        if let Some(deed) = entry.as_ref().and_then(Deed::read).filter(|deed| deed.given_by.is_none()) {
+        if counts {
+            self.put(place, text);
+        }
+    }
+
+    fn put(&mut self, place: usize, text: Option<Text>) {
+        self.revision += 1;
+        let (revision, born) = (self.revision, self.truth[place].map_or(self.revision, |old| old.born));
+        self.truth[place] = text.map(|text| Version { text, revision, born });
+        let deed = text.filter(|_| place == DEED).map(|text| self.answers.deed(text));
+        if let Some(deed) = deed.filter(|deed| deed.given_by.is_none()) {
             self.promoted = deed.tenure;
         }
-        self.truth.remove(&key);
-        self.truth.extend(entry.clone().map(|entry| (key.clone(), entry)));
-        self.logs[usize::from(is_deed)].push((key, entry));
     }
 
-    fn patch(&mut self, key: &Key, patch: &Value) {
-        let mut object = self.truth[key].value();
-        json_patch::merge(&mut object, patch);
-        self.apply(storage::update(&self.truth[key], object));
-    }
-
-    fn hear(&mut self, host: usize, log: usize) {
-        let view = &mut self.views[host];
-        for (key, entry) in &self.logs[log][std::mem::replace(&mut self.seen[host][log], self.logs[log].len())..] {
-            view.show(key, entry.clone(), view.revision().next());
+    fn lead(&mut self, host: usize) {
+        for write in self.answers.plan(sight(&self.views[host])) {
+            self.apply(write, self.views[host][write.place]);
         }
     }
 
-    fn lead(&mut self, host: usize, volume: &str) {
-        let now = Now { mono: Mono::default(), wall: Wall(0) };
-        for (controller, key) in
-            [(Controller::Claim, claim()), (Controller::Volume, Key::cluster(&kinds::PERSISTENT_VOLUME, volume))]
-        {
-            reconcile(controller, &self.views[host], &key, now)
-                .changes
-                .into_iter()
-                .for_each(|change| self.apply(change));
-        }
-    }
-
-    fn run_pod(&mut self, host: usize, volume: &str, is_quick: bool) {
-        let view = &self.views[host];
-        if let Some((uid, _)) = self.running[host] {
+    fn run_pod(&mut self, host: usize, is_quick: bool) {
+        let pod = self.views[host][POD].map(|pod| pod.born);
+        if let Some((own, _)) = self.running[host] {
             self.shelves.write(host);
-            self.running[host].take_if(|_| is_quick && view.by_uid(uid).is_none());
-        } else if let Some(pod) = view.on_node(NODES[host]).next()
-            && lasting::find(view, NODES[host], &pod.typed().expect("it is a pod")).is_ok()
-        {
-            let tenure = Deed::of(view, volume).expect("it has one").tenure;
-            self.running[host] = self.shelves.held(host).tenures.contains(&tenure).then_some((pod.uid, tenure));
+            self.running[host].take_if(|_| is_quick && pod != Some(own));
+        } else {
+            let tenure = self.answers.start(sight(&self.views[host]), host);
+            self.running[host] = pod.zip(tenure.filter(|tenure| self.shelves.held(host).tenures.contains(tenure)));
         }
+    }
+
+    fn keep(&mut self, host: usize, other: usize) -> Result<(), String> {
+        let Self { answers, views, shelves, .. } = self;
+        let hasty = views[host][DEED].filter(|_| self.bug == Some(Bug::NobodyWaitsForContainers));
+        let hasty = hasty.map(|deed| answers.deed(deed.text).tenure);
+        let runs = self.running[host].is_some_and(|(_, tenure)| hasty != Some(tenure));
+        let task = answers.task(sight(&views[host]), host, &shelves.held(host));
+        let asked = shelves.work(task, host, Some(other), runs, |to, held, tenure| {
+            answers.accepts(sight(&views[to]), held, host, tenure)
+        })?;
+        self.asked[host] = asked.map(|write| (write, views[host][write.place]));
+        Ok(())
     }
 
     fn user(&mut self, host: usize, gives_up: bool) {
         if gives_up {
-            for node in NODES {
-                let taints =
-                    Vec::from_iter((node == NODES[host]).then(|| json!({"key": UNREACHABLE, "effect": "NoSchedule"})));
-                self.patch(&Key::cluster(&kinds::NODE, node), &json!({"spec": {"taints": taints}}));
-            }
-            return self.patch(&claim(), &json!({"metadata": {"annotations": {PROMOTE: "true"}}}));
+            (0..3).for_each(|node| self.put(node, Some(self.answers.nodes[node][usize::from(node == host)])));
+            let claim = self.truth[CLAIM].map(|claim| self.answers.with_word(claim.text));
+            return self.put(CLAIM, claim);
         }
-        if let Some(old) = self.truth.get(&pod()) {
-            self.apply(storage::delete(old));
-        }
-        let volumes = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]);
-        self.apply(storage::create(
-            pod(),
-            json!({"spec": {"nodeName": NODES[host], "volumes": volumes}, "status": {"phase": "Pending"}}),
-        ));
+        self.put(POD, None);
+        self.put(POD, Some(self.answers.pods[host]));
     }
 }
 
-fn run(seed: u64, bug: Option<Bug>) -> Result<Shelves, String> {
-    let (mut run, mut random) = (Run::new(bug), StdRng::seed_from_u64(seed));
-    let volume = format!("pvc-{}", run.truth[&claim()].uid);
+fn run(answers: &mut Answers, seed: u64, bug: Option<Bug>) -> Result<Shelves, String> {
+    let (mut run, mut random) = (Run::new(answers, bug), StdRng::seed_from_u64(seed));
     for step in 0..STEPS {
         let host = random.random_range(0..3);
         if step < 12 || random.random_bool(0.06) {
             run.user(host, step > 50 && seed % 2 == 1 && random.random_bool(0.5));
         }
-        (0..2).filter(|_| random.random_bool(0.7)).for_each(|log| run.hear(host, log));
+        for heard in [0..DEED, DEED..DEED + 1].into_iter().filter(|_| random.random_bool(0.7)) {
+            run.views[host][heard.clone()].copy_from_slice(&run.truth[heard]);
+        }
         if random.random_bool(0.4) {
-            run.lead(host, &volume);
+            run.lead(host);
         }
-        run.run_pod(host, &volume, random.random_bool(0.3));
+        run.run_pod(host, random.random_bool(0.3));
         if run.asked[host].is_none() {
-            let is_hasty = |tenure| {
-                bug == Some(Bug::NobodyWaitsForContainers)
-                    && Deed::of(&run.views[host], &volume).is_some_and(|d| d.tenure == tenure)
-            };
-            let runs = run.running[host].is_some_and(|(_, tenure)| !is_hasty(tenure));
-            run.asked[host] =
-                run.shelves.chore(&run.views, host, Some((host + random.random_range(1..3)) % 3), runs)?;
+            run.keep(host, (host + random.random_range(1..3)) % 3)?;
         }
-        if let Some(change) = run.asked[host].take_if(|_| random.random_bool(0.7)) {
-            run.apply(change);
+        if let Some((write, seen)) = run.asked[host].take_if(|_| random.random_bool(0.7)) {
+            run.apply(write, seen);
         }
         // Who was given up writes to a folder that is the volume no more.
         if run.running.iter().flatten().filter(|(_, tenure)| *tenure >= run.promoted).count() > 1 {
@@ -189,23 +147,34 @@ fn run(seed: u64, bug: Option<Bug>) -> Result<Shelves, String> {
     Ok(run.shelves)
 }
 
-fn all_keep_the_volume(seeds: u64) {
-    let runs = (0..seeds).map(|seed| run(seed, None).unwrap_or_else(|broken| panic!("seed {seed}: {broken}")));
+fn all_keep_the_volume(answers: &mut Answers, seeds: u64) {
+    let runs = (0..seeds).map(|seed| run(answers, seed, None).unwrap_or_else(|broken| panic!("seed {seed}: {broken}")));
     let (moves, promotions) =
         runs.fold((0, 0), |(moves, kept), shelves| (moves + shelves.moves(), kept + shelves.set_aside));
-    println!("{seeds} schedules: {moves} moves, {promotions} folders set aside");
+    println!("{seeds} schedules: {moves} moves, {promotions} folders set aside; {:?} answers", answers.count());
     assert!(moves as u64 > seeds && promotions as u64 > seeds / 10);
+}
+
+fn nothing_that_is_left_out_is_read(narrow: &mut Answers, seeds: u64) {
+    let mut wide = Answers::new(false);
+    for seed in 0..seeds {
+        assert_eq!(run(narrow, seed, None), run(&mut wide, seed, None), "seed {seed}");
+    }
 }
 
 #[test]
 fn a_volume_never_has_two_writers() {
-    all_keep_the_volume(100);
+    let mut answers = Answers::new(true);
+    all_keep_the_volume(&mut answers, number("SKEIN_SEEDS").unwrap_or(100));
+    nothing_that_is_left_out_is_read(&mut answers, 20);
     let planted = [(Bug::DeedsMerge, "two homes"), (Bug::NobodyWaitsForContainers, "writes of tenure")];
-    planted_bugs_are_caught(&planted, |seed, bug| run(seed, Some(bug)).map(drop));
+    planted_bugs_are_caught(&planted, |seed, bug| run(&mut answers, seed, Some(bug)).map(drop));
 }
 
 #[test]
 #[ignore = "long: a hundred thousand schedules"]
 fn long_a_volume_never_has_two_writers() {
-    all_keep_the_volume(100_000);
+    let mut answers = Answers::new(true);
+    all_keep_the_volume(&mut answers, 100_000);
+    nothing_that_is_left_out_is_read(&mut answers, 1_000);
 }

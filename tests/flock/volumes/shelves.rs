@@ -1,18 +1,77 @@
-//! Three disks in memory, on which the chores of one volume are done. Its content is the numbers of the writes that it has had.
+//! Three disks in memory, on which the chores of one volume are done.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use skein::object::kinds;
 use skein::storage::chores::{self, Chore, Held, HeldCopy};
-use skein::storage::{Claim, Deed, Volume, copies};
+use skein::storage::{Claim, Volume, copies};
 use skein::store::{Change, Snapshot};
 use skein::time::Wall;
 
 pub const NODES: [&str; 3] = ["n1", "n2", "n3"];
 
-type Content = BTreeSet<usize>;
+/// What a folder holds. Each write has a number and goes to one folder, so the last one stands for all that came before it there.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+struct Content {
+    writes: usize,
+    last: usize,
+}
 
-#[derive(Clone, Default)]
+/// A chore, with all that a keeper may ask of the cluster for it.
+#[derive(Clone, Copy)]
+pub enum Task<C> {
+    Rest,
+    Make(Option<C>),
+    Tend { tenure: u32, dropped: Option<C>, copied: [Option<C>; 3] },
+    Give { tenure: u32, to: usize, given: C },
+    Ask(C),
+    Promote(u32),
+    Demote(u32),
+    SetAside(u32),
+    Lose,
+}
+
+impl<C> Task<C> {
+    /// Works out the next one of a host. `keep` makes of a change what the caller wants to have of it.
+    pub fn of(view: &Snapshot, host: usize, held: &Held, mut keep: impl FnMut(Change) -> C) -> Self {
+        let (Some(claim), me) = (claim(view), NODES[host]) else { return Self::Rest };
+        match chores::next(view, me, &format!("pvc-{}", claim.entry.uid), held) {
+            None => Self::Rest,
+            Some(Chore::Make(deed, claim)) => {
+                Self::Make(claim.class(view).map(|class| keep(Volume::made(&deed, &claim, &class))))
+            }
+            Some(Chore::Tend(deed, _)) => Self::Tend {
+                tenure: deed.tenure,
+                dropped: copies::dropped(&claim, me).map(&mut keep),
+                copied: NODES
+                    .map(|node| (node != me).then(|| copies::copied(&claim, node, Wall(0), ""))?.map(&mut keep)),
+            },
+            Some(Chore::Give(deed, to)) => {
+                let (given, to) =
+                    (keep(deed.give(&to)), NODES.iter().position(|node| *node == to).expect("it is a node"));
+                Self::Give { tenure: deed.tenure, to, given }
+            }
+            Some(Chore::Take(deed)) => Self::Ask(keep(deed.take(me))),
+            Some(Chore::Decline) => copies::missing(&claim, me, Wall(0)).map(keep).map_or(Self::Rest, Self::Ask),
+            Some(Chore::Promote(tenure)) => Self::Promote(tenure),
+            Some(Chore::Demote(tenure)) => Self::Demote(tenure),
+            Some(Chore::SetAside(tenure)) => Self::SetAside(tenure),
+            Some(Chore::Miss(_) | Chore::Erase(..) | Chore::Discard) => Self::Lose,
+        }
+    }
+}
+
+fn claim(view: &Snapshot) -> Option<Claim> {
+    Claim::with(view, view.list(&kinds::PERSISTENT_VOLUME_CLAIM, None).next()?.uid)
+}
+
+/// Tells whether a host takes a round from another, which is in that tenure.
+pub fn accepts(view: &Snapshot, held: &Held, from: usize, tenure: u32) -> bool {
+    let claim = view.list(&kinds::PERSISTENT_VOLUME_CLAIM, None).next();
+    claim.is_some_and(|claim| chores::accepts(view, &format!("pvc-{}", claim.uid), held, NODES[from], tenure).is_ok())
+}
+
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Shelves {
     volumes: [BTreeMap<u32, Content>; 3],
     copies: [Option<Content>; 3],
@@ -26,11 +85,12 @@ pub struct Shelves {
 impl Shelves {
     pub fn write(&mut self, host: usize) {
         self.writes += 1;
-        self.volumes[host].values_mut().next().expect("who writes has the volume").insert(self.writes);
+        let content = self.volumes[host].values_mut().next().expect("who writes has the volume");
+        *content = Content { writes: content.writes + 1, last: self.writes };
     }
 
     pub fn has_all(&self, host: usize) -> bool {
-        self.volumes[host].values().any(|content| content.len() == self.writes)
+        self.volumes[host].values().any(|content| content.writes == self.writes)
     }
 
     pub fn moves(&self) -> usize {
@@ -50,43 +110,54 @@ impl Shelves {
         other: Option<usize>,
         runs: bool,
     ) -> Result<Option<Change>, String> {
-        let (view, me) = (&views[host], NODES[host]);
-        let Some(uid) = view.list(&kinds::PERSISTENT_VOLUME_CLAIM, None).next().map(|claim| claim.uid) else {
-            return Ok(None);
+        let task = Task::of(&views[host], host, &self.held(host), |change| change);
+        self.work(task, host, other, runs, |to, held, tenure| accepts(&views[to], held, host, tenure))
+    }
+
+    /// The same, with the decisions made by the caller.
+    pub fn work<C>(
+        &mut self,
+        task: Task<C>,
+        host: usize,
+        other: Option<usize>,
+        runs: bool,
+        mut accepts: impl FnMut(usize, &Held, u32) -> bool,
+    ) -> Result<Option<C>, String> {
+        let mut round = |shelves: &mut Self, to: usize, tenure: u32| {
+            let is_taken = accepts(to, &shelves.held(to), tenure);
+            if is_taken {
+                shelves.copies[to] = Some(shelves.volumes[host][&tenure]);
+            }
+            is_taken
         };
-        match chores::next(view, me, &format!("pvc-{uid}"), &self.held(host)) {
-            Some(Chore::Make(deed, claim)) => {
+        match task {
+            Task::Make(made) => {
                 if self.volumes[host].is_empty() {
-                    self.begin(host, 0, Content::new())?;
+                    self.begin(host, 0, Content::default())?;
                 }
-                return Ok(claim.class(view).map(|class| Volume::made(&deed, &claim, &class)));
+                return Ok(made);
             }
-            Some(Chore::Tend(deed, _)) => {
-                let claim = Claim::with(view, uid).expect("it is there");
-                let sent = other.filter(|other| self.round(views, &deed, host, *other));
-                return Ok(copies::dropped(&claim, me).or_else(|| copies::copied(&claim, NODES[sent?], Wall(0), "")));
+            Task::Tend { tenure, dropped, mut copied } => {
+                let sent = other.filter(|other| round(self, *other, tenure));
+                return Ok(dropped.or_else(|| copied[sent?].take()));
             }
-            Some(Chore::Give(deed, to)) if !runs => {
-                return Ok(other
-                    .filter(|other| NODES[*other] == to && self.round(views, &deed, host, *other))
-                    .map(|_| deed.give(&to)));
+            Task::Give { tenure, to, given } if !runs => {
+                return Ok((other == Some(to) && round(self, to, tenure)).then_some(given));
             }
-            Some(Chore::Take(deed)) => return Ok(Some(deed.take(me))),
-            Some(Chore::Promote(tenure)) => {
+            Task::Ask(change) => return Ok(Some(change)),
+            Task::Promote(tenure) => {
                 let content = self.copies[host].take().expect("it has a copy");
                 self.begin(host, tenure, content)?;
             }
-            Some(Chore::Demote(tenure)) if !runs => {
+            Task::Demote(tenure) if !runs => {
                 self.copies[host] = self.volumes[host].remove(&tenure);
-                self.ended.extend(self.copies[host].clone().map(|content| (tenure, content)));
+                self.ended.extend(self.copies[host].map(|content| (tenure, content)));
             }
-            Some(Chore::SetAside(tenure)) if !runs => {
+            Task::SetAside(tenure) if !runs => {
                 self.set_aside += self.volumes[host].remove(&tenure).iter().count();
             }
-            Some(Chore::Miss(_) | Chore::Erase(..) | Chore::Discard) => {
-                return Err(format!("{me} has lost the volume"));
-            }
-            _ => {}
+            Task::Lose => return Err(format!("{} has lost the volume", NODES[host])),
+            _ => return Ok(None),
         }
         match self.ended.iter().find(|(tenure, was)| self.begun.get(&(*tenure + 1)).is_some_and(|is| is != *was)) {
             Some((tenure, _)) => Err(format!("writes of tenure {tenure} are lost")),
@@ -95,15 +166,7 @@ impl Shelves {
     }
 
     fn begin(&mut self, host: usize, tenure: u32, content: Content) -> Result<(), String> {
-        self.volumes[host].insert(tenure, content.clone());
+        self.volumes[host].insert(tenure, content);
         self.begun.insert(tenure, content).map_or(Ok(()), |_| Err(format!("two homes in tenure {tenure}")))
-    }
-
-    fn round(&mut self, views: &[Snapshot; 3], deed: &Deed, from: usize, to: usize) -> bool {
-        let is_taken = chores::accepts(&views[to], &deed.volume, &self.held(to), &deed.home, deed.tenure).is_ok();
-        if is_taken {
-            self.copies[to] = Some(self.volumes[from][&deed.tenure].clone());
-        }
-        is_taken
     }
 }

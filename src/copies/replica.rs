@@ -32,6 +32,8 @@ const STRETCH: u64 = 1 << 20;
 const PAGE: u64 = 4 << 10;
 /// A tenth of a disk is left to others, and at most so much: more than that at which a node evicts pods.
 const RESERVE: u64 = 2 << 30;
+/// At least so much, or a copy that has filled a small disk could not even make the index by which it learns what to delete.
+const LEAST_RESERVE: u64 = 4 * STRETCH;
 /// A size that not every file system takes.
 const HUGE: u64 = 1 << 40;
 
@@ -198,7 +200,8 @@ impl Replica {
         }
         coming.looked = coming.bytes;
         let disk = rustix::fs::statvfs(&self.0)?;
-        let (left, reserve) = (disk.f_bavail * disk.f_frsize, RESERVE.min(disk.f_blocks * disk.f_frsize / 10));
+        let (left, reserve) =
+            (disk.f_bavail * disk.f_frsize, (disk.f_blocks * disk.f_frsize / 10).clamp(LEAST_RESERVE, RESERVE));
         if left < reserve + if is_deferred { coming.bytes } else { 0 } {
             let why = format!(
                 "the disk of the copy is too full: {} MiB are left, of which {} are kept free",

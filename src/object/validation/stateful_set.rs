@@ -29,16 +29,13 @@ pub(super) fn of_clients(root: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-/// Says what of a StatefulSet is not done, or not as its author may think.
+/// Says what of a StatefulSet is not as its author may think.
 pub(super) fn warnings(root: &Field<'_>) -> Vec<String> {
     let spec = root.child("spec");
     let mut warnings = Vec::new();
     if spec.child("revisionHistoryLimit").number().is_some_and(|limit| limit < 0) {
         let why = "a negative value retains all historical revisions; a value >= 0 is recommended";
         warnings.push(format!("spec.revisionHistoryLimit: {why}"));
-    }
-    if spec.child("volumeClaimTemplates").len() > 0 {
-        warnings.push("spec.volumeClaimTemplates: nobody makes these claims yet, and pods wait for them".to_owned());
     }
     warnings
 }
@@ -96,11 +93,11 @@ mod tests {
     }
 
     #[test]
-    fn who_asks_a_stateful_set_for_what_is_not_done_is_warned() {
+    fn who_asks_a_stateful_set_for_an_endless_history_is_warned() {
         let set =
             json!({"spec": {"revisionHistoryLimit": -1, "volumeClaimTemplates": [{"metadata": {"name": "data"}}]}});
         let told = warnings(&kinds::STATEFUL_SET, &set);
-        assert_eq!(told.len(), 2);
+        assert_eq!(told.len(), 1, "claims are made, so nobody is warned of them");
         assert!(told[0].starts_with("spec.revisionHistoryLimit: a negative value retains"), "{told:?}");
         assert!(warnings(&kinds::STATEFUL_SET, &json!({"spec": {"revisionHistoryLimit": 0}})).is_empty());
     }

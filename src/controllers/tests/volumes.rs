@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use super::cluster::Cluster;
 use super::stateful_sets::stateful_set;
+use crate::controllers::{Controller, reconcile};
 use crate::object::{Key, kinds};
 use crate::storage::chores::{self, Chore, Held};
 use crate::storage::{self, Claim, Deed, PROMOTE, Volume, copies, disk};
@@ -217,6 +218,21 @@ fn a_local_volume_grows_within_its_disk_and_gets_its_deed_back() {
     c.delete(&Deed::key(&name), Background);
     c.settle();
     assert_eq!(read(&c), before);
+}
+
+#[test]
+fn only_a_leader_that_has_heard_of_everything_takes_a_missing_node_for_deleted() {
+    let mut c = with_disks();
+    claim(&mut c, "data", "1Gi", json!({"storageClassName": "local"}));
+    pod(&mut c, "db", "n1");
+    let deed = Deed::of_node(&c.view, "n1").next().unwrap();
+    let mut view = c.view.clone();
+    view.show(&Key::cluster(&kinds::NODE, "n1"), None, view.revision().next());
+    for (is_complete, changes) in [(false, None), (true, deed.end())] {
+        view.set_complete(is_complete);
+        let plan = reconcile(Controller::Volume, &view, &Deed::key(&deed.volume), c.now);
+        assert_eq!(plan.changes, Vec::from_iter(changes));
+    }
 }
 
 #[test]

@@ -36,7 +36,8 @@ pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
 
 /// Ends the deed of a volume that is no more, or will never be.
 fn end_alone(view: &Snapshot, deed: &Deed) -> Option<Change> {
-    let is_homeless = deed.sort != Sort::Foreign && Disk::of(view, &deed.home).is_none();
+    // A leader to which the Node has not come may lack the volume too. The claim would get a second, empty home.
+    let is_homeless = view.is_complete() && deed.sort != Sort::Foreign && Disk::of(view, &deed.home).is_none();
     deed.end().filter(|_| deed.claim.is_none() || is_left(view, deed) || is_homeless)
 }
 

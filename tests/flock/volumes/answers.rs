@@ -77,6 +77,8 @@ impl Texts {
 
     fn view(&self, sight: &Sight) -> Snapshot {
         let mut view = Snapshot::default();
+        // As a new leader's, which knows that it may not have heard of everything.
+        view.set_complete(false);
         for entry in sight.iter().flatten().map(|text| &self.entries[*text as usize]) {
             view.show(&entry.key, Some(entry.clone()), view.revision().next());
         }

@@ -117,6 +117,9 @@ impl Driver {
         self.execute(outputs, &mut callers);
         // Whether the last turn was of records that peers sent in bulk: who asks something comes after each such turn.
         let mut bulky = false;
+        // Whether the disk has just had a turn. Each turn of a leader with much to do writes something, and the disk has it before the
+        // next: if its reports always came first, no beat would go out until all is done.
+        let mut reported = false;
         if let Err(error) = self.pulse.watch(shutdown.clone()) {
             tracing::warn!(%error, "nobody watches whether the node's loop turns");
         }
@@ -137,13 +140,18 @@ impl Driver {
                     leaving = true;
                     Input::Leave
                 }
-                Some(report) = self.reports.recv() => match self.heard(report) {
-                    Some(input) => input,
-                    None => continue,
-                },
+                Some(report) = self.reports.recv(), if !reported => {
+                    reported = true;
+                    let Some(input) = self.heard(report) else { continue };
+                    input
+                }
                 Some(input) = self.urgent.recv() => input,
                 Some(observation) = self.observations.recv() => Input::Observed(observation),
                 _ = tick.tick() => Input::Tick,
+                () = std::future::ready(()), if reported => {
+                    reported = false;
+                    continue;
+                }
                 Ok(()) = self.address.changed() => {
                     Input::Address(address::of_node(*self.address.borrow_and_update(), self.pods))
                 }

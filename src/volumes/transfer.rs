@@ -28,6 +28,9 @@ const LOW: i32 = 19;
 const ROUNDS: usize = 2;
 /// For how long bandwidth that was not used may be made up for.
 const BURST: Duration = Duration::from_millis(50);
+/// A round is cut off if the other end takes nothing for so long. It holds the volume's lock, and so holds up all other rounds. Silence
+/// is no such sign: either end may be reading a large file.
+const STALL: Duration = Duration::from_secs(120);
 
 impl Keeper {
     /// Makes a round to a folder of this machine.
@@ -210,8 +213,7 @@ impl Keeper {
             if length == 0 {
                 return to.shutdown().await;
             }
-            to.write_all(&piece[..length]).await?;
-            to.flush().await?;
+            hand_over(&piece[..length], &mut to, STALL).await?;
             if let Some(nanos) = (length as u64 * 1_000_000_000).checked_div(self.config.bandwidth) {
                 let mut paid = self.paid.lock().await;
                 *paid = (*paid).max(Instant::now()) + Duration::from_nanos(nanos);
@@ -233,6 +235,11 @@ impl Keeper {
     }
 }
 
+async fn hand_over(piece: &[u8], to: &mut (impl AsyncWrite + Unpin), patience: Duration) -> io::Result<()> {
+    timeout(patience, to.write_all(piece)).await??;
+    timeout(patience, to.flush()).await?
+}
+
 /// Tells whether a volume has the same home and claim as it had, and is not to be taken by force.
 fn stands(was: &Deed, now: &Deed) -> bool {
     (now.tenure, now.claim) == (was.tenure, was.claim) && !now.forced
@@ -249,4 +256,16 @@ pub(super) async fn refuse(mut stream: impl AsyncRead + AsyncWrite + Unpin, why:
 /// On Linux each thread has a niceness of its own.
 fn be_nice(niceness: i32) {
     rustix::process::setpriority_process(None, niceness).ok();
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_end_that_takes_nothing_is_given_up() {
+        let ((mut near, _far), patience) = (tokio::io::duplex(8), Duration::from_millis(50));
+        hand_over(&[0; 8], &mut near, patience).await.unwrap();
+        assert_eq!(hand_over(&[0], &mut near, patience).await.unwrap_err().kind(), ErrorKind::TimedOut);
+    }
 }

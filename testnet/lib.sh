@@ -15,7 +15,7 @@ lab=$net-lab
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-${XDG_CACHE_HOME:-$HOME/.cache}/skein/target}"
 # The profile of the agent that the hosts run: dev (shared with the tests) or release.
 profile=${SKEIN_PROFILE:-dev}
-agent=$CARGO_TARGET_DIR/${profile/dev/debug}/agent
+agent=${SKEIN_AGENT:-$CARGO_TARGET_DIR/${profile/dev/debug}/agent}
 
 say() { printf '%s\n' "$*" >&2; }
 die() { say "$*"; exit 1; }

@@ -1,0 +1,68 @@
+"""Three nodes of the last release become today's, one after the other."""
+
+import base64
+import json
+import os
+import sys
+import time
+import unittest
+import unittest.mock
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
+from commands import eventually, sh  # noqa: E402
+from testnet import NODES, ROOT, RUN, address, all_ready, at, boot, create, fetch, function, get, identity, kubectl, settled, testnet  # noqa: E402
+from volumes import claim, inside, pod  # noqa: E402
+
+KEPT = "deployments,services,configmaps,secrets,serviceaccounts,roles,rolebindings"
+
+
+def setUpModule():
+    with unittest.mock.patch.dict(os.environ, SKEIN_AGENT=testnet("released", timeout=3000).strip()):
+        boot()
+    sh(ROOT / "testnet/manifests/databases", timeout=600)
+
+
+def stored(node):
+    return {(item["kind"], item["metadata"]["name"]): (item["metadata"]["uid"], item.get("spec"), item.get("data"), item.get("rules"))
+            for item in get(*at(node), KEPT)["items"]}
+
+
+class Story(unittest.TestCase):
+    def test_1_all_that_was_stored_stays_and_no_pod_restarts(self):
+        kubectl("create", "configmap", "notes", "--from-literal=first=one")
+        kubectl("create", "secret", "generic", "word", "--from-literal=word=canary-of-the-release")
+        kubectl("create", "serviceaccount", "reader")
+        kubectl("create", "role", "reader", "--verb=get", "--resource=secrets")
+        kubectl("create", "rolebinding", "reader", "--role=reader", "--serviceaccount=default:reader")
+        (RUN / "token").write_text(kubectl("create", "token", "reader"))
+        claim("waiting", annotations={"skein.dev/copies": "1"})
+        create(**pod("waiting"))
+        (RUN / "former.kubeconfig").write_text((RUN / "kubeconfig").read_text())
+        objects, pods = stored("n1"), identity(settled())
+        for node in NODES:
+            function("end_process", RUN / node / "agent.pid", "10")
+            testnet("start", node)
+            all_ready()
+            kubectl(*at(node), "create", "configmap", f"by-{node}")
+            for other in NODES:
+                eventually(f"{other} to show what {node} wrote", lambda: get(*at(other), "configmap", f"by-{node}"))
+                self.assertLessEqual(objects.items(), stored(other).items())
+                eventually(f"the app at {other}", lambda: all(fetch(other, f"http://{address(other)}:30080/")[0] == 0 for _ in range(10)))
+        time.sleep(5)
+        self.assertEqual(identity(settled()), pods)
+
+    def test_2_a_claim_that_waited_gets_its_volume(self):
+        self.assertEqual(inside("waiting", "echo here >/data/note; cat /data/note"), "here")
+
+    def test_3_former_credentials_hold(self):
+        former = str(RUN / "bin/kubectl"), f"--kubeconfig={RUN}/former.kubeconfig"
+        for node in NODES:
+            sh(*former, *at(node), "get", "secret", "word")
+            told = sh("curl", "-fsSk", "--noproxy", "*", "-H", f"Authorization: Bearer {(RUN / 'token').read_text().strip()}",
+                      f"https://{address(node)}:6443/api/v1/namespaces/default/secrets/word")
+            self.assertEqual(base64.b64decode(json.loads(told)["data"]["word"]), b"canary-of-the-release")
+
+
+if __name__ == "__main__":
+    unittest.main(verbosity=2)

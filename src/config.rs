@@ -43,6 +43,18 @@ pub const NODE_PORTS: (u16, u16) = (30_000, 32_767);
 /// The domain of Services' names.
 pub const DOMAIN: &str = "cluster.local";
 
+/// Where a machine's key is kept.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, clap::ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+pub enum KeyPlace {
+    /// In the file `identity`
+    File,
+    /// In a credential of systemd, which this installation alone opens
+    Host,
+    /// In one that this machine's TPM alone opens
+    Tpm,
+}
+
 /// What a user may say; all of it may be left out. The same names in the file, the environment and on the line.
 #[derive(Args, Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
@@ -56,6 +68,12 @@ pub struct Settings {
     /// This host's address [default: the one that leads to the outside]
     #[arg(long, env = "SKEIN_ADDRESS", value_name = "IP")]
     pub address: Option<Ipv4Addr>,
+    /// Serve the API and the mesh at this address only; it is this host's address then [default: at all]
+    #[arg(long, env = "SKEIN_LISTEN", value_name = "IP")]
+    pub listen: Option<Ipv4Addr>,
+    /// Where to keep this machine's key from now on [default: where it is; a new one in the file]
+    #[arg(long, env = "SKEIN_KEY_IN", value_name = "PLACE")]
+    pub key_in: Option<KeyPlace>,
     /// Port of the Kubernetes API [default: 6443]
     #[arg(long, env = "SKEIN_API_PORT", value_name = "PORT")]
     pub api_port: Option<u16>,
@@ -130,6 +148,10 @@ pub struct Config {
     pub node_name: String,
     /// The host's address; `None` to find it.
     pub address: Option<Ipv4Addr>,
+    /// Where API and mesh are served; unspecified: at all addresses.
+    pub listen: Ipv4Addr,
+    /// Where this machine's key is to be moved.
+    pub key_in: Option<KeyPlace>,
     /// The API's port.
     pub api_port: u16,
     /// The port at which the other members reach this node.
@@ -231,6 +253,8 @@ impl Settings {
             data: self.data.or(weaker.data),
             node_name: self.node_name.or(weaker.node_name),
             address: self.address.or(weaker.address),
+            listen: self.listen.or(weaker.listen),
+            key_in: self.key_in.or(weaker.key_in),
             api_port: self.api_port.or(weaker.api_port),
             mesh_port: self.mesh_port.or(weaker.mesh_port),
             pods: self.pods.or(weaker.pods),
@@ -276,7 +300,9 @@ impl Settings {
             kubelet_dir: self.kubelet_dir.unwrap_or_else(|| KUBELET_DIR.into()),
             data: self.data.unwrap_or_else(|| DATA.into()),
             node_name: self.node_name.unwrap_or_else(|| host_name.to_ascii_lowercase()),
-            address: self.address,
+            address: self.address.or(self.listen.filter(|listen| !listen.is_unspecified())),
+            listen: self.listen.unwrap_or(Ipv4Addr::UNSPECIFIED),
+            key_in: self.key_in,
             api_port: self.api_port.unwrap_or(API_PORT),
             mesh_port: self.mesh_port.unwrap_or(MESH_PORT),
             pods: range(self.pods, PODS),
@@ -341,6 +367,9 @@ impl Config {
                 );
             }
             _ => {}
+        }
+        if !self.listen.is_unspecified() && self.address != Some(self.listen) {
+            return bad("listen", self.listen.to_string(), "others would look for this node at --address");
         }
         if self.mesh_port == self.api_port {
             return bad("mesh-port", self.mesh_port.to_string(), "the API has the same port");

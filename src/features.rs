@@ -13,9 +13,10 @@
 //! | 4 | [`Feature::FiveVoters`], [`Feature::Generations`], [`Feature::Leases`], [`Feature::RunLeases`] |
 //! | 5 | [`Feature::ServiceAccounts`]; kinds of objects beyond the first twelve: [`Kind::since`](crate::object::Kind) |
 //! | 6 | the kind APIService |
+//! | 7 | [`Feature::Guard`] |
 
 /// This build's level.
-pub const LEVEL: u32 = 6;
+pub const LEVEL: u32 = 7;
 /// The level of builds that tell none.
 pub const FIRST: u32 = 1;
 /// The quorum register with the cluster's level, as decimal digits.
@@ -40,6 +41,8 @@ pub enum Feature {
     RunLeases,
     /// Pods with service account tokens in their volumes, which an older kubelet does not mount.
     ServiceAccounts,
+    /// Roles and removals of members, sealed Secrets, revoked certificates, another authority, the slow pace.
+    Guard,
 }
 
 impl Feature {
@@ -49,6 +52,7 @@ impl Feature {
             Self::Epochs | Self::Horizon | Self::Caretakers => 3,
             Self::FiveVoters | Self::Generations | Self::Leases | Self::RunLeases => 4,
             Self::ServiceAccounts => 5,
+            Self::Guard => 7,
         }
     }
 

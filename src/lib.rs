@@ -17,6 +17,7 @@ pub mod node;
 pub mod object;
 pub mod routing;
 pub mod scheduler;
+pub mod seal;
 pub mod storage;
 pub mod store;
 pub mod time;

@@ -126,6 +126,23 @@ impl Backoff {
     }
 }
 
+/// A clock that can be made to run slower. A machine that is told its time does all that it does less often.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Slowed {
+    last: Option<Mono>,
+    behind: Duration,
+}
+
+impl Slowed {
+    /// Returns what it shows, having run so many times slower since it was last asked.
+    pub fn at(&mut self, now: Mono, times: u32) -> Mono {
+        let passed = self.last.map_or(Duration::ZERO, |last| now.since(last));
+        self.last = self.last.max(Some(now));
+        self.behind += passed - passed / times;
+        now - self.behind
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

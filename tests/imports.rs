@@ -13,9 +13,10 @@ const PURE: &[Row] = &[
     ("ids", &[]),
     ("time", &[]),
     ("features", &[]),
+    ("seal", &["ids"]),
     ("object", &["ids", "time"]),
-    ("store", &["ids", "time", "object"]),
-    ("trust", &["ids", "time", "object"]),
+    ("store", &["ids", "time", "seal", "object"]),
+    ("trust", &["ids", "time", "seal", "object"]),
     ("authorization", &["ids", "object", "store", "trust"]),
     ("storage", &["ids", "time", "object", "store"]),
     ("scheduler", &["ids", "time", "object", "store", "storage"]),
@@ -31,6 +32,7 @@ const PURE: &[Row] = &[
             "ids",
             "time",
             "features",
+            "seal",
             "object",
             "store",
             "storage",
@@ -50,7 +52,7 @@ const PURE: &[Row] = &[
 /// The handle, and the pure rooms whose words they speak.
 const EDGE: &[Row] = &[
     ("config", &["object", "kubelet", "routing"]),
-    ("handle", &["ids", "time", "object", "store", "node", "routing"]),
+    ("handle", &["ids", "time", "object", "store", "trust", "node", "routing"]),
     ("firewall", &["routing"]),
     ("datapath", &["ids", "routing", "handle", "firewall", "mesh", "proxy", "dns"]),
     ("certificates", &["time", "object", "store", "trust", "node", "routing", "handle", "proxy"]),
@@ -63,7 +65,7 @@ const EDGE: &[Row] = &[
     ("proxy", &["time", "routing", "handle", "firewall"]),
     ("dns", &["routing", "handle"]),
     ("disk", &["ids", "time", "election"]),
-    ("cli", &["agent", "config", "storage", "datapath"]),
+    ("cli", &["agent", "config", "storage", "trust", "datapath"]),
 ];
 
 /// Rooms that see all: the composition root, and the fuzz targets.
@@ -99,7 +101,8 @@ const STORE: &[(&str, &str)] = &[
     ),
     ("conflicts", "names allocations disorder notices tombstones snapshot"),
     ("epoch", "documents waiting quarantine epochs notices"),
-    ("intake", "clock documents outbox waiting quarantine epochs tombstones batches held snapshot steps"),
+    ("intake", "clock documents outbox waiting quarantine epochs tombstones batches held snapshot steps is_worker"),
+    ("secrets", "keys snapshot"),
     ("peers", "strangers outbox tombstones batches news held revisions ephemerals"),
     ("tombstones", "documents outbox waiting quarantine tombstones batches news held snapshot steps"),
     (

@@ -10,11 +10,13 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
+use crate::handle::Handle;
 use crate::object::kinds;
 use crate::store::Snapshot;
+use crate::trust::authority::ADMIN;
 use crate::trust::{Context, Kubeconfig};
 
-use super::certificates::{ADMIN, Pair};
+use super::certificates::Pair;
 use super::replace_file;
 
 /// Nodes that come one after the other are written at once.
@@ -26,8 +28,8 @@ pub struct Access {
     pub folder: PathBuf,
     /// This node's name, and its API's port.
     pub node: (String, u16),
-    /// The authority's certificate, PEM.
-    pub ca: String,
+    /// Tells which nodes are workers: no server's certificate names their addresses.
+    pub handle: Handle,
 }
 
 impl Access {
@@ -35,8 +37,7 @@ impl Access {
     ///
     /// # Errors
     /// It cannot be written.
-    pub fn write(&self, admin: &Pair, contexts: &[Context]) -> anyhow::Result<()> {
-        let (ca, certificate, key) = (&self.ca, &admin.certificate, &admin.key);
+    pub fn write(&self, (Pair { certificate, key }, ca): &(Pair, String), contexts: &[Context]) -> anyhow::Result<()> {
         let text = Kubeconfig { user: ADMIN, contexts, ca, certificate, key }.yaml();
         replace_file(&self.folder.join("kubeconfig"), text.as_bytes()).context("the kubeconfig cannot be written")
     }
@@ -45,7 +46,9 @@ impl Access {
     pub fn contexts(&self, view: &Snapshot, address: Ipv4Addr) -> Vec<Context> {
         let own = context(&self.node.0, SocketAddr::from((address, self.node.1)));
         let nodes = view.list(&kinds::NODE, None).map(|node| (node.key.name.clone(), node.value()));
-        let others = nodes.filter(|(name, _)| *name != self.node.0);
+        let roll = self.handle.roll();
+        let others =
+            nodes.filter(|(name, _)| *name != self.node.0 && roll.members.workers().all(|worker| worker.name != *name));
         let others = others.filter_map(|(name, node)| Some(context(&name, server(&node)?)));
         [own].into_iter().chain(others).collect()
     }
@@ -53,7 +56,7 @@ impl Access {
     /// Keeps the file as certificate, address and nodes say, until `shutdown`.
     pub async fn run(
         self,
-        mut admin: watch::Receiver<Option<Pair>>,
+        mut admin: watch::Receiver<Option<(Pair, String)>>,
         mut address: watch::Receiver<Ipv4Addr>,
         mut snapshots: watch::Receiver<Snapshot>,
         shutdown: CancellationToken,

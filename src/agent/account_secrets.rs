@@ -11,6 +11,7 @@ use crate::time::Wall;
 use crate::trust::Issuer;
 use crate::trust::service_account::{Bound, Claims, ISSUER, Kubernetes};
 
+use super::authority::Keyholder;
 use super::clock;
 
 /// How many Secrets may wait here. What does not fit is asked for again.
@@ -22,8 +23,8 @@ pub struct Filler {
     pub handle: Handle,
     /// Signs.
     pub issuer: Issuer,
-    /// The authority's certificate, in PEM.
-    pub authority: String,
+    /// Knows the authority's certificate.
+    pub keyholder: Keyholder,
 }
 
 impl Filler {
@@ -32,7 +33,7 @@ impl Filler {
         let filling = async {
             while let Some(unsigned) = wanted.recv().await {
                 let token = self.issuer.sign(&self.claims(&unsigned, clock::now().wall));
-                let change = unsigned.filled(&token, &self.authority);
+                let change = unsigned.filled(&token, &self.keyholder.authorities().believed(clock::now().wall));
                 if let Err(refused) = self.handle.commit(change, false).await {
                     // It has changed meanwhile, or the disk takes no writes: it is asked for again.
                     tracing::debug!(secret = %unsigned.secret.key, %refused, "not filled yet");

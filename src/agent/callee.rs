@@ -2,6 +2,7 @@
 
 use std::future::Future;
 use std::io;
+use std::net::{IpAddr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,14 +12,16 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::datapath::Door;
-use crate::handle::{Call, Containers, Stream};
+use crate::handle::{Call, Containers, Errand, Handle, Stream};
 use crate::ids::NodeId;
-use crate::trust::Authority;
+use crate::object::{Key, Note, NoteType, kinds};
+use crate::storage::Deed;
 use crate::volumes::Keeper;
 
+use super::authority::Keyholder;
 use super::places::Places;
 use super::welcome::Welcome;
-use super::{certificates, logs, meters, sessions};
+use super::{certificates, logs, meters, relay, sessions};
 
 /// How many logs may be read by other nodes at the same time.
 const LOGS: usize = 256;
@@ -26,6 +29,8 @@ const LOGS: usize = 256;
 const SESSIONS: usize = 256;
 /// How many rounds of other nodes may be under way: each has a thread.
 const ROUNDS: usize = 16;
+/// How many clients workers may have passed on.
+const RELAYED: usize = 1_024;
 /// How many other calls may be under way.
 const ERRANDS: usize = 16;
 /// How long a call other than for traffic, logs and sessions may take; a stranger's connection lives no longer either.
@@ -43,6 +48,10 @@ pub struct Local {
     pub containers: Arc<dyn Containers>,
     /// Its volumes; a witness has none.
     pub keeper: Option<Arc<Keeper>>,
+    /// Its node.
+    pub handle: Handle,
+    /// Where its API listens; a worker has none.
+    pub api: Option<SocketAddrV4>,
 }
 
 struct Inner {
@@ -50,7 +59,11 @@ struct Inner {
     containers: Arc<dyn Containers>,
     keeper: Option<Arc<Keeper>>,
     round_room: Arc<Semaphore>,
-    authority: Option<Arc<Authority>>,
+    keyholder: Keyholder,
+    handle: Handle,
+    api: Option<SocketAddrV4>,
+    relay_room: Arc<Semaphore>,
+    join_room: Arc<Semaphore>,
     welcome: Welcome,
     places: watch::Receiver<Places>,
     log_room: Arc<Semaphore>,
@@ -64,8 +77,8 @@ impl Callee {
     /// Makes what serves calls until `shutdown`: traffic by `exit`, logs and sessions by `containers`, certificates if it holds the
     /// authority's key, strangers by `welcome`.
     pub fn new(
-        Local { exit, containers, keeper }: Local,
-        authority: Option<Arc<Authority>>,
+        Local { exit, containers, keeper, handle, api }: Local,
+        keyholder: Keyholder,
         welcome: Welcome,
         places: watch::Receiver<Places>,
         tasks: TaskTracker,
@@ -78,7 +91,11 @@ impl Callee {
             containers,
             keeper,
             round_room: room(ROUNDS),
-            authority,
+            keyholder,
+            handle,
+            api,
+            relay_room: room(RELAYED),
+            join_room: room(ERRANDS),
             welcome,
             places,
             log_room,
@@ -95,8 +112,11 @@ impl Callee {
     }
 
     /// Serves a call in a task of its own. What cannot be served is dropped, by which the caller knows.
-    pub fn serve(&self, from: NodeId, call: Call, stream: Stream) {
+    pub fn serve(&self, from: NodeId, address: Option<IpAddr>, call: Call, stream: Stream) {
         let inner = Arc::clone(&self.0);
+        if !self.allows(&from, &call) {
+            return;
+        }
         match call {
             Call::Tcp(_) | Call::Udp(_) | Call::For { .. } | Call::Packets => inner.exit.call(from, call, stream),
             Call::Log { container, options } => {
@@ -118,13 +138,42 @@ impl Callee {
                 timeout(PATIENCE, meters::serve(&*inner.containers, stream)).await?
             }),
             Call::Sign => self.spawn(&self.0.errand_room, async move {
-                timeout(PATIENCE, certificates::serve(inner.authority.as_deref(), stream)).await?
+                timeout(PATIENCE, certificates::serve(inner.keyholder.signer().as_deref(), &from, stream)).await?
             }),
-            Call::Join => self.spawn(&self.0.errand_room, async move {
+            Call::Api => self.spawn(&self.0.relay_room, async move {
+                relay::serve(inner.api.ok_or(io::ErrorKind::Unsupported)?, stream).await
+            }),
+            Call::Join => self.spawn(&self.0.join_room, async move {
+                let from = (from, if let Some(IpAddr::V4(address)) = address { Some(address) } else { None });
                 let addresses = inner.places.borrow().all();
                 timeout(PATIENCE, inner.welcome.serve(from, addresses, stream)).await?
             }),
         }
+    }
+
+    /// Tells whether a member may make a call, and says so on its Node if not.
+    fn allows(&self, from: &NodeId, call: &Call) -> bool {
+        let (roll, view) = (self.0.handle.roll(), self.0.handle.snapshot());
+        if roll.members.is_trusted(from) || *call == Call::Join {
+            return true;
+        }
+        let Some(worker) = roll.members.get(from) else { return false };
+        let Some(what) = forbidden(&view, &worker.name, call) else { return true };
+        if let Some(node) = view.get(&Key::cluster(&kinds::NODE, &worker.name)) {
+            let message = format!("Node {} is refused: a worker may not {what}", worker.name);
+            let (regarding, uid, field_path) = (node.key.clone(), node.uid, String::new());
+            let kind = NoteType::Warning;
+            self.0.handle.note(Note {
+                regarding,
+                uid,
+                field_path,
+                kind,
+                reason: "MemberRefused",
+                message,
+                component: "agent",
+            });
+        }
+        false
     }
 
     fn spawn(&self, room: &Arc<Semaphore>, work: impl Future<Output = io::Result<()>> + Send + 'static) {
@@ -138,5 +187,41 @@ impl Callee {
             }
             drop(permit);
         });
+    }
+}
+
+/// Says what a call would be that a worker may not make.
+fn forbidden(view: &crate::store::Snapshot, worker: &str, call: &Call) -> Option<&'static str> {
+    match call {
+        Call::Tcp(_) | Call::Udp(_) | Call::For { .. } | Call::Packets | Call::Api | Call::Join => None,
+        Call::Volume { errand: Errand::Send, .. } => Some("read volumes of other nodes"),
+        Call::Volume { volume, home, .. }
+            if home == worker && Deed::of(view, volume).is_some_and(|deed| deed.home == worker) =>
+        {
+            None
+        }
+        Call::Volume { .. } => Some("write or delete copies of volumes that are not its own"),
+        Call::Log { .. } => Some("read logs on other nodes"),
+        Call::Session(_) => Some("enter containers on other nodes"),
+        Call::Usage => Some("ask what other nodes use"),
+        Call::Sign => Some("have certificates signed"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_worker_calls_for_traffic_and_for_nothing_that_reaches_into_a_node() {
+        let view = crate::store::Snapshot::default();
+        let volume = |errand| Call::Volume { volume: "pvc-1".into(), home: "w".into(), tenure: 0, errand };
+        let log = Call::Log { container: "c".into(), options: Default::default() };
+        for call in
+            [log, Call::Usage, Call::Sign, volume(Errand::Send), volume(Errand::Receive), volume(Errand::Discard)]
+        {
+            assert!(forbidden(&view, "w", &call).is_some(), "{call:?}");
+        }
+        assert_eq!([Call::Packets, Call::Api].map(|call| forbidden(&view, "w", &call)), [None; 2]);
     }
 }

@@ -16,18 +16,18 @@ use tokio_util::sync::CancellationToken;
 
 use crate::disk::{Files, sealed};
 use crate::handle::{Call, Calls, Stream};
+use crate::ids::NodeId;
 use crate::mesh::Directory;
 use crate::time::Wall;
-use crate::trust::authority::LEAF_LIFETIME;
-use crate::trust::{ADMINS, Authority, TrustError};
+use crate::trust::authority::ADMIN_LIFETIME;
+use crate::trust::{Authority, Credential, Roll, TrustError};
 use crate::{api, config};
 
+use super::authority::Keyholder;
 use super::{clock, wire};
 
 /// The file that keeps certificates and their keys.
 pub const FILE: &str = "certificates";
-/// Whom the administrator's certificate names.
-pub const ADMIN: &str = "skein-admin";
 
 /// How long a member may take to sign.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -56,6 +56,9 @@ pub struct Kept {
     addresses: Vec<IpAddr>,
     /// When they were issued.
     issued: Wall,
+    /// The authority that signed; earlier builds knew one only.
+    #[serde(default)]
+    authority: Option<String>,
     /// The API server's.
     server: Pair,
     /// The administrator's.
@@ -70,7 +73,14 @@ impl Kept {
 
     /// Tells whether a third of the life is left at most; or they are of the future, by a clock that was wrong.
     fn is_old(&self, now: Wall) -> bool {
-        now >= self.issued + LEAF_LIFETIME * 2 / 3 || self.issued.0 > now.0 + 3_600_000_000
+        now >= self.issued + ADMIN_LIFETIME * 2 / 3 || self.issued.0 > now.0 + 3_600_000_000
+    }
+
+    /// Tells whether they are revoked, of a former authority, or from before the administrator's named its member.
+    fn is_void(&self, roll: &Roll, now: Wall) -> bool {
+        let Some(authorities) = roll.authorities() else { return false };
+        let admin = Credential::of_pem(&self.admin.certificate).filter(|admin| admin.node.is_some());
+        self.authority.as_ref() != Some(&authorities.current) || !admin.is_some_and(|admin| roll.holds(&admin, now))
     }
 }
 
@@ -94,7 +104,7 @@ pub struct Signed {
 ///
 /// # Errors
 /// One sentence.
-pub fn sign(authority: Option<&Authority>, request: &SignRequest, now: Wall) -> Result<Signed, String> {
+pub fn sign(authority: Option<&Authority>, node: &NodeId, request: &SignRequest, now: Wall) -> Result<Signed, String> {
     let authority = authority.ok_or("this node does not hold the authority's key")?;
     if request.names.is_empty() || request.names.len() + request.addresses.len() > MAX_NAMES {
         return Err(format!("a certificate has 1 to {MAX_NAMES} names and addresses"));
@@ -105,7 +115,7 @@ pub fn sign(authority: Option<&Authority>, request: &SignRequest, now: Wall) -> 
     };
     let (server_key, admin_key) = (key(&request.server_key)?, key(&request.admin_key)?);
     let server = authority.server(&server_key, &request.names, &request.addresses, now).map_err(|e| e.to_string())?;
-    let admin = authority.client(&admin_key, ADMIN, &[ADMINS.to_owned()], now).map_err(|e| e.to_string())?;
+    let admin = authority.administrator(&admin_key, node, now).map_err(|e| e.to_string())?;
     Ok(Signed { server, admin })
 }
 
@@ -113,17 +123,17 @@ pub fn sign(authority: Option<&Authority>, request: &SignRequest, now: Wall) -> 
 ///
 /// # Errors
 /// The stream's.
-pub async fn serve(authority: Option<&Authority>, mut stream: Stream) -> io::Result<()> {
+pub async fn serve(authority: Option<&Authority>, from: &NodeId, mut stream: Stream) -> io::Result<()> {
     let request: SignRequest = wire::read(&mut stream).await?;
-    wire::write(&mut stream, &sign(authority, &request, clock::now().wall)).await
+    wire::write(&mut stream, &sign(authority, from, &request, clock::now().wall)).await
 }
 
 /// Keeps this node's certificates.
 pub struct Certificates {
-    /// This node's name, and the address of the API's Service.
-    pub node: (String, Ipv4Addr),
-    /// The authority, if this node signs.
-    pub authority: Option<Arc<Authority>>,
+    /// This node's key and name, and the address of the API's Service.
+    pub node: (NodeId, String, Ipv4Addr),
+    /// The authority.
+    pub keyholder: Keyholder,
     /// The way to members that may.
     pub calls: Arc<dyn Calls>,
     /// Who they are.
@@ -132,16 +142,16 @@ pub struct Certificates {
     pub files: Box<dyn Files + Sync>,
     /// What the API shows.
     pub api: api::Certificate,
-    /// What the kubeconfig carries.
-    pub admin: watch::Sender<Option<Pair>>,
+    /// What the kubeconfig carries: the administrator's certificate, and those of the authorities.
+    pub admin: watch::Sender<Option<(Pair, String)>>,
     kept: Option<Kept>,
 }
 
 impl Certificates {
     /// Takes up what is on disk.
     pub fn open(
-        node: (String, Ipv4Addr),
-        authority: Option<Arc<Authority>>,
+        node: (NodeId, String, Ipv4Addr),
+        keyholder: Keyholder,
         calls: Arc<dyn Calls>,
         directory: watch::Receiver<Arc<Directory>>,
         files: Box<dyn Files + Sync>,
@@ -151,7 +161,7 @@ impl Certificates {
             None
         });
         let (api, admin) = (api::Certificate::default(), watch::Sender::new(None));
-        Self { node, authority, calls, directory, files, api, admin, kept }
+        Self { node, keyholder, calls, directory, files, api, admin, kept }
     }
 
     /// Makes sure that there are certificates for this address.
@@ -159,11 +169,11 @@ impl Certificates {
     /// # Errors
     /// One sentence: nobody signs just now. Those that there are, are shown.
     pub async fn refresh(&mut self, address: Ipv4Addr) -> Result<(), String> {
-        let (names, addresses) = (names(&self.node.0), addresses(address, self.node.1));
-        let now = clock::now().wall;
+        let (names, addresses) = (names(&self.node.1), addresses(address, self.node.2));
+        let (now, authority) = (clock::now().wall, Some(self.keyholder.authorities().current));
         if let Some(kept) = &self.kept {
             self.show(kept)?;
-            if kept.serves(&names, &addresses) && !kept.is_old(now) {
+            if kept.serves(&names, &addresses) && !kept.is_old(now) && !kept.is_void(&self.keyholder.roll(), now) {
                 return Ok(());
             }
         }
@@ -178,7 +188,10 @@ impl Certificates {
         let signed = self.have_signed(&request, now).await?;
         let pair = |certificate, key: &KeyPair| Pair { certificate, key: key.serialize_pem() };
         let (server, admin) = (pair(signed.server, &server), pair(signed.admin, &admin));
-        let kept = Kept { names, addresses, issued: now, server, admin };
+        let kept = Kept { names, addresses, issued: now, authority, server, admin };
+        if kept.is_void(&self.keyholder.roll(), now) {
+            return Err("what was signed just now does not hold".into());
+        }
         self.show(&kept)?;
         if let Err(error) = sealed::write(&mut *self.files, FILE, &kept) {
             tracing::warn!(%error, "the certificates are not kept; they are made anew at the next start");
@@ -189,19 +202,19 @@ impl Certificates {
 
     fn show(&self, kept: &Kept) -> Result<(), String> {
         self.api.set(&kept.server.certificate, &kept.server.key).map_err(|e| e.to_string())?;
-        self.admin.send_if_modified(|admin| {
-            let is_new = admin.as_ref() != Some(&kept.admin);
-            *admin = Some(kept.admin.clone());
-            is_new
-        });
+        let new = Some((kept.admin.clone(), self.keyholder.authorities().believed(clock::now().wall)));
+        self.admin.send_if_modified(|admin| std::mem::replace(admin, new.clone()) != new);
         Ok(())
     }
 
     async fn have_signed(&self, request: &SignRequest, now: Wall) -> Result<Signed, String> {
-        if self.authority.is_some() {
-            return sign(self.authority.as_deref(), request, now);
+        if let Some(authority) = self.keyholder.signer() {
+            return sign(Some(&authority), &self.node.0, request, now);
         }
-        let names: Vec<String> = self.directory.borrow().values().map(|peer| peer.name.clone()).collect();
+        let names: Vec<String> = {
+            let (roll, directory) = (self.keyholder.roll(), self.directory.borrow());
+            directory.iter().filter(|(id, _)| roll.members.is_trusted(id)).map(|(_, peer)| peer.name.clone()).collect()
+        };
         let mut refusals = BTreeMap::new();
         for name in names {
             match timeout(PATIENCE, ask(&*self.calls, &name, request)).await {
@@ -215,7 +228,12 @@ impl Certificates {
     }
 
     /// Keeps certificates fresh and for the right address, until `shutdown`.
-    pub async fn run(mut self, mut address: watch::Receiver<Ipv4Addr>, shutdown: CancellationToken) {
+    pub async fn run(
+        mut self,
+        mut address: watch::Receiver<Ipv4Addr>,
+        mut rolls: watch::Receiver<Arc<Roll>>,
+        shutdown: CancellationToken,
+    ) {
         let mut complained = false;
         let work = async {
             loop {
@@ -234,6 +252,7 @@ impl Certificates {
                 };
                 tokio::select! {
                     () = sleep(pause) => {}
+                    changed = rolls.changed() => if changed.is_err() { return },
                     changed = address.changed() => if changed.is_err() { return },
                 }
             }
@@ -262,9 +281,12 @@ fn addresses(host: Ipv4Addr, service: Ipv4Addr) -> Vec<IpAddr> {
 mod tests {
     use super::*;
     use crate::disk::MemoryFiles;
-    use crate::ids::NodeId;
     use crate::mesh::Peer;
+    use crate::trust::Members;
+    use crate::trust::fixtures::{cluster, id, signed_member};
     use futures_util::future::BoxFuture;
+
+    const ME: NodeId = NodeId([2; 32]);
 
     /// A way to n1, which may hold the key, while the wire is whole.
     struct Wire(Option<Arc<Authority>>);
@@ -274,7 +296,7 @@ mod tests {
             let authority = self.0.clone();
             Box::pin(async move {
                 let (here, there) = tokio::io::duplex(1024);
-                tokio::spawn(async move { serve(authority.as_deref(), Box::new(there)).await });
+                tokio::spawn(async move { serve(authority.as_deref(), &ME, Box::new(there)).await });
                 Ok(Box::new(here) as Stream)
             })
         }
@@ -286,8 +308,11 @@ mod tests {
 
     fn certificates(own: Option<Arc<Authority>>, far: Option<Arc<Authority>>, files: &MemoryFiles) -> Certificates {
         let peer = Peer { name: "n1".into(), addresses: Vec::new() };
-        let directory = watch::Sender::new(Arc::new(Directory::from([(NodeId([1; 32]), peer)])));
-        let node = ("n2".to_owned(), Ipv4Addr::new(10, 96, 0, 1));
+        let directory = watch::Sender::new(Arc::new(Directory::from([(id(1), peer)])));
+        let roll = Roll { members: Members::of(cluster(), [&signed_member(1, 1)[..]]), ..Roll::default() };
+        let (pem, key) = (own.as_ref().map_or("", |own| own.pem()), own.as_ref().map(|own| own.key_pem()));
+        let own = Keyholder::new(ME, pem, key.as_deref(), watch::channel(Arc::new(roll)).1).unwrap();
+        let node = (ME, "n2".to_owned(), Ipv4Addr::new(10, 96, 0, 1));
         Certificates::open(node, own, Arc::new(Wire(far)), directory.subscribe(), Box::new(files.clone()))
     }
 
@@ -318,7 +343,7 @@ mod tests {
         own.refresh(Ipv4Addr::new(192, 0, 2, 3)).await.unwrap();
         let second = own.admin.borrow().clone();
         assert_ne!(first, second);
-        own.kept.as_mut().unwrap().issued.0 -= i64::try_from(LEAF_LIFETIME.as_micros() * 2 / 3).unwrap();
+        own.kept.as_mut().unwrap().issued.0 -= i64::try_from(ADMIN_LIFETIME.as_micros() * 2 / 3).unwrap();
         own.refresh(Ipv4Addr::new(192, 0, 2, 3)).await.unwrap();
         assert_ne!(own.admin.borrow().clone(), second);
     }
@@ -335,9 +360,9 @@ mod tests {
             admin_key: key.clone(),
         };
         let now = clock::now().wall;
-        assert!(sign(Some(&ca), &request(&key, &names), now).is_ok());
-        assert!(sign(None, &request(&key, &names), now).unwrap_err().contains("authority"));
-        assert!(sign(Some(&ca), &request("rubbish", &names), now).unwrap_err().contains("public key"));
-        assert!(sign(Some(&ca), &request(&key, &vec!["n".into(); 99]), now).is_err());
+        assert!(sign(Some(&ca), &ME, &request(&key, &names), now).is_ok());
+        assert!(sign(None, &ME, &request(&key, &names), now).unwrap_err().contains("authority"));
+        assert!(sign(Some(&ca), &ME, &request("rubbish", &names), now).unwrap_err().contains("public key"));
+        assert!(sign(Some(&ca), &ME, &request(&key, &vec!["n".into(); 99]), now).is_err());
     }
 }

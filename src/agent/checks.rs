@@ -119,6 +119,25 @@ fn routes(table: &str) -> Vec<(String, Ipv4Net)> {
     table.lines().skip(1).filter_map(parse).collect()
 }
 
+/// Refuses settings that a member of this role has no right to.
+///
+/// # Errors
+/// One sentence that names the first.
+pub fn role(config: &Config, role: crate::trust::Role) -> anyhow::Result<()> {
+    let given = [
+        ("static-pods", config.static_pods.is_some()),
+        ("pod-security", config.pod_security.is_some()),
+        ("lan-addresses", !config.lan_addresses.is_empty()),
+        ("acme", config.acme.is_some()),
+    ];
+    match given.into_iter().find(|(_, given)| *given && role == crate::trust::Role::Worker) {
+        Some((name, _)) => {
+            anyhow::bail!("this machine is a worker, and has no say in --{name}: give that to a node that is none")
+        }
+        None => Ok(()),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

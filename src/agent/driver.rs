@@ -21,7 +21,7 @@ use crate::kubelet::action::{DnsSpec, Observation};
 use crate::mesh::{Directory, Mesh, Peer};
 use crate::node::io::TICK;
 use crate::node::message::frames;
-use crate::node::{Effect, Input, Node};
+use crate::node::{Done, Effect, Input, Node, Order};
 use crate::runtime::Runtime;
 use crate::time::Now;
 use crate::trust::{Admission, Declined, JoinRequest};
@@ -100,6 +100,10 @@ pub struct Parting {
     pub grace: Duration,
     /// Says that they have.
     pub halted: CancellationToken,
+    /// Says that it is a member no more, and then that nothing is left of its pods.
+    pub removed: CancellationToken,
+    /// See there.
+    pub retired: CancellationToken,
     /// Says that it is about to stop.
     pub asked: CancellationToken,
     /// Says that others do not wait for it.
@@ -167,6 +171,7 @@ impl Driver {
                 Some(Ok(input)) = self.reviews.join_next() => input,
                 Some(join) = self.joins.recv() => callers.admit_member(join),
                 Some(recovery) = self.door.recoveries.recv() => callers.admit_recovery(recovery),
+                Some(order) = self.door.orders.recv() => callers.admit_order(order),
                 Some(note) = self.door.notes.recv() => Input::Note(note),
                 Some(letter) = self.door.requests.recv() => callers.admit(letter),
                 () = std::future::ready(()), if self.node.has_work() => Input::Continue,
@@ -183,6 +188,12 @@ impl Driver {
             self.execute(outputs, &mut callers);
             if self.node.has_shut_down() {
                 parting.halted.cancel();
+            }
+            if self.node.is_removed() {
+                parting.removed.cancel();
+                if self.node.has_retired() {
+                    parting.retired.cancel();
+                }
             }
             if leaving && !self.node.is_in_office() {
                 parting.done.cancel();
@@ -257,6 +268,12 @@ impl Driver {
                 Effect::Publish(snapshot) => drop(self.door.snapshot.send_replace(snapshot)),
                 Effect::Answer { id, result } => callers.answer(id, result),
                 Effect::Partitions(partitions) => drop(self.door.partitions.send_replace(partitions)),
+                Effect::Roll(roll) => {
+                    self.mesh.set_slow(roll.slow);
+                    self.door.roll.send_replace(roll);
+                }
+                Effect::Scrub => self.writer.write(Job::Compact(self.node.records())),
+                Effect::Done { id, done } => drop(callers.ordering.remove(&id).map(|caller| caller.send(done))),
                 Effect::Route(routes) => drop(self.door.routes.send_replace(routes)),
                 Effect::Act(action) => self.runtime.act(*action),
                 Effect::Chore(chore) => self.runtime.see_to(chore),
@@ -291,6 +308,7 @@ struct Callers {
     waiting: BTreeMap<RequestId, oneshot::Sender<Answer>>,
     joining: BTreeMap<RequestId, oneshot::Sender<Verdict>>,
     recovering: BTreeMap<RequestId, oneshot::Sender<Result<String, String>>>,
+    ordering: BTreeMap<RequestId, oneshot::Sender<Done>>,
 }
 
 impl Callers {
@@ -316,6 +334,12 @@ impl Callers {
         let id = self.number();
         self.recovering.insert(id, answer);
         Input::Recover { id, force }
+    }
+
+    fn admit_order(&mut self, (order, done): (Order, oneshot::Sender<Done>)) -> Input {
+        let id = self.number();
+        self.ordering.insert(id, done);
+        Input::Order { id, order: Box::new(order) }
     }
 
     fn recovered(&mut self, id: RequestId, result: Result<String, String>) {

@@ -1,9 +1,9 @@
 //! Between the mesh and the node: reads frames off the loop, since checking signatures takes time, and hands calls on.
 //!
 //! Bulk is read by a task of its own: a heartbeat never waits for records. If that cannot keep up, records are dropped,
-//! and repaired later by the exchange.
+//! and repaired later by the exchange. Members take turns there, so one that floods loses its own frames only.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
@@ -57,17 +57,16 @@ pub async fn run(
             Some(Event::Refused { peer }) => Some(Input::Refused(peer)),
             Some(Event::Frame { from, lane: Lane::Control, frame }) => reader.read(from, Lane::Control, &frame),
             Some(Event::Frame { from, lane: Lane::Bulk, frame }) => {
-                if bulk.try_send((from, frame)).is_err() {
-                    tracing::debug!(?from, "more records come than can be read; some are dropped");
-                }
+                // It is taken at once: see `read_bulk`.
+                bulk.send((from, frame)).await.ok();
                 None
             }
             Some(Event::Trunk(socket)) => {
                 callee.trunk(socket);
                 None
             }
-            Some(Event::Call { from, call, stream }) => {
-                callee.serve(from, call, stream);
+            Some(Event::Call { from, address, call, stream }) => {
+                callee.serve(from, address, call, stream);
                 None
             }
         };
@@ -80,19 +79,58 @@ pub async fn run(
 }
 
 async fn read_bulk(mut frames: mpsc::Receiver<(NodeId, Bytes)>, inlet: mpsc::Sender<Input>) {
-    let mut reader = Reader::default();
-    while let Some((from, frame)) = frames.recv().await {
-        let read = tokio::task::spawn_blocking(move || {
-            let input = reader.read(from, Lane::Bulk, &frame);
-            (reader, input)
+    let (mut reader, mut waiting) = (Reader::default(), Turns::default());
+    loop {
+        let Some((from, frame)) = waiting.pop() else {
+            let Some((from, frame)) = frames.recv().await else { return };
+            waiting.push(from, frame);
+            continue;
+        };
+        let mut read = std::pin::pin!(async {
+            let read = tokio::task::spawn_blocking(move || (reader.read(from, Lane::Bulk, &frame), reader));
+            let (input, reader) = read.await.ok()?;
+            if let Some(input) = input {
+                inlet.send(input).await.ok()?;
+            }
+            Some(reader)
         });
-        let Ok((again, input)) = read.await else { return };
-        reader = again;
-        if let Some(input) = input
-            && inlet.send(input).await.is_err()
-        {
-            return;
+        reader = loop {
+            tokio::select! {
+                Some((from, frame)) = frames.recv() => waiting.push(from, frame),
+                read = &mut read => match read {
+                    Some(reader) => break reader,
+                    None => return,
+                },
+            }
+        };
+    }
+}
+
+/// Frames that wait to be read, by their senders, of which the first is next.
+#[derive(Default)]
+struct Turns(VecDeque<(NodeId, VecDeque<Bytes>)>);
+
+impl Turns {
+    /// Beyond [`BULK`] frames the newest of who has most is dropped.
+    fn push(&mut self, from: NodeId, frame: Bytes) {
+        match self.0.iter_mut().find(|(sender, _)| *sender == from) {
+            Some((_, frames)) => frames.push_back(frame),
+            None => self.0.push_back((from, [frame].into())),
         }
+        if self.0.iter().map(|(_, frames)| frames.len()).sum::<usize>() > BULK
+            && let Some((from, frames)) = self.0.iter_mut().max_by_key(|(_, frames)| frames.len())
+        {
+            tracing::debug!(?from, "more records come than can be read; some are dropped");
+            frames.pop_back();
+            self.0.retain(|(_, frames)| !frames.is_empty());
+        }
+    }
+
+    fn pop(&mut self) -> Option<(NodeId, Bytes)> {
+        let (from, mut frames) = self.0.pop_front()?;
+        let frame = frames.pop_front()?;
+        self.0.extend((!frames.is_empty()).then_some((from, frames)));
+        Some((from, frame))
     }
 }
 
@@ -120,4 +158,19 @@ impl Reader {
 fn safely(lane: Lane, frame: &[u8]) -> Result<Vec<Message>, BadFrame> {
     catch_unwind(AssertUnwindSafe(|| decode_on(lane, frame)))
         .unwrap_or_else(|_| Err(BadFrame("reading it has failed".into())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flood_costs_another_member_no_frame_and_one_turn() {
+        let (mut turns, flooder, other) = (Turns::default(), NodeId([1; 32]), NodeId([2; 32]));
+        for number in 0..1_000 {
+            turns.push(if number % 400 == 399 { other } else { flooder }, Bytes::new());
+        }
+        let senders: Vec<_> = std::iter::from_fn(|| turns.pop()).map(|(from, _)| from).collect();
+        assert_eq!((senders.len(), &senders[..5]), (BULK, &[flooder, other, flooder, other, flooder][..]));
+    }
 }

@@ -6,14 +6,17 @@ use ed25519_dalek::SigningKey;
 use ipnet::Ipv4Net;
 use rcgen::KeyPair;
 
-use crate::config::Config;
+use crate::config::{Config, KeyPlace};
 use crate::disk::identity::{IDENTITY, JOINING, REGISTERS, REGISTERS_COPY, VOTE};
 use crate::disk::{Files, Identity, Joining, Registry, Vote, files, registry, sealed};
 use crate::election::{Ballot, Register, Registers, Stamp, Voters};
 use crate::features;
 use crate::ids::{ClusterId, NodeId, Term};
 use crate::time::Wall;
-use crate::trust::{Admission, Authority, ClusterSettings, Member, Members, SignedMember};
+use crate::trust::ring::Parcel;
+use crate::trust::{Admission, Authority, ClusterSettings, Member, Members, Role, SignedMember};
+
+use super::strongbox;
 
 /// So far a sole voter jumps when its vote is lost: terms grow by one an election, so this clears all it may have held.
 const JUMP: u64 = 1 << 20;
@@ -53,6 +56,15 @@ impl Genesis {
     }
 }
 
+/// Tells what an identity's member was let in for.
+pub fn role_of(identity: &Identity) -> Role {
+    own_record(identity).map(|member| member.role).unwrap_or_default()
+}
+
+fn own_record(identity: &Identity) -> Option<Member> {
+    Member::read(&hex::decode(identity.chain.first()?).ok()?).ok()
+}
+
 /// Reads the cluster's feature level out of registers.
 pub fn level_of(registers: &Registers) -> u32 {
     features::of(registers.get(features::REGISTER).map(|register| register.value.as_slice()))
@@ -73,6 +85,9 @@ pub enum GenesisError {
     /// The identity file holds no key, cluster or membership record that fit together.
     #[error("file identity is damaged: it holds no {0}")]
     Lacks(&'static str),
+    /// The key is locked by another machine, or cannot be locked here.
+    #[error("this machine's key cannot be {0}: {1}")]
+    Locked(&'static str, String),
     /// The draft of an earlier attempt to join cannot be removed.
     #[error("file {JOINING}: {0}")]
     Draft(std::io::Error),
@@ -163,6 +178,10 @@ pub fn load_traced(
         None => found(files, config, wall)?,
     };
     let key = key_of(&identity.key)?;
+    if let Some(place) = config.key_in.filter(|place| *place != strongbox::place_of(&identity.key)) {
+        identity.key = locked(&key, place)?;
+        sealed::write(files, IDENTITY, &identity)?;
+    }
     if identity.chain.is_empty() {
         first_member(files, &mut identity, &key, config, wall, fresh)?;
     }
@@ -212,6 +231,7 @@ fn found(files: &mut dyn Files, config: &Config, wall: Wall) -> Result<Identity,
         authority: authority.pem().to_owned(),
         chain: Vec::new(),
         witness: false,
+        parcel: None,
         seeds: Vec::new(),
     };
     // A vote that is there already is of a cluster that was never founded to the end.
@@ -239,6 +259,7 @@ fn first_member(
         joined: wall,
         token: None,
         by: id,
+        role: Role::Voter,
     };
     let voters = Voters { term: Term(0), version: 1, members: [id].into(), ..Voters::default() };
     let signed = member.sign(key);
@@ -308,7 +329,8 @@ pub fn settle(files: &mut dyn Files, cluster: ClusterId, joined: Joined) -> Resu
         authority_key,
         authority,
         chain: chain(&member, &admission.members),
-        witness,
+        witness: witness || member.role == Role::Witness,
+        parcel: None,
         seeds,
     };
     let registry = Registry { voters: Voters::default(), registers: registers_of(admission.members) };
@@ -339,8 +361,8 @@ pub fn draft(files: &mut dyn Files, cluster: ClusterId) -> Result<SigningKey, Ge
 
 /// The records from `member` up to the founder, in hexadecimal.
 fn chain(member: &Member, records: &[SignedMember]) -> Vec<String> {
-    let read = |raw: &SignedMember| Member::read(raw).ok().map(|m| (m, raw.clone()));
-    let table: Vec<_> = records.iter().filter_map(read).collect();
+    let read = |raw| Member::read(raw).ok().map(|m| (m, raw));
+    let table: Vec<_> = records.iter().map(|raw| Member::record_in(raw)).filter_map(read).collect();
     let (mut chain, mut next) = (Vec::new(), Some(member.id));
     while let Some((link, raw)) = next.and_then(|id| table.iter().find(|(m, _)| m.id == id)) {
         chain.push(hex::encode(raw));
@@ -352,7 +374,7 @@ fn chain(member: &Member, records: &[SignedMember]) -> Vec<String> {
 
 fn registers_of(records: impl IntoIterator<Item = SignedMember>) -> Registers {
     let entry = |value: SignedMember| {
-        let id = Member::read(&value).ok()?.id;
+        let id = Member::read(Member::record_in(&value)).ok()?.id;
         Some((Member::register(&id), Register { stamp: Stamp::default(), value }))
     };
     records.into_iter().filter_map(entry).collect()
@@ -372,9 +394,24 @@ fn known_registry(files: &dyn Files) -> Result<Option<Registry>, GenesisError> {
     Ok(None)
 }
 
-/// A member that has lost the registers still knows its own record and how it came in; the rest it learns.
+/// A member that has lost the registers still knows its own record, how it came in, and its keys; the rest it learns.
 fn own_records(identity: &Identity) -> Registers {
-    registers_of(identity.chain.iter().filter_map(|text| hex::decode(text).ok()))
+    let mut registers = registers_of(identity.chain.iter().filter_map(|text| hex::decode(text).ok()));
+    if let Some((member, parcel)) = own_record(identity).zip(identity.parcel.clone()) {
+        registers.insert(Parcel::register(&member.id), Register { stamp: Stamp::default(), value: parcel.into() });
+    }
+    registers
+}
+
+/// Gives the founder of a cluster that has not started yet a parcel of keys.
+///
+/// # Errors
+/// [`GenesisError::Sealed`].
+pub fn endow(files: &mut dyn Files, genesis: &Genesis, parcel: &Parcel) -> Result<(), GenesisError> {
+    let identity = Identity { parcel: serde_json::to_string(parcel).ok(), ..genesis.identity.clone() };
+    let registry = Registry { registers: own_records(&identity), ..known_registry(files)?.unwrap_or_default() };
+    sealed::write(files, REGISTERS, &registry)?;
+    Ok(sealed::write(files, IDENTITY, &identity)?)
 }
 
 fn read_vote(files: &dyn Files) -> Result<Option<Vote>, GenesisError> {
@@ -447,11 +484,16 @@ fn id_of(key: &SigningKey) -> NodeId {
     NodeId(key.verifying_key().to_bytes())
 }
 
-/// Returns the key of which `seed` is the hexadecimal.
+fn locked(key: &SigningKey, place: KeyPlace) -> Result<String, GenesisError> {
+    strongbox::lock(&hex::encode(key.to_bytes()), place).map_err(|why| GenesisError::Locked("locked", why))
+}
+
+/// Returns the key that an identity keeps.
 ///
 /// # Errors
-/// [`GenesisError::Lacks`].
-pub fn key_of(seed: &str) -> Result<SigningKey, GenesisError> {
+/// [`GenesisError::Lacks`], [`GenesisError::Locked`].
+pub fn key_of(kept: &str) -> Result<SigningKey, GenesisError> {
+    let seed = strongbox::unlock(kept).map_err(|why| GenesisError::Locked("unlocked here", why))?;
     let mut bytes = [0; 32];
     hex::decode_to_slice(seed, &mut bytes).map_err(|_| GenesisError::Lacks("key"))?;
     Ok(SigningKey::from_bytes(&bytes))

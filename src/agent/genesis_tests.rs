@@ -33,8 +33,11 @@ fn join(first: &Genesis, name: &str) -> MemoryFiles {
         id: TokenId([1; 16]),
         expires: Wall(i64::MAX),
         addresses: Vec::new(),
+        role: Default::default(),
+        from: None,
     };
-    let request = JoinRequest { token: token.text(&first.key), id: id_of(&key), name: name.into(), level: 1 };
+    let request =
+        JoinRequest { token: token.text(&first.key), id: id_of(&key), name: name.into(), level: 1, address: None };
     let member = members(first).admit(&first.settings, &request, first.node_id(), WALL).unwrap().sign(&first.key);
     let founder = first.registers.values().next().unwrap().value.clone();
     let admission = Admission { members: vec![founder, member.clone()], member, settings: first.settings.clone() };

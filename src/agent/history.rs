@@ -101,7 +101,7 @@ pub fn read(folder: &Path, key: &Key) -> anyhow::Result<History> {
     let members = Members::of(genesis::cluster_of(&identity)?, registry.registers.values().map(|r| r.value.as_slice()));
     let edits = edits(folder, key)?;
     let node = |edit: &Edit| {
-        let name = edit.credit.node.clone().or_else(|| Some(members.get(&edit.node)?.name.clone()));
+        let name = edit.credit.node.clone().or_else(|| Some(members.ever(&edit.node)?.name.clone()));
         name.unwrap_or_else(|| hex::encode(&edit.node.0[..4]))
     };
     let change = |edit: &Edit| Change {
@@ -150,7 +150,8 @@ fn edits(folder: &Path, key: &Key) -> anyhow::Result<Vec<Edit>> {
     let uid = |raw: &Vec<u8>| Record::read(raw.as_slice()).ok().and_then(|record| record.body.uid());
     let named: BTreeSet<Uid> = log.records.iter().filter_map(|raw| born(raw, key)).collect();
     let records: Vec<_> = log.records.into_iter().filter(|raw| uid(raw).is_some_and(|u| named.contains(&u))).collect();
-    let mut store = Store::open(reader()?, records, clock::now()).0;
+    let keys = if *key.kind == kinds::SECRET { super::backup::keys(folder)?.1 } else { store::Keys::default() };
+    let mut store = Store::open_with(reader()?, keys, false, records, clock::now()).0;
     match store.history(key) {
         Some(edits) => Ok(edits),
         None if named.is_empty() => bail!("{key} is not there"),

@@ -8,17 +8,18 @@ use anyhow::{Context as _, bail};
 use crate::disk::identity::{IDENTITY, REGISTERS};
 use crate::disk::{FolderFiles, Identity, registry, sealed};
 use crate::ids::NodeId;
-use crate::trust::{Token, TokenId};
+use crate::trust::{Role, Token, TokenId};
 
 use super::places::Places;
 use super::{clock, genesis};
 
-/// Makes a token that is valid for `ttl`.
+/// Makes a token that is valid for `ttl`, for a machine in the range `from`.
 ///
 /// # Errors
 /// One sentence: no agent has started there, or the folder is not ours to read.
-pub fn create(folder: &Path, ttl: Duration) -> anyhow::Result<String> {
+pub fn create(folder: &Path, ttl: Duration, role: Role, from: Option<ipnet::Ipv4Net>) -> anyhow::Result<String> {
     let (identity, places) = (identity(folder)?, Places::read(folder));
+    no_worker(&identity)?;
     let Some(places) = places else { bail!(none(folder)) };
     let addresses = places.all();
     if addresses.is_empty() {
@@ -34,8 +35,31 @@ pub fn create(folder: &Path, ttl: Duration) -> anyhow::Result<String> {
         id: TokenId(rand::random()),
         expires: clock::now().wall + ttl,
         addresses,
+        role,
+        from: from.filter(|from| from.prefix_len() > 0).map(|from| from.trunc()),
     };
     Ok(token.text(&key))
+}
+
+/// Refuses the data folder of a worker, or of a machine that was removed, for what takes a trusted member.
+///
+/// # Errors
+/// That sentence.
+pub fn trusted(folder: &Path) -> anyhow::Result<()> {
+    if let Some(sentence) = super::farewell::read(folder) {
+        bail!(sentence);
+    }
+    identity(folder).map_or(Ok(()), |identity| no_worker(&identity))
+}
+
+pub(super) fn no_worker(identity: &Identity) -> anyhow::Result<()> {
+    let is_worker = genesis::role_of(identity) == Role::Worker;
+    anyhow::ensure!(
+        !is_worker,
+        "node {} is a worker, which has no rights to the cluster: do that on a node that is none",
+        identity.name
+    );
+    Ok(())
 }
 
 /// Tells the id of the cluster that a data folder belongs to.
@@ -66,6 +90,9 @@ pub(super) fn identity(folder: &Path) -> anyhow::Result<Identity> {
     if !folder.exists() {
         bail!(none(folder));
     }
+    if let Some(sentence) = super::farewell::read(folder) {
+        bail!(sentence);
+    }
     let files = FolderFiles::open(folder.to_owned()).with_context(|| folder.display().to_string())?;
     let identity = sealed::read(&files, IDENTITY).with_context(|| folder.display().to_string())?;
     identity.with_context(|| none(folder))
@@ -87,10 +114,18 @@ mod tests {
     fn a_folder_without_an_agent_says_so() {
         let folder = tempfile::tempdir().unwrap();
         let missing = folder.path().join("x");
-        assert!(create(&missing, Duration::from_secs(1)).unwrap_err().to_string().contains("no agent has started"));
+        assert!(
+            create(&missing, Duration::from_secs(1), Role::Voter, None)
+                .unwrap_err()
+                .to_string()
+                .contains("no agent has started")
+        );
         assert!(!missing.exists());
         assert!(
-            create(folder.path(), Duration::from_secs(1)).unwrap_err().to_string().contains("no agent has started")
+            create(folder.path(), Duration::from_secs(1), Role::Voter, None)
+                .unwrap_err()
+                .to_string()
+                .contains("no agent has started")
         );
     }
 
@@ -102,13 +137,18 @@ mod tests {
         let genesis = genesis::load(&mut files, &config, clock::now().wall).unwrap();
         std::fs::write(folder.path().join("addresses"), r#"{"own":"192.0.2.1:7443","others":["192.0.2.2:7443"]}"#)
             .unwrap();
-        let text = create(folder.path(), Duration::from_secs(60)).unwrap();
+        let text = create(folder.path(), Duration::from_secs(60), Role::Voter, None).unwrap();
         let token = Token::parse(&text).unwrap();
         assert_eq!((token.cluster, token.issuer), (genesis.cluster, genesis.node_id()));
         assert_eq!(token.addresses.len(), 2);
         assert!(token.expires > clock::now().wall);
         assert_eq!(cluster(folder.path()).unwrap(), genesis.cluster.to_string());
         std::fs::write(folder.path().join("addresses"), r#"{"own":"127.0.0.1:0","others":[]}"#).unwrap();
-        assert!(create(folder.path(), Duration::from_secs(60)).unwrap_err().to_string().contains("no address yet"));
+        assert!(
+            create(folder.path(), Duration::from_secs(60), Role::Voter, None)
+                .unwrap_err()
+                .to_string()
+                .contains("no address yet")
+        );
     }
 }

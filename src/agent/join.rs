@@ -13,7 +13,7 @@ use crate::disk::DataFolder;
 use crate::handle::Call;
 use crate::ids::ClusterId;
 use crate::mesh::{self, Directory, Mesh};
-use crate::trust::{ClusterSettings, Token};
+use crate::trust::{ClusterSettings, Role, Token};
 
 use super::genesis::{self, Joined};
 use super::welcome::{Admitted, Applicant, Failure, sentence};
@@ -47,6 +47,12 @@ pub async fn join(config: &Config, folder: &DataFolder, ticket: &Ticket) -> anyh
     if let Some(there) = genesis::cluster_in(&files)? {
         return resume(there, token.cluster, config);
     }
+    if token.role == Role::Worker && ticket.witness {
+        bail!(
+            "the join token is a worker's, and a worker does not vote: make one with `agent token create --role witness`"
+        );
+    }
+    checks::role(config, token.role)?;
     address::way_to(&token.addresses).await;
     let key = genesis::draft(&mut files, token.cluster)?;
     let applicant = Applicant { token: &token, text, name: &config.node_name };

@@ -9,6 +9,7 @@ use tokio::sync::{oneshot, watch};
 use tokio_util::task::TaskTracker;
 
 use super::*;
+use crate::agent::authority::Keyholder;
 use crate::agent::callee::{Callee, Local};
 use crate::agent::driver::Verdict;
 use crate::agent::frames::{self, Inlets};
@@ -73,11 +74,14 @@ impl Cluster {
         let mesh_config = mesh::Config { key: genesis.key.clone(), listen: at, discover: false };
         let mesh = Mesh::start(mesh_config, Directory::new(), events_in, stop.clone()).await.unwrap();
         let (joins, mut asked) = mpsc::channel::<(JoinRequest, oneshot::Sender<Verdict>)>(1);
+        let handle = crate::handle::door(Default::default()).0;
+        let keyholder = Keyholder::new(genesis.node_id(), &genesis.identity.authority, None, handle.rolls()).unwrap();
         let welcome = Welcome {
             chain: genesis.identity.chain.clone(),
             settings: genesis.settings.clone(),
             authority: genesis.identity.authority.clone(),
             authority_key: genesis.identity.authority_key.clone(),
+            roll: handle.rolls(),
             joins,
         };
         let quiet = Config { access_log: Some("off".into()), ..config(folder.path(), "n1") };
@@ -85,8 +89,8 @@ impl Cluster {
             (Door::new(crate::agent::settings::data_path(&quiet, &genesis).unwrap()), TaskTracker::new());
         let places = watch::Sender::new(places).subscribe();
         let callee = Callee::new(
-            Local { exit, containers: Arc::new(NoLogs), keeper: None },
-            None,
+            Local { exit, containers: Arc::new(NoLogs), keeper: None, handle, api: None },
+            keyholder,
             welcome,
             places,
             tasks.clone(),
@@ -104,7 +108,7 @@ impl Cluster {
     }
 
     fn token(&self) -> String {
-        invite::create(self.folder.path(), Duration::from_secs(60)).unwrap()
+        invite::create(self.folder.path(), Duration::from_secs(60), Role::Voter, None).unwrap()
     }
 
     fn id(&self) -> String {
@@ -158,7 +162,7 @@ async fn a_folder_of_another_cluster_is_refused_naming_both() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_refusal_and_a_conflict_of_ranges_are_one_sentence() {
     let (cluster, folder) = (Cluster::start().await, tempfile::tempdir().unwrap());
-    let expired = invite::create(cluster.folder.path(), Duration::ZERO).unwrap();
+    let expired = invite::create(cluster.folder.path(), Duration::ZERO, Role::Voter, None).unwrap();
     let why = join_as(folder.path(), "n2", &expired).await.unwrap_err().to_string();
     assert!(why.contains("has expired"), "{why}");
     assert!(join_as(folder.path(), "n2", "SK1x").await.unwrap_err().to_string().contains("cut or mistyped"));

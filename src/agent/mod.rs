@@ -5,6 +5,7 @@
 pub mod access;
 mod account_secrets;
 pub mod address;
+pub mod authority;
 pub mod backup;
 pub mod callee;
 pub mod certificates;
@@ -12,6 +13,7 @@ pub mod checks;
 pub mod clock;
 pub mod damage;
 pub mod driver;
+pub mod farewell;
 pub mod frames;
 pub mod genesis;
 #[cfg(test)]
@@ -26,15 +28,18 @@ pub mod logs;
 pub mod machine;
 mod meters;
 pub mod open_files;
+pub mod orders;
 mod parts;
 pub mod places;
 mod pulse;
 mod reach;
+mod relay;
 mod sessions;
 mod settings;
 mod signer;
 mod static_pods;
 mod stopping;
+mod strongbox;
 pub mod traffic;
 pub mod waiting;
 pub mod warden;
@@ -76,22 +81,31 @@ const DRAIN: Duration = Duration::from_secs(10);
 /// Runs an agent until SIGTERM, SIGINT or SIGPWR. With a `token` the machine joins its cluster first, unless it is a member.
 ///
 /// # Errors
-/// One sentence on why it cannot start, or is not admitted.
+/// One sentence on why it cannot start, is not admitted, or is a member no more.
 pub async fn run(mut config: Config, ticket: Option<Ticket>) -> anyhow::Result<()> {
     checks::root()?;
     let folder = open_folder(&config.data).await?;
     backup::whole(&folder)?;
-    let listener = listen(config.api_port).await?;
+    if let Some(sentence) = farewell::read(folder.path()) {
+        // A crash may have come in between.
+        farewell::wipe(folder.path(), &sentence)?;
+        anyhow::ensure!(ticket.is_some(), sentence);
+    }
+    let is_here = || std::net::UdpSocket::bind((config.listen, 0)).is_ok();
+    waiting::until(&format!("the address {} of --listen", config.listen), is_here).await;
+    let listener = listen(config.listen, config.api_port).await?;
     wait_for_clock(&folder).await?;
     if let Some(ticket) = ticket {
-        mesh_port_is_free(config.mesh_port)?;
+        mesh_port_is_free(config.listen, config.mesh_port)?;
         join::join(&config, &folder, &ticket).await?;
+        crate::beneath::unless_gone(std::fs::remove_file(folder.path().join(farewell::FILE)))?;
     }
     genesis::adopt(&folder.files()?, &mut config)?;
     checks::ranges(&config)?;
     let now = clock::now().wall;
     let genesis = genesis::load_traced(&mut folder.files()?, &config, now, &|me| damage::traces(&folder, me))?;
     understands(&genesis)?;
+    checks::role(&config, genesis::role_of(&genesis.identity))?;
     let (shutdown, tasks) = (CancellationToken::new(), TaskTracker::new());
     let parting = Parting { grace: config.shutdown_grace, ..Parting::default() };
     let site = Site {
@@ -102,7 +116,7 @@ pub async fn run(mut config: Config, ticket: Option<Ticket>) -> anyhow::Result<(
         parting: &parting,
         shutdown: &shutdown,
     };
-    parts::start(&site, listener).await?;
+    let handle = parts::start(&site, listener).await?;
     stopping::wait(&parting).await?;
     parting.asked.cancel();
     // Whom the others cannot do without for longer than this, they replace as one that has crashed.
@@ -111,6 +125,11 @@ pub async fn run(mut config: Config, ticket: Option<Ticket>) -> anyhow::Result<(
     tasks.close();
     if tokio::time::timeout(DRAIN, tasks.wait()).await.is_err() {
         tracing::warn!("some tasks did not end within {DRAIN:?}");
+    }
+    if let Some(sentence) = farewell::sentence(&handle.roll(), &genesis.node_id()) {
+        crate::runtime::docker::remove_bridge(&settings::docker_config(&config, &genesis).bridge).await;
+        farewell::wipe(folder.path(), &sentence)?;
+        bail!(sentence);
     }
     Ok(())
 }
@@ -145,13 +164,13 @@ async fn wait_for_clock(folder: &DataFolder) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn listen(port: u16) -> anyhow::Result<TcpListener> {
-    TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await.map_err(|error| cannot_listen(port, &error, "api-port"))
+async fn listen(address: Ipv4Addr, port: u16) -> anyhow::Result<TcpListener> {
+    TcpListener::bind((address, port)).await.map_err(|error| cannot_listen(port, &error, "api-port"))
 }
 
 /// Looks before anything is asked of the cluster: a token must not be spent on a machine that then cannot start.
-fn mesh_port_is_free(port: u16) -> anyhow::Result<()> {
-    let probe = std::net::TcpListener::bind((Ipv4Addr::UNSPECIFIED, port));
+fn mesh_port_is_free(address: Ipv4Addr, port: u16) -> anyhow::Result<()> {
+    let probe = std::net::TcpListener::bind((address, port));
     probe.map(drop).map_err(|error| cannot_listen(port, &error, "mesh-port"))
 }
 

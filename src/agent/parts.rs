@@ -28,17 +28,18 @@ use crate::kubelet::action::Observation;
 use crate::mesh::{self, Directory, Mesh};
 use crate::node::Node;
 use crate::runtime::{Docker, Nothing, Runtime};
-use crate::trust::{Authority, Issuer, JoinRequest};
+use crate::trust::{Issuer, JoinRequest, Role};
 use crate::volumes::{Keeper, Mounter};
 
 use super::access::Access;
 use super::account_secrets::{self, Filler};
+use super::authority::{self, Keyholder};
 use super::callee::{Callee, Local};
 use super::certificates::Certificates;
 use super::damage::Damage;
 use super::driver::{Driver, Parting, Verdict};
 use super::frames::{self, Inlets};
-use super::genesis::Genesis;
+use super::genesis::{self, Genesis};
 use super::keepsakes::Keepsakes;
 use super::open_files::Shares;
 use super::places::{self, Places};
@@ -48,7 +49,7 @@ use super::signer;
 use super::traffic::{Feed, Steward};
 use super::warden::Board;
 use super::welcome::Welcome;
-use super::{address, announce, clock, machine, settings, static_pods, tell_systemd};
+use super::{address, announce, clock, farewell, machine, orders, relay, settings, static_pods, tell_systemd};
 
 /// How many observations may wait for the loop.
 const OBSERVATIONS: usize = 1_024;
@@ -83,15 +84,19 @@ struct Watched {
 type Pods = (Arc<dyn Runtime>, Arc<dyn Containers>, Option<Arc<Keeper>>);
 type Joins = mpsc::Sender<(JoinRequest, oneshot::Sender<Verdict>)>;
 
-/// Starts all tasks. `listener`: where the API is served.
+/// Starts all tasks, and returns the way to the node. `listener`: where the API is served.
 ///
 /// # Errors
 /// One sentence on what cannot start.
-pub async fn start(site: &Site<'_>, listener: TcpListener) -> anyhow::Result<()> {
+pub async fn start(site: &Site<'_>, listener: TcpListener) -> anyhow::Result<Handle> {
     let (address, seeds) = site.look_around();
     announce(site.config, site.genesis, address);
     let (node, log, damage) = site.open_node(address, seeds)?;
     let (handle, door) = handle::door(node.snapshot().clone());
+    door.roll.send_replace(node.roll());
+    let identity = &site.genesis.identity;
+    let keyholder =
+        Keyholder::new(site.genesis.node_id(), &identity.authority, identity.authority_key.as_deref(), handle.rolls())?;
     let (observer, observations) = mpsc::channel(OBSERVATIONS);
 
     let own = address::to_dial(address, site.config.mesh_port, site.config.address);
@@ -103,17 +108,27 @@ pub async fn start(site: &Site<'_>, listener: TcpListener) -> anyhow::Result<()>
     let (events_in, events) = mpsc::channel(frames::EVENTS);
     let mesh = site.start_mesh(events_in).await?;
     let calls: Arc<dyn Calls> = Arc::new(mesh.clone());
-    let (exit, feed) = site.start_traffic(&handle, Arc::clone(&calls), &watched).await?;
+    let (exit, feed) = site.start_traffic(&handle, Arc::clone(&calls), keyholder.clone(), &watched).await?;
     let (runtime, local, keeper) = site.start_runtime(observer, &handle, Arc::clone(&calls), feed);
-    let authority = site.authority()?;
     let reach = Reach { node: site.config.node_name.clone(), local: Arc::clone(&local), calls: Arc::clone(&calls) };
-    let certificates = site.certificates(authority.clone(), calls, &watched)?;
-    let api = site.start_api(listener, &handle, Arc::new(reach), certificates, &watched).await?;
+    let api = site.api(&handle, Arc::new(reach))?;
+    if site.is_trusted() {
+        let certificates = site.certificates(keyholder.clone(), calls, &watched)?;
+        site.serve_api(listener, &handle, Arc::clone(&api), certificates, &watched).await?;
+    } else {
+        site.until_shutdown(relay::run(listener, handle.clone(), calls));
+    }
 
     let (joins_in, joins) = mpsc::channel(JOINS);
     let (urgent_in, urgent) = mpsc::channel(frames::URGENT);
     let (bulk_in, bulk) = mpsc::channel(frames::BULK);
-    let callee = site.callee(Local { exit, containers: local, keeper }, authority, joins_in, &watched);
+    let at = site.is_trusted().then_some(SocketAddrV4::new(site.config.listen, site.config.api_port));
+    let local = Local { exit, containers: local, keeper, handle: handle.clone(), api: at };
+    let callee = site.callee(local, keyholder.clone(), joins_in, &watched);
+    site.until_shutdown(farewell::ask(mesh.clone(), watched.directory.subscribe(), urgent_in.clone()));
+    site.until_shutdown(authority::keep(handle.clone(), site.files()?, site.genesis.identity.clone()));
+    let (folder, name) = (site.folder.path().to_owned(), site.config.node_name.clone());
+    site.until_shutdown(orders::serve(folder, name, handle.clone(), keyholder.clone()));
     let inlets = Inlets { urgent: urgent_in, bulk: bulk_in };
     site.tasks.spawn(frames::run(events, inlets, callee, site.tasks.clone(), site.shutdown.clone()));
 
@@ -150,17 +165,21 @@ pub async fn start(site: &Site<'_>, listener: TcpListener) -> anyhow::Result<()>
         directory,
         api,
         reviews: JoinSet::new(),
-        unsigned: site.start_filler(&handle),
+        unsigned: site.start_filler(&handle, keyholder),
         pulse: Pulse::default(),
     };
     site.tasks.spawn(driver.run(site.parting.clone(), site.shutdown.clone()));
     let (name, folder) = (site.config.node_name.clone(), site.config.static_pods.clone());
     site.tasks.spawn(static_pods::keep(handle.clone(), name, folder, site.shutdown.clone()));
     tell_systemd(&handle, site.config.node_name.clone(), site.tasks, site.shutdown);
-    Ok(())
+    Ok(handle)
 }
 
 impl Site<'_> {
+    fn is_trusted(&self) -> bool {
+        genesis::role_of(&self.genesis.identity) != Role::Worker
+    }
+
     fn files(&self) -> anyhow::Result<FolderFiles> {
         Ok(self.folder.files()?)
     }
@@ -227,7 +246,7 @@ impl Site<'_> {
     }
 
     async fn start_mesh(&self, events: mpsc::Sender<mesh::Event>) -> anyhow::Result<Mesh> {
-        let listen = SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, self.config.mesh_port);
+        let listen = SocketAddrV4::new(self.config.listen, self.config.mesh_port);
         let config = mesh::Config { key: self.genesis.key.clone(), listen, discover: true };
         let mesh = Mesh::start(config, Directory::new(), events, self.shutdown.clone()).await;
         mesh.map_err(|error| anyhow!("{error}: stop what has it, or choose another port with --mesh-port"))
@@ -238,6 +257,7 @@ impl Site<'_> {
         &self,
         handle: &Handle,
         calls: Arc<dyn Calls>,
+        keyholder: Keyholder,
         watched: &Watched,
     ) -> anyhow::Result<(Door, Arc<Feed>)> {
         let door = Door::new(settings::data_path(self.config, self.genesis)?);
@@ -245,12 +265,13 @@ impl Site<'_> {
         let (members, own_pods) = (watched.directory.subscribe(), self.genesis.identity.pod_range);
         let feed =
             Arc::new(Feed::new(handle.clone(), members, &self.config.node_name, own_pods, self.config.dns_address()));
-        let steward = Arc::new(Steward::new(handle.clone(), self.config));
+        let steward = Arc::new(Steward::new(handle.clone(), self.config, self.is_trusted()));
         self.until_shutdown(door.clone().lend(calls)?);
         self.until_shutdown(Arc::clone(&feed).run(door.clone(), attached, Arc::clone(&steward)));
         self.until_shutdown(steward.run());
         let (handle, node) = (handle.clone(), self.config.node_name.clone());
-        self.until_shutdown(Clerk { handle, node, authority: self.authority()?, clock: || clock::now().wall }.run());
+        let authority = Box::new(move || keyholder.public_signer());
+        self.until_shutdown(Clerk { handle, node, authority, clock: || clock::now().wall }.run());
         Ok((door, feed))
     }
 
@@ -258,47 +279,39 @@ impl Site<'_> {
         self.tasks.spawn(self.shutdown.clone().run_until_cancelled_owned(work));
     }
 
-    fn authority(&self) -> anyhow::Result<Option<Arc<Authority>>> {
-        let identity = &self.genesis.identity;
-        let authority = identity.authority_key.as_ref().map(|key| Authority::of_pem(&identity.authority, key));
-        Ok(authority.transpose()?.map(Arc::new))
-    }
-
     fn certificates(
         &self,
-        authority: Option<Arc<Authority>>,
+        keyholder: Keyholder,
         calls: Arc<dyn Calls>,
         watched: &Watched,
     ) -> anyhow::Result<Certificates> {
-        let node = (self.config.node_name.clone(), self.config.api_address());
-        let files = Box::new(self.files()?);
-        Ok(Certificates::open(node, authority, calls, watched.directory.subscribe(), files))
+        let node = (self.genesis.node_id(), self.config.node_name.clone(), self.config.api_address());
+        Ok(Certificates::open(node, keyholder, calls, watched.directory.subscribe(), Box::new(self.files()?)))
     }
 
-    /// Starts the API and what keeps its certificate and the kubeconfig. Returns the API.
-    async fn start_api(
-        &self,
-        listener: TcpListener,
-        handle: &Handle,
-        containers: Arc<dyn Containers>,
-        mut certificates: Certificates,
-        watched: &Watched,
-    ) -> anyhow::Result<Arc<api::Api>> {
-        let ca = &self.genesis.identity.authority;
-        let directory = watched.directory.subscribe();
-        let members = Arc::new(move || directory.borrow().keys().copied().collect());
-        let tokens = api::Tokens { issuer: Issuer::new(self.genesis.key.clone()), members };
+    fn api(&self, handle: &Handle, containers: Arc<dyn Containers>) -> anyhow::Result<Arc<api::Api>> {
+        let tokens = api::Tokens { issuer: Issuer::new(self.genesis.key.clone()), roll: handle.rolls() };
         let mut api = api::Api::new(handle.clone(), containers, self.shutdown.clone());
         api = api.with_tokens(tokens).with_folder(self.folder.path());
         if self.config.audit_log > 0 {
             let limit = u64::from(self.config.audit_log) << 20;
             api = api.with_audit(api::Audit::open(self.folder.path(), limit)?);
         }
-        let api = Arc::new(api);
-        if let Some(authority) = &certificates.authority {
-            self.tasks.spawn(signer::run(handle.clone(), Arc::clone(authority), self.shutdown.clone()));
-        }
-        let server = api::Server::with(Arc::clone(&api), certificates.api.clone(), ca)?.with_room(Shares::now().api);
+        Ok(Arc::new(api))
+    }
+
+    /// Starts the API's server, and what keeps its certificate and the kubeconfig.
+    async fn serve_api(
+        &self,
+        listener: TcpListener,
+        handle: &Handle,
+        api: Arc<api::Api>,
+        mut certificates: Certificates,
+        watched: &Watched,
+    ) -> anyhow::Result<()> {
+        let ca = &self.genesis.identity.authority;
+        self.tasks.spawn(signer::run(handle.clone(), certificates.keyholder.clone(), self.shutdown.clone()));
+        let server = api::Server::with(api, certificates.api.clone(), ca)?.with_room(Shares::now().api);
         self.tasks.spawn(server.run(listener, self.shutdown.clone()));
 
         let address = *watched.address.borrow();
@@ -307,11 +320,11 @@ impl Site<'_> {
         let access = Access {
             folder: self.folder.path().to_owned(),
             node: (self.config.node_name.clone(), self.config.api_port),
-            ca: ca.clone(),
+            handle: handle.clone(),
         };
         let admin = certificates.admin.borrow().clone();
         match (first, admin) {
-            (Err(reason), _) if self.genesis.identity.authority_key.is_some() => return Err(anyhow!(reason)),
+            (Err(reason), None) if certificates.keyholder.signer().is_some() => return Err(anyhow!(reason)),
             (_, Some(admin)) => {
                 if let Err(error) = access.write(&admin, &access.contexts(&handle.snapshot(), address)) {
                     // It is written again as soon as anything changes.
@@ -323,33 +336,30 @@ impl Site<'_> {
         let admin = certificates.admin.subscribe();
         let watch = || watched.address.subscribe();
         self.tasks.spawn(access.run(admin, watch(), handle.snapshots(), self.shutdown.clone()));
-        self.tasks.spawn(certificates.run(watch(), self.shutdown.clone()));
-        Ok(api)
+        self.tasks.spawn(certificates.run(watch(), handle.rolls(), self.shutdown.clone()));
+        Ok(())
     }
 
     /// Starts what signs the tokens of Secrets. Returns where they are asked for.
-    fn start_filler(&self, handle: &Handle) -> mpsc::Sender<Unsigned> {
-        let filler = Filler {
-            handle: handle.clone(),
-            issuer: Issuer::new(self.genesis.key.clone()),
-            authority: self.genesis.identity.authority.clone(),
-        };
+    fn start_filler(&self, handle: &Handle, keyholder: Keyholder) -> mpsc::Sender<Unsigned> {
+        let filler = Filler { handle: handle.clone(), issuer: Issuer::new(self.genesis.key.clone()), keyholder };
         let (wanted_in, wanted) = mpsc::channel(account_secrets::WAITING);
         self.tasks.spawn(filler.run(wanted, self.shutdown.clone()));
         wanted_in
     }
 
-    fn callee(&self, local: Local, authority: Option<Arc<Authority>>, joins: Joins, watched: &Watched) -> Callee {
+    fn callee(&self, local: Local, keyholder: Keyholder, joins: Joins, watched: &Watched) -> Callee {
         let identity = &self.genesis.identity;
         let welcome = Welcome {
             chain: identity.chain.clone(),
             settings: self.genesis.settings.clone(),
             authority: identity.authority.clone(),
             authority_key: identity.authority_key.clone(),
+            roll: local.handle.rolls(),
             joins,
         };
         let places = watched.places.subscribe();
-        Callee::new(local, authority, welcome, places, self.tasks.clone(), self.shutdown.clone())
+        Callee::new(local, keyholder, welcome, places, self.tasks.clone(), self.shutdown.clone())
     }
 
     /// Starts what watches this host's address, and what writes down where members are.

@@ -160,6 +160,7 @@ pub(super) fn data_path(config: &Config, genesis: &Genesis) -> std::io::Result<d
             own_pods: genesis.identity.pod_range,
             services: config.services,
             dns: config.dns_address(),
+            mesh_port: Some(config.mesh_port),
         },
         namespace,
         proxy: proxy::Config { access_log: access_log(config)?, ..proxy_config(config, genesis) },

@@ -1,7 +1,6 @@
-//! Signs approved CertificateSigningRequests for clients (signer `kubernetes.io/kube-apiserver-client`), on nodes that hold the
+//! Signs approved CertificateSigningRequests for clients (signer `kubernetes.io/kube-apiserver-client`), on some nodes that hold the
 //! authority's key. Two that sign the same request both issue a certificate that holds; one of them is kept.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -16,6 +15,7 @@ use crate::time::Wall;
 use crate::trust::Authority;
 use crate::trust::request::SigningRequest;
 
+use super::authority::Keyholder;
 use super::clock;
 
 /// The one signer that is served.
@@ -24,7 +24,7 @@ const CLIENTS: &str = "kubernetes.io/kube-apiserver-client";
 const USAGES: [&str; 3] = ["digital signature", "key encipherment", "client auth"];
 
 /// Signs until `shutdown`.
-pub async fn run(handle: Handle, authority: Arc<Authority>, shutdown: CancellationToken) {
+pub async fn run(handle: Handle, keyholder: Keyholder, shutdown: CancellationToken) {
     let signing = async {
         let mut done = None;
         // After a refusal any change is a reason to try again.
@@ -35,6 +35,10 @@ pub async fn run(handle: Handle, authority: Arc<Authority>, shutdown: Cancellati
         while let Some(view) = handle.until(|view| done != Some(news(view, refused))).await {
             refused = false;
             for entry in view.list(&CERTIFICATE_SIGNING_REQUEST, None).filter(|entry| waits(&entry.value())) {
+                let Some(authority) = keyholder.public_signer() else {
+                    refused = true;
+                    break;
+                };
                 let status = decided(&entry.value(), &authority, clock::now().wall);
                 if let Err(why) = handle.commit(change(entry, status), false).await {
                     // Somebody else has changed it meanwhile: it comes again with the next snapshot.

@@ -14,6 +14,9 @@ const PATIENCE: Duration = Duration::from_secs(2);
 /// How long it takes until the other members have heard how the pods ended.
 const TELLING: Duration = Duration::from_millis(500);
 
+/// How long the pods of a machine that is removed may take to end.
+const RETIRING: Duration = Duration::from_secs(60);
+
 /// Waits until the agent is to stop, and if the machine is too, until its pods have.
 ///
 /// # Errors
@@ -25,6 +28,11 @@ pub async fn wait(parting: &Parting) -> std::io::Result<()> {
         _ = term.recv() => is_system_stopping().await,
         _ = int.recv() => false,
         _ = power.recv() => true,
+        () = parting.removed.cancelled() => {
+            tracing::warn!("this machine is a member no more: its pods end");
+            timeout(RETIRING, parting.retired.cancelled()).await.ok();
+            return Ok(());
+        }
     };
     let _ = sd_notify::notify(&[NotifyState::Stopping]);
     if !machine_too || parting.grace.is_zero() {

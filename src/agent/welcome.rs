@@ -9,17 +9,20 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::SocketAddrV4;
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 
 use crate::features;
 use crate::handle::Stream;
 use crate::ids::{ClusterId, NodeId};
-use crate::trust::{Admission, ClusterSettings, Declined, JoinRequest, Members, Token};
+use crate::trust::{
+    Admission, ClusterSettings, Declined, JoinRequest, Member, Members, Role, Roll, SignedMember, Token,
+};
 
 use super::driver::Verdict;
 use super::wire;
@@ -39,6 +42,9 @@ pub struct Hello {
     chain: Vec<String>,
     /// The cluster's ranges.
     settings: ClusterSettings,
+    /// For a caller that was removed: the records that prove it, hexadecimal.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    removal: Vec<String>,
 }
 
 /// What the stranger says then.
@@ -82,10 +88,12 @@ pub struct Welcome {
     pub chain: Vec<String>,
     /// The cluster's ranges.
     pub settings: ClusterSettings,
-    /// The authority's certificate, PEM.
+    /// The authority's certificate, PEM, as long as the roll names none.
     pub authority: String,
-    /// The authority's key, PEM, if this member holds it.
+    /// Its key, PEM, if this member has it in its identity.
     pub authority_key: Option<String>,
+    /// Who is who.
+    pub roll: watch::Receiver<Arc<Roll>>,
     /// Where applications go.
     pub joins: mpsc::Sender<(JoinRequest, oneshot::Sender<Verdict>)>,
 }
@@ -95,20 +103,33 @@ impl Welcome {
     ///
     /// # Errors
     /// The stream's.
-    pub async fn serve(&self, from: NodeId, addresses: Vec<SocketAddrV4>, mut stream: Stream) -> io::Result<()> {
-        let hello = Hello { protocol: PROTOCOL, chain: self.chain.clone(), settings: self.settings.clone() };
+    pub async fn serve(
+        &self,
+        from: (NodeId, Option<Ipv4Addr>),
+        addresses: Vec<SocketAddrV4>,
+        mut stream: Stream,
+    ) -> io::Result<()> {
+        let roll = Arc::clone(&self.roll.borrow());
+        let removal =
+            roll.records.iter().filter(|_| roll.members.removal(&from.0).is_some()).map(hex::encode).collect();
+        let hello = Hello { protocol: PROTOCOL, chain: self.chain.clone(), settings: self.settings.clone(), removal };
         wire::write(&mut stream, &hello).await?;
         let application: Application = timeout(PATIENCE, wire::read(&mut stream)).await??;
         let answer = self.judge(from, application, addresses).await;
         wire::write(&mut stream, &answer).await
     }
 
-    async fn judge(&self, from: NodeId, application: Application, addresses: Vec<SocketAddrV4>) -> Answer {
+    async fn judge(
+        &self,
+        (id, address): (NodeId, Option<Ipv4Addr>),
+        application: Application,
+        addresses: Vec<SocketAddrV4>,
+    ) -> Answer {
         if application.protocol != PROTOCOL {
             return Answer::Refused(Declined::for_good(other_version(PROTOCOL, application.protocol)));
         }
         let Application { token, name, level, .. } = application;
-        let request = JoinRequest { token, id: from, name, level };
+        let request = JoinRequest { token, id, name, level, address };
         let (verdict_in, verdict) = oneshot::channel();
         let stopping = || Answer::Refused(Declined::for_now("the agent is shutting down: try again"));
         if self.joins.send((request, verdict_in)).await.is_err() {
@@ -118,9 +139,12 @@ impl Welcome {
             Err(_) => stopping(),
             Ok(Err(declined)) => Answer::Refused(declined),
             Ok(Ok(admission)) => {
-                let small = admission.members.len() <= KEY_HOLDERS;
-                let authority_key = self.authority_key.clone().filter(|_| small);
-                let authority = self.authority.clone();
+                // Once the ring has the key, it comes in a parcel.
+                let authorities = self.roll.borrow().authorities().cloned();
+                let is_trusted = Member::read(&admission.member).is_ok_and(|member| member.role != Role::Worker);
+                let is_holder = authorities.is_none() && is_trusted && admission.members.len() <= KEY_HOLDERS;
+                let authority_key = self.authority_key.clone().filter(|_| is_holder);
+                let authority = authorities.map_or_else(|| self.authority.clone(), |all| all.current);
                 Answer::Admitted(Box::new(Admitted { admission, authority, authority_key, addresses }))
             }
         }
@@ -178,6 +202,15 @@ impl Applicant<'_> {
     }
 }
 
+/// Reads what a member says first for what it says of the caller's removal: nothing if there is none.
+///
+/// # Errors
+/// The stream's.
+pub async fn removal(mut stream: Stream) -> io::Result<Vec<SignedMember>> {
+    let hello: Hello = wire::read(&mut stream).await?;
+    Ok(hello.removal.iter().filter_map(|text| hex::decode(text).ok()).collect())
+}
+
 /// Reads what a member says first, and whether it is one. What another version says besides is not looked at.
 fn read_hello(hello: serde_json::Value, cluster: ClusterId, member: NodeId) -> Result<Hello, Failure> {
     let protocol = hello["protocol"].as_u64().and_then(|p| u32::try_from(p).ok());
@@ -189,8 +222,13 @@ fn read_hello(hello: serde_json::Value, cluster: ClusterId, member: NodeId) -> R
     let malformed = |e: serde_json::Error| Failure::Passing(format!("it does not speak as a member does: {e}"));
     let hello: Hello = serde_json::from_value(hello).map_err(malformed)?;
     let records: Vec<Vec<u8>> = hello.chain.iter().filter_map(|text| hex::decode(text).ok()).collect();
-    if Members::of(cluster, records.iter().map(Vec::as_slice)).get(&member).is_none() {
-        let there = records.iter().find_map(|raw| Some(crate::trust::Member::read(raw).ok()?.cluster));
+    let members = Members::of(cluster, records.iter().map(Vec::as_slice));
+    if members.get(&member).is_some_and(|member| member.role == Role::Worker) {
+        // It could join with the token itself.
+        return Err(Failure::Passing("it is a worker, and is not shown the token".into()));
+    }
+    if members.get(&member).is_none() {
+        let there = records.iter().find_map(|raw| Some(Member::read(raw).ok()?.cluster));
         let there = there.map_or_else(|| "no cluster".to_owned(), |id| format!("cluster {}", &id.to_string()[..16]));
         let here = &cluster.to_string()[..16];
         return Err(Failure::Passing(format!("it is a member of {there}, the token is for cluster {here}")));

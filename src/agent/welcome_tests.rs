@@ -27,6 +27,7 @@ fn founder(n: u8) -> Member {
         joined: NOW,
         token: None,
         by: id(n),
+        role: Default::default(),
     }
 }
 
@@ -36,7 +37,15 @@ fn settings() -> ClusterSettings {
 
 fn token() -> Token {
     let cluster = ClusterId::founded_by(id(1));
-    Token { cluster, issuer: id(1), id: TokenId([5; 16]), expires: Wall(i64::MAX), addresses: Vec::new() }
+    Token {
+        cluster,
+        issuer: id(1),
+        id: TokenId([5; 16]),
+        expires: Wall(i64::MAX),
+        addresses: Vec::new(),
+        role: Default::default(),
+        from: None,
+    }
 }
 
 /// Applies as key 9 to the founder of the cluster of key `n`, whose node answers by `verdict`.
@@ -48,9 +57,16 @@ async fn apply(
     let record = founder(n).sign(&key(n));
     let (joins, mut asked) = mpsc::channel::<(JoinRequest, oneshot::Sender<Verdict>)>(1);
     let (authority, authority_key) = ("CERT".to_owned(), Some("KEY".to_owned()));
-    let welcome = Welcome { chain: vec![hex::encode(&record)], settings: settings(), authority, authority_key, joins };
+    let welcome = Welcome {
+        chain: vec![hex::encode(&record)],
+        settings: settings(),
+        authority,
+        authority_key,
+        roll: watch::channel(Arc::default()).1,
+        joins,
+    };
     let (here, there) = tokio::io::duplex(1024);
-    let served = tokio::spawn(async move { welcome.serve(id(9), Vec::new(), Box::new(there)).await });
+    let served = tokio::spawn(async move { welcome.serve((id(9), None), Vec::new(), Box::new(there)).await });
     let node = tokio::spawn(async move {
         let Some((request, answer)) = asked.recv().await else { return false };
         let members = Members::of(founder(n).cluster, [record.as_slice()]);

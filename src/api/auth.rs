@@ -12,44 +12,64 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, RootCertStore, SignatureScheme};
 
-use crate::trust::User;
+use crate::time::Wall;
+use crate::trust::{Credential, Roll, User};
 
 use super::authenticate::Shown;
-use super::tls::ApiError;
+use super::tls::{ApiError, certificates, tls_error};
 
 /// Accepts any certificate whose key the client has, and tells afterwards whether it is one of ours.
 #[derive(Debug)]
-pub struct Verifier(Arc<dyn ClientCertVerifier>);
+pub struct Verifier {
+    /// The authority that is believed as long as the roll names none.
+    first: Arc<dyn ClientCertVerifier>,
+    provider: Arc<CryptoProvider>,
+}
 
 impl Verifier {
-    /// Makes a verifier of clients' certificates that `authorities` (in DER) signed.
+    /// Makes a verifier of clients' certificates that an `authority` (in PEM) signed.
     ///
     /// # Errors
-    /// [`ApiError::Tls`] if one of them is no certificate.
-    pub fn new(authorities: &[CertificateDer<'static>], provider: Arc<CryptoProvider>) -> Result<Self, ApiError> {
-        let mut roots = RootCertStore::empty();
-        for authority in authorities {
-            roots.add(authority.clone()).map_err(|e| ApiError::Tls(e.to_string()))?;
-        }
-        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).allow_unauthenticated();
-        Ok(Self(verifier.build().map_err(|e| ApiError::Tls(e.to_string()))?))
+    /// [`ApiError::Tls`] if that is no certificate.
+    pub fn new(authority: &str, provider: Arc<CryptoProvider>) -> Result<Self, ApiError> {
+        Ok(Self { first: believing(authority, &provider)?, provider })
     }
 
-    /// Returns what the certificates of a finished handshake prove.
-    pub fn shown(&self, certificates: Option<&[CertificateDer<'_>]>) -> Shown {
-        let Some((leaf, intermediates)) = certificates.and_then(<[_]>::split_first) else { return Shown::Nothing };
-        if let Err(error) = self.0.verify_client_cert(leaf, intermediates, UnixTime::now()) {
-            tracing::debug!(%error, "client certificate refused");
-            return Shown::Worthless;
+    /// Returns what the certificates of a finished handshake prove, and which one does.
+    pub fn shown(&self, chain: &[CertificateDer<'_>], roll: &Roll, now: Wall) -> (Shown, Option<Credential>) {
+        if chain.is_empty() {
+            return (Shown::Nothing, None);
         }
-        match User::of_der(leaf) {
-            Ok(user) => Shown::Proven(user),
-            Err(error) => {
-                tracing::debug!(%error, "client certificate names nobody");
-                Shown::Worthless
+        match self.check(chain, roll, now) {
+            Ok((user, credential)) => (Shown::Proven(user), Some(credential)),
+            Err(why) => {
+                tracing::debug!(why, "client certificate refused");
+                (Shown::Worthless, None)
             }
         }
     }
+
+    fn check(&self, chain: &[CertificateDer<'_>], roll: &Roll, now: Wall) -> Result<(User, Credential), String> {
+        let credential = Credential::of_der(&chain[0]).ok_or("it names nobody")?;
+        if !roll.holds(&credential, now) {
+            return Err("it has expired or is revoked".into());
+        }
+        let believed = roll.authorities().map(|all| believing(&all.believed(now), &self.provider));
+        let verifier = believed.transpose().map_err(|e| e.to_string())?.unwrap_or_else(|| Arc::clone(&self.first));
+        // That it holds beyond its date the roll has said.
+        let at = UnixTime::since_unix_epoch(now.min(credential.expires).since(Wall(0)));
+        verifier.verify_client_cert(&chain[0], &chain[1..], at).map_err(|e| e.to_string())?;
+        Ok((User::of_der(&chain[0]).map_err(|e| e.to_string())?, credential))
+    }
+}
+
+fn believing(authorities: &str, provider: &Arc<CryptoProvider>) -> Result<Arc<dyn ClientCertVerifier>, ApiError> {
+    let mut roots = RootCertStore::empty();
+    for authority in certificates(authorities)? {
+        roots.add(authority).map_err(tls_error)?;
+    }
+    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider));
+    verifier.allow_unauthenticated().build().map_err(tls_error)
 }
 
 impl ClientCertVerifier for Verifier {
@@ -58,7 +78,8 @@ impl ClientCertVerifier for Verifier {
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.0.root_hint_subjects()
+        // Authorities change while connections are made.
+        &[]
     }
 
     fn verify_client_cert(
@@ -76,7 +97,7 @@ impl ClientCertVerifier for Verifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.verify_tls12_signature(message, cert, dss)
+        self.first.verify_tls12_signature(message, cert, dss)
     }
 
     fn verify_tls13_signature(
@@ -85,10 +106,73 @@ impl ClientCertVerifier for Verifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.verify_tls13_signature(message, cert, dss)
+        self.first.verify_tls13_signature(message, cert, dss)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_verify_schemes()
+        self.first.supported_verify_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use rcgen::KeyPair;
+
+    use super::*;
+    use crate::trust::credential::Entry;
+    use crate::trust::fixtures::{cluster, id, key, signed_member};
+    use crate::trust::{Authorities, Authority, Members, Removal};
+
+    fn day(number: u64) -> Wall {
+        Wall::from_secs(1_800_000_000) + Duration::from_secs(number * 86_400)
+    }
+
+    /// An authority, and the administrator's certificate of member 2.
+    fn issued() -> (Authority, String) {
+        let authority = Authority::new(KeyPair::generate().unwrap(), "skein", day(0)).unwrap();
+        let admin = authority.administrator(&KeyPair::generate().unwrap(), &id(2), day(0)).unwrap();
+        (authority, admin)
+    }
+
+    fn holds((authority, certificate): &(Authority, String), roll: &Roll, on: u64) -> bool {
+        let verifier = Verifier::new(authority.pem(), Arc::new(rustls::crypto::ring::default_provider())).unwrap();
+        matches!(verifier.shown(&certificates(certificate).unwrap(), roll, day(on)).0, Shown::Proven(_))
+    }
+
+    fn noting(entry: Entry) -> Roll {
+        let mut roll = Roll::default();
+        roll.credentials.0.insert(entry.register(), entry);
+        roll
+    }
+
+    #[test]
+    fn an_administrators_certificate_holds_for_thirty_days_from_its_last_use() {
+        let admin = issued();
+        assert_eq!([29, 31].map(|on| holds(&admin, &Roll::default(), on)), [true, false]);
+        let seen = |revoked| Entry::Seen { credential: Credential::of_pem(&admin.1).unwrap(), used: day(100), revoked };
+        assert_eq!([129, 131].map(|on| holds(&admin, &noting(seen(false)), on)), [true, false]);
+        assert!(!holds(&admin, &noting(seen(true)), 1));
+        assert!(!holds(&(issued().0, admin.1.clone()), &noting(seen(false)), 101), "it is still verified");
+    }
+
+    #[test]
+    fn it_ends_with_its_user_and_with_its_member() {
+        let (admin, user) = (issued(), crate::trust::authority::ADMIN);
+        assert!(!holds(&admin, &noting(Entry::Barred { user: user.into(), at: day(0) }), 1));
+        assert!(holds(&admin, &noting(Entry::Barred { user: user.into(), at: Wall(0) }), 1));
+        let removal = Removal { at: day(0), by: id(1), lost: None }.sign(&signed_member(2, 1), &key(1));
+        let members = Members::of(cluster(), [&signed_member(1, 1)[..], &removal]);
+        assert!(!holds(&admin, &Roll { members, ..Roll::default() }, 1));
+    }
+
+    #[test]
+    fn a_former_authority_is_believed_during_the_overlap() {
+        let (admin, mut roll) = (issued(), Roll::default());
+        let (next, bridge) = admin.0.successor(KeyPair::generate().unwrap(), day(1)).unwrap();
+        let first = Authorities::first(admin.0.pem().into());
+        roll.summary.authorities = Some(first.followed_by(next.pem().into(), bridge, day(5), day(1)));
+        assert_eq!([4, 6].map(|on| holds(&admin, &roll, on)), [true, false]);
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::http::{HeaderMap, header};
+use tokio::sync::watch;
 
 use crate::ids::NodeId;
 use crate::object::Key;
@@ -11,7 +12,7 @@ use crate::object::kinds::{NODE, POD, SECRET, SERVICE_ACCOUNT};
 use crate::store::Snapshot;
 use crate::time::Wall;
 use crate::trust::service_account::{self, Bound, Claims, ISSUER};
-use crate::trust::{Issuer, User};
+use crate::trust::{Issuer, Role, Roll, User};
 
 use super::status::Status;
 
@@ -31,8 +32,8 @@ pub enum Shown {
 pub struct Tokens {
     /// This member.
     pub issuer: Issuer,
-    /// Lists the other members.
-    pub members: Arc<dyn Fn() -> BTreeSet<NodeId> + Send + Sync>,
+    /// Tells who the others are.
+    pub roll: watch::Receiver<Arc<Roll>>,
 }
 
 impl Tokens {
@@ -41,18 +42,33 @@ impl Tokens {
     /// # Errors
     /// One sentence, for the log and for `TokenReview`.
     pub fn check(&self, token: &str, view: &Snapshot, now: Wall) -> Result<Claims, String> {
-        let is_member = |id: &NodeId| *id == self.issuer.id() || (self.members)().contains(id);
+        let roll = Arc::clone(&self.roll.borrow());
+        let is_member = |id: &NodeId| *id == self.issuer.id() || roll.members.get(id).is_some();
         let claims = service_account::read(token, is_member, now).map_err(|bad| bad.to_string())?;
         lives(view, &claims)?;
+        let signer = service_account::signer_of(token).and_then(|id| roll.members.get(&id));
+        if signer.is_some_and(|signer| signer.role == Role::Worker && !is_of_pod_on(view, &claims, &signer.name)) {
+            return Err("the token is signed by a worker, and is not that of a pod there".into());
+        }
         Ok(claims)
     }
 
-    /// Returns every member's id, this one's too.
+    /// Returns every trusted member's id, this one's too. Who checks tokens elsewhere would believe a worker anything.
     pub fn signers(&self) -> BTreeSet<NodeId> {
-        let mut all = (self.members)();
-        all.insert(self.issuer.id());
-        all
+        self.roll.borrow().members.trusted().map(|member| member.id).chain([self.issuer.id()]).collect()
     }
+}
+
+/// Tells whether a token is one that the kubelet of a node would make.
+fn is_of_pod_on(view: &Snapshot, claims: &Claims, node: &str) -> bool {
+    let kubernetes = &claims.kubernetes;
+    let pod = kubernetes
+        .pod
+        .as_ref()
+        .and_then(|pod| view.get(&Key::new(&POD, kubernetes.namespace.as_str(), pod.name.as_str())));
+    let Some(pod) = pod.filter(|pod| pod.node.as_deref() == Some(node)) else { return false };
+    pod.value()["spec"]["serviceAccountName"].as_str().unwrap_or("default") == kubernetes.serviceaccount.name
+        && kubernetes.node.as_ref().is_none_or(|named| named.name == node)
 }
 
 /// Checks that the ServiceAccount and what the token is bound to are still there: a token dies with them.

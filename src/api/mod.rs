@@ -44,6 +44,7 @@ mod discovery;
 mod dispatch;
 mod filter;
 mod forward;
+mod guests;
 mod hooks;
 mod impersonate;
 mod lists;

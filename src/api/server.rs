@@ -21,10 +21,11 @@ use tokio_util::task::TaskTracker;
 
 use super::auth::Verifier;
 use super::authenticate::Shown;
+use super::guests::Guests;
 use super::places::{MAX_CONNECTIONS, Place, Places};
 use super::socket::Socket;
 use super::state::Api;
-use super::tls::{ApiError, Certificate, Tls, certificates, tls_error};
+use super::tls::{ApiError, Certificate, Tls, tls_error};
 
 /// How long a client may take over the TLS handshake.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -62,7 +63,7 @@ const NO_ROOM: Duration = Duration::from_millis(100);
 pub struct Server {
     api: Arc<Api>,
     acceptor: TlsAcceptor,
-    verifier: Arc<Verifier>,
+    guests: Guests,
     connections: auto::Builder<TokioExecutor>,
     places: Arc<Places>,
 }
@@ -79,13 +80,13 @@ impl Server {
     }
 
     /// Makes a server of `api` that shows whatever `certificate` holds at the time. `client_ca`: the authority, in PEM,
-    /// whose client certificates are believed.
+    /// whose client certificates are believed until the roll names one.
     ///
     /// # Errors
     /// [`ApiError::Tls`] if the authority's certificate is not what it should be.
     pub fn with(api: Arc<Api>, certificate: Certificate, client_ca: &str) -> Result<Self, ApiError> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let verifier = Arc::new(Verifier::new(&certificates(client_ca)?, Arc::clone(&provider))?);
+        let verifier = Arc::new(Verifier::new(client_ca, Arc::clone(&provider))?);
         let mut config = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])
             .map_err(tls_error)?
@@ -93,7 +94,13 @@ impl Server {
             .with_cert_resolver(Arc::new(certificate));
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         let (acceptor, places) = (TlsAcceptor::from(Arc::new(config)), Places::new(MAX_CONNECTIONS));
-        Ok(Self { api, acceptor, verifier, connections: connections(), places })
+        Ok(Self {
+            guests: Guests::new(verifier, api.handle.clone()),
+            api,
+            acceptor,
+            connections: connections(),
+            places,
+        })
     }
 
     /// Has no more connections than these at once, a file each.
@@ -107,6 +114,8 @@ impl Server {
     pub async fn run(self, listener: TcpListener, shutdown: CancellationToken) {
         let server = Arc::new(self);
         let tasks = TaskTracker::new();
+        let watcher = Arc::clone(&server);
+        tasks.spawn(shutdown.clone().run_until_cancelled_owned(async move { watcher.guests.watch().await }));
         loop {
             let accepted = tokio::select! {
                 () = shutdown.cancelled() => break,
@@ -149,7 +158,8 @@ impl Server {
                 Err(_) => return tracing::debug!("TLS handshake took too long"),
             },
         };
-        let shown = Arc::new(self.verifier.shown(stream.get_ref().1.peer_certificates()));
+        let shown =
+            Arc::new(self.guests.greet(&place, stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec()));
         if matches!(*shown, Shown::Proven(_)) {
             place.keep();
         }
@@ -165,7 +175,7 @@ impl Server {
         tokio::pin!(connection);
         let ended = tokio::select! {
             ended = connection.as_mut() => ended,
-            () = place.ended.cancelled() => return tracing::debug!(%from, "a connection gave way to another"),
+            () = place.ended.cancelled() => return tracing::debug!(%from, "a connection gave way to another, or its credentials ended"),
             () = shutdown.cancelled() => {
                 connection.as_mut().graceful_shutdown();
                 match tokio::time::timeout(DRAIN, connection).await {

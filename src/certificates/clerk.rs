@@ -35,7 +35,7 @@ pub struct Clerk {
     /// Its name.
     pub node: String,
     /// The cluster's, if the node has its key.
-    pub authority: Option<Arc<Authority>>,
+    pub authority: Box<dyn Fn() -> Option<Arc<Authority>> + Send + Sync>,
     /// Tells the time.
     pub clock: fn() -> Wall,
 }
@@ -46,13 +46,14 @@ impl Clerk {
         let mut rest = REST;
         loop {
             sleep(rest).await;
-            let view = self.handle.until(|view| self.authority.is_some() || leads(view, &self.node)).await?;
+            let view = self.handle.until(|view| (self.authority)().is_some() || leads(view, &self.node)).await?;
             let (began, is_leader) = (Instant::now(), leads(&view, &self.node));
             let (orders, mut read) =
                 tokio::task::spawn_blocking(move || Reader::track(&view, certificates::orders)).await.ok()?;
             rest = REST + began.elapsed() * 10;
-            let ours =
-                orders.iter().filter(|order| if order.acme.is_some() { is_leader } else { self.authority.is_some() });
+            let ours = orders
+                .iter()
+                .filter(|order| if order.acme.is_some() { is_leader } else { (self.authority)().is_some() });
             match ours.min_by_key(|order| order.due).map(|order| (order, order.due.since((self.clock)()))) {
                 Some((order, Duration::ZERO)) => {
                     if let Err(why) = self.carry_out(order).await {
@@ -92,7 +93,7 @@ impl Clerk {
 
     fn sign(&self, order: &Order) -> Result<Pair, String> {
         let (authority, key) =
-            (self.authority.as_ref().ok_or("no key")?, rcgen::KeyPair::generate().map_err(|e| e.to_string())?);
+            ((self.authority)().ok_or("no key")?, rcgen::KeyPair::generate().map_err(|e| e.to_string())?);
         let chain = authority.server(&key, &order.hosts, &[], (self.clock)()).map_err(|error| error.to_string())?;
         Ok(Pair { chain, key: key.serialize_pem() })
     }

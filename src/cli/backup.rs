@@ -12,8 +12,8 @@ use super::client::{self, Client};
 use super::{kubeconfig, volume};
 
 /// Writes a backup and says what is in it.
-pub fn create(folder: &Path, to: &Path) -> anyhow::Result<()> {
-    let made = backup::create(folder, to)?;
+pub fn create(folder: &Path, to: &Path, key: Option<&Path>) -> anyhow::Result<()> {
+    let made = backup::create(folder, to, key)?;
     for damage in &made.damage {
         eprintln!("agent: the log is damaged, and the backup lacks what was there: {damage}");
     }
@@ -23,10 +23,10 @@ pub fn create(folder: &Path, to: &Path) -> anyhow::Result<()> {
 }
 
 /// Writes the state and all local volumes to a folder or URL. A volume that cannot be had keeps no other from being written.
-pub fn create_with_volumes(folder: &Path, to: &Path) -> anyhow::Result<()> {
+pub fn create_with_volumes(folder: &Path, to: &Path, key: Option<&Path>) -> anyhow::Result<()> {
     let volumes = client::wait(volume::local(&Client::of(&kubeconfig::read(folder)?)?))?;
     let vault = Vault::open(to).with_context(|| format!("{} cannot be written", to.display()))?;
-    create(folder, &vault.folder.join(backup::STATE))?;
+    create(folder, &vault.folder.join(backup::STATE), key)?;
     let mut failed = 0;
     for volume::Local { name, claim, .. } in &volumes {
         match vault.fetch(&backup::socket(folder), name) {
@@ -42,9 +42,9 @@ pub fn create_with_volumes(folder: &Path, to: &Path) -> anyhow::Result<()> {
 }
 
 /// Restores a backup and says what has become of it.
-pub fn restore(config: Config, from: &Path) -> anyhow::Result<()> {
+pub fn restore(config: Config, from: &Path, key: Option<&Path>) -> anyhow::Result<()> {
     let data = config.data.clone();
-    let done = backup::restore(config, from)?;
+    let done = backup::restore(config, from, key)?;
     for refused in &done.refused {
         eprintln!("agent: a record of the backup is not understood: {refused}");
     }

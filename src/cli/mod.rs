@@ -1,7 +1,9 @@
-//! The command line: `agent up | join | token | status | kubeconfig | backup | restore | history | undo | volume | recover`.
+//! The command line: `agent up | join | token | status | kubeconfig | backup | restore | history | undo | volume | recover |
+//! remove | leave | access | pace`.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
+mod access;
 mod backup;
 mod client;
 mod history;
@@ -19,6 +21,7 @@ use clap::{Parser, Subcommand};
 use tracing_subscriber::EnvFilter;
 
 use crate::agent;
+use crate::agent::orders::Wish;
 use crate::config::{Config, Settings};
 
 /// Skein: a masterless container orchestrator. Every machine runs this one program.
@@ -82,8 +85,8 @@ enum Command {
     },
     /// Write the cluster's state, as this node has it, into a file
     ///
-    /// The agent may run meanwhile. The file holds all objects, Secrets among them: only its owner can read it; keep it so.
-    /// It holds no keys of the cluster and, without --volumes, nothing of what pods have written.
+    /// The agent may run meanwhile. The file holds all objects and, without --key, what opens their Secrets: only its owner
+    /// can read it; keep it so. It holds no keys of members or of the authority and, without --volumes, nothing of what pods have written.
     Backup {
         /// The file; one that is there is replaced
         #[arg(required_unless_present = "volumes")]
@@ -91,6 +94,9 @@ enum Command {
         /// Write the state and the local volumes of all nodes there, or to nfs://SERVER/PATH; the next time only what has changed
         #[arg(long, value_name = "FOLDER|URL")]
         volumes: Option<PathBuf>,
+        /// Have its Secrets open only with this file, which is made if it is not there. Keep it elsewhere
+        #[arg(long, value_name = "FILE")]
+        key: Option<PathBuf>,
         #[command(flatten)]
         place: Place,
     },
@@ -101,6 +107,9 @@ enum Command {
     Restore {
         /// The backup: a file, or where `agent backup --volumes` has written
         file: PathBuf,
+        /// The file that `agent backup --key` was given
+        #[arg(long, value_name = "FILE")]
+        key: Option<PathBuf>,
         #[command(flatten)]
         settings: Settings,
     },
@@ -142,6 +151,39 @@ enum Command {
         #[command(subcommand)]
         command: volume::Command,
     },
+    /// Take a machine out of the cluster: one that is drained, or gone for good
+    ///
+    /// Its key, tokens and kubeconfig are refused from then on, and its name and pod range are free. If it runs, or comes
+    /// back, it ends its pods and deletes its keys and state.
+    Remove {
+        /// The node's name
+        node: String,
+        /// It may be in wrong hands: shut out all that it knew, and list the Secrets that it held
+        #[arg(long)]
+        lost: bool,
+        #[command(flatten)]
+        place: Place,
+    },
+    /// Take this machine out of its cluster, after it was drained
+    Leave {
+        #[command(flatten)]
+        place: Place,
+    },
+    /// List and revoke certificates; replace the authority, or the key of Secrets
+    Access {
+        #[command(subcommand)]
+        command: access::Command,
+        /// The agent's data folder [default: /var/lib/skein]
+        #[arg(long, global = true, env = "SKEIN_DATA", value_name = "FOLDER")]
+        data: Option<PathBuf>,
+    },
+    /// Tell or set how often all members speak to each other
+    Pace {
+        /// What it is to be
+        pace: Option<access::Pace>,
+        #[command(flatten)]
+        place: Place,
+    },
     /// Go on without the voters that are gone for good
     ///
     /// Only for when more than half of the voters will never come back: makes this node the only voter, from which the
@@ -172,19 +214,30 @@ pub fn main() -> ExitCode {
         Command::Join { token, witness, settings, log_json } => {
             up(settings, Some(agent::Ticket { token, witness }), log_json, cli.config)
         }
-        Command::Token { command: token::Command::Create { ttl, place } } => {
-            folder(place, cli.config).and_then(|f| token::create(&f, ttl))
+        Command::Token { command: token::Command::Create { ttl, role, from, place } } => {
+            folder(place, cli.config).and_then(|f| token::create(&f, ttl, role, from))
         }
         Command::Status { place, output } => folder(place, cli.config).and_then(|f| status::run(&f, output)),
         Command::Kubeconfig { place } => folder(place, cli.config).and_then(|f| kubeconfig::run(&f)),
-        Command::Backup { file, volumes, place } => folder(place, cli.config).and_then(|f| {
-            file.map_or(Ok(()), |file| backup::create(&f, &file))?;
-            volumes.map_or(Ok(()), |to| backup::create_with_volumes(&f, &to))
+        Command::Backup { file, volumes, key, place } => folder(place, cli.config).and_then(|f| {
+            file.map_or(Ok(()), |file| backup::create(&f, &file, key.as_deref()))?;
+            volumes.map_or(Ok(()), |to| backup::create_with_volumes(&f, &to, key.as_deref()))
         }),
         Command::Volume { command: volume::Command::Promote { claim, namespace, to, place } } => {
             folder(place, cli.config).and_then(|f| volume::promote(&f, &namespace, &claim, to.as_deref()))
         }
-        Command::Restore { file, settings } => complete(settings, cli.config).and_then(|c| backup::restore(c, &file)),
+        Command::Restore { file, key, settings } => {
+            complete(settings, cli.config).and_then(|c| backup::restore(c, &file, key.as_deref()))
+        }
+        Command::Remove { node, lost, place } => {
+            folder(place, cli.config).and_then(|f| access::run(&f, &Wish::Remove { node: Some(node), lost }))
+        }
+        Command::Leave { place } => folder(place, cli.config).and_then(|f| access::leave(&f)),
+        Command::Access { command, data } => {
+            folder(Place { data }, cli.config).and_then(|f| access::run(&f, &command.into()))
+        }
+        Command::Pace { pace, place } => folder(place, cli.config)
+            .and_then(|f| access::run(&f, &Wish::Pace(pace.map(|pace| pace == access::Pace::Slow)))),
         Command::History { object, home, output, place } => {
             folder(place, cli.config).and_then(|f| history::show(&f, &object, &home, output))
         }

@@ -5,9 +5,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::Subcommand;
+use ipnet::Ipv4Net;
 
 use super::Place;
 use crate::agent::invite;
+use crate::trust;
 
 /// The longest that a token may be valid.
 const MAX_TTL: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -22,14 +24,37 @@ pub enum Command {
         /// For how long it is valid: a number and s, m, h or d
         #[arg(long, default_value = "1h", value_parser = ttl, value_name = "TIME")]
         ttl: Duration,
+        /// What the machine is let in for
+        #[arg(long, value_enum, default_value_t)]
+        role: Role,
+        /// Only for a machine that comes from this address or range
+        #[arg(long, value_name = "IP|CIDR", value_parser = range)]
+        from: Option<Ipv4Net>,
         #[command(flatten)]
         place: Place,
     },
 }
 
+/// What a machine is let in for.
+#[derive(Clone, Copy, Default, clap::ValueEnum)]
+pub enum Role {
+    /// It is trusted with the whole cluster, and may vote and lead
+    #[default]
+    Voter,
+    /// The same, and it runs no pods
+    Witness,
+    /// It runs the pods that it is given, and is trusted with nothing else
+    Worker,
+}
+
 /// Prints a token alone on standard output, so that scripts can take it, and what to do with it beside.
-pub fn create(folder: &Path, ttl: Duration) -> anyhow::Result<()> {
-    let token = invite::create(folder, ttl)?;
+pub fn create(folder: &Path, ttl: Duration, role: Role, from: Option<Ipv4Net>) -> anyhow::Result<()> {
+    let role = match role {
+        Role::Voter => trust::Role::Voter,
+        Role::Witness => trust::Role::Witness,
+        Role::Worker => trust::Role::Worker,
+    };
+    let token = invite::create(folder, ttl, role, from)?;
     println!("{token}");
     if std::io::stderr().is_terminal() {
         eprintln!("One machine can join with it within {}: agent join TOKEN", spoken(ttl));
@@ -37,7 +62,21 @@ pub fn create(folder: &Path, ttl: Duration) -> anyhow::Result<()> {
     Ok(())
 }
 
+fn range(text: &str) -> Result<Ipv4Net, String> {
+    let one = text.parse::<std::net::Ipv4Addr>().map(Ipv4Net::from);
+    one.or_else(|_| text.parse()).map_err(|_| format!("{text:?} is no IPv4 address, nor a range such as 192.0.2.0/24"))
+}
+
 fn ttl(text: &str) -> Result<Duration, String> {
+    let time = time(text)?;
+    if time.is_zero() || time > MAX_TTL {
+        return Err(format!("{text:?} is not between 1s and {}", spoken(MAX_TTL)));
+    }
+    Ok(time)
+}
+
+/// Reads a time; one beyond ten years is taken for that.
+pub fn time(text: &str) -> Result<Duration, String> {
     let shape = || format!("{text:?} is no time: write a number and s, m, h or d, such as 90m");
     let unit = text.chars().next_back().ok_or_else(shape)?;
     let seconds = match unit {
@@ -48,11 +87,7 @@ fn ttl(text: &str) -> Result<Duration, String> {
         _ => return Err(shape()),
     };
     let number: u64 = text[..text.len() - 1].parse().map_err(|_| shape())?;
-    let time = Duration::from_secs(number.saturating_mul(seconds));
-    if time.is_zero() || time > MAX_TTL {
-        return Err(format!("{text:?} is not between 1s and {}", spoken(MAX_TTL)));
-    }
-    Ok(time)
+    Ok(Duration::from_secs(number.saturating_mul(seconds).min(10 * 365 * 24 * 3600)))
 }
 
 fn spoken(time: Duration) -> String {

@@ -74,7 +74,7 @@ pub use horizontal_pod_autoscaler::{
     Answer, Measured, Memory as Load, PodUse, Question, Survey, plan as scale_by_load, survey,
 };
 pub use registry::Controller;
-pub use service_account_token::Unsigned;
+pub use service_account_token::{Unsigned, holds_token};
 
 use crate::object::{Key, Note, NoteType, kinds};
 use crate::store::{Change, Entry, Snapshot, class};

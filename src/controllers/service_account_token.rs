@@ -60,12 +60,15 @@ pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {
     Plan { again: unsigned.as_ref().map(|_| PATIENCE), unsigned, ..Plan::default() }
 }
 
-/// Tells whether an object is a Secret that waits for its token. Most are of another type, which is the last that an object's
-/// JSON says.
+/// Tells whether an object is a Secret for a token. Most are of another type, which is the last that an object's JSON says.
+pub fn holds_token(entry: &Entry) -> bool {
+    *entry.key.kind == kinds::SECRET
+        && entry.json.strip_suffix(b"\"}").is_some_and(|json| json.ends_with(TYPE.as_bytes()))
+}
+
+/// Tells whether it is one that waits for its token.
 pub fn waits(entry: &Entry) -> bool {
-    let is_one = *entry.key.kind == kinds::SECRET
-        && entry.json.strip_suffix(b"\"}").is_some_and(|json| json.ends_with(TYPE.as_bytes()));
-    is_one && !entry.terminating && entry.value()["data"]["token"].as_str().is_none_or(str::is_empty)
+    holds_token(entry) && !entry.terminating && entry.value()["data"]["token"].as_str().is_none_or(str::is_empty)
 }
 
 /// Names a Secret that waits, after it has changed.

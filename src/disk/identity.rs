@@ -27,7 +27,7 @@ pub const JOINING: &str = "joining";
 /// Who this node is. Holds secrets: never logged, no Debug.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Identity {
-    /// The node's Ed25519 seed, hexadecimal.
+    /// The node's Ed25519 seed: hexadecimal, or locked in a credential of systemd.
     pub key: String,
     /// The node's name in the cluster.
     pub name: String,
@@ -42,7 +42,7 @@ pub struct Identity {
     /// The range of all pods; `None` in a file of a release that knew clusters of one node only.
     #[serde(default)]
     pub pods: Option<Ipv4Net>,
-    /// The certificate authority's key, PEM, on those members that sign for others.
+    /// The certificate authority's key, PEM, on those members that sign for others, until it is in the parcel.
     #[serde(default)]
     pub authority_key: Option<String>,
     /// The certificate authority's certificate, PEM.
@@ -53,6 +53,9 @@ pub struct Identity {
     /// Whether it runs no pods, and is a member for its vote.
     #[serde(default)]
     pub witness: bool,
+    /// A copy of this member's parcel of the cluster's keys: without it, to lose the registers would be to lose all Secrets.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parcel: Option<String>,
     /// Where the members were that this node has joined by.
     #[serde(default)]
     pub seeds: Vec<SocketAddrV4>,

@@ -21,6 +21,8 @@ use super::sealed::{self, SealError};
 
 /// A journal of fewer bytes is gone on with, however small the file is.
 const SMALL: usize = 64 << 10;
+/// The register that changes with the cluster's keys. Then all is written anew, so that no former key stays in a file.
+pub const KEYS: &str = "keys";
 /// What goes before a frame's payload: its length and checksum.
 const HEADER: usize = 8;
 
@@ -83,8 +85,12 @@ impl Ledger {
         // Should anything fail, all is written anew.
         let journal = self.journal.take();
         let save = difference(&self.durable, registry);
+        let keys = |registry: &Registry| registry.registers.get(KEYS).map(|register| register.value.clone());
+        let has_turned = keys(&self.durable) != keys(registry);
         self.journal = Some(match (journal, save) {
-            (Some(journal), Some(save)) if journal.bytes < journal.most => journal.append(files, &save)?,
+            (Some(journal), Some(save)) if journal.bytes < journal.most && !has_turned => {
+                journal.append(files, &save)?
+            }
             _ => begin(files, registry)?,
         });
         self.durable = registry.clone();

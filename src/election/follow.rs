@@ -12,6 +12,7 @@ use super::{Output, Undecided};
 impl Election {
     /// Follows nobody from now on. Proposals that are not decided are lost.
     pub(super) fn step_down(&mut self) {
+        self.retiring = false;
         let deadline = Some(self.now + self.wait(None));
         let was = std::mem::replace(&mut self.part, Part::Follower(Follower { deadline, ..Follower::default() }));
         if let Part::Leader(leader) = was {

@@ -61,7 +61,7 @@ impl Election {
         if let Some(gone) = others().find(|voter| !self.members.contains(voter) || left(voter)) {
             return Some(gone);
         }
-        let wanted = wanted(self.members.len(), self.most);
+        let wanted = self.wanted();
         if voters.len() > wanted {
             let rather = |voter: &NodeId| (!self.reachable.contains(voter), self.is_second_choice(voter), *voter);
             return others().max_by_key(rather);
@@ -82,6 +82,7 @@ impl Election {
     fn ready<'a>(&'a self, leader: &'a Leader) -> impl Iterator<Item = &'a NodeId> {
         let is_ready = |node: &&NodeId| {
             !self.ballot.voters.members.contains(*node)
+                && !self.workers.contains(*node)
                 && leader.peers.get(*node).is_some_and(|peer| self.is_ready(leader, peer))
         };
         self.reachable.intersection(&self.members).filter(is_ready)
@@ -91,18 +92,24 @@ impl Election {
     /// there is a second one to follow: an even set bears no more losses, and needs one more voter for all it does.
     fn coming(&self, leader: &Leader) -> Option<(NodeId, u64)> {
         let voters = &self.ballot.voters.members;
-        if voters.len() >= wanted(self.members.len(), self.most) {
+        if voters.len() >= self.wanted() {
             return None;
         }
         let ready: Vec<&NodeId> = self.ready(leader).collect();
         let first = *ready.iter().min_by_key(|node| (self.is_second_choice(node), **node))?;
         let seat = leader.peers.get(first)?.seat.unwrap_or_default();
-        (voters.len().is_multiple_of(2) || ready.len() > 1).then_some((*first, seat))
+        (voters.len().is_multiple_of(2) || ready.len() > 1 || self.retiring && voters.len() == 1)
+            .then_some((*first, seat))
+    }
+
+    fn wanted(&self) -> usize {
+        let wanted = wanted(self.members.difference(&self.workers).count(), self.most);
+        if self.retiring { wanted.max(2) } else { wanted }
     }
 
     /// Tells whether others should rather vote: a witness is there to make the number odd where that of the others is even.
     fn is_second_choice(&self, node: &NodeId) -> bool {
-        let others = self.members.difference(&self.witnesses).count();
+        let others = self.members.difference(&self.witnesses).filter(|node| !self.workers.contains(node)).count();
         self.witnesses.contains(node) != others.is_multiple_of(2)
     }
 
@@ -113,7 +120,7 @@ impl Election {
 
     /// A leader that is no member any more leaves its office to another voter, who will then remove it.
     pub(super) fn hand_over(&mut self) {
-        if !self.members.is_empty() && !self.members.contains(&self.me) {
+        if self.retiring || !self.members.is_empty() && !self.members.contains(&self.me) {
             self.resign();
         }
     }

@@ -47,6 +47,9 @@ pub struct Election {
     pub(super) members: BTreeSet<NodeId>,
     pub(super) reachable: BTreeSet<NodeId>,
     pub(super) witnesses: BTreeSet<NodeId>,
+    pub(super) workers: BTreeSet<NodeId>,
+    /// Whether it leads and is to leave its office.
+    pub(super) retiring: bool,
     pub(super) part: Part,
     pub(super) saver: Saver,
     pub(super) recall: Recall,
@@ -117,6 +120,8 @@ impl Election {
             members: BTreeSet::new(),
             reachable: BTreeSet::new(),
             witnesses: BTreeSet::new(),
+            workers: BTreeSet::new(),
+            retiring: false,
             part: Part::Follower(Follower::default()),
             saver: Saver::new(durable),
             recall: Recall::default(),
@@ -145,6 +150,7 @@ impl Election {
                 self.reachable = reachable;
                 self.members_changed();
             }
+            Input::Retire => self.retiring = matches!(self.part, Part::Leader(_)),
             Input::Propose { id, key, value } => self.propose(id, key, value),
             Input::Able(able) => self.able = able,
             Input::Resign => self.resign(),
@@ -153,6 +159,11 @@ impl Election {
         }
         self.pass_time();
         self.finish()
+    }
+
+    /// Says which members never vote. Comes before the [`Input::Members`] that names them.
+    pub fn set_workers(&mut self, workers: BTreeSet<NodeId>) {
+        self.workers = workers;
     }
 
     /// Returns the registers that are in effect as far as this node knows. What it knew before a restart, it knows

@@ -94,6 +94,8 @@ pub enum Input {
         /// How many voters there may be: [`MOST_VOTERS`], or as many as the oldest build makes.
         most: usize,
     },
+    /// Another shall lead since this node is to be removed: a sole voter makes a second one for that.
+    Retire,
     /// The leader is asked to decide a register. Answered by exactly one [`Output::Decided`].
     Propose {
         /// Correlates the outcome.

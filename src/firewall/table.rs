@@ -31,6 +31,9 @@ pub struct Config {
     pub services: Ipv4Net,
     /// The one of DNS.
     pub dns: Ipv4Addr,
+    /// The port of the mesh, which is none of pods' business.
+    #[serde(default)]
+    pub mesh_port: Option<u16>,
 }
 
 /// What changes.
@@ -40,6 +43,8 @@ pub struct Rules {
     pub shortcuts: BTreeMap<Listen, Shortcut>,
     /// Addresses of load balancers.
     pub lan: Vec<Ipv4Addr>,
+    /// Those of all nodes.
+    pub nodes: BTreeSet<Ipv4Addr>,
     /// Who may reach whom.
     pub policy: Arc<Policy>,
     /// Whom the proxy would accept only to reset.
@@ -81,6 +86,7 @@ pub(super) fn script(config: &Config, rules: &Rules) -> String {
             .enumerate()
             .map(|(n, (listen, way))| chain(&format!("place{n}"), shortcut(*listen, way))),
     );
+    parts.extend(config.mesh_port.map(|port| chain("mesh", mesh(config, rules, port))));
     parts.extend(walls(config, rules));
     format!("add table inet {table}\ndelete table inet {table}\ntable inet {table} {{\n{}}}\n", parts.concat())
 }
@@ -151,6 +157,15 @@ fn shortcut(listen: Listen, way: &Shortcut) -> impl Iterator<Item = String> {
         };
         format!("meta l4proto {protocol} {lot} dnat ip to {to}")
     }))
+}
+
+/// Before addresses are rewritten, so that a Service on that port is not meant.
+fn mesh(Config { bridge, tunnel, .. }: &Config, rules: &Rules, port: u16) -> Vec<String> {
+    let from_pods = format!("iifname {{ \"{bridge}\", \"{tunnel}\" }} tcp dport {port}");
+    let mut lines =
+        vec!["type filter hook prerouting priority -150".into(), format!("{from_pods} fib daddr type local drop")];
+    lines.extend(set(&rules.nodes).map(|nodes| format!("{from_pods} ip daddr {nodes} drop")));
+    lines
 }
 
 fn forward(Config { bridge, .. }: &Config, rules: &Rules) -> Vec<String> {

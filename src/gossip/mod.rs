@@ -52,11 +52,11 @@ use crate::time::Mono;
 
 use exchanges::Exchanges;
 use logs::{Logs, Taken};
-use message::{Batch, Records, Step};
+use message::Step;
 use refused::{Known, Refused};
 use session::Context;
 
-pub use message::{Malformed, Message};
+pub use message::{Batch, Malformed, Message, Records};
 pub use wire::{numbers_of_bytes, numbers_to_bytes};
 
 /// A node's run.

@@ -16,12 +16,13 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::node::Request;
 use crate::node::partition::Partition;
+use crate::node::{Done, Order, Request};
 use crate::object::Note;
 use crate::routing::Routes;
 use crate::routing::routes::Protocol;
 use crate::store::{Change, Committed, Rejected, Snapshot};
+use crate::trust::{Declined, Roll};
 
 pub use session::{Ended, Frame, PIECE, Session, Sessions, Streams, Talk, talk};
 pub use usage::{Amounts, ContainerUsage, Meters, Usage};
@@ -29,6 +30,8 @@ pub use usage::{Amounts, ContainerUsage, Meters, Usage};
 /// How many requests may wait for the loop before callers wait to hand theirs in.
 pub const MAILBOX: usize = 256;
 
+/// The same for orders.
+const ORDERS: usize = 16;
 /// How long [`Handle::until`] looks away after a change that was not the one waited for.
 const GLANCE: Duration = Duration::from_millis(20);
 
@@ -47,6 +50,8 @@ pub struct Handle {
     requests: mpsc::Sender<Letter>,
     recoveries: mpsc::Sender<Recovery>,
     notes: mpsc::Sender<Note>,
+    orders: mpsc::Sender<(Order, oneshot::Sender<Done>)>,
+    roll: watch::Receiver<Arc<Roll>>,
     snapshot: watch::Receiver<Snapshot>,
     routes: watch::Receiver<Arc<Routes>>,
     partitions: watch::Receiver<Arc<Vec<Partition>>>,
@@ -61,6 +66,10 @@ pub struct Door {
     pub recoveries: mpsc::Receiver<Recovery>,
     /// What users are to be told.
     pub notes: mpsc::Receiver<Note>,
+    /// What the leader is to be asked for.
+    pub orders: mpsc::Receiver<(Order, oneshot::Sender<Done>)>,
+    /// Who is who goes in here.
+    pub roll: watch::Sender<Arc<Roll>>,
     /// Snapshots go in here.
     pub snapshot: watch::Sender<Snapshot>,
     /// Routes go in here.
@@ -77,9 +86,31 @@ pub fn door(snapshot: Snapshot) -> (Handle, Door) {
     let (snapshot_in, snapshot) = watch::channel(snapshot);
     let (routes_in, routes) = watch::channel(Arc::default());
     let (partitions_in, partitions) = watch::channel(Arc::default());
-    let handle =
-        Handle { requests: requests_in, recoveries: recoveries_in, notes: notes_in, snapshot, routes, partitions };
-    (handle, Door { requests, recoveries, notes, snapshot: snapshot_in, routes: routes_in, partitions: partitions_in })
+    let (orders_in, orders) = mpsc::channel(ORDERS);
+    let (roll_in, roll) = watch::channel(Arc::default());
+    let handle = Handle {
+        requests: requests_in,
+        recoveries: recoveries_in,
+        notes: notes_in,
+        orders: orders_in,
+        roll,
+        snapshot,
+        routes,
+        partitions,
+    };
+    (
+        handle,
+        Door {
+            requests,
+            recoveries,
+            notes,
+            orders,
+            roll: roll_in,
+            snapshot: snapshot_in,
+            routes: routes_in,
+            partitions: partitions_in,
+        },
+    )
 }
 
 impl Handle {
@@ -111,6 +142,33 @@ impl Handle {
     /// Returns a receiver that wakes with every new set of routes.
     pub fn routes(&self) -> watch::Receiver<Arc<Routes>> {
         self.routes.clone()
+    }
+
+    /// Returns who is who.
+    pub fn roll(&self) -> Arc<Roll> {
+        Arc::clone(&self.roll.borrow())
+    }
+
+    /// Returns a receiver that wakes when that changes.
+    pub fn rolls(&self) -> watch::Receiver<Arc<Roll>> {
+        let mut rolls = self.roll.clone();
+        rolls.mark_unchanged();
+        rolls
+    }
+
+    /// Asks the leader for something.
+    ///
+    /// # Errors
+    /// Why it is not done, and whether to ask again may help.
+    pub async fn order(&self, order: Order) -> Done {
+        let (done_in, done) = oneshot::channel();
+        self.orders.send((order, done_in)).await.ok();
+        done.await.unwrap_or_else(|_| Err(Declined::for_now("the agent is shutting down")))
+    }
+
+    /// Does so without waiting. What finds no room is dropped.
+    pub fn suggest(&self, order: Order) {
+        self.orders.try_send((order, oneshot::channel().0)).ok();
     }
 
     /// Returns what is known of partitions: the last few, the newest last.
@@ -228,9 +286,10 @@ pub enum Call {
     Usage,
     /// A certificate is asked for, by a member that does not hold the authority's key. One JSON document each way.
     Sign,
-    /// A stranger asks to be admitted; the one call that is open to strangers. One JSON document each way, cut at
-    /// 64 KiB.
+    /// A stranger asks to be admitted; the one call that is open to strangers. One JSON document each way.
     Join,
+    /// A client of a worker's API port: its bytes, TLS and all, both ways.
+    Api,
     /// Something about a local volume.
     Volume {
         /// Its name.

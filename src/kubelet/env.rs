@@ -108,7 +108,7 @@ impl Env {
         }
         if let Some(r) = &from.secret_key_ref {
             let optional = r.optional.unwrap_or(false);
-            let secret = found(secret(view, namespace, &r.name), optional, "secret", &r.name)?;
+            let secret = found(secret(view, namespace, &r.name)?, optional, "secret", &r.name)?;
             let value = secret.as_ref().and_then(|s| s.data.as_ref()?.get(&r.key));
             let missing = || format!("couldn't find key {} in Secret {namespace}/{}", r.key, r.name);
             let value = value.map(|bytes| String::from_utf8_lossy(&bytes.0).into_owned());
@@ -124,8 +124,15 @@ pub(super) fn config_map(view: &Snapshot, namespace: &str, name: &str) -> Option
 }
 
 /// Returns a secret of the namespace.
-pub(super) fn secret(view: &Snapshot, namespace: &str, name: &str) -> Option<Secret> {
-    view.get(&Key::new(&kinds::SECRET, namespace, name))?.typed()
+///
+/// # Errors
+/// It is there and this node has no key for it yet: a pod must not start without it, even if it is optional.
+pub(super) fn secret(view: &Snapshot, namespace: &str, name: &str) -> Result<Option<Secret>, String> {
+    let key = Key::new(&kinds::SECRET, namespace, name);
+    match view.get(&key) {
+        None if view.is_sealed(&key) => Err(format!("secret {name:?} is sealed: this node waits for its key")),
+        entry => Ok(entry.and_then(|entry| entry.typed())),
+    }
 }
 
 /// Turns absence into upstream's error, unless it is allowed.
@@ -141,7 +148,7 @@ fn imported(view: &Snapshot, namespace: &str, source: &EnvFromSource) -> Result<
         out.extend(map.and_then(|m| m.data).into_iter().flatten());
     }
     if let Some(r) = &source.secret_ref {
-        let secret = found(secret(view, namespace, &r.name), r.optional.unwrap_or(false), "secret", &r.name)?;
+        let secret = found(secret(view, namespace, &r.name)?, r.optional.unwrap_or(false), "secret", &r.name)?;
         let data = secret.and_then(|s| s.data).into_iter().flatten();
         out.extend(data.map(|(k, v)| (k, String::from_utf8_lossy(&v.0).into_owned())));
     }

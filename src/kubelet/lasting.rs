@@ -237,7 +237,7 @@ impl Finder<'_> {
     fn secret(&self, reference: &Value) -> Result<Texts, String> {
         let Some(name) = reference["name"].as_str() else { return Ok(Texts::new()) };
         let namespace = reference["namespace"].as_str().or(self.pod.metadata.namespace.as_deref()).unwrap_or_default();
-        let found = secret(self.view, namespace, name).ok_or_else(|| format!("secret {name:?} not found"))?;
+        let found = secret(self.view, namespace, name)?.ok_or_else(|| format!("secret {name:?} not found"))?;
         Ok(found
             .data
             .into_iter()

@@ -21,7 +21,7 @@ pub(super) fn logins<'a>(view: &Snapshot, pod: &'a Pod, image: &str) -> (Vec<Log
     let named = pod.spec.iter().flat_map(|spec| spec.image_pull_secrets.iter().flatten());
     let (mut found, mut missing) = (Vec::new(), Vec::new());
     for name in named.map(|one| one.name.as_str()).filter(|name| !name.is_empty()) {
-        match secret(view, namespace, name) {
+        match secret(view, namespace, name).unwrap_or_default() {
             Some(secret) => found.extend(entries(&secret).into_iter().flatten()),
             None => missing.push(name),
         }

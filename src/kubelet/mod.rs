@@ -60,6 +60,7 @@ mod tokens;
 mod volumes;
 
 pub use held::{Claim, Claims};
+pub use volumes::secrets_of;
 
 use action::{Action, DnsSpec, ListedPod, Observation, PodRef};
 use address::Addresses;
@@ -240,6 +241,11 @@ impl Kubelet {
     /// Tells whether the machine is being shut down, and nothing is left that could be stopped.
     pub fn has_shut_down(&self) -> bool {
         self.shutdown.is_some() && (self.runtime != Runtime::Up || !self.workers.values().any(Worker::runs))
+    }
+
+    /// Tells whether nothing is left of any pod, as far as the runtime can be asked.
+    pub fn is_empty(&self) -> bool {
+        matches!(self.runtime, Runtime::Down(_)) || self.runtime == Runtime::Up && self.workers.is_empty()
     }
 
     /// Takes one input and returns what is to be done, in order. A tick before anything is due costs nothing.

@@ -84,6 +84,29 @@ pub(super) fn references(pod: &Pod) -> BTreeSet<Key> {
     out
 }
 
+/// Lists the Secrets that a node has to open for a pod.
+pub fn secrets_of(view: &Snapshot, entry: &crate::store::Entry) -> BTreeSet<Key> {
+    let Some(pod) = entry.typed::<Pod>() else { return BTreeSet::new() };
+    let mut found: BTreeSet<Key> = references(&pod).into_iter().filter(|key| *key.kind == kinds::SECRET).collect();
+    let (own, spec) = (entry.key.namespace.as_str(), entry.value()["spec"].take());
+    let mut add = |namespace: Option<&str>, name: &serde_json::Value| {
+        found.extend(name.as_str().map(|name| Key::new(&kinds::SECRET, namespace.unwrap_or(own), name)));
+    };
+    let items = |list: &serde_json::Value| list.as_array().cloned().unwrap_or_default();
+    items(&spec["imagePullSecrets"]).iter().for_each(|secret| add(None, &secret["name"]));
+    items(&spec["volumes"]).iter().for_each(|volume| add(None, &volume["csi"]["nodePublishSecretRef"]["name"]));
+    for container in items(&spec["ephemeralContainers"]) {
+        items(&container["envFrom"]).iter().for_each(|source| add(None, &source["secretRef"]["name"]));
+        items(&container["env"]).iter().for_each(|one| add(None, &one["valueFrom"]["secretKeyRef"]["name"]));
+    }
+    for volume in entry.ties.iter().filter_map(|claim| crate::storage::Claim::named(view, own, claim)?.volume(view)) {
+        for secret in ["nodeStageSecretRef", "nodePublishSecretRef"].map(|field| &volume.object["spec"]["csi"][field]) {
+            add(secret["namespace"].as_str(), &secret["name"]);
+        }
+    }
+    found
+}
+
 fn source(
     view: &Snapshot,
     subject: &Subject<'_>,
@@ -163,7 +186,7 @@ impl Files<'_> {
         mode: Option<i32>,
     ) -> Result<Vec<FileSpec>, String> {
         let optional = optional.unwrap_or(false);
-        let secret = found(secret(self.view, self.namespace(), name), optional, "secret", name)?;
+        let secret = found(secret(self.view, self.namespace(), name)?, optional, "secret", name)?;
         let data = secret.and_then(|s| s.data).unwrap_or_default();
         let data = data.into_iter().map(|(k, ByteString(v))| (k, v)).collect();
         pick(&data, items, mode, optional, "secret")

@@ -17,7 +17,8 @@
 //! *Few* (up to [`Config::direct`] others). Only an answer to a probe of one's own counts, so a link that carries one way
 //! only counts as cut for both. Silence counts from when the first probe was sent that is not answered, so a cut is
 //! noticed between 2.0 and 2.5 s after it, whenever the last answer came. Others are asked about who is silent: as long
-//! as any two of them reach it, it is unreachable from here and not lost, so no pod moves because of one link.
+//! as any two of them reach it, it is unreachable from here and not lost, so no pod moves because of one link. If
+//! that happens again and again it stays unreachable until the link has been steady for a while.
 //!
 //! *Many.* A node probes ten members a second, each round in a new order. Of who does not answer in 0.3 s it asks three
 //! others; if they do not reach it either it is accused, and all are told: at once, each that hears it passes it on to
@@ -339,9 +340,10 @@ fn changed(id: NodeId, peer: &mut Peer, now: Mono, config: &Config) -> Option<Ou
     let refuses = peer.refusal().is_some_and(|at| now.since(at) < REFUSED);
     // Who is lost already is not found again by its host.
     let patience = if refuses && peer.state != State::Lost { config.grace } else { config.unreachable + config.lost };
+    let is_degraded = peer.is_degraded(now, silence >= config.unreachable);
     let state = if silence >= patience && !peer.is_vouched_for(now) {
         State::Lost
-    } else if silence >= config.unreachable || refuses && silence >= config.probe {
+    } else if silence >= config.unreachable || is_degraded || refuses && silence >= config.probe {
         State::Unreachable
     } else {
         State::Alive

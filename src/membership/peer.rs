@@ -14,6 +14,10 @@ const ASK_AGAIN: Duration = Duration::from_secs(1);
 const VOUCHED: Duration = Duration::from_millis(3_500);
 /// So many others must reach it for it not to be lost.
 const VOUCHERS: usize = 2;
+/// A link that has failed so often while others reached the member, each time within [`STEADY`] of the last, is a bad one.
+const FAILURES: u32 = 3;
+/// It is used again when it has not failed for so long.
+const STEADY: Duration = Duration::from_secs(30);
 /// How many probes wait for an answer; an answer to an older one does not count any more.
 const MOST_WAITING: usize = 32;
 
@@ -35,6 +39,8 @@ pub(super) struct Peer {
     asks: [u64; 2],
     /// Who said that it answers, and when.
     vouchers: BTreeMap<NodeId, Mono>,
+    /// How often the link has failed of late, when it was last found so, and whether it is just now.
+    failures: (u32, Mono, bool),
 }
 
 impl Peer {
@@ -42,7 +48,17 @@ impl Peer {
     pub fn new(next: Mono) -> Self {
         let (waiting, vouchers) = (VecDeque::new(), BTreeMap::new());
         let (silent_since, refused) = (None, None);
-        Self { state: State::Alive, next, waiting, silent_since, refused, asked: None, asks: [0; 2], vouchers }
+        Self {
+            state: State::Alive,
+            next,
+            waiting,
+            silent_since,
+            refused,
+            asked: None,
+            asks: [0; 2],
+            vouchers,
+            failures: Default::default(),
+        }
     }
 
     /// Tells whether it is time for a probe, and if so sets the time of the next.
@@ -119,6 +135,20 @@ impl Peer {
     /// Tells whether enough others reach it.
     pub fn is_vouched_for(&self, now: Mono) -> bool {
         self.vouchers.values().filter(|at| now.since(**at) < VOUCHED).count() >= VOUCHERS
+    }
+
+    /// Notes whether it is `silent`, and tells whether the link to it comes and goes: then it is better left alone.
+    pub fn is_degraded(&mut self, now: Mono, silent: bool) -> bool {
+        let (mut count, mut last, was_failing) = self.failures;
+        let fails = silent && (was_failing || self.is_vouched_for(now));
+        if now.since(last) >= STEADY {
+            count = 0;
+        }
+        if fails {
+            (count, last) = (count + u32::from(!was_failing), now);
+        }
+        self.failures = (count, last, fails);
+        count >= FAILURES
     }
 
     /// Takes `missed` out of the account: it passed without this node being there.

@@ -41,13 +41,13 @@ fn head_of(call: &Call) -> io::Result<Vec<u8>> {
 
 /// Takes a call that comes in, if it is well-formed and allowed to who calls.
 pub(super) async fn accept(link: Arc<Link>, slot: Slot, stream: Raw, events: mpsc::Sender<Event>) {
-    let from = link.node;
+    let (from, address) = (link.node, link.address);
     let mut stream = Carried { stream: stream.compat(), link, _slot: slot, broken: None };
     let head = tokio::time::timeout(limits::CALL_HEAD_PATIENCE, read_head(&mut stream)).await;
     match head.unwrap_or_else(|late| Err(late.into())) {
         Ok(call) if stream.link.member.load().is_some() || matches!(call, Call::Join) => {
             let stream = Box::new(stream);
-            let _ = events.send(Event::Call { from, call, stream }).await;
+            let _ = events.send(Event::Call { from, address, call, stream }).await;
         }
         Ok(_) => debug!(peer = ?from, "a stranger's call is refused"),
         Err(error) => debug!(peer = ?from, %error, "a call without a proper head is dropped"),

@@ -91,15 +91,15 @@ impl Gate {
     }
 
     /// Closes what has been silent or has stayed for too long.
-    pub(super) fn look(&mut self, now: Instant) {
+    pub(super) fn look(&mut self, now: Instant, silence: std::time::Duration) {
         let stalled = now.duration_since(self.looked) > limits::STALL;
         self.looked = now;
         for link in self.links.values().cloned().collect::<Vec<_>>() {
             let member = link.member.load().is_some();
             if stalled {
                 link.hear();
-            } else if member && link.silent_for() >= limits::SILENCE {
-                self.close(&link, "nothing has come for 2 s");
+            } else if member && link.silent_for() >= silence {
+                self.close(&link, "nothing has come for too long");
             } else if !member && !link.dialled && now.duration_since(link.since) >= limits::STRANGER_STAY {
                 self.close(&link, "a stranger may stay no longer");
             }
@@ -119,7 +119,7 @@ impl Gate {
         if strangers < limits::STRANGERS { Ok(()) } else { Err("there is no room for strangers") }
     }
 
-    fn link(&mut self, id: ConnectionId, peer: PeerId, node: NodeId, dialled: bool) -> Handler {
+    fn link(&mut self, id: ConnectionId, peer: PeerId, node: NodeId, dialled: (bool, Option<IpAddr>)) -> Handler {
         let (link, opens) = Link::new(id, peer, node, dialled, self.shutdown.child_token());
         self.links.insert(id, link.clone());
         Handler::new(link, opens, self.events.clone(), self.tasks.clone())
@@ -224,11 +224,11 @@ impl NetworkBehaviour for Gate {
         id: ConnectionId,
         peer: PeerId,
         _: &Multiaddr,
-        _: &Multiaddr,
+        remote: &Multiaddr,
     ) -> Result<Handler, ConnectionDenied> {
         let node = identity::node_of(&peer).ok_or_else(|| denied("its key is no Ed25519 key"))?;
         self.admit_inbound(node).map_err(denied)?;
-        Ok(self.link(id, peer, node, false))
+        Ok(self.link(id, peer, node, (false, host_of(remote))))
     }
 
     fn handle_established_outbound_connection(
@@ -243,7 +243,7 @@ impl NetworkBehaviour for Gate {
         if !self.members.contains_key(&node) && !self.errands.contains_key(&id) {
             return Err(denied("it is no member any more"));
         }
-        Ok(self.link(id, peer, node, true))
+        Ok(self.link(id, peer, node, (true, None)))
     }
 
     fn on_swarm_event(&mut self, event: FromSwarm<'_>) {

@@ -64,6 +64,8 @@ pub const ERRANDS: usize = 16;
 
 /// After how long without a byte from a member its connection is closed: nothing else notices a cut for tens of seconds.
 pub const SILENCE: Duration = Duration::from_secs(2);
+/// The same at the slow pace.
+pub const SLOW_SILENCE: Duration = Duration::from_secs(60);
 /// How often deadlines are looked at.
 pub const TICK: Duration = Duration::from_millis(250);
 /// A look that comes so late says that this process has been held up: silence before it proves nothing.

@@ -1,6 +1,7 @@
 //! One connection, as the rest of the mesh holds it: streams are opened here, and signs of life are noted.
 
 use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -55,6 +56,8 @@ pub(super) struct Link {
     pub(super) node: NodeId,
     /// Whether this side dialled.
     pub(super) dialled: bool,
+    /// Where the far side has dialled from.
+    pub(super) address: Option<IpAddr>,
     pub(super) since: Instant,
     /// The member whose connection this is; none for a stranger's.
     pub(super) member: ArcSwapOption<Member>,
@@ -75,7 +78,7 @@ impl Link {
         id: ConnectionId,
         peer: PeerId,
         node: NodeId,
-        dialled: bool,
+        (dialled, address): (bool, Option<IpAddr>),
         ended: CancellationToken,
     ) -> (Arc<Self>, mpsc::Receiver<Open>) {
         let (opens, requests) = mpsc::channel(limits::OPENS);
@@ -84,6 +87,7 @@ impl Link {
             peer,
             node,
             dialled,
+            address,
             since: Instant::now(),
             member: ArcSwapOption::empty(),
             ended,

@@ -124,6 +124,10 @@ impl Member {
         }
     }
 
+    pub(super) fn is_up(&self) -> bool {
+        *self.connected.borrow()
+    }
+
     /// Says that the member can be sent to, if that is news.
     pub(super) async fn up(&self) {
         let _turn = self.turn.lock().await;

@@ -46,6 +46,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddrV4;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -120,6 +121,8 @@ pub enum Event {
     Call {
         /// Who: the connection has proven its key.
         from: NodeId,
+        /// Where its connection comes from, if it was the one to dial.
+        address: Option<std::net::IpAddr>,
         /// What for.
         call: Call,
         /// The stream, behind the call.
@@ -152,6 +155,7 @@ struct Shared {
     roster: ArcSwap<Roster>,
     directory: watch::Sender<Arc<Directory>>,
     errands: mpsc::Sender<Errand>,
+    slow: AtomicBool,
 }
 
 /// The members as doors see them.
@@ -176,7 +180,8 @@ impl Mesh {
         let (changes, directories) = watch::channel(directory.clone());
         let (errands, requests) = mpsc::channel(limits::ERRANDS);
         let me = NodeId(config.key.verifying_key().to_bytes());
-        let shared = Arc::new(Shared { me, roster: ArcSwap::default(), directory: changes, errands });
+        let shared =
+            Arc::new(Shared { me, roster: ArcSwap::default(), directory: changes, errands, slow: false.into() });
         let mut task = Task::new(&config, shared.clone(), events, shutdown)?;
         task.set_directory(&directory);
         tokio::spawn(task.run(directories, requests));
@@ -239,6 +244,16 @@ impl Mesh {
         let link = link.await.map_err(|_| stopping())??;
         let stream = calls::open(&link, call).await.map_err(|e| format!("it answers and hangs up: {e}"))?;
         Ok((link.node, stream))
+    }
+
+    /// Says whether members speak seldom, so that silence takes longer to mean anything.
+    pub fn set_slow(&self, slow: bool) {
+        self.shared.slow.store(slow, Ordering::Relaxed);
+    }
+
+    /// Tells whether a member is connected, and takes this node for one.
+    pub fn is_up(&self, node: &NodeId) -> bool {
+        self.shared.roster.load().members.get(node).is_some_and(|member| member.is_up())
     }
 
     fn link(&self, node: NodeId) -> Option<Arc<Link>> {

@@ -94,7 +94,9 @@ impl Task {
                 Some(errand) = errands.recv() => self.errand(errand),
                 event = self.swarm.select_next_some() => self.note(event),
                 _ = tick.tick() => {
-                    self.swarm.behaviour_mut().gate.look(Instant::now());
+                    let is_slow = self.shared.slow.load(std::sync::atomic::Ordering::Relaxed);
+                    let silence = if is_slow { limits::SLOW_SILENCE } else { limits::SILENCE };
+                    self.swarm.behaviour_mut().gate.look(Instant::now(), silence);
                     self.redial();
                 }
             }

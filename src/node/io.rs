@@ -13,9 +13,10 @@ use crate::object::Note;
 use crate::routing::Routes;
 use crate::store::{Change, Committed, Rejected, Snapshot};
 use crate::time::Mono;
-use crate::trust::{Admission, Declined, JoinRequest};
+use crate::trust::{Admission, Declined, JoinRequest, Roll};
 
 use super::cluster::partition::Partition;
+use super::guard::{Done, Order};
 use super::message::{Lane, Message};
 
 /// Something that happened.
@@ -75,6 +76,13 @@ pub enum Input {
         id: RequestId,
         /// Do so even if they are not gone.
         force: bool,
+    },
+    /// The leader is to be asked for something. Answered by exactly one [`Effect::Done`].
+    Order {
+        /// Correlates the answer.
+        id: RequestId,
+        /// What.
+        order: Box<Order>,
     },
     /// Admission webhooks have looked at what a controller wants to make.
     Reviewed {
@@ -152,6 +160,17 @@ pub enum Effect {
     Publish(Snapshot),
     /// Show what is known of partitions: the last few, the newest last, of which one may last still.
     Partitions(Arc<Vec<Partition>>),
+    /// Let in as this says from now on.
+    Roll(Arc<Roll>),
+    /// Rewrite the log: it may hold Secrets that are gone.
+    Scrub,
+    /// Answer one that gave an order.
+    Done {
+        /// Which.
+        id: RequestId,
+        /// What.
+        done: Done,
+    },
     /// Send traffic there from now on.
     Route(Arc<Routes>),
     /// Have the runtime do something.

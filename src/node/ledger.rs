@@ -10,6 +10,7 @@ use crate::store::{Author, Change, Committed, Receipt, Rejected, Store, Ticket};
 use crate::time::Now;
 
 use super::Effect;
+use super::guard::Petitions;
 use super::message::{Lane, Message};
 use super::notes::Recorder;
 use super::office::Work;
@@ -25,6 +26,8 @@ pub(super) struct Ledger {
     /// The same of what it decides as caretaker: the round of its office, 0 while it is none.
     pub round: u64,
     pub recorder: Recorder,
+    /// Of a worker: what it has asked the leader to write.
+    pub petitions: Option<Petitions>,
     /// Who waits for a change to be shown.
     waiting: BTreeMap<Ticket, Waiter>,
     /// Up to where the world has seen the store's changes.
@@ -44,7 +47,7 @@ pub(super) enum Waiter {
 }
 
 impl Ledger {
-    pub fn new(store: Store, name: String, term: Term) -> Self {
+    pub fn new(store: Store, name: String, term: Term, is_worker: bool) -> Self {
         Self {
             store,
             out: Outbox::default(),
@@ -52,6 +55,7 @@ impl Ledger {
             term,
             round: 0,
             recorder: Recorder::default(),
+            petitions: is_worker.then(Petitions::default),
             waiting: BTreeMap::new(),
             published: Revision(0),
             taken: PersistId::default(),
@@ -80,6 +84,9 @@ impl Ledger {
         change: Change,
         waiter: Waiter,
     ) -> Result<Option<(Waiter, Committed)>, Rejected> {
+        if let Some(petitions) = self.petitions.as_mut().filter(|_| !Petitions::is_own(author, &change)) {
+            return petitions.add(now.mono, self.store.snapshot(), change, waiter).map(|()| None);
+        }
         let term = if author == Author::Caretaker { Term(self.round) } else { self.term };
         match self.store.commit_for(now, author, user, term, change)? {
             Receipt::Pending(ticket) => {

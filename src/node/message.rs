@@ -17,7 +17,7 @@ use crate::trust::{Admission, Declined, JoinRequest, SignedMember};
 use crate::{election, gossip, membership};
 
 use super::cluster::leases::record;
-use super::run_leases;
+use super::{Done, Order, run_leases};
 
 pub use super::cluster::Said;
 pub use super::cluster::leases::record::{LeaseWrite, Refusal};
@@ -70,6 +70,20 @@ pub enum Message {
         id: u64,
         /// What.
         answer: Result<election::Stamp, Refusal>,
+    },
+    /// Gives the leader an order. Answered by [`Message::Done`] with the same number, if at all.
+    Order {
+        /// Correlates the answer.
+        id: u64,
+        /// What.
+        order: Box<Order>,
+    },
+    /// Answers.
+    Done {
+        /// Which.
+        id: u64,
+        /// What.
+        done: Done,
     },
     /// The sender's feature level; goes with everything about being alive.
     Level(u32),
@@ -207,6 +221,8 @@ const LEASED: u8 = 31;
 const VOUCH: u8 = 34;
 const VOUCHED: u8 = 35;
 const CLOCK: u8 = 42;
+const ORDER: u8 = 50;
+const DONE: u8 = 51;
 
 /// Why a frame is not understood.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -341,6 +357,8 @@ impl Message {
             Self::Standing { said, ask } => (STANDING, standing(*said, *ask)),
             Self::LeaseAsk { id, write } => (LEASE_ASK, record::write_asked(*id, write)),
             Self::LeaseAnswer { id, answer } => (LEASE_ANSWER, record::write_answered(*id, *answer)),
+            Self::Order { id, order } => (ORDER, numbered(*id, order)),
+            Self::Done { id, done } => (DONE, numbered(*id, done)),
             Self::Ask { id, ask: Ask::Join(request) } => (ASK_JOIN, numbered(*id, request)),
             Self::Answer { id, answer: Ok(admission) } => (ANSWER, numbered(*id, admission)),
             Self::Answer { id, answer: Err(declined) } => (REFUSAL, numbered(*id, declined)),
@@ -403,6 +421,8 @@ impl Message {
                 let (term, at) = run_leases::read_moment(bytes).map_err(bad)?;
                 Self::Vouched { term, at }
             }
+            ORDER => read_numbered(bytes).map(|(id, order)| Self::Order { id, order })?,
+            DONE => read_numbered(bytes).map(|(id, done)| Self::Done { id, done })?,
             ASK_JOIN => {
                 let (id, request) = read_numbered(bytes)?;
                 Self::Ask { id, ask: Ask::Join(request) }

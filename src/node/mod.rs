@@ -9,6 +9,7 @@
 //! * `ledger`: the store, who waits for it, and what goes out. It is lent to every part for one call.
 //! * `cluster`: this node among the others: members, gossip, the election, what a majority decides.
 //! * `office`: what a leader does, or a caretaker: controllers, scheduler, run-leases, upkeep.
+//! * `guard`: who gets what: removals, keys, certificates, the rights of workers.
 //! * `host`: what this machine does: kubelet, disk, routes.
 //!
 //! Each has its state for itself. What concerns several, such as an election that is won, is a method of [`Node`], which
@@ -30,6 +31,7 @@ pub mod message;
 
 mod accounts;
 mod cluster;
+mod guard;
 mod host;
 mod ledger;
 mod notes;
@@ -52,16 +54,18 @@ use crate::object::kinds;
 use crate::object::pod_security::Level;
 use crate::store::{self, OpenReport, Snapshot, Store, WatchEvent};
 use crate::time::Now;
-use crate::trust::ClusterSettings;
+use crate::trust::{ClusterSettings, Role};
 use crate::{gossip, kubelet, membership, routing};
 
 use cluster::{Asker, Cluster, Office};
+use guard::Guard;
 use host::{Host, Machine};
 use ledger::Ledger;
 use office::Desk;
 use slice::Slice;
 
 pub use cluster::{CARETAKER, LEADER, leads, leases, partition};
+pub use guard::{Done, Order, Petition, Succession, keys_in};
 pub use io::{Effect, Input, Request, Review};
 pub use office::classify;
 
@@ -120,6 +124,7 @@ pub struct Node {
     ledger: Ledger,
     cluster: Cluster,
     desk: Desk,
+    guard: Guard,
     host: Host,
     slice: Slice,
     /// Whether the last turn left something to be decided.
@@ -135,14 +140,18 @@ impl Node {
     /// Makes a node of the records on its disk.
     pub fn new(config: Config, records: impl IntoIterator<Item = Vec<u8>>, now: Now) -> (Self, OpenReport) {
         let run = config.store.incarnation;
-        let cluster = Cluster::new(&config, seed(&config.store.seed, run), now.mono);
+        let mut cluster = Cluster::new(&config, seed(&config.store.seed, run), now.mono);
+        cluster.read_members();
+        let is_worker = cluster.peers.members.ever(&config.store.node).is_some_and(|me| me.role == Role::Worker);
+        let guard = Guard::new(config.store.key.clone(), config.store.seed, run);
+        let (_, keys) = keys_in(cluster.leading.registers(), &config.store.key);
         let (desk, machine) = (Desk::new(&config), Machine::new(&config));
         let host = Host::new(machine, run, config.leases, config.authority, config.kubelet, config.routing);
-        let (store, report) = Store::open(config.store, records, now);
+        let (store, report) = Store::open_with(config.store, keys, is_worker, records, now);
         let seen = store.snapshot().revision();
-        let ledger = Ledger::new(store, config.name, config.ballot.term);
-        let mut node = Self { ledger, cluster, desk, host, slice: Slice::default(), left: false, seen };
-        node.cluster.read_members();
+        let ledger = Ledger::new(store, config.name, config.ballot.term, is_worker);
+        let mut node = Self { ledger, cluster, desk, guard, host, slice: Slice::default(), left: false, seen };
+        node.read_roll(now);
         node.cluster.learn_horizon(now, &mut node.ledger);
         node.cluster.show_all_leases(now, &mut node.ledger);
         (node, report)
@@ -160,6 +169,7 @@ impl Node {
 
     /// Begins: wakes every room with what the store holds.
     pub fn start(&mut self, now: Now) -> Vec<Effect> {
+        self.show_roll(now);
         self.say_whether_able(now);
         self.members_changed(now);
         self.elect(now, election::Input::Tick);
@@ -201,6 +211,7 @@ impl Node {
             Input::Shutdown(time) => self.host.wake(now, &mut self.ledger, kubelet::Input::Shutdown(time)),
             Input::Leave => self.leave(now),
             Input::Recover { id, force } => self.recover(now, id, force),
+            Input::Order { id, order } => self.order(now, id, *order),
             Input::Reviewed { id, result } => self.reviewed(now, id, result),
             Input::Measured(measured) => self.measured(now, measured),
             Input::Note(note) => self.ledger.note(now, &note),
@@ -226,6 +237,8 @@ impl Node {
         self.give_up_on_leases(now);
         self.keep_leases(now);
         self.raise_level(now);
+        self.keep_guard(now);
+        self.judge_conduct(now);
         self.cluster.doubt_connections(now, &mut self.ledger);
         self.take_care(now);
         self.cluster.look_at_partings(now, &mut self.ledger);

@@ -205,7 +205,8 @@ impl Proxy {
         let Some(firewall) = &mut self.firewall else { return Ok(()) };
         // With other nodes' pods in the rules the table would be written again for each that starts.
         let (lan, policy) = (routes.lan().into_keys().collect(), Arc::new(routes.policy.near()));
-        let outcome = firewall.apply(Rules { shortcuts, lan, policy, shut }).await;
+        let outcome =
+            firewall.apply(Rules { shortcuts, lan, nodes: routes.machine.addresses.clone(), policy, shut }).await;
         self.shared.access.stands_in.store(self.has_stand_ins && outcome.is_ok(), Ordering::Relaxed);
         outcome
     }

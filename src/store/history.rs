@@ -104,12 +104,13 @@ impl Store {
     /// Returns the changes of the object that has a name, oldest first; `None` if there is none.
     pub fn history(&mut self, key: &Key) -> Option<Vec<Edit>> {
         let (uid, object) = self.holder(key)?;
-        let kept = object.changes.clone();
+        let (kept, parts) = (object.changes.clone(), object.working.clone());
         let document = self.document(uid);
         let edits = kept.iter().filter_map(|change| {
             let record = Record::read(change.record.clone()).ok()?;
             let parents: Vec<Hash> = Chunk::read(change.in_document()).ok()?.parents().collect();
-            let (before, after) = (document.leaves_at(&parents), document.leaves_at(&[change.hash]));
+            let [before, after] =
+                [&parents[..], &[change.hash]].map(|at| self.open_leaves(&parts, document.leaves_at(at)));
             Some(Edit {
                 hash: change.written(),
                 node: record.author,
@@ -121,6 +122,15 @@ impl Store {
         let edits = edits.collect();
         self.documents.put(uid, document);
         Some(edits)
+    }
+
+    /// A value whose key has turned since it was replaced stays sealed.
+    fn open_leaves(&self, parts: &crate::store::parts::Parts, leaves: Leaves) -> Leaves {
+        let shape = self.shape(&parts.birth.key);
+        if *shape.kind != crate::object::kinds::SECRET || leaves.is_empty() {
+            return leaves;
+        }
+        flatten(shape, &self.opened(parts, inflate(shape, &leaves)))
     }
 }
 

@@ -25,6 +25,7 @@
 //! | `conflicts` | what sides that did not hear of each other have left: made valid, put in order, told |
 //! | `tombstones` | what is gone, and how that is forgotten in the end |
 //! | `peers` | which records other members are given, and how two of them compare what they hold |
+//! | `secrets` | values of Secrets: sealed in records, open in Snapshots |
 //! | `view` | what readers see, and when |
 //!
 //! `state` is the [`Store`] itself, made of parts that belong to the groups; `open` makes one of the records on a disk. `class`
@@ -60,6 +61,7 @@ mod parts;
 mod peers;
 pub mod record;
 mod restore;
+mod secrets;
 mod state;
 mod tombstones;
 mod view;
@@ -81,6 +83,7 @@ pub use parts::Slot;
 pub use peers::{Index, PARTS, Range, Sum};
 pub use record::{Credit, MAX_RECORD_BYTES, RecordError, RecordId, Verified};
 pub use restore::{Restored, restore};
+pub use secrets::{Keys, Want};
 pub use state::{Batch, Config, News, Receipt, Store, Ticket};
 pub use tombstones::{Displaced, Horizon, HorizonProgress, How, KEPT};
 pub use view::{Entry, RETURNING, Reach, Snapshot, TooOld, UNREACHABLE, WatchEvent, snapshot, visits};

@@ -18,6 +18,7 @@ use super::epoch::{Epoch, Found, NoImage, assemble};
 use super::intake::{merge_mark, merge_told};
 use super::parts::{Object, Parts, Register, Slot, Stamp, to_json};
 use super::record::{Body, Record, RecordError, bounds};
+use super::secrets::Keys;
 use super::state::{Config, Store, entry_of};
 use super::tombstones::{Batches, Tombstone, Tombstones};
 use super::view::Revisions;
@@ -66,7 +67,18 @@ impl Store {
     /// only where something was forgotten: that is all that is before.
     ///
     /// The first batch carries a new ceiling. Whatever the store is asked before that is durable is shown with it.
-    pub fn open(mut config: Config, records: impl IntoIterator<Item = Vec<u8>>, now: Now) -> (Self, OpenReport) {
+    pub fn open(config: Config, records: impl IntoIterator<Item = Vec<u8>>, now: Now) -> (Self, OpenReport) {
+        Self::open_with(config, Keys::default(), false, records, now)
+    }
+
+    /// Does so with the keys of Secrets. A worker's store ends no object by itself: it waits for a trusted member's tombstone.
+    pub fn open_with(
+        mut config: Config,
+        keys: Keys,
+        is_worker: bool,
+        records: impl IntoIterator<Item = Vec<u8>>,
+        now: Now,
+    ) -> (Self, OpenReport) {
         let mut report = OpenReport::default();
         let (mut piles, mut strangers) = (BTreeMap::<Uid, Pile>::new(), Vec::new());
         let (mut ceiling, mut ceiling_record) = (0, None);
@@ -130,6 +142,7 @@ impl Store {
         }
         let tag = config.tag;
         let mut store = Self::empty(config, now, Revisions::new(tag, ceiling, ceiling_record));
+        (store.keys, store.is_worker) = (keys, is_worker);
         store.strangers = strangers;
         store.batches = sealed;
         report.tombstones = tombstones.count();
@@ -252,6 +265,7 @@ impl Store {
         for key in keys {
             if let Some((uid, value)) = self.visible(&key) {
                 self.note_hidden(&key, uid);
+                let Some(value) = self.note_sealed(&key, uid, value) else { continue };
                 let revision = self.revisions.found();
                 self.snapshot.show(&key, Some(entry_of(&key, revision, value)), revision);
             }

@@ -24,6 +24,7 @@ use super::intake::{Quarantine, Waiting};
 use super::parts::{HybridClock, Names, Object, Register, observation, render};
 use super::peers::{Index, Untold};
 use super::record::{Draft, Outbox, Scribe};
+use super::secrets::Keys;
 use super::tombstones::{Batches, Tombstones};
 use super::view::{Entry, Ephemerals, Projections, Revisions, Sights, Snapshot, Steps};
 
@@ -134,6 +135,10 @@ pub struct Store {
     /// The records that peers should have.
     pub(super) held: Index,
 
+    // Of `secrets`.
+    pub(super) keys: Keys,
+    /// Whether others take nothing from this node but observations and Events.
+    pub(super) is_worker: bool,
     // Of `view`.
     pub(super) snapshot: Snapshot,
     pub(super) revisions: Revisions,
@@ -174,6 +179,8 @@ impl Store {
             held: Index::default(),
             disorder: Disorder::new(now.mono),
             steps: Steps::default(),
+            keys: Keys::default(),
+            is_worker: false,
         }
     }
 
@@ -185,6 +192,19 @@ impl Store {
     /// Returns the cluster as it is shown now.
     pub fn snapshot(&self) -> &Snapshot {
         &self.snapshot
+    }
+
+    /// Returns the name of an object, and the node that it is bound to if it is a pod. What is not durable yet counts.
+    pub fn subject(&self, uid: Uid) -> Option<(&Key, Option<String>)> {
+        let parts = &self.objects.get(&uid)?.working;
+        // Who is shown has been read already.
+        let shown = self.snapshot.by_uid(uid).and_then(|entry| entry.node.clone());
+        Some((&parts.birth.key, shown.or_else(|| Some(parts.binding(&parts.intent())?.0))))
+    }
+
+    /// Tells whether an object is known to have ended.
+    pub fn has_ended(&self, uid: Uid) -> bool {
+        self.tombstones.has(uid) || self.batches.is_collected(uid)
     }
 
     /// Tells how many records of peers wait for what they build on.
@@ -302,7 +322,8 @@ impl Store {
             return Some(Committed { entry: Arc::clone(entry), removed: false });
         }
         let object = self.objects.get(&uid)?;
-        let value = self.sights.project(key, render(uid, &object.working, observation(object)));
+        let value = self.opened(&object.working, render(uid, &object.working, observation(object)));
+        let value = self.sights.project(key, value);
         let entry = entry_of(key, self.snapshot.revision(), value);
         Some(Committed { entry, removed: object.working.gone })
     }

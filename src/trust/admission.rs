@@ -1,6 +1,7 @@
 //! Admission: what somebody who wants to join says, and what the leader makes of it.
 
 use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
 
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
@@ -37,6 +38,15 @@ pub enum Refused {
     /// Too late.
     #[error("the join token has expired at {0}: make another with `agent token create`")]
     Expired(Wall),
+    /// Its maker may not invite.
+    #[error("the join token was made by node {0}, which is a worker: make another on a node that is not")]
+    Worker(String),
+    /// It is for another machine.
+    #[error("the join token is for a machine in {0}, and this one comes from {1}")]
+    Address(Ipv4Net, String),
+    /// The key is worth nothing any more.
+    #[error("this machine's key is that of node {0}, which was removed: join with an empty data folder")]
+    Removed(String),
     /// Somebody was quicker.
     #[error("the join token has been used by node {0}: make another with `agent token create`")]
     Used(String),
@@ -99,6 +109,9 @@ pub struct JoinRequest {
     /// The feature level of its agent; builds of the first level do not tell.
     #[serde(default = "first_level")]
     pub level: u32,
+    /// Where its connection comes from; earlier builds do not tell.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub address: Option<Ipv4Addr>,
 }
 
 fn first_level() -> u32 {
@@ -147,7 +160,16 @@ impl Members {
         if let Some(known) = self.get(&request.id) {
             return Ok(known.clone());
         }
+        if let Some((former, _)) = self.removal(&request.id) {
+            return Err(Refused::Removed(former.name.clone()));
+        }
         self.check(&token, now)?;
+        if let Some(wanted) = token.from.filter(|wanted| !request.address.is_some_and(|at| wanted.contains(&at))) {
+            return Err(Refused::Address(
+                wanted,
+                request.address.map_or("who knows where".into(), |at| at.to_string()),
+            ));
+        }
         Ok(Member {
             cluster: judge.cluster,
             id: request.id,
@@ -159,14 +181,16 @@ impl Members {
             joined: now,
             token: Some(token.id),
             by,
+            role: token.role,
         })
     }
 
     fn check(&self, token: &Token, now: Wall) -> Result<(), Refused> {
-        if self.get(&token.issuer).is_none() {
-            return Err(Refused::Issuer(token.issuer));
+        let issuer = self.get(&token.issuer).ok_or(Refused::Issuer(token.issuer))?;
+        if !self.is_trusted(&issuer.id) {
+            return Err(Refused::Worker(issuer.name.clone()));
         }
-        if let Some(user) = self.iter().find(|m| m.token == Some(token.id)) {
+        if let Some(user) = self.past_and_present().find(|m| m.token == Some(token.id)) {
             return Err(Refused::Used(user.name.clone()));
         }
         if now >= token.expires {
@@ -196,8 +220,13 @@ impl Members {
         Ok(free.expect("there are more numbers than members"))
     }
 
+    fn past_and_present(&self) -> impl Iterator<Item = &Member> {
+        self.iter().chain(self.removed().map(|(member, _)| member))
+    }
+
+    /// Clients may still hold versions that a former member gave them.
     fn free_tag(&self) -> Option<u16> {
-        let taken: BTreeSet<u16> = self.iter().map(|m| m.tag).collect();
+        let taken: BTreeSet<u16> = self.past_and_present().map(|m| m.tag).collect();
         (1..=u16::MAX).find(|tag| !taken.contains(tag))
     }
 

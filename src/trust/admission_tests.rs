@@ -1,7 +1,7 @@
 //! Who is admitted, as what, and who is not.
 
 use super::super::fixtures::{cluster, id, key};
-use super::super::token::TokenId;
+use super::super::{Role, TokenId};
 use super::*;
 
 const NOW: Wall = Wall(1_800_000_000_000_000);
@@ -17,12 +17,14 @@ fn token(n: u8) -> Token {
         id: TokenId([n; 16]),
         expires: Wall(NOW.0 + 1_000_000),
         addresses: Vec::new(),
+        role: Default::default(),
+        from: None,
     }
 }
 
 /// Who has key `n`, and a token of that number.
 fn request(n: u8, name: &str) -> JoinRequest {
-    JoinRequest { token: token(n).text(&key(1)), id: id(n), name: name.into(), level: 1 }
+    JoinRequest { token: token(n).text(&key(1)), id: id(n), name: name.into(), level: 1, address: None }
 }
 
 fn founder() -> Member {
@@ -35,6 +37,7 @@ fn founder() -> Member {
         joined: NOW,
         token: None,
         by: id(1),
+        role: Default::default(),
     }
 }
 
@@ -140,4 +143,17 @@ fn requests_and_admissions_travel_as_json_and_print_no_secret() {
     let text = serde_json::to_string(&admission).unwrap();
     assert!(text.len() < 900, "{}", text.len());
     assert_eq!(serde_json::from_str::<Admission>(&text).unwrap(), admission);
+}
+
+#[test]
+fn a_token_gives_its_role_to_a_machine_in_its_range_only() {
+    let narrow = Token { role: Role::Worker, from: "192.0.2.0/24".parse().ok(), ..token(2) };
+    assert_eq!(Token::parse(&narrow.text(&key(1))), Ok(narrow.clone()));
+    let members = Members::of(cluster(), [&founder().sign(&key(1))[..]]);
+    let admit = |address: &str| {
+        let request = JoinRequest { token: narrow.text(&key(1)), address: address.parse().ok(), ..request(2, "n2") };
+        members.admit(&settings(), &request, id(1), NOW).map(|member| member.role)
+    };
+    assert_eq!(admit("192.0.2.7"), Ok(Role::Worker));
+    assert!(matches!([admit("192.0.3.7"), admit("")], [Err(Refused::Address(..)), Err(Refused::Address(..))]));
 }

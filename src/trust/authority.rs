@@ -9,13 +9,15 @@ use rcgen::{
 };
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
+use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use time::OffsetDateTime;
 use x509_parser::prelude::parse_x509_certificate;
 
+use crate::ids::NodeId;
 use crate::time::Wall;
 
-use super::{TrustError, user};
+use super::{ADMINS, TrustError, user};
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -25,8 +27,53 @@ pub const CA_LIFETIME: Duration = Duration::from_secs(10 * 365 * DAY.as_secs());
 /// How long a server's or client's certificate is valid.
 pub const LEAF_LIFETIME: Duration = Duration::from_secs(365 * DAY.as_secs());
 
+/// How long an administrator's certificate is valid, from when it was made or last used.
+pub const ADMIN_LIFETIME: Duration = Duration::from_secs(30 * DAY.as_secs());
+/// Whom it names.
+pub const ADMIN: &str = "skein-admin";
+/// How many former authorities a server still leads its clients back to. Clients follow no endless chain.
+const BRIDGES: usize = 4;
 /// How far back validity begins, so that a machine whose clock is behind believes a fresh certificate.
 pub const BACKDATED: Duration = Duration::from_secs(60 * 60);
+
+/// What everybody may know of the cluster's authority and of those before it. Certificates are in PEM.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Authorities {
+    /// The one that signs.
+    pub current: String,
+    /// Former ones, and until when their clients are believed.
+    pub former: Vec<(String, Wall)>,
+    /// Each authority as signed by the one before, the newest first: so a client that knows a former one believes the servers.
+    pub bridges: Vec<String>,
+}
+
+impl Authorities {
+    /// Makes those of a cluster that has had one only.
+    pub fn first(current: String) -> Self {
+        Self { current, ..Self::default() }
+    }
+
+    /// Returns all that are believed, the current one first.
+    pub fn believed(&self, now: Wall) -> String {
+        let former = self.former.iter().filter(|(_, until)| now < *until).map(|(pem, _)| pem.as_str());
+        [self.current.as_str()].into_iter().chain(former).collect()
+    }
+
+    /// Returns them with a successor. No former one is believed beyond `until`.
+    #[must_use]
+    pub fn followed_by(&self, successor: String, bridge: String, until: Wall, now: Wall) -> Self {
+        let former = [(self.current.clone(), until)].into_iter().chain(self.former.iter().cloned());
+        Self {
+            current: successor,
+            former: former
+                .map(|(pem, own)| (pem, own.min(until)))
+                .filter(|(_, until)| now < *until)
+                .take(BRIDGES)
+                .collect(),
+            bridges: [bridge].into_iter().chain(self.bridges.iter().cloned()).take(BRIDGES).collect(),
+        }
+    }
+}
 
 /// A certificate authority: its certificate and the key it signs with.
 pub struct Authority {
@@ -34,6 +81,8 @@ pub struct Authority {
     issuer: Certificate,
     key: KeyPair,
     pem: String,
+    /// Shown behind every server's certificate.
+    bridges: String,
 }
 
 impl Authority {
@@ -50,7 +99,27 @@ impl Authority {
         params.use_authority_key_identifier_extension = false;
         let issuer = params.self_signed(&key).map_err(refused(|| format!("the authority of {cluster:?}")))?;
         let pem = issuer.pem();
-        Ok(Self { issuer, key, pem })
+        Ok(Self { issuer, key, pem, bridges: String::new() })
+    }
+
+    /// Makes the authority that follows this one. Returns it, and its certificate as this one signs it.
+    ///
+    /// # Errors
+    /// As [`Authority::new`].
+    pub fn successor(&self, key: KeyPair, now: Wall) -> Result<(Self, String), TrustError> {
+        // Clients tell authorities apart by their names.
+        let name = format!("skein-{}", hex::encode(&Sha256::digest(key.der_bytes())[..4]));
+        let next = Self::new(key, &name, now)?;
+        let mut params = next.issuer.params().clone();
+        params.use_authority_key_identifier_extension = true;
+        let bridge = self.sign(params, &next.key, || format!("the authority of {name:?}"))?;
+        Ok((next, bridge))
+    }
+
+    /// Has servers show these behind their certificates.
+    #[must_use]
+    pub fn with_bridges(self, bridges: &[String]) -> Self {
+        Self { bridges: bridges.concat(), ..self }
     }
 
     /// Takes up an authority that was made before.
@@ -68,7 +137,7 @@ impl Authority {
             return Err(TrustError::ForeignKey);
         }
         let issuer = params.self_signed(&key).map_err(unreadable())?;
-        Ok(Self { issuer, key, pem: certificate.to_owned() })
+        Ok(Self { issuer, key, pem: certificate.to_owned(), bridges: String::new() })
     }
 
     /// Returns the authority's certificate in PEM.
@@ -101,7 +170,20 @@ impl Authority {
             params.subject_alt_names.push(SanType::DnsName(host));
         }
         params.subject_alt_names.extend(addresses.iter().copied().map(SanType::IpAddress));
-        self.sign(params, key, || format!("the server certificate of {common:?}"))
+        Ok(self.sign(params, key, || format!("the server certificate of {common:?}"))? + &self.bridges)
+    }
+
+    /// Issues the administrator's certificate of a member. It names that as its unit, and so ends with its membership.
+    ///
+    /// # Errors
+    /// [`TrustError::Time`].
+    pub fn administrator(&self, key: &impl PublicKeyData, node: &NodeId, now: Wall) -> Result<String, TrustError> {
+        let mut params = leaf(key, ADMIN, now, ADMIN_LIFETIME)?;
+        params.distinguished_name = name(ADMIN);
+        params.distinguished_name.push(DnType::OrganizationName, ADMINS);
+        params.distinguished_name.push(DnType::OrganizationalUnitName, node.to_string());
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        self.sign(params, key, || "the administrator's certificate".into())
     }
 
     /// Issues a client's certificate: `user` as common name, `groups` as organizations, as Kubernetes reads them.

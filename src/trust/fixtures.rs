@@ -3,6 +3,9 @@
 use ed25519_dalek::SigningKey;
 
 use crate::ids::{ClusterId, NodeId};
+use crate::time::Wall;
+
+use super::{Member, Role, SignedMember, TokenId};
 
 /// The key of a node.
 pub fn key(n: u8) -> SigningKey {
@@ -17,4 +20,24 @@ pub fn id(n: u8) -> NodeId {
 /// The cluster.
 pub fn cluster() -> ClusterId {
     ClusterId::founded_by(id(1))
+}
+
+/// Member `n` of the cluster that member 1 has founded.
+pub fn member(n: u8, by: u8) -> Member {
+    Member {
+        cluster: cluster(),
+        id: id(n),
+        name: format!("n{n}"),
+        tag: n.into(),
+        pod_range: format!("10.240.{n}.0/24").parse().unwrap(),
+        joined: Wall::from_secs(n.into()),
+        token: (n > 1).then_some(TokenId([n; 16])),
+        by: id(by),
+        role: Role::Voter,
+    }
+}
+
+/// Its record.
+pub fn signed_member(n: u8, by: u8) -> SignedMember {
+    member(n, by).sign(&key(by))
 }

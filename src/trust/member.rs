@@ -2,7 +2,8 @@
 //!
 //! A record is decided as a quorum register and signed by the leader that admits. It is valid if its signer's
 //! own record is; the founder signs its own, and the cluster's id is the hash of its key. So whoever knows the id
-//! can check the whole table, whoever hands it over.
+//! can check the whole table, whoever hands it over. A worker's signature counts for nothing. The register of a member
+//! that was removed holds a [`Removal`], with the record in it: whom that member has admitted still has a chain.
 //!
 //! On the wire a record is CBOR, a map of numbered fields, and behind it 64 bytes of signature over exactly these bytes.
 //! Numbers are never used again for something else.
@@ -10,7 +11,7 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-use ed25519_dalek::{Signature, Signer, SigningKey, VerifyingKey};
+use ed25519_dalek::SigningKey;
 use ipnet::Ipv4Net;
 use minicbor::{Decode, Encode};
 use serde::{Deserialize, Serialize};
@@ -18,6 +19,8 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{ClusterId, NodeId};
 use crate::time::Wall;
 
+use super::removal::Removal;
+use super::signed::{self, SIGNATURE_BYTES};
 use super::token::TokenId;
 
 /// The most bytes of a signed record.
@@ -27,9 +30,7 @@ pub const MAX_MEMBER_BYTES: usize = 1024;
 pub const REGISTERS: &str = "member/";
 
 const VERSION: u8 = 1;
-/// Goes before what is signed, so that a signature of another purpose does not do.
 const CONTEXT: &[u8] = b"skein member 1\0";
-const SIGNATURE_BYTES: usize = 64;
 
 /// What a membership record says.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,6 +51,31 @@ pub struct Member {
     pub token: Option<TokenId>,
     /// Who signed.
     pub by: NodeId,
+    /// What it was let in for.
+    pub role: Role,
+}
+
+/// What a member is let in for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Role {
+    /// It is trusted with the whole cluster, and may be chosen to vote and to lead.
+    #[default]
+    Voter,
+    /// The same, and it runs no pods.
+    Witness,
+    /// It runs the pods that it is given, and is trusted with nothing else.
+    Worker,
+}
+
+impl Role {
+    pub(super) fn number(self) -> u8 {
+        self as u8
+    }
+
+    /// A role that this build does not know gets the fewest rights.
+    pub(super) fn of(number: u8) -> Self {
+        [Self::Voter, Self::Witness].into_iter().find(|role| role.number() == number).unwrap_or(Self::Worker)
+    }
 }
 
 /// The signed form: CBOR and 64 bytes of signature.
@@ -82,14 +108,21 @@ pub enum BadMember {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Members {
     by_id: BTreeMap<NodeId, Member>,
+    removed: BTreeMap<NodeId, (Member, Removal)>,
 }
 
 impl Members {
     /// Reads a table of records: those with a chain to the founder of `cluster` count, the others are left out. Of
     /// several valid ones about one member the oldest counts. The order does not matter.
     pub fn of<'a>(cluster: ClusterId, records: impl IntoIterator<Item = &'a [u8]>) -> Self {
-        let read = records.into_iter().filter_map(|raw| Some((Member::read(raw).ok()?, raw)));
-        let mut waiting: Vec<_> = read.filter(|(member, _)| member.cluster == cluster).collect();
+        let (mut waiting, mut removals) = (Vec::new(), Vec::new());
+        for raw in records {
+            let (removal, raw) = Removal::read(raw).map_or((None, raw), |(removal, record)| (Some(removal), record));
+            if let Some(member) = Member::read(raw).ok().filter(|member| member.cluster == cluster) {
+                removals.extend(removal.map(|removal| (member.id, removal)));
+                waiting.push((member, raw));
+            }
+        }
         waiting.sort_by(|(a, a_raw), (b, b_raw)| (a.joined, a_raw).cmp(&(b.joined, b_raw)));
         let mut table = Self::default();
         // Each round admits those whose signers the rounds before have admitted, as deep as the chain goes.
@@ -103,11 +136,16 @@ impl Members {
             }
             waiting = rest;
         }
+        removals.retain(|(_, removal)| table.is_trusted(&removal.by));
+        removals.sort();
+        for (id, removal) in removals {
+            table.removed.extend(table.by_id.remove(&id).map(|member| (id, (member, removal))));
+        }
         table
     }
 
     fn vouches_for(&self, member: &Member) -> bool {
-        member.is_founder() || self.by_id.contains_key(&member.by) && member.by != member.id
+        member.is_founder() || self.is_trusted(&member.by) && member.by != member.id
     }
 
     fn keep(&mut self, member: Member) {
@@ -121,6 +159,36 @@ impl Members {
     /// Finds a member.
     pub fn get(&self, id: &NodeId) -> Option<&Member> {
         self.by_id.get(id)
+    }
+
+    /// Tells whether somebody is a member, and no worker.
+    pub fn is_trusted(&self, id: &NodeId) -> bool {
+        self.get(id).is_some_and(|member| member.role != Role::Worker)
+    }
+
+    /// Lists those that are.
+    pub fn trusted(&self) -> impl Iterator<Item = &Member> {
+        self.iter().filter(|member| member.role != Role::Worker)
+    }
+
+    /// Lists the other members.
+    pub fn workers(&self) -> impl Iterator<Item = &Member> {
+        self.iter().filter(|member| member.role == Role::Worker)
+    }
+
+    /// Finds one that is a member no more.
+    pub fn removal(&self, id: &NodeId) -> Option<&(Member, Removal)> {
+        self.removed.get(id)
+    }
+
+    /// Lists those.
+    pub fn removed(&self) -> impl Iterator<Item = &(Member, Removal)> {
+        self.removed.values()
+    }
+
+    /// Finds one that is a member or has been.
+    pub fn ever(&self, id: &NodeId) -> Option<&Member> {
+        self.get(id).or_else(|| Some(&self.removal(id)?.0))
     }
 
     /// Finds a member by its node's name.
@@ -158,11 +226,9 @@ impl Member {
             joined: self.joined.0,
             token: self.token.map(|t| t.0.into()),
             by: self.by.0,
+            role: (self.role != Role::Voter).then(|| self.role.number()),
         };
-        let mut bytes = minicbor::to_vec(&wire).expect("a vector takes any number of bytes");
-        let signature = key.sign(&signed(&bytes));
-        bytes.extend(signature.to_bytes());
-        bytes
+        signed::sign(CONTEXT, minicbor::to_vec(&wire).expect("a vector takes any number of bytes"), key)
     }
 
     /// Reads a record and checks its signature. Whether the signer is a member, [`Members::of`] says.
@@ -173,13 +239,22 @@ impl Member {
         if raw.len() > MAX_MEMBER_BYTES || raw.len() <= SIGNATURE_BYTES {
             return Err(BadMember::Size(raw.len()));
         }
-        let (bytes, signature) = raw.split_at(raw.len() - SIGNATURE_BYTES);
-        let member = Self::of_wire(bytes)?;
-        let wrong = || BadMember::Signature(member.id, member.by);
-        let key = VerifyingKey::from_bytes(&member.by.0).map_err(|_| wrong())?;
-        let signature = Signature::from_slice(signature).map_err(|_| wrong())?;
-        key.verify_strict(&signed(bytes), &signature).map_err(|_| wrong())?;
-        Ok(member)
+        let member = Self::of_wire(&raw[..raw.len() - SIGNATURE_BYTES])?;
+        if signed::is_by(CONTEXT, raw, &member.by) {
+            Ok(member)
+        } else {
+            Err(BadMember::Signature(member.id, member.by))
+        }
+    }
+
+    /// Returns the record in what a register holds, be that a removal or the record itself.
+    pub fn record_in(raw: &[u8]) -> &[u8] {
+        Removal::read(raw).map_or(raw, |(_, record)| record)
+    }
+
+    /// Returns who has signed either.
+    pub fn signer_of(raw: &[u8]) -> Option<NodeId> {
+        Removal::read(raw).map(|(removal, _)| removal.by).or_else(|| Some(Self::read(raw).ok()?.by))
     }
 
     fn of_wire(bytes: &[u8]) -> Result<Self, BadMember> {
@@ -197,12 +272,9 @@ impl Member {
             joined: Wall(wire.joined),
             token: wire.token.map(|bytes| TokenId(*bytes)),
             by: NodeId(wire.by),
+            role: Role::of(wire.role.unwrap_or_default()),
         })
     }
-}
-
-fn signed(bytes: &[u8]) -> Vec<u8> {
-    [CONTEXT, bytes].concat()
 }
 
 #[derive(Encode, Decode)]
@@ -228,6 +300,8 @@ struct Wire<'a> {
     token: Option<minicbor::bytes::ByteArray<16>>,
     #[cbor(n(9), with = "minicbor::bytes")]
     by: [u8; 32],
+    #[n(10)]
+    role: Option<u8>,
 }
 
 #[cfg(test)]

@@ -1,27 +1,9 @@
 //! What membership records are believed.
 
-use super::super::fixtures::{cluster, id, key};
+use super::super::fixtures::{cluster, id, key, member, signed_member};
 use super::*;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
-
-/// Member `n` of the cluster that member 1 has founded.
-fn member(n: u8, by: u8) -> Member {
-    Member {
-        cluster: cluster(),
-        id: id(n),
-        name: format!("n{n}"),
-        tag: n.into(),
-        pod_range: format!("10.240.{n}.0/24").parse().unwrap(),
-        joined: Wall::from_secs(n.into()),
-        token: (n > 1).then_some(TokenId([n; 16])),
-        by: id(by),
-    }
-}
-
-fn signed_member(n: u8, by: u8) -> SignedMember {
-    member(n, by).sign(&key(by))
-}
 
 fn names<'a>(records: impl IntoIterator<Item = &'a SignedMember>) -> Vec<String> {
     let table = Members::of(cluster(), records.into_iter().map(Vec::as_slice));
@@ -116,4 +98,23 @@ fn members_are_found_by_key_and_name() {
     assert_eq!(table.named("n1").map(|m| m.id), Some(id(1)));
     assert!(table.get(&id(3)).is_none() && table.named("n3").is_none());
     assert!(table.get(&id(1)).unwrap().is_founder() && !table.get(&id(2)).unwrap().is_founder());
+}
+
+fn removal(n: u8, by: u8, signer: u8) -> SignedMember {
+    Removal { at: Wall(9), by: id(by), lost: None }.sign(&signed_member(n, 1), &key(signer))
+}
+
+#[test]
+fn whom_a_removed_member_has_admitted_stays_and_its_old_record_does_not_bring_it_back() {
+    let records = [signed_member(1, 1), signed_member(2, 1), removal(2, 1, 1), signed_member(3, 2)];
+    assert_eq!(names(&records), ["n1", "n3"]);
+    assert_eq!(names(records.iter().rev()), ["n1", "n3"]);
+}
+
+#[test]
+fn a_worker_or_a_stranger_neither_admits_nor_removes() {
+    let worker = Member { role: Role::Worker, ..member(2, 1) }.sign(&key(1));
+    let forged = [signed_member(4, 2), removal(3, 2, 2), removal(3, 1, 2), removal(3, 9, 9)];
+    let records = [signed_member(1, 1), worker, signed_member(3, 1)];
+    assert_eq!(names(records.iter().chain(&forged)), ["n1", "n2", "n3"]);
 }

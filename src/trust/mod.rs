@@ -1,5 +1,5 @@
-//! Who is who: membership records, join tokens, the contents of certificates, the kubeconfig that carries them, and
-//! service account tokens.
+//! Who is who: membership records and removals, join tokens, the contents of certificates and which of them hold, the
+//! kubeconfig that carries them, service account tokens, and the cluster's keys as each member is given them.
 //!
 //! The room decides what a certificate says and reads what one says. Keys and time come in as values; it draws no
 //! key, opens no file and verifies no chain (rustls does, in the API's room).
@@ -7,21 +7,30 @@
 pub mod admission;
 pub mod authority;
 mod base64_text;
+pub mod credential;
 #[cfg(test)]
-mod fixtures;
+pub mod fixtures;
 pub mod kubeconfig;
 pub mod member;
 pub mod recovery;
+pub mod removal;
 pub mod request;
+pub mod ring;
+mod roll;
 pub mod service_account;
+mod signed;
 pub mod token;
 pub mod user;
 
 pub use admission::{Admission, Declined, JoinRequest, Refused};
-pub use authority::Authority;
+pub use authority::{Authorities, Authority};
+pub use credential::Credential;
 pub use kubeconfig::{Context, Kubeconfig};
-pub use member::{BadMember, ClusterSettings, Member, Members, SignedMember};
+pub use member::{BadMember, ClusterSettings, Member, Members, Role, SignedMember};
 pub use recovery::Recovery;
+pub use removal::Removal;
+pub use ring::Ring;
+pub use roll::Roll;
 pub use service_account::Issuer;
 pub use token::{BadToken, Token, TokenId};
 pub use user::User;

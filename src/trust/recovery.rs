@@ -3,19 +3,19 @@
 //! On the wire it is CBOR, a map of numbered fields, and behind it 64 bytes of signature over exactly these bytes. Numbers
 //! are never used again for something else.
 
-use ed25519_dalek::{Signature, Signer, SigningKey, VerifyingKey};
+use ed25519_dalek::SigningKey;
 use minicbor::{Decode, Encode};
 
 use crate::ids::{ClusterId, NodeId, Term};
 use crate::time::Wall;
 
+use super::signed;
+
 /// The most bytes of a signed recovery.
 pub const MAX_RECOVERY_BYTES: usize = 512;
 
 const VERSION: u8 = 1;
-/// Goes before what is signed, so that a signature of another purpose does not do.
 const CONTEXT: &[u8] = b"skein recovery 1\0";
-const SIGNATURE_BYTES: usize = 64;
 /// The lower bits of a generation, drawn by chance: of two that are begun on two sides one is the newer.
 const CHANCE_BITS: u32 = 24;
 /// The highest count of recoveries, far above what people do.
@@ -57,10 +57,7 @@ impl Recovery {
             by: self.by.0,
             at: self.at.0,
         };
-        let mut bytes = minicbor::to_vec(&wire).expect("a vector takes any number of bytes");
-        let signature = key.sign(&signed(&bytes));
-        bytes.extend(signature.to_bytes());
-        bytes
+        signed::sign(CONTEXT, minicbor::to_vec(&wire).expect("a vector takes any number of bytes"), key)
     }
 
     /// Reads one of a cluster and checks its signature. Whether the signer is a member is the caller's to know. `None` if
@@ -69,11 +66,11 @@ impl Recovery {
         if raw.len() > MAX_RECOVERY_BYTES {
             return None;
         }
-        let (bytes, signature) = raw.split_at_checked(raw.len().checked_sub(SIGNATURE_BYTES)?)?;
-        let wire: Wire = minicbor::decode(bytes).ok()?;
-        let key = VerifyingKey::from_bytes(&wire.by).ok()?;
-        key.verify_strict(&signed(bytes), &Signature::from_slice(signature).ok()?).ok()?;
-        let sound = wire.version == VERSION && wire.cluster == cluster.0 && count(wire.generation) <= MOST;
+        let wire: Wire = minicbor::decode(signed::body(raw)?).ok()?;
+        let sound = signed::is_by(CONTEXT, raw, &NodeId(wire.by))
+            && wire.version == VERSION
+            && wire.cluster == cluster.0
+            && count(wire.generation) <= MOST;
         sound.then_some(Self {
             cluster,
             generation: wire.generation,
@@ -82,10 +79,6 @@ impl Recovery {
             at: Wall(wire.at),
         })
     }
-}
-
-fn signed(bytes: &[u8]) -> Vec<u8> {
-    [CONTEXT, bytes].concat()
 }
 
 #[derive(Encode, Decode)]

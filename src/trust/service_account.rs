@@ -237,7 +237,11 @@ pub fn read(token: &str, is_member: impl Fn(&NodeId) -> bool, now: Wall) -> Resu
     let signed = &token[..header.len() + 1 + payload.len()];
     key.verify_strict(signed.as_bytes(), &proof).map_err(|_| BadJwt::Forged)?;
     let claims: Claims = serde_json::from_slice(&bytes(payload)?).map_err(|_| BadJwt::Foreign)?;
-    if claims.issuer != ISSUER {
+    let account = &claims.kubernetes;
+    // The subject names the user, and it is the account that is checked.
+    if claims.issuer != ISSUER
+        || claims.subject != format!("system:serviceaccount:{}:{}", account.namespace, account.serviceaccount.name)
+    {
         return Err(BadJwt::Foreign);
     }
     let (now, leeway) = (now.0.div_euclid(1_000_000), i64::try_from(LEEWAY.as_secs()).unwrap_or_default());
@@ -251,6 +255,11 @@ pub fn read(token: &str, is_member: impl Fn(&NodeId) -> bool, now: Wall) -> Resu
         return Err(BadJwt::Early);
     }
     Ok(claims)
+}
+
+/// Tells whom a token names as its signer, rightly or not.
+pub fn signer_of(token: &str) -> Option<NodeId> {
+    signer(&URL_SAFE_NO_PAD.decode(token.split('.').next()?).ok()?).ok()
 }
 
 /// Reads who signed, from a token's header.

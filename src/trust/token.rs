@@ -5,18 +5,22 @@
 //! until it expires: it is never logged.
 //!
 //! The text is `SK1` and, in base64url: cluster (32 bytes), issuer (32), id (16), expiry in seconds (5), the number of
-//! addresses (1), the addresses (6 each), the issuer's signature over all of that (64), a checksum (4).
+//! addresses (1), the addresses (6 each), the issuer's signature over all of that (64), a checksum (4). One that
+//! says more begins with `SK2`, and has behind the addresses the role (1) and the range that its machine is in (5).
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ed25519_dalek::{Signature, Signer, SigningKey, VerifyingKey};
+use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use crate::ids::{ClusterId, NodeId};
 use crate::time::Wall;
+
+use super::member::Role;
 
 /// How many addresses a token carries at most; what is beyond is left out, so that it stays short.
 pub const MAX_ADDRESSES: usize = 8;
@@ -25,6 +29,8 @@ pub const MAX_ADDRESSES: usize = 8;
 const MAX_TEXT: usize = 512;
 const MARK: &str = "SK";
 const VERSION: &str = "1";
+/// Of a token with a role or a range, which an earlier build must not take for one without.
+const NARROW: &str = "2";
 /// Goes before what is signed, so that a signature of another purpose does not do.
 const CONTEXT: &[u8] = b"skein token 1\0";
 const SIGNATURE_BYTES: usize = 64;
@@ -54,6 +60,10 @@ pub struct Token {
     pub expires: Wall,
     /// Where members can be dialled, best first; the text has [`MAX_ADDRESSES`] of them at most.
     pub addresses: Vec<SocketAddrV4>,
+    /// What its machine is let in for.
+    pub role: Role,
+    /// Where that must come from.
+    pub from: Option<Ipv4Net>,
 }
 
 /// Why a text is no token, or not a good one.
@@ -64,7 +74,7 @@ pub enum BadToken {
     Foreign,
     /// A token of another version of the program.
     #[error(
-        "the join token is of version {0}, this agent reads version {VERSION}: run the same version on all machines"
+        "the join token is of version {0}, this agent reads version {NARROW}: run the same version on all machines"
     )]
     Version(u8),
     /// A part is missing, or a character is another.
@@ -82,7 +92,12 @@ impl Token {
         let signature = key.sign(&signed(&bytes));
         bytes.extend(signature.to_bytes());
         bytes.extend(checksum(&bytes));
-        format!("{MARK}{VERSION}{}", URL_SAFE_NO_PAD.encode(bytes))
+        format!("{MARK}{}{}", if self.is_narrow() { NARROW } else { VERSION }, URL_SAFE_NO_PAD.encode(bytes))
+    }
+
+    /// Tells whether it names a role or a range.
+    pub fn is_narrow(&self) -> bool {
+        self.role != Role::Voter || self.from.is_some()
     }
 
     /// Reads a token and checks that it is whole and signed by its issuer. Whether that is a member, and whether the
@@ -93,7 +108,8 @@ impl Token {
     pub fn parse(text: &str) -> Result<Self, BadToken> {
         let word: String = text.chars().filter(|c| !c.is_whitespace()).take(MAX_TEXT + 1).collect();
         let rest = word.strip_prefix(MARK).ok_or(BadToken::Foreign)?;
-        let Some(rest) = rest.strip_prefix(VERSION) else {
+        let is_narrow = rest.starts_with(NARROW);
+        let Some(rest) = rest.strip_prefix(VERSION).or_else(|| rest.strip_prefix(NARROW)) else {
             let digit = rest.chars().next().and_then(|c| c.to_digit(10)).ok_or(BadToken::Foreign)?;
             return Err(BadToken::Version(u8::try_from(digit).map_err(|_| BadToken::Foreign)?));
         };
@@ -103,7 +119,7 @@ impl Token {
             return Err(BadToken::Damaged);
         }
         let (body, signature) = split_end(bytes, SIGNATURE_BYTES)?;
-        let token = Self::of_body(body).ok_or(BadToken::Damaged)?;
+        let token = Self::of_body(body).filter(|token| token.is_narrow() == is_narrow).ok_or(BadToken::Damaged)?;
         token.verify(body, signature)?;
         Ok(token)
     }
@@ -123,6 +139,11 @@ impl Token {
             body.extend(address.ip().octets());
             body.extend(address.port().to_be_bytes());
         }
+        if self.is_narrow() {
+            let from = self.from.unwrap_or_default();
+            body.push(self.role.number());
+            body.extend(from.network().octets().into_iter().chain([from.prefix_len()]));
+        }
         body
     }
 
@@ -132,9 +153,13 @@ impl Token {
         let (id, rest) = rest.split_first_chunk::<16>()?;
         let (seconds, rest) = rest.split_first_chunk::<5>()?;
         let (count, rest) = rest.split_first()?;
-        if usize::from(*count) > MAX_ADDRESSES || rest.len() != usize::from(*count) * 6 {
-            return None;
-        }
+        let (rest, more) =
+            rest.split_at_checked(usize::from(*count) * 6).filter(|_| usize::from(*count) <= MAX_ADDRESSES)?;
+        let (role, from) = match *more {
+            [] => (Role::Voter, None),
+            [role, a, b, c, d, prefix] => (Role::of(role), Some(Ipv4Net::new([a, b, c, d].into(), prefix).ok()?)),
+            _ => return None,
+        };
         let seconds = seconds.iter().fold(0, |sum, byte| (sum << 8) | i64::from(*byte));
         let addresses =
             rest.chunks_exact(6).map(|c| SocketAddrV4::new(Ipv4Addr::new(c[0], c[1], c[2], c[3]), port(c[4], c[5])));
@@ -144,6 +169,8 @@ impl Token {
             id: TokenId(*id),
             expires: Wall::from_secs(seconds),
             addresses: addresses.collect(),
+            role,
+            from: from.filter(|from| from.prefix_len() > 0),
         })
     }
 }
@@ -185,6 +212,8 @@ mod tests {
             id: TokenId([9; 16]),
             expires: Wall::from_secs(1_800_000_000),
             addresses: addresses.into(),
+            role: Default::default(),
+            from: None,
         }
     }
 
@@ -208,7 +237,7 @@ mod tests {
         let text = token().text(&key());
         assert_eq!(Token::parse(""), Err(BadToken::Foreign));
         assert_eq!(Token::parse("hello"), Err(BadToken::Foreign));
-        assert_eq!(Token::parse(&text.replacen('1', "2", 1)), Err(BadToken::Version(2)));
+        assert_eq!(Token::parse(&text.replacen('1', "3", 1)), Err(BadToken::Version(3)));
         for end in 3..text.len() {
             assert_eq!(Token::parse(&text[..end]), Err(BadToken::Damaged), "cut at {end}");
         }

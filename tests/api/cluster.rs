@@ -263,6 +263,7 @@ async fn drive(mut door: Door, machine: Arc<Mutex<Machine>>, api: Arc<Api>) {
         for (_, effect) in machine.take_told() {
             match effect {
                 Effect::Publish(snapshot) => drop(door.snapshot.send_replace(snapshot)),
+                Effect::Roll(roll) => drop(door.roll.send_replace(roll)),
                 Effect::Route(routes) => drop(door.routes.send_replace(routes)),
                 Effect::Answer { id, result } => drop(waiting.remove(&id).map(|answer| answer.send(result))),
                 Effect::Persist { .. } | Effect::Save { .. } | Effect::Act(_) => {
@@ -283,6 +284,8 @@ async fn drive(mut door: Door, machine: Arc<Mutex<Machine>>, api: Arc<Api>) {
                     machine.give(Input::Request { id: next, request });
                 }
                 Effect::Send { .. }
+                | Effect::Scrub
+                | Effect::Done { .. }
                 | Effect::Chore(_)
                 | Effect::Deadlines(_)
                 | Effect::Displaced { .. }

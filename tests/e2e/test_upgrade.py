@@ -63,6 +63,14 @@ class Story(unittest.TestCase):
                       f"https://{address(node)}:6443/api/v1/namespaces/default/secrets/word")
             self.assertEqual(base64.b64decode(json.loads(told)["data"]["word"]), b"canary-of-the-release")
 
+    def test_4_what_stood_in_clear_is_sealed_on_all_disks(self):
+        def clear():
+            files = [file for node in NODES for file in [*(RUN / node / "data/log").iterdir(), RUN / node / "data/identity"]]
+            words = base64.b64encode(b"canary-of-the-release"), b"PRIVATE KEY"
+            return [file for file in files if any(word in file.read_bytes() for word in words)]
+
+        eventually("no file to have it", lambda: not clear(), 60, despite=[FileNotFoundError])
+
 
 if __name__ == "__main__":
     unittest.main(verbosity=2)

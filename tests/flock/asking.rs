@@ -80,12 +80,15 @@ impl World {
             id: TokenId([number; 16]),
             expires: skein::time::Wall(i64::MAX / 2),
             addresses: Vec::new(),
+            role: self.hosts[index].role,
+            from: None,
         };
         let request = JoinRequest {
             token: token.text(&issuer.key),
             id: self.hosts[index].id(),
             name: format!("n{}", index + 1),
             level: self.hosts[index].level,
+            address: None,
         };
         self.line(format!("n{} asks {} to join", index + 1, host.name()));
         self.give(door, Input::Join { id: RequestId(index as u64), request })

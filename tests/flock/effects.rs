@@ -85,6 +85,9 @@ impl World {
                 Effect::Measure(survey) => self.at(REVIEW, Due::Measured(index, survey)),
                 // No machine here runs out of anything, and nobody makes a Secret that waits for a token.
                 Effect::Chore(_) | Effect::Sign(_) => {}
+                Effect::Done { done, .. } => self.hosts[index].done = Some(done),
+                // No mesh and no API here lets anybody in, and what a log holds beyond what lives nobody reads.
+                Effect::Roll(_) | Effect::Scrub => {}
                 Effect::Admit { id, result } => self.admitted(id, result)?,
                 Effect::Recovered { result, .. } => self.line(format!("n{} recovers: {result:?}", index + 1)),
             }

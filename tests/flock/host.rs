@@ -13,7 +13,7 @@ use skein::routing::Routes;
 use skein::runtime::fake::FakeRuntime;
 use skein::store::Snapshot;
 use skein::time::{Mono, Now, Wall};
-use skein::trust::{Admission, Member};
+use skein::trust::{Admission, Member, Role};
 
 use crate::config;
 use crate::users::Users;
@@ -63,6 +63,10 @@ pub struct Host {
     pub longest_silence: Duration,
     /// Whether it runs no pods.
     pub witness: bool,
+    /// What it is let in for.
+    pub role: Role,
+    /// The answer to the last order that was given here.
+    pub done: Option<node::Done>,
     /// Whether it has no power, so that nothing answers there.
     pub dark: bool,
     /// Whether it stays down, whatever was to start it.
@@ -126,6 +130,8 @@ impl Host {
             said: Duration::ZERO,
             longest_silence: Duration::ZERO,
             witness: false,
+            role: Role::Voter,
+            done: None,
             dark: false,
             kept_down: false,
         }
@@ -177,7 +183,7 @@ impl Host {
     pub fn join(&mut self, admission: &Admission) {
         self.member = Member::read(&admission.member).ok();
         let register = |raw: &Vec<u8>| {
-            let member = Member::read(raw).expect("the leader admits with good records");
+            let member = Member::read(Member::record_in(raw)).expect("the leader admits with good records");
             (Member::register(&member.id), Register { stamp: Stamp::default(), value: raw.clone() })
         };
         self.disk.keep(None, Some(admission.members.iter().map(register).collect()));

@@ -23,6 +23,7 @@ mod effects;
 mod epochs;
 mod faults;
 mod frames;
+mod guard;
 mod halves;
 mod heals;
 mod holding;

@@ -23,6 +23,7 @@ pub fn config(incarnation: u64, seed: [u8; 32]) -> node::Config {
         joined: Wall(1_700_000_000_000_000),
         token: None,
         by: id,
+        role: Default::default(),
     };
     let register = Register { stamp: Stamp::default(), value: member.sign(&key) };
     let mut config = config_of(&member, key, incarnation, seed);

@@ -32,6 +32,7 @@ pub fn member(n: u8) -> Member {
         joined: skein::time::Wall(1_700_000_000_000_000),
         token: None,
         by: id(FOUNDER),
+        role: Default::default(),
     }
 }
 

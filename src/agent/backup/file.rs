@@ -44,6 +44,9 @@ pub struct Header {
     pub members: BTreeMap<String, String>,
     /// How many objects there are, by kind.
     pub objects: BTreeMap<String, usize>,
+    /// The keys of its Secrets; none before those were sealed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keys: Option<super::keys::Enclosed>,
     /// How many records follow.
     pub records: usize,
 }

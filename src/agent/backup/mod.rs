@@ -6,6 +6,7 @@
 //! must never meet.
 
 mod file;
+mod keys;
 
 #[cfg(test)]
 mod tests;
@@ -23,10 +24,12 @@ use crate::ids::{NodeId, Term, Uid};
 use crate::object::{Key, kinds};
 use crate::store::record::{Body, Record};
 use crate::store::{self, Slot};
-use crate::trust::Members;
+use crate::trust::ring::{Parcel, digest};
+use crate::trust::{Members, Ring};
 
 pub use crate::volumes::backup::Vault;
 pub use file::{BadBackup, Header};
+pub(super) use keys::keys;
 
 use super::{clock, genesis, invite, settings};
 
@@ -46,17 +49,28 @@ pub struct Made {
     pub damage: Vec<String>,
 }
 
-/// Writes a backup of the data folder's state to `to`.
+/// Writes a backup of the data folder's state to `to`. With a `key`, its Secrets open only with that file.
 ///
 /// # Errors
 /// One sentence: no agent has started there, the folder is not ours to read, or the file cannot be written.
-pub fn create(folder: &Path, to: &Path) -> anyhow::Result<Made> {
+pub fn create(folder: &Path, to: &Path, key: Option<&Path>) -> anyhow::Result<Made> {
     let identity = invite::identity(folder)?;
+    invite::no_worker(&identity)?;
+    let former = keys(folder)?.0.unwrap_or_default().seals;
     let files = FolderFiles::open(folder.to_owned()).with_context(|| folder.display().to_string())?;
     let log = FolderFiles::open(folder.join("log")).and_then(|files| look(&files));
     let log = log.with_context(|| format!("the log in {} cannot be read", folder.display()))?;
     let registry = registry::read(&files, REGISTERS)?.unwrap_or_default();
     let vote: Option<Vote> = sealed::read(&files, VOTE).unwrap_or_default();
+    let mut ring = keys(folder)?.0;
+    if let Some(Ring { seals, .. }) = &mut ring {
+        // A key may have gone while the log was read.
+        let gone: Vec<_> = former.into_iter().filter(|seal| !seals.contains(seal)).collect();
+        seals.splice(..0, gone);
+    }
+    if key.is_some() && ring.as_ref().is_none_or(|ring| ring.current.is_none()) {
+        bail!("--key would protect nothing: this cluster's Secrets are not sealed yet (`agent access ls` tells)");
+    }
     let (records, objects) = living(&log.records);
     let members = Members::of(genesis::cluster_of(&identity)?, registry.registers.values().map(|r| r.value.as_slice()));
     let header = Header {
@@ -68,7 +82,12 @@ pub fn create(folder: &Path, to: &Path) -> anyhow::Result<Made> {
         pods: identity.pods,
         services: identity.service_range,
         term: vote.and_then(|vote| vote.ballot).map_or(Term(0), |ballot| ballot.term),
-        members: members.iter().map(|m| (m.id.to_string(), m.name.clone())).collect(),
+        keys: ring.map(|ring| keys::enclose(ring, key)).transpose()?,
+        members: members
+            .iter()
+            .chain(members.removed().map(|(former, _)| former))
+            .map(|m| (m.id.to_string(), m.name.clone()))
+            .collect(),
         objects,
         records: records.len(),
     };
@@ -146,7 +165,7 @@ pub struct Done {
 /// # Errors
 /// One sentence: the backup is damaged or too new, the settings are not its own, the folder holds something, or it cannot
 /// be written. Nothing has been written then, except in the last case.
-pub fn restore(mut config: Config, from: &Path) -> anyhow::Result<Done> {
+pub fn restore(mut config: Config, from: &Path, key: Option<&Path>) -> anyhow::Result<Done> {
     let named = || format!("the backup {} is refused", from.display());
     let vault = Vault::is_at(from).then(|| Vault::open(from)).transpose().with_context(named)?;
     let state = vault.as_ref().map_or(from.to_owned(), |vault| vault.folder.join(STATE));
@@ -155,6 +174,7 @@ pub fn restore(mut config: Config, from: &Path) -> anyhow::Result<Done> {
         let sentence = features::too_old(features::LEVEL, header.level);
         bail!("{}: {sentence}", named());
     }
+    let ring = header.keys.as_ref().map(|enclosed| keys::disclose(enclosed, key)).transpose().with_context(named)?;
     adopt(&mut config, &header)?;
     empty(&config.data)?;
     let folder = DataFolder::open(&config.data)?;
@@ -169,6 +189,9 @@ pub fn restore(mut config: Config, from: &Path) -> anyhow::Result<Done> {
     let restored = store::restore(node.store, records, &header.names(), now);
     if restored.term > header.term {
         genesis::found_after(&mut files, &config, restored.term, now.wall)?;
+    }
+    if let Some(parcel) = ring.and_then(|ring| Parcel::close(&ring, digest(&ring), &genesis.key, &genesis.node_id())) {
+        genesis::endow(&mut files, &genesis, &parcel)?;
     }
     let (mut log, _) = Log::open(folder.log_files()?)?;
     for records in restored.records.chunks(AT_ONCE) {

@@ -71,7 +71,7 @@ fn cluster() -> TempDir {
 
 fn backup(of: &TempDir) -> (std::path::PathBuf, Made) {
     let file = of.path().join("cluster.backup");
-    let made = create(of.path(), &file).unwrap();
+    let made = create(of.path(), &file, None).unwrap();
     (file, made)
 }
 
@@ -93,7 +93,7 @@ fn a_backup_becomes_a_new_cluster_with_the_same_objects() {
     let target = fresh.path().join("data");
     let mut wanted = config(&target, "m1");
     wanted.given.services = None;
-    let done = restore(wanted.clone(), &file).unwrap();
+    let done = restore(wanted.clone(), &file, None).unwrap();
     assert_eq!((done.kept, done.left.len()), (3, 0));
     assert_ne!(done.cluster, made.header.cluster);
     let data = DataFolder::open(&target).unwrap();
@@ -115,7 +115,7 @@ fn a_backup_becomes_a_new_cluster_with_the_same_objects() {
 fn a_history_and_its_node_survive_a_restore_and_secrets_are_never_told() {
     let (old, fresh) = (cluster(), tempfile::tempdir().unwrap());
     let (file, _) = backup(&old);
-    restore(config(&fresh.path().join("data"), "m1"), &file).unwrap();
+    restore(config(&fresh.path().join("data"), "m1"), &file, None).unwrap();
     for folder in [old.path().to_owned(), fresh.path().join("data")] {
         let told = history::read(&folder, &settings_map()).unwrap();
         let last = told.changes.last().unwrap();
@@ -157,7 +157,7 @@ fn a_backup_cut_or_changed_anywhere_is_refused_by_name_and_nothing_is_written() 
     );
     assert_eq!(why(&[&bytes[..], b"more"].concat()), "it is damaged: 4 bytes follow its end");
     std::fs::write(&bad, &bytes[..bytes.len() / 2]).unwrap();
-    let error = format!("{:#}", restore(config(&target, "m1"), &bad).unwrap_err());
+    let error = format!("{:#}", restore(config(&target, "m1"), &bad, None).unwrap_err());
     assert!(error.starts_with(&format!("the backup {} is refused: it is cut short", bad.display())), "{error}");
     assert!(!target.exists());
 }
@@ -166,19 +166,19 @@ fn a_backup_cut_or_changed_anywhere_is_refused_by_name_and_nothing_is_written() 
 fn a_restore_keeps_off_what_is_there_and_ranges_that_are_not_the_backups() {
     let (old, fresh) = (cluster(), tempfile::tempdir().unwrap());
     let (file, made) = backup(&old);
-    let error = restore(config(old.path(), "n1"), &file).unwrap_err().to_string();
+    let error = restore(config(old.path(), "n1"), &file, None).unwrap_err().to_string();
     assert!(error.contains("is not empty") && error.contains("fresh"), "{error}");
     let target = fresh.path().join("data");
     let mut other = config(&target, "m1");
     other.given.services = Some("10.98.0.0/16".parse().unwrap());
-    let error = restore(other, &file).unwrap_err().to_string();
+    let error = restore(other, &file, None).unwrap_err().to_string();
     assert_eq!(
         error,
         "the backup's services range is 10.97.0.0/16, not 10.98.0.0/16: leave --services out when restoring"
     );
     let newer = Header { level: features::LEVEL + 1, ..made.header };
     file::write(&file, &Header { records: 0, ..newer }, &[]).unwrap();
-    let error = restore(config(&target, "m1"), &file).unwrap_err().to_string();
+    let error = restore(config(&target, "m1"), &file, None).unwrap_err().to_string();
     assert!(error.contains(&features::too_old(features::LEVEL, features::LEVEL + 1)), "{error}");
     assert!(!target.exists());
     let data = DataFolder::open(&target).unwrap();

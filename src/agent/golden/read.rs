@@ -15,16 +15,17 @@ use crate::election::{self, Stamp};
 use crate::ids::{ClusterId, NodeId, Term, Uid};
 use crate::membership;
 use crate::node::message::{Ask, Leased, Message, decode};
+use crate::node::{Order, keys_in};
 use crate::object::hold;
 use crate::store::record::{Body, Record};
 use crate::store::{Author, Slot, Store, Verified};
 use crate::trust::recovery::Recovery;
-use crate::trust::{Member, Members, Token};
+use crate::trust::{Member, Members, Removal, Role, Token};
 
 use super::{WALL, corpus, now};
 
 /// Every level of which there is a corpus.
-const LEVELS: [u32; 5] = [1, 3, 4, 5, 6];
+const LEVELS: [u32; 6] = [1, 3, 4, 5, 6, 7];
 
 /// The name of the file that holds a record of this kind.
 pub fn record_name(record: &Record) -> String {
@@ -59,6 +60,8 @@ pub fn message_name(message: &Message) -> String {
         Message::Standing { .. } => "Standing".into(),
         Message::Held { .. } => "Held".into(),
         Message::Leased { .. } => "Leased".into(),
+        Message::Order { .. } => "Order".into(),
+        Message::Done { .. } => "Done".into(),
         Message::Vouch { .. } => "Vouch".into(),
         Message::Vouched { .. } => "Vouched".into(),
     }
@@ -128,7 +131,8 @@ fn a_data_folder_of_each_level_resumes_with_all_its_objects() {
         assert!(recovered.damage.is_empty(), "{:?}", recovered.damage);
         let address = "192.0.2.1".parse().unwrap();
         let node = settings::node_config(&config(), &genesis, address, Vec::new());
-        let (store, report) = Store::open(node.store, recovered.records, now());
+        let (_, keys) = keys_in(&genesis.registers, &genesis.key);
+        let (store, report) = Store::open_with(node.store, keys, false, recovered.records, now());
         assert!(report.refused.is_empty(), "{:?}", report.refused);
         assert_eq!(report.tombstones, 1);
         let expected: Vec<Value> = serde_json::from_slice(&fs::read(folder.join("objects.json")).unwrap()).unwrap();
@@ -222,7 +226,7 @@ fn a_message_of_each_kind_and_level_is_read_as_what_it_was() {
         else {
             panic!("a write")
         };
-        assert_eq!((*term, registers.len()), (Term(3), if level == 1 { 2 } else { 3 }));
+        assert_eq!((*term, registers.len()), (Term(3), if level == 1 { 2 } else { 3 + usize::from(level >= 7) }));
         let Message::Ask { id: 1, ask: Ask::Join(request) } = &read("AskJoin")[0] else { panic!("a request") };
         assert!(Token::parse(&request.token).is_ok() && request.name == "n2");
         let Message::Answer { answer: Ok(admission), .. } = &read("Answer")[0] else { panic!("an answer") };
@@ -296,10 +300,25 @@ fn a_backup_of_each_level_since_the_third_is_restored() {
     for level in LEVELS.into_iter().filter(|level| *level > 1) {
         let target = tempfile::tempdir().unwrap();
         let settings = Settings { data: Some(target.path().join("data")), ..Settings::default() };
-        let done = backup::restore(settings.complete("m1").unwrap(), &corpus(level).join("backup")).unwrap();
+        let done = backup::restore(settings.complete("m1").unwrap(), &corpus(level).join("backup"), None).unwrap();
         assert_eq!((done.header.level, done.header.node.as_str(), done.header.term), (level, "n1", Term(3)));
         assert!(done.refused.is_empty(), "{:?}", done.refused);
         // A namespace, six objects in it, and two pods without a controller.
         assert_eq!((done.kept, done.left.len()), (9, 0), "{:?}", done.left);
     }
+}
+
+#[test]
+fn roles_removals_and_orders_of_the_seventh_level_are_read() {
+    let read = |name: &str| fs::read(corpus(7).join(name)).unwrap();
+    let token = Token::parse(&String::from_utf8(read("token-of-a-worker")).unwrap()).unwrap();
+    assert_eq!((token.role, token.from), (Role::Worker, "192.0.2.0/24".parse().ok()));
+    let raw = read("removal");
+    let (removal, record) = Removal::read(&raw).unwrap();
+    assert_eq!((removal.at, removal.lost, Member::read(record).unwrap().role), (WALL, Some((2, 9)), Role::Worker));
+    let order = Box::new(Order::Remove { node: "n2".into(), lost: None });
+    assert!(
+        matches!(&decode(&read("frames/Order")).unwrap()[..], [Message::Order { id: 3, order: said }] if *said == order)
+    );
+    assert!(!read("backup").windows(8).any(|window| window == b"c2VzYW1l"));
 }

@@ -18,15 +18,18 @@ use crate::gossip::{self, Gossip, Holdings, Origin};
 use crate::ids::{NodeId, Term, Uid};
 use crate::node::leases::record as lease_record;
 use crate::node::message::{Ask, Beat, Held as HeldSlots, LeaseWrite, Leased, Message, Refusal, Said, encode};
+use crate::node::{Order, keys_in};
 use crate::object::hold::Slot;
 use crate::object::{Key, kinds};
+use crate::seal::Seal;
 use crate::store::record::{Draft, Record, Scribe};
 use crate::store::{
     Author, Change, DeleteOptions, Horizon, HorizonProgress, Index, Overgrown, PARTS, Precondition, Range, RecordId,
     Store, Sum, Verified,
 };
 use crate::time::{Mono, Wall};
-use crate::trust::{Admission, Declined, JoinRequest, Token, TokenId};
+use crate::trust::ring::{self, Parcel};
+use crate::trust::{Admission, Declined, JoinRequest, Removal, Ring, Role, Token, TokenId};
 use crate::{membership, trust};
 
 use super::{WALL, now};
@@ -44,7 +47,12 @@ pub fn corpus() {
     write_records(&to.join("records"), &genesis, &records);
     write_frames(&to.join("frames"), &genesis);
     fs::write(to.join("token"), token(&genesis).text(&genesis.key)).unwrap();
-    backup::create(&to.join("data"), &to.join("backup")).unwrap();
+    let narrow = Token { role: Role::Worker, from: "192.0.2.0/24".parse().ok(), ..token(&genesis) };
+    fs::write(to.join("token-of-a-worker"), narrow.text(&genesis.key)).unwrap();
+    let worker = trust::Member { role: Role::Worker, by: genesis.node_id(), ..trust::fixtures::member(3, 1) };
+    let removal = Removal { at: WALL, by: genesis.node_id(), lost: Some((2, 9)) };
+    fs::write(to.join("removal"), removal.sign(&worker.sign(&genesis.key), &genesis.key)).unwrap();
+    backup::create(&to.join("data"), &to.join("backup"), None).unwrap();
 }
 
 fn token(genesis: &Genesis) -> Token {
@@ -54,6 +62,8 @@ fn token(genesis: &Genesis) -> Token {
         id: TokenId([7; 16]),
         expires: Wall(4_000_000_000_000_000),
         addresses: vec!["192.0.2.1:7443".parse().unwrap(), "192.0.2.2:7443".parse().unwrap()],
+        role: Role::Voter,
+        from: None,
     }
 }
 
@@ -65,13 +75,20 @@ fn data_folder(folder: &Path) -> Genesis {
     // A second member, admitted with a token.
     let joiner = ed25519_dalek::SigningKey::from_bytes(&[2; 32]);
     let id = NodeId(joiner.verifying_key().to_bytes());
-    let request = JoinRequest { token: token(&genesis).text(&genesis.key), id, name: "n2".into(), level: 1 };
+    let request =
+        JoinRequest { token: token(&genesis).text(&genesis.key), id, name: "n2".into(), level: 1, address: None };
     let members = trust::Members::of(genesis.cluster, genesis.registers.values().map(|r| r.value.as_slice()));
     let member = members.admit(&genesis.settings, &request, genesis.node_id(), WALL).unwrap().sign(&genesis.key);
     let stamp = Stamp { term: Term(3), seq: 2 };
     genesis.registers.insert(trust::Member::register(&id), Register { stamp, value: member });
     let level = Register { stamp: Stamp { term: Term(3), seq: 3 }, value: features::write(features::LEVEL) };
     genesis.registers.insert(features::REGISTER.into(), level);
+    let seal = Seal([5; 32]);
+    let ring = Ring { serial: 1, seals: vec![seal], current: Some(seal.id()), since: WALL, authority: None };
+    let value = ring::json(&Parcel::close(&ring, ring::digest(&ring), &genesis.key, &genesis.node_id()).unwrap());
+    genesis
+        .registers
+        .insert(Parcel::register(&genesis.node_id()), Register { stamp: Stamp { term: Term(3), seq: 4 }, value });
     let voters = Voters { term: Term(3), version: 2, members: [genesis.node_id(), id].into(), ..Voters::default() };
     let registry = Registry { voters: voters.clone(), registers: genesis.registers.clone() };
     sealed::write(&mut files, REGISTERS, &registry).unwrap();
@@ -84,7 +101,8 @@ fn data_folder(folder: &Path) -> Genesis {
 fn empty(genesis: &Genesis) -> Store {
     let config = Settings::default().complete("n1").unwrap();
     let config = settings::node_config(&config, genesis, "192.0.2.1".parse().unwrap(), Vec::new());
-    Store::open(crate::store::Config { seed: [1; 32], ..config.store }, [], now()).0
+    let (_, keys) = keys_in(&genesis.registers, &genesis.key);
+    Store::open_with(crate::store::Config { seed: [1; 32], ..config.store }, keys, false, [], now()).0
 }
 
 fn commit(store: &mut Store, author: Author, change: Change) {
@@ -206,7 +224,7 @@ fn write_frames(to: &Path, genesis: &Genesis) {
     messages.push(Message::Membership(membership::Message::Probe(7), numbers.clone()));
     messages.push(Message::Membership(membership::Message::Ack(7), numbers.clone()));
     let text = token(genesis).text(&genesis.key);
-    let request = JoinRequest { token: text, id: NodeId([5; 32]), name: "n2".into(), level: 1 };
+    let request = JoinRequest { token: text, id: NodeId([5; 32]), name: "n2".into(), level: 1, address: None };
     messages.push(Message::Ask { id: 1, ask: Ask::Join(request) });
     let records = member_records(genesis);
     let settings = genesis.settings.clone();
@@ -231,6 +249,8 @@ fn write_frames(to: &Path, genesis: &Genesis) {
     messages.push(Message::Leased { term: Term(3), run: 3, number: 7, leased });
     messages.push(Message::Vouch { term: Term(3), at: 1_234_567 });
     messages.push(Message::Vouched { term: Term(3), at: 1_234_567 });
+    messages.push(Message::Order { id: 3, order: Box::new(Order::Remove { node: "n2".into(), lost: None }) });
+    messages.push(Message::Done { id: 3, done: Ok("it is removed".into()) });
     messages.push(Message::Recovery(recovery(genesis)));
     messages.extend(gossiping().into_iter().map(Message::Gossip));
     let mut written = BTreeSet::new();

@@ -39,11 +39,14 @@ pub struct Steward {
 }
 
 impl Steward {
-    pub fn new(handle: Handle, config: &Config) -> Self {
+    pub fn new(handle: Handle, config: &Config, is_trusted: bool) -> Self {
         let settings = [
             (members::LAN_ADDRESSES, config.lan_addresses.clone()),
             (members::ACME, config.acme.clone().unwrap_or_default()),
-            (members::CLOUD_PROVIDER, if config.kubelet.external_cloud { "external" } else { "" }.to_owned()),
+            (
+                members::CLOUD_PROVIDER,
+                if config.kubelet.external_cloud && is_trusted { "external" } else { "" }.to_owned(),
+            ),
         ];
         Self {
             state: watch::Sender::default(),

@@ -15,7 +15,6 @@ mod sessions;
 mod slow;
 mod watches;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -86,7 +85,8 @@ impl Cluster {
         tokio::spawn(fake::run(door));
         let shutdown = CancellationToken::new();
         let api = Api::with_patience(handle.clone(), Arc::new(FakeLogs), shutdown.clone(), patience);
-        let api = Arc::new(api.with_tokens(Tokens { issuer: issuer(), members: Arc::new(BTreeSet::new) }));
+        let api =
+            Arc::new(api.with_tokens(Tokens { issuer: issuer(), roll: tokio::sync::watch::channel(Arc::default()).1 }));
         let cluster = Self { api, handle, shutdown };
         let namespace = json!({"kind": "Namespace", "apiVersion": "v1", "metadata": {"name": "default"}});
         assert_eq!(cluster.post("/api/v1/namespaces", &namespace).await.0, 201);

@@ -124,6 +124,21 @@ fn a_member_behind_one_bad_link_is_degraded_and_not_lost_while_two_others_reach_
 }
 
 #[test]
+fn a_link_that_comes_and_goes_is_left_alone_until_it_is_steady() {
+    // So a connection does that loses half of its packets: nothing for seconds, then all again.
+    let mut few = Flock::new(5, 1, 10, Config::default());
+    for _ in 0..40 {
+        few.cut.insert((0, 1));
+        few.run(ms(4_000));
+        few.cut.clear();
+        few.run(ms(3_000));
+    }
+    assert!(few.changes.len() <= 12 && few.changes.iter().all(|change| change.3 != State::Lost), "{:?}", few.changes);
+    few.run(ms(35_000));
+    assert_eq!((few.state(0, 1), few.state(1, 0)), (State::Alive, State::Alive));
+}
+
+#[test]
 fn halves_that_are_cut_lose_each_other_and_are_back_at_once() {
     let mut flock = Flock::new(40, 7, 10, Config::default());
     let across = |a: &usize, b: &usize| (*a < 25) != (*b < 25);

@@ -39,7 +39,9 @@ async fn a_stranger_may_ask_to_join_and_nothing_else() {
         two.mesh.call_stranger(&[one.address], Some(one.id), Call::Join, PATIENCE).await.unwrap();
     assert_eq!(reached, one.id);
     stream.write_all(b"please").await.unwrap();
-    let Event::Call { from, call: Call::Join, stream: mut asked } = one.next().await else { panic!("a call to join") };
+    let Event::Call { from, call: Call::Join, stream: mut asked, .. } = one.next().await else {
+        panic!("a call to join")
+    };
     assert_eq!(from, two.id);
     let mut please = [0; 6];
     asked.read_exact(&mut please).await.unwrap();

@@ -11,14 +11,13 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt, Shared, select_ok};
 use h2::client::SendRequest;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::BufReader;
 use tokio::net::TcpStream;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 use tokio_util::sync::CancellationToken;
@@ -50,7 +49,7 @@ type Dialled = Shared<BoxFuture<'static, Option<SendRequest<Bytes>>>>;
 pub struct Trunks {
     client: TlsConnector,
     server: TlsAcceptor,
-    directory: ArcSwap<Directory>,
+    directory: watch::Sender<Arc<Directory>>,
     dialled: Mutex<BTreeMap<String, Trunk>>,
     handshakes: Semaphore,
 }
@@ -84,12 +83,12 @@ impl Trunks {
 
     /// Sets who the other members are.
     pub fn set_directory(&self, directory: Arc<Directory>) {
-        self.directory.store(directory);
+        self.directory.send_replace(directory);
     }
 
     /// Returns a member's name.
     pub fn name_of(&self, node: NodeId) -> Option<String> {
-        self.directory.load().get(&node).map(|peer| peer.name.clone())
+        self.directory.borrow().get(&node).map(|peer| peer.name.clone())
     }
 
     /// Calls a node; `None` if there is no trunk to it just now.
@@ -114,6 +113,12 @@ impl Trunks {
         None
     }
 
+    /// Returns when a node is a member no more. Its trunks end then, with all that they carry.
+    fn removed(&self, node: NodeId) -> impl Future<Output = ()> + Send + use<> {
+        let mut directory = self.directory.subscribe();
+        async move { drop(directory.wait_for(|members| !members.contains_key(&node)).await) }
+    }
+
     fn trunk(&self, node: &str) -> Option<Trunk> {
         let mut all = self.dialled.lock().unwrap_or_else(PoisonError::into_inner);
         let wait = match all.get(node).map(|trunk| (trunk, trunk.sender.peek())) {
@@ -122,13 +127,13 @@ impl Trunks {
             Some((trunk, _)) => return Some(trunk.clone()),
             None => WAIT,
         };
-        let directory = self.directory.load();
+        let directory = Arc::clone(&self.directory.borrow());
         let (id, peer) = directory.iter().find(|(_, peer)| peer.name == node && !peer.addresses.is_empty())?;
         let dials = peer
             .addresses
             .iter()
             .take(limits::ADDRESSES)
-            .map(|address| dial(self.client.clone(), *address, *id).boxed());
+            .map(|address| dial(self.client.clone(), *address, *id, self.removed(*id)).boxed());
         let sender = timeout(limits::DIAL_PATIENCE, select_ok(dials))
             .map(|dialled| Some(dialled.ok()?.ok()?.0))
             .boxed()
@@ -148,7 +153,7 @@ impl Trunks {
         leaving: &CancellationToken,
         callee: impl Fn(NodeId, Call, Stream),
     ) -> io::Result<()> {
-        let is_member = |node: &NodeId| self.directory.load().contains_key(node);
+        let is_member = |node: &NodeId| self.directory.borrow().contains_key(node);
         let shaken = async {
             let _room = self.handshakes.try_acquire().map_err(io::Error::other)?;
             let mut stream = self.server.accept(tuned(socket)?).await?;
@@ -162,10 +167,13 @@ impl Trunks {
         };
         let (from, mut connection) = timeout(limits::DIAL_PATIENCE, shaken).await??;
         let (mut left, mut has_left) = (std::pin::pin!(leaving.cancelled()), false);
+        let mut removed = std::pin::pin!(self.removed(from));
         loop {
             tokio::select! {
+                biased;
+                () = &mut removed => return Ok(()),
                 next = connection.accept() => {
-                    let Some(next) = next.filter(|_| is_member(&from)) else { return Ok(()) };
+                    let Some(next) = next else { return Ok(()) };
                     let (request, answer) = next.map_err(io::Error::other)?;
                     if let Some(Ok(call)) = request.headers().get("call").map(|call| serde_json::from_slice(call.as_bytes())) {
                         callee(from, call, Box::new(Bodies::of_callee(request.into_body(), answer)));
@@ -180,7 +188,12 @@ impl Trunks {
     }
 }
 
-async fn dial(tls: TlsConnector, address: SocketAddrV4, expected: NodeId) -> io::Result<SendRequest<Bytes>> {
+async fn dial(
+    tls: TlsConnector,
+    address: SocketAddrV4,
+    expected: NodeId,
+    removed: impl Future<Output = ()> + Send + 'static,
+) -> io::Result<SendRequest<Bytes>> {
     let mut stream = tls.connect(Ipv4Addr::UNSPECIFIED.into(), tuned(TcpStream::connect(address).await?)?).await?;
     proven(stream.get_mut().1).filter(|node| *node == expected).ok_or(io::ErrorKind::PermissionDenied)?;
     let mut settings = h2::client::Builder::new();
@@ -188,7 +201,7 @@ async fn dial(tls: TlsConnector, address: SocketAddrV4, expected: NodeId) -> io:
     let (sender, mut connection) =
         settings.max_local_error_reset_streams(None).handshake(stream).await.map_err(io::Error::other)?;
     let mut pings = connection.ping_pong().ok_or(io::ErrorKind::Other)?;
-    tokio::spawn(connection);
+    tokio::spawn(futures_util::future::select(connection, Box::pin(removed)).map(drop));
     // Only an answer shows that the far side takes this one for a member.
     pings.ping(h2::Ping::opaque()).await.map_err(io::Error::other)?;
     Ok(sender)

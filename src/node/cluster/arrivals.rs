@@ -9,11 +9,12 @@ use crate::ids::NodeId;
 use crate::node::host::Health;
 use crate::node::ledger::Ledger;
 use crate::object::{Key, Note, NoteType, kinds};
-use crate::store::record::Body;
+use crate::store::record::{Body, Record};
 use crate::store::{Merged, Quarantined, Slot, Verified};
 use crate::time::{Mono, Now};
 
 use super::Cluster;
+use super::conduct::{self, Verdict};
 
 /// What one turn may take, in microseconds as [`crate::store::Store::cost`] reckons them. A record that takes longer
 /// is a turn of its own.
@@ -51,7 +52,7 @@ impl Arrivals {
         !self.queue.is_empty()
     }
 
-    fn may_tell(&mut self, now: Mono, author: NodeId) -> bool {
+    pub(super) fn may_tell(&mut self, now: Mono, author: NodeId) -> bool {
         if self.told.len() >= AUTHORS {
             self.told.retain(|_, (began, _)| now.since(*began) < WINDOW);
         }
@@ -128,8 +129,7 @@ impl Cluster {
     /// Merges one record. Returns whether it waits for another.
     fn merge_record(&mut self, now: Now, ledger: &mut Ledger, from: NodeId, record: Verified) -> bool {
         let author = record.record().author;
-        if self.peers.members.get(&author).is_none() {
-            tracing::debug!(%author, "a record of no member");
+        if !self.may_take(now, ledger, from, record.record()) {
             return false;
         }
         if let Some(shadow) = &mut self.horizons.shadow {
@@ -154,6 +154,42 @@ impl Cluster {
                 false
             }
         }
+    }
+
+    /// Tells whether the author of a record may have written it.
+    fn may_take(&mut self, now: Now, ledger: &mut Ledger, from: NodeId, record: &Record) -> bool {
+        let (members, author) = (&self.peers.members, record.author);
+        if let Some((_, removal)) = members.removal(&author) {
+            if !removal.leaves(record.incarnation, record.seq) {
+                ledger.store.refuse(record, "it is from after the machine was lost");
+                return false;
+            }
+            return members.is_trusted(&from);
+        }
+        let Some(member) = members.get(&author) else {
+            tracing::debug!(%author, "a record of no member");
+            return false;
+        };
+        // A blank node has nothing to judge by, and takes its state from a trusted member.
+        if members.is_trusted(&author) || self.horizons.shadow.is_some() && members.is_trusted(&from) {
+            return true;
+        }
+        let verdict = conduct::judge(&ledger.store, member, record);
+        if from == author {
+            self.peers.conduct.charge(now.mono, author, 1);
+        }
+        match verdict {
+            Verdict::Taken => return true,
+            Verdict::Late => {}
+            Verdict::Early => self.exchange_soon(now, ledger, from),
+            Verdict::Misplaced(why) if from == author => self.blame(now, ledger, author, &why),
+            Verdict::Misplaced(_) => {}
+            Verdict::Forbidden => {
+                self.peers.conduct.charge_misdeed(now.mono, author);
+                ledger.store.refuse(record, "a worker signs nothing but Events and the status of its Node and pods");
+            }
+        }
+        false
     }
 
     /// Says on the object, or if it is not known on its author's Node, that a record is refused.

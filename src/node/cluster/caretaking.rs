@@ -71,6 +71,7 @@ impl Office {
 /// Whether a leader is heard, and what this node does if not.
 #[derive(Debug)]
 pub(super) struct Caretaking {
+    pub(super) pace: super::pace::Pace,
     newest: Beat,
     /// When the newest came, later by what this node has missed since.
     heard: Mono,
@@ -86,7 +87,15 @@ pub(super) struct Caretaking {
 
 impl Caretaking {
     pub fn new(now: Mono) -> Self {
-        Self { newest: Beat::default(), heard: now, looked: now, office: None, shown: None, unbound: BTreeMap::new() }
+        Self {
+            pace: Default::default(),
+            newest: Beat::default(),
+            heard: now,
+            looked: now,
+            office: None,
+            shown: None,
+            unbound: BTreeMap::new(),
+        }
     }
 
     /// Returns the newest beat.
@@ -132,7 +141,7 @@ impl Caretaking {
     }
 
     fn hears_a_leader(&self, now: Mono) -> bool {
-        now.since(self.heard) < SILENCE
+        now.since(self.heard) < self.pace.stretch(SILENCE)
     }
 
     fn count(&mut self, beat: Beat, now: Mono) {
@@ -235,8 +244,9 @@ impl Node {
             self.cluster.caretaking.count(Beat { term, count }, now.mono);
         }
         let hears = self.cluster.caretaking.hears_a_leader(now.mono);
-        let caretaker =
-            (!hears && self.may_use(Feature::Caretakers)).then(|| self.cluster.peers.least_seen(&self.ledger.store));
+        let caretaker = (!hears && self.may_use(Feature::Caretakers))
+            .then(|| self.cluster.peers.least_seen(&self.ledger.store))
+            .flatten();
         let acts = caretaker.is_some_and(|least| least == self.ledger.store.node_id());
         self.cluster.show_caretaker(now, &mut self.ledger, caretaker);
         match (acts, self.cluster.caretaking.office) {

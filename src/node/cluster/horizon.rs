@@ -14,10 +14,12 @@ use crate::ids::NodeId;
 use crate::node::Effect;
 use crate::node::ledger::Ledger;
 use crate::node::message::Message;
+use crate::store::record::Record;
 use crate::store::{Horizon, HorizonProgress, Store};
 use crate::time::{Mono, Now};
 
 use super::Cluster;
+use super::pace::Pace;
 use super::shadow::Shadow;
 
 /// The quorum register's name.
@@ -30,6 +32,7 @@ const ASKING: Duration = Duration::from_secs(1);
 /// How far everybody has come.
 #[derive(Default)]
 pub(in crate::node) struct Horizons {
+    pub(super) pace: Pace,
     connected: BTreeSet<NodeId>,
     told: BTreeMap<NodeId, Told>,
     /// What was last told to everybody, and when.
@@ -111,7 +114,7 @@ impl Horizons {
     pub fn say_standing_to_all(&mut self, now: Now, ledger: &mut Ledger, anyway: bool) {
         let said = self.own_standing(&ledger.store);
         let (before, at) = self.said;
-        let due = said.standing != HorizonProgress::default() && now.mono.since(at) >= AGAIN;
+        let due = said.standing != HorizonProgress::default() && now.mono.since(at) >= self.pace.stretch(AGAIN);
         if !anyway && said == before && !due {
             return;
         }
@@ -239,16 +242,19 @@ impl Cluster {
                 return false;
             }
         };
-        let is_blank = self.horizons.shadow.is_some();
+        // A worker may have left out anything.
+        let (is_blank, is_trusted) = (self.horizons.shadow.is_some(), self.peers.members.is_trusted(&peer));
         if is_blank {
             let told = self.horizons.standing(&peer);
-            if !may_be_taken(HorizonProgress { acked, ..told }, ledger.store.required_progress()) {
+            if !is_trusted || !may_be_taken(HorizonProgress { acked, ..told }, ledger.store.required_progress()) {
                 return false;
             }
             self.rejoin(now, ledger, peer);
         }
         self.peers.exchanged(ledger.taken, peer, began);
-        ledger.store.ack(acked);
+        if is_trusted {
+            ledger.store.ack(acked);
+        }
         is_blank
     }
 
@@ -257,8 +263,30 @@ impl Cluster {
         let Some(shadow) = self.horizons.shadow.take() else { return };
         let displaced = ledger.store.rejoin(now, shadow.into_records());
         tracing::warn!(from = self.peers.name_of(&peer), displaced = displaced.len(), "the cluster's state is taken");
-        self.horizons.displace(now, ledger, &displaced);
+        self.horizons.displace(
+            now,
+            ledger,
+            &displaced,
+            "This node was away for too long. It has taken the cluster's state",
+        );
         self.restart_gossip(now, ledger);
+    }
+
+    /// Forgets what lost members wrote after the leader had last heard of them, and this node took before it knew.
+    pub fn disown_the_lost(&mut self, now: Now, ledger: &mut Ledger) {
+        let members = &self.peers.members;
+        let counts = |record: &Record| {
+            members.removal(&record.author).is_none_or(|(_, it)| it.leaves(record.incarnation, record.seq))
+        };
+        if let Some(displaced) = ledger.store.disown(now, counts) {
+            self.horizons.displace(
+                now,
+                ledger,
+                &displaced,
+                "This node has given up what it took from a machine that is lost",
+            );
+            self.restart_gossip(now, ledger);
+        }
     }
 
     /// Returns what the register says; `None` as long as there is none.

@@ -7,13 +7,13 @@ use std::time::Duration;
 use ed25519_dalek::SigningKey;
 
 use crate::election::{self, ProposalId, Undecided};
-use crate::features;
+use crate::features::{self, Feature};
 use crate::ids::{NodeId, RequestId};
 use crate::node::Effect;
 use crate::node::ledger::{Ledger, Outbox};
 use crate::node::message::{Ask, Message};
 use crate::time::{Mono, Now};
-use crate::trust::{Admission, ClusterSettings, Declined, JoinRequest, Member, Recovery};
+use crate::trust::{Admission, ClusterSettings, Declined, JoinRequest, Member, Recovery, Role};
 
 use super::Cluster;
 
@@ -146,6 +146,14 @@ impl Cluster {
                 Ok(member) if self.peers.members.get(&member.id) == Some(&member) => {
                     self.joining.queue.pop_front();
                     answer(&mut ledger.out, asker, self.admission(&member.id));
+                }
+                Ok(member) if member.role != Role::Voter && !self.leading.may_use(Feature::Guard) => {
+                    self.joining.queue.pop_front();
+                    let why = format!(
+                        "a token with a role takes feature level {}: upgrade all members first",
+                        Feature::Guard.level()
+                    );
+                    answer(&mut ledger.out, asker, Err(Declined::for_now(why)));
                 }
                 Ok(member) => {
                     let value = member.sign(&self.joining.key);

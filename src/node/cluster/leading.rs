@@ -15,11 +15,12 @@ use crate::node::message::Message;
 use crate::object::{Key, kinds};
 use crate::store::class::NODE_LEASES;
 use crate::store::{Snapshot, Store};
-use crate::time::{Mono, Now, Wall};
+use crate::time::{Mono, Now, Slowed, Wall};
 use crate::trust::SignedMember;
 use crate::trust::member::REGISTERS;
 
 use super::Cluster;
+use super::pace::Pace;
 
 /// The Lease that shows who leads.
 pub const LEADER: &str = "skein-leader";
@@ -40,12 +41,15 @@ pub(in crate::node) struct Leading {
     /// The newest term, and when this node heard of it.
     noticed: (Term, Wall),
     proposals: u64,
+    pub(super) pace: Pace,
+    clock: Slowed,
 }
 
 impl Leading {
     pub fn new(me: NodeId, seed: u64, ballot: Ballot, registers: Registers) -> Self {
         let election = Election::new(me, seed, Timing::default(), ballot, registers);
-        Self { election, recovering: None, since: None, noticed: (Term(0), Wall(0)), proposals: 0 }
+        let (pace, clock) = Default::default();
+        Self { election, recovering: None, since: None, noticed: (Term(0), Wall(0)), proposals: 0, pace, clock }
     }
 
     /// Tells whether this node may decide.
@@ -142,7 +146,7 @@ impl Leading {
 
     /// Hands the election an input.
     pub(super) fn handle(&mut self, now: Mono, input: Input) -> Vec<Output> {
-        self.election.handle(now, input)
+        self.election.handle(self.clock.at(now, self.pace.election), input)
     }
 
     /// This node's term of office begins.

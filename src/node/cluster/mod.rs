@@ -12,11 +12,13 @@
 mod arrivals;
 mod caretaking;
 mod clock;
+mod conduct;
 mod horizon;
 mod joining;
 mod leading;
 pub mod leases;
 mod levels;
+mod pace;
 mod partings;
 pub mod partition;
 mod peers;
@@ -123,6 +125,11 @@ impl Cluster {
         self.partings.look(now, ledger, &self.peers);
     }
 
+    /// Tells whether this node, should it lead, has nobody to admit just now.
+    pub fn nobody_joins(&self) -> bool {
+        self.joining.is_idle()
+    }
+
     /// Ends the wait for answers about who joins that have not come.
     pub fn give_up_on_joining(&mut self, now: Now, out: &mut Outbox) {
         self.joining.give_up(now.mono, out);
@@ -161,10 +168,18 @@ impl Node {
 
     /// Takes what a member says.
     pub(super) fn received(&mut self, now: Now, from: NodeId, messages: Vec<Message>) {
-        if self.cluster.peers.members.get(&from).is_none() || !self.cluster.understands(from, &messages) {
+        let peers = &self.cluster.peers;
+        if peers.members.get(&from).is_none()
+            || peers.conduct.shuns(&from)
+            || !self.cluster.understands(from, &messages)
+        {
             return;
         }
+        let is_trusted = self.cluster.peers.members.is_trusted(&from);
         for message in messages {
+            let sifted =
+                if is_trusted { Some(message) } else { self.cluster.sift(now, &mut self.ledger, from, message) };
+            let Some(message) = sifted else { continue };
             match message {
                 Message::Membership(message, numbers) => {
                     self.cluster.peers.has_said_something(&from);
@@ -192,6 +207,8 @@ impl Node {
                 Message::Answer { id, answer } => self.cluster.joining.answered(&mut self.ledger.out, id, answer),
                 Message::LeaseAsk { id, write } => self.lease_asked(now, from, id, write),
                 Message::LeaseAnswer { id, answer } => self.lease_answered(now, from, id, answer),
+                Message::Order { id, order } => self.ordered(now, from, id, *order),
+                Message::Done { id, done } => self.order_answered(now, id, done),
                 // Heard above, before anything else.
                 Message::Level(_) => {}
                 Message::Beat(beat) => self.cluster.heard_of_a_leader(now, beat),
@@ -248,8 +265,11 @@ impl Node {
         let others = self.cluster.count_members(now, &mut self.ledger);
         self.watch_peers(now, membership::Input::Members(others));
         self.refresh_directory();
+        let workers = self.cluster.peers.members.workers().map(|worker| worker.id).collect();
+        self.cluster.leading.election.set_workers(workers);
         self.tell_election(now);
         self.cluster.refresh_reaches(now, &mut self.ledger);
+        self.roll_changed(now);
     }
 
     /// Tells the mesh where the others are, if that is new.
@@ -286,6 +306,7 @@ impl Node {
                     self.lease_decided(now, id, result);
                     self.holder_decided(now, id, result);
                     self.join_decided(now, id, result);
+                    self.guard_decided(now, id, result);
                 }
             }
         }
@@ -303,6 +324,7 @@ impl Node {
         } else if new.contains_key(features::REGISTER) {
             self.tell_election(now);
         }
+        self.roll_changed(now);
         self.cluster.horizons.unlearned = true;
     }
 
@@ -352,6 +374,9 @@ impl Node {
 
     fn have_next_join(&mut self, now: Now) {
         while let Some(proposal) = self.cluster.next_to_join(now, &mut self.ledger) {
+            if let election::Input::Propose { value, .. } = &proposal {
+                self.give_keys_ahead(now, value);
+            }
             self.elect(now, proposal);
         }
     }

@@ -11,11 +11,13 @@ use crate::node::ledger::Ledger;
 use crate::node::message::Message;
 use crate::object::kinds;
 use crate::store::{Reach, Store};
-use crate::time::{Mono, Now};
+use crate::time::{Mono, Now, Slowed};
 use crate::trust::member::MAX_MEMBER_BYTES;
 use crate::trust::{Member, Members, SignedMember};
 
 use super::Cluster;
+use super::conduct::Conduct;
+use super::pace::Pace;
 
 /// The annotation that says where a node's mesh can be dialled.
 pub(in crate::node) const MESH_ADDRESS: &str = "skein.dev/mesh-address";
@@ -34,6 +36,9 @@ pub(in crate::node) struct Peers {
     /// Records that another member has told and the registers here do not hold yet.
     heard: BTreeSet<SignedMember>,
     membership: Membership,
+    pub(super) pace: Pace,
+    clock: Slowed,
+    pub(super) conduct: Conduct,
     contacts: BTreeMap<NodeId, Contact>,
     /// As last told to the mesh.
     directory: BTreeMap<NodeId, (String, Vec<SocketAddrV4>)>,
@@ -66,6 +71,9 @@ impl Peers {
             members: Members::default(),
             heard: BTreeSet::new(),
             membership: Membership::new(me, membership::Config::default(), seed),
+            pace: Pace::default(),
+            clock: Slowed::default(),
+            conduct: Conduct::default(),
             contacts: BTreeMap::new(),
             directory: BTreeMap::new(),
         }
@@ -93,7 +101,7 @@ impl Peers {
 
     /// Returns a member's name.
     pub fn name_of(&self, id: &NodeId) -> String {
-        self.members.get(id).map_or_else(|| id.to_string(), |member| member.name.clone())
+        self.members.ever(id).map_or_else(|| id.to_string(), |member| member.name.clone())
     }
 
     /// Notes that a member has said that it is alive.
@@ -156,10 +164,9 @@ impl Peers {
         }
     }
 
-    /// Returns the least of the members that this node sees, itself counted.
-    pub(super) fn least_seen(&self, store: &Store) -> NodeId {
-        let me = store.node_id();
-        self.here(me).map(|member| member.id).min().unwrap_or(me)
+    /// Returns the least of the trusted members that this node sees, itself counted.
+    pub(super) fn least_seen(&self, store: &Store) -> Option<NodeId> {
+        self.here(store.node_id()).map(|member| member.id).find(|id| self.members.is_trusted(id))
     }
 
     /// Names the members that this node sees, itself counted.
@@ -190,7 +197,8 @@ impl Peers {
             let known = places.get(&member.name).map(|address| vec![*address]);
             (member.id, (member.name.clone(), known.unwrap_or_else(|| self.seeds.clone())))
         };
-        let directory: BTreeMap<_, _> = self.members.iter().filter(|m| m.id != me).map(peer).collect();
+        let directory: BTreeMap<_, _> =
+            self.members.iter().filter(|m| m.id != me && !self.conduct.shuns(&m.id)).map(peer).collect();
         let is_new = directory != self.directory;
         if is_new {
             self.directory = directory.clone();
@@ -205,8 +213,14 @@ impl Cluster {
     pub fn read_members(&mut self) -> bool {
         let decided: BTreeSet<&SignedMember> = self.leading.member_records().collect();
         self.peers.heard.retain(|raw| !decided.contains(raw));
-        let records = decided.into_iter().chain(&self.peers.heard);
-        let members = Members::of(self.peers.cluster, records.map(Vec::as_slice));
+        let mut members = Members::of(self.peers.cluster, decided.iter().map(|raw| raw.as_slice()));
+        // Whom a member admitted before it was removed is in the registers that say so. Anything else of it was signed later.
+        let is_void =
+            |raw: &SignedMember| Member::signer_of(raw).is_none_or(|signer| members.removal(&signer).is_some());
+        self.peers.heard.retain(|raw| !is_void(raw));
+        if !self.peers.heard.is_empty() {
+            members = Members::of(self.peers.cluster, decided.into_iter().chain(&self.peers.heard).map(Vec::as_slice));
+        }
         let changed = members != self.peers.members;
         self.peers.members = members;
         changed
@@ -235,16 +249,18 @@ impl Cluster {
             self.leading.tell_members(&mut ledger.out, id);
         }
         self.clock.retain(&others);
+        self.telling.retain(&others);
         others
     }
 
     /// Hands the watch over who is alive an input and does what it says. Returns whether a member is another way now.
     pub(super) fn watch(&mut self, now: Now, ledger: &mut Ledger, input: membership::Input) -> bool {
         let mut changed = false;
-        for output in self.peers.membership.handle(now.mono, input) {
+        let slowed = self.peers.clock.at(now.mono, self.peers.pace.membership);
+        for output in self.peers.membership.handle(slowed, input) {
             match output {
                 Output::Send { to, message } => {
-                    let numbers = self.telling.numbers();
+                    let numbers = self.telling.numbers_for(slowed, to);
                     ledger.out.say(to, Message::Membership(message, numbers));
                     ledger.out.say(to, Message::Level(self.levels.own));
                     self.clock.tell(now, &mut ledger.out, to);

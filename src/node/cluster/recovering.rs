@@ -25,6 +25,9 @@ impl Leading {
                 "the cluster's feature level is {level}, and recovering needs {needed} in all members"
             ));
         }
+        if !peers.members.is_trusted(&ledger.store.node_id()) {
+            return Err(format!("node {} is a worker, and cannot vote", ledger.name));
+        }
         if self.recovering.is_some() {
             return Err("this node is recovering already".into());
         }
@@ -132,7 +135,7 @@ impl Node {
     pub(super) fn hear_of_recovery(&mut self, now: Now, from: NodeId, proof: &[u8]) {
         let own = self.cluster.leading.election.generation();
         let read = Recovery::read(proof, self.cluster.peers.cluster);
-        let theirs = read.filter(|recovery| self.cluster.peers.members.get(&recovery.by).is_some());
+        let theirs = read.filter(|recovery| self.cluster.peers.members.is_trusted(&recovery.by));
         match theirs {
             Some(recovery) if recovery.generation > own => {
                 let by = self.cluster.peers.name_of(&recovery.by);

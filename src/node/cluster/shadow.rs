@@ -38,14 +38,14 @@ impl Shadow {
 
 impl Horizons {
     /// Has what only this node held kept in a file, and tells its user.
-    pub(super) fn displace(&mut self, now: Now, ledger: &mut Ledger, displaced: &[Displaced]) {
+    pub(super) fn displace(&mut self, now: Now, ledger: &mut Ledger, displaced: &[Displaced], why: &str) {
         if displaced.is_empty() {
             return;
         }
         let name = format!("displaced-{}.json", now.wall.0.div_euclid(1_000_000));
         let text = serde_json::to_vec_pretty(&list(displaced)).expect("a JSON value serialises");
         let message = format!(
-            "This node was away for too long. It has taken the cluster's state; {} objects that it alone had made, \
+            "{why}; {} objects that it alone had made, \
              changed or deleted are kept in {name} in its data folder",
             displaced.len()
         );

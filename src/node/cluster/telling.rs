@@ -1,17 +1,22 @@
 //! What goes to peers and comes from them: frames, records, and what waits for the disk before it may be told.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::gossip::{Gossip, Holdings, Input, Numbers, Origin, Output};
-use crate::ids::PersistId;
+use crate::ids::{NodeId, PersistId};
 use crate::node::ledger::Ledger;
 use crate::node::message::Message;
 use crate::store::{Index, PARTS, Range, RecordId, Store, Sum, Verified};
-use crate::time::Now;
+use crate::time::{Mono, Now};
 
 use super::Cluster;
 use super::shadow::Shadow;
+
+/// For how long after a change numbers go with every probe and answer, of which some may be lost, and how often after that.
+const FRESH: Duration = Duration::from_secs(2);
+const AGAIN: Duration = Duration::from_secs(10);
 
 /// The gossip, and what the disk has of it.
 pub(super) struct Telling {
@@ -20,6 +25,10 @@ pub(super) struct Telling {
     seed: u64,
     /// News whose batch is not durable yet.
     held: VecDeque<(PersistId, Vec<Verified>)>,
+    /// The numbers, and since when they are so.
+    numbers: (Numbers, Mono),
+    /// When each peer was last told them.
+    told: BTreeMap<NodeId, Mono>,
 }
 
 /// What the store holds, for an exchange; or what was taken in its place.
@@ -60,7 +69,14 @@ impl Holdings for Held<'_> {
 
 impl Telling {
     pub fn new(me: Origin, seed: u64) -> Self {
-        Self { gossip: Gossip::new(me, seed), me, seed, held: VecDeque::new() }
+        Self {
+            gossip: Gossip::new(me, seed),
+            me,
+            seed,
+            held: VecDeque::new(),
+            numbers: Default::default(),
+            told: BTreeMap::new(),
+        }
     }
 
     /// Begins the gossip anew, as a later run: nothing of what it kept is given to anybody, and nothing goes out that
@@ -76,9 +92,22 @@ impl Telling {
         self.gossip.forget_batches();
     }
 
-    /// Returns what this node has of everybody's batches.
-    pub fn numbers(&self) -> Numbers {
-        self.gossip.numbers().clone()
+    /// Returns what this node has of everybody's batches, unless a peer has been told that often enough: they would be most of
+    /// what an idle cluster says.
+    pub fn numbers_for(&mut self, now: Mono, peer: NodeId) -> Numbers {
+        if *self.gossip.numbers() != self.numbers.0 {
+            self.numbers = (self.gossip.numbers().clone(), now);
+        }
+        if self.told.get(&peer).is_some_and(|at| *at > self.numbers.1 + FRESH && now.since(*at) < AGAIN) {
+            return Numbers::new();
+        }
+        self.told.insert(peer, now);
+        self.numbers.0.clone()
+    }
+
+    /// Forgets all but these peers.
+    pub fn retain(&mut self, peers: &BTreeSet<NodeId>) {
+        self.told.retain(|peer, _| peers.contains(peer));
     }
 }
 

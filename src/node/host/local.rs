@@ -37,7 +37,7 @@ pub(super) fn concerns(event: &WatchEvent, name: &str, view: &Snapshot) -> bool 
 impl Host {
     /// Hands the kubelet an input and does what it says.
     pub fn wake(&mut self, now: Now, ledger: &mut Ledger, input: Input) {
-        let outputs = self.kubelet.handle(now, ledger.store.snapshot(), input);
+        let outputs = self.kubelet.handle(now, self.retired.as_ref().unwrap_or(ledger.store.snapshot()), input);
         for output in outputs {
             match output {
                 Output::Act(action) => ledger.out.push(Effect::Act(Box::new(action))),

@@ -25,6 +25,11 @@ const WITNESS: &str = "skein.dev/witness";
 /// Its label.
 pub(in crate::node) const WITNESS_ROLE: &str = "node-role.kubernetes.io/witness";
 
+/// The label of a node that is no more than a worker, in the place of [`MEMBER_ROLE`].
+const WORKER_ROLE: &str = "node-role.kubernetes.io/worker";
+const MEMBER_ROLE: &str = "node-role.kubernetes.io/member";
+const ARCHITECTURE: &str = "kubernetes.io/arch";
+
 /// Its addresses and ports, and what it is for.
 pub(in crate::node) struct Machine {
     address: Ipv4Addr,
@@ -73,8 +78,8 @@ impl Machine {
             "labels": {
                 "kubernetes.io/hostname": name,
                 "kubernetes.io/os": "linux",
-                "kubernetes.io/arch": architecture(),
-                "node-role.kubernetes.io/member": "",
+                ARCHITECTURE: architecture(),
+                MEMBER_ROLE: "",
             },
         }, "spec": {"podCIDR": self.pod_range.to_string(), "podCIDRs": [self.pod_range.to_string()]}});
         if let Some(place) = self.mesh_address() {
@@ -86,6 +91,27 @@ impl Machine {
         } else if self.external_cloud {
             object["spec"]["taints"] = json!([{"key": UNINITIALIZED, "value": "true", "effect": "NoSchedule"}]);
         }
+        object
+    }
+
+    /// Returns the Node of a worker. Of the one that it has `asked` for only that counts which nobody else can know.
+    pub fn of_worker(worker: &crate::trust::Member, asked: &Value) -> Value {
+        let meta = &asked["metadata"];
+        let place = meta["annotations"][MESH_ADDRESS].as_str().and_then(|place| place.parse().ok());
+        let place: SocketAddrV4 = place.unwrap_or(SocketAddrV4::new(worker.pod_range.network(), 0));
+        let machine = Self {
+            address: *place.ip(),
+            api_port: 0,
+            api_address: Ipv4Addr::UNSPECIFIED,
+            pod_range: worker.pod_range,
+            mesh_port: place.port(),
+            witness: false,
+            external_cloud: asked["spec"]["taints"][0]["key"] == UNINITIALIZED,
+        };
+        let mut object = machine.node_object(worker.id, &worker.name);
+        let labels = &mut object["metadata"]["labels"];
+        (labels[ARCHITECTURE], labels[WORKER_ROLE]) = (meta["labels"][ARCHITECTURE].clone(), "".into());
+        labels.as_object_mut().map(|labels| labels.remove(MEMBER_ROLE));
         object
     }
 

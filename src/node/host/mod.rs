@@ -20,7 +20,7 @@ use crate::kubelet::action::{DnsSpec, Observation};
 use crate::kubelet::{self, Kubelet};
 use crate::object::kinds;
 use crate::routing;
-use crate::store::WatchEvent;
+use crate::store::{Snapshot, WatchEvent};
 use crate::time::{Mono, Now};
 
 use super::Node;
@@ -43,6 +43,8 @@ pub(super) struct Host {
     holding: Holding,
     traffic: Traffic,
     root_ca: RootCa,
+    /// What the kubelet of a machine that is removed sees instead of the cluster: nothing.
+    retired: Option<Snapshot>,
 }
 
 impl Host {
@@ -63,6 +65,7 @@ impl Host {
             holding: Holding::new(run, leases),
             traffic: Traffic::new(routing),
             root_ca: RootCa::new(authority),
+            retired: None,
         }
     }
 
@@ -70,6 +73,21 @@ impl Host {
     pub fn look_again(&mut self, now: Now, ledger: &mut Ledger) {
         self.traffic.start(ledger.store.snapshot());
         self.root_ca.show_everywhere(now, &mut ledger.store);
+    }
+
+    /// Shows pods whom they are to believe, if that is new.
+    pub fn set_authority(&mut self, now: Now, ledger: &mut Ledger, authority: String) {
+        let root_ca = RootCa::new(authority);
+        if root_ca != self.root_ca {
+            self.root_ca = root_ca;
+            self.root_ca.show_everywhere(now, &mut ledger.store);
+        }
+    }
+
+    /// Ends all pods, for good.
+    pub fn retire(&mut self, now: Now, ledger: &mut Ledger) {
+        self.retired = Some(Snapshot::default());
+        self.wake(now, ledger, kubelet::Input::Changed);
     }
 
     /// Notes what a visible change means for traffic, and for a namespace.
@@ -125,6 +143,11 @@ impl Node {
     /// Tells whether the machine is being shut down, and its pods have stopped.
     pub fn has_shut_down(&self) -> bool {
         self.host.kubelet.has_shut_down()
+    }
+
+    /// Tells whether this node is removed, and nothing is left of its pods.
+    pub fn has_retired(&self) -> bool {
+        self.host.retired.is_some() && self.host.kubelet.is_empty()
     }
 
     /// Tells whether nothing is lost, as far as this node knows.

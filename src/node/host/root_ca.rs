@@ -10,6 +10,7 @@ use crate::store::class::ROOT_CA;
 use crate::time::Now;
 
 /// The certificate of the cluster's authority, PEM; empty where there is none to show.
+#[derive(PartialEq, Eq)]
 pub(super) struct RootCa(String);
 
 impl RootCa {

@@ -52,18 +52,25 @@ impl Upkeep {
     ) {
         self.next = now.mono + UPKEEP;
         cluster.show_leader(now, ledger);
+        let me = ledger.store.node_id();
+        if cluster.peers.members.removal(&me).is_some() {
+            return;
+        }
         if !may_found(&ledger.store, cluster) || cluster.peers.is_too_old(&ledger.store) {
             // The first exchange brings what the cluster has.
             self.next = now.mono + SOON;
             return;
         }
-        for name in NAMESPACES {
+        let is_trusted = ledger.petitions.is_none();
+        for name in NAMESPACES.into_iter().filter(|_| is_trusted) {
             ensure(now, ledger, &Key::cluster(&kinds::NAMESPACE, name), securing.first_labels(name));
         }
         let node = machine.node_object(ledger.store.node_id(), &ledger.name);
         let key = Key::cluster(&kinds::NODE, &ledger.name);
         ensure(now, ledger, &key, node);
-        ensure(now, ledger, &Key::new(&kinds::SERVICE, "default", "kubernetes"), machine.api_service());
+        if is_trusted {
+            ensure(now, ledger, &Key::new(&kinds::SERVICE, "default", "kubernetes"), machine.api_service());
+        }
         let told = say_where_the_mesh_is(now, ledger, machine);
         let knows = cluster.leading.leader(ledger.store.node_id()).is_some() && !cluster.is_anyone_returning();
         if securing.raise_default(now, ledger, knows) || !told {

@@ -40,6 +40,8 @@ mod volumes;
 mod weigh;
 mod worker;
 
+pub use network::remove_bridge;
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};

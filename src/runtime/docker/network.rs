@@ -135,6 +135,14 @@ impl Ports {
     }
 }
 
+/// Takes a node's bridge off the host, with its rules. Its range may be another node's soon.
+pub async fn remove_bridge(name: &str) {
+    crate::firewall::shut_out(name).await.ok();
+    if let Err(error) = async { Netlink::open()?.delete(name).await }.await {
+        tracing::warn!(%error, "the pods' bridge stays until the next boot");
+    }
+}
+
 /// Names of interfaces have 15 characters at most: 48 bits of the uid tell pods of one host apart.
 fn port_name(uid: Uid) -> String {
     format!("sk{}", hex::encode(&uid.0[..6]))

@@ -86,7 +86,7 @@ impl Store {
         let drafted = plan.observed.map(|value| Register::draft(Stamp { major: 0, minor: 0, author: node }, value));
         let seen = self.objects.get(&plan.uid).and_then(observation);
         let value = render(plan.uid, &plan.after, drafted.as_ref().or(seen));
-        let value = self.sights.project(&plan.key, value);
+        let value = self.sights.project(&plan.key, self.opened(&plan.after, value));
         let entry = match old {
             Some(old) => entry_of(&plan.key, old.revision, value),
             // What is not made has no resourceVersion.
@@ -146,6 +146,27 @@ impl Store {
         if let Receipt::Pending(ticket) = self.perform(plan) {
             self.steps.unask(ticket);
         }
+    }
+
+    /// Makes a change for whose outcome nobody waits.
+    pub(in crate::store) fn commit_unasked(
+        &mut self,
+        author: Author,
+        term: Term,
+        change: Change,
+    ) -> Result<(), Rejected> {
+        if let Receipt::Pending(ticket) = self.commit(self.now, author, term, change)? {
+            self.steps.unask(ticket);
+        }
+        Ok(())
+    }
+
+    /// Writes a change that says nothing: only a history that has one can be cut.
+    pub(in crate::store) fn write_nothing(&mut self, uid: Uid) {
+        let mut document = self.document(uid);
+        let written = document.write_nothing(&self.actor());
+        self.keep_written(uid, None, false, written);
+        self.documents.put(uid, document);
     }
 
     /// Notes name and turn of an object.

@@ -175,7 +175,7 @@ impl Store {
     }
 
     /// Plans that parts of a status are said, or with `None` taken back. Returns whether there are any.
-    pub(super) fn tell_parts(&self, plan: &mut Plan, fields: BTreeMap<String, Option<Arc<[u8]>>>) -> bool {
+    pub(in crate::store) fn tell_parts(&self, plan: &mut Plan, fields: BTreeMap<String, Option<Arc<[u8]>>>) -> bool {
         if fields.is_empty() {
             return false;
         }

@@ -126,6 +126,7 @@ impl Store {
         check_size(&key, &object)?;
         let status = class::keeps_status_at_birth(key.kind, author).then(|| object["status"].clone());
         let mut intent = intent_of(key.kind, object);
+        self.close(&key, None, &mut intent)?;
         let origin = uid::origin(&key, &intent, namespace);
         let turn = origin.map_or(0, |origin| self.tombstones.next_turn(&key, origin, self.batches.floor()));
         let uid = origin.map_or(fresh, |origin| uid::of_turn(origin, turn));
@@ -167,6 +168,7 @@ impl Store {
             keep_status(&old, shown.as_ref(), &mut intent);
         }
         keep_what_only_birth_gives(&key, &old, &mut intent);
+        self.close(&key, Some(found), &mut intent)?;
         if *key.kind == kinds::SERVICE {
             self.allocations.complete(&key, uid, &mut intent, Some(&old))?;
         }

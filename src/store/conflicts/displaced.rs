@@ -8,7 +8,6 @@ use serde_json::{Map, Value, json};
 
 use crate::ids::Uid;
 use crate::object::{Key, kinds};
-use crate::store::parts::{Parts, render};
 
 /// The label of a copy: the kind of what it is a copy of, in small letters.
 pub const LABEL: &str = "skein.dev/displaced";
@@ -42,8 +41,8 @@ pub fn copy_key(key: &Key, uid: Uid, namespace: &str) -> Key {
 }
 
 /// Makes the copy of an object, for `copy`.
-pub fn copy(key: &Key, uid: Uid, parts: &Parts, copy: &Key) -> Value {
-    let mut original = bare(render(uid, parts, None));
+pub fn copy(key: &Key, uid: Uid, original: Value, copy: &Key) -> Value {
+    let mut original = bare(original);
     let mut annotations = json!({UID: uid.to_string(), NAME: key.name});
     if key.kind.namespaced {
         annotations[NAMESPACE] = key.namespace.clone().into();
@@ -113,14 +112,16 @@ pub fn of_intent(intent: &Map<String, Value>) -> Option<Uid> {
 mod tests {
     use super::*;
     use crate::object::write;
-    use crate::store::parts::Birth;
+    use crate::store::parts::{Birth, Parts, render};
     use crate::time::Wall;
 
     fn copied(key: &Key, intent: &Value) -> Value {
         let birth = Birth { key: key.clone(), created: Wall(0), turn: 0, origin: None, namespace: None };
         let uid = Uid([7; 16]);
         let at = copy_key(key, uid, &key.namespace);
-        write::create_value(at.kind, &at.namespace, copy(key, uid, &Parts::new(birth, intent), &at)).unwrap().object
+        write::create_value(at.kind, &at.namespace, copy(key, uid, render(uid, &Parts::new(birth, intent), None), &at))
+            .unwrap()
+            .object
     }
 
     #[test]

@@ -234,7 +234,10 @@ impl Store {
                 _ => Err(format!("{at} is something else")),
             };
         }
-        let object = copy(key, uid, parts, &at);
+        let Some(original) = self.try_open(parts, crate::store::parts::render(uid, parts, None)) else {
+            return Ok(None);
+        };
+        let object = copy(key, uid, original, &at);
         let written = write::create_value(at.kind, &at.namespace, object).map_err(|e| e.to_string())?;
         let change = Change::Create { key: at, object: written.object };
         match self.commit(self.now, Author::Leader, term, change) {

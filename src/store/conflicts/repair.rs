@@ -10,10 +10,11 @@ use std::collections::BTreeSet;
 use serde_json::{Map, Value};
 
 use crate::object::validation::{self, Cause, CauseReason};
-use crate::object::{Key, defaults};
+use crate::object::{Key, defaults, kinds};
 use crate::store::class;
 use crate::store::document::{Document, Hash, Leaf, Leaves, Segment, Shape, flatten, inflate, parse};
 use crate::store::parts::intent_of;
+use crate::store::secrets::MARK;
 
 /// How much is taken out of one object before its repair is given up.
 const ROUNDS: usize = 32;
@@ -32,7 +33,9 @@ pub struct Settled {
 /// Makes the object of a document.
 pub fn settle(shape: Shape, key: &Key, document: &Document) -> Settled {
     let merged = inflate(shape, document.leaves());
-    if !document.is_forked() || class::has_decided_spec(key.kind) {
+    // Not every node can read what is sealed, and all must come to the same.
+    let is_sealed = || *key.kind == kinds::SECRET && merged.get(MARK).is_some();
+    if !document.is_forked() || class::has_decided_spec(key.kind) || is_sealed() {
         return Settled { intent: merged, strays: BTreeSet::new(), alone: None };
     }
     if let Some(intent) = repaired(key, merged.clone()) {
@@ -164,7 +167,6 @@ fn strays(shape: Shape, leaves: &Leaves, intent: &Value) -> BTreeSet<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::object::kinds;
     use serde_json::json;
 
     #[test]

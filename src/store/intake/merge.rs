@@ -267,7 +267,7 @@ impl Store {
 
     /// Ends an object that nothing holds any more.
     pub(in crate::store) fn end(&mut self, uid: Uid) {
-        let Some(object) = self.objects.get(&uid) else { return };
+        let Some(object) = self.objects.get(&uid).filter(|_| !self.is_worker) else { return };
         let mut plan = self.plan_for(object.working.birth.key.clone(), uid, object);
         plan.end();
         self.perform_unasked(plan);

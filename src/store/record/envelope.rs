@@ -177,6 +177,11 @@ impl Verified {
         Self(Record::read(raw).expect("a record that this node wrote can be read"))
     }
 
+    /// Wraps one that was checked when the store took it.
+    pub(in crate::store) fn held(raw: Arc<[u8]>) -> Option<Self> {
+        Record::read(raw).ok().map(Self)
+    }
+
     /// Returns the record.
     pub fn record(&self) -> &Record {
         &self.0

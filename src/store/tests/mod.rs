@@ -23,6 +23,7 @@ mod merge;
 mod news;
 mod reach;
 mod records;
+mod secrets;
 mod services;
 mod size;
 mod speed;

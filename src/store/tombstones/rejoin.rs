@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-use crate::ids::Uid;
+use crate::ids::{NodeId, Uid};
 use crate::object::Key;
 use crate::store::epoch::{Epoch, Judged, Serial};
 use crate::store::intake::Waiting;
@@ -55,7 +55,7 @@ impl Store {
         let mut lost = Lost { keep: &keep, epochs, forgotten: BTreeSet::new(), displaced: Vec::new() };
         let objects = self.objects.iter();
         let mut affected: BTreeSet<Uid> =
-            objects.filter(|(uid, o)| lost.look_at(**uid, o)).map(|(uid, _)| *uid).collect();
+            objects.filter(|(uid, o)| lost.look_at(self, **uid, o)).map(|(uid, _)| *uid).collect();
         let tombstones = self.tombstones.iter().filter(|(_, tombstone)| lost.forgets(&tombstone.record));
         let tombstones: BTreeMap<Uid, Key> =
             tombstones.map(|(uid, tombstone)| (uid, tombstone.birth.key.clone())).collect();
@@ -72,6 +72,26 @@ impl Store {
         self.forget(&forgotten, &affected, &batches);
         self.replace(now, &affected, cluster);
         displaced
+    }
+
+    /// Forgets the records that do not count after all, and all that builds on them. Returns what was asked in those, or `None`
+    /// if there are none.
+    pub fn disown(&mut self, now: Now, counts: impl Fn(&Record) -> bool) -> Option<Vec<Displaced>> {
+        let all = self.live_records().into_iter().filter_map(Verified::held);
+        let shared =
+            all.filter(|held| held.record().body.uid().is_some() || matches!(held.record().body, Body::Sealed { .. }));
+        let (kept, void): (Vec<_>, Vec<_>) = shared.partition(|held| counts(held.record()));
+        (!void.is_empty()).then(|| self.rejoin(now, kept))
+    }
+
+    /// Returns run and number of the last record that is held of an author.
+    pub fn last_of(&self, author: NodeId) -> (u64, u64) {
+        let records = self.live_records().into_iter().filter_map(|raw| Record::read(raw).ok());
+        records
+            .filter(|record| record.author == author)
+            .map(|record| (record.incarnation, record.seq))
+            .max()
+            .unwrap_or_default()
     }
 
     /// Forgets records. Of the objects that they are about the disk forgets everything: what it still has of one that
@@ -145,7 +165,7 @@ impl Lost<'_> {
     }
 
     /// Looks for what of an object is held here alone. Returns whether there is anything.
-    fn look_at(&mut self, uid: Uid, object: &Object) -> bool {
+    fn look_at(&mut self, store: &Store, uid: Uid, object: &Object) -> bool {
         let before = self.forgotten.len();
         let (mut born, mut asked) = (false, false);
         visit_documents(object, &mut |record| {
@@ -166,7 +186,7 @@ impl Lost<'_> {
         if asked && !object.working.gone {
             let key = object.working.birth.key.clone();
             let how = if born { How::Made } else { How::Changed };
-            let object = plain(&key, render(uid, &object.working, observation(object)));
+            let object = plain(&key, store.opened(&object.working, render(uid, &object.working, observation(object))));
             self.displaced.push(Displaced { key, how, object });
         }
         self.forgotten.len() > before

@@ -55,7 +55,7 @@ impl Store {
                 step.ticket?;
                 let shown = hidden.map(|hidden| gone(hidden.entry)).or_else(|| self.committed(&step.key, *uid));
                 shown.or_else(|| {
-                    let value = self.sights.project(&step.key, render(*uid, parts, None));
+                    let value = self.sights.project(&step.key, self.opened(parts, render(*uid, parts, None)));
                     let entry = last.filter(|last| last.uid == *uid);
                     Some(gone(entry.unwrap_or_else(|| entry_of(&step.key, self.snapshot.revision(), value))))
                 })
@@ -139,8 +139,17 @@ impl Store {
         if let Some((uid, _)) = &visible {
             self.note_hidden(key, *uid);
         }
-        let Some((uid, mut value)) = visible else {
+        let Some((uid, value)) = visible else {
+            self.snapshot.set_sealed(key, false);
             if old.is_some() {
+                let revision = self.revisions.next(self.now.wall);
+                self.snapshot.show(key, None, revision);
+            }
+            return;
+        };
+        let Some(mut value) = self.note_sealed(key, uid, value) else {
+            // What was shown of it stays, but not in the place of another.
+            if old.is_some_and(|old| old.uid != uid) {
                 let revision = self.revisions.next(self.now.wall);
                 self.snapshot.show(key, None, revision);
             }
@@ -159,6 +168,14 @@ impl Store {
         }
         let revision = self.revisions.next(self.now.wall);
         self.snapshot.show(key, Some(entry_of(key, revision, value)), revision);
+    }
+
+    /// Opens what is to be seen at a key, and notes whether that cannot be done.
+    pub(in crate::store) fn note_sealed(&mut self, key: &Key, uid: Uid, value: Value) -> Option<Value> {
+        let Some(parts) = self.objects.get(&uid).and_then(|object| object.shown.as_ref()) else { return Some(value) };
+        let opened = self.try_open(parts, value);
+        self.snapshot.set_sealed(key, opened.is_none());
+        opened
     }
 
     /// Notes which objects the one that is to be seen at a key hides.

@@ -141,6 +141,8 @@ pub struct Snapshot {
     gone: OrdSet<Uid>,
     /// Objects, gone or not, that an older one of their name displaced.
     displaced: OrdSet<Uid>,
+    /// Secrets that this node has no key for.
+    sealed: OrdSet<Key>,
     /// Whether what is not here may be alive all the same.
     lost: bool,
     /// Other members may hold what has not come here.
@@ -199,6 +201,23 @@ impl Snapshot {
     /// Finds an object by its uid.
     pub fn by_uid(&self, uid: Uid) -> Option<&Arc<Entry>> {
         self.get(self.by_uid.get(&uid)?)
+    }
+
+    /// Tells whether there is a Secret of this name that this node cannot open, or not as it is now.
+    pub fn is_sealed(&self, key: &Key) -> bool {
+        self.sealed.contains(key)
+    }
+
+    pub(in crate::store) fn sealed(&self) -> OrdSet<Key> {
+        self.sealed.clone()
+    }
+
+    pub(in crate::store) fn set_sealed(&mut self, key: &Key, sealed: bool) {
+        if sealed {
+            self.sealed.insert(key.clone());
+        } else if self.sealed.contains(key) {
+            self.sealed.remove(key);
+        }
     }
 
     /// Tells whether an object is known to be gone for good. One whose document has made way for a quorum register is not.

@@ -99,6 +99,8 @@ impl Local {
     pub fn copy(&self) -> Self {
         let from = &self.machine;
         let machine = Election {
+            workers: Default::default(),
+            retiring: false,
             me: from.me,
             timing: from.timing,
             most: from.most,

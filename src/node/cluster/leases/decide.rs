@@ -34,6 +34,9 @@ impl Node {
         if taken.len() > REMEMBERED {
             taken.pop_first();
         }
+        if self.cluster.leading.is_leader() && !self.may_ask_for(now, from, &write) {
+            return self.answer_lease(now, Asker::There(from, id), Err(Refusal::Stale));
+        }
         self.decide_lease(now, Asker::There(from, id), write);
     }
 

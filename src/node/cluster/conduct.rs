@@ -1,0 +1,168 @@
+//! What is taken from a worker, and what becomes of one that keeps sending more or other than it may.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::election::{self, Registers};
+use crate::ids::NodeId;
+use crate::node::Node;
+use crate::node::ledger::Ledger;
+use crate::node::message::Message;
+use crate::object::{Key, Note, NoteType, kinds};
+use crate::store::record::{Body, Record};
+use crate::store::{Slot, Store};
+use crate::time::{Mono, Now};
+use crate::trust::Member;
+
+use super::Cluster;
+
+/// A message or a record of its own costs a worker one point, and what it may not do [`MISDEED`]. It earns one a millisecond, and can
+/// be so many behind.
+const CREDIT: Duration = Duration::from_millis(20_000);
+const MISDEED: u32 = 500;
+/// For how long one is cut off that is further behind.
+const SHUNNED: Duration = Duration::from_secs(60);
+
+/// How workers stand.
+#[derive(Default)]
+pub(super) struct Conduct {
+    /// When each will have earned what it has spent.
+    even: BTreeMap<NodeId, Mono>,
+    /// Who is cut off, and until when.
+    shunned: BTreeMap<NodeId, Mono>,
+}
+
+impl Conduct {
+    pub fn charge(&mut self, now: Mono, worker: NodeId, points: u32) {
+        let even = self.even.entry(worker).or_default();
+        *even = now.max(*even) + Duration::from_millis(points.into());
+    }
+
+    pub fn charge_misdeed(&mut self, now: Mono, worker: NodeId) {
+        self.charge(now, worker, MISDEED);
+    }
+
+    pub fn shuns(&self, member: &NodeId) -> bool {
+        self.shunned.contains_key(member)
+    }
+}
+
+/// What is made of a record that a worker has signed.
+pub(super) enum Verdict {
+    Taken,
+    /// It is about something that has ended.
+    Late,
+    /// It is about something that has not come here, or a pod whose binding has not.
+    Early,
+    /// It is about a pod of another node. That may change, so it is only passed over.
+    Misplaced(String),
+    /// No state of the cluster would allow it.
+    Forbidden,
+}
+
+pub(super) fn judge(store: &Store, worker: &Member, record: &Record) -> Verdict {
+    let uid = match record.body {
+        Body::Event { .. } => return Verdict::Taken,
+        Body::Register { uid, slot: Slot::Observation, .. } => uid,
+        _ => return Verdict::Forbidden,
+    };
+    match store.subject(uid) {
+        _ if store.has_ended(uid) => Verdict::Late,
+        None => Verdict::Early,
+        Some((key, _)) if *key.kind == kinds::NODE && key.name == worker.name => Verdict::Taken,
+        Some((key, _)) if *key.kind != kinds::POD => Verdict::Forbidden,
+        Some((_, None)) => Verdict::Early,
+        Some((_, Some(node))) if node == worker.name => Verdict::Taken,
+        Some((key, Some(node))) => {
+            Verdict::Misplaced(format!("a worker may not report on {key}, which is on node {node}"))
+        }
+    }
+}
+
+impl Cluster {
+    /// Returns what counts of something that a worker says.
+    pub(super) fn sift(&mut self, now: Now, ledger: &mut Ledger, from: NodeId, message: Message) -> Option<Message> {
+        self.peers.conduct.charge(now.mono, from, 1);
+        let why = match message {
+            Message::Membership(..) | Message::Level(_) | Message::Gossip(_) | Message::Standing { .. } => {
+                return Some(message);
+            }
+            // These are judged where they arrive.
+            Message::Held { .. } | Message::LeaseAsk { .. } | Message::Order { .. } | Message::Recovery(_) => {
+                return Some(message);
+            }
+            // Every member says these; they are worth what the one is that does.
+            Message::Beat(_) | Message::Clock(_) | Message::Members(_) => return None,
+            Message::Election(said) => return self.sift_election(now, ledger, from, said).map(Message::Election),
+            Message::ElectionOf(generation, said) => {
+                return self.sift_election(now, ledger, from, said).map(|said| Message::ElectionOf(generation, said));
+            }
+            Message::Ask { .. } => "a worker may not have members admitted",
+            Message::Answer { .. } | Message::LeaseAnswer { .. } | Message::Done { .. } => {
+                "a worker may not answer for the leader"
+            }
+            Message::Leased { .. } | Message::Vouch { .. } | Message::Vouched { .. } => {
+                "a worker has no say in run-leases"
+            }
+        };
+        self.blame(now, ledger, from, why);
+        None
+    }
+
+    fn sift_election(
+        &mut self,
+        now: Now,
+        ledger: &mut Ledger,
+        from: NodeId,
+        said: election::Message,
+    ) -> Option<election::Message> {
+        use election::Message::{Ack, Newer, Recall, Recalled};
+        // Any newer term would depose the leader.
+        let own = self.leading.term();
+        match said {
+            Ack { term, .. } => (term <= own).then_some(said),
+            Recall { .. } => Some(said),
+            Recalled { .. } => Some(Recalled { term: own, told: None, registers: Registers::new() }),
+            Newer { .. } => None,
+            _ => {
+                self.blame(now, ledger, from, "a worker may not vote or lead");
+                None
+            }
+        }
+    }
+
+    /// Holds against a member what it has tried, and says so on its Node.
+    pub fn blame(&mut self, now: Now, ledger: &mut Ledger, member: NodeId, why: &str) {
+        self.peers.conduct.charge_misdeed(now.mono, member);
+        if self.arrivals.may_tell(now.mono, member) {
+            self.warn_of(now, ledger, member, "MemberRefused", &format!("is refused: {why}"));
+        }
+    }
+
+    fn warn_of(&self, now: Now, ledger: &mut Ledger, member: NodeId, reason: &'static str, what: &str) {
+        let name = self.peers.name_of(&member);
+        let (regarding, message) = (Key::cluster(&kinds::NODE, &name), format!("Node {name} {what}"));
+        tracing::warn!(said = ?message, "a member");
+        if let Some(uid) = ledger.store.snapshot().get(&regarding).map(|node| node.uid) {
+            let (kind, field_path) = (NoteType::Warning, String::new());
+            ledger.note(now, &Note { regarding, uid, field_path, kind, reason, message, component: "agent" });
+        }
+    }
+}
+
+impl Node {
+    /// Cuts off who has spent too much, and lets in again who has been cut off long enough.
+    pub(in crate::node) fn judge_conduct(&mut self, now: Now) {
+        let Conduct { even, shunned } = &mut self.cluster.peers.conduct;
+        let behind: Vec<_> = even.extract_if(.., |_, even| even.since(now.mono) > CREDIT).map(|(id, _)| id).collect();
+        let pardoned = shunned.extract_if(.., |_, until| *until <= now.mono).count();
+        shunned.extend(behind.iter().map(|id| (*id, now.mono + SHUNNED)));
+        for member in &behind {
+            let what = format!("sends more or other than it may: node {} cuts it off for a minute", self.ledger.name);
+            self.cluster.warn_of(now, &mut self.ledger, *member, "MemberCutOff", &what);
+        }
+        if pardoned + behind.len() > 0 {
+            self.refresh_directory();
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! Orders on their way to the leader, and answers on their way back.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::features::Feature;
+use crate::ids::{NodeId, RequestId};
+use crate::node::leases::record;
+use crate::node::message::{LeaseWrite, Message};
+use crate::node::{Effect, Node};
+use crate::time::{Mono, Now};
+use crate::trust::Declined;
+
+use super::{Done, Order, rights};
+
+/// How long the leader may take to answer.
+const PATIENCE: Duration = Duration::from_secs(8);
+
+/// Who waits for an answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Asker {
+    /// One at this node.
+    Here(RequestId),
+    /// Another member.
+    There(NodeId, u64),
+}
+
+/// What the leader was asked by this node.
+pub(super) struct Asking {
+    last: u64,
+    open: BTreeMap<u64, (RequestId, Mono)>,
+}
+
+impl Asking {
+    /// Numbers begin so that an answer to an earlier run is not taken for one to this.
+    pub fn new(run: u64) -> Self {
+        Self { last: run.rotate_left(20), open: BTreeMap::new() }
+    }
+
+    pub fn number(&mut self) -> u64 {
+        self.last = self.last.wrapping_add(1);
+        self.last
+    }
+}
+
+impl Node {
+    /// Somebody at this node gives an order.
+    pub(in crate::node) fn order(&mut self, now: Now, request: RequestId, order: Order) {
+        let me = self.ledger.store.node_id();
+        match self.cluster.leading.leader(me) {
+            Some(leader) if leader == me => self.take_order(now, Asker::Here(request), order),
+            Some(leader) => {
+                let id = self.guard.asking.number();
+                self.guard.asking.open.insert(id, (request, now.mono + PATIENCE));
+                self.ledger.out.say(leader, Message::Order { id, order: Box::new(order) });
+            }
+            None => self.answer_order(Asker::Here(request), Err(no_leader())),
+        }
+    }
+
+    /// A member does.
+    pub(in crate::node) fn ordered(&mut self, now: Now, from: NodeId, id: u64, order: Order) {
+        let Some(member) = self.cluster.peers.members.get(&from).cloned() else { return };
+        let asker = Asker::There(from, id);
+        match order {
+            _ if !self.cluster.leading.is_leader() => self.answer_order(asker, Err(no_leader())),
+            Order::Petition(petition) => {
+                let done = self.petitioned(now, &member, petition);
+                self.answer_order(asker, done);
+            }
+            Order::Remove { ref node, lost: None } if *node == member.name => self.take_order(now, asker, order),
+            _ if self.cluster.peers.members.is_trusted(&from) => self.take_order(now, asker, order),
+            _ => {
+                let why = "a worker has no say about members, keys or certificates";
+                self.cluster.blame(now, &mut self.ledger, from, why);
+                self.answer_order(asker, Err(Declined::for_good(why)));
+            }
+        }
+    }
+
+    /// Tells whether a member may have a Lease written, and blames it if not.
+    pub(in crate::node) fn may_ask_for(&mut self, now: Now, from: NodeId, write: &LeaseWrite) -> bool {
+        let peers = &self.cluster.peers;
+        if peers.members.is_trusted(&from) {
+            return true;
+        }
+        let object = write.record.as_deref().and_then(record::Record::read).map(|(_, object)| object);
+        let lease = object.and_then(|object| Some((record::key_of(&object)?, object)));
+        let view = self.ledger.store.snapshot();
+        let may =
+            lease.is_some_and(|(key, object)| rights::may_write_lease(view, &peers.name_of(&from), &key, &object));
+        if !may {
+            self.cluster.blame(
+                now,
+                &mut self.ledger,
+                from,
+                "a worker may write no Lease but the deed of a volume that moves",
+            );
+        }
+        may
+    }
+
+    fn take_order(&mut self, now: Now, asker: Asker, order: Order) {
+        if !self.may_use(Feature::Guard) {
+            let (needed, level) = (Feature::Guard.level(), self.level());
+            let why =
+                format!("that takes feature level {needed} and the cluster's is {level}: upgrade all members first");
+            return self.answer_order(asker, Err(Declined::for_now(why)));
+        }
+        match self.guard.deciding.wait(asker, order) {
+            Ok(()) => self.decide_next(now),
+            Err(declined) => self.answer_order(asker, Err(declined)),
+        }
+    }
+
+    pub(super) fn answer_order(&mut self, asker: Asker, done: Done) {
+        match asker {
+            Asker::Here(id) => self.ledger.out.push(Effect::Done { id, done }),
+            Asker::There(to, id) => self.ledger.out.say(to, Message::Done { id, done }),
+        }
+    }
+
+    /// The leader answers this node.
+    pub(in crate::node) fn order_answered(&mut self, now: Now, id: u64, done: Done) {
+        match self.guard.asking.open.remove(&id) {
+            Some((request, _)) => self.answer_order(Asker::Here(request), done),
+            None => self.petition_answered(now, id, done),
+        }
+    }
+
+    pub(super) fn give_up_on_orders(&mut self, now: Now) {
+        let late: Vec<_> = self.guard.asking.open.extract_if(.., |_, (_, until)| *until <= now.mono).collect();
+        for (_, (request, _)) in late {
+            self.answer_order(Asker::Here(request), Err(Declined::for_now("the leader does not answer")));
+        }
+    }
+}
+
+pub(super) fn no_leader() -> Declined {
+    Declined::for_now(
+        "this node hears no leader (a majority of the voters does not answer), and only a leader can do that",
+    )
+}

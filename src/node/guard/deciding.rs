@@ -1,0 +1,186 @@
+//! The leader's part: one order, or one step of the keys, after the other; each a few registers.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
+
+use crate::election::{self, ProposalId, Undecided};
+use crate::features::Feature;
+use crate::node::Node;
+use crate::time::{Mono, Now};
+use crate::trust::{Authorities, Declined, Ring};
+
+use super::asking::{Asker, no_leader};
+use super::{Order, PACE, Succession, Writes};
+
+/// How many orders may wait.
+const QUEUE: usize = 64;
+/// How often all is looked at without a reason: certificates expire unannounced.
+const LOOK: Duration = Duration::from_secs(600);
+/// How long nothing is proposed unasked after the registers had no room.
+const REST: Duration = Duration::from_secs(10);
+
+/// What an order comes to: registers, and what to say once they are in effect.
+pub(super) type Verdict = Result<(Writes, String), Declined>;
+
+/// What is being decided, and what waits.
+#[derive(Default)]
+pub(super) struct Deciding {
+    queue: VecDeque<(Asker, Order)>,
+    open: BTreeSet<ProposalId>,
+    /// Who is told what once none is open.
+    answer: Option<(Asker, String)>,
+    failed: Option<Undecided>,
+    /// When the registers are next compared with what they should be.
+    look: Mono,
+    rest: Mono,
+}
+
+impl Deciding {
+    pub fn is_idle(&self) -> bool {
+        self.open.is_empty()
+    }
+
+    pub fn look_again(&mut self) {
+        self.look = Mono::default();
+    }
+
+    pub fn wait(&mut self, asker: Asker, order: Order) -> Result<(), Declined> {
+        if self.queue.len() >= QUEUE {
+            return Err(Declined::for_now("the leader has too much to decide"));
+        }
+        self.queue.push_back((asker, order));
+        Ok(())
+    }
+}
+
+impl Node {
+    /// Proposes what is next, if this node leads and nothing is under way. Who is being admitted is not among the members yet,
+    /// and would be left out of it.
+    pub(super) fn decide_next(&mut self, now: Now) {
+        if !self.cluster.leading.is_leader() {
+            self.guard.deciding.look_again();
+            self.guard.turning.begin_anew(now.mono);
+            for (asker, _) in std::mem::take(&mut self.guard.deciding.queue) {
+                self.answer_order(asker, Err(no_leader()));
+            }
+            return;
+        }
+        let is_free = self.guard.deciding.is_idle() && self.cluster.nobody_joins();
+        if !is_free || !self.may_use(Feature::Guard) || self.is_removed() {
+            return;
+        }
+        let ring = self.guard.ring.clone().unwrap_or_default();
+        if ring.serial < self.guard.roll.summary.serial {
+            // What it handed out in the place of a ring that it cannot open would be the end of all Secrets.
+            if let Some((asker, _)) = self.guard.deciding.queue.pop_front() {
+                self.answer_order(asker, Err(Declined::for_now("the leader lacks the cluster's keys")));
+            }
+            return self.elect(now, election::Input::Resign);
+        }
+        let writes = match self.guard.deciding.queue.pop_front() {
+            Some((asker, order)) => match self.judge(now, ring, order) {
+                Ok((writes, text)) if !writes.is_empty() => {
+                    self.guard.deciding.answer = Some((asker, text));
+                    writes
+                }
+                verdict => return self.answer_order(asker, verdict.map(|(_, text)| text)),
+            },
+            None if now.mono < self.guard.deciding.rest => return,
+            None => self.unasked(now, ring),
+        };
+        let numbered: Vec<_> = writes.into_iter().map(|write| (self.cluster.leading.number(), write)).collect();
+        self.guard.deciding.open.extend(numbered.iter().map(|(id, _)| *id));
+        for (id, (key, value)) in numbered {
+            if self.guard.deciding.failed.is_some() {
+                // What comes later counts on what came before.
+                self.guard_decided(now, id, Err(Undecided::NotLeader));
+            } else {
+                self.elect(now, election::Input::Propose { id, key, value });
+            }
+        }
+    }
+
+    fn unasked(&mut self, now: Now, ring: Ring) -> Writes {
+        let is_due = now.mono >= self.guard.deciding.look;
+        if is_due {
+            self.guard.deciding.look = now.mono + LOOK;
+            self.sweep_up_after_the_removed(now);
+        }
+        let mut writes = Writes::new();
+        if is_due || self.needs_may_differ() {
+            writes = self.parcels(&ring, None);
+            writes.extend(self.spent_credentials(now));
+        }
+        if !writes.is_empty() {
+            return writes;
+        }
+        self.next_of_the_ring(now, ring).map(|ring| self.hand_out(ring, None)).unwrap_or_default()
+    }
+
+    fn judge(&mut self, now: Now, mut ring: Ring, order: Order) -> Verdict {
+        let text = match order {
+            Order::Remove { node, lost } => return self.remove(now, ring, &node, lost),
+            Order::Revoke(serial) => return self.revoke(now, &serial),
+            Order::Bar(user) => return self.bar(now, user),
+            Order::Seen(credential) => return Ok((self.seen(now, credential), String::new())),
+            Order::Petition(_) => return Err(Declined::for_good("only a worker petitions")),
+            Order::Pace { slow } => {
+                let (value, text) = if slow { ("slow", "slow") } else { ("", "quick") };
+                return Ok((vec![(PACE.into(), value.into())], format!("the cluster's pace is {text}")));
+            }
+            Order::Entrust { .. } if ring.authority.is_some() => return Ok(Default::default()),
+            Order::Entrust { certificate, key } => {
+                ring.authority = Some((Authorities::first(certificate), key));
+                String::new()
+            }
+            Order::Succeed { succession, overlap } => {
+                succeed(&mut ring, succession, overlap, now)?;
+                format!(
+                    "the cluster has a new authority; certificates of former ones hold until {}",
+                    now.wall + overlap
+                )
+            }
+            Order::Turn => {
+                self.guard.turn(&mut ring, now);
+                "Secrets have a new key. The former goes once every member that is no worker has been heard".into()
+            }
+        };
+        Ok((self.hand_out(ring, None), text))
+    }
+
+    /// The election says what became of a proposal.
+    pub(in crate::node) fn guard_decided(&mut self, now: Now, id: ProposalId, result: Result<(), Undecided>) {
+        let deciding = &mut self.guard.deciding;
+        if !deciding.open.remove(&id) {
+            return;
+        }
+        deciding.failed = deciding.failed.or(result.err());
+        if !deciding.is_idle() {
+            return;
+        }
+        let (failed, answer) = (deciding.failed.take(), deciding.answer.take());
+        if failed == Some(Undecided::OutOfBounds) {
+            tracing::error!("there is no room for keys among the registers");
+            deciding.rest = now.mono + REST;
+        }
+        self.roll_changed(now);
+        if let Some((asker, text)) = answer {
+            let done = failed.map_or(Ok(text), |why| Err(Declined::for_now(format!("not decided: {why}"))));
+            self.answer_order(asker, done);
+        }
+    }
+}
+
+/// Puts a new authority into the ring.
+pub(super) fn succeed(ring: &mut Ring, succession: Succession, overlap: Duration, now: Now) -> Result<(), Declined> {
+    let Succession { after, certificate, key, bridge } = succession;
+    let former = match ring.authority.take() {
+        Some((former, _)) if former.current != after => {
+            return Err(Declined::for_now("the authority has just changed"));
+        }
+        Some((former, _)) => former,
+        None => Authorities::first(after),
+    };
+    ring.authority = Some((former.followed_by(certificate, bridge, now.wall + overlap, now.wall), key));
+    Ok(())
+}

@@ -1,0 +1,181 @@
+//! Who gets what: removals of members, the cluster's keys, revoked certificates, and what workers may ask for.
+//!
+//! ```text
+//! a command, the API, a worker's change -> Order -> the leader -> registers -> Roll: mesh, API, certificates
+//!                                                      |                   `-> keys: the store
+//!                                                      `-> a worker's petition: rights -> a change of the leader's own
+//! ```
+//!
+//! `order` says what can be asked and `asking` gets it to the leader, which has one thing decided at a time (`deciding`):
+//! `removing`, `revoking`, or the next step of the keys (`turning`), which `parcels` hands out. `petitions` are a worker's changes
+//! on their way, and `rights` judges them.
+//!
+//! Invariants:
+//! - *keys before members*: a trusted member's parcel is written before its record, so whoever can lead has the ring;
+//! - *given before used*: a key seals only once every trusted member has been heard since it was handed out;
+//! - *carried before dropped*: a key goes only when no Secret that any trusted member holds needs it.
+
+mod asking;
+mod deciding;
+mod order;
+mod parcels;
+mod petitions;
+mod removing;
+mod revoking;
+mod rights;
+mod turning;
+
+use std::sync::Arc;
+
+use ed25519_dalek::SigningKey;
+
+use crate::election::Registers;
+use crate::ids::NodeId;
+use crate::seal::Seal;
+use crate::store::Keys;
+use crate::time::Now;
+use crate::trust::credential::{self, Credentials};
+use crate::trust::ring::{self, Parcel, Summary};
+use crate::trust::{Ring, Roll};
+
+use super::{Effect, Node};
+use asking::Asking;
+use deciding::Deciding;
+use parcels::Needs;
+use turning::Turning;
+
+pub use order::{Done, Order, Succession};
+pub use petitions::Petition;
+pub(super) use petitions::Petitions;
+
+/// The register that says `slow` while members are to be sparing with words.
+const PACE: &str = "pace";
+
+/// Registers that are to be written, in order; an empty value lets go of one.
+type Writes = Vec<(String, Vec<u8>)>;
+
+/// This node's part in it.
+pub(super) struct Guard {
+    key: SigningKey,
+    /// What new keys follow from.
+    chance: Seal,
+    roll: Arc<Roll>,
+    /// The ring as this node was given it, or as it has just proposed it.
+    ring: Option<Ring>,
+    /// How many lost members the store has been searched for.
+    searched: usize,
+    asking: Asking,
+    deciding: Deciding,
+    turning: Turning,
+    needs: Needs,
+}
+
+impl Guard {
+    /// `seed`: secret, and another in every run.
+    pub fn new(key: SigningKey, seed: [u8; 32], run: u64) -> Self {
+        let chance = Seal(seed).of(&format!("keys of {:?} in {run}", key.verifying_key().as_bytes()));
+        let (roll, deciding, turning, needs) = Default::default();
+        Self { key, chance, roll, ring: None, searched: 0, asking: Asking::new(run), deciding, turning, needs }
+    }
+}
+
+/// Opens what registers hold for the member whose key this is: the ring, if it is trusted with that, and the keys of Secrets.
+pub fn keys_in(registers: &Registers, key: &SigningKey) -> (Option<Ring>, Keys) {
+    let parcel = own_parcel(registers, key).and_then(Parcel::read);
+    let Some(parcel) = parcel else { return Default::default() };
+    if !parcel.secrets.is_empty() {
+        return (None, Keys { named: parcel.open(key).unwrap_or_default(), ..Keys::default() });
+    }
+    let ring: Option<Ring> = parcel.open(key);
+    let keys = |ring: &Ring| Keys { whole: ring.seals.clone(), current: ring.current.clone(), ..Keys::default() };
+    let keys = ring.as_ref().map(keys).unwrap_or_default();
+    (ring, keys)
+}
+
+fn own_parcel<'a>(registers: &'a Registers, key: &SigningKey) -> Option<&'a [u8]> {
+    Some(&registers.get(&Parcel::register(&NodeId(key.verifying_key().to_bytes())))?.value)
+}
+
+/// Lists the registers whose names begin so, but those that are let go of.
+fn beginning<'a>(registers: &'a Registers, prefix: &'a str) -> impl Iterator<Item = (&'a String, &'a [u8])> {
+    let found = registers.range(prefix.to_owned()..).take_while(move |(name, _)| name.starts_with(prefix));
+    found.map(|(name, register)| (name, register.value.as_slice())).filter(|(_, value)| !value.is_empty())
+}
+
+impl Node {
+    /// Returns who is who, as this node knows it now.
+    pub fn roll(&self) -> Arc<Roll> {
+        Arc::clone(&self.guard.roll)
+    }
+
+    /// Reads the roll out of members and registers. Returns whether it has changed.
+    pub(super) fn read_roll(&mut self, now: Now) -> bool {
+        let (registers, guard) = (self.cluster.leading.registers(), &mut self.guard);
+        let summary = registers.get(ring::SUMMARY).and_then(|register| serde_json::from_slice(&register.value).ok());
+        let summary: Summary = summary.unwrap_or_default();
+        let (ring, keys) = keys_in(registers, &guard.key);
+        let given = ring.clone().filter(|ring| ring.summary() == summary);
+        let given = given.zip(own_parcel(registers, &guard.key).map(<[u8]>::to_vec));
+        let entries = beginning(registers, credential::REGISTERS);
+        let entries = entries.filter_map(|(name, value)| Some((name.clone(), serde_json::from_slice(value).ok()?)));
+        let roll = Roll {
+            members: self.cluster.peers.members.clone(),
+            records: self.cluster.leading.member_records().cloned().collect(),
+            summary,
+            ring: given.or_else(|| guard.roll.ring.clone()),
+            credentials: Credentials(entries.collect()),
+            slow: registers.get(PACE).is_some_and(|register| !register.value.is_empty()),
+        };
+        if guard.deciding.is_idle() {
+            guard.ring = ring;
+        }
+        guard.deciding.look_again();
+        self.ledger.store.set_keys(now, keys);
+        self.cluster.set_pace(roll.slow);
+        let is_new = roll != *guard.roll;
+        guard.roll = Arc::new(roll);
+        is_new
+    }
+
+    /// Members or registers have changed: has all that follows from them done.
+    pub(super) fn roll_changed(&mut self, now: Now) {
+        let before = self.roll();
+        if !self.read_roll(now) {
+            return;
+        }
+        let (was, is) = (&before.summary.seals, &self.guard.roll.summary.seals);
+        // Secrets that were deleted before there was any key are in the log as they were.
+        let is_first = was.is_empty() && !is.is_empty() && self.ledger.store.tombstones() > 0;
+        if is_first || was.iter().any(|seal| !is.contains(seal)) {
+            self.ledger.out.push(Effect::Scrub);
+        }
+        self.show_roll(now);
+    }
+
+    /// Lets all rooms see the roll.
+    pub(super) fn show_roll(&mut self, now: Now) {
+        let roll = self.roll();
+        if let Some(authorities) = roll.authorities() {
+            self.host.set_authority(now, &mut self.ledger, authorities.believed(now.wall));
+        }
+        let lost = roll.members.removed().filter(|(_, removal)| removal.lost.is_some()).count();
+        if self.is_removed() {
+            self.host.retire(now, &mut self.ledger);
+        } else if lost != std::mem::replace(&mut self.guard.searched, lost) {
+            self.cluster.disown_the_lost(now, &mut self.ledger);
+        }
+        self.ledger.out.push(Effect::Roll(roll));
+    }
+
+    /// Tells whether this node is a member no more.
+    pub fn is_removed(&self) -> bool {
+        self.guard.roll.members.removal(&self.ledger.store.node_id()).is_some()
+    }
+
+    /// Does what is due about orders and keys.
+    pub(super) fn keep_guard(&mut self, now: Now) {
+        self.give_up_on_orders(now);
+        self.send_petitions(now);
+        self.decide_next(now);
+    }
+}

@@ -1,0 +1,174 @@
+//! A worker's changes. It signs only what it sees, and Events; for all else it asks the leader, which signs what it allows.
+//!
+//! So whether a record counts never depends on rights that one node has heard of and another has not.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+use crate::ids::Uid;
+use crate::node::Node;
+use crate::node::ledger::Waiter;
+use crate::node::message::Message;
+use crate::object::{Key, kinds};
+use crate::store::{Author, Change, Committed, Entry, Rejected, Snapshot};
+use crate::time::{Mono, Now};
+use crate::trust::ring::digest;
+use crate::trust::{Declined, Member};
+
+use super::{Done, Order, rights};
+
+/// How soon one is sent again that has no answer.
+const AGAIN: Duration = Duration::from_secs(2);
+/// How long somebody waits for one. Those of the kubelet are sent until they are answered.
+const PATIENCE: Duration = Duration::from_secs(10);
+/// How long a change that is made may take to come here.
+const ARRIVAL: Duration = Duration::from_secs(1);
+
+/// What a worker asks for. Versions are each node's own, so it says what it changes and not what it has seen.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Petition {
+    /// Make this object.
+    Create(Value),
+    /// Apply a merge patch.
+    Edit(Uid, Value),
+    /// Replace the status, if its digest is still the given one.
+    Report(Uid, String, Value),
+    /// Delete it.
+    Delete(Uid),
+}
+
+/// Those that are under way, by their objects.
+#[derive(Default)]
+pub(in crate::node) struct Petitions(BTreeMap<Key, Open>);
+
+struct Open {
+    petition: Petition,
+    waiter: Waiter,
+    before: Option<Arc<Entry>>,
+    since: Mono,
+    /// Its number, and when it was sent last.
+    sent: Option<(u64, Mono)>,
+    granted: Option<Mono>,
+}
+
+impl Petitions {
+    /// Tells whether a worker signs a change itself.
+    pub fn is_own(author: Author, change: &Change) -> bool {
+        *change.key().kind == kinds::EVENT || author == Author::Kubelet && matches!(change, Change::Status { .. })
+    }
+
+    /// Has a change asked for.
+    ///
+    /// # Errors
+    /// Its object is not there, or another change of it is under way.
+    pub fn add(&mut self, now: Mono, view: &Snapshot, change: Change, waiter: Waiter) -> Result<(), Rejected> {
+        let key = change.key().clone();
+        let before = view.get(&key).cloned();
+        let petition = match (change, &before) {
+            (_, _) if self.0.contains_key(&key) && matches!(waiter, Waiter::Nobody) => return Ok(()),
+            (_, _) if self.0.contains_key(&key) => return Err(Rejected::Stale { key }),
+            (Change::Create { .. }, Some(_)) => return Err(Rejected::AlreadyExists { key }),
+            (Change::Create { object, .. }, None) => Petition::Create(object),
+            (_, None) => return Err(Rejected::NotFound { key }),
+            (Change::Update { when, .. } | Change::Status { when, .. }, Some(is))
+                if when.revision.is_some_and(|seen| seen != is.revision) =>
+            {
+                return Err(Rejected::Stale { key });
+            }
+            (Change::Update { object, .. }, Some(is)) => Petition::Edit(is.uid, difference(&is.value(), object)),
+            (Change::Status { status, .. }, Some(is)) => {
+                Petition::Report(is.uid, digest(&is.value()["status"]), status)
+            }
+            (Change::Delete { options, .. }, Some(is)) => Petition::Delete(options.when.uid.unwrap_or(is.uid)),
+            _ => return Err(Rejected::Forbidden { key, message: "a worker may not do that".into() }),
+        };
+        self.0.insert(key, Open { petition, waiter, before, since: now, sent: None, granted: None });
+        Ok(())
+    }
+}
+
+/// Returns the merge patch that makes one value another.
+fn difference(from: &Value, to: Value) -> Value {
+    match (from.as_object(), to) {
+        (Some(from), Value::Object(to)) => {
+            let mut patch: Map<_, _> =
+                from.keys().filter(|name| !to.contains_key(*name)).map(|name| (name.clone(), Value::Null)).collect();
+            for (name, value) in to.into_iter().filter(|(name, value)| from.get(name) != Some(value)) {
+                let value = difference(from.get(&name).unwrap_or(&Value::Null), value);
+                patch.insert(name, value);
+            }
+            Value::Object(patch)
+        }
+        (_, to) => to,
+    }
+}
+
+impl Node {
+    /// Sends what is due, and tells who waits what has come of it.
+    pub(super) fn send_petitions(&mut self, now: Now) {
+        let (leader, view) = (self.cluster.leading.leader(self.ledger.store.node_id()), self.ledger.store.snapshot());
+        let Some(Petitions(open)) = &mut self.ledger.petitions else { return };
+        let is_over = |key: &Key, open: &mut Open| match open.granted {
+            Some(at) => view.get(key) != open.before.as_ref() || now.mono.since(at) >= ARRIVAL,
+            None => now.mono.since(open.since) >= PATIENCE && !matches!(open.waiter, Waiter::Nobody),
+        };
+        let over: Vec<_> =
+            open.extract_if(.., is_over).map(|(key, open)| (view.get(&key).cloned(), key, open)).collect();
+        let is_due =
+            |open: &&mut Open| open.granted.is_none() && open.sent.is_none_or(|(_, at)| now.mono.since(at) >= AGAIN);
+        for (open, leader) in open.values_mut().filter(is_due).filter_map(|open| Some((open, leader?))) {
+            let id = open.sent.map_or_else(|| self.guard.asking.number(), |(id, _)| id);
+            open.sent = Some((id, now.mono));
+            self.ledger.out.say(leader, Message::Order { id, order: Box::new(Order::Petition(open.petition.clone())) });
+        }
+        for (is, key, Open { waiter, before, granted, .. }) in over {
+            let removed = is.is_none();
+            match is.or(before).filter(|_| granted.is_some()) {
+                Some(entry) => self.tell(now, waiter, Committed { entry, removed }),
+                None => self.tell_not_made(
+                    now,
+                    waiter,
+                    Rejected::Unknown { key, message: "the leader does not answer".into() },
+                ),
+            }
+        }
+    }
+
+    pub(super) fn petition_answered(&mut self, now: Now, id: u64, done: Done) {
+        let Some(Petitions(all)) = &mut self.ledger.petitions else { return };
+        let Some((key, open)) = all.iter_mut().find(|(_, open)| open.sent.is_some_and(|(sent, _)| sent == id)) else {
+            return;
+        };
+        let key = key.clone();
+        let rejected = match done {
+            Ok(_) => return open.granted = Some(now.mono),
+            Err(Declined { passing: true, .. }) if matches!(open.waiter, Waiter::Nobody) => return,
+            Err(Declined { passing: true, .. }) => Rejected::Stale { key: key.clone() },
+            Err(Declined { reason, .. }) => Rejected::Forbidden { key: key.clone(), message: reason },
+        };
+        if let Some(open) = all.remove(&key) {
+            self.tell_not_made(now, open.waiter, rejected);
+        }
+    }
+
+    /// A worker asks this node, the leader, for a change.
+    pub(super) fn petitioned(&mut self, now: Now, worker: &Member, petition: Petition) -> Done {
+        let (author, change) = match rights::judge(self.ledger.store.snapshot(), worker, petition, now.wall) {
+            Ok(Some(granted)) => granted,
+            Ok(None) => return Ok(String::new()),
+            Err(declined) => {
+                if !declined.passing {
+                    self.cluster.blame(now, &mut self.ledger, worker.id, &declined.reason);
+                }
+                return Err(declined);
+            }
+        };
+        let made = self.commit(now, author, Some(format!("system:node:{}", worker.name)), change, Waiter::Nobody);
+        made.map(|()| String::new()).map_err(|rejected| Declined::for_now(rejected.to_string()))
+    }
+}

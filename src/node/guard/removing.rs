@@ -1,0 +1,176 @@
+//! Takes members out, and tidies up after them.
+
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+
+use crate::election;
+use crate::node::Node;
+use crate::object::{Key, NoteType, kinds};
+use crate::storage::{self, Deed, Sort};
+use crate::store::{Author, Entry, Keys, Snapshot};
+use crate::time::Now;
+use crate::trust::ring::Parcel;
+use crate::trust::{Declined, Member, Removal, Ring, Role, service_account};
+
+use super::Succession;
+use super::deciding::{Verdict, succeed};
+
+/// How many Secrets are named.
+const NAMED: usize = 1_000;
+
+impl Node {
+    pub(super) fn remove(&mut self, now: Now, mut ring: Ring, name: &str, lost: Option<Succession>) -> Verdict {
+        let members = &self.cluster.peers.members;
+        let Some(member) = members.named(name).cloned() else {
+            let former =
+                members.removed().filter(|(member, _)| member.name == name).max_by_key(|(_, removal)| removal.at);
+            return match former {
+                Some((_, removal)) if lost.is_none() || removal.lost.is_some() => {
+                    Ok((Vec::new(), format!("node {name} was removed at {}", removal.at)))
+                }
+                Some(_) => Err(Declined::for_good(format!(
+                    "node {name} is removed already; to shut out what it knew: agent access rotate --overlap 0s"
+                ))),
+                None => Err(Declined::for_good(format!("the cluster has no node {name:?}"))),
+            };
+        };
+        self.may_go(now, &member, lost.is_some())?;
+        let register = Member::register(&member.id);
+        let record = self.cluster.leading.registers().get(&register).map(|register| register.value.clone());
+        let record = record.ok_or_else(|| Declined::for_now("its record is not in effect yet"))?;
+        let last = lost.is_some().then(|| self.ledger.store.last_of(member.id));
+        let removal = Removal { at: now.wall, by: self.ledger.store.node_id(), lost: last };
+        let text = self.what_follows(&member, lost.is_some());
+        if let Some(succession) = lost.filter(|_| member.role != Role::Worker) {
+            succeed(&mut ring, succession, Duration::ZERO, now)?;
+        }
+        self.guard.turn(&mut ring, now);
+        let mut writes = self.hand_out(ring, Some(member.id));
+        // Last, so that a removal is never in effect without the keys that shut it out.
+        writes.push((register, removal.sign(&record, &self.guard.key)));
+        let told =
+            format!("Node {name} is being removed from the cluster{}", if last.is_some() { ", as lost" } else { "" });
+        tracing::warn!("{told}");
+        self.ledger.note_about_itself(now, NoteType::Normal, "agent", "MemberRemoved", told);
+        Ok((writes, text))
+    }
+
+    fn may_go(&mut self, now: Now, member: &Member, is_lost: bool) -> Result<(), Declined> {
+        let (me, peers, name) = (self.ledger.store.node_id(), &self.cluster.peers, &member.name);
+        let answers = |id: &_| *id == me || peers.answers(id);
+        if peers.members.trusted().all(|other| other.id == member.id) {
+            return Err(Declined::for_good(format!("node {name} is the last that can vote: join another voter first")));
+        }
+        if answers(&member.id) && !is_lost {
+            is_drained(self.ledger.store.snapshot(), name).map_err(Declined::for_good)?;
+        }
+        let voters = self.cluster.leading.voters();
+        let stay = |id: &_| *id != member.id && answers(id);
+        if voters.members.len() > 1 && !voters.most(stay) && voters.members.iter().any(|id| !answers(id)) {
+            let silent: Vec<_> = voters.members.iter().filter(|id| !answers(id)).map(|id| peers.name_of(id)).collect();
+            let silent = silent.join(", ");
+            return Err(Declined::for_good(format!(
+                "without node {name} no majority of the voters would answer: bring back or remove {silent} first"
+            )));
+        }
+        if member.id == me {
+            self.elect(now, election::Input::Retire);
+            return Err(Declined::for_now(format!("node {name} leads, and no other voter has taken over")));
+        }
+        if voters.members.contains(&member.id) && !voters.most(stay) {
+            return Err(Declined::for_now("the voters are being changed"));
+        }
+        Ok(())
+    }
+
+    fn what_follows(&self, member: &Member, is_lost: bool) -> String {
+        let (view, name) = (self.ledger.store.snapshot(), &member.name);
+        let mut lines = vec![format!("node {name} is removed: its key, tokens and kubeconfig are refused from now on")];
+        let volumes = volumes_on(view, name);
+        if !volumes.is_empty() {
+            lines.push(format!(
+                "These volumes were on it; `agent volume promote` goes on with a copy: {}",
+                volumes.join(", ")
+            ));
+        }
+        if !is_lost {
+            return lines.join("\n");
+        }
+        let held: Vec<String> = if member.role == Role::Worker {
+            let parcel = self.cluster.leading.registers().get(&Parcel::register(&member.id));
+            parcel
+                .and_then(|register| Parcel::read(&register.value))
+                .into_iter()
+                .flat_map(|parcel| parcel.secrets)
+                .collect()
+        } else {
+            lines.push("It held the authority's key, so the cluster has a new one: fetch `agent kubeconfig` again, and have users' certificates signed anew".into());
+            view.list(&kinds::SECRET, None).map(|secret| Keys::name_of(&secret.key)).collect()
+        };
+        lines.push(if held.is_empty() {
+            "It held no Secrets".into()
+        } else {
+            "Change the Secrets that it held:".into()
+        });
+        lines.extend(held.iter().take(NAMED).map(|secret| format!("  {secret}")));
+        lines.extend((held.len() > NAMED).then(|| format!("  and {} more", held.len() - NAMED)));
+        lines.join("\n")
+    }
+
+    /// Deletes the Nodes of former members, and has the tokens that they signed into Secrets made anew.
+    pub(super) fn sweep_up_after_the_removed(&mut self, now: Now) {
+        let (roll, view) = (self.roll(), self.ledger.store.snapshot().clone());
+        for (member, _) in roll.members.removed() {
+            let is_its =
+                |node: &&_| Entry::value(node)["metadata"]["annotations"]["skein.dev/node-id"] == member.id.to_string();
+            let node = view.get(&Key::cluster(&kinds::NODE, &member.name)).map(|node| &**node);
+            if let Some(node) = node.filter(is_its).filter(|node| !node.terminating)
+                && self.ledger.write(now, Author::Leader, storage::delete(node)).is_err()
+            {
+                self.guard.deciding.look_again();
+            }
+        }
+        let any_removed = roll.members.removed().next().is_some();
+        let secrets =
+            view.list(&kinds::SECRET, None).filter(|secret| any_removed && crate::controllers::holds_token(secret));
+        for secret in secrets {
+            let mut object = secret.value();
+            let token =
+                object["data"]["token"].as_str().and_then(|token| String::from_utf8(STANDARD.decode(token).ok()?).ok());
+            if token
+                .and_then(|token| service_account::signer_of(&token))
+                .is_some_and(|by| roll.members.removal(&by).is_some())
+            {
+                object["data"]["token"] = "".into();
+                self.ledger.write(now, Author::Leader, storage::update(secret, object)).ok();
+            }
+        }
+    }
+}
+
+fn volumes_on(view: &Snapshot, node: &str) -> Vec<String> {
+    Deed::of_node(view, node)
+        .filter(|deed| deed.sort == Sort::Local && deed.home == node)
+        .map(|deed| deed.volume)
+        .collect()
+}
+
+/// Says what would be lost with a node.
+fn is_drained(view: &Snapshot, node: &str) -> Result<(), String> {
+    let stays = |pod: &Entry| {
+        let owner = pod.controller.and_then(|uid| view.by_uid(uid)).map(|owner| owner.key.kind);
+        matches!(pod.phase.as_deref(), Some("Succeeded" | "Failed"))
+            || owner.is_some_and(|kind| *kind == kinds::DAEMON_SET || *kind == kinds::NODE)
+    };
+    if let Some(pod) = view.on_node(node).find(|pod| !stays(pod)) {
+        return Err(format!("node {node} still has {}: kubectl drain {node} --ignore-daemonsets", pod.key));
+    }
+    match volumes_on(view, node).first() {
+        Some(volume) => {
+            Err(format!("node {node} has the volume {volume}: give it a copy and drain the node, or delete its claim"))
+        }
+        None => Ok(()),
+    }
+}

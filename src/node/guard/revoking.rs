@@ -1,0 +1,83 @@
+//! Notes the certificates that clients show, and revokes them.
+
+use crate::node::Node;
+use crate::time::Now;
+use crate::trust::authority::LEAF_LIFETIME;
+use crate::trust::credential::Entry;
+use crate::trust::ring::json;
+use crate::trust::{Credential, Declined};
+
+use super::Writes;
+use super::deciding::Verdict;
+
+/// How many certificates of users are noted. Administrators' and revoked ones always are, since they must be to hold or not to.
+const NOTED: usize = 400;
+/// How many digits of a serial number name one, and how many it has.
+const FEWEST: usize = 8;
+const DIGITS: usize = 32;
+/// The longest name of a user that is noted.
+const LONGEST: usize = 256;
+
+impl Node {
+    pub(super) fn seen(&self, now: Now, credential: Credential) -> Writes {
+        let roll = &self.guard.roll;
+        let has_room =
+            credential.node.is_some() || roll.credentials.0.len() < NOTED && credential.user.len() <= LONGEST;
+        let is_news = has_room && roll.holds(&credential, now.wall) && roll.credentials.is_news(&credential, now.wall);
+        is_news.then(|| write(&Entry::Seen { credential, used: now.wall, revoked: false })).unwrap_or_default()
+    }
+
+    pub(super) fn revoke(&self, now: Now, serial: &str) -> Verdict {
+        let serial = serial.replace(':', "").to_ascii_lowercase();
+        if !(FEWEST..=DIGITS).contains(&serial.len()) || !serial.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+            let why =
+                format!("{serial:?} is no serial number: give {FEWEST} to {DIGITS} of its digits, or a user by --user");
+            return Err(Declined::for_good(why));
+        }
+        let found = self.guard.roll.credentials.0.values().filter_map(|entry| match entry {
+            Entry::Seen { credential, used, .. } if credential.serial.starts_with(&serial) => {
+                Some((credential.clone(), *used))
+            }
+            _ => None,
+        });
+        let (credential, used) = match &found.collect::<Vec<_>>()[..] {
+            [one] => one.clone(),
+            [] if serial.len() == DIGITS => {
+                let (issued, expires) = (now.wall, now.wall + LEAF_LIFETIME);
+                (Credential { serial, user: String::new(), node: None, issued, expires }, now.wall)
+            }
+            [] => {
+                return Err(Declined::for_good(format!(
+                    "no certificate {serial} has been seen: give all {DIGITS} digits"
+                )));
+            }
+            _ => return Err(Declined::for_good(format!("several certificates begin with {serial}: give more digits"))),
+        };
+        let text = format!("certificate {} is revoked", credential.serial);
+        Ok((write(&Entry::Seen { credential, used, revoked: true }), text))
+    }
+
+    pub(super) fn bar(&self, now: Now, user: String) -> Verdict {
+        if user.is_empty() || user.len() > LONGEST {
+            return Err(Declined::for_good(format!("a user's name has 1 to {LONGEST} bytes")));
+        }
+        let text = format!("all certificates that user {user:?} has got so far are revoked");
+        // The clock of who signed one may be ahead.
+        let made = self.guard.roll.credentials.0.values().filter_map(|entry| match entry {
+            Entry::Seen { credential, .. } if credential.user == user => Some(credential.issued),
+            _ => None,
+        });
+        let at = made.fold(now.wall, Ord::max);
+        Ok((write(&Entry::Barred { user, at }), text))
+    }
+
+    /// Lets go of what is said of certificates that would not hold anyway.
+    pub(super) fn spent_credentials(&self, now: Now) -> Writes {
+        let spent = self.guard.roll.credentials.0.iter().filter(|(_, entry)| entry.ends() < now.wall);
+        spent.map(|(name, _)| (name.clone(), Vec::new())).collect()
+    }
+}
+
+fn write(entry: &Entry) -> Writes {
+    vec![(entry.register(), json(entry))]
+}

@@ -1,0 +1,187 @@
+//! What a worker may have written: its own Node, the end of its own pods, and what belongs to the volumes that it was given.
+//!
+//! Where the right change follows from the cluster's state, the leader makes that and not what the worker has sent.
+
+use serde_json::{Value, json};
+
+use crate::node::cluster::MESH_ADDRESS;
+use crate::node::host::Machine;
+use crate::object::{Key, kinds, write};
+use crate::routing::reader::Reader;
+use crate::routing::{members, sleep};
+use crate::storage::{self, Claim, Deed, HOME, Volume, chores, copies, disk, snapshots, text};
+use crate::store::{Author, Change, DeleteOptions, Entry, Precondition, Snapshot};
+use crate::time::Wall;
+use crate::trust::ring::digest;
+use crate::trust::{Declined, Member};
+
+use super::Petition;
+
+/// The annotations of its Node that it sets, and those that it may only take away: they are settings of the whole cluster.
+const TOLD: [&str; 4] = [MESH_ADDRESS, members::DATA_PATH, members::CLOSED_PORTS, disk::CAPACITY];
+const SETTINGS: [&str; 3] = [members::LAN_ADDRESSES, members::ACME, members::CLOUD_PROVIDER];
+/// The most bytes of a petition.
+const LARGEST: usize = 32 << 10;
+
+/// Returns the change that is to be made; `None` if all is as it is asked for already.
+///
+/// # Errors
+/// What the worker may not do; or, passing, that it has seen another state than this.
+pub(super) fn judge(
+    view: &Snapshot,
+    worker: &Member,
+    petition: Petition,
+    now: Wall,
+) -> Result<Option<(Author, Change)>, Declined> {
+    if serde_json::to_vec(&petition).is_ok_and(|bytes| bytes.len() > LARGEST) {
+        return Err(Declined::for_good(format!("a worker may not write more than {LARGEST} bytes at once")));
+    }
+    let uid = match &petition {
+        Petition::Create(object) => return Ok(create(view, worker, object)?.map(|change| (Author::Client, change))),
+        Petition::Edit(uid, _) | Petition::Report(uid, ..) | Petition::Delete(uid) => *uid,
+    };
+    let Some(entry) = view.by_uid(uid) else {
+        return if view.is_gone(uid) { Ok(None) } else { Err(Declined::for_now("the leader has not heard of it")) };
+    };
+    let (name, kind) = (worker.name.as_str(), entry.key.kind);
+    let (verb, change) = match petition {
+        Petition::Delete(_) if *kind == kinds::POD && entry.terminating && entry.node.as_deref() == Some(name) => {
+            let options = DeleteOptions { when: Precondition::same(entry), grace_seconds: Some(0), propagation: None };
+            return Ok(Some((Author::Kubelet, Change::Delete { key: entry.key.clone(), options })));
+        }
+        Petition::Edit(..) | Petition::Delete(_) if is_doomed_volume(view, name, entry) => {
+            return Ok(chores::erased(&Volume::read(entry)).map(|change| (Author::Client, change)));
+        }
+        Petition::Edit(..) if sleepers(view, entry).next().is_some() => {
+            let woken = |service: String| {
+                Reader::track(view, |reader| sleep::used(reader, &entry.key.namespace, &service, now)).0
+            };
+            let change = sleepers(view, entry).flat_map(woken).find(|change| *change.key() == entry.key);
+            return Ok(change.map(|change| (Author::Client, change)));
+        }
+        Petition::Edit(_, patch) => ("change", edit(view, name, entry, &patch)),
+        Petition::Report(_, seen, _) if may_report(view, name, entry) && seen != digest(&entry.value()["status"]) => {
+            return Err(Declined::for_now("its status has changed meanwhile"));
+        }
+        Petition::Report(_, _, status) => {
+            ("report on", may_report(view, name, entry).then(|| storage::report(entry, status)))
+        }
+        _ => (
+            "delete",
+            snapshots::doomed(view, name).into_iter().find(|content| content.uid == uid).map(|it| storage::delete(it)),
+        ),
+    };
+    change
+        .map(|change| Some((Author::Client, change)))
+        .ok_or_else(|| Declined::for_good(format!("a worker may not {verb} {}", entry.key)))
+}
+
+fn create(view: &Snapshot, worker: &Member, object: &Value) -> Result<Option<Change>, Declined> {
+    let (kind, name) = (text(&object["kind"]), text(&object["metadata"]["name"]));
+    let checked = |kind, object| {
+        let Change::Create { key, object } = storage::create(Key::cluster(kind, name), object) else { return None };
+        Some(Change::Create { object: write::create_value(kind, "", object).ok()?.object, key })
+    };
+    let change = match kind {
+        "Node" if name == worker.name => checked(&kinds::NODE, Machine::of_worker(worker, object)),
+        "CSINode" if name == worker.name => view.get(&Key::cluster(&kinds::NODE, name)).and_then(|node| {
+            let owner = json!({"apiVersion": "v1", "kind": "Node", "name": name, "uid": node.uid});
+            checked(&kinds::CSI_NODE, json!({"metadata": {"ownerReferences": [owner]}, "spec": object["spec"]}))
+        }),
+        "PersistentVolume" => Deed::of(view, name).filter(|deed| deed.home == worker.name).and_then(|deed| {
+            let claim = Claim::with(view, deed.claim?)?;
+            Some(Volume::made(&deed, &claim, &claim.class(view)?))
+        }),
+        "VolumeSnapshotContent" => snapshots_at(view, &worker.name).into_iter().find_map(|(snapshot, claim)| {
+            let volume = claim.volume(view).filter(|_| snapshots::content_name(&snapshot) == name)?;
+            snapshots::begun(view, &snapshot, &volume, &worker.name).ok()
+        }),
+        _ => None,
+    };
+    let refused = || Declined::for_good(format!("a worker may not make the {:?} {:?}", crop(kind), crop(name)));
+    Ok(Some(change.ok_or_else(refused)?).filter(|change| view.get(change.key()).is_none()))
+}
+
+fn crop(text: &str) -> String {
+    text.chars().take(64).collect()
+}
+
+fn edit(view: &Snapshot, worker: &str, entry: &Entry, patch: &Value) -> Option<Change> {
+    let all = |map: &Value, may: &dyn Fn(&str, &Value) -> bool| {
+        map.as_object().is_some_and(|map| map.iter().all(|(name, value)| may(name, value)))
+    };
+    // Labels draw pods, and with them Secrets: it adds only those of a storage driver that an administrator has installed.
+    let is_topology = |label: &str| {
+        let domain = label.split_once('/').map_or("", |(domain, _)| domain);
+        let is_of = |driver: &str| domain == driver || domain.strip_prefix("topology.") == Some(driver);
+        !entry.labels.contains_key(label) && view.list(&kinds::CSI_DRIVER, None).any(|driver| is_of(&driver.key.name))
+    };
+    let metadata = |part: &str, map: &Value| match part {
+        "annotations" => all(map, &|name, value| TOLD.contains(&name) || value.is_null() && SETTINGS.contains(&name)),
+        "labels" => all(map, &|name, _| is_topology(name)),
+        _ => false,
+    };
+    let may = |part: &str, value: &Value| match part {
+        "metadata" => *entry.key.kind == kinds::NODE && all(value, &metadata),
+        _ => *entry.key.kind == kinds::CSI_NODE && part == "spec",
+    };
+    if entry.key.name != worker || ![&kinds::NODE, &kinds::CSI_NODE].contains(&entry.key.kind) || !all(patch, &may) {
+        return None;
+    }
+    let mut object = entry.value();
+    json_patch::merge(&mut object, patch);
+    write::create_value(entry.key.kind, "", json!({"apiVersion": object["apiVersion"], "kind": object["kind"], "spec": object["spec"],
+        "metadata": {"name": worker, "labels": object["metadata"]["labels"], "annotations": object["metadata"]["annotations"]}})).ok()?;
+    Some(storage::update(entry, object))
+}
+
+fn may_report(view: &Snapshot, worker: &str, entry: &Entry) -> bool {
+    match Claim::with(view, entry.uid) {
+        Some(claim) => {
+            Deed::of_claim(view, entry.uid)
+                .is_some_and(|deed| deed.home == worker || deed.to.as_deref() == Some(worker))
+                || copies::known(&claim).iter().any(|copy| copy.node == worker)
+                || claim.users(view).any(|(_, node)| node == worker)
+        }
+        None if entry.key.kind.group == snapshots::GROUP => {
+            entry.key.namespace.is_empty() && entry.labels.get(HOME).is_some_and(|home| home == worker)
+                || snapshots_at(view, worker).iter().any(|(snapshot, _)| snapshot.uid == entry.uid)
+        }
+        None => false,
+    }
+}
+
+fn is_doomed_volume(view: &Snapshot, worker: &str, entry: &std::sync::Arc<Entry>) -> bool {
+    *entry.key.kind == kinds::PERSISTENT_VOLUME
+        && Deed::of(view, &entry.key.name).is_some_and(|deed| deed.home == worker)
+        && Volume::read(entry).is_doomed(view)
+}
+
+/// Lists the snapshots that a node is to take, with their claims.
+fn snapshots_at(view: &Snapshot, worker: &str) -> Vec<(std::sync::Arc<Entry>, Claim)> {
+    let claims = Deed::of_node(view, worker)
+        .filter(|deed| deed.home == worker)
+        .filter_map(|deed| Claim::with(view, deed.claim?));
+    claims
+        .flat_map(|claim| snapshots::wanted(view, &claim).into_iter().map(move |snapshot| (snapshot, claim.clone())))
+        .collect()
+}
+
+/// Lists the Services by which a workload may be woken: any client of theirs can have that done.
+fn sleepers(view: &Snapshot, entry: &Entry) -> impl Iterator<Item = String> + use<> {
+    let is_workload = [&kinds::DEPLOYMENT, &kinds::STATEFUL_SET].contains(&entry.key.kind);
+    let services = view.list(&kinds::SERVICE, Some(&entry.key.namespace)).filter(|_| is_workload);
+    let names: Vec<_> =
+        services.filter(|it| it.labels.contains_key(sleep::LABEL)).map(|it| it.key.name.clone()).collect();
+    names.into_iter()
+}
+
+/// Tells whether a worker may have a Lease written: it hands on a volume as it was asked to, or takes or declines one.
+pub(super) fn may_write_lease(view: &Snapshot, worker: &str, key: &Key, object: &Value) -> bool {
+    let new = Deed::read(&std::sync::Arc::new(Entry::of(key.clone(), Default::default(), object)));
+    let (Some(old), Some(new)) = (view.get(key).and_then(Deed::read), new) else { return false };
+    let is_asked = old.forced && old.to.as_deref() == Some(worker);
+    let moves = old.to.as_ref() == Some(&new.home) && new.tenure == old.tenure + 1 && (is_asked || old.home == worker);
+    let stays = is_asked && (&new.home, new.tenure) == (&old.home, old.tenure);
+    (moves || stays) && new.to.is_none() && (&new.volume, new.claim, new.sort) == (&old.volume, old.claim, old.sort)
+}

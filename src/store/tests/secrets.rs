@@ -1,0 +1,110 @@
+//! Secrets are sealed in records, open to who has their key, and lost with it.
+
+use super::merge::{exchange, pair};
+use super::*;
+use crate::seal::Seal;
+
+const FIRST: Seal = Seal([1; 32]);
+const SECOND: Seal = Seal([2; 32]);
+const WORD: &str = "Y2FuYXJ5LWNhbmFyeQ==";
+
+fn key(name: &str) -> Key {
+    Key::new(&kinds::SECRET, "shop", name)
+}
+
+fn secret(name: &str, data: &Value) -> Value {
+    json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name, "namespace": "shop"}, "type": "Opaque", "data": data})
+}
+
+fn keys(seals: &[Seal]) -> Keys {
+    Keys { whole: seals.to_vec(), current: seals.last().map(Seal::id), ..Keys::default() }
+}
+
+fn give(rig: &mut Rig, seals: &[Seal]) {
+    rig.store.set_keys(rig.now, keys(seals));
+}
+
+/// Does what a leader does until no Secret needs anything.
+fn tend(rig: &mut Rig) {
+    for uid in rig.store.secrets() {
+        for _ in 0..10 {
+            rig.store.tend_secret(rig.now, Term(1), uid);
+            rig.flush();
+        }
+        assert_eq!(rig.store.want_of(uid), None);
+    }
+}
+
+/// What somebody with these records and keys sees of a Secret.
+fn found(records: &[Vec<u8>], keys: Keys, name: &str) -> Option<Value> {
+    let (store, _) = Store::open_with(config(9, 1), keys, false, records.to_vec(), start());
+    Some(store.snapshot().get(&key(name))?.value()["data"]["word"].take())
+}
+
+fn live(rig: &Rig) -> Vec<Vec<u8>> {
+    rig.store.live_records().iter().map(|raw| raw.to_vec()).collect()
+}
+
+#[test]
+fn who_is_given_one_secret_opens_no_other_and_changes_none_blindly() {
+    let (mut a, mut b) = pair();
+    give(&mut a, &[FIRST]);
+    for name in ["mine", "other"] {
+        assert_eq!(a.create(secret(name, &json!({"word": WORD})))["data"], json!({"word": WORD}));
+    }
+    b.take_all(&a);
+    assert!(b.get(&key("mine")).is_none() && b.store.snapshot().is_sealed(&key("mine")));
+    let named = [(FIRST.id(), [("shop/mine".to_owned(), FIRST.of("shop/mine"))].into())].into();
+    b.store.set_keys(b.now, Keys { named, ..Keys::default() });
+    assert_eq!((b.get(&key("mine")).unwrap()["data"]["word"].as_str(), b.get(&key("other"))), (Some(WORD), None));
+    assert!(b.done(update(secret("other", &json!({})))).is_err());
+}
+
+#[test]
+fn what_lives_outlasts_the_key_and_what_was_deleted_does_not() {
+    let mut rig = Rig::new(1);
+    give(&mut rig, &[FIRST]);
+    rig.create(secret("lives", &json!({"word": WORD})));
+    rig.create(secret("goes", &json!({"word": WORD})));
+    let old_disk = rig.disk.clone();
+    rig.done(delete(&key("goes"))).unwrap();
+    give(&mut rig, &[FIRST, SECOND]);
+    tend(&mut rig);
+    assert_eq!(found(&live(&rig), keys(&[SECOND]), "lives").unwrap(), WORD);
+    assert_eq!(found(&old_disk, keys(&[FIRST]), "goes").unwrap(), WORD);
+    assert_eq!(found(&old_disk, keys(&[SECOND]), "goes"), None);
+}
+
+#[test]
+fn edits_on_two_sides_merge_while_the_key_turns() {
+    let (mut a, mut b) = pair();
+    give(&mut a, &[FIRST]);
+    give(&mut b, &[FIRST]);
+    a.create(secret("db", &json!({"word": "YQ==", "user": "YQ=="})));
+    b.take_all(&a);
+    give(&mut a, &[FIRST, SECOND]);
+    tend(&mut a);
+    a.update(secret("db", &json!({"word": "YQ==", "user": "Yg=="})));
+    b.update(secret("db", &json!({"word": WORD, "user": "YQ=="})));
+    give(&mut b, &[FIRST, SECOND]);
+    exchange(&mut a, &mut b);
+    assert_eq!(a.get(&key("db")).unwrap()["data"], json!({"word": WORD, "user": "Yg=="}));
+}
+
+#[test]
+fn what_stood_in_clear_is_sealed_with_its_history() {
+    let mut rig = Rig::new(1);
+    let before = rig.create(secret("old", &json!({"word": WORD})));
+    let stands =
+        |rig: &Rig| live(rig).iter().any(|raw| raw.windows(WORD.len()).any(|window| window == WORD.as_bytes()));
+    assert!(stands(&rig));
+    give(&mut rig, &[FIRST]);
+    tend(&mut rig);
+    assert!(!stands(&rig));
+    let after = rig.get(&key("old")).unwrap();
+    assert_eq!((&after["data"], &after["metadata"]["uid"]), (&before["data"], &before["metadata"]["uid"]));
+    assert_eq!(
+        [Keys::default(), keys(&[FIRST])].map(|keys| found(&live(&rig), keys, "old")),
+        [None, Some(WORD.into())]
+    );
+}

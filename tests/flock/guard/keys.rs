@@ -1,0 +1,127 @@
+//! Who opens which Secret while keys turn, machines fail, and members speak seldom.
+
+use std::time::Duration;
+
+use rand::RngExt as _;
+use skein::features::LEVEL;
+use skein::node::keys_in;
+
+use super::*;
+use crate::seeds::number;
+
+fn seals(world: &World) -> Vec<String> {
+    node(world, leader(world)).roll().summary.seals.clone()
+}
+
+#[test]
+fn a_worker_opens_the_secrets_of_its_pods_and_never_votes() {
+    let mut world = world(1);
+    assert_eq!(["mine", "other"].map(|name| word(&world, WORKER, name)), [Some(WORD.into()), None]);
+    let worker = &world.hosts[WORKER];
+    let (ring, keys) = keys_in(&worker.disk.registers, &worker.key);
+    assert!(ring.is_none() && keys.whole.is_empty());
+    for host in &world.hosts {
+        assert!(!host.disk.durable.iter().any(|raw| raw.windows(WORD.len()).any(|window| window == WORD.as_bytes())));
+        assert!(!host.disk.ballot.voters.members.contains(&worker.id()));
+    }
+    crate::stories::ask(&mut world, 0, skein::store::Change::Delete { key: pod("mine"), options: Default::default() });
+    pass(&mut world, 60);
+    assert!(world.hosts[0].view.get(&pod("mine")).is_none() && !is_told(&world, 0, "is refused"));
+}
+
+#[test]
+fn no_secret_is_lost_when_the_key_turns_through_cuts_and_power_cuts() {
+    for seed in 0..number("SKEIN_SEEDS").unwrap_or(6) {
+        let mut world = world(seed);
+        let (first, mut made) = (seals(&world), vec!["other".to_owned()]);
+        for round in 0..8 {
+            let [asked, hit, writer] = [3, 4, 3].map(|hosts| world.random.random_range(0..hosts));
+            world
+                .give(asked, Input::Order { id: RequestId(1), order: Box::new(Order::Turn) })
+                .expect("keeps its promises");
+            let pause = world.pause(0, 1_500);
+            world.run_until(world.now + pause).expect("keeps its promises");
+            if round % 2 == 0 {
+                world.isolate(hit)
+            } else {
+                world.lose_power(hit).expect("keeps its promises")
+            }
+            make(&mut world, writer, &secret(&format!("s{round}")), json!({"data": {"word": WORD}}));
+            pass(&mut world, 6);
+            made.extend(word(&world, writer, &format!("s{round}")).map(|_| format!("s{round}")));
+            world.heal();
+            pass(&mut world, seed % 3 * 5 + 1);
+        }
+        pass(&mut world, 120);
+        (0..4).for_each(|host| world.lose_power(host).expect("keeps its promises"));
+        pass(&mut world, 60);
+        assert!(seals(&world).len() == 1 && seals(&world) != first, "seed {seed}: {:?}", seals(&world));
+        for (host, name) in
+            (0..3).flat_map(|host| made.iter().map(move |name| (host, name.as_str()))).chain([(WORKER, "mine")])
+        {
+            assert_eq!(word(&world, host, name).as_deref(), Some(WORD), "seed {seed}: {name} on host {host}");
+        }
+    }
+}
+
+#[test]
+fn a_machine_that_was_off_for_sixty_days_reads_what_was_sealed_meanwhile() {
+    let mut world = world(2);
+    let (first, away) = (seals(&world), (leader(&world) + 1) % 3);
+    world.lose_power(away).expect("keeps its promises");
+    world.keep_down(away);
+    world.hosts.iter_mut().for_each(|host| host.ahead += 60 * 86_400 * 1_000_000);
+    pass(&mut world, 30);
+    let writer = leader(&world);
+    make(&mut world, writer, &secret("late"), json!({"data": {"word": WORD}}));
+    assert_eq!(seals(&world).len(), 2, "the former key waits for it");
+    world.bring_back(away).expect("keeps its promises");
+    pass(&mut world, 60);
+    assert!(seals(&world).len() == 1 && seals(&world) != first);
+    assert_eq!(["late", "other"].map(|name| word(&world, away, name)), [Some(WORD.into()), Some(WORD.into())]);
+}
+
+#[test]
+fn what_stood_in_clear_is_sealed_when_the_last_member_is_upgraded() {
+    let mut world = World::of(3, Plan::default(), 3);
+    world.storm = false;
+    world.hosts[2].level = 6;
+    world.hosts[0].level = 6;
+    pass(&mut world, 20);
+    make(&mut world, 0, &secret("old"), json!({"data": {"word": WORD}}));
+    assert!(order(&mut world, 1, &Order::Turn).unwrap_err().contains("upgrade all members first"));
+    let stands = |world: &World, host| {
+        node(world, host).records().iter().any(|raw| raw.windows(WORD.len()).any(|window| window == WORD.as_bytes()))
+    };
+    assert!(stands(&world, 1));
+    for host in [0, 2] {
+        world.hosts[host].level = LEVEL;
+        world.crash(host).expect("keeps its promises");
+        pass(&mut world, 60);
+    }
+    for host in 0..3 {
+        assert_eq!((stands(&world, host), word(&world, host, "old").as_deref()), (false, Some(WORD)));
+    }
+}
+
+#[test]
+fn at_the_slow_pace_writes_spread_at_once_and_a_dead_leader_is_replaced() {
+    let mut world = world(4);
+    order(&mut world, 0, &Order::Pace { slow: true }).unwrap();
+    pass(&mut world, 120);
+    let (first, term) = (leader(&world), node(&world, leader(&world)).leads());
+    world.hosts.iter_mut().for_each(|host| host.longest_silence = Duration::ZERO);
+    pass(&mut world, 600);
+    assert_eq!(node(&world, first).leads(), term);
+    assert!(world.hosts.iter().all(|host| host.longest_silence > Duration::from_secs(2)));
+    make(&mut world, 1, &secret("new"), json!({"data": {"word": WORD}}));
+    pass(&mut world, 1);
+    assert!(word(&world, 2, "new").is_some());
+    world.lose_power(first).expect("keeps its promises");
+    world.keep_down(first);
+    pass(&mut world, 150);
+    let next = leader(&world);
+    order(&mut world, next, &Order::Pace { slow: false }).unwrap();
+    pass(&mut world, 30);
+    assert_eq!(leader(&world), next);
+}

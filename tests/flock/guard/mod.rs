@@ -1,0 +1,79 @@
+//! Three trusted members and a worker: who holds which keys, who is removed, and what a worker tries.
+
+mod keys;
+mod lying;
+mod removal;
+
+use serde_json::json;
+use skein::ids::RequestId;
+use skein::node::{Input, Node, Order};
+use skein::object::{Key, kinds};
+use skein::trust::Role;
+
+use crate::stories::{make, pass};
+use crate::world::{Plan, World};
+
+const WORKER: usize = 3;
+const WORD: &str = "Y2FuYXJ5LWNhbmFyeQ==";
+
+/// The worker has the pod `mine` with the Secret of that name; n1 has `other`.
+fn world(seed: u64) -> World {
+    let mut world = World::of(seed, Plan::default(), 4);
+    world.storm = false;
+    world.hosts[WORKER].role = Role::Worker;
+    pass(&mut world, 30);
+    for (name, node) in [("mine", "n4"), ("other", "n1")] {
+        make(&mut world, 0, &secret(name), json!({"data": {"word": WORD}}));
+        let container = json!({"name": "main", "image": "app:1", "envFrom": [{"secretRef": {"name": name}}]});
+        let spec = json!({"nodeSelector": {"kubernetes.io/hostname": node}, "containers": [container]});
+        make(&mut world, 0, &pod(name), json!({"spec": spec}));
+    }
+    pass(&mut world, 30);
+    for name in ["mine", "other"] {
+        assert_eq!(world.hosts[1].view.get(&pod(name)).and_then(|pod| pod.phase.as_deref()), Some("Running"), "{name}");
+    }
+    world
+}
+
+fn secret(name: &str) -> Key {
+    Key::new(&kinds::SECRET, "default", name)
+}
+
+fn pod(name: &str) -> Key {
+    Key::new(&kinds::POD, "default", name)
+}
+
+fn node(world: &World, host: usize) -> &Node {
+    world.hosts[host].node.as_ref().expect("it runs")
+}
+
+fn leader(world: &World) -> usize {
+    world.hosts.iter().position(|host| host.node.as_ref().and_then(Node::leads).is_some()).expect("one leads")
+}
+
+/// What a host shows of a Secret.
+fn word(world: &World, host: usize, name: &str) -> Option<String> {
+    Some(world.hosts[host].view.get(&secret(name))?.value()["data"]["word"].as_str()?.to_owned())
+}
+
+/// Gives an order, and again while it is declined for now, as the command does.
+fn order(world: &mut World, host: usize, order: &Order) -> Result<String, String> {
+    let mut last = None;
+    for _ in 0..20 {
+        world
+            .give(host, Input::Order { id: RequestId(1), order: Box::new(order.clone()) })
+            .expect("keeps its promises");
+        pass(world, 1);
+        last = world.hosts[host].done.take();
+        if last.as_ref().is_some_and(|done| !done.as_ref().is_err_and(|declined| declined.passing)) {
+            break;
+        }
+    }
+    last.expect("an answer").map_err(|declined| declined.reason)
+}
+
+/// Tells whether a host shows an Event that says so.
+fn is_told(world: &World, host: usize, text: &str) -> bool {
+    let mut events = world.hosts[host].view.list(&kinds::EVENT, None);
+    events.any(|event| event.value()["message"].as_str().is_some_and(|message| message.contains(text)))
+}

@@ -1,0 +1,81 @@
+//! Members are taken out: drained, gone, or in wrong hands.
+
+use skein::node::Succession;
+use skein::trust::ring::Private;
+
+use super::*;
+
+fn remove(host: usize, is_lost: bool) -> Order {
+    let text = |text: &str| text.to_owned();
+    let next =
+        Succession { after: text("first"), certificate: text("next"), key: Private(text("key")), bridge: text("") };
+    Order::Remove { node: format!("n{}", host + 1), lost: is_lost.then_some(next) }
+}
+
+#[test]
+fn a_voter_that_is_gone_gives_its_seat_back_and_hears_no_more() {
+    let mut world = world(1);
+    assert!(order(&mut world, 1, &remove(0, false)).unwrap_err().contains("kubectl drain n1"));
+    assert!(order(&mut world, 1, &remove(8, false)).unwrap_err().contains("has no node \"n9\""));
+    world.lose_power(0).expect("keeps its promises");
+    world.keep_down(0);
+    pass(&mut world, 10);
+    assert!(order(&mut world, 1, &remove(2, false)).unwrap_err().contains("bring back or remove n1 first"));
+    order(&mut world, 1, &remove(0, false)).unwrap();
+    pass(&mut world, 20);
+    for host in &world.hosts[1..] {
+        assert!(host.view.get(&Key::cluster(&kinds::NODE, "n1")).is_none());
+        assert!(
+            !host.peers.contains(&world.hosts[0].id())
+                && !host.disk.ballot.voters.members.contains(&world.hosts[0].id())
+        );
+    }
+    assert_eq!(node(&world, 1).roll().summary.seals.len(), 1, "no key waits for it");
+    let last = 3 - leader(&world);
+    order(&mut world, last, &remove(3 - last, false)).unwrap();
+    assert!(order(&mut world, last, &remove(last, false)).unwrap_err().contains("the last that can vote"));
+    assert_eq!(word(&world, last, "other").as_deref(), Some(WORD));
+}
+
+#[test]
+fn what_a_lost_machine_told_one_that_was_cut_off_with_it_is_given_up() {
+    let mut world = world(2);
+    let (lost, planted) = (2, Key::new(&kinds::CONFIG_MAP, "default", "planted"));
+    let honest = Key::new(&kinds::CONFIG_MAP, "default", "honest");
+    make(&mut world, lost, &honest, json!({}));
+    pass(&mut world, 5);
+    world
+        .network
+        .cut([0, 1].into_iter().flat_map(|a| [2, 3].into_iter().flat_map(move |b| [(a, b), (b, a)])).collect());
+    pass(&mut world, 10);
+    let told = order(&mut world, 0, &remove(lost, true)).unwrap();
+    assert!(told.ends_with("  default/mine\n  default/other"), "{told}");
+    make(&mut world, lost, &planted, json!({}));
+    pass(&mut world, 5);
+    assert!(world.hosts[WORKER].view.get(&planted).is_some());
+    world.heal();
+    pass(&mut world, 60);
+    make(&mut world, 0, &secret("new"), json!({"data": {"word": WORD}}));
+    pass(&mut world, 5);
+    for host in [0, 1, WORKER] {
+        let view = &world.hosts[host].view;
+        assert!(view.get(&planted).is_none() && view.get(&honest).is_some(), "host {host}");
+    }
+    let (_, stolen) = skein::node::keys_in(&world.hosts[lost].disk.registers, &world.hosts[lost].key);
+    let current = node(&world, 0).roll().summary.current.clone();
+    assert!(!stolen.whole.is_empty() && stolen.whole.iter().all(|seal| Some(seal.id()) != current));
+    assert_eq!(word(&world, WORKER, "mine").as_deref(), Some(WORD));
+}
+
+#[test]
+fn of_two_that_remove_each_other_across_a_cut_the_side_with_the_majority_wins() {
+    let mut world = world(3);
+    world.isolate(1);
+    pass(&mut world, 10);
+    assert!(order(&mut world, 1, &remove(2, true)).unwrap_err().contains("hears no leader"));
+    order(&mut world, 2, &remove(1, true)).unwrap();
+    world.heal();
+    pass(&mut world, 30);
+    let roll = node(&world, 0).roll();
+    assert_eq!([1, 2].map(|host| roll.members.get(&world.hosts[host].id()).is_some()), [false, true]);
+}

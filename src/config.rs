@@ -1,5 +1,7 @@
 //! The agent's settings: file < environment < flags, parsed into types once.
 
+pub mod typed;
+
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -20,6 +22,8 @@ pub const API_PORT: u16 = 6443;
 pub const MESH_PORT: u16 = 7443;
 /// The data folder if nothing else is said.
 pub const DATA: &str = "/var/lib/skein";
+/// The file with settings that is read if it is there, and no other is named.
+pub const FILE: &str = "/etc/skein/config.yaml";
 /// Pods of all nodes live here.
 pub const PODS: &str = "10.240.0.0/12";
 /// Services live here.
@@ -74,11 +78,17 @@ pub struct Settings {
     /// Where to keep this machine's key from now on [default: where it is; a new one in the file]
     #[arg(long, env = "SKEIN_KEY_IN", value_name = "PLACE")]
     pub key_in: Option<KeyPlace>,
+    /// More names or addresses by which kubectl may call this node, such as nas.home.example
+    #[arg(long, env = "SKEIN_API_NAME", value_name = "NAMES", value_delimiter = ',')]
+    #[serde(default, deserialize_with = "typed::list")]
+    pub api_name: Option<Vec<String>>,
     /// Port of the Kubernetes API [default: 6443]
     #[arg(long, env = "SKEIN_API_PORT", value_name = "PORT")]
+    #[serde(default, deserialize_with = "typed::number")]
     pub api_port: Option<u16>,
     /// Port at which the other members reach this node [default: 7443]
     #[arg(long, env = "SKEIN_MESH_PORT", value_name = "PORT")]
+    #[serde(default, deserialize_with = "typed::number")]
     pub mesh_port: Option<u16>,
     /// Range of all pods; each node takes a /24 of it [default: 10.240.0.0/12]
     #[arg(long, env = "SKEIN_PODS", value_name = "CIDR")]
@@ -91,18 +101,22 @@ pub struct Settings {
     pub docker: Option<PathBuf>,
     /// MiB of each of the two files of the audit log; 0 for none [default: 10]
     #[arg(long, env = "SKEIN_AUDIT_LOG", value_name = "MIB")]
+    #[serde(default, deserialize_with = "typed::number")]
     pub audit_log: Option<u32>,
     /// What pods may ask for where their namespace does not say, in the whole cluster: privileged, baseline or restricted
     #[arg(long, env = "SKEIN_POD_SECURITY", value_name = "LEVEL")]
     pub pod_security: Option<Level>,
     /// Settings of the kernel that pods may have here beyond the safe ones, such as net.core.somaxconn,kernel.msg*
     #[arg(long, env = "SKEIN_ALLOWED_UNSAFE_SYSCTLS", value_name = "NAMES", value_delimiter = ',')]
+    #[serde(default, deserialize_with = "typed::list")]
     pub allowed_unsafe_sysctls: Option<Vec<String>>,
     /// Most processes and threads of a container; 0 for no limit [default: a quarter of the kernel's]
     #[arg(long, env = "SKEIN_PIDS_LIMIT", value_name = "NUMBER")]
+    #[serde(default, deserialize_with = "typed::number")]
     pub pids_limit: Option<u32>,
     /// Devices that pods may ask for, such as example.com/zigbee=/dev/ttyUSB0,nvidia.com/gpu=gpu:0
     #[arg(long, env = "SKEIN_DEVICES", value_name = "RESOURCE=PATH", value_delimiter = ',')]
+    #[serde(default, deserialize_with = "typed::list")]
     pub devices: Option<Vec<String>>,
     /// Evict pods when less memory is left; 0 for never [default: 100Mi]
     #[arg(long, env = "SKEIN_LEAST_MEMORY", value_name = "SIZE")]
@@ -112,6 +126,7 @@ pub struct Settings {
     pub least_disk: Option<String>,
     /// How long pods may take to stop when the machine is shut down; 0 leaves that to Docker [default: 30]
     #[arg(long, env = "SKEIN_SHUTDOWN_GRACE", value_name = "SECONDS")]
+    #[serde(default, deserialize_with = "typed::number")]
     pub shutdown_grace: Option<u32>,
     /// Folder of manifests of pods that this machine runs by itself
     #[arg(long, env = "SKEIN_STATIC_PODS", value_name = "FOLDER")]
@@ -127,6 +142,7 @@ pub struct Settings {
     pub kubelet_dir: Option<PathBuf>,
     /// Free addresses of the LAN for load balancers and gateways, such as 192.0.2.240-192.0.2.250 [default: the nodes' own]
     #[arg(long, env = "SKEIN_LAN_ADDRESSES", value_name = "RANGES", value_delimiter = ',')]
+    #[serde(default, deserialize_with = "typed::list")]
     pub lan_addresses: Option<Vec<String>>,
     /// Get the certificates that Ingresses and Gateways lack, agreeing to the server's terms: letsencrypt, or a directory's URL
     #[arg(long, env = "SKEIN_ACME", value_name = "SERVER")]
@@ -152,6 +168,8 @@ pub struct Config {
     pub listen: Ipv4Addr,
     /// Where this machine's key is to be moved.
     pub key_in: Option<KeyPlace>,
+    /// More names and addresses of the API.
+    pub api_names: Vec<String>,
     /// The API's port.
     pub api_port: u16,
     /// The port at which the other members reach this node.
@@ -240,9 +258,9 @@ impl Settings {
     /// # Errors
     /// [`ConfigError::Unreadable`], [`ConfigError::Malformed`].
     pub fn read(path: &Path) -> Result<Self, ConfigError> {
-        let text =
-            std::fs::read_to_string(path).map_err(|error| ConfigError::Unreadable { path: path.to_owned(), error })?;
-        serde_yaml_ng::from_str(text.trim_start_matches('\u{feff}'))
+        let text = typed::text(path).map_err(|error| ConfigError::Unreadable { path: path.to_owned(), error })?;
+        serde_yaml_ng::from_str::<Option<Self>>(&text)
+            .map(Option::unwrap_or_default)
             .map_err(|error| ConfigError::Malformed { path: path.to_owned(), error })
     }
 
@@ -255,6 +273,7 @@ impl Settings {
             address: self.address.or(weaker.address),
             listen: self.listen.or(weaker.listen),
             key_in: self.key_in.or(weaker.key_in),
+            api_name: self.api_name.or(weaker.api_name),
             api_port: self.api_port.or(weaker.api_port),
             mesh_port: self.mesh_port.or(weaker.mesh_port),
             pods: self.pods.or(weaker.pods),
@@ -303,6 +322,7 @@ impl Settings {
             address: self.address.or(self.listen.filter(|listen| !listen.is_unspecified())),
             listen: self.listen.unwrap_or(Ipv4Addr::UNSPECIFIED),
             key_in: self.key_in,
+            api_names: self.api_name.unwrap_or_default(),
             api_port: self.api_port.unwrap_or(API_PORT),
             mesh_port: self.mesh_port.unwrap_or(MESH_PORT),
             pods: range(self.pods, PODS),
@@ -371,6 +391,9 @@ impl Config {
         if !self.listen.is_unspecified() && self.address != Some(self.listen) {
             return bad("listen", self.listen.to_string(), "others would look for this node at --address");
         }
+        if let Some(name) = self.api_names.iter().find(|name| !is_api_name(&name.to_ascii_lowercase())) {
+            return bad("api-name", name.clone(), "it is no address, nor a name such as nas.home.example");
+        }
         if self.mesh_port == self.api_port {
             return bad("mesh-port", self.mesh_port.to_string(), "the API has the same port");
         }
@@ -410,6 +433,11 @@ fn size(setting: &'static str, text: &str) -> Result<u64, ConfigError> {
 
 fn nth_address(range: Ipv4Net, n: u32) -> Ipv4Addr {
     Ipv4Addr::from(u32::from(range.network()) + n)
+}
+
+/// Tells whether a certificate can have a name or an address.
+pub fn is_api_name(name: &str) -> bool {
+    name.parse::<std::net::IpAddr>().is_ok() || name.len() <= 253 && name.split('.').all(is_node_name)
 }
 
 fn is_node_name(name: &str) -> bool {

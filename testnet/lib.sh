@@ -81,7 +81,7 @@ on() {
   dir=$(folder "$node")
   shift
   PATH="$run/bin:$CARGO_TARGET_DIR/${profile/dev/debug}:$PATH" DOCKER_HOST="unix://$dir/docker.sock" \
-    KUBECONFIG="$dir/data/kubeconfig" SKEIN_DATA="$dir/data" nsenter --net="/run/netns/$(ns "$node")" "$@"
+    KUBECONFIG="$dir/data/kubeconfig" SKEIN_DATA="$dir/data" SKEIN_CONFIG=/dev/null nsenter --net="/run/netns/$(ns "$node")" "$@"
 }
 
 # Whether the process whose id a file holds is alive.
@@ -140,7 +140,7 @@ start_agent() {
   [ ! -e "$dir/config.yaml" ] || command+=(--config "$dir/config.yaml")
   # The shell becomes the agent, so its id is the agent's. The agent finds its address itself.
   setsid bash -c 'echo $$ >"$0"; exec "$@"' "$dir/agent.pid" nsenter --net="/run/netns/$(ns "$1")" \
-    env -i PATH="$PATH" HOME=/root SKEIN_KUBELET_DIR="$dir/kubelet" RUST_LOG="${RUST_LOG:-info}" ${RUST_BACKTRACE:+RUST_BACKTRACE=$RUST_BACKTRACE} \
+    env -i PATH="$PATH" HOME=/root SKEIN_CONFIG=/dev/null SKEIN_KUBELET_DIR="$dir/kubelet" RUST_LOG="${RUST_LOG:-info}" ${RUST_BACKTRACE:+RUST_BACKTRACE=$RUST_BACKTRACE} \
     ${SSL_CERT_FILE:+SSL_CERT_FILE="$SSL_CERT_FILE"} \
     "$agent" "${command[@]}" --data "$dir/data" --docker "$dir/docker.sock" --node-name "$1" \
     >>"$dir/agent.log" 2>&1 </dev/null &

@@ -65,7 +65,7 @@ const EDGE: &[Row] = &[
     ("proxy", &["time", "routing", "handle", "firewall"]),
     ("dns", &["routing", "handle"]),
     ("disk", &["ids", "time", "election"]),
-    ("cli", &["agent", "config", "storage", "trust", "datapath"]),
+    ("cli", &["agent", "config", "features", "storage", "trust", "beneath", "datapath"]),
 ];
 
 /// Rooms that see all: the composition root, and the fuzz targets.

@@ -20,6 +20,7 @@ use crate::volumes::Keeper;
 
 use super::authority::Keyholder;
 use super::places::Places;
+use super::upgrade::Upgrader;
 use super::welcome::Welcome;
 use super::{certificates, logs, meters, relay, sessions};
 
@@ -52,6 +53,8 @@ pub struct Local {
     pub handle: Handle,
     /// Where its API listens; a worker has none.
     pub api: Option<SocketAddrV4>,
+    /// What takes other builds.
+    pub upgrader: Arc<Upgrader>,
 }
 
 struct Inner {
@@ -62,6 +65,7 @@ struct Inner {
     keyholder: Keyholder,
     handle: Handle,
     api: Option<SocketAddrV4>,
+    upgrader: Arc<Upgrader>,
     relay_room: Arc<Semaphore>,
     join_room: Arc<Semaphore>,
     welcome: Welcome,
@@ -77,7 +81,7 @@ impl Callee {
     /// Makes what serves calls until `shutdown`: traffic by `exit`, logs and sessions by `containers`, certificates if it holds the
     /// authority's key, strangers by `welcome`.
     pub fn new(
-        Local { exit, containers, keeper, handle, api }: Local,
+        Local { exit, containers, keeper, handle, api, upgrader }: Local,
         keyholder: Keyholder,
         welcome: Welcome,
         places: watch::Receiver<Places>,
@@ -94,6 +98,7 @@ impl Callee {
             keyholder,
             handle,
             api,
+            upgrader,
             relay_room: room(RELAYED),
             join_room: room(ERRANDS),
             welcome,
@@ -143,6 +148,7 @@ impl Callee {
             Call::Api => self.spawn(&self.0.relay_room, async move {
                 relay::serve(inner.api.ok_or(io::ErrorKind::Unsupported)?, stream).await
             }),
+            Call::Upgrade => self.spawn(&self.0.errand_room, async move { inner.upgrader.serve(stream).await }),
             Call::Join => self.spawn(&self.0.join_room, async move {
                 let from = (from, if let Some(IpAddr::V4(address)) = address { Some(address) } else { None });
                 let addresses = inner.places.borrow().all();
@@ -204,6 +210,7 @@ fn forbidden(view: &crate::store::Snapshot, worker: &str, call: &Call) -> Option
         Call::Log { .. } => Some("read logs on other nodes"),
         Call::Session(_) => Some("enter containers on other nodes"),
         Call::Usage => Some("ask what other nodes use"),
+        Call::Upgrade => Some("upgrade other nodes"),
         Call::Sign => Some("have certificates signed"),
     }
 }
@@ -217,9 +224,15 @@ mod tests {
         let view = crate::store::Snapshot::default();
         let volume = |errand| Call::Volume { volume: "pvc-1".into(), home: "w".into(), tenure: 0, errand };
         let log = Call::Log { container: "c".into(), options: Default::default() };
-        for call in
-            [log, Call::Usage, Call::Sign, volume(Errand::Send), volume(Errand::Receive), volume(Errand::Discard)]
-        {
+        for call in [
+            log,
+            Call::Upgrade,
+            Call::Usage,
+            Call::Sign,
+            volume(Errand::Send),
+            volume(Errand::Receive),
+            volume(Errand::Discard),
+        ] {
             assert!(forbidden(&view, "w", &call).is_some(), "{call:?}");
         }
         assert_eq!([Call::Packets, Call::Api].map(|call| forbidden(&view, "w", &call)), [None; 2]);

@@ -18,13 +18,15 @@ use crate::disk::{Files, sealed};
 use crate::handle::{Call, Calls, Stream};
 use crate::ids::NodeId;
 use crate::mesh::Directory;
+use crate::object::{Key, kinds};
+use crate::store::Snapshot;
 use crate::time::Wall;
 use crate::trust::authority::ADMIN_LIFETIME;
 use crate::trust::{Authority, Credential, Roll, TrustError};
 use crate::{api, config};
 
 use super::authority::Keyholder;
-use super::{clock, wire};
+use super::{clock, routes, wire};
 
 /// The file that keeps certificates and their keys.
 pub const FILE: &str = "certificates";
@@ -36,7 +38,13 @@ const RETRY: Duration = Duration::from_secs(1);
 /// How often it is looked whether certificates are old.
 const LOOK: Duration = Duration::from_secs(600);
 /// How many names and addresses a certificate may have.
-const MAX_NAMES: usize = 16;
+const MAX_NAMES: usize = 128;
+/// How many earlier builds sign.
+const FEW_NAMES: usize = 16;
+/// How often it is looked whether the host has new ones.
+const GLANCE: Duration = Duration::from_secs(3);
+/// The annotation of a Node with more names for its API.
+const API_NAMES: &str = "skein.dev/api-names";
 
 /// A certificate and its key, in PEM.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -144,6 +152,8 @@ pub struct Certificates {
     pub api: api::Certificate,
     /// What the kubeconfig carries: the administrator's certificate, and those of the authorities.
     pub admin: watch::Sender<Option<(Pair, String)>>,
+    /// Lists further names and addresses that the API is called by.
+    pub more: Box<dyn Fn() -> Vec<String> + Send + Sync>,
     kept: Option<Kept>,
 }
 
@@ -161,7 +171,7 @@ impl Certificates {
             None
         });
         let (api, admin) = (api::Certificate::default(), watch::Sender::new(None));
-        Self { node, keyholder, calls, directory, files, api, admin, kept }
+        Self { node, keyholder, calls, directory, files, api, admin, more: Box::new(Vec::new), kept }
     }
 
     /// Makes sure that there are certificates for this address.
@@ -169,7 +179,7 @@ impl Certificates {
     /// # Errors
     /// One sentence: nobody signs just now. Those that there are, are shown.
     pub async fn refresh(&mut self, address: Ipv4Addr) -> Result<(), String> {
-        let (names, addresses) = (names(&self.node.1), addresses(address, self.node.2));
+        let (names, addresses) = self.wanted(address);
         let (now, authority) = (clock::now().wall, Some(self.keyholder.authorities().current));
         if let Some(kept) = &self.kept {
             self.show(kept)?;
@@ -198,6 +208,35 @@ impl Certificates {
         }
         self.kept = Some(kept);
         Ok(())
+    }
+
+    fn wanted(&self, address: Ipv4Addr) -> (Vec<String>, Vec<IpAddr>) {
+        let (mut names, mut addresses) = (names(&self.node.1), addresses(address, self.node.2));
+        let most = if self.keyholder.signer().is_some() { MAX_NAMES } else { FEW_NAMES };
+        for name in (self.more)() {
+            match name.parse() {
+                _ if names.len() + addresses.len() >= most => break,
+                Ok(address) if !addresses.contains(&address) => addresses.push(address),
+                Err(_) if config::is_api_name(&name) && !names.contains(&name) => names.push(name),
+                _ => {}
+            }
+        }
+        (names, addresses)
+    }
+
+    /// Returns when the host has got a name that the certificate lacks, or the clock has leapt.
+    async fn outgrown(&self, address: Ipv4Addr) {
+        loop {
+            sleep(GLANCE).await;
+            let (names, addresses) = self.wanted(address);
+            if !self
+                .kept
+                .as_ref()
+                .is_some_and(|kept| kept.serves(&names, &addresses) && !kept.is_old(clock::now().wall))
+            {
+                return;
+            }
+        }
     }
 
     fn show(&self, kept: &Kept) -> Result<(), String> {
@@ -252,6 +291,7 @@ impl Certificates {
                 };
                 tokio::select! {
                     () = sleep(pause) => {}
+                    () = self.outgrown(here) => {}
                     changed = rolls.changed() => if changed.is_err() { return },
                     changed = address.changed() => if changed.is_err() { return },
                 }
@@ -265,6 +305,16 @@ async fn ask(calls: &dyn Calls, node: &str, request: &SignRequest) -> io::Result
     let mut stream = calls.call(node, Call::Sign).await?;
     wire::write(&mut stream, request).await?;
     wire::read(&mut stream).await
+}
+
+/// Lists the names that were `given`, those that the Node is annotated with, and the host's own with its addresses.
+pub fn more_names(given: &[String], view: &Snapshot, node: &str) -> Vec<String> {
+    let node = view.get(&Key::cluster(&kinds::NODE, node)).map(|node| node.value()).unwrap_or_default();
+    let annotated = node["metadata"]["annotations"][API_NAMES].as_str().unwrap_or_default().split(',').map(str::trim);
+    let host = nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned();
+    let local = format!("{}.local", host.split('.').next().unwrap_or_default());
+    let names = given.iter().map(String::as_str).chain(annotated).chain([&*host, &*local]).map(str::to_ascii_lowercase);
+    names.chain(routes::addresses().iter().map(IpAddr::to_string)).collect()
 }
 
 fn names(node: &str) -> Vec<String> {
@@ -306,11 +356,11 @@ mod tests {
         Arc::new(Authority::new(KeyPair::generate().unwrap(), "skein", clock::now().wall).unwrap())
     }
 
-    fn certificates(own: Option<Arc<Authority>>, far: Option<Arc<Authority>>, files: &MemoryFiles) -> Certificates {
+    fn certificates(own: Option<&Authority>, far: Option<Arc<Authority>>, files: &MemoryFiles) -> Certificates {
         let peer = Peer { name: "n1".into(), addresses: Vec::new() };
         let directory = watch::Sender::new(Arc::new(Directory::from([(id(1), peer)])));
         let roll = Roll { members: Members::of(cluster(), [&signed_member(1, 1)[..]]), ..Roll::default() };
-        let (pem, key) = (own.as_ref().map_or("", |own| own.pem()), own.as_ref().map(|own| own.key_pem()));
+        let (pem, key) = (own.map_or("", Authority::pem), own.map(Authority::key_pem));
         let own = Keyholder::new(ME, pem, key.as_deref(), watch::channel(Arc::new(roll)).1).unwrap();
         let node = (ME, "n2".to_owned(), Ipv4Addr::new(10, 96, 0, 1));
         Certificates::open(node, own, Arc::new(Wire(far)), directory.subscribe(), Box::new(files.clone()))
@@ -337,7 +387,7 @@ mod tests {
     #[tokio::test]
     async fn another_address_or_old_age_calls_for_new_ones() {
         let files = MemoryFiles::default();
-        let mut own = certificates(Some(authority()), None, &files);
+        let mut own = certificates(Some(&authority()), None, &files);
         own.refresh(here()).await.unwrap();
         let first = own.admin.borrow().clone();
         own.refresh(Ipv4Addr::new(192, 0, 2, 3)).await.unwrap();
@@ -363,6 +413,6 @@ mod tests {
         assert!(sign(Some(&ca), &ME, &request(&key, &names), now).is_ok());
         assert!(sign(None, &ME, &request(&key, &names), now).unwrap_err().contains("authority"));
         assert!(sign(Some(&ca), &ME, &request("rubbish", &names), now).unwrap_err().contains("public key"));
-        assert!(sign(Some(&ca), &ME, &request(&key, &vec!["n".into(); 99]), now).is_err());
+        assert!(sign(Some(&ca), &ME, &request(&key, &vec!["n".into(); 999]), now).is_err());
     }
 }

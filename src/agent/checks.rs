@@ -1,11 +1,12 @@
 //! What is looked at before the agent starts: a sentence each, so that nobody has to guess.
 
-use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
 use ipnet::Ipv4Net;
 
 use crate::config::Config;
+
+use super::routes::Route;
 
 /// Interfaces whose names begin so are our own, left by an earlier run.
 pub const OUR_LINKS: &str = "sk";
@@ -46,9 +47,8 @@ impl CheckError {
 ///
 /// # Errors
 /// [`CheckError::Overlap`], the first that is found.
-pub fn ranges(config: &Config) -> Result<(), CheckError> {
-    let table = std::fs::read_to_string("/proc/net/route").unwrap_or_default();
-    for (link, route) in routes(&table) {
+pub fn ranges(config: &Config, routes: &[Route]) -> Result<(), CheckError> {
+    for (link, route) in routes.iter().cloned() {
         for (what, range) in [("pods", config.pods), ("services", config.services)] {
             if range.contains(&route.network()) || route.contains(&range.network()) {
                 return Err(CheckError::Overlap { what, range, route, link });
@@ -107,18 +107,6 @@ fn memory_enabled(table: &str) -> bool {
     })
 }
 
-/// Reads the routes of `/proc/net/route` that are neither the default one nor our own.
-fn routes(table: &str) -> Vec<(String, Ipv4Net)> {
-    let parse = |line: &str| {
-        let words: Vec<_> = line.split_whitespace().collect();
-        let word = |i: usize| u32::from_str_radix(words.get(i)?, 16).ok().map(u32::swap_bytes);
-        let prefix = u8::try_from(word(7)?.leading_ones()).ok()?;
-        let route = Ipv4Net::new(Ipv4Addr::from(word(1)?), prefix).ok()?;
-        (prefix > 0 && !words[0].starts_with(OUR_LINKS)).then(|| (words[0].to_owned(), route))
-    };
-    table.lines().skip(1).filter_map(parse).collect()
-}
-
 /// Refuses settings that a member of this role has no right to.
 ///
 /// # Errors
@@ -141,16 +129,6 @@ pub fn role(config: &Config, role: crate::trust::Role) -> anyhow::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    const TABLE: &str = "Iface\tDestination\tGateway \tFlags\tRefCnt\tUse\tMetric\tMask\n\
-        eth0\t00000000\t010200C0\t0003\t0\t0\t0\t00000000\n\
-        eth0\t000200C0\t00000000\t0001\t0\t0\t0\t00FFFFFF\n\
-        skv1\t0000600A\t00000000\t0001\t0\t0\t0\t0000FFFF\n";
-
-    #[test]
-    fn routes_are_read_without_the_default_and_our_own() {
-        assert_eq!(routes(TABLE), [("eth0".to_owned(), "192.0.2.0/24".parse().unwrap())]);
-    }
 
     #[test]
     fn a_disk_that_is_not_mounted_yet_is_missed_by_what_is_on_it() {

@@ -1,18 +1,31 @@
-//! Reads the clocks, so that nobody else has to.
+//! Reads the clocks, so that nobody else has to; and sets that of a board without a battery, which begins in 1970.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
 
-use nix::time::{ClockId, clock_gettime};
+use nix::time::{ClockId, clock_gettime, clock_settime};
 
 use crate::time::{Mono, Now, Wall};
 
 /// The start of 2025: a clock before it is not set.
 const EPOCH: Wall = Wall(1_735_689_600_000_000);
 
-/// What is added to the wall clock while it is not set, in microseconds.
+/// What is added to a wall clock that is not set and cannot be, in microseconds.
 static AHEAD: AtomicI64 = AtomicI64::new(0);
+/// Is there while the time is a guess.
+static GUESS: Mutex<Option<Guess>> = Mutex::new(None);
+/// For how long members are listened to, from the first on: one that goes wrong later must not take others along.
+const LISTENING: Duration = Duration::from_secs(3_600);
+/// Less than this is no step of a clock.
+const STEP: Duration = Duration::from_secs(2);
+
+struct Guess {
+    /// What the host's clock would have said at boot. It changes when somebody who knows better sets that.
+    zero: i64,
+    until: Option<Mono>,
+}
 
 /// Returns this moment: boot time, which counts through suspend, and wall time.
 pub fn now() -> Now {
@@ -24,11 +37,49 @@ pub fn is_set() -> bool {
     host() >= EPOCH
 }
 
-/// Goes on from when something was last written in `folder`, until the clock is set.
+/// Guesses that it is when something was last written in `folder`.
 pub fn go_on_from(folder: &Path) -> Wall {
     let last = last_written(folder).max(EPOCH);
-    AHEAD.store(last.0.saturating_sub(host().0), Ordering::Relaxed);
+    guess(last);
     last
+}
+
+/// Guesses a time that does for the mesh's handshake, which fails before 1975, and still counts as not set.
+pub fn guess_to_join() {
+    guess(Wall(EPOCH.0 / 2));
+}
+
+fn guess(time: Wall) {
+    *GUESS.lock().unwrap_or_else(PoisonError::into_inner) = Some(Guess { zero: set(time), until: None });
+}
+
+/// A trusted member tells the time. While this host's is a guess it goes by the latest: every guess is too early.
+pub fn hear(told: Wall) {
+    let (mut guess, now) = (GUESS.lock().unwrap_or_else(PoisonError::into_inner), now());
+    guess.take_if(|guess| {
+        now.mono > *guess.until.get_or_insert(now.mono + LISTENING)
+            || Duration::from_micros(guess.zero.abs_diff(zero())) > STEP
+    });
+    if let Some(guess) = guess.as_mut().filter(|_| told > now.wall + STEP) {
+        guess.zero = set(told);
+        tracing::info!("the clock is set to {told}, as a member tells it");
+    }
+}
+
+/// Tells whether [`hear`] has anything to do.
+pub fn is_guessed() -> bool {
+    GUESS.lock().unwrap_or_else(PoisonError::into_inner).is_some()
+}
+
+/// Sets the host's clock, since pods need the time too.
+fn set(time: Wall) -> i64 {
+    let is_done = clock_settime(ClockId::CLOCK_REALTIME, time.since(Wall(0)).into()).is_ok();
+    AHEAD.store(if is_done { 0 } else { time.0.saturating_sub(host().0) }, Ordering::Relaxed);
+    zero()
+}
+
+fn zero() -> i64 {
+    host().0.saturating_sub((Wall(0) + read(ClockId::CLOCK_BOOTTIME)).0)
 }
 
 fn corrected(host: Wall, ahead: i64) -> Wall {

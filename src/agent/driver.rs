@@ -20,7 +20,7 @@ use crate::ids::RequestId;
 use crate::kubelet::action::{DnsSpec, Observation};
 use crate::mesh::{Directory, Mesh, Peer};
 use crate::node::io::TICK;
-use crate::node::message::frames;
+use crate::node::message::{Message, frames};
 use crate::node::{Done, Effect, Input, Node, Order};
 use crate::runtime::Runtime;
 use crate::time::Now;
@@ -104,6 +104,8 @@ pub struct Parting {
     pub removed: CancellationToken,
     /// See there.
     pub retired: CancellationToken,
+    /// Says that another build is to be tried.
+    pub trying: CancellationToken,
     /// Says that it is about to stop.
     pub asked: CancellationToken,
     /// Says that others do not wait for it.
@@ -133,49 +135,52 @@ impl Driver {
             // what happened here; then what is asked.
             let asked = if std::mem::take(&mut bulky) { self.door.requests.try_recv().ok() } else { None };
             let input = tokio::select! {
-                biased;
-                Some(letter) = std::future::ready(asked) => callers.admit(letter),
-                () = shutdown.cancelled() => break,
-                () = parting.halting.cancelled(), if !halting => {
-                    halting = true;
-                    Input::Shutdown(parting.grace)
-                }
-                () = parting.asked.cancelled(), if !leaving => {
-                    leaving = true;
-                    Input::Leave
-                }
-                Some(report) = self.reports.recv(), if !reported => {
-                    reported = true;
-                    let Some(input) = self.heard(report) else { continue };
-                    input
-                }
-                Some(input) = self.urgent.recv() => input,
-                Some(observation) = self.observations.recv() => Input::Observed(observation),
-                _ = tick.tick() => Input::Tick,
-                () = std::future::ready(()), if reported => {
-                    reported = false;
-                    continue;
-                }
-                Ok(()) = self.address.changed() => {
-                    Input::Address(address::of_node(*self.address.borrow_and_update(), self.pods))
-                }
-                Ok(()) = self.resolver.changed() => Input::Resolver(self.resolver.borrow_and_update().clone()),
-                () = std::future::ready(()), if self.node.is_busy() => {
-                    bulky = true;
-                    Input::Continue
-                }
-                Some(input) = self.bulk.recv() => {
-                    bulky = true;
-                    input
-                }
-                Some(Ok(input)) = self.reviews.join_next() => input,
-                Some(join) = self.joins.recv() => callers.admit_member(join),
-                Some(recovery) = self.door.recoveries.recv() => callers.admit_recovery(recovery),
-                Some(order) = self.door.orders.recv() => callers.admit_order(order),
-                Some(note) = self.door.notes.recv() => Input::Note(note),
-                Some(letter) = self.door.requests.recv() => callers.admit(letter),
-                () = std::future::ready(()), if self.node.has_work() => Input::Continue,
-            };
+                           biased;
+                           Some(letter) = std::future::ready(asked) => callers.admit(letter),
+                           () = shutdown.cancelled() => break,
+                           () = parting.halting.cancelled(), if !halting => {
+                               halting = true;
+                               Input::Shutdown(parting.grace)
+                           }
+                           () = parting.asked.cancelled(), if !leaving => {
+                               leaving = true;
+                               Input::Leave
+                           }
+                           Some(report) = self.reports.recv(), if !reported => {
+                               reported = true;
+                               let Some(input) = self.heard(report) else { continue };
+                               input
+                           }
+                           Some(input) = self.urgent.recv() => {
+            self.learn_the_time(&input);
+            input
+            }
+                           Some(observation) = self.observations.recv() => Input::Observed(observation),
+                           _ = tick.tick() => Input::Tick,
+                           () = std::future::ready(()), if reported => {
+                               reported = false;
+                               continue;
+                           }
+                           Ok(()) = self.address.changed() => {
+                               Input::Address(address::of_node(*self.address.borrow_and_update(), self.pods))
+                           }
+                           Ok(()) = self.resolver.changed() => Input::Resolver(self.resolver.borrow_and_update().clone()),
+                           () = std::future::ready(()), if self.node.is_busy() => {
+                               bulky = true;
+                               Input::Continue
+                           }
+                           Some(input) = self.bulk.recv() => {
+                               bulky = true;
+                               input
+                           }
+                           Some(Ok(input)) = self.reviews.join_next() => input,
+                           Some(join) = self.joins.recv() => callers.admit_member(join),
+                           Some(recovery) = self.door.recoveries.recv() => callers.admit_recovery(recovery),
+                           Some(order) = self.door.orders.recv() => callers.admit_order(order),
+                           Some(note) = self.door.notes.recv() => Input::Note(note),
+                           Some(letter) = self.door.requests.recv() => callers.admit(letter),
+                           () = std::future::ready(()), if self.node.has_work() => Input::Continue,
+                       };
             let now = clock::now();
             let outputs = self.node.handle(now, input);
             let took = clock::now().mono.since(now.mono);
@@ -206,6 +211,19 @@ impl Driver {
         }
         // The threads end only when all of it is on disk.
         tokio::task::spawn_blocking(move || drop((self.votes, self.writer))).await.ok();
+    }
+
+    fn learn_the_time(&self, input: &Input) {
+        if let Input::Received { from, messages } = input
+            && clock::is_guessed()
+            && self.node.roll().members.is_trusted(from)
+        {
+            for message in messages {
+                if let Message::Clock(told) = message {
+                    clock::hear(*told);
+                }
+            }
+        }
     }
 
     fn heard(&mut self, report: Report) -> Option<Input> {

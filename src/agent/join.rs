@@ -17,7 +17,7 @@ use crate::trust::{ClusterSettings, Role, Token};
 
 use super::genesis::{self, Joined};
 use super::welcome::{Admitted, Applicant, Failure, sentence};
-use super::{address, checks};
+use super::{address, checks, routes};
 
 /// For how long members that do not answer are called.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -94,10 +94,11 @@ fn short(cluster: ClusterId) -> String {
 
 /// Applies to one member after the other, until one admits or the cluster refuses.
 async fn ask_around(mesh: &Mesh, applicant: &Applicant<'_>, config: &Config) -> anyhow::Result<Admitted> {
+    let routes = routes::all().await;
     let look = |settings: &ClusterSettings| {
         genesis::agree(config, settings)?;
         let theirs = Config { pods: settings.pods, services: settings.services, ..config.clone() };
-        checks::ranges(&theirs).map_err(|e| e.for_joiner())
+        checks::ranges(&theirs, &routes).map_err(|e| e.for_joiner())
     };
     let (end, mut failures) = (Instant::now() + PATIENCE, BTreeMap::new());
     if applicant.token.addresses.is_empty() {

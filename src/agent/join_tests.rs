@@ -15,6 +15,7 @@ use crate::agent::driver::Verdict;
 use crate::agent::frames::{self, Inlets};
 use crate::agent::genesis::Genesis;
 use crate::agent::places::Places;
+use crate::agent::upgrade::Upgrader;
 use crate::agent::welcome::Welcome;
 use crate::agent::{clock, invite};
 use crate::config::Settings;
@@ -76,6 +77,7 @@ impl Cluster {
         let (joins, mut asked) = mpsc::channel::<(JoinRequest, oneshot::Sender<Verdict>)>(1);
         let handle = crate::handle::door(Default::default()).0;
         let keyholder = Keyholder::new(genesis.node_id(), &genesis.identity.authority, None, handle.rolls()).unwrap();
+        let upgrader = Arc::new(Upgrader::new("n1".into(), folder.path().into(), handle.clone(), stop.clone()));
         let welcome = Welcome {
             chain: genesis.identity.chain.clone(),
             settings: genesis.settings.clone(),
@@ -89,7 +91,7 @@ impl Cluster {
             (Door::new(crate::agent::settings::data_path(&quiet, &genesis).unwrap()), TaskTracker::new());
         let places = watch::Sender::new(places).subscribe();
         let callee = Callee::new(
-            Local { exit, containers: Arc::new(NoLogs), keeper: None, handle, api: None },
+            Local { exit, containers: Arc::new(NoLogs), keeper: None, handle, api: None, upgrader },
             keyholder,
             welcome,
             places,

@@ -1,5 +1,6 @@
 //! What the host says of itself.
 
+use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -30,27 +31,34 @@ pub fn share_of_processes() -> Option<u32> {
 }
 
 /// Looks at the host's resolv.conf and tells when it says something else: a router may give out its name servers late.
-pub async fn follow_resolver(resolver: watch::Sender<DnsSpec>, shutdown: CancellationToken) {
+pub async fn follow_resolver(own: Ipv4Addr, resolver: watch::Sender<DnsSpec>, shutdown: CancellationToken) {
     while shutdown.run_until_cancelled(tokio::time::sleep(LOOK)).await.is_some() {
-        let now = resolv_conf();
+        let now = resolv_conf(own);
         if *resolver.borrow() != now {
             resolver.send_replace(now);
         }
     }
 }
 
-/// Reads the host's resolv.conf, for pods with `dnsPolicy: Default`.
-pub fn resolv_conf() -> DnsSpec {
-    parse(&std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default())
+/// Reads the host's resolv.conf, for pods with `dnsPolicy: Default`. A server on the loopback, such as systemd-resolved, they reach by
+/// way of the cluster's `own`.
+pub fn resolv_conf(own: Ipv4Addr) -> DnsSpec {
+    parse(&std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default(), own)
 }
 
-fn parse(text: &str) -> DnsSpec {
+fn parse(text: &str, own: Ipv4Addr) -> DnsSpec {
     let mut dns = DnsSpec::default();
     for line in text.lines() {
         let mut words = line.split_whitespace().map(str::to_owned);
         match words.next().as_deref() {
-            Some("nameserver") => dns.servers.extend(words.take(1)),
-            Some("search") => dns.searches = words.collect(),
+            Some("nameserver") => {
+                let is_local = |server: &String| server.parse().is_ok_and(|address: IpAddr| address.is_loopback());
+                let server = words.next().map(|server| if is_local(&server) { own.to_string() } else { server });
+                let server = server.filter(|server| !dns.servers.contains(server));
+                dns.servers.extend(server);
+            }
+            // With `.` among them musl finds no name at all.
+            Some("search") => dns.searches = words.filter(|domain| domain != ".").collect(),
             Some("options") => dns.options.extend(words),
             _ => {}
         }
@@ -71,8 +79,17 @@ mod tests {
     use super::*;
 
     #[test]
+    fn systemd_resolved_is_reached_by_way_of_the_clusters_server() {
+        let dns = parse("nameserver 127.0.0.53\nnameserver ::1\nsearch .\n", Ipv4Addr::new(10, 96, 0, 10));
+        assert_eq!((dns.servers, dns.searches), (vec!["10.96.0.10".to_owned()], Vec::new()));
+    }
+
+    #[test]
     fn resolv_conf_is_read() {
-        let dns = parse("# x\nnameserver 1.1.1.1\nnameserver 9.9.9.9\nsearch a.b c\noptions ndots:2\n");
+        let dns = parse(
+            "# x\nnameserver 1.1.1.1\nnameserver 9.9.9.9\nsearch a.b c\noptions ndots:2\n",
+            Ipv4Addr::UNSPECIFIED,
+        );
         assert_eq!(dns.servers, ["1.1.1.1", "9.9.9.9"]);
         assert_eq!((dns.searches.len(), dns.options), (2, vec!["ndots:2".to_owned()]));
     }

@@ -29,11 +29,14 @@ pub mod machine;
 mod meters;
 pub mod open_files;
 pub mod orders;
+#[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
+pub mod own_resolver;
 mod parts;
 pub mod places;
 mod pulse;
 mod reach;
 mod relay;
+mod routes;
 mod sessions;
 mod settings;
 mod signer;
@@ -41,10 +44,12 @@ mod static_pods;
 mod stopping;
 mod strongbox;
 pub mod traffic;
+pub mod upgrade;
+pub mod vacate;
 pub mod waiting;
 pub mod warden;
 pub mod welcome;
-mod wire;
+pub mod wire;
 
 pub use crate::kubelet::node_status::{CLOCK_SKEWED, DATA_LOST};
 pub use crate::node::partition::Partition;
@@ -83,29 +88,22 @@ const DRAIN: Duration = Duration::from_secs(10);
 /// # Errors
 /// One sentence on why it cannot start, is not admitted, or is a member no more.
 pub async fn run(mut config: Config, ticket: Option<Ticket>) -> anyhow::Result<()> {
-    checks::root()?;
-    let folder = open_folder(&config.data).await?;
-    backup::whole(&folder)?;
-    if let Some(sentence) = farewell::read(folder.path()) {
-        // A crash may have come in between.
-        farewell::wipe(folder.path(), &sentence)?;
-        anyhow::ensure!(ticket.is_some(), sentence);
+    let folder = enter(&config, ticket.as_ref()).await?;
+    if let Some(why) = upgrade::trial::failure() {
+        tracing::warn!("the new build is given up: {why}");
     }
-    let is_here = || std::net::UdpSocket::bind((config.listen, 0)).is_ok();
-    waiting::until(&format!("the address {} of --listen", config.listen), is_here).await;
     let listener = listen(config.listen, config.api_port).await?;
-    wait_for_clock(&folder).await?;
-    if let Some(ticket) = ticket {
-        mesh_port_is_free(config.listen, config.mesh_port)?;
-        join::join(&config, &folder, &ticket).await?;
-        crate::beneath::unless_gone(std::fs::remove_file(folder.path().join(farewell::FILE)))?;
-    }
     genesis::adopt(&folder.files()?, &mut config)?;
-    checks::ranges(&config)?;
+    match checks::ranges(&config, &routes::all().await) {
+        // A member cannot choose other ranges, and a VPN that is up at its start must not keep it down.
+        Err(overlap) if folder.path().join(IDENTITY).exists() => tracing::warn!("{}", overlap.for_joiner()),
+        checked => checked?,
+    }
     let now = clock::now().wall;
     let genesis = genesis::load_traced(&mut folder.files()?, &config, now, &|me| damage::traces(&folder, me))?;
     understands(&genesis)?;
     checks::role(&config, genesis::role_of(&genesis.identity))?;
+    routes::keep_in_main(&config, &genesis, true).await;
     let (shutdown, tasks) = (CancellationToken::new(), TaskTracker::new());
     let parting = Parting { grace: config.shutdown_grace, ..Parting::default() };
     let site = Site {
@@ -129,9 +127,43 @@ pub async fn run(mut config: Config, ticket: Option<Ticket>) -> anyhow::Result<(
     if let Some(sentence) = farewell::sentence(&handle.roll(), &genesis.node_id()) {
         crate::runtime::docker::remove_bridge(&settings::docker_config(&config, &genesis).bridge).await;
         farewell::wipe(folder.path(), &sentence)?;
-        bail!(sentence);
+        routes::keep_in_main(&config, &genesis, false).await;
+        bail!(Removed(sentence));
+    }
+    if parting.trying.is_cancelled() {
+        bail!("the new build cannot be tried: {}", upgrade::trial::begin(folder.path()));
     }
     Ok(())
+}
+
+/// This machine is a member no more; to start it again does not help.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct Removed(String);
+
+/// Waits for what a start needs and opens the data folder. With a `ticket` the machine joins, unless it is a member.
+///
+/// # Errors
+/// As [`run`].
+pub async fn enter(config: &Config, ticket: Option<&Ticket>) -> anyhow::Result<DataFolder> {
+    checks::root()?;
+    let folder = open_folder(&config.data).await?;
+    backup::whole(&folder)?;
+    if let Some(sentence) = farewell::read(folder.path()) {
+        // A crash may have come in between.
+        farewell::wipe(folder.path(), &sentence)?;
+        anyhow::ensure!(ticket.is_some(), Removed(sentence));
+    }
+    let is_here = || std::net::UdpSocket::bind((config.listen, 0)).is_ok();
+    waiting::until(&format!("the address {} of --listen", config.listen), is_here).await;
+    drop(listen(config.listen, config.api_port).await?);
+    wait_for_clock(&folder, ticket.is_some()).await?;
+    if let Some(ticket) = ticket {
+        mesh_port_is_free(config.listen, config.mesh_port)?;
+        join::join(config, &folder, ticket).await?;
+        crate::beneath::unless_gone(std::fs::remove_file(folder.path().join(farewell::FILE)))?;
+    }
+    Ok(folder)
 }
 
 /// Opens the data folder, once the disk is there that it is on: without it this node would found another cluster.
@@ -146,18 +178,18 @@ async fn open_folder(path: &Path) -> anyhow::Result<DataFolder> {
     Ok(DataFolder::open(path)?)
 }
 
-/// Boards without a battery begin in 1970. A member goes on from when it last wrote something; a new one waits until the
-/// clock is set, for certificates and tokens have dates.
-async fn wait_for_clock(folder: &DataFolder) -> anyhow::Result<()> {
+/// Boards without a battery begin in 1970. A member goes on from when it last wrote something, until others tell it the time. A
+/// founder waits until the clock is set, for certificates and tokens have dates.
+async fn wait_for_clock(folder: &DataFolder, joins: bool) -> anyhow::Result<()> {
     if clock::is_set() {
         return Ok(());
     }
     let says = clock::now().wall;
     if genesis::cluster_in(&folder.files()?)?.is_some() {
         let last = clock::go_on_from(folder.path());
-        tracing::warn!(
-            "the clock says {says}: going on from {last} until it is set; certificates are refused meanwhile"
-        );
+        tracing::warn!("the clock says {says}: going on from {last}, until a member or the network tells the time");
+    } else if joins {
+        clock::guess_to_join();
     } else {
         waiting::until(&format!("the clock: it says {says}"), clock::is_set).await;
     }

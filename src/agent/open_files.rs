@@ -1,7 +1,7 @@
 //! Open files: as many as the system lets this process have, and shared out, so that whatever others connect to leaves
 //! some for the log, for Docker and for the members.
 
-use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use nix::sys::resource::{Resource, getrlimit, rlim_t, setrlimit};
 
 use crate::proxy;
 
@@ -27,7 +27,7 @@ pub fn raise() {
 
 /// Gives a process that outlives the agent the limit that programs expect.
 pub fn as_before() {
-    const USUAL: u64 = 1_024;
+    const USUAL: rlim_t = 1_024;
     if let Ok((_, most)) = getrlimit(Resource::RLIMIT_NOFILE) {
         // It needs a few files only: nothing to do about it.
         let _ = setrlimit(Resource::RLIMIT_NOFILE, USUAL.min(most), most);
@@ -35,7 +35,8 @@ pub fn as_before() {
 }
 
 fn limit() -> u64 {
-    getrlimit(Resource::RLIMIT_NOFILE).map_or(ENOUGH, |(limit, _)| limit)
+    #[allow(clippy::useless_conversion, reason = "it has 32 bits on some machines")]
+    getrlimit(Resource::RLIMIT_NOFILE).map_or(ENOUGH, |(limit, _)| limit.into())
 }
 
 /// How many files each may have that serves others.

@@ -4,6 +4,7 @@
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow};
@@ -12,13 +13,14 @@ use serde::{Deserialize, Serialize};
 use tokio::net::{UnixListener, UnixStream};
 
 use crate::beneath::unless_gone;
-use crate::handle::Handle;
+use crate::handle::{Call, Calls, Handle};
 use crate::node::Order;
 use crate::time::Wall;
 use crate::trust::credential::Entry;
 use crate::trust::{Credential, Declined, Roll};
 
 use super::authority::Keyholder;
+use super::upgrade::Upgrader;
 use super::{clock, warden, wire};
 
 /// For how long an order is given again that is declined for now; five times as long at the slow pace.
@@ -47,6 +49,10 @@ pub enum Wish {
     Pace(Option<bool>),
     /// Tell of certificates and keys.
     List,
+    /// Name all members, a line each, this one last.
+    Members,
+    /// Make this connection one to a member, for a step of its upgrade.
+    Upgrade(String),
 }
 
 /// The agent has ended before it answered.
@@ -63,17 +69,31 @@ fn socket(folder: &Path) -> PathBuf {
 /// # Errors
 /// One sentence: it does not run, or why that is not done.
 pub fn ask(folder: &Path, wish: &Wish) -> anyhow::Result<String> {
-    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-        let nobody = || format!("no agent runs with the data folder {}, or you are not root", folder.display());
-        let mut stream = UnixStream::connect(socket(folder)).await.with_context(nobody)?;
-        wire::write(&mut stream, wish).await?;
-        let answer: Result<String, String> = wire::read(&mut stream).await.context(Unanswered)?;
-        answer.map_err(|why| anyhow!(why))
-    })
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    Ok(runtime.block_on(tell(folder, wish))?.0)
+}
+
+/// The same, and returns the connection too.
+///
+/// # Errors
+/// As [`ask`].
+pub async fn tell(folder: &Path, wish: &Wish) -> anyhow::Result<(String, UnixStream)> {
+    let nobody = || format!("no agent runs with the data folder {}, or you are not root", folder.display());
+    let mut stream = UnixStream::connect(socket(folder)).await.with_context(nobody)?;
+    wire::write(&mut stream, wish).await?;
+    let answer: Result<String, String> = wire::read(&mut stream).await.context(Unanswered)?;
+    Ok((answer.map_err(|why| anyhow!(why))?, stream))
 }
 
 /// Serves commands for ever.
-pub(super) async fn serve(folder: PathBuf, node: String, handle: Handle, keyholder: Keyholder) {
+pub(super) async fn serve(
+    folder: PathBuf,
+    node: String,
+    handle: Handle,
+    keyholder: Keyholder,
+    calls: Arc<dyn Calls>,
+    upgrader: Arc<Upgrader>,
+) {
     let listener = match listen(&socket(&folder)) {
         Ok(listener) => listener,
         Err(error) => return tracing::warn!(%error, "members cannot be removed from here, nor certificates revoked"),
@@ -81,9 +101,19 @@ pub(super) async fn serve(folder: PathBuf, node: String, handle: Handle, keyhold
     let commands = futures_util::stream::poll_fn(|context| listener.poll_accept(context).map(Some));
     let serve = async |accepted: io::Result<(UnixStream, _)>| {
         let Ok((mut stream, _)) = accepted else { return tokio::time::sleep(AGAIN).await };
-        if let Ok(wish) = wire::read(&mut stream).await {
-            wire::write(&mut stream, &grant(&wish, &node, &handle, &keyholder).await).await.ok();
-        }
+        let done = async {
+            let wish = wire::read(&mut stream).await?;
+            let Wish::Upgrade(member) = &wish else {
+                return wire::write(&mut stream, &grant(&wish, &node, &handle, &keyholder).await).await;
+            };
+            let far = if *member == node { Ok(None) } else { calls.call(member, Call::Upgrade).await.map(Some) };
+            wire::write(&mut stream, &far.as_ref().map(|_| "").map_err(ToString::to_string)).await?;
+            match far? {
+                Some(mut far) => tokio::io::copy_bidirectional(&mut stream, &mut far).await.map(drop),
+                None => upgrader.serve(&mut stream).await,
+            }
+        };
+        done.await.ok();
     };
     commands.for_each_concurrent(4, serve).await;
 }
@@ -101,6 +131,12 @@ async fn grant(wish: &Wish, own: &str, handle: &Handle, keyholder: &Keyholder) -
     loop {
         let order = match wish.clone() {
             Wish::List => return Ok(list(&handle.roll(), clock::now().wall)),
+            Wish::Members | Wish::Upgrade(_) => {
+                let mut names: Vec<_> =
+                    handle.roll().members.iter().map(|member| (member.name == own, member.name.clone())).collect();
+                names.sort();
+                return Ok(names.into_iter().map(|(_, name)| name + "\n").collect());
+            }
             Wish::Pace(None) => {
                 return Ok(format!("the cluster's pace is {}", if handle.roll().slow { "slow" } else { "quick" }));
             }

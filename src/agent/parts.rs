@@ -23,6 +23,7 @@ use crate::config::Config;
 use crate::controllers::Unsigned;
 use crate::datapath::Door;
 use crate::disk::{DataFolder, FolderFiles, Log, Votes, Writer};
+use crate::firewall::firewalld;
 use crate::handle::{self, Calls, Containers, Handle};
 use crate::kubelet::action::Observation;
 use crate::mesh::{self, Directory, Mesh};
@@ -35,7 +36,7 @@ use super::access::Access;
 use super::account_secrets::{self, Filler};
 use super::authority::{self, Keyholder};
 use super::callee::{Callee, Local};
-use super::certificates::Certificates;
+use super::certificates::{Certificates, more_names};
 use super::damage::Damage;
 use super::driver::{Driver, Parting, Verdict};
 use super::frames::{self, Inlets};
@@ -47,6 +48,7 @@ use super::pulse::Pulse;
 use super::reach::Reach;
 use super::signer;
 use super::traffic::{Feed, Steward};
+use super::upgrade::Upgrader;
 use super::warden::Board;
 use super::welcome::Welcome;
 use super::{address, announce, clock, farewell, machine, orders, relay, settings, static_pods, tell_systemd};
@@ -123,12 +125,22 @@ pub async fn start(site: &Site<'_>, listener: TcpListener) -> anyhow::Result<Han
     let (urgent_in, urgent) = mpsc::channel(frames::URGENT);
     let (bulk_in, bulk) = mpsc::channel(frames::BULK);
     let at = site.is_trusted().then_some(SocketAddrV4::new(site.config.listen, site.config.api_port));
-    let local = Local { exit, containers: local, keeper, handle: handle.clone(), api: at };
+    let (folder, name) = (site.folder.path().to_owned(), site.config.node_name.clone());
+    let upgrader = Arc::new(Upgrader::new(name.clone(), folder.clone(), handle.clone(), site.parting.trying.clone()));
+    let local =
+        Local { exit, containers: local, keeper, handle: handle.clone(), api: at, upgrader: Arc::clone(&upgrader) };
     let callee = site.callee(local, keyholder.clone(), joins_in, &watched);
     site.until_shutdown(farewell::ask(mesh.clone(), watched.directory.subscribe(), urgent_in.clone()));
     site.until_shutdown(authority::keep(handle.clone(), site.files()?, site.genesis.identity.clone()));
-    let (folder, name) = (site.folder.path().to_owned(), site.config.node_name.clone());
-    site.until_shutdown(orders::serve(folder, name, handle.clone(), keyholder.clone()));
+    site.until_shutdown(orders::serve(
+        folder,
+        name,
+        handle.clone(),
+        keyholder.clone(),
+        Arc::new(mesh.clone()),
+        upgrader,
+    ));
+    site.until_shutdown(firewalld::trust([site.config.api_port, site.config.mesh_port]));
     let inlets = Inlets { urgent: urgent_in, bulk: bulk_in };
     site.tasks.spawn(frames::run(events, inlets, callee, site.tasks.clone(), site.shutdown.clone()));
 
@@ -141,8 +153,8 @@ pub async fn start(site: &Site<'_>, listener: TcpListener) -> anyhow::Result<Han
     let votes = Votes::spawn(files, vote, registers, owed, move |report| drop(also.blocking_send(report)));
     let (address, directory) = (watched.address.subscribe(), watched.directory.clone());
     site.watch(watched);
-    let (resolver_in, resolver) = watch::channel(machine::resolv_conf());
-    site.tasks.spawn(machine::follow_resolver(resolver_in, site.shutdown.clone()));
+    let (resolver_in, resolver) = watch::channel(machine::resolv_conf(site.config.dns_address()));
+    site.tasks.spawn(machine::follow_resolver(site.config.dns_address(), resolver_in, site.shutdown.clone()));
     let driver = Driver {
         node,
         door,
@@ -310,6 +322,8 @@ impl Site<'_> {
         watched: &Watched,
     ) -> anyhow::Result<()> {
         let ca = &self.genesis.identity.authority;
+        let (given, name, seen) = (self.config.api_names.clone(), self.config.node_name.clone(), handle.clone());
+        certificates.more = Box::new(move || more_names(&given, &seen.snapshot(), &name));
         self.tasks.spawn(signer::run(handle.clone(), certificates.keyholder.clone(), self.shutdown.clone()));
         let server = api::Server::with(api, certificates.api.clone(), ca)?.with_room(Shares::now().api);
         self.tasks.spawn(server.run(listener, self.shutdown.clone()));

@@ -5,7 +5,6 @@ use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
 use crate::config::{Config, DOMAIN, NODE_PORTS};
-use crate::features;
 use crate::runtime::docker;
 use crate::{api, datapath, firewall, kubelet, node, proxy, routing, store, volumes};
 
@@ -17,6 +16,8 @@ use crate::trust::Issuer;
 
 /// How long a data path that was replaced goes on for the connections that it has.
 const RETIREMENT: std::time::Duration = std::time::Duration::from_secs(86_400);
+/// Where data paths listen.
+pub(super) const SOCKETS: &str = "/run/skein-traffic";
 /// Upstream's default for a node.
 const MAX_PODS: u32 = 110;
 /// How often the horizon advances, if there is something to collect.
@@ -50,7 +51,7 @@ pub(super) fn node_config(
         host_address: address,
         dns: config.dns_address(),
         cluster_domain: DOMAIN.into(),
-        upstream_dns: machine::resolv_conf(),
+        upstream_dns: machine::resolv_conf(config.dns_address()),
         max_pods: if genesis.identity.witness { 0 } else { MAX_PODS },
         version: api::git_version(),
         port: config.api_port,
@@ -73,7 +74,7 @@ pub(super) fn node_config(
         tombstones: TOMBSTONES,
         leases: Board::new(&config.data).read(),
         seeds,
-        level: features::LEVEL,
+        level: super::upgrade::trial::level(),
         witness: genesis.identity.witness,
         pod_security: config.pod_security,
         folder: std::path::absolute(&config.data).unwrap_or_else(|_| config.data.clone()),
@@ -148,7 +149,7 @@ pub(super) fn data_path(config: &Config, genesis: &Genesis) -> std::io::Result<d
     Ok(datapath::Setup {
         key: genesis.key.to_bytes(),
         identity: std::path::absolute(config.data.join(crate::disk::identity::IDENTITY))?,
-        socket: format!("/run/skein-traffic/{network}-{}", config.services.network()).into(),
+        socket: format!("{SOCKETS}/{network}-{}", config.services.network()).into(),
         domain: DOMAIN.into(),
         firewall: firewall::Config {
             table: format!("skein-{}", tag(genesis)),
@@ -182,7 +183,7 @@ fn access_log(config: &Config) -> std::io::Result<Option<PathBuf>> {
 
 /// A /30 out of 169.254.0.0/16 for the link to the proxy's namespace, by the node's key: agents that share a host
 /// take different ones.
-fn link_network(genesis: &Genesis) -> ipnet::Ipv4Net {
+pub(super) fn link_network(genesis: &Genesis) -> ipnet::Ipv4Net {
     let id = genesis.node_id().0;
     let third = 64 + id[4] % 128;
     ipnet::Ipv4Net::new(Ipv4Addr::new(169, 254, third, id[5] & 0xfc), 30).expect("30 is a prefix length")

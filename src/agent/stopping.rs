@@ -28,6 +28,10 @@ pub async fn wait(parting: &Parting) -> std::io::Result<()> {
         _ = term.recv() => is_system_stopping().await,
         _ = int.recv() => false,
         _ = power.recv() => true,
+        () = parting.trying.cancelled() => {
+            tracing::info!("another build is tried; pods go on running");
+            return Ok(());
+        }
         () = parting.removed.cancelled() => {
             tracing::warn!("this machine is a member no more: its pods end");
             timeout(RETIRING, parting.retired.cancelled()).await.ok();

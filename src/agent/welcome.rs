@@ -20,12 +20,13 @@ use tokio::time::timeout;
 use crate::features;
 use crate::handle::Stream;
 use crate::ids::{ClusterId, NodeId};
+use crate::time::Wall;
 use crate::trust::{
     Admission, ClusterSettings, Declined, JoinRequest, Member, Members, Role, Roll, SignedMember, Token,
 };
 
 use super::driver::Verdict;
-use super::wire;
+use super::{clock, wire};
 
 /// Grows with every change of what members say to each other that an older one does not understand.
 pub const PROTOCOL: u32 = 1;
@@ -45,6 +46,9 @@ pub struct Hello {
     /// For a caller that was removed: the records that prove it, hexadecimal.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     removal: Vec<String>,
+    /// What time it is, for a board that does not know.
+    #[serde(default)]
+    time: Option<Wall>,
 }
 
 /// What the stranger says then.
@@ -112,7 +116,13 @@ impl Welcome {
         let roll = Arc::clone(&self.roll.borrow());
         let removal =
             roll.records.iter().filter(|_| roll.members.removal(&from.0).is_some()).map(hex::encode).collect();
-        let hello = Hello { protocol: PROTOCOL, chain: self.chain.clone(), settings: self.settings.clone(), removal };
+        let hello = Hello {
+            protocol: PROTOCOL,
+            chain: self.chain.clone(),
+            settings: self.settings.clone(),
+            removal,
+            time: Some(clock::now().wall),
+        };
         wire::write(&mut stream, &hello).await?;
         let application: Application = timeout(PATIENCE, wire::read(&mut stream)).await??;
         let answer = self.judge(from, application, addresses).await;
@@ -190,6 +200,7 @@ impl Applicant<'_> {
     ) -> Result<Admitted, Failure> {
         let hello: serde_json::Value = wire::read(&mut stream).await?;
         let hello = read_hello(hello, self.token.cluster, member)?;
+        hello.time.into_iter().for_each(clock::hear);
         look(&hello.settings).map_err(Failure::Final)?;
         let (token, name) = (self.text.to_owned(), self.name.to_owned());
         let level = features::LEVEL;

@@ -65,6 +65,6 @@ impl Guests {
                 }
             }
         }
-        std::future::pending().await
+        std::future::pending::<()>().await;
     }
 }

@@ -1,5 +1,5 @@
 //! The command line: `agent up | join | token | status | kubeconfig | backup | restore | history | undo | volume | recover |
-//! remove | leave | access | pace`.
+//! remove | leave | access | pace | install | uninstall | upgrade | completions`.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -7,17 +7,20 @@ mod access;
 mod backup;
 mod client;
 mod history;
+mod install;
 mod kubeconfig;
 mod recover;
+mod releases;
 mod status;
 mod token;
+mod upgrade;
 mod volume;
 
-use std::io::IsTerminal;
+use std::io::{IsTerminal, Write as _};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
+use clap::{Args as _, CommandFactory as _, Parser, Subcommand};
 use tracing_subscriber::EnvFilter;
 
 use crate::agent;
@@ -30,7 +33,7 @@ use crate::config::{Config, Settings};
 struct Cli {
     #[command(subcommand)]
     command: Command,
-    /// File with settings (YAML; the names of `agent up`'s flags)
+    /// File with settings (YAML; the names of `agent up`'s flags) [default: /etc/skein/config.yaml, if it is there]
     #[arg(long, global = true, env = "SKEIN_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
 }
@@ -65,6 +68,53 @@ enum Command {
         #[arg(long, env = "SKEIN_LOG_JSON")]
         log_json: bool,
     },
+    /// Have systemd run this machine's agent, now and after every boot
+    ///
+    /// Without a token it founds a cluster, or resumes the one that is here. Settings that are given are added to
+    /// /etc/skein/config.yaml. Where no package has done so, it copies this program to /usr/local/bin and writes the unit.
+    Install {
+        /// A join token, to be a member of another machine's cluster
+        #[arg(env = "SKEIN_TOKEN", hide_env_values = true)]
+        token: Option<String>,
+        #[command(flatten)]
+        settings: Settings,
+    },
+    /// Remove the agent from this machine, with its pods, network and state
+    Uninstall {
+        /// Delete the data of volumes too
+        #[arg(long)]
+        delete_volumes: bool,
+        /// Do so although this machine has not left its cluster, or Docker does not answer
+        #[arg(long)]
+        force: bool,
+        #[command(flatten)]
+        settings: Settings,
+    },
+    /// Bring all nodes to another build, one after the other; pods go on
+    ///
+    /// A node that is not well with it after a minute goes back by itself, and the upgrade stops there.
+    Upgrade {
+        /// The new binary, one for each kind of machine; or a version
+        #[arg(required = true, value_name = "FILE|VERSION")]
+        to: Vec<PathBuf>,
+        /// Where versions are fetched from [default: where this build was released]
+        #[arg(long, env = "SKEIN_RELEASES", value_name = "URL")]
+        releases: Option<String>,
+        #[command(flatten)]
+        place: Place,
+    },
+    /// Print what lets a shell complete these commands
+    Completions {
+        /// Which shell
+        shell: clap_complete::Shell,
+    },
+    #[command(hide = true)]
+    Manual {
+        /// Where the pages are written
+        folder: PathBuf,
+    },
+    #[command(hide = true, name = agent::upgrade::LEVEL_COMMAND)]
+    Level,
     /// Invite machines into the cluster
     Token {
         #[command(subcommand)]
@@ -206,14 +256,40 @@ struct Place {
     data: Option<PathBuf>,
 }
 
-/// Runs the program. Exit codes: 0 done, 1 failed (one sentence on standard error), 2 wrong usage.
+/// Runs the program. Exit codes: 0 done, 1 failed (one sentence on standard error), 2 wrong usage, 3 this machine is removed.
 pub fn main() -> ExitCode {
+    #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
+    agent::own_resolver::choose();
     let cli = Cli::parse();
     let result = match cli.command {
         Command::Up { settings, log_json } => up(settings, None, log_json, cli.config),
         Command::Join { token, witness, settings, log_json } => {
             up(settings, Some(agent::Ticket { token, witness }), log_json, cli.config)
         }
+        Command::Install { .. } if cli.config.as_ref().is_some_and(|file| file != crate::config::FILE) => {
+            Err(anyhow::anyhow!("the service reads {}: put the settings there, without --config", crate::config::FILE))
+        }
+        Command::Install { token, settings } => complete(settings, None).and_then(|config| {
+            log_to(std::io::stderr, false);
+            install::install(
+                &config,
+                &given_to_install(),
+                token.map(|token| agent::Ticket { token, witness: false }).as_ref(),
+            )
+        }),
+        Command::Uninstall { delete_volumes, force, settings } => {
+            complete(settings, cli.config).and_then(|config| install::uninstall(config, force, delete_volumes))
+        }
+        Command::Upgrade { to, releases, place } => {
+            folder(place, cli.config).and_then(|f| upgrade::run(&f, &to, releases.as_deref()))
+        }
+        Command::Completions { shell } => {
+            let mut text = Vec::new();
+            clap_complete::generate(shell, &mut Cli::command(), "agent", &mut text);
+            std::io::stdout().write_all(&text).map_err(Into::into)
+        }
+        Command::Manual { folder } => clap_mangen::generate_to(Cli::command(), folder).map_err(Into::into),
+        Command::Level => writeln!(std::io::stdout(), "{}", crate::features::LEVEL).map_err(Into::into),
         Command::Token { command: token::Command::Create { ttl, role, from, place } } => {
             folder(place, cli.config).and_then(|f| token::create(&f, ttl, role, from))
         }
@@ -259,7 +335,7 @@ pub fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("agent: {error:#}");
-            ExitCode::FAILURE
+            if error.is::<agent::Removed>() { ExitCode::from(3) } else { ExitCode::FAILURE }
         }
     }
 }
@@ -268,10 +344,28 @@ fn up(settings: Settings, ticket: Option<agent::Ticket>, log_json: bool, file: O
     #[cfg(target_env = "gnu")]
     agent::heap::give_back();
     log_to(std::io::stderr, log_json);
+    if agent::upgrade::trial::attend()? {
+        return Ok(());
+    }
     let config = Config { log_json, ..complete(settings, file)? };
     agent::open_files::raise();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(WORKERS).enable_all().build()?;
     runtime.block_on(agent::run(config, ticket))
+}
+
+/// Lists the settings that `agent install` was given, as they were typed. A path may be relative to where that was.
+fn given_to_install() -> Vec<(String, String)> {
+    let (matches, known) = (Cli::command().get_matches(), Settings::augment_args(clap::Command::new("settings")));
+    let given = |setting: &clap::Arg| {
+        let values = matches.subcommand_matches("install")?.get_raw(setting.get_id().as_str())?;
+        let is_path = setting.get_value_parser().type_id() == std::any::TypeId::of::<PathBuf>();
+        let whole = |value: &std::ffi::OsStr| {
+            std::path::absolute(value).ok().filter(|_| is_path && value != "off").unwrap_or_else(|| value.into())
+        };
+        let values: Vec<_> = values.map(|value| whole(value).display().to_string()).collect();
+        Some((setting.get_long()?.to_owned(), values.join(",")))
+    };
+    known.get_arguments().filter_map(given).collect()
 }
 
 fn complete(settings: Settings, file: Option<PathBuf>) -> anyhow::Result<Config> {
@@ -294,6 +388,7 @@ fn log_to<W: std::io::Write>(writer: impl Fn() -> W + Send + Sync + 'static, jso
 }
 
 fn from_file(file: Option<PathBuf>) -> anyhow::Result<Settings> {
+    let file = file.or_else(|| Some(PathBuf::from(crate::config::FILE)).filter(|file| file.exists()));
     Ok(file.map(|path| Settings::read(&path)).transpose()?.unwrap_or_default())
 }
 

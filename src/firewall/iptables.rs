@@ -7,10 +7,23 @@ use super::table::Config;
 /// Lets what comes from a link or goes to it pass the chain FORWARD, whose policy Docker sets to DROP.
 ///
 /// # Errors
-/// [`FirewallError`] if iptables is missing or refuses.
+/// [`FirewallError`] if iptables refuses.
 pub async fn let_through(link: &str) -> Result<(), FirewallError> {
     let [out, back] = passage(link);
-    out.ensure().await.and(back.ensure().await)
+    match out.ensure().await.and(back.ensure().await) {
+        // Docker from version 29 on can do without it, and drops nothing then.
+        Err(FirewallError::Missing(error)) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+        done => done,
+    }
+}
+
+/// Lets pods through again if somebody has emptied the chain, as firewalld does at each reload.
+pub(super) async fn mend(Config { bridge, tunnel, .. }: &Config) {
+    if passage(tunnel)[0].iptables("-C").await.is_ok_and(|found| !found.status.success()) {
+        for link in [bridge, tunnel] {
+            let_through(link).await.ok();
+        }
+    }
 }
 
 /// Undoes [`let_through`].

@@ -1,10 +1,11 @@
 //! The one owner of the host's firewall: one table of nftables, replaced as a whole and at once.
 //!
-//! It stays when the process ends, so that policies hold and pods reach the world. Only [`let_through`] writes elsewhere: what
-//! Docker's or ufw's chain drops no other table can accept.
+//! It stays when the process ends, so that policies hold and pods reach the world. Only [`let_through`] and [`firewalld`] write
+//! elsewhere: what Docker's, ufw's or firewalld's chains drop no other table can accept.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
+pub mod firewalld;
 mod flows;
 mod iptables;
 pub mod redirect;
@@ -75,6 +76,7 @@ impl Firewall {
 
     /// Has the next [`Firewall::apply`] write again if that has failed, or somebody has flushed the table.
     pub async fn doubt(&mut self) {
+        iptables::mend(&self.config).await;
         // `flush table` leaves the chains, without their rules.
         let listed = nft(&format!("list chain inet {} output", self.config.table)).await;
         if matches!(self.last, Some((_, Err(_)))) || !listed.is_ok_and(|chain| chain.contains("jump places")) {

@@ -170,6 +170,8 @@ fn mesh(Config { bridge, tunnel, .. }: &Config, rules: &Rules, port: u16) -> Vec
 
 fn forward(Config { bridge, .. }: &Config, rules: &Rules) -> Vec<String> {
     let mut lines = vec!["type filter hook forward priority -1".into()];
+    // Behind PPPoE or a VPN, what would tell a pod that its packets are too large is often dropped on the way.
+    lines.push(format!("iifname \"{bridge}\" tcp flags & (syn | rst) == syn tcp option maxseg size set rt mtu"));
     // Else the host would send it back into the LAN.
     lines.extend(set(&rules.lan).map(|lan| format!("ip daddr {lan} drop")));
     if rules.policy.guarded.is_some() {

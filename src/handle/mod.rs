@@ -290,6 +290,8 @@ pub enum Call {
     Join,
     /// A client of a worker's API port: its bytes, TLS and all, both ways.
     Api,
+    /// A step of `agent upgrade`.
+    Upgrade,
     /// Something about a local volume.
     Volume {
         /// Its name.

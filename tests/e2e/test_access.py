@@ -39,7 +39,7 @@ def agent(node, *args):
 
 def refused(node, *args):
     code, text = on_said(node, "agent", *args)
-    assert code == 1, f"exit code {code}: {text}"
+    assert code == (3 if "was removed from its cluster" in text else 1), f"exit code {code}: {text}"
     return text
 
 

@@ -1,6 +1,5 @@
 """Data that stays, and follows: PostgreSQL and Redis on three real nodes. Users ask n1, and what is to break is on the others."""
 
-import contextlib
 import json
 import mmap
 import os
@@ -47,18 +46,6 @@ def patch(kind, name, **fields):
     kubectl("patch", kind, name, "--type=merge", "-p", json.dumps(fields), *(["--subresource=status"] if "status" in fields else []))
 
 
-def lose_power(node):
-    """Ends agent, Docker and every container of a host, without a word to any."""
-    testnet("kill", node)
-    pids = docker("inspect", "-f", "{{.State.Pid}}", *docker("ps", "-q", node=node).split(), node=node).split()
-    pids = {int(pid) for pid in pids + sh("ip", "netns", "pids", f"{NAME}-{node}").split()} - {0}
-    for pid in pids:
-        with contextlib.suppress(ProcessLookupError):
-            os.kill(pid, signal.SIGKILL)
-    for pid in pids:
-        agents.gone(pid)
-
-
 class Story(unittest.TestCase):
     def test_01_databases_get_their_volumes_and_copies(self):
         kubectl("cordon", "n1", "n3")
@@ -100,7 +87,7 @@ class Story(unittest.TestCase):
         testnet("cut", "n2")
         # A frozen process would not die.
         eventually("the rounds to end", lambda: on("n2", "kubectl", "describe", "pvc").count("n3 does not answer") == 2, 120, every=1)
-        lose_power("n2")
+        agents.lose_power("n2")
         testnet("start", "n2")
         for name, command in (("postgres-0", ["psql", "-Atc", "select * from notes"]), ("redis-0", ["redis-cli", "get", "note"])):
             eventually(f"{name} on a node alone", lambda: on("n2", "kubectl", "exec", name, "--", *command) == "first\n", 90, every=1)

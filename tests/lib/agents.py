@@ -1,11 +1,13 @@
 """The agents' processes on the hosts of a testnet: their ends, and what they use."""
 
+import contextlib
 import os
 import signal
 import time
 from pathlib import Path
 
-from testnet import RUN
+from commands import sh
+from testnet import NAME, RUN, docker, testnet
 
 
 def pid_of(node="n1"):
@@ -26,6 +28,18 @@ def gone(pid, seconds=30):
     while os.path.exists(f"/proc/{pid}"):
         assert time.monotonic() < end, f"process {pid} is there after {seconds} s"
         time.sleep(0.005)
+
+
+def lose_power(node):
+    """Ends agent, Docker and every container of a host, without a word to any."""
+    testnet("kill", node)
+    pids = docker("inspect", "-f", "{{.State.Pid}}", *docker("ps", "-q", node=node).split(), node=node).split()
+    pids = {int(pid) for pid in pids + sh("ip", "netns", "pids", f"{NAME}-{node}").split()} - {0}
+    for pid in pids:
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGKILL)
+    for pid in pids:
+        gone(pid)
 
 
 def resident(node="n1"):

@@ -73,6 +73,14 @@ pub fn forget(pod: Uid) {
 }
 
 /// The pod's folder in each hierarchy that has one.
+/// Removes those of ours that are empty.
+pub fn tidy() {
+    let listed = |folder: &Path| std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
+    for ours in listed(ROOT.as_ref()).chain([ROOT.into()]).map(|root| root.join("skein")) {
+        listed(&ours).chain([ours.clone()]).for_each(|folder| drop(std::fs::remove_dir(folder)));
+    }
+}
+
 fn folders(pod: Uid) -> Vec<PathBuf> {
     let root = Path::new(ROOT);
     let hierarchies = std::fs::read_dir(root).into_iter().flatten().flatten().map(|entry| entry.path());

@@ -56,6 +56,12 @@ pub fn folder_of(data: &Path) -> PathBuf {
     Path::new(RUN).join(format!("skein-{name}"))
 }
 
+/// Removes what a data folder has under `/run`, and the cgroups that nobody is in.
+pub(super) fn forget(data: &Path) {
+    std::fs::remove_dir_all(folder_of(data)).ok();
+    cgroup::tidy();
+}
+
 impl Board {
     /// Makes the board of a data folder.
     pub fn new(data: &Path) -> Self {

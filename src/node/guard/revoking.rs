@@ -24,7 +24,7 @@ impl Node {
         let has_room =
             credential.node.is_some() || roll.credentials.0.len() < NOTED && credential.user.len() <= LONGEST;
         let is_news = has_room && roll.holds(&credential, now.wall) && roll.credentials.is_news(&credential, now.wall);
-        is_news.then(|| write(&Entry::Seen { credential, used: now.wall, revoked: false })).unwrap_or_default()
+        if is_news { write(&Entry::Seen { credential, used: now.wall, revoked: false }) } else { Writes::new() }
     }
 
     pub(super) fn revoke(&self, now: Now, serial: &str) -> Verdict {

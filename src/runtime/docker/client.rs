@@ -15,11 +15,12 @@ use bollard::query_parameters::{
     ResizeContainerTTYOptionsBuilder, StopContainerOptionsBuilder,
 };
 use futures_util::stream::BoxStream;
-use futures_util::{Stream, StreamExt};
+use futures_util::{FutureExt as _, Stream, StreamExt};
 
 use crate::handle::Streams;
 use crate::kubelet::action::Login;
 
+use super::dialect::{DETACH_KEYS, mended, url_safe_login, versioned};
 use super::error::Error;
 use super::hijack::{self, Hijacked};
 
@@ -35,6 +36,8 @@ const PULL_IDLE: Duration = Duration::from_secs(300);
 pub struct Client {
     docker: bollard::Docker,
     socket: String,
+    /// What paths begin with, such as `/v1.41`.
+    version: String,
 }
 
 impl Client {
@@ -44,8 +47,7 @@ impl Client {
         // Limits are ours, call by call; the library's own would cut long stops.
         let day = 24 * 60 * 60;
         let docker = bollard::Docker::connect_with_unix(&name, day, bollard::API_DEFAULT_VERSION)
-            .map_err(|e| Error::sort(&name, e))?
-            .with_request_modifier(url_safe_login);
+            .map_err(|e| Error::sort(&name, e))?;
         let docker = match tokio::time::timeout(LOOK, docker.negotiate_version()).await {
             Ok(docker) => docker.map_err(|e| Error::sort(&name, e))?,
             Err(_) => {
@@ -53,7 +55,10 @@ impl Client {
                 return Err(Error::Unreachable { socket: name, reason });
             }
         };
-        Ok(Self { docker, socket: name })
+        let version = format!("/v{}", docker.client_version());
+        let prefix = version.clone();
+        let docker = docker.with_request_modifier(move |request| url_safe_login(versioned(&prefix, request)));
+        Ok(Self { docker, socket: name, version })
     }
 
     /// Fails unless the daemon answers.
@@ -84,18 +89,18 @@ impl Client {
     pub async fn list(&self, labels: &[String]) -> Result<Vec<ContainerSummary>, Error> {
         let filters = HashMap::from([("label", labels.to_vec())]);
         let options = ListContainersOptionsBuilder::default().all(true).filters(&filters).build();
-        self.call("list containers", LOOK, self.docker.list_containers(Some(options))).await
+        self.call("list containers", LOOK, self.docker.list_containers(Some(options)).map(mended)).await
     }
 
     /// Describes a container, by id or name.
     pub async fn inspect(&self, container: &str) -> Result<ContainerInspectResponse, Error> {
-        self.call("describe a container", LOOK, self.docker.inspect_container(container, None)).await
+        self.call("describe a container", LOOK, self.docker.inspect_container(container, None).map(mended)).await
     }
 
     /// The same with how much it has written, for which the daemon looks at all of that.
     pub async fn inspect_with_size(&self, id: &str) -> Result<ContainerInspectResponse, Error> {
         let options = Some(InspectContainerOptions { size: true });
-        self.call("weigh a container", MAKE, self.docker.inspect_container(id, options)).await
+        self.call("weigh a container", MAKE, self.docker.inspect_container(id, options).map(mended)).await
     }
 
     /// Makes a container and returns its id.
@@ -173,9 +178,9 @@ impl Client {
         self.drain(self.docker.create_image(Some(options), None, credentials)).await
     }
 
-    /// Makes an image of a root file system in a tar archive.
-    pub async fn import(&self, repository: &str, tag: &str, archive: Vec<u8>) -> Result<(), Error> {
-        let options = CreateImageOptionsBuilder::default().from_src("-").repo(repository).tag(tag).build();
+    /// Makes an image of a root file system in a tar archive. Podman takes its tag only as part of the reference.
+    pub async fn import(&self, reference: &str, archive: Vec<u8>) -> Result<(), Error> {
+        let options = CreateImageOptionsBuilder::default().from_src("-").repo(reference).build();
         self.drain(self.docker.create_image(Some(options), Some(bollard::body_full(archive.into())), None)).await
     }
 
@@ -193,10 +198,14 @@ impl Client {
     }
 
     /// Opens a container's log.
-    pub fn logs(&self, id: &str, options: LogsOptions) -> BoxStream<'static, Result<bytes::Bytes, Error>> {
+    pub fn logs(
+        &self,
+        id: &str,
+        options: LogsOptions,
+    ) -> BoxStream<'static, Result<bollard::container::LogOutput, Error>> {
         let socket = self.socket.clone();
         let pieces = self.docker.logs(id, Some(options));
-        pieces.map(move |piece| piece.map(|p| p.into_bytes()).map_err(|e| Error::sort(&socket, e))).boxed()
+        pieces.map(move |piece| piece.map_err(|e| Error::sort(&socket, e))).boxed()
     }
 
     /// Runs a command in a container; returns its exit code and at most `most` bytes of what it wrote.
@@ -231,6 +240,7 @@ impl Client {
             attach_stdout: Some(streams.stdout),
             attach_stderr: Some(streams.stderr),
             tty: Some(streams.tty),
+            detach_keys: Some(DETACH_KEYS.into()),
             ..Default::default()
         };
         Ok(self.call("prepare a command", LOOK, self.docker.create_exec(container, options)).await?.id)
@@ -245,13 +255,15 @@ impl Client {
     /// Connects to a container's first process.
     pub async fn attach(&self, container: &str, streams: Streams) -> Result<Hijacked, Error> {
         let Streams { stdin, stdout, stderr, .. } = streams;
-        let path =
-            format!("/containers/{container}/attach?stream=1&stdin={stdin}&stdout={stdout}&stderr={stderr}&logs=0");
+        let keys: String = url::form_urlencoded::byte_serialize(DETACH_KEYS.as_bytes()).collect();
+        let path = format!(
+            "/containers/{container}/attach?stream=1&stdin={stdin}&stdout={stdout}&stderr={stderr}&logs=0&detachKeys={keys}"
+        );
         self.hijack("attach", &path, String::new()).await
     }
 
     async fn hijack(&self, what: &'static str, path: &str, body: String) -> Result<Hijacked, Error> {
-        match tokio::time::timeout(MAKE, hijack::open(&self.socket, path, body)).await {
+        match tokio::time::timeout(MAKE, hijack::open(&self.socket, &format!("{}{path}", self.version), body)).await {
             Ok(result) => result,
             Err(_) => Err(Error::Late { what, limit: MAKE }),
         }
@@ -286,15 +298,4 @@ impl Client {
             Err(_) => Err(Error::Late { what, limit }),
         }
     }
-}
-
-/// bollard writes a login in base64's standard alphabet, and the daemon reads the one for URLs: it would pull as nobody for some
-/// passwords with `?`, `>` or `~`.
-fn url_safe_login<B>(mut request: hyper::Request<B>) -> hyper::Request<B> {
-    if let Some(login) = request.headers_mut().get_mut("x-registry-auth")
-        && let Ok(safe) = login.to_str().unwrap_or_default().replace('+', "-").replace('/', "_").parse()
-    {
-        *login = safe;
-    }
-    request
 }

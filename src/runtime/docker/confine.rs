@@ -1,11 +1,11 @@
-//! What confines a container and depends on this machine: profiles of seccomp and AppArmor, and how many processes it may have.
+//! What confines a container and depends on this machine: profiles of seccomp and AppArmor, labels of SELinux, and how many processes it may have.
 
 use std::path::Path;
 use std::sync::atomic::Ordering;
 
-use bollard::models::HostConfig;
+use bollard::models::{HostConfig, Mount};
 
-use crate::kubelet::action::{Profile, SecuritySpec};
+use crate::kubelet::action::{ContainerSpec, PodRef, Profile, SecuritySpec};
 
 use super::Engine;
 use super::error::Error;
@@ -37,6 +37,25 @@ impl Engine {
         Ok(())
     }
 
+    /// Under SELinux, takes the pod's own files out of `mounts` and returns them as binds, which alone Docker labels. What is
+    /// the host's is never labelled anew: the host might not start again.
+    pub(super) fn labelled(
+        &self,
+        pod: &PodRef,
+        spec: &ContainerSpec,
+        mut mounts: Vec<Mount>,
+    ) -> (Vec<Mount>, Vec<String>) {
+        let (folder, mut binds) = (self.folder(pod.uid), Vec::new());
+        if self.selinux.load(Ordering::Relaxed) {
+            mounts.retain(|mount| {
+                let volume = spec.mounts.iter().find(|given| Some(&given.path) == mount.target.as_ref());
+                let bind = shared_bind(mount).filter(|_| volume.is_none_or(|given| folder.is_own(&given.volume)));
+                bind.map(|bind| binds.push(bind)).is_none()
+            });
+        }
+        (mounts, binds)
+    }
+
     /// Reads a profile: the daemon takes its text, not its path.
     async fn seccomp_profile(&self, name: &str) -> Result<String, Error> {
         if !is_plain(Path::new(name)) {
@@ -47,5 +66,25 @@ impl Engine {
         let profile: serde_json::Value = serde_json::from_str(text.trim_start_matches('\u{feff}'))
             .map_err(|error| Error::Files(format!("cannot load seccomp profile {}: {error}", path.display())))?;
         Ok(profile.to_string())
+    }
+}
+
+/// Writes a mount as a bind that all containers may use; `None` if it cannot be said so.
+fn shared_bind(mount: &Mount) -> Option<String> {
+    let (source, target) = (mount.source.as_ref()?, mount.target.as_ref()?);
+    let mode = if mount.read_only == Some(true) { "ro" } else { "rw" };
+    let is_plain = mount.bind_options.is_none() && !source.contains(':') && !target.contains(':');
+    is_plain.then(|| format!("{source}:{target}:{mode},z"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::body::bind;
+    use super::*;
+
+    #[test]
+    fn a_users_path_gives_a_bind_no_options() {
+        assert_eq!(shared_bind(&bind("/d/v".as_ref(), "/data", true)).unwrap(), "/d/v:/data:ro,z");
+        assert_eq!(shared_bind(&bind("/d/v".as_ref(), "/data:rw", true)), None);
     }
 }

@@ -65,8 +65,10 @@ impl Engine {
         let sandbox = self.with_pod(pod.uid, |known| known.sandbox.clone());
         let sandbox = sandbox.ok_or_else(|| Error::Files("the pod has no sandbox".into()))?;
         let mounts = self.mounts(pod, &spec).await?;
+        let (mounts, binds) = self.labelled(pod, &spec, mounts);
         let name = body::container_name(pod, &spec.name, spec.attempt);
         let mut body = self.found(pod, spec.held, body::container(&self.config.node, pod, &spec, &sandbox, mounts));
+        body.host_config.get_or_insert_default().binds = Some(binds).filter(|binds| !binds.is_empty());
         self.confine(&spec.security, body.host_config.get_or_insert_default()).await?;
 
         let _permit = self.starts.acquire().await.expect("nobody closes the semaphore");

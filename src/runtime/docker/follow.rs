@@ -13,10 +13,10 @@ use crate::kubelet::action::{ContainerState, ListedPod, Observation, PodEvent, P
 use super::client::Client;
 use super::error::Error;
 use super::listing::{Phase, Phases, pod_from};
-use super::{Engine, body, lock};
+use super::{Engine, body, dialect, lock};
 
-/// Events that change what a list would say. Those of exec and health checks would flood us.
-const ACTIONS: [&str; 4] = ["create", "start", "die", "destroy"];
+/// Events that change what a list would say. Those of exec and health checks would flood us. The last two are Podman's names.
+const ACTIONS: [&str; 6] = ["create", "start", "die", "destroy", "died", "remove"];
 const SHORTEST_WAIT: Duration = Duration::from_millis(250);
 const LONGEST_WAIT: Duration = Duration::from_secs(5);
 /// A daemon that hangs keeps its event stream open: every so many seconds it is asked whether it lives.
@@ -107,8 +107,11 @@ impl Session<'_> {
         let client = Client::connect(&engine.config.socket).await?;
         let info = client.info().await?;
         engine.systemd.store(info.cgroup_driver == Some(SystemInfoCgroupDriverEnum::SYSTEMD), Ordering::Relaxed);
-        let apparmor = info.security_options.iter().flatten().any(|option| option.starts_with("name=apparmor"));
-        engine.apparmor.store(apparmor, Ordering::Relaxed);
+        if let Some(why) = dialect::unfit(&info, &engine.config.folder) {
+            return Err(Error::Disconnected(why));
+        }
+        engine.apparmor.store(dialect::has(&info, "apparmor"), Ordering::Relaxed);
+        engine.selinux.store(dialect::has(&info, "selinux"), Ordering::Relaxed);
         *lock(&engine.root) = info.docker_root_dir.clone().unwrap_or_default().into();
         self.info = describe(info);
         *lock(&engine.client) = Ok(client.clone());
@@ -174,7 +177,7 @@ impl Session<'_> {
                 self.seen.insert(id.clone(), Phase::Exited);
                 self.died(&pod, &id, is_sandbox).await;
             }
-            Some("destroy") => {
+            Some("destroy" | "remove") => {
                 self.seen.remove(&id);
                 self.vanished(&pod, &id);
             }

@@ -22,7 +22,7 @@ pub fn pause() -> String {
 
 /// Hands the pause image to the daemon.
 pub async fn import_pause(client: &Client) -> Result<(), Error> {
-    client.import(PAUSE_REPOSITORY, PAUSE_TAG, pause_archive()?).await
+    client.import(&pause(), pause_archive()?).await
 }
 
 fn pause_archive() -> Result<Vec<u8>, Error> {

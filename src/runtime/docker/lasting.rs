@@ -2,6 +2,7 @@
 
 use crate::beneath;
 use crate::kubelet::action::{PodRef, VolumeSource, VolumeSpec};
+use crate::kubelet::lasting::Lasting;
 
 use super::error::Error;
 use super::volumes::failed;
@@ -22,6 +23,9 @@ impl Engine {
         let mounts = self.lasting.get().ok_or_else(|| Error::Files("this node keeps no volumes".into()))?;
         let folder = self.folder(pod.uid);
         mounts.mount(pod.uid, &data, &folder.lasting_place(&volume.name)?).await.map_err(Error::Files)?;
+        if matches!(data, Lasting::Local { .. }) {
+            folder.note_own(&volume.name)?;
+        }
         let Some(group) = volume.group else { return Ok(()) };
         let path = folder.volume(&volume.name)?;
         blocking(move || beneath::give_to_group(&path, group, trusts_root).map_err(failed("give a group", &path))).await

@@ -13,6 +13,7 @@ use crate::kubelet::action::labels;
 use super::Engine;
 use super::client::LOOK;
 use super::container::label_of;
+use super::lines::Lines;
 
 /// Opens the log of a container of ours.
 pub fn open(
@@ -26,7 +27,10 @@ pub fn open(
         if label_of(&found, labels::NODE) != Some(&engine.config.node) {
             return Err(format!("No such container: {container}"));
         }
-        let pieces = client.logs(&container, query(options)).map(|piece| piece.map_err(|e| e.to_string()));
+        let mut lines = Lines::new(options.timestamps);
+        let pieces = client.logs(&container, query(LogOptions { timestamps: true, ..options }));
+        let pieces = pieces.map_ok(move |piece| lines.take(piece, super::now())).map_err(|e| e.to_string());
+        let pieces = pieces.try_filter(|piece| std::future::ready(!piece.is_empty()));
         Ok(limited(pieces, options.limit_bytes).boxed())
     })
 }
@@ -36,7 +40,7 @@ pub async fn last_words(engine: &Engine, container: &str) -> Option<String> {
     let options = LogOptions { tail_lines: Some(80), ..LogOptions::default() };
     let pieces = engine.client().ok()?.logs(container, query(options));
     let end = pieces.try_fold(Vec::new(), |mut end, piece| {
-        end.extend_from_slice(&piece);
+        end.extend_from_slice(piece.as_ref());
         end.drain(..end.len().saturating_sub(2_048));
         std::future::ready(Ok(end))
     });

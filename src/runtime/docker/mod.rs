@@ -14,6 +14,7 @@ mod client;
 mod confine;
 mod container;
 mod counts;
+mod dialect;
 mod error;
 mod files;
 mod follow;
@@ -24,6 +25,7 @@ mod host_paths;
 mod images;
 mod lasting;
 mod leftovers;
+mod lines;
 mod listing;
 mod logs;
 mod mounts;
@@ -36,11 +38,13 @@ mod pulled;
 mod sandbox;
 mod sessions;
 mod usage;
+mod vacate;
 mod volumes;
 mod weigh;
 mod worker;
 
 pub use network::remove_bridge;
+pub use vacate::vacate;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -123,6 +127,7 @@ impl Docker {
             network_ready: AtomicBool::new(false),
             systemd: AtomicBool::new(false),
             apparmor: AtomicBool::new(false),
+            selinux: AtomicBool::new(false),
             oom_score_floor: AtomicBool::new(false),
             meter: tokio::sync::Mutex::default(),
             root: Mutex::default(),
@@ -210,6 +215,8 @@ struct Engine {
     systemd: AtomicBool,
     /// The daemon has AppArmor confine containers.
     apparmor: AtomicBool,
+    /// The same of SELinux.
+    selinux: AtomicBool,
     /// The daemon may not lower oom scores (it lacks CAP_SYS_RESOURCE).
     oom_score_floor: AtomicBool,
     /// Where the daemon keeps images and containers.

@@ -120,6 +120,18 @@ impl PodFolder {
         self.place("volumes", name).is_ok_and(|path| path.is_symlink())
     }
 
+    /// Notes that a volume that outlives the pod is one of the agent's making.
+    pub fn note_own(&self, name: &str) -> Result<(), Error> {
+        let mark = self.place("own", name)?;
+        fs::create_dir_all(&mark).map_err(failed("make", &mark))
+    }
+
+    /// Tells whether a volume's files are known to be of the agent's making.
+    pub fn is_own(&self, name: &str) -> bool {
+        let is_in = |part| self.place(part, name).is_ok_and(|path| fs::symlink_metadata(path).is_ok());
+        !self.is_of_host(name) && (!is_in("lasting") || is_in("own"))
+    }
+
     /// Returns where a volume of the pod is on the host.
     pub fn volume(&self, name: &str) -> Result<PathBuf, Error> {
         let secret = self.place("secrets", name)?;

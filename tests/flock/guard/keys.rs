@@ -42,9 +42,9 @@ fn no_secret_is_lost_when_the_key_turns_through_cuts_and_power_cuts() {
             let pause = world.pause(0, 1_500);
             world.run_until(world.now + pause).expect("keeps its promises");
             if round % 2 == 0 {
-                world.isolate(hit)
+                world.isolate(hit);
             } else {
-                world.lose_power(hit).expect("keeps its promises")
+                world.lose_power(hit).expect("keeps its promises");
             }
             make(&mut world, writer, &secret(&format!("s{round}")), json!({"data": {"word": WORD}}));
             pass(&mut world, 6);

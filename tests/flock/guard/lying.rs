@@ -188,6 +188,7 @@ fn one_that_floods_is_cut_off_for_a_minute_and_others_go_on() {
 
 #[test]
 #[ignore = "long: a figure"]
+#[allow(clippy::disallowed_methods)]
 fn long_a_workers_record_costs_a_tenth_more_at_most() {
     let (mut world, mut times) = (world(4), [Vec::new(), Vec::new()]);
     for round in 0..300 {

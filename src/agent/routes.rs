@@ -1,0 +1,98 @@
+//! The host's routes, of all its tables: Tailscale and WireGuard keep theirs apart, and have them asked first.
+
+use std::net::{IpAddr, Ipv4Addr};
+
+use futures_util::TryStreamExt as _;
+use ipnet::Ipv4Net;
+use rtnetlink::RouteMessageBuilder;
+use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteProtocol, RouteType};
+use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute};
+
+use crate::config::Config;
+use crate::firewall::stand_in;
+
+use super::checks::OUR_LINKS;
+use super::genesis::Genesis;
+use super::settings::link_network;
+
+/// Wider routes are pieces of a default route, such as OpenVPN's two halves: nothing particular lives there.
+const WIDEST: u8 = 8;
+/// Before Tailscale's rules, which begin at 5210, and those of wg-quick that were there first.
+const PRIORITY: u32 = 2_500;
+const MAIN: u32 = 254;
+
+/// A network, and the link that leads there.
+pub type Route = (String, Ipv4Net);
+
+/// Lists the routes that are neither default ones nor our own.
+pub async fn all() -> Vec<Route> {
+    let listed = with_kernel(async |kernel| {
+        kernel.route().get(RouteMessageBuilder::<Ipv4Addr>::new().build()).execute().try_collect::<Vec<_>>().await.ok()
+    });
+    listed.await.iter().flatten().filter_map(read).collect()
+}
+
+fn read(route: &RouteMessage) -> Option<Route> {
+    let (mut network, mut link) = (None, String::from("several links"));
+    for attribute in &route.attributes {
+        match attribute {
+            RouteAttribute::Destination(RouteAddress::Inet(address)) => network = Some(*address),
+            RouteAttribute::Oif(index) => link = nix::net::if_::if_indextoname(*index).ok()?.to_string_lossy().into(),
+            _ => {}
+        }
+    }
+    let network = Ipv4Net::new(network?, route.header.destination_prefix_length).ok()?;
+    let counts =
+        route.header.kind == RouteType::Unicast && network.prefix_len() >= WIDEST && !link.starts_with(OUR_LINKS);
+    counts.then_some((link, network))
+}
+
+/// Has the main table asked first for the cluster's addresses, or no more: else a VPN that takes all traffic would take pods' too.
+pub async fn keep_in_main(config: &Config, genesis: &Genesis, wanted: bool) {
+    let stand_ins = Ipv4Net::new_assert(stand_in(config.pods.network()), config.pods.prefix_len().max(8));
+    with_kernel(async |kernel| {
+        for range in [config.pods, config.services, stand_ins, link_network(genesis)] {
+            let rule = kernel.rule().add().v4().destination_prefix(range.network(), range.prefix_len());
+            let mut rule = rule.table_id(MAIN).priority(PRIORITY).action(RuleAction::ToTable);
+            // systemd-networkd deletes rules that it has not made, but for the kernel's.
+            rule.message_mut().attributes.push(RuleAttribute::Protocol(RouteProtocol::Kernel));
+            // It is there already, or gone; or the kernel has one table only.
+            if wanted {
+                rule.execute().await.ok()
+            } else {
+                kernel.rule().del(rule.message_mut().clone()).execute().await.ok()
+            };
+        }
+        Some(())
+    })
+    .await;
+}
+
+/// Lists the addresses of this host by which others may call it.
+pub fn addresses() -> Vec<IpAddr> {
+    let is_inner = |link: &str| [OUR_LINKS, "docker", "br-", "veth"].iter().any(|prefix| link.starts_with(prefix));
+    let found = nix::ifaddrs::getifaddrs().into_iter().flatten().filter(|found| !is_inner(&found.interface_name));
+    found.filter_map(|found| Some(found.address?.as_sockaddr_in()?.ip().into())).collect()
+}
+
+async fn with_kernel<T>(ask: impl AsyncFnOnce(rtnetlink::Handle) -> Option<T>) -> Option<T> {
+    let (connection, kernel, _) = rtnetlink::new_connection().ok()?;
+    tokio::select! {
+        () = connection => None,
+        answer = ask(kernel) => answer,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn half_a_default_route_is_in_nobodys_way() {
+        let route = |first, length| {
+            read(&RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix([first, 0, 0, 0].into(), length).build())
+        };
+        assert_eq!([route(0, 1), route(128, 1), route(8, 7)], [None, None, None]);
+        assert_eq!(route(10, 8).unwrap().1, "10.0.0.0/8".parse().unwrap());
+    }
+}

@@ -1,0 +1,81 @@
+//! Fetches the binaries of a version, as `packaging/build` names them: `RELEASES/vVERSION/agent-MACHINE` and `SHA256SUMS`.
+
+use std::collections::BTreeSet;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::PathBuf;
+use std::process::Command;
+
+use anyhow::{Context as _, ensure};
+use sha2::{Digest as _, Sha256};
+
+/// Returns the version that is meant, if no files are.
+pub fn version_in(given: &[PathBuf]) -> Option<&str> {
+    let [one] = given else { return None };
+    let version = one.to_str().filter(|_| !one.exists())?.trim_start_matches('v');
+    (version.starts_with(|first: char| first.is_ascii_digit()) && is_plain(version)).then_some(version)
+}
+
+fn is_plain(word: &str) -> bool {
+    word.chars().all(|letter| letter.is_ascii_alphanumeric() || ".-+_".contains(letter))
+}
+
+/// Binaries in a folder that goes with this.
+pub struct Download {
+    folder: PathBuf,
+    /// One for each kind of machine.
+    pub files: Vec<PathBuf>,
+}
+
+impl Download {
+    pub fn of(releases: Option<&str>, version: &str, machines: &BTreeSet<&str>) -> anyhow::Result<Self> {
+        let releases = releases.or(option_env!("SKEIN_RELEASES")).filter(|releases| !releases.is_empty());
+        let releases =
+            releases.context("this build does not know where releases are: give --releases URL, or a file")?;
+        ensure!(releases.starts_with("https://"), "--releases {releases:?} must begin with https://");
+        let folder = std::env::temp_dir().join(format!("skein-{:032x}", rand::random::<u128>()));
+        std::fs::DirBuilder::new().mode(0o700).create(&folder).with_context(|| folder.display().to_string())?;
+        let (mut download, from) =
+            (Self { folder, files: Vec::new() }, format!("{}/v{version}", releases.trim_end_matches('/')));
+        let sums = std::fs::read_to_string(download.fetch(&from, "SHA256SUMS")?)?;
+        // What a node says of itself makes a path here.
+        for name in machines.iter().filter(|machine| is_plain(machine)).map(|machine| format!("agent-{machine}")) {
+            let (file, mut hasher) = (download.fetch(&from, &name)?, Sha256::new());
+            std::io::copy(&mut std::fs::File::open(&file)?, &mut hasher)?;
+            let line = format!("{}  {name}", hex::encode(hasher.finalize()));
+            ensure!(sums.lines().any(|listed| listed == line), "{from}/{name} is not what SHA256SUMS there says");
+            download.files.push(file);
+        }
+        Ok(download)
+    }
+
+    /// curl knows the machine's proxies and authorities.
+    fn fetch(&self, from: &str, name: &str) -> anyhow::Result<PathBuf> {
+        let (url, file) = (format!("{from}/{name}"), self.folder.join(name));
+        let mut curl = Command::new("curl");
+        curl.args([
+            "-fsSLg",
+            "--proto",
+            "=https",
+            "--connect-timeout",
+            "20",
+            "--speed-time",
+            "60",
+            "--speed-limit",
+            "1",
+            "-o",
+        ]);
+        let done = curl.arg(&file).arg(&url).output().context("curl cannot be run: install it, or give a file")?;
+        ensure!(
+            done.status.success(),
+            "{url}: {}",
+            String::from_utf8_lossy(&done.stderr).lines().next().unwrap_or_default()
+        );
+        Ok(file)
+    }
+}
+
+impl Drop for Download {
+    fn drop(&mut self) {
+        std::fs::remove_dir_all(&self.folder).ok();
+    }
+}

@@ -1,0 +1,54 @@
+//! firewalld rejects what comes from a link that is in no zone. Ours are put into `trusted`, for good, so that a reload keeps them.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::time::Duration;
+
+use tokio::process::Command;
+
+/// The bridge, the link to the proxy and the tunnel, of any node.
+const LINKS: [&str; 3] = ["skb+", "skv+", "skt+"];
+/// How often it is looked whether firewalld has come.
+const LOOK: Duration = Duration::from_secs(5);
+
+/// Waits for firewalld, and has it trust our links. The host's `ports` are its owner's to open: that is said.
+pub async fn trust(ports: [u16; 2]) {
+    let mut wait = LOOK;
+    while !(may_run() && change("add").await) {
+        tokio::time::sleep(wait).await;
+        // Each call starts Python.
+        wait = if may_run() { wait.saturating_mul(2) } else { LOOK };
+    }
+    for port in ports {
+        if !ask(&[format!("--query-port={port}/tcp")]).await {
+            tracing::warn!(
+                "firewalld may keep others from port {port}: firewall-cmd --permanent --add-port={port}/tcp; firewall-cmd --reload"
+            );
+        }
+    }
+}
+
+/// Undoes [`trust`].
+pub async fn forget() {
+    if may_run() {
+        change("remove").await;
+    }
+}
+
+/// An agent in a network namespace of its own has nothing to do with the machine's.
+fn may_run() -> bool {
+    let network = |process| std::fs::metadata(format!("/proc/{process}/ns/net")).map(|it| it.ino()).ok();
+    Path::new("/run/firewalld").exists() && network("1") == network("self")
+}
+
+async fn change(how: &str) -> bool {
+    let mut arguments = vec!["--zone=trusted".to_owned()];
+    arguments.extend(LINKS.map(|link| format!("--{how}-interface={link}")));
+    ask(&arguments).await && ask(&[&["--permanent".to_owned()], &arguments[..]].concat()).await
+}
+
+async fn ask(arguments: &[String]) -> bool {
+    let done =
+        Command::new("firewall-cmd").args(arguments).env_remove("NOTIFY_SOCKET").kill_on_drop(true).output().await;
+    done.is_ok_and(|done| done.status.success())
+}

@@ -1,0 +1,107 @@
+//! Where daemons, and the library that speaks to them, differ from what the API's papers say.
+
+use std::path::Path;
+
+use bollard::errors::Error;
+use bollard::models::SystemInfo;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+/// A terminal always has keys that end a session, and the first of them is held back until the next is typed. Docker's own begin
+/// with Ctrl-P, which shells need.
+pub const DETACH_KEYS: &str = "ctrl-^,ctrl-@,ctrl-_,ctrl-@,ctrl-],ctrl-@";
+
+/// bollard writes a login in base64's standard alphabet, and the daemon reads the one for URLs: it would pull as nobody for some
+/// passwords with `?`, `>` or `~`.
+pub fn url_safe_login<B>(mut request: hyper::Request<B>) -> hyper::Request<B> {
+    if let Some(login) = request.headers_mut().get_mut("x-registry-auth")
+        && let Ok(safe) = login.to_str().unwrap_or_default().replace('+', "-").replace('/', "_").parse()
+    {
+        *login = safe;
+    }
+    request
+}
+
+/// bollard agrees on a version and then leaves it out of its paths, which Docker has deprecated.
+pub fn versioned<B>(version: &str, mut request: hyper::Request<B>) -> hyper::Request<B> {
+    let mut parts = request.uri().clone().into_parts();
+    let path = parts.path_and_query.as_ref().filter(|path| !path.path().starts_with(version));
+    if let Some(Ok(path)) = path.map(|path| format!("{version}{path}").parse()) {
+        parts.path_and_query = Some(path);
+        *request.uri_mut() = hyper::Uri::from_parts(parts).unwrap_or_else(|_| request.uri().clone());
+    }
+    request
+}
+
+/// Reads an answer about containers again that has failed for a state that only Podman has.
+pub fn mended<T: DeserializeOwned>(answer: Result<T, Error>) -> Result<T, Error> {
+    let Err(Error::JsonDataError { contents, .. }) = &answer else { return answer };
+    let Ok(mut found) = serde_json::from_str::<Value>(contents) else { return answer };
+    let states: Vec<_> = match &mut found {
+        Value::Array(listed) => listed.iter_mut().filter_map(|one| one.get_mut("State")).collect(),
+        one => one.pointer_mut("/State/Status").into_iter().collect(),
+    };
+    for state in states {
+        *state = match state.as_str() {
+            Some("stopped" | "unknown") => "exited",
+            Some("configured" | "initialized") => "created",
+            Some("stopping") => "running",
+            _ => continue,
+        }
+        .into();
+    }
+    serde_json::from_value(found).or(answer)
+}
+
+/// Tells whether a daemon names a way to confine containers, such as `apparmor`.
+pub fn has(info: &SystemInfo, option: &str) -> bool {
+    info.security_options.iter().flatten().any(|found| found.split(',').next() == Some(&format!("name={option}")))
+}
+
+/// Says why a daemon cannot run pods whose files are in `folder`, if it cannot.
+pub fn unfit(info: &SystemInfo, folder: &Path) -> Option<String> {
+    if has(info, "rootless") {
+        return Some(
+            "this Docker is rootless, and cannot reach pods' files or network: name root's with --docker".into(),
+        );
+    }
+    let is_snap = info.docker_root_dir.as_ref().is_some_and(|root| root.starts_with("/var/snap/"));
+    (is_snap && folder.starts_with("/var/lib")).then(|| {
+        format!(
+            "Docker from snap does not see {}: move that to /var/snap/docker/common/skein and give --data",
+            folder.display()
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use bollard::models::{ContainerSummary, ContainerSummaryStateEnum as State};
+
+    use super::*;
+
+    #[test]
+    fn a_path_gets_the_version_once() {
+        let request = hyper::Request::get("unix://2f/containers/json?all=true").body(()).unwrap();
+        assert_eq!(versioned("/v1.41", versioned("/v1.41", request)).uri(), "unix://2f/v1.41/containers/json?all=true");
+    }
+
+    #[test]
+    fn states_of_podman_spoil_no_list() {
+        let contents = r#"[{"State":"stopped"},{"State":"initialized"},{"State":"running"}]"#.into();
+        let listed: Vec<ContainerSummary> =
+            mended(Err(Error::JsonDataError { message: String::new(), contents, column: 0 })).unwrap();
+        let states: Vec<_> = listed.into_iter().filter_map(|one| one.state).collect();
+        assert_eq!(states, [State::EXITED, State::CREATED, State::RUNNING]);
+    }
+
+    #[test]
+    fn daemons_that_cannot_see_pods_files_are_named() {
+        let snap =
+            SystemInfo { docker_root_dir: Some("/var/snap/docker/common/var-lib-docker".into()), ..Default::default() };
+        assert!(unfit(&snap, "/var/lib/skein".as_ref()).unwrap().contains("--data"));
+        assert_eq!(unfit(&snap, "/var/snap/docker/common/skein".as_ref()), None);
+        let rootless = SystemInfo { security_options: Some(vec!["name=rootless".into()]), ..Default::default() };
+        assert!(unfit(&rootless, "/var/lib/skein".as_ref()).unwrap().contains("rootless"));
+    }
+}

@@ -1,0 +1,101 @@
+//! Makes a log of the daemon's pieces, which all begin with a time. It cuts a long line into several, and when its file is rotated
+//! it may tell a follower lines again.
+
+use bollard::container::LogOutput;
+use bytes::Bytes;
+
+use crate::time::Wall;
+
+/// The most bytes of a piece.
+const PIECE: usize = 16 << 10;
+/// The longest time, with the blank behind it.
+const STAMP: usize = 36;
+
+/// Reads one log.
+pub struct Lines {
+    with_times: bool,
+    /// Standard output, and standard error.
+    streams: [Told; 2],
+}
+
+#[derive(Default)]
+struct Told {
+    last: Option<jiff::Timestamp>,
+    is_within_a_line: bool,
+    is_repeating: bool,
+}
+
+impl Lines {
+    pub fn new(with_times: bool) -> Self {
+        Self { with_times, streams: Default::default() }
+    }
+
+    /// Returns what of a piece is to be shown.
+    pub fn take(&mut self, piece: LogOutput, now: Wall) -> Bytes {
+        let told = &mut self.streams[usize::from(matches!(piece, LogOutput::StdErr { .. }))];
+        // A terminal's pieces come without frames, up to the end of a line.
+        let most = if matches!(piece, LogOutput::Console { .. }) { PIECE } else { usize::MAX };
+        let (piece, mut shown) = (piece.into_bytes(), Vec::new());
+        let mut rest = &piece[..];
+        while let Some((time, length)) = stamp(rest) {
+            let (whole, more) = rest.split_at(length.saturating_add(most).min(rest.len()));
+            if !told.repeats(time, now) {
+                shown.extend(if self.with_times && !told.is_within_a_line { whole } else { &whole[length..] });
+                told.is_within_a_line = !whole.ends_with(b"\n");
+            }
+            rest = more;
+        }
+        shown.extend(rest);
+        shown.into()
+    }
+}
+
+impl Told {
+    /// Time also goes back in a log when the clock was set back. Then the last line is of the future, or of long ago by now.
+    fn repeats(&mut self, time: jiff::Timestamp, now: Wall) -> bool {
+        let last = self.last.filter(|last| (0..60_000_000).contains(&(now.0 - last.as_microsecond())));
+        self.is_repeating = last.is_some_and(|last| time < last || self.is_repeating && time == last);
+        if !self.is_repeating {
+            self.last = Some(time);
+        }
+        self.is_repeating
+    }
+}
+
+/// Reads the time that a piece begins with, and how long it is.
+fn stamp(piece: &[u8]) -> Option<(jiff::Timestamp, usize)> {
+    let end = piece.iter().take(STAMP).position(|byte| *byte == b' ')?;
+    Some((str::from_utf8(&piece[..end]).ok()?.parse().ok()?, end + 1))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(second: u8, text: &str) -> String {
+        format!("1970-01-01T00:00:{second:02}.000000000Z {text}")
+    }
+
+    fn read(with_times: bool, now: i64, pieces: &[(u8, &str)]) -> String {
+        let mut lines = Lines::new(with_times);
+        let take = |(second, text): &(u8, &str)| {
+            lines.take(LogOutput::StdOut { message: at(*second, text).into() }, Wall::from_secs(now))
+        };
+        String::from_utf8(pieces.iter().flat_map(take).collect()).unwrap()
+    }
+
+    #[test]
+    fn a_long_line_has_one_time() {
+        assert_eq!(read(true, 9, &[(1, "a"), (1, "b\n"), (2, "\n")]), at(1, "ab\n") + &at(2, "\n"));
+        let long = "x".repeat(PIECE);
+        let message = (at(1, &long) + &at(1, "y\n")).into();
+        assert_eq!(Lines::new(false).take(LogOutput::Console { message }, Wall(0)), long + "y\n");
+    }
+
+    #[test]
+    fn what_is_told_again_is_left_out_and_what_follows_a_clock_that_was_set_back_is_not() {
+        let pieces = [(3, "a\n"), (4, "b\n"), (4, "c\n"), (3, "a\n"), (4, "b\n"), (4, "c\n"), (5, "d\n")];
+        assert_eq!(read(false, 9, &pieces), "a\nb\nc\nd\n");
+        assert_eq!(read(false, 2, &[(8, "a\n"), (1, "b\n"), (2, "c\n")]), "a\nb\nc\n");
+    }
+}

@@ -1,0 +1,198 @@
+"""Hosts as people have them: more names, a VPN, no battery; and all upgraded by one command. SKEIN_LONG: also by a build that hangs."""
+
+import hashlib
+import http.server
+import json
+import os
+import pty
+import shutil
+import ssl
+import subprocess
+import sys
+import threading
+import time
+import unittest
+import unittest.mock
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
+import agents  # noqa: E402
+from commands import eventually, sh  # noqa: E402
+from testnet import (AGENT, KUBECTL, NAME, NODES, RUN, Prober, address, all_ready, at, boot, create, fetch, function, get,  # noqa: E402
+                     identity, is_ready, kubectl, kubectl_said, on, on_said, ready_nodes, settled, started, testnet)
+
+
+def setUpModule():
+    boot()
+
+
+def ip(node, words):
+    sh("ip", "-n", f"{NAME}-{node}", *words.split())
+
+
+def run(name, script, **fields):
+    container = {"name": "c", "image": "web:1", "command": ["sh", "-c", script], **fields}
+    create(apiVersion="v1", kind="Pod", metadata={"name": name}, spec={"terminationGracePeriodSeconds": 0, "containers": [container]})
+    eventually(name, lambda: is_ready(get("pod", name)))
+
+
+def answers_to(name):
+    return kubectl_said(*at("n2"), f"--tls-server-name={name}", "get", "--raw", "/api")[0] == 0
+
+
+def program(node):
+    return RUN / node / "bin/agent"
+
+
+def digest(file):
+    return hashlib.sha256(Path(file).read_bytes()).hexdigest()
+
+
+def bad_build(name, then):
+    """A program that tells a feature level as an agent does, and does something else instead of its work."""
+    source = f'#include <stdio.h>\n#include <unistd.h>\nint main(int n, char **word) {{ if (*word[1] == 102) return !puts("99"); {then}; }}'
+    sh("gcc", "-xc", "-o", RUN / name, "-", stdin=source)
+    return RUN / name
+
+
+def upgrade(*args):
+    return on_said("n3", "agent", "upgrade", *args, timeout=200)
+
+
+class Hosts(unittest.TestCase):
+    def test_1_the_api_answers_to_new_addresses_and_names(self):
+        self.assertFalse(answers_to("100.101.102.103") or answers_to("nas.home.example"))
+        self.assertTrue(answers_to(os.uname().nodename.split(".")[0].lower() + ".local"))
+        ip("n2", "link add tailscale0 up type veth peer name far")
+        ip("n2", "link set far up")
+        ip("n2", "addr add 100.101.102.103/32 dev tailscale0")
+        kubectl("annotate", "node", "n2", "skein.dev/api-names=not a name, NAS.home.example")
+        eventually("both to be in its certificate", lambda: answers_to("100.101.102.103") and answers_to("nas.home.example"), 10)
+
+    def test_2_a_vpn_that_takes_all_traffic_takes_none_of_pods(self):
+        ip("n2", f"route add {address('n2').rsplit('.', 1)[0]}.0/24 dev eth0 table 52")
+        ip("n2", "route add default dev tailscale0 table 52")
+        ip("n2", "rule add priority 5270 lookup 52")
+        self.addCleanup(ip, "n2", "rule del priority 5270")
+        service = get("service", "web")["spec"]["clusterIP"]
+        for target in [pod["status"]["podIP"] for pod in settled().values()] + [service] * 6:
+            self.assertEqual(fetch("n2", f"http://{target}/")[0], 0, target)
+
+    def test_3_routes_of_other_tables_are_in_the_way_and_halves_of_the_world_are_not(self):
+        function("make_host", "x1", 201)
+        for route in ("0.0.0.0/1 dev eth0", "128.0.0.0/1 dev eth0", "10.96.4.0/24 dev eth0 table 52"):
+            ip("x1", f"route add {route}")
+        code, text = on_said("x1", "agent", "up", "--node-name", "x1")
+        self.assertEqual((code, text.split(": ")[1]), (1, "the services range 10.96.0.0/16 overlaps the route 10.96.4.0/24 of eth0"))
+        ip("x1", "route flush table 52")
+
+    def test_4_a_board_that_begins_in_1970_joins_and_comes_back_by_its_peers(self):
+        sh("gcc", "-shared", "-fPIC", "-o", RUN / "battery.so", Path(__file__).with_name("battery.c"))
+        token = on("n1", "agent", "token", "create", "--role", "witness").strip()
+        for command in (["join", token], ["up"]):
+            board = started("x1", "env", f"LD_PRELOAD={RUN}/battery.so", AGENT, *command, "--data", RUN / "x1/data", "--node-name", "x1",
+                            stderr=subprocess.PIPE)
+            self.addCleanup(board.kill)
+            eventually("it to be Ready", lambda: "x1" in ready_nodes("n1"))
+            eventually("its API to believe today's certificate", lambda: kubectl(f"--server=https://{address('x1')}:6443", "get", "nodes"))
+            self.assertEqual(get("node", "x1")["metadata"]["creationTimestamp"][:7], time.strftime("%Y-%m", time.gmtime()))
+            if command == ["up"]:
+                on("x1", "agent", "leave")
+            board.terminate()
+            self.assertIn("as a member tells it", board.communicate(timeout=30)[1])
+            sh("find", RUN / "x1/data", "-exec", "touch", "-d", "90 days ago", "{}", "+")
+
+    def test_5_a_long_line_has_one_time_and_no_line_comes_twice_at_a_rotation(self):
+        double = "; ".join(["x=$x$x"] * 5)
+        run("talks", f"x=xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx; {double}; y=$x; {double}; x=$x$x; echo $x; until [ -e /go ]; do sleep 0.1; done; "
+                     "n=0; while [ $n -lt 12000 ]; do echo $n $y; n=$((n + 1)); done; echo end; sleep 999")
+        line = eventually("the line", lambda: kubectl("logs", "talks", "--timestamps"))
+        self.assertEqual(line.split(" ", 1)[1], "x" * 65536 + "\n")
+        follower = subprocess.Popen([*KUBECTL, "logs", "-f", "talks"], stdout=subprocess.PIPE, text=True)
+        self.addCleanup(follower.kill)
+        follower.stdout.readline()
+        kubectl("exec", "talks", "--", "touch", "/go")
+        self.assertEqual([int(line.split()[0]) for line in iter(follower.stdout.readline, "end\n")], list(range(12000)))
+
+    def test_6_ctrl_p_is_not_held_back(self):
+        ours, theirs = pty.openpty()
+        script = "stty raw -echo; echo go; head -c 1 >/typed; echo got"
+        session = subprocess.Popen([*KUBECTL, "exec", "-it", "talks", "--", "sh", "-c", script], stdin=theirs, stdout=subprocess.PIPE)
+        self.addCleanup(session.kill)
+        session.stdout.readline()
+        os.write(ours, b"\x10")
+        session.wait(10)
+        self.assertEqual(kubectl("exec", "talks", "--", "cat", "/typed"), "\x10")
+        kubectl("delete", "pod", "talks", "--wait=false")
+
+
+class Upgrade(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls):
+        sh("strip", "-o", RUN / "old", AGENT)
+        (RUN / "new").write_bytes((RUN / "old").read_bytes() + b"a later build")
+        for node in NODES:
+            program(node).parent.mkdir()
+            shutil.copy(RUN / "old", program(node))
+            function("end_process", RUN / node / "agent.pid", "10")
+            with unittest.mock.patch.dict(os.environ, SKEIN_AGENT=str(program(node))):
+                testnet("start", node)
+            all_ready()
+        cls.pods = identity(settled())
+
+    def all_run(self, build):
+        all_ready()
+        for node in NODES:
+            self.assertEqual({digest(program(node)), digest(f"/proc/{agents.pid_of(node)}/exe")}, {digest(build)}, node)
+            self.assertEqual(os.listdir(program(node).parent), ["agent"])
+        self.assertEqual(identity(settled()), self.pods)
+
+    def test_1_what_is_no_build_for_these_machines_changes_nothing(self):
+        head = bytearray((RUN / "old").read_bytes()[:64])
+        head[18] = 183
+        (RUN / "arm").write_bytes(head)
+        for given, sentence in ((__file__, "is no binary of the agent"), (RUN / "arm", "none of the files is for that"),
+                                ("/bin/false", "is no agent that can be upgraded to"), ("9.9.9", "give --releases")):
+            code, text = upgrade(given)
+            self.assertTrue(code == 1 and sentence in text, text)
+        self.all_run(RUN / "old")
+
+    def test_2_from_a_build_that_fails_the_first_node_goes_back(self):
+        builds = {"return 5": "it has ended (exit status: 5)", "pause()": "it was not found well within a minute"}
+        for then, why in list(builds.items())[:2 if os.environ.get("SKEIN_LONG") else 1]:
+            code, text = upgrade(bad_build("bad", then))
+            self.assertEqual((code, text), (1, f"agent: the upgrade stops at node n1: it is back on its former build; the new one has failed: {why}\n"))
+            # Pods of a node that is away for a minute are replaced.
+            type(self).pods = identity(settled()) if then == "pause()" else self.pods
+            self.all_run(RUN / "old")
+
+    def test_3_a_version_is_fetched_and_no_pod_restarts_and_no_connection_fails(self):
+        release = RUN / "releases/v9.9.9"
+        release.mkdir(parents=True)
+        shutil.copy(RUN / "new", release / "agent-x86_64")
+        (release / "SHA256SUMS").write_text(f"{digest(RUN / 'old')}  agent-x86_64\n")
+        here = address().rsplit(".", 1)[0] + ".253"
+        sh("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=releases", "-addext", f"subjectAltName=IP:{here}",
+           "-keyout", RUN / "releases.key", "-out", RUN / "releases.crt")
+        server = http.server.HTTPServer((here, 0), lambda *args: http.server.SimpleHTTPRequestHandler(*args, directory=release.parent))
+        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        tls.load_cert_chain(RUN / "releases.crt", RUN / "releases.key")
+        server.socket = tls.wrap_socket(server.socket, server_side=True)
+        self.enterContext(unittest.mock.patch.object(http.server.SimpleHTTPRequestHandler, "log_message"))
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        self.enterContext(unittest.mock.patch.dict(os.environ, CURL_CA_BUNDLE=str(RUN / "releases.crt"), no_proxy="*",
+                                                   SKEIN_RELEASES=f"https://{here}:{server.server_port}"))
+        self.assertIn("is not what SHA256SUMS there says", upgrade("9.9.9")[1])
+        (release / "SHA256SUMS").write_text(f"{digest(RUN / 'new')}  agent-x86_64\n")
+
+        prober = Prober("x1", [f"{address(node)}:30080" for node in NODES], interval=20, timeout=3000)
+        code, text = upgrade("v9.9.9")
+        report = prober.end()
+        self.assertEqual((code, [line.split(" from ")[0] for line in text.splitlines()]), (0, [f"{node}: upgraded" for node in NODES]), text)
+        self.assertEqual(report["failed"], [], json.dumps(report)[:500])
+        self.all_run(RUN / "new")
+        self.assertEqual(upgrade(RUN / "new")[1].count("already"), 3)
+
+
+if __name__ == "__main__":
+    unittest.main(verbosity=2)

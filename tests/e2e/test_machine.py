@@ -1,0 +1,163 @@
+"""A Debian with its own systemd joins two nodes: from the package, beside firewalld, ufw and NetworkManager, and away again. Podman too."""
+
+import os
+import shutil
+import subprocess
+import sys
+import time
+import unittest
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
+from commands import eventually, said, sh  # noqa: E402
+from testnet import (AGENT, NAME, ROOT, RUN, address, boot, create, fetch, function, get, identity, is_ready, kubectl, on, pods,  # noqa: E402
+                     ready_nodes, started, testnet)
+
+DISK = RUN / "x1/machine"
+BUILD = Path(os.environ.get("SKEIN_AGENT") or AGENT)
+# All by which Skein could be told on a machine.
+TRACES = """set +e; find /etc /usr/local /var/lib /run /sys/fs/cgroup -iname '*skein*' -o -name kubelet -o -path /usr/local/bin/agent
+ip -br link | grep ^sk; ip rule | grep ^2500; nft list ruleset | grep -E 'skein|sk[bvt]'; pgrep -a 'agent|skein|exe'
+docker ps -aq; docker images -q skein/pause; grep skein /proc/mounts | grep /var/lib/skein; true"""
+
+
+def setUpModule():
+    boot("--nodes", "2")
+    function("make_host", "x1", 201)
+    power_on()
+    sh("strip", "-o", DISK / "root/agent", BUILD)
+    shutil.copy(sh("env", "DEB_COMPRESSION=none", ROOT / "packaging/deb", DISK / "root/agent", RUN).strip(), DISK / "root/skein.deb")
+    sh("tar", "-C", RUN / "images/web-1", "-cf", DISK / "root/web.tar", ".")
+    inside("docker import -c 'CMD [\"/bin/start\"]' -c 'ENV PATH=/bin' /root/web.tar web:1")
+
+
+def power_on():
+    subprocess.Popen([ROOT / "testnet/machine", "x1"], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    eventually("the machine to boot", lambda: inside("systemctl is-system-running") == "running\n", 600, despite=[OSError, IndexError])
+
+
+def entered(script):
+    init = sh("pgrep", "-P", (RUN / "x1/machine.pid").read_text().strip()).split()[0]
+    return "nsenter", "-a", "-t", init, "env", "-i", "PATH=/usr/local/bin:/usr/sbin:/usr/bin", "HOME=/root", "sh", "-ec", script
+
+
+def inside(script):
+    return sh(*entered(script))
+
+
+def token():
+    return on("n1", "agent", "token", "create").strip()
+
+
+def run(name, node="x1", **spec):
+    create(apiVersion="v1", kind="Pod", metadata={"name": name, "labels": {"app": name}}, spec={
+        "nodeSelector": {"kubernetes.io/hostname": node}, "terminationGracePeriodSeconds": 1,
+        "containers": [{"name": "c", "image": "web:1"}], **spec})
+    eventually(f"{name} to run", lambda: is_ready(get("pod", name)), 60)
+
+
+def all_ways_work(name):
+    """A pod of the machine reaches a Service by its name, the API, another node's pod and another host, and is reached."""
+    other = next(iter(pods().values()))["status"]["podIP"]
+    for url in ("http://web.default/", "https://kubernetes.default/version", f"http://{other}/", f"http://{address()}:30080/"):
+        eventually(url, lambda: kubectl("exec", name, "--", "curl", "-fsSk", "-m", "2", url), 45)
+    eventually("it to be reached", lambda: fetch("n1", f"http://{get('pod', name)['status']['podIP']}/")[0] == 0)
+
+
+def goes():
+    kubectl("delete", "pods", "--field-selector=spec.nodeName=x1")
+    inside("agent leave")
+    eventually("the unit to stay down", lambda: said(*entered("systemctl is-active skein"))[1] == "failed\n")
+
+
+class Story(unittest.TestCase):
+    def test_1_the_package_founds_a_cluster_and_leaves_nothing(self):
+        began = time.monotonic()
+        self.assertIn("agent install", inside("dpkg -i /root/skein.deb"))
+        inside("agent install --api-name nas.home.example")
+        self.assertRegex(inside("agent status"), r"x1 .* Ready")
+        print(f"from the package to Ready: {time.monotonic() - began:.1f} s")
+        inside("systemd-analyze verify --man=no skein.service; zgrep -q upgrade /usr/share/man/man1/agent.1.gz; "
+               "bash -n /usr/share/bash-completion/completions/agent; curl -sfk https://127.0.0.1:6443/version")
+        self.assertIn("nas.home.example", sh("sh", "-c", f"openssl s_client -connect {function('address', 'x1')}:6443 </dev/null | openssl x509 -text"))
+        self.assertIn("skein.service", inside(TRACES))
+        inside("agent uninstall; dpkg --purge skein")
+        self.assertEqual(inside(TRACES), "")
+
+    def test_2_without_a_package_it_joins_beside_network_manager_and_resolved(self):
+        inside(f"systemctl start NetworkManager; ln -sf /run/systemd/resolve/stub-resolv.conf /etc/resolv.conf; /root/agent install {token()}")
+        eventually("it to be Ready", lambda: "x1" in ready_nodes("n1"))
+        run("guest")
+        all_ways_work("guest")
+        self.assertEqual(set(inside("nmcli -t -f DEVICE,STATE device | grep ^sk | cut -d: -f2").split()), {"unmanaged"})
+        run("plain", dnsPolicy="Default")
+        resolver = kubectl("exec", "plain", "--", "cat", "/etc/resolv.conf")
+        self.assertTrue("127.0.0.53" not in resolver and "search ." not in resolver, resolver)
+        self.assertIn("agent leave", said(*entered("agent uninstall"))[1])
+
+    def test_3_beside_ufw(self):
+        inside("ufw allow 6443,7443/tcp; ufw --force enable")
+        self.addCleanup(inside, "ufw disable")
+        all_ways_work("guest")
+
+    def test_4_beside_firewalld_and_after_its_reload(self):
+        inside("systemctl start firewalld; firewall-cmd --permanent --add-port=6443/tcp --add-port=7443/tcp")
+        for _ in range(2):
+            eventually("its links to be trusted", lambda: "skt+" in inside("firewall-cmd --permanent --zone=trusted --list-interfaces"))
+            inside("firewall-cmd --reload")
+            all_ways_work("guest")
+
+    def test_5_an_upgrade_is_no_restart_for_systemd(self):
+        before, unit = identity(pods("app=guest")), inside("systemctl show skein -p MainPID -p NRestarts")
+        for node in ("n1", "n2"):
+            testnet("kill", node)
+        code, text = said(*entered("cp /root/agent /root/new; echo later >>/root/new; agent upgrade /root/new"), timeout=200)
+        for node in ("n1", "n2"):
+            testnet("start", node)
+        self.assertTrue(code == 1 and "x1: upgraded" in text and "left out" in text, text)
+        inside("cmp /root/new /usr/local/bin/agent; systemctl is-active skein")
+        self.assertEqual(inside("systemctl show skein -p MainPID -p NRestarts"), unit)
+        eventually("the same pod", lambda: identity(pods("app=guest")) == before)
+
+    def test_6_it_is_back_after_a_boot(self):
+        inside("systemctl enable firewalld")
+        create(apiVersion="apps/v1", kind="DaemonSet", metadata={"name": "stays"}, spec={"selector": {"matchLabels": {"app": "stays"}}, "template": {
+            "metadata": {"labels": {"app": "stays"}},
+            "spec": {"nodeSelector": {"kubernetes.io/hostname": "x1"}, "containers": [{"name": "c", "image": "web:1"}]}}})
+        eventually("its pod", lambda: any(map(is_ready, pods("app=stays").values())))
+        function("end_process", RUN / "x1/machine.pid", "60")
+        power_on()
+        all_ways_work(eventually("its pod again", lambda: [name for name, pod in pods("app=stays").items() if is_ready(pod)], 60)[0])
+        kubectl("delete", "daemonset", "stays")
+        goes()
+        inside("agent uninstall")
+        self.assertEqual(inside(TRACES), "")
+
+    def test_7_another_host_has_podman(self):
+        function("install", "podman", "podman")
+        function("make_host", "x2", 202)
+        home = RUN / "x2"
+        # Its own limits are more than a sandboxed machine may give.
+        (home / "containers.conf").write_text('[containers]\ndefault_ulimits = []\n[engine]\nruntime = "runc"\nevents_logger = "file"\n')
+        podman = "env", f"CONTAINERS_CONF={home}/containers.conf", "podman", "--root", home / "root", "--runroot", f"/run/{NAME}-podman"
+        self.addCleanup(shutil.rmtree, podman[-1], ignore_errors=True)
+        self.addCleanup(sh, *podman, "rm", "-aft", "0")
+        sh(*podman, "import", "-c", 'CMD ["/bin/start"]', "-c", "ENV PATH=/bin", DISK / "root/web.tar", "docker.io/library/web:1")
+        service = started("x2", *podman, "system", "service", "-t", "0", f"unix://{home}/podman.sock", stderr=open(home / "podman.log", "w"))
+        agent = started("x2", BUILD, "join", token(), "--data", home / "data", "--node-name", "x2", "--docker", home / "podman.sock",
+                        stderr=open(home / "agent.log", "w"))
+        self.addCleanup(service.terminate)
+        self.addCleanup(agent.terminate)
+        run("podman", "x2")
+        all_ways_work("podman")
+        sh(*podman, "kill", sh(*podman, "ps", "-qf", "name=k8s_c_podman").strip())
+        eventually("a restart", lambda: get("pod", "podman")["status"]["containerStatuses"][0]["restartCount"] == 1, 20)
+        all_ways_work("podman")
+        kubectl("exec", "podman", "--", "sh", "-c", "echo said >/proc/1/fd/1")
+        eventually("its log", lambda: kubectl("logs", "podman").endswith("said\n"))
+        kubectl("delete", "pod", "podman")
+        self.assertEqual(sh(*podman, "ps", "-aq"), "")
+
+
+if __name__ == "__main__":
+    unittest.main(verbosity=2, failfast=True)

@@ -217,7 +217,7 @@ class Story(unittest.TestCase):
 
     def test_11_a_stolen_voter_takes_the_authority_with_it(self):
         testnet("kubeconfig")
-        thief = kept("n3", "thief")
+        thief, Story.range_of_n3 = kept("n3", "thief"), get("node", "n3")["spec"]["podCIDR"]
         agents.gone(agents.kill("n3"))
         shutil.copytree(RUN / "n3/data", RUN / "loot", ignore=shutil.ignore_patterns("*.sock", "pods"))
         told = agent("n1", "remove", "n3", "--lost")
@@ -236,7 +236,7 @@ class Story(unittest.TestCase):
     def test_12_a_name_and_a_range_are_used_again_and_the_leader_leaves(self):
         shutil.rmtree(RUN / "n3/data")
         join("n3")
-        self.assertEqual(get("node", "n3")["spec"]["podCIDR"][:9], "10.240.2.")
+        self.assertEqual(get("node", "n3")["spec"]["podCIDR"], self.range_of_n3)
         function("wait_for_agent", "n3", "kubeconfig")
         testnet("kubeconfig")
         self.assertEqual(eventually("n3 to answer", lambda: word("other", "n3")), "canary-of-nobody")

@@ -189,7 +189,7 @@ class Story(unittest.TestCase):
             self.addCleanup(process.kill)
             return process
 
-        if not shutil.which("systemd-creds") or not Path("/etc/machine-id").read_text().strip():
+        if not shutil.which("systemd-creds") or not sh("cat", "/etc/machine-id", check=False).strip():
             self.skipTest("this machine has no systemd")
         token = agent("n1", "token", "create", "--role", "witness").strip()
         witness = start("x1", "one", "join", token, "--node-name", "x1", "--key-in", "host")

@@ -60,14 +60,16 @@ remove_leftovers() {
 
 # Makes a host, a namespace with a cable to the switch: make_host NAME [LAST NUMBER OF ITS ADDRESS]
 make_host() {
-  local node=$1 space
+  local node=$1 space card
   space=$(ns "$node")
   mkdir -p "$(folder "$node")"
   [ $# = 1 ] || echo "$2" >"$(folder "$node")/number"
   [ -e "/run/netns/$space" ] && return
   ip netns add "$space"
   ip -n "$space" link set lo up
-  ip link add eth0 netns "$space" type veth peer name "$(port "$node")" netns "$lab"
+  # A card keeps its address when its machine starts anew. With another, neighbours would send to the old one for half a minute.
+  card=02$(md5sum <<<"$space" | cut -c1-10 | sed 's/../:&/g')
+  ip link add eth0 address "$card" netns "$space" type veth peer name "$(port "$node")" netns "$lab"
   ip -n "$lab" link set "$(port "$node")" master sw0 up
   ip -n "$space" addr add "$(address "$node")/24" dev eth0
   ip -n "$space" link set eth0 up

@@ -100,6 +100,11 @@ def ready_everywhere(nodes, count=None):
         return False
 
 
+def term(api):
+    """How often the leader has changed."""
+    return api.ask("GET", "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/skein-leader")["spec"]["leaseTransitions"]
+
+
 def wait(what, probe, seconds=60, every=0.1):
     return eventually(what, probe, seconds, every)
 

@@ -14,7 +14,6 @@ use tokio_util::task::TaskTracker;
 use crate::datapath::Door;
 use crate::handle::{Call, Containers, Errand, Handle, Stream};
 use crate::ids::NodeId;
-use crate::object::{Key, Note, NoteType, kinds};
 use crate::storage::Deed;
 use crate::volumes::Keeper;
 
@@ -159,26 +158,13 @@ impl Callee {
 
     /// Tells whether a member may make a call, and says so on its Node if not.
     fn allows(&self, from: &NodeId, call: &Call) -> bool {
-        let (roll, view) = (self.0.handle.roll(), self.0.handle.snapshot());
+        let roll = self.0.handle.roll();
         if roll.members.is_trusted(from) || *call == Call::Join {
             return true;
         }
         let Some(worker) = roll.members.get(from) else { return false };
-        let Some(what) = forbidden(&view, &worker.name, call) else { return true };
-        if let Some(node) = view.get(&Key::cluster(&kinds::NODE, &worker.name)) {
-            let message = format!("Node {} is refused: a worker may not {what}", worker.name);
-            let (regarding, uid, field_path) = (node.key.clone(), node.uid, String::new());
-            let kind = NoteType::Warning;
-            self.0.handle.note(Note {
-                regarding,
-                uid,
-                field_path,
-                kind,
-                reason: "MemberRefused",
-                message,
-                component: "agent",
-            });
-        }
+        let Some(what) = forbidden(&self.0.handle.snapshot(), &worker.name, call) else { return true };
+        self.0.handle.note_overstep(*from, what);
         false
     }
 

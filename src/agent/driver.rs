@@ -177,7 +177,7 @@ impl Driver {
                            Some(join) = self.joins.recv() => callers.admit_member(join),
                            Some(recovery) = self.door.recoveries.recv() => callers.admit_recovery(recovery),
                            Some(order) = self.door.orders.recv() => callers.admit_order(order),
-                           Some(note) = self.door.notes.recv() => Input::Note(note),
+                           Some(note) = self.door.notes.recv() => note,
                            Some(letter) = self.door.requests.recv() => callers.admit(letter),
                            () = std::future::ready(()), if self.node.has_work() => Input::Continue,
                        };

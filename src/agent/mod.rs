@@ -156,10 +156,9 @@ pub async fn enter(config: &Config, ticket: Option<&Ticket>) -> anyhow::Result<D
     }
     let is_here = || std::net::UdpSocket::bind((config.listen, 0)).is_ok();
     waiting::until(&format!("the address {} of --listen", config.listen), is_here).await;
-    drop(listen(config.listen, config.api_port).await?);
     wait_for_clock(&folder, ticket.is_some()).await?;
     if let Some(ticket) = ticket {
-        mesh_port_is_free(config.listen, config.mesh_port)?;
+        ports_are_free(config)?;
         join::join(config, &folder, ticket).await?;
         crate::beneath::unless_gone(std::fs::remove_file(folder.path().join(farewell::FILE)))?;
     }
@@ -201,9 +200,11 @@ async fn listen(address: Ipv4Addr, port: u16) -> anyhow::Result<TcpListener> {
 }
 
 /// Looks before anything is asked of the cluster: a token must not be spent on a machine that then cannot start.
-fn mesh_port_is_free(address: Ipv4Addr, port: u16) -> anyhow::Result<()> {
-    let probe = std::net::TcpListener::bind((address, port));
-    probe.map(drop).map_err(|error| cannot_listen(port, &error, "mesh-port"))
+fn ports_are_free(config: &Config) -> anyhow::Result<()> {
+    for (port, setting) in [(config.api_port, "api-port"), (config.mesh_port, "mesh-port")] {
+        std::net::TcpListener::bind((config.listen, port)).map_err(|error| cannot_listen(port, &error, setting))?;
+    }
+    Ok(())
 }
 
 fn cannot_listen(port: u16, error: &std::io::Error, setting: &str) -> anyhow::Error {

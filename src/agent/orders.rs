@@ -2,7 +2,6 @@
 //! certificate: that may be the very one that is revoked, and a worker has none.
 
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -10,9 +9,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, anyhow};
 use futures_util::StreamExt as _;
 use serde::{Deserialize, Serialize};
-use tokio::net::{UnixListener, UnixStream};
+use tokio::net::UnixStream;
 
-use crate::beneath::unless_gone;
+use crate::datapath;
 use crate::handle::{Call, Calls, Handle};
 use crate::node::Order;
 use crate::time::Wall;
@@ -85,84 +84,86 @@ pub async fn tell(folder: &Path, wish: &Wish) -> anyhow::Result<(String, UnixStr
     Ok((answer.map_err(|why| anyhow!(why))?, stream))
 }
 
-/// Serves commands for ever.
-pub(super) async fn serve(
-    folder: PathBuf,
-    node: String,
-    handle: Handle,
-    keyholder: Keyholder,
-    calls: Arc<dyn Calls>,
-    upgrader: Arc<Upgrader>,
-) {
-    let listener = match listen(&socket(&folder)) {
-        Ok(listener) => listener,
-        Err(error) => return tracing::warn!(%error, "members cannot be removed from here, nor certificates revoked"),
-    };
-    let commands = futures_util::stream::poll_fn(|context| listener.poll_accept(context).map(Some));
-    let serve = async |accepted: io::Result<(UnixStream, _)>| {
-        let Ok((mut stream, _)) = accepted else { return tokio::time::sleep(AGAIN).await };
-        let done = async {
-            let wish = wire::read(&mut stream).await?;
-            let Wish::Upgrade(member) = &wish else {
-                return wire::write(&mut stream, &grant(&wish, &node, &handle, &keyholder).await).await;
-            };
-            let far = if *member == node { Ok(None) } else { calls.call(member, Call::Upgrade).await.map(Some) };
-            wire::write(&mut stream, &far.as_ref().map(|_| "").map_err(ToString::to_string)).await?;
-            match far? {
-                Some(mut far) => tokio::io::copy_bidirectional(&mut stream, &mut far).await.map(drop),
-                None => upgrader.serve(&mut stream).await,
+/// What grants wishes.
+pub(super) struct Desk {
+    /// This node's name.
+    pub node: String,
+    pub handle: Handle,
+    pub keyholder: Keyholder,
+    pub calls: Arc<dyn Calls>,
+    pub upgrader: Arc<Upgrader>,
+}
+
+impl Desk {
+    /// Serves commands for ever.
+    pub async fn serve(self, folder: PathBuf) {
+        let listener = match datapath::listen(&socket(&folder)) {
+            Ok(listener) => listener,
+            Err(error) => {
+                return tracing::warn!(%error, "members cannot be removed from here, nor certificates revoked");
             }
         };
-        done.await.ok();
-    };
-    commands.for_each_concurrent(4, serve).await;
-}
+        let commands = futures_util::stream::poll_fn(|context| listener.poll_accept(context).map(Some));
+        let serve = async |accepted: io::Result<(UnixStream, _)>| match accepted {
+            Ok((stream, _)) => drop(self.attend(stream).await),
+            Err(_) => tokio::time::sleep(AGAIN).await,
+        };
+        commands.for_each_concurrent(4, serve).await;
+    }
 
-fn listen(socket: &Path) -> io::Result<UnixListener> {
-    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(socket.parent().unwrap_or(socket))?;
-    unless_gone(std::fs::remove_file(socket))?;
-    let listener = UnixListener::bind(socket)?;
-    std::fs::set_permissions(socket, std::fs::Permissions::from_mode(0o600)).map(|()| listener)
-}
-
-async fn grant(wish: &Wish, own: &str, handle: &Handle, keyholder: &Keyholder) -> Result<String, String> {
-    let end = Instant::now() + if handle.roll().slow { 5 * PATIENCE } else { PATIENCE };
-    let succession = || keyholder.succession().map_err(|error| error.to_string());
-    loop {
-        let order = match wish.clone() {
-            Wish::List => return Ok(list(&handle.roll(), clock::now().wall)),
-            Wish::Members | Wish::Upgrade(_) => {
-                let mut names: Vec<_> =
-                    handle.roll().members.iter().map(|member| (member.name == own, member.name.clone())).collect();
-                names.sort();
-                return Ok(names.into_iter().map(|(_, name)| name + "\n").collect());
-            }
-            Wish::Pace(None) => {
-                return Ok(format!("the cluster's pace is {}", if handle.roll().slow { "slow" } else { "quick" }));
-            }
-            Wish::Pace(Some(slow)) => Order::Pace { slow },
-            Wish::Remove { node: Some(node), lost: true } if node == own => {
-                return Err(format!("node {node} is this machine: if it is lost, say so on another"));
+    async fn attend(&self, mut stream: UnixStream) -> io::Result<()> {
+        let (wish, roll) = (wire::read(&mut stream).await?, self.handle.roll());
+        let succession = || self.keyholder.succession().map_err(|error| error.to_string());
+        let answer = match wish {
+            Wish::Upgrade(member) => return self.lead_to(&member, stream).await,
+            Wish::List => Ok(list(&roll, clock::now().wall)),
+            Wish::Members => Ok(members(&roll, &self.node)),
+            Wish::Pace(None) => Ok(format!("the cluster's pace is {}", if roll.slow { "slow" } else { "quick" })),
+            Wish::Pace(Some(slow)) => self.give(&|| Ok(Order::Pace { slow })).await,
+            Wish::Remove { node: Some(node), lost: true } if node == self.node => {
+                Err(format!("node {node} is this machine: if it is lost, say so on another"))
             }
             Wish::Remove { node, lost } => {
-                Order::Remove { node: node.unwrap_or(own.into()), lost: lost.then(succession).transpose()? }
+                let node = node.as_ref().unwrap_or(&self.node);
+                self.give(&|| Ok(Order::Remove { node: node.clone(), lost: lost.then(succession).transpose()? })).await
             }
-            Wish::Revoke(serial) => Order::Revoke(serial),
-            Wish::Bar(user) => Order::Bar(user),
-            Wish::Rotate(overlap) => Order::Succeed { succession: succession()?, overlap },
-            Wish::Turn => Order::Turn,
+            Wish::Revoke(serial) => self.give(&|| Ok(Order::Revoke(serial.clone()))).await,
+            Wish::Bar(user) => self.give(&|| Ok(Order::Bar(user.clone()))).await,
+            Wish::Rotate(overlap) => self.give(&|| Ok(Order::Succeed { succession: succession()?, overlap })).await,
+            Wish::Turn => self.give(&|| Ok(Order::Turn)).await,
         };
-        let done = handle.order(order).await;
-        // Who leaves is cut off before the leader's answer.
-        let leaves = matches!(wish, Wish::Remove { node, .. } if node.as_ref().is_none_or(|node| node == own));
-        if done.is_err() && leaves && keyholder.is_removed() {
-            return Ok(format!("node {own} is removed"));
-        }
-        match done {
-            Err(Declined { passing: true, .. }) if Instant::now() < end => tokio::time::sleep(AGAIN).await,
-            done => return done.map_err(|declined| declined.reason),
+        wire::write(&mut stream, &answer).await
+    }
+
+    async fn lead_to(&self, member: &str, mut stream: UnixStream) -> io::Result<()> {
+        let far = if member == self.node { Ok(None) } else { self.calls.call(member, Call::Upgrade).await.map(Some) };
+        wire::write(&mut stream, &far.as_ref().map(|_| "").map_err(ToString::to_string)).await?;
+        match far? {
+            Some(mut far) => tokio::io::copy_bidirectional(&mut stream, &mut far).await.map(drop),
+            None => self.upgrader.serve(stream).await,
         }
     }
+
+    /// Gives an order until it is done or declined for good. It is made anew each time: the authority may be another by then.
+    async fn give(&self, make: &(dyn Fn() -> Result<Order, String> + Sync)) -> Result<String, String> {
+        let end = Instant::now() + if self.handle.roll().slow { 5 * PATIENCE } else { PATIENCE };
+        loop {
+            let order = make()?;
+            let leaves = matches!(&order, Order::Remove { node, .. } if *node == self.node);
+            match self.handle.order(order).await {
+                // Who leaves is cut off before the leader's answer.
+                Err(_) if leaves && self.keyholder.is_removed() => return Ok(format!("node {} is removed", self.node)),
+                Err(Declined { passing: true, .. }) if Instant::now() < end => tokio::time::sleep(AGAIN).await,
+                done => return done.map_err(|declined| declined.reason),
+            }
+        }
+    }
+}
+
+fn members(roll: &Roll, own: &str) -> String {
+    let mut names: Vec<_> = roll.members.iter().map(|member| (member.name == own, &member.name)).collect();
+    names.sort();
+    names.into_iter().map(|(_, name)| format!("{name}\n")).collect()
 }
 
 /// Users choose their names, so those are quoted where they are not plain.

@@ -132,14 +132,9 @@ pub async fn start(site: &Site<'_>, listener: TcpListener) -> anyhow::Result<Han
     let callee = site.callee(local, keyholder.clone(), joins_in, &watched);
     site.until_shutdown(farewell::ask(mesh.clone(), watched.directory.subscribe(), urgent_in.clone()));
     site.until_shutdown(authority::keep(handle.clone(), site.files()?, site.genesis.identity.clone()));
-    site.until_shutdown(orders::serve(
-        folder,
-        name,
-        handle.clone(),
-        keyholder.clone(),
-        Arc::new(mesh.clone()),
-        upgrader,
-    ));
+    let calls = Arc::new(mesh.clone());
+    let desk = orders::Desk { node: name, handle: handle.clone(), keyholder: keyholder.clone(), calls, upgrader };
+    site.until_shutdown(desk.serve(folder));
     site.until_shutdown(firewalld::trust([site.config.api_port, site.config.mesh_port]));
     let inlets = Inlets { urgent: urgent_in, bulk: bulk_in };
     site.tasks.spawn(frames::run(events, inlets, callee, site.tasks.clone(), site.shutdown.clone()));

@@ -17,6 +17,7 @@ use super::{clock, farewell, genesis, routes, settings, warden};
 /// What a data folder has beside what is the cluster's. Only what is known is deleted: somebody may have named a folder with more.
 const FILES: [&str; 5] = [farewell::FILE, "joining", "audit.log", "audit.log.1", "lock"];
 const FOLDERS: [&str; 2] = ["pods", "pulled"];
+const WIPED: &str = "this machine is being uninstalled";
 /// How long a data path may take to find that its node is gone.
 const PATIENCE: Duration = Duration::from_secs(15);
 
@@ -47,18 +48,10 @@ pub async fn vacate(mut config: Config, anyway: bool) -> anyhow::Result<()> {
             of_a_member(&config, &folder, anyway).await?;
         } else {
             // Its pods have ended when it left; their images are still there.
-            let nobodys = docker::Config {
-                socket: config.docker.clone(),
-                folder: config.data.clone(),
-                node: "none".into(),
-                bridge: "skb-none".into(),
-                pod_range: config.pods,
-                most_processes: None,
-            };
-            docker::vacate(&nobodys, true).await.map_err(|why| anyhow!(why))?;
+            docker::clear_up(&config.docker, &config.data).await.map_err(|why| anyhow!(why))?;
+            farewell::wipe(&config.data, WIPED)?;
             data_path_has_ended().await;
         }
-        farewell::wipe(&config.data, "this machine is being uninstalled")?;
         for name in FOLDERS {
             unless_gone(std::fs::remove_dir_all(config.data.join(name)))
                 .with_context(|| format!("{name} cannot be deleted"))?;
@@ -85,7 +78,7 @@ async fn of_a_member(config: &Config, folder: &DataFolder, anyway: bool) -> anyh
         .await
         .map_err(|why| anyhow!("{why}; --force goes on without Docker"))?;
     let setup = settings::data_path(config, &genesis)?;
-    farewell::wipe(&config.data, "this machine is being uninstalled")?;
+    farewell::wipe(&config.data, WIPED)?;
     data_path_has_ended().await;
     // A data path that was killed has left these.
     for link in [&setup.firewall.link, &setup.firewall.tunnel] {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::Ipv4Addr;
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -119,8 +119,13 @@ async fn open_tunnel(setup: &Setup, inherited: Option<std::os::fd::OwnedFd>) -> 
 }
 
 /// Listens where only root can connect.
-pub(super) fn listen(path: &Path) -> io::Result<UnixListener> {
+///
+/// # Errors
+/// The system's.
+pub fn listen(path: &Path) -> io::Result<UnixListener> {
     std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path.parent().unwrap_or(path))?;
     std::fs::remove_file(path).ok();
-    UnixListener::bind(path)
+    let listener = UnixListener::bind(path)?;
+    // The folder may have been there before, and open to others.
+    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600)).map(|()| listener)
 }

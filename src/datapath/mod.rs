@@ -19,6 +19,7 @@ mod ways;
 mod wire;
 
 pub use door::{COMMAND, Door};
+pub use estate::listen;
 pub use process::run;
 pub use session::Voice;
 pub use wire::{Order, Report, Setup, receive, send};

@@ -16,8 +16,9 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{mpsc, oneshot, watch};
 
+use crate::ids::NodeId;
 use crate::node::partition::Partition;
-use crate::node::{Done, Order, Request};
+use crate::node::{Done, Input, Order, Request};
 use crate::object::Note;
 use crate::routing::Routes;
 use crate::routing::routes::Protocol;
@@ -49,7 +50,7 @@ pub type Recovery = (bool, oneshot::Sender<Result<String, String>>);
 pub struct Handle {
     requests: mpsc::Sender<Letter>,
     recoveries: mpsc::Sender<Recovery>,
-    notes: mpsc::Sender<Note>,
+    notes: mpsc::Sender<Input>,
     orders: mpsc::Sender<(Order, oneshot::Sender<Done>)>,
     roll: watch::Receiver<Arc<Roll>>,
     snapshot: watch::Receiver<Snapshot>,
@@ -64,8 +65,8 @@ pub struct Door {
     pub requests: mpsc::Receiver<Letter>,
     /// Who wants a new generation of the cluster.
     pub recoveries: mpsc::Receiver<Recovery>,
-    /// What users are to be told.
-    pub notes: mpsc::Receiver<Note>,
+    /// What users are to be told, which needs no answer.
+    pub notes: mpsc::Receiver<Input>,
     /// What the leader is to be asked for.
     pub orders: mpsc::Receiver<(Order, oneshot::Sender<Done>)>,
     /// Who is who goes in here.
@@ -194,7 +195,12 @@ impl Handle {
 
     /// Tells users something in an Event. What finds no room is dropped.
     pub fn note(&self, note: Note) {
-        self.notes.try_send(note).ok();
+        self.notes.try_send(Input::Note(note)).ok();
+    }
+
+    /// The same for a call that a worker may not make.
+    pub fn note_overstep(&self, worker: NodeId, what: &'static str) {
+        self.notes.try_send(Input::Overstepped { worker, what }).ok();
     }
 
     /// Makes this node the first voter of a new generation of the cluster. Returns what has been done and what is given up.

@@ -95,6 +95,13 @@ pub enum Input {
     Measured(Measured),
     /// Users are to be told something.
     Note(Note),
+    /// A worker has made a call that it may not make, and which was not served.
+    Overstepped {
+        /// Which.
+        worker: NodeId,
+        /// What it wanted: the end of "a worker may not".
+        what: &'static str,
+    },
     /// The machine is being shut down: its pods are to stop within this time.
     Shutdown(std::time::Duration),
     /// The agent is about to stop: if this node leads, another shall.

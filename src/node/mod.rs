@@ -215,6 +215,7 @@ impl Node {
             Input::Reviewed { id, result } => self.reviewed(now, id, result),
             Input::Measured(measured) => self.measured(now, measured),
             Input::Note(note) => self.ledger.note(now, &note),
+            Input::Overstepped { worker, what } => self.cluster.overstepped(now, &mut self.ledger, worker, what),
             Input::Continue => {}
         }
         self.merge_arrivals(now);

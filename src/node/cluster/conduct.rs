@@ -134,6 +134,16 @@ impl Cluster {
     /// Holds against a member what it has tried, and says so on its Node.
     pub fn blame(&mut self, now: Now, ledger: &mut Ledger, member: NodeId, why: &str) {
         self.peers.conduct.charge_misdeed(now.mono, member);
+        self.tell_refusal(now, ledger, member, why);
+    }
+
+    /// The same for a call, at the price of a message: an honest worker calls for its volumes until it hears that they have moved.
+    pub fn overstepped(&mut self, now: Now, ledger: &mut Ledger, worker: NodeId, what: &str) {
+        self.peers.conduct.charge(now.mono, worker, 1);
+        self.tell_refusal(now, ledger, worker, &format!("a worker may not {what}"));
+    }
+
+    fn tell_refusal(&mut self, now: Now, ledger: &mut Ledger, member: NodeId, why: &str) {
         if self.arrivals.may_tell(now.mono, member) {
             self.warn_of(now, ledger, member, "MemberRefused", &format!("is refused: {why}"));
         }

@@ -187,6 +187,18 @@ fn one_that_floods_is_cut_off_for_a_minute_and_others_go_on() {
 }
 
 #[test]
+fn calls_that_it_may_not_make_are_told_of_a_few_times_and_do_not_cut_it_off() {
+    let mut world = world(4);
+    let (worker, what) = (world.hosts[WORKER].id(), "upgrade other nodes");
+    for _ in 0..100 {
+        world.give(0, Input::Overstepped { worker, what }).expect("keeps its promises");
+    }
+    pass(&mut world, 30);
+    assert!((1..=10).contains(&told(&world, "a worker may not upgrade other nodes")));
+    assert!(world.hosts[0].peers.contains(&worker));
+}
+
+#[test]
 #[ignore = "long: a figure"]
 #[allow(clippy::disallowed_methods)]
 fn long_a_workers_record_costs_a_tenth_more_at_most() {

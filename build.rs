@@ -11,6 +11,10 @@ fn main() {
     let program = Path::new(&out).join("pause");
     let mut compile = cc::Build::new().get_compiler().to_command();
     compile.args(["-Os", "-g0", "-static", "-s", "-o"]).arg(&program).arg(source);
+    if ["x86_64", "aarch64", "arm"].contains(&env::var("CARGO_CFG_TARGET_ARCH").unwrap_or_default().as_str()) {
+        // Thumb code keeps its frame in the register that names a system call.
+        compile.args(["-DBARE", "-nostdlib", "-fno-stack-protector", "-fomit-frame-pointer", "-fno-pie"]);
+    }
     match compile.status() {
         Ok(status) if status.success() => {}
         Ok(status) => panic!("the C compiler could not build {source} ({status}); it needs a static libc: {compile:?}"),

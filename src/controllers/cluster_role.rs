@@ -5,6 +5,7 @@
 //! with an `aggregationRule` are those of all roles that its selectors match, whatever was written there.
 
 use k8s_openapi::api::rbac::v1::{ClusterRole, PolicyRule};
+use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use crate::authorization::defaults;
@@ -54,7 +55,7 @@ fn is_aggregate(entry: &Entry) -> bool {
 
 /// Writes the rules of all roles that `object`'s selectors match, in the order of their names, each once.
 fn aggregated(view: &Snapshot, entry: &Entry, mut object: Value) -> Value {
-    let role: Option<ClusterRole> = serde_json::from_value(object.clone()).ok();
+    let role = ClusterRole::deserialize(&object).ok();
     let Some(aggregation) = role.and_then(|role| role.aggregation_rule) else { return object };
     let selectors = aggregation.cluster_role_selectors.unwrap_or_default();
     // An empty one means every role.

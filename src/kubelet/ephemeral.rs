@@ -3,13 +3,14 @@
 //! They start as soon as there is a sandbox, run once, and count neither for the pod's phase nor for its readiness.
 
 use k8s_openapi::api::core::v1::{Container, EphemeralContainer, Pod};
+use serde::Deserialize as _;
 
 use super::pod::Worker;
 use super::slot::{Role, Slot};
 
 /// Returns an ephemeral container as a container: it has the same fields but for whom it looks at.
 pub(super) fn as_container(ephemeral: &EphemeralContainer) -> Option<Container> {
-    serde_json::from_value(serde_json::to_value(ephemeral).ok()?).ok()
+    Container::deserialize(&serde_json::to_value(ephemeral).ok()?).ok()
 }
 
 impl Worker {

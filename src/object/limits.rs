@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::{Container, LimitRange, LimitRangeItem, PersistentVolumeClaim, Pod};
+use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::fit::{Resources, amounts, without_overhead};
@@ -62,10 +63,10 @@ fn fill(container: &mut Value, part: &str, defaults: &Resources) -> Vec<String> 
 pub fn breach(range: &LimitRange, kind: &Kind, new: &Value, old: &Value) -> Option<String> {
     let mut faults = Vec::new();
     if *kind == kinds::POD && old.is_null() {
-        of_pod(range, &serde_json::from_value(new.clone()).ok()?, &mut faults);
+        of_pod(range, &Pod::deserialize(new).ok()?, &mut faults);
     } else if *kind == kinds::PERSISTENT_VOLUME_CLAIM && !old["metadata"]["deletionTimestamp"].is_string() {
         let asked = |object: &Value| {
-            let claim: PersistentVolumeClaim = serde_json::from_value(object.clone()).unwrap_or_default();
+            let claim = PersistentVolumeClaim::deserialize(object).unwrap_or_default();
             amounts(claim.spec.and_then(|spec| spec.resources?.requests).as_ref())
         };
         let (new, old) = (asked(new), asked(old));

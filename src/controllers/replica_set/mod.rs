@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::core::v1::Pod;
+use serde::Deserialize as _;
 use serde_json::json;
 
 use crate::object::{Key, Note, Selector, hold, kinds};
@@ -112,7 +113,7 @@ fn read(entry: &Entry) -> Option<ReplicaSet> {
     object["spec"]["selector"] = json!({ "matchLabels": labels });
     object["apiVersion"] = kinds::REPLICA_SET.api_version().into();
     object["kind"] = kinds::REPLICA_SET.kind.into();
-    serde_json::from_value(object).ok()
+    ReplicaSet::deserialize(&object).ok()
 }
 
 /// Who says what there is to say of a set.

@@ -16,6 +16,7 @@ mod tests;
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceQuota, ScopedResourceSelectorRequirement};
+use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::fit::{Resources, amounts};
@@ -102,7 +103,7 @@ impl Quota {
 
     /// Says what a pod leaves open that this quota has to know.
     pub fn unstated(&self, pod: &Value) -> Option<String> {
-        let spec = serde_json::from_value::<Pod>(pod.clone()).ok()?.spec?;
+        let spec = Pod::deserialize(pod).ok()?.spec?;
         let all = || spec.containers.iter().chain(spec.init_containers.iter().flatten());
         let missing = STATED.iter().filter(|name| self.hard.contains_key(**name)).filter_map(|name| {
             let silent: BTreeSet<&str> = all().filter(|c| !states(c, name)).map(|c| c.name.as_str()).collect();

@@ -50,7 +50,8 @@ pub fn mended<T: DeserializeOwned>(answer: Result<T, Error>) -> Result<T, Error>
         }
         .into();
     }
-    serde_json::from_value(found).or(answer)
+    // As bollard reads it: another way would put all of its models into the binary once more.
+    serde_json::from_slice(found.to_string().as_bytes()).or(answer)
 }
 
 /// Tells whether a daemon names a way to confine containers, such as `apparmor`.

@@ -39,9 +39,8 @@ impl Download {
         let sums = std::fs::read_to_string(download.fetch(&from, "SHA256SUMS")?)?;
         // What a node says of itself makes a path here.
         for name in machines.iter().filter(|machine| is_plain(machine)).map(|machine| format!("agent-{machine}")) {
-            let (file, mut hasher) = (download.fetch(&from, &name)?, Sha256::new());
-            std::io::copy(&mut std::fs::File::open(&file)?, &mut hasher)?;
-            let line = format!("{}  {name}", hex::encode(hasher.finalize()));
+            let file = download.fetch(&from, &name)?;
+            let line = format!("{}  {name}", hex::encode(Sha256::digest(std::fs::read(&file)?)));
             ensure!(sums.lines().any(|listed| listed == line), "{from}/{name} is not what SHA256SUMS there says");
             download.files.push(file);
         }

@@ -4,8 +4,8 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use rcgen::{
-    BasicConstraints, Certificate, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
-    KeyPair, KeyUsagePurpose, PublicKeyData, SanType, SerialNumber,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+    KeyUsagePurpose, PublicKeyData, SanType, SerialNumber,
 };
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
@@ -77,9 +77,7 @@ impl Authorities {
 
 /// A certificate authority: its certificate and the key it signs with.
 pub struct Authority {
-    /// Carries the subject and key identifier that go into what is issued; its own signature is never shown.
-    issuer: Certificate,
-    key: KeyPair,
+    issuer: Issuer<'static, KeyPair>,
     pem: String,
     /// Shown behind every server's certificate.
     bridges: String,
@@ -91,15 +89,9 @@ impl Authority {
     /// # Errors
     /// [`TrustError`] if the key cannot sign or the time is out of range.
     pub fn new(key: KeyPair, cluster: &str, now: Wall) -> Result<Self, TrustError> {
-        let mut params = leaf(&key, cluster, now, CA_LIFETIME)?;
-        params.distinguished_name = name(&format!("{cluster}-ca"));
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        params.key_usages =
-            vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        params.use_authority_key_identifier_extension = false;
-        let issuer = params.self_signed(&key).map_err(refused(|| format!("the authority of {cluster:?}")))?;
-        let pem = issuer.pem();
-        Ok(Self { issuer, key, pem, bridges: String::new() })
+        let params = of_authority(&key, cluster, now)?;
+        let pem = params.self_signed(&key).map_err(refused(|| format!("the authority of {cluster:?}")))?.pem();
+        Ok(Self { issuer: Issuer::new(params, key), pem, bridges: String::new() })
     }
 
     /// Makes the authority that follows this one. Returns it, and its certificate as this one signs it.
@@ -109,11 +101,10 @@ impl Authority {
     pub fn successor(&self, key: KeyPair, now: Wall) -> Result<(Self, String), TrustError> {
         // Clients tell authorities apart by their names.
         let name = format!("skein-{}", hex::encode(&Sha256::digest(key.der_bytes())[..4]));
-        let next = Self::new(key, &name, now)?;
-        let mut params = next.issuer.params().clone();
+        let mut params = of_authority(&key, &name, now)?;
         params.use_authority_key_identifier_extension = true;
-        let bridge = self.sign(params, &next.key, || format!("the authority of {name:?}"))?;
-        Ok((next, bridge))
+        let bridge = self.sign(&params, &key, || format!("the authority of {name:?}"))?;
+        Ok((Self::new(key, &name, now)?, bridge))
     }
 
     /// Has servers show these behind their certificates.
@@ -128,16 +119,16 @@ impl Authority {
     /// [`TrustError`] if either text is not what it should be, or they do not belong together.
     pub fn of_pem(certificate: &str, key: &str) -> Result<Self, TrustError> {
         let key = KeyPair::from_pem(key).map_err(refused(|| "the authority's key".into()))?;
-        let unreadable = || refused(|| "the authority's certificate".into());
-        let params = CertificateParams::from_ca_cert_pem(certificate).map_err(unreadable())?;
+        let public = key.subject_public_key_info();
+        let issuer =
+            Issuer::from_ca_cert_pem(certificate, key).map_err(refused(|| "the authority's certificate".into()))?;
         let der = CertificateDer::from_pem_slice(certificate.as_bytes());
         let der = der.map_err(|e| TrustError::Unreadable(e.to_string()))?;
         let parsed = parse_x509_certificate(&der).map_err(|e| TrustError::Unreadable(e.to_string()))?.1;
-        if parsed.public_key().raw != key.public_key_der() {
+        if parsed.public_key().raw != public {
             return Err(TrustError::ForeignKey);
         }
-        let issuer = params.self_signed(&key).map_err(unreadable())?;
-        Ok(Self { issuer, key, pem: certificate.to_owned(), bridges: String::new() })
+        Ok(Self { issuer, pem: certificate.to_owned(), bridges: String::new() })
     }
 
     /// Returns the authority's certificate in PEM.
@@ -147,7 +138,7 @@ impl Authority {
 
     /// Returns the authority's key in PEM (PKCS #8). It is as secret as the cluster.
     pub fn key_pem(&self) -> String {
-        self.key.serialize_pem()
+        self.issuer.key().serialize_pem()
     }
 
     /// Issues a server's certificate for all names and addresses under which clients may call it. Returns PEM.
@@ -170,7 +161,7 @@ impl Authority {
             params.subject_alt_names.push(SanType::DnsName(host));
         }
         params.subject_alt_names.extend(addresses.iter().copied().map(SanType::IpAddress));
-        Ok(self.sign(params, key, || format!("the server certificate of {common:?}"))? + &self.bridges)
+        Ok(self.sign(&params, key, || format!("the server certificate of {common:?}"))? + &self.bridges)
     }
 
     /// Issues the administrator's certificate of a member. It names that as its unit, and so ends with its membership.
@@ -183,7 +174,7 @@ impl Authority {
         params.distinguished_name.push(DnType::OrganizationName, ADMINS);
         params.distinguished_name.push(DnType::OrganizationalUnitName, node.to_string());
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        self.sign(params, key, || "the administrator's certificate".into())
+        self.sign(&params, key, || "the administrator's certificate".into())
     }
 
     /// Issues a client's certificate: `user` as common name, `groups` as organizations, as Kubernetes reads them.
@@ -217,16 +208,16 @@ impl Authority {
         params.distinguished_name = name(user);
         user::write_groups(&mut params.distinguished_name, user, groups)?;
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        self.sign(params, key, || format!("the client certificate of {user:?}"))
+        self.sign(&params, key, || format!("the client certificate of {user:?}"))
     }
 
     fn sign(
         &self,
-        params: CertificateParams,
+        params: &CertificateParams,
         key: &impl PublicKeyData,
         what: impl FnOnce() -> String,
     ) -> Result<String, TrustError> {
-        Ok(params.signed_by(key, &self.issuer, &self.key).map_err(refused(what))?.pem())
+        Ok(params.signed_by(key, &self.issuer).map_err(refused(what))?.pem())
     }
 }
 
@@ -234,6 +225,15 @@ impl std::fmt::Debug for Authority {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Authority").field("pem", &self.pem).finish_non_exhaustive()
     }
+}
+
+fn of_authority(key: &KeyPair, cluster: &str, now: Wall) -> Result<CertificateParams, TrustError> {
+    let mut params = leaf(key, cluster, now, CA_LIFETIME)?;
+    params.distinguished_name = name(&format!("{cluster}-ca"));
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    params.use_authority_key_identifier_extension = false;
+    Ok(params)
 }
 
 /// What every certificate has: a validity, a serial number of its own, the issuer's key identifier.

@@ -38,7 +38,7 @@ struct Server {
 impl Server {
     async fn start(answer: Answer) -> Self {
         let pair = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("a certificate");
-        let key = PrivateKeyDer::try_from(pair.key_pair.serialize_der()).expect("a key");
+        let key = PrivateKeyDer::try_from(pair.signing_key.serialize_der()).expect("a key");
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()

@@ -476,7 +476,7 @@ mod tests {
             .with_no_client_auth()
             .with_single_cert(
                 vec![key.cert.der().clone()],
-                rustls_pki_types::PrivateKeyDer::try_from(key.key_pair.serialize_der()).unwrap(),
+                rustls_pki_types::PrivateKeyDer::try_from(key.signing_key.serialize_der()).unwrap(),
             )
             .unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -6,6 +6,7 @@ import json
 import os
 import pty
 import shutil
+import socket
 import ssl
 import subprocess
 import sys
@@ -125,6 +126,17 @@ class Hosts(unittest.TestCase):
         self.assertEqual(kubectl("exec", "talks", "--", "cat", "/typed"), "\x10")
         kubectl("delete", "pod", "talks", "--wait=false")
 
+    def test_7_pods_ask_for_segments_that_fit_a_narrow_link(self):
+        name, pod = settled().popitem()
+        outside = self.enterContext(socket.create_server((address().rsplit(".", 1)[0] + ".253", 0)))
+        outside.settimeout(10)
+        for mtu in (1280, 1500):
+            ip(pod["spec"]["nodeName"], f"link set eth0 mtu {mtu}")
+            kubectl_said("exec", name, "--", "curl", "-m", "0.3", "http://%s:%d/" % outside.getsockname())
+            with outside.accept()[0] as connection:
+                # Less the headers of IP and TCP, with time stamps.
+                self.assertEqual(connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG), mtu - 52)
+
 
 class Upgrade(unittest.TestCase):
     @classmethod
@@ -191,7 +203,19 @@ class Upgrade(unittest.TestCase):
         self.assertEqual((code, [line.split(" from ")[0] for line in text.splitlines()]), (0, [f"{node}: upgraded" for node in NODES]), text)
         self.assertEqual(report["failed"], [], json.dumps(report)[:500])
         self.all_run(RUN / "new")
-        self.assertEqual(upgrade(RUN / "new")[1].count("already"), 3)
+
+    def test_4_a_worker_is_upgraded_and_upgrades_nobody(self):
+        function("make_host", "n4")
+        program("n4").parent.mkdir()
+        shutil.copy(RUN / "old", program("n4"))
+        (RUN / "n4/token").write_text(on("n1", "agent", "token", "create", "--role", "worker"))
+        with unittest.mock.patch.dict(os.environ, SKEIN_AGENT=str(program("n4"))):
+            testnet("start", "n4")
+        eventually("it to be Ready", lambda: "n4" in ready_nodes("n3"))
+        self.assertIn("node n4 is a worker", on_said("n4", "agent", "upgrade", RUN / "old")[1])
+        code, text = upgrade(RUN / "new")
+        self.assertEqual((code, text.count("already"), text.count("n4: upgraded")), (0, 3, 1), text)
+        self.assertEqual({digest(program("n4")), digest(f"/proc/{agents.pid_of('n4')}/exe")}, {digest(RUN / "new")})
 
 
 if __name__ == "__main__":

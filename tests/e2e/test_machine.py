@@ -1,4 +1,4 @@
-"""A Debian with its own systemd joins two nodes: from the package, beside firewalld, ufw and NetworkManager, and away again. Podman too."""
+"""A Debian with its own systemd joins two nodes: from the package, beside firewalls and network managers, and away again. Podman too."""
 
 import os
 import shutil
@@ -95,19 +95,27 @@ class Story(unittest.TestCase):
         self.assertTrue("127.0.0.53" not in resolver and "search ." not in resolver, resolver)
         self.assertIn("agent leave", said(*entered("agent uninstall"))[1])
 
-    def test_3_beside_ufw(self):
+    def test_3_beside_a_networkd_that_takes_every_link(self):
+        inside(r"printf '[Match]\nName=!eth0 lo\n[Network]\nDHCP=yes\n' >/etc/systemd/network/80-all.network; systemctl restart systemd-networkd")
+        self.addCleanup(inside, "rm /etc/systemd/network/80-all.network; systemctl stop systemd-networkd.socket systemd-networkd")
+        run("later")
+        setup = lambda links: {line.split()[-1] for line in inside(f"networkctl --no-legend list '{links}'").splitlines()}  # noqa: E731
+        eventually("it to take Docker's bridge and none of ours", lambda: (setup("docker0"), setup("sk*")) == ({"configuring"}, {"unmanaged"}))
+        all_ways_work("later")
+
+    def test_4_beside_ufw(self):
         inside("ufw allow 6443,7443/tcp; ufw --force enable")
         self.addCleanup(inside, "ufw disable")
         all_ways_work("guest")
 
-    def test_4_beside_firewalld_and_after_its_reload(self):
+    def test_5_beside_firewalld_and_after_its_reload(self):
         inside("systemctl start firewalld; firewall-cmd --permanent --add-port=6443/tcp --add-port=7443/tcp")
         for _ in range(2):
             eventually("its links to be trusted", lambda: "skt+" in inside("firewall-cmd --permanent --zone=trusted --list-interfaces"))
             inside("firewall-cmd --reload")
             all_ways_work("guest")
 
-    def test_5_an_upgrade_is_no_restart_for_systemd(self):
+    def test_6_an_upgrade_is_no_restart_for_systemd(self):
         before, unit = identity(pods("app=guest")), inside("systemctl show skein -p MainPID -p NRestarts")
         for node in ("n1", "n2"):
             testnet("kill", node)
@@ -119,7 +127,7 @@ class Story(unittest.TestCase):
         self.assertEqual(inside("systemctl show skein -p MainPID -p NRestarts"), unit)
         eventually("the same pod", lambda: identity(pods("app=guest")) == before)
 
-    def test_6_it_is_back_after_a_boot(self):
+    def test_7_it_is_back_after_a_boot(self):
         inside("systemctl enable firewalld")
         create(apiVersion="apps/v1", kind="DaemonSet", metadata={"name": "stays"}, spec={"selector": {"matchLabels": {"app": "stays"}}, "template": {
             "metadata": {"labels": {"app": "stays"}},
@@ -133,7 +141,7 @@ class Story(unittest.TestCase):
         inside("agent uninstall")
         self.assertEqual(inside(TRACES), "")
 
-    def test_7_another_host_has_podman(self):
+    def test_8_another_host_has_podman(self):
         function("install", "podman", "podman")
         function("make_host", "x2", 202)
         home = RUN / "x2"

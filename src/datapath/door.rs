@@ -46,12 +46,14 @@ impl Door {
         let mut command = Command::new("/proc/self/exe");
         // It holds nothing of the agent's: not its terminal, nor a pipe that somebody waits to see closed.
         command.arg0("skein-traffic").arg(COMMAND).process_group(0).current_dir("/").env_remove("SKEIN_TOKEN");
-        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
+        let failed = |error: io::Error| io::Error::other(format!("the data path's process does not start: {error}"));
+        let mut child = command.spawn().map_err(failed)?;
         let (mut input, mut output) = child.stdin.take().zip(child.stdout.take()).ok_or(io::ErrorKind::BrokenPipe)?;
         tokio::spawn(async move { child.wait().await });
-        tokio::io::AsyncWriteExt::write_all(&mut input, &serde_json::to_vec(&*self.setup)?).await?;
+        tokio::io::AsyncWriteExt::write_all(&mut input, &serde_json::to_vec(&*self.setup)?).await.map_err(failed)?;
         drop(input);
-        receive::<Result<(), String>>(&mut output).await?.map_err(io::Error::other)?;
+        receive::<Result<(), String>>(&mut output).await.map_err(failed)?.map_err(io::Error::other)?;
         self.greet().await
     }
 

@@ -412,6 +412,16 @@ pub enum Observation {
     },
 }
 
+/// Names a kind of machine as Go does, and so Kubernetes; `name` is the kernel's or Rust's.
+pub fn architecture(name: &str) -> &str {
+    match name {
+        "x86_64" => "amd64",
+        "aarch64" => "arm64",
+        "armv7l" | "armv6l" => "arm",
+        other => other,
+    }
+}
+
 /// What the runtime is.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RuntimeInfo {

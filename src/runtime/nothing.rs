@@ -4,7 +4,7 @@ use futures_util::future::BoxFuture;
 use tokio::sync::mpsc;
 
 use crate::handle::{LogOptions, LogStream, Logs, Meters, Session, Sessions, Talk};
-use crate::kubelet::action::{Action, Observation, RuntimeInfo};
+use crate::kubelet::action::{Action, Observation, RuntimeInfo, architecture};
 
 use super::Runtime;
 
@@ -26,7 +26,7 @@ fn info() -> RuntimeInfo {
     RuntimeInfo {
         version: "witness://".into(),
         kernel: kernel.unwrap_or_default(),
-        architecture: std::env::consts::ARCH.into(),
+        architecture: architecture(std::env::consts::ARCH).into(),
         operating_system: "linux".into(),
         cpus: std::thread::available_parallelism().ok().and_then(|n| u32::try_from(n.get()).ok()).unwrap_or_default(),
         ..RuntimeInfo::default()

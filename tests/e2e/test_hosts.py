@@ -97,6 +97,8 @@ class Hosts(unittest.TestCase):
             eventually("it to be Ready", lambda: "x1" in ready_nodes("n1"))
             eventually("its API to believe today's certificate", lambda: kubectl(f"--server=https://{address('x1')}:6443", "get", "nodes"))
             self.assertEqual(get("node", "x1")["metadata"]["creationTimestamp"][:7], time.strftime("%Y-%m", time.gmtime()))
+            kinds = {get("node", node)["status"]["nodeInfo"]["architecture"] for node in ("n1", "x1")}
+            self.assertEqual(len(kinds), 1, kinds)
             if command == ["up"]:
                 on("x1", "agent", "leave")
             board.terminate()

@@ -7,6 +7,7 @@ use ipnet::Ipv4Net;
 use serde_json::{Value, json};
 
 use crate::ids::{NodeId, Uid};
+use crate::kubelet::action::architecture;
 use crate::node::Config;
 use crate::node::cluster::MESH_ADDRESS;
 use crate::object::{Key, kinds};
@@ -78,7 +79,7 @@ impl Machine {
             "labels": {
                 "kubernetes.io/hostname": name,
                 "kubernetes.io/os": "linux",
-                ARCHITECTURE: architecture(),
+                ARCHITECTURE: architecture(std::env::consts::ARCH),
                 MEMBER_ROLE: "",
             },
         }, "spec": {"podCIDR": self.pod_range.to_string(), "podCIDRs": [self.pod_range.to_string()]}});
@@ -156,12 +157,4 @@ impl Machine {
 /// Tells whether a Service is the one that leads to the API.
 pub(super) fn is_api_service(service: &Key) -> bool {
     service.namespace == "default" && service.name == "kubernetes"
-}
-
-fn architecture() -> &'static str {
-    match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => other,
-    }
 }

@@ -8,7 +8,9 @@ use bollard::models::{EventMessage, SystemInfo, SystemInfoCgroupDriverEnum};
 use futures_util::StreamExt;
 use tokio::time::{MissedTickBehavior, interval};
 
-use crate::kubelet::action::{ContainerState, ListedPod, Observation, PodEvent, PodRef, RuntimeInfo, labels};
+use crate::kubelet::action::{
+    ContainerState, ListedPod, Observation, PodEvent, PodRef, RuntimeInfo, architecture, labels,
+};
 
 use super::client::Client;
 use super::error::Error;
@@ -245,18 +247,11 @@ fn remember(engine: &Engine, pods: &[ListedPod]) {
 }
 
 fn describe(info: SystemInfo) -> RuntimeInfo {
-    // As Go names them, which is how Kubernetes does.
-    let architecture = match info.architecture.as_deref().unwrap_or_default() {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        "armv7l" | "armv6l" => "arm",
-        other => other,
-    };
     RuntimeInfo {
         version: format!("docker://{}", info.server_version.unwrap_or_default()),
         os_image: info.operating_system.unwrap_or_default(),
         kernel: info.kernel_version.unwrap_or_default(),
-        architecture: architecture.to_owned(),
+        architecture: architecture(&info.architecture.unwrap_or_default()).to_owned(),
         operating_system: info.os_type.unwrap_or_default(),
         cpus: info.ncpu.and_then(|n| u32::try_from(n).ok()).unwrap_or_default(),
         memory: info.mem_total.and_then(|n| u64::try_from(n).ok()).unwrap_or_default(),

@@ -21,6 +21,7 @@ import agents  # noqa: E402
 from commands import eventually, sh  # noqa: E402
 from testnet import (AGENT, KUBECTL, NAME, NODES, RUN, Prober, address, all_ready, at, boot, create, fetch, function, get,  # noqa: E402
                      identity, is_ready, kubectl, kubectl_said, on, on_said, ready_nodes, settled, started, testnet)
+from traffic import lan  # noqa: E402
 
 
 def setUpModule():
@@ -43,6 +44,14 @@ def answers_to(name):
 
 def program(node):
     return RUN / node / "bin/agent"
+
+
+def start_old_build(node):
+    """Starts a node from a copy of its own, which an upgrade may replace."""
+    program(node).parent.mkdir()
+    shutil.copy(RUN / "old", program(node))
+    with unittest.mock.patch.dict(os.environ, SKEIN_AGENT=str(program(node))):
+        testnet("start", node)
 
 
 def digest(file):
@@ -130,7 +139,7 @@ class Hosts(unittest.TestCase):
 
     def test_7_pods_ask_for_segments_that_fit_a_narrow_link(self):
         name, pod = settled().popitem()
-        outside = self.enterContext(socket.create_server((address().rsplit(".", 1)[0] + ".253", 0)))
+        outside = self.enterContext(socket.create_server((lan(253), 0)))
         outside.settimeout(10)
         for mtu in (1280, 1500):
             ip(pod["spec"]["nodeName"], f"link set eth0 mtu {mtu}")
@@ -146,11 +155,8 @@ class Upgrade(unittest.TestCase):
         sh("strip", "-o", RUN / "old", AGENT)
         (RUN / "new").write_bytes((RUN / "old").read_bytes() + b"a later build")
         for node in NODES:
-            program(node).parent.mkdir()
-            shutil.copy(RUN / "old", program(node))
             function("end_process", RUN / node / "agent.pid", "10")
-            with unittest.mock.patch.dict(os.environ, SKEIN_AGENT=str(program(node))):
-                testnet("start", node)
+            start_old_build(node)
             all_ready()
         cls.pods = identity(settled())
 
@@ -185,7 +191,7 @@ class Upgrade(unittest.TestCase):
         release.mkdir(parents=True)
         shutil.copy(RUN / "new", release / "agent-x86_64")
         (release / "SHA256SUMS").write_text(f"{digest(RUN / 'old')}  agent-x86_64\n")
-        here = address().rsplit(".", 1)[0] + ".253"
+        here = lan(253)
         sh("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=releases", "-addext", f"subjectAltName=IP:{here}",
            "-keyout", RUN / "releases.key", "-out", RUN / "releases.crt")
         server = http.server.HTTPServer((here, 0), lambda *args: http.server.SimpleHTTPRequestHandler(*args, directory=release.parent))
@@ -208,11 +214,8 @@ class Upgrade(unittest.TestCase):
 
     def test_4_a_worker_is_upgraded_and_upgrades_nobody(self):
         function("make_host", "n4")
-        program("n4").parent.mkdir()
-        shutil.copy(RUN / "old", program("n4"))
         (RUN / "n4/token").write_text(on("n1", "agent", "token", "create", "--role", "worker"))
-        with unittest.mock.patch.dict(os.environ, SKEIN_AGENT=str(program("n4"))):
-            testnet("start", "n4")
+        start_old_build("n4")
         eventually("it to be Ready", lambda: "n4" in ready_nodes("n3"))
         self.assertIn("node n4 is a worker", on_said("n4", "agent", "upgrade", RUN / "old")[1])
         code, text = upgrade(RUN / "new")

@@ -25,10 +25,10 @@ def setUpModule():
     boot("--nodes", "2")
     function("make_host", "x1", 201)
     power_on()
-    sh("strip", "-o", DISK / "root/agent", BUILD)
-    shutil.copy(sh("env", "DEB_COMPRESSION=none", ROOT / "packaging/deb", DISK / "root/agent", RUN).strip(), DISK / "root/skein.deb")
-    sh("tar", "-C", RUN / "images/web-1", "-cf", DISK / "root/web.tar", ".")
-    inside("docker import -c 'CMD [\"/bin/start\"]' -c 'ENV PATH=/bin' /root/web.tar web:1")
+    sh("strip", "-o", DISK / "srv/agent", BUILD)
+    shutil.copy(sh("env", "DEB_COMPRESSION=none", ROOT / "packaging/deb", DISK / "srv/agent", RUN).strip(), DISK / "srv/skein.deb")
+    sh("tar", "-C", RUN / "images/web-1", "-cf", DISK / "srv/web.tar", ".")
+    inside("docker import -c 'CMD [\"/bin/start\"]' -c 'ENV PATH=/bin' /srv/web.tar web:1")
 
 
 def power_on():
@@ -73,7 +73,7 @@ def goes():
 class Story(unittest.TestCase):
     def test_1_the_package_founds_a_cluster_and_leaves_nothing(self):
         began = time.monotonic()
-        self.assertIn("agent install", inside("dpkg -i /root/skein.deb"))
+        self.assertIn("agent install", inside("dpkg -i /srv/skein.deb"))
         inside("agent install --api-name nas.home.example")
         self.assertRegex(inside("agent status"), r"x1 .* Ready")
         print(f"from the package to Ready: {time.monotonic() - began:.1f} s")
@@ -85,7 +85,7 @@ class Story(unittest.TestCase):
         self.assertEqual(inside(TRACES), "")
 
     def test_2_without_a_package_it_joins_beside_network_manager_and_resolved(self):
-        inside(f"systemctl start NetworkManager; ln -sf /run/systemd/resolve/stub-resolv.conf /etc/resolv.conf; /root/agent install {token()}")
+        inside(f"systemctl start NetworkManager; ln -sf /run/systemd/resolve/stub-resolv.conf /etc/resolv.conf; /srv/agent install {token()}")
         eventually("it to be Ready", lambda: "x1" in ready_nodes("n1"))
         run("guest")
         all_ways_work("guest")
@@ -119,11 +119,11 @@ class Story(unittest.TestCase):
         before, unit = identity(pods("app=guest")), inside("systemctl show skein -p MainPID -p NRestarts")
         for node in ("n1", "n2"):
             testnet("kill", node)
-        code, text = said(*entered("cp /root/agent /root/new; echo later >>/root/new; agent upgrade /root/new"), timeout=200)
+        code, text = said(*entered("cp /srv/agent /srv/new; echo later >>/srv/new; agent upgrade /srv/new"), timeout=200)
         for node in ("n1", "n2"):
             testnet("start", node)
         self.assertTrue(code == 1 and "x1: upgraded" in text and "left out" in text, text)
-        inside("cmp /root/new /usr/local/bin/agent; systemctl is-active skein")
+        inside("cmp /srv/new /usr/local/bin/agent; systemctl is-active skein")
         self.assertEqual(inside("systemctl show skein -p MainPID -p NRestarts"), unit)
         eventually("the same pod", lambda: identity(pods("app=guest")) == before)
 
@@ -150,7 +150,7 @@ class Story(unittest.TestCase):
         podman = "env", f"CONTAINERS_CONF={home}/containers.conf", "podman", "--root", home / "root", "--runroot", f"/run/{NAME}-podman"
         self.addCleanup(shutil.rmtree, podman[-1], ignore_errors=True)
         self.addCleanup(sh, *podman, "rm", "-aft", "0")
-        sh(*podman, "import", "-c", 'CMD ["/bin/start"]', "-c", "ENV PATH=/bin", DISK / "root/web.tar", "docker.io/library/web:1")
+        sh(*podman, "import", "-c", 'CMD ["/bin/start"]', "-c", "ENV PATH=/bin", DISK / "srv/web.tar", "docker.io/library/web:1")
         service = started("x2", *podman, "system", "service", "-t", "0", f"unix://{home}/podman.sock", stderr=open(home / "podman.log", "w"))
         agent = started("x2", BUILD, "join", token(), "--data", home / "data", "--node-name", "x2", "--docker", home / "podman.sock",
                         stderr=open(home / "agent.log", "w"))

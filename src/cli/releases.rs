@@ -1,8 +1,9 @@
 //! Fetches the binaries of a version, as `packaging/build` names them: `RELEASES/vVERSION/agent-MACHINE` and `SHA256SUMS`.
 
 use std::collections::BTreeSet;
+use std::io::{self, Read as _};
 use std::os::unix::fs::DirBuilderExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, ensure};
@@ -17,6 +18,15 @@ pub fn version_in(given: &[PathBuf]) -> Option<&str> {
 
 fn is_plain(word: &str) -> bool {
     word.chars().all(|letter| letter.is_ascii_alphanumeric() || ".-+_".contains(letter))
+}
+
+/// Piece by piece: a binary is as large as all that an idle agent holds.
+fn sha256_of(file: &Path) -> io::Result<String> {
+    let (mut file, mut piece, mut hasher) = (std::fs::File::open(file)?, vec![0; 64 << 10], Sha256::new());
+    while let length @ 1.. = file.read(&mut piece)? {
+        hasher.update(&piece[..length]);
+    }
+    Ok(hex::encode(hasher.finalize()))
 }
 
 /// Binaries in a folder that goes with this.
@@ -40,7 +50,7 @@ impl Download {
         // What a node says of itself makes a path here.
         for name in machines.iter().filter(|machine| is_plain(machine)).map(|machine| format!("agent-{machine}")) {
             let file = download.fetch(&from, &name)?;
-            let line = format!("{}  {name}", hex::encode(Sha256::digest(std::fs::read(&file)?)));
+            let line = format!("{}  {name}", sha256_of(&file)?);
             ensure!(sums.lines().any(|listed| listed == line), "{from}/{name} is not what SHA256SUMS there says");
             download.files.push(file);
         }

@@ -2,7 +2,7 @@
  * Signals are blocked and waited for, not handled: the kernel keeps a blocked signal for PID 1, where it would
  * drop one with the default disposition.
  *
- * With BARE it is built without the C library, which would be 680 of its 681 kB. */
+ * With BARE it is built without the C library, which would add some 670 kB to every agent. */
 #define _GNU_SOURCE
 #include <signal.h>
 #include <sys/syscall.h>

@@ -14,9 +14,10 @@
 //! | 5 | [`Feature::ServiceAccounts`]; kinds of objects beyond the first twelve: [`Kind::since`](crate::object::Kind) |
 //! | 6 | the kind APIService |
 //! | 7 | [`Feature::Guard`] |
+//! | 8 | the features from [`Feature::RemovalDigests`] on |
 
 /// This build's level.
-pub const LEVEL: u32 = 7;
+pub const LEVEL: u32 = 8;
 /// The level of builds that tell none.
 pub const FIRST: u32 = 1;
 /// The quorum register with the cluster's level, as decimal digits.
@@ -43,6 +44,22 @@ pub enum Feature {
     ServiceAccounts,
     /// Roles and removals of members, sealed Secrets, revoked certificates, another authority, the slow pace.
     Guard,
+    /// Removals that name the accepted records of the removed member by digest.
+    RemovalDigests,
+    /// Keys of Secrets that workers request from a trusted member, outside the quorum registers.
+    KeyGrants,
+    /// Encrypted Secret values that are padded, and encrypted annotations.
+    PaddedSecrets,
+    /// Volume bindings outside the shared register budget, and a share of that budget for each namespace.
+    VolumeBindings,
+    /// Failover from a node whose volume disk has failed.
+    VolumeFailover,
+    /// Cluster-wide settings that are stored in the cluster, and data paths that other nodes can fence.
+    ClusterSettings,
+    /// A separate CA for the certificates of gateways.
+    GatewayCa,
+    /// Join tokens that are proved by a signature, and that can name the node.
+    JoinProofs,
 }
 
 impl Feature {
@@ -53,6 +70,14 @@ impl Feature {
             Self::FiveVoters | Self::Generations | Self::Leases | Self::RunLeases => 4,
             Self::ServiceAccounts => 5,
             Self::Guard => 7,
+            Self::RemovalDigests
+            | Self::KeyGrants
+            | Self::PaddedSecrets
+            | Self::VolumeBindings
+            | Self::VolumeFailover
+            | Self::ClusterSettings
+            | Self::GatewayCa
+            | Self::JoinProofs => 8,
         }
     }
 

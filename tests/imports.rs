@@ -19,7 +19,7 @@ const PURE: &[Row] = &[
     ("trust", &["ids", "time", "seal", "object"]),
     ("authorization", &["ids", "object", "store", "trust"]),
     ("storage", &["ids", "time", "object", "store"]),
-    ("scheduler", &["ids", "time", "object", "store", "storage"]),
+    ("scheduler", &["ids", "time", "object", "store", "storage", "authorization"]),
     ("controllers", &["ids", "time", "object", "store", "storage", "authorization"]),
     ("kubelet", &["ids", "time", "object", "store", "storage", "trust"]),
     ("routing", &["ids", "time", "object", "store"]),

@@ -39,7 +39,7 @@ type RoleName = (String, String);
 
 /// Whom a binding names.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Who {
+pub(super) enum Who {
     User(String),
     Group(String),
 }
@@ -192,7 +192,7 @@ fn trouble(mut missing: Vec<String>) -> String {
 }
 
 /// Reads a subject: whom it names, and how upstream writes it. A ServiceAccount is the user that its tokens name.
-fn who(subject: &Subject, namespace: &str) -> Option<(Who, String)> {
+pub(super) fn who(subject: &Subject, namespace: &str) -> Option<(Who, String)> {
     let name = &subject.name;
     let text = format!("{} {name:?}", subject.kind);
     match subject.kind.as_str() {

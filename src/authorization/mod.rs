@@ -14,11 +14,13 @@
 pub mod defaults;
 pub mod escalation;
 mod index;
+mod privileged;
 mod rule;
 #[cfg(test)]
 mod tests;
 
 pub use index::{Listed, Rules, Versions};
+pub use privileged::PrivilegedAccounts;
 pub use rule::{compact, covers};
 
 /// What somebody wants to do.

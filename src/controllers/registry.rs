@@ -295,7 +295,11 @@ pub const ROWS: &[Row] = &[
         account: "daemon-set-controller",
         keys: Keys::Of(&[&kinds::DAEMON_SET]),
         owns: Some(Owns { kinds: &[&kinds::POD, &kinds::CONTROLLER_REVISION], selector: daemon_set::selector }),
-        watches: &[Watch { kind: Some(&kinds::NODE), wakes: daemon_set::sets_of_node }],
+        watches: &[
+            Watch { kind: Some(&kinds::NODE), wakes: daemon_set::sets_of_node },
+            Watch { kind: Some(&kinds::CLUSTER_ROLE_BINDING), wakes: daemon_set::sets_of_binding },
+            Watch { kind: Some(&kinds::ROLE_BINDING), wakes: daemon_set::sets_of_binding },
+        ],
         reconcile: daemon_set::reconcile,
         refused: Some(daemon_set::refused),
         caretaker: Care::Other(daemon_set::look_after),

@@ -2,12 +2,13 @@
 
 use k8s_openapi::api::core::v1::Pod;
 
-use crate::object::fit::{Misfit, Usage, Wish};
+use crate::object::fit::{self, Misfit, Usage, Wish};
 
 use super::affinity::Affinity;
 use super::spread::Spread;
 use super::view::{Kept, NodeView, View};
 use super::volumes::Volumes;
+use super::workers;
 
 /// What a pod asks of nodes, found once for all of them.
 pub(super) struct Filter<'a> {
@@ -17,6 +18,7 @@ pub(super) struct Filter<'a> {
     spread: Spread<'a>,
     affinity: Affinity<'a>,
     kept: Vec<Kept<'a>>,
+    is_privileged: bool,
     pub volumes: Volumes,
 }
 
@@ -30,13 +32,15 @@ impl<'a> Filter<'a> {
             spread,
             affinity,
             kept: view.kept_from(pod),
+            is_privileged: view.workers.is_privileged(pod),
             volumes: Volumes::of(view, pod),
         }
     }
 
     /// Tells whether the pod may go on `node`. What is cheap and turns most nodes away is asked first.
     pub fn fits(&self, node: &NodeView) -> bool {
-        self.spread.misfit(node).is_none()
+        self.trust_misfit(node).is_none()
+            && self.spread.misfit(node).is_none()
             && self.affinity.misfit(node).is_none()
             && self.shortages(node).is_empty()
             && self.view.crowding(node, self.pod).is_empty()
@@ -50,11 +54,16 @@ impl<'a> Filter<'a> {
             return misfits.iter().map(ToString::to_string).collect();
         }
         let misfit = self
-            .volumes
-            .misfit(self.view, node)
+            .trust_misfit(node)
+            .or_else(|| self.volumes.misfit(self.view, node))
             .or_else(|| self.spread.misfit(node))
             .or_else(|| self.affinity.misfit(node));
         misfit.map_or_else(|| self.view.crowding(node, self.pod), |why| vec![why.to_owned()])
+    }
+
+    fn trust_misfit(&self, node: &NodeView) -> Option<&'static str> {
+        (self.is_privileged && node.is_worker && !fit::asks_for_worker(self.pod.spec.as_ref()?, &node.node))
+            .then_some(workers::NOT_REQUESTED)
     }
 
     /// Compares the pod with the node and what is taken there, the room among it that is kept for others.

@@ -17,6 +17,7 @@ mod spread;
 mod unschedulable;
 mod view;
 mod volumes;
+mod workers;
 
 use std::collections::BTreeMap;
 

@@ -24,7 +24,7 @@ pub fn needs(view: &View, pod: &Pod) -> Option<u64> {
     let text = serde_json::to_string(&node).ok()?;
     let mut hasher = DefaultHasher::new();
     text.hash(&mut hasher);
-    (spec.priority, &spec.preemption_policy).hash(&mut hasher);
+    (spec.priority, &spec.preemption_policy, view.workers.is_privileged(pod)).hash(&mut hasher);
     format!("{:?}", (fit::requests(spec), fit::host_ports(spec), fit::scored_requests(spec))).hash(&mut hasher);
     Some(hasher.finish())
 }

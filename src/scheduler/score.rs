@@ -8,6 +8,7 @@ use super::affinity;
 use super::images;
 use super::spread;
 use super::view::{Facts, NodeView, View};
+use super::workers;
 use crate::ids::Uid;
 use crate::object::fit;
 use crate::store::Entry;
@@ -28,8 +29,8 @@ pub(super) fn scores(view: &View, pod: &Pod, nodes: &[&NodeView]) -> Vec<i64> {
     let each = |score: &dyn Fn(&NodeView) -> i64| nodes.iter().map(|node| score(node)).collect::<Vec<_>>();
     let requested = fit::scored_requests(spec);
     let aspects = [
-        (LEAST_ALLOCATED, each(&|node| least_allocated(node, requested))),
-        (IMAGES, images::scores(spec, nodes)),
+        (LEAST_ALLOCATED, each(&|node| least_allocated(node, view.workers.scored_size(node), requested))),
+        (IMAGES, workers::capped(images::scores(spec, nodes), nodes)),
         (NODE_PREFERENCE, more_is_better(&each(&|node| fit::preference(spec, &node.node)))),
         (POD_PREFERENCE, more_is_better(&affinity::preferences(view, pod, nodes))),
         (SPREAD, spread_out(view, pod, nodes)),
@@ -55,15 +56,15 @@ fn bounds(counts: &[i64]) -> (i64, i64) {
 }
 
 /// How much would be left free, processor and memory alike.
-fn least_allocated(node: &NodeView, (cpu, memory): (i64, i64)) -> i64 {
+fn least_allocated(node: &NodeView, size: (i64, i64), (cpu, memory): (i64, i64)) -> i64 {
     let free = |all: i64, taken: i64| {
         if all <= 0 || taken >= all {
             return 0;
         }
         i64::try_from(i128::from(all - taken) * i128::from(BEST) / i128::from(all)).unwrap_or_default()
     };
-    let cpu = free(node.size.0, node.scored.0.saturating_add(cpu));
-    let memory = free(node.size.1, node.scored.1.saturating_add(memory));
+    let cpu = free(size.0, node.scored.0.saturating_add(cpu));
+    let memory = free(size.1, node.scored.1.saturating_add(memory));
     i64::midpoint(cpu, memory)
 }
 

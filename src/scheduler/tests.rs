@@ -4,6 +4,7 @@
 
 mod preemption;
 mod volumes;
+mod workers;
 
 use std::sync::Arc;
 

@@ -19,6 +19,7 @@ use crate::time::Wall;
 
 use super::images;
 use super::indexes::{ANY, ByLabel, hooks, pairs};
+use super::workers::Workers;
 
 /// How many seconds a pod may take to go, for another to wait for its room and have nobody else go.
 const SHORT: i64 = 60;
@@ -45,6 +46,7 @@ pub struct View {
     stale: (BTreeSet<String>, BTreeSet<Uid>),
     /// Whether pods that state no request count for a little all the same.
     cautious: bool,
+    pub(super) workers: Workers,
 }
 
 /// A node and what is taken on it.
@@ -58,6 +60,8 @@ pub(super) struct NodeView {
     pub(super) zone: Option<String>,
     /// Whether it asks no pod for a toleration.
     pub(super) is_open: bool,
+    /// Whether it is a worker, whose size and images may be lies.
+    pub(super) is_worker: bool,
     /// The sizes of its images.
     pub(super) images: BTreeMap<String, i64>,
     pub(super) usage: Usage,
@@ -138,9 +142,12 @@ impl View {
     /// were made of them.
     pub fn refresh(&mut self, snapshot: &Snapshot) {
         self.cluster = snapshot.clone();
-        for name in std::mem::take(&mut self.stale.0) {
-            self.look_at_node(&name);
+        let changed = std::mem::take(&mut self.stale.0);
+        changed.iter().for_each(|name| self.look_at_node(name));
+        if !changed.is_empty() {
+            self.workers.update_nodes(self.nodes.values());
         }
+        self.workers.update_bindings(snapshot);
         for uid in std::mem::take(&mut self.stale.1) {
             self.look_at_pod(uid);
         }
@@ -414,6 +421,7 @@ impl NodeView {
             zone: node.metadata.labels.as_ref().and_then(|labels| labels.get(ZONE)).cloned(),
             allocatable,
             is_open: fit::is_open(&node),
+            is_worker: fit::is_worker(&node),
             images: images::of_node(&node),
             node,
             usage: Usage::default(),

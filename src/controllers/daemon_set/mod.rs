@@ -35,7 +35,7 @@ use super::{BURST, Plan, edit, note, open, owner, pod};
 
 use places::{Needs, Place};
 
-pub use places::sets_of_node;
+pub use places::{sets_of_binding, sets_of_node};
 
 /// Who says what this controller has to say.
 const COMPONENT: &str = "daemonset-controller";
@@ -109,10 +109,19 @@ fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Pla
         ended: BTreeSet::new(),
         may_end: None,
     };
-    let needs = Needs::of(spec);
+    let needs = Needs::of(view, &key.namespace, spec);
     let (sites, strays) = survey(view, &needs, claimed.objects);
     for (name, site) in &sites {
         manage::manage(&mut step, name, site);
+    }
+    let skipped = sites.values().filter(|site| site.place.is_skipped_worker).count();
+    if skipped > 0 && set.status.as_ref().and_then(|status| status.observed_generation) != set.metadata.generation {
+        let message = format!(
+            "Not starting pods on {skipped} worker node(s): pods of kube-system or with cluster-wide rights run there only if they \
+             tolerate {}",
+            fit::WORKER_TOLERATION
+        );
+        step.tell(NoteType::Normal, "WorkersSkipped", message);
     }
     if !leaderless {
         for stray in &strays {
@@ -136,8 +145,8 @@ fn pods(sites: &BTreeMap<String, Site>) -> impl Iterator<Item = &Daemon> {
 }
 
 /// Finds the nodes that the set runs on, and those of its pods. Beside them come the pods that wait for a node that is no more.
-fn survey(view: &Snapshot, needs: &Needs, pods: Vec<Arc<Entry>>) -> (BTreeMap<String, Site>, Vec<Daemon>) {
-    let fitting = needs.nodes(view).into_iter().map(|node| (node.key.name.clone(), needs.place(node)));
+fn survey(view: &Snapshot, needs: &Needs<'_>, pods: Vec<Arc<Entry>>) -> (BTreeMap<String, Site>, Vec<Daemon>) {
+    let fitting = needs.nodes().into_iter().map(|node| (node.key.name.clone(), needs.place(node)));
     let mut sites: BTreeMap<String, Site> = fitting
         .filter(|(_, place)| place.runs || place.stays)
         .map(|(name, place)| (name, Site { place, pods: Vec::new() }))

@@ -439,3 +439,44 @@ fn whatever_happens_each_node_comes_to_have_one() {
         assert!(reconcile(Controller::DaemonSet, &c.view, &key, c.now).changes.is_empty());
     }
 }
+
+#[test]
+fn a_set_with_cluster_wide_rights_runs_on_a_worker_only_if_it_asks() {
+    let mut c = cluster(1, 2);
+    c.edit(&node("n2"), |node| node["metadata"]["labels"]["node-role.kubernetes.io/worker"] = json!(""));
+    let binding = c.create(json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRoleBinding",
+        "metadata": {"name": "logs"}, "subjects": [{"kind": "ServiceAccount", "namespace": "shop", "name": "default"}],
+        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "view"}}));
+    let key = c.create(daemon_set("logs"));
+    c.settle();
+    assert_eq!(nodes(&c), ["n1"]);
+    assert_eq!(counts(&c, &key)[0], 1);
+    assert!(c.messages("WorkersSkipped")[0].contains("skein.dev/worker"));
+
+    c.delete(&binding, Propagation::Background);
+    c.settle();
+    assert_eq!(nodes(&c), ["n1", "n2"]);
+}
+
+#[test]
+fn a_privileged_set_keeps_its_pod_on_a_worker_and_asks_by_tolerating_everything() {
+    let mut c = cluster(1, 3);
+    let mark = |c: &mut Cluster, name: &str| {
+        c.edit(&node(name), |node| node["metadata"]["labels"]["node-role.kubernetes.io/worker"] = json!(""));
+    };
+    mark(&mut c, "n2");
+    let key = c.create(daemon_set("logs"));
+    c.settle();
+    let before = c.pod_names();
+    c.create(json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRoleBinding",
+        "metadata": {"name": "logs"}, "subjects": [{"kind": "Group", "name": "system:serviceaccounts:shop"}],
+        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "view"}}));
+    join(&mut c, "n4");
+    mark(&mut c, "n4");
+    c.settle();
+    assert_eq!(c.pod_names(), before);
+
+    c.edit(&key, |set| set["spec"]["template"]["spec"]["tolerations"] = json!([{"operator": "Exists"}]));
+    c.settle();
+    assert_eq!(nodes(&c), ["n1", "n2", "n3", "n4"]);
+}

@@ -10,6 +10,7 @@ use crate::ids::{NodeId, Uid};
 use crate::kubelet::action::architecture;
 use crate::node::Config;
 use crate::node::cluster::MESH_ADDRESS;
+use crate::object::fit::{MEMBER_ROLE, WORKER_ROLE};
 use crate::object::{Key, kinds};
 use crate::routing::members::Member;
 use crate::routing::slices::SERVICE_NAME;
@@ -26,9 +27,6 @@ const WITNESS: &str = "skein.dev/witness";
 /// Its label.
 pub(in crate::node) const WITNESS_ROLE: &str = "node-role.kubernetes.io/witness";
 
-/// The label of a node that is no more than a worker, in the place of [`MEMBER_ROLE`].
-const WORKER_ROLE: &str = "node-role.kubernetes.io/worker";
-const MEMBER_ROLE: &str = "node-role.kubernetes.io/member";
 const ARCHITECTURE: &str = "kubernetes.io/arch";
 
 /// Its addresses and ports, and what it is for.

@@ -42,7 +42,13 @@ fn node_affinity(spec: &PodSpec) -> Option<&NodeAffinity> {
     spec.affinity.as_ref()?.node_affinity.as_ref()
 }
 
-fn labels_of(node: &Node) -> &BTreeMap<String, String> {
+/// Lists the alternatives of the required node affinity.
+pub(super) fn required_terms(spec: &PodSpec) -> impl Iterator<Item = &NodeSelectorTerm> {
+    let required = node_affinity(spec).and_then(|a| a.required_during_scheduling_ignored_during_execution.as_ref());
+    required.into_iter().flat_map(|required| &required.node_selector_terms)
+}
+
+pub(super) fn labels_of(node: &Node) -> &BTreeMap<String, String> {
     static NONE: BTreeMap<String, String> = BTreeMap::new();
     node.metadata.labels.as_ref().unwrap_or(&NONE)
 }
@@ -52,7 +58,7 @@ fn is_empty(term: &NodeSelectorTerm) -> bool {
     none(&term.match_expressions) && none(&term.match_fields)
 }
 
-fn matches(term: &NodeSelectorTerm, node: &Node) -> bool {
+pub(super) fn matches(term: &NodeSelectorTerm, node: &Node) -> bool {
     let labels = labels_of(node);
     let name = node.metadata.name.as_ref();
     term.match_expressions.iter().flatten().all(|r| meets(r, labels.get(&r.key)))

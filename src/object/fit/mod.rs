@@ -4,6 +4,7 @@
 mod affinity;
 mod resources;
 mod taints;
+mod workers;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -15,6 +16,7 @@ use super::Quantity;
 pub use affinity::{matches_node, only_node, preference, selects};
 pub use resources::{Resources, amounts, limits, requests, requests_while_resized, scored_requests, without_overhead};
 pub use taints::{tolerates, untolerated};
+pub use workers::{MEMBER_ROLE, WORKER_ROLE, WORKER_TOLERATION, asks_for_worker, is_worker};
 
 /// What is taken on a node.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::http::{HeaderMap, header};
+use k8s_openapi::api::core::v1::Pod;
 use tokio::sync::watch;
 
 use crate::ids::NodeId;
@@ -47,8 +48,8 @@ impl Tokens {
         let claims = service_account::read(token, is_member, now).map_err(|bad| bad.to_string())?;
         lives(view, &claims)?;
         let signer = service_account::signer_of(token).and_then(|id| roll.members.get(&id));
-        if signer.is_some_and(|signer| signer.role == Role::Worker && !is_of_pod_on(view, &claims, &signer.name)) {
-            return Err("the token is signed by a worker, and is not that of a pod there".into());
+        if signer.is_some_and(|signer| signer.role == Role::Worker && !is_of_pod_on(view, &claims, &signer.name, now)) {
+            return Err("the token is signed by a worker, and no pod there mounts such a token".into());
         }
         Ok(claims)
     }
@@ -60,14 +61,18 @@ impl Tokens {
 }
 
 /// Tells whether a token is one that the kubelet of a node would make.
-fn is_of_pod_on(view: &Snapshot, claims: &Claims, node: &str) -> bool {
+fn is_of_pod_on(view: &Snapshot, claims: &Claims, node: &str, now: Wall) -> bool {
     let kubernetes = &claims.kubernetes;
     let pod = kubernetes
         .pod
         .as_ref()
         .and_then(|pod| view.get(&Key::new(&POD, kubernetes.namespace.as_str(), pod.name.as_str())));
     let Some(pod) = pod.filter(|pod| pod.node.as_deref() == Some(node)) else { return false };
-    pod.value()["spec"]["serviceAccountName"].as_str().unwrap_or("default") == kubernetes.serviceaccount.name
+    let Some(spec) = pod.typed::<Pod>().and_then(|pod| pod.spec) else { return false };
+    let projected = spec.volumes.iter().flatten().filter_map(|volume| volume.projected.as_ref()?.sources.as_ref());
+    let mut mounted = projected.flatten().filter_map(|source| source.service_account_token.as_ref());
+    spec.service_account_name.as_deref().unwrap_or("default") == kubernetes.serviceaccount.name
+        && mounted.any(|projection| claims.is_within(projection, now))
         && kubernetes.node.as_ref().is_none_or(|named| named.name == node)
 }
 

@@ -9,7 +9,7 @@ use crate::object::{Key, kinds};
 use crate::store::{Entry, Snapshot};
 use crate::time::{Mono, Now};
 use crate::trust::Issuer;
-use crate::trust::service_account::{Bound, Claims, ISSUER, Kubernetes, LIFETIME, SHORTEST};
+use crate::trust::service_account::{Bound, Claims, Kubernetes, audience_and_lifetime};
 
 /// A token that is at most this old is kept, however long it lives.
 const OLDEST: Duration = Duration::from_secs(24 * 3600);
@@ -58,9 +58,7 @@ impl Mint<'_> {
         let issuer = self.issuer.ok_or("this node makes no service account tokens")?;
         let account = account(view, pod)?;
         let uid = account.uid.to_string();
-        let audience = wanted.audience.clone().filter(|a| !a.is_empty()).unwrap_or_else(|| ISSUER.to_owned());
-        let life = wanted.expiration_seconds.and_then(|s| u64::try_from(s).ok()).map_or(LIFETIME, Duration::from_secs);
-        let life = life.max(SHORTEST);
+        let (audience, life) = audience_and_lifetime(wanted);
         let key = (audience.clone(), life.as_secs());
         if let Some(known) = self.tokens.0.get(&key)
             && known.account == uid

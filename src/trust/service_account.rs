@@ -14,6 +14,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ed25519_dalek::{Signature, Signer as _, SigningKey, VerifyingKey};
+use k8s_openapi::api::core::v1::ServiceAccountTokenProjection;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -169,10 +170,25 @@ impl Claims {
         }
     }
 
+    /// Returns whether a kubelet could have issued this token for `projection`, at `now` or before.
+    pub fn is_within(&self, projection: &ServiceAccountTokenProjection, now: Wall) -> bool {
+        let (audience, life) = audience_and_lifetime(projection);
+        // Counted from now, since the signer chooses `iat`.
+        let latest = (now + life + LEEWAY).0.div_euclid(1_000_000);
+        self.audiences == [audience] && self.expires.is_some_and(|expires| expires <= latest)
+    }
+
     /// Tells whether the token is for one of these audiences.
     pub fn is_for(&self, audiences: &[String]) -> bool {
         self.audiences.iter().any(|own| audiences.contains(own))
     }
+}
+
+/// Returns the audience and the lifetime of the token that a projected volume asks for.
+pub fn audience_and_lifetime(projection: &ServiceAccountTokenProjection) -> (String, Duration) {
+    let audience = projection.audience.clone().filter(|a| !a.is_empty()).unwrap_or_else(|| ISSUER.to_owned());
+    let life = projection.expiration_seconds.and_then(|s| u64::try_from(s).ok()).map_or(LIFETIME, Duration::from_secs);
+    (audience, life.max(SHORTEST))
 }
 
 /// What signs tokens: a member with its key. Cheap to clone.

@@ -14,6 +14,7 @@ mod reviews;
 mod sessions;
 mod slow;
 mod watches;
+mod worker_tokens;
 
 use std::sync::Arc;
 use std::time::Duration;

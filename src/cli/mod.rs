@@ -1,5 +1,5 @@
 //! The command line: `agent up | join | token | status | kubeconfig | backup | restore | history | undo | volume | recover |
-//! remove | leave | access | pace | install | uninstall | upgrade | completions`.
+//! remove | leave | access | pace | settings | install | uninstall | upgrade | completions`.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -11,6 +11,7 @@ mod install;
 mod kubeconfig;
 mod recover;
 mod releases;
+mod settings;
 mod status;
 mod token;
 mod upgrade;
@@ -234,6 +235,16 @@ enum Command {
         #[command(flatten)]
         place: Place,
     },
+    /// Show or change the settings of the whole cluster
+    ///
+    /// A flag of `agent up` with the same name sets one too, when it is first given or has changed.
+    Settings {
+        #[command(subcommand)]
+        command: settings::Command,
+        /// The agent's data folder [default: /var/lib/skein]
+        #[arg(long, global = true, env = "SKEIN_DATA", value_name = "FOLDER")]
+        data: Option<PathBuf>,
+    },
     /// Go on without the voters that are gone for good
     ///
     /// Only for when more than half of the voters will never come back: makes this node the only voter, from which the
@@ -311,6 +322,9 @@ pub fn main() -> ExitCode {
         Command::Leave { place } => folder(place, cli.config).and_then(|f| access::leave(&f)),
         Command::Access { command, data } => {
             folder(Place { data }, cli.config).and_then(|f| access::run(&f, &command.into()))
+        }
+        Command::Settings { command, data } => {
+            folder(Place { data }, cli.config).and_then(|f| settings::run(&f, &command))
         }
         Command::Pace { pace, place } => folder(place, cli.config)
             .and_then(|f| access::run(&f, &Wish::Pace(pace.map(|pace| pace == access::Pace::Slow)))),

@@ -12,9 +12,12 @@ use crate::store::{Change, Entry, Precondition};
 
 use super::reader::{Reader, items, number, text};
 use super::routes::Listen;
+use super::settings;
 
-/// What its data path takes: `trunks`, or `trunks,packets`. Older agents have none.
+/// The capabilities of its data path, with commas between them: `trunks`, `packets`, [`FENCING`]. Older agents have none.
 pub const DATA_PATH: &str = "skein.dev/data-path";
+/// The capability to answer fencing queries and to accept reverse trunks.
+pub const FENCING: &str = "fencing";
 /// Its `--lan-addresses`.
 pub const LAN_ADDRESSES: &str = "skein.dev/lan-addresses";
 /// Its `--acme`.
@@ -85,6 +88,11 @@ impl Member {
         self.annotations.get(annotation).map(String::as_str)
     }
 
+    pub(super) fn replace(&mut self, annotation: &str, value: Option<String>) {
+        self.annotations.remove(annotation);
+        self.annotations.extend(value.map(|value| (annotation.to_owned(), value)));
+    }
+
     /// Tells whether clients may be sent to it.
     pub(super) fn serves(&self) -> bool {
         self.answers && !self.excluded && self.says(DATA_PATH).is_some()
@@ -95,7 +103,14 @@ impl Member {
     }
 }
 
+/// Lists the members, with the [stored settings](settings) in place of their flags.
 pub(super) fn all(reader: &Reader) -> Vec<Member> {
+    let mut members = with_own_flags(reader);
+    settings::apply(reader, &mut members);
+    members
+}
+
+pub(super) fn with_own_flags(reader: &Reader) -> Vec<Member> {
     reader.any(&kinds::NODE).list(&kinds::NODE, None).filter_map(|node| Member::of(node)).collect()
 }
 

@@ -34,6 +34,7 @@ mod project;
 pub mod reader;
 pub mod router;
 pub mod routes;
+pub mod settings;
 pub mod sleep;
 pub mod slices;
 

@@ -454,7 +454,8 @@ class Story(unittest.TestCase):
 
     def test_18_an_address_of_the_lan_moves_and_stays(self):
         restart("n1", access_log="off", lan_addresses=[f"{lan(240)}-{lan(243)}"])
-        says("node", "n1", "skein.dev/lan-addresses")
+        self.addCleanup(on, "n1", "agent", "settings", "unset", "lan-addresses")
+        says("namespace", "kube-system", "skein.dev/lan-addresses")
         all_ready()
         shared = {"type": "LoadBalancer", "annotations": {"metallb.io/allow-shared-ip": "yes"}}
         self.apply(service("lan", {"app": "echo"}, **shared), service("beside", {"pod": "c"}, 22, **shared),

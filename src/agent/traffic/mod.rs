@@ -1,5 +1,6 @@
 //! The agent's part in traffic: it feeds the data path, and writes what follows for the cluster.
 
+pub mod cluster_settings;
 mod feed;
 mod steward;
 

@@ -1,6 +1,7 @@
 //! Writes what follows from traffic: this node's settings and troubles, workloads that are needed, and as leader `routing::duties`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -35,6 +36,7 @@ pub struct Steward {
     pub(super) demand: watch::Sender<BTreeSet<(String, String)>>,
     handle: Handle,
     node: String,
+    folder: PathBuf,
     settings: [(&'static str, String); 3],
 }
 
@@ -53,6 +55,7 @@ impl Steward {
             demand: watch::Sender::default(),
             handle,
             node: config.node_name.clone(),
+            folder: config.data.clone(),
             settings,
         }
     }
@@ -63,6 +66,7 @@ impl Steward {
             _ = self.describe() => {}
             _ = self.wake() => {}
             _ = self.lead() => {}
+            _ = super::cluster_settings::store(&self.handle, &self.node, &self.folder) => {}
         }
     }
 
@@ -76,7 +80,8 @@ impl Steward {
             if let (Some(node), Some(tunnel)) = (&node, tunnel) {
                 let closed: Vec<_> =
                     troubles.closed.iter().take(MOST_CLOSED).map(|(listen, _)| listen.to_string()).collect();
-                let takes = (members::DATA_PATH, if tunnel { "trunks,packets" } else { "trunks" }.to_owned());
+                let carries = if tunnel { "trunks,packets" } else { "trunks" };
+                let takes = (members::DATA_PATH, carries.to_owned());
                 let all = [&self.settings[..], &[takes, (members::CLOSED_PORTS, closed.join(","))]].concat();
                 said.only(&self.handle, complaints(node, &troubles));
                 if !self.commit(members::tell(node, &all).into_iter().collect()).await {

@@ -19,7 +19,7 @@ use super::http::Condition;
 use super::members::{self, Member};
 use super::reader::{Object, Reader, items};
 use super::routes::Listen;
-use super::{certificates, http, sleep};
+use super::{certificates, http, settings, sleep};
 
 /// The most nodes that a status names: the Gateway API's limit.
 const MOST_ADDRESSES: usize = 16;
@@ -41,6 +41,7 @@ pub fn plan(reader: &Reader, now: Wall) -> Duties {
     let mut duties = Duties { changes: Vec::new(), notes: Vec::new(), again: None, now };
     let (members, (_, mut report)) = (members::all(reader), http::compile(reader));
     duties.notes = certificates::plan(reader, std::mem::take(&mut report.needs)).1;
+    duties.notes.extend(settings::warnings(reader));
     let balanced = services::ours(reader, &members);
     let wishes: Vec<_> = balanced.iter().map(services::wish).chain(web::wishes(&report)).collect();
     let mut answers = wishes.iter().zip(addresses::grant(&wishes, &members));

@@ -1,0 +1,72 @@
+//! The I/O side of [cluster-wide settings](crate::routing::settings): the leader stores the nodes' flags, and commands check values.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{anyhow, ensure};
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
+
+use crate::agent::invite;
+use crate::features::Feature;
+use crate::handle::Handle;
+use crate::node::leads;
+use crate::routing::addresses::Pool;
+use crate::routing::reader::Reader;
+use crate::routing::settings::store_flags;
+
+pub use crate::routing::settings::{NAMESPACE, Setting};
+
+/// Pause between two checks of the feature level, and before a refused write is repeated.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Minimum pause between two passes over all Nodes.
+const PASS_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Returns whether all members of the cluster in a data directory read stored settings.
+pub fn are_stored(folder: &Path) -> bool {
+    invite::level(folder).is_ok_and(|level| Feature::ClusterSettings.is_in(level))
+}
+
+/// Checks that LAN addresses lie outside of the cluster's own ranges.
+///
+/// # Errors
+/// A sentence that names the value, or why the data directory cannot be read.
+pub fn check_ranges(folder: &Path, setting: Setting, value: &str) -> anyhow::Result<()> {
+    if setting != Setting::LanAddresses || value.is_empty() {
+        return Ok(());
+    }
+    let (identity, pool) = (invite::identity(folder)?, value.parse::<Pool>().map_err(|why| anyhow!(why))?);
+    let pods = identity.pods.map_or_else(|| crate::config::PODS.parse(), Ok)?;
+    ensure!(
+        !pool.iter().any(|address| pods.contains(&address) || identity.service_range.contains(&address)),
+        "lan-addresses {value:?}: a range overlaps that of the pods or Services"
+    );
+    Ok(())
+}
+
+/// Stores the nodes' flags in the cluster whenever this node leads. Ends with the node's loop.
+pub(super) async fn store(handle: &Handle, node: &str, folder: &Path) -> Option<()> {
+    loop {
+        handle.until(|view| leads(view, node)).await?;
+        let folder = PathBuf::from(folder);
+        if spawn_blocking(move || are_stored(&folder)).await.ok()? {
+            break;
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+    loop {
+        let view = handle.until(|view| leads(view, node)).await?;
+        let (change, mut read) = spawn_blocking(move || Reader::track(&view, store_flags)).await.ok()?;
+        let is_refused = match change {
+            Some(change) => handle.commit(change, false).await.is_err(),
+            None => false,
+        };
+        sleep(PASS_INTERVAL).await;
+        let changed = handle.until(|view| read.is_stale(view));
+        if is_refused {
+            timeout(RETRY_INTERVAL, changed).await.ok();
+        } else {
+            changed.await?;
+        }
+    }
+}

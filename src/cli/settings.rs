@@ -1,0 +1,70 @@
+//! `agent settings`: shows and changes the settings that are stored in the cluster.
+
+use std::path::Path;
+
+use anyhow::{anyhow, ensure};
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+
+use crate::agent::traffic::cluster_settings::{self, NAMESPACE, Setting};
+
+use super::client::{self, Client};
+use super::kubeconfig;
+
+#[derive(clap::Subcommand)]
+pub enum Command {
+    /// List the settings and their values
+    Ls,
+    /// Change a setting; it takes the same values as the flag of `agent up`
+    Set {
+        /// The setting
+        #[arg(value_parser = setting())]
+        name: Setting,
+        /// Its new value
+        value: String,
+    },
+    /// Unset a setting, also if a node still has the flag
+    Unset {
+        /// The setting
+        #[arg(value_parser = setting())]
+        name: Setting,
+    },
+}
+
+fn setting() -> impl TypedValueParser<Value = Setting> {
+    PossibleValuesParser::new(Setting::ALL.map(Setting::name))
+        .try_map(|name| Setting::ALL.into_iter().find(|setting| setting.name() == name).ok_or("no such setting"))
+}
+
+/// Runs the command against the agent of a data directory.
+pub fn run(folder: &Path, command: &Command) -> anyhow::Result<()> {
+    let client = Client::of(&kubeconfig::read(folder)?)?;
+    ensure!(
+        cluster_settings::are_stored(folder),
+        "settings are stored in the cluster once all nodes are upgraded; until then the flags of `agent up` count"
+    );
+    let path = format!("/api/v1/namespaces/{NAMESPACE}");
+    let (setting, value) = match command {
+        Command::Ls => {
+            let namespace = client::wait(client.get(&path))?;
+            for setting in Setting::ALL {
+                let value = setting.stored(&namespace).filter(|value| !value.is_empty());
+                println!("{:16} {}", setting.name(), value.unwrap_or("<unset>").escape_debug());
+            }
+            return Ok(());
+        }
+        Command::Set { name, value } => (*name, name.parse(value).map_err(|error| anyhow!(error))?),
+        Command::Unset { name } => (*name, String::new()),
+    };
+    cluster_settings::check_ranges(folder, setting, &value)?;
+    client::wait(async {
+        loop {
+            let mut namespace = client.get(&path).await?;
+            namespace["metadata"]["annotations"][setting.annotation()] = value.as_str().into();
+            if client.put(&path, &namespace).await? {
+                return Ok(());
+            }
+        }
+    })?;
+    println!("{} is {}", setting.name(), if value.is_empty() { "unset" } else { &value });
+    Ok(())
+}

@@ -1,0 +1,223 @@
+//! Cluster-wide settings, stored as annotations of the namespace `kube-system`.
+//!
+//! Each agent shows its flags in annotations of its Node. The leader copies a flag into the stored setting when it is new or has
+//! changed, and records what it has copied. So a setting outlives the node, and a restart with the same flag does not undo what
+//! an administrator has set since. Until a setting is stored, the nodes' flags count directly, as in older builds.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+
+use crate::object::{Note, kinds};
+use crate::store::{Change, Precondition};
+
+use super::addresses::Pool;
+use super::certificates::LETS_ENCRYPT;
+use super::duties::warning;
+use super::members::{self, ACME, CLOUD_PROVIDER, DATA_PATH, LAN_ADDRESSES, Member};
+use super::reader::{Reader, text};
+
+/// The namespace whose annotations hold the settings.
+pub const NAMESPACE: &str = "kube-system";
+
+/// A setting of the whole cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Setting {
+    /// The ranges from which load balancers get addresses.
+    LanAddresses,
+    /// The directory of the ACME server.
+    Acme,
+    /// Whether load balancers are left to a cloud controller manager.
+    CloudProvider,
+}
+
+impl Setting {
+    /// All settings.
+    pub const ALL: [Self; 3] = [Self::LanAddresses, Self::Acme, Self::CloudProvider];
+
+    /// Returns the annotation that holds it, on the namespace and on Nodes.
+    pub fn annotation(self) -> &'static str {
+        match self {
+            Self::LanAddresses => LAN_ADDRESSES,
+            Self::Acme => ACME,
+            Self::CloudProvider => CLOUD_PROVIDER,
+        }
+    }
+
+    /// Returns its name, which is also its flag's.
+    pub fn name(self) -> &'static str {
+        self.annotation().trim_start_matches("skein.dev/")
+    }
+
+    /// Checks a value and returns it in the form that is used.
+    ///
+    /// # Errors
+    /// A sentence that names the setting and the value.
+    pub fn parse(self, value: &str) -> Result<String, String> {
+        let checked = match self {
+            Self::LanAddresses => value.parse::<Pool>().map(|_| value),
+            Self::Acme if value == "letsencrypt" => Ok(LETS_ENCRYPT),
+            Self::Acme if url::Url::parse(value).is_ok_and(|url| url.scheme() == "https") => Ok(value),
+            Self::Acme => Err("it takes letsencrypt, or a URL that begins with https://"),
+            Self::CloudProvider if value == "external" => Ok(value),
+            Self::CloudProvider => Err("only external is known"),
+        };
+        checked.map(str::to_owned).map_err(|why| format!("{} {value:?}: {why}", self.name()))
+    }
+
+    /// Returns its stored value, empty if it is unset; `None` if it was never stored.
+    pub fn stored(self, namespace: &Value) -> Option<&str> {
+        let annotations = &namespace["metadata"]["annotations"];
+        annotations[self.annotation()].as_str().or(annotations.get(self.record()).map(|_| ""))
+    }
+
+    /// Returns the annotation that records the flags copied so far, as a JSON object by node name.
+    fn record(self) -> String {
+        format!("{}-flags", self.annotation())
+    }
+
+    /// Returns the value after a node's flag has gone from `old` to `new`. The ranges of several nodes add up.
+    fn merge(self, value: &str, old: &str, new: &str) -> String {
+        if self != Self::LanAddresses {
+            return new.to_owned();
+        }
+        let mut all: Vec<&str> = ranges(value).filter(|range| ranges(old).all(|old| old != *range)).collect();
+        for range in ranges(new) {
+            if !all.contains(&range) {
+                all.push(range);
+            }
+        }
+        all.join(",")
+    }
+}
+
+fn ranges(list: &str) -> impl Iterator<Item = &str> {
+    list.split(',').map(str::trim).filter(|range| !range.is_empty())
+}
+
+/// Replaces the members' flags by the stored settings. An invalid value counts as unset.
+pub(super) fn apply(reader: &Reader, members: &mut [Member]) {
+    let Some(namespace) = reader.get(&kinds::NAMESPACE, "", NAMESPACE).map(|entry| entry.value()) else { return };
+    for setting in Setting::ALL {
+        let Some(stored) = setting.stored(&namespace) else { continue };
+        let value = setting.parse(stored).ok();
+        members.iter_mut().for_each(|member| member.replace(setting.annotation(), value.clone()));
+    }
+}
+
+/// Returns warnings about stored values that are invalid.
+pub(super) fn warnings(reader: &Reader) -> Vec<Note> {
+    let Some(entry) = reader.get(&kinds::NAMESPACE, "", NAMESPACE) else { return Vec::new() };
+    let namespace = entry.value();
+    let error = |setting: Setting| setting.parse(setting.stored(&namespace).filter(|value| !value.is_empty())?).err();
+    let errors = Setting::ALL.into_iter().filter_map(error);
+    errors.map(|error| warning(entry, "InvalidSetting", format!("{error}; it counts as unset"))).collect()
+}
+
+/// Leader only: returns the change that stores the flags which are new or have changed.
+pub fn store_flags(reader: &Reader) -> Option<Change> {
+    let entry = reader.get(&kinds::NAMESPACE, "", NAMESPACE)?;
+    let (members, before) = (members::with_own_flags(reader), entry.value());
+    let mut namespace = before.clone();
+    for setting in Setting::ALL {
+        let recorded = text(&before["metadata"]["annotations"][setting.record()]);
+        let recorded: BTreeMap<String, String> = serde_json::from_str(recorded).unwrap_or_default();
+        let (mut copied, mut value) = (recorded.clone(), setting.stored(&before).unwrap_or_default().to_owned());
+        // Of several single values the first node's wins, as it does before they are stored. A Node that was just created
+        // again shows neither its flags nor its data path yet.
+        for member in members.iter().rev().filter(|member| member.says(DATA_PATH).is_some()) {
+            let old = copied.remove(&member.name).unwrap_or_default();
+            let Some(flag) = member.says(setting.annotation()) else { continue };
+            if flag != old {
+                let is_shared = |range: &&str| copied.values().flat_map(|flag| ranges(flag)).any(|it| it == *range);
+                let withdrawn: Vec<_> = ranges(&old).filter(|range| !is_shared(range)).collect();
+                value = setting.merge(&value, &withdrawn.join(","), flag);
+            }
+            copied.insert(member.name.clone(), flag.to_owned());
+        }
+        if copied != recorded {
+            let annotations = &mut namespace["metadata"]["annotations"];
+            annotations[setting.record()] = serde_json::to_string(&copied).ok()?.into();
+            annotations[setting.annotation()] = value.into();
+        }
+    }
+    let when = Precondition::unchanged(entry);
+    (namespace != before).then(|| Change::Update { key: entry.key.clone(), object: namespace, when })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use crate::object::Key;
+    use crate::routing::fixtures::{make, named, namespace, node, remove, settle, show, view};
+    use crate::store::Snapshot;
+
+    use super::*;
+
+    fn cluster(flags: [Value; 2]) -> Snapshot {
+        let [first, second] = flags;
+        view([namespace(NAMESPACE), node(1, first), node(2, second)])
+    }
+
+    fn store(view: &mut Snapshot) {
+        if let (Some(change), _) = Reader::track(view, store_flags) {
+            make(view, change);
+        }
+        assert!(Reader::track(view, store_flags).0.is_none(), "it settles at once");
+    }
+
+    fn in_force(view: &Snapshot, setting: Setting) -> String {
+        let (members, _) = Reader::track(view, members::all);
+        members.iter().find_map(|member| member.says(setting.annotation())).unwrap_or_default().to_owned()
+    }
+
+    fn annotate(view: &mut Snapshot, setting: Setting, value: Option<&str>) {
+        let mut object = named(view, NAMESPACE);
+        json_patch::merge(&mut object, &json!({"metadata": {"annotations": {setting.annotation(): value}}}));
+        show(view, object);
+    }
+
+    #[test]
+    fn settings_outlive_the_node_that_was_given_them() {
+        let flags = json!({LAN_ADDRESSES: "192.0.2.240/30", ACME: "https://acme.test", CLOUD_PROVIDER: "external"});
+        let mut view = cluster([flags.clone(), json!({})]);
+        store(&mut view);
+        remove(&mut view, &Key::cluster(&kinds::NODE, "n1"));
+        store(&mut view);
+        for setting in Setting::ALL {
+            assert_eq!(in_force(&view, setting), flags[setting.annotation()]);
+        }
+    }
+
+    #[test]
+    fn ranges_add_up_and_a_changed_flag_replaces_its_own() {
+        let mut view = cluster([json!({LAN_ADDRESSES: "192.0.2.10"}), json!({LAN_ADDRESSES: "192.0.2.20"})]);
+        store(&mut view);
+        assert_eq!(in_force(&view, Setting::LanAddresses), "192.0.2.20,192.0.2.10");
+        show(&mut view, node(1, json!({LAN_ADDRESSES: "192.0.2.11"})));
+        show(&mut view, node(2, json!({})));
+        store(&mut view);
+        assert_eq!(in_force(&view, Setting::LanAddresses), "192.0.2.20,192.0.2.11");
+    }
+
+    #[test]
+    fn an_unchanged_flag_does_not_undo_an_administrator() {
+        let mut view = cluster([json!({ACME: "https://acme.test"}), json!({})]);
+        assert_eq!(in_force(&view, Setting::Acme), "https://acme.test", "before it is stored");
+        store(&mut view);
+        for (set, expected) in [(Some("letsencrypt"), LETS_ENCRYPT), (None, "")] {
+            annotate(&mut view, Setting::Acme, set);
+            store(&mut view);
+            assert_eq!(in_force(&view, Setting::Acme), expected);
+        }
+    }
+
+    #[test]
+    fn an_invalid_value_counts_as_unset_and_is_reported() {
+        let mut view = cluster([json!({}), json!({})]);
+        annotate(&mut view, Setting::Acme, Some("http://acme.test"));
+        assert_eq!(in_force(&view, Setting::Acme), "");
+        assert!(settle(&mut view, 0)[0].starts_with("kube-system: acme \"http://acme.test\": it takes"));
+    }
+}

@@ -22,7 +22,7 @@ const PURE: &[Row] = &[
     ("scheduler", &["ids", "time", "object", "store", "storage", "authorization"]),
     ("controllers", &["ids", "time", "object", "store", "storage", "authorization"]),
     ("kubelet", &["ids", "time", "object", "store", "storage", "trust"]),
-    ("routing", &["ids", "time", "object", "store"]),
+    ("routing", &["ids", "time", "object", "store", "storage"]),
     ("membership", &["ids", "time"]),
     ("election", &["ids", "time"]),
     ("gossip", &["ids", "time", "store"]),

@@ -122,7 +122,9 @@ impl Callee {
             return;
         }
         match call {
-            Call::Tcp(_) | Call::Udp(_) | Call::For { .. } | Call::Packets => inner.exit.call(from, call, stream),
+            Call::Tcp(_) | Call::Udp(_) | Call::For { .. } | Call::Packets | Call::Fence => {
+                inner.exit.call(from, call, stream)
+            }
             Call::Log { container, options } => {
                 self.spawn(&self.0.log_room, async move {
                     logs::serve(&*inner.containers, &container, options, stream).await
@@ -185,7 +187,7 @@ impl Callee {
 /// Says what a call would be that a worker may not make.
 fn forbidden(view: &crate::store::Snapshot, worker: &str, call: &Call) -> Option<&'static str> {
     match call {
-        Call::Tcp(_) | Call::Udp(_) | Call::For { .. } | Call::Packets | Call::Api | Call::Join => None,
+        Call::Tcp(_) | Call::Udp(_) | Call::For { .. } | Call::Packets | Call::Fence | Call::Api | Call::Join => None,
         Call::Volume { errand: Errand::Send, .. } => Some("read volumes of other nodes"),
         Call::Volume { volume, home, .. }
             if home == worker && Deed::of(view, volume).is_some_and(|deed| deed.home == worker) =>

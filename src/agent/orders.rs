@@ -19,6 +19,7 @@ use crate::trust::credential::Entry;
 use crate::trust::{Credential, Declined, Roll};
 
 use super::authority::Keyholder;
+use super::traffic::Feed;
 use super::upgrade::Upgrader;
 use super::{clock, warden, wire};
 
@@ -52,6 +53,13 @@ pub enum Wish {
     Members,
     /// Make this connection one to a member, for a step of its upgrade.
     Upgrade(String),
+    /// Wait until a node has cut off its pods of a volume that was promoted elsewhere.
+    AwaitFence {
+        /// The volume's former primary node.
+        node: String,
+        /// The PersistentVolume.
+        volume: String,
+    },
 }
 
 /// The agent has ended before it answered.
@@ -92,6 +100,7 @@ pub(super) struct Desk {
     pub keyholder: Keyholder,
     pub calls: Arc<dyn Calls>,
     pub upgrader: Arc<Upgrader>,
+    pub feed: Arc<Feed>,
 }
 
 impl Desk {
@@ -116,6 +125,10 @@ impl Desk {
         let succession = || self.keyholder.succession().map_err(|error| error.to_string());
         let answer = match wish {
             Wish::Upgrade(member) => return self.lead_to(&member, stream).await,
+            Wish::AwaitFence { node, volume } => {
+                let unconfirmed = || format!("node {node} has not confirmed that its pod is fenced");
+                self.feed.await_fence(&node, &volume).await.then(String::new).ok_or_else(unconfirmed)
+            }
             Wish::List => Ok(list(&roll, clock::now().wall)),
             Wish::Members => Ok(members(&roll, &self.node)),
             Wish::Pace(None) => Ok(format!("the cluster's pace is {}", if roll.slow { "slow" } else { "quick" })),

@@ -111,7 +111,7 @@ pub async fn start(site: &Site<'_>, listener: TcpListener) -> anyhow::Result<Han
     let mesh = site.start_mesh(events_in).await?;
     let calls: Arc<dyn Calls> = Arc::new(mesh.clone());
     let (exit, feed) = site.start_traffic(&handle, Arc::clone(&calls), keyholder.clone(), &watched).await?;
-    let (runtime, local, keeper) = site.start_runtime(observer, &handle, Arc::clone(&calls), feed);
+    let (runtime, local, keeper) = site.start_runtime(observer, &handle, Arc::clone(&calls), Arc::clone(&feed));
     let reach = Reach { node: site.config.node_name.clone(), local: Arc::clone(&local), calls: Arc::clone(&calls) };
     let api = site.api(&handle, Arc::new(reach))?;
     if site.is_trusted() {
@@ -133,7 +133,7 @@ pub async fn start(site: &Site<'_>, listener: TcpListener) -> anyhow::Result<Han
     site.until_shutdown(farewell::ask(mesh.clone(), watched.directory.subscribe(), urgent_in.clone()));
     site.until_shutdown(authority::keep(handle.clone(), site.files()?, site.genesis.identity.clone()));
     let calls = Arc::new(mesh.clone());
-    let desk = orders::Desk { node: name, handle: handle.clone(), keyholder: keyholder.clone(), calls, upgrader };
+    let desk = orders::Desk { node: name, handle: handle.clone(), keyholder: keyholder.clone(), calls, upgrader, feed };
     site.until_shutdown(desk.serve(folder));
     site.until_shutdown(firewalld::trust([site.config.api_port, site.config.mesh_port]));
     let inlets = Inlets { urgent: urgent_in, bulk: bulk_in };
@@ -270,8 +270,7 @@ impl Site<'_> {
         let door = Door::new(settings::data_path(self.config, self.genesis)?);
         let attached = door.attach().await?;
         let (members, own_pods) = (watched.directory.subscribe(), self.genesis.identity.pod_range);
-        let feed =
-            Arc::new(Feed::new(handle.clone(), members, &self.config.node_name, own_pods, self.config.dns_address()));
+        let feed = Arc::new(Feed::new(handle.clone(), members, self.config, own_pods));
         let steward = Arc::new(Steward::new(handle.clone(), self.config, self.is_trusted()));
         self.until_shutdown(door.clone().lend(calls)?);
         self.until_shutdown(Arc::clone(&feed).run(door.clone(), attached, Arc::clone(&steward)));

@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
+use crate::agent::orders::{self, Wish};
 use crate::storage::{HOME, PROMOTE, copies, items, text};
 
 use super::client::{self, Client};
@@ -77,6 +78,10 @@ pub fn promote(folder: &Path, namespace: &str, name: &str, to: Option<&str>) -> 
         std::thread::sleep(Duration::from_millis(200));
         let (claim, home) = look()?;
         if let Some(of) = known.iter().find(|copy| copy.node == home && home != former).and_then(|copy| copy.of) {
+            let volume = text(&claim["spec"]["volumeName"]).to_owned();
+            if let Err(error) = orders::ask(folder, &Wish::AwaitFence { node: former, volume }) {
+                eprintln!("warning: {error:#}. If the pod still runs, clients that reach it write to the old volume");
+            }
             println!("the volume of {namespace}/{name} is on node {home} now, as it was at {of}");
             return Ok(());
         }

@@ -15,9 +15,11 @@ use tokio::time::timeout;
 
 use crate::firewall::{self, Firewall};
 use crate::proxy::{Lan, Namespace, NamespaceError, Sockets, Tunnel};
+use crate::routing::fence::Fence;
 use crate::routing::lan::Seat;
 use crate::routing::routes::Listen;
 
+use super::fencer::Fencer;
 use super::wire::{Hello, Setup, receive, receive_file, send, send_file};
 
 /// How long a predecessor may take to answer.
@@ -29,6 +31,7 @@ pub(super) struct Estate {
     pub tunnel: Option<Tunnel>,
     pub sockets: Arc<Sockets>,
     pub lan: Lan,
+    pub fencer: Arc<Fencer>,
 }
 
 /// The answer to [`Hello::Succeed`]. One of another node that has no agent says nothing, and ends.
@@ -38,7 +41,13 @@ pub(super) enum Will {
     Refused,
     /// Files follow: its own socket, the namespace, the tunnel if there is one, and a socket a place. The successor sends one byte when
     /// it serves.
-    Bequeathed { tunnel: bool, places: Vec<Listen>, seats: BTreeMap<Ipv4Addr, Seat> },
+    Bequeathed {
+        tunnel: bool,
+        places: Vec<Listen>,
+        seats: BTreeMap<Ipv4Addr, Seat>,
+        #[serde(default)]
+        fence: Fence,
+    },
 }
 
 impl Estate {
@@ -50,8 +59,11 @@ impl Estate {
                 Ok(Ok(Will::Refused)) => {
                     return Err(io::Error::other(NamespaceError::RangeTaken(setup.namespace.service_range)));
                 }
-                Ok(Ok(Will::Bequeathed { tunnel, places, seats })) => {
-                    return Ok((Self::inherit(setup, &other, tunnel, places, Lan::of(seats)).await?, Some(other)));
+                Ok(Ok(Will::Bequeathed { tunnel, places, seats, fence })) => {
+                    return Ok((
+                        Self::inherit(setup, &other, tunnel, places, Lan::of(seats), fence).await?,
+                        Some(other),
+                    ));
                 }
                 // One that hangs ends when it finds its link gone.
                 _ => {}
@@ -59,7 +71,8 @@ impl Estate {
         }
         let namespace = Namespace::open(setup.namespace.clone()).await.map_err(io::Error::other)?;
         let (control, tunnel) = (listen(&setup.socket)?, open_tunnel(setup, None).await);
-        Ok((Self { control, namespace, tunnel, sockets: Arc::default(), lan: Lan::default() }, None))
+        let fencer = Arc::new(Fencer::new(Fence::default()));
+        Ok((Self { control, namespace, tunnel, sockets: Arc::default(), lan: Lan::default(), fencer }, None))
     }
 
     async fn inherit(
@@ -68,6 +81,7 @@ impl Estate {
         has_tunnel: bool,
         places: Vec<Listen>,
         lan: Lan,
+        fence: Fence,
     ) -> io::Result<Self> {
         let control = UnixListener::from_std(receive_file(other).await?.into())?;
         let namespace =
@@ -77,14 +91,22 @@ impl Estate {
         for place in places {
             sockets.insert(place, receive_file(other).await?);
         }
-        Ok(Self { control, namespace, tunnel, sockets: Arc::new(Sockets::inherit(sockets)), lan })
+        Ok(Self {
+            control,
+            namespace,
+            tunnel,
+            sockets: Arc::new(Sockets::inherit(sockets)),
+            lan,
+            fencer: Arc::new(Fencer::new(fence)),
+        })
     }
 
     /// Returns when the successor serves, and fails if it ends before.
     pub async fn bequeath(&self, mut heir: UnixStream) -> io::Result<()> {
         let sockets = self.sockets.all();
         let (tunnel, places) = (self.tunnel.is_some(), sockets.keys().copied().collect());
-        send(&mut heir, &Will::Bequeathed { tunnel, places, seats: self.lan.seats() }).await?;
+        let fence = self.fencer.state().clone();
+        send(&mut heir, &Will::Bequeathed { tunnel, places, seats: self.lan.seats(), fence }).await?;
         send_file(&heir, &self.control).await?;
         send_file(&heir, &self.namespace.file().await?).await?;
         if let Some(tunnel) = &self.tunnel {

@@ -1,15 +1,15 @@
 //! The life of a data path: it waits for routes, serves, and retires.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 use std::net::SocketAddrV4;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream, UdpSocket, UnixStream};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -29,18 +29,16 @@ use super::wire::{Hello, Report, Setup, receive, receive_file, send};
 
 /// How often it looks whether it is still wanted.
 const LOOK: Duration = Duration::from_secs(5);
-/// After so many looks without an agent its routes count as stale.
-const FORSAKEN: u32 = 12;
+/// Pause between two attempts to dial the reverse trunks that are missing.
+const REDIAL_INTERVAL: Duration = Duration::from_secs(1);
 /// For how long one that retires takes the calls that were on their way, and lets the last bytes leave.
 const GRACE: Duration = Duration::from_secs(2);
 
 struct Process {
     setup: Setup,
-    session: Session,
+    session: Arc<Session>,
     ways: Arc<Ways>,
     exit: Exit,
-    /// Looks since there was an agent.
-    alone: AtomicU32,
     /// Cancelled when there are routes to serve by.
     serving: CancellationToken,
     retired: CancellationToken,
@@ -81,12 +79,20 @@ async fn start(setup: Setup, voice: Voice) -> io::Result<(Arc<Process>, Arc<Esta
         UdpSocket::from_std(reserve(Protocol::Udp).await?.into())?,
         TcpListener::from_std(reserve(Protocol::Tcp).await?.into())?,
     );
-    let session = Session { voice, trunks, routes, applied: proxy.applied(), takes_packets: estate.tunnel.is_some() };
-    let (alone, serving, retired, tasks) = Default::default();
-    let both = (
-        Arc::new(Process { setup, session, ways, exit: proxy.exit(), alone, serving, retired, tasks }),
-        Arc::new(estate),
-    );
+    let session = Arc::new(Session {
+        voice,
+        trunks,
+        routes,
+        applied: proxy.applied(),
+        takes_packets: estate.tunnel.is_some(),
+        fencer: Arc::clone(&estate.fencer),
+        trusted: watch::Sender::new(BTreeSet::new()),
+        last_order: watch::Sender::new(tokio::time::Instant::now()),
+        detached: Notify::new(),
+    });
+    let (serving, retired, tasks) = Default::default();
+    let both =
+        (Arc::new(Process { setup, session, ways, exit: proxy.exit(), serving, retired, tasks }), Arc::new(estate));
     let (process, estate) = both.clone();
     tokio::spawn(async move {
         // Without routes it would deny all names and take down all policies.
@@ -102,7 +108,7 @@ async fn start(setup: Setup, voice: Voice) -> io::Result<(Arc<Process>, Arc<Esta
 }
 
 impl Process {
-    fn serve(self: &Arc<Self>, proxy: Proxy, (udp, tcp): (UdpSocket, TcpListener), estate: Arc<Estate>) {
+    fn serve(self: &Arc<Self>, mut proxy: Proxy, (udp, tcp): (UdpSocket, TcpListener), estate: Arc<Estate>) {
         let routes = self.session.routes.subscribe();
         let names = dns::Server::new(
             dns::Config { domain: self.setup.domain.clone(), ..dns::Config::default() },
@@ -111,10 +117,16 @@ impl Process {
         self.tasks.spawn(names.run(udp, tcp, self.retired.clone()));
         let voice = self.session.voice.clone();
         tokio::spawn(proxy.demand().map(move |services| voice.say(Report::Demand(services))).collect::<()>());
+        let (fencer, name) = (Arc::clone(&estate.fencer), self.setup.proxy.node.clone());
+        let blocked = proxy.fence(fencer.addresses.subscribe());
+        let fencing = fencer.run(Arc::clone(&self.session), Arc::clone(&self.ways), blocked, name);
+        tokio::spawn(self.retired.clone().run_until_cancelled_owned(fencing));
+        let offering = Arc::clone(self).offer_trunks(Arc::downgrade(&estate));
+        tokio::spawn(self.retired.clone().run_until_cancelled_owned(offering));
         self.tasks.spawn(proxy.run(self.retired.clone()));
         let (process, lan, watched) = (Arc::clone(self), Arc::clone(&estate), routes.clone());
         self.until_retired("addresses of the LAN are not answered for", async move {
-            lan.lan.run(watched, || process.alone.load(Ordering::Relaxed) >= FORSAKEN).await
+            lan.lan.run(watched, || lan.fencer.freshness(&process.session)).await
         });
         let ways = Arc::clone(&self.ways);
         self.until_retired("the tunnel has ended", async move {
@@ -122,6 +134,33 @@ impl Process {
             tokio::try_join!(tunnel.route(routes.clone()), tunnel.send(routes, ways)).map(drop)
         });
         self.serving.cancel();
+    }
+
+    /// Keeps a reverse trunk open to every other node while the agent, and with it the mesh's port, is away.
+    async fn offer_trunks(self: Arc<Self>, estate: Weak<Estate>) {
+        let mut offered: BTreeMap<String, CancellationToken> = BTreeMap::new();
+        loop {
+            timeout(REDIAL_INTERVAL, self.session.detached.notified()).await.ok();
+            offered.retain(|_, released| !released.is_cancelled());
+            if self.session.agent_away().is_none() {
+                continue;
+            }
+            let machine = Arc::clone(&self.session.routes.borrow().machine);
+            for node in &machine.fencing_peers {
+                offered.entry(node.clone()).or_insert_with(|| {
+                    let released = CancellationToken::new();
+                    self.tasks.spawn(Arc::clone(&self).offer(node.clone(), released.clone(), estate.clone()));
+                    released
+                });
+            }
+        }
+    }
+
+    async fn offer(self: Arc<Self>, node: String, released: CancellationToken, estate: Weak<Estate>) {
+        let callee = |from, call: Call, stream| self.answer(&estate, from, &call, stream);
+        // Errors are not logged: each second's would push all else out of the reports that wait for the agent.
+        self.ways.trunks.offer(&node, &self.retired, &released, callee).await.ok();
+        released.cancel();
     }
 
     fn until_retired(&self, loss: &'static str, work: impl Future<Output = io::Result<()>> + Send + 'static) {
@@ -170,10 +209,8 @@ impl Process {
 
     async fn is_wanted(&self, estate: &Estate) -> bool {
         if self.session.voice.is_heard() {
-            self.alone.store(0, Ordering::Relaxed);
             return estate.namespace.is_plugged().await;
         }
-        self.alone.fetch_add(1, Ordering::Relaxed);
         if !estate.namespace.is_plugged().await {
             // An agent of a build without a data path may have taken the link, and knows nothing of the table.
             if nix::net::if_::if_nametoindex(&*self.setup.namespace.link).is_ok() {
@@ -200,6 +237,10 @@ impl Process {
 
     /// One that has retired has let go of its estate.
     fn answer(&self, estate: &Weak<Estate>, from: NodeId, call: &Call, stream: Stream) {
+        if *call == Call::Fence {
+            let retired = self.retired.clone().cancelled_owned();
+            return self.session.fencer.serve(Arc::clone(&self.session), from, stream, retired);
+        }
         if *call != Call::Packets {
             return self.exit.serve(call, stream);
         }

@@ -1,19 +1,28 @@
 //! The data path's talk with its agent.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::net::UnixStream;
-use tokio::sync::{Mutex, mpsc, watch};
+use tokio::sync::{Mutex, Notify, mpsc, watch};
+use tokio::time::Instant;
 
+use crate::ids::NodeId;
 use crate::mesh::trunk::Trunks;
 use crate::proxy::Troubles;
 use crate::routing::Routes;
 
+use super::fencer::Fencer;
 use super::wire::{Order, Report, receive, send};
 
 /// So many reports wait for an agent that is away.
 const WAITING: usize = 256;
+/// Longest pause that an agent makes between two orders.
+pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+/// Time without an order after which an attached agent counts as stalled.
+const STALL_TIMEOUT: Duration = Duration::from_millis(2_500);
 
 /// Takes what the agent is to be told. What is written to it goes into the agent's log.
 #[derive(Clone)]
@@ -58,11 +67,32 @@ pub(super) struct Session {
     pub applied: watch::Receiver<(Arc<Routes>, Troubles)>,
     /// Whether it has a tunnel.
     pub takes_packets: bool,
+    pub fencer: Arc<Fencer>,
+    pub trusted: watch::Sender<BTreeSet<NodeId>>,
+    pub last_order: watch::Sender<Instant>,
+    /// Notified when an agent has gone.
+    pub detached: Notify,
 }
 
 impl Session {
+    /// Returns for how long the agent has been dead or stalled, if it is.
+    pub fn agent_away(&self) -> Option<Duration> {
+        Some(self.last_order.borrow().elapsed()).filter(|silence| !self.voice.is_heard() || *silence > STALL_TIMEOUT)
+    }
+
+    /// Returns the names of the other members that are no workers.
+    pub fn trusted_names(&self) -> BTreeSet<String> {
+        self.trusted.borrow().iter().filter_map(|member| self.trunks.name_of(*member)).collect()
+    }
+
     /// Lasts as long as the agent.
-    pub async fn run(&self, mut agent: UnixStream) -> io::Result<()> {
+    pub async fn run(&self, agent: UnixStream) {
+        // Whatever the error, the agent is gone.
+        self.serve(agent).await.ok();
+        self.detached.notify_one();
+    }
+
+    async fn serve(&self, mut agent: UnixStream) -> io::Result<()> {
         let mut reports = self.voice.heard.lock().await;
         send(&mut agent, &true).await?;
         send(&mut agent, &Report::Tunnel(self.takes_packets)).await?;
@@ -70,10 +100,15 @@ impl Session {
         let obey = async {
             let mut routes = Routes::default();
             loop {
-                match receive(&mut reader).await? {
+                let order: Order = receive(&mut reader).await?;
+                self.last_order.send_replace(Instant::now());
+                match order {
+                    Order::Heartbeat => {}
+                    Order::Trusted(members) => drop(self.trusted.send_replace(members)),
                     Order::Members(directory) => self.trunks.set_directory(directory),
                     Order::Routes(delta) => {
                         routes = delta.apply(routes);
+                        self.fencer.follow(&routes);
                         let new = Arc::new(routes.clone());
                         self.routes.send_replace(Arc::clone(&new));
                         self.applied
@@ -88,13 +123,18 @@ impl Session {
         };
         let tell = async {
             let (mut applied, mut told) = (self.applied.clone(), None);
+            let mut connected: Option<BTreeSet<String>> = None;
             loop {
                 let troubles =
                     async { applied.wait_for(|(_, now)| Some(now) != told.as_ref()).await.map(|now| now.1.clone()) };
                 let report = tokio::select! {
                     Some(report) = reports.recv() => report,
                     Ok(troubles) = troubles => Report::Troubles(told.insert(troubles).clone()),
+                    nodes = self.trunks.connected(connected.as_ref()) => Report::Connected(nodes),
                 };
+                if let Report::Connected(nodes) = &report {
+                    connected = Some(nodes.clone());
+                }
                 send(&mut writer, &report).await?;
             }
         };

@@ -23,7 +23,7 @@ impl Calls for Ways {
     fn call(&self, node: &str, call: Call) -> BoxFuture<'static, io::Result<Stream>> {
         let (Self { trunks, agent }, node) = (self.clone(), node.to_owned());
         async move {
-            if matches!(call, Call::For { .. } | Call::Packets)
+            if matches!(call, Call::For { .. } | Call::Packets | Call::Fence)
                 && let Some(stream) = trunks.call(&node, &call).await
             {
                 return Ok(stream);

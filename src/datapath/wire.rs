@@ -25,6 +25,7 @@ use crate::ids::NodeId;
 use crate::mesh::Directory;
 use crate::proxy::{self, NamespaceConfig, Troubles};
 use crate::routing::delta::Delta;
+use crate::routing::writers::Generations;
 
 /// Longer messages are parsed beside the threads that carry traffic.
 const SMALL: usize = 64 * 1024;
@@ -85,6 +86,10 @@ pub enum Order {
     Routes(Box<Delta>),
     /// Who the other members are.
     Members(Arc<Directory>),
+    /// The members that are no workers.
+    Trusted(BTreeSet<NodeId>),
+    /// Shows that the agent is not stalled.
+    Heartbeat,
 }
 
 /// What a data path tells its agent.
@@ -98,6 +103,10 @@ pub enum Report {
     Troubles(Troubles),
     /// These Services on demand have clients.
     Demand(BTreeSet<(String, String)>),
+    /// The nodes to which a trunk is open.
+    Connected(BTreeSet<String>),
+    /// A node has cut off its pods of these volumes.
+    Fenced(String, Generations),
     /// A line for the log.
     Log(String),
 }

@@ -49,6 +49,8 @@ pub struct Rules {
     pub policy: Arc<Policy>,
     /// Whom the proxy would accept only to reset.
     pub shut: Shut,
+    /// Pods that may exchange no packet with anybody.
+    pub fenced: BTreeSet<Ipv4Addr>,
 }
 
 /// Where the kernel sends a place's clients: to pods, or to a listener of the proxy.
@@ -88,6 +90,7 @@ pub(super) fn script(config: &Config, rules: &Rules) -> String {
     );
     parts.extend(config.mesh_port.map(|port| chain("mesh", mesh(config, rules, port))));
     parts.extend(walls(config, rules));
+    parts.extend(fence(config, rules));
     format!("add table inet {table}\ndelete table inet {table}\ntable inet {table} {{\n{}}}\n", parts.concat())
 }
 
@@ -166,6 +169,22 @@ fn mesh(Config { bridge, tunnel, .. }: &Config, rules: &Rules, port: u16) -> Vec
         vec!["type filter hook prerouting priority -150".into(), format!("{from_pods} fib daddr type local drop")];
     lines.extend(set(&rules.nodes).map(|nodes| format!("{from_pods} ip daddr {nodes} drop")));
     lines
+}
+
+/// These rules ignore connection tracking, so they hit open connections too. Clients get a reset, and so connect again at once.
+fn fence(Config { bridge, .. }: &Config, rules: &Rules) -> Vec<String> {
+    let Some(pods) = set(&rules.fenced) else { return Vec::new() };
+    let to_pods = |hook: &str| {
+        let lines = [
+            format!("type filter hook {hook} priority -2"),
+            format!("ip daddr {pods} meta l4proto tcp reject with tcp reset"),
+            format!("ip daddr {pods} reject"),
+        ];
+        chain(&format!("fence-{hook}"), lines)
+    };
+    let from_pods =
+        ["type filter hook prerouting priority -300".into(), format!("iifname \"{bridge}\" ip saddr {pods} drop")];
+    vec![chain("fence-prerouting", from_pods), to_pods("forward"), to_pods("output")]
 }
 
 fn forward(Config { bridge, .. }: &Config, rules: &Rules) -> Vec<String> {

@@ -276,6 +276,9 @@ pub enum Call {
     },
     /// Packets for the far node's pods, one way. Each: four bytes of length, big-endian, a `virtio_net_hdr`, the packet.
     Packets,
+    /// [Fencing](crate::routing::fence) between data paths: queries one way and answers the other, each as JSON after its
+    /// length (four bytes, big-endian).
+    Fence,
     /// A container's log. Frames: four bytes of length, big-endian, then so many bytes, of which the first is 0 (a piece
     /// follows) or 1 (an error follows, in one sentence, and ends it).
     Log {

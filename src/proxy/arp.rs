@@ -21,7 +21,8 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::routing::Routes;
-use crate::routing::lan::{Claim, Say, Seat};
+use crate::routing::fence::Freshness;
+use crate::routing::lan::{Claim, Fitness, Heard, Say, Seat, Station as Mac};
 
 use super::shared::{Complaints, lock};
 use super::sockets::watched;
@@ -36,8 +37,8 @@ const REQUEST: u8 = 1;
 const REPLY: u8 = 2;
 /// Before a claim, with the version of its form.
 const MARK: &[u8] = b"skn1";
-
-type Mac = [u8; 6];
+/// The byte after a claim that is not the sender's own. Older builds pad with zeros.
+const RELAYED: u8 = 1;
 
 /// This node's part in the addresses of the LAN.
 #[derive(Default)]
@@ -57,24 +58,27 @@ impl Lan {
         lock(&self.seats).clone()
     }
 
-    /// Works as long as there are routes. While they are `stale` it leaves the addresses to other nodes, if there are any.
+    /// Works as long as there are routes. Their `freshness` decides whether the addresses are left to other nodes.
     ///
     /// # Errors
     /// The kernel has no sockets for frames.
-    pub async fn run(&self, mut routes: watch::Receiver<Arc<Routes>>, stale: impl Fn() -> bool) -> io::Result<()> {
+    pub async fn run(
+        &self,
+        mut routes: watch::Receiver<Arc<Routes>>,
+        freshness: impl Fn() -> Freshness,
+    ) -> io::Result<()> {
         while routes.wait_for(|routes| !routes.lan().is_empty()).await.is_ok() {
             let socket =
                 Socket::new(Domain::PACKET, Type::RAW.nonblocking(), Some(i32::from(ETHER_TYPE.to_be()).into()))?;
             let socket = watched(socket.into())?;
             loop {
                 let current = Arc::clone(&routes.borrow());
-                let (all, links, company) = (current.lan(), links(), current.machine.company);
-                let served = all.iter().filter(|(_, served)| **served && (company < 2 || !stale()));
+                let (all, links, fitness) = (current.lan(), links(), current.lan_fitness(freshness()));
                 let link_to = |address: &Ipv4Addr| {
                     links.iter().find(|(net, _)| net.contains(address)).map(|(_, link)| (*address, *link))
                 };
-                let places = served.filter_map(|(address, _)| link_to(address)).collect();
-                let wire = Wire { socket: &socket, places, company: company.try_into().unwrap_or(u16::MAX) };
+                let places = fitness.keys().filter_map(link_to).collect();
+                let wire = Wire { socket: &socket, places, fitness };
                 tokio::time::timeout(LOOK, self.attend(&wire)).await.ok();
                 if all.is_empty() {
                     break;
@@ -106,7 +110,7 @@ impl Lan {
         for &address in wire.places.keys() {
             let seat = seats.entry(address).or_insert_with(|| Seat::new(now, rand::random()));
             let held = seat.holds().is_some();
-            match seat.tick(now, wire.company) {
+            match seat.tick(now, wire.fitness[&address]) {
                 None => {}
                 Some(Say::Ask) => wire.send(address, Ipv4Addr::UNSPECIFIED, None, None),
                 Some(Say::Beat(claim)) => wire.send(address, Ipv4Addr::UNSPECIFIED, None, Some(claim)),
@@ -126,15 +130,18 @@ impl Lan {
         };
         let claimed = if frame.claim.is_some() && frame.asks { frame.target } else { frame.sender };
         if let Some(seat) = seats.get_mut(&claimed).filter(|_| is_here(claimed)) {
-            seat.heard(now(), frame.claim);
+            let by_node = if frame.is_relayed { Heard::Relayed } else { Heard::Holder };
+            wire.relay(claimed, &seat.receive(now(), frame.mac, frame.claim.map_or(Heard::Device, by_node)));
             if frame.claim.is_none() {
                 let say = || tracing::warn!(address = %claimed, device = hex::encode(frame.mac), "another device has the address");
                 self.complaints.say("device", say);
             }
-        } else if let Some(claim) =
-            seats.get(&frame.target).and_then(Seat::holds).filter(|_| frame.asks && is_here(frame.target))
-        {
-            wire.send(frame.target, frame.target, Some(frame), Some(claim));
+        } else if let Some(seat) = seats.get_mut(&frame.target).filter(|_| frame.asks && is_here(frame.target)) {
+            if let Some(claim) = seat.holds() {
+                wire.send(frame.target, frame.target, Some(frame), Some(claim));
+            } else if frame.sender.is_unspecified() {
+                wire.relay(frame.target, &seat.receive(now(), frame.mac, Heard::Ask));
+            }
         }
     }
 }
@@ -143,24 +150,38 @@ struct Wire<'a> {
     socket: &'a AsyncFd<File>,
     /// The link of each address that this node may answer for.
     places: BTreeMap<Ipv4Addr, LinkAddr>,
-    company: u16,
+    fitness: BTreeMap<Ipv4Addr, Fitness>,
 }
 
 impl Wire<'_> {
     /// Answers a `question`, or without one asks everybody about `address`.
     fn send(&self, address: Ipv4Addr, sender: Ipv4Addr, question: Option<&Frame>, claim: Option<Claim>) {
-        let link = &self.places[&address];
-        let own = link.addr().unwrap_or_default();
+        let own = self.places[&address].addr().unwrap_or_default();
         let (to, operation, known, target) =
             question.map_or(([0xff; 6], REQUEST, [0; 6], address), |q| (q.mac, REPLY, q.mac, q.sender));
         let mut frame = [&to[..], &own, &HEAD, &[operation], &own, &sender.octets(), &known, &target.octets()].concat();
-        if let Some(Claim { company, term, lot }) = claim {
-            frame.extend([MARK, &company.to_be_bytes(), &term.to_be_bytes(), &lot.to_be_bytes()].concat());
+        frame.extend(claim.into_iter().flat_map(padding));
+        self.transmit(address, frame);
+    }
+
+    /// Sends other nodes' claims, each to one node. They have the form of a beat, which changes no ARP cache.
+    fn relay(&self, address: Ipv4Addr, claims: &[(Mac, Claim)]) {
+        let own = self.places[&address].addr().unwrap_or_default();
+        for (to, claim) in claims {
+            let request = [&to[..], &own, &HEAD, &[REQUEST], &own, &[0; 10], &address.octets()].concat();
+            self.transmit(address, [request, padding(*claim), vec![RELAYED]].concat());
         }
+    }
+
+    fn transmit(&self, address: Ipv4Addr, mut frame: Vec<u8>) {
         frame.resize(60, 0);
         // A link that is down is noticed at the next look.
-        sendto(self.socket.as_raw_fd(), &frame, link, MsgFlags::empty()).ok();
+        sendto(self.socket.as_raw_fd(), &frame, &self.places[&address], MsgFlags::empty()).ok();
     }
+}
+
+fn padding(Claim { company, term, lot, missing }: Claim) -> Vec<u8> {
+    [MARK, &company.to_be_bytes(), &term.to_be_bytes(), &lot.to_be_bytes(), &missing.to_be_bytes()].concat()
 }
 
 struct Frame {
@@ -169,6 +190,7 @@ struct Frame {
     sender: Ipv4Addr,
     target: Ipv4Addr,
     claim: Option<Claim>,
+    is_relayed: bool,
 }
 
 impl Frame {
@@ -178,7 +200,8 @@ impl Frame {
         }
         let claim = |rest| {
             let (term, lot) = (u32::from_be_bytes(at(rest, 2)?), u32::from_be_bytes(at(rest, 6)?));
-            Some(Claim { company: u16::from_be_bytes(at(rest, 0)?), term, lot })
+            let missing = at(rest, 10).map_or(0, u16::from_be_bytes);
+            Some(Claim { company: u16::from_be_bytes(at(rest, 0)?), term, lot, missing })
         };
         (at(bytes, 12)? == HEAD).then_some(Self {
             asks: at(bytes, 21)? == [REQUEST],
@@ -186,6 +209,7 @@ impl Frame {
             sender: at::<4>(bytes, 28)?.into(),
             target: at::<4>(bytes, 38)?.into(),
             claim: bytes.get(42..)?.strip_prefix(MARK).and_then(claim),
+            is_relayed: bytes.get(58) == Some(&RELAYED),
         })
     }
 }

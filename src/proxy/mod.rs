@@ -49,3 +49,4 @@ pub use packets::Tunnel;
 pub use server::{Proxy, Troubles};
 pub use shared::Config;
 pub use sockets::{Lent, Sockets};
+pub use target::now;

@@ -60,6 +60,9 @@ pub struct Proxy {
     /// Ports that could not be opened, how often, and why.
     failing: BTreeMap<Listen, (u32, String)>,
     applied: watch::Sender<(Arc<Routes>, Troubles)>,
+    /// The pods that the firewall has to block, and those that it does.
+    fenced: watch::Receiver<BTreeSet<Ipv4Addr>>,
+    blocked: watch::Sender<BTreeSet<Ipv4Addr>>,
 }
 
 struct Open {
@@ -88,6 +91,8 @@ impl Proxy {
             open: BTreeMap::new(),
             failing: BTreeMap::new(),
             applied: watch::Sender::default(),
+            fenced: watch::channel(BTreeSet::new()).1,
+            blocked: watch::Sender::default(),
         }
     }
 
@@ -99,6 +104,12 @@ impl Proxy {
         // Clients come before the table is written, and find the predecessor's.
         self.shared.access.stands_in.store(has_stand_ins, Ordering::Relaxed);
         Self { firewall: Some(firewall), sockets, has_stand_ins, ..self }
+    }
+
+    /// Has the firewall block the pods in `fenced`. Returns those that it blocks in fact.
+    pub fn fence(&mut self, fenced: watch::Receiver<BTreeSet<Ipv4Addr>>) -> watch::Receiver<BTreeSet<Ipv4Addr>> {
+        self.fenced = fenced;
+        self.blocked.subscribe()
     }
 
     /// Makes what serves other nodes by the same policies.
@@ -140,6 +151,7 @@ impl Proxy {
                     look = Instant::now() + FIREWALL;
                 }
                 changed = self.routes.changed() => if changed.is_err() { break },
+                Ok(()) = self.fenced.changed() => {}
                 () = sleep(retry), if !self.failing.is_empty() => {}
             }
         }
@@ -202,11 +214,15 @@ impl Proxy {
         let shortcuts =
             self.open.iter().filter_map(|(listen, open)| self.shortcut(routes, *listen, open.bound)).collect();
         let shut = self.shut(routes).await;
+        let fenced = self.fenced.borrow_and_update().clone();
         let Some(firewall) = &mut self.firewall else { return Ok(()) };
         // With other nodes' pods in the rules the table would be written again for each that starts.
         let (lan, policy) = (routes.lan().into_keys().collect(), Arc::new(routes.policy.near()));
-        let outcome =
-            firewall.apply(Rules { shortcuts, lan, nodes: routes.machine.addresses.clone(), policy, shut }).await;
+        let nodes = routes.machine.addresses.clone();
+        let outcome = firewall.apply(Rules { shortcuts, lan, nodes, policy, shut, fenced: fenced.clone() }).await;
+        if outcome.is_ok() && *self.blocked.borrow() != fenced {
+            self.blocked.send_replace(fenced);
+        }
         self.shared.access.stands_in.store(self.has_stand_ins && outcome.is_ok(), Ordering::Relaxed);
         outcome
     }

@@ -95,7 +95,7 @@ impl Drop for Pick {
 }
 
 /// Returns the time since boot, suspend included.
-pub(super) fn now() -> Mono {
+pub fn now() -> Mono {
     let time = clock_gettime(ClockId::CLOCK_BOOTTIME).expect("Linux has had this clock since 2.6.39");
     Mono(Duration::from(time))
 }

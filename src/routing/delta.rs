@@ -11,6 +11,7 @@ use super::http::Web;
 use super::machine::Machine;
 use super::policy::Policy;
 use super::routes::{Backends, Listen, Name, Routes};
+use super::writers::{Generations, Writers};
 
 /// What is new; a place or name with `None` is gone.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,6 +22,8 @@ pub struct Delta {
     web: Option<Arc<Web>>,
     policy: Option<Arc<Policy>>,
     machine: Option<Arc<Machine>>,
+    writers: Option<Arc<Writers>>,
+    generations: Option<Arc<Generations>>,
 }
 
 impl Delta {
@@ -33,6 +36,8 @@ impl Delta {
             web: if_other(&old.web, &new.web),
             policy: if_other(&old.policy, &new.policy),
             machine: if_other(&old.machine, &new.machine),
+            writers: if_other(&old.writers, &new.writers),
+            generations: if_other(&old.generations, &new.generations),
         }
     }
 
@@ -45,6 +50,8 @@ impl Delta {
             web: self.web.unwrap_or(old.web),
             policy: self.policy.unwrap_or(old.policy),
             machine: self.machine.unwrap_or(old.machine),
+            writers: self.writers.unwrap_or(old.writers),
+            generations: self.generations.unwrap_or(old.generations),
         }
     }
 }

@@ -2,14 +2,19 @@
 //! and every LAN of a cluster has a holder of its own.
 //!
 //! The holder *beats*. A node that has heard nothing for a while *asks* who has the address, and takes it if nobody says so:
-//! a device that has it keeps it. Nobody takes it from a holder, so a node that comes back causes no second move. When two
-//! holders meet after a cut, the one with the lower [`Claim`] gives way.
+//! a device that has it keeps it. When two holders meet after a cut, the one with the lower [`Claim`] gives way.
+//!
+//! One broken link must not split the address, so a node that hears the holder *relays* its claim to a node that asks, and to a
+//! second holder. A node takes the address from a living holder only if it reaches more of the Services there ([`Fitness`]),
+//! so a node that comes back causes no second move.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use crate::time::Mono;
+
+use super::fence::Freshness;
 
 /// How often a holder beats.
 pub const BEAT: Duration = Duration::from_millis(300);
@@ -19,6 +24,53 @@ const SILENCE: Duration = Duration::from_millis(1_000);
 const ASKING: Duration = Duration::from_millis(200);
 /// How often a new holder tells everybody, since frames get lost.
 const ANNOUNCEMENTS: u8 = 3;
+/// Maximum age of a beat that is relayed. Below [`SILENCE`], so that a dead holder is not kept alive.
+const RELAY_MAX_AGE: Duration = Duration::from_millis(700);
+/// Time for which a node must serve better than the holder to take over: all nodes notice a dead one within that.
+const TAKEOVER_DELAY: Duration = Duration::from_secs(2);
+/// Time for which a holder announces itself after losing sight of a node, which may have taken the address too.
+const REANNOUNCE_FOR: Duration = Duration::from_secs(3);
+/// [`Claim::missing`] of a node whose routes are outdated.
+const OUTDATED: u16 = u16::MAX;
+
+/// A node's hardware address on the LAN.
+pub type Station = [u8; 6];
+
+/// A measure of how well this node would serve an address.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Fitness {
+    company: u16,
+    missing: u16,
+    /// Whether its agent is there, without which it cannot tell that it serves better.
+    may_take_over: bool,
+}
+
+impl Fitness {
+    /// Creates it of the values that [`Claim::company`] and [`Claim::missing`] describe.
+    pub fn new(company: usize, missing: usize, freshness: Freshness) -> Self {
+        if freshness == Freshness::Outdated {
+            return Self { company: 0, missing: OUTDATED, may_take_over: false };
+        }
+        Self {
+            company: company.try_into().unwrap_or(u16::MAX),
+            missing: missing.try_into().unwrap_or(OUTDATED).min(OUTDATED - 1),
+            may_take_over: freshness == Freshness::Current,
+        }
+    }
+}
+
+/// A frame about the address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Heard {
+    /// Another node asks who has it.
+    Ask,
+    /// Its holder speaks.
+    Holder(Claim),
+    /// Another node has just heard a holder.
+    Relayed(Claim),
+    /// A device that is no node has it.
+    Device,
+}
 
 /// A holder's right to an address; the greater wins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -29,6 +81,10 @@ pub struct Claim {
     pub term: u32,
     /// Its lot.
     pub lot: u32,
+    /// The weight of the Services at the address whose pods it does not reach. Older builds send 0. It comes last, since
+    /// all builds must order claims alike.
+    #[serde(default)]
+    pub missing: u16,
 }
 
 /// What to send.
@@ -50,6 +106,16 @@ pub struct Seat {
     company: u16,
     stage: Stage,
     due: Duration,
+    #[serde(skip)]
+    fitness: Fitness,
+    /// The last claim that a holder itself was heard to make, and when.
+    #[serde(skip)]
+    last_beat: Option<(Station, Claim, Mono)>,
+    /// Since when this node would serve better than the holder.
+    #[serde(skip)]
+    better_since: Option<Mono>,
+    #[serde(skip)]
+    announce_until: Mono,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -63,7 +129,9 @@ impl Seat {
     /// Begins by asking, after a time that differs by `lot`.
     pub fn new(now: Mono, lot: u32) -> Self {
         let claim = Claim { lot, ..Claim::default() };
-        Self { claim, company: 0, stage: Stage::Waiting, due: now.0 + stagger(lot) }
+        let (company, fitness, last_beat, better_since, announce_until) = Default::default();
+        let due = now.0 + stagger(lot);
+        Self { claim, company, stage: Stage::Waiting, due, fitness, last_beat, better_since, announce_until }
     }
 
     /// Returns its claim, if this node answers for the address.
@@ -77,12 +145,17 @@ impl Seat {
     }
 
     /// Lets time pass.
-    pub fn tick(&mut self, now: Mono, company: u16) -> Option<Say> {
+    pub fn tick(&mut self, now: Mono, fitness: Fitness) -> Option<Say> {
+        let Fitness { company, missing, .. } = fitness;
+        if company < std::mem::replace(&mut self.fitness, fitness).company {
+            self.announce_until = now + REANNOUNCE_FOR;
+        }
         if now.0 < self.due {
             return None;
         }
         // One that comes back hears the others before it hears the holder, and must still count as who it was meanwhile.
         self.claim.company = company.min(std::mem::replace(&mut self.company, company));
+        self.claim.missing = missing;
         let announcements = match self.stage {
             Stage::Waiting => {
                 (self.stage, self.due) = (Stage::Asking, now.0 + ASKING);
@@ -95,11 +168,44 @@ impl Seat {
             Stage::Holding { announcements } => announcements,
         };
         (self.stage, self.due) = (Stage::Holding { announcements: announcements.saturating_sub(1) }, now.0 + BEAT);
-        Some(if announcements > 0 { Say::Announce(self.claim) } else { Say::Beat(self.claim) })
+        let announces = announcements > 0 || missing == 0 && now < self.announce_until;
+        Some(if announces { Say::Announce(self.claim) } else { Say::Beat(self.claim) })
+    }
+
+    /// Takes in a frame. Returns the claims to relay, each with its receiver. A holder answers questions by [`Seat::holds`].
+    pub fn receive(&mut self, now: Mono, from: Station, heard: Heard) -> Vec<(Station, Claim)> {
+        let is_fresh = |(station, _, at): &(Station, Claim, Mono)| *station != from && now.since(*at) < RELAY_MAX_AGE;
+        let other_holder = self.last_beat.filter(is_fresh).filter(|_| self.holds().is_none());
+        match heard {
+            Heard::Ask => return other_holder.map(|(_, claim, _)| (from, claim)).into_iter().collect(),
+            Heard::Relayed(claim) => self.heard(now, Some(claim)),
+            Heard::Device => self.heard(now, None),
+            Heard::Holder(claim) => {
+                self.heard(now, Some(claim));
+                self.consider_takeover(now, claim);
+                self.last_beat = Some((from, claim, now));
+                if let Some((station, other, _)) = other_holder {
+                    return vec![(from, other), (station, claim)];
+                }
+            }
+        }
+        Vec::new()
+    }
+
+    fn consider_takeover(&mut self, now: Mono, holder: Claim) {
+        let Fitness { company, missing, may_take_over } = self.fitness;
+        // With less company its claim would lose against the holder's.
+        let is_better = may_take_over && missing < holder.missing && company >= holder.company;
+        let was_heard = self.last_beat.is_some_and(|(_, _, at)| now.since(at) < SILENCE);
+        let since = self.better_since.filter(|_| was_heard).unwrap_or(now);
+        self.better_since = Some(since).filter(|_| is_better && self.holds().is_none());
+        if self.better_since.is_some() && (holder.missing == OUTDATED || now.since(since) >= TAKEOVER_DELAY) {
+            (self.stage, self.due, self.company, self.better_since) = (Stage::Asking, now.0, company, None);
+        }
     }
 
     /// Another says that it has the address: a node by its claim, or some device.
-    pub fn heard(&mut self, now: Mono, other: Option<Claim>) {
+    fn heard(&mut self, now: Mono, other: Option<Claim>) {
         if self.holds().is_some() && other.is_some_and(|other| other < self.claim) {
             (self.stage, self.due) = (Stage::Holding { announcements: ANNOUNCEMENTS }, now.0);
             return;
@@ -114,57 +220,5 @@ fn stagger(lot: u32) -> Duration {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Lets three seats talk for so many milliseconds, all but the one that is `cut` off. Returns who has announced to others.
-    fn run(seats: &mut [Seat], now: &mut Mono, millis: u32, cut: Option<usize>) -> Vec<usize> {
-        let mut announced = Vec::new();
-        for _ in 0..millis {
-            *now = *now + Duration::from_millis(1);
-            for n in 0..3 {
-                let said = seats[n].tick(*now, cut.map_or(3, |cut| if cut == n { 1 } else { 2 }));
-                for other in (0..3).filter(|other| *other != n && cut.is_none_or(|cut| cut != n && cut != *other)) {
-                    match (said, seats[other].holds()) {
-                        (Some(Say::Ask), Some(claim)) => seats[n].heard(*now, Some(claim)),
-                        (Some(Say::Beat(claim) | Say::Announce(claim)), _) => seats[other].heard(*now, Some(claim)),
-                        _ => {}
-                    }
-                    announced.extend(matches!(said, Some(Say::Announce(_))).then_some(n));
-                }
-            }
-        }
-        announced.dedup();
-        announced
-    }
-
-    fn holders(seats: &[Seat]) -> Vec<usize> {
-        (0..3).filter(|n| seats[*n].holds().is_some()).collect()
-    }
-
-    #[test]
-    fn an_address_moves_within_two_seconds_and_stays_whoever_comes_back() {
-        for phase in (0..300).step_by(20) {
-            for (cut, next) in [(0, 1), (2, 0)] {
-                let mut now = Mono::default();
-                let mut seats = [10, 130, 255].map(|lot| Seat::new(now, lot));
-                assert_eq!(run(&mut seats, &mut now, 2_000, None), [0]);
-                run(&mut seats, &mut now, 1_500, Some(cut));
-                assert!(holders(&seats).contains(&next));
-                run(&mut seats, &mut now, 3_000 + phase, Some(cut));
-                assert!(!run(&mut seats, &mut now, 5_000, None).contains(&cut), "{phase} {cut}");
-                assert_eq!(holders(&seats), [next]);
-            }
-        }
-    }
-
-    #[test]
-    fn a_device_that_has_the_address_keeps_it() {
-        let mut seat = Seat::new(Mono::default(), 0);
-        for _ in 0..5 {
-            let now = seat.due();
-            assert_eq!(seat.tick(now, 1), Some(Say::Ask));
-            seat.heard(now, None);
-        }
-    }
-}
+#[path = "lan_tests.rs"]
+mod tests;

@@ -10,7 +10,9 @@ use serde::{Deserialize, Serialize};
 use crate::store::Entry;
 
 use super::addresses::Pool;
-use super::members::{self, DATA_PATH};
+use super::fence::Freshness;
+use super::lan::Fitness;
+use super::members::{self, DATA_PATH, FENCING};
 use super::reader::Reader;
 use super::routes::{Backends, Endpoint, Listen, Protocol, Routes};
 use super::slices::address;
@@ -30,6 +32,8 @@ pub struct Machine {
     pub company: usize,
     /// The other nodes that take trunks, and whether packets too.
     pub peers: BTreeMap<String, bool>,
+    /// Those of them that answer fencing queries and accept reverse trunks.
+    pub fencing_peers: BTreeSet<String>,
 }
 
 impl Machine {
@@ -44,6 +48,11 @@ impl Machine {
             ports: reader.pods_on(node).iter().filter_map(|pod| host_ports(pod)).flatten().collect(),
             pool: if me.is_some_and(|me| me.excluded) { Pool::default() } else { Pool::of(&members) },
             company: members.iter().filter(|member| member.answers).count(),
+            fencing_peers: peers
+                .clone()
+                .filter(|member| member.says(DATA_PATH).is_some_and(|takes| takes.contains(FENCING)))
+                .map(|member| member.name.clone())
+                .collect(),
             peers: peers
                 .filter_map(|member| Some((member.name.clone(), member.says(DATA_PATH)?.contains("packets"))))
                 .collect(),
@@ -83,5 +92,44 @@ impl Routes {
             }
         }
         all
+    }
+
+    /// Lists, for each address of the pool that is in use, the places that have the cluster-wide endpoints of its Services.
+    pub fn lan_services(&self) -> BTreeMap<Ipv4Addr, BTreeSet<Listen>> {
+        let in_pool = |listen: &Listen| match listen {
+            Listen::Outer { address, .. } => Some(*address.ip()).filter(|address| self.machine.pool.contains(*address)),
+            _ => None,
+        };
+        let mut all: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
+        for (listen, backends) in &self.listeners {
+            if let Some(address) = in_pool(listen) {
+                all.entry(address).or_default().insert(backends.inside.unwrap_or(*listen));
+            }
+        }
+        for (listen, entrance) in &self.web.entrances {
+            if let Some(address) = in_pool(listen) {
+                all.entry(address).or_default().extend(self.web.services(entrance));
+            }
+        }
+        all
+    }
+
+    /// Lists the addresses of the pool that this node may hold, and how well it would serve each.
+    pub fn lan_fitness(&self, freshness: Freshness) -> BTreeMap<Ipv4Addr, Fitness> {
+        let (usable, company) = (self.lan(), self.machine.company);
+        let is_cut_off = company < 2 && self.machine.addresses.len() > 1;
+        let fitness = |(address, services): (Ipv4Addr, BTreeSet<Listen>)| {
+            let all = || services.iter().filter_map(|listen| self.listeners.get(listen));
+            let affected = || all().filter(|backends| backends.node_unreachable);
+            // A node that hears nobody cannot learn that another holds the address, and must not draw clients for nothing.
+            let is_useless = is_cut_off && affected().next().is_some() && all().all(|it| it.endpoints.is_empty());
+            if usable.get(&address) != Some(&true) || is_useless || freshness == Freshness::Expired && company > 1 {
+                return None;
+            }
+            // A standby endpoint is better than none.
+            let missing: usize = affected().map(|backends| if backends.endpoints.is_empty() { 2 } else { 1 }).sum();
+            Some((address, Fitness::new(company, missing, freshness)))
+        };
+        self.lan_services().into_iter().filter_map(fitness).collect()
     }
 }

@@ -11,11 +11,13 @@
 //!
 //! - [`http`]: Ingresses and the Gateway API. [`policy`]: who may reach whom. [`machine`]: host ports, addresses on the LAN.
 //! - [`duties`], what one node writes for all: [`addresses`] of load balancers, statuses, workloads that [`sleep`].
-//! - [`certificates`]: which are to be made. [`lan`]: which node answers for an address.
+//! - [`standby`]: pods whose agent is silent. [`writers`] and [`fence`]: pods whose volume has been promoted elsewhere.
+//! - [`certificates`]: which are to be made. [`lan`]: which node answers for an address. [`settings`]: what is the
+//!   same for all nodes.
 //!
 //! Invariants: equal views give equal routes whatever was before (a [`Router`] is only a cache of [`routes()`]);
 //! a part that did not change is the same `Arc` as before; only ready endpoints get traffic, unless none is and some
-//! still serve while they terminate.
+//! still serve while they terminate or are on standby.
 
 pub mod addresses;
 pub mod answer;
@@ -24,6 +26,7 @@ pub mod certificates;
 pub mod delta;
 pub mod duties;
 mod endpoints;
+pub mod fence;
 pub mod http;
 pub mod lan;
 pub mod machine;
@@ -37,6 +40,8 @@ pub mod routes;
 pub mod settings;
 pub mod sleep;
 pub mod slices;
+pub mod standby;
+pub mod writers;
 
 #[cfg(test)]
 mod fixtures;

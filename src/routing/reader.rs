@@ -64,6 +64,11 @@ impl<'a> Reader<'a> {
         self.want(kind, |wanted| wanted.all = true)
     }
 
+    /// Returns the view for a lookup whose result changes only together with something that was read.
+    pub(super) fn untracked(&self) -> &'a Snapshot {
+        self.view
+    }
+
     /// Lists a kind, the oldest first: of two that want the same, that one has it.
     pub(super) fn by_age(&self, kind: &'static Kind) -> Vec<Object> {
         by_age(self.any(kind).list(kind, None))
@@ -140,6 +145,11 @@ fn by_age<'a>(entries: impl Iterator<Item = &'a Arc<Entry>>) -> Vec<Object> {
     let mut all: Vec<_> = parsed.collect();
     all.sort_by_cached_key(|object| object.created().to_owned());
     all
+}
+
+/// Returns whether an object's JSON contains `text`: a cheap test that spares most objects the parser.
+pub(super) fn mentions(entry: &Entry, text: &str) -> bool {
+    str::from_utf8(&entry.json).is_ok_and(|json| json.contains(text))
 }
 
 pub(super) fn text(value: &Value) -> &str {

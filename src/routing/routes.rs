@@ -14,6 +14,7 @@ use crate::ids::Uid;
 use super::http::Web;
 use super::machine::Machine;
 use super::policy::Policy;
+use super::writers::{Generations, Writers};
 
 /// The data path's whole configuration at one moment. Clones share what does not change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -31,6 +32,10 @@ pub struct Routes {
     pub policy: Arc<Policy>,
     /// This machine's host ports and addresses.
     pub machine: Arc<Machine>,
+    /// This node's pods, for fencing.
+    pub writers: Arc<Writers>,
+    /// The generations of the volumes that have moved, for fencing.
+    pub generations: Arc<Generations>,
 }
 
 impl Routes {
@@ -173,6 +178,8 @@ pub struct Backends {
     pub on_demand: bool,
     /// A `healthCheckNodePort`: clients are told how many endpoints there are, and not connected.
     pub health: bool,
+    /// Its only ready pods are on nodes whose agent does not answer. Its endpoints, if any, are [standby](super::standby) ones.
+    pub node_unreachable: bool,
 }
 
 impl Backends {

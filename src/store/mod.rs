@@ -86,4 +86,6 @@ pub use restore::{Restored, restore};
 pub use secrets::{Keys, Want};
 pub use state::{Batch, Config, News, Receipt, Store, Ticket};
 pub use tombstones::{Displaced, Horizon, HorizonProgress, How, KEPT};
-pub use view::{Entry, RETURNING, Reach, Snapshot, TooOld, UNREACHABLE, WatchEvent, snapshot, visits};
+pub use view::{
+    Entry, NODE_UNREACHABLE, RETURNING, Reach, Snapshot, TooOld, UNREACHABLE, WatchEvent, snapshot, visits,
+};

@@ -1,7 +1,7 @@
 //! Keeps a data path running, and its routes up to date.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
-use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,15 +12,20 @@ use tokio::net::unix::{ReadHalf, WriteHalf};
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
-use crate::datapath::{Door, Order, Report, receive, send};
+use crate::config::{Config, DOMAIN};
+use crate::datapath::{Door, HEARTBEAT_INTERVAL, Order, Report, receive, send};
 use crate::handle::Handle;
 use crate::mesh::Directory;
-use crate::routing::Routes;
+use crate::object::kinds;
 use crate::routing::delta::Delta;
 use crate::routing::http::Web;
 use crate::routing::machine::Machine;
 use crate::routing::policy::Policy;
+use crate::routing::standby::Standby;
+use crate::routing::writers::{self, Generations, Writers};
+use crate::routing::{self, Routes};
 use crate::runtime::Traffic;
+use crate::storage::Volume;
 
 use super::{Followed, Steward, follow};
 
@@ -28,6 +33,8 @@ use super::{Followed, Steward, follow};
 const PATIENCE: Duration = Duration::from_secs(2);
 /// Between two starts of one.
 const PAUSE: Duration = Duration::from_millis(200);
+/// Time to wait for a node to confirm a fence. One that any member reaches needs a fraction of it.
+const FENCE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub struct Feed {
     handle: Handle,
@@ -35,24 +42,33 @@ pub struct Feed {
     web: Followed<Web>,
     policy: Followed<Policy>,
     machine: Followed<Machine>,
+    writers: Followed<Writers>,
+    generations: Followed<Generations>,
+    routing: routing::Config,
+    /// The nodes to which the data path has a trunk.
+    connected: watch::Sender<BTreeSet<String>>,
+    /// The volumes whose pods each node has cut off.
+    fenced: watch::Sender<BTreeMap<String, Generations>>,
     /// How often it was asked that all be in force, and up to which of those times it is.
     asked: watch::Sender<u64>,
     answered: watch::Sender<u64>,
 }
 
 impl Feed {
-    pub fn new(
-        handle: Handle,
-        members: watch::Receiver<Arc<Directory>>,
-        node: &str,
-        own_pods: Ipv4Net,
-        dns: Ipv4Addr,
-    ) -> Self {
-        let (node, same) = (node.to_owned(), node.to_owned());
+    pub fn new(handle: Handle, members: watch::Receiver<Arc<Directory>>, config: &Config, own_pods: Ipv4Net) -> Self {
+        let (node, dns) = (config.node_name.clone(), config.dns_address());
+        let (same, own) = (node.clone(), node.clone());
+        let routing =
+            routing::Config { node: node.clone(), cluster_domain: DOMAIN.into(), service_range: config.services };
         Self {
             web: follow(&handle, Web::of),
             policy: follow(&handle, move |reader| Policy::of(reader, &node, own_pods, dns)),
             machine: follow(&handle, move |reader| Machine::of(reader, &same)),
+            writers: follow(&handle, move |reader| Writers::of(reader, &own)),
+            generations: follow(&handle, writers::generations),
+            routing,
+            connected: watch::Sender::default(),
+            fenced: watch::Sender::default(),
             handle,
             members,
             asked: watch::Sender::default(),
@@ -60,11 +76,21 @@ impl Feed {
         }
     }
 
+    /// Waits until `node` has cut off its pods of a volume that has moved away from it. Returns whether it has confirmed that.
+    pub async fn await_fence(&self, node: &str, volume: &str) -> bool {
+        let shown = Volume::named(&self.handle.snapshot(), volume).and_then(|volume| volume.shown_deed());
+        let Some(generation) = shown.map(|shown| shown.tenure) else { return false };
+        let mut fenced = self.fenced.subscribe();
+        let confirmed = fenced.wait_for(|all| all.get(node).and_then(|own| own.get(volume)) >= Some(&generation));
+        timeout(FENCE_TIMEOUT, confirmed).await.is_ok()
+    }
+
     /// Begins with the data path that is attached, and starts another whenever one ends.
     pub async fn run(self: Arc<Self>, door: Door, mut attached: UnixStream, steward: Arc<Steward>) {
         loop {
             let ((reader, writer), applied) = (attached.split(), Notify::new());
-            let Err(mut error) = tokio::try_join!(self.tell(writer, &applied), hear(reader, &applied, &steward)) else {
+            let Err(mut error) = tokio::try_join!(self.tell(writer, &applied), self.hear(reader, &applied, &steward))
+            else {
                 return;
             };
             drop(attached);
@@ -85,7 +111,10 @@ impl Feed {
             (self.handle.routes(), self.members.clone(), self.asked.subscribe());
         let (mut web, mut policy, mut machine) =
             (self.web.value.clone(), self.policy.value.clone(), self.machine.value.clone());
-        let (mut told, mut known) = (None, Arc::default());
+        let (mut writers, mut generations) = (self.writers.value.clone(), self.generations.value.clone());
+        let (mut rolls, mut connected) = (self.handle.rolls(), self.connected.subscribe());
+        let (mut told, mut known, mut trusted) = (None, Arc::default(), BTreeSet::new());
+        let mut standby = Standby::new(self.routing.clone());
         // Until the node has routes, those that the data path has are better than none.
         services.changed().await.ok();
         loop {
@@ -94,10 +123,24 @@ impl Feed {
                 send(&mut writer, &Order::Members(Arc::clone(&directory))).await?;
                 known = directory;
             }
-            if let (Some(web), Some(policy), Some(machine)) =
-                (latest(&mut web), latest(&mut policy), latest(&mut machine))
-            {
-                let routes = Routes { web, policy, machine, ..Arc::unwrap_or_clone(latest(&mut services)) };
+            let voters: BTreeSet<_> = latest(&mut rolls).members.trusted().map(|member| member.id).collect();
+            if voters != trusted {
+                send(&mut writer, &Order::Trusted(voters.clone())).await?;
+                trusted = voters;
+            }
+            let (of_services, view) = (Arc::unwrap_or_clone(latest(&mut services)), self.handle.snapshot());
+            let slices = view.last_change(&kinds::ENDPOINT_SLICE);
+            if let (Some(web), Some(policy), Some(machine), Some(writers), Some(generations)) = (
+                latest(&mut web),
+                latest(&mut policy),
+                latest(&mut machine),
+                latest(&mut writers),
+                latest(&mut generations),
+            ) {
+                // A data path that cannot be fenced must not be served past its agent.
+                let usable = latest(&mut connected).intersection(&machine.fencing_peers).cloned().collect();
+                let mut routes = Routes { web, policy, machine, writers, generations, ..of_services };
+                standby.apply(&mut routes, &view, &usable);
                 let delta = Delta::between(told.as_ref().unwrap_or(&Routes::default()), &routes);
                 if told.replace(routes).is_none() || delta != Delta::default() {
                     send(&mut writer, &Order::Routes(Box::new(delta))).await?;
@@ -105,13 +148,39 @@ impl Feed {
                 }
                 self.answered.send_replace(round);
             }
-            tokio::select! {
-                Ok(()) = services.changed() => {}
-                Ok(()) = members.changed() => {}
-                Ok(()) = web.changed() => {}
-                Ok(()) = policy.changed() => {}
-                Ok(()) = machine.changed() => {}
-                _ = asked.changed() => {}
+            drop(view);
+            send(&mut writer, &Order::Heartbeat).await?;
+            loop {
+                let new_slices = self.handle.until(|view| view.last_change(&kinds::ENDPOINT_SLICE) != slices);
+                tokio::select! {
+                    Ok(()) = services.changed() => break,
+                    Ok(()) = members.changed() => break,
+                    Ok(()) = rolls.changed() => break,
+                    Ok(()) = web.changed() => break,
+                    Ok(()) = policy.changed() => break,
+                    Ok(()) = machine.changed() => break,
+                    Ok(()) = writers.changed() => break,
+                    Ok(()) = generations.changed() => break,
+                    Ok(()) = connected.changed() => break,
+                    Some(_) = new_slices, if standby.is_active() => break,
+                    _ = asked.changed() => break,
+                    () = sleep(HEARTBEAT_INTERVAL) => {}
+                }
+                send(&mut writer, &Order::Heartbeat).await?;
+            }
+        }
+    }
+
+    async fn hear(&self, mut reader: ReadHalf<'_>, applied: &Notify, steward: &Steward) -> io::Result<()> {
+        loop {
+            match receive(&mut reader).await? {
+                Report::Applied => applied.notify_one(),
+                Report::Tunnel(has) => steward.state.send_modify(|(tunnel, _)| *tunnel = Some(has)),
+                Report::Troubles(new) => steward.state.send_modify(|(_, troubles)| *troubles = new),
+                Report::Demand(services) => steward.demand.send_modify(|all| all.extend(services)),
+                Report::Connected(nodes) => drop(self.connected.send_replace(nodes)),
+                Report::Fenced(node, volumes) => self.fenced.send_modify(|all| drop(all.insert(node, volumes))),
+                Report::Log(line) => drop(io::stderr().write_all(line.as_bytes())),
             }
         }
     }
@@ -121,23 +190,13 @@ fn latest<T: Clone>(watched: &mut watch::Receiver<T>) -> T {
     watched.borrow_and_update().clone()
 }
 
-async fn hear(mut reader: ReadHalf<'_>, applied: &Notify, steward: &Steward) -> io::Result<()> {
-    loop {
-        match receive(&mut reader).await? {
-            Report::Applied => applied.notify_one(),
-            Report::Tunnel(has) => steward.state.send_modify(|(tunnel, _)| *tunnel = Some(has)),
-            Report::Troubles(new) => steward.state.send_modify(|(_, troubles)| *troubles = new),
-            Report::Demand(services) => steward.demand.send_modify(|all| all.extend(services)),
-            Report::Log(line) => drop(io::stderr().write_all(line.as_bytes())),
-        }
-    }
-}
-
 impl Traffic for Feed {
     fn settled(&self) -> BoxFuture<'_, ()> {
         let now = Some(self.handle.snapshot().revision());
         let settled = async move {
             self.policy.seen.clone().wait_for(|seen| *seen >= now).await.ok();
+            // The pod may have the address of one that is fenced.
+            self.writers.seen.clone().wait_for(|seen| *seen >= now).await.ok();
             self.asked.send_modify(|round| *round += 1);
             let round = *self.asked.borrow();
             self.answered.subscribe().wait_for(|answered| *answered >= round).await.ok();

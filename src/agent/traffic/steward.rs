@@ -81,7 +81,7 @@ impl Steward {
                 let closed: Vec<_> =
                     troubles.closed.iter().take(MOST_CLOSED).map(|(listen, _)| listen.to_string()).collect();
                 let carries = if tunnel { "trunks,packets" } else { "trunks" };
-                let takes = (members::DATA_PATH, carries.to_owned());
+                let takes = (members::DATA_PATH, format!("{carries},{}", members::FENCING));
                 let all = [&self.settings[..], &[takes, (members::CLOSED_PORTS, closed.join(","))]].concat();
                 said.only(&self.handle, complaints(node, &troubles));
                 if !self.commit(members::tell(node, &all).into_iter().collect()).await {

@@ -2,10 +2,14 @@
 //!
 //! One is HTTP/2 in the mesh's TLS, dialled at the mesh's port when there is something to carry, and used by who has dialled it.
 //! A call is a request with its JSON in the header `call`; the two bodies are the stream.
+//!
+//! The mesh's port is the agent's, so a node without an agent cannot be dialled. Its data path dials *reverse trunks* instead:
+//! the dialler is the HTTP/2 server, and the other end uses the connection as if it had dialled it. A request without a call
+//! says that the other end is being replaced, and that its successor needs a reverse trunk too.
 
 mod stream;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -15,12 +19,13 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt, Shared, select_ok};
 use h2::client::SendRequest;
 use socket2::{SockRef, TcpKeepalive};
-use tokio::io::BufReader;
+use tokio::io::{AsyncRead, AsyncWrite, BufReader};
 use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::handle::{Call, Stream};
 use crate::ids::NodeId;
@@ -32,6 +37,7 @@ use stream::Bodies;
 /// A record of TLS's handshake begins so; libp2p's negotiation never does.
 pub(super) const FIRST_BYTE: u8 = 0x16;
 const PROTOCOL: &[u8] = b"skein-trunk/1";
+const REVERSE_PROTOCOL: &[u8] = b"skein-trunk-reverse/1";
 /// What one stream may have under way, which is what a client costs that does not read.
 const WINDOW: u32 = 1 << 20;
 /// As much as HTTP/2 allows, so that such clients hold up no others.
@@ -44,11 +50,16 @@ const SILENCE: Duration = Duration::from_secs(3);
 const WAIT: Duration = Duration::from_millis(200);
 
 type Dialled = Shared<BoxFuture<'static, Option<SendRequest<Bytes>>>>;
+type DialledStream = tokio_rustls::client::TlsStream<BufReader<TcpStream>>;
+/// The number of open trunks by which each member can be called.
+type OpenTrunks = watch::Sender<BTreeMap<NodeId, usize>>;
 
 /// All trunks of a node.
 pub struct Trunks {
     client: TlsConnector,
+    reverse_client: TlsConnector,
     server: TlsAcceptor,
+    open: OpenTrunks,
     directory: watch::Sender<Arc<Directory>>,
     dialled: Mutex<BTreeMap<String, Trunk>>,
     handshakes: Semaphore,
@@ -60,6 +71,8 @@ struct Trunk {
     /// Nobody waits for a node that was not reached the last time.
     wait: Duration,
     sender: Dialled,
+    /// For a reverse trunk, the task that releases it when this process retires.
+    _release: Option<Arc<AbortOnDropHandle<Option<()>>>>,
 }
 
 impl Trunks {
@@ -70,11 +83,15 @@ impl Trunks {
     pub fn new(key: &ed25519_dalek::SigningKey) -> io::Result<Self> {
         let Tls { mut client, mut server } = Tls::new(&identity::keypair(key))?;
         Arc::make_mut(&mut client).alpn_protocols = vec![PROTOCOL.to_vec()];
-        Arc::make_mut(&mut server).alpn_protocols = vec![PROTOCOL.to_vec()];
+        let mut reverse_client = Arc::clone(&client);
+        Arc::make_mut(&mut reverse_client).alpn_protocols = vec![REVERSE_PROTOCOL.to_vec()];
+        Arc::make_mut(&mut server).alpn_protocols = vec![PROTOCOL.to_vec(), REVERSE_PROTOCOL.to_vec()];
         let (directory, dialled) = Default::default();
         Ok(Self {
             client: client.into(),
+            reverse_client: reverse_client.into(),
             server: server.into(),
+            open: OpenTrunks::default(),
             directory,
             dialled,
             handshakes: Semaphore::new(limits::PENDING),
@@ -91,11 +108,24 @@ impl Trunks {
         self.directory.borrow().get(&node).map(|peer| peer.name.clone())
     }
 
+    /// Waits until the members to which a trunk is open are others than `known`, and returns their names.
+    pub async fn connected(&self, known: Option<&BTreeSet<String>>) -> BTreeSet<String> {
+        let mut open = self.open.subscribe();
+        loop {
+            let nodes: Vec<NodeId> = open.borrow_and_update().keys().copied().collect();
+            let names: BTreeSet<String> = nodes.into_iter().filter_map(|node| self.name_of(node)).collect();
+            if known != Some(&names) {
+                return names;
+            }
+            open.changed().await.ok();
+        }
+    }
+
     /// Calls a node; `None` if there is no trunk to it just now.
     pub async fn call(&self, node: &str, call: &Call) -> Option<Stream> {
         // The far process may be leaving just now, and its successor takes the second try.
         for _ in 0..2 {
-            let Trunk { since, wait, sender } = self.trunk(node)?;
+            let Trunk { since, wait, sender, .. } = self.trunk(node)?;
             let request = hyper::Request::post("https://trunk/")
                 .header("call", serde_json::to_string(call).ok()?)
                 .body(())
@@ -127,23 +157,29 @@ impl Trunks {
             Some((trunk, _)) => return Some(trunk.clone()),
             None => WAIT,
         };
-        let directory = Arc::clone(&self.directory.borrow());
-        let (id, peer) = directory.iter().find(|(_, peer)| peer.name == node && !peer.addresses.is_empty())?;
-        let dials = peer
-            .addresses
-            .iter()
-            .take(limits::ADDRESSES)
-            .map(|address| dial(self.client.clone(), *address, *id, self.removed(*id)).boxed());
+        let (id, addresses) = self.find(node)?;
+        let dials = addresses.into_iter().map(|address| {
+            let (tls, removed, open) = (self.client.clone(), self.removed(id), self.open.clone());
+            async move { start_client(dial(tls, address, id).await?, id, removed, open).await }.boxed()
+        });
         let sender = timeout(limits::DIAL_PATIENCE, select_ok(dials))
             .map(|dialled| Some(dialled.ok()?.ok()?.0))
             .boxed()
             .shared();
         tokio::spawn(sender.clone());
-        all.insert(node.to_owned(), Trunk { since: Instant::now(), wait, sender });
+        all.insert(node.to_owned(), Trunk { since: Instant::now(), wait, sender, _release: None });
         all.get(node).cloned()
     }
 
-    /// Serves a trunk that a member has dialled. After `leaving` it lasts until its calls have ended.
+    /// Returns a member's id and at least one address.
+    fn find(&self, node: &str) -> Option<(NodeId, Vec<SocketAddrV4>)> {
+        let directory = self.directory.borrow();
+        let (id, peer) = directory.iter().find(|(_, peer)| peer.name == node && !peer.addresses.is_empty())?;
+        Some((*id, peer.addresses.iter().take(limits::ADDRESSES).copied().collect()))
+    }
+
+    /// Serves a trunk that a member has dialled. After `leaving` it lasts until its calls have ended. A reverse trunk is kept
+    /// for calls to that member, and this returns at once.
     ///
     /// # Errors
     /// It is no member's, or has broken.
@@ -158,14 +194,60 @@ impl Trunks {
             let _room = self.handshakes.try_acquire().map_err(io::Error::other)?;
             let mut stream = self.server.accept(tuned(socket)?).await?;
             let from = proven(stream.get_mut().1).filter(is_member).ok_or(io::ErrorKind::PermissionDenied)?;
-            let mut settings = h2::server::Builder::new();
-            settings.initial_window_size(WINDOW).initial_connection_window_size(ALL_WINDOWS).max_frame_size(FRAME);
-            settings.max_concurrent_streams(STREAMS).max_header_list_size(limits::CALL_HEAD as u32);
-            // Clients that reset their connections by the thousand must not end everybody's trunk.
-            settings.max_pending_accept_reset_streams(STREAMS as usize).max_local_error_reset_streams(None);
-            io::Result::Ok((from, settings.handshake(stream).await.map_err(io::Error::other)?))
+            if stream.get_ref().1.alpn_protocol() == Some(REVERSE_PROTOCOL) {
+                self.adopt(from, start_client(stream, from, self.removed(from), self.open.clone()).await?, leaving);
+                return Ok(None);
+            }
+            io::Result::Ok(Some((from, start_server(stream).await?)))
         };
-        let (from, mut connection) = timeout(limits::DIAL_PATIENCE, shaken).await??;
+        let Some((from, connection)) = timeout(limits::DIAL_PATIENCE, shaken).await?? else { return Ok(()) };
+        self.accept(from, connection, leaving, &CancellationToken::new(), callee).await
+    }
+
+    /// Dials a reverse trunk to a member and serves it like [`Trunks::serve`]. Cancels `released` when the member needs another.
+    ///
+    /// # Errors
+    /// The member cannot be dialled, or the trunk has broken.
+    pub async fn offer(
+        &self,
+        node: &str,
+        leaving: &CancellationToken,
+        released: &CancellationToken,
+        callee: impl Fn(NodeId, Call, Stream),
+    ) -> io::Result<()> {
+        let (id, addresses) = self.find(node).ok_or(io::ErrorKind::NotFound)?;
+        let dials = addresses.into_iter().map(|address| dial(self.reverse_client.clone(), address, id).boxed());
+        let shaken = async {
+            let (stream, _) = select_ok(dials).await?;
+            start_server(stream).await
+        };
+        let connection = timeout(limits::DIAL_PATIENCE, shaken).await??;
+        self.accept(id, connection, leaving, released, callee).await
+    }
+
+    /// Uses a reverse trunk for all further calls to a member.
+    fn adopt(&self, node: NodeId, sender: SendRequest<Bytes>, leaving: &CancellationToken) {
+        let Some(name) = self.name_of(node) else { return };
+        let (mut own, leaving) = (sender.clone(), leaving.clone());
+        let sender: Dialled = std::future::ready(Some(sender)).boxed().shared();
+        let release = async move {
+            leaving.cancelled().await;
+            let (answer, _out) = own.send_request(hyper::Request::post("https://trunk/").body(()).ok()?, true).ok()?;
+            answer.await.ok().map(drop)
+        };
+        let release = Some(Arc::new(AbortOnDropHandle::new(tokio::spawn(release))));
+        let trunk = Trunk { since: Instant::now(), wait: WAIT, sender, _release: release };
+        self.dialled.lock().unwrap_or_else(PoisonError::into_inner).insert(name, trunk);
+    }
+
+    async fn accept(
+        &self,
+        from: NodeId,
+        mut connection: h2::server::Connection<impl AsyncRead + AsyncWrite + Unpin, Bytes>,
+        leaving: &CancellationToken,
+        released: &CancellationToken,
+        callee: impl Fn(NodeId, Call, Stream),
+    ) -> io::Result<()> {
         let (mut left, mut has_left) = (std::pin::pin!(leaving.cancelled()), false);
         let mut removed = std::pin::pin!(self.removed(from));
         loop {
@@ -175,8 +257,10 @@ impl Trunks {
                 next = connection.accept() => {
                     let Some(next) = next else { return Ok(()) };
                     let (request, answer) = next.map_err(io::Error::other)?;
-                    if let Some(Ok(call)) = request.headers().get("call").map(|call| serde_json::from_slice(call.as_bytes())) {
-                        callee(from, call, Box::new(Bodies::of_callee(request.into_body(), answer)));
+                    match request.headers().get("call").map(|call| serde_json::from_slice(call.as_bytes())) {
+                        Some(Ok(call)) => callee(from, call, Box::new(Bodies::of_callee(request.into_body(), answer))),
+                        Some(Err(_)) => {}
+                        None => released.cancel(),
                     }
                 }
                 () = &mut left, if !has_left => {
@@ -188,20 +272,39 @@ impl Trunks {
     }
 }
 
-async fn dial(
-    tls: TlsConnector,
-    address: SocketAddrV4,
-    expected: NodeId,
-    removed: impl Future<Output = ()> + Send + 'static,
-) -> io::Result<SendRequest<Bytes>> {
+async fn dial(tls: TlsConnector, address: SocketAddrV4, expected: NodeId) -> io::Result<DialledStream> {
     let mut stream = tls.connect(Ipv4Addr::UNSPECIFIED.into(), tuned(TcpStream::connect(address).await?)?).await?;
     proven(stream.get_mut().1).filter(|node| *node == expected).ok_or(io::ErrorKind::PermissionDenied)?;
+    Ok(stream)
+}
+
+async fn start_server<S: AsyncRead + AsyncWrite + Unpin>(stream: S) -> io::Result<h2::server::Connection<S, Bytes>> {
+    let mut settings = h2::server::Builder::new();
+    settings.initial_window_size(WINDOW).initial_connection_window_size(ALL_WINDOWS).max_frame_size(FRAME);
+    settings.max_concurrent_streams(STREAMS).max_header_list_size(limits::CALL_HEAD as u32);
+    // Clients that reset their connections by the thousand must not end everybody's trunk.
+    settings.max_pending_accept_reset_streams(STREAMS as usize).max_local_error_reset_streams(None);
+    settings.handshake(stream).await.map_err(io::Error::other)
+}
+
+async fn start_client(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    node: NodeId,
+    removed: impl Future<Output = ()> + Send + 'static,
+    open: OpenTrunks,
+) -> io::Result<SendRequest<Bytes>> {
     let mut settings = h2::client::Builder::new();
     settings.initial_window_size(WINDOW).initial_connection_window_size(ALL_WINDOWS).max_frame_size(FRAME);
     let (sender, mut connection) =
         settings.max_local_error_reset_streams(None).handshake(stream).await.map_err(io::Error::other)?;
     let mut pings = connection.ping_pong().ok_or(io::ErrorKind::Other)?;
-    tokio::spawn(futures_util::future::select(connection, Box::pin(removed)).map(drop));
+    open.send_modify(|open| *open.entry(node).or_default() += 1);
+    tokio::spawn(futures_util::future::select(connection, Box::pin(removed)).map(move |_| {
+        open.send_modify(|open| {
+            open.entry(node).and_modify(|count| *count -= 1);
+            open.retain(|_, count| *count > 0);
+        });
+    }));
     // Only an answer shows that the far side takes this one for a member.
     pings.ping(h2::Ping::opaque()).await.map_err(io::Error::other)?;
     Ok(sender)

@@ -183,6 +183,11 @@ pub struct Paths {
 }
 
 impl Paths {
+    /// Lists all choices.
+    pub(super) fn choices(&self) -> impl Iterator<Item = &Choice> {
+        self.exact.values().chain(self.prefixes.values()).chain([&self.patterns, &self.rest]).flatten()
+    }
+
     /// Adds a choice behind those of its rank. Returns the rule of one that takes all its requests already.
     pub(super) fn add(&mut self, choice: Choice) -> Option<usize> {
         let list = match &choice.path {

@@ -9,7 +9,7 @@ use crate::routing::routes::Listen;
 
 use super::matching::{Asked, Choice, Hosts, Paths};
 use super::pairs::Pair;
-use super::rule::Rule;
+use super::rule::{Place, Rule};
 
 /// The gateway's whole configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,6 +69,14 @@ impl Web {
     /// Finds what is served at a place.
     pub fn entrance(&self, listen: Listen) -> Option<&Entrance> {
         self.entrances.binary_search_by_key(&listen, |(at, _)| *at).ok().map(|found| &self.entrances[found].1)
+    }
+
+    /// Lists the Services that the rules of an entrance lead to; one may come twice.
+    pub fn services<'a>(&'a self, entrance: &'a Entrance) -> impl Iterator<Item = Listen> {
+        let choices = entrance.sites.0.values().flat_map(|site| site.hosts.0.values()).flat_map(Paths::choices);
+        choices.flat_map(|choice| &self.rules[choice.rule].shares).filter_map(|share| {
+            if let Place::Service(listen) = share.to.as_ref().ok()?.place { Some(listen) } else { None }
+        })
     }
 
     /// Finds the rule for a stream to a place, whose client has asked for `name` or for none.

@@ -27,7 +27,7 @@ mod watch_history;
 
 pub(super) use ephemeral::Ephemerals;
 pub(super) use projections::Projections;
-pub use reach::{RETURNING, Reach, UNREACHABLE};
+pub use reach::{NODE_UNREACHABLE, RETURNING, Reach, UNREACHABLE};
 pub(super) use reach::{Sights, strip_taints};
 pub(super) use revision::Revisions;
 pub use snapshot::{Entry, Snapshot, TooOld, WatchEvent};

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | reachable | as its kubelet says | as its kubelet says |
 //! | returning | taint [`RETURNING`] NoSchedule: what it holds is not all known yet, nothing is trimmed | as its kubelet says |
-//! | unreachable | Ready and the like Unknown, taint [`UNREACHABLE`] NoSchedule | Ready False |
+//! | unreachable | Ready and the like Unknown, taint [`UNREACHABLE`] NoSchedule | Ready False, with reason [`NODE_UNREACHABLE`] if it was True |
 //! | lost | also taint [`UNREACHABLE`] NoExecute | also reason `NodeLost` |
 //!
 //! Pods that have ended stay as they are. Projected taints and conditions are no intent: a write that carries them back
@@ -22,6 +22,9 @@ use crate::time::{Now, Wall};
 pub const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 /// The taint of a node that answers again, until a full exchange with it is done.
 pub const RETURNING: &str = "skein.dev/returning";
+
+/// The reason of a pod's Ready condition that was True when its node stopped answering.
+pub const NODE_UNREACHABLE: &str = "NodeUnreachable";
 
 /// The conditions of a Node that are not known once it does not answer.
 const CONDITIONS: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"];
@@ -170,6 +173,9 @@ fn project_pod(sight: &Sight, node: &str, pod: &str, object: &mut Value) {
     if let Some(Value::Array(conditions)) = status.get_mut("conditions") {
         let ready = conditions.iter_mut().find(|c| c["type"] == "Ready" && c["status"] != "False");
         if let Some(ready) = ready {
+            if ready["status"] == "True" {
+                ready["reason"] = NODE_UNREACHABLE.into();
+            }
             ready["status"] = "False".into();
             ready["lastTransitionTime"] = sight.dark.to_string().into();
         }

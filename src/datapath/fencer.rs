@@ -1,0 +1,267 @@
+//! Carries out [fencing](crate::routing::fence): asks the trusted members, answers other data paths, and cuts pods off.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::Ipv4Addr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::{SinkExt, StreamExt};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::sync::watch;
+use tokio::time::sleep;
+use tokio_util::codec::{Framed, LengthDelimitedCodec};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::handle::{Call, Calls, Stream};
+use crate::ids::NodeId;
+use crate::proxy::now;
+use crate::routing::Routes;
+use crate::routing::fence::{self, Fence, Freshness, Query};
+use crate::routing::writers::Generations;
+
+use super::session::Session;
+use super::ways::Ways;
+use super::wire::Report;
+
+/// Pause before a member that could not be asked is tried again, and between two checks of the state.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Pause after each query, which bounds the work that one member can cause.
+const QUERY_INTERVAL: Duration = Duration::from_millis(50);
+const MAX_FRAME_BYTES: usize = 1 << 20;
+/// Hex digits of a container's id.
+const CONTAINER_ID_LENGTH: usize = 64;
+
+/// The [`Fence`] of a data path, shared between its tasks.
+pub(super) struct Fencer {
+    fence: Mutex<Fence>,
+    /// The addresses that the firewall has to block.
+    pub addresses: watch::Sender<BTreeSet<Ipv4Addr>>,
+    /// Marked as changed whenever the fence may have changed.
+    touched: watch::Sender<()>,
+    /// The task that answers each member. A member has one at most.
+    answering: Mutex<BTreeMap<NodeId, AbortOnDropHandle<()>>>,
+}
+
+impl Fencer {
+    pub fn new(fence: Fence) -> Self {
+        let (addresses, touched) = (watch::Sender::new(fence.addresses()), watch::Sender::default());
+        Self { fence: Mutex::new(fence), addresses, touched, answering: Mutex::default() }
+    }
+
+    pub fn state(&self) -> MutexGuard<'_, Fence> {
+        self.fence.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Takes in routes from the agent.
+    pub fn follow(&self, routes: &Routes) {
+        self.change(|fence| fence.follow(now(), routes));
+    }
+
+    pub fn freshness(&self, session: &Session) -> Freshness {
+        self.state().freshness(session.agent_away())
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Fence)) {
+        let mut fence = self.state();
+        change(&mut fence);
+        replace_if_other(&self.addresses, fence.addresses());
+        self.touched.send_replace(());
+    }
+
+    /// Keeps a query open at every trusted member while there is anything to ask. `blocked`: what the firewall blocks in fact.
+    pub async fn run(
+        self: Arc<Self>,
+        session: Arc<Session>,
+        ways: Arc<Ways>,
+        mut blocked: watch::Receiver<BTreeSet<Ipv4Addr>>,
+        own_name: String,
+    ) {
+        let (query, mut touched) = (watch::Sender::new(Query::default()), self.touched.subscribe());
+        let mut links: BTreeMap<String, AbortOnDropHandle<()>> = BTreeMap::new();
+        let mut had_agent = true;
+        loop {
+            // A link that goes through the agent would hang with it.
+            let has_agent = session.agent_away().is_none();
+            if std::mem::replace(&mut had_agent, has_agent) != has_agent {
+                links.clear();
+            }
+            let routes = Arc::clone(&session.routes.borrow());
+            let has_firewall = session.applied.borrow().1.firewall.is_none();
+            let in_force = blocked.borrow_and_update().clone();
+            self.cut_off(&in_force, has_firewall);
+            let new = self.state().query(now(), &routes, session.agent_away());
+            if new.fenced != query.borrow().fenced {
+                for volume in new.fenced.keys().filter(|volume| !query.borrow().fenced.contains_key(*volume)) {
+                    tracing::info!(%volume, "the volume is on another node now: its pods here are fenced");
+                }
+                session.voice.say(Report::Fenced(own_name.clone(), new.fenced.clone()));
+            }
+            let mut members = if new == Query::default() { BTreeSet::new() } else { session.trusted_names() };
+            members.retain(|member| routes.machine.fencing_peers.contains(member));
+            replace_if_other(&query, new);
+            links.retain(|member, _| members.contains(member));
+            for member in members {
+                links.entry(member.clone()).or_insert_with(|| {
+                    let link = Arc::clone(&self).keep_asking(Arc::clone(&ways), has_agent, member, query.subscribe());
+                    AbortOnDropHandle::new(tokio::spawn(link))
+                });
+            }
+            tokio::select! {
+                Ok(()) = touched.changed() => {}
+                Ok(()) = blocked.changed() => {}
+                () = sleep(RETRY_INTERVAL) => {}
+            }
+        }
+    }
+
+    /// Kills the superseded pods that the firewall cannot block, and records which are cut off either way.
+    fn cut_off(&self, blocked: &BTreeSet<Ipv4Addr>, has_firewall: bool) {
+        let (mut fence, mut cut_off, mut containers) = (self.state(), BTreeSet::new(), Vec::new());
+        for pod in fence.superseded() {
+            match pod.address {
+                Some(address) if blocked.contains(&address) => {}
+                Some(_) if has_firewall => continue,
+                _ => containers.extend(pod.containers.iter().cloned()),
+            }
+            cut_off.insert(pod.uid);
+        }
+        kill_containers(&containers);
+        fence.set_cut_off(&cut_off);
+    }
+
+    async fn keep_asking(
+        self: Arc<Self>,
+        ways: Arc<Ways>,
+        has_agent: bool,
+        member: String,
+        mut query: watch::Receiver<Query>,
+    ) {
+        loop {
+            if let Err(error) = self.ask(&ways, has_agent, &member, &mut query).await {
+                tracing::debug!(%member, %error, "failed to ask a member which volumes have moved");
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    async fn ask(
+        &self,
+        ways: &Ways,
+        has_agent: bool,
+        member: &str,
+        query: &mut watch::Receiver<Query>,
+    ) -> io::Result<()> {
+        let mut link = Link::new(if has_agent {
+            ways.call(member, Call::Fence).await?
+        } else {
+            ways.trunks.call(member, &Call::Fence).await.ok_or(io::ErrorKind::NotConnected)?
+        });
+        query.mark_changed();
+        loop {
+            tokio::select! {
+                Ok(()) = query.changed() => {
+                    let new = query.borrow_and_update().clone();
+                    link.send(&new).await?;
+                }
+                answer = link.receive::<fence::Answer>() => {
+                    let answer = answer?;
+                    self.change(|fence| fence.hear(&answer));
+                }
+            }
+        }
+    }
+
+    /// Answers a member's queries in a task that replaces the member's previous one, and ends with `until`.
+    pub fn serve(
+        &self,
+        session: Arc<Session>,
+        from: NodeId,
+        stream: Stream,
+        until: impl Future<Output = ()> + Send + 'static,
+    ) {
+        let Some(member) = session.trunks.name_of(from) else { return };
+        let task = tokio::spawn(async move {
+            tokio::select! {
+                _ = answer(&session, &member, Link::new(stream)) => {}
+                () = until => {}
+            }
+        });
+        self.answering.lock().unwrap_or_else(PoisonError::into_inner).insert(from, AbortOnDropHandle::new(task));
+    }
+}
+
+async fn answer(session: &Session, member: &str, mut link: Link) -> io::Result<()> {
+    let (mut routes, mut query) = (session.routes.subscribe(), Query::default());
+    let (mut sent, mut reported) = (None, Generations::new());
+    loop {
+        let is_new_query = tokio::select! {
+            new = link.receive::<Query>() => {
+                (query, sent) = (new?, None);
+                true
+            }
+            Ok(()) = routes.changed() => false,
+        };
+        let current = Arc::clone(&routes.borrow_and_update());
+        let answer = fence::answer(&current, session.agent_away().is_none(), &query);
+        if sent.as_ref() != Some(&answer) {
+            link.send(&answer).await?;
+            sent = Some(answer);
+        }
+        // Only volumes that exist, so that a member cannot fill the agent's memory.
+        let mut fenced = query.fenced.clone();
+        fenced.retain(|volume, _| current.generations.contains_key(volume));
+        if fenced != reported {
+            session.voice.say(Report::Fenced(member.to_owned(), fenced.clone()));
+            reported = fenced;
+        }
+        if is_new_query {
+            sleep(QUERY_INTERVAL).await;
+        }
+    }
+}
+
+/// JSON documents on a stream, each after its length (four bytes, big-endian).
+struct Link(Framed<Stream, LengthDelimitedCodec>);
+
+impl Link {
+    fn new(stream: Stream) -> Self {
+        Self(LengthDelimitedCodec::builder().max_frame_length(MAX_FRAME_BYTES).new_framed(stream))
+    }
+
+    async fn send(&mut self, document: &(impl Serialize + Sync)) -> io::Result<()> {
+        self.0.send(bytes::Bytes::from(serde_json::to_vec(document)?)).await
+    }
+
+    async fn receive<T: DeserializeOwned>(&mut self) -> io::Result<T> {
+        let frame = self.0.next().await.ok_or(io::ErrorKind::UnexpectedEof)??;
+        Ok(serde_json::from_slice(&frame)?)
+    }
+}
+
+fn replace_if_other<T: PartialEq>(sender: &watch::Sender<T>, new: T) {
+    sender.send_if_modified(|old| {
+        let differs = *old != new;
+        *old = new;
+        differs
+    });
+}
+
+/// Kills the processes of containers without Docker, which may be what has failed. A container's cgroup is named after its id.
+fn kill_containers(ids: &[String]) {
+    let ids: Vec<_> = ids.iter().filter(|id| id.len() == CONTAINER_ID_LENGTH).collect();
+    if ids.is_empty() {
+        return;
+    }
+    for process in std::fs::read_dir("/proc").into_iter().flatten().flatten() {
+        let Some(pid) = process.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
+        let cgroups = std::fs::read_to_string(process.path().join("cgroup")).unwrap_or_default();
+        if ids.iter().any(|id| cgroups.contains(id.as_str())) {
+            // It may have exited by itself.
+            kill(Pid::from_raw(pid), Signal::SIGKILL).ok();
+        }
+    }
+}

@@ -1,0 +1,226 @@
+//! Fencing: a data path cuts off the pods of its node whose volume has been promoted on another node.
+//!
+//! The node's own agent may be dead, stalled or unable to store the news, so the data path does not rely on it. It sends a
+//! [`Query`] to every trusted member's data path, which [`answer`]s from its routes and answers again when those change.
+//! Workers are never asked, so they cannot fence anything. An answer holds only volume generations, which a quorum decides
+//! and which never go down, so a late or repeated answer does no harm.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::Uid;
+use crate::time::Mono;
+
+use super::routes::{Listen, Routes};
+use super::writers::{Generations, Writer};
+
+/// Time for which a deleted pod is still watched: its containers run on if Docker does not answer.
+const DELETED_POD_RETENTION: Duration = Duration::from_secs(3_600);
+/// Time without an agent after which the routes are compared with other nodes'. A restart takes less.
+const COMPARE_ROUTES_AFTER: Duration = Duration::from_secs(10);
+/// Time without an agent after which the routes count as [`Freshness::Expired`].
+const ROUTES_EXPIRE_AFTER: Duration = Duration::from_secs(60);
+const MAX_QUERIED_SERVICES: usize = 1_024;
+const MAX_QUERIED_ENDPOINTS: usize = 32;
+
+/// The fencing state of one data path. It is handed to a successor of any build, so its fields may only grow.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Fence {
+    pods: Vec<WatchedPod>,
+    /// Whether a member has found the routes outdated since the agent went away.
+    #[serde(skip)]
+    has_outdated_routes: bool,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct WatchedPod {
+    writer: Writer,
+    /// The newest generations heard of for its volumes.
+    newest: Generations,
+    /// Since when the agent has not listed it.
+    unlisted_since: Option<Duration>,
+    #[serde(skip)]
+    is_cut_off: bool,
+}
+
+/// A data path's question to a trusted member. It goes between builds, so its fields may only grow.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Query {
+    /// The volumes that its pods use.
+    pub volumes: BTreeSet<String>,
+    /// Volumes whose pods it has cut off, with the generation that superseded theirs.
+    pub fenced: Generations,
+    /// The endpoints that it has for the Services at its LAN addresses. Empty while its agent is there.
+    pub services: Vec<(Listen, Vec<SocketAddrV4>)>,
+}
+
+/// The reply to a [`Query`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Answer {
+    /// The generations of those volumes in the query that have ever moved.
+    pub generations: Generations,
+    /// Whether a Service in the query has ready endpoints, and the asker knows none of them.
+    pub outdated: bool,
+}
+
+/// How far a data path can rely on its routes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Freshness {
+    /// Its agent keeps them up to date.
+    Current,
+    /// Its agent is away, and nothing speaks against them.
+    Frozen,
+    /// They lead to a fenced pod, or miss the pods of a Service.
+    Outdated,
+    /// Its agent has been away for a minute.
+    Expired,
+}
+
+/// Answers a query from this node's routes. `has_agent`: whether those are kept up to date.
+pub fn answer(routes: &Routes, has_agent: bool, query: &Query) -> Answer {
+    let has_moved = |(listen, known): &(Listen, Vec<SocketAddrV4>)| {
+        routes.listeners.get(listen).is_some_and(|backends| {
+            let is_served = !backends.endpoints.is_empty() && !backends.node_unreachable;
+            is_served && backends.endpoints.iter().all(|endpoint| !known.contains(&endpoint.address))
+        })
+    };
+    let generation = |volume: &String| Some((volume.clone(), *routes.generations.get(volume)?));
+    Answer {
+        generations: query.volumes.iter().filter_map(generation).collect(),
+        outdated: has_agent && query.services.iter().any(has_moved),
+    }
+}
+
+impl Fence {
+    /// Takes in routes from this node's agent.
+    pub fn follow(&mut self, now: Mono, routes: &Routes) {
+        let writers = &routes.writers;
+        for writer in &writers.pods {
+            match self.pods.iter_mut().find(|pod| pod.writer.uid == writer.uid) {
+                Some(pod) => pod.update(writer),
+                None if writer.volumes.is_empty() => {}
+                None => self.pods.push(WatchedPod::new(writer.clone())),
+            }
+        }
+        for pod in &mut self.pods {
+            let is_listed = writers.pods.iter().any(|writer| writer.uid == pod.writer.uid);
+            pod.unlisted_since = if is_listed { None } else { pod.unlisted_since.or(Some(now.0)) };
+        }
+        // A fence lasts until another pod has the address: nothing else proves that the old one has stopped.
+        self.pods.retain(|pod| {
+            let is_reused = pod.writer.address.is_some_and(|address| writers.addresses.contains(&address));
+            let blocks_address = pod.is_superseded() && pod.writer.address.is_some();
+            pod.unlisted_since.is_none() || !is_reused && (blocks_address || pod.is_recent(now))
+        });
+        self.learn(&routes.generations);
+    }
+
+    /// Takes in a trusted member's answer.
+    pub fn hear(&mut self, answer: &Answer) {
+        self.learn(&answer.generations);
+        self.has_outdated_routes |= answer.outdated;
+    }
+
+    fn learn(&mut self, generations: &Generations) {
+        for pod in &mut self.pods {
+            for volume in pod.writer.volumes.keys() {
+                if let Some(generation) = generations.get(volume) {
+                    raise(&mut pod.newest, volume, *generation);
+                }
+            }
+        }
+    }
+
+    /// Returns what to ask every trusted member; the default if there is nothing to ask. `agent_away`: for how long.
+    pub fn query(&self, now: Mono, routes: &Routes, agent_away: Option<Duration>) -> Query {
+        let mut query = Query::default();
+        let recent = || self.pods.iter().filter(|pod| pod.is_recent(now));
+        query.volumes = recent().flat_map(|pod| pod.writer.volumes.keys().cloned()).collect();
+        query.fenced = recent().filter(|pod| pod.is_cut_off).flat_map(|pod| pod.superseded()).collect();
+        // Several pods may share a volume.
+        for (volume, _) in recent().filter(|pod| !pod.is_cut_off).flat_map(|pod| pod.superseded()) {
+            query.fenced.remove(&volume);
+        }
+        if agent_away.is_some_and(|away| (COMPARE_ROUTES_AFTER..ROUTES_EXPIRE_AFTER).contains(&away)) {
+            let endpoints = |listen: Listen| {
+                let known = routes.listeners.get(&listen)?.endpoints.iter().take(MAX_QUERIED_ENDPOINTS);
+                Some((listen, known.map(|endpoint| endpoint.address).collect()))
+            };
+            let services: BTreeSet<Listen> = routes.lan_services().into_values().flatten().collect();
+            query.services = services.into_iter().filter_map(endpoints).take(MAX_QUERIED_SERVICES).collect();
+        }
+        query
+    }
+
+    /// Lists the pods that have to be cut off.
+    pub fn superseded(&self) -> impl Iterator<Item = &Writer> {
+        self.pods.iter().filter(|pod| pod.is_superseded()).map(|pod| &pod.writer)
+    }
+
+    /// Returns the addresses that the firewall has to block.
+    pub fn addresses(&self) -> BTreeSet<Ipv4Addr> {
+        self.superseded().filter_map(|writer| writer.address).collect()
+    }
+
+    /// Records which pods are cut off in fact. Only those are reported in [`Query::fenced`].
+    pub fn set_cut_off(&mut self, pods: &BTreeSet<Uid>) {
+        for pod in &mut self.pods {
+            pod.is_cut_off = pods.contains(&pod.writer.uid);
+        }
+    }
+
+    /// Judges the routes. `agent_away`: for how long.
+    pub fn freshness(&mut self, agent_away: Option<Duration>) -> Freshness {
+        self.has_outdated_routes &= agent_away.is_some();
+        let is_routed_to = |pod: &WatchedPod| pod.unlisted_since.is_none() && !pod.writer.terminating;
+        let is_outdated =
+            self.has_outdated_routes || self.pods.iter().any(|pod| pod.is_superseded() && is_routed_to(pod));
+        match agent_away {
+            Some(away) if away >= ROUTES_EXPIRE_AFTER => Freshness::Expired,
+            _ if is_outdated => Freshness::Outdated,
+            Some(_) => Freshness::Frozen,
+            None => Freshness::Current,
+        }
+    }
+}
+
+impl WatchedPod {
+    fn new(writer: Writer) -> Self {
+        Self { writer, newest: BTreeMap::new(), unlisted_since: None, is_cut_off: false }
+    }
+
+    /// Keeps the volumes that the agent no longer lists: it drops them when they move, which is when they matter.
+    fn update(&mut self, writer: &Writer) {
+        let known = std::mem::replace(&mut self.writer, writer.clone());
+        for (volume, generation) in &known.volumes {
+            raise(&mut self.writer.volumes, volume, *generation);
+        }
+    }
+
+    fn superseded(&self) -> impl Iterator<Item = (String, u32)> {
+        let newer = self.newest.iter().filter(|(volume, newest)| self.writer.volumes.get(*volume) < Some(*newest));
+        newer.map(|(volume, newest)| (volume.clone(), *newest))
+    }
+
+    fn is_superseded(&self) -> bool {
+        self.superseded().next().is_some()
+    }
+
+    fn is_recent(&self, now: Mono) -> bool {
+        self.unlisted_since.is_none_or(|since| now.since(Mono(since)) < DELETED_POD_RETENTION)
+    }
+}
+
+fn raise(generations: &mut Generations, volume: &str, to: u32) {
+    let generation = generations.entry(volume.to_owned()).or_default();
+    *generation = to.max(*generation);
+}
+
+#[cfg(test)]
+#[path = "fence_tests.rs"]
+mod tests;

@@ -1,0 +1,163 @@
+use super::*;
+
+/// Seats on one LAN, and a client that reaches them all.
+struct Segment {
+    now: Mono,
+    seats: Vec<Seat>,
+    /// Company and missing Services of each node.
+    fitness: Vec<(usize, usize)>,
+    freshness: Vec<Freshness>,
+    broken: Vec<[usize; 2]>,
+    /// The node that announced itself last, to which the client sends.
+    target: Option<usize>,
+    moves: usize,
+}
+
+impl Segment {
+    /// Node 0 holds the address.
+    fn new(nodes: usize) -> Self {
+        let now = Mono::default();
+        let seats = [10, 130, 255].into_iter().take(nodes).map(|lot| Seat::new(now, lot)).collect();
+        let (fitness, freshness) = (vec![(nodes, 0); nodes], vec![Freshness::Current; nodes]);
+        let mut segment = Self { now, seats, fitness, freshness, broken: Vec::new(), target: None, moves: 0 };
+        segment.run(2_000);
+        assert_eq!((segment.holders(), segment.target), (vec![0], Some(0)));
+        segment.moves = 0;
+        segment
+    }
+
+    fn run(&mut self, millis: u32) {
+        for _ in 0..millis {
+            self.now = self.now + Duration::from_millis(1);
+            for from in 0..self.seats.len() {
+                let (company, missing) = self.fitness[from];
+                let said = self.seats[from].tick(self.now, Fitness::new(company, missing, self.freshness[from]));
+                if matches!(said, Some(Say::Announce(_))) && self.target.replace(from) != Some(from) {
+                    self.moves += 1;
+                }
+                let heard = said.map(|said| match said {
+                    Say::Ask => Heard::Ask,
+                    Say::Beat(claim) | Say::Announce(claim) => Heard::Holder(claim),
+                });
+                heard.into_iter().for_each(|heard| (0..self.seats.len()).for_each(|to| self.send(from, to, heard)));
+            }
+        }
+    }
+
+    fn send(&mut self, from: usize, to: usize, heard: Heard) {
+        if from == to || self.broken.iter().any(|link| link.contains(&from) && link.contains(&to)) {
+            return;
+        }
+        if let (Heard::Ask, Some(claim)) = (heard, self.seats[to].holds()) {
+            return self.send(to, from, Heard::Holder(claim));
+        }
+        for (station, claim) in self.seats[to].receive(self.now, [from as u8; 6], heard) {
+            self.send(to, station[0].into(), Heard::Relayed(claim));
+        }
+    }
+
+    fn isolate(&mut self, node: usize) {
+        self.broken = (0..3).filter(|other| *other != node).map(|other| [node, other]).collect();
+        self.fitness = (0..3).map(|other| (if other == node { 1 } else { 2 }, 1)).collect();
+    }
+
+    fn holders(&self) -> Vec<usize> {
+        (0..self.seats.len()).filter(|node| self.seats[*node].holds().is_some()).collect()
+    }
+}
+
+#[test]
+fn an_address_moves_within_two_seconds_and_stays_whoever_comes_back() {
+    for phase in (0..300).step_by(20) {
+        for (cut, next) in [(0, 1), (2, 0)] {
+            let mut segment = Segment::new(3);
+            segment.isolate(cut);
+            segment.run(1_500);
+            assert!(segment.holders().contains(&next));
+            segment.run(3_000 + phase);
+            (segment.broken, segment.fitness, segment.target) = (Vec::new(), vec![(3, 0); 3], Some(next));
+            segment.moves = 0;
+            segment.run(5_000);
+            assert_eq!((segment.holders(), segment.moves), (vec![next], 0), "{phase} {cut}");
+        }
+    }
+}
+
+#[test]
+fn a_device_that_has_the_address_keeps_it() {
+    let mut seat = Seat::new(Mono::default(), 0);
+    for _ in 0..5 {
+        let now = seat.due();
+        assert_eq!(seat.tick(now, Fitness::new(1, 0, Freshness::Current)), Some(Say::Ask));
+        seat.receive(now, [9; 6], Heard::Device);
+    }
+}
+
+#[test]
+fn one_broken_link_does_not_take_the_address_from_the_node_with_the_pod() {
+    let mut segment = Segment::new(3);
+    segment.broken = vec![[0, 1]];
+    segment.run(2_000);
+    segment.fitness = vec![(2, 0), (2, 2), (3, 0)];
+    segment.run(20_000);
+    assert_eq!((segment.holders(), segment.moves), (vec![0], 0));
+}
+
+#[test]
+fn a_holder_that_loses_its_link_to_the_pod_is_relieved() {
+    let mut segment = Segment::new(3);
+    (segment.broken, segment.fitness) = (vec![[0, 1]], vec![(2, 2), (2, 0), (3, 0)]);
+    segment.run(3_000);
+    assert_eq!((segment.holders(), segment.target), (vec![2], Some(2)));
+    segment.run(20_000);
+    assert_eq!(segment.moves, 1);
+}
+
+#[test]
+fn without_a_third_node_clients_are_called_back_to_the_node_with_the_pod() {
+    let mut segment = Segment::new(2);
+    segment.broken = vec![[0, 1]];
+    segment.run(2_000);
+    assert_eq!(segment.target, Some(1));
+    segment.fitness = vec![(1, 0), (1, 1)];
+    segment.run(1_000);
+    assert_eq!(segment.target, Some(0));
+}
+
+#[test]
+fn two_holders_that_do_not_hear_each_other_are_reduced_to_one_by_a_third_node() {
+    let mut segment = Segment::new(3);
+    segment.isolate(0);
+    segment.run(3_000);
+    (segment.broken, segment.fitness) = (vec![[0, 1]], vec![(2, 0), (2, 0), (3, 0)]);
+    segment.run(2_000);
+    assert_eq!(segment.holders(), Vec::from_iter(segment.target));
+}
+
+#[test]
+fn a_pod_that_nobody_reaches_moves_no_address() {
+    let mut segment = Segment::new(3);
+    // The holder notices first.
+    segment.fitness[0] = (2, 2);
+    segment.run(1_000);
+    segment.fitness = vec![(2, 2); 3];
+    segment.run(10_000);
+    assert_eq!(segment.moves, 0);
+}
+
+#[test]
+fn outdated_routes_lose_the_address_at_the_next_beat_but_not_to_frozen_ones() {
+    let mut segment = Segment::new(3);
+    segment.freshness = vec![Freshness::Outdated, Freshness::Frozen, Freshness::Current];
+    segment.fitness[2] = (2, 2);
+    segment.run(400);
+    assert_eq!((segment.holders(), segment.target), (vec![2], Some(2)));
+}
+
+#[test]
+fn a_seat_of_an_older_build_is_taken_over() {
+    let old = r#"{"claim": {"company": 3, "term": 4, "lot": 9}, "company": 3,
+        "stage": {"Holding": {"announcements": 0}}, "due": {"secs": 1, "nanos": 0}}"#;
+    let seat: Seat = serde_json::from_str(old).unwrap();
+    assert_eq!(seat.holds(), Some(Claim { company: 3, term: 4, lot: 9, missing: 0 }));
+}

@@ -1,0 +1,181 @@
+//! Standby endpoints: a Service without a ready pod falls back to pods that were ready when their node's agent fell silent.
+//!
+//! Such a pod is used only while this node's data path has a connection to the data path of the pod's node, which shows that
+//! the machine is up. A ready endpoint always goes first, so failover is no slower for it.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{Pod, Service};
+use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
+
+use crate::object::{Key, Selector, kinds};
+use crate::store::{NODE_UNREACHABLE, Snapshot, UNREACHABLE};
+
+use super::project::part;
+use super::reader::mentions;
+use super::router::Config;
+use super::routes::{Backends, Name, Routes};
+use super::slices::{SERVICE_NAME, zone_of};
+
+/// Adds standby endpoints to routes.
+#[derive(Debug)]
+pub struct Standby {
+    config: Config,
+    is_active: bool,
+}
+
+impl Standby {
+    /// Creates it for the node that `config` names.
+    pub fn new(config: Config) -> Self {
+        Self { config, is_active: false }
+    }
+
+    /// Returns whether [`Standby::apply`] has to be called again when an EndpointSlice changes.
+    pub fn is_active(&self) -> bool {
+        self.is_active
+    }
+
+    /// Fills in the Services of `routes` that have no endpoint. `connected`: the nodes whose data path this one's can call.
+    pub fn apply(&mut self, routes: &mut Routes, view: &Snapshot, connected: &BTreeSet<String>) {
+        let is_any_silent = view.list(&kinds::NODE, None).any(|node| mentions(node, UNREACHABLE));
+        // The view may be ahead of the routes. Without one more pass a Service would be empty between the two.
+        let is_needed = is_any_silent || self.is_active;
+        self.is_active = is_any_silent;
+        if is_needed {
+            for service in self.without_endpoints(routes) {
+                self.is_active |= self.fill(routes, view, &service, connected);
+            }
+        }
+    }
+
+    fn without_endpoints(&self, routes: &Routes) -> BTreeSet<Key> {
+        let suffix = format!(".svc.{}", self.config.cluster_domain);
+        let ports = routes.listeners.values().filter(|backends| is_empty(backends)).map(|backends| backends.owner());
+        let headless = routes.names.iter().filter(|(_, meaning)| means_nothing(meaning)).filter_map(|(name, _)| {
+            name.strip_suffix(&suffix)?.split_once('.').map(|(name, namespace)| (namespace, name))
+        });
+        ports.chain(headless).map(|(namespace, name)| Key::new(&kinds::SERVICE, namespace, name)).collect()
+    }
+
+    /// Returns whether the Service has got an endpoint.
+    fn fill(&self, routes: &mut Routes, view: &Snapshot, key: &Key, connected: &BTreeSet<String>) -> bool {
+        let own = Selector::of_labels([(SERVICE_NAME, &key.name)]);
+        let slices = view.selected(&kinds::ENDPOINT_SLICE, Some(&key.namespace), &own);
+        let with_pods = slices.into_iter().filter(|slice| mentions(slice, "\"nodeName\""));
+        let mut slices: Vec<EndpointSlice> = with_pods.filter_map(|slice| slice.typed()).collect();
+        let Some(service) = view.get(key).filter(|_| !slices.is_empty()).and_then(|entry| entry.typed::<Service>())
+        else {
+            return false;
+        };
+        let mut node_unreachable = false;
+        for endpoint in slices.iter_mut().flat_map(|slice| &mut slice.endpoints) {
+            if let Some(node) = standby_node(view, &key.namespace, endpoint) {
+                node_unreachable = true;
+                endpoint.conditions.get_or_insert_default().ready = Some(connected.contains(&node));
+            }
+        }
+        let part = part(&self.config, zone_of(view, &self.config.node).as_deref(), key, &service, &slices);
+        let mut is_filled = false;
+        for (listen, backends) in part.listeners {
+            if routes.listeners.get(&listen).is_some_and(|known| is_empty(known) && known.service == backends.service) {
+                is_filled |= !backends.endpoints.is_empty();
+                let backends = Backends { node_unreachable, ..Arc::unwrap_or_clone(backends) };
+                routes.listeners.insert(listen, Arc::new(backends));
+            }
+        }
+        for (name, meaning) in part.names {
+            if !means_nothing(&meaning) && routes.names.get(&name).is_none_or(|known| means_nothing(known)) {
+                is_filled = true;
+                routes.names.insert(name, meaning);
+            }
+        }
+        is_filled
+    }
+}
+
+/// Leaves out ports that lead to this node's pods only.
+fn is_empty(backends: &Backends) -> bool {
+    backends.endpoints.is_empty() && !backends.health && backends.inside.is_none()
+}
+
+fn means_nothing(name: &Name) -> bool {
+    match name {
+        Name::Addresses(addresses) => addresses.is_empty(),
+        Name::Service(targets) => targets.is_empty(),
+        Name::Alias(_) | Name::Pointer(_) => false,
+    }
+}
+
+/// Returns the node of an endpoint whose pod is unready only because that node's agent does not answer.
+fn standby_node(view: &Snapshot, namespace: &str, endpoint: &Endpoint) -> Option<String> {
+    let entry = view.get(&Key::new(&kinds::POD, namespace, endpoint.target_ref.as_ref()?.name.as_deref()?))?;
+    if entry.terminating || entry.node != endpoint.node_name || !mentions(entry, NODE_UNREACHABLE) {
+        return None;
+    }
+    let conditions = entry.typed::<Pod>()?.status?.conditions?;
+    let was_ready = conditions.iter().any(|c| c.type_ == "Ready" && c.reason.as_deref() == Some(NODE_UNREACHABLE));
+    entry.node.clone().filter(|_| was_ready)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use crate::routing::fixtures::{node, pod, service_key, show, terminating, unready, view, web};
+    use crate::routing::{endpoint_slices, routes};
+
+    use super::*;
+
+    fn silenced(mut pod: Value) -> Value {
+        pod["status"]["conditions"][0] = json!({"type": "Ready", "status": "False", "reason": NODE_UNREACHABLE});
+        pod
+    }
+
+    /// Returns the routes of n2 while the agent of n1 is silent.
+    fn routed(service: Value, pods: Vec<Value>, connected: &[&str]) -> Routes {
+        let mut silent = node(1, json!({}));
+        silent["spec"]["taints"] = json!([{"key": UNREACHABLE, "effect": "NoSchedule"}]);
+        let mut view = view([silent, service].into_iter().chain(pods));
+        for slice in endpoint_slices(&view, &service_key("web")) {
+            show(&mut view, slice);
+        }
+        let mut routes = routes(&view, &Config::of("n2"), &Routes::default());
+        let connected = connected.iter().map(|node| (*node).to_owned()).collect();
+        Standby::new(Config::of("n2")).apply(&mut routes, &view, &connected);
+        routes
+    }
+
+    fn endpoints(pods: Vec<Value>, connected: &[&str]) -> (Vec<String>, bool) {
+        let routes = routed(web(), pods, connected);
+        let backends = routes.listeners.values().next().unwrap();
+        (backends.endpoints.iter().map(|e| e.address.ip().to_string()).collect(), backends.node_unreachable)
+    }
+
+    #[test]
+    fn the_only_pod_is_used_while_its_data_path_is_connected() {
+        let only = || vec![silenced(pod("a", "10.240.1.2"))];
+        assert_eq!(endpoints(only(), &["n1"]), (vec!["10.240.1.2".into()], true));
+        assert_eq!(endpoints(only(), &["n3"]), (Vec::new(), true));
+    }
+
+    #[test]
+    fn a_ready_pod_goes_first() {
+        let pods = vec![silenced(pod("a", "10.240.1.2")), pod("b", "10.240.3.2")];
+        assert_eq!(endpoints(pods, &["n1"]), (vec!["10.240.3.2".into()], false));
+    }
+
+    #[test]
+    fn a_pod_that_was_unready_or_is_deleted_is_not_used() {
+        let pods = vec![unready(pod("a", "10.240.1.2")), terminating(silenced(pod("b", "10.240.1.3")))];
+        assert_eq!(endpoints(pods, &["n1"]), (Vec::new(), false));
+    }
+
+    #[test]
+    fn a_headless_service_keeps_its_name() {
+        let mut service = web();
+        service["spec"] = json!({"clusterIP": "None", "selector": {"app": "web"}});
+        let routes = routed(service, vec![silenced(pod("a", "10.240.1.2"))], &["n1"]);
+        assert_eq!(*routes.names["web.shop.svc.cluster.local"], Name::Addresses(vec![[10, 240, 1, 2].into()]));
+    }
+}

@@ -18,6 +18,7 @@ mod caretakers;
 mod config;
 mod crons;
 mod daemons;
+mod datapath;
 mod disks;
 mod effects;
 mod epochs;

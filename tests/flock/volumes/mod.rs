@@ -3,6 +3,7 @@
 mod answers;
 mod schedules;
 mod shelves;
+mod traffic;
 
 use std::time::Duration;
 

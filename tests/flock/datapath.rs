@@ -1,0 +1,157 @@
+//! A data path for each host. It outlives its agent and runs the real decisions: standby endpoints, fencing, and the election
+//! of a LAN address's holder. The sockets and the firewall are modelled.
+
+use std::collections::BTreeSet;
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::sync::Arc;
+use std::time::Duration;
+
+use skein::routing::fence::{self, Fence};
+use skein::routing::lan::{Heard, Say, Seat};
+use skein::routing::machine::Machine;
+use skein::routing::reader::Reader;
+use skein::routing::routes::{Listen, Protocol};
+use skein::routing::standby::Standby;
+use skein::routing::writers::{self, Writers};
+use skein::routing::{self, Routes};
+use skein::time::Mono;
+
+use crate::world::World;
+
+/// The one LAN address, with the port of its Service.
+pub const LAN: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(192, 0, 2, 240), 80);
+
+/// Behaviour of the released build, planted to show that the invariants catch it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Bug {
+    /// A data path hears of promotions only from its own agent.
+    NobodyIsAsked,
+    /// A pod whose agent is silent gets no traffic from other nodes.
+    NoStandby,
+    /// No node relays the holder's claim.
+    NoRelay,
+}
+
+struct DataPath {
+    routes: Routes,
+    standby: Standby,
+    fence: Fence,
+    seat: Option<Seat>,
+    /// When its agent was last there.
+    fed: Duration,
+}
+
+/// The data paths of all hosts, and a client on the LAN that reaches them all.
+pub struct DataPaths {
+    paths: Vec<DataPath>,
+    bug: Option<Bug>,
+    /// The host that the client's ARP cache names.
+    pub holder: Option<usize>,
+}
+
+impl DataPaths {
+    pub fn new(world: &World, bug: Option<Bug>) -> Self {
+        let path = |name: &str| DataPath {
+            routes: Routes::default(),
+            standby: Standby::new(routing::Config::of(name)),
+            fence: Fence::default(),
+            seat: None,
+            fed: world.now,
+        };
+        Self { paths: world.hosts.iter().map(|host| path(host.name())).collect(), bug, holder: None }
+    }
+
+    /// Lets agents feed their data paths, and those talk to each other.
+    pub fn step(&mut self, world: &World) {
+        let hosts = 0..self.paths.len();
+        hosts.clone().filter(|host| has_agent(world, *host)).for_each(|host| self.feed(world, host));
+        for host in hosts.clone().filter(|_| self.bug != Some(Bug::NobodyIsAsked)) {
+            let path = &self.paths[host];
+            let query = path.fence.query(Mono(world.now), &path.routes, self.agent_away(world, host));
+            // The port at which a member is dialled is its agent's.
+            for member in hosts.clone().filter(|member| linked(world, host, *member) && has_agent(world, *member)) {
+                let answer = fence::answer(&self.paths[member].routes, true, &query);
+                self.paths[host].fence.hear(&answer);
+            }
+        }
+        hosts.for_each(|host| self.elect(world, host));
+    }
+
+    /// Returns the host whose pod a request reaches that comes to `host` at the LAN address or a NodePort, and its address.
+    pub fn route(&self, world: &World, host: usize) -> Option<(usize, Ipv4Addr)> {
+        let backends = self.paths[host].routes.backends(Listen::Outer { protocol: Protocol::Tcp, address: LAN })?;
+        backends.endpoints.iter().find_map(|endpoint| {
+            let to = world.hosts.iter().position(|other| Some(other.name()) == endpoint.node.as_deref())?;
+            (to == host || linked(world, host, to)).then_some((to, *endpoint.address.ip()))
+        })
+    }
+
+    /// Returns whether a host's firewall lets packets through to a pod, on a new connection or an open one.
+    pub fn admits(&self, host: usize, pod: Ipv4Addr) -> bool {
+        !self.paths[host].fence.addresses().contains(&pod)
+    }
+
+    fn agent_away(&self, world: &World, host: usize) -> Option<Duration> {
+        (!has_agent(world, host)).then(|| world.now - self.paths[host].fed)
+    }
+
+    fn feed(&mut self, world: &World, index: usize) {
+        let (host, path) = (&world.hosts[index], &mut self.paths[index]);
+        let compute = |reader: &Reader| {
+            (Machine::of(reader, host.name()), Writers::of(reader, host.name()), writers::generations(reader))
+        };
+        let ((mut machine, writers, generations), _) = Reader::track(&host.view, compute);
+        machine.pool = LAN.ip().to_string().parse().expect("it is a range");
+        let (machine, writers, generations) = (Arc::new(machine), Arc::new(writers), Arc::new(generations));
+        let mut routes = Routes { machine, writers, generations, ..Routes::clone(&host.routes) };
+        let others = (0..world.hosts.len()).filter(|other| linked(world, index, *other));
+        let connected: BTreeSet<String> =
+            others.filter(|_| self.bug != Some(Bug::NoStandby)).map(|other| world.hosts[other].name().into()).collect();
+        path.standby.apply(&mut routes, &host.view, &connected);
+        path.fence.follow(Mono(world.now), &routes);
+        (path.routes, path.fed) = (routes, world.now);
+    }
+
+    fn elect(&mut self, world: &World, host: usize) {
+        let (now, away) = (Mono(world.now), self.agent_away(world, host));
+        let path = &mut self.paths[host];
+        let Some(fitness) = path.routes.lan_fitness(path.fence.freshness(away)).remove(LAN.ip()) else {
+            path.seat = None;
+            return;
+        };
+        let said = path.seat.get_or_insert_with(|| Seat::new(now, 100 * host as u32)).tick(now, fitness);
+        let heard = match said {
+            None => return,
+            Some(Say::Ask) => Heard::Ask,
+            Some(Say::Beat(claim)) => Heard::Holder(claim),
+            Some(Say::Announce(claim)) => {
+                self.holder = Some(host);
+                Heard::Holder(claim)
+            }
+        };
+        (0..self.paths.len()).for_each(|to| self.send(world, host, to, heard));
+    }
+
+    fn send(&mut self, world: &World, from: usize, to: usize, heard: Heard) {
+        let Some(seat) = self.paths[to].seat.as_mut().filter(|_| linked(world, from, to)) else { return };
+        if let (Heard::Ask, Some(claim)) = (heard, seat.holds()) {
+            return self.send(world, to, from, Heard::Holder(claim));
+        }
+        let relays = seat.receive(Mono(world.now), [from as u8; 6], heard);
+        if self.bug != Some(Bug::NoRelay) {
+            for (station, claim) in relays {
+                self.send(world, to, station[0].into(), Heard::Relayed(claim));
+            }
+        }
+    }
+}
+
+/// Returns whether a host's agent runs and is not stalled.
+pub fn has_agent(world: &World, host: usize) -> bool {
+    world.hosts[host].node.is_some() && world.hosts[host].stalled.is_none()
+}
+
+/// Returns whether two different hosts reach each other.
+pub fn linked(world: &World, one: usize, other: usize) -> bool {
+    one != other && world.network.is_open(one, other)
+}

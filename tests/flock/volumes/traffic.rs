@@ -1,0 +1,233 @@
+//! Clients that write to a replicated volume through the data paths, in seeded schedules of dead and stalled agents, cuts and
+//! promotions. The invariant: no write is acknowledged by a superseded volume while its node is reachable.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+use serde_json::{Value, json};
+use skein::ids::Uid;
+use skein::object::{Key, kinds};
+use skein::storage::disk::Disk;
+use skein::storage::{self, PROMOTE, Volume};
+
+use super::shelves::{NODES, Shelves};
+use crate::datapath::{Bug, DataPaths, LAN, has_agent, linked};
+use crate::seeds::{number, planted_bugs_are_caught};
+use crate::stories::{ask, make, world};
+use crate::world::World;
+
+const STEP: Duration = Duration::from_millis(100);
+
+struct Run {
+    world: World,
+    shelves: Shelves,
+    paths: DataPaths,
+    /// Each pod that a client has reached, and keeps a connection to: its host, its address and its volume's generation.
+    connections: BTreeMap<Uid, (usize, Ipv4Addr, u32)>,
+    /// The steps in which a superseded pod ran, was reachable, and was fenced.
+    fenced: usize,
+}
+
+impl Run {
+    /// A StatefulSet of one with two copies, behind a LAN address.
+    fn new(partition: &str, when_lost: &str, bug: Option<Bug>) -> Result<Self, String> {
+        let mut world = world(3);
+        let labels = json!({"app": "db"});
+        let copies = json!({"skein.dev/copies": "2", "skein.dev/when-lost": when_lost});
+        let spec = json!({"selector": {"matchLabels": labels}, "serviceName": "db",
+            "template": {"metadata": {"labels": labels, "annotations": {"skein.dev/partition": partition}},
+                "spec": {"terminationGracePeriodSeconds": 1, "containers": [{"name": "main", "image": "app:1"}]}},
+            "volumeClaimTemplates": [{"metadata": {"name": "data", "annotations": copies},
+                "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}}]});
+        make(&mut world, 0, &Key::new(&kinds::STATEFUL_SET, "default", "db"), json!({"spec": spec}));
+        let spec = json!({"selector": labels, "ports": [{"port": LAN.port()}], "externalIPs": [LAN.ip()]});
+        make(&mut world, 0, &Key::new(&kinds::SERVICE, "default", "db"), json!({"spec": spec}));
+        let paths = DataPaths::new(&world, bug);
+        let mut run = Self { world, shelves: Shelves::default(), paths, connections: BTreeMap::new(), fenced: 0 };
+        run.pass(15)?;
+        Ok(run)
+    }
+
+    /// Returns the hosts whose pods answered at the LAN address, with `None` if a request there failed.
+    fn pass(&mut self, seconds: u64) -> Result<BTreeSet<Option<usize>>, String> {
+        let mut answered = BTreeSet::new();
+        for step in 0..seconds * 10 {
+            self.world.run_until(self.world.now + STEP)?;
+            if step % 5 == 0 {
+                self.keep_volumes()?;
+            }
+            self.paths.step(&self.world);
+            for host in 0..3 {
+                self.request(host);
+            }
+            answered.insert(self.paths.holder.and_then(|holder| self.request(holder)));
+            self.check()?;
+        }
+        Ok(answered)
+    }
+
+    fn keep_volumes(&mut self) -> Result<(), String> {
+        let views = [0, 1, 2].map(|host| self.world.hosts[host].view.clone());
+        for host in 0..3 {
+            if !has_agent(&self.world, host) {
+                continue;
+            }
+            let other = Some((host + 1 + self.world.now.as_secs() as usize % 2) % 3);
+            let other = other.filter(|other| has_agent(&self.world, *other) && linked(&self.world, host, *other));
+            let measured = Disk::of(&views[host], NODES[host]).and_then(|disk| disk.measured(10 << 30));
+            let done = self.shelves.chore(&views, host, other, self.running(host).is_some())?;
+            measured.into_iter().chain(done).for_each(|change| ask(&mut self.world, host, change));
+        }
+        Ok(())
+    }
+
+    fn running(&self, host: usize) -> Option<Uid> {
+        self.world.hosts[host].docker.running().next()
+    }
+
+    /// Sends a request to a host's data path. Returns the host whose pod acknowledges it.
+    fn request(&mut self, host: usize) -> Option<usize> {
+        let (to, address) = self.paths.route(&self.world, host)?;
+        let pod = self.running(to).filter(|_| self.paths.admits(to, address))?;
+        let generation = *self.shelves.held(to).tenures.first()?;
+        self.connections.entry(pod).or_insert((to, address, generation));
+        Some(to)
+    }
+
+    /// The generation that `agent volume promote` would report on a host.
+    fn reported(&self, host: usize) -> Option<u32> {
+        let volume = self.world.hosts[host].view.list(&kinds::PERSISTENT_VOLUME, None).next()?;
+        Some(Volume::read(volume).shown_deed()?.tenure)
+    }
+
+    /// Writes on every connection that was ever opened.
+    fn check(&mut self) -> Result<(), String> {
+        for (pod, (host, address, generation)) in &self.connections {
+            let knows_better = |member: &usize| {
+                has_agent(&self.world, *member) && self.reported(*member).is_some_and(|newest| newest > *generation)
+            };
+            let Some(member) = (0..3).filter(|member| linked(&self.world, *host, *member)).find(knows_better) else {
+                continue;
+            };
+            if self.running(*host) == Some(*pod) {
+                if self.paths.admits(*host, *address) {
+                    let (old, now, member) = (NODES[*host], self.world.now, NODES[member]);
+                    return Err(format!(
+                        "a superseded volume acknowledges a write on {old} at {now:?}, in reach of {member}"
+                    ));
+                }
+                self.fenced += 1;
+            }
+        }
+        Ok(())
+    }
+
+    fn home(&self) -> usize {
+        (0..3).find(|host| self.running(*host).is_some()).expect("the pod runs")
+    }
+
+    fn kill(&mut self, host: usize) -> Result<(), String> {
+        self.world.keep_down(host);
+        self.world.crash(host)
+    }
+
+    fn cut(&mut self, one: usize, other: usize) {
+        self.world.network.cut([(one, other), (other, one)].into());
+    }
+
+    fn annotate_claim(&mut self, host: usize, annotations: &Value) {
+        let key = Key::new(&kinds::PERSISTENT_VOLUME_CLAIM, "default", "data-db-0");
+        let entry = self.world.hosts[host].view.get(&key).expect("it is there").clone();
+        let mut object = entry.value();
+        json_patch::merge(&mut object["metadata"]["annotations"], annotations);
+        ask(&mut self.world, host, storage::update(&entry, object));
+    }
+}
+
+/// The pod's agent fails, links may break, and the volume is promoted by hand or by itself. Returns [`Run::fenced`].
+fn schedule(seed: u64, bug: Option<Bug>) -> Result<usize, String> {
+    let mut random = StdRng::seed_from_u64(seed);
+    let (is_automatic, partition) = (seed % 2 == 1, if seed % 3 == 2 { "hold" } else { "run" });
+    let mut run = Run::new(partition, if is_automatic { "promote-after=2s" } else { "wait" }, bug)?;
+    let home = run.home();
+    let other = (home + random.random_range(1..3)) % 3;
+    if random.random_bool(0.5) {
+        run.kill(home)?;
+    } else {
+        run.world.stall(home, Duration::from_secs(600));
+    }
+    run.pass(random.random_range(0..3))?;
+    match random.random_range(0..3) {
+        0 => run.world.isolate(home),
+        1 => run.cut(home, other),
+        _ => {}
+    }
+    run.pass(random.random_range(4..8))?;
+    if !is_automatic {
+        run.annotate_claim(other, &json!({PROMOTE: "true"}));
+    }
+    run.pass(random.random_range(1..20))?;
+    run.world.heal();
+    for _ in 0..45 {
+        let is_replaced = (0..3).any(|host| host != home && run.running(host).is_some());
+        if is_replaced {
+            break;
+        }
+        run.pass(1)?;
+    }
+    // Well before the minute after which a data path without an agent gives its addresses up anyway.
+    run.pass(5)?;
+    match Vec::from_iter(run.pass(2)?)[..] {
+        [Some(host)] if host != home => Ok(run.fenced),
+        ref answered => Err(format!("the new pod does not answer at the address: {answered:?}")),
+    }
+}
+
+#[test]
+fn no_write_is_acknowledged_by_a_superseded_volume_while_its_node_is_reachable() {
+    let run = |seed| schedule(seed, None).unwrap_or_else(|broken| panic!("seed {seed}: {broken}"));
+    let fenced: usize = (0..number("SKEIN_SEEDS").unwrap_or(6)).map(run).sum();
+    assert!(fenced > 0, "no old pod was ever there to be fenced");
+    let planted = [(Bug::NobodyIsAsked, "a superseded volume acknowledges")];
+    planted_bugs_are_caught(&planted, |seed, bug| schedule(seed, Some(bug)).map(drop));
+}
+
+#[test]
+fn the_only_pod_answers_through_every_node_while_its_agent_is_away() {
+    let always_answers = |bug| {
+        let mut run = Run::new("run", "wait", bug).expect("it starts");
+        let home = run.home();
+        run.kill(home).expect("keeps its promises");
+        (0..90).all(|second| {
+            if second == 80 {
+                run.world.bring_back(home).expect("keeps its promises");
+            }
+            run.pass(1).expect("keeps its promises");
+            (0..3).all(|host| run.request(host) == Some(home))
+        })
+    };
+    assert!(always_answers(None));
+    assert!(!always_answers(Some(Bug::NoStandby)));
+}
+
+#[test]
+fn whichever_link_breaks_the_address_ends_on_a_node_that_reaches_the_pod() {
+    let moves_and_answers = |one, other, bug| {
+        let mut run = Run::new("run", "wait", bug).expect("it starts");
+        let (home, holder) = (run.home(), run.paths.holder.expect("it is held"));
+        run.cut(one, other);
+        let mut has_moved = false;
+        for _ in 0..7 {
+            run.pass(1).expect("keeps its promises");
+            has_moved |= run.paths.holder != Some(holder);
+        }
+        let must_move = holder != home && [one, other].contains(&holder) && [one, other].contains(&home);
+        has_moved == must_move && run.pass(10).expect("keeps its promises") == [Some(home)].into()
+    };
+    let links = [(0, 1), (0, 2), (1, 2)];
+    assert_eq!(links.map(|(one, other)| moves_and_answers(one, other, None)), [true; 3]);
+    assert!(links.iter().any(|(one, other)| !moves_and_answers(*one, *other, Some(Bug::NoRelay))));
+}

@@ -7,7 +7,7 @@ use serde_json::Value;
 use crate::authorization::escalation::{self, Refused};
 use crate::authorization::{Attributes, Decision, Rules, Versions};
 use crate::object::Key;
-use crate::object::kinds::{CERTIFICATE_SIGNING_REQUEST, CLUSTER_ROLE, ROLE, Subresource};
+use crate::object::kinds::{CERTIFICATE_SIGNING_REQUEST, CLUSTER_ROLE, ROLE, SERVICE, Subresource};
 use crate::trust::User;
 
 use super::asked::Asked;
@@ -66,6 +66,9 @@ impl Api {
         if *key.kind == CERTIFICATE_SIGNING_REQUEST {
             return self.may_certify(user, key, before, after);
         }
+        if *key.kind == SERVICE {
+            return self.may_add_external_ips(user, key, before, after);
+        }
         if key.kind.group != ROLE.group {
             return Ok(());
         }
@@ -80,6 +83,31 @@ impl Api {
 }
 
 impl Api {
+    /// Applies upstream's `DenyServiceExternalIPs`: an external IP diverts what all pods and nodes send to that address.
+    /// Exempt is who may create `services/externalips` in all namespaces, as `cluster-admin` may.
+    fn may_add_external_ips(
+        &self,
+        user: &User,
+        key: &Key,
+        before: Option<&Value>,
+        after: &Value,
+    ) -> Result<(), Status> {
+        let stored = before.and_then(|before| before["spec"]["externalIPs"].as_array());
+        let mut wanted = after["spec"]["externalIPs"].as_array().into_iter().flatten();
+        let right = Attributes {
+            verb: "create",
+            resource: SERVICE.plural,
+            subresource: "externalips",
+            ..Attributes::default()
+        };
+        if wanted.all(|address| stored.is_some_and(|stored| stored.contains(address)))
+            || self.decide(user, &right).allowed
+        {
+            return Ok(());
+        }
+        Err(Status::forbidden(key, "Use of external IPs is denied by admission control"))
+    }
+
     /// Checks that `user` may decide for the signer of a request: it is a right of its own, on `signers`.
     fn may_certify(&self, user: &User, key: &Key, before: Option<&Value>, after: &Value) -> Result<(), Status> {
         let signer = after["spec"]["signerName"].as_str().unwrap_or_default();

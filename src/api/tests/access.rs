@@ -17,7 +17,7 @@ fn jane() -> User {
 
 impl Cluster {
     /// Makes a ClusterRole of these rules, or changes it.
-    async fn role(&self, name: &str, rules: &Value) {
+    pub(super) async fn role(&self, name: &str, rules: &Value) {
         let role = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole",
             "metadata": {"name": name}, "rules": rules});
         if self.put(&format!("{RBAC}/clusterroles/{name}"), &role).await.0 == 404 {
@@ -27,7 +27,7 @@ impl Cluster {
     }
 
     /// Binds a ClusterRole to a user, everywhere.
-    async fn bind(&self, user: &str, role: &str) {
+    pub(super) async fn bind(&self, user: &str, role: &str) {
         let group = "rbac.authorization.k8s.io";
         let binding = json!({"apiVersion": format!("{group}/v1"), "kind": "ClusterRoleBinding",
             "metadata": {"name": user.replace(':', "-")}, "roleRef": {"apiGroup": group, "kind": "ClusterRole", "name": role},

@@ -5,6 +5,7 @@ mod apply;
 mod bodies;
 mod charges;
 mod connections;
+mod external_ips;
 mod fake;
 mod lists;
 mod metrics;

@@ -32,6 +32,7 @@ pub mod lan;
 pub mod machine;
 pub mod members;
 mod mirror;
+mod pod_address;
 pub mod policy;
 mod project;
 pub mod reader;

@@ -6,13 +6,14 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 use ipnet::Ipv4Net;
-use k8s_openapi::api::core::v1::{Node, Service};
+use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 
 use crate::ids::Revision;
 use crate::object::{Key, Selector, kinds};
 use crate::store::{Entry, Snapshot};
 
+use super::pod_address::range_of;
 use super::project::{Part, part};
 use super::routes::{Backends, Listen, Name, Routes};
 use super::slices::{SERVICE_NAME, zone_of};
@@ -209,10 +210,6 @@ impl<P: Ord + Clone, V: PartialEq> Claims<P, V> {
         let first = (place.clone(), Arc::new(Key::cluster(&kinds::NAMESPACE, "")));
         self.claims.range(first..).next().filter(|((found, _), _)| found == place).map(|(_, value)| value)
     }
-}
-
-fn range_of(node: &Entry) -> Option<Ipv4Net> {
-    node.typed::<Node>()?.spec?.pod_cidr?.parse().ok()
 }
 
 #[cfg(test)]

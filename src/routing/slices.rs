@@ -19,6 +19,7 @@ use crate::store::class::{COMPUTED_BY, MANAGED_BY, MANAGER, SLICE_MANAGER};
 use crate::store::{Entry, Snapshot, WatchEvent};
 
 use super::mirror;
+use super::pod_address::{PodRanges, range_of};
 
 /// The label that names a slice's Service.
 pub const SERVICE_NAME: &str = "kubernetes.io/service-name";
@@ -38,8 +39,14 @@ pub fn endpoint_slices(view: &Snapshot, service: &Key) -> Vec<Value> {
     let Some(entry) = view.get(service) else { return Vec::new() };
     let Some(subject) = Subject::of(entry) else { return mirror::slices(view, service) };
     let mut groups: BTreeMap<Vec<Port>, Vec<Endpoint>> = BTreeMap::new();
+    let mut ranges = PodRanges::default();
     for entry in subject.pods(view) {
-        if let Some((ports, endpoint)) = entry.typed().and_then(|pod: Pod| subject.endpoint(view, &pod)) {
+        let node = entry.node.as_ref().and_then(|node| view.get(&Key::cluster(&kinds::NODE, node.as_str())));
+        let pod = entry.typed().filter(|pod: &Pod| {
+            let is_on_host = pod.spec.as_ref().is_some_and(|spec| spec.host_network == Some(true));
+            is_on_host || address(pod).is_some_and(|address| ranges.allow(node, address))
+        });
+        if let Some((ports, endpoint)) = pod.and_then(|pod| subject.endpoint(view, &pod)) {
             groups.entry(ports).or_default().push(endpoint);
         }
     }
@@ -73,7 +80,8 @@ pub fn affected(view: &Snapshot, event: &WatchEvent) -> Vec<Key> {
         return vec![Key::new(&kinds::SERVICE, &*key.namespace, &*key.name)];
     }
     let zone = |side: &Option<Arc<Entry>>| side.as_ref().and_then(|node| node.labels.get(ZONE).cloned());
-    if key.kind == &kinds::NODE && zone(&event.old) != zone(&event.new) {
+    let place = |side: &Option<Arc<Entry>>| (zone(side), side.as_deref().and_then(range_of));
+    if key.kind == &kinds::NODE && place(&event.old) != place(&event.new) {
         let near =
             view.on_node(&key.name).flat_map(|pod| view.selecting(&kinds::SERVICE, &pod.key.namespace, &pod.labels));
         return near.map(|service| service.key.clone()).collect();

@@ -12,6 +12,7 @@ use serde_json::Value;
 use crate::ids::Uid;
 use crate::object::{Selector, kinds};
 use crate::routing::members::{self, Member};
+use crate::routing::pod_address::PodRanges;
 use crate::routing::reader::{Object, Reader, items, number, text};
 use crate::routing::routes::Protocol;
 use crate::routing::slices::named_port;
@@ -98,13 +99,14 @@ struct Builder<'a> {
     known: BTreeMap<(String, String), usize>,
     /// Each pod is parsed once, however many rules select it.
     addresses: RefCell<BTreeMap<Uid, Option<Ipv4Addr>>>,
+    ranges: RefCell<PodRanges>,
     members: OnceCell<Vec<Member>>,
 }
 
 impl<'a> Builder<'a> {
     fn new(reader: &'a Reader<'a>, dns: Ipv4Addr) -> Self {
-        let (peers, within, known, addresses, members) = Default::default();
-        Self { reader, dns, peers, within, known, addresses, members }
+        let (peers, within, known, addresses, ranges, members) = Default::default();
+        Self { reader, dns, peers, within, known, addresses, ranges, members }
     }
 
     /// Returns which of the pods `own` the pods of other nodes let in.
@@ -214,10 +216,15 @@ impl<'a> Builder<'a> {
         let built_in = built_in.map(|(address, _)| Peer { address, entry: None });
         let mut addresses = self.addresses.borrow_mut();
         let pods = pods.into_iter().filter_map(|pod| {
-            let address = *addresses.entry(pod.uid).or_insert_with(|| Peer::of(pod).map(|peer| peer.address));
+            let address = *addresses.entry(pod.uid).or_insert_with(|| self.address_of(pod));
             Some(Peer { address: address?, entry: Some(&**pod) })
         });
         pods.chain(built_in).collect()
+    }
+
+    fn address_of(&self, pod: &Entry) -> Option<Ipv4Addr> {
+        let node = pod.node.as_ref().and_then(|node| self.reader.get(&kinds::NODE, "", node));
+        Some(Peer::of(pod)?.address).filter(|address| self.ranges.borrow_mut().allow(node, *address))
     }
 
     fn block(&self, block: &Value) -> Vec<Span> {

@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::api;
-use crate::certificates::Clerk;
+use crate::certificates::{Clerk, publish_api_names};
 use crate::config::Config;
 use crate::controllers::Unsigned;
 use crate::datapath::Door;
@@ -276,6 +276,12 @@ impl Site<'_> {
         self.until_shutdown(Arc::clone(&feed).run(door.clone(), attached, Arc::clone(&steward)));
         self.until_shutdown(steward.run());
         let (handle, node) = (handle.clone(), self.config.node_name.clone());
+        if self.is_trusted() {
+            let (given, name) = (self.config.api_names.clone(), node.clone());
+            self.until_shutdown(publish_api_names(handle.clone(), node.clone(), move |view| {
+                more_names(&given, view, &name)
+            }));
+        }
         let authority = Box::new(move || keyholder.public_signer());
         self.until_shutdown(Clerk { handle, node, authority, clock: || clock::now().wall }.run());
         Ok((door, feed))

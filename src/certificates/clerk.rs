@@ -11,13 +11,13 @@ use crate::node::leads;
 use crate::object::{Key, Kind, Note, NoteType, kinds, write};
 use crate::routing::certificates::{self, Desk, Failure, NAME, Order};
 use crate::routing::duties::{creation, warning};
-use crate::routing::http::Pair;
 use crate::routing::reader::Reader;
 use crate::store::{Change, Precondition};
 use crate::time::Wall;
 use crate::trust::Authority;
 
-use super::acme;
+use super::signing::Issued;
+use super::{acme, signing};
 
 /// The longest that an order takes. The Lease is held for a minute more, since clocks differ.
 const LONGEST: Duration = Duration::from_secs(240);
@@ -77,11 +77,13 @@ impl Clerk {
         let issued = match &order.acme {
             Some(server) => timeout(LONGEST, acme::obtain(self, server, &order.hosts))
                 .await
-                .unwrap_or_else(|late| Err(failed(late.to_string()))),
-            None => self.sign(order).map_err(failed),
+                .unwrap_or_else(|late| Err(failed(late.to_string())))
+                .map(|pair| (pair, None)),
+            // No server's rate limit is at stake, so it is tried again soon.
+            None => signing::issue(self, order).await.map_err(|why| Failure { reached: false, ..failed(why) }),
         };
         let failure = match issued {
-            Ok(pair) => self.deliver(order, &pair).await.err().map(failed),
+            Ok(issued) => self.deliver(order, &issued).await.err().map(failed),
             Err(failure) => Some(failure),
         };
         // Without this on the desk the server would be asked again at once.
@@ -91,22 +93,21 @@ impl Clerk {
         self.hold(AFTER).await
     }
 
-    fn sign(&self, order: &Order) -> Result<Pair, String> {
-        let (authority, key) =
-            ((self.authority)().ok_or("no key")?, rcgen::KeyPair::generate().map_err(|e| e.to_string())?);
-        let chain = authority.server(&key, &order.hosts, &[], (self.clock)()).map_err(|error| error.to_string())?;
-        Ok(Pair { chain, key: key.serialize_pem() })
-    }
-
-    async fn deliver(&self, order: &Order, pair: &Pair) -> Result<(), String> {
+    async fn deliver(&self, order: &Order, (pair, gateway_ca): &Issued) -> Result<(), String> {
         // Else it would be ordered again at once, and for ever.
         certificates::renewal(pair)
             .filter(|due| *due > (self.clock)())
             .ok_or("what was issued is unusable, or a clock is wrong")?;
         if order.is_free(&self.handle.snapshot()) {
-            self.edit(order.secret.clone(), |secret| order.fill(secret, pair)).await?;
+            self.edit(order.secret.clone(), |secret| order.fill(secret, pair, gateway_ca.as_deref())).await?;
             let message = format!("Secret {} has a new certificate for {}", order.secret.name, order.hosts.join(", "));
             self.handle.note(Note { kind: NoteType::Normal, ..warning(&order.by, "CertificateIssued", message) });
+            if let Some(name) = &order.exposes {
+                let why = format!(
+                    "its former certificate is valid for {name}, a name of the API, until it expires; to end that, run `agent access rotate`"
+                );
+                self.handle.note(warning(&order.by, "CertificateReplaced", why));
+            }
         }
         Ok(())
     }

@@ -26,9 +26,15 @@ use super::reader::{Object, Reader, text};
 pub const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 /// The name of the ConfigMap, the Lease and the Secret of `kube-system` that making certificates takes.
 pub const NAME: &str = "skein-certificates";
+/// The Secret of `kube-system` with the CA that signs for Ingresses and Gateways.
+pub const GATEWAY_CA: &str = "skein-gateway-ca";
+/// On a Node: the host names in its API's certificate beside the built-in ones, separated by commas.
+pub const SERVED_API_NAMES: &str = "skein.dev/served-api-names";
 
 /// On an Ingress or Gateway: `acme`, `cluster` or `none`.
 const WISH: &str = "skein.dev/certificate";
+/// On a Node: names that an administrator gives its API.
+const API_NAMES: &str = "skein.dev/api-names";
 /// On a Secret that was made here: by whom and for what.
 const MADE: &str = "skein.dev/issued";
 /// No public authority signs for these.
@@ -73,10 +79,14 @@ pub struct Order {
     pub secret: Key,
     /// What it is for.
     pub hosts: Vec<String>,
-    /// The directory of the ACME server; `None` for the cluster's authority.
+    /// The directory of the ACME server; `None` for a CA of the cluster.
     pub acme: Option<String>,
     /// When it is to be made.
     pub due: Wall,
+    /// The chain in the Secret, if the cluster's CA may renew it. Whether that CA signed it is still to be verified.
+    pub renews: Option<String>,
+    /// A name of the API that the certificate in the Secret covers, although it is not of the gateway CA.
+    pub exposes: Option<String>,
 }
 
 impl Order {
@@ -94,11 +104,14 @@ impl Order {
         view.get(&self.secret).is_none_or(|secret| is_ours(&secret.value()))
     }
 
-    /// Puts a certificate into its Secret.
-    pub fn fill(&self, secret: &mut Value, pair: &Pair) {
+    /// Puts a certificate into its Secret, and as `ca.crt` that of the gateway CA if it has signed.
+    pub fn fill(&self, secret: &mut Value, pair: &Pair, gateway_ca: Option<&str>) {
         secret["type"] = "kubernetes.io/tls".into();
         secret["metadata"]["annotations"][MADE] = self.terms().into();
         secret["data"] = json!({"tls.crt": STANDARD.encode(&pair.chain), "tls.key": STANDARD.encode(&pair.key)});
+        if let Some(ca) = gateway_ca {
+            secret["data"]["ca.crt"] = STANDARD.encode(ca).into();
+        }
     }
 }
 
@@ -195,7 +208,11 @@ pub(super) fn plan(reader: &Reader, needs: Vec<Need>) -> (Vec<Order>, Vec<Note>)
         let order = order(&need, &members).map_err(|why| notes.push(warning(&need.by, "CertificateFailed", why)));
         let Ok(Some(mut order)) = order else { continue };
         let current = secret.filter(|secret| secret["metadata"]["annotations"][MADE] == order.terms());
-        order.due = current.and_then(|secret| renewal(&Pair::of(&secret))).unwrap_or(order.due);
+        if let Some(secret) =
+            current.filter(|secret| order.acme.is_some() || keeps_ca(reader, &mut order, secret, &members))
+        {
+            order.due = renewal(&Pair::of(&secret)).unwrap_or(order.due);
+        }
         if let Some(refusal) = desk.refusals.get(&order.name()).filter(|refusal| refusal.terms == order.terms()) {
             order.due = order.due.max(Wall(refusal.until));
             notes.push(warning(&need.by, "CertificateFailed", refusal.to_string()));
@@ -203,6 +220,28 @@ pub(super) fn plan(reader: &Reader, needs: Vec<Need>) -> (Vec<Order>, Vec<Note>)
         orders.push(order);
     }
     (orders, notes)
+}
+
+/// Tells whether the CA of a Secret's certificate is still the right one, and notes in `order` what follows.
+fn keeps_ca(reader: &Reader, order: &mut Order, secret: &Value, members: &[Member]) -> bool {
+    let signer = http::data(secret, "ca.crt");
+    if !signer.is_empty() {
+        let ca = reader.get(&kinds::SECRET, "kube-system", GATEWAY_CA);
+        return ca.is_some_and(|ca| http::data(&ca.value(), "tls.crt") == signer);
+    }
+    let mut api_names = members.iter().flat_map(|member| {
+        let listed = [SERVED_API_NAMES, API_NAMES].into_iter().filter_map(|annotation| member.says(annotation));
+        // Nodes of earlier builds publish no names; most have the name of their host.
+        let local = format!("{}.local", member.name.split('.').next().unwrap_or_default());
+        listed.flat_map(|list| list.split(',')).map(|name| name.trim().to_ascii_lowercase()).chain([local])
+    });
+    let overlap = |host: &String, name: &str| {
+        let both = host.split_once('.').zip(name.trim_end_matches('.').split_once('.'));
+        both.is_some_and(|((a, rest), (b, other))| rest == other && (a == b || a == "*" || b == "*"))
+    };
+    order.exposes = api_names.find(|name| order.hosts.iter().any(|host| overlap(host, name)));
+    order.renews = order.exposes.is_none().then(|| Pair::of(secret).chain);
+    order.exposes.is_none()
 }
 
 /// Tells whether a Secret was made here and has not been taken over. cert-manager leaves the annotations that it finds.
@@ -237,6 +276,8 @@ fn order(need: &Need, members: &[Member]) -> Result<Option<Order>, String> {
         hosts,
         acme: acme.map(str::to_owned),
         due: Wall(0),
+        renews: None,
+        exposes: None,
     }))
 }
 

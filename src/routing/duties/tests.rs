@@ -143,7 +143,7 @@ fn a_certificate_is_renewed_after_two_thirds_unless_it_is_the_users() {
     // As an editor on Windows saves it.
     let chain = format!("\u{feff}{}", params.self_signed(&key).unwrap().pem().replace('\n', "\r\n"));
     let mut secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"namespace": "shop", "name": "s"}});
-    order(&view).unwrap().fill(&mut secret, &http::Pair { chain, key: key.serialize_pem() });
+    order(&view).unwrap().fill(&mut secret, &http::Pair { chain, key: key.serialize_pem() }, None);
     show(&mut view, secret.clone());
     assert_eq!(order(&view).unwrap().due.to_string(), "2030-01-21T00:00:00Z");
     secret["metadata"]["annotations"]["cert-manager.io/certificate-name"] = "s".into();
@@ -152,6 +152,48 @@ fn a_certificate_is_renewed_after_two_thirds_unless_it_is_the_users() {
     secret["metadata"]["annotations"] = json!({});
     show(&mut view, secret);
     assert!(order(&view).is_none());
+}
+
+/// Shows the Secret of `secured` with a certificate that is far from due.
+fn issue(view: &mut Snapshot, gateway_ca: Option<&str>) {
+    let issued = rcgen::generate_simple_self_signed(["a.lan".to_owned()]).unwrap();
+    let pair = http::Pair { chain: issued.cert.pem(), key: issued.signing_key.serialize_pem() };
+    let mut secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"namespace": "shop", "name": "s"}});
+    order(view).unwrap().fill(&mut secret, &pair, gateway_ca);
+    show(view, secret);
+}
+
+#[test]
+fn a_certificate_of_the_cluster_ca_is_replaced_when_it_covers_a_name_of_the_api() {
+    for (host, annotations, exposed) in [
+        ("photos.lan", json!({certificates::SERVED_API_NAMES: "k8s.lan"}), None),
+        ("photos.local", json!({}), None),
+        ("nas.local", json!({certificates::SERVED_API_NAMES: "nas,nas.local"}), Some("nas.local")),
+        ("*.lan", json!({"skein.dev/api-names": "other.test, K8s.lan"}), Some("k8s.lan")),
+        ("*.local", json!({}), Some("n2.local")),
+    ] {
+        let mut view = secured(host, json!({"skein.dev/certificate": "cluster"}));
+        assert_eq!(order(&view).unwrap().renews, None, "a new certificate is the gateway CA's");
+        issue(&mut view, None);
+        remove(&mut view, &Key::cluster(&crate::object::kinds::NODE, "n1"));
+        show(&mut view, node(2, annotations));
+        let order = order(&view).unwrap();
+        assert_eq!(order.exposes.as_deref(), exposed, "{host}");
+        assert_eq!([order.renews.is_none(), order.due == Wall(0)], [exposed.is_some(); 2], "{host}");
+    }
+}
+
+#[test]
+fn certificates_of_a_former_gateway_ca_are_replaced() {
+    let mut view = secured("a.lan", json!({}));
+    issue(&mut view, Some("one"));
+    // "one" and "two" in Base64.
+    for (ca, is_due) in [("b25l", false), ("dHdv", true)] {
+        let metadata = json!({"namespace": "kube-system", "name": certificates::GATEWAY_CA});
+        show(&mut view, json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": {"tls.crt": ca}}));
+        let order = order(&view).unwrap();
+        assert_eq!((order.due == Wall(0), order.renews), (is_due, None));
+    }
 }
 
 #[test]

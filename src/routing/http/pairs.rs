@@ -24,7 +24,8 @@ impl std::fmt::Debug for Pair {
 }
 
 impl Pair {
-    pub(in crate::routing) fn of(secret: &Value) -> Self {
+    /// Reads a Secret of the type `kubernetes.io/tls`.
+    pub fn of(secret: &Value) -> Self {
         Self { chain: data(secret, "tls.crt"), key: data(secret, "tls.key") }
     }
 

@@ -1,0 +1,38 @@
+//! Publishes the host names of this node's API, so that no node renews a certificate of the cluster's CA for one of them.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use crate::handle::Handle;
+use crate::object::{Key, kinds};
+use crate::routing::certificates::SERVED_API_NAMES;
+use crate::routing::members;
+use crate::store::Snapshot;
+
+/// The pause after a write, and before a failed one is repeated.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// The host's name can change without any change in the cluster.
+const POLL_INTERVAL: Duration = Duration::from_secs(600);
+
+/// Keeps the annotation [`SERVED_API_NAMES`] of `node` equal to the host names among `names`. Ends with the node's loop.
+pub async fn publish_api_names(handle: Handle, node: String, names: impl Fn(&Snapshot) -> Vec<String>) -> Option<()> {
+    let key = Key::cluster(&kinds::NODE, node);
+    loop {
+        let view = handle.until(|view| view.get(&key).is_some()).await?;
+        let entry = view.get(&key).cloned()?;
+        let mut hosts = names(&view);
+        drop(view);
+        hosts.retain(|name| !name.is_empty() && name.parse::<IpAddr>().is_err());
+        if let Some(change) = members::tell(&entry, &[(SERVED_API_NAMES, hosts.join(","))]) {
+            if let Err(error) = handle.commit(change, false).await {
+                tracing::debug!(%error, "failed to publish the API's names");
+            }
+            sleep(RETRY_INTERVAL).await;
+        } else {
+            let changed = handle.until(|view| view.get(&key).is_none_or(|now| now.revision != entry.revision));
+            timeout(POLL_INTERVAL, changed).await.ok();
+        }
+    }
+}

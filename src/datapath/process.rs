@@ -242,7 +242,7 @@ impl Process {
             return self.session.fencer.serve(Arc::clone(&self.session), from, stream, retired);
         }
         if *call != Call::Packets {
-            return self.exit.serve(call, stream);
+            return self.exit.serve_from(self.ways.trunks.name_of(from).as_deref(), call, stream);
         }
         let (Some(estate), Some(node)) = (estate.upgrade(), self.ways.trunks.name_of(from)) else { return };
         let routes = self.session.routes.subscribe();

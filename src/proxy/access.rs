@@ -31,6 +31,7 @@ pub(super) struct Access {
     pub stands_in: AtomicBool,
     pods: Ipv4Net,
     own_pods: Ipv4Net,
+    services: Option<Ipv4Net>,
     /// The host's address towards the proxy's namespace.
     link: Option<Ipv4Addr>,
 }
@@ -42,7 +43,28 @@ impl Access {
         link: Option<Ipv4Addr>,
         watched: watch::Receiver<Arc<Routes>>,
     ) -> Self {
-        Self { watched, stands_in: AtomicBool::new(false), pods, own_pods, link }
+        Self { watched, stands_in: AtomicBool::new(false), pods, own_pods, services: None, link }
+    }
+
+    /// Sets the range of ClusterIPs.
+    pub fn with_services(self, services: Ipv4Net) -> Self {
+        Self { services: Some(services), ..self }
+    }
+
+    pub fn is_pod(&self, address: Ipv4Addr) -> bool {
+        self.pods.contains(&address)
+    }
+
+    pub fn is_cluster_ip(&self, address: Ipv4Addr) -> bool {
+        self.services.is_some_and(|services| services.contains(&address))
+    }
+
+    /// Returns the client that policies see when the node `caller` names `claimed`. A node speaks for its own pods, its
+    /// gateway and clients outside the cluster. Any other client is anonymous, like those of older agents.
+    pub fn verified_client(&self, caller: Option<&str>, claimed: Ipv4Addr) -> Ipv4Addr {
+        let is_callers = caller.is_some() && self.watched.borrow().node_of(claimed) == caller;
+        let is_foreign = self.is_pod(claimed) && !is_callers || self.is_cluster_ip(claimed);
+        if is_foreign { Ipv4Addr::UNSPECIFIED } else { claimed }
     }
 
     pub fn routes(&self) -> Arc<Routes> {

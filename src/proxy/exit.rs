@@ -58,15 +58,20 @@ impl Exit {
         }))
     }
 
-    /// Serves a call in a task of its own. What cannot be served is dropped, by which the caller knows. Calls that
-    /// are not for traffic are none of its business and dropped too.
+    /// Serves a call of an unknown node; see [`Exit::serve_from`].
     pub fn serve(&self, call: &Call, stream: Stream) {
+        self.serve_from(None, call, stream);
+    }
+
+    /// Serves a call of the node `caller` in a task of its own. What cannot be served is dropped, by which the
+    /// caller knows. Calls that are not for traffic are none of its business and dropped too.
+    pub fn serve_from(&self, caller: Option<&str>, call: &Call, stream: Stream) {
         let inner = Arc::clone(&self.0);
         let (protocol, client, address) = match *call {
             // Older agents do not say for whom they call.
             Call::Tcp(address) => (Protocol::Tcp, Ipv4Addr::UNSPECIFIED, address),
             Call::Udp(address) => (Protocol::Udp, Ipv4Addr::UNSPECIFIED, address),
-            Call::For { client, protocol, to } => (protocol, client, to),
+            Call::For { client, protocol, to } => (protocol, inner.access.verified_client(caller, client), to),
             _ => return,
         };
         if !inner.config.own_pods.contains(address.ip()) {
@@ -173,5 +178,57 @@ async fn carry(pod: &UdpSocket, stream: Stream, idle: Duration) -> io::Result<()
         ended = to_pod => ended,
         ended = from_pod => ended,
         () = silence.lasts() => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::AsyncReadExt;
+    use tokio::net::TcpListener;
+
+    use super::*;
+    use crate::proxy::access::v4;
+    use crate::routing::Routes;
+    use crate::routing::policy::{Gap, Policy, Walls};
+
+    /// Calls a pod of n1 from n2, in the name of `client`. The pod admits `admitted` only. Loopback stands in for the pod range.
+    async fn call(client: [u8; 4], admitted: [u8; 4]) -> u8 {
+        let range = |text: &str| text.parse::<ipnet::Ipv4Net>().unwrap();
+        let (pods, own_pods) = (range("127.240.0.0/16"), range("127.240.1.0/24"));
+        let pod = TcpListener::bind("127.240.1.3:0").await.unwrap();
+        let (to, admitted) = (v4(pod.local_addr().unwrap()), u32::from_be_bytes(admitted));
+        let walls = Walls { ingress: Some(vec![Gap { peers: 0, ports: None }]), egress: None };
+        let policy = Policy {
+            guarded: Some(own_pods),
+            pods: [(*to.ip(), walls)].into(),
+            peers: vec![vec![(admitted, admitted)]],
+            ..Policy::default()
+        };
+        let pod_ranges = [1, 2, 3].map(|n| (range(&format!("127.240.{n}.0/24")), format!("n{n}"))).into();
+        let routes = watch::Sender::new(Arc::new(Routes { policy: Arc::new(policy), pod_ranges, ..Routes::default() }));
+        let access = Access::new(pods, own_pods, None, routes.subscribe()).with_services(range("127.96.0.0/16"));
+        let exit = Exit::by(Config { pods, own_pods, ..Config::default() }, Arc::new(access));
+        let (mut ours, theirs) = tokio::io::duplex(64);
+        exit.serve_from(
+            Some("n2"),
+            &Call::For { client: client.into(), protocol: Protocol::Tcp, to },
+            Box::new(theirs),
+        );
+        ours.read_u8().await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_caller_cannot_name_a_client_of_another_node() {
+        const FRIEND: [u8; 4] = [127, 240, 3, 9];
+        // The target's node, the target itself, and a pod of a third node.
+        for forged in [[127, 240, 1, 0], [127, 240, 1, 3], FRIEND] {
+            assert_eq!(call(forged, FRIEND).await, FORBIDDEN, "{forged:?}");
+        }
+        let dns = [127, 96, 0, 10];
+        assert_eq!(call(dns, dns).await, FORBIDDEN);
+        // The caller's pod, the caller itself, its gateway, and a client outside the cluster.
+        for genuine in [[127, 240, 2, 9], [127, 240, 2, 0], GATEWAY.octets(), [192, 0, 2, 7]] {
+            assert_eq!(call(genuine, genuine).await, DIALLED, "{genuine:?}");
+        }
     }
 }

@@ -45,6 +45,9 @@ pub struct Troubles {
     pub closed: Vec<(Listen, String)>,
     /// Why there is no firewall.
     pub firewall: Option<String>,
+    /// Backends that the gateway has refused to dial: a message for each [`Rule::source`](crate::routing::http::Rule).
+    #[serde(default)]
+    pub refused: BTreeMap<String, String>,
 }
 
 /// The proxy: carries connections from where the routes say to whom they say.
@@ -80,6 +83,7 @@ impl Proxy {
         calls: Arc<dyn Calls>,
     ) -> Self {
         let access = Access::new(config.pods, config.own_pods, Some(namespace.config.host_address()), routes.clone());
+        let access = access.with_services(namespace.service_range());
         Self {
             namespace,
             routes,
@@ -153,6 +157,7 @@ impl Proxy {
                 changed = self.routes.changed() => if changed.is_err() { break },
                 Ok(()) = self.fenced.changed() => {}
                 () = sleep(retry), if !self.failing.is_empty() => {}
+                () = self.shared.gateway.refusals.added.notified() => {}
             }
         }
         self.finish().await;
@@ -207,7 +212,8 @@ impl Proxy {
             .iter()
             .filter(|(_, (attempts, _))| *attempts > 1)
             .map(|(listen, (_, why))| (*listen, why.clone()));
-        self.applied.send_replace((routes, Troubles { closed: closed.collect(), firewall }));
+        let refused = self.shared.gateway.refusals.current();
+        self.applied.send_replace((routes, Troubles { closed: closed.collect(), firewall, refused }));
     }
 
     async fn write_firewall(&mut self, routes: &Arc<Routes>) -> Result<(), String> {

@@ -5,6 +5,7 @@ import base64
 import collections
 import hashlib
 import http.client
+import http.server
 import json
 import os
 import signal
@@ -256,11 +257,41 @@ class Story(unittest.TestCase):
         self.assertEqual(ask(*guarded, cookie="me", x_user="root").headers["x-user"], "ann")
         self.assertEqual(sh("/usr/bin/python3", "-c", CHAT, f"{lan(1)}:80", "calls.example"), "b1 b2  OK")
 
+    def test_09_external_names_lead_out_of_the_cluster_only(self):
+        nas = http.server.ThreadingHTTPServer((lan(253), 0), http.server.BaseHTTPRequestHandler)
+        threading.Thread(target=nas.serve_forever, daemon=True).start()
+        self.addCleanup(nas.shutdown)
+
+        def name_of(address):
+            """A name that only the resolver turns into the address."""
+            return "0x" + socket.inet_aton(address).hex()
+
+        targets = {"nas": (lan(253), nas.server_port), "own": ("b.default.svc.cluster.local", 80), "pod": (name_of(PODS["a1"].address), 8080),
+                   "vip": (name_of(PODS["b"].vip), 80), "node": (name_of(lan(3)), 5300)}
+        self.apply(*(thing("Service", f"to-{name}", type="ExternalName", externalName=to) for name, (to, _) in targets.items()),
+                   *(ingress(name, f"to-{name}", port=port) for name, (_, port) in targets.items()),
+                   ingress("probe", "a1", auth_url=f"http://{lan(3)}:5300/"),
+                   thing("Ingress", "rest", defaultBackend={"service": {"name": "c", "port": {"number": 80}}}),
+                   ingress("app", "a1", auth_url=f"http://{lan(2)}/auth"))
+        # A server without handlers answers 501.
+        served(lan(1), 80, "nas.example", status=501)
+        self.assertEqual(served(lan(1), 80, "own.example").pod, "b")
+        for name in ("pod", "vip", "node", "probe"):
+            served(lan(1), 80, f"{name}.example", status=503, seconds=5)
+            says("ingress", name, "BackendNotPermitted")
+        served(lan(1), 80, "app.example", status=401)
+        self.assertEqual(ask(lan(1), 80, "app.example", cookie="me").pod, "a1")
+
+    def test_09_rewrites_keep_or_drop_the_query_and_redirect(self):
+        self.apply(ingress("drop", "a1", path="/old/(.*)", rewrite_target="/new/$1?"),
+                   ingress("away", "a1", path="/old/(.*)", rewrite_target="https://b.example/$1"))
+        self.assertEqual(served(lan(1), 80, "drop.example", "/old/x?q=1").path, "/new/x")
+        self.assertEqual(served(lan(1), 80, "away.example", "/old/x?q=1", status=302).head["location"], "https://b.example/x?q=1")
+
     def test_10_certificates_by_name(self):
         one, other, newer = certificate("one", "one.example"), certificate("other", "other.example"), certificate("newer", "one.example")
         self.apply(secret("one", *one), secret("other", *other), secret("mixed", one[0], other[1]),
-                   *(ingress(name, "b", secret=name) for name in ("mixed", "one", "other")),
-                   ingress("home", "b", secret="home", annotations={"skein.dev/certificate": "cluster"}))
+                   *(ingress(name, "b", secret=name) for name in ("mixed", "one", "other")))
         for name, pair in (("one", one), ("other", other)):
             self.assertEqual(served(lan(1), 443, f"{name}.example", trust=pair[0]).headers["x-forwarded-proto"], "https")
         self.assertEqual(ask(lan(1), 80, "one.example", "/a?b").head["location"], "https://one.example/a?b")
@@ -274,8 +305,26 @@ class Story(unittest.TestCase):
         self.assertRaises(ssl.SSLError, connect, lan(1), 443, "mixed.example", one[0])
         apply(secret("one", *newer))
         served(lan(1), 443, "one.example", trust=newer[0])
-        (RUN / "ca.crt").write_text(get("configmap", "kube-root-ca.crt")["data"]["ca.crt"])
-        served(lan(3), 443, "home.example", trust=RUN / "ca.crt")
+
+    def test_10_tls_without_a_secret_has_a_default_certificate(self):
+        music = ingress("music", "b")
+        music["spec"]["tls"] = [{"hosts": ["music.example"]}]
+        self.apply(music)
+        served(lan(1), 80, "music.example", status=308)
+        answer = sh("curl", "-sSk", "--noproxy", "*", "--resolve", f"music.example:443:{lan(1)}", "https://music.example/")
+        self.assertEqual(json.loads(answer)["pod"], "b")
+        says("ingress", "music", "DefaultCertificate")
+
+    def test_10_kubeconfigs_do_not_trust_certificates_of_ingresses(self):
+        kubectl("annotate", "node", "n1", "skein.dev/api-names=nas.local")
+        self.apply(ingress("nas", "b", "nas.local", secret="nas", annotations={"skein.dev/certificate": "cluster"}))
+        says("ingress", "nas", "CertificateIssued")
+        (RUN / "cluster.crt").write_text(get("configmap", "kube-root-ca.crt")["data"]["ca.crt"])
+        (RUN / "nas.crt").write_bytes(base64.b64decode(get("secret", "nas")["data"]["tls.crt"]))
+        self.assertNotIn(": OK", sh("openssl", "verify", "-CAfile", RUN / "cluster.crt", RUN / "nas.crt", check=False))
+        (RUN / "gateway.crt").write_bytes(base64.b64decode(get("secret", "-n", "kube-system", "skein-gateway-ca")["data"]["tls.crt"]))
+        served(lan(3), 443, "nas.local", trust=RUN / "gateway.crt")
+        self.assertIn("nas.local", get("node", "n1")["metadata"]["annotations"]["skein.dev/served-api-names"])
 
     def test_11_http_routes(self):
         edit = {"set": [{"name": "X-A", "value": "1"}], "add": [{"name": "X-B", "value": "2"}], "remove": ["X-User"]}

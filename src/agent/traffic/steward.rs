@@ -83,7 +83,10 @@ impl Steward {
                 let carries = if tunnel { "trunks,packets" } else { "trunks" };
                 let takes = (members::DATA_PATH, format!("{carries},{}", members::FENCING));
                 let all = [&self.settings[..], &[takes, (members::CLOSED_PORTS, closed.join(","))]].concat();
-                said.only(&self.handle, complaints(node, &troubles));
+                said.only(
+                    &self.handle,
+                    [complaints(node, &troubles), refusals(&self.handle.snapshot(), &troubles)].concat(),
+                );
                 if !self.commit(members::tell(node, &all).into_iter().collect()).await {
                     wait = RETRY;
                 }
@@ -140,6 +143,15 @@ fn complaints(node: &Entry, troubles: &Troubles) -> Vec<Note> {
     let closed =
         closed.map(|(listen, why)| warning(node, "PortUnavailable", format!("{listen} cannot be opened: {why}")));
     closed.chain(troubles.firewall.clone().map(|why| warning(node, "FirewallFailed", why))).collect()
+}
+
+/// Returns an Event for each Ingress whose backend or `auth-url` the data path has refused to dial.
+fn refusals(view: &Snapshot, troubles: &Troubles) -> Vec<Note> {
+    let note = |(source, why): (&String, &String)| {
+        let (namespace, name) = source.strip_prefix("Ingress ")?.split_once('/')?;
+        Some(warning(view.get(&Key::new(&kinds::INGRESS, namespace, name))?, "BackendNotPermitted", why.clone()))
+    };
+    troubles.refused.iter().filter_map(note).collect()
 }
 
 /// What users were told, and when.

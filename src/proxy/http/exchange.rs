@@ -64,7 +64,10 @@ async fn route(visit: &mut Visit, request: Request<Incoming>) -> Result<Response
             let to = share.ok_or(500_u16)?.to.as_ref().map_err(|status| *status)?;
             let answer = upstream::ask(&connection, to, rule, head, body).await;
             answer
-                .inspect_err(|error| visit.error = Some(error.to_string()))
+                .inspect_err(|error| {
+                    connection.shared.gateway.refusals.record(&rule.source, error);
+                    visit.error = Some(error.to_string());
+                })
                 .map_err(|error| upstream::status(&error, rule))?
         }
     };

@@ -12,7 +12,9 @@ use hyper::{HeaderMap, Method, Response};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::sync::{Semaphore, oneshot};
 
-use crate::routing::http::{Auth, CHALLENGE_PATH, Choice, Cors, Filter, NewPath, Redirect, Rule, Upstream, plain};
+use crate::routing::http::{
+    Auth, CHALLENGE_PATH, Choice, Cors, Filter, NewPath, Redirect, Rule, Upstream, VARIABLES, plain,
+};
 
 use super::bodies::{Answer, Question};
 use super::log::Visit;
@@ -55,6 +57,7 @@ impl Passage<'_> {
                 Filter::BodyLimit(most) => self.limit(*most)?,
                 Filter::Request(edit) => headers::edit(&mut self.head.headers, edit),
                 Filter::Host(host) => self.set(header::HOST, host)?,
+                Filter::Path(new) if new.is_url() => return redirect(&self.target(Some(new)), 302),
                 Filter::Path(new) => self.rewrite(new)?,
                 Filter::Cors(cors) => own = self.cors(cors),
                 Filter::Auth(auth) => own = self.authorize(auth).await?,
@@ -96,7 +99,7 @@ impl Passage<'_> {
     fn target(&self, new: Option<&NewPath>) -> String {
         let mut target = new
             .map_or_else(|| self.visit.uri.path().to_owned(), |new| self.choice.rewritten(self.visit.uri.path(), new));
-        if let Some(query) = self.visit.uri.query() {
+        if let Some(query) = self.visit.uri.query().filter(|_| !new.is_some_and(NewPath::drops_query)) {
             target.extend([if target.contains('?') { "&" } else { "?" }, query]);
         }
         target
@@ -120,20 +123,21 @@ impl Passage<'_> {
     fn expand(&self, template: &str) -> String {
         let target = self.target(None);
         let escaped = utf8_percent_encode(&target, NON_ALPHANUMERIC).to_string();
-        let known = [
-            ("scheme", self.visit.connection.scheme()),
-            ("host", self.host),
-            ("http_host", self.visit.authority()),
-            ("request_method", self.head.method.as_str()),
-            ("request_uri", &target),
-            ("escaped_request_uri", &escaped),
+        let values: [&str; VARIABLES.len()] = [
+            self.visit.connection.scheme(),
+            self.host,
+            self.visit.authority(),
+            self.head.method.as_str(),
+            &target,
+            &escaped,
         ];
         let mut pieces = template.split('$');
         let first = pieces.next();
         let filled = |piece| {
-            known
-                .iter()
-                .find_map(|(name, value)| Some([*value, str::strip_prefix(piece, name)?]))
+            VARIABLES
+                .into_iter()
+                .zip(values)
+                .find_map(|(name, value)| Some([value, str::strip_prefix(piece, name)?]))
                 .unwrap_or(["$", piece])
         };
         first.into_iter().chain(pieces.flat_map(filled)).collect()
@@ -173,9 +177,10 @@ impl Passage<'_> {
         for forged in self.head.headers.keys().filter(|name| is_vouched(name)).cloned().collect::<Vec<_>>() {
             self.head.headers.remove(forged);
         }
+        let refusals = &self.visit.connection.shared.gateway.refusals;
         let verdict = upstream::ask(&self.visit.connection, &auth.to, &rule, head, Question::Whole(Bytes::new()))
             .await
-            .or(Err(500_u16))?;
+            .map_err(|error| if refusals.record(&self.visit.route, &error) { 503_u16 } else { 500 })?;
         let said = verdict.headers();
         let mut answer = match (verdict.status().as_u16(), &auth.sign_in) {
             (200..300, _) => {

@@ -9,6 +9,7 @@ mod filters;
 mod headers;
 mod lines;
 mod log;
+mod resolve;
 mod tls;
 mod trust;
 mod upstream;
@@ -22,6 +23,7 @@ pub use trust::system_roots;
 
 /// What is kept between requests.
 pub(super) struct Gateway {
+    pub refusals: resolve::Refusals,
     lines: lines::Pool,
     certificates: tls::Certificates,
     connectors: trust::Connectors,
@@ -30,8 +32,8 @@ pub(super) struct Gateway {
 
 impl Gateway {
     pub fn new(access_log: Option<PathBuf>) -> Self {
-        let (lines, certificates, connectors) = Default::default();
-        Self { lines, certificates, connectors, log: access_log.map(log::Log::new) }
+        let (refusals, lines, certificates, connectors) = Default::default();
+        Self { refusals, lines, certificates, connectors, log: access_log.map(log::Log::new) }
     }
 
     /// Lets go of what is not used any more.

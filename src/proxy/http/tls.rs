@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, LazyLock, Mutex};
 
 use rustls::ServerConfig;
 use rustls::crypto::ring;
@@ -49,7 +49,9 @@ pub(super) async fn greet(mut stream: TcpStream, listen: Listen, shared: &Shared
     if mode == Mode::Pass {
         return Ok((name, Greeted::Untouched(stream, read)));
     }
-    let Some(loaded) = sites().find_map(|site| shared.gateway.certificates.of(&web, site, &name)) else {
+    let certificates = &shared.gateway.certificates;
+    let default = || sites().any(|site| site.default_certificate).then(default_certificate).flatten();
+    let Some(loaded) = sites().find_map(|site| certificates.of(&web, site, &name)).or_else(default) else {
         // The alert tells a browser what is wrong. Where there are only streams the Gateway API wants the connection closed.
         if web.entrance(listen).is_some_and(Entrance::speaks_http) {
             stream.write_all(&UNKNOWN_NAME).await?;
@@ -88,6 +90,25 @@ struct Loaded {
     other: Arc<ServerConfig>,
 }
 
+impl Loaded {
+    fn of(pair: Pair) -> Option<Arc<Self>> {
+        let key = pair.load().ok()?;
+        let (leaf, http) = (key.cert.first()?.clone(), config(key.clone(), &[b"h2", b"http/1.1", b"http/1.0"]).ok()?);
+        Some(Arc::new(Self { pair, leaf, http, other: config(key, &[]).ok()? }))
+    }
+}
+
+/// Returns this process's self-signed certificate. It names no real host, so trusting it opens nothing.
+fn default_certificate() -> Option<Arc<Loaded>> {
+    static DEFAULT: LazyLock<Option<Arc<Loaded>>> = LazyLock::new(|| {
+        let mut params = rcgen::CertificateParams::new(["gateway.skein.invalid".to_owned()]).ok()?;
+        params.distinguished_name.push(rcgen::DnType::CommonName, "Skein default certificate");
+        let key = rcgen::KeyPair::generate().ok()?;
+        Loaded::of(Pair { chain: params.self_signed(&key).ok()?.pem(), key: key.serialize_pem() })
+    });
+    DEFAULT.clone()
+}
+
 impl Certificates {
     /// Returns the first of a site's that is for `name`, or else its first.
     fn of(&self, web: &Web, site: &Site, name: &str) -> Option<Arc<Loaded>> {
@@ -98,13 +119,7 @@ impl Certificates {
     fn load(&self, secret: &str, pair: &Pair) -> Option<Arc<Loaded>> {
         let mut all = lock(&self.0);
         if all.get(secret).is_none_or(|loaded| loaded.pair != *pair) {
-            let key = pair.load().ok()?;
-            let (leaf, http) =
-                (key.cert.first()?.clone(), config(key.clone(), &[b"h2", b"http/1.1", b"http/1.0"]).ok()?);
-            all.insert(
-                secret.to_owned(),
-                Arc::new(Loaded { pair: pair.clone(), leaf, http, other: config(key, &[]).ok()? }),
-            );
+            all.insert(secret.to_owned(), Loaded::of(pair.clone())?);
         }
         all.get(secret).cloned()
     }

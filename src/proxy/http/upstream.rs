@@ -1,7 +1,6 @@
 //! Asks a backend: finds a line, minds the time, and tries again where that does no harm.
 
 use std::io::{self, ErrorKind};
-use std::net::{SocketAddr, SocketAddrV4};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -19,12 +18,13 @@ use crate::proxy::shared::Shared;
 use crate::proxy::target::Pick;
 use crate::proxy::tcp::prepare;
 use crate::routing::http::{Place, Rule, Upstream};
-use crate::routing::routes::{Listen, Name, Protocol};
+use crate::routing::routes::{Listen, Protocol};
 
 use super::bodies::{Answer, Progress, Question};
 use super::connection::{BUFFER, Connection};
 use super::headers::HOPS;
 use super::lines::{Key, Lent, Line};
+use super::resolve;
 
 /// How often a request is repeated if its route does not say.
 const RETRIES: u32 = 2;
@@ -173,12 +173,17 @@ async fn connect(
     let (Connection { shared, client, .. }, mut to) = (connection, to.clone());
     let listen = match &to.place {
         Place::Service(listen) => *listen,
-        Place::Named(host, port) => {
-            let address = resolve(shared, host, *port).await?;
-            let listen = Listen::Virtual { protocol: Protocol::Tcp, address };
-            if shared.target(listen).is_none() {
+        Place::Named(host, port) | Place::Published(host, port) => {
+            let address =
+                resolve::outside(&shared.access, host, *port, matches!(to.place, Place::Published(..))).await?;
+            return outside(connection, (address, to), repeatable).await;
+        }
+        Place::Cluster(name, port) => {
+            let address = resolve::in_cluster(&shared.access.routes(), name, *port)?;
+            if !shared.access.is_cluster_ip(*address.ip()) {
                 return outside(connection, (address, to), repeatable).await;
             }
+            let listen = Listen::Virtual { protocol: Protocol::Tcp, address };
             to.place = Place::Service(listen);
             match kept(connection, &to, repeatable) {
                 Ok(line) => return Ok(line),
@@ -211,21 +216,4 @@ async fn outside(Connection { shared, client, .. }: &Connection, key: Key, repea
 async fn open(shared: &Shared, stream: Stream, to: &Upstream) -> io::Result<Line> {
     let stream = shared.gateway.connectors.secure(stream, to, &shared.access.routes().web).await?;
     Line::open(stream, to.h2).await.map_err(io::Error::other)
-}
-
-/// Finds a host in the cluster or outside. What only the node itself may reach is not for those who write Ingresses.
-async fn resolve(shared: &Shared, host: &str, port: u16) -> io::Result<SocketAddrV4> {
-    let routes = shared.access.routes();
-    let mut names =
-        ["", ".cluster.local", ".svc.cluster.local"].into_iter().map(|end| [host.trim_end_matches('.'), end].concat());
-    let found = match names.find_map(|name| routes.names.get(&name)).map(|name| &**name) {
-        Some(Name::Addresses(addresses)) => addresses.first().copied(),
-        _ => tokio::net::lookup_host((host, port))
-            .await?
-            .find_map(|at| if let SocketAddr::V4(at) = at { Some(*at.ip()) } else { None }),
-    };
-    let found = found.filter(|address| !address.is_loopback() && !address.is_link_local() && !address.is_unspecified());
-    found
-        .map(|address| SocketAddrV4::new(address, port))
-        .ok_or_else(|| io::Error::other(format!("{host} has no address that may be dialled")))
 }

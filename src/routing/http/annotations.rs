@@ -9,28 +9,19 @@ use ipnet::{IpNet, Ipv4Net};
 use crate::routing::reader::{Object, text};
 
 use super::builder::Refusal;
+use super::guards::{self, NGINX as PREFIX};
 use super::matching::Test;
-use super::rule::{Auth, Cors, Filter, NewPath, Place, Roots, Rule, Trust, Upstream};
-
-const PREFIX: &str = "nginx.ingress.kubernetes.io/";
-/// Those that keep strangers out: better no answer than one for everybody.
-const GUARDS: [&str; 7] = [
-    "allowlist-source-range",
-    "auth-tls-secret",
-    "auth-type",
-    "auth-url",
-    "denylist-source-range",
-    "proxy-ssl-secret",
-    "whitelist-source-range",
-];
+use super::rule::{Auth, Cors, Filter, NewPath, Place, Roots, Rule, Trust, Upstream, VARIABLES};
 
 /// What an Ingress's annotations say.
 #[derive(Default)]
 pub(super) struct Annotations {
     /// All but the backends.
     pub rule: Rule,
-    /// Whether paths are regular expressions.
-    pub patterns: bool,
+    use_regex: bool,
+    target: Option<String>,
+    /// An annotation that guards whole hosts and is not applied.
+    pub host_guard: Option<String>,
     /// Whether clients are sent to HTTPS; `None`: if the host has TLS.
     pub secure: Option<bool>,
     pub canary: Option<Canary>,
@@ -62,16 +53,43 @@ impl Annotations {
             let names: Vec<_> = given.left.keys().map(|name| format!("{PREFIX}{name}")).collect();
             read.complaints.push(("UnsupportedAnnotation", format!("not acted on: {}", names.join(", "))));
         }
-        if let Some(guard) =
-            given.left.keys().chain(given.wrong.iter().map(|(name, _)| name)).find(|name| GUARDS.contains(name))
-        {
-            read.complaints.push((
-                "Unguarded",
-                format!("all requests are answered with 503, since {PREFIX}{guard} cannot be applied"),
-            ));
-            read.rule.filters = vec![Filter::Fail(503)];
+        let is_applied = |key: &str, value: &str| {
+            // Charts often repeat a guard under the prefixes of several controllers.
+            let name = key.rsplit('/').next().unwrap_or(key);
+            ingress.annotation(&format!("{PREFIX}{name}")).is_some_and(|ours| ours.trim() == value)
+                && !given.left.contains_key(name)
+        };
+        let ignored = guards::of(&ingress.value).filter(|(key, value)| !is_applied(key, value));
+        let invalid =
+            given.wrong.iter().filter(|(name, _)| name.starts_with("auth-") || name.ends_with("-source-range"));
+        let failed: Vec<_> =
+            invalid.map(|(name, _)| format!("{PREFIX}{name}")).chain(ignored.map(|(key, _)| key.to_owned())).collect();
+        read.host_guard = failed.iter().find(|key| guards::covers_host(key)).cloned();
+        if let Some(key) = failed.first() {
+            read.close(guards::not_applied(key));
         }
         read
+    }
+
+    /// Has all requests answered with 503, and reports why.
+    pub fn close(&mut self, why: String) {
+        self.complaints.push(("Unguarded", why));
+        self.rule.filters = vec![Filter::Fail(503)];
+    }
+
+    /// Tells whether any of them restricts access, understood or not.
+    pub fn is_guarded(&self) -> bool {
+        self.rule.filters.iter().any(Filter::is_guard)
+    }
+
+    /// Tells whether `rewrite-target` applies to a path. ingress-nginx leaves a path alone that equals the target.
+    pub fn rewrites(&self, path: Option<&str>) -> bool {
+        self.target.is_some() && self.target.as_deref() != path
+    }
+
+    /// Tells whether a path is a regular expression.
+    pub fn is_pattern(&self, path: &str) -> bool {
+        self.use_regex || self.rewrites(Some(path))
     }
 
     /// Applies `backend-protocol`. As with nginx, the backend's certificate is not looked at.
@@ -115,7 +133,6 @@ impl<'a> Given<'a> {
 
     fn all(&mut self) -> Annotations {
         let target = self.text("rewrite-target");
-        let patterns = self.is_on("use-regex") || target.is_some();
         let filters = [
             self.read("denylist-source-range", ranges).map(Filter::Deny),
             self.read("whitelist-source-range", ranges).map(Filter::Allow),
@@ -126,7 +143,7 @@ impl<'a> Given<'a> {
             self.is_on("enable-cors").then(|| Filter::Cors(self.cors())),
             self.auth().map(Filter::Auth),
             self.text("upstream-vhost").map(Filter::Host),
-            target.map(|target| Filter::Path(NewPath::Groups(target))),
+            target.clone().map(|target| Filter::Path(NewPath::Groups(target))),
         ];
         let rule = Rule {
             filters: filters.into_iter().flatten().collect(),
@@ -140,7 +157,9 @@ impl<'a> Given<'a> {
         let protocol = self.read("backend-protocol", protocol).unwrap_or_default();
         Annotations {
             rule,
-            patterns,
+            use_regex: self.is_on("use-regex"),
+            target,
+            host_guard: None,
             secure: self
                 .is_on("force-ssl-redirect")
                 .then_some(true)
@@ -157,7 +176,8 @@ impl<'a> Given<'a> {
         // With `$host` in it a client would choose who vouches for it.
         let is_usable =
             |url: &url::Url| matches!(url.scheme(), "http" | "https") && !url.authority().contains(['$', '@']);
-        let url = self.read("auth-url", |value| value.parse().ok().filter(is_usable))?;
+        let url =
+            self.read("auth-url", |value| value.parse().ok().filter(is_usable).filter(|_| has_known_variables(value)))?;
         let name = url.host_str()?.to_owned();
         let tls = (url.scheme() == "https")
             .then(|| Box::new(Trust { name: name.clone(), others: Vec::new(), roots: Roots::System }));
@@ -207,6 +227,13 @@ impl<'a> Given<'a> {
         let total = self.parsed("canary-weight-total").unwrap_or(100_u32).max(1);
         Canary { weight: self.parsed("canary-weight").unwrap_or(0), total, headers }
     }
+}
+
+/// Sent as text, an unknown variable would have the login server decide on wrong facts.
+fn has_known_variables(url: &str) -> bool {
+    let mut names =
+        url.split('$').skip(1).map(|rest| rest.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').next());
+    names.all(|name| name.is_some_and(|name| VARIABLES.contains(&name)))
 }
 
 fn list(text: &str) -> impl Iterator<Item = &str> {

@@ -11,10 +11,12 @@ use crate::routing::reader::{Object, Reader, items, number, text};
 use crate::routing::routes::{Listen, Protocol};
 
 use super::builder::{Condition, Refusal, Relatives};
+use super::guards;
 use super::rule::{Place, Roots, Trust, Upstream};
 
 /// The Gateway API's limit.
 const MOST_ANCESTORS: usize = 16;
+const NOT_FOUND: &str = "BackendNotFound";
 
 pub(super) struct Backends<'a> {
     reader: &'a Reader<'a>,
@@ -59,17 +61,21 @@ impl<'a> Backends<'a> {
                 format!("{name:?} is a {} of the group {}, not a {kind}", to["kind"], to["group"]),
             ));
         }
-        let is_from = |f: &Value| {
-            f["group"] == gateway::GROUP && f["kind"] == from.entry.key.kind.kind && f["namespace"] == from.namespace()
-        };
+        let referrer = (gateway::GROUP, from.entry.key.kind.kind, from.namespace());
+        if namespace != from.namespace() && !self.is_granted(referrer, (kind, namespace, name)) {
+            return Err(("RefNotPermitted", format!("no ReferenceGrant allows it to use {kind} {namespace}/{name}")));
+        }
+        Ok((namespace, name))
+    }
+
+    /// Tells whether a ReferenceGrant lets the objects of a group, kind and namespace use an object of the core group.
+    pub fn is_granted(&self, from: (&str, &str, &str), (kind, namespace, name): (&str, &str, &str)) -> bool {
+        let is_from = |f: &Value| (text(&f["group"]), text(&f["kind"]), text(&f["namespace"])) == from;
         let is_to = |t: &Value| {
             text(&t["group"]).is_empty() && t["kind"] == kind && t["name"].as_str().is_none_or(|n| n == name)
         };
         let grants = |g: &Object| items(&g.spec()["from"]).any(is_from) && items(&g.spec()["to"]).any(is_to);
-        if namespace != from.namespace() && !self.grants.get(namespace).into_iter().flatten().any(grants) {
-            return Err(("RefNotPermitted", format!("no ReferenceGrant allows it to use {kind} {namespace}/{name}")));
-        }
-        Ok((namespace, name))
+        self.grants.get(namespace).into_iter().flatten().any(grants)
     }
 
     /// Finds a Service's port by its number or name. Returns that name too.
@@ -79,10 +85,15 @@ impl<'a> Backends<'a> {
         name: &str,
         wanted: &Value,
         protocol: Protocol,
-    ) -> Result<(Upstream, String), String> {
+    ) -> Result<(Upstream, String), Refusal> {
         let entry = self.reader.get(&kinds::SERVICE, namespace, name);
-        let entry = entry.ok_or_else(|| format!("Service {namespace}/{name} does not exist"))?;
-        let spec = entry.value()["spec"].take();
+        let entry = entry.ok_or_else(|| (NOT_FOUND, format!("Service {namespace}/{name} does not exist")))?;
+        let service = entry.value();
+        // Kong, HAProxy and AWS read guards from Services too; ingress-nginx does not.
+        if let Some((key, _)) = guards::of(&service).find(|(key, _)| !key.starts_with(guards::NGINX)) {
+            return Err(("Unguarded", guards::not_applied(&format!("{key} of Service {namespace}/{name}"))));
+        }
+        let spec = &service["spec"];
         let fits = |port: &&Value| {
             !wanted.is_null()
                 && [&port["port"], &port["name"]].contains(&wanted)
@@ -91,8 +102,9 @@ impl<'a> Backends<'a> {
         let found = items(&spec["ports"]).find(fits).unwrap_or(&Value::Null);
         let is_alias = spec["type"] == "ExternalName";
         let port = number(&found["port"]).or(number(wanted).filter(|_| is_alias));
-        let port =
-            port.ok_or_else(|| format!("Service {namespace}/{name} has no {} port {wanted}", protocol.name()))?;
+        let port = port.ok_or_else(|| {
+            (NOT_FOUND, format!("Service {namespace}/{name} has no {} port {wanted}", protocol.name()))
+        })?;
         let place = match text(&spec["clusterIP"]).parse() {
             _ if is_alias => {
                 Place::Named(text(&spec["externalName"]).to_owned(), number(&found["targetPort"]).unwrap_or(port))
@@ -111,8 +123,7 @@ impl<'a> Backends<'a> {
         let kind = route.entry.key.kind.kind;
         let (namespace, name) = self.permitted(route, to, "Service")?;
         let protocol = if kind == "UDPRoute" { Protocol::Udp } else { Protocol::Tcp };
-        let (mut upstream, port) =
-            self.service(namespace, name, &to["port"], protocol).map_err(|why| ("BackendNotFound", why))?;
+        let (mut upstream, port) = self.service(namespace, name, &to["port"], protocol)?;
         if let Place::Named(..) = upstream.place {
             // Its name could be that of a Service for which there is no grant.
             return Err((

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 
 use serde_json::Value;
 
-use crate::object::{Note, kinds};
+use crate::object::{Key, Note, kinds};
 use crate::routing::addresses::Pool;
 use crate::routing::certificates::{Desk, Need};
 use crate::routing::duties::warning;
@@ -17,7 +17,7 @@ use super::backends::Backends;
 use super::gateways::{self, Gateway};
 use super::matching::Choice;
 use super::pairs::Pair;
-use super::rule::Rule;
+use super::rule::{Filter, Rule};
 use super::web::{Entrance, Mode, Site, Web};
 use super::{ingresses, routes};
 
@@ -65,13 +65,23 @@ pub(super) struct Builder<'a> {
     entrances: BTreeMap<Listen, Entrance>,
     desk: Desk,
     members: Option<Vec<Member>>,
+    /// The Services of the addresses that were looked up so far.
+    pub cluster_ips: BTreeMap<Ipv4Addr, Option<Key>>,
 }
 
 pub(in crate::routing) fn compile(reader: &Reader) -> (Web, Report) {
     let (backends, desk) = (Backends::new(reader), Desk::read(reader));
     let web = Web { challenges: desk.challenges.clone(), ..Web::default() };
-    let mut builder =
-        Builder { reader, backends, report: Report::default(), web, entrances: BTreeMap::new(), desk, members: None };
+    let mut builder = Builder {
+        reader,
+        backends,
+        report: Report::default(),
+        web,
+        entrances: BTreeMap::new(),
+        desk,
+        members: None,
+        cluster_ips: BTreeMap::new(),
+    };
     let mut gateways = gateways::open(&mut builder);
     routes::attach(&mut builder, &mut gateways);
     ingresses::add(&mut builder);
@@ -88,7 +98,7 @@ pub(in crate::routing) fn compile(reader: &Reader) -> (Web, Report) {
 
 impl Builder<'_> {
     /// Read only when needed: every change of a Node has all compiled again then.
-    fn members(&mut self) -> &[Member] {
+    pub fn members(&mut self) -> &[Member] {
         self.members.get_or_insert_with(|| members::all(self.reader))
     }
 
@@ -130,12 +140,29 @@ impl Builder<'_> {
         self.web.rules.len() - 1
     }
 
-    /// Adds a choice to a site that is open. Returns a sentence if another object has all its requests.
-    pub fn choice(&mut self, listen: Listen, site: &str, host: &str, choice: Choice) -> Option<String> {
+    /// Adds a choice to a site that is open. Returns the rule of another object that has all its requests.
+    pub fn choice(&mut self, listen: Listen, site: &str, host: &str, choice: Choice) -> Option<usize> {
         let own = &self.web.rules[choice.rule].source;
         let rival = self.entrances.get_mut(&listen)?.sites.entry(site).hosts.entry(host).add(choice)?;
+        (self.web.rules[rival].source != *own).then_some(rival)
+    }
+
+    /// Says that the rule `rival` goes first.
+    pub fn rivalry(&self, rival: usize, host: &str) -> String {
         let (rival, host) = (&self.web.rules[rival].source, if host.is_empty() { "*" } else { host });
-        (rival != own).then(|| format!("{rival} has the same match for the host {host}, and goes first"))
+        format!("{rival} has the same match for the host {host}, and goes first")
+    }
+
+    /// Closes the rule `rival` if it takes the requests of `object`'s rule `own` without its guards. A rule of another
+    /// namespace stays: it exposes none of this one's backends, and must not be closed from outside.
+    pub fn enforce_guards(&mut self, object: &Object, own: usize, rival: usize) {
+        let (own, other) = (&self.web.rules[own], &self.web.rules[rival]);
+        let is_lost = own.filters.iter().any(|filter| filter.is_guard() && !other.filters.contains(filter));
+        if is_lost && other.source.contains(&format!(" {}/", object.namespace())) {
+            let why = format!("{} has the same match without the guard, so both answer 503", other.source);
+            self.web.rules[rival].filters = vec![Filter::Fail(503)];
+            self.warn(object, "Unguarded", why);
+        }
     }
 
     /// Takes in the certificate of a Secret; returns its name for a site.

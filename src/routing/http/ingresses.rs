@@ -13,9 +13,10 @@ use crate::store::Snapshot;
 use super::annotations::{Annotations, Canary};
 use super::builder::Builder;
 use super::matching::{CHOICE_SIZE, Choice, OBJECT_SIZE, PATTERN_SIZE, Test};
-use super::rule::{Filter, Rule, Share};
+use super::names::Purpose;
+use super::rule::{Filter, Place, Rule, Share};
 use super::web::Mode;
-use super::{CLASS, CONTROLLER, DEFAULT_CLASS, path};
+use super::{CLASS, CONTROLLER, DEFAULT_CLASS, expression, path};
 
 /// How a class was named before there was a field for it.
 const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
@@ -42,27 +43,32 @@ fn class_of(ingress: &Value) -> Option<&str> {
 }
 
 pub(super) fn add(builder: &mut Builder) {
-    let ours = ours(builder);
+    let (ours, classless) = ours(builder);
     let address = ours
         .iter()
         .find_map(|ingress| builder.lan_address(&ingress.value["status"]["loadBalancer"]["ingress"][0]["ip"]));
     let ports = |address| [80, 443].map(|port| (Listen::outside(Protocol::Tcp, address, port), port == 443));
     let places = [None, address].into_iter().flat_map(ports).collect();
-    let mut adding = Adding { builder, places, secured: BTreeSet::new(), mains: BTreeMap::new() };
-    let mut all: Vec<_> = ours.iter().map(|ingress| (ingress, Annotations::of(ingress))).collect();
+    let (secured, mains, closed_hosts) = Default::default();
+    let mut adding = Adding { builder, places, secured, mains, closed_hosts };
+    let mut all: Vec<_> = ours.iter().map(|ingress| (ingress, adding.annotations(ingress))).collect();
     all.retain(|(ingress, annotations)| {
-        let fits = size(ingress, annotations) <= OBJECT_SIZE;
+        let fits = fits(ingress, annotations);
         if !fits {
             adding.builder.warn(ingress, "InvalidRule", "it has too many paths and is not served: split it".into());
+            if annotations.is_guarded() {
+                adding.close_all(ingress, "it has too many paths", |_| true);
+            }
         }
         fits
     });
     all.iter().for_each(|(ingress, _)| adding.certificates(ingress));
+    all.iter().for_each(|(ingress, _)| adding.report_default_certificates(ingress));
     all.sort_by_key(|(_, annotations)| annotations.canary.is_some());
     for (ingress, annotations) in &all {
         annotations.complaints.iter().for_each(|(reason, why)| adding.builder.warn(ingress, reason, why.clone()));
         for way in ways(ingress) {
-            if let Err(why) = adding.way(ingress, annotations, &way) {
+            if let Err(why) = adding.way(ingress, annotations, &way, true) {
                 adding.builder.warn(ingress, "InvalidRule", why);
             }
         }
@@ -71,44 +77,84 @@ pub(super) fn add(builder: &mut Builder) {
     for (ingress, annotations) in all.iter().filter(|(_, annotations)| annotations.canary.is_none()) {
         if let Some(backend) = ingress.spec().get("defaultBackend").filter(|_| !ingress.spec()["rules"][0].is_null()) {
             // That another has them already is no fault of this one.
-            adding.way(ingress, annotations, &Way { host: "", path: None, backend }).ok();
+            adding.way(ingress, annotations, &Way { host: "", path: None, backend }, false).ok();
         }
+    }
+    for ingress in classless.iter().filter(|ingress| Annotations::of(ingress).is_guarded()) {
+        adding.close_classless(ingress, &ours);
     }
     (builder.report.ingresses, builder.report.ingress_address) = (ours, address);
 }
 
-fn ours(builder: &mut Builder) -> Vec<Object> {
+/// Returns the Ingresses that are served, and those that have no existing class.
+fn ours(builder: &mut Builder) -> (Vec<Object>, Vec<Object>) {
     let (classes, default) = (builder.reader.by_age(&kinds::INGRESS_CLASS), default_class(builder.reader));
-    let mut all = builder.reader.by_age(&kinds::INGRESS);
-    all.retain(|ingress| {
-        let Some(name) = class_of(&ingress.value).or(default.as_deref()) else { return false };
-        let class = classes.iter().find(|class| class.entry.key.name == name);
-        if class.is_none() && name != CLASS {
-            let why = format!(
-                "there is no IngressClass {name:?}: name {CLASS:?}, or make it with the controller {CONTROLLER}"
-            );
-            builder.warn(ingress, "UnknownClass", why);
+    let (mut ours, mut classless) = (Vec::new(), Vec::new());
+    for ingress in builder.reader.by_age(&kinds::INGRESS) {
+        let name = class_of(&ingress.value).or(default.as_deref());
+        match classes.iter().find(|class| Some(&*class.entry.key.name) == name) {
+            Some(class) if class.spec()["controller"] == CONTROLLER => ours.push(ingress),
+            Some(_) => {}
+            None => {
+                if let Some(name) = name.filter(|name| *name != CLASS) {
+                    let why = format!(
+                        "there is no IngressClass {name:?}: name {CLASS:?}, or make it with the controller {CONTROLLER}"
+                    );
+                    builder.warn(&ingress, "UnknownClass", why);
+                }
+                classless.push(ingress);
+            }
         }
-        class.is_some_and(|class| class.spec()["controller"] == CONTROLLER)
-    });
-    all
+    }
+    (ours, classless)
 }
 
-/// Returns the bytes that an Ingress is reckoned at. An item of `tls` without hosts is for those of all paths.
-fn size(ingress: &Object, annotations: &Annotations) -> usize {
+/// Tells whether an Ingress stays within [`OBJECT_SIZE`]. An item of `tls` without hosts is for those of all paths.
+pub(super) fn fits(ingress: &Object, annotations: &Annotations) -> bool {
     let for_all = items(&ingress.spec()["tls"]).filter(|tls| tls["hosts"][0].is_null()).count();
-    let each = CHOICE_SIZE * (1 + for_all) + annotations.size + if annotations.patterns { PATTERN_SIZE } else { 0 };
-    ways(ingress).len().saturating_mul(each)
+    let size = |way: &Way| {
+        let patterns = match way.written().filter(|path| annotations.is_pattern(path)) {
+            Some(path) => 1 + usize::from(path.contains("(?!")),
+            None => 0,
+        };
+        CHOICE_SIZE * (1 + for_all) + annotations.size + patterns * PATTERN_SIZE
+    };
+    ways(ingress).iter().map(size).fold(0, usize::saturating_add) <= OBJECT_SIZE
 }
 
 /// One path of one host; without a path, what the others leave.
-struct Way<'a> {
-    host: &'a str,
+pub(super) struct Way<'a> {
+    pub host: &'a str,
     path: Option<&'a Value>,
     backend: &'a Value,
 }
 
-fn ways(ingress: &Object) -> Vec<Way<'_>> {
+impl Way<'_> {
+    /// Returns the path as it is written, never empty.
+    pub fn written(&self) -> Option<&str> {
+        self.path.map(|path| path["path"].as_str().filter(|path| !path.is_empty()).unwrap_or("/"))
+    }
+
+    fn is_exact(&self) -> bool {
+        self.path.is_some_and(|path| path["pathType"] == "Exact")
+    }
+
+    /// Compiles the path.
+    pub fn test(&self, annotations: &Annotations) -> Result<Test, String> {
+        match self.written() {
+            None => Ok(Test::Rest),
+            Some(path) if annotations.is_pattern(path) && !self.is_exact() => expression::compile(path),
+            Some(path) => path::test(path, self.is_exact()),
+        }
+    }
+
+    /// Returns a test that passes whatever the path might match under any ingress controller.
+    pub fn widest_test(&self) -> Test {
+        self.written().map_or(Test::Rest, |path| Test::Begins(expression::literal_prefix(path), path.len() - 1))
+    }
+}
+
+pub(super) fn ways(ingress: &Object) -> Vec<Way<'_>> {
     let (rules, mut ways) = (items(&ingress.spec()["rules"]), Vec::new());
     let any = (rules.len() == 0).then_some(&Value::Null);
     for rule in rules.chain(any) {
@@ -123,17 +169,44 @@ fn ways(ingress: &Object) -> Vec<Way<'_>> {
     ways
 }
 
-struct Adding<'a, 'b> {
-    builder: &'a mut Builder<'b>,
+pub(super) struct Adding<'a, 'b> {
+    pub builder: &'a mut Builder<'b>,
     /// And whether with TLS.
     places: BTreeSet<(Listen, bool)>,
-    /// The hosts that have a certificate.
-    secured: BTreeSet<String>,
+    /// The hosts that have TLS, and whether a Secret gives them a certificate.
+    secured: BTreeMap<String, bool>,
     /// What a canary may stand beside, by namespace, host and path.
     mains: BTreeMap<[String; 3], Choice>,
+    /// By namespace and host: a guard of the whole host that is not applied.
+    closed_hosts: BTreeMap<String, BTreeMap<String, String>>,
 }
 
 impl Adding<'_, '_> {
+    /// Reads an Ingress's annotations, and checks where its `auth-url` leads.
+    fn annotations(&mut self, ingress: &Object) -> Annotations {
+        let (mut annotations, mut refusal) = (Annotations::of(ingress), None);
+        for filter in &mut annotations.rule.filters {
+            if let Filter::Auth(auth) = filter
+                && let Place::Named(host, port) = &auth.to.place
+            {
+                match self.builder.resolve(ingress.namespace(), host, *port, Purpose::Auth) {
+                    Ok(place) => auth.to.place = place,
+                    Err(why) => refusal = Some(why),
+                }
+            }
+        }
+        if let Some(why) = refusal {
+            annotations
+                .close(format!("all requests are answered with 503, since its auth-url is not permitted: {why}"));
+        }
+        if let Some(key) = &annotations.host_guard {
+            let hosts =
+                ways(ingress).into_iter().map(|way| (way.host.to_owned(), format!("{key} of {}", ingress.title())));
+            self.closed_hosts.entry(ingress.namespace().to_owned()).or_default().extend(hosts);
+        }
+        annotations
+    }
+
     fn certificates(&mut self, ingress: &Object) {
         for tls in items(&ingress.spec()["tls"]) {
             let (secret, mut hosts) = (text(&tls["secretName"]), texts(&tls["hosts"]));
@@ -149,53 +222,102 @@ impl Adding<'_, '_> {
             {
                 if let Ok(site) = self.builder.site(*listen, true, Mode::Http, host) {
                     site.certificates.extend(name.clone());
+                    site.default_certificate = true;
                 }
             }
-            self.secured.extend(hosts);
+            hosts.into_iter().for_each(|host| *self.secured.entry(host).or_default() |= name.is_some());
         }
     }
 
-    fn way(&mut self, ingress: &Object, annotations: &Annotations, way: &Way) -> Result<(), String> {
+    /// A Secret that is named but unusable has its own Event.
+    fn report_default_certificates(&mut self, ingress: &Object) {
+        for tls in items(&ingress.spec()["tls"]).filter(|tls| text(&tls["secretName"]).is_empty()) {
+            let mut hosts = texts(&tls["hosts"]);
+            if hosts.is_empty() {
+                hosts = ways(ingress).iter().map(|way| way.host.to_owned()).collect();
+            }
+            let has_certificate = |host: &str| self.secured.get(host) == Some(&true);
+            if let Some(host) =
+                hosts.iter().find(|host| ![host.as_str(), wildcard(host).as_str(), ""].into_iter().any(has_certificate))
+            {
+                let why = format!(
+                    "spec.tls names no Secret for {host:?}, so it has a self-signed certificate; set secretName"
+                );
+                self.builder.warn(ingress, "DefaultCertificate", why);
+            }
+        }
+    }
+
+    /// Adds one path. `claims`: whether its guards also bind an older rule with the same match.
+    fn way(&mut self, ingress: &Object, annotations: &Annotations, way: &Way, claims: bool) -> Result<(), String> {
         let share = self.share(ingress, annotations, &way.backend["service"]);
-        let written = way.path.map(|path| path["path"].as_str().filter(|path| !path.is_empty()).unwrap_or("/"));
-        let name = [ingress.namespace(), way.host, written.unwrap_or_default()].map(str::to_owned);
+        let name = [ingress.namespace(), way.host, way.written().unwrap_or_default()].map(str::to_owned);
+        let dropped = |adding: &mut Self, why: String| {
+            if annotations.is_guarded() {
+                adding.close_way(ingress, annotations, way, &why);
+            }
+            why
+        };
         if let Some(canary) = &annotations.canary {
-            let main = self.mains.remove(&name);
-            let main = main
-                .ok_or_else(|| format!("no Ingress of this namespace has {}{} and no canary yet", name[1], name[2]))?;
+            let Some(main) = self.mains.remove(&name) else {
+                return Err(dropped(
+                    self,
+                    format!("no Ingress of this namespace has {}{} and no canary yet", name[1], name[2]),
+                ));
+            };
+            let inherited = &self.builder.web.rules[main.rule].filters;
+            let own = annotations.rule.filters.iter().filter(|filter| filter.is_guard() && !inherited.contains(filter));
+            let share = Share { filters: own.cloned().collect(), ..share };
             return self.canary(way.host, &main, share, canary);
         }
-        let exact = way.path.is_some_and(|path| path["pathType"] == "Exact");
-        let test = match written {
-            None => Test::Rest,
-            Some(path) if annotations.patterns && !exact => {
-                Test::Pattern(format!("(?i)^(?:{path})").try_into()?, path.len() - 1)
-            }
-            Some(path) => path::test(path, exact)?,
-        };
+        let test = way.test(annotations).map_err(|why| dropped(self, why))?;
+        if let (Test::Prefix(_), Some(path)) = (&test, way.written())
+            && annotations.is_guarded()
+            && expression::looks_like_one(path)
+        {
+            let why = format!("the path {path:?} looks like an expression, but use-regex is not set");
+            self.close(ingress, way.host, way.widest_test(), &why);
+        }
         let mut rule = Rule { source: ingress.title(), shares: vec![share], ..annotations.rule.clone() };
-        let wildcard = way.host.find('.').map(|dot| format!("*{}", &way.host[dot..]));
-        let is_secured = self.secured.contains(way.host) || wildcard.is_some_and(|host| self.secured.contains(&host));
+        rule.filters.retain(|filter| !matches!(filter, Filter::Path(_)) || annotations.rewrites(way.written()));
+        if let Some(guard) = self.host_guard(ingress, way.host).filter(|_| annotations.host_guard.is_none()) {
+            let why = format!("the host {:?} answers 503, since {guard} cannot be applied", way.host);
+            self.builder.warn(ingress, "Unguarded", why);
+            rule.filters = vec![Filter::Fail(503)];
+        }
+        let is_secured = self.secured.contains_key(way.host)
+            || way.host.contains('.') && self.secured.contains_key(&wildcard(way.host));
         if annotations.secure.unwrap_or(is_secured) {
             rule.filters.insert(0, Filter::Secure);
         }
         let choice = Choice::of(self.builder.rule(rule), test);
         self.mains.entry(name).or_insert_with(|| choice.clone());
-        self.everywhere(way.host, &choice)
+        self.everywhere(way.host, &choice, Some(ingress).filter(|_| claims))
+    }
+
+    /// Finds an unapplied guard of the whole host among the Ingresses of the same namespace.
+    fn host_guard(&self, ingress: &Object, host: &str) -> Option<&String> {
+        self.closed_hosts.get(ingress.namespace())?.get(host)
     }
 
     fn share(&mut self, ingress: &Object, annotations: &Annotations, service: &Value) -> Share {
         let port = service["port"].get("name").filter(|name| *name != "").unwrap_or(&service["port"]["number"]);
         let found = match service["name"].as_str() {
             Some(name) => self.builder.backends.service(ingress.namespace(), name, port, Protocol::Tcp),
-            None => Err("a backend has to be a Service".into()),
+            None => Err(("BackendNotFound", "a backend has to be a Service".into())),
         };
-        let found = found.map_err(|why| self.builder.warn(ingress, "BackendNotFound", why));
-        Share {
-            weight: 1,
-            to: found.map(|(upstream, _)| annotations.spoken(upstream)).or(Err(503)),
-            filters: Vec::new(),
-        }
+        let found = found.and_then(|(upstream, _)| {
+            let mut upstream = annotations.spoken(upstream);
+            if let Place::Named(host, port) = &upstream.place {
+                let place = self.builder.resolve(ingress.namespace(), host, *port, Purpose::Backend);
+                let refused =
+                    |why| format!("the ExternalName of Service {} is not permitted: {why}", text(&service["name"]));
+                upstream.place = place.map_err(|why| ("BackendNotPermitted", refused(why)))?;
+            }
+            Ok(upstream)
+        });
+        let found = found.map_err(|(reason, why)| self.builder.warn(ingress, reason, why));
+        Share { weight: 1, to: found.or(Err(503)), filters: Vec::new() }
     }
 
     /// A canary has all guards and rewrites of the Ingress that it stands beside.
@@ -210,16 +332,35 @@ impl Adding<'_, '_> {
             self.everywhere(
                 host,
                 &Choice { rule: if *wanted { always } else { never }, headers: vec![header.clone()], ..main.clone() },
+                None,
             )
         })
     }
 
-    fn everywhere(&mut self, host: &str, choice: &Choice) -> Result<(), String> {
-        let mut trouble = None;
+    /// Adds a choice on all ports. With a `claimant`, an older rule of the same match must have its guards.
+    pub fn everywhere(&mut self, host: &str, choice: &Choice, claimant: Option<&Object>) -> Result<(), String> {
+        let (mut trouble, redirects) = (None, self.builder.web.rules[choice.rule].filters.contains(&Filter::Secure));
         for (listen, tls) in &self.places {
-            let refused = self.builder.site(*listen, *tls, Mode::Http, host).err().map(|(_, why)| why);
-            trouble = refused.or_else(|| self.builder.choice(*listen, host, host, choice.clone())).or(trouble);
+            match self.builder.site(*listen, *tls, Mode::Http, host) {
+                // A redirect to HTTPS must not end at a refused handshake.
+                Ok(site) => site.default_certificate |= *tls && redirects,
+                Err((_, why)) => {
+                    trouble = Some(why);
+                    continue;
+                }
+            }
+            if let Some(rival) = self.builder.choice(*listen, host, host, choice.clone()) {
+                trouble = Some(self.builder.rivalry(rival, host));
+                if let Some(ingress) = claimant {
+                    self.builder.enforce_guards(ingress, choice.rule, rival);
+                }
+            }
         }
         trouble.map_or(Ok(()), Err)
     }
+}
+
+/// Returns the wildcard that covers a host; empty for a single label.
+fn wildcard(host: &str) -> String {
+    host.find('.').map(|dot| format!("*{}", &host[dot..])).unwrap_or_default()
 }

@@ -106,6 +106,10 @@ pub(super) enum Test {
     Prefix(String),
     /// And the length of the longest prefix that it goes before.
     Pattern(Pattern, usize),
+    /// The first expression but not the second, ranked like [`Test::Pattern`].
+    Except(Pattern, Pattern, usize),
+    /// Any text with this beginning, in either case, ranked like [`Test::Pattern`].
+    Begins(String, usize),
     /// Whatever nothing else has taken.
     Rest,
 }
@@ -118,6 +122,10 @@ impl Test {
                 value.strip_prefix(wanted).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
             }
             Self::Pattern(pattern, _) => pattern.0.is_match(value.as_bytes()),
+            Self::Except(wanted, excluded, _) => {
+                wanted.0.is_match(value.as_bytes()) && !excluded.0.is_match(value.as_bytes())
+            }
+            Self::Begins(start, _) => value.get(..start.len()).is_some_and(|found| found.eq_ignore_ascii_case(start)),
             Self::Rest => true,
         }
     }
@@ -125,7 +133,7 @@ impl Test {
     fn length(&self) -> usize {
         match self {
             Self::Exact(text) | Self::Prefix(text) => text.len(),
-            Self::Pattern(_, length) => *length,
+            Self::Pattern(_, length) | Self::Except(_, _, length) | Self::Begins(_, length) => *length,
             Self::Rest => 0,
         }
     }
@@ -193,7 +201,7 @@ impl Paths {
         let list = match &choice.path {
             Test::Exact(path) => self.exact.entry(path.clone()).or_default(),
             Test::Prefix(path) => self.prefixes.entry(path.clone()).or_default(),
-            Test::Pattern(..) => &mut self.patterns,
+            Test::Pattern(..) | Test::Except(..) | Test::Begins(..) => &mut self.patterns,
             Test::Rest => &mut self.rest,
         };
         let rival = list.iter().find(|other| other.is_like(&choice)).map(|other| other.rule);

@@ -7,14 +7,19 @@
 //!   port ─> Entrance ─ name ─> Site (a listener: certificates) ─ host ─> Paths ─ path ─> Choice ─> Rule ─> Share ─> Upstream
 //! ```
 //!
-//! What is wrong with one object takes nothing from the others, and a guard that cannot be applied shuts its route.
+//! What is wrong with one object takes nothing from the others, and a guard that cannot be applied closes, with 503, every
+//! request that it might cover (`guards`, `closing`).
 
 mod annotations;
 mod backends;
 mod builder;
+mod closing;
+mod expression;
 mod gateways;
+mod guards;
 mod ingresses;
 mod matching;
+mod names;
 mod pairs;
 mod path;
 mod routes;
@@ -23,13 +28,17 @@ mod rules;
 mod web;
 
 #[cfg(test)]
+mod guard_tests;
+#[cfg(test)]
 mod tests;
 
 pub use ingresses::admit;
 pub use matching::{Asked, Choice, Hosts, Paths, Pattern};
 pub use pairs::{Pair, data};
 pub use path::plain;
-pub use rule::{Auth, Cors, Edit, Filter, NewPath, Place, Redirect, Roots, Rule, Share, Trust, Upstream, draw};
+pub use rule::{
+    Auth, Cors, Edit, Filter, NewPath, Place, Redirect, Roots, Rule, Share, Trust, Upstream, VARIABLES, draw,
+};
 pub use web::{Entrance, Mode, Site, Web};
 
 pub(super) use builder::{Condition, Report, compile};

@@ -42,28 +42,47 @@ pub(super) fn test(path: &str, exact: bool) -> Result<Test, String> {
 impl Choice {
     /// Returns what becomes of a path that it has taken, given as the client has spelt it.
     pub fn rewritten(&self, path: &str, new: &NewPath) -> String {
+        let is_url = new.is_url();
         let new = match (new, &self.path) {
             // What follows the prefix keeps its escapes: to many servers `a%2Fb` is one name, and `a/b` two.
             (NewPath::Prefix(new), Test::Prefix(old)) => match letters(path).nth(old.chars().count()) {
                 Some((_, rest)) => [new.trim_end_matches('/'), "/", rest].concat(),
                 None => new.trim_end_matches('/').to_owned(),
             },
-            (NewPath::Groups(template), Test::Pattern(pattern, _)) => {
-                filled(template, pattern, &plain(path).unwrap_or_default())
+            (NewPath::Groups(template), Test::Pattern(pattern, _) | Test::Except(pattern, ..)) => {
+                filled(template, Some(pattern), &plain(path).unwrap_or_default())
             }
-            (NewPath::Whole(new) | NewPath::Prefix(new) | NewPath::Groups(new), _) => new.clone(),
+            (NewPath::Groups(template), _) => filled(template, None, path),
+            (NewPath::Whole(new) | NewPath::Prefix(new), _) => new.clone(),
         };
-        if new.starts_with('/') { new } else { format!("/{new}") }
+        if new.starts_with('/') || is_url { new } else { format!("/{new}") }
+    }
+}
+
+impl NewPath {
+    /// Tells whether it is a `rewrite-target` with a scheme, which nginx answers with a redirect.
+    pub fn is_url(&self) -> bool {
+        matches!(self, Self::Groups(target) if target.starts_with("http://") || target.starts_with("https://"))
+    }
+
+    /// Tells whether it is a `rewrite-target` that ends in `?`, by which nginx drops the client's query.
+    pub fn drops_query(&self) -> bool {
+        matches!(self, Self::Groups(target) if target.ends_with('?'))
     }
 }
 
 /// Puts what the groups of an expression have matched in the place of `$1` to `$9`.
-fn filled(template: &str, pattern: &Pattern, path: &str) -> String {
-    let (groups, mut pieces) = (pattern.0.captures(path.as_bytes()), template.split('$'));
+fn filled(template: &str, pattern: Option<&Pattern>, path: &str) -> String {
+    let groups = pattern.and_then(|pattern| pattern.0.captures(path.as_bytes()));
+    let mut pieces = template.strip_suffix('?').unwrap_or(template).split('$');
     let group = |n: usize| groups.as_ref().and_then(|all| path.get(all.get(n)?.range())).unwrap_or_default();
     let mut new = pieces.next().unwrap_or_default().to_owned();
     for piece in pieces {
         match piece.get(..1).and_then(|digit| digit.parse().ok()) {
+            // Unescaped, a path could add parameters to the query.
+            Some(n) if new.contains('?') => {
+                new.extend([&group(n).replace('&', "%26").replace('+', "%2B"), &piece[1..]])
+            }
             Some(n) => new.extend([group(n), &piece[1..]]),
             None => new.extend(["$", piece]),
         }

@@ -49,23 +49,28 @@ fn attach_one(builder: &mut Builder, gateways: &mut [Gateway], names: &Names, ro
     let taken = parents.iter().flat_map(|(_, n, taken)| taken.iter().flatten().map(move |index| (*n, *index)));
     let copies = taken.map(|(n, index)| hosts(&gateways[n].listeners[index], route).len()).sum();
     let (choices, resolved) = rules::compile(builder, route, &above, copies);
+    let closed = match &choices {
+        Err(why) if copies > 0 => rules::close_guarded(builder, route, copies, why),
+        _ => Vec::new(),
+    };
     let (mut counted, mut relatives) = (BTreeSet::new(), Vec::new());
     for (to, n, taken) in parents {
-        let verdict =
-            taken.and_then(|taken| Ok((taken, choices.as_ref().map_err(|why| ("UnsupportedValue", why.clone()))?)));
-        let mut accepted = Condition::of("Accepted", verdict.clone().map(drop));
-        for (index, choices) in
-            verdict.iter().flat_map(|(taken, choices)| taken.iter().map(move |index| (*index, choices)))
-        {
+        let understood = choices.as_ref().map(drop).map_err(|why| ("UnsupportedValue", why.clone()));
+        let mut accepted = Condition::of("Accepted", taken.clone().and(understood));
+        for index in taken.into_iter().flatten() {
             let listener = &mut gateways[n].listeners[index];
-            listener.attached += u32::from(counted.insert((n, index)));
+            listener.attached += u32::from(choices.is_ok() && counted.insert((n, index)));
             let (hosts, Some(listen)) = (hosts(listener, route), listener.open) else { continue };
-            for (host, choice) in hosts.iter().flat_map(|host| choices.iter().map(move |choice| (host, choice))) {
-                if let Some(rivalry) = builder.choice(listen, listener.host(), host, choice.clone()) {
-                    accepted.message = rivalry;
+            let added = choices.as_ref().unwrap_or(&closed);
+            for (host, choice) in hosts.iter().flat_map(|host| added.iter().map(move |choice| (host, choice))) {
+                if let Some(rival) = builder.choice(listen, listener.host(), host, choice.clone()) {
+                    builder.enforce_guards(route, choice.rule, rival);
+                    if accepted.holds {
+                        accepted.message = builder.rivalry(rival, host);
+                    }
                 }
             }
-            listener.hosts.extend(hosts);
+            listener.hosts.extend(hosts.into_iter().filter(|_| choices.is_ok()));
         }
         relatives.push((to.clone(), vec![accepted, Condition::of("ResolvedRefs", resolved.clone())]));
     }

@@ -7,6 +7,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::routing::routes::Listen;
 
+/// The nginx variables that the gateway fills into URLs.
+pub const VARIABLES: [&str; 6] =
+    ["scheme", "host", "http_host", "request_method", "request_uri", "escaped_request_uri"];
+
 /// A rule of a route, or a path of an Ingress.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rule {
@@ -65,8 +69,12 @@ pub struct Upstream {
 pub enum Place {
     /// At the endpoints that the routes have for this.
     Service(Listen),
-    /// At a host and port.
+    /// At a host and port outside the cluster. The data path refuses addresses of pods, Services and nodes.
     Named(String, u16),
+    /// As [`Place::Named`], or at one of the gateway's own ports.
+    Published(String, u16),
+    /// At a full name in the cluster's DNS, which the rule's namespace is allowed to use, and a port.
+    Cluster(String, u16),
 }
 
 /// Whom a backend has to prove to be.
@@ -122,6 +130,13 @@ pub enum Filter {
     Auth(Auth),
     /// Answers with this status.
     Fail(u16),
+}
+
+impl Filter {
+    /// Tells whether it decides who may pass.
+    pub(super) fn is_guard(&self) -> bool {
+        matches!(self, Self::Allow(_) | Self::Deny(_) | Self::Auth(_) | Self::Fail(_))
+    }
 }
 
 /// Changes of headers.

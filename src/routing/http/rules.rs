@@ -6,12 +6,16 @@ use crate::routing::reader::{Object, duration, items, number, text, texts};
 
 use super::backends::Backends;
 use super::builder::{Builder, Refusal};
+use super::expression::literal_prefix;
 use super::matching::{Choice, OBJECT_SIZE, Pattern, Test};
-use super::path;
 use super::rule::{Cors, Edit, Filter, NewPath, Redirect, Rule, Share, Upstream};
+use super::{guards, path};
 
 /// However often a route wants a request repeated.
 const MOST_RETRIES: u32 = 10;
+/// The filter types that are applied. Any other may be a guard.
+const FILTERS: [&str; 6] =
+    ["CORS", "RequestHeaderModifier", "RequestMirror", "RequestRedirect", "ResponseHeaderModifier", "URLRewrite"];
 
 /// Returns a route's choices or what cannot be understood of it, and whether all that it refers to is there. Each choice will be
 /// kept in so many `copies`.
@@ -21,7 +25,7 @@ pub(super) fn compile(
     gateways: &[&Object],
     copies: usize,
 ) -> (Result<Vec<Choice>, String>, Result<(), Refusal>) {
-    let mut reading = Reading { backends: &mut builder.backends, route, gateways, resolved: Ok(()) };
+    let mut reading = Reading { backends: &mut builder.backends, route, gateways, resolved: Ok(()), unguarded: None };
     let (mut choices, mut room) = (Vec::new(), OBJECT_SIZE / copies.max(1));
     let read = items(&route.spec()["rules"]).try_for_each(|spec| {
         let rule = builder.web.rules.len();
@@ -36,7 +40,45 @@ pub(super) fn compile(
         }
         Ok::<_, String>(())
     });
-    (read.map(|()| choices), reading.resolved)
+    let Reading { resolved, unguarded, .. } = reading;
+    if let Some(why) = unguarded {
+        builder.warn(route, "Unguarded", why);
+    }
+    (read.map(|()| choices), resolved)
+}
+
+/// Returns choices that answer 503 to whatever the guarded rules of a rejected route might have matched. A rule without
+/// backends and filters counts as guarded: that is how a route blocks a path.
+pub(super) fn close_guarded(builder: &mut Builder, route: &Object, copies: usize, why: &str) -> Vec<Choice> {
+    let is_unknown = |holder: &Value| items(&holder["filters"]).any(|filter| !FILTERS.contains(&text(&filter["type"])));
+    let is_annotated = guards::of(&route.value).next().is_some();
+    let guarded = items(&route.spec()["rules"]).filter(|spec| {
+        let blocks = spec["backendRefs"][0].is_null() && spec["filters"][0].is_null();
+        is_annotated || blocks || is_unknown(spec) || items(&spec["backendRefs"]).any(is_unknown)
+    });
+    let matches =
+        guarded.flat_map(|spec| items(&spec["matches"]).chain(spec["matches"][0].is_null().then_some(&Value::Null)));
+    let (kind, rule) = (route.entry.key.kind.kind, builder.web.rules.len());
+    let widest = |wanted: &Value| {
+        let value = wanted["path"]["value"].as_str().unwrap_or_default();
+        let rank = if value.is_empty() { usize::MAX } else { value.len() };
+        Choice::of(rule, Test::Begins(literal_prefix(value), rank))
+    };
+    let (mut choices, mut room) = (Vec::new(), OBJECT_SIZE / copies);
+    for wanted in matches {
+        let choice = choice(kind, rule, wanted).unwrap_or_else(|_| widest(wanted));
+        let Some(left) = room.checked_sub(choice.size()) else {
+            choices = vec![widest(&Value::Null)];
+            break;
+        };
+        room = left;
+        choices.push(choice);
+    }
+    if !choices.is_empty() {
+        builder.rule(Rule { source: route.title(), filters: vec![Filter::Fail(503)], ..Rule::default() });
+        builder.warn(route, "Unguarded", format!("requests that its guard might cover are answered with 503: {why}"));
+    }
+    choices
 }
 
 fn choice(kind: &str, rule: usize, wanted: &Value) -> Result<Choice, String> {
@@ -90,19 +132,17 @@ struct Reading<'a, 'b> {
     route: &'a Object,
     gateways: &'a [&'a Object],
     resolved: Result<(), Refusal>,
+    /// The message about the last guard that was not applied.
+    unguarded: Option<String>,
 }
 
 impl Reading<'_, '_> {
     fn rule(&mut self, spec: &Value) -> Result<Rule, String> {
         let share = |to: &Value| {
-            Ok(Share {
-                weight: number(&to["weight"]).unwrap_or(1),
-                to: self.backend(to).ok_or(500),
-                filters: self.filters(to)?,
-            })
+            Ok(Share { weight: number(&to["weight"]).unwrap_or(1), to: self.backend(to), filters: self.filters(to)? })
         };
         let retry = &spec["retry"];
-        Ok(Rule {
+        let mut rule = Rule {
             shares: items(&spec["backendRefs"]).map(share).collect::<Result<_, String>>()?,
             source: self.route.title(),
             filters: self.filters(spec)?,
@@ -112,11 +152,24 @@ impl Reading<'_, '_> {
             retry_codes: items(&retry["codes"]).filter_map(number).collect(),
             backoff: duration(text(&retry["backoff"])),
             ..Rule::default()
-        })
+        };
+        if let Some((key, _)) = guards::of(&self.route.value).next() {
+            (rule.filters, rule.shares) = (vec![Filter::Fail(503)], Vec::new());
+            self.unguarded = Some(guards::not_applied(key));
+        }
+        Ok(rule)
     }
 
-    fn backend(&mut self, to: &Value) -> Option<Upstream> {
-        self.backends.of_route(self.route, to, self.gateways).map_err(|refusal| self.resolved = Err(refusal)).ok()
+    /// Returns a backend, or the status that its requests get.
+    fn backend(&mut self, to: &Value) -> Result<Upstream, u16> {
+        self.backends.of_route(self.route, to, self.gateways).map_err(|(reason, why)| {
+            let is_guard = reason == "Unguarded";
+            if is_guard {
+                self.unguarded = Some(why.clone());
+            }
+            self.resolved = Err((reason, why));
+            if is_guard { 503 } else { 500 }
+        })
     }
 
     fn filters(&mut self, holder: &Value) -> Result<Vec<Filter>, String> {
@@ -148,7 +201,9 @@ impl Reading<'_, '_> {
                 _ => {
                     // It may be what keeps strangers out.
                     self.resolved = Err(("InvalidKind", format!("filters of the type {kind} are not supported")));
-                    filters.push(Filter::Fail(500));
+                    self.unguarded =
+                        Some(format!("a rule answers 503, since its filter of the type {kind} cannot be applied"));
+                    filters.push(Filter::Fail(503));
                 }
             }
         }

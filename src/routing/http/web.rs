@@ -44,6 +44,9 @@ pub struct Site {
     pub isolated: bool,
     /// Which of [`Web::certificates`] it has.
     pub certificates: Vec<String>,
+    /// Whether it shows a self-signed certificate when neither it nor a less specific site has one.
+    #[serde(default)]
+    pub default_certificate: bool,
     /// Its routes. Streams have theirs at the root.
     pub hosts: Hosts<Paths>,
 }

@@ -1,0 +1,62 @@
+//! Closes the requests of guarded Ingress rules that are not served, so that no less specific rule serves them unguarded.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::routing::reader::Object;
+
+use super::annotations::Annotations;
+use super::expression::literal_prefix;
+use super::ingresses::{Adding, Way, fits, ways};
+use super::matching::{Choice, Test, intersection};
+use super::rule::{Filter, Rule};
+
+impl Adding<'_, '_> {
+    /// Answers 503 to whatever a rule might have matched, at the rank that the rule would have had.
+    pub(super) fn close_way(&mut self, ingress: &Object, annotations: &Annotations, way: &Way, why: &str) {
+        let test = way.test(annotations).unwrap_or_else(|_| way.widest_test());
+        self.close(ingress, way.host, test, why);
+    }
+
+    /// Closes what the paths of each host have in common: an Ingress that is too large gets no choice for each path.
+    pub(super) fn close_all(&mut self, ingress: &Object, why: &str, mut wanted: impl FnMut(&str) -> bool) {
+        let mut hosts: BTreeMap<&str, (String, usize)> = BTreeMap::new();
+        for way in ways(ingress) {
+            let path = way.written().unwrap_or("/");
+            let own = literal_prefix(path);
+            let (common, rank) = hosts.entry(way.host).or_insert_with(|| (own.clone(), 0));
+            common.truncate(common.bytes().zip(own.bytes()).take_while(|(a, b)| a == b).count());
+            *rank = (*rank).max(path.len() - 1);
+        }
+        for (host, (prefix, rank)) in hosts.into_iter().filter(|(host, _)| wanted(host)) {
+            self.close(ingress, host, Test::Begins(prefix, rank), why);
+        }
+    }
+
+    /// Closes the paths of a guarded Ingress whose class does not exist, where its namespace's other Ingresses would serve them.
+    pub(super) fn close_classless(&mut self, ingress: &Object, served: &[Object]) {
+        let neighbours = || served.iter().filter(|other| other.namespace() == ingress.namespace());
+        let has_default = neighbours().any(|other| other.spec()["defaultBackend"].is_object());
+        let hosts: BTreeSet<_> = neighbours().flat_map(ways).map(|way| way.host).collect();
+        let is_served = |host: &str| has_default || hosts.iter().any(|other| intersection(other, host).is_some());
+        let annotations = Annotations::of(ingress);
+        if fits(ingress, &annotations) {
+            for way in ways(ingress).iter().filter(|way| is_served(way.host)) {
+                self.close_way(ingress, &annotations, way, "its class does not exist");
+            }
+        } else {
+            self.close_all(ingress, "its class does not exist", is_served);
+        }
+    }
+
+    pub(super) fn close(&mut self, ingress: &Object, host: &str, test: Test, why: &str) {
+        let rule =
+            self.builder.rule(Rule { source: ingress.title(), filters: vec![Filter::Fail(503)], ..Rule::default() });
+        // A rule with the very same match is the older one, and stays.
+        self.everywhere(host, &Choice::of(rule, test), None).ok();
+        self.builder.warn(
+            ingress,
+            "Unguarded",
+            format!("requests that its guard might cover are answered with 503: {why}"),
+        );
+    }
+}

@@ -1,0 +1,138 @@
+//! Reads the structure of a PCRE path expression that the `regex` crate refuses.
+
+use super::matching::{Pattern, Test};
+use super::path::plain;
+
+/// Negative look-aheads in one expression; each is compiled once more to count its groups.
+const MAX_LOOKAHEADS: usize = 16;
+
+/// Compiles the path of an Ingress with `use-regex`: anchored at the start and case-insensitive, as in ingress-nginx.
+pub(super) fn compile(path: &str) -> Result<Test, String> {
+    let rank = path.len() - 1;
+    match anchored(path) {
+        Ok(pattern) => Ok(Test::Pattern(pattern, rank)),
+        Err(why) => split_lookaheads(path).map(|(wanted, excluded)| Test::Except(wanted, excluded, rank)).ok_or(why),
+    }
+}
+
+fn anchored(path: &str) -> Result<Pattern, String> {
+    format!("(?i)^(?:{path})").try_into()
+}
+
+/// Returns a text with which every path begins that `path` could match, read as an expression or as a literal.
+pub(super) fn literal_prefix(path: &str) -> String {
+    let is_single = operators(path).all(|operator| operator.sign != b'|' || operator.depth > 0);
+    let Some(path) = plain(path).filter(|_| is_single) else { return String::new() };
+    let path = path.trim_start_matches('^');
+    let end = path.find(|c| !is_literal(c)).unwrap_or(path.len());
+    let is_last_optional = path[end..].starts_with(['?', '*', '{']);
+    path[..end.saturating_sub(is_last_optional.into())].to_owned()
+}
+
+/// Tells whether a path was probably meant as an expression or a glob.
+pub(super) fn looks_like_one(path: &str) -> bool {
+    path.contains(['*', '(', '|', '[', '{', '?', '^', '\\']) || path.ends_with('$') || path.contains(".+")
+}
+
+fn is_literal(c: char) -> bool {
+    c.is_ascii_alphanumeric() || "/_-".contains(c)
+}
+
+/// Turns `P(?!X)S` into `PS` and `PX`, which a path must and must not match. That is exact when `P` has a fixed length
+/// and is passed exactly once, and it keeps matching linear in the length of the path.
+fn split_lookaheads(path: &str) -> Option<(Pattern, Pattern)> {
+    let (head, _) = path.split_once("(?!")?;
+    let literal = head.replace("(?:", "").replace('(', "");
+    let is_fixed = literal.replace("\\.", ".").replace("\\/", "/").chars().all(|c| is_literal(c) || c == '.');
+    if !is_fixed || head.contains("\\(") {
+        return None;
+    }
+    let (mut rest, mut excluded, mut groups) = (&path[head.len()..], Vec::new(), 0);
+    while rest.starts_with("(?!") && excluded.len() < MAX_LOOKAHEADS {
+        let end = operators(rest).find(|operator| operator.sign == b')' && operator.depth == 0)?.at;
+        let body = format!("(?:{})", &rest[3..end]);
+        groups += anchored(&body).ok()?.0.captures_len() - 1;
+        excluded.push(body);
+        rest = &rest[end + 1..];
+    }
+    // The groups that are open at the look-ahead must be neither repeated, nor optional, nor one of several branches.
+    let (is_quantified, mut lowest) = (|text: &str| text.starts_with(['?', '*', '+', '{']), 0);
+    for Operator { at, sign, depth } in operators(rest) {
+        let leaves_group = sign == b')' && depth < lowest;
+        lowest = lowest.min(depth);
+        if sign == b'|' && depth == lowest || leaves_group && is_quantified(&rest[at + 1..]) {
+            return None;
+        }
+    }
+    if is_quantified(rest) {
+        return None;
+    }
+    // Groups inside a negative look-ahead capture nothing, but count for `$2`.
+    let wanted = anchored(&format!("{head}{}{rest}", "()".repeat(groups))).ok()?;
+    Some((wanted, anchored(&format!("{literal}(?:{})", excluded.join("|"))).ok()?))
+}
+
+/// A parenthesis or `|` that is neither escaped nor in a class.
+struct Operator {
+    at: usize,
+    sign: u8,
+    /// The number of groups that are open after it.
+    depth: isize,
+}
+
+fn operators(text: &str) -> impl Iterator<Item = Operator> {
+    let (mut bytes, mut depth, mut class) = (text.bytes().enumerate(), 0, None);
+    std::iter::from_fn(move || {
+        loop {
+            let (at, sign) = bytes.next()?;
+            match (sign, class) {
+                (b'\\', _) => drop(bytes.next()),
+                (b'[', None) => class = Some(at),
+                // A bracket is a member at the start of a class, and ends only the name in `[[:alpha:]]`.
+                (b']', Some(start)) => {
+                    let inside = &text[start + 1..at];
+                    let ends_name = inside.ends_with(':') && inside.rfind("[:") > inside.rfind(":]");
+                    class = class.filter(|_| matches!(inside, "" | "^") || ends_name);
+                }
+                (b'(' | b')' | b'|', None) => {
+                    depth += isize::from(sign == b'(') - isize::from(sign == b')');
+                    return Some(Operator { at, sign, depth });
+                }
+                _ => {}
+            }
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_lookahead_at_a_fixed_place_is_split() {
+        for exact in ["/a(?!b)", "/a/((?!b|c).*)", "/a\\.b(?!x)(?!y)(c|d)*", "/(?:a(?![)|])[|]x)y"] {
+            assert!(split_lookaheads(exact).is_some(), "{exact}");
+        }
+        for inexact in
+            ["/a*(?!b)", "/((?!b).)*", "/((?!b)c|d)", "/(?!b)c|d", "/(a)(?!b)", "/(?!b)?", "/(?!b)c(?!d)", "/(?!b"]
+        {
+            assert!(split_lookaheads(inexact).is_none(), "{inexact}");
+        }
+    }
+
+    #[test]
+    fn a_literal_prefix_ends_before_anything_optional() {
+        for (path, expected) in [
+            ("/admin/*", "/admin"),
+            ("//a%64min(", "/admin"),
+            ("/a(b|c)", "/a"),
+            ("/a[(]|/b", ""),
+            ("/a[[:alpha:](]|/b", ""),
+            ("/a\\(|/b", ""),
+            ("/~/kong", "/"),
+            ("/é", "/"),
+        ] {
+            assert_eq!(literal_prefix(path), expected, "{path}");
+        }
+    }
+}

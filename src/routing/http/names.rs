@@ -1,0 +1,139 @@
+//! Decides where a host name in an ExternalName Service or an `auth-url` may lead.
+//!
+//! The gateway dials in its own name, which NetworkPolicies and source ranges admit, so a tenant must not choose another
+//! tenant's backend for it. Names of the cluster are resolved here. All others become [`Place::Named`] or
+//! [`Place::Published`], whose addresses the data path checks before it dials.
+
+use std::net::Ipv4Addr;
+
+use serde_json::Value;
+
+use crate::object::{Key, Selector, kinds};
+use crate::routing::reader::{Object, items, text};
+
+use super::builder::Builder;
+use super::rule::Place;
+
+/// ExternalName Services that are followed in a row.
+const MAX_ALIASES: usize = 8;
+const DOMAIN: &str = ".cluster.local";
+
+/// The purpose for which a name is dialled.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// Clients choose the request and read the response.
+    Backend,
+    /// The gateway sends a GET and discards the body.
+    Auth,
+}
+
+impl Builder<'_> {
+    /// Resolves a host that an Ingress of `namespace` names.
+    ///
+    /// # Errors
+    /// A sentence that says why the host may not be dialled.
+    pub(super) fn resolve(
+        &mut self,
+        namespace: &str,
+        host: &str,
+        port: u16,
+        purpose: Purpose,
+    ) -> Result<Place, String> {
+        let mut host = host.to_owned();
+        for _ in 0..MAX_ALIASES {
+            host = host.trim_end_matches('.').to_ascii_lowercase();
+            let Some((key, name)) = self.service_named(&host)? else { return self.outside(host, port, purpose) };
+            let entry = self.reader.get(&kinds::SERVICE, &key.namespace, &key.name);
+            let spec = entry.map(|entry| entry.value()["spec"].take()).unwrap_or_default();
+            if key.namespace != namespace {
+                self.check_foreign(namespace, &key, &spec, purpose)?;
+            }
+            if spec["type"] != "ExternalName" {
+                return Ok(Place::Cluster(name, port));
+            }
+            host = text(&spec["externalName"]).to_owned();
+        }
+        Err(format!("{host} leads through more than {MAX_ALIASES} ExternalName Services"))
+    }
+
+    /// Returns the Service that a host or ClusterIP belongs to, and the host's full name in the cluster's DNS.
+    fn service_named(&mut self, host: &str) -> Result<Option<(Key, String)>, String> {
+        if let Ok(address) = host.parse() {
+            let named = |key: Key| (key.clone(), format!("{}.{}.svc{DOMAIN}", key.name, key.namespace));
+            return Ok(self.service_at(address).map(named));
+        }
+        let short = host.strip_suffix(DOMAIN).unwrap_or(host);
+        let short = short.strip_suffix(".svc").unwrap_or(short);
+        let is_internal = short != host;
+        match short.split('.').collect::<Vec<_>>()[..] {
+            [name, namespace] | [_, name, namespace]
+                if host.contains(".svc") && is_internal
+                    || self.reader.get(&kinds::SERVICE, namespace, name).is_some() =>
+            {
+                Ok(Some((Key::new(&kinds::SERVICE, namespace, name), format!("{short}.svc{DOMAIN}"))))
+            }
+            _ if is_internal => Err(format!("{host} is in the cluster's domain, and names no Service")),
+            _ => Ok(None),
+        }
+    }
+
+    fn service_at(&mut self, address: Ipv4Addr) -> Option<Key> {
+        let reader = self.reader;
+        let find = || {
+            let address = address.to_string();
+            let mut services = reader.any(&kinds::SERVICE).list(&kinds::SERVICE, None);
+            // Searching the text first spares parsing every Service.
+            let found = services.find(|service| {
+                str::from_utf8(&service.json).is_ok_and(|json| json.contains(&address))
+                    && service.value()["spec"]["clusterIP"] == address
+            });
+            found.map(|service| service.key.clone())
+        };
+        self.cluster_ips.entry(address).or_insert_with(find).clone()
+    }
+
+    fn check_foreign(&self, namespace: &str, service: &Key, spec: &Value, purpose: Purpose) -> Result<(), String> {
+        let Key { namespace: owner, name, .. } = service;
+        if self.backends.is_granted((kinds::INGRESS.group, "Ingress", namespace), ("Service", owner, name)) {
+            return Ok(());
+        }
+        let obstacle = match purpose {
+            Purpose::Backend => "is in another namespace".to_owned(),
+            // Without a policy the tenant's own pods can send the same request.
+            Purpose::Auth => match self.isolating_policy(owner, spec) {
+                Some(policy) => format!("is protected by {}", policy.title()),
+                None => return Ok(()),
+            },
+        };
+        Err(format!(
+            "Service {owner}/{name} {obstacle}; to allow it, create a ReferenceGrant in {owner} from the Ingresses of {namespace}"
+        ))
+    }
+
+    /// Finds a NetworkPolicy that restricts traffic to pods that the Service could select.
+    fn isolating_policy(&self, namespace: &str, service: &Value) -> Option<Object> {
+        let policies = self.reader.any(&kinds::NETWORK_POLICY).list(&kinds::NETWORK_POLICY, Some(namespace));
+        policies.map(|entry| Object { entry: entry.clone(), value: entry.value() }).find(|policy| {
+            let contradicts =
+                |(label, value): (&str, &str)| service["selector"][label].as_str().is_some_and(|own| own != value);
+            let selects_others =
+                Selector::of_object(&policy.spec()["podSelector"]).is_ok_and(|pods| pods.needs().any(contradicts));
+            !selects_others && items(&policy.spec()["policyTypes"]).any(|direction| direction == "Ingress")
+        })
+    }
+
+    /// Refuses early what the data path would refuse at the first request, as far as an address is written out.
+    fn outside(&mut self, host: String, port: u16, purpose: Purpose) -> Result<Place, String> {
+        if let Ok(address) = host.parse::<Ipv4Addr>() {
+            let is_node = self.members().iter().any(|member| member.address == address);
+            let is_pod = self.members().iter().any(|member| member.pods.is_some_and(|pods| pods.contains(&address)));
+            if address.is_loopback() || is_node && purpose == Purpose::Backend {
+                return Err(format!("{host} is the address of a node"));
+            }
+            if is_pod && !is_node {
+                return Err(format!("{host} is the address of a pod; name its Service instead"));
+            }
+        }
+        Ok(if purpose == Purpose::Auth { Place::Published(host, port) } else { Place::Named(host, port) })
+    }
+}

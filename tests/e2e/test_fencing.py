@@ -33,9 +33,9 @@ def setUpModule():
     deploy("db")
 
 
-def deploy(name, annotations=None, when_lost="wait", **spec):
+def deploy(name, annotations=None, when_lost="wait", port=80, **spec):
     """A StatefulSet of one on n2, with a copy of its volume on n3. Its pod answers with the name of its node."""
-    script = "echo $NODE >/www/index.html; exec nginx -c /etc/nginx.conf"
+    script = f"echo $NODE >/www/index.html; busybox sed -i 's/listen 80;/listen {port};/' /etc/nginx.conf; exec nginx -c /etc/nginx.conf"
     container = {"name": "c", "image": "web:1", "command": ["sh", "-c", script], "volumeMounts": [{"name": "data", "mountPath": "/data"}],
                  "env": [{"name": "NODE", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}}]}
     copies = {"skein.dev/copies": "1", "skein.dev/copy-every": "1s", "skein.dev/when-lost": when_lost,
@@ -46,7 +46,7 @@ def deploy(name, annotations=None, when_lost="wait", **spec):
         "template": {"metadata": {"labels": {"app": name}}, "spec": {"terminationGracePeriodSeconds": 1, "containers": [container], **spec}},
         "volumeClaimTemplates": [{"metadata": {"name": "data", "annotations": copies},
                                   "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "10Mi"}}}}]}},
-          service(name, {"app": name}, target=80, type="LoadBalancer"), ingress(name, name))
+          service(name, {"app": name}, target=port, type="LoadBalancer"), ingress(name, name))
     assert ready(f"{name}-0") == "n2"
     kubectl("uncordon", "n1", "n3")
     copied(f"data-{name}-0", 0)
@@ -162,16 +162,16 @@ class Story(unittest.TestCase):
     @long
     def test_4_an_automatic_promotion_fences_a_stalled_node_and_the_hosts_network(self):
         deploy("auto", when_lost="promote-after=1s")
-        deploy("bare", when_lost="promote-after=1s", hostNetwork=True)
+        deploy("bare", when_lost="promote-after=1s", port=8088, hostNetwork=True)
         by_lan = give_addresses_to("n2", "auto")
-        connections = [kept_open(way) for way in (*by_lan, (lan(2), 80, None))]
+        connections = [kept_open(way) for way in (*by_lan, (lan(2), 8088, None))]
         os.kill(stalled := agents.pid_of("n2"), signal.SIGSTOP)
         self.addCleanup(all_ready)
         self.addCleanup(os.kill, stalled, signal.SIGCONT)
         self.assertEqual(answers_during(1, [(way,) for way in by_lan]), {"n2"})
         for name in ("auto-0", "bare-0"):
             eventually(f"{name} on n3", lambda name=name: ready(name) == "n3", 60)
-        self.assertNotIn("n2", [again() for again in connections] + [answer((lan(2), 80, None))])
+        self.assertNotIn("n2", [again() for again in connections] + [answer((lan(2), 8088, None))])
         self.new_pod_answers(by_lan, 5)
         kubectl("delete", "statefulset,service,ingress", "auto", "bare", "--wait=false")
 

@@ -53,6 +53,8 @@ pub enum Wish {
     Members,
     /// Make this connection one to a member, for a step of its upgrade.
     Upgrade(String),
+    /// Report the cluster's feature level.
+    Level,
     /// Wait until a node has cut off its pods of a volume that was promoted elsewhere.
     AwaitFence {
         /// The volume's former primary node.
@@ -129,6 +131,7 @@ impl Desk {
                 let unconfirmed = || format!("node {node} has not confirmed that its pod is fenced");
                 self.feed.await_fence(&node, &volume).await.then(String::new).ok_or_else(unconfirmed)
             }
+            Wish::Level => Ok(roll.level.to_string()),
             Wish::List => Ok(list(&roll, clock::now().wall)),
             Wish::Members => Ok(members(&roll, &self.node)),
             Wish::Pace(None) => Ok(format!("the cluster's pace is {}", if roll.slow { "slow" } else { "quick" })),

@@ -39,7 +39,7 @@ fn setting() -> impl TypedValueParser<Value = Setting> {
 pub fn run(folder: &Path, command: &Command) -> anyhow::Result<()> {
     let client = Client::of(&kubeconfig::read(folder)?)?;
     ensure!(
-        cluster_settings::are_stored(folder),
+        cluster_settings::are_stored(folder)?,
         "settings are stored in the cluster once all nodes are upgraded; until then the flags of `agent up` count"
     );
     let path = format!("/api/v1/namespaces/{NAMESPACE}");

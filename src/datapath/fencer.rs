@@ -82,7 +82,7 @@ impl Fencer {
     ) {
         let (query, mut touched) = (watch::Sender::new(Query::default()), self.touched.subscribe());
         let mut links: BTreeMap<String, AbortOnDropHandle<()>> = BTreeMap::new();
-        let mut had_agent = true;
+        let (mut had_agent, mut killed) = (true, BTreeSet::new());
         loop {
             // A link that goes through the agent would hang with it.
             let has_agent = session.agent_away().is_none();
@@ -92,7 +92,7 @@ impl Fencer {
             let routes = Arc::clone(&session.routes.borrow());
             let has_firewall = session.applied.borrow().1.firewall.is_none();
             let in_force = blocked.borrow_and_update().clone();
-            self.cut_off(&in_force, has_firewall);
+            self.cut_off(&in_force, has_firewall, &mut killed);
             let new = self.state().query(now(), &routes, session.agent_away());
             if new.fenced != query.borrow().fenced {
                 for volume in new.fenced.keys().filter(|volume| !query.borrow().fenced.contains_key(*volume)) {
@@ -118,8 +118,9 @@ impl Fencer {
         }
     }
 
-    /// Kills the superseded pods that the firewall cannot block, and records which are cut off either way.
-    fn cut_off(&self, blocked: &BTreeSet<Ipv4Addr>, has_firewall: bool) {
+    /// Kills the superseded pods that the firewall cannot block, and records which are cut off either way. `killed`: the
+    /// containers that were found gone.
+    fn cut_off(&self, blocked: &BTreeSet<Ipv4Addr>, has_firewall: bool, killed: &mut BTreeSet<String>) {
         let (mut fence, mut cut_off, mut containers) = (self.state(), BTreeSet::new(), Vec::new());
         for pod in fence.superseded() {
             match pod.address {
@@ -129,7 +130,11 @@ impl Fencer {
             }
             cut_off.insert(pod.uid);
         }
-        kill_containers(&containers);
+        killed.retain(|id| containers.contains(id));
+        containers.retain(|id| !killed.contains(id));
+        if !kill_containers(&containers) {
+            killed.extend(containers);
+        }
         fence.set_cut_off(&cut_off);
     }
 
@@ -251,17 +256,21 @@ fn replace_if_other<T: PartialEq>(sender: &watch::Sender<T>, new: T) {
 }
 
 /// Kills the processes of containers without Docker, which may be what has failed. A container's cgroup is named after its id.
-fn kill_containers(ids: &[String]) {
+/// Returns whether there were any.
+fn kill_containers(ids: &[String]) -> bool {
     let ids: Vec<_> = ids.iter().filter(|id| id.len() == CONTAINER_ID_LENGTH).collect();
     if ids.is_empty() {
-        return;
+        return false;
     }
+    let mut has_found = false;
     for process in std::fs::read_dir("/proc").into_iter().flatten().flatten() {
         let Some(pid) = process.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
         let cgroups = std::fs::read_to_string(process.path().join("cgroup")).unwrap_or_default();
         if ids.iter().any(|id| cgroups.contains(id.as_str())) {
             // It may have exited by itself.
             kill(Pid::from_raw(pid), Signal::SIGKILL).ok();
+            has_found = true;
         }
     }
+    has_found
 }

@@ -22,6 +22,8 @@ pub struct Roll {
     pub credentials: Credentials,
     /// Whether members are sparing with words.
     pub slow: bool,
+    /// The cluster's feature level. The data directory may still have the one before, until the next register is written.
+    pub level: u32,
 }
 
 impl Roll {

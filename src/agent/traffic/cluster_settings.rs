@@ -1,6 +1,6 @@
 //! The I/O side of [cluster-wide settings](crate::routing::settings): the leader stores the nodes' flags, and commands check values.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{anyhow, ensure};
@@ -8,6 +8,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use crate::agent::invite;
+use crate::agent::orders::{self, Wish};
 use crate::features::Feature;
 use crate::handle::Handle;
 use crate::node::leads;
@@ -17,14 +18,17 @@ use crate::routing::settings::store_flags;
 
 pub use crate::routing::settings::{NAMESPACE, Setting};
 
-/// Pause between two checks of the feature level, and before a refused write is repeated.
+/// Pause before a refused write is repeated.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum pause between two passes over all Nodes.
 const PASS_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Returns whether all members of the cluster in a data directory read stored settings.
-pub fn are_stored(folder: &Path) -> bool {
-    invite::level(folder).is_ok_and(|level| Feature::ClusterSettings.is_in(level))
+///
+/// # Errors
+/// The agent does not answer.
+pub fn are_stored(folder: &Path) -> anyhow::Result<bool> {
+    Ok(Feature::ClusterSettings.is_in(orders::ask(folder, &Wish::Level)?.parse()?))
 }
 
 /// Checks that LAN addresses lie outside of the cluster's own ranges.
@@ -45,15 +49,8 @@ pub fn check_ranges(folder: &Path, setting: Setting, value: &str) -> anyhow::Res
 }
 
 /// Stores the nodes' flags in the cluster whenever this node leads. Ends with the node's loop.
-pub(super) async fn store(handle: &Handle, node: &str, folder: &Path) -> Option<()> {
-    loop {
-        handle.until(|view| leads(view, node)).await?;
-        let folder = PathBuf::from(folder);
-        if spawn_blocking(move || are_stored(&folder)).await.ok()? {
-            break;
-        }
-        sleep(RETRY_INTERVAL).await;
-    }
+pub(super) async fn store(handle: &Handle, node: &str) -> Option<()> {
+    handle.rolls().wait_for(|roll| Feature::ClusterSettings.is_in(roll.level)).await.ok()?;
     loop {
         let view = handle.until(|view| leads(view, node)).await?;
         let (change, mut read) = spawn_blocking(move || Reader::track(&view, store_flags)).await.ok()?;

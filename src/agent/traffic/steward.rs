@@ -1,7 +1,6 @@
 //! Writes what follows from traffic: this node's settings and troubles, workloads that are needed, and as leader `routing::duties`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -36,7 +35,6 @@ pub struct Steward {
     pub(super) demand: watch::Sender<BTreeSet<(String, String)>>,
     handle: Handle,
     node: String,
-    folder: PathBuf,
     settings: [(&'static str, String); 3],
 }
 
@@ -55,7 +53,6 @@ impl Steward {
             demand: watch::Sender::default(),
             handle,
             node: config.node_name.clone(),
-            folder: config.data.clone(),
             settings,
         }
     }
@@ -66,7 +63,7 @@ impl Steward {
             _ = self.describe() => {}
             _ = self.wake() => {}
             _ = self.lead() => {}
-            _ = super::cluster_settings::store(&self.handle, &self.node, &self.folder) => {}
+            _ = super::cluster_settings::store(&self.handle, &self.node) => {}
         }
     }
 

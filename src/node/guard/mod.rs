@@ -125,6 +125,7 @@ impl Node {
             ring: given.or_else(|| guard.roll.ring.clone()),
             credentials: Credentials(entries.collect()),
             slow: registers.get(PACE).is_some_and(|register| !register.value.is_empty()),
+            level: self.cluster.leading.level(),
         };
         if guard.deciding.is_idle() {
             guard.ring = ring;

@@ -119,6 +119,7 @@ impl Election {
             && let Some(peer) = leader.peers.get_mut(&peer)
         {
             peer.gone = true;
+            peer.transfer = None;
         }
     }
 

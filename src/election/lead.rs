@@ -7,8 +7,9 @@ use crate::time::Mono;
 
 use super::machine::{Election, Part};
 use super::message::Message;
-use super::register::{MAX_ALL, MAX_VALUE, OVERHEAD, Register, Registers, Stamp, is_key, newest, size};
+use super::register::{MAX_VALUE, OVERHEAD, Register, Registers, Stamp, is_key, newest};
 use super::rule::Rule;
+use super::transfer::{MAX_TRANSFERS, Transfer, payload};
 use super::voters::VotersId;
 use super::{Output, ProposalId, Undecided};
 
@@ -55,12 +56,14 @@ pub(super) struct Peer {
     pub held: Option<Stamp>,
     /// Up to which write it was sent since the last beat.
     sent: u64,
+    /// The last write that it was sent, if that was large.
+    pub transfer: Option<Transfer>,
 }
 
 impl Peer {
     /// Makes one that is new: it counts as if it had just answered.
     fn new(now: Mono) -> Self {
-        Self { heard: now, gone: false, seat: None, voters: VotersId::default(), held: None, sent: 0 }
+        Self { heard: now, gone: false, seat: None, voters: VotersId::default(), held: None, sent: 0, transfer: None }
     }
 
     /// Returns up to which write of a term it has all on disk.
@@ -73,6 +76,12 @@ impl Leader {
     /// Lists the proposals that are not decided.
     pub fn proposals(&self) -> Vec<ProposalId> {
         self.writes.values().filter_map(|write| write.proposal).collect()
+    }
+
+    /// Returns whether a member that does not vote must wait for the whole state. Voters come first in a take-over.
+    fn is_link_busy(&self, now: Mono, term: Term) -> bool {
+        let is_active = |peer: &&Peer| peer.transfer.is_some_and(|transfer| transfer.holds_a_turn(now, peer.seq(term)));
+        self.peers.values().filter(is_active).count() >= if self.established { MAX_TRANSFERS } else { 1 }
     }
 }
 
@@ -159,7 +168,8 @@ impl Election {
     }
 
     pub(super) fn on_read(&mut self, from: NodeId, term: Term) {
-        if term == self.ballot.term && self.holding.stamp().term < term && !matches!(self.part, Part::Leader(_)) {
+        let is_due = term == self.ballot.term && self.holding.stamp().term < term;
+        if is_due && !matches!(self.part, Part::Leader(_)) && self.may_send_state(from) {
             self.send(from, Message::Held { term, registers: self.holding.all().clone() });
         }
     }
@@ -196,7 +206,7 @@ impl Election {
         }
         if peer.seat.replace(seat).is_some_and(|former| former != seat) {
             // What it had on its disk under the former seat may be lost.
-            *peer = Peer { seat: Some(seat), ..Peer::new(self.now) };
+            *peer = Peer { seat: Some(seat), transfer: peer.transfer, ..Peer::new(self.now) };
         }
         if !std::mem::take(&mut peer.gone) {
             self.pace.silence(self.now, self.now.since(peer.heard));
@@ -211,16 +221,28 @@ impl Election {
 
     /// Sends a member the writes that it lacks, unless they are on their way.
     fn supply(&mut self, node: NodeId) {
-        let term = self.ballot.term;
+        let (now, term) = (self.now, self.ballot.term);
         let Part::Leader(leader) = &mut self.part else { return };
-        let Some(peer) = leader.peers.get_mut(&node) else { return };
-        let after = peer.seq(term).max(peer.sent);
-        if after >= leader.seq {
+        let Some(peer) = leader.peers.get(&node) else { return };
+        let (acked, upto) = (peer.seq(term), leader.seq);
+        let after = acked.max(peer.sent);
+        if after >= upto || peer.transfer.is_some_and(|transfer| transfer.is_awaited(now, acked)) {
             return;
         }
-        peer.sent = leader.seq;
-        let write = Message::Write { term, after, upto: leader.seq, registers: self.holding.after(after) };
-        self.send(node, write);
+        if after == 0 && !self.ballot.voters.members.contains(&node) && leader.is_link_busy(now, term) {
+            return;
+        }
+        let registers = if after > 0 && after >= leader.commit {
+            // The same as `Holding::after`, without a pass over all registers for each member and write.
+            let writes = leader.writes.range(after + 1..);
+            writes.map(|(_, write)| (write.key.clone(), write.register.clone())).collect()
+        } else {
+            self.holding.after(after)
+        };
+        let Some(peer) = leader.peers.get_mut(&node) else { return };
+        peer.sent = upto;
+        peer.transfer = Transfer::start(now, payload(&registers), upto, acked, peer.transfer);
+        self.send(node, Message::Write { term, after, upto, registers });
     }
 
     pub(super) fn propose(&mut self, id: ProposalId, key: String, value: Vec<u8>) {
@@ -247,7 +269,11 @@ impl Election {
             Part::Leader(leader) if leader.established => {}
             _ => return Err(Undecided::NotLeader),
         }
-        let fits = value.len() <= MAX_VALUE && size(self.holding.all()) + OVERHEAD + key.len() + value.len() <= MAX_ALL;
+        let growth = match self.holding.all().get(key) {
+            Some(old) => value.len().saturating_sub(old.value.len()),
+            None => OVERHEAD + key.len() + value.len(),
+        };
+        let fits = value.len() <= MAX_VALUE && (growth == 0 || self.state_bytes() + growth <= self.capacity);
         if is_key(key) && fits { Ok(()) } else { Err(Undecided::OutOfBounds) }
     }
 

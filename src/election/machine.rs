@@ -13,7 +13,7 @@ use super::lead::Leader;
 use super::message::Message;
 use super::pace::Pace;
 use super::recall::{Recall, Told};
-use super::register::{Holding, Registers, Stamp};
+use super::register::{Holding, MAX_ALL, MAX_STATE, Registers, Stamp, size};
 use super::rule::Rule;
 use super::save::{Durable, Saver};
 use super::voters::{Ballot, FORMER_VOTERS, Voters};
@@ -43,6 +43,10 @@ pub struct Election {
     pub(super) pace: Pace,
     pub(super) ballot: Ballot,
     pub(super) holding: Holding,
+    /// Bytes up to which proposals may fill the registers.
+    pub(super) capacity: usize,
+    /// Members that were sent a large state on request: in which term, and until when it is not sent again.
+    pub(super) state_sent: BTreeMap<NodeId, (Term, Mono)>,
     /// All members and those that can be reached, once they are known.
     pub(super) members: BTreeSet<NodeId>,
     pub(super) reachable: BTreeSet<NodeId>,
@@ -117,6 +121,8 @@ impl Election {
             shown: Role::Follower { term: ballot.term, leader: None },
             ballot,
             holding,
+            capacity: MAX_ALL,
+            state_sent: BTreeMap::new(),
             members: BTreeSet::new(),
             reachable: BTreeSet::new(),
             witnesses: BTreeSet::new(),
@@ -154,6 +160,7 @@ impl Election {
             Input::Propose { id, key, value } => self.propose(id, key, value),
             Input::Able(able) => self.able = able,
             Input::Resign => self.resign(),
+            Input::NewTerm => self.stand_again(),
             Input::Begin(generation) => self.begin_generation(generation),
             Input::Tick => {}
         }
@@ -164,6 +171,21 @@ impl Election {
     /// Says which members never vote. Comes before the [`Input::Members`] that names them.
     pub fn set_workers(&mut self, workers: BTreeSet<NodeId>) {
         self.workers = workers;
+    }
+
+    /// Raises the limit of all registers from [`MAX_ALL`] to [`MAX_STATE`]. All members must be able to take that.
+    pub fn allow_large_state(&mut self) {
+        self.capacity = MAX_STATE;
+    }
+
+    /// Returns all registers, writes under way included.
+    pub fn held(&self) -> &Registers {
+        self.holding.all()
+    }
+
+    /// Returns the bytes of all registers, writes under way included.
+    pub fn state_bytes(&self) -> usize {
+        size(self.holding.all())
     }
 
     /// Returns the registers that are in effect as far as this node knows. What it knew before a restart, it knows

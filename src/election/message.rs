@@ -5,12 +5,13 @@ use minicbor::{Decode, Encode};
 use crate::ids::Term;
 
 use super::recall::Told;
-use super::register::{MAX_ALL, MAX_KEY, MAX_VALUE, Registers, Stamp, size};
+use super::register::{MAX_ALL, MAX_KEY, MAX_STATE, MAX_VALUE, Registers, Stamp, size};
+use super::transfer::{LARGE_PAYLOAD, payload};
 use super::voters::{Voters, VotersId};
 use super::wire;
 
 /// How many bytes a message may have: all registers, and what is around them.
-pub const MAX_MESSAGE: usize = MAX_ALL + 64 * 1024;
+pub const MAX_MESSAGE: usize = MAX_STATE + 64 * 1024;
 /// How many voters a message may name.
 const MAX_NAMED: usize = 64;
 /// The greatest term, version or number in a message: far above what a cluster can reach by counting, and far below
@@ -217,6 +218,25 @@ impl Message {
         }
     }
 
+    /// Returns whether it carries more than [`LARGE_PAYLOAD`] bytes of registers, and would hold up heartbeats.
+    pub fn is_large(&self) -> bool {
+        self.registers().is_some_and(|registers| payload(registers) > LARGE_PAYLOAD)
+    }
+
+    /// Returns whether it carries more than [`MAX_ALL`], which proves that all members can take a large state.
+    pub fn needs_large_state(&self) -> bool {
+        self.registers().is_some_and(|registers| size(registers) > MAX_ALL)
+    }
+
+    fn registers(&self) -> Option<&Registers> {
+        match self {
+            Self::Held { registers, .. } | Self::Write { registers, .. } | Self::Recalled { registers, .. } => {
+                Some(registers)
+            }
+            _ => None,
+        }
+    }
+
     fn check(&self) -> Result<(), BadMessage> {
         within("term", self.term().0)?;
         match self {
@@ -263,5 +283,5 @@ fn check_registers(registers: &Registers) -> Result<(), BadMessage> {
             return Err(BadMessage::OutOfBounds("register"));
         }
     }
-    if size(registers) > MAX_ALL { Err(BadMessage::OutOfBounds("registers")) } else { Ok(()) }
+    if size(registers) > MAX_STATE { Err(BadMessage::OutOfBounds("registers")) } else { Ok(()) }
 }

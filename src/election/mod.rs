@@ -42,6 +42,7 @@ mod recover;
 mod register;
 mod rule;
 mod save;
+mod transfer;
 mod vote;
 mod voters;
 mod wire;
@@ -57,7 +58,9 @@ pub use machine::Election;
 pub use message::{BadMessage, MAX_MESSAGE, Message};
 pub use recall::Told;
 pub use recover::{Generation, RECOVERY};
-pub use register::{MAX_ALL, MAX_KEY, MAX_VALUE, OVERHEAD, Register, Registers, Stamp, settle, settled, settled_name};
+pub use register::{MAX_ALL, MAX_KEY, MAX_STATE, MAX_VALUE, OVERHEAD, Register, Registers, Stamp};
+pub use register::{paired, settle, settled, settled_name};
+pub use transfer::LARGE_PAYLOAD;
 pub use voters::{Ballot, FORMER_VOTERS, MOST_VOTERS, Voters, VotersId};
 
 /// Numbers saves, in order.
@@ -110,6 +113,8 @@ pub enum Input {
     /// Another voter should lead: this node does not get its work done, or is about to stop. Without another that is
     /// ready to, it goes on.
     Resign,
+    /// The leader steps down and stands again at once, so that the take-over drops the registers that were let go of.
+    NewTerm,
     /// There is a newer generation of the cluster: a human has begun it here, or a member has proven it.
     Begin(Generation),
     /// Time has passed.

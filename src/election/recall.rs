@@ -106,6 +106,9 @@ impl Election {
     pub(super) fn on_recall(&mut self, from: NodeId, held: Stamp) {
         let told = self.told.get(&from).copied();
         let lacks = self.ballot.voters.only(&from) && held < self.holding.stamp();
+        if lacks && !self.may_send_state(from) {
+            return;
+        }
         let registers = if lacks { self.holding.all().clone() } else { Registers::new() };
         self.send(from, Message::Recalled { term: self.ballot.term, told, registers });
     }

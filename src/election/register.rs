@@ -20,8 +20,11 @@ use super::wire;
 pub const MAX_KEY: usize = 256;
 /// How many bytes a register's value may have.
 pub const MAX_VALUE: usize = 64 * 1024;
-/// How many bytes all registers may have together, counting [`OVERHEAD`] for each: they travel in one message.
+/// Bytes that all registers may have together, counting [`OVERHEAD`] for each, while older builds may be members.
 pub const MAX_ALL: usize = 1024 * 1024;
+/// The same limit after [`allow_large_state`](super::Election::allow_large_state). The state travels in one message,
+/// which must fit a frame of 5 MiB.
+pub const MAX_STATE: usize = 4_992 * 1024;
 /// What a register costs beside its key and value.
 pub const OVERHEAD: usize = 64;
 
@@ -62,9 +65,31 @@ pub(super) fn is_key(key: &str) -> bool {
     !key.is_empty() && key.len() <= MAX_KEY && !key.starts_with(PENDING)
 }
 
-/// Returns how much of [`MAX_ALL`] registers take.
+/// Returns how much of [`MAX_ALL`] or [`MAX_STATE`] registers take.
 pub(super) fn size(registers: &Registers) -> usize {
     registers.iter().map(|(key, register)| OVERHEAD + key.len() + register.value.len()).sum()
+}
+
+/// Lists the registers of `left`, each with the register of the same name in `right`, in one pass over both.
+pub fn paired<'a>(
+    left: &'a Registers,
+    right: &'a Registers,
+) -> impl Iterator<Item = (&'a String, &'a Register, Option<&'a Register>)> {
+    let mut right = right.iter();
+    let mut next = right.next();
+    left.iter().map(move |(key, register)| {
+        while let Some((name, other)) = next {
+            let order = name.cmp(key);
+            if order.is_gt() {
+                break;
+            }
+            next = right.next();
+            if order.is_eq() {
+                return (key, register, Some(other));
+            }
+        }
+        (key, register, None)
+    })
 }
 
 /// What a node holds: the newest state it has taken, and what of it is in effect.
@@ -110,14 +135,14 @@ impl Holding {
     /// a node that starts again shows at once what was in effect, and nothing else.
     pub fn to_disk(&self) -> Registers {
         let mut disk = self.committed.clone();
-        for (key, register) in &self.all {
-            if self.committed.get(key) != Some(register) {
+        for (key, register, committed) in paired(&self.all, &self.committed) {
+            if committed != Some(register) {
                 disk.insert(format!("{PENDING}{key}"), register.clone());
             }
         }
         // What the new leader has forgotten must not be part of the state again after a restart.
         let stamp = self.all.get(TAKE_OVER).map(|register| register.stamp).unwrap_or_default();
-        for key in self.committed.keys().filter(|key| !self.all.contains_key(*key)) {
+        for (key, ..) in paired(&self.committed, &self.all).filter(|(.., held)| held.is_none()) {
             disk.insert(format!("{PENDING}{key}"), Register { stamp, value: Vec::new() });
         }
         disk
@@ -242,11 +267,9 @@ impl Holding {
         }
         self.known = known;
         let covered = |register: &Register| register.stamp.term == known.term && register.stamp <= known;
-        let covered: Registers = self
-            .all
-            .iter()
-            .filter(|(key, register)| covered(register) && self.committed.get(*key) != Some(*register))
-            .map(|(key, register)| (key.clone(), register.clone()))
+        let covered: Registers = paired(&self.all, &self.committed)
+            .filter(|(_, register, committed)| covered(register) && *committed != Some(*register))
+            .map(|(key, register, _)| (key.clone(), register.clone()))
             .collect();
         let mut learnt = Learnt::default();
         for (key, register) in &covered {

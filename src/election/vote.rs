@@ -63,6 +63,14 @@ impl Election {
         self.ask_for_votes();
     }
 
+    /// Steps down and campaigns in the next term, as a follower does after [`Message::HandOver`].
+    pub(super) fn stand_again(&mut self) {
+        if matches!(&self.part, Part::Leader(leader) if leader.established) && self.votes() {
+            self.step_down();
+            self.campaign();
+        }
+    }
+
     /// Asks those voters that have not answered.
     pub(super) fn ask_for_votes(&mut self) {
         let Part::Candidate { granted, again, .. } = &mut self.part else { return };

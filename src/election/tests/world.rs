@@ -79,6 +79,8 @@ pub struct World {
     pub decided: BTreeMap<String, Stamp>,
     pub count: BTreeMap<&'static str, u64>,
     pub saves: u64,
+    /// Milliseconds that a large message takes beyond the others, which pass it.
+    pub large_delay: u64,
 }
 
 pub fn node(n: u8) -> NodeId {
@@ -112,6 +114,7 @@ impl World {
             decided: BTreeMap::new(),
             count: BTreeMap::new(),
             saves: 0,
+            large_delay: 0,
         };
         let value = Register { stamp: Stamp { term: Term(1), seq: 1 }, value: b"founder".to_vec() };
         let voters = Voters { term: Term(1), version: 1, members: nodes([1]), ..Voters::default() };
@@ -290,6 +293,10 @@ impl World {
             *self.count.entry("unreached").or_default() += 1;
             return;
         }
+        if message.is_large() {
+            *self.count.entry("large").or_default() += 1;
+        }
+        let slowness = if message.is_large() { self.large_delay } else { 0 };
         let times = match self.rng.random_range(0..100) {
             dice if dice < self.faults.lost => 0,
             dice if dice < self.faults.lost + self.faults.doubled => 2,
@@ -299,7 +306,7 @@ impl World {
         *self.count.entry(["lost", "sent", "doubled"][times]).or_default() += 1;
         for _ in 0..times {
             let delay = self.rng.random_range(1..=self.faults.delay.max(1));
-            self.later(to.0[0], delay, Event::Message { from, generation, bytes: message.to_bytes() });
+            self.later(to.0[0], delay + slowness, Event::Message { from, generation, bytes: message.to_bytes() });
         }
     }
 
@@ -358,7 +365,8 @@ impl World {
         self.propose_value(n, key, |_| Vec::new())
     }
 
-    fn propose_value(&mut self, n: u8, key: &str, value: impl FnOnce(u64) -> Vec<u8>) -> u64 {
+    /// Proposes the value that `value` makes of the proposal's number.
+    pub fn propose_value(&mut self, n: u8, key: &str, value: impl FnOnce(u64) -> Vec<u8>) -> u64 {
         self.next_proposal += 1;
         let id = self.next_proposal;
         let value = value(id);

@@ -109,6 +109,8 @@ impl Local {
             pace: from.pace.clone(),
             ballot: from.ballot.clone(),
             holding: from.holding.clone(),
+            capacity: from.capacity,
+            state_sent: from.state_sent.clone(),
             members: from.members.clone(),
             reachable: from.reachable.clone(),
             witnesses: from.witnesses.clone(),

@@ -64,7 +64,7 @@ const EDGE: &[Row] = &[
     ("api", &["ids", "time", "object", "store", "storage", "trust", "authorization", "node", "routing", "handle"]),
     ("proxy", &["time", "routing", "handle", "firewall"]),
     ("dns", &["routing", "handle"]),
-    ("disk", &["ids", "time", "election"]),
+    ("disk", &["ids", "time", "features", "election"]),
     ("cli", &["agent", "config", "features", "storage", "trust", "beneath", "datapath"]),
 ];
 

@@ -76,6 +76,7 @@ pub struct Vote {
 
 /// What voters have decided.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(into = "super::packed::StoredRegistry", try_from = "super::packed::StoredRegistry")]
 pub struct Registry {
     /// The ballot's voters once more: if the vote is lost, they tell whether this node was the only one.
     pub voters: Voters,

@@ -9,8 +9,6 @@
 //! A journal that has grown as large as the file, or in which a write has failed, is followed by a new file. An older
 //! journal beside it goes on from another file, and is not read.
 
-use std::borrow::Cow;
-
 use minicbor::{Decode, Encode};
 
 use crate::election::{self, Register, Registers, Stamp};
@@ -84,16 +82,18 @@ impl Ledger {
     pub fn save(&mut self, files: &mut dyn Files, registry: &Registry) -> Result<(), SealError> {
         // Should anything fail, all is written anew.
         let journal = self.journal.take();
-        let save = difference(&self.durable, registry);
         let keys = |registry: &Registry| registry.registers.get(KEYS).map(|register| register.value.clone());
         let has_turned = keys(&self.durable) != keys(registry);
+        let save = catch_up(&mut self.durable, registry);
         self.journal = Some(match (journal, save) {
             (Some(journal), Some(save)) if journal.bytes < journal.most && !has_turned => {
                 journal.append(files, &save)?
             }
-            _ => begin(files, registry)?,
+            _ => {
+                self.durable = registry.clone();
+                begin(files, registry)?
+            }
         });
-        self.durable = registry.clone();
         Ok(())
     }
 }
@@ -134,21 +134,28 @@ fn checksum(before: u32, payload: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// Says what has changed; `None` if a journal cannot: registers are gone, or the voters are others.
-fn difference(before: &Registry, now: &Registry) -> Option<Save> {
+/// Makes `before` equal to `now` without copying all registers, and returns the change. Returns `None`, and leaves
+/// `before` half changed, if a journal cannot express it: registers are gone, or the voters are others.
+fn catch_up(before: &mut Registry, now: &Registry) -> Option<Save> {
     if before.voters != now.voters {
         return None;
     }
     let known = election::settled(&before.registers, &now.registers);
-    let mut base = Cow::Borrowed(&before.registers);
+    let base = &mut before.registers;
     if let Some(known) = known {
-        election::settle(base.to_mut(), known);
+        election::settle(base, known);
     }
-    if base.keys().any(|key| !now.registers.contains_key(key)) {
+    if election::paired(base, &now.registers).any(|(.., kept)| kept.is_none()) {
         return None;
     }
-    let changed = now.registers.iter().filter(|(key, register)| base.get(*key) != Some(register));
-    let edits = changed.map(|(key, register)| edit(key, before_of(&base, key), register)).collect();
+    let changed = election::paired(&now.registers, base).filter(|(_, register, old)| *old != Some(*register));
+    let changed: Vec<_> = changed.map(|(key, register, _)| (key.clone(), register.clone())).collect();
+    let mut edits = Vec::with_capacity(changed.len());
+    for (key, register) in changed {
+        // Each edit refers to the state after those before it, as `read` applies them.
+        edits.push(edit(&key, before_of(base, &key), &register));
+        base.insert(key, register);
+    }
     Some(Save { edits, known })
 }
 

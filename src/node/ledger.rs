@@ -154,6 +154,11 @@ impl Outbox {
         self.frames.entry((to, message.lane())).or_default().push(message);
     }
 
+    /// Like [`Outbox::say`], but on the bulk lane: for an election message that [`is_large`](crate::election::Message::is_large).
+    pub fn say_in_bulk(&mut self, to: NodeId, message: Message) {
+        self.frames.entry((to, Lane::Bulk)).or_default().push(message);
+    }
+
     /// Takes all of it: answers, effects, then a frame a member and lane.
     pub fn take(&mut self) -> impl Iterator<Item = Effect> + use<> {
         let Self { answers, effects, frames } = std::mem::take(self);

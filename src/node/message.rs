@@ -281,7 +281,11 @@ fn list(
 /// [`BadFrame`] if it is too long, of another version, or no list of [`MAX_MESSAGES`] messages at most.
 pub fn decode_on(lane: Lane, frame: &[u8]) -> Result<Vec<Message>, BadFrame> {
     let is_bulk = |kind| kind == u64::from(GOSSIP) || kind == u64::from(STANDING);
-    read(frame, |kind| is_bulk(kind) == (lane == Lane::Bulk))
+    // A large register state travels in bulk, so that heartbeats pass it.
+    let is_state = |kind, length| {
+        (kind == u64::from(ELECTION) || kind == u64::from(ELECTION_OF)) && length > election::LARGE_PAYLOAD
+    };
+    read(frame, |kind, length| is_state(kind, length) || is_bulk(kind) == (lane == Lane::Bulk))
 }
 
 /// Reads a frame, whatever lane it came on: [`decode_on`] says the rest.
@@ -289,10 +293,10 @@ pub fn decode_on(lane: Lane, frame: &[u8]) -> Result<Vec<Message>, BadFrame> {
 /// # Errors
 /// As [`decode_on`].
 pub fn decode(frame: &[u8]) -> Result<Vec<Message>, BadFrame> {
-    read(frame, |_| true)
+    read(frame, |_, _| true)
 }
 
-fn read(frame: &[u8], wanted: impl Fn(u64) -> bool) -> Result<Vec<Message>, BadFrame> {
+fn read(frame: &[u8], wanted: impl Fn(u64, usize) -> bool) -> Result<Vec<Message>, BadFrame> {
     if frame.len() > MAX_FRAME_BYTES {
         return Err(BadFrame(format!("{} bytes", frame.len())));
     }
@@ -308,7 +312,7 @@ fn read(frame: &[u8], wanted: impl Fn(u64) -> bool) -> Result<Vec<Message>, BadF
             None
         }
     };
-    Ok(parts.into_iter().filter(|(kind, _)| wanted(*kind)).filter_map(message).collect())
+    Ok(parts.into_iter().filter(|(kind, bytes)| wanted(*kind, bytes.len())).filter_map(message).collect())
 }
 
 fn parts(list: &[u8]) -> Result<Vec<(u64, &[u8])>, minicbor::decode::Error> {
@@ -356,7 +360,7 @@ impl Message {
             Self::Vouched { term, at } => (VOUCHED, run_leases::moment(*term, *at)),
             Self::Standing { said, ask } => (STANDING, standing(*said, *ask)),
             Self::LeaseAsk { id, write } => (LEASE_ASK, record::write_asked(*id, write)),
-            Self::LeaseAnswer { id, answer } => (LEASE_ANSWER, record::write_answered(*id, *answer)),
+            Self::LeaseAnswer { id, answer } => (LEASE_ANSWER, record::write_answered(*id, answer)),
             Self::Order { id, order } => (ORDER, numbered(*id, order)),
             Self::Done { id, done } => (DONE, numbered(*id, done)),
             Self::Ask { id, ask: Ask::Join(request) } => (ASK_JOIN, numbered(*id, request)),

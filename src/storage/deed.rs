@@ -9,12 +9,10 @@ use crate::ids::Uid;
 use crate::object::{Key, Selector, kinds};
 use crate::store::{Change, Entry, Snapshot};
 
-use super::{create, delete, update};
+use super::{Volume, create, delete, update};
 
 /// The label that names the node with the data: of a deed, a volume, a snapshot's content.
 pub const HOME: &str = "skein.dev/home";
-/// How many there may be: they share the room of all Leases, of which a quarter is to stay for others.
-pub const MOST_DEEDS: usize = 750;
 
 const NAMESPACE: &str = "kube-system";
 const PREFIX: &str = "skein-deed-";
@@ -98,6 +96,17 @@ impl Deed {
     /// Counts all.
     pub fn count(view: &Snapshot) -> usize {
         view.list(&kinds::LEASE, Some(NAMESPACE)).filter(|lease| Self::is_at(&lease.key)).count()
+    }
+
+    /// Returns the key of the claim that the binding in `lease` is for, or was for if the claim is deleted.
+    pub fn claim_key(view: &Snapshot, lease: &Arc<Entry>) -> Option<Key> {
+        let uid: Uid = lease.labels.get(CLAIM)?.parse().ok()?;
+        if let Some(claim) = view.by_uid(uid).filter(|claim| *claim.key.kind == kinds::PERSISTENT_VOLUME_CLAIM) {
+            return Some(claim.key.clone());
+        }
+        let volume = Volume::named(view, &Self::read(lease)?.volume)?;
+        let field = |name: &str| volume.object["spec"]["claimRef"][name].as_str();
+        Some(Key::new(&kinds::PERSISTENT_VOLUME_CLAIM, field("namespace")?, field("name")?))
     }
 
     /// Tells whether a key is that of a deed.

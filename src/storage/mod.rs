@@ -30,7 +30,7 @@ use crate::object::{Key, Kind, Quantity, Selector, kinds};
 use crate::store::{Change, DeleteOptions, Entry, Precondition, Snapshot, WatchEvent};
 
 pub use claim::{CLAIM_PROTECTION, Claim, PROMOTE, Source};
-pub use deed::{Deed, HOME, MOST_DEEDS, Sort};
+pub use deed::{Deed, HOME, Sort};
 pub use volume::{VOLUME_PROTECTION, Volume};
 
 /// Gives a claim or a volume its protection, and a claim that names no class the default one.

@@ -499,7 +499,7 @@ fn what_is_too_large_is_refused_and_there_is_always_room_for_members() {
         (0..40).map(|n| calm.create(n % 3, &format!("l{n}"), &json!({"annotations": {"x": "y".repeat(15_000)}})));
     let outcomes: Vec<_> = outcomes.collect();
     let made = outcomes.iter().take_while(|outcome| outcome.is_ok()).count();
-    assert!((30..36).contains(&made), "{made} of 15 kB each fit into half a mebibyte");
+    assert_eq!(made, 8, "so many of 15 kB each fit into a namespace's 128 KiB");
     assert!(outcomes[made..].iter().all(|outcome| matches!(outcome, Err(Rejected::NoRoom { .. }))));
     calm.hold(1, "l0", "b").expect("what is there can be renewed");
     calm.delete(1, "l1").expect("it goes");

@@ -12,6 +12,7 @@
 mod alone;
 mod asking;
 mod away;
+mod budgets;
 mod busy;
 mod caretakers;
 #[path = "../harness/config.rs"]

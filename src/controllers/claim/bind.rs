@@ -4,7 +4,7 @@ use crate::object::NoteType::{Normal, Warning};
 use crate::object::Quantity;
 use crate::storage::class::Class;
 use crate::storage::disk::{self, Disk};
-use crate::storage::{self, Claim, Deed, MOST_DEEDS, Sort, Volume, text};
+use crate::storage::{self, Claim, Deed, Sort, Volume, text};
 use crate::store::Snapshot;
 
 use super::super::volumes::{doing, telling};
@@ -50,7 +50,7 @@ pub fn next(view: &Snapshot, claim: &Claim) -> Plan {
         None => Err("it makes no volumes, and none of its volumes will do".into()),
         Some(Sort::Foreign) => Ok(ask_driver(claim, &class, node.as_ref())),
         Some(sort) => choose_home(view, claim, &class, sort, node).map(|home| match home.filter(|_| !waits) {
-            Some(home) => decide(view, claim, &Deed::new(&format!("pvc-{}", claim.entry.uid), sort, None, &home)),
+            Some(home) => decide(claim, &Deed::new(&format!("pvc-{}", claim.entry.uid), sort, None, &home)),
             None => waiting(claim),
         }),
     };
@@ -98,21 +98,15 @@ fn bind(view: &Snapshot, claim: &Claim, volume: &Volume) -> Plan {
             }
             doing([edit::update(&volume.entry, object)])
         }
-        Some(deed) => decide(view, claim, &deed),
-        None if volume.sort() == Sort::Foreign => {
-            decide(view, claim, &Deed::new(volume.name(), Sort::Foreign, None, ""))
-        }
+        Some(deed) => decide(claim, &deed),
+        None if volume.sort() == Sort::Foreign => decide(claim, &Deed::new(volume.name(), Sort::Foreign, None, "")),
         // It is about to get one that names its home.
         None => Plan::default(),
     }
 }
 
 /// Has a deed name the claim.
-fn decide(view: &Snapshot, claim: &Claim, deed: &Deed) -> Plan {
-    if deed.entry.is_none() && Deed::count(view) >= MOST_DEEDS {
-        let message = format!("a cluster binds at most {MOST_DEEDS} volumes, beside those that CSI drivers make");
-        return telling(&claim.entry, Warning, "FailedBinding", message);
-    }
+fn decide(claim: &Claim, deed: &Deed) -> Plan {
     doing([Deed { claim: Some(claim.entry.uid), ..deed.clone() }.write()])
 }
 

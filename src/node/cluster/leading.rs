@@ -20,6 +20,7 @@ use crate::trust::SignedMember;
 use crate::trust::member::REGISTERS;
 
 use super::Cluster;
+use super::budget::Budget;
 use super::pace::Pace;
 
 /// The Lease that shows who leads.
@@ -41,6 +42,7 @@ pub(in crate::node) struct Leading {
     /// The newest term, and when this node heard of it.
     noticed: (Term, Wall),
     proposals: u64,
+    pub(super) budget: Budget,
     pub(super) pace: Pace,
     clock: Slowed,
 }
@@ -48,8 +50,8 @@ pub(in crate::node) struct Leading {
 impl Leading {
     pub fn new(me: NodeId, seed: u64, ballot: Ballot, registers: Registers) -> Self {
         let election = Election::new(me, seed, Timing::default(), ballot, registers);
-        let (pace, clock) = Default::default();
-        Self { election, recovering: None, since: None, noticed: (Term(0), Wall(0)), proposals: 0, pace, clock }
+        let (budget, pace, clock) = Default::default();
+        Self { election, recovering: None, since: None, noticed: (Term(0), Wall(0)), proposals: 0, budget, pace, clock }
     }
 
     /// Tells whether this node may decide.
@@ -97,7 +99,7 @@ impl Leading {
 
     /// Lists the membership records that are in effect.
     pub fn member_records(&self) -> impl Iterator<Item = &SignedMember> {
-        let members = self.registers().iter().filter(|(key, _)| key.starts_with(REGISTERS));
+        let members = self.registers().range(REGISTERS.to_owned()..).take_while(|(key, _)| key.starts_with(REGISTERS));
         members.map(|(_, register)| &register.value)
     }
 
@@ -146,6 +148,14 @@ impl Leading {
 
     /// Hands the election an input.
     pub(super) fn handle(&mut self, now: Mono, input: Input) -> Vec<Output> {
+        if let Input::Propose { key, value, .. } = &input {
+            if self.may_use(Feature::VolumeBindings) {
+                self.election.allow_large_state();
+            }
+            if value.is_empty() {
+                self.budget.release(key);
+            }
+        }
         self.election.handle(self.clock.at(now, self.pace.election), input)
     }
 

@@ -10,6 +10,7 @@
 //! ```
 
 mod arrivals;
+pub(super) mod budget;
 mod caretaking;
 mod clock;
 mod conduct;
@@ -315,8 +316,8 @@ impl Node {
     /// Lets the rooms see what is in effect now.
     fn in_effect_now(&mut self, now: Now, new: &Registers) {
         self.cluster.show_leases(now, &mut self.ledger, new);
-        if new.keys().all(|key| key.starts_with(leases::record::REGISTERS)) {
-            // A Lease is renewed all the time, and says nothing about members and horizons.
+        if new.keys().all(|key| key.starts_with(leases::record::REGISTERS) || key.starts_with(budget::SLOT_REGISTERS)) {
+            // Tenants have these written all the time, and they say nothing about members and horizons.
             return;
         }
         if self.cluster.read_members() {

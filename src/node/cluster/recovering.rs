@@ -72,13 +72,13 @@ impl Leading {
 
     /// Says something of leading, and in which generation.
     pub(super) fn say(&self, out: &mut Outbox, to: NodeId, message: election::Message) {
-        out.say(
-            to,
-            match self.election.generation() {
-                0 => Message::Election(message),
-                generation => Message::ElectionOf(generation, message),
-            },
-        );
+        // A voter may hold a large state before it has learnt that the level for it is committed.
+        let in_bulk = message.is_large() && (self.may_use(Feature::VolumeBindings) || message.needs_large_state());
+        let message = match self.election.generation() {
+            0 => Message::Election(message),
+            generation => Message::ElectionOf(generation, message),
+        };
+        if in_bulk { out.say_in_bulk(to, message) } else { out.say(to, message) }
     }
 
     fn prove_generation(&self, out: &mut Outbox, to: NodeId) {

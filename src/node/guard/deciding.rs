@@ -45,7 +45,9 @@ impl Deciding {
     }
 
     pub fn wait(&mut self, asker: Asker, order: Order) -> Result<(), Declined> {
-        if self.queue.len() >= QUEUE {
+        // Any client causes `Seen` by connecting, and must not crowd out a removal. Its next connection reports it again.
+        let limit = if matches!(order, Order::Seen(_)) { QUEUE / 4 } else { QUEUE };
+        if self.queue.len() >= limit {
             return Err(Declined::for_now("the leader has too much to decide"));
         }
         self.queue.push_back((asker, order));

@@ -1,6 +1,7 @@
 //! Notes the certificates that clients show, and revokes them.
 
 use crate::node::Node;
+use crate::node::cluster::budget::{Demand, Pool};
 use crate::time::Now;
 use crate::trust::authority::LEAF_LIFETIME;
 use crate::trust::credential::Entry;
@@ -19,12 +20,26 @@ const DIGITS: usize = 32;
 const LONGEST: usize = 256;
 
 impl Node {
-    pub(super) fn seen(&self, now: Now, credential: Credential) -> Writes {
+    pub(super) fn seen(&mut self, now: Now, credential: Credential) -> Writes {
         let roll = &self.guard.roll;
         let has_room =
             credential.node.is_some() || roll.credentials.0.len() < NOTED && credential.user.len() <= LONGEST;
         let is_news = has_room && roll.holds(&credential, now.wall) && roll.credentials.is_news(&credential, now.wall);
-        if is_news { write(&Entry::Seen { credential, used: now.wall, revoked: false }) } else { Writes::new() }
+        if !is_news {
+            return Writes::new();
+        }
+        let user = credential.node.is_none().then(|| credential.user.clone());
+        let entry = Entry::Seen { credential, used: now.wall, revoked: false };
+        let (register, value) = (entry.register(), json(&entry));
+        if let Some(owner) = user {
+            let demand =
+                Demand { pool: Pool::Certificates, owner, register: register.clone(), value_bytes: value.len() };
+            if let Err(message) = self.charge_register(demand) {
+                tracing::debug!("a certificate is not listed: {message}");
+                return Writes::new();
+            }
+        }
+        vec![(register, value)]
     }
 
     pub(super) fn revoke(&self, now: Now, serial: &str) -> Verdict {

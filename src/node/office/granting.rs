@@ -20,6 +20,7 @@ use crate::election::{self, ProposalId, Registers, Voters};
 use crate::features::Feature;
 use crate::ids::{NodeId, Term, Uid};
 use crate::node::Node;
+use crate::node::cluster::budget::{Demand, Pool, SLOT_REGISTERS as REGISTERS};
 use crate::node::cluster::{Cluster, Leading};
 use crate::node::host::RUN_LEASE;
 use crate::node::ledger::Outbox;
@@ -29,8 +30,6 @@ use crate::object::{Key, kinds};
 use crate::store::Snapshot;
 use crate::time::{Mono, Now};
 
-/// Begins the registers that name holders.
-const REGISTERS: &str = "slot/";
 /// How often voters are asked to vouch while leases are asked for.
 const VOUCH: Duration = Duration::from_secs(1);
 /// Clocks of two machines may drift apart by a twentieth.
@@ -212,7 +211,17 @@ fn is_bound(view: &Snapshot, slot: &Slot, pod: Uid, node: &str) -> bool {
             && pod.node.as_deref() == Some(node)
             && !pod.terminating
             && hold::slot(&pod.value()).as_ref() == Some(slot)
+            && !is_foreign(view, slot, &pod.key.namespace)
     })
+}
+
+/// Returns whether a slot belongs to another namespace. A pod's annotations name its slot, and its author writes those.
+fn is_foreign(view: &Snapshot, slot: &Slot, namespace: &str) -> bool {
+    let scope = slot.0.split('/').next().unwrap_or_default();
+    match scope.parse().ok().and_then(|uid| view.by_uid(uid)) {
+        Some(owner) => owner.key.namespace != namespace,
+        None => scope != namespace && view.get(&Key::cluster(&kinds::NAMESPACE, scope)).is_some(),
+    }
 }
 
 fn is_out_of_service(view: &Snapshot, node: &str) -> bool {
@@ -238,8 +247,15 @@ impl Node {
     fn give_slots(&mut self, now: Now, node: NodeId, slots: Vec<(Slot, Uid)>) {
         for (slot, pod) in slots {
             let (view, wanted) = (self.ledger.store.snapshot(), Holder::new(pod, node));
-            if self.desk.granting.may_give(now.mono, &self.cluster, view, &slot, wanted) {
-                self.decide_holder(now, slot, minicbor::to_vec(wanted).expect("a vector takes any number of bytes"));
+            if !self.desk.granting.may_give(now.mono, &self.cluster, view, &slot, wanted) {
+                continue;
+            }
+            let Some(key) = view.by_uid(pod).map(|pod| pod.key.clone()) else { continue };
+            let value = minicbor::to_vec(wanted).expect("a vector takes any number of bytes");
+            let (owner, register) = (key.namespace.clone(), format!("{REGISTERS}{slot}"));
+            match self.charge_register(Demand { pool: Pool::Slots, owner, register, value_bytes: value.len() }) {
+                Ok(()) => self.decide_holder(now, slot, value),
+                Err(message) => self.report_over_budget(now, key, "FailedRunLease", message),
             }
         }
     }

@@ -1,15 +1,18 @@
 //! The leader's part: compares what a node has shown with what is in effect, and has it decided.
 
+use std::collections::BTreeMap;
+
 use crate::election::{self, ProposalId, Stamp, Undecided};
 use crate::ids::NodeId;
 use crate::node::Node;
+use crate::node::cluster::budget::Limits;
 use crate::node::message::Message;
 use crate::time::Now;
 
-use super::record::{self, LeaseWrite, MAX_LEASES, Refusal, version_of};
+use super::record::{self, LeaseWrite, Refusal, version_of};
 
-/// How many writes may wait for others to the same Leases.
-const QUEUE: usize = 1_024;
+/// Number of writes that may wait for others to the same Leases, in all and for each namespace.
+const QUEUE_LIMITS: Limits = Limits { tiers: &[(512, 128), (960, 8)], reserve: 64 };
 /// How many of a member's asks are remembered.
 const REMEMBERED: usize = 1_024;
 
@@ -51,8 +54,9 @@ impl Node {
         if !self.cluster.leases.deciding.contains_key(&write.register) {
             return self.propose_lease(now, asker, write);
         }
-        if self.cluster.leases.queue.len() >= QUEUE {
-            return self.answer_lease(now, asker, Err(Refusal::NotLeader));
+        let queued = self.cluster.leases.queue.iter().map(|(_, write)| write.register.as_str());
+        if let Err(message) = check_queue(queued, &write.register) {
+            return self.answer_lease(now, asker, Err(Refusal::QueueFull(message)));
         }
         self.cluster.leases.queue.push_back((asker, write));
     }
@@ -66,8 +70,10 @@ impl Node {
             return self.answer_lease(now, asker, Err(Refusal::Stale));
         }
         let value = record.unwrap_or_default();
-        if !value.is_empty() && record::taken(registers, &key) + record::size(&key, value.len()) > MAX_LEASES {
-            return self.answer_lease(now, asker, Err(Refusal::NoRoom));
+        if !value.is_empty()
+            && let Err(message) = self.charge_lease(now, &key, &value, false)
+        {
+            return self.answer_lease(now, asker, Err(Refusal::OverBudget(message)));
         }
         let id = self.cluster.leading.number();
         self.cluster.leases.deciding.insert(key.clone(), (id, asker));
@@ -109,5 +115,39 @@ impl Node {
             Asker::There(to, id) => self.ledger.out.say(to, Message::LeaseAnswer { id, answer }),
             Asker::Nobody => {}
         }
+    }
+}
+
+/// Checks whether a write to `register` may wait behind the writes to the `queued` registers.
+fn check_queue<'a>(queued: impl Iterator<Item = &'a str>, register: &'a str) -> Result<(), String> {
+    let mut counts = BTreeMap::<&str, usize>::new();
+    for register in queued {
+        *counts.entry(record::split_register(register).0).or_default() += 1;
+    }
+    let namespace = record::split_register(register).0;
+    let wanted = counts.remove(namespace).unwrap_or_default() + 1;
+    let share = QUEUE_LIMITS.share(namespace, wanted, counts.into_values());
+    if wanted <= share {
+        return Ok(());
+    }
+    Err(format!("too many writes to Leases of namespace {namespace:?} are waiting, the limit is {share}: try again"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn busy_namespaces_leave_room_in_the_queue() {
+        let registers: Vec<String> = (0..20).map(|n| format!("lease/busy-{n}/lock")).collect();
+        let mut queue: Vec<&str> = Vec::new();
+        for register in &registers {
+            while check_queue(queue.iter().copied(), register).is_ok() {
+                queue.push(register);
+            }
+        }
+        let refusal = check_queue(queue.iter().copied(), &registers[0]).unwrap_err();
+        assert!(refusal.contains("\"busy-0\"") && queue.len() <= 1_024, "{refusal}");
+        assert_eq!(check_queue(queue.iter().copied(), "lease/calm/lock"), Ok(()));
     }
 }

@@ -13,7 +13,9 @@ use crate::store::{Author, Change, Precondition};
 use crate::time::Now;
 
 use super::decide::Asker;
-use super::record::{LeaseWrite, MAX_LEASE, REGISTERS, Record, Version, key_of, register_of, uid_of, version_of};
+use super::record::{
+    LeaseWrite, MAX_LEASE, REGISTERS, Record, Version, key_of, register_of, split_register, uid_of, version_of,
+};
 
 /// How often the leader looks.
 const LOOK: Duration = Duration::from_secs(5);
@@ -59,6 +61,7 @@ impl Node {
         self.cluster.leases.next_look = now.mono + LOOK;
         self.move_leases(now);
         self.let_go_of_leases(now);
+        self.compact_registers(now);
     }
 
     /// Makes registers of documents, and removes those of which there is a register.
@@ -99,6 +102,8 @@ impl Node {
     fn let_go_of_leases(&mut self, now: Now) {
         let registers = self.cluster.leading.registers().range(REGISTERS.to_owned()..);
         let leases = registers.take_while(|(key, _)| key.starts_with(REGISTERS));
+        // `kube-system` is never deleted, and holds thousands of volume bindings.
+        let leases = leases.filter(|(key, _)| split_register(key).0 != "kube-system");
         let homeless = |value: &[u8]| {
             let home = Record::read(value).and_then(|(record, _)| record.home());
             home.is_some_and(|home| self.ledger.store.snapshot().is_gone(home))

@@ -134,6 +134,12 @@ impl Node {
             Prepared::Same(committed) => self.tell(now, waiter, committed),
             Prepared::Ask(ask) => {
                 let Ask { key, creates, leader, outcome, makes, write } = *ask;
+                // Refused at once rather than later, a controller backs off before it tries again.
+                if let Some(value) = write.record.as_deref().filter(|_| creates && self.cluster.leading.is_leader())
+                    && let Err(message) = self.charge_lease(now, &write.register, value, true)
+                {
+                    return Err(Rejected::NoRoom { key, message });
+                }
                 self.cluster.leases.asks += 1;
                 let id = self.cluster.leases.asks;
                 let until = now.mono + PATIENCE;
@@ -166,6 +172,8 @@ impl Node {
             Refusal::Stale if asked.creates => Rejected::AlreadyExists { key },
             Refusal::Stale => Rejected::Stale { key },
             Refusal::NotLeader => no_leader(&key, NOBODY_LEADS),
+            Refusal::QueueFull(message) => Rejected::NoLeader { key, message },
+            Refusal::OverBudget(message) => Rejected::NoRoom { key, message },
             Refusal::NoRoom => {
                 let most = record::MAX_LEASES;
                 let message = format!("all Leases together may have {most} bytes, and there is no room for more");

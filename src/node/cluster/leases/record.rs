@@ -5,7 +5,7 @@ use minicbor::{Decode, Encode};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
-use crate::election::{MAX_KEY, OVERHEAD, Registers, Stamp};
+use crate::election::{MAX_KEY, OVERHEAD, Stamp};
 use crate::ids::{Term, Uid};
 use crate::object::{Key, json, kinds};
 
@@ -13,7 +13,7 @@ use crate::object::{Key, json, kinds};
 pub const REGISTERS: &str = "lease/";
 /// How many bytes a Lease may have, as JSON.
 pub const MAX_LEASE: usize = 16 * 1024;
-/// How many bytes all Leases may take of what registers may have together: membership never wants for room.
+/// Bytes that all Leases, volume bindings included, may take below [`crate::features::Feature::VolumeBindings`].
 pub const MAX_LEASES: usize = crate::election::MAX_ALL / 2;
 /// What a record may have beside the object.
 const FRAME: usize = 128;
@@ -55,7 +55,7 @@ pub struct LeaseWrite {
 }
 
 /// Why the leader has not decided it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
     /// The register says something else.
     Stale,
@@ -63,6 +63,10 @@ pub enum Refusal {
     NotLeader,
     /// There is no room for it.
     NoRoom,
+    /// It exceeds the limit that the message names. An older build reads this as [`Refusal::NoRoom`].
+    OverBudget(String),
+    /// Too many writes of the namespace wait. An older build reads this as [`Refusal::NotLeader`].
+    QueueFull(String),
     /// It may have been decided or not.
     Unknown,
     /// It makes no sense.
@@ -121,10 +125,9 @@ pub fn version_of(value: &[u8]) -> Option<Version> {
     Some(Version { uid: uid_of(&object)?, number: record.version })
 }
 
-/// Returns how many bytes all Leases take but the one of that register.
-pub fn taken(registers: &Registers, but: &str) -> usize {
-    let leases = registers.range(REGISTERS.to_owned()..).take_while(|(key, _)| key.starts_with(REGISTERS));
-    leases.filter(|(key, _)| *key != but).map(|(key, register)| size(key, register.value.len())).sum()
+/// Splits the name of a Lease's register into the namespace and the Lease's name, or the hash of a long name.
+pub fn split_register(register: &str) -> (&str, &str) {
+    register.strip_prefix(REGISTERS).and_then(|rest| rest.split_once('/')).unwrap_or_default()
 }
 
 /// Returns how many bytes a Lease takes.
@@ -177,6 +180,9 @@ struct Answered {
     term: u64,
     #[n(3)]
     seq: u64,
+    /// The limit behind a refusal, in words.
+    #[n(4)]
+    message: Option<String>,
 }
 
 /// Writes what is asked of the leader.
@@ -204,17 +210,21 @@ pub fn read_asked(bytes: &[u8]) -> Result<(u64, LeaseWrite), minicbor::decode::E
 }
 
 /// Writes the leader's answer.
-pub fn write_answered(id: u64, answer: Result<Stamp, Refusal>) -> Vec<u8> {
+pub fn write_answered(id: u64, answer: &Result<Stamp, Refusal>) -> Vec<u8> {
     let refusal = match answer {
         Ok(_) => 0,
         Err(Refusal::Stale) => 1,
-        Err(Refusal::NotLeader) => 2,
-        Err(Refusal::NoRoom) => 3,
+        Err(Refusal::NotLeader | Refusal::QueueFull(_)) => 2,
+        Err(Refusal::NoRoom | Refusal::OverBudget(_)) => 3,
         Err(Refusal::Unknown) => 4,
         Err(Refusal::Malformed) => 5,
     };
-    let Stamp { term, seq } = answer.unwrap_or_default();
-    minicbor::to_vec(Answered { id, refusal, term: term.0, seq }).expect("a vector takes any number of bytes")
+    let message = match answer {
+        Err(Refusal::OverBudget(message) | Refusal::QueueFull(message)) => Some(message.clone()),
+        _ => None,
+    };
+    let Stamp { term, seq } = answer.as_ref().copied().unwrap_or_default();
+    minicbor::to_vec(Answered { id, refusal, term: term.0, seq, message }).expect("a vector takes any number of bytes")
 }
 
 /// Reads it.
@@ -222,12 +232,12 @@ pub fn write_answered(id: u64, answer: Result<Stamp, Refusal>) -> Vec<u8> {
 /// # Errors
 /// If it is something else.
 pub fn read_answered(bytes: &[u8]) -> Result<(u64, Result<Stamp, Refusal>), minicbor::decode::Error> {
-    let Answered { id, refusal, term, seq } = minicbor::decode(bytes)?;
+    let Answered { id, refusal, term, seq, message } = minicbor::decode(bytes)?;
     let answer = match refusal {
         0 => Ok(Stamp { term: Term(term), seq }),
         1 => Err(Refusal::Stale),
-        2 => Err(Refusal::NotLeader),
-        3 => Err(Refusal::NoRoom),
+        2 => Err(message.map_or(Refusal::NotLeader, Refusal::QueueFull)),
+        3 => Err(message.map_or(Refusal::NoRoom, Refusal::OverBudget)),
         5 => Err(Refusal::Malformed),
         // What a newer leader says may mean anything.
         _ => Err(Refusal::Unknown),

@@ -31,8 +31,9 @@ fn what_is_asked_and_answered_reads_back() {
     }
     let stamp = Stamp { term: Term(3), seq: 4 };
     let refusals = [Refusal::Stale, Refusal::NotLeader, Refusal::NoRoom, Refusal::Unknown, Refusal::Malformed];
-    for answer in refusals.map(Err).into_iter().chain([Ok(stamp)]) {
-        assert_eq!(read_answered(&write_answered(8, answer)).expect("it reads"), (8, answer));
+    let explained = [Refusal::OverBudget("a".into()), Refusal::QueueFull("b".into())];
+    for answer in refusals.into_iter().chain(explained).map(Err).chain([Ok(stamp)]) {
+        assert_eq!(read_answered(&write_answered(8, &answer)).expect("it reads"), (8, answer));
     }
 }
 

@@ -1,0 +1,156 @@
+//! Admission control for the quorum registers: budgets for all that tenants can have written there.
+//!
+//! Each [`Pool`] is divided among namespaces ([`Limits`]), and all pools together leave a reserve for membership
+//! records, removals and keys. Only the leader keeps the account, and rebuilds it from the registers in each term, so
+//! nothing about it is stored or sent.
+
+mod limits;
+mod usage;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::election::{self, Registers};
+use crate::features::Feature;
+use crate::ids::Term;
+use crate::node::Node;
+use crate::node::office::holders;
+use crate::object::{Key, Note, NoteType, kinds};
+use crate::storage::Deed;
+use crate::store::{Entry, Snapshot};
+use crate::time::Now;
+use crate::trust::credential;
+
+use super::leases::record::{self, Record};
+use limits::SYSTEM_NAMESPACE;
+use usage::{Charge, StateSize, Usage};
+
+pub use limits::{Limits, Pool};
+pub use usage::Demand;
+
+/// Prefix of the registers that name the holders of exactly-one slots.
+pub const SLOT_REGISTERS: &str = "slot/";
+/// Minimum time in office before a compaction, which costs an election.
+const COMPACTION_INTERVAL: Duration = Duration::from_secs(300);
+
+/// The leader's account, and the term that it is of.
+#[derive(Debug, Default)]
+pub(super) struct Budget {
+    term: Option<Term>,
+    usage: Usage,
+}
+
+impl Budget {
+    /// Counts the deletion of a register.
+    pub fn release(&mut self, register: &str) {
+        self.usage.release(register);
+    }
+}
+
+impl Node {
+    /// Charges a write that the leader is about to propose.
+    ///
+    /// # Errors
+    /// A message that names the owner and the limit, if the write does not fit.
+    pub(in crate::node) fn charge_register(&mut self, demand: Demand) -> Result<(), String> {
+        let charge = self.check_register(&demand)?;
+        self.cluster.leading.budget.usage.record(demand.register, charge);
+        Ok(())
+    }
+
+    /// Checks a write of a Lease, and charges it unless `dry_run`. A claim whose binding is refused gets an Event.
+    pub(super) fn charge_lease(&mut self, now: Now, register: &str, value: &[u8], dry_run: bool) -> Result<(), String> {
+        let (demand, claim) = lease_demand(self.ledger.store.snapshot(), register, value);
+        let result = if dry_run { self.check_register(&demand).map(drop) } else { self.charge_register(demand) };
+        if let (Err(message), Some(claim)) = (&result, claim) {
+            self.report_over_budget(now, claim, "FailedBinding", message.clone());
+        }
+        result
+    }
+
+    /// Records a Warning Event about an object that waits because of a budget.
+    pub(in crate::node) fn report_over_budget(&mut self, now: Now, about: Key, reason: &'static str, message: String) {
+        let Some(uid) = self.ledger.store.snapshot().get(&about).map(|entry| entry.uid) else { return };
+        let (kind, field_path) = (NoteType::Warning, String::new());
+        self.ledger.note(now, &Note { regarding: about, uid, field_path, kind, reason, message, component: "agent" });
+    }
+
+    /// Starts a new term if tombstones keep a write from fitting: only a take-over drops them.
+    pub(super) fn compact_registers(&mut self, now: Now) {
+        let leading = &self.cluster.leading;
+        let is_needed = leading.budget.term == leading.leads() && leading.budget.usage.needs_compaction;
+        let is_due = leading.since().is_some_and(|since| now.mono >= since + COMPACTION_INTERVAL);
+        if is_needed && is_due && self.cluster.nobody_joins() {
+            tracing::info!("starting a new term to drop deleted registers");
+            self.elect(now, election::Input::NewTerm);
+        }
+    }
+
+    fn check_register(&mut self, demand: &Demand) -> Result<Charge, String> {
+        let leading = &mut self.cluster.leading;
+        if leading.budget.term != leading.leads() {
+            let usage = count(leading.election.held(), self.ledger.store.snapshot());
+            leading.budget = Budget { term: leading.leads(), usage };
+        }
+        let is_large = leading.may_use(Feature::VolumeBindings);
+        let state = StateSize { bytes: leading.election.state_bytes(), is_large };
+        leading.budget.usage.check(demand, state)
+    }
+}
+
+/// Builds the account from the registers. Those whose owner is gone are charged to `kube-system`.
+fn count(registers: &Registers, view: &Snapshot) -> Usage {
+    let mut usage = Usage::default();
+    for (name, register) in registers {
+        let value_bytes = register.value.len();
+        if name.starts_with(record::REGISTERS) {
+            usage.adopt(lease_demand(view, name, &register.value).0);
+        } else if let Some(owner) = certificate_user(name, &register.value) {
+            usage.adopt(Demand { pool: Pool::Certificates, owner, register: name.clone(), value_bytes });
+        } else if name.starts_with(SLOT_REGISTERS) && value_bytes == 0 {
+            let owner = SYSTEM_NAMESPACE.to_owned();
+            usage.adopt(Demand { pool: Pool::Slots, owner, register: name.clone(), value_bytes });
+        }
+        if value_bytes == 0 {
+            usage.release(name);
+        }
+    }
+    for (slot, holder) in holders(registers) {
+        let register = format!("{SLOT_REGISTERS}{slot}");
+        let owner = view.by_uid(holder.pod()).map_or(SYSTEM_NAMESPACE, |pod| pod.key.namespace.as_str()).to_owned();
+        let value_bytes = registers.get(&register).map_or(0, |register| register.value.len());
+        usage.adopt(Demand { pool: Pool::Slots, owner, register, value_bytes });
+    }
+    usage
+}
+
+/// Returns the demand of a Lease and, if it is a volume binding, the key of its claim.
+fn lease_demand(view: &Snapshot, register: &str, value: &[u8]) -> (Demand, Option<Key>) {
+    let (namespace, name) = record::split_register(register);
+    let key = Key::new(&kinds::LEASE, namespace, name);
+    let demand = |pool, owner: &str| Demand {
+        pool,
+        owner: owner.to_owned(),
+        register: register.to_owned(),
+        value_bytes: value.len(),
+    };
+    if !Deed::is_at(&key) {
+        return (demand(Pool::Leases, namespace), None);
+    }
+    // The view spares a new leader from parsing thousands of records.
+    let parsed =
+        || Record::read(value).map(|(_, object)| Arc::new(Entry::of(key.clone(), Default::default(), &object)));
+    let claim = view.get(&key).cloned().or_else(parsed).and_then(|lease| Deed::claim_key(view, &lease));
+    (demand(Pool::Bindings, claim.as_ref().map_or(SYSTEM_NAMESPACE, |claim| claim.namespace.as_str())), claim)
+}
+
+/// Returns the user whose certificate a register lists. Revocations and administrators' certificates are the system's.
+fn certificate_user(register: &str, value: &[u8]) -> Option<String> {
+    register.strip_prefix(credential::REGISTERS)?;
+    match serde_json::from_slice(value).ok()? {
+        credential::Entry::Seen { credential, revoked: false, .. } if credential.node.is_none() => {
+            Some(credential.user)
+        }
+        _ => None,
+    }
+}

@@ -52,11 +52,10 @@ use crate::time::Mono;
 
 use exchanges::Exchanges;
 use logs::{Logs, Taken};
-use message::Step;
 use refused::{Known, Refused};
 use session::Context;
 
-pub use message::{Batch, Malformed, Message, Records};
+pub use message::{Batch, Malformed, Message, Part, Records, SessionId, Step};
 pub use wire::{numbers_of_bytes, numbers_to_bytes};
 
 /// A node's run.

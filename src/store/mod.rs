@@ -79,7 +79,7 @@ pub use epoch::Overgrown;
 pub use history::{CannotUndo, Edit, FieldEdit, undo};
 pub use intake::{MergeError, Merged, Quarantined};
 pub use open::{OpenReport, Refusal};
-pub use parts::Slot;
+pub use parts::{Birth, Mark, Slot};
 pub use peers::{Index, PARTS, Range, Sum};
 pub use record::{Credit, MAX_RECORD_BYTES, RecordError, RecordId, Verified};
 pub use restore::{Restored, restore};

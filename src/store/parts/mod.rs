@@ -21,7 +21,8 @@ pub(super) mod status;
 
 pub(super) use clock::HybridClock;
 pub(super) use names::Names;
-pub(super) use object::{Birth, Image, Kept, Mark, Object, Parts, spec_changes, to_json};
+pub use object::{Birth, Mark};
+pub(super) use object::{Image, Kept, Object, Parts, spec_changes, to_json};
 pub use register::Slot;
 pub(super) use register::{Register, Stamp, Told};
 pub(super) use render::{intent_of, observation, phase, render};

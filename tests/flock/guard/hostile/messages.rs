@@ -1,0 +1,289 @@
+//! Generators of messages of every kind.
+
+use serde_json::Value;
+use skein::election::{self, Register, Registers, Stamp, Told, Voters};
+use skein::gossip::{self, Numbers, Origin, Part, Records, SessionId, Step};
+use skein::ids::Term;
+use skein::membership::{self, Rumour};
+use skein::node::leases::record;
+use skein::node::message::{Ask, Beat, Held, LeaseWrite, Leased, Message, Refusal, Said};
+use skein::node::{Petition, Succession};
+use skein::object::hold::Slot;
+use skein::store::{HorizonProgress, Range};
+use skein::time::Wall;
+use skein::trust::recovery::Recovery;
+use skein::trust::ring::Private;
+use skein::trust::{Credential, Declined, Member, Removal};
+
+use super::*;
+use crate::guard::forging::batch;
+
+type ElectionMessage = election::Message;
+type MembershipMessage = membership::Message;
+type GossipMessage = gossip::Message;
+
+kinds_of!(Message as MessageKind: Membership, Election, ElectionOf, Recovery, Gossip, Standing, Ask, Answer, LeaseAsk, LeaseAnswer,
+    Order, Done, Level, Beat, Clock, Members, Held, Leased, Vouch, Vouched);
+kinds_of!(ElectionMessage as ElectionKind: PreVote, PreVoted, Vote, Voted, Beat, Ack, Read, Held, Write, Newer, HandOver, Recall,
+    Recalled);
+kinds_of!(MembershipMessage as MembershipKind: Probe, Ack, Ask, Told, News);
+kinds_of!(GossipMessage as GossipKind: Batches, Pull, Lacking, Exchange);
+kinds_of!(Order as OrderKind: Remove, Revoke, Bar, Seen, Entrust, Succeed, Turn, Pace, Petition);
+kinds_of!(Petition as PetitionKind: Create, Edit, Report, Delete);
+
+impl Attacker {
+    /// Returns one frame with a message of this kind.
+    pub fn messages(&mut self, world: &World, kind: MessageKind) -> Vec<Message> {
+        let (id, term, number) = (self.next_serial(), self.term(world), self.number());
+        let (worker, slot) = (&world.hosts[WORKER], Slot("default/other".into()));
+        let mut frame = match kind {
+            MessageKind::Membership => vec![Message::Membership(self.membership(world), self.numbers(world))],
+            MessageKind::Election => (0..3).map(|_| Message::Election(self.election(world))).collect(),
+            MessageKind::ElectionOf => vec![Message::ElectionOf(number, self.election(world))],
+            MessageKind::Recovery => {
+                let (cluster, by) = (worker.cluster().expect("a member"), self.member(world));
+                let by = self.pick(&[by, worker.id()]);
+                vec![Message::Recovery(
+                    Recovery { cluster, generation: number, term, by, at: Wall(0) }.sign(&worker.key),
+                )]
+            }
+            MessageKind::Gossip => {
+                let kind = self.pick(GossipKind::ALL);
+                self.gossip(world, kind)
+            }
+            MessageKind::Standing => {
+                let standing =
+                    HorizonProgress { acked: number, floor: self.pick(&[0, 0, 0, number]), cleared: self.number() };
+                let lie = Message::Standing { said: Said { standing, blank: self.chance(0.3) }, ask: self.chance(0.5) };
+                // A high floor keeps its own records out, so most often the truth follows.
+                let truth = self.chance(0.9).then_some(Message::Standing { said: Said::default(), ask: false });
+                [lie].into_iter().chain(truth).collect()
+            }
+            MessageKind::Ask => {
+                let request =
+                    json!({"token": "", "id": self.member(world), "name": "n99", "level": skein::features::LEVEL});
+                vec![Message::Ask { id, ask: Ask::Join(serde_json::from_value(request).expect("a request")) }]
+            }
+            MessageKind::Answer => vec![Message::Answer { id: number, answer: Err(Declined::for_good("no")) }],
+            MessageKind::LeaseAsk => vec![Message::LeaseAsk { id, write: self.lease_write(world) }],
+            MessageKind::LeaseAnswer => {
+                let answer = self.pick(&[Ok(Stamp { term, seq: number }), Err(Refusal::Stale)]);
+                vec![Message::LeaseAnswer { id: number, answer }]
+            }
+            MessageKind::Order => (0..4).map(|_| Message::Order { id, order: Box::new(self.order(world)) }).collect(),
+            MessageKind::Done => vec![Message::Done { id: number, done: Ok(String::new()) }],
+            MessageKind::Level => return vec![Message::Level(self.pick(&[0, 7, 9, u32::MAX]))],
+            MessageKind::Beat => vec![Message::Beat(Beat { term, count: number })],
+            MessageKind::Clock => vec![Message::Clock(Wall(self.pick(&[0, i64::MIN, i64::MAX])))],
+            MessageKind::Members => vec![Message::Members(self.member_records(world))],
+            MessageKind::Held => {
+                let held = Held { number, complete: self.chance(0.5), slots: vec![(slot, self.uid(world))] };
+                vec![Message::Held { run: self.number(), held }]
+            }
+            MessageKind::Leased => {
+                let leased = vec![Leased { slot, pod: self.uid(world), millis: self.number() }];
+                vec![Message::Leased { term, run: 1, number, leased }]
+            }
+            MessageKind::Vouch => vec![Message::Vouch { term, at: number }],
+            MessageKind::Vouched => vec![Message::Vouched { term, at: number }],
+        };
+        assert_eq!(MessageKind::of(&frame[0]), kind);
+        self.sent.extend([kind, MessageKind::Level].map(|kind| format!("message {kind:?}")));
+        // Without it the sender is taken for an old build, and ignored.
+        frame.push(Message::Level(skein::features::LEVEL));
+        frame
+    }
+
+    /// Returns one frame that carries records, in a batch or in an anti-entropy session.
+    pub fn delivery(&mut self, world: &World) -> Vec<Message> {
+        let kind = if self.chance(0.8) { GossipKind::Batches } else { GossipKind::Exchange };
+        self.gossip(world, kind)
+    }
+
+    fn term(&mut self, world: &World) -> Term {
+        let now = world.hosts[0].disk.ballot.term.0;
+        Term(self.pick(&[0, now, now, now + 1, 1 << 60]))
+    }
+
+    fn numbers(&mut self, world: &World) -> Numbers {
+        let count = usize::from(self.chance(0.1));
+        (0..count).map(|_| (self.member(world), (self.pick(&[1, 1, 1, u64::MAX]), self.number()))).collect()
+    }
+
+    fn membership(&mut self, world: &World) -> membership::Message {
+        // Probes are numbered by the time at which they are sent.
+        let recent = u64::try_from(world.now.as_micros()).expect("no long ages");
+        let number = if self.chance(0.5) { recent } else { self.number() };
+        let kind = if self.chance(0.5) { MembershipKind::News } else { self.pick(MembershipKind::ALL) };
+        let message = match kind {
+            MembershipKind::Probe => membership::Message::Probe(number),
+            MembershipKind::Ack => membership::Message::Ack(number),
+            MembershipKind::Ask => membership::Message::Ask { number, about: self.member(world) },
+            MembershipKind::Told => membership::Message::Told { number, answers: self.chance(0.5) },
+            MembershipKind::News => {
+                let accusers = (0..self.random.random_range(0..=3)).map(|_| self.member(world)).collect();
+                membership::Message::News(vec![Rumour {
+                    about: self.member(world),
+                    incarnation: self.number(),
+                    accusers,
+                }])
+            }
+        };
+        assert_eq!(MembershipKind::of(&message), kind);
+        message
+    }
+
+    fn election(&mut self, world: &World) -> election::Message {
+        let (term, seat, count) = (self.term(world), self.number(), self.number().min(1 << 60));
+        let real = world.hosts[0].disk.ballot.voters.clone();
+        let own = Voters { term, version: count, members: [world.hosts[WORKER].id()].into(), ..Voters::default() };
+        let (voters, held) = (self.pick(&[real, own]), Stamp { term: self.term(world), seq: count });
+        let registers: Registers = [("pace".to_owned(), Register { stamp: held, value: b"slow".to_vec() })].into();
+        let allowed = [ElectionKind::Ack, ElectionKind::Recall, ElectionKind::Recalled, ElectionKind::Newer];
+        let kind = if self.chance(0.5) { self.pick(&allowed) } else { self.pick(ElectionKind::ALL) };
+        let message = match kind {
+            ElectionKind::PreVote => election::Message::PreVote { term, voters },
+            ElectionKind::PreVoted => election::Message::PreVoted { term },
+            ElectionKind::Vote => election::Message::Vote { term, voters },
+            ElectionKind::Voted => election::Message::Voted { term, held, seat },
+            ElectionKind::Beat => election::Message::Beat { term, voters, commit: count },
+            ElectionKind::Ack => election::Message::Ack { term, voters: voters.id(), held, seat },
+            ElectionKind::Read => election::Message::Read { term },
+            ElectionKind::Held => election::Message::Held { term, registers },
+            ElectionKind::Write => election::Message::Write { term, after: 0, upto: count, registers },
+            ElectionKind::Newer => election::Message::Newer { term },
+            ElectionKind::HandOver => election::Message::HandOver { term },
+            ElectionKind::Recall => election::Message::Recall { term, held },
+            ElectionKind::Recalled => {
+                let told = Some(Told { seat: 0, term, voters: voters.id(), held });
+                election::Message::Recalled { term, told, registers }
+            }
+        };
+        assert_eq!(ElectionKind::of(&message), kind);
+        message
+    }
+
+    fn gossip(&mut self, world: &World, kind: GossipKind) -> Vec<Message> {
+        let serial = self.next_serial();
+        // The first batch of a new run is one that other members pull.
+        let (origin, number) = if self.chance(0.8) {
+            (Origin { node: world.hosts[WORKER].id(), incarnation: serial }, 1)
+        } else {
+            (Origin { node: self.member(world), incarnation: self.pick(&[1, 1, 1, u64::MAX]) }, self.number())
+        };
+        let records: Vec<_> = (0..self.random.random_range(1..=3)).map(|_| self.record(world)).collect();
+        let frame = match kind {
+            GossipKind::Batches => return vec![batch(origin, number, records)],
+            GossipKind::Pull => vec![gossip::Message::Pull { origin, numbers: vec![number, self.number()] }],
+            GossipKind::Lacking => vec![gossip::Message::Lacking { origin }],
+            GossipKind::Exchange => {
+                // A whole session, without waiting for the answers.
+                let (session, part) = (SessionId { incarnation: 1, number: serial }, Part { number: 0, last: true });
+                let (ranges, ids) =
+                    (records.iter().map(range_of).collect::<BTreeSet<_>>(), records.iter().map(Verified::id));
+                let steps = [
+                    Step::Begin { fingerprint: Default::default(), numbers: self.numbers(world) },
+                    Step::Listed { part, rest: false, ranges: ranges.into_iter().collect(), ids: ids.collect() },
+                    Step::Records { part, gone: false, records: Records::Verified { records, left_out: 0 } },
+                    Step::Ack { number: 0 },
+                ];
+                steps.map(|step| gossip::Message::Exchange { session, step }).into()
+            }
+        };
+        assert_eq!(GossipKind::of(&frame[0]), kind);
+        frame.into_iter().map(Message::Gossip).collect()
+    }
+
+    fn order(&mut self, world: &World) -> Order {
+        let key = Private("key".into());
+        let succession =
+            Succession { after: "first".into(), certificate: "own".into(), key: key.clone(), bridge: String::new() };
+        let kind = if self.chance(0.5) { OrderKind::Petition } else { self.pick(OrderKind::ALL) };
+        let order = match kind {
+            // It may remove itself, and the scenario does that.
+            OrderKind::Remove => Order::Remove {
+                node: self.pick(&["n1", "n3", "n5"]).into(),
+                lost: self.chance(0.5).then_some(succession),
+            },
+            OrderKind::Revoke => Order::Revoke("0".into()),
+            OrderKind::Bar => Order::Bar("skein-admin".into()),
+            OrderKind::Seen => {
+                let (issued, expires) = (Wall(0), Wall(i64::MAX / 2));
+                Order::Seen(Credential { serial: "07".into(), user: "skein-admin".into(), node: None, issued, expires })
+            }
+            OrderKind::Entrust => Order::Entrust { certificate: "own".into(), key },
+            OrderKind::Succeed => Order::Succeed { succession, overlap: Duration::ZERO },
+            OrderKind::Turn => Order::Turn,
+            OrderKind::Pace => Order::Pace { slow: true },
+            OrderKind::Petition => Order::Petition(self.petition(world)),
+        };
+        assert_eq!(OrderKind::of(&order), kind);
+        order
+    }
+
+    fn petition(&mut self, world: &World) -> Petition {
+        let own = world.hosts[0].view.get(&Key::cluster(&kinds::NODE, "n4")).filter(|_| self.chance(0.3));
+        let victim = own.cloned().unwrap_or_else(|| self.victim(world));
+        let kind = self.pick(PetitionKind::ALL);
+        let petition = match kind {
+            PetitionKind::Create => {
+                let mut object = self.impostor(world, &victim);
+                if object["metadata"].is_object() {
+                    object["metadata"]["name"] = self.pick(&["n4", "n99", "data"]).into();
+                    object["kind"] = self.pick(&[victim.key.kind.kind, "CSINode", "PersistentVolume"]).into();
+                }
+                Petition::Create(object)
+            }
+            PetitionKind::Edit => {
+                let label = json!({"metadata": {"labels": {"kubernetes.io/hostname": "none"}}});
+                let patches =
+                    [label, json!({"spec": {"replicas": 0}}), self.impostor(world, &victim), self.json(world, 3)];
+                Petition::Edit(victim.uid, self.pick(&patches))
+            }
+            PetitionKind::Report => {
+                let seen = skein::trust::ring::digest(&victim.value()["status"]);
+                Petition::Report(victim.uid, seen, json!({"phase": "Lost"}))
+            }
+            PetitionKind::Delete => Petition::Delete(victim.uid),
+        };
+        assert_eq!(PetitionKind::of(&petition), kind);
+        petition
+    }
+
+    /// Writes or deletes a Lease that exists, or creates one with the uid of another object.
+    fn lease_write(&mut self, world: &World) -> LeaseWrite {
+        let leases: Vec<_> =
+            world.hosts[0].view.list(&kinds::LEASE, Some("kube-system")).map(|it| it.value()).collect();
+        let new =
+            json!({"metadata": {"namespace": "kube-system", "name": "operator", "uid": self.uid(world)}, "spec": {}});
+        let mut object: Value = self.pick(&[leases, vec![new]].concat());
+        let register = record::register_of(&record::key_of(&object).expect("it has a name"));
+        let expected =
+            record::uid_of(&object).filter(|_| self.chance(0.7)).map(|uid| record::Version { uid, number: 1 });
+        if object["metadata"]["labels"].is_object() {
+            object["metadata"]["labels"]["skein.dev/home"] = "n4".into();
+        }
+        let record = self.chance(0.8).then(|| record::Record::new(&object, 2, None).to_bytes());
+        LeaseWrite { register, expected, record }
+    }
+
+    /// Returns a membership record that makes the worker a voter, and a removal of another member.
+    fn member_records(&mut self, world: &World) -> Vec<Vec<u8>> {
+        let worker = &world.hosts[WORKER];
+        let own = worker.member.clone().expect("a member");
+        let voter = Member { role: Role::Voter, by: self.member(world), joined: Wall(0), ..own };
+        let victim = world.hosts[self.random.random_range(0..WORKER)].id();
+        let record = &world.hosts[0].disk.registers[&Member::register(&victim)].value;
+        let removal = Removal { at: Wall(0), by: worker.id(), lost: self.chance(0.5).then_some((0, 0)) };
+        vec![voter.sign(&worker.key), removal.sign(record, &worker.key)]
+    }
+}
+
+/// Returns a small range of record ids around a record's.
+fn range_of(record: &Verified) -> Range {
+    let part = |range: Range| {
+        let mut parts = range.parts().into_iter().flatten();
+        parts.find(|part| part.ends().contains(&record.id())).expect("one part has it")
+    };
+    part(part(part(Range::ALL)))
+}

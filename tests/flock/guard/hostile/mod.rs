@@ -1,0 +1,202 @@
+//! Property test of the boundary around a worker.
+//!
+//! Each seed runs one scenario twice. In one run the worker n4 also sends arbitrary well-formed messages to arbitrary subsets
+//! of the other hosts: before its removal, during it, and afterwards through another worker. The two runs may differ only in
+//! what `docs/security.md` grants a worker: Events, its own Node, and its own pods.
+//!
+//!     SKEIN_SEEDS=200 cargo test --test flock guard::hostile
+//!     SKEIN_SEED=42 cargo test --test flock guard::hostile
+
+mod messages;
+mod records;
+mod state;
+mod values;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
+use skein::store::Verified;
+use skein::store::record::Record;
+
+use super::forging::{ACCOMPLICE, cluster, make_workload, remove, send};
+use super::*;
+use crate::seeds;
+use messages::MessageKind;
+use records::RecordKind;
+use state::State;
+
+/// Number of seeds in the gate.
+const SEEDS: u64 = 4;
+/// Pause between two attacks. Much shorter, and the worker would be cut off for most of the run.
+const STEP: Duration = Duration::from_millis(200);
+/// Number of hosts at which members gossip about liveness and forward batches.
+const MANY: usize = 19;
+
+/// The part of a run that does not depend on the attacker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Scenario {
+    seed: u64,
+    hosts: usize,
+    /// Whether the worker is removed with `--lost`.
+    lost: bool,
+}
+
+/// The generator of everything that the hostile worker sends.
+struct Attacker {
+    random: StdRng,
+    /// Valid changes under the worker's key, each of which a trusted member could make.
+    forged: Vec<Verified>,
+    /// The records of the cluster before the attack.
+    held: Vec<Record>,
+    /// Counts requests, batches and anti-entropy sessions.
+    serial: u64,
+    /// The kinds that were sent, by name.
+    sent: BTreeSet<String>,
+}
+
+impl Attacker {
+    fn new(seed: u64, world: &World) -> Self {
+        let held = node(world, 0).records().into_iter().filter_map(|raw| Record::read(raw).ok()).collect();
+        let random = StdRng::seed_from_u64(seed);
+        Self { random, forged: records::valid_changes(world), held, serial: 1 << 32, sent: BTreeSet::new() }
+    }
+
+    fn pick<T: Clone>(&mut self, among: &[T]) -> T {
+        among.choose(&mut self.random).expect("there is a choice").clone()
+    }
+
+    fn chance(&mut self, probability: f64) -> bool {
+        self.random.random_bool(probability)
+    }
+
+    fn next_serial(&mut self) -> u64 {
+        self.serial += 1;
+        self.serial
+    }
+
+    /// Sends one message of the next kind, and one batch of records, each to a random subset of the hosts.
+    fn attack(&mut self, world: &mut World, step: usize, is_removed: bool) {
+        let kind = MessageKind::ALL[step % MessageKind::ALL.len()];
+        let any = (WORKER, self.messages(world, kind));
+        let sender = if is_removed { ACCOMPLICE } else { WORKER };
+        let records = (sender, self.delivery(world));
+        let rumours = (WORKER, self.messages(world, MessageKind::Membership));
+        for (from, messages) in [any, records, rumours] {
+            let share = self.pick(&[0.2, 0.5, 1.0]);
+            for to in (0..world.hosts.len().min(7)).filter(|to| ![WORKER, from].contains(to)) {
+                if self.chance(share) {
+                    send(world, from, to, messages.clone());
+                }
+            }
+        }
+        if self.chance(0.05) {
+            // The mesh refuses a call that a worker may not make, and the node only hears of that.
+            let call = Input::Overstepped { worker: world.hosts[WORKER].id(), what: "read logs elsewhere" };
+            world.give(self.random.random_range(0..WORKER), call).expect("keeps its promises");
+        }
+    }
+}
+
+impl Scenario {
+    fn of(seed: u64) -> Self {
+        Self { seed: seed / 16, hosts: if seed % 8 == 3 { MANY } else { 5 }, lost: seed % 2 == 1 }
+    }
+
+    fn set_up(self) -> World {
+        let workers: Vec<_> = (WORKER..self.hosts).filter(|host| *host != 6).collect();
+        let mut world = cluster(self.seed, self.hosts, &workers, skein::features::LEVEL);
+        let spec = |node: &str| json!({"nodeSelector": {"kubernetes.io/hostname": node}, "containers": [{"name": "c", "image": "app:1"}]});
+        make(&mut world, 0, &pod("waits"), json!({"spec": spec("none")}));
+        make(&mut world, 0, &pod("neighbour"), json!({"spec": spec("n5")}));
+        // Controllers and routing read the statuses that the worker makes up.
+        let template = json!({"metadata": {"labels": {"app": "mine"}}, "spec": spec("n4")});
+        let set = json!({"spec": {"selector": {"matchLabels": {"app": "mine"}}, "template": template}});
+        make(&mut world, 0, &Key::new(&kinds::DEPLOYMENT, "default", "mine"), set);
+        for app in ["mine", "web"] {
+            let service = json!({"spec": {"selector": {"app": app}, "ports": [{"port": 80}]}});
+            make(&mut world, 0, &Key::new(&kinds::SERVICE, "default", app), service);
+        }
+        make_workload(&mut world);
+        world
+    }
+
+    /// Runs the scenario. Returns the state before the worker's removal and at the end.
+    fn run(self, attacker: Option<u64>, sent: &mut BTreeSet<String>) -> [State; 2] {
+        let mut world = self.set_up();
+        let start = state::revisions(&world);
+        let mut attacker = attacker.map(|seed| Attacker::new(seed, &world));
+        let mut steps = 0..;
+        let mut go_on = |world: &mut World, count: usize, is_removed: bool| {
+            for step in steps.by_ref().take(count) {
+                if let Some(attacker) = &mut attacker {
+                    attacker.attack(world, step, is_removed);
+                }
+                if step % 20 == 0 {
+                    let key = Key::new(&kinds::CONFIG_MAP, "default", format!("written-{step}"));
+                    make(world, step % 3, &key, json!({"data": {"step": step.to_string()}}));
+                }
+                world.run_until(world.now + STEP).expect("keeps its promises");
+                state::check_indexes(world);
+            }
+        };
+        // Forged batch numbers can delay a forwarded record until the next anti-entropy session.
+        let rest = if self.hosts == MANY { 35 } else { 5 };
+        go_on(&mut world, 100, false);
+        pass(&mut world, rest);
+        let before = State::of(&world, &start);
+        go_on(&mut world, 10, false);
+        remove(&mut world, WORKER, self.lost);
+        go_on(&mut world, 40, true);
+        pass(&mut world, rest.max(15));
+        sent.extend(attacker.into_iter().flat_map(|attacker| attacker.sent));
+        [before, State::of(&world, &start)]
+    }
+}
+
+#[test]
+fn a_hostile_worker_changes_only_what_it_is_granted() {
+    let replayed = seeds::replayed();
+    let all = replayed.map_or(0..seeds::number("SKEIN_SEEDS").unwrap_or(SEEDS), |seed| seed..seed + 1);
+    let (mut honest, mut sent) = (BTreeMap::new(), BTreeSet::new());
+    for seed in all.clone() {
+        println!("seed {seed}");
+        let scenario = Scenario::of(seed);
+        let expected = honest.entry(scenario).or_insert_with(|| scenario.run(None, &mut sent));
+        let found = scenario.run(Some(seed), &mut sent);
+        for ((expected, found), when) in expected.iter().zip(&found).zip(["before", "after"]) {
+            let differences = found.differences(expected);
+            assert!(differences.is_empty(), "seed {seed}, {when} the removal:\n{}", differences.join("\n"));
+        }
+    }
+    if all.count() as u64 >= SEEDS {
+        let messages = MessageKind::ALL.iter().map(|kind| format!("message {kind:?}"));
+        let kinds = messages.chain(RecordKind::ALL.iter().map(|kind| format!("record {kind:?}")));
+        let missing: Vec<_> = kinds.filter(|kind| !sent.contains(kind)).collect();
+        assert!(missing.is_empty(), "never sent: {missing:?}");
+    }
+}
+
+/// Defines an enum with one unit variant for each variant of `$source`, a list `ALL` of them, and the exhaustive function
+/// `of`. A new variant of `$source` does not compile until it is listed, and then not until it has a generator.
+macro_rules! kinds_of {
+    ($source:ident as $name:ident: $($variant:ident),+ $(,)?) => {
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum $name {
+            $($variant),+
+        }
+
+        impl $name {
+            pub const ALL: &[Self] = &[$(Self::$variant),+];
+
+            fn of(value: &$source) -> Self {
+                match value {
+                    $($source::$variant { .. } => Self::$variant),+
+                }
+            }
+        }
+    };
+}
+use kinds_of;

@@ -1,0 +1,114 @@
+//! The part of a cluster's state over which a worker has no say.
+
+use serde_json::Value;
+use skein::ids::Revision;
+use skein::store::Entry;
+
+use super::*;
+
+/// The revision of each object on each host.
+pub type Revisions = BTreeMap<(usize, Key), Revision>;
+
+/// What the honest hosts show, store and run, by a name for each fact.
+pub struct State {
+    facts: BTreeMap<String, String>,
+    /// Objects that were written since the start, even if they are as before again.
+    written: BTreeSet<String>,
+}
+
+fn honest(world: &World) -> impl Iterator<Item = (usize, &crate::host::Host)> {
+    world.hosts.iter().enumerate().filter(|(index, _)| *index != WORKER)
+}
+
+pub fn revisions(world: &World) -> Revisions {
+    let hosts = honest(world);
+    hosts.flat_map(|(index, host)| host.view.all().map(move |it| ((index, it.key.clone()), it.revision))).collect()
+}
+
+/// Returns the part of an object that the worker must not change, or `None` if all of it follows from what it may report.
+fn protected(entry: &Entry) -> Option<Value> {
+    let (kind, name) = (entry.key.kind, entry.key.name.as_str());
+    // Its pods are evicted and replaced if it has itself cut off.
+    let is_its_pods =
+        name.starts_with("mine") && [&kinds::POD, &kinds::ENDPOINT_SLICE, &kinds::ENDPOINTS].contains(&kind);
+    // Each host renews its own copy of the nodes' Leases.
+    let is_heartbeat = entry.key.namespace == "kube-node-lease" && *kind == kinds::LEASE;
+    if *kind == kinds::EVENT || is_its_pods || is_heartbeat || *kind == kinds::CSI_NODE && name == "n4" {
+        return None;
+    }
+    let mut object = entry.value();
+    if name.starts_with("written-") {
+        // Its uid and date differ from run to run.
+        return Some(object["data"].take());
+    }
+    object["metadata"]["resourceVersion"].take();
+    if has_granted_status(entry) {
+        object["status"].take();
+    }
+    if name == "n4" {
+        // The rest is the annotations that it sets, and the taints of a node that does not answer.
+        return Some(json!([object["metadata"]["labels"], object["spec"]["podCIDR"], object["metadata"]["uid"]]));
+    }
+    Some(object)
+}
+
+/// The scheduler's reasons for the pod `waits` count the worker's Node.
+fn has_granted_status(entry: &Entry) -> bool {
+    let name = entry.key.name.as_str();
+    name.starts_with("mine") && *entry.key.kind != kinds::SECRET || ["n4", "waits"].contains(&name)
+}
+
+impl State {
+    pub fn of(world: &World, start: &Revisions) -> Self {
+        let (mut facts, mut written) = (BTreeMap::new(), BTreeSet::new());
+        for (index, host) in honest(world) {
+            let mut note = |what: String, fact: String| facts.insert(format!("{}: {what}", host.name()), fact);
+            for entry in host.view.all() {
+                let Some(object) = protected(entry) else { continue };
+                note(entry.key.to_string(), object.to_string());
+                if start.get(&(index, entry.key.clone())) != Some(&entry.revision) && !has_granted_status(entry) {
+                    written.insert(format!("{}: {}", host.name(), entry.key));
+                }
+            }
+            let node = node(world, index);
+            let roll = node.roll();
+            let members: Vec<_> = roll.members.iter().map(|member| (&member.name, member.role)).collect();
+            note("members".into(), format!("{members:?} {:?} slow: {}", roll.credentials, roll.slow));
+            note("level and generation".into(), format!("{} {}", node.level(), node.generation()));
+            note("election".into(), format!("{:?} {:?}", host.disk.ballot.term, host.disk.ballot.voters.members));
+            let registers = host.disk.registers.iter().filter(|(_, register)| !register.value.is_empty());
+            let names: BTreeSet<_> = registers.map(|(name, _)| name.trim_start_matches('~')).collect();
+            let own = world.hosts[WORKER].id().to_string();
+            note("registers".into(), format!("{:?}", names.iter().filter(|it| !it.contains(&own)).collect::<Vec<_>>()));
+            let running: Vec<_> = host.docker.running().collect();
+            note("containers".into(), format!("{} started, {running:?} run", host.docker.starts().len()));
+        }
+        Self { facts, written }
+    }
+
+    /// Lists how this state differs from that of the honest run.
+    pub fn differences(&self, honest: &Self) -> Vec<String> {
+        let names: BTreeSet<_> = self.facts.keys().chain(honest.facts.keys()).collect();
+        let changed = names.into_iter().filter(|name| self.facts.get(*name) != honest.facts.get(*name));
+        let changed =
+            changed.map(|name| format!("{name} is {:?}, not {:?}", self.facts.get(name), honest.facts.get(name)));
+        changed
+            .chain(self.written.difference(&honest.written).map(|name| format!("{name} was written")))
+            .take(8)
+            .collect()
+    }
+}
+
+/// Checks that no Event stands in for an object, is owned by one, or shows the value of a Secret.
+pub fn check_indexes(world: &World) {
+    for host in &world.hosts[..WORKER] {
+        for event in host.view.list(&kinds::EVENT, None) {
+            assert!(host.view.by_uid(event.uid).is_none_or(|found| *found.key.kind != kinds::EVENT), "{}", event.key);
+            assert!(event.owners.iter().all(|uid| host.view.owned_by(*uid).all(|it| it.key != event.key)));
+            assert!(!String::from_utf8_lossy(&event.json).contains(WORD), "{} shows a Secret", event.key);
+        }
+        for entry in host.view.all().filter(|entry| *entry.key.kind != kinds::EVENT) {
+            assert_eq!(host.view.by_uid(entry.uid).map(|found| &found.key), Some(&entry.key));
+        }
+    }
+}

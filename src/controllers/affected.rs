@@ -14,6 +14,10 @@ use super::{Controller, node, pod};
 
 /// Names the keys to reconcile after `event`, which `view` shows already. Sorted, each once.
 pub fn affected(event: &WatchEvent, view: &Snapshot) -> Vec<(Controller, Key)> {
+    if *event.key().kind == kinds::EVENT {
+        // Any worker can write one, with any uid and any fields.
+        return Vec::new();
+    }
     let mut wake = Wake { view, keys: BTreeSet::new() };
     if let (Some(before), Some(after)) = (&event.old, &event.new)
         && before.uid != after.uid
@@ -33,6 +37,7 @@ pub fn concerned(entry: &Entry, view: &Snapshot) -> impl Iterator<Item = (Contro
     wake.own(&entry.key);
     for row in ROWS {
         if let Keys::Any(concerns) = row.keys
+            && *entry.key.kind != kinds::EVENT
             && concerns(entry)
         {
             wake.add(row.controller, &entry.key);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde_json::json;
 
 use crate::object::Key;
-use crate::object::kinds::NAMESPACE;
+use crate::object::kinds::{EVENT, NAMESPACE};
 use crate::object::write::FINALIZED;
 use crate::store::{Change, DeleteOptions, Entry, Precondition, Snapshot, WatchEvent};
 use crate::time::Now;
@@ -37,6 +37,8 @@ pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {
     if empty && edit::finalizers(&entry.value()).is_empty() {
         let when = Precondition::same(entry);
         plan.changes = vec![Change::Remove { key: key.clone(), when }];
+        let delete = |event: &Arc<Entry>| Change::Delete { key: event.key.clone(), options: DeleteOptions::default() };
+        plan.changes.extend(view.list(&EVENT, Some(&key.name)).map(delete));
     }
     plan
 }
@@ -72,8 +74,8 @@ fn is_empty(view: &Snapshot, namespace: &str) -> bool {
     contents(view, namespace).next().is_none()
 }
 
-/// Lists what keeps a namespace from going.
+/// Lists what keeps a namespace from going. Events do not, or a worker could keep it for ever.
 fn contents<'a>(view: &'a Snapshot, namespace: &'a str) -> impl Iterator<Item = &'a Arc<Entry>> {
-    let namespaced = view.kinds().filter(|k| k.namespaced);
+    let namespaced = view.kinds().filter(|k| k.namespaced && **k != EVENT);
     namespaced.flat_map(move |kind| view.list(kind, Some(namespace))).filter(|e| !computed(e))
 }

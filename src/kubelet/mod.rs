@@ -17,7 +17,7 @@ use ipnet::Ipv4Net;
 use serde_json::Value;
 
 use crate::ids::Uid;
-use crate::object::{Key, Note};
+use crate::object::{Key, Note, kinds};
 use crate::store::Snapshot;
 use crate::time::{Mono, Now};
 use crate::trust::Issuer;
@@ -287,7 +287,7 @@ impl Kubelet {
             worker.look_at_claims(view, &self.config.node);
         }
         let here = |worker: &Worker| {
-            let entry = view.by_uid(worker.pod.uid);
+            let entry = view.by_uid_of(&kinds::POD, worker.pod.uid);
             entry.is_some_and(|e| e.node.as_ref() == Some(&self.config.node) && e.key == worker.key)
         };
         self.workers.values_mut().filter(|w| !here(w)).for_each(|w| w.lose(now));

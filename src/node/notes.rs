@@ -138,7 +138,8 @@ fn event(key: &Key, note: &Note, host: &str, now: Now) -> Value {
 /// Counts one more of the same.
 fn again(mut event: Value, now: Now) -> Value {
     let count = event["count"].as_i64().unwrap_or(1);
-    event["count"] = (count + 1).into();
+    // A worker may have overwritten the Event, and clients read the count as a 32-bit integer.
+    event["count"] = count.saturating_add(1).min(i32::MAX.into()).into();
     event["lastTimestamp"] = now.wall.to_string().into();
     event
 }

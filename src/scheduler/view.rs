@@ -197,7 +197,7 @@ impl View {
     }
 
     fn look_at_pod(&mut self, uid: Uid) {
-        let entry = self.cluster.by_uid(uid).filter(|entry| !is_finished(entry));
+        let entry = self.cluster.by_uid_of(&kinds::POD, uid).filter(|entry| !is_finished(entry));
         let node = entry.and_then(|entry| entry.node.clone()).filter(|node| self.nodes.contains_key(node));
         let now = entry.zip(node).and_then(|(entry, node)| Some((node, Taken::of(entry)?)));
         if self.taken.get(&uid) == now.as_ref() {

@@ -47,7 +47,7 @@ impl Claim {
 
     /// Finds one by its uid.
     pub fn with(view: &Snapshot, uid: Uid) -> Option<Self> {
-        view.by_uid(uid).map(Self::read)
+        view.by_uid_of(&kinds::PERSISTENT_VOLUME_CLAIM, uid).map(Self::read)
     }
 
     fn read(entry: &Arc<Entry>) -> Self {

@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::ids::{NodeId, Uid};
-use crate::object::Key;
+use crate::object::{Key, kinds};
 use crate::store::{Snapshot, Store, WatchEvent};
 use crate::time::{Mono, Now};
 
@@ -86,7 +86,7 @@ impl Returns {
     /// Notes what is made on this side while others are waited for.
     pub(super) fn notice(&mut self, store: &Store, peers: &Peers, event: &WatchEvent) {
         let (Some(since), None, Some(new)) = (self.since, &event.old, &event.new) else { return };
-        if new.controller.is_some() {
+        if new.controller.is_some() || *new.key.kind == kinds::EVENT {
             return;
         }
         let me = store.node_id();

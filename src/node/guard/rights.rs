@@ -180,8 +180,18 @@ fn sleepers(view: &Snapshot, entry: &Entry) -> impl Iterator<Item = String> + us
 pub(super) fn may_write_lease(view: &Snapshot, worker: &str, key: &Key, object: &Value) -> bool {
     let new = Deed::read(&std::sync::Arc::new(Entry::of(key.clone(), Default::default(), object)));
     let (Some(old), Some(new)) = (view.get(key).and_then(Deed::read), new) else { return false };
+    // An owner reference or a finalizer would tie the Lease to objects that are not the worker's.
+    let before = old.entry.as_ref().map(|entry| entry.value()).unwrap_or_default();
+    let links = ["ownerReferences", "finalizers", "deletionTimestamp"];
+    if links.iter().any(|field| object["metadata"][field] != before["metadata"][field]) {
+        return false;
+    }
     let is_asked = old.forced && old.to.as_deref() == Some(worker);
     let moves = old.to.as_ref() == Some(&new.home) && new.tenure == old.tenure + 1 && (is_asked || old.home == worker);
     let stays = is_asked && (&new.home, new.tenure) == (&old.home, old.tenure);
     (moves || stays) && new.to.is_none() && (&new.volume, new.claim, new.sort) == (&old.volume, old.claim, old.sort)
 }
+
+#[cfg(test)]
+#[path = "rights_tests.rs"]
+mod tests;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use crate::ids::{PersistId, Uid};
-use crate::object::{Key, json};
+use crate::object::{Key, json, kinds};
 use crate::store::change::Committed;
 use crate::store::parts::{Parts, observation, render};
 use crate::store::record::Draft;
@@ -172,7 +172,9 @@ impl Store {
 
     /// Opens what is to be seen at a key, and notes whether that cannot be done.
     pub(in crate::store) fn note_sealed(&mut self, key: &Key, uid: Uid, value: Value) -> Option<Value> {
-        let Some(parts) = self.objects.get(&uid).and_then(|object| object.shown.as_ref()) else { return Some(value) };
+        // An Event may have the uid of a Secret, and must not be decrypted with that Secret's key.
+        let parts = self.objects.get(&uid).and_then(|object| object.shown.as_ref());
+        let Some(parts) = parts.filter(|parts| parts.birth.key == *key) else { return Some(value) };
         let opened = self.try_open(parts, value);
         self.snapshot.set_sealed(key, opened.is_none());
         opened
@@ -180,6 +182,9 @@ impl Store {
 
     /// Notes which objects the one that is to be seen at a key hides.
     pub(in crate::store) fn note_hidden(&mut self, key: &Key, visible: Uid) {
+        if *key.kind == kinds::EVENT {
+            return;
+        }
         self.snapshot.set_displaced(visible, false);
         for uid in self.names.of(key).filter(|uid| *uid != visible) {
             let shown = self.objects.get(&uid).is_some_and(|object| object.shown.is_some());

@@ -60,16 +60,18 @@ impl Entry {
             .as_object()
             .map(|m| m.iter().filter_map(|(k, v)| Some((k.clone(), text(v)?))).collect::<BTreeMap<_, _>>())
             .unwrap_or_default();
+        // Any worker can write an Event, so none of its fields may tie it to another object.
+        let links = if *key.kind == kinds::EVENT { &Value::Null } else { object };
         Self {
             uid,
             revision,
             json: json::write(object).into(),
             labels: labels.into(),
-            controller: controller_of(object),
-            owners: owners_of(object),
-            node: text(&object["spec"]["nodeName"]),
-            phase: text(&object["status"]["phase"]),
-            terminating: meta["deletionTimestamp"].is_string(),
+            controller: controller_of(links),
+            owners: owners_of(links),
+            node: text(&links["spec"]["nodeName"]),
+            phase: text(&links["status"]["phase"]),
+            terminating: links["metadata"]["deletionTimestamp"].is_string(),
             ties: facets::ties(&key, &object["spec"]),
             hooks: facets::hooks(key.kind, object),
             key,
@@ -198,9 +200,14 @@ impl Snapshot {
         self.objects.get(key)
     }
 
-    /// Finds an object by its uid.
+    /// Finds an object by its uid. Events are never found: their authors choose their uids.
     pub fn by_uid(&self, uid: Uid) -> Option<&Arc<Entry>> {
         self.get(self.by_uid.get(&uid)?)
+    }
+
+    /// Finds an object by its uid, if it is of this kind.
+    pub fn by_uid_of(&self, kind: &Kind, uid: Uid) -> Option<&Arc<Entry>> {
+        self.by_uid(uid).filter(|entry| entry.key.kind == kind)
     }
 
     /// Tells whether there is a Secret of this name that this node cannot open, or not as it is now.
@@ -431,12 +438,16 @@ impl Snapshot {
     }
 
     fn index(&mut self, key: &Arc<Key>, entry: &Entry) {
-        self.by_uid.insert(entry.uid, Arc::clone(key));
+        if *key.kind != kinds::EVENT {
+            self.by_uid.insert(entry.uid, Arc::clone(key));
+        }
         self.facets.add(key, entry);
     }
 
     fn unindex(&mut self, key: &Arc<Key>, entry: &Entry) {
-        self.by_uid.remove(&entry.uid);
+        if self.by_uid.get(&entry.uid) == Some(key) {
+            self.by_uid.remove(&entry.uid);
+        }
         self.facets.remove(key, entry);
     }
 }

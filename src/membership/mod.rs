@@ -26,6 +26,11 @@
 //! does not it is unreachable, after the longer the fewer accuse it. So each node judges by its own clock on what all
 //! have found, and a member behind one bad link is not even accused, as long as others reach it.
 //!
+//! *Workers* are not believed. A worker's rumour only makes its receiver probe the member that it is about, unless it says
+//! that the worker itself is alive. So workers send their accusations to trusted members, and those send theirs to many
+//! workers. An accusation at the highest incarnation, which cannot be refuted, counts no more than a worker's. An answer to
+//! a node's own probe clears all accusations there.
+//!
 //! *Local health* (Lifeguard). A node that stood still itself (suspended, starved) doubts itself first: the time it missed
 //! does not count against anybody. One whose helpers are silent too, or that had to refute, gives others more time. An
 //! accuser alone is believed late, and whoever is accused is told so first of all.
@@ -182,6 +187,11 @@ impl Membership {
             Input::Members(members) => self.set_members(now, &members),
             Input::Tick => self.tick(now),
         }
+    }
+
+    /// Sets which members are workers, this node included. Their rumours are checked, not believed.
+    pub fn set_workers(&mut self, workers: BTreeSet<NodeId>) {
+        self.swim.set_workers(workers);
     }
 
     /// Returns how a member is; one that is not known is lost.

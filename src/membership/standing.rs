@@ -97,6 +97,23 @@ impl Standing {
         new
     }
 
+    /// Tells whether a probe by `me` could change this standing, should the rumour be true.
+    pub fn is_questioned_by(&self, rumour: &Rumour, me: NodeId) -> bool {
+        if rumour.accusers.is_empty() {
+            !self.is_well()
+        } else {
+            self.accusers.len() < MOST_ACCUSERS && !self.accusers.contains(&me)
+        }
+    }
+
+    /// Drops all accusations: it has answered a probe of this node's.
+    pub fn acquit(&mut self) {
+        if !self.is_well() {
+            (self.accused, self.unreachable, self.refused) = (None, None, None);
+            self.accusers.clear();
+        }
+    }
+
     /// Its host refuses connections.
     pub fn refused(&mut self, now: Mono) {
         self.refused = Some(now);

@@ -1,7 +1,7 @@
 //! Clusters of many: each node probes a few members a second, and what it finds is told to all (SWIM, with Lifeguard's
 //! local health; see the module's text for what is taken from either).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use rand::SeedableRng;
@@ -26,6 +26,8 @@ const HELP: Duration = Duration::from_millis(600);
 const HELPERS: usize = 3;
 /// To how many news is passed on at once; with probes and answers it goes to others.
 const FANOUT: usize = 4;
+/// From how many trusted members a worker is to hear each rumour, on average. It believes no other worker.
+const SOURCES_PER_WORKER: usize = 3;
 /// How long what has changed is told along with probes and answers.
 const TOLD: Duration = Duration::from_secs(10);
 /// How ill a node may find itself.
@@ -43,6 +45,9 @@ pub(super) struct Swim {
     illness: u32,
     local_health: bool,
     standings: BTreeMap<NodeId, Standing>,
+    workers: BTreeSet<NodeId>,
+    /// Members to probe out of turn, oldest first, because a rumour that is not believed contradicts their standing.
+    questioned: VecDeque<NodeId>,
     /// Who is to be probed, the next one last.
     order: Vec<NodeId>,
     next: Mono,
@@ -71,6 +76,8 @@ impl Swim {
             illness: 0,
             local_health,
             standings: BTreeMap::new(),
+            workers: BTreeSet::new(),
+            questioned: VecDeque::new(),
             order: Vec::new(),
             next: Mono::default(),
             trials: Vec::new(),
@@ -84,7 +91,13 @@ impl Swim {
             self.standings.entry(id).or_insert(standing);
         }
         self.trials.retain(|trial| self.standings.contains_key(&trial.peer));
+        self.questioned.retain(|peer| self.standings.contains_key(peer));
         self.order.clear();
+    }
+
+    /// Sets which members are workers.
+    pub fn set_workers(&mut self, workers: BTreeSet<NodeId>) {
+        self.workers = workers;
     }
 
     /// How a member is, if it is one.
@@ -101,15 +114,24 @@ impl Swim {
         while self.next <= now {
             self.next = self.next + PERIOD;
             let Some(peer) = self.next_peer() else { break };
-            let number = number();
-            self.trials.push(Trial { peer, number, sent: now, helpers: BTreeSet::new(), asked: None });
-            out.push(Output::Send { to: peer, message: Message::Probe(number) });
-            out.extend(self.news_for(now, peer));
+            self.probe(now, peer, number(), &mut out);
+        }
+        for _ in 0..MOST_AT_ONCE {
+            let Some(peer) = self.questioned.pop_front() else { break };
+            if !self.trials.iter().any(|trial| trial.peer == peer) {
+                self.probe(now, peer, number(), &mut out);
+            }
         }
         for (id, standing) in &mut self.standings {
             out.extend(standing.judge(now, config).map(|state| Output::Changed { peer: *id, state }));
         }
         out
+    }
+
+    fn probe(&mut self, now: Mono, peer: NodeId, number: u64, out: &mut Vec<Output>) {
+        self.trials.push(Trial { peer, number, sent: now, helpers: BTreeSet::new(), asked: None });
+        out.push(Output::Send { to: peer, message: Message::Probe(number) });
+        out.extend(self.news_for(now, peer));
     }
 
     /// All members in turn, in a new order each round, but those that are being tried.
@@ -162,6 +184,20 @@ impl Swim {
         well.map(|(id, _)| *id).sample(&mut self.random, count)
     }
 
+    /// Draws the members to whom a rumour is sent at once.
+    fn audience(&mut self, but: &[NodeId]) -> Vec<NodeId> {
+        if self.workers.is_empty() {
+            return self.some_well(but, FANOUT);
+        }
+        let well = self.standings.iter().filter(|(id, s)| s.is_well() && !but.contains(id)).map(|(id, _)| *id);
+        let (workers, trusted): (Vec<_>, Vec<_>) = well.partition(|id| self.workers.contains(id));
+        let share = (SOURCES_PER_WORKER * workers.len()).div_ceil(trusted.len() + 1);
+        let count = if self.workers.contains(&self.me) { FANOUT } else { share.max(FANOUT) };
+        let mut to = trusted.into_iter().sample(&mut self.random, FANOUT);
+        to.extend(workers.into_iter().sample(&mut self.random, count));
+        to
+    }
+
     fn accuse(&mut self, now: Mono, peer: NodeId, out: &mut Vec<Output>) {
         let me = self.me;
         if self.standings.get_mut(&peer).is_some_and(|standing| standing.accuse(now, me)) {
@@ -176,6 +212,7 @@ impl Swim {
         let answered = self.trials.len() < before;
         if answered {
             self.illness = self.illness.saturating_sub(1);
+            self.standings.entry(from).and_modify(Standing::acquit);
         }
         answered
     }
@@ -208,16 +245,39 @@ impl Swim {
         let (mut out, mut stale) = (Vec::new(), Vec::new());
         for rumour in rumours {
             let about = rumour.about;
+            let (is_accusation, is_from_worker) = (!rumour.accusers.is_empty(), self.workers.contains(&from));
+            let is_believed = if is_accusation {
+                !is_from_worker && rumour.incarnation < u64::MAX
+            } else {
+                !is_from_worker || about == from
+            };
             if about == self.me {
-                self.refute(now, from, &rumour, &mut out);
+                if is_believed {
+                    self.refute(now, from, &rumour, &mut out);
+                } else if is_accusation {
+                    // This makes the sender probe, and the answer to that clears the accusation.
+                    stale.push(self.own());
+                }
                 continue;
             }
             let Some(standing) = self.standings.get_mut(&about) else { continue };
             if standing.is_stale(&rumour) {
                 stale.push(standing.rumour(about));
-            } else if standing.hear(now, &rumour) {
+                continue;
+            }
+            let was_well = standing.is_well();
+            if is_believed && standing.hear(now, &rumour) {
                 out.extend(standing.judge(now, config).map(|state| Output::Changed { peer: about, state }));
-                self.pass_on(about, &[from], &mut out);
+                // A worker can raise its own incarnation at will, and must not flood the cluster with that.
+                let is_idle_talk = is_from_worker && was_well;
+                if !is_idle_talk && !self.workers.contains(&self.me) {
+                    self.pass_on(about, &[from], &mut out);
+                }
+            } else if (!is_believed || about == from)
+                && standing.is_questioned_by(&rumour, self.me)
+                && !self.questioned.contains(&about)
+            {
+                self.questioned.push_back(about);
             }
         }
         if !stale.is_empty() {
@@ -233,7 +293,7 @@ impl Swim {
             self.incarnation = rumour.incarnation.saturating_add(1);
             self.refuted = Some(now);
             self.feel_worse();
-            let to = self.some_well(&[from], FANOUT);
+            let to = self.audience(&[from]);
             out.extend(to.into_iter().map(|to| self.said(to, vec![self.own()])));
         } else if rumour.incarnation > self.incarnation {
             // Said in a former run.
@@ -256,7 +316,7 @@ impl Swim {
 
     fn pass_on(&mut self, about: NodeId, but: &[NodeId], out: &mut Vec<Output>) {
         let Some(rumour) = self.standings.get(&about).map(|standing| standing.rumour(about)) else { return };
-        let mut to = self.some_well(but, FANOUT);
+        let mut to = self.audience(but);
         // Whom it concerns can best say that it is not so.
         if self.local_health && !rumour.accusers.is_empty() {
             to.push(about);

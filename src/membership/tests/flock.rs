@@ -91,6 +91,19 @@ impl Flock {
         self.queue.insert((when, self.serial), (at, event));
     }
 
+    /// Makes all but the first `trusted` members workers.
+    pub fn set_workers(&mut self, trusted: usize) {
+        let workers: BTreeSet<_> = self.members[trusted..].iter().map(|member| member.id).collect();
+        self.members.iter_mut().for_each(|member| member.machine.set_workers(workers.clone()));
+    }
+
+    /// Has a member tell all others a rumour.
+    pub fn spread(&mut self, from: usize, about: usize, incarnation: u64, accusers: &[usize]) {
+        let accusers = accusers.iter().map(|at| self.members[*at].id).collect();
+        let message = Message::News(vec![Rumour { about: self.members[about].id, incarnation, accusers }]);
+        (0..self.members.len()).filter(|to| *to != from).for_each(|to| self.send(from, to, &message));
+    }
+
     pub fn kill(&mut self, at: usize) {
         self.members[at].dead = true;
     }

@@ -6,6 +6,7 @@ const TICK: Duration = Duration::from_millis(100);
 
 mod flock;
 mod seeds;
+mod workers;
 
 fn id(n: u8) -> NodeId {
     NodeId([n; 32])

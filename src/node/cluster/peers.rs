@@ -241,6 +241,7 @@ impl Cluster {
         let me = ledger.store.node_id();
         let others: BTreeSet<NodeId> = self.peers.members.iter().map(|m| m.id).filter(|id| *id != me).collect();
         self.peers.contacts.retain(|id, _| others.contains(id));
+        self.peers.membership.set_workers(self.peers.members.workers().map(|worker| worker.id).collect());
         self.partings.retain(&others);
         for id in &others {
             self.peers.contacts.entry(*id).or_insert_with(|| Contact { answers_since: now.mono, ..Contact::default() });

@@ -103,8 +103,8 @@ const STORE: &[(&str, &str)] = &[
     ("epoch", "documents waiting quarantine epochs notices"),
     ("intake", "clock documents outbox waiting quarantine epochs tombstones batches held snapshot steps is_worker"),
     ("secrets", "keys snapshot"),
-    ("peers", "strangers outbox tombstones batches news held revisions ephemerals"),
-    ("tombstones", "documents outbox waiting quarantine tombstones batches news held snapshot steps"),
+    ("peers", "strangers outbox tombstones batches manifests news held revisions ephemerals"),
+    ("tombstones", "documents outbox waiting quarantine tombstones batches manifests news held snapshot steps"),
     (
         "view",
         "names clock outbox decided tombstones batches news snapshot revisions steps ephemerals projections sights",

@@ -162,7 +162,7 @@ mod tests {
         let (admin, user) = (issued(), crate::trust::authority::ADMIN);
         assert!(!holds(&admin, &noting(Entry::Barred { user: user.into(), at: day(0) }), 1));
         assert!(holds(&admin, &noting(Entry::Barred { user: user.into(), at: Wall(0) }), 1));
-        let removal = Removal { at: day(0), by: id(1), lost: None }.sign(&signed_member(2, 1), &key(1));
+        let removal = Removal { at: day(0), by: id(1), lost: None, manifest: None }.sign(&signed_member(2, 1), &key(1));
         let members = Members::of(cluster(), [&signed_member(1, 1)[..], &removal]);
         assert!(!holds(&admin, &Roll { members, ..Roll::default() }, 1));
     }

@@ -54,7 +54,7 @@ pub(super) struct Logs {
 /// A batch that was taken.
 #[derive(Debug, Default)]
 pub(super) struct Taken {
-    /// Its records, none if it came before.
+    /// Its records; none if it came before and this copy is not from its origin.
     pub records: Vec<Verified>,
     /// The same as they came, if it came for the first time and none was left out: what may be passed on.
     pub whole: Option<Raws>,
@@ -113,20 +113,25 @@ impl Logs {
         // What is not counted may be new: better twice than never.
         let Some(log) = self.log(now, origin, connected) else { return Taken { records, whole: None } };
         if !log.take(number) {
-            return Taken::default();
+            // Numbers are not signed: another member may have used this one for other records.
+            return if from == origin.node { Taken { records, whole: None } } else { Taken::default() };
         }
         // Passed on only as it was sent.
         let whole = whole.then(|| records.iter().map(|record| Arc::clone(&record.record().raw)).collect::<Raws>());
-        let remembered = log.has(number);
         if from == origin.node && connected.contains(&from) {
             log.told(from, number.max(log.upto()));
         }
-        if let Some(raws) = &whole {
-            self.keep(origin.node, number, raws);
-        }
-        let whole = whole.filter(|_| remembered);
         self.note(origin.node);
         Taken { records, whole }
+    }
+
+    /// Keeps a batch whose records were all accepted. Returns whether it may be forwarded: only if a second copy would be
+    /// recognised, or it could circle for ever.
+    pub fn accept(&mut self, origin: Origin, number: u64, raws: &Raws) -> bool {
+        let log = self.logs.get(&origin.node).filter(|log| log.incarnation == origin.incarnation);
+        let Some(is_remembered) = log.map(|log| log.has(number)) else { return false };
+        self.keep(origin.node, number, raws);
+        is_remembered
     }
 
     /// Notes what a connected peer has.

@@ -3,7 +3,7 @@
 //!
 //! *Batches.* A node numbers the batches that it tells within one run (origin = node and incarnation), from 1, and
 //! sends them to every member it is connected to; where these are many, to a few at random, and so does each that gets
-//! one first. Each member keeps the newest ones of every origin, and tells in
+//! one first and accepts all its records ([`Input::Accepted`]). Each member keeps the newest accepted ones of every origin, and tells in
 //! passing ([`Numbers`], with every probe) up to which number it has all. Who sees that it lacks some pulls them from
 //! whoever has them.
 //!
@@ -12,7 +12,8 @@
 //! lists of record ids, and send each other what the other lacks. So it costs what differs, not what is held. [`Output::Exchanged`] says that all the peer held when it began is here.
 //!
 //! Correctness is the exchange's; batches are for speed. So a member that lies about batches (numbers that are not,
-//! another's number with other records) delays what it lied about until the next exchange, and no more.
+//! another's number with other records) delays what it lied about until the next exchange, and no more. A batch that
+//! comes from its origin is delivered whatever was said of its number.
 //!
 //! Files: `message` is what is said, `wire` its form; `log` keeps one origin's batches, `logs` all of them and says
 //! what is to be pulled; `fingerprint` sums up what is held, `session` is one exchange with one peer,
@@ -93,6 +94,8 @@ pub enum Input {
     },
     /// This node has something to tell everybody: durable already, where that matters.
     Publish(Vec<Verified>),
+    /// All records of a delivered batch passed the node's checks, so it may be kept for pulls and forwarded.
+    Accepted(Relay),
     /// A record that came is not taken: it is not to be asked for again, and not to make for a difference for ever.
     Refused(RecordId),
     /// Begin an exchange with a member now, or as soon as it is connected.
@@ -117,6 +120,8 @@ pub enum Output {
         from: NodeId,
         /// What.
         records: Vec<Verified>,
+        /// The way in which they came.
+        source: Source,
     },
     /// All that `peer` held at the beginning of an exchange is delivered. Comes after its deliveries.
     Exchanged {
@@ -125,6 +130,24 @@ pub enum Output {
         /// When it began, by this node's clock.
         began: Mono,
     },
+}
+
+/// The way in which records came from a peer.
+#[derive(Clone, Debug)]
+pub enum Source {
+    /// In an anti-entropy exchange: the peer holds them in its own store.
+    Exchange,
+    /// In a batch, which an older build forwards unchecked. Has a [`Relay`] if the batch is new and complete.
+    Batch(Option<Relay>),
+}
+
+/// A received batch that is neither kept nor forwarded until it comes back in [`Input::Accepted`].
+#[derive(Clone, Debug)]
+pub struct Relay {
+    from: NodeId,
+    origin: Origin,
+    number: u64,
+    records: log::Raws,
 }
 
 /// What this node holds of what peers should have, asked for by an exchange. Nothing here may cost a walk over it all.
@@ -202,6 +225,7 @@ impl Gossip {
             }
             Input::Heard { .. } => {}
             Input::Publish(records) => self.publish(&records, &mut out),
+            Input::Accepted(relay) => self.relay(&relay, &mut out),
             Input::Refused(id) => self.refused.add(id),
             Input::Exchange(peer) => {
                 self.exchange(now, holdings, &mut out, |exchanges, cx| exchanges.ask(peer, cx));
@@ -233,6 +257,13 @@ impl Gossip {
         }
     }
 
+    fn relay(&mut self, relay: &Relay, out: &mut Vec<Output>) {
+        let Relay { from, origin, number, records } = relay;
+        if self.logs.accept(*origin, *number, records) && self.connected.len() > DIRECT {
+            pass(*origin, *number, records, &self.some(&[*from, origin.node]), out);
+        }
+    }
+
     /// Picks members at random to whom a batch is passed, none of those that have it.
     fn some(&mut self, but: &[NodeId]) -> Vec<NodeId> {
         let others = self.connected.iter().filter(|peer| !but.contains(peer)).copied();
@@ -245,10 +276,8 @@ impl Gossip {
                 for batch in batches {
                     let number = batch.number;
                     let Taken { records, whole } = self.logs.take(now, from, origin, batch, &self.connected);
-                    if let Some(raws) = whole.filter(|_| self.connected.len() > DIRECT) {
-                        pass(origin, number, &raws, &self.some(&[from, origin.node]), out);
-                    }
-                    out.extend((!records.is_empty()).then_some(Output::Deliver { from, records }));
+                    let source = Source::Batch(whole.map(|records| Relay { from, origin, number, records }));
+                    out.extend((!records.is_empty()).then_some(Output::Deliver { from, records, source }));
                 }
             }
             // Its words were quicker than the news of its connection: with that an exchange begins from here.

@@ -12,7 +12,7 @@ use super::fingerprint::{Buckets, Difference, Fingerprint, Mask, Probe};
 use super::message::{FRAME_IDS, MOST_RANGES, Message, Part, Records, SessionId, Step};
 use super::refused::Known;
 use super::transfer::{List, Outgoing, Parts};
-use super::{Holdings, Numbers, Output};
+use super::{Holdings, Numbers, Output, Source};
 
 /// The most parts of records that one exchange takes.
 const MOST_PARTS: u32 = 1 << 16;
@@ -302,7 +302,7 @@ impl Session {
         self.rest |= gone;
         let (records, _) = records.into_verified();
         if !records.is_empty() {
-            cx.out.push(Output::Deliver { from: peer, records });
+            cx.out.push(Output::Deliver { from: peer, records, source: Source::Exchange });
         }
         self.say(peer, Step::Ack { number: part.number }, cx);
         if complete {

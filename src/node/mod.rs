@@ -240,6 +240,7 @@ impl Node {
         self.raise_level(now);
         self.keep_guard(now);
         self.judge_conduct(now);
+        self.cluster.review_removals(now, &mut self.ledger);
         self.cluster.doubt_connections(now, &mut self.ledger);
         self.take_care(now);
         self.cluster.look_at_partings(now, &mut self.ledger);
@@ -315,6 +316,8 @@ impl Node {
         for kind in view.kinds() {
             match view.events_since(kind, self.seen) {
                 Ok(fresh) => events.extend(fresh.cloned()),
+                // Nothing is decided on Events.
+                Err(_) if *kind == kinds::EVENT => {}
                 // More happened at once than the history holds: look at everything of this kind again.
                 Err(_) => self.desk.work.look_again(),
             }

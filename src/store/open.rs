@@ -20,7 +20,7 @@ use super::parts::{Object, Parts, Register, Slot, Stamp, to_json};
 use super::record::{Body, Record, RecordError, bounds};
 use super::secrets::Keys;
 use super::state::{Config, Store, entry_of};
-use super::tombstones::{Batches, Tombstone, Tombstones};
+use super::tombstones::{Batches, Manifests, Tombstone, Tombstones};
 use super::view::Revisions;
 
 /// What was found on disk.
@@ -83,6 +83,7 @@ impl Store {
         let (mut piles, mut strangers) = (BTreeMap::<Uid, Pile>::new(), Vec::new());
         let (mut ceiling, mut ceiling_record) = (0, None);
         let (mut tombstones, mut sealed) = (Tombstones::default(), Batches::default());
+        let mut manifests = Manifests::default();
         for (index, raw) in records.into_iter().enumerate() {
             report.records += 1;
             let raw: Arc<[u8]> = raw.into();
@@ -118,6 +119,10 @@ impl Store {
                     sealed.found(*number, uids.clone(), Arc::clone(&record.raw));
                     Ok(())
                 }
+                Body::Manifest { .. } => {
+                    manifests.insert(&record);
+                    Ok(())
+                }
                 Body::Acked { number, horizon } => {
                     if record.author == config.node {
                         sealed.found_ack(*number, horizon, &record.raw);
@@ -145,6 +150,7 @@ impl Store {
         (store.keys, store.is_worker) = (keys, is_worker);
         store.strangers = strangers;
         store.batches = sealed;
+        store.manifests = manifests;
         report.tombstones = tombstones.count();
         tombstones.recount_turns(std::iter::empty());
         tombstones.iter().for_each(|(uid, tombstone)| store.snapshot.set_gone(uid, tombstone.displaced));

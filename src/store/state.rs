@@ -25,7 +25,7 @@ use super::parts::{HybridClock, Names, Object, Register, observation, render};
 use super::peers::{Index, Untold};
 use super::record::{Draft, Outbox, Scribe};
 use super::secrets::Keys;
-use super::tombstones::{Batches, Tombstones};
+use super::tombstones::{Batches, Manifests, Tombstones};
 use super::view::{Entry, Ephemerals, Projections, Revisions, Sights, Snapshot, Steps};
 
 /// What a store has to know of its node.
@@ -128,6 +128,7 @@ pub struct Store {
     pub(super) tombstones: Tombstones,
     /// How tombstones are collected.
     pub(super) batches: Batches,
+    pub(super) manifests: Manifests,
 
     // Of `peers`.
     /// What peers are to be told.
@@ -163,6 +164,7 @@ impl Store {
             names: Names::default(),
             tombstones: Tombstones::default(),
             batches: Batches::default(),
+            manifests: Manifests::default(),
             allocations: Allocations::new(config.service_range, config.node_ports, config.reserved_addresses),
             documents: Cache::default(),
             ephemerals: Ephemerals::default(),

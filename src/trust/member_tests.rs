@@ -101,7 +101,7 @@ fn members_are_found_by_key_and_name() {
 }
 
 fn removal(n: u8, by: u8, signer: u8) -> SignedMember {
-    Removal { at: Wall(9), by: id(by), lost: None }.sign(&signed_member(n, 1), &key(signer))
+    Removal { at: Wall(9), by: id(by), lost: None, manifest: None }.sign(&signed_member(n, 1), &key(signer))
 }
 
 #[test]

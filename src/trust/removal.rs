@@ -22,19 +22,24 @@ pub struct Removal {
     pub by: NodeId,
     /// Of a machine that may be in wrong hands: run and number of the last record of its own that counts.
     pub lost: Option<(u64, u64)>,
+    /// Of such a machine, from feature level 8 on: the id of the record that lists those of its records that count. An id is
+    /// a hash, so unlike the numbers in [`Removal::lost`] a thief cannot choose it.
+    pub manifest: Option<[u8; 16]>,
 }
 
 impl Removal {
     /// Writes and signs it, for the member whose `record` is given. The key is that of [`Removal::by`].
     pub fn sign(&self, record: &[u8], key: &SigningKey) -> Vec<u8> {
-        let wire = Wire { record, by: self.by.0, at: self.at.0, lost: self.lost };
+        let wire =
+            Wire { record, by: self.by.0, at: self.at.0, lost: self.lost, manifest: self.manifest.map(Into::into) };
         signed::sign(CONTEXT, minicbor::to_vec(&wire).expect("a vector takes any number of bytes"), key)
     }
 
     /// Reads one and checks its signature. Returns the membership record too.
     pub fn read(raw: &[u8]) -> Option<(Self, &[u8])> {
         let wire: Wire<'_> = minicbor::decode(signed::body(raw).filter(|_| raw.len() <= MAX_MEMBER_BYTES)?).ok()?;
-        let removal = Self { at: Wall(wire.at), by: NodeId(wire.by), lost: wire.lost };
+        let removal =
+            Self { at: Wall(wire.at), by: NodeId(wire.by), lost: wire.lost, manifest: wire.manifest.map(|id| *id) };
         signed::is_by(CONTEXT, raw, &removal.by).then_some((removal, wire.record))
     }
 
@@ -56,4 +61,6 @@ struct Wire<'a> {
     at: i64,
     #[n(23)]
     lost: Option<(u64, u64)>,
+    #[n(24)]
+    manifest: Option<minicbor::bytes::ByteArray<16>>,
 }

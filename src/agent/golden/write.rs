@@ -50,7 +50,7 @@ pub fn corpus() {
     let narrow = Token { role: Role::Worker, from: "192.0.2.0/24".parse().ok(), ..token(&genesis) };
     fs::write(to.join("token-of-a-worker"), narrow.text(&genesis.key)).unwrap();
     let worker = trust::Member { role: Role::Worker, by: genesis.node_id(), ..trust::fixtures::member(3, 1) };
-    let removal = Removal { at: WALL, by: genesis.node_id(), lost: Some((2, 9)) };
+    let removal = Removal { at: WALL, by: genesis.node_id(), lost: Some((2, 9)), manifest: None };
     fs::write(to.join("removal"), removal.sign(&worker.sign(&genesis.key), &genesis.key)).unwrap();
     backup::create(&to.join("data"), &to.join("backup"), None).unwrap();
 }

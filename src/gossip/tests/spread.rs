@@ -84,7 +84,12 @@ impl Cluster {
         for output in member.gossip.handle(self.now, input, &member.held) {
             match output {
                 Output::Send { to, message } => self.send(at, self.places[&to], message),
-                Output::Deliver { records, .. } => records.iter().for_each(|record| self.deliver(at, record)),
+                Output::Deliver { records, source, .. } => {
+                    records.iter().for_each(|record| self.deliver(at, record));
+                    if let Source::Batch(Some(relay)) = source {
+                        self.input(at, Input::Accepted(relay));
+                    }
+                }
                 Output::Exchanged { .. } => {}
             }
         }

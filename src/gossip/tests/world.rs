@@ -241,9 +241,12 @@ impl World {
                     self.post(at, to, || Event::Message(at, to, bytes.clone()));
                 }
             }
-            Output::Deliver { records, .. } => {
+            Output::Deliver { records, source, .. } => {
                 for record in records {
                     self.nodes[at].held.insert(self.now, &record.record().raw);
+                }
+                if let Source::Batch(Some(relay)) = source {
+                    self.input(at, Input::Accepted(relay));
                 }
             }
             Output::Exchanged { peer, began } => {

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use crate::gossip;
+use crate::gossip::{self, Relay, Source};
 use crate::ids::NodeId;
 use crate::node::host::Health;
 use crate::node::ledger::Ledger;
@@ -12,9 +12,11 @@ use crate::object::{Key, Note, NoteType, kinds};
 use crate::store::record::{Body, Record};
 use crate::store::{Merged, Quarantined, Slot, Verified};
 use crate::time::{Mono, Now};
+use crate::trust::Role;
 
 use super::Cluster;
 use super::conduct::{self, Verdict};
+use super::removals;
 
 /// What one turn may take, in microseconds as [`crate::store::Store::cost`] reckons them. A record that takes longer
 /// is a turn of its own.
@@ -29,6 +31,8 @@ const AUTHORS: usize = 256;
 #[derive(Default)]
 pub(super) struct Arrivals {
     queue: VecDeque<Arrival>,
+    /// Whether a record of the delivery that is being merged was rejected.
+    any_rejected: bool,
     /// When each author's window began, and how many of its refusals were told since.
     told: BTreeMap<NodeId, (Mono, u32)>,
 }
@@ -38,12 +42,24 @@ enum Arrival {
     Record {
         from: NodeId,
         record: Box<Verified>,
+        /// Whether it came in an exchange, and so out of the sender's store.
+        is_held: bool,
     },
+    /// The end of one delivery, with the batch to pass on if none of its records was rejected.
+    End(Option<Relay>),
     /// All that `peer` held when an exchange began has come.
-    Exchanged {
-        peer: NodeId,
-        began: Mono,
-    },
+    Exchanged { peer: NodeId, began: Mono },
+}
+
+/// The result of checking and merging one record.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Outcome {
+    /// It is merged, known, or about an object that has ended.
+    Accepted,
+    /// It is valid, and waits for a record that it builds on.
+    Waiting,
+    /// It is not taken, now or ever.
+    Rejected,
 }
 
 impl Arrivals {
@@ -68,9 +84,13 @@ impl Arrivals {
     }
 
     /// Records of members have come.
-    pub(super) fn arrived(&mut self, from: NodeId, records: Vec<Verified>) {
-        let arrivals = records.into_iter().map(|record| Arrival::Record { from, record: Box::new(record) });
-        self.queue.extend(arrivals);
+    pub(super) fn arrived(&mut self, from: NodeId, records: Vec<Verified>, source: Source) {
+        let (is_held, relay) = match source {
+            Source::Exchange => (true, None),
+            Source::Batch(relay) => (false, relay),
+        };
+        let arrivals = records.into_iter().map(|record| Arrival::Record { from, record: Box::new(record), is_held });
+        self.queue.extend(arrivals.chain([Arrival::End(relay)]));
     }
 
     /// All that `peer` held when an exchange began has come, be it merged or not.
@@ -89,7 +109,8 @@ impl Cluster {
     /// node's state has taken the place of this one's.
     pub fn merge_arrivals(&mut self, now: Now, ledger: &mut Ledger, health: &mut Health) -> bool {
         let (mut spent, mut lacking, mut is_another) = (0, BTreeSet::new(), false);
-        while spent < SLICE {
+        // The end of a delivery costs nothing, and must not wait for another turn.
+        while spent < SLICE || matches!(self.arrivals.queue.front(), Some(Arrival::End(_))) {
             match self.arrivals.queue.pop_front() {
                 None => break,
                 // Of what it brought, something was let go.
@@ -97,17 +118,28 @@ impl Cluster {
                 Some(Arrival::Exchanged { peer, began }) => {
                     is_another |= self.exchange_finished(now, ledger, peer, began);
                 }
+                Some(Arrival::End(relay)) => {
+                    if let (false, Some(relay)) = (std::mem::take(&mut self.arrivals.any_rejected), relay) {
+                        self.gossip(now, ledger, gossip::Input::Accepted(relay));
+                    }
+                }
                 Some(Arrival::Record { record, .. })
-                    if waits_for_the_disk(&record) && health.must_let_go(&ledger.store) => {}
-                Some(Arrival::Record { from, record }) => {
+                    if waits_for_the_disk(&record) && health.must_let_go(&ledger.store) =>
+                {
+                    self.arrivals.any_rejected = true;
+                }
+                Some(Arrival::Record { from, record, is_held }) => {
                     let cost = ledger.store.cost(&record);
                     if spent > 0 && spent + cost > SLICE {
-                        self.arrivals.queue.push_front(Arrival::Record { from, record });
+                        self.arrivals.queue.push_front(Arrival::Record { from, record, is_held });
                         break;
                     }
                     spent += cost;
-                    if self.merge_record(now, ledger, from, *record) {
-                        lacking.insert(from);
+                    let checked = self.check_author(now, ledger, from, record.record(), is_held);
+                    match checked.unwrap_or_else(|| self.merge_record(now, ledger, from, *record)) {
+                        Outcome::Accepted => {}
+                        Outcome::Waiting => drop(lacking.insert(from)),
+                        Outcome::Rejected => self.arrivals.any_rejected = true,
                     }
                 }
             }
@@ -126,15 +158,15 @@ impl Cluster {
         is_another
     }
 
-    /// Merges one record. Returns whether it waits for another.
-    fn merge_record(&mut self, now: Now, ledger: &mut Ledger, from: NodeId, record: Verified) -> bool {
-        let author = record.record().author;
-        if !self.may_take(now, ledger, from, record.record()) {
-            return false;
-        }
+    /// Merges one record whose author may have written it.
+    fn merge_record(&mut self, now: Now, ledger: &mut Ledger, from: NodeId, record: Verified) -> Outcome {
+        let (author, id) = (record.record().author, record.id());
         if let Some(shadow) = &mut self.horizons.shadow {
-            shadow.take(record);
-            return false;
+            shadow.take(record.clone());
+            // A manifest is needed to check the others, so it goes into the store as well.
+            if !matches!(record.record().body, Body::Manifest { .. }) {
+                return Outcome::Accepted;
+            }
         }
         let act = self.partings.read(record.record());
         let lasts = waits_for_the_disk(&record);
@@ -147,49 +179,75 @@ impl Cluster {
                 if let (Some(act), true) = (act, merged != Merged::Known) {
                     self.partings.note_act(&ledger.store, act);
                 }
-                matches!(merged, Merged::Waiting { .. })
+                match merged {
+                    Merged::Waiting { .. } => Outcome::Waiting,
+                    _ if ledger.store.is_refused(id) => Outcome::Rejected,
+                    _ => Outcome::Accepted,
+                }
             }
             Err(error) => {
                 tracing::debug!(from = self.peers.name_of(&from), %author, %error, "a record is refused");
-                false
+                Outcome::Rejected
             }
         }
     }
 
-    /// Tells whether the author of a record may have written it.
-    fn may_take(&mut self, now: Now, ledger: &mut Ledger, from: NodeId, record: &Record) -> bool {
+    /// Checks that the author of a record may have written it. Returns `None` if it is to be merged, else its outcome.
+    /// `is_held`: whether it came in an exchange.
+    fn check_author(
+        &mut self,
+        now: Now,
+        ledger: &mut Ledger,
+        from: NodeId,
+        record: &Record,
+        is_held: bool,
+    ) -> Option<Outcome> {
         let (members, author) = (&self.peers.members, record.author);
-        if let Some((_, removal)) = members.removal(&author) {
-            if !removal.leaves(record.incarnation, record.seq) {
-                ledger.store.refuse(record, "it is from after the machine was lost");
-                return false;
-            }
-            return members.is_trusted(&from);
-        }
-        let Some(member) = members.get(&author) else {
+        let Some(member) = members.ever(&author) else {
             tracing::debug!(%author, "a record of no member");
-            return false;
+            return Some(Outcome::Rejected);
         };
-        // A blank node has nothing to judge by, and takes its state from a trusted member.
-        if members.is_trusted(&author) || self.horizons.shadow.is_some() && members.is_trusted(&from) {
-            return true;
+        if let Some(why) = removals::void_because(members, |id| ledger.store.manifest(id), record) {
+            // The manifest of a removal that was tried again is nobody's fault.
+            if !matches!(record.body, Body::Manifest { .. }) {
+                ledger.store.refuse(record, why);
+            }
+            return Some(Outcome::Rejected);
         }
-        let verdict = conduct::judge(&ledger.store, member, record);
+        // A removed member's key may be in any hands, so only what a trusted member has in its own store is believed.
+        let (is_removed, is_from_trusted) = (members.get(&author).is_none(), members.is_trusted(&from));
+        if is_removed && !(is_held && is_from_trusted) {
+            if is_from_trusted {
+                self.exchange_soon(now, ledger, from);
+            }
+            return Some(Outcome::Rejected);
+        }
+        // A blank node has nothing to judge by, and takes its state from a trusted member.
+        let is_blank = self.horizons.shadow.is_some() && is_from_trusted && conduct::may_sign(&record.body);
+        if member.role != Role::Worker || is_blank {
+            return None;
+        }
+        let verdict = match conduct::judge(&ledger.store, member, record) {
+            Verdict::Taken if is_removed && members.named(&member.name).is_some() => {
+                Verdict::Forbidden("another member has its author's name now".into())
+            }
+            verdict => verdict,
+        };
         if from == author {
             self.peers.conduct.charge(now.mono, author, 1);
         }
         match verdict {
-            Verdict::Taken => return true,
-            Verdict::Late => {}
+            Verdict::Taken => return None,
+            Verdict::Late => return Some(Outcome::Accepted),
             Verdict::Early => self.exchange_soon(now, ledger, from),
             Verdict::Misplaced(why) if from == author => self.blame(now, ledger, author, &why),
             Verdict::Misplaced(_) => {}
-            Verdict::Forbidden => {
+            Verdict::Forbidden(why) => {
                 self.peers.conduct.charge_misdeed(now.mono, author);
-                ledger.store.refuse(record, "a worker signs nothing but Events and the status of its Node and pods");
+                ledger.store.refuse(record, &why);
             }
         }
-        false
+        Some(Outcome::Rejected)
     }
 
     /// Says on the object, or if it is not known on its author's Node, that a record is refused.

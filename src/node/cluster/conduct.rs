@@ -8,7 +8,9 @@ use crate::ids::NodeId;
 use crate::node::Node;
 use crate::node::ledger::Ledger;
 use crate::node::message::Message;
-use crate::object::{Key, Note, NoteType, kinds};
+use crate::object::decode::{self, Target};
+use crate::object::raw::Raw;
+use crate::object::{Key, Kind, Note, NoteType, kinds};
 use crate::store::record::{Body, Record};
 use crate::store::{Slot, Store};
 use crate::time::{Mono, Now};
@@ -56,27 +58,53 @@ pub(super) enum Verdict {
     Early,
     /// It is about a pod of another node. That may change, so it is only passed over.
     Misplaced(String),
-    /// No state of the cluster would allow it.
-    Forbidden,
+    /// No state of the cluster would allow it, for this reason.
+    Forbidden(String),
+}
+
+/// The reason for refusing a record that no worker may sign.
+pub(super) const NOT_A_WORKERS: &str = "a worker signs nothing but Events and the status of its Node and pods";
+
+/// Tells whether a record is of a kind that workers sign.
+pub(super) fn may_sign(body: &Body) -> bool {
+    matches!(body, Body::Event { .. } | Body::Register { slot: Slot::Observation, .. })
 }
 
 pub(super) fn judge(store: &Store, worker: &Member, record: &Record) -> Verdict {
-    let uid = match record.body {
-        Body::Event { .. } => return Verdict::Taken,
-        Body::Register { uid, slot: Slot::Observation, .. } => uid,
-        _ => return Verdict::Forbidden,
+    let (uid, value) = match &record.body {
+        Body::Event { object: None, .. } => return Verdict::Taken,
+        Body::Event { object: Some(object), .. } => {
+            return check_types(&kinds::EVENT, None, &record.raw[object.clone()]);
+        }
+        Body::Register { uid, slot: Slot::Observation, value, .. } => (*uid, &record.raw[value.clone()]),
+        _ => return Verdict::Forbidden(NOT_A_WORKERS.into()),
     };
     match store.subject(uid) {
         _ if store.has_ended(uid) => Verdict::Late,
         None => Verdict::Early,
-        Some((key, _)) if *key.kind == kinds::NODE && key.name == worker.name => Verdict::Taken,
-        Some((key, _)) if *key.kind != kinds::POD => Verdict::Forbidden,
+        Some((key, _)) if *key.kind == kinds::NODE && key.name == worker.name => {
+            check_types(key.kind, Some("status"), value)
+        }
+        Some((key, _)) if *key.kind != kinds::POD => Verdict::Forbidden(NOT_A_WORKERS.into()),
         Some((_, None)) => Verdict::Early,
-        Some((_, Some(node))) if node == worker.name => Verdict::Taken,
+        Some((key, Some(node))) if node == worker.name => check_types(key.kind, Some("status"), value),
         Some((key, Some(node))) => {
             Verdict::Misplaced(format!("a worker may not report on {key}, which is on node {node}"))
         }
     }
+}
+
+/// Checks the types in an object, or in one `field` of it. Typed clients fail on a whole list if one item does not decode,
+/// so one bad status would stop every controller that lists pods.
+fn check_types(kind: &Kind, field: Option<&str>, json: &[u8]) -> Verdict {
+    let checked = Raw::json(json).and_then(|raw| {
+        let object = match field {
+            Some(field) => Raw::Object(vec![(field.to_owned(), raw)]),
+            None => raw,
+        };
+        decode::typed(&Target::of(kind), object)
+    });
+    checked.map_or_else(Verdict::Forbidden, |_| Verdict::Taken)
 }
 
 impl Cluster {
@@ -84,6 +112,7 @@ impl Cluster {
     pub(super) fn sift(&mut self, now: Now, ledger: &mut Ledger, from: NodeId, message: Message) -> Option<Message> {
         self.peers.conduct.charge(now.mono, from, 1);
         let why = match message {
+            // Membership takes a worker's rumours only as a reason to probe, and records are judged one by one.
             Message::Membership(..) | Message::Level(_) | Message::Gossip(_) | Message::Standing { .. } => {
                 return Some(message);
             }

@@ -14,12 +14,12 @@ use crate::ids::NodeId;
 use crate::node::Effect;
 use crate::node::ledger::Ledger;
 use crate::node::message::Message;
-use crate::store::record::Record;
 use crate::store::{Horizon, HorizonProgress, Store};
 use crate::time::{Mono, Now};
 
 use super::Cluster;
 use super::pace::Pace;
+use super::removals;
 use super::shadow::Shadow;
 
 /// The quorum register's name.
@@ -205,7 +205,7 @@ impl Cluster {
         self.restart_gossip(now, ledger);
     }
 
-    fn restart_gossip(&mut self, now: Now, ledger: &mut Ledger) {
+    pub(super) fn restart_gossip(&mut self, now: Now, ledger: &mut Ledger) {
         self.telling.restart(ledger.store.incarnation());
         self.horizons.say_standing_to_all(now, ledger, true);
         for peer in self.horizons.connected.clone() {
@@ -261,7 +261,10 @@ impl Cluster {
     /// Takes what a peer holds in place of what this node does.
     fn rejoin(&mut self, now: Now, ledger: &mut Ledger, peer: NodeId) {
         let Some(shadow) = self.horizons.shadow.take() else { return };
-        let displaced = ledger.store.rejoin(now, shadow.into_records());
+        // Some may have come before the removal or the manifest that voids them.
+        let (mut records, counts) = (shadow.into_records(), removals::counts(&self.peers.members, &ledger.store));
+        records.retain(move |record| counts(record.record()));
+        let displaced = ledger.store.rejoin(now, records);
         tracing::warn!(from = self.peers.name_of(&peer), displaced = displaced.len(), "the cluster's state is taken");
         self.horizons.displace(
             now,
@@ -270,23 +273,6 @@ impl Cluster {
             "This node was away for too long. It has taken the cluster's state",
         );
         self.restart_gossip(now, ledger);
-    }
-
-    /// Forgets what lost members wrote after the leader had last heard of them, and this node took before it knew.
-    pub fn disown_the_lost(&mut self, now: Now, ledger: &mut Ledger) {
-        let members = &self.peers.members;
-        let counts = |record: &Record| {
-            members.removal(&record.author).is_none_or(|(_, it)| it.leaves(record.incarnation, record.seq))
-        };
-        if let Some(displaced) = ledger.store.disown(now, counts) {
-            self.horizons.displace(
-                now,
-                ledger,
-                &displaced,
-                "This node has given up what it took from a machine that is lost",
-            );
-            self.restart_gossip(now, ledger);
-        }
     }
 
     /// Returns what the register says; `None` as long as there is none.

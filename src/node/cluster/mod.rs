@@ -24,6 +24,7 @@ mod partings;
 pub mod partition;
 mod peers;
 mod recovering;
+mod removals;
 mod returns;
 mod shadow;
 mod telling;
@@ -49,6 +50,7 @@ use leases::Leases;
 use levels::Levels;
 use partings::Partings;
 use peers::Peers;
+use removals::Review;
 use returns::Returns;
 use telling::Telling;
 
@@ -73,6 +75,7 @@ pub(super) struct Cluster {
     telling: Telling,
     joining: Joining,
     arrivals: Arrivals,
+    review: Review,
     levels: Levels,
     leases: Leases,
     clock: Clock,
@@ -92,6 +95,7 @@ impl Cluster {
             telling: Telling::new(Origin { node: me, incarnation: run }, seed),
             joining: Joining::new(config.store.key.clone(), config.settings.clone()),
             arrivals: Arrivals::default(),
+            review: Review::default(),
             levels: Levels::new(config.level),
             leases: Leases::new(run),
             clock: Clock::default(),

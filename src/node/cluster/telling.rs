@@ -118,7 +118,7 @@ impl Cluster {
         for output in outputs {
             match output {
                 Output::Send { to, message } => ledger.out.say(to, Message::Gossip(message)),
-                Output::Deliver { from, records } => self.arrivals.arrived(from, records),
+                Output::Deliver { from, records, source } => self.arrivals.arrived(from, records, source),
                 Output::Exchanged { peer, began } => self.arrivals.all_arrived(peer, began),
             }
         }

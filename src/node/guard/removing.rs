@@ -12,7 +12,7 @@ use crate::storage::{self, Deed, Sort};
 use crate::store::{Author, Entry, Keys, Snapshot};
 use crate::time::Now;
 use crate::trust::ring::Parcel;
-use crate::trust::{Declined, Member, Removal, Ring, Role, service_account};
+use crate::trust::{Declined, Member, Ring, Role, service_account};
 
 use super::Succession;
 use super::deciding::{Verdict, succeed};
@@ -40,8 +40,7 @@ impl Node {
         let register = Member::register(&member.id);
         let record = self.cluster.leading.registers().get(&register).map(|register| register.value.clone());
         let record = record.ok_or_else(|| Declined::for_now("its record is not in effect yet"))?;
-        let last = lost.is_some().then(|| self.ledger.store.last_of(member.id));
-        let removal = Removal { at: now.wall, by: self.ledger.store.node_id(), lost: last };
+        let removal = self.cluster.removal_of(now, &mut self.ledger, member.id, lost.is_some());
         let text = self.what_follows(&member, lost.is_some());
         if let Some(succession) = lost.filter(|_| member.role != Role::Worker) {
             succeed(&mut ring, succession, Duration::ZERO, now)?;
@@ -50,8 +49,10 @@ impl Node {
         let mut writes = self.hand_out(ring, Some(member.id));
         // Last, so that a removal is never in effect without the keys that shut it out.
         writes.push((register, removal.sign(&record, &self.guard.key)));
-        let told =
-            format!("Node {name} is being removed from the cluster{}", if last.is_some() { ", as lost" } else { "" });
+        let told = format!(
+            "Node {name} is being removed from the cluster{}",
+            if removal.lost.is_some() { ", as lost" } else { "" }
+        );
         tracing::warn!("{told}");
         self.ledger.note_about_itself(now, NoteType::Normal, "agent", "MemberRemoved", told);
         Ok((writes, text))

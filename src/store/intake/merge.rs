@@ -149,6 +149,9 @@ impl Store {
         if let Body::Sealed { number, uids } = &record.body {
             return Ok(self.merge_batch(*number, uids, &record.raw));
         }
+        if let Body::Manifest { .. } = &record.body {
+            return Ok(self.merge_manifest(&record));
+        }
         let Some(uid) = record.body.uid() else { return Ok(Merged::Known) };
         if self.batches.is_collected(uid) {
             return Ok(Merged::Known);
@@ -376,6 +379,7 @@ impl Body {
             | Self::Tombstone { uid, .. } => Some(*uid),
             Self::Ceiling { .. }
             | Self::Sealed { .. }
+            | Self::Manifest { .. }
             | Self::Acked { .. }
             | Self::Forgotten { .. }
             | Self::Event { .. }

@@ -56,6 +56,21 @@ impl Waiting {
         queue.into_iter().map(|(_, record)| record).collect()
     }
 
+    /// Drops the records that are not to be kept.
+    pub fn retain(&mut self, keep: impl Fn(&Record) -> bool) {
+        for queue in self.by_object.values_mut() {
+            queue.retain(|(serial, record)| {
+                let is_kept = keep(record);
+                if !is_kept {
+                    self.oldest.remove(serial);
+                    self.bytes -= record.raw.len();
+                }
+                is_kept
+            });
+        }
+        self.by_object.retain(|_, queue| !queue.is_empty());
+    }
+
     /// Tells how many wait.
     pub fn count(&self) -> usize {
         self.oldest.len()

@@ -23,6 +23,7 @@ impl Store {
         }
         records.extend(self.tombstones.iter().map(|(_, tombstone)| Arc::clone(&tombstone.record)));
         records.extend(self.batches.records().chain(self.batches.own_record()).cloned());
+        records.extend(self.manifests.records().cloned());
         records.extend(self.strangers.iter().cloned());
         records
     }
@@ -73,7 +74,8 @@ impl Store {
             self.visit_held_of(*uid, visit);
         }
         let tombstones = self.tombstones.iter().map(|(_, tombstone)| &tombstone.record);
-        tombstones.chain(self.batches.records()).filter(|record| self.is_saved(record)).for_each(visit);
+        let lists = self.batches.records().chain(self.manifests.records());
+        tombstones.chain(lists).filter(|record| self.is_saved(record)).for_each(visit);
     }
 
     /// What is held of an object; its tombstone apart.
@@ -143,7 +145,8 @@ impl Store {
     /// Tells whether a record is a live one of an object.
     fn is_of(&self, uid: Uid, record: &Arc<[u8]>) -> bool {
         let is = |known: &Arc<[u8]>| Arc::ptr_eq(known, record);
-        if self.tombstones.get(uid).is_some_and(|tombstone| is(&tombstone.record)) || self.batches.records().any(is) {
+        let mut lists = self.batches.records().chain(self.manifests.records());
+        if self.tombstones.get(uid).is_some_and(|tombstone| is(&tombstone.record)) || lists.any(is) {
             return true;
         }
         let Some(object) = self.objects.get(&uid) else { return false };

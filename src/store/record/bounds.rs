@@ -51,6 +51,7 @@ fn check(body: &Body, raw: &[u8]) -> Result<(), &'static str> {
         | Body::Mark { .. }
         | Body::Ceiling { .. }
         | Body::Sealed { .. }
+        | Body::Manifest { .. }
         | Body::Acked { .. }
         | Body::Forgotten { .. } => Ok(()),
     }

@@ -140,6 +140,13 @@ pub enum Body {
         /// The batches.
         batches: Vec<RecordId>,
     },
+    /// A leader's list of the records of a lost member that stay valid. It counts once a removal names it.
+    Manifest {
+        /// The member.
+        member: NodeId,
+        /// The ids of its records.
+        ids: Vec<RecordId>,
+    },
     /// An object that lives in memory only.
     Event {
         /// Its uid.
@@ -278,6 +285,8 @@ pub enum Draft<'a> {
     Acked(u64, &'a Horizon),
     /// See [`Body::Forgotten`].
     Forgotten(&'a [Uid], &'a [RecordId]),
+    /// See [`Body::Manifest`].
+    Manifest(NodeId, &'a [RecordId]),
     /// See [`Body::Event`].
     Event(Uid, &'a Key, u64, Option<&'a [u8]>),
 }

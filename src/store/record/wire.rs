@@ -222,6 +222,16 @@ struct ForgottenBody {
 
 #[derive(Encode, Decode)]
 #[cbor(map)]
+struct ManifestBody {
+    #[cbor(n(0), with = "minicbor::bytes")]
+    member: [u8; 32],
+    /// 16 bytes each.
+    #[cbor(n(1), with = "minicbor::bytes")]
+    ids: Vec<u8>,
+}
+
+#[derive(Encode, Decode)]
+#[cbor(map)]
 struct EventBody<'a> {
     #[cbor(n(0), with = "minicbor::bytes")]
     uid: [u8; 16],
@@ -279,6 +289,9 @@ pub(in crate::store) fn encode(draft: Draft<'_>, credit: &Credit, serial: Serial
         }
         Draft::Sealed(number, uids) => {
             (16, to_cbor(&SealedBody { number, uids: uids.iter().flat_map(|uid| uid.0).collect() }))
+        }
+        Draft::Manifest(member, ids) => {
+            (19, to_cbor(&ManifestBody { member: member.0, ids: ids.iter().flat_map(|id| id.0).collect() }))
         }
         Draft::Acked(number, horizon) => (17, to_cbor(&AckedBody { number, horizon: horizon.clone() })),
         Draft::Forgotten(uids, batches) => {
@@ -355,6 +368,10 @@ pub(in crate::store) fn decode(
             let b: ForgottenBody = of_cbor(body)?;
             let uids = sixteens(&b.uids)?.map(Uid).collect();
             Body::Forgotten { uids, batches: sixteens(&b.batches)?.map(RecordId).collect() }
+        }
+        19 => {
+            let b: ManifestBody = of_cbor(body)?;
+            Body::Manifest { member: NodeId(b.member), ids: sixteens(&b.ids)?.map(RecordId).collect() }
         }
         other => return Err(RecordError::Kind(other.to_string())),
     })

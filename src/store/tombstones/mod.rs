@@ -14,10 +14,12 @@ mod batches;
 mod collect;
 mod horizon;
 mod kept;
+mod manifests;
 mod rejoin;
 
 pub(super) use batches::Batches;
 pub(super) use collect::MOST_SEALED;
 pub use horizon::{Horizon, HorizonProgress, KEPT};
 pub(super) use kept::{Tombstone, Tombstones};
+pub(super) use manifests::Manifests;
 pub use rejoin::{Displaced, How};

@@ -77,6 +77,7 @@ impl Store {
     /// Forgets the records that do not count after all, and all that builds on them. Returns what was asked in those, or `None`
     /// if there are none.
     pub fn disown(&mut self, now: Now, counts: impl Fn(&Record) -> bool) -> Option<Vec<Displaced>> {
+        self.waiting.retain(&counts);
         let all = self.live_records().into_iter().filter_map(Verified::held);
         let shared =
             all.filter(|held| held.record().body.uid().is_some() || matches!(held.record().body, Body::Sealed { .. }));

@@ -204,7 +204,7 @@ fn a_member_that_missed_a_lost_voters_records_gets_them_after_the_removal() {
         pass(&mut world, 20);
         assert_eq!(showing(&world, &honest, &[0, 1, WORKER, ACCOMPLICE]).len(), 4, "level {level}");
         assert!(world.hosts[ACCOMPLICE].displaced.is_empty(), "level {level}");
-        let is_list = |raw| format!("{:?}", Record::read(raw).expect("a record").body).starts_with("Manifest");
+        let is_list = |raw| matches!(Record::read(raw).expect("a record").body, Body::Manifest { .. });
         assert_eq!(node(&world, ACCOMPLICE).records().into_iter().any(is_list), level > 7, "level {level}");
     }
 }

@@ -166,7 +166,7 @@ fn it_makes_no_member_and_removes_none_by_records() {
     let voter = Member { role: Role::Voter, by: worker.id(), joined: skein::time::Wall(0), ..own };
     let friend = Member { id: skein::ids::NodeId([9; 32]), name: "n9".into(), ..voter.clone() };
     let record = &worker.disk.registers[&Member::register(&world.hosts[1].id())].value;
-    let removal = Removal { at: voter.joined, by: worker.id(), lost: None }.sign(record, &worker.key);
+    let removal = Removal { at: voter.joined, by: worker.id(), lost: None, manifest: None }.sign(record, &worker.key);
     let records = vec![voter.sign(&worker.key), friend.sign(&worker.key), removal];
     say(&mut world, 0, Message::Members(records));
     pass(&mut world, 10);

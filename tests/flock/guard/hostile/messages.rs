@@ -274,7 +274,8 @@ impl Attacker {
         let voter = Member { role: Role::Voter, by: self.member(world), joined: Wall(0), ..own };
         let victim = world.hosts[self.random.random_range(0..WORKER)].id();
         let record = &world.hosts[0].disk.registers[&Member::register(&victim)].value;
-        let removal = Removal { at: Wall(0), by: worker.id(), lost: self.chance(0.5).then_some((0, 0)) };
+        let removal =
+            Removal { at: Wall(0), by: worker.id(), lost: self.chance(0.5).then_some((0, 0)), manifest: None };
         vec![voter.sign(&worker.key), removal.sign(record, &worker.key)]
     }
 }

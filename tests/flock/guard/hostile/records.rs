@@ -9,7 +9,8 @@ use skein::store::{Author, Birth, Change, DeleteOptions, Horizon, Mark, Precondi
 use super::*;
 use crate::guard::forging::{admin_binding, forge, scribe_of, verified};
 
-kinds_of!(Body as RecordKind: Change, Epoch, Register, Told, Mark, Tombstone, Ceiling, Unreadable, Sealed, Acked, Forgotten, Event);
+kinds_of!(Body as RecordKind: Change, Epoch, Register, Told, Mark, Tombstone, Ceiling, Unreadable, Sealed, Acked, Forgotten,
+    Manifest, Event);
 
 /// Returns records that every store would merge if a trusted member had signed them.
 pub fn valid_changes(world: &World) -> Vec<Verified> {
@@ -107,6 +108,7 @@ impl Attacker {
             RecordKind::Sealed => scribe.write(Draft::Sealed(number, &[uid])),
             RecordKind::Acked => scribe.write(Draft::Acked(number, &Horizon::default())),
             RecordKind::Forgotten => scribe.write(Draft::Forgotten(&[uid], &[RecordId::of(&self.held_record().raw)])),
+            RecordKind::Manifest => scribe.write(Draft::Manifest(self.member(world), &[])),
             RecordKind::Event => self.event(world, scribe),
         }
     }

@@ -1,0 +1,126 @@
+//! Decides which records of removed members count, and gives up those that do not.
+//!
+//! | removed member | its records that count |
+//! |---|---|
+//! | trusted, not lost | all: it may have acknowledged writes that the leader had not seen |
+//! | lost | those up to the numbers in the removal, and of those only the ones in its manifest, if it names one |
+//! | a worker | of those, only statuses |
+//!
+//! The removal and its manifest arrive separately. Until a node holds the manifest it goes by the numbers alone, so that a
+//! manifest that is lost with its leader does not take the member's objects with it. Then it checks what it holds again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use crate::features::Feature;
+use crate::ids::NodeId;
+use crate::node::ledger::Ledger;
+use crate::store::record::{Body, Record};
+use crate::store::{RecordId, Store};
+use crate::time::{Mono, Now};
+use crate::trust::{Members, Removal, Role};
+
+use super::Cluster;
+use super::conduct;
+
+/// The longest wait for an exchange with a trusted member before records are given up without one.
+const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Progress of checking the store against the removals.
+#[derive(Default)]
+pub(super) struct Review {
+    /// The removed members for which the store was searched, and whether their manifest was held then.
+    searched: Vec<(NodeId, bool)>,
+    /// When records were found that are to be given up.
+    found: Option<Mono>,
+}
+
+/// Returns why a record does not count because of a removal, if it does not. `manifest` looks up the ids that one lists.
+pub(super) fn void_because<'a>(
+    members: &Members,
+    manifest: impl Fn(RecordId) -> Option<&'a BTreeSet<RecordId>>,
+    record: &Record,
+) -> Option<&'static str> {
+    if let Body::Manifest { member, .. } = &record.body
+        && let Some((_, removal)) = members.removal(member)
+    {
+        // The removal vouches for it, whatever became of its author.
+        let is_named = removal.manifest == Some(RecordId::of(&record.raw).0);
+        return (!is_named).then_some("it is a manifest that no removal names");
+    }
+    let (member, removal) = members.removal(&record.author)?;
+    if member.role == Role::Worker && !conduct::may_sign(&record.body) {
+        return Some(conduct::NOT_A_WORKERS);
+    }
+    let listed = removal.manifest.and_then(|id| manifest(RecordId(id)));
+    let counts = removal.leaves(record.incarnation, record.seq)
+        && listed.is_none_or(|ids| ids.contains(&RecordId::of(&record.raw)));
+    (!counts).then_some("it is from after the machine was lost")
+}
+
+/// Returns a test of whether a record counts, with its own copy of the manifests, so that the store can be changed by it.
+pub(super) fn counts<'a>(members: &'a Members, store: &Store) -> impl Fn(&Record) -> bool + use<'a> {
+    let named = members.removed().filter_map(|(_, removal)| removal.manifest.map(RecordId));
+    let manifests: BTreeMap<_, _> = named.filter_map(|id| Some((id, store.manifest(id)?.clone()))).collect();
+    move |record| void_because(members, |id| manifests.get(&id), record).is_none()
+}
+
+impl Cluster {
+    /// Returns the removal of a member as this node, the leader, signs it. Writes the manifest of one that is lost.
+    pub fn removal_of(&self, now: Now, ledger: &mut Ledger, member: NodeId, is_lost: bool) -> Removal {
+        let store = &mut ledger.store;
+        let lost = is_lost.then(|| store.last_of(member));
+        let has_manifest = is_lost && self.leading.may_use(Feature::RemovalDigests);
+        let manifest = has_manifest.then(|| store.write_manifest(member)).flatten().map(|id| id.0);
+        Removal { at: now.wall, by: store.node_id(), lost, manifest }
+    }
+
+    /// Gives up at once what lost members signed under higher numbers than their removals allow.
+    pub fn disown_the_lost(&mut self, now: Now, ledger: &mut Ledger) {
+        let members = self.peers.members.clone();
+        self.disown(now, ledger, |record| {
+            members.removal(&record.author).is_none_or(|(_, it)| it.leaves(record.incarnation, record.seq))
+        });
+    }
+
+    /// Searches the store when a removal or its manifest is new, and gives up the records that do not count.
+    ///
+    /// A node that is behind also holds genuine records that the manifest omits, because the leader had replaced them by
+    /// newer ones. Giving those up could hide their objects for a moment, so it first catches up with a trusted member.
+    pub fn review_removals(&mut self, now: Now, ledger: &mut Ledger) {
+        let (members, me) = (&self.peers.members, ledger.store.node_id());
+        if self.horizons.shadow.is_some() || members.removal(&me).is_some() {
+            return;
+        }
+        let is_held =
+            |removal: &Removal| removal.manifest.is_some_and(|id| ledger.store.manifest(RecordId(id)).is_some());
+        let known: Vec<_> = members.removed().map(|(member, removal)| (member.id, is_held(removal))).collect();
+        if known != self.review.searched {
+            self.review.searched = known;
+            let counts = counts(members, &ledger.store);
+            if ledger.store.drop_unused(counts) {
+                self.review.found.get_or_insert(now.mono);
+            }
+        }
+        let Some(found) = self.review.found else { return };
+        let others: Vec<NodeId> = members.trusted().map(|member| member.id).filter(|id| *id != me).collect();
+        let behind = self.peers.unheard_since(found);
+        let has_caught_up = others.is_empty() || others.iter().any(|id| self.peers.answers(id) && !behind.contains(id));
+        if has_caught_up || now.mono.since(found) >= EXCHANGE_TIMEOUT {
+            self.review.found = None;
+            let members = members.clone();
+            let counts = counts(&members, &ledger.store);
+            self.disown(now, ledger, counts);
+        } else if let Some(peer) = others.into_iter().find(|id| behind.contains(id)) {
+            self.exchange_soon(now, ledger, peer);
+        }
+    }
+
+    fn disown(&mut self, now: Now, ledger: &mut Ledger, counts: impl Fn(&Record) -> bool) {
+        if let Some(displaced) = ledger.store.disown(now, counts) {
+            let why = "This node has given up what it took from a machine that is lost";
+            self.horizons.displace(now, ledger, &displaced, why);
+            self.restart_gossip(now, ledger);
+        }
+    }
+}

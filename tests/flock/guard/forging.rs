@@ -29,8 +29,14 @@ pub(super) fn cluster(seed: u64, count: usize, workers: &[usize], level: u32) ->
             host.role = Role::Worker;
         }
     }
-    pass(&mut world, 20);
-    assert!(world.hosts.iter().all(|host| host.node.is_some()));
+    pass(&mut world, 5);
+    // A host asks a random member, and workers admit nobody.
+    while let Some(host) = world.hosts.iter().position(|host| host.member.is_none()) {
+        assert!(world.now.as_secs() < 120, "n{} has not joined", host + 1);
+        world.ask_to_join(host).expect("keeps its promises");
+        world.run_until(world.now + std::time::Duration::from_millis(50)).expect("keeps its promises");
+    }
+    pass(&mut world, 12);
     for (name, node) in [("mine", "n4"), ("other", "n1")] {
         make(&mut world, 0, &secret(name), json!({"data": {"word": WORD}}));
         let container = json!({"name": "main", "image": "app:1", "envFrom": [{"secretRef": {"name": name}}]});
@@ -275,7 +281,7 @@ pub(super) fn ciphertexts(world: &World, uid: Uid) -> Vec<serde_json::Value> {
     let rest = text.find("sealed:").map_or("", |at| &text[at..]);
     let rest = rest.split(|c: char| !c.is_ascii_graphic()).next().unwrap_or_default();
     let start = rest.match_indices(':').nth(1).map_or(rest.len(), |(at, _)| at + 1);
-    (start..=rest.len()).step_by(4).map(|end| json!({"data": {"word": &rest[..end]}})).collect()
+    (start..=rest.len()).step_by(4).map(|end| json!({"sealed": 0, "data": {"word": &rest[..end]}})).collect()
 }
 
 #[test]

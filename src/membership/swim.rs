@@ -212,7 +212,12 @@ impl Swim {
         let answered = self.trials.len() < before;
         if answered {
             self.illness = self.illness.saturating_sub(1);
+            let was_away = self.state(&from).is_some_and(|state| state != State::Alive);
             self.standings.entry(from).and_modify(Standing::acquit);
+            if was_away && !self.workers.is_empty() && self.questioned.is_empty() {
+                // A partition may have healed, and what only workers accused no refutation will clear.
+                self.questioned.extend(self.standings.iter().filter(|(_, s)| !s.is_well()).map(|(id, _)| *id));
+            }
         }
         answered
     }

@@ -23,6 +23,8 @@ struct Rig {
     start: Mono,
     /// Who answers.
     answering: BTreeSet<NodeId>,
+    /// Whether members that are asked about another say that it answers.
+    helpers_reach_all: bool,
     /// Time since the start and what changed.
     changes: Vec<(Duration, NodeId, State)>,
     /// How many probes each tick sent.
@@ -35,7 +37,15 @@ impl Rig {
         let mut machine = Membership::new(id(0), Config::default(), 1);
         let answering: BTreeSet<_> = (1..=peers).map(id).collect();
         assert_eq!(machine.handle(start, Input::Members(answering.clone())), []);
-        Self { machine, now: start, start, answering, changes: Vec::new(), probes: Vec::new() }
+        Self {
+            machine,
+            now: start,
+            start,
+            answering,
+            helpers_reach_all: false,
+            changes: Vec::new(),
+            probes: Vec::new(),
+        }
     }
 
     fn run(&mut self, time: Duration) {
@@ -54,6 +64,9 @@ impl Rig {
             match output {
                 Output::Send { to, message: Message::Probe(number) } if self.answering.contains(&to) => {
                     self.receive(to, Message::Ack(number));
+                }
+                Output::Send { to, message: Message::Ask { number, .. } } if self.helpers_reach_all => {
+                    self.receive(to, Message::Told { number, answers: true });
                 }
                 Output::Send { .. } => {}
                 Output::Changed { peer, state } => self.changes.push((self.now.since(self.start), peer, state)),
@@ -341,6 +354,9 @@ fn the_accused_of_many_has_less_time_than_the_accused_of_one() {
     rig.run(ms(1_000));
     rig.receive(id(1), news(8, 0, &[1]));
     rig.receive(id(1), news(9, 0, &[1, 2, 3]));
+    // Their own answers would clear them. Others reach them, so this node adds no accusation.
+    rig.answering.retain(|peer| ![id(8), id(9)].contains(peer));
+    rig.helpers_reach_all = true;
     rig.run(ms(20_000));
     let seconds: Vec<_> = rig.changes.iter().map(|(at, of, state)| (at.as_millis() / 500, *of, *state)).collect();
     assert_eq!(

@@ -193,7 +193,9 @@ macro_rules! kinds_of {
 
             fn of(value: &$source) -> Self {
                 match value {
-                    $($source::$variant { .. } => Self::$variant),+
+                    $($source::$variant { .. } => Self::$variant,)+
+                    #[allow(unreachable_patterns)]
+                    _ => unreachable!("this kind has no generator"),
                 }
             }
         }

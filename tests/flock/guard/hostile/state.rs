@@ -45,6 +45,14 @@ fn protected(entry: &Entry) -> Option<Value> {
     if has_granted_status(entry) {
         object["status"].take();
     }
+    if name == "kubernetes" {
+        // It is one of the API's endpoints, under the address that it reports.
+        for list in ["/endpoints", "/subsets/0/addresses"] {
+            if let Some(Value::Array(endpoints)) = object.pointer_mut(list) {
+                endpoints.retain(|endpoint| endpoint["nodeName"] != "n4");
+            }
+        }
+    }
     if name == "n4" {
         // The rest is the annotations that it sets, and the taints of a node that does not answer.
         return Some(json!([object["metadata"]["labels"], object["spec"]["podCIDR"], object["metadata"]["uid"]]));
@@ -66,7 +74,10 @@ impl State {
             for entry in host.view.all() {
                 let Some(object) = protected(entry) else { continue };
                 note(entry.key.to_string(), object.to_string());
-                if start.get(&(index, entry.key.clone())) != Some(&entry.revision) && !has_granted_status(entry) {
+                if start.get(&(index, entry.key.clone())) != Some(&entry.revision)
+                    && !has_granted_status(entry)
+                    && entry.key.name != "kubernetes"
+                {
                     written.insert(format!("{}: {}", host.name(), entry.key));
                 }
             }
@@ -94,7 +105,7 @@ impl State {
             changed.map(|name| format!("{name} is {:?}, not {:?}", self.facts.get(name), honest.facts.get(name)));
         changed
             .chain(self.written.difference(&honest.written).map(|name| format!("{name} was written")))
-            .take(8)
+            .take(12)
             .collect()
     }
 }

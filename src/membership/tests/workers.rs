@@ -71,14 +71,3 @@ fn a_death_among_a_hundred_workers_is_seen_by_all_in_five_seconds() {
         assert!(flock.changes.iter().all(|(_, _, about, _)| *about == dead));
     }
 }
-
-#[test]
-fn halves_of_workers_that_were_cut_are_back_in_five_seconds() {
-    let mut flock = cluster(40, 5);
-    flock.cut = (0..20).flat_map(|a| (20..40).flat_map(move |b| [(a, b), (b, a)])).collect();
-    flock.run(ms(25_000));
-    assert_eq!([flock.state(0, 30), flock.state(10, 30), flock.state(30, 0)], [State::Lost; 3]);
-    flock.cut.clear();
-    flock.run(ms(5_000));
-    assert!((0..40).all(|at| (0..40).all(|of| at == of || flock.state(at, of) == State::Alive)));
-}

@@ -1,7 +1,7 @@
 //! An object whose tombstone is on a disk is not shown there any more; after a heal, nowhere. But for Leases: the document
-//! of one makes way for its register, which goes on with the uid.
+//! of one makes way for its register, which goes on with the uid. And for Events, whose uids are their authors' choice.
 
-use skein::object::kinds::LEASE;
+use skein::object::kinds::{EVENT, LEASE};
 use skein::store::Entry;
 
 use crate::host::Host;
@@ -12,7 +12,7 @@ pub const NAME: &str = "no uid lives after its tombstone";
 /// On host `index`.
 pub fn check(ledger: &Ledger, index: usize, host: &Host) -> Result<(), String> {
     let buried = |entry: &&std::sync::Arc<Entry>| {
-        !is_lease(entry) && ledger.buried.get(&entry.uid).is_some_and(|hosts| hosts.contains(&index))
+        !is_exempt(entry) && ledger.buried.get(&entry.uid).is_some_and(|hosts| hosts.contains(&index))
     };
     match host.view.all().find(buried) {
         Some(entry) => Err(format!("{NAME}: {} shows {} of uid {}", host.name(), entry.key, entry.uid)),
@@ -23,7 +23,7 @@ pub fn check(ledger: &Ledger, index: usize, host: &Host) -> Result<(), String> {
 /// When all is healed.
 pub fn at_rest(ledger: &Ledger, hosts: &[Host]) -> Result<(), String> {
     for host in hosts {
-        let mut buried = host.view.all().filter(|entry| !is_lease(entry) && ledger.buried.contains_key(&entry.uid));
+        let mut buried = host.view.all().filter(|entry| !is_exempt(entry) && ledger.buried.contains_key(&entry.uid));
         if let Some(entry) = buried.next() {
             return Err(format!("{NAME}: {} still shows {} of uid {}", host.name(), entry.key, entry.uid));
         }
@@ -31,6 +31,6 @@ pub fn at_rest(ledger: &Ledger, hosts: &[Host]) -> Result<(), String> {
     Ok(())
 }
 
-fn is_lease(entry: &Entry) -> bool {
-    entry.key.kind == &LEASE
+fn is_exempt(entry: &Entry) -> bool {
+    [&LEASE, &EVENT].contains(&entry.key.kind)
 }

@@ -81,7 +81,7 @@ fn filled(template: &str, pattern: Option<&Pattern>, path: &str) -> String {
         match piece.get(..1).and_then(|digit| digit.parse().ok()) {
             // Unescaped, a path could add parameters to the query.
             Some(n) if new.contains('?') => {
-                new.extend([&group(n).replace('&', "%26").replace('+', "%2B"), &piece[1..]])
+                new.extend([&group(n).replace('&', "%26").replace('+', "%2B"), &piece[1..]]);
             }
             Some(n) => new.extend([group(n), &piece[1..]]),
             None => new.extend(["$", piece]),

@@ -20,6 +20,16 @@ pub fn enter(folder: &Path) -> io::Result<Dir> {
     Dir::open_ambient_dir(folder, ambient_authority())
 }
 
+/// Creates a directory unless it exists, and opens it. Fails if the last component is a symlink.
+pub fn create_and_open(dir: &Path) -> io::Result<fs::File> {
+    match fs::create_dir(dir) {
+        Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error),
+        _ => {}
+    }
+    let flags = OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW;
+    std::os::unix::fs::OpenOptionsExt::custom_flags(fs::File::options().read(true), flags.bits()).open(dir)
+}
+
 /// Opens a path below `root` only to look at it or to mount it: nothing happens to a device or pipe, as reading one might.
 pub fn find(root: &Dir, path: &Path) -> io::Result<File> {
     root.open_with(path, OpenOptions::new().read(true).custom_flags(OFlag::O_PATH.bits()))
@@ -94,15 +104,12 @@ pub fn make_folders(root: &Dir, path: &Path, finish: impl Fn(&Path) -> io::Resul
 /// 2,000 levels one could keep itself from being deleted, by 20,000 end the agent. Here folders within folders are moved
 /// up to the heap, so that two are open at a time.
 pub fn delete(path: &Path, heap: &Path) -> io::Result<()> {
-    match fs::create_dir(heap) {
-        Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error),
-        _ => {}
-    }
-    let opened = enter(heap)?;
+    // On an NFS export others can replace the heap with a symlink.
+    let opened = Dir::from_std_file(create_and_open(heap)?);
     let left = opened.entries()?.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
     let mut waiting: Vec<u64> = left.collect();
     let mut last = waiting.iter().max().map_or(0, |last| last + 1);
-    match fs::rename(path, heap.join(last.to_string())) {
+    match fs::rename(path, itself(&opened).join(last.to_string())) {
         Ok(()) => waiting.push(last),
         Err(error) if error.kind() == ErrorKind::NotFound => {}
         Err(error) => return Err(error),

@@ -75,8 +75,9 @@ impl Visit {
 
     /// Makes a volume's folder, open to any user.
     pub fn make(&self, volume: &str) -> io::Result<()> {
-        fs::create_dir_all(self.0.join(volume))?;
-        fs::set_permissions(self.0.join(volume), fs::Permissions::from_mode(0o777))
+        // Any client of the server can put a symlink there, which this node would resolve in its own file system.
+        let dir = beneath::create_and_open(&self.0.join(volume))?;
+        dir.set_permissions(fs::Permissions::from_mode(0o777))
     }
 
     pub fn erase(&self, volume: &str) -> io::Result<()> {
@@ -88,5 +89,42 @@ impl Drop for Visit {
     fn drop(&mut self) {
         umount2(&self.0, MntFlags::MNT_DETACH).ok();
         fs::remove_dir(&self.0).ok();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    /// Returns a directory that stands for the mounted export, and a private one of the host with a file `7`.
+    fn export_and_host(dir: &Path) -> (Visit, PathBuf) {
+        let (export, host) = (dir.join("export"), dir.join("host"));
+        fs::create_dir(&export).unwrap();
+        fs::create_dir(&host).unwrap();
+        fs::set_permissions(&host, fs::Permissions::from_mode(0o700)).unwrap();
+        fs::write(host.join("7"), "precious").unwrap();
+        (Visit(export), host)
+    }
+
+    #[test]
+    fn provisioning_follows_no_symlink_on_the_export() {
+        let dir = tempfile::tempdir().unwrap();
+        let (visit, host) = export_and_host(dir.path());
+        symlink(&host, visit.0.join("pvc-1")).unwrap();
+        let created = visit.make("pvc-1");
+        assert_eq!((fs::metadata(&host).unwrap().mode() & 0o777, created.is_ok()), (0o700, false));
+        visit.make("pvc-2").and_then(|()| visit.make("pvc-2")).unwrap();
+        assert_eq!(fs::metadata(visit.0.join("pvc-2")).unwrap().mode() & 0o777, 0o777);
+    }
+
+    #[test]
+    fn deletion_follows_no_symlink_on_the_export() {
+        let dir = tempfile::tempdir().unwrap();
+        let (visit, host) = export_and_host(dir.path());
+        symlink(&host, visit.0.join("pvc-1.old")).unwrap();
+        let erased = visit.erase("pvc-1");
+        assert_eq!((host.join("7").exists(), erased.is_ok()), (true, false));
     }
 }

@@ -5,7 +5,7 @@
 
 use std::fs;
 use std::io::{self, Error, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
@@ -24,12 +24,15 @@ use super::nfs::Visit;
 use super::shelf::Shelf;
 use super::transfer::refuse;
 
+/// The lock file in a backup directory.
+const LOCK_FILE: &str = ".lock";
+
 /// Where backups of volumes are.
 pub struct Vault {
     /// The folder.
     pub folder: PathBuf,
     /// Two commands at once would mix their rounds.
-    _lock: fs::File,
+    _locks: Vec<fs::File>,
     _mounted: Option<Visit>,
 }
 
@@ -53,35 +56,63 @@ impl Vault {
         };
         let folder = mounted.as_ref().map_or(place, |visit| &visit.0).to_owned();
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;
-        let lock = fs::File::open(&folder)?;
-        if matches!(lock.try_lock(), Err(fs::TryLockError::WouldBlock)) {
+        // NFS passes only locks of regular files on to the server. A read-only backup has just that of its directory.
+        let mut options = fs::File::options();
+        options.read(true).write(true).create(true).truncate(false).mode(0o600).custom_flags(nix::libc::O_NOFOLLOW);
+        let mut locks = vec![fs::File::open(&folder)?];
+        locks.extend(options.open(folder.join(LOCK_FILE)).ok());
+        if locks.iter().any(|lock| matches!(lock.try_lock(), Err(fs::TryLockError::WouldBlock))) {
             return Err(Error::other("another backup or restore is at work there"));
         }
-        Ok(Self { folder, _lock: lock, _mounted: mounted })
+        Ok(Self { folder, _locks: locks, _mounted: mounted })
     }
 
+    /// Returns the replica of a volume. Symlinks outside its `data` are refused: through one, a backup would overwrite
+    /// this host's files, and a restore would copy them into a volume.
     fn copy(&self, volume: &str) -> io::Result<Replica> {
-        Ok(Replica(Shelf::of(&self.folder, volume)?.0))
+        let replica = Replica(Shelf::of(&self.folder, volume)?.0);
+        let mut entries = walkdir::WalkDir::new(&replica.0).follow_root_links(false).max_depth(2).into_iter();
+        while let Some(entry) = entries.next() {
+            let Some(entry) = unless_gone(entry.map_err(Error::from))? else { continue };
+            if entry.path_is_symlink() {
+                return Err(Error::other(format!("{} is a symbolic link: remove it", entry.path().display())));
+            }
+            // The second is where deleted trees of the volume go first.
+            if entry.depth() == 1
+                && entry.file_type().is_dir()
+                && ["data", "data.old"].iter().any(|name| entry.file_name() == *name)
+            {
+                entries.skip_current_dir();
+            }
+        }
+        Ok(replica)
     }
 
     /// Brings the copy of a volume up to date, through the agent at `socket`.
     pub fn fetch(&self, socket: &Path, volume: &str) -> io::Result<()> {
+        let replica = self.copy(volume)?;
         let mut stream = UnixStream::connect(socket)
             .map_err(|why| Error::other(format!("no agent that runs pods answers here: {why}")))?;
         writeln!(stream, "{volume}")?;
-        self.copy(volume)?.receive(&stream)
+        replica.receive(&stream)
     }
 
     /// Puts a volume among those of a node, which will take it. Returns whether the backup has it.
     pub fn restore(&self, volume: &str, volumes: &Path) -> io::Result<bool> {
         let (from, shelf) = (self.copy(volume)?, Shelf::of(volumes, volume)?);
-        if from.state().is_none() {
+        // The state of a first backup appears only when its committed journal has been applied.
+        if from.state().is_none() && !from.0.join("committed").exists() {
             return Ok(false);
         }
-        if !shelf.held()?.tenures.is_empty() {
+        let held = shelf.held()?;
+        // A replica that the lost cluster left here is probably newer than the backup.
+        if !held.tenures.is_empty() || held.copy.is_some_and(|copy| copy.is_whole && !copy.is_restored) {
             return Err(Error::other(format!("{} is there already: move it away", shelf.0.display())));
         }
         from.settle()?;
+        if from.state().is_none() {
+            return Ok(false);
+        }
         let (to, index) = (shelf.begin_copy(None)?, Index::passing(&shelf.0)?);
         Round { folder: &from.data(), spool: &shelf.0, index: &index, freeze: &nobody_writes }.copy(&to)?;
         shelf.mark_restored().map(|()| true)
@@ -124,5 +155,84 @@ async fn connect(keeper: &Keeper, mut stream: BufReader<tokio::net::UnixStream>)
     match keeper.call(&deed, &deed.home, Errand::Send).await {
         Ok(mut home) => tokio::io::copy_bidirectional(&mut stream, &mut home).await.map(drop),
         Err(why) => refuse(stream, &format!("node {} does not answer: {why}", deed.home)).await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    /// Fills a replica with one file.
+    fn fill(replica: &Replica, text: &str) {
+        let dir = tempfile::tempdir().unwrap();
+        let (source, index) = (dir.path().join("source"), Index::passing(dir.path()).unwrap());
+        fs::create_dir(&source).unwrap();
+        fs::write(source.join("note"), text).unwrap();
+        Round { folder: &source, spool: dir.path(), index: &index, freeze: &nobody_writes }.copy(replica).unwrap();
+    }
+
+    fn note(replica: &Replica) -> String {
+        fs::read_to_string(replica.data().join("note")).unwrap()
+    }
+
+    /// Returns a backup of `pvc-1`, and the node's directory of that volume.
+    fn backup(dir: &Path) -> (Vault, Shelf) {
+        let vault = Vault::open(&dir.join("backup")).unwrap();
+        fill(&vault.copy("pvc-1").unwrap(), "monday");
+        (vault, Shelf::of(&dir.join("volumes"), "pvc-1").unwrap())
+    }
+
+    #[test]
+    fn a_restore_does_not_overwrite_a_replica() {
+        let dir = tempfile::tempdir().unwrap();
+        let (vault, local) = backup(dir.path());
+        fill(&local.copy(), "friday");
+        let restored = vault.restore("pvc-1", &dir.path().join("volumes"));
+        assert_eq!((&*note(&local.copy()), restored.is_ok()), ("friday", false));
+    }
+
+    #[test]
+    fn an_interrupted_restore_can_be_repeated() {
+        let dir = tempfile::tempdir().unwrap();
+        let (vault, local) = backup(dir.path());
+        for _ in 0..2 {
+            assert!(vault.restore("pvc-1", &dir.path().join("volumes")).unwrap());
+        }
+        assert_eq!(note(&local.copy()), "monday");
+    }
+
+    #[test]
+    fn a_first_backup_that_crashed_after_its_commit_is_restored() {
+        let dir = tempfile::tempdir().unwrap();
+        let (vault, local) = backup(dir.path());
+        let saved = vault.folder.join("pvc-1");
+        fs::create_dir(saved.join("committed")).unwrap();
+        fs::rename(saved.join("state"), saved.join("committed/state")).unwrap();
+        assert!(vault.restore("pvc-1", &dir.path().join("volumes")).unwrap());
+        assert_eq!(note(&local.copy()), "monday");
+    }
+
+    #[test]
+    fn a_symlink_in_a_backup_does_not_lead_to_the_host() {
+        for part in ["pvc-1", "pvc-1/data"] {
+            let dir = tempfile::tempdir().unwrap();
+            let ((vault, _), host) = (backup(dir.path()), dir.path().join("host"));
+            fs::rename(vault.folder.join(part), &host).unwrap();
+            symlink(&host, vault.folder.join(part)).unwrap();
+            let restored = vault.restore("pvc-1", &dir.path().join("volumes"));
+            assert!(restored.is_err_and(|error| error.to_string().contains("symbolic link")), "{part}");
+            let fetched = vault.fetch(&dir.path().join("no.sock"), "pvc-1");
+            assert!(fetched.is_err_and(|error| error.to_string().contains("symbolic link")), "{part}");
+        }
+    }
+
+    #[test]
+    fn a_lock_held_by_another_machine_is_respected() {
+        let dir = tempfile::tempdir().unwrap();
+        let theirs = fs::File::create(dir.path().join(".lock")).unwrap();
+        theirs.lock().unwrap();
+        assert!(Vault::open(dir.path()).is_err());
     }
 }

@@ -363,6 +363,7 @@ impl Worker {
         if self.under_way.as_ref().is_some_and(|u| u.until <= cx.now.mono) {
             self.under_way = None;
         }
+        self.publish_unmounted(cx);
         if self.teardown.is_some() {
             self.take_down(cx);
         } else {

@@ -10,6 +10,7 @@ use crate::object::disruption::TARGET;
 use crate::time::Wall;
 
 use super::Output;
+use super::lasting::is_lasting;
 use super::pod::{Context, Worker};
 use super::resources::qos_class;
 use super::restart::Policy;
@@ -45,6 +46,25 @@ impl Worker {
         if !self.has_shown(&status)
             && let Ok(status) = serde_json::to_value(&status)
         {
+            self.shown_at = cx.now.mono;
+            cx.out.push(Output::Status { key: self.key.clone(), uid: self.pod.uid, status });
+        }
+        self.shown = Some(status);
+    }
+
+    /// Clears `PodReadyToStartContainers` of a finished pod once its volumes are unmounted. The rest of its status is final.
+    pub fn publish_unmounted(&mut self, cx: &mut Context<'_>) {
+        let is_set = |c: &PodCondition| c.type_ == OWN[0] && c.status == "True";
+        let is_stale = |status: &&PodStatus| {
+            matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"))
+                && status.conditions.iter().flatten().any(is_set)
+        };
+        let Some(pod) = self.object.as_ref().filter(|_| !self.sandboxed) else { return };
+        let Some(mut status) = self.shown.as_ref().or(pod.status.as_ref()).filter(is_stale).cloned() else { return };
+        for condition in status.conditions.iter_mut().flatten().filter(|c| is_set(c)) {
+            *condition = self.condition(cx, OWN[0], false, None);
+        }
+        if let Ok(status) = serde_json::to_value(&status) {
             self.shown_at = cx.now.mono;
             cx.out.push(Output::Status { key: self.key.clone(), uid: self.pod.uid, status });
         }
@@ -180,7 +200,9 @@ impl Worker {
         let initialized = self.initialized_problem(phase);
         let unready = ended.map(|reason| (reason.to_owned(), None)).or_else(|| self.unready());
         let gates = unready.clone().or_else(|| closed_gate(pod));
-        let sandbox = self.sandbox.is_some() && ended.is_none();
+        // The attach controller keeps the disks of a finished pod attached while this is true.
+        let has_mounts = || pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).any(is_lasting);
+        let sandbox = if ended.is_none() { self.sandbox.is_some() } else { self.sandboxed && has_mounts() };
         let since_bound = pod.metadata.creation_timestamp.clone();
         let known = pod.status.iter().flat_map(|s| s.conditions.iter().flatten());
         let scheduled = known.clone().find(|c| c.type_ == "PodScheduled" && c.status == "True").cloned();

@@ -299,6 +299,20 @@ fn a_volume_for_one_node_is_attached_to_one_after_the_other() {
 }
 
 #[test]
+fn a_finished_pod_keeps_its_attachment_until_the_volume_is_unmounted() {
+    let mut c = Cluster::new(1);
+    volume(&mut c, "one", "1Gi", json!({"csi": {"driver": "disks", "volumeHandle": "h"}}));
+    claim(&mut c, "data", "1Gi", json!({"volumeName": "one"}));
+    let job = pod(&mut c, "job", "n1");
+    for (mounted, attachments) in [("True", 1), ("False", 0)] {
+        let condition = json!({"type": "PodReadyToStartContainers", "status": mounted});
+        c.status(&job, json!({"phase": "Succeeded", "conditions": [condition]}));
+        c.settle();
+        assert_eq!(c.view.list(&kinds::VOLUME_ATTACHMENT, None).count(), attachments);
+    }
+}
+
+#[test]
 fn claims_that_an_earlier_build_has_stored_get_the_volumes_that_were_written_for_them() {
     for seed in 0..5 {
         let mut c = Cluster::new(seed);

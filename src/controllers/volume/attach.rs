@@ -33,9 +33,25 @@ pub fn next(view: &Snapshot, volume: &Volume, claim: Option<&Claim>) -> Plan {
             plan.notes.push(note(pod, NoteType::Warning, "attachdetach-controller", "FailedAttachVolume", message));
         }
     }
+    // Detaching a disk that is still mounted loses the writes that the node has not flushed.
+    if let Some(claim) = claim.filter(|_| !there.is_empty()) {
+        wanted.extend(unmounting_nodes(view, claim).filter_map(|node| drivers::attachment(view, volume, node)));
+    }
     for entry in there.into_iter().filter(|entry| !entry.terminating && !wanted.contains(&entry.key)) {
         let ours = entry.node.as_ref().and_then(|node| drivers::attachment(view, volume, node));
         plan.changes.extend((ours.as_ref() == Some(&entry.key)).then(|| storage::delete(entry)));
     }
     plan
+}
+
+/// Lists the nodes on which a finished pod still has the claim mounted. A pod's phase is final before its volumes are
+/// unmounted; the kubelet clears `PodReadyToStartContainers` afterwards.
+fn unmounting_nodes<'a>(view: &'a Snapshot, claim: &'a Claim) -> impl Iterator<Item = &'a str> {
+    let key = &claim.entry.key;
+    let pods = view.tied(&kinds::POD, Some(&key.namespace), &key.name);
+    let mounted = pods.filter(|pod| matches!(pod.phase.as_deref(), Some("Succeeded" | "Failed"))).filter(|pod| {
+        let pod = pod.value();
+        items(&pod["status"]["conditions"]).any(|c| c["type"] == "PodReadyToStartContainers" && c["status"] == "True")
+    });
+    mounted.filter_map(|pod| pod.node.as_deref())
 }

@@ -96,6 +96,26 @@ fn a_status_that_was_lost_tells_the_address_again() {
 }
 
 #[test]
+fn a_finished_pod_reports_when_its_volumes_are_unmounted() {
+    let mut drive = drive();
+    let mut spec = work("Never");
+    spec["volumes"] = json!([{"name": "data", "nfs": {"server": "nas.example", "path": "/"}}]);
+    drive.pod("done", spec);
+    drive.secs(6);
+    let has_sandbox = |status: &Value| status["conditions"][0]["status"] == "True";
+    let finished = drive.statuses.iter().filter(|(_, status)| status["phase"] == "Succeeded");
+    assert_eq!(Vec::from_iter(finished.map(|(_, status)| has_sandbox(status))), [true, false]);
+    only_its_containers_are_left(&drive, "done");
+
+    // The agent died after the unmount, before the second status was stored.
+    drive.die();
+    drive.edit("done", |pod| pod["status"]["conditions"][0]["status"] = json!("True"));
+    drive.crash(Duration::from_secs(1));
+    drive.secs(2);
+    only_its_containers_are_left(&drive, "done");
+}
+
+#[test]
 fn a_pod_between_two_runs_keeps_its_sandbox() {
     let mut drive = drive();
     drive.pod("again", work("Always"));

@@ -6,9 +6,13 @@
 mod registry;
 mod wire;
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, Error};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -67,8 +71,12 @@ impl Drivers {
         self.root.join(format!("plugins/kubernetes.io/csi/{driver}/{}/globalmount", hash(handle)))
     }
 
-    fn target(&self, pod: Uid, handle: &str) -> PathBuf {
-        self.root.join(format!("pods/{pod}/volumes/kubernetes.io~csi/{}/mount", &hash(handle)[..32]))
+    /// A handle is unique only within its driver. Earlier releases named the target after the handle alone, and a pod
+    /// that has such a target keeps it.
+    fn target(&self, pod: Uid, driver: &str, handle: &str) -> PathBuf {
+        let dir = |name: &str| self.root.join(format!("pods/{pod}/volumes/kubernetes.io~csi/{}", &hash(name)[..32]));
+        let legacy = Some(dir(handle)).filter(|dir| dir.exists());
+        legacy.unwrap_or_else(|| dir(&format!("{driver}\0{handle}"))).join("mount")
     }
 
     /// Has a volume mounted for a pod, whose link will be at `place`. Returns where.
@@ -80,10 +88,13 @@ impl Drivers {
         let record = Published {
             driver: csi.driver.clone(),
             handle: csi.handle.clone(),
-            target: self.target(pod, &csi.handle),
+            target: self.target(pod, &csi.driver, &csi.handle),
             staging,
         };
-        fs::write(place.with_extension("csi"), serde_json::to_vec(&record)?)?;
+        // A retry that hits a full disk must not truncate the record: the volume would never be unmounted.
+        let draft = place.with_extension("csi-new");
+        fs::write(&draft, serde_json::to_vec(&record)?)?;
+        fs::rename(draft, place.with_extension("csi"))?;
         let Csi { handle: volume, attached, context, read_only, publish_secret: secrets, .. } = csi.clone();
         let (access, staging) =
             (Some(access(csi, can(SINGLE_NODE_MULTI_WRITER))), record.staging.as_deref().map(text).unwrap_or_default());
@@ -91,11 +102,11 @@ impl Drivers {
             Publish { volume, attached, staging, target: text(&record.target), access, read_only, secrets, context };
         if let Some((users, own)) = record.user() {
             let Publish { volume, attached, staging, access, context, .. } = publish.clone();
-            fs::create_dir_all(&staging).and(fs::create_dir_all(users)).and_then(|()| fs::write(own, ""))?;
+            create_private(Path::new(&staging)).and(create_private(&users)).and_then(|()| fs::write(own, ""))?;
             let stage = Stage { volume, attached, staging, access, secrets: csi.stage_secret.clone(), context };
             call::<_, ()>(&socket, "/csi.v1.Node/NodeStageVolume", stage).await?;
         }
-        fs::create_dir_all(record.target.parent().expect("it is in a folder of its own"))?;
+        create_private(record.target.parent().expect("it is in a folder of its own"))?;
         call::<_, ()>(&socket, "/csi.v1.Node/NodePublishVolume", publish).await?;
         Ok(record.target)
     }
@@ -143,6 +154,11 @@ fn access(csi: &Csi, counts_writers: bool) -> Access {
         mount: Some(Mount { fs_type: csi.fs_type.clone(), flags: csi.options.clone() }),
         mode: Some(Number { value }),
     }
+}
+
+/// Creates directories with the kubelet's mode, which keeps the host's other users out of what is mounted below.
+fn create_private(dir: &Path) -> io::Result<()> {
+    fs::DirBuilder::new().recursive(true).mode(0o750).create(dir)
 }
 
 fn hash(text: &str) -> String {

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
+use crate::object::validation::names;
 use crate::object::{NoteType, kinds};
 use crate::storage::drivers::{self, Driver};
 use crate::storage::{self, Claim};
@@ -19,6 +20,10 @@ use super::{Drivers, text};
 
 /// How often the folder of registrars is looked at, if there is one.
 const OFTEN: Duration = Duration::from_secs(1);
+
+/// Upstream's limits on the name of a driver and on its id for a node.
+const MAX_NAME_BYTES: usize = 63;
+const MAX_NODE_ID_BYTES: usize = 256;
 
 /// A registrar's socket, and when it was made: one that starts again makes another at the same path.
 type Socket = (PathBuf, i64, i64);
@@ -68,7 +73,7 @@ impl Drivers {
                 .as_deref()
                 .map(text)
                 .unwrap_or_default();
-            let (path, size) = (text(&self.target(pod, handle)), Some(Number { value: volume.size() }));
+            let (path, size) = (text(&self.target(pod, driver, handle)), Some(Number { value: volume.size() }));
             let grown = async {
                 let (_lock, expand) =
                     (self.locks.lock(handle).await, Expand { volume: handle.into(), path, size, staging });
@@ -103,13 +108,24 @@ async fn register(registrar: &Path) -> io::Result<(Driver, PathBuf)> {
     Ok((found?, socket))
 }
 
-async fn ask(PluginInfo { kind, name, versions, .. }: PluginInfo, socket: &Path) -> io::Result<Driver> {
+pub(super) async fn ask(PluginInfo { kind, name, versions, .. }: PluginInfo, socket: &Path) -> io::Result<Driver> {
     if kind != "CSIPlugin" || !versions.iter().any(|version| version.trim_start_matches('v').starts_with("1.")) {
         return Err(Error::other(format!("only CSIPlugin 1.x is supported, not {kind} {versions:?}")));
     }
-    if Path::new(&name).file_name() != Some(name.as_ref()) {
+    if name.len() > MAX_NAME_BYTES || !names::dns_subdomain(&name.to_lowercase()).is_empty() {
         return Err(Error::other(format!("{name:?} is no name of a driver")));
     }
     let NodeInfo { id, most_volumes, topology } = call(socket, "/csi.v1.Node/NodeGetInfo", ()).await?;
-    Ok(Driver { name, id, most_volumes, topology: topology.unwrap_or_default().segments })
+    // All drivers of a node share its labels and its CSINode, so one invalid value would keep the others out too.
+    if id.is_empty() || id.len() > MAX_NODE_ID_BYTES {
+        let why = format!("driver {name} returned a node id of {} bytes, not 1 to {MAX_NODE_ID_BYTES}", id.len());
+        return Err(Error::other(why));
+    }
+    let topology = topology.unwrap_or_default().segments;
+    for (key, value) in &topology {
+        if let Some(why) = names::qualified_name(key).into_iter().chain(names::label_value(value)).next() {
+            return Err(Error::other(format!("driver {name} returned the invalid topology {key:?}={value:?}: {why}")));
+        }
+    }
+    Ok(Driver { name, id, most_volumes, topology })
 }

@@ -6,8 +6,10 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use instant_acme::{
-    Account, AuthorizationStatus, ChallengeType, Identifier, NewAccount, NewOrder, Order, OrderStatus, RetryPolicy,
+    Account, AuthorizationStatus, ChallengeType, HttpClient, Identifier, NewAccount, NewOrder, Order, OrderStatus,
+    RetryPolicy,
 };
+use x509_parser::extensions::GeneralName;
 
 use crate::object::kinds;
 use crate::routing::certificates::Failure;
@@ -19,16 +21,16 @@ use super::client::{Client, Error};
 /// Until every node that the server may ask has heard of a challenge.
 const SPREAD: Duration = Duration::from_secs(2);
 const POLLING: RetryPolicy = RetryPolicy::new().timeout(Duration::from_secs(70));
+const ACCOUNT_DOES_NOT_EXIST: &str = "urn:ietf:params:acme:error:accountDoesNotExist";
 
 pub(super) async fn obtain(clerk: &Clerk, server: &str, hosts: &[String]) -> Result<Pair, Failure> {
     let client = Client::new(clerk.clock);
     let obtained = async {
-        let account = account(clerk, server, client.clone()).await?;
         let names: Vec<_> = hosts.iter().cloned().map(Identifier::Dns).collect();
         let mut refusals = Vec::new();
         // Many homes have only one of the ports 80 and 443 open.
         for (name, kind) in [("HTTP-01", ChallengeType::Http01), ("TLS-ALPN-01", ChallengeType::TlsAlpn01)] {
-            let mut order = account.new_order(&NewOrder::new(&names)).await?;
+            let mut order = new_order(clerk, server, client.clone(), &names).await?;
             match prove(clerk, &mut order, &kind).await {
                 Ok(()) => return finish(order, hosts).await,
                 Err(why) => refusals.push(format!("{name}: {why}")),
@@ -39,20 +41,32 @@ pub(super) async fn obtain(clerk: &Clerk, server: &str, hosts: &[String]) -> Res
     obtained.await.map_err(|why| client.failure(why.to_string()))
 }
 
-/// The cluster has one at each server.
-async fn account(clerk: &Clerk, server: &str, client: Client) -> Result<Account, Error> {
+/// Creates an order with the cluster's account at the server. Registers an account first if there is none, or if the
+/// server no longer knows it (RFC 8555, section 6.7), as after the reset of a private CA.
+async fn new_order(
+    clerk: &Clerk,
+    server: &str,
+    client: impl HttpClient + Clone,
+    names: &[Identifier],
+) -> Result<Order, Error> {
     let (key, name) = (ours(&kinds::SECRET), blake3::hash(server.as_bytes()).to_string());
-    let builder = Account::builder_with_http(Box::new(client));
-    let kept =
+    let stored =
         clerk.handle.snapshot().get(&key).and_then(|secret| serde_json::from_str(&data(&secret.value(), &name)).ok());
-    if let Some(credentials) = kept {
-        return Ok(builder.from_credentials(credentials).await?);
+    if let Some(credentials) = stored {
+        let account = Account::builder_with_http(Box::new(client.clone())).from_credentials(credentials).await?;
+        match account.new_order(&NewOrder::new(names)).await {
+            Err(instant_acme::Error::Api(problem)) if problem.r#type.as_deref() == Some(ACCOUNT_DOES_NOT_EXIST) => {
+                tracing::warn!(server, "the ACME server does not know the account; registering a new one");
+            }
+            order => return Ok(order?),
+        }
     }
-    let wish = NewAccount { contact: &[], terms_of_service_agreed: true, only_return_existing: false };
-    let (account, credentials) = builder.create(&wish, server.to_owned(), None).await?;
+    let request = NewAccount { contact: &[], terms_of_service_agreed: true, only_return_existing: false };
+    let builder = Account::builder_with_http(Box::new(client));
+    let (account, credentials) = builder.create(&request, server.to_owned(), None).await?;
     let credentials = STANDARD.encode(serde_json::to_vec(&credentials)?);
     clerk.edit(key, |secret| secret["data"][name] = credentials.into()).await?;
-    Ok(account)
+    Ok(account.new_order(&NewOrder::new(names)).await?)
 }
 
 async fn prove(clerk: &Clerk, order: &mut Order, kind: &ChallengeType) -> Result<(), Error> {
@@ -89,5 +103,24 @@ async fn finish(mut order: Order, hosts: &[String]) -> Result<Pair, Error> {
     let (key, mut params) = (rcgen::KeyPair::generate()?, rcgen::CertificateParams::new(hosts)?);
     params.distinguished_name = rcgen::DistinguishedName::new();
     order.finalize_csr(params.serialize_request(&key)?.der()).await?;
-    Ok(Pair { chain: order.poll_certificate(&POLLING).await?, key: key.serialize_pem() })
+    let chain = order.poll_certificate(&POLLING).await?;
+    check_names(&chain, hosts)?;
+    Ok(Pair { chain, key: key.serialize_pem() })
 }
+
+/// Refuses a certificate that lacks one of the ordered names: it would replace one that works.
+fn check_names(chain: &str, hosts: &[String]) -> Result<(), Error> {
+    let (_, pem) = x509_parser::pem::parse_x509_pem(chain.as_bytes()).map_err(|error| error.to_string())?;
+    let leaf = pem.parse_x509().map_err(|error| error.to_string())?;
+    let names = leaf.subject_alternative_name()?.map_or(&[][..], |names| &names.value.general_names);
+    let is_named = |host: &str| {
+        names.iter().any(|name| matches!(name, GeneralName::DNSName(name) if name.eq_ignore_ascii_case(host)))
+    };
+    match hosts.iter().find(|host| !is_named(host)) {
+        Some(host) => Err(format!("the issued certificate is not valid for {host}").into()),
+        None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests;

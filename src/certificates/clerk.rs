@@ -16,6 +16,7 @@ use crate::store::{Change, Precondition};
 use crate::time::Wall;
 use crate::trust::Authority;
 
+use super::queue::Queue;
 use super::signing::Issued;
 use super::{acme, signing};
 
@@ -43,7 +44,7 @@ pub struct Clerk {
 impl Clerk {
     /// Ends with the node's loop.
     pub async fn run(self) -> Option<()> {
-        let mut rest = REST;
+        let (mut rest, mut queue) = (REST, Queue::default());
         loop {
             sleep(rest).await;
             let view = self.handle.until(|view| (self.authority)().is_some() || leads(view, &self.node)).await?;
@@ -54,9 +55,9 @@ impl Clerk {
             let ours = orders
                 .iter()
                 .filter(|order| if order.acme.is_some() { is_leader } else { (self.authority)().is_some() });
-            match ours.min_by_key(|order| order.due).map(|order| (order, order.due.since((self.clock)()))) {
+            match queue.next(ours, (self.clock)()) {
                 Some((order, Duration::ZERO)) => {
-                    if let Err(why) = self.carry_out(order).await {
+                    if let Err(why) = self.carry_out(order, &mut queue).await {
                         tracing::debug!(secret = order.name(), why, "a certificate has to wait");
                         rest += AFTER;
                     }
@@ -71,7 +72,7 @@ impl Clerk {
         }
     }
 
-    async fn carry_out(&self, order: &Order) -> Result<(), String> {
+    async fn carry_out(&self, order: &Order, queue: &mut Queue) -> Result<(), String> {
         self.hold(LONGEST + Duration::from_secs(60)).await?;
         let failed = |why| Failure { why, reached: true, not_before: None };
         let issued = match &order.acme {
@@ -87,8 +88,18 @@ impl Clerk {
             Err(failure) => Some(failure),
         };
         // Without this on the desk the server would be asked again at once.
-        while self.at_desk(|desk| desk.close(order, failure.as_ref(), (self.clock)())).await.is_err() {
+        let mut close = |desk: &mut Desk| {
+            desk.close(order, failure.as_ref(), (self.clock)());
+            queue.trim(desk, (self.clock)());
+        };
+        while self.at_desk(&mut close).await.is_err() {
             sleep(AFTER).await;
+        }
+        // Other failures become Events by way of their record.
+        if let Some(failure) = failure.filter(|_| queue.is_evicted(order)) {
+            let message =
+                format!("failed to issue a certificate for Secret {}: {:.512}", order.secret.name, failure.why);
+            self.handle.note(warning(&order.by, "CertificateFailed", message));
         }
         self.hold(AFTER).await
     }

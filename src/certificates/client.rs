@@ -21,6 +21,8 @@ use crate::time::Wall;
 
 const PATIENCE: Duration = Duration::from_secs(40);
 const LONGEST: usize = 256 * 1024;
+/// The longest `Retry-After` that is honoured. It is stored, so one absurd value would otherwise end all renewals.
+const MAX_RETRY_AFTER: Duration = Duration::from_secs(7 * 86_400);
 
 pub(super) type Error = Box<dyn std::error::Error + Send + Sync>;
 
@@ -53,8 +55,9 @@ impl Client {
         head.uri = head.uri.path_and_query().map_or("/", |path| path.as_str()).parse()?;
         head.headers.insert(HOST, authority.as_str().parse()?);
         head.headers.insert(USER_AGENT, concat!("skein/", env!("CARGO_PKG_VERSION"), " instant-acme").parse()?);
-        let socket = TcpStream::connect((authority.host(), authority.port_u16().unwrap_or(443))).await?;
-        let stream = self.tls.connect(authority.host().to_owned().try_into()?, socket).await?;
+        let host = authority.host().trim_matches(['[', ']']);
+        let socket = TcpStream::connect((host, authority.port_u16().unwrap_or(443))).await?;
+        let stream = self.tls.connect(host.to_owned().try_into()?, socket).await?;
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
         let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
         let (head, body) = sender
@@ -85,7 +88,8 @@ fn retry_after(value: &str, now: Wall) -> Option<Wall> {
     let date = || {
         jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(value).ok().map(|time| Wall(time.as_microsecond()))
     };
-    value.parse::<u32>().ok().map(|seconds| now + Duration::from_secs(seconds.into())).or_else(date)
+    let time = value.parse::<u32>().ok().map(|seconds| now + Duration::from_secs(seconds.into())).or_else(date)?;
+    Some(time.min(now + MAX_RETRY_AFTER))
 }
 
 #[cfg(test)]
@@ -98,5 +102,12 @@ mod tests {
         assert_eq!(read("7200"), Some(Wall::from_secs(7_300)));
         assert_eq!(read("Fri, 02 Jan 1970 00:00:00 GMT"), Some(Wall::from_secs(86_400)));
         assert_eq!(read("soon"), None);
+    }
+
+    #[test]
+    fn retry_after_is_capped_at_a_week() {
+        for value in ["4000000000", "Fri, 01 Jan 2100 00:00:00 GMT"] {
+            assert_eq!(retry_after(value, Wall(0)), Some(Wall::from_secs(604_800)));
+        }
     }
 }

@@ -9,6 +9,7 @@ mod acme;
 mod api_names;
 mod clerk;
 mod client;
+mod queue;
 mod signing;
 
 pub use api_names::publish_api_names;

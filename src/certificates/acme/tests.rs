@@ -1,0 +1,79 @@
+//! Accounts and issued certificates, against an in-memory ACME server.
+
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, FutureExt as _};
+use http_body_util::Full;
+use hyper::{Request, Response};
+use instant_acme::{BodyWrapper, BytesResponse};
+use serde_json::json;
+
+use super::*;
+use crate::handle::{Door, door};
+use crate::store::{Change, Committed, Entry, Snapshot};
+use crate::time::Wall;
+
+const DIRECTORY: &str = "https://acme.test/directory";
+
+/// The number of registrations, and whether the last account is still known.
+#[derive(Clone, Default)]
+struct Server(Arc<Mutex<(u32, bool)>>);
+
+impl HttpClient for Server {
+    fn request(
+        &self,
+        request: Request<BodyWrapper<Bytes>>,
+    ) -> BoxFuture<'static, Result<BytesResponse, instant_acme::Error>> {
+        let (mut state, url) = (self.0.lock().unwrap(), |path: &str| format!("https://acme.test/{path}"));
+        let (code, body) = match request.uri().path() {
+            "/account" => {
+                *state = (state.0 + 1, true);
+                (201, json!({}))
+            }
+            "/order" if state.1 => (201, json!({"status": "pending", "authorizations": [], "finalize": url("end")})),
+            "/order" => (400, json!({"type": ACCOUNT_DOES_NOT_EXIST})),
+            _ => (200, json!({"newNonce": url("nonce"), "newAccount": url("account"), "newOrder": url("order")})),
+        };
+        let response = Response::builder().status(code).header("replay-nonce", "n").header("location", url("1"));
+        std::future::ready(Ok(response.body(Full::new(Bytes::from(body.to_string()))).unwrap().into())).boxed()
+    }
+}
+
+/// Stores whatever is written.
+async fn store(mut door: Door, mut view: Snapshot) {
+    while let Some((request, answer)) = door.requests.recv().await {
+        let (Change::Create { key, mut object } | Change::Update { key, mut object, .. }) = request.change else {
+            continue;
+        };
+        object["metadata"]["uid"] = "00000000-0000-4000-8000-000000000001".into();
+        let revision = view.revision().next();
+        let entry = Arc::new(Entry::of(key.clone(), revision, &object));
+        view.show(&key, Some(Arc::clone(&entry)), revision);
+        door.snapshot.send_replace(view.clone());
+        drop(answer.send(Ok(Committed { entry, removed: false })));
+    }
+}
+
+#[tokio::test]
+async fn an_account_is_reused_until_the_server_forgets_it() {
+    let (view, server) = (Snapshot::starting_at(Default::default()), Server::default());
+    let (handle, door) = door(view.clone());
+    tokio::spawn(store(door, view));
+    let clerk = Clerk { handle, node: "n1".into(), authority: Box::new(|| None), clock: || Wall(0) };
+    for (is_reset, registrations) in [(false, 1), (false, 1), (true, 2), (false, 2)] {
+        server.0.lock().unwrap().1 &= !is_reset;
+        new_order(&clerk, DIRECTORY, server.clone(), &[Identifier::Dns("a.example".into())]).await.unwrap();
+        assert_eq!(server.0.lock().unwrap().0, registrations);
+    }
+}
+
+#[test]
+fn an_issued_certificate_must_have_every_ordered_name() {
+    let hosts = ["a.example".to_owned(), "b.example".to_owned()];
+    let chain = |hosts: &[String]| rcgen::generate_simple_self_signed(hosts).unwrap().cert.pem();
+    check_names(&chain(&hosts), &hosts).unwrap();
+    let refused = check_names(&chain(&hosts[..1]), &hosts).unwrap_err();
+    assert_eq!(refused.to_string(), "the issued certificate is not valid for b.example");
+    check_names("<html>", &hosts).unwrap_err();
+}

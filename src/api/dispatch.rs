@@ -15,7 +15,7 @@ use crate::trust::{User, service_account};
 
 use super::answer::{self, warn};
 use super::asked::Asked;
-use super::audit::{Outside, Trace};
+use super::audit::{Outside, Pending, Trace};
 use super::authenticate::{self, Shown, Tokens};
 use super::clock::now;
 use super::openapi::v2;
@@ -40,15 +40,13 @@ impl Api {
         let (method, path) = (request.method().clone(), request.uri().path().to_owned());
         let from = request.extensions().get::<SocketAddr>().copied();
         let outside = self.audit.as_ref().map(|_| Outside::of(request.uri(), request.headers(), from, now()));
-        let mut trace = Trace::default();
-        let answer = tokio::time::timeout(REQUEST_TIMEOUT, self.route(request, shown, &mut trace)).await;
+        let mut pending = Pending::new(self.audit.as_ref().zip(outside));
+        let answer = tokio::time::timeout(REQUEST_TIMEOUT, self.route(request, shown, &mut pending.trace)).await;
         let late = || Status::timeout("request did not complete within the allotted timeout");
         let answer = answer.unwrap_or_else(|_| Err(late())).unwrap_or_else(|status| status.response());
-        let (code, user) = (answer.status().as_u16(), trace.user.as_ref().map_or("", |user| &user.name));
+        let (code, user) = (answer.status().as_u16(), pending.trace.user.as_ref().map_or("", |user| &user.name));
         tracing::debug!(%method, path, user, code, "request");
-        if let (Some(audit), Some(outside), Some(_)) = (&self.audit, &outside, &trace.asked) {
-            audit.tell(outside, &trace, code, now());
-        }
+        pending.finish(code);
         answer
     }
 
@@ -91,7 +89,11 @@ impl Api {
         match route {
             Route::Collection { kind, namespace } => self.collection(kind, namespace, call).await,
             Route::Object(key) => self.object(key, call).await,
-            Route::Sub(key, subresource) => self.subresource(key, subresource, call).await,
+            Route::Sub(key, subresource) => {
+                let path = call.head.uri.path();
+                let warnings = self.admit_connection(&key, subresource, path, &call.params, &call.who).await?;
+                Ok(warn(self.subresource(key, subresource, call).await?, &warnings))
+            }
             Route::Review(review, namespace) if call.head.method == Method::POST => {
                 review::create(self, review, namespace, call).await
             }

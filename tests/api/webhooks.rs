@@ -414,3 +414,74 @@ async fn a_webhook_is_asked_only_if_its_conditions_hold() {
     assert_eq!((code, &status["reason"]), (403, &json!("Forbidden")), "a condition that cannot be computed: {status}");
     assert_eq!(judge.asked().len(), 1);
 }
+
+/// Allows, with these operations as the patch.
+fn operations(operations: &Value) -> Value {
+    json!({"allowed": true, "patchType": "JSONPatch", "patch": STANDARD.encode(operations.to_string())})
+}
+
+#[tokio::test]
+async fn a_bad_patch_is_an_error_whatever_the_failure_policy() {
+    let server = Server::start(|request| match request["name"].as_str() {
+        Some("huge") => {
+            let mut all = vec![json!({"op": "add", "path": "/x", "value": ["x".repeat(1_000)]})];
+            all.extend(vec![json!({"op": "copy", "from": "/x", "path": "/x/-"}); 13]);
+            all.push(json!({"op": "remove", "path": "/x"}));
+            operations(&all.into())
+        }
+        Some("unfit") => operations(&json!([{"op": "replace", "path": "/no/such/field", "value": 1}])),
+        Some("mistyped") => patch("/metadata", &json!("text")),
+        _ => operations(&json!([{"op": "replace", "path": "", "value": 7}])),
+    })
+    .await;
+    let cluster = started().await;
+    let mut hook = server.hook("bad.test.dev");
+    hook["failurePolicy"] = json!("Ignore");
+    cluster.create(MUTATING, &configuration("bad", &[hook])).await;
+    for name in ["huge", "unfit", "mistyped", "number"] {
+        let (code, status) = cluster.post(MAPS, &map(name)).await;
+        assert_eq!(code, 500, "{name}: {status}");
+        assert!(status["message"].as_str().is_some_and(|text| text.contains("bad.test.dev")), "{status}");
+    }
+}
+
+#[tokio::test]
+async fn a_renamed_object_is_validated_under_its_new_name() {
+    let renamer = Server::start(|_| patch("/metadata/name", &json!("renamed"))).await;
+    let judge = Server::start(|_| json!({"allowed": true})).await;
+    let cluster = started().await;
+    let named = json!([{"name": "ours", "expression": "request.name in ['x', 'y', 'renamed']"}]);
+    for (path, mut hook) in [(MUTATING, renamer.hook("rename.test.dev")), (VALIDATING, judge.hook("judge.test.dev"))] {
+        hook["matchConditions"] = named.clone();
+        cluster.create(path, &configuration("one", &[hook])).await;
+    }
+    let path = format!("{MAPS}/y?fieldManager=me");
+    let (code, status) =
+        cluster.send(axum::http::Method::PATCH, &path, "application/apply-patch+yaml", &map("y")).await;
+    assert_eq!(code, 400, "the URL names the object: {status}");
+    cluster.create(MAPS, &map("x")).await;
+    assert_eq!(judge.asked()[0]["name"], "renamed");
+}
+
+#[tokio::test]
+async fn an_object_that_changes_while_its_deletion_is_reviewed_is_reviewed_again() {
+    let judge = Server::start(|request| {
+        let is_protected = request["oldObject"]["data"]["k"] == "protected";
+        json!({"allowed": !is_protected, "sleep": !is_protected})
+    })
+    .await;
+    let cluster = started().await;
+    let mut hook = judge.hook("judge.test.dev");
+    hook["rules"][0]["operations"] = json!(["DELETE"]);
+    cluster.create(VALIDATING, &configuration("judge", &[hook])).await;
+    cluster.create(MAPS, &map("x")).await;
+    let path = format!("{MAPS}/x");
+    let protect = async {
+        while judge.asked().is_empty() {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        cluster.patch("merge", &path, &json!({"data": {"k": "protected"}})).await
+    };
+    let (deleted, patched) = tokio::join!(cluster.delete(&path), protect);
+    assert_eq!((patched.0, deleted.0, cluster.get(&path).await.0), (200, 400, 200));
+}

@@ -5,7 +5,9 @@
 //! at a list. What the cluster's own controllers make comes by here if somebody wants to see it (`verbs::reviewed`), what
 //! kubelets write does not.
 
+mod action;
 mod call;
+mod patch;
 mod policies;
 mod proposed;
 mod review;
@@ -18,23 +20,13 @@ use rand::rngs::SysRng;
 use serde_json::Value;
 
 use crate::object::Kind;
-use crate::object::admission::Hook;
+use crate::object::admission::{Hook, MatchError};
 
 use super::state::Api;
 use super::status::Status;
-use proposed::converted;
 use review::Review;
 
-pub use proposed::{Objects, Proposed};
-
-/// What those who change have made of an object.
-#[derive(Debug, Default)]
-pub struct Mutated {
-    /// The object.
-    pub object: Value,
-    /// What the client is to be warned of.
-    pub warnings: Vec<String>,
-}
+pub use proposed::{Action, Mutated, Objects, Proposed};
 
 impl Api {
     /// Tells whether somebody who changes objects wants to hear of such writes, whatever the object says.
@@ -65,14 +57,12 @@ impl Api {
                 if again && !(hook.reinvoked && shown.get(&at).is_some_and(|before| *before != mutated.object)) {
                     continue;
                 }
-                let Some(form) = self.concerned(&hook.reach, asked, Objects { new: &mutated.object, ..objects }) else {
-                    continue;
-                };
                 let now = Objects { new: &mutated.object, ..objects };
+                let Some(form) = self.concerned(hook, asked, now)? else { continue };
                 if let Some(answer) = self.ask(hook, form, asked, now).await? {
                     mutated.warnings.extend(answer.warnings);
-                    if let Some(object) = answer.object {
-                        mutated.object = converted(asked.part, object, form, asked.key.kind);
+                    if !answer.patch.is_empty() && !mutated.object.is_null() {
+                        mutated.object = patch::apply(hook, asked, form, mutated.object.take(), &answer.patch)?;
                     }
                 }
                 shown.insert(at, mutated.object.clone());
@@ -88,13 +78,34 @@ impl Api {
     pub(super) async fn judge(&self, asked: &Proposed<'_>, objects: Objects<'_>) -> Result<Vec<String>, Status> {
         let hooks = self.hooks.now(&self.handle);
         let mut warnings = self.judge_by_policies(&hooks.policies, asked, objects)?;
-        let concerned =
-            hooks.validating.iter().filter_map(|hook| Some((hook, self.concerned(&hook.reach, asked, objects)?)));
-        let answers = join_all(concerned.map(|(hook, form)| self.ask(hook, form, asked, objects))).await;
-        for answer in answers {
+        let mut calls = Vec::new();
+        for hook in &hooks.validating {
+            if let Some(form) = self.concerned(hook, asked, objects)? {
+                calls.push(self.ask(hook, form, asked, objects));
+            }
+        }
+        for answer in join_all(calls).await {
             warnings.extend(answer?.into_iter().flat_map(|answer| answer.warnings));
         }
         Ok(warnings)
+    }
+
+    /// Returns the form in which a webhook is sent a request, or `None` if its rules or selectors leave the request out.
+    fn concerned(
+        &self,
+        hook: &Hook,
+        asked: &Proposed<'_>,
+        objects: Objects<'_>,
+    ) -> Result<Option<&'static Kind>, Status> {
+        let Some(form) = self.form(&hook.reach, asked) else { return Ok(None) };
+        match self.selects(&hook.reach, asked, objects, form) {
+            Ok(is_selected) => Ok(is_selected.then_some(form)),
+            Err(MatchError::NoNamespace) => Err(Status::not_found(&asked.namespace())),
+            Err(MatchError::Selector(_)) if hook.ignores_failure => Ok(None),
+            Err(MatchError::Selector(why)) => {
+                Err(Status::internal(format!("failed to parse a selector of webhook {:?}: {why}", hook.name)))
+            }
+        }
     }
 
     /// Asks one; `None` if its conditions do not hold, or if it does not answer and need not.

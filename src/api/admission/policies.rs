@@ -1,12 +1,13 @@
 //! What policies say of a write.
 
+use std::fmt::Display;
 use std::sync::Arc;
 
 use serde_json::Value;
 
 use crate::api::state::Api;
 use crate::api::status::Status;
-use crate::object::admission::{Binding, Denied, Missing, Params, Policy, Reach};
+use crate::object::admission::{Binding, Denied, MatchError, Missing, Params, Policy};
 use crate::object::kinds::SERVED;
 use crate::object::{Key, Kind, view};
 use crate::store::Entry;
@@ -27,27 +28,34 @@ impl Api {
     ) -> Result<Vec<String>, Status> {
         let mut warnings = Vec::new();
         for (policy, bindings) in policies {
-            let Some(form) = self.concerned(&policy.reach, asked, objects) else { continue };
+            let Some(form) = self.form(&policy.reach, asked) else { continue };
+            let by_policy = self.selects(&policy.reach, asked, objects, form);
+            if by_policy == Ok(false) {
+                continue;
+            }
             let [new, old] = asked.shown(objects, form);
             let mut request = Review { asked, form, new: &new, old: &old, uid: "" }.request()["request"].take();
             request.as_object_mut().map(|members| members.remove("uid"));
-            match policy.conditions.hold(&request) {
-                Ok(true) => {}
-                Ok(false) => continue,
-                Err(_) if policy.ignores_failure => continue,
-                Err(why) => return Err(Status::forbidden(asked.key, &why)),
+            let conditions = policy.conditions.hold(&request);
+            if conditions == Ok(false) {
+                continue;
             }
             let namespace = self.handle.snapshot().get(&asked.namespace()).map(|entry| entry.value());
             let namespace = namespace.unwrap_or_default();
             for binding in bindings {
-                let counts = |reach: &Reach| match reach.names_nothing() {
-                    true => self.selects(reach, asked, objects, form),
-                    false => self.concerned(reach, asked, objects).is_some(),
+                let denials = match (&by_policy, &self.binding_selects(binding, asked, objects, form), &conditions) {
+                    (_, Ok(false), _) => continue,
+                    (Err(MatchError::NoNamespace), ..) | (_, Err(MatchError::NoNamespace), _) => {
+                        return Err(Status::not_found(&asked.namespace()));
+                    }
+                    (Err(MatchError::Selector(why)), ..) => {
+                        failed(policy, format!("failed to configure policy: {why}"))
+                    }
+                    (_, Err(MatchError::Selector(why)), _) => misconfigured(policy, why),
+                    (.., Err(why)) => failed(policy, why.clone()),
+                    _ => self.judged_by(policy, binding, asked, &request, &namespace),
                 };
-                if !binding.reach.as_ref().is_none_or(counts) {
-                    continue;
-                }
-                for denied in self.judged_by(policy, binding, asked, &request, &namespace) {
+                for denied in denials {
                     let (by, through) = (&policy.name, &binding.name);
                     let said = format!("ValidatingAdmissionPolicy '{by}' with binding '{through}'");
                     if binding.warns {
@@ -63,6 +71,19 @@ impl Api {
         Ok(warnings)
     }
 
+    /// Evaluates a binding's `matchResources`. Without rules of its own it takes the `form` that its policy matched.
+    fn binding_selects(
+        &self,
+        binding: &Binding,
+        asked: &Proposed<'_>,
+        objects: Objects<'_>,
+        form: &'static Kind,
+    ) -> Result<bool, MatchError> {
+        let Some(reach) = &binding.reach else { return Ok(true) };
+        let form = if reach.names_nothing() { Some(form) } else { self.form(reach, asked) };
+        form.map_or(Ok(false), |form| self.selects(reach, asked, objects, form))
+    }
+
     fn judged_by(
         &self,
         policy: &Policy,
@@ -74,14 +95,14 @@ impl Api {
         let (Some((version, kind)), Some(wanted)) = (&policy.params, &binding.params) else {
             return policy.judge(request, &Value::Null, namespace);
         };
-        let failure = |message: String| {
-            let denied = Denied { message: format!("failed to configure binding: {message}"), reason: String::new() };
-            if policy.ignores_failure { Vec::new() } else { vec![denied] }
-        };
+        let failure = |message: String| misconfigured(policy, &message);
         let Some(kind) = self.kind(version, kind) else {
             return failure(format!("failed to find resource referenced by paramKind: '{version}, Kind={kind}'"));
         };
-        let found = self.params(kind, wanted, &asked.key.namespace);
+        let found = match self.params(kind, wanted, &asked.key.namespace) {
+            Ok(found) => found,
+            Err(why) => return failure(why),
+        };
         if found.is_empty() {
             return match wanted.missing {
                 Missing::Allow => Vec::new(),
@@ -102,14 +123,27 @@ impl Api {
         SERVED.iter().copied().find(fits).or_else(|| versions.map(|version| version.kind).find(fits))
     }
 
-    fn params(&self, kind: &'static Kind, wanted: &Params, namespace: &str) -> Vec<Arc<Entry>> {
+    fn params(&self, kind: &'static Kind, wanted: &Params, namespace: &str) -> Result<Vec<Arc<Entry>>, String> {
         let view = self.handle.snapshot();
         let namespace = if kind.namespaced { wanted.namespace.as_deref().unwrap_or(namespace) } else { "" };
-        if let Some(name) = &wanted.name {
-            return view.get(&Key::new(kind.stored(), namespace, &**name)).cloned().into_iter().collect();
+        if kind.namespaced && namespace.is_empty() {
+            return Err("cannot use namespaced paramRef in policy binding that matches cluster-scoped resources".into());
         }
-        let Some(selector) = &wanted.selector else { return Vec::new() };
+        if let Some(name) = &wanted.name {
+            return Ok(view.get(&Key::new(kind.stored(), namespace, &**name)).cloned().into_iter().collect());
+        }
+        let Some(selector) = &wanted.selector else { return Ok(Vec::new()) };
+        let selector = selector.as_ref().map_err(ToString::to_string)?;
         let within = kind.namespaced.then_some(namespace);
-        view.selected(kind.stored(), within, selector).into_iter().cloned().collect()
+        Ok(view.selected(kind.stored(), within, selector).into_iter().cloned().collect())
     }
+}
+
+/// Applies a policy's `failurePolicy` to an error.
+fn failed(policy: &Policy, message: String) -> Vec<Denied> {
+    Vec::from_iter((!policy.ignores_failure).then_some(Denied { message, reason: String::new() }))
+}
+
+fn misconfigured(policy: &Policy, why: &impl Display) -> Vec<Denied> {
+    failed(policy, format!("failed to configure binding: {why}"))
 }

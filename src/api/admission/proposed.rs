@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use crate::api::state::Api;
-use crate::object::admission::{Operation, Reach, forms};
+use crate::object::admission::{MatchError, Operation, Reach, forms};
 use crate::object::kinds::NAMESPACE;
 use crate::object::write::Part;
 use crate::object::{Key, Kind, view};
@@ -20,6 +20,8 @@ pub struct Proposed<'a> {
     pub key: &'a Key,
     /// To which part of it.
     pub part: Part,
+    /// The subresource, if the request stores no object. It takes the place of `part`.
+    pub action: Option<Action>,
     /// By whom.
     pub who: &'a User,
     /// Whether nothing is to come of it.
@@ -37,10 +39,30 @@ pub struct Objects<'a> {
     pub old: &'a Value,
 }
 
+/// A subresource whose request is an object of another kind, in version `v1`.
+#[derive(Clone, Copy, Debug)]
+pub struct Action {
+    /// The subresource, as rules name it.
+    pub subresource: &'static str,
+    /// The API group of the request's object.
+    pub group: &'static str,
+    /// The kind of the request's object.
+    pub kind: &'static str,
+}
+
+/// What those who change have made of an object.
+#[derive(Debug, Default)]
+pub struct Mutated {
+    /// The object.
+    pub object: Value,
+    /// What the client is to be warned of.
+    pub warnings: Vec<String>,
+}
+
 impl Proposed<'_> {
     /// The part of the object as URLs name it.
     pub(super) fn subresource(&self) -> &'static str {
-        self.part.subresource()
+        self.action.map_or(self.part.subresource(), |action| action.subresource)
     }
 
     /// The key of the object's namespace.
@@ -74,16 +96,17 @@ impl Api {
         reach.form(operation, kind, subresource, versions.map(|version| version.kind))
     }
 
-    /// As [`Api::form`], if the object and its namespace are among those that count.
-    pub(super) fn concerned(&self, reach: &Reach, asked: &Proposed<'_>, objects: Objects<'_>) -> Option<&'static Kind> {
-        self.form(reach, asked).filter(|form| self.selects(reach, asked, objects, form))
-    }
-
     /// Tells whether an object, in this form, and its namespace are among those that count.
-    pub(super) fn selects(&self, reach: &Reach, asked: &Proposed<'_>, objects: Objects<'_>, form: &Kind) -> bool {
+    pub(super) fn selects(
+        &self,
+        reach: &Reach,
+        asked: &Proposed<'_>,
+        objects: Objects<'_>,
+        form: &Kind,
+    ) -> Result<bool, MatchError> {
         let both = [objects.new, objects.old];
         let labels = || Some(Arc::clone(&self.handle.snapshot().get(&asked.namespace())?.labels));
-        reach.selects(asked.operation, form, asked.subresource(), both, labels)
+        reach.selects(asked.operation, form, asked.subresource(), &asked.key.name, both, labels)
     }
 }
 

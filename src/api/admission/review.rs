@@ -2,7 +2,6 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use json_patch::Patch;
 use serde_json::{Value, json};
 
 use crate::api::status::Status;
@@ -29,8 +28,8 @@ pub struct Review<'a> {
 /// What a webhook that does not refuse says.
 #[derive(Debug, Default, PartialEq)]
 pub struct Answer {
-    /// The object as it wants it, if it changes it.
-    pub object: Option<Value>,
+    /// Its JSON patch; empty if it has none.
+    pub patch: Vec<u8>,
     /// What the client is to be warned of.
     pub warnings: Vec<String>,
 }
@@ -39,8 +38,9 @@ impl Review<'_> {
     /// Makes the question.
     pub fn request(&self) -> Value {
         let Self { asked, form, new, old, uid } = self;
-        let gvk = |kind: &Kind| match asked.part {
-            Part::Scale => json!({"group": "autoscaling", "version": "v1", "kind": "Scale"}),
+        let gvk = |kind: &Kind| match (asked.action, asked.part) {
+            (Some(action), _) => json!({"group": action.group, "version": "v1", "kind": action.kind}),
+            (None, Part::Scale) => json!({"group": "autoscaling", "version": "v1", "kind": "Scale"}),
             _ => json!({"group": kind.group, "version": kind.version, "kind": kind.kind}),
         };
         let gvr = |kind: &Kind| json!({"group": kind.group, "version": kind.version, "resource": kind.plural});
@@ -108,11 +108,11 @@ impl Review<'_> {
         }
         let warnings = response["warnings"].as_array().into_iter().flatten();
         let warnings = warnings.filter_map(|w| w.as_str().map(str::to_owned)).collect();
-        Ok(Ok(Answer { object: self.patched(response)?, warnings }))
+        Ok(Ok(Answer { patch: Self::patch(response)?, warnings }))
     }
 
-    fn patched(&self, response: &Value) -> Result<Option<Value>, String> {
-        let Some(patch) = response["patch"].as_str().filter(|patch| !patch.is_empty()) else { return Ok(None) };
+    fn patch(response: &Value) -> Result<Vec<u8>, String> {
+        let Some(patch) = response["patch"].as_str().filter(|patch| !patch.is_empty()) else { return Ok(Vec::new()) };
         match response["patchType"].as_str() {
             Some("JSONPatch") => {}
             None => {
@@ -127,14 +127,7 @@ impl Review<'_> {
                 ));
             }
         }
-        let bytes = STANDARD.decode(patch).map_err(|e| format!("received invalid webhook response: {e}"))?;
-        let patch: Patch = serde_json::from_slice(&bytes).map_err(|e| format!("received undecodable patch: {e}"))?;
-        if patch.0.is_empty() || self.new.is_null() {
-            return Ok(None);
-        }
-        let mut object = self.new.clone();
-        json_patch::patch(&mut object, &patch).map_err(|e| format!("its patch does not fit: {e}"))?;
-        Ok(Some(object))
+        STANDARD.decode(patch).map_err(|e| format!("received invalid webhook response: {e}"))
     }
 }
 

@@ -3,20 +3,24 @@
 //!
 //! A thread of its own writes. It gathers lines and writes them every few seconds and never waits for the disk, so a crash
 //! may lose the last ones; two files of a bounded size are kept. A disk that takes no writes stops the log, not the API.
-//! What strangers are refused is counted apart ([`refused`]).
+//! What strangers are refused is counted apart ([`refused`]), and so is a flood of requests that need no rights
+//! ([`unprivileged`]).
 
 mod event;
 mod refused;
+mod unprivileged;
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
+
+use serde_json::Value;
 
 use crate::time::Wall;
 use crate::trust::User;
@@ -24,6 +28,7 @@ use crate::trust::User;
 use super::clock::now;
 use event::{event, line};
 use refused::Refused;
+use unprivileged::Unprivileged;
 
 pub(super) use event::{Notes, Outside, Trace};
 
@@ -37,12 +42,17 @@ const GATHERED: usize = 64 * 1024;
 /// How long a line may wait to be written.
 const PAUSE: Duration = Duration::from_secs(5);
 
+/// Annotation of the first event after a gap: the number of events that the full queue dropped.
+const LOST: &str = "skein.dev/lost-events";
+
 /// The log. When it is dropped, what was gathered is written.
 #[derive(Debug)]
 pub struct Audit {
     lines: Option<SyncSender<String>>,
     refused: Arc<Mutex<Refused>>,
+    unprivileged: Arc<Mutex<Unprivileged>>,
     lost: AtomicU64,
+    warned: AtomicBool,
     writer: Option<JoinHandle<()>>,
 }
 
@@ -54,16 +64,25 @@ impl Audit {
     pub fn open(folder: &Path, limit: u64) -> io::Result<Self> {
         let (sender, lines) = sync_channel(WAITING);
         let refused = Arc::<Mutex<Refused>>::default();
+        let unprivileged = Arc::<Mutex<Unprivileged>>::default();
         let writer = Writer {
             path: folder.join(FILE),
             limit,
             refused: Arc::clone(&refused),
+            unprivileged: Arc::clone(&unprivileged),
             file: None,
             gathered: Vec::new(),
             complained: false,
         };
         let writer = std::thread::Builder::new().name("audit".into()).spawn(move || writer.run(&lines))?;
-        Ok(Self { lines: Some(sender), refused, lost: AtomicU64::new(0), writer: Some(writer) })
+        Ok(Self {
+            lines: Some(sender),
+            refused,
+            unprivileged,
+            lost: AtomicU64::new(0),
+            warned: false.into(),
+            writer: Some(writer),
+        })
     }
 
     /// Tells of a request and its answer.
@@ -72,19 +91,28 @@ impl Audit {
         let stranger = trace.user.as_ref().is_none_or(User::is_anonymous);
         let told = if stranger && !trace.allowed {
             lock(&self.refused).count(outside.from, now, event)
+        } else if let Some(bucket) = unprivileged::bucket(trace) {
+            lock(&self.unprivileged).count(bucket, now, event)
         } else {
             Some(event())
         };
         if let Some(event) = told {
-            self.write(line(&event));
+            self.write(event);
         }
     }
 
-    /// Hands in a line.
-    fn write(&self, line: String) {
+    /// Queues an event for the writer, or counts it as lost.
+    fn write(&self, mut event: Value) {
         let Some(lines) = &self.lines else { return };
-        if lines.try_send(line).is_err() && self.lost.fetch_add(1, Ordering::Relaxed) == 0 {
-            tracing::warn!("the disk is slower than requests come: lines of the audit log are lost");
+        let lost = self.lost.swap(0, Ordering::Relaxed);
+        if lost > 0 {
+            event["annotations"][LOST] = lost.to_string().into();
+        }
+        if lines.try_send(line(&event)).is_err() {
+            self.lost.fetch_add(lost + 1, Ordering::Relaxed);
+            if !self.warned.swap(true, Ordering::Relaxed) {
+                tracing::warn!("the disk is slower than requests come: lines of the audit log are lost");
+            }
         }
     }
 }
@@ -99,14 +127,47 @@ impl Drop for Audit {
     }
 }
 
-fn lock(refused: &Mutex<Refused>) -> MutexGuard<'_, Refused> {
-    refused.lock().unwrap_or_else(PoisonError::into_inner)
+/// The code logged for a request whose client disconnected before the response, as nginx uses it.
+const CLIENT_CLOSED_REQUEST: u16 = 499;
+
+/// A request in progress. The server drops its handler when the client disconnects, but a write that has reached the
+/// node is still committed, so the event is written on drop.
+pub(super) struct Pending<'a> {
+    log: Option<(&'a Audit, Outside)>,
+    code: u16,
+    /// The facts gathered about the request so far.
+    pub trace: Trace,
+}
+
+impl<'a> Pending<'a> {
+    /// Starts tracking a request; `None` if the audit log is off.
+    pub fn new(log: Option<(&'a Audit, Outside)>) -> Self {
+        Self { log, code: CLIENT_CLOSED_REQUEST, trace: Trace::default() }
+    }
+
+    /// Logs the request with the code of its response.
+    pub fn finish(mut self, code: u16) {
+        self.code = code;
+    }
+}
+
+impl Drop for Pending<'_> {
+    fn drop(&mut self) {
+        if let (Some((audit, outside)), Some(_)) = (&self.log, &self.trace.asked) {
+            audit.tell(outside, &self.trace, self.code, now());
+        }
+    }
+}
+
+fn lock<T>(counts: &Mutex<T>) -> MutexGuard<'_, T> {
+    counts.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 struct Writer {
     path: PathBuf,
     limit: u64,
     refused: Arc<Mutex<Refused>>,
+    unprivileged: Arc<Mutex<Unprivileged>>,
     file: Option<(File, u64)>,
     gathered: Vec<u8>,
     complained: bool,
@@ -125,12 +186,12 @@ impl Writer {
                 }
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => {
-                    let rest = lock(&self.refused).rest();
+                    let rest = [lock(&self.refused).rest(), lock(&self.unprivileged).drain()].concat();
                     rest.iter().for_each(|event| self.take(&line(event)));
                     return self.flush();
                 }
             }
-            let due = lock(&self.refused).due(now());
+            let due = [lock(&self.refused).due(now()), lock(&self.unprivileged).due(now())].concat();
             due.iter().for_each(|event| self.take(&line(event)));
             self.flush();
         }
@@ -197,7 +258,6 @@ impl Writer {
 #[cfg(test)]
 mod tests {
     use axum::http::HeaderMap;
-    use serde_json::Value;
 
     use super::*;
     use crate::api::asked::Asked;
@@ -231,8 +291,22 @@ mod tests {
     fn a_folder_that_is_gone_stops_the_log_only() {
         let folder = tempfile::tempdir().unwrap();
         let audit = Audit::open(&folder.path().join("none"), 1_000).unwrap();
-        audit.write(line(1));
+        audit.write(Value::Null);
         drop(audit);
+    }
+
+    #[test]
+    fn the_event_after_a_gap_counts_the_lost_ones() {
+        let (sender, lines) = sync_channel(1);
+        let (refused, unprivileged) = (Arc::default(), Arc::default());
+        let audit =
+            Audit { lines: Some(sender), refused, unprivileged, lost: 0.into(), warned: false.into(), writer: None };
+        let mut counts = Vec::new();
+        for events in [4, 1, 1] {
+            (0..events).for_each(|_| audit.write(Value::Null));
+            counts.push(serde_json::from_str::<Value>(&lines.recv().unwrap()).unwrap()["annotations"][LOST].clone());
+        }
+        assert_eq!(counts, [Value::Null, "3".into(), Value::Null]);
     }
 
     /// What the log of a folder says, as text and line by line.

@@ -90,7 +90,7 @@ fn to_folder(uri: &Uri) -> Response<Body> {
 }
 
 /// Returns what comes after `proxy` in the path, as the client wrote it.
-fn rest(path: &str, namespaced: bool) -> &str {
+pub fn rest(path: &str, namespaced: bool) -> &str {
     // /api/v1/namespaces/NAMESPACE/pods/NAME/proxy, /api/v1/nodes/NAME/proxy; slashes count once there, as in routes.
     let parts = if namespaced { 7 } else { 5 };
     (0..parts).fold(path, |rest, _| {

@@ -1,7 +1,9 @@
 //! The API over a node's loop that does only what these tests look at. The real node's are in `tests/`.
 
 mod access;
+mod admission;
 mod apply;
+mod audit;
 mod bodies;
 mod charges;
 mod connections;

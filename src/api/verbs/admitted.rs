@@ -38,7 +38,7 @@ pub struct Request<'a> {
 impl Request<'_> {
     fn asked<'b>(&'b self, operation: Operation, key: &'b Key, part: Part) -> Proposed<'b> {
         let (dry_run, options) = (self.options.dry_run, self.shown_options);
-        Proposed { operation, key, part, who: self.who, dry_run, options }
+        Proposed { operation, key, part, action: None, who: self.who, dry_run, options }
     }
 
     /// An object in the form of the request; of a part that is a Scale, that.
@@ -73,6 +73,9 @@ impl Request<'_> {
             self.api.classify(&asked, &mut written.object)?;
         }
         write::note(rules, None, &mut written.object, &self.options.by(Part::Spec));
+        // A webhook may have renamed it.
+        let key = named(&written);
+        let asked = self.asked(Operation::Create, &key, Part::Spec);
         self.judged(&asked, &mut written, &Value::Null).await?;
         Ok(written)
     }
@@ -131,6 +134,9 @@ impl Request<'_> {
                 None => write::create(rules, &key.namespace, object, JSON, FieldValidation::Ignore, ""),
             };
             written = self.mutated(&asked, written, old, make).await?;
+            if written.object["metadata"]["name"] != *key.name {
+                return Err(Status::bad_request("admission webhooks may not change the name of an applied object"));
+            }
             self.api.classify(&asked, &mut written.object)?;
             // What webhooks add is nobody's.
             written.object["metadata"]["managedFields"] = owners;
@@ -181,20 +187,25 @@ impl Request<'_> {
     }
 }
 
-/// Asks about the deletion of an object; returns what the client is to be warned of.
+/// Asks about the deletion of an object; returns the warnings, or `None` if no webhook or policy has a rule for it.
 ///
 /// # Errors
 /// What a webhook says.
-pub async fn deleted(api: &Api, key: &Key, who: &User, dry_run: bool, object: &Value) -> Result<Vec<String>, Status> {
+pub async fn deleted(
+    api: &Api,
+    key: &Key,
+    who: &User,
+    dry_run: bool,
+    object: &Value,
+) -> Result<Option<Vec<String>>, Status> {
     let options = shown_options("DeleteOptions", dry_run, None);
-    let asked = Proposed { operation: Operation::Delete, key, part: Part::Spec, who, dry_run, options: &options };
+    let asked =
+        Proposed { operation: Operation::Delete, key, part: Part::Spec, action: None, who, dry_run, options: &options };
     let objects = Objects { new: &Value::Null, old: object };
-    let mut warnings = Vec::new();
-    if api.is_mutated(&asked) {
-        warnings = api.mutate(&asked, objects).await?.warnings;
+    if !api.is_mutated(&asked) && !api.is_judged(&asked) {
+        return Ok(None);
     }
-    if api.is_judged(&asked) {
-        warnings.extend(api.judge(&asked, objects).await?);
-    }
-    Ok(warnings)
+    let mut warnings = api.mutate(&asked, objects).await?.warnings;
+    warnings.extend(api.judge(&asked, objects).await?);
+    Ok(Some(warnings))
 }

@@ -210,8 +210,13 @@ pub(super) async fn commit(
     for _ in 0..ATTEMPTS {
         let snapshot = snapshots.borrow_and_update().clone();
         let entry = snapshot.get(key).ok_or_else(|| Status::not_found(key))?;
-        let change = Change::Delete { key: key.clone(), options: options.against(entry)? };
-        let warnings = deleted(api, key, who, options.dry_run, &entry.value()).await?;
+        let mut deletion = options.against(entry)?;
+        let reviewed = deleted(api, key, who, options.dry_run, &entry.value()).await?;
+        if reviewed.is_some() {
+            // Admission allowed the deletion of this revision, not of whatever has replaced it since.
+            deletion.when = Precondition::unchanged(entry);
+        }
+        let (change, warnings) = (Change::Delete { key: key.clone(), options: deletion }, reviewed.unwrap_or_default());
         match api.handle.commit(change, options.dry_run).await {
             // Another change, perhaps another deletion, is accepted and not shown yet.
             Err(Rejected::Stale { .. }) => drop(tokio::time::timeout(SHOWN_WITHIN, snapshots.changed()).await),

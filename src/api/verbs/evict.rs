@@ -12,6 +12,7 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use serde_json::Value;
 
+use crate::api::admission::Action;
 use crate::api::clock::now;
 use crate::api::state::{Api, Call};
 use crate::api::status::{self, Status};
@@ -24,6 +25,8 @@ use crate::store::{Change, Entry, Precondition, Rejected, Snapshot};
 use super::commit::{ATTEMPTS, SHOWN_WITHIN};
 use super::delete;
 
+const EVICTION: Action = Action { subresource: "eviction", group: "policy", kind: "Eviction" };
+
 /// Why a pod stays.
 const REFUSED: &str = "Cannot evict pod as it would violate the pod's disruption budget.";
 
@@ -34,7 +37,10 @@ const REFUSED: &str = "Cannot evict pod as it would violate the pod's disruption
 pub async fn evict(api: &Api, key: &Key, call: Call) -> Result<Response<Body>, Status> {
     let bytes = body::read(&call.head.headers, call.body).await?;
     let eviction = read(key, &bytes, &body::media_type(&call.head.headers))?;
-    let options = delete::Options::of(&eviction["deleteOptions"], &call.params)?;
+    let dry_run = delete::Options::of(&eviction["deleteOptions"], &call.params)?.dry_run;
+    let admitted = api.admit_action(EVICTION, key, &call.who, dry_run, &eviction).await?;
+    let mut options = delete::Options::of(&admitted.object["deleteOptions"], &call.params)?;
+    options.dry_run = dry_run;
     let mut snapshots = api.handle.snapshots();
     for _ in 0..ATTEMPTS {
         let snapshot = snapshots.borrow_and_update().clone();
@@ -50,7 +56,7 @@ pub async fn evict(api: &Api, key: &Key, call: Call) -> Result<Response<Body>, S
                 let options = told.map_or_else(|| options.clone(), |told| options.after(&told));
                 let (_, warnings) = delete::commit(api, key, &options, &call.who).await?;
                 let created = answer::with_type(StatusCode::CREATED, "application/json", status::created());
-                return Ok(answer::warn(created, &warnings));
+                return Ok(answer::warn(created, &[admitted.warnings, warnings].concat()));
             }
             // Somebody else has evicted meanwhile, by this budget.
             Err(Spent::Before) => drop(tokio::time::timeout(SHOWN_WITHIN, snapshots.changed()).await),

@@ -40,6 +40,7 @@ async fn reviewed(api: &Api, review: Review) -> Result<Change, Status> {
         operation: Operation::Create,
         key: &key,
         part: Part::Spec,
+        action: None,
         who: &who,
         dry_run: false,
         options: &options,

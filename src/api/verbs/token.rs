@@ -6,6 +6,7 @@ use axum::body::Body;
 use axum::http::{Response, StatusCode};
 use serde_json::{Value, json};
 
+use crate::api::admission::Action;
 use crate::api::answer::{self, warn};
 use crate::api::clock::now;
 use crate::api::negotiate::{WHOLE, negotiate};
@@ -23,6 +24,7 @@ use super::review::{audiences, read};
 
 const GROUP: &str = "authentication.k8s.io";
 const KIND: &str = "TokenRequest";
+const TOKEN: Action = Action { subresource: "token", group: GROUP, kind: KIND };
 
 /// Makes a token for the ServiceAccount at `key`.
 ///
@@ -34,10 +36,19 @@ pub async fn create(api: &Api, key: &Key, call: Call) -> Result<Response<Body>, 
     let options = Options::parse("CreateOptions", &call.head.headers, &call.params)?;
     let shape = schema::definition("io.k8s.api.authentication.v1.TokenRequest").expect("it is in the schema");
     let target = Target { group: GROUP, version: "v1", kind: KIND, shape };
-    let decoded = read(&target, &options, call).await?;
+    let who = call.who.clone();
+    let mut decoded = read(&target, &options, call).await?;
+    if decoded.object["spec"]["expirationSeconds"].is_null() {
+        decoded.object["spec"]["expirationSeconds"] = json!(LIFETIME.as_secs());
+    }
+    let admitted = api.admit_action(TOKEN, key, &who, options.dry_run, &decoded.object).await?;
+    if !admitted.object["spec"].is_object() {
+        return Err(Status::internal("an admission webhook left the TokenRequest without a spec"));
+    }
+    decoded.warnings.extend(admitted.warnings);
     let (view, now) = (api.handle.snapshot(), now());
     let account = view.get(key).ok_or_else(|| Status::not_found(key))?;
-    let mut object = decoded.object;
+    let mut object = admitted.object;
     let life = life(&object["spec"]["expirationSeconds"], key)?;
     let tokens = api.tokens.as_ref().ok_or_else(|| Status::unavailable("this API makes no tokens"))?;
     let kubernetes = bound(&view, account, &object["spec"]["boundObjectRef"])?;

@@ -76,7 +76,10 @@ impl Reviews {
         let namespace = || Some(Arc::clone(&view.get(&Key::cluster(&NAMESPACE, &*key.namespace))?.labels));
         let wants = |reach: &Reach| {
             let form = reach.form(Operation::Create, key.kind, "", forms(key.kind));
-            form.is_some_and(|form| reach.selects(Operation::Create, form, "", [object, &Value::Null], namespace))
+            let selects =
+                |form| reach.selects(Operation::Create, form, "", &key.name, [object, &Value::Null], namespace);
+            // The API applies the failure policy to a selector that cannot be evaluated.
+            form.is_some_and(|form| selects(form).unwrap_or(true))
         };
         self.reaches.iter().any(wants)
     }
@@ -91,8 +94,8 @@ fn is_limited(view: &Snapshot, key: &Key) -> bool {
 fn read(view: &Snapshot) -> Vec<Reach> {
     let all = SOURCES.into_iter().flat_map(|kind| view.list(kind, None)).map(|entry| entry.value());
     let reaches = all.flat_map(|object| match object["webhooks"].as_array() {
-        Some(hooks) => hooks.iter().filter_map(Reach::of).collect(),
-        None => Vec::from_iter(Reach::of(&object["spec"]["matchConstraints"])),
+        Some(hooks) => hooks.iter().map(Reach::of).collect(),
+        None => vec![Reach::of(&object["spec"]["matchConstraints"])],
     });
     reaches.collect()
 }

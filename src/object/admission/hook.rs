@@ -62,13 +62,14 @@ impl Hook {
             (service, None) => Place::Service {
                 namespace: text(&service["namespace"]),
                 name: service["name"].as_str()?.to_owned(),
-                port: service["port"].as_u64().map_or(Some(443), |port| port.try_into().ok())?,
+                // No Service has port 0: with a port out of range the call fails, and the failure policy applies.
+                port: service["port"].as_i64().map_or(443, |port| port.try_into().unwrap_or(0)),
                 path: service["path"].as_str().unwrap_or("/").to_owned(),
             },
         };
         Some(Self {
             name: json["name"].as_str()?.to_owned(),
-            reach: Reach::of(json)?,
+            reach: Reach::of(json),
             ignores_failure: json["failurePolicy"] == "Ignore",
             dry_runs: matches!(json["sideEffects"].as_str(), Some("None" | "NoneOnDryRun")),
             reinvoked: json["reinvocationPolicy"] == "IfNeeded",

@@ -8,7 +8,7 @@ mod reach;
 pub use conditions::{Conditions, NAMES};
 pub use hook::{Hook, Place};
 pub use policy::{Binding, Denied, Missing, Params, Policy, faults as policy_faults};
-pub use reach::{Reach, forms};
+pub use reach::{MatchError, Reach, forms};
 
 /// What is done to an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,6 +19,8 @@ pub enum Operation {
     Update,
     /// It is deleted.
     Delete,
+    /// A connection to it is opened: exec, attach, port-forward or proxy.
+    Connect,
 }
 
 impl Operation {
@@ -28,6 +30,7 @@ impl Operation {
             Self::Create => "CREATE",
             Self::Update => "UPDATE",
             Self::Delete => "DELETE",
+            Self::Connect => "CONNECT",
         }
     }
 }

@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::{Conditions, NAMES, Reach};
 use crate::object::cel::{Budget, Fault, Program, Shape, Val};
 use crate::object::custom::Type;
-use crate::object::selector::Selector;
+use crate::object::selector::{BadSelector, Selector};
 
 /// What expressions of a policy are about.
 const ABOUT: [&str; 6] = [NAMES[0], NAMES[1], NAMES[2], "params", "namespaceObject", "variables"];
@@ -76,7 +76,7 @@ pub struct Params {
     /// Their namespace; that of the write if none is named.
     pub namespace: Option<String>,
     /// Those that it selects.
-    pub selector: Option<Selector>,
+    pub selector: Option<Result<Selector, BadSelector>>,
     /// What if there are none.
     pub missing: Missing,
 }
@@ -132,7 +132,7 @@ impl Policy {
         let params = &spec["paramKind"];
         Some(Self {
             name: json["metadata"]["name"].as_str()?.to_owned(),
-            reach: Reach::of(&spec["matchConstraints"])?,
+            reach: Reach::of(&spec["matchConstraints"]),
             conditions: Conditions::of(&spec["matchConditions"]),
             ignores_failure: spec["failurePolicy"] == "Ignore",
             params: params.is_object().then(|| (text(&params["apiVersion"]), text(&params["kind"]))),
@@ -204,13 +204,13 @@ impl Binding {
                 Some(Params {
                     name: named(&params["name"]),
                     namespace: named(&params["namespace"]),
-                    selector: if selector.is_null() { None } else { Some(Selector::of_object(selector).ok()?) },
+                    selector: (!selector.is_null()).then(|| Selector::of_object(selector)),
                     missing: if params["parameterNotFoundAction"] == "Allow" { Missing::Allow } else { Missing::Deny },
                 })
             } else {
                 None
             },
-            reach: if reach.is_object() { Some(Reach::of(reach)?) } else { None },
+            reach: reach.is_object().then(|| Reach::of(reach)),
             denies: acts("Deny"),
             warns: acts("Warn"),
         })

@@ -8,17 +8,26 @@ use serde_json::Value;
 use super::Operation;
 use crate::object::Kind;
 use crate::object::kinds::{NAMESPACE, SERVED};
-use crate::object::selector::Selector;
+use crate::object::selector::{BadSelector, Selector};
 
 /// Which writes somebody wants to have a say in.
 #[derive(Clone, Debug)]
 pub struct Reach {
     rules: Vec<Rule>,
     excluded: Vec<Rule>,
-    namespaces: Selector,
-    objects: Selector,
+    namespaces: Result<Selector, BadSelector>,
+    objects: Result<Selector, BadSelector>,
     /// Whether other forms of what the rules name count as well.
     equivalent: bool,
+}
+
+/// The reason why [`Reach::selects`] cannot decide. Callers must not take it for "not selected".
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum MatchError {
+    /// A selector is malformed. Earlier releases stored such selectors.
+    Selector(BadSelector),
+    /// The namespace of a new object is not visible, so its labels are unknown.
+    NoNamespace,
 }
 
 #[derive(Clone, Debug)]
@@ -77,19 +86,19 @@ impl Rule {
 }
 
 impl Reach {
-    /// Reads what a webhook, or the constraints of a policy, say of it. `None` if a selector is none, which validation prevents.
-    pub fn of(json: &Value) -> Option<Self> {
+    /// Reads what a webhook, or the constraints of a policy, say of it.
+    pub fn of(json: &Value) -> Self {
         let selector = |value: &Value| {
-            if value.is_null() { Some(Selector::everything()) } else { Selector::of_object(value).ok() }
+            if value.is_null() { Ok(Selector::everything()) } else { Selector::of_object(value) }
         };
         let rules = if json["rules"].is_null() { &json["resourceRules"] } else { &json["rules"] };
-        Some(Self {
+        Self {
             rules: Rule::all(rules),
             excluded: Rule::all(&json["excludeResourceRules"]),
-            namespaces: selector(&json["namespaceSelector"])?,
-            objects: selector(&json["objectSelector"])?,
+            namespaces: selector(&json["namespaceSelector"]),
+            objects: selector(&json["objectSelector"]),
             equivalent: json["matchPolicy"] != "Exact",
-        })
+        }
     }
 
     /// Tells whether no resources are named, which in a binding stands for all of its policy's.
@@ -114,30 +123,44 @@ impl Reach {
     }
 
     /// Tells whether the object of a write in this form is among those that count. `namespace`: the labels of its namespace.
+    ///
+    /// # Errors
+    /// [`MatchError`] if the rules match and no selector rules the object out.
     pub fn selects(
         &self,
         operation: Operation,
         form: &Kind,
         subresource: &str,
+        name: &str,
         [new, old]: [&Value; 2],
         namespace: impl FnOnce() -> Option<Arc<BTreeMap<String, String>>>,
-    ) -> bool {
-        let own = if new.is_null() { old } else { new };
-        let name = own["metadata"]["name"].as_str().unwrap_or_default();
+    ) -> Result<bool, MatchError> {
         let fits = |rule: &Rule| rule.matches(operation, form, subresource) && rule.names(name);
         if self.excluded.iter().any(fits) || !(self.rules.is_empty() || self.rules.iter().any(fits)) {
-            return false;
+            return Ok(false);
         }
-        let mut both = [new, old].into_iter().filter(|object| !object.is_null());
-        if !self.objects.is_everything() && !both.any(|object| self.objects.matches(&labels(object))) {
-            return false;
+        // The options of a connection have no metadata, and match only the empty selector.
+        let mut both = [new, old].into_iter().filter(|object| object["metadata"].is_object());
+        let by_object = match &self.objects {
+            Ok(selector) => Ok(selector.is_everything() || both.any(|object| selector.matches(&labels(object)))),
+            Err(bad) => Err(MatchError::Selector(bad.clone())),
+        };
+        if by_object == Ok(false) {
+            return by_object;
         }
-        match () {
-            () if self.namespaces.is_everything() => true,
-            () if *form == NAMESPACE => self.namespaces.matches(&labels(own)),
-            () if !form.namespaced => true,
-            () => namespace().is_some_and(|labels| self.namespaces.matches(&labels)),
-        }
+        let by_namespace = match &self.namespaces {
+            _ if !form.namespaced && *form != NAMESPACE => true,
+            Err(bad) => return Err(MatchError::Selector(bad.clone())),
+            Ok(selector) if selector.is_everything() => true,
+            Ok(selector) if *form == NAMESPACE => selector.matches(&labels(if new.is_null() { old } else { new })),
+            Ok(selector) => match namespace() {
+                Some(labels) => selector.matches(&labels),
+                None if operation == Operation::Create => return Err(MatchError::NoNamespace),
+                // An object that has outlived its namespace must stay deletable.
+                None => false,
+            },
+        };
+        if by_namespace { by_object } else { Ok(false) }
     }
 }
 
@@ -159,7 +182,7 @@ mod tests {
     use crate::object::kinds::{DEPLOYMENT, HORIZONTAL_POD_AUTOSCALER, POD};
 
     fn wants(rule: &Value, operation: Operation, kind: &'static Kind, subresource: &str) -> bool {
-        let reach = Reach::of(&json!({"rules": [rule], "matchPolicy": "Exact"})).unwrap();
+        let reach = Reach::of(&json!({"rules": [rule], "matchPolicy": "Exact"}));
         reach.form(operation, kind, subresource, forms(kind)).is_some()
     }
 
@@ -195,7 +218,7 @@ mod tests {
         let rule =
             json!({"operations": ["*"], "apiGroups": ["autoscaling"], "apiVersions": ["v1"], "resources": ["*"]});
         for (policy, version) in [("Equivalent", Some("v1")), ("Exact", None)] {
-            let reach = Reach::of(&json!({"rules": [rule], "matchPolicy": policy})).unwrap();
+            let reach = Reach::of(&json!({"rules": [rule], "matchPolicy": policy}));
             let kind = &HORIZONTAL_POD_AUTOSCALER;
             let form = reach.form(Operation::Create, kind, "", forms(kind));
             assert_eq!(form.map(|form| form.version), version);
@@ -216,9 +239,17 @@ mod tests {
             (json!({"resourceRules": [any], "namespaceSelector": {"matchLabels": {"env": "test"}}}), true),
             (json!({"resourceRules": [any], "namespaceSelector": {"matchLabels": {"env": "live"}}}), false),
         ] {
-            let read = Reach::of(&reach).unwrap();
-            let found = read.selects(Operation::Create, &POD, "", [&pod, &Value::Null], || Some(Arc::clone(&labels)));
-            assert_eq!(found, selected, "{reach}");
+            let read = Reach::of(&reach);
+            let found =
+                read.selects(Operation::Create, &POD, "", "a", [&pod, &Value::Null], || Some(Arc::clone(&labels)));
+            assert_eq!(found, Ok(selected), "{reach}");
         }
+    }
+
+    #[test]
+    fn an_unknown_namespace_is_not_taken_for_an_unselected_one() {
+        let reach = Reach::of(&json!({"namespaceSelector": {"matchLabels": {"env": "live"}}}));
+        let found = reach.selects(Operation::Create, &POD, "", "a", [&json!({}), &Value::Null], || None);
+        assert_eq!(found, Err(MatchError::NoNamespace));
     }
 }

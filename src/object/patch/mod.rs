@@ -89,6 +89,14 @@ pub fn apply(current: &Value, patch: &[u8], form: PatchType, shape: &'static Str
     }
 }
 
+/// Applies a JSON patch (RFC 6902) to a value of any shape, within the same bounds as a client's.
+///
+/// # Errors
+/// As [`apply`].
+pub fn apply_json(current: &Value, patch: &[u8]) -> Result<Value, BadPatch> {
+    json::apply(current, patch).map(|patched| patched.value)
+}
+
 fn object(patch: &[u8]) -> Result<Raw, String> {
     match Raw::json(patch)? {
         raw @ Raw::Object(_) => Ok(raw),

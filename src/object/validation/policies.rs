@@ -1,7 +1,8 @@
 //! ValidatingAdmissionPolicies and their bindings (`pkg/apis/admissionregistration/validation`).
 
 use super::field::{Causes, Field};
-use super::webhooks::{condition_texts, conditions, rule};
+use super::selector::label_selector;
+use super::webhooks::{condition_texts, conditions, rule, selectors};
 use crate::object::admission::policy_faults;
 
 /// Checks a ValidatingAdmissionPolicy.
@@ -12,7 +13,7 @@ pub(super) fn policy(root: &Field<'_>, causes: &mut Causes) {
     if rules.len() == 0 {
         causes.required(&rules, "");
     }
-    rules.items().for_each(|each| rule(&each, causes));
+    match_resources(&spec.child("matchConstraints"), causes);
     if spec.child("validations").len() == 0 && spec.child("auditAnnotations").len() == 0 {
         causes.required(&spec.child("validations"), "validations or auditAnnotations must contain at least one item");
     }
@@ -39,6 +40,15 @@ pub(super) fn binding(root: &Field<'_>, causes: &mut Causes) {
     if params.is_set() && params.has("name") == params.has("selector") {
         causes.invalid(&params, "exactly one of name or selector must be specified");
     }
+    label_selector(&params.child("selector"), causes);
+    match_resources(&spec.child("matchResources"), causes);
+}
+
+fn match_resources(resources: &Field<'_>, causes: &mut Causes) {
+    for list in ["resourceRules", "excludeResourceRules"] {
+        resources.child(list).items().for_each(|each| rule(&each, causes));
+    }
+    selectors(resources, causes);
 }
 
 #[cfg(test)]

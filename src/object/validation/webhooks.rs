@@ -7,6 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 
 use super::field::{Causes, Field};
 use super::names;
+use super::selector::label_selector;
 use crate::object::admission::NAMES;
 use crate::object::cel::{Program, Shape};
 use crate::object::custom::Type;
@@ -92,6 +93,18 @@ pub(super) fn conditions(conditions: &Field<'_>, causes: &mut Causes) {
 pub(super) fn expressions(root: &Field<'_>, causes: &mut Causes) {
     for hook in root.child("webhooks").items() {
         condition_texts(&hook.child("matchConditions"), causes);
+        selectors(&hook, causes);
+        let port = hook.child("clientConfig").child("service").child("port");
+        if let Some(number) = port.number() {
+            causes.invalid_each(&port, names::port_number(number));
+        }
+    }
+}
+
+/// Checks the `namespaceSelector` and `objectSelector` of a webhook, policy or binding.
+pub(super) fn selectors(parent: &Field<'_>, causes: &mut Causes) {
+    for name in ["namespaceSelector", "objectSelector"] {
+        label_selector(&parent.child(name), causes);
     }
 }
 

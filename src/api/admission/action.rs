@@ -1,0 +1,115 @@
+//! Admission of requests that store no object: connections (`CONNECT`), evictions and token requests.
+
+use percent_encoding::percent_decode_str;
+use serde_json::{Value, json};
+
+use crate::api::params::Params;
+use crate::api::proxied;
+use crate::api::routes::subresource_name;
+use crate::api::state::Api;
+use crate::api::status::Status;
+use crate::object::Key;
+use crate::object::admission::Operation;
+use crate::object::kinds::{POD, SERVICE, Subresource};
+use crate::object::write::Part;
+use crate::trust::User;
+
+use super::proposed::{Action, Mutated, Objects, Proposed};
+
+impl Api {
+    /// Admits the `CREATE` of a subresource of `key`. Returns `object` as mutating webhooks left it.
+    ///
+    /// # Errors
+    /// The denial of a webhook or policy.
+    pub(in crate::api) async fn admit_action(
+        &self,
+        action: Action,
+        key: &Key,
+        who: &User,
+        dry_run: bool,
+        object: &Value,
+    ) -> Result<Mutated, Status> {
+        let mut options = json!({"kind": "CreateOptions", "apiVersion": "meta.k8s.io/v1"});
+        if dry_run {
+            options["dryRun"] = json!(["All"]);
+        }
+        let (operation, action) = (Operation::Create, Some(action));
+        let asked = Proposed { operation, key, part: Part::Spec, action, who, dry_run, options: &options };
+        self.mutate_and_judge(&asked, object).await
+    }
+
+    /// Admits an exec, attach, port-forward or proxy request, and returns its warnings. Other subresources pass.
+    ///
+    /// # Errors
+    /// The denial of a webhook or policy; 500 if a webhook changes the options, since the change would not take effect.
+    pub(in crate::api) async fn admit_connection(
+        &self,
+        key: &Key,
+        subresource: Subresource,
+        path: &str,
+        params: &Params,
+        who: &User,
+    ) -> Result<Vec<String>, Status> {
+        let Some((kind, mut object)) = connect_options(key, subresource, path, params) else { return Ok(Vec::new()) };
+        (object["apiVersion"], object["kind"]) = ("v1".into(), kind.into());
+        // A proxy's `[SCHEME:]NAME[:PORT]` must not get past a rule about NAME.
+        let parts: Vec<&str> = key.name.split(':').collect();
+        let key = Key::new(key.kind, &*key.namespace, parts[usize::from(parts.len() == 3)]);
+        let asked = Proposed {
+            operation: Operation::Connect,
+            key: &key,
+            part: Part::Spec,
+            action: Some(Action { subresource: subresource_name(subresource), group: "", kind }),
+            who,
+            dry_run: false,
+            options: &Value::Null,
+        };
+        let admitted = self.mutate_and_judge(&asked, &object).await?;
+        if admitted.object != object {
+            return Err(Status::internal(format!("admission webhooks may not modify {kind}")));
+        }
+        Ok(admitted.warnings)
+    }
+
+    async fn mutate_and_judge(&self, asked: &Proposed<'_>, object: &Value) -> Result<Mutated, Status> {
+        let mut mutated = self.mutate(asked, Objects { new: object, old: &Value::Null }).await?;
+        let warnings = self.judge(asked, Objects { new: &mutated.object, old: &Value::Null }).await?;
+        mutated.warnings.extend(warnings);
+        Ok(mutated)
+    }
+}
+
+/// Returns the kind and fields of a connection's options. As upstream, empty fields are left out.
+fn connect_options(key: &Key, subresource: Subresource, path: &str, params: &Params) -> Option<(&'static str, Value)> {
+    let streams = || {
+        let mut options = json!({"container": params.text("container")});
+        for name in ["stdin", "stdout", "stderr", "tty"] {
+            options[name] = params.flag(name).into();
+        }
+        options
+    };
+    let (kind, mut options) = match subresource {
+        Subresource::Attach => ("PodAttachOptions", streams()),
+        Subresource::Exec => {
+            let mut options = streams();
+            options["command"] = params.all("command").collect();
+            ("PodExecOptions", options)
+        }
+        Subresource::PortForward => {
+            let ports = params.all("ports").flat_map(|list| list.split(',')).filter_map(|port| port.parse().ok());
+            ("PodPortForwardOptions", json!({"ports": ports.collect::<Vec<u16>>()}))
+        }
+        Subresource::Proxy => {
+            let kind = match key.kind {
+                kind if *kind == POD => "PodProxyOptions",
+                kind if *kind == SERVICE => "ServiceProxyOptions",
+                _ => "NodeProxyOptions",
+            };
+            (kind, json!({"path": percent_decode_str(proxied::rest(path, key.kind.namespaced)).decode_utf8_lossy()}))
+        }
+        _ => return None,
+    };
+    let empty = [Value::Null, json!(false), json!(""), json!([])];
+    options.as_object_mut()?.retain(|_, value| !empty.contains(value));
+    Some((kind, options))
+}

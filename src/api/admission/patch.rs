@@ -1,0 +1,40 @@
+//! Applies the JSON patch of a mutating webhook.
+
+use std::fmt::Display;
+
+use serde_json::Value;
+
+use crate::api::status::Status;
+use crate::object::admission::Hook;
+use crate::object::decode::{self, Target};
+use crate::object::raw::Raw;
+use crate::object::write::Part;
+use crate::object::{Kind, patch};
+
+use super::proposed::{Proposed, converted};
+
+/// Patches `object`, which is in the form of the request, with a patch that was written for `form`.
+///
+/// # Errors
+/// 500 if the patch does not apply, exceeds the bounds of a client's patch, or leaves fields of the wrong type. As
+/// upstream, `failurePolicy: Ignore` does not cover this: the webhook answered, and wanted the object changed.
+pub(super) fn apply(
+    hook: &Hook,
+    asked: &Proposed<'_>,
+    form: &'static Kind,
+    object: Value,
+    patch: &[u8],
+) -> Result<Value, Status> {
+    let failed =
+        |why: &dyn Display| Status::internal(format!("failed to apply the patch of webhook {:?}: {why}", hook.name));
+    let shown = converted(asked.part, object, asked.key.kind, form);
+    let patched = patch::apply_json(&shown, patch).map_err(|why| failed(&why))?;
+    if !patched.is_object() {
+        return Err(failed(&"the result is not an object"));
+    }
+    // Conversion and LimitRanges index into the object before it is decoded.
+    if asked.action.is_none() && asked.part != Part::Scale && !form.is_custom() {
+        decode::typed(&Target::of(form), Raw::from(patched.clone())).map_err(|why| failed(&why))?;
+    }
+    Ok(converted(asked.part, patched, form, asked.key.kind))
+}

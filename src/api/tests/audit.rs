@@ -1,0 +1,53 @@
+//! A client can neither avoid the audit log nor flush it without rights.
+
+use super::*;
+use crate::api::Audit;
+
+fn audited(handle: Handle, dir: &std::path::Path) -> Api {
+    Api::new(handle, Arc::new(FakeLogs), CancellationToken::new()).with_audit(Audit::open(dir, 400_000).unwrap())
+}
+
+fn events(dir: &std::path::Path) -> Vec<Value> {
+    let files = ["audit.log.1", "audit.log"].map(|name| std::fs::read_to_string(dir.join(name)).unwrap_or_default());
+    files.concat().lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+}
+
+fn create_namespace() -> Request<Body> {
+    let request = Request::post("/api/v1/namespaces").header("content-type", "application/json");
+    request.body(Body::from(json!({"metadata": {"name": "shop"}}).to_string())).unwrap()
+}
+
+#[tokio::test]
+async fn a_write_is_logged_although_its_client_disconnects() {
+    let (dir, (handle, mut door)) = (tempfile::tempdir().unwrap(), door(fake::empty()));
+    let (api, admin) = (audited(handle, dir.path()), admin());
+    // The server drops the handler when the connection closes, but the node has the write by then.
+    tokio::select! {
+        _ = api.answer(create_namespace(), Some(&admin)) => panic!("nobody answers"),
+        write = door.requests.recv() => assert!(write.is_some()),
+    }
+    drop(api);
+    let events = events(dir.path());
+    assert_eq!(events.len(), 1);
+    assert_eq!((&events[0]["verb"], &events[0]["user"]["username"]), (&json!("create"), &json!("admin")));
+    assert_eq!(events[0]["responseStatus"]["code"], 499);
+}
+
+#[tokio::test]
+async fn a_user_without_rights_cannot_flush_the_log() {
+    let (dir, (handle, door)) = (tempfile::tempdir().unwrap(), door(fake::empty()));
+    tokio::spawn(fake::run(door));
+    let api = audited(handle, dir.path());
+    assert_eq!(api.answer(create_namespace(), Some(&admin())).await.status(), 201);
+    let pod = User { name: "pod".into(), groups: vec!["system:authenticated".into()], ..User::default() };
+    for path in ["/api/v1/secrets", "/api"].repeat(1_000) {
+        api.answer(Request::get(path).body(Body::empty()).unwrap(), Some(&pod)).await;
+    }
+    drop(api);
+    let events = events(dir.path());
+    assert_eq!(events[0]["user"]["username"], "admin");
+    let requests = |event: &Value| {
+        event["annotations"]["skein.dev/omitted-requests"].as_str().map_or(1, |count| count.parse::<usize>().unwrap())
+    };
+    assert_eq!(events.iter().map(requests).sum::<usize>(), 2_001, "every request is logged or counted");
+}

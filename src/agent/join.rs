@@ -119,7 +119,8 @@ async fn ask_around(mesh: &Mesh, applicant: &Applicant<'_>, config: &Config) -> 
         if Instant::now() >= end {
             bail!("no member has admitted this machine within {} s: {}", PATIENCE.as_secs(), sentence(&failures));
         }
-        tokio::time::sleep(PAUSE).await;
+        // Machines behind one address share two connections to a member; jitter lets them take turns.
+        tokio::time::sleep(PAUSE.mul_f64(rand::random_range(0.5..1.5))).await;
     }
 }
 

@@ -109,14 +109,26 @@ impl Gate {
         }
     }
 
-    fn admit_inbound(&self, node: NodeId) -> Result<(), &'static str> {
+    fn admit_inbound(&self, node: NodeId, address: Option<IpAddr>) -> Result<(), &'static str> {
         let live = || self.links.values().filter(|l| !l.ended.is_cancelled());
         if self.members.contains_key(&node) {
             let same = live().filter(|l| l.node == node).count();
             return if same < limits::OF_ONE_MEMBER { Ok(()) } else { Err("the member has too many connections") };
         }
-        let strangers = live().filter(|l| !l.dialled && l.member.load().is_none()).count();
-        if strangers < limits::STRANGERS { Ok(()) } else { Err("there is no room for strangers") }
+        let others = || live().filter(|l| is_unauthenticated(l) && l.node != node);
+        if others().filter(|l| l.address == address).count() >= limits::STRANGERS_PER_ADDRESS {
+            return Err("its address has too many unauthenticated connections");
+        }
+        if others().count() < limits::STRANGERS { Ok(()) } else { Err("there is no room for strangers") }
+    }
+
+    /// Closes the earlier connections of a non-member, so that its retries do not use up the share of its address.
+    fn close_earlier(&mut self, node: NodeId) {
+        let earlier: Vec<_> =
+            self.links.values().filter(|l| l.node == node && is_unauthenticated(l)).cloned().collect();
+        for link in earlier {
+            self.close(&link, "it has connected again");
+        }
     }
 
     fn link(&mut self, id: ConnectionId, peer: PeerId, node: NodeId, dialled: (bool, Option<IpAddr>)) -> Handler {
@@ -188,6 +200,10 @@ impl Gate {
     }
 }
 
+fn is_unauthenticated(link: &Link) -> bool {
+    !link.dialled && link.member.load().is_none()
+}
+
 fn denied(why: &'static str) -> ConnectionDenied {
     ConnectionDenied::new(why)
 }
@@ -227,7 +243,10 @@ impl NetworkBehaviour for Gate {
         remote: &Multiaddr,
     ) -> Result<Handler, ConnectionDenied> {
         let node = identity::node_of(&peer).ok_or_else(|| denied("its key is no Ed25519 key"))?;
-        self.admit_inbound(node).map_err(denied)?;
+        self.admit_inbound(node, host_of(remote)).map_err(denied)?;
+        if !self.members.contains_key(&node) {
+            self.close_earlier(node);
+        }
         Ok(self.link(id, peer, node, (false, host_of(remote))))
     }
 
@@ -235,7 +254,7 @@ impl NetworkBehaviour for Gate {
         &mut self,
         id: ConnectionId,
         peer: PeerId,
-        _: &Multiaddr,
+        remote: &Multiaddr,
         _: Endpoint,
         _: PortUse,
     ) -> Result<Handler, ConnectionDenied> {

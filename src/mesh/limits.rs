@@ -46,6 +46,8 @@ pub const PENDING_OF_ONE: usize = 8;
 pub const OF_ONE_MEMBER: usize = 3;
 /// How many strangers are connected at the same time.
 pub const STRANGERS: usize = 4;
+/// Most of those from one address, so that one host cannot keep all others from joining.
+pub const STRANGERS_PER_ADDRESS: usize = 2;
 /// How long a stranger that has dialled us may stay.
 pub const STRANGER_STAY: Duration = Duration::from_secs(15);
 /// How long a stranger's connection without a stream is kept.

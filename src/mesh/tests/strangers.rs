@@ -1,15 +1,16 @@
 //! What strangers get: nothing, but a call to ask for admission.
 
+use std::net::SocketAddrV4;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::timeout;
 
 use super::world::{Node, PATIENCE, directory, free, id, name, pair};
-use crate::handle::Call;
+use crate::handle::{Call, Stream};
 use crate::mesh::{Directory, Event};
 use crate::node::message::Lane;
 
@@ -100,4 +101,55 @@ async fn members_can_be_called_as_strangers_too() {
     let (reached, _stream) = one.mesh.call_stranger(&[two.address], Some(two.id), Call::Join, PATIENCE).await.unwrap();
     assert_eq!(reached, two.id);
     assert!(matches!(two.next().await, Event::Call { call: Call::Join, .. }));
+}
+
+/// Forwards connections to `to` from another loopback address, as a NAT router would.
+async fn router(source: [u8; 4], to: SocketAddrV4) -> SocketAddrV4 {
+    let address = free();
+    let listener = TcpListener::bind(address).await.unwrap();
+    tokio::spawn(async move {
+        while let Ok((mut near, _)) = listener.accept().await {
+            let socket = TcpSocket::new_v4().unwrap();
+            socket.bind((source, 0).into()).unwrap();
+            let mut far = socket.connect(to.into()).await.unwrap();
+            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut near, &mut far).await });
+        }
+    });
+    address
+}
+
+/// Calls `one` at `address`, and returns both ends of the call if it is accepted.
+async fn join_call(caller: &Node, one: &mut Node, address: SocketAddrV4) -> Option<(Stream, Stream)> {
+    let (_, mut near) = caller.mesh.call_stranger(&[address], None, Call::Join, PATIENCE).await.ok()?;
+    let mut byte = [0];
+    tokio::select! {
+        _ = near.read(&mut byte) => None,
+        event = one.next() => match event {
+            Event::Call { stream, .. } => Some((near, stream)),
+            other => panic!("{}", name(&other)),
+        },
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn four_idle_clients_of_one_address_leave_room_for_a_join() {
+    let mut one = Node::start(1, free(), Directory::new()).await;
+    let routed = router([127, 0, 0, 2], one.address).await;
+    let mut idle = Vec::new();
+    for n in 2..6 {
+        let client = Node::start(n, free(), Directory::new()).await;
+        idle.push((join_call(&client, &mut one, routed).await, client));
+    }
+    let (joiner, address) = (Node::start(6, free(), Directory::new()).await, one.address);
+    assert!(join_call(&joiner, &mut one, address).await.is_some(), "another address is locked out");
+    assert_eq!(idle.iter().filter(|(call, _)| call.is_some()).count(), 2);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_that_retries_is_not_locked_out_by_its_own_connections() {
+    let mut one = Node::start(1, free(), Directory::new()).await;
+    let (joiner, address) = (Node::start(2, free(), Directory::new()).await, one.address);
+    for attempt in 0..8 {
+        assert!(join_call(&joiner, &mut one, address).await.is_some(), "attempt {attempt}");
+    }
 }

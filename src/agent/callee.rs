@@ -2,7 +2,7 @@
 
 use std::future::Future;
 use std::io;
-use std::net::{IpAddr, SocketAddrV4};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::api::Relay;
 use crate::datapath::Door;
 use crate::handle::{Call, Containers, Errand, Handle, Stream};
 use crate::ids::NodeId;
@@ -19,9 +20,10 @@ use crate::volumes::Keeper;
 
 use super::authority::Keyholder;
 use super::places::Places;
+use super::relay::{MAX_RELAYED, RelayServer};
 use super::upgrade::Upgrader;
 use super::welcome::Welcome;
-use super::{certificates, logs, meters, relay, sessions};
+use super::{certificates, logs, meters, sessions};
 
 /// How many logs may be read by other nodes at the same time.
 const LOGS: usize = 256;
@@ -29,8 +31,6 @@ const LOGS: usize = 256;
 const SESSIONS: usize = 256;
 /// How many rounds of other nodes may be under way: each has a thread.
 const ROUNDS: usize = 16;
-/// How many clients workers may have passed on.
-const RELAYED: usize = 1_024;
 /// How many other calls may be under way.
 const ERRANDS: usize = 16;
 /// How long a call other than for traffic, logs and sessions may take; a stranger's connection lives no longer either.
@@ -50,8 +50,8 @@ pub struct Local {
     pub keeper: Option<Arc<Keeper>>,
     /// Its node.
     pub handle: Handle,
-    /// Where its API listens; a worker has none.
-    pub api: Option<SocketAddrV4>,
+    /// The way to its API; a worker has none.
+    pub api: Option<RelayServer>,
     /// What takes other builds.
     pub upgrader: Arc<Upgrader>,
 }
@@ -63,7 +63,7 @@ struct Inner {
     round_room: Arc<Semaphore>,
     keyholder: Keyholder,
     handle: Handle,
-    api: Option<SocketAddrV4>,
+    api: Option<RelayServer>,
     upgrader: Arc<Upgrader>,
     relay_room: Arc<Semaphore>,
     join_room: Arc<Semaphore>,
@@ -98,7 +98,7 @@ impl Callee {
             handle,
             api,
             upgrader,
-            relay_room: room(RELAYED),
+            relay_room: room(MAX_RELAYED),
             join_room: room(ERRANDS),
             welcome,
             places,
@@ -147,7 +147,8 @@ impl Callee {
                 timeout(PATIENCE, certificates::serve(inner.keyholder.signer().as_deref(), &from, stream)).await?
             }),
             Call::Api => self.spawn(&self.0.relay_room, async move {
-                relay::serve(inner.api.ok_or(io::ErrorKind::Unsupported)?, stream).await
+                let worker = inner.handle.roll().members.get(&from).ok_or(io::ErrorKind::NotFound)?.name.clone();
+                inner.api.as_ref().ok_or(io::ErrorKind::Unsupported)?.serve(Relay { worker, address }, stream).await
             }),
             Call::Upgrade => self.spawn(&self.0.errand_room, async move { inner.upgrader.serve(stream).await }),
             Call::Join => self.spawn(&self.0.join_room, async move {

@@ -35,7 +35,7 @@ mod parts;
 pub mod places;
 mod pulse;
 mod reach;
-mod relay;
+pub mod relay;
 mod routes;
 mod sessions;
 mod settings;

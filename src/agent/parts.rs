@@ -114,9 +114,10 @@ pub async fn start(site: &Site<'_>, listener: TcpListener) -> anyhow::Result<Han
     let (runtime, local, keeper) = site.start_runtime(observer, &handle, Arc::clone(&calls), Arc::clone(&feed));
     let reach = Reach { node: site.config.node_name.clone(), local: Arc::clone(&local), calls: Arc::clone(&calls) };
     let api = site.api(&handle, Arc::new(reach))?;
+    let relays = api::Relays::default();
     if site.is_trusted() {
         let certificates = site.certificates(keyholder.clone(), calls, &watched)?;
-        site.serve_api(listener, &handle, Arc::clone(&api), certificates, &watched).await?;
+        site.serve_api(listener, &handle, Arc::clone(&api), certificates, relays.clone(), &watched).await?;
     } else {
         site.until_shutdown(relay::run(listener, handle.clone(), calls));
     }
@@ -124,7 +125,8 @@ pub async fn start(site: &Site<'_>, listener: TcpListener) -> anyhow::Result<Han
     let (joins_in, joins) = mpsc::channel(JOINS);
     let (urgent_in, urgent) = mpsc::channel(frames::URGENT);
     let (bulk_in, bulk) = mpsc::channel(frames::BULK);
-    let at = site.is_trusted().then_some(SocketAddrV4::new(site.config.listen, site.config.api_port));
+    let at = SocketAddrV4::new(site.config.listen, site.config.api_port);
+    let at = site.is_trusted().then(|| relay::RelayServer::new(at, relays));
     let (folder, name) = (site.folder.path().to_owned(), site.config.node_name.clone());
     let upgrader = Arc::new(Upgrader::new(name.clone(), folder.clone(), handle.clone(), site.parting.trying.clone()));
     let local =
@@ -319,6 +321,7 @@ impl Site<'_> {
         handle: &Handle,
         api: Arc<api::Api>,
         mut certificates: Certificates,
+        relays: api::Relays,
         watched: &Watched,
     ) -> anyhow::Result<()> {
         let ca = &self.genesis.identity.authority;
@@ -326,7 +329,7 @@ impl Site<'_> {
         certificates.more = Box::new(move || more_names(&given, &seen.snapshot(), &name));
         self.tasks.spawn(signer::run(handle.clone(), certificates.keyholder.clone(), self.shutdown.clone()));
         let server = api::Server::with(api, certificates.api.clone(), ca)?.with_room(Shares::now().api);
-        self.tasks.spawn(server.run(listener, self.shutdown.clone()));
+        self.tasks.spawn(server.with_relays(relays).run(listener, self.shutdown.clone()));
 
         let address = *watched.address.borrow();
         // One that cannot sign for itself and has nothing on disk yet asks the others once they are connected.

@@ -21,6 +21,7 @@ use super::clock::now;
 use super::openapi::v2;
 use super::params::Params;
 use super::places::Place;
+use super::relays::Relay;
 use super::routes::{self, Route};
 use super::state::{Api, Call, REQUEST_TIMEOUT};
 use super::status::Status;
@@ -41,6 +42,9 @@ impl Api {
         let from = request.extensions().get::<SocketAddr>().copied();
         let outside = self.audit.as_ref().map(|_| Outside::of(request.uri(), request.headers(), from, now()));
         let mut pending = Pending::new(self.audit.as_ref().zip(outside));
+        if let Some(relay) = request.extensions().get::<Relay>() {
+            pending.trace.notes.add(vec![("skein.dev/relayed-by", relay.worker.clone())]);
+        }
         let answer = tokio::time::timeout(REQUEST_TIMEOUT, self.route(request, shown, &mut pending.trace)).await;
         let late = || Status::timeout("request did not complete within the allotted timeout");
         let answer = answer.unwrap_or_else(|_| Err(late())).unwrap_or_else(|status| status.response());

@@ -21,7 +21,7 @@
 //! asked, discovery, openapi, present                               answers, and what they are made of
 //! answer, auth, body, filter, routes, table
 //! authenticate, charges, containers, lists, negotiate, params, refusals, socket
-//! clock, customs, hooks, places, status, tls, unstored, version    words
+//! clock, customs, hooks, places, relays, status, tls, unstored, version    words
 //! ```
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
@@ -60,6 +60,7 @@ mod present;
 mod proxied;
 mod quota;
 mod refusals;
+mod relays;
 mod routes;
 mod server;
 mod sessions;
@@ -86,6 +87,7 @@ use crate::handle::{Containers, Handle};
 pub use audit::Audit;
 pub use authenticate::{Shown, Tokens};
 pub use body::MAX_BODY;
+pub use relays::{Relay, RelayGuard, Relays};
 pub use server::Server;
 pub use state::{Api, REQUEST_TIMEOUT};
 pub use tls::{ApiError, Certificate, Tls};

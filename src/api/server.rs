@@ -23,6 +23,7 @@ use super::auth::Verifier;
 use super::authenticate::Shown;
 use super::guests::Guests;
 use super::places::{MAX_CONNECTIONS, Place, Places};
+use super::relays::{Relay, Relays};
 use super::socket::Socket;
 use super::state::Api;
 use super::tls::{ApiError, Certificate, Tls, tls_error};
@@ -66,6 +67,7 @@ pub struct Server {
     guests: Guests,
     connections: auto::Builder<TokioExecutor>,
     places: Arc<Places>,
+    relays: Relays,
 }
 
 impl Server {
@@ -100,6 +102,7 @@ impl Server {
             acceptor,
             connections: connections(),
             places,
+            relays: Relays::default(),
         })
     }
 
@@ -107,6 +110,13 @@ impl Server {
     #[must_use]
     pub fn with_room(mut self, connections: usize) -> Self {
         self.places = Places::new(connections.min(MAX_CONNECTIONS));
+        self
+    }
+
+    /// Attributes the connections in `relays` to their workers, in connection limits and in the audit log.
+    #[must_use]
+    pub fn with_relays(mut self, relays: Relays) -> Self {
+        self.relays = relays;
         self
     }
 
@@ -123,8 +133,10 @@ impl Server {
             };
             match accepted {
                 Ok((stream, from)) => {
+                    let relay = server.relays.get(&from);
+                    let from = relay.as_ref().and_then(|relay| relay.address).map_or(from, |ip| SocketAddr::new(ip, 0));
                     let place = server.places.enter(from.ip());
-                    tasks.spawn(Arc::clone(&server).connection(stream, from, place, shutdown.clone()));
+                    tasks.spawn(Arc::clone(&server).connection(stream, from, relay, place, shutdown.clone()));
                     // Who had to give way must be gone before there are many more: each still has its file.
                     let _ = tokio::time::timeout(NO_ROOM, server.places.settled()).await;
                 }
@@ -144,6 +156,7 @@ impl Server {
         self: Arc<Self>,
         stream: TcpStream,
         from: SocketAddr,
+        relay: Option<Relay>,
         place: Arc<Place>,
         shutdown: CancellationToken,
     ) {
@@ -166,6 +179,9 @@ impl Server {
         let socket = Socket::new(stream, Arc::clone(&place));
         let service = service_fn(|mut request: Request<Incoming>| {
             request.extensions_mut().insert(from);
+            if let Some(relay) = &relay {
+                request.extensions_mut().insert(relay.clone());
+            }
             request.extensions_mut().insert(Arc::clone(&place));
             let (api, shown) = (Arc::clone(&self.api), Arc::clone(&shown));
             // In a box, which goes with the answer: else each of thousands of watches keeps room for all that answering took.

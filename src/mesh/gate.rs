@@ -262,7 +262,7 @@ impl NetworkBehaviour for Gate {
         if !self.members.contains_key(&node) && !self.errands.contains_key(&id) {
             return Err(denied("it is no member any more"));
         }
-        Ok(self.link(id, peer, node, (true, None)))
+        Ok(self.link(id, peer, node, (true, host_of(remote))))
     }
 
     fn on_swarm_event(&mut self, event: FromSwarm<'_>) {

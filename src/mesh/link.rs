@@ -56,7 +56,7 @@ pub(super) struct Link {
     pub(super) node: NodeId,
     /// Whether this side dialled.
     pub(super) dialled: bool,
-    /// Where the far side has dialled from.
+    /// The far side's address.
     pub(super) address: Option<IpAddr>,
     pub(super) since: Instant,
     /// The member whose connection this is; none for a stranger's.

@@ -121,7 +121,7 @@ pub enum Event {
     Call {
         /// Who: the connection has proven its key.
         from: NodeId,
-        /// Where its connection comes from, if it was the one to dial.
+        /// The address at the far end of its connection.
         address: Option<std::net::IpAddr>,
         /// What for.
         call: Call,

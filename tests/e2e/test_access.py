@@ -124,6 +124,13 @@ class Story(unittest.TestCase):
     def test_03_a_worker_passes_clients_on_and_has_no_rights_itself(self):
         through = kubectl(f"--server=https://{host(WORKER)}:6443", "--tls-server-name=kubernetes", "get", "pods", "-o", "name")
         self.assertEqual(through, "pod/shop\n")
+
+        def relayed():
+            lines = [line for node in NODES for log in (RUN / node).glob("data/audit.log") for line in log.read_text().splitlines()]
+            return [json.loads(line) for line in lines if "skein.dev/relayed-by" in line and "/default/pods" in line]
+
+        event = eventually("the audit log to name the worker", relayed, 15)[-1]
+        self.assertEqual((event["annotations"]["skein.dev/relayed-by"], event["sourceIPs"]), (WORKER, [host(WORKER)]))
         for command in (["kubeconfig"], ["token", "create"], ["remove", "n1"], ["backup", RUN / "none"], ["access", "turn"]):
             self.assertIn("is a worker", refused(WORKER, *command))
 

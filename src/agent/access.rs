@@ -1,7 +1,8 @@
 //! The administrator's kubeconfig: a context for every node that is known, this one's current.
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
+use std::os::unix::fs::{DirBuilderExt as _, symlink};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -10,6 +11,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
+use crate::beneath::unless_gone;
 use crate::handle::Handle;
 use crate::object::kinds;
 use crate::store::Snapshot;
@@ -17,8 +19,9 @@ use crate::trust::authority::ADMIN;
 use crate::trust::{Context, Kubeconfig};
 
 use super::certificates::Pair;
-use super::replace_file;
+use super::{replace_file, warden};
 
+const FILE: &str = "kubeconfig";
 /// Nodes that come one after the other are written at once.
 const PAUSE: Duration = Duration::from_secs(1);
 
@@ -30,16 +33,38 @@ pub struct Access {
     pub node: (String, u16),
     /// Tells which nodes are workers: no server's certificate names their addresses.
     pub handle: Handle,
+    /// Whether the file is kept under `/run`, with only a link to it in the data folder.
+    pub in_memory: bool,
 }
 
 impl Access {
+    /// Removes a kubeconfig from the place where it is no longer kept, and links to the one under `/run` if that is used.
+    ///
+    /// # Errors
+    /// The file system's.
+    pub fn prepare(&self) -> std::io::Result<()> {
+        let (link, target) = (self.folder.join(FILE), volatile_path(&self.folder));
+        if !self.in_memory {
+            return unless_gone(std::fs::remove_file(target)).map(drop);
+        }
+        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(warden::folder_of(&self.folder))?;
+        if std::fs::read_link(&link).is_ok_and(|known| known == target) {
+            return Ok(());
+        }
+        let draft = link.with_extension("tmp");
+        unless_gone(std::fs::remove_file(&draft))?;
+        symlink(target, &draft)?;
+        std::fs::rename(draft, link)
+    }
+
     /// Writes the file.
     ///
     /// # Errors
     /// It cannot be written.
     pub fn write(&self, (Pair { certificate, key }, ca): &(Pair, String), contexts: &[Context]) -> anyhow::Result<()> {
         let text = Kubeconfig { user: ADMIN, contexts, ca, certificate, key }.yaml();
-        replace_file(&self.folder.join("kubeconfig"), text.as_bytes()).context("the kubeconfig cannot be written")
+        let path = if self.in_memory { volatile_path(&self.folder) } else { self.folder.join(FILE) };
+        self.prepare().and_then(|()| replace_file(&path, text.as_bytes())).context("the kubeconfig cannot be written")
     }
 
     /// Returns the ways to the cluster: this node at `address`, then the others as `view` has them.
@@ -88,6 +113,11 @@ impl Access {
         };
         shutdown.run_until_cancelled(work).await;
     }
+}
+
+/// Returns where the kubeconfig of a data folder is kept while it must stay off the disk.
+pub(super) fn volatile_path(folder: &Path) -> PathBuf {
+    warden::folder_of(folder).join(FILE)
 }
 
 fn context(name: &str, server: SocketAddr) -> Context {

@@ -104,11 +104,11 @@ impl Keyholder {
 
 /// Hands the authority's key in, if the identity has it, and keeps a copy of this node's parcel there in its place. Ends with the
 /// node's loop.
-pub(super) async fn keep(handle: Handle, mut files: FolderFiles, mut identity: Identity) {
+pub(super) async fn keep(handle: Handle, mut files: FolderFiles, mut identity: Identity, ca_key: Option<String>) {
     let mut rolls = handle.rolls();
     loop {
         let (roll, mut again) = (handle.roll(), false);
-        if let (Some(key), Some(_), None) = (&identity.authority_key, &roll.ring, roll.authorities()) {
+        if let (Some(key), Some(_), None) = (&ca_key, &roll.ring, roll.authorities()) {
             let order = Order::Entrust { certificate: identity.authority.clone(), key: Private(key.clone()) };
             again = handle.order(order).await.is_err();
         }

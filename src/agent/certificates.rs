@@ -25,6 +25,7 @@ use crate::trust::authority::ADMIN_LIFETIME;
 use crate::trust::{Authority, Credential, Roll, TrustError};
 use crate::{api, config};
 
+use super::at_rest::AtRest;
 use super::authority::Keyholder;
 use super::{clock, routes, wire};
 
@@ -92,6 +93,30 @@ impl Kept {
     }
 }
 
+/// The content of [`FILE`]. An earlier build takes the encrypted form for damage, and gets new certificates.
+#[derive(Serialize, Deserialize)]
+#[serde(untagged)]
+enum Stored {
+    Encrypted { encrypted: String },
+    Clear(Box<Kept>),
+}
+
+impl Stored {
+    fn of(kept: &Kept, at_rest: &AtRest) -> Self {
+        if !at_rest.is_on {
+            return Self::Clear(Box::new(kept.clone()));
+        }
+        Self::Encrypted { encrypted: at_rest.protect(FILE, &serde_json::to_string(kept).expect("it has no maps")) }
+    }
+
+    fn open(self, at_rest: &AtRest) -> Option<Kept> {
+        match self {
+            Self::Clear(kept) => Some(*kept),
+            Self::Encrypted { encrypted } => serde_json::from_str(&at_rest.reveal(FILE, &encrypted)?).ok(),
+        }
+    }
+}
+
 /// What a member asks another to sign.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct SignRequest {
@@ -154,24 +179,40 @@ pub struct Certificates {
     pub admin: watch::Sender<Option<(Pair, String)>>,
     /// Lists further names and addresses that the API is called by.
     pub more: Box<dyn Fn() -> Vec<String> + Send + Sync>,
+    at_rest: AtRest,
     kept: Option<Kept>,
 }
 
 impl Certificates {
-    /// Takes up what is on disk.
+    /// Takes up what is on disk, and stores it again if `at_rest` calls for the other form.
     pub fn open(
         node: (NodeId, String, Ipv4Addr),
         keyholder: Keyholder,
         calls: Arc<dyn Calls>,
         directory: watch::Receiver<Arc<Directory>>,
         files: Box<dyn Files + Sync>,
+        at_rest: AtRest,
     ) -> Self {
-        let kept = sealed::read::<Kept>(&*files, FILE).unwrap_or_else(|error| {
+        let stored = sealed::read::<Stored>(&*files, FILE).unwrap_or_else(|error| {
             tracing::warn!(%error, "new certificates are needed");
             None
         });
+        let is_in_other_form = matches!(stored, Some(Stored::Encrypted { .. })) != at_rest.is_on;
+        let kept = stored.and_then(|stored| stored.open(&at_rest));
         let (api, admin) = (api::Certificate::default(), watch::Sender::new(None));
-        Self { node, keyholder, calls, directory, files, api, admin, more: Box::new(Vec::new), kept }
+        let mut certificates =
+            Self { node, keyholder, calls, directory, files, api, admin, more: Box::new(Vec::new), at_rest, kept };
+        if is_in_other_form {
+            certificates.store();
+        }
+        certificates
+    }
+
+    fn store(&mut self) {
+        let Some(kept) = &self.kept else { return };
+        if let Err(error) = sealed::write(&mut *self.files, FILE, &Stored::of(kept, &self.at_rest)) {
+            tracing::warn!(%error, "failed to store the certificates; the next start tries again");
+        }
     }
 
     /// Makes sure that there are certificates for this address.
@@ -203,10 +244,8 @@ impl Certificates {
             return Err("what was signed just now does not hold".into());
         }
         self.show(&kept)?;
-        if let Err(error) = sealed::write(&mut *self.files, FILE, &kept) {
-            tracing::warn!(%error, "the certificates are not kept; they are made anew at the next start");
-        }
         self.kept = Some(kept);
+        self.store();
         Ok(())
     }
 
@@ -330,10 +369,11 @@ fn addresses(host: Ipv4Addr, service: Ipv4Addr) -> Vec<IpAddr> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::KeyPlace;
     use crate::disk::MemoryFiles;
     use crate::mesh::Peer;
     use crate::trust::Members;
-    use crate::trust::fixtures::{cluster, id, signed_member};
+    use crate::trust::fixtures::{cluster, id, key, signed_member};
     use futures_util::future::BoxFuture;
 
     const ME: NodeId = NodeId([2; 32]);
@@ -357,13 +397,22 @@ mod tests {
     }
 
     fn certificates(own: Option<&Authority>, far: Option<Arc<Authority>>, files: &MemoryFiles) -> Certificates {
+        stored_with(AtRest::new(&key(2), KeyPlace::File), own, far, files)
+    }
+
+    fn stored_with(
+        at_rest: AtRest,
+        own: Option<&Authority>,
+        far: Option<Arc<Authority>>,
+        files: &MemoryFiles,
+    ) -> Certificates {
         let peer = Peer { name: "n1".into(), addresses: Vec::new() };
         let directory = watch::Sender::new(Arc::new(Directory::from([(id(1), peer)])));
         let roll = Roll { members: Members::of(cluster(), [&signed_member(1, 1)[..]]), ..Roll::default() };
         let (pem, key) = (own.map_or("", Authority::pem), own.map(Authority::key_pem));
         let own = Keyholder::new(ME, pem, key.as_deref(), watch::channel(Arc::new(roll)).1).unwrap();
         let node = (ME, "n2".to_owned(), Ipv4Addr::new(10, 96, 0, 1));
-        Certificates::open(node, own, Arc::new(Wire(far)), directory.subscribe(), Box::new(files.clone()))
+        Certificates::open(node, own, Arc::new(Wire(far)), directory.subscribe(), Box::new(files.clone()), at_rest)
     }
 
     fn here() -> Ipv4Addr {
@@ -396,6 +445,21 @@ mod tests {
         own.kept.as_mut().unwrap().issued.0 -= i64::try_from(ADMIN_LIFETIME.as_micros() * 2 / 3).unwrap();
         own.refresh(Ipv4Addr::new(192, 0, 2, 3)).await.unwrap();
         assert_ne!(own.admin.borrow().clone(), second);
+    }
+
+    #[tokio::test]
+    async fn stored_keys_follow_the_place_of_the_machines_key() {
+        let files = MemoryFiles::default();
+        let mut first = certificates(Some(&authority()), None, &files);
+        first.refresh(here()).await.unwrap();
+        let admin = first.kept.map(|kept| kept.admin);
+        for (place, is_clear) in [(KeyPlace::Host, false), (KeyPlace::File, true), (KeyPlace::Tpm, false)] {
+            let opened = stored_with(AtRest::new(&key(2), place), None, None, &files);
+            assert_eq!(opened.kept.map(|kept| kept.admin), admin);
+            assert_eq!(String::from_utf8_lossy(&files.read(FILE).unwrap()).contains("PRIVATE KEY"), is_clear);
+            assert_eq!(sealed::read::<Kept>(&files, FILE).is_ok(), is_clear, "the clear form is the released one");
+        }
+        assert!(stored_with(AtRest::new(&key(3), KeyPlace::Host), None, None, &files).kept.is_none());
     }
 
     #[test]

@@ -16,7 +16,7 @@ use crate::node::Input;
 use crate::node::message::Message;
 use crate::trust::Roll;
 
-use super::{replace_file, welcome};
+use super::{access, replace_file, welcome};
 
 /// The file with the sentence. Without it the next start would found a cluster.
 pub const FILE: &str = "removed";
@@ -66,10 +66,11 @@ pub(super) fn wipe(folder: &Path, sentence: &str) -> anyhow::Result<()> {
         std::fs::File::open(folder.join(FILE))?.sync_all()?;
         std::fs::File::open(folder)?.sync_all()?;
         unless_gone(std::fs::remove_dir_all(folder.join("log")))?;
+        unless_gone(std::fs::remove_file(access::volatile_path(folder)))?;
         for entry in std::fs::read_dir(folder)? {
             let entry = entry?;
             if OF_THE_CLUSTER.iter().any(|name| entry.file_name().as_encoded_bytes().starts_with(name.as_bytes()))
-                && entry.file_type()?.is_file()
+                && (entry.file_type()?.is_file() || entry.file_name() == "kubeconfig")
             {
                 std::fs::remove_file(entry.path())?;
             }

@@ -16,6 +16,7 @@ use crate::time::Wall;
 use crate::trust::ring::Parcel;
 use crate::trust::{Admission, Authority, ClusterSettings, Member, Members, Role, SignedMember};
 
+use super::at_rest::{AtRest, CA_KEY};
 use super::strongbox;
 
 /// So far a sole voter jumps when its vote is lost: terms grow by one an election, so this clears all it may have held.
@@ -48,6 +49,16 @@ impl Genesis {
     /// Returns the node's id.
     pub fn node_id(&self) -> NodeId {
         id_of(&self.key)
+    }
+
+    /// Returns the cipher for private keys in the data folder.
+    pub fn at_rest(&self) -> AtRest {
+        AtRest::of(&self.identity, &self.key)
+    }
+
+    /// Returns the CA's key in PEM, while it is kept in the identity.
+    pub fn authority_key(&self) -> Option<String> {
+        self.at_rest().reveal(CA_KEY, self.identity.authority_key.as_ref()?)
     }
 
     /// Returns the cluster's feature level, as far as this node knows.
@@ -178,8 +189,7 @@ pub fn load_traced(
         None => found(files, config, wall)?,
     };
     let key = key_of(&identity.key)?;
-    if let Some(place) = config.key_in.filter(|place| *place != strongbox::place_of(&identity.key)) {
-        identity.key = locked(&key, place)?;
+    if protect_keys(&mut identity, &key, config.key_in)? {
         sealed::write(files, IDENTITY, &identity)?;
     }
     if identity.chain.is_empty() {
@@ -203,6 +213,19 @@ pub fn load_traced(
     })
 }
 
+/// Moves the machine's key to `place`, if one is given, and stores the CA's key to match. Returns whether anything changed.
+fn protect_keys(identity: &mut Identity, key: &SigningKey, place: Option<KeyPlace>) -> Result<bool, GenesisError> {
+    let before = (identity.key.clone(), identity.authority_key.clone());
+    if let Some(place) = place.filter(|place| *place != strongbox::place_of(&identity.key)) {
+        identity.key = locked(key, place)?;
+    }
+    let at_rest = AtRest::of(identity, key);
+    if let Some(stored) = &mut identity.authority_key {
+        *stored = at_rest.protect(CA_KEY, &at_rest.reveal(CA_KEY, stored).ok_or(GenesisError::Lacks("CA key"))?);
+    }
+    Ok(before.0 != identity.key || before.1 != identity.authority_key)
+}
+
 /// What the log tells of a founder that has lost ballot and registers.
 pub struct Traces {
     /// The newest term in which it has decided something.
@@ -219,7 +242,7 @@ fn alone(identity: &Identity, me: NodeId, traces: &Traces) -> Registry {
 fn found(files: &mut dyn Files, config: &Config, wall: Wall) -> Result<Identity, GenesisError> {
     let key = SigningKey::from_bytes(&rand::random());
     let authority = Authority::new(KeyPair::generate()?, "skein", wall)?;
-    let identity = Identity {
+    let mut identity = Identity {
         key: hex::encode(key.to_bytes()),
         name: config.node_name.clone(),
         cluster: ClusterId::founded_by(id_of(&key)).to_string(),
@@ -234,6 +257,7 @@ fn found(files: &mut dyn Files, config: &Config, wall: Wall) -> Result<Identity,
         parcel: None,
         seeds: Vec::new(),
     };
+    protect_keys(&mut identity, &key, config.key_in)?;
     // A vote that is there already is of a cluster that was never founded to the end.
     files::remove_if_there(files, VOTE).map_err(GenesisError::Draft)?;
     sealed::write(files, IDENTITY, &identity)?;
@@ -295,6 +319,8 @@ pub fn found_after(files: &mut dyn Files, config: &Config, term: Term, wall: Wal
 pub struct Joined {
     /// Its key.
     pub key: SigningKey,
+    /// Where that is to be kept.
+    pub key_in: KeyPlace,
     /// What the leader has sent.
     pub admission: Admission,
     /// The authority's certificate, PEM.
@@ -312,13 +338,13 @@ pub struct Joined {
 /// # Errors
 /// [`GenesisError::NoMembership`] if the admission has no chain to the cluster's founder, or is another machine's.
 pub fn settle(files: &mut dyn Files, cluster: ClusterId, joined: Joined) -> Result<Member, GenesisError> {
-    let Joined { key, admission, authority, authority_key, witness, seeds } = joined;
+    let Joined { key, key_in, admission, authority, authority_key, witness, seeds } = joined;
     if let Some(key) = &authority_key {
         Authority::of_pem(&authority, key)?;
     }
     let members = Members::of(cluster, admission.members.iter().map(Vec::as_slice));
     let member = members.get(&id_of(&key)).ok_or(GenesisError::NoMembership)?.clone();
-    let identity = Identity {
+    let mut identity = Identity {
         key: hex::encode(key.to_bytes()),
         name: member.name.clone(),
         cluster: cluster.to_string(),
@@ -333,6 +359,7 @@ pub fn settle(files: &mut dyn Files, cluster: ClusterId, joined: Joined) -> Resu
         parcel: None,
         seeds,
     };
+    protect_keys(&mut identity, &key, Some(key_in))?;
     let registry = Registry { voters: Voters::default(), registers: registers_of(admission.members) };
     sealed::write(files, REGISTERS, &registry)?;
     sealed::write(files, VOTE, &Vote { ballot: Some(Ballot::default()), ..Vote::default() })?;
@@ -346,15 +373,14 @@ pub fn settle(files: &mut dyn Files, cluster: ClusterId, joined: Joined) -> Resu
 ///
 /// # Errors
 /// [`GenesisError::Sealed`].
-pub fn draft(files: &mut dyn Files, cluster: ClusterId) -> Result<SigningKey, GenesisError> {
-    match sealed::read::<Joining>(files, JOINING) {
-        Ok(Some(draft)) if draft.cluster == cluster.to_string() => return key_of(&draft.key),
+pub fn draft(files: &mut dyn Files, cluster: ClusterId, place: KeyPlace) -> Result<SigningKey, GenesisError> {
+    let key = match sealed::read::<Joining>(files, JOINING) {
+        Ok(Some(draft)) if draft.cluster == cluster.to_string() => key_of(&draft.key)?,
         // Nobody has seen the key of a draft that is damaged or of another cluster here.
-        Ok(_) | Err(sealed::SealError::Damaged { .. }) => {}
+        Ok(_) | Err(sealed::SealError::Damaged { .. }) => SigningKey::from_bytes(&rand::random()),
         Err(error) => return Err(error.into()),
-    }
-    let key = SigningKey::from_bytes(&rand::random());
-    let draft = Joining { key: hex::encode(key.to_bytes()), cluster: cluster.to_string() };
+    };
+    let draft = Joining { key: locked(&key, place)?, cluster: cluster.to_string() };
     sealed::write(files, JOINING, &draft)?;
     Ok(key)
 }

@@ -26,7 +26,7 @@ fn members(genesis: &Genesis) -> Members {
 /// A machine that the founder of `first` admits. Returns its files.
 fn join(first: &Genesis, name: &str) -> MemoryFiles {
     let mut files = MemoryFiles::default();
-    let key = draft(&mut files, first.cluster).unwrap();
+    let key = draft(&mut files, first.cluster, KeyPlace::File).unwrap();
     let token = Token {
         cluster: first.cluster,
         issuer: first.node_id(),
@@ -43,7 +43,8 @@ fn join(first: &Genesis, name: &str) -> MemoryFiles {
     let admission = Admission { members: vec![founder, member.clone()], member, settings: first.settings.clone() };
     let authority = first.identity.authority.clone();
     let seeds = vec!["192.0.2.1:7443".parse().unwrap()];
-    let joined = Joined { key, admission, authority, authority_key: None, witness: false, seeds };
+    let joined =
+        Joined { key, key_in: KeyPlace::File, admission, authority, authority_key: None, witness: false, seeds };
     assert_eq!(settle(&mut files, first.cluster, joined).unwrap().tag, 2);
     files
 }
@@ -230,10 +231,10 @@ fn a_joiner_is_a_member_without_a_vote_and_stays_one() {
 fn an_attempt_that_failed_is_taken_up_with_the_same_key() {
     let (here, there) = (ClusterId([1; 32]), ClusterId([2; 32]));
     let mut files = MemoryFiles::default();
-    let key = draft(&mut files, here).unwrap();
+    let key = draft(&mut files, here, KeyPlace::File).unwrap();
     files.crash(0);
-    assert_eq!(draft(&mut files, here).unwrap().to_bytes(), key.to_bytes());
-    assert_ne!(draft(&mut files, there).unwrap().to_bytes(), key.to_bytes());
+    assert_eq!(draft(&mut files, here, KeyPlace::File).unwrap().to_bytes(), key.to_bytes());
+    assert_ne!(draft(&mut files, there, KeyPlace::File).unwrap().to_bytes(), key.to_bytes());
 }
 
 #[test]
@@ -242,9 +243,17 @@ fn an_admission_of_another_machine_is_not_kept() {
     let record = first.registers.values().next().unwrap().value.clone();
     let admission = Admission { member: record.clone(), members: vec![record], settings: first.settings.clone() };
     let mut files = MemoryFiles::default();
-    let key = draft(&mut files, first.cluster).unwrap();
+    let key = draft(&mut files, first.cluster, KeyPlace::File).unwrap();
     let authority = first.identity.authority.clone();
-    let joined = Joined { key, admission, authority, authority_key: None, witness: false, seeds: Vec::new() };
+    let joined = Joined {
+        key,
+        key_in: KeyPlace::File,
+        admission,
+        authority,
+        authority_key: None,
+        witness: false,
+        seeds: Vec::new(),
+    };
     assert!(matches!(settle(&mut files, first.cluster, joined), Err(GenesisError::NoMembership)));
     assert!(files.read(IDENTITY).is_err());
 }
@@ -295,4 +304,18 @@ fn a_founder_that_has_lost_all_but_its_log_goes_on_if_it_is_alone_there() {
     start(&mut files, "n1");
     lose(&mut files);
     assert!(start(&mut files, "n1").vote.ballot.unwrap().voters.members.is_empty(), "there are others");
+}
+
+#[test]
+fn the_ca_key_is_encrypted_while_the_machines_key_is_in_a_credential() {
+    let config = crate::config::Settings::default().complete("n1").unwrap();
+    let Genesis { mut identity, key, .. } = load(&mut MemoryFiles::default(), &config, WALL).unwrap();
+    let clear = identity.authority_key.clone();
+    // As an earlier build left it.
+    identity.key = "host:credential".into();
+    assert!(protect_keys(&mut identity, &key, None).unwrap());
+    assert!(!serde_json::to_string(&identity).unwrap().contains("PRIVATE KEY"));
+    assert!(!protect_keys(&mut identity, &key, Some(KeyPlace::Host)).unwrap());
+    assert!(protect_keys(&mut identity, &key, Some(KeyPlace::File)).unwrap());
+    assert_eq!(identity.authority_key, clear);
 }

@@ -8,7 +8,7 @@ use anyhow::{anyhow, bail};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use crate::config::Config;
+use crate::config::{Config, KeyPlace};
 use crate::disk::DataFolder;
 use crate::handle::Call;
 use crate::ids::ClusterId;
@@ -54,7 +54,8 @@ pub async fn join(config: &Config, folder: &DataFolder, ticket: &Ticket) -> anyh
     }
     checks::role(config, token.role)?;
     address::way_to(&token.addresses).await;
-    let key = genesis::draft(&mut files, token.cluster)?;
+    let key_in = config.key_in.unwrap_or(KeyPlace::File);
+    let key = genesis::draft(&mut files, token.cluster, key_in)?;
     let applicant = Applicant { token: &token, text, name: &config.node_name };
     let stop = CancellationToken::new();
     let _stop_at_the_end = stop.clone().drop_guard();
@@ -66,7 +67,7 @@ pub async fn join(config: &Config, folder: &DataFolder, ticket: &Ticket) -> anyh
     let Admitted { admission, authority, authority_key, addresses } = ask_around(&mesh, &applicant, config).await?;
     let mut seeds = token.addresses.clone();
     seeds.extend(addresses.into_iter().filter(|a| !token.addresses.contains(a)));
-    let joined = Joined { key, admission, authority, authority_key, witness: ticket.witness, seeds };
+    let joined = Joined { key, key_in, admission, authority, authority_key, witness: ticket.witness, seeds };
     let member = genesis::settle(&mut files, token.cluster, joined)?;
     tracing::info!(cluster = short(token.cluster), node = member.name, "joined");
     if member.name != config.node_name {

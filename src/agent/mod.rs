@@ -5,6 +5,7 @@
 pub mod access;
 mod account_secrets;
 pub mod address;
+pub mod at_rest;
 pub mod authority;
 pub mod backup;
 pub mod callee;

@@ -96,9 +96,8 @@ pub async fn start(site: &Site<'_>, listener: TcpListener) -> anyhow::Result<Han
     let (node, log, damage) = site.open_node(address, seeds)?;
     let (handle, door) = handle::door(node.snapshot().clone());
     door.roll.send_replace(node.roll());
-    let identity = &site.genesis.identity;
-    let keyholder =
-        Keyholder::new(site.genesis.node_id(), &identity.authority, identity.authority_key.as_deref(), handle.rolls())?;
+    let (identity, ca_key) = (&site.genesis.identity, site.genesis.authority_key());
+    let keyholder = Keyholder::new(site.genesis.node_id(), &identity.authority, ca_key.as_deref(), handle.rolls())?;
     let (observer, observations) = mpsc::channel(OBSERVATIONS);
 
     let own = address::to_dial(address, site.config.mesh_port, site.config.address);
@@ -133,7 +132,7 @@ pub async fn start(site: &Site<'_>, listener: TcpListener) -> anyhow::Result<Han
         Local { exit, containers: local, keeper, handle: handle.clone(), api: at, upgrader: Arc::clone(&upgrader) };
     let callee = site.callee(local, keyholder.clone(), joins_in, &watched);
     site.until_shutdown(farewell::ask(mesh.clone(), watched.directory.subscribe(), urgent_in.clone()));
-    site.until_shutdown(authority::keep(handle.clone(), site.files()?, site.genesis.identity.clone()));
+    site.until_shutdown(authority::keep(handle.clone(), site.files()?, identity.clone(), ca_key));
     let calls = Arc::new(mesh.clone());
     let desk = orders::Desk { node: name, handle: handle.clone(), keyholder: keyholder.clone(), calls, upgrader, feed };
     site.until_shutdown(desk.serve(folder));
@@ -300,7 +299,14 @@ impl Site<'_> {
         watched: &Watched,
     ) -> anyhow::Result<Certificates> {
         let node = (self.genesis.node_id(), self.config.node_name.clone(), self.config.api_address());
-        Ok(Certificates::open(node, keyholder, calls, watched.directory.subscribe(), Box::new(self.files()?)))
+        Ok(Certificates::open(
+            node,
+            keyholder,
+            calls,
+            watched.directory.subscribe(),
+            Box::new(self.files()?),
+            self.genesis.at_rest(),
+        ))
     }
 
     fn api(&self, handle: &Handle, containers: Arc<dyn Containers>) -> anyhow::Result<Arc<api::Api>> {
@@ -338,7 +344,11 @@ impl Site<'_> {
             folder: self.folder.path().to_owned(),
             node: (self.config.node_name.clone(), self.config.api_port),
             handle: handle.clone(),
+            in_memory: self.genesis.at_rest().is_on,
         };
+        if let Err(error) = access.prepare() {
+            tracing::warn!(%error, "failed to move the kubeconfig; it is tried again with the next write");
+        }
         let admin = certificates.admin.borrow().clone();
         match (first, admin) {
             (Err(reason), None) if certificates.keyholder.signer().is_some() => return Err(anyhow!(reason)),
@@ -371,7 +381,7 @@ impl Site<'_> {
             chain: identity.chain.clone(),
             settings: self.genesis.settings.clone(),
             authority: identity.authority.clone(),
-            authority_key: identity.authority_key.clone(),
+            authority_key: self.genesis.authority_key(),
             roll: local.handle.rolls(),
             joins,
         };

@@ -66,6 +66,12 @@ def holding(text, *places):
     return [str(file) for file in files if file.is_file() and any(form in file.read_bytes() for form in forms)]
 
 
+def with_private_keys(directory):
+    """Names the files that a copy of a directory would have with a PEM key in them, as it is or as a kubeconfig has it."""
+    files = [file for file in directory.rglob("*") if file.is_file() and not file.is_symlink()]
+    return {file.name for file in files if re.search(b"PRIVATE KEY|client-key-data", file.read_bytes())}
+
+
 def kept(node, name):
     """Puts a node's kubeconfig aside, as a user's laptop would have it; returns the command that uses it."""
     (RUN / name).write_text(agent(node, "kubeconfig"))
@@ -202,6 +208,20 @@ class Story(unittest.TestCase):
         witness = start("x1", "one", "join", token, "--node-name", "x1", "--key-in", "host")
         eventually("a witness", lambda: "x1" in ready_nodes("n1"))
         self.assertNotEqual(on_said("x1", "curl", "-sk", "https://127.0.0.1:6443/")[0], 0)
+        data = RUN / "x1/data"
+        ask = RUN / "bin/kubectl", "--kubeconfig", data / "kubeconfig", "get", "--raw", "/api"
+        # Each move of the key takes the other keys along, and the certificates stay the same.
+        for place, in_clear in (("host", set()), ("file", {"certificates", "kubeconfig"}), ("host", set())):
+            eventually("its kubeconfig to work", lambda: sh(*ask))
+            before = re.findall("client-key-data.*", (data / "kubeconfig").read_text())
+            witness.terminate()
+            witness.communicate(timeout=30)
+            witness = start("x1", "one", "up", "--key-in", place)
+            eventually("its kubeconfig to work", lambda: sh(*ask))
+            self.assertEqual(with_private_keys(data), in_clear)
+            self.assertEqual(re.findall("client-key-data.*", (data / "kubeconfig").read_text()), before)
+        kubeconfig = (data / "kubeconfig").resolve()
+        self.assertEqual((kubeconfig.parts[1], kubeconfig.stat().st_mode & 0o777), ("run", 0o600))
         witness.terminate()
         witness.communicate(timeout=30)
         self.assertIn("key cannot be unlocked here", start("x1", "another", "up").communicate(timeout=30)[1])
@@ -210,6 +230,7 @@ class Story(unittest.TestCase):
         eventually("it to be there under its name", lambda: address("x1") == host("x2") and "x1" in ready_nodes("n1"))
         eventually("it to leave", lambda: "has left its cluster" in agent("x1", "leave"))
         witness.communicate(timeout=30)
+        self.assertFalse(kubeconfig.exists() or (data / "kubeconfig").is_symlink())
 
     def test_10_a_stolen_worker_has_the_secrets_of_its_pods_and_is_shut_out(self):
         self.assertIn("still has", refused("n1", "remove", WORKER))

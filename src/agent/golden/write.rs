@@ -71,7 +71,7 @@ fn data_folder(folder: &Path) -> Genesis {
     let mut files = FolderFiles::open(folder.to_owned()).unwrap();
     let config = Settings { node_name: Some("n1".into()), ..Settings::default() }.complete("host").unwrap();
     let mut genesis = genesis::load(&mut files, &config, WALL).unwrap();
-    genesis::draft(&mut files, genesis.cluster).unwrap();
+    genesis::draft(&mut files, genesis.cluster, crate::config::KeyPlace::File).unwrap();
     // A second member, admitted with a token.
     let joiner = ed25519_dalek::SigningKey::from_bytes(&[2; 32]);
     let id = NodeId(joiner.verifying_key().to_bytes());

@@ -30,7 +30,12 @@ pub const TARGETS: [(&str, Target); 23] = [
     ("change", store::fuzzing::change),
     ("merge", store::fuzzing::merge),
     ("member", |bytes| drop(Member::read(bytes))),
-    ("token", |bytes| drop(Token::parse(&String::from_utf8_lossy(bytes)))),
+    ("token", |bytes| {
+        let text = String::from_utf8_lossy(bytes);
+        drop(Token::parse(&text));
+        drop(crate::trust::Invitation::parse(&text));
+        drop(crate::trust::Presented::verify(&text, &crate::ids::NodeId([0; 32])));
+    }),
     ("certificate", |bytes| drop(User::of_der(bytes))),
     ("log", log),
     ("sealed", sealed_file),

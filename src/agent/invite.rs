@@ -7,21 +7,31 @@ use anyhow::{Context as _, bail};
 
 use crate::disk::identity::{IDENTITY, REGISTERS};
 use crate::disk::{FolderFiles, Identity, registry, sealed};
+use crate::election::Registers;
+use crate::features::Feature;
 use crate::ids::NodeId;
-use crate::trust::{Role, Token, TokenId};
+use crate::trust::{Invitation, Members, Role, Token, TokenId, admission, member};
 
 use super::places::Places;
 use super::{clock, genesis};
 
-/// Makes a token that is valid for `ttl`, for a machine in the range `from`.
+/// Makes a token that is valid for `ttl`, for a machine in the range `from` that is to be called `name`.
 ///
 /// # Errors
 /// One sentence: no agent has started there, or the folder is not ours to read.
-pub fn create(folder: &Path, ttl: Duration, role: Role, from: Option<ipnet::Ipv4Net>) -> anyhow::Result<String> {
+pub fn create(
+    folder: &Path,
+    ttl: Duration,
+    role: Role,
+    from: Option<ipnet::Ipv4Net>,
+    name: Option<&str>,
+) -> anyhow::Result<String> {
     let (identity, places) = (identity(folder)?, Places::read(folder));
     no_worker(&identity)?;
     let Some(places) = places else { bail!(none(folder)) };
-    let addresses = places.all();
+    let (members, mut addresses) = (members(folder)?, places.all());
+    // A token has room for few addresses, and workers admit nobody.
+    addresses.sort_by_key(|address| places.owners.get(address).is_some_and(|owner| !members.is_trusted(owner)));
     if addresses.is_empty() {
         bail!("this host has no address yet at which another machine could reach it: connect it to the network first");
     }
@@ -38,7 +48,29 @@ pub fn create(folder: &Path, ttl: Duration, role: Role, from: Option<ipnet::Ipv4
         role,
         from: from.filter(|from| from.prefix_len() > 0).map(|from| from.trunc()),
     };
-    Ok(token.text(&key))
+    if !Feature::JoinProofs.is_in(level(folder)?) {
+        let needed = Feature::JoinProofs.level();
+        anyhow::ensure!(name.is_none(), "--name needs feature level {needed}: upgrade all members first");
+        return Ok(token.text(&key));
+    }
+    if let Some(name) = name {
+        admission::check_name(name)?;
+    }
+    // Those at the token's addresses come first, since only the first few are pinned.
+    let mut pinned: Vec<NodeId> = members.trusted().map(|member| member.id).collect();
+    let rank = |id: &NodeId| token.addresses.iter().position(|address| places.owners.get(address) == Some(id));
+    pinned.sort_by_cached_key(|id| rank(id).unwrap_or(usize::MAX));
+    Ok(Invitation::issue(&token, name, &pinned, &key))
+}
+
+/// Reads the cluster's members from a data folder.
+///
+/// # Errors
+/// As [`create`].
+pub fn members(folder: &Path) -> anyhow::Result<Members> {
+    let (cluster, registers) = (genesis::cluster_of(&identity(folder)?)?, registers(folder)?);
+    let records = registers.iter().filter(|(name, _)| name.starts_with(member::REGISTERS));
+    Ok(Members::of(cluster, records.map(|(_, register)| register.value.as_slice())))
 }
 
 /// Refuses the data folder of a worker, or of a machine that was removed, for what takes a trusted member.
@@ -76,9 +108,13 @@ pub fn cluster(folder: &Path) -> anyhow::Result<String> {
 /// As [`create`].
 pub fn level(folder: &Path) -> anyhow::Result<u32> {
     identity(folder)?;
+    Ok(genesis::level_of(&registers(folder)?))
+}
+
+fn registers(folder: &Path) -> anyhow::Result<Registers> {
     let files = FolderFiles::open(folder.to_owned()).with_context(|| folder.display().to_string())?;
     let registry = registry::read(&files, REGISTERS).with_context(|| folder.display().to_string())?;
-    Ok(genesis::level_of(&registry.unwrap_or_default().registers))
+    Ok(registry.unwrap_or_default().registers)
 }
 
 /// Reads the identity in a data folder.
@@ -115,14 +151,14 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let missing = folder.path().join("x");
         assert!(
-            create(&missing, Duration::from_secs(1), Role::Voter, None)
+            create(&missing, Duration::from_secs(1), Role::Voter, None, None)
                 .unwrap_err()
                 .to_string()
                 .contains("no agent has started")
         );
         assert!(!missing.exists());
         assert!(
-            create(folder.path(), Duration::from_secs(1), Role::Voter, None)
+            create(folder.path(), Duration::from_secs(1), Role::Voter, None, None)
                 .unwrap_err()
                 .to_string()
                 .contains("no agent has started")
@@ -137,15 +173,17 @@ mod tests {
         let genesis = genesis::load(&mut files, &config, clock::now().wall).unwrap();
         std::fs::write(folder.path().join("addresses"), r#"{"own":"192.0.2.1:7443","others":["192.0.2.2:7443"]}"#)
             .unwrap();
-        let text = create(folder.path(), Duration::from_secs(60), Role::Voter, None).unwrap();
+        let text = create(folder.path(), Duration::from_secs(60), Role::Voter, None, None).unwrap();
         let token = Token::parse(&text).unwrap();
         assert_eq!((token.cluster, token.issuer), (genesis.cluster, genesis.node_id()));
         assert_eq!(token.addresses.len(), 2);
         assert!(token.expires > clock::now().wall);
+        let named = create(folder.path(), Duration::from_secs(60), Role::Worker, None, Some("till"));
+        assert!(named.unwrap_err().to_string().contains("--name needs feature level 8"));
         assert_eq!(cluster(folder.path()).unwrap(), genesis.cluster.to_string());
         std::fs::write(folder.path().join("addresses"), r#"{"own":"127.0.0.1:0","others":[]}"#).unwrap();
         assert!(
-            create(folder.path(), Duration::from_secs(60), Role::Voter, None)
+            create(folder.path(), Duration::from_secs(60), Role::Voter, None, None)
                 .unwrap_err()
                 .to_string()
                 .contains("no address yet")

@@ -11,9 +11,9 @@ use tokio_util::sync::CancellationToken;
 use crate::config::{Config, KeyPlace};
 use crate::disk::DataFolder;
 use crate::handle::Call;
-use crate::ids::ClusterId;
+use crate::ids::{ClusterId, NodeId};
 use crate::mesh::{self, Directory, Mesh};
-use crate::trust::{ClusterSettings, Role, Token};
+use crate::trust::{ClusterSettings, Invitation, Role};
 
 use super::genesis::{self, Joined};
 use super::welcome::{Admitted, Applicant, Failure, sentence};
@@ -41,8 +41,8 @@ pub struct Ticket {
 /// # Errors
 /// One sentence: the token, the folder or the machine does not do, nobody answers, or the cluster refuses.
 pub async fn join(config: &Config, folder: &DataFolder, ticket: &Ticket) -> anyhow::Result<()> {
-    let text = &*ticket.token;
-    let token = Token::parse(text)?;
+    let invitation = Invitation::parse(&ticket.token)?;
+    let token = &invitation.token;
     let mut files = folder.files()?;
     if let Some(there) = genesis::cluster_in(&files)? {
         return resume(there, token.cluster, config);
@@ -52,11 +52,17 @@ pub async fn join(config: &Config, folder: &DataFolder, ticket: &Ticket) -> anyh
             "the join token is a worker's, and a worker does not vote: make one with `agent token create --role witness`"
         );
     }
+    if let (Some(assigned), Some(given)) = (&invitation.name, &config.given.node_name)
+        && assigned != given
+    {
+        bail!("the join token is for node {assigned}, not {given}: leave --node-name out");
+    }
     checks::role(config, token.role)?;
     address::way_to(&token.addresses).await;
     let key_in = config.key_in.unwrap_or(KeyPlace::File);
     let key = genesis::draft(&mut files, token.cluster, key_in)?;
-    let applicant = Applicant { token: &token, text, name: &config.node_name };
+    let name = invitation.name.as_ref().unwrap_or(&config.node_name);
+    let applicant = Applicant { invitation: &invitation, id: NodeId(key.verifying_key().to_bytes()), name };
     let stop = CancellationToken::new();
     let _stop_at_the_end = stop.clone().drop_guard();
     // A door of its own, that nobody is told of, for as long as it takes.
@@ -70,8 +76,8 @@ pub async fn join(config: &Config, folder: &DataFolder, ticket: &Ticket) -> anyh
     let joined = Joined { key, key_in, admission, authority, authority_key, witness: ticket.witness, seeds };
     let member = genesis::settle(&mut files, token.cluster, joined)?;
     tracing::info!(cluster = short(token.cluster), node = member.name, "joined");
-    if member.name != config.node_name {
-        tracing::warn!("the cluster has a node {} already: this one is called {}", config.node_name, member.name);
+    if member.name != *name {
+        tracing::warn!("the cluster has a node {name} already: this one is called {}", member.name);
     }
     Ok(())
 }
@@ -102,11 +108,12 @@ async fn ask_around(mesh: &Mesh, applicant: &Applicant<'_>, config: &Config) -> 
         checks::ranges(&theirs, &routes).map_err(|e| e.for_joiner())
     };
     let (end, mut failures) = (Instant::now() + PATIENCE, BTreeMap::new());
-    if applicant.token.addresses.is_empty() {
+    let addresses = &applicant.invitation.token.addresses;
+    if addresses.is_empty() {
         bail!("the join token names no address to dial: make another with `agent token create`");
     }
     loop {
-        for address in &applicant.token.addresses {
+        for address in addresses {
             match apply_at(mesh, applicant, *address, look).await {
                 Ok(admitted) => return Ok(admitted),
                 Err(Failure::Final(reason)) => return Err(anyhow!(reason)),

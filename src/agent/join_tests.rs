@@ -20,8 +20,12 @@ use crate::agent::welcome::Welcome;
 use crate::agent::{clock, invite};
 use crate::config::Settings;
 use crate::datapath::Door;
+use crate::disk::identity::REGISTERS;
+use crate::disk::{FolderFiles, registry, sealed};
+use crate::election::Register;
+use crate::features;
 use crate::handle::{LogOptions, LogStream, Logs, Meters, Session, Sessions, Talk};
-use crate::trust::{Admission, JoinRequest, Member, Members};
+use crate::trust::{Admission, JoinRequest, Member, Members, Removal};
 
 struct NoLogs;
 
@@ -43,6 +47,8 @@ impl Sessions for NoLogs {
 struct Cluster {
     folder: tempfile::TempDir,
     at: SocketAddrV4,
+    /// Every request that reached the node.
+    requests: watch::Receiver<Vec<JoinRequest>>,
     _stop: tokio_util::sync::DropGuard,
 }
 
@@ -61,14 +67,31 @@ fn admit(genesis: &Genesis, request: &JoinRequest) -> Verdict {
     Ok(Admission { member, members, settings: genesis.settings.clone() })
 }
 
+fn set_register(folder: &Path, name: &str, value: Vec<u8>) {
+    let mut files = FolderFiles::open(folder.to_owned()).unwrap();
+    let mut registry = registry::read(&files, REGISTERS).unwrap().unwrap();
+    registry.registers.insert(name.into(), Register { stamp: Default::default(), value });
+    sealed::write(&mut files, REGISTERS, &registry).unwrap();
+}
+
+fn load(folder: &Path) -> Genesis {
+    let mut files = FolderFiles::open(folder.to_owned()).unwrap();
+    genesis::load(&mut files, &config(folder, "any"), clock::now().wall).unwrap()
+}
+
 impl Cluster {
     async fn start() -> Self {
         let folder = tempfile::tempdir().unwrap();
         let mut files = DataFolder::open(folder.path()).unwrap().files().unwrap();
         let genesis = genesis::load(&mut files, &config(folder.path(), "n1"), clock::now().wall).unwrap();
+        set_register(folder.path(), features::REGISTER, features::write(features::LEVEL));
+        Self::serve(folder, genesis).await
+    }
+
+    async fn serve(folder: tempfile::TempDir, genesis: Genesis) -> Self {
         let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
         let at = SocketAddrV4::new(Ipv4Addr::LOCALHOST, port);
-        let places = Places { own: at, others: Vec::new() };
+        let places = Places::of(at, &Directory::new());
         std::fs::write(folder.path().join("addresses"), serde_json::to_vec(&places).unwrap()).unwrap();
         let stop = CancellationToken::new();
         let (events_in, events) = mpsc::channel(16);
@@ -100,17 +123,35 @@ impl Cluster {
         );
         let inlets = Inlets { urgent: mpsc::channel(1).0, bulk: mpsc::channel(1).0 };
         tasks.spawn(frames::run(events, inlets, callee, tasks.clone(), stop.clone()));
+        let (log, requests) = watch::channel(Vec::new());
         tokio::spawn(async move {
             let _mesh = mesh;
             while let Some((request, verdict)) = asked.recv().await {
+                log.send_modify(|requests| requests.push(request.clone()));
                 let _ = verdict.send(admit(&genesis, &request));
             }
         });
-        Self { folder, at, _stop: stop.drop_guard() }
+        Self { folder, at, requests, _stop: stop.drop_guard() }
     }
 
     fn token(&self) -> String {
-        invite::create(self.folder.path(), Duration::from_secs(60), Role::Voter, None).unwrap()
+        invite::create(self.folder.path(), Duration::from_secs(60), Role::Voter, None, None).unwrap()
+    }
+
+    /// Admits a second voter, which then answers at an address of its own. Returns its membership record too.
+    async fn second_voter(&self) -> (Self, Vec<u8>) {
+        let folder = tempfile::tempdir().unwrap();
+        let member = join_as(folder.path(), "n2", &self.token()).await.unwrap();
+        let genesis = load(folder.path());
+        let record = hex::decode(&genesis.identity.chain[0]).unwrap();
+        set_register(self.folder.path(), &Member::register(&member.id), record.clone());
+        (Self::serve(folder, genesis).await, record)
+    }
+
+    /// Sets the addresses that tokens name, in this order.
+    fn advertise(&self, own: SocketAddrV4, others: &[SocketAddrV4]) {
+        let places = serde_json::json!({"own": own, "others": others});
+        std::fs::write(self.folder.path().join("addresses"), places.to_string()).unwrap();
     }
 
     fn id(&self) -> String {
@@ -164,7 +205,7 @@ async fn a_folder_of_another_cluster_is_refused_naming_both() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_refusal_and_a_conflict_of_ranges_are_one_sentence() {
     let (cluster, folder) = (Cluster::start().await, tempfile::tempdir().unwrap());
-    let expired = invite::create(cluster.folder.path(), Duration::ZERO, Role::Voter, None).unwrap();
+    let expired = invite::create(cluster.folder.path(), Duration::ZERO, Role::Voter, None, None).unwrap();
     let why = join_as(folder.path(), "n2", &expired).await.unwrap_err().to_string();
     assert!(why.contains("has expired"), "{why}");
     assert!(join_as(folder.path(), "n2", "SK1x").await.unwrap_err().to_string().contains("cut or mistyped"));
@@ -179,7 +220,40 @@ async fn a_refusal_and_a_conflict_of_ranges_are_one_sentence() {
 async fn the_first_address_that_answers_for_the_cluster_will_do() {
     let (cluster, folder) = (Cluster::start().await, tempfile::tempdir().unwrap());
     let nobody = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 1);
-    let places = Places { own: nobody, others: vec![cluster.at] };
-    std::fs::write(cluster.folder.path().join("addresses"), serde_json::to_vec(&places).unwrap()).unwrap();
+    cluster.advertise(nobody, &[cluster.at]);
     assert_eq!(join_as(folder.path(), "n2", &cluster.token()).await.unwrap().name, "n2");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_removed_voter_at_a_tokens_address_gets_nothing_and_admits_nobody() {
+    let (cluster, folder) = (Cluster::start().await, tempfile::tempdir().unwrap());
+    let (removed, record) = cluster.second_voter().await;
+    let founder = load(cluster.folder.path());
+    let removal = Removal { at: clock::now().wall, by: founder.node_id(), lost: None, manifest: None };
+    let register = Member::register(&Member::read(&record).unwrap().id);
+    set_register(cluster.folder.path(), &register, removal.sign(&record, &founder.key));
+    cluster.advertise(removed.at, &[cluster.at]);
+    let member = join_as(folder.path(), "n3", &cluster.token()).await.unwrap();
+    assert_eq!((member.by, removed.requests.borrow().len()), (founder.node_id(), 0));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn another_voter_admits_but_cannot_use_the_token_for_another_key() {
+    let (cluster, folder) = (Cluster::start().await, tempfile::tempdir().unwrap());
+    let (second, _) = cluster.second_voter().await;
+    cluster.advertise(second.at, &[]);
+    join_as(folder.path(), "n3", &cluster.token()).await.unwrap();
+    let (seen, founder) = (second.requests.borrow()[0].clone(), load(cluster.folder.path()));
+    assert!(admit(&founder, &seen).is_ok());
+    assert!(admit(&founder, &JoinRequest { id: crate::trust::fixtures::id(9), ..seen }).is_err());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn machines_behind_one_address_all_join_at_once() {
+    let cluster = Cluster::start().await;
+    let machines: Vec<_> = (0..8).map(|_| (tempfile::tempdir().unwrap(), cluster.token())).collect();
+    let joins = machines.iter().map(|(folder, token)| join_as(folder.path(), "n2", token));
+    for joined in futures_util::future::join_all(joins).await {
+        joined.unwrap();
+    }
 }

@@ -1,5 +1,6 @@
 //! Where this node and the other members are: watched, and kept in a file for `agent token create`.
 
+use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -8,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use crate::ids::NodeId;
 use crate::mesh::Directory;
 
 use super::{address, replace_file};
@@ -22,6 +24,9 @@ pub struct Places {
     pub own: SocketAddrV4,
     /// The others, without the addresses of which it is not known whose they are.
     pub others: Vec<SocketAddrV4>,
+    /// The member at each of those addresses; empty in a file of an earlier build.
+    #[serde(default)]
+    pub owners: BTreeMap<SocketAddrV4, NodeId>,
 }
 
 impl Places {
@@ -31,7 +36,8 @@ impl Places {
         others.sort();
         others.dedup();
         others.retain(|address| *address != own);
-        Self { own, others }
+        let owners = directory.iter().flat_map(|(id, peer)| peer.addresses.iter().map(move |address| (*address, *id)));
+        Self { own, others, owners: owners.collect() }
     }
 
     /// Lists all, this node first if others can reach it.
@@ -83,7 +89,6 @@ pub async fn keep(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::NodeId;
     use crate::mesh::Peer;
 
     #[test]

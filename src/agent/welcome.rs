@@ -1,9 +1,9 @@
-//! Both ends of a call to be admitted. The member shows first that it is one, then the stranger shows its token.
+//! Both ends of a call to be admitted. The member shows first that it is one, then the stranger proves its token.
 //!
 //! ```text
 //!   stranger                         member
 //!      │ <──── Hello: chain of records ──│   each says its version; the chain leads to the founder's key,
-//!      │ ───── Application: token ─────> │   of which the token holds the hash
+//!      │ ───── Application: proof ─────> │   of which the token holds the hash; the token pins the member too
 //!      │ <──── Answer ───────────────────│
 //! ```
 
@@ -22,7 +22,7 @@ use crate::handle::Stream;
 use crate::ids::{ClusterId, NodeId};
 use crate::time::Wall;
 use crate::trust::{
-    Admission, ClusterSettings, Declined, JoinRequest, Member, Members, Role, Roll, SignedMember, Token,
+    Admission, ClusterSettings, Declined, Invitation, JoinRequest, Member, Members, Role, Roll, SignedMember,
 };
 
 use super::driver::Verdict;
@@ -179,9 +179,9 @@ impl From<io::Error> for Failure {
 /// Who applies.
 pub struct Applicant<'a> {
     /// The invitation.
-    pub token: &'a Token,
-    /// The same as text: shown only to a proven member.
-    pub text: &'a str,
+    pub invitation: &'a Invitation,
+    /// This machine's key.
+    pub id: NodeId,
     /// The name that the host would like.
     pub name: &'a str,
 }
@@ -199,10 +199,13 @@ impl Applicant<'_> {
         look: impl Fn(&ClusterSettings) -> Result<(), String>,
     ) -> Result<Admitted, Failure> {
         let hello: serde_json::Value = wire::read(&mut stream).await?;
-        let hello = read_hello(hello, self.token.cluster, member)?;
+        let hello = read_hello(hello, self.invitation.token.cluster, member)?;
+        if !self.invitation.accepts(&member) {
+            return Err(Failure::Passing("it is none of the members that the token names".into()));
+        }
         hello.time.into_iter().for_each(clock::hear);
         look(&hello.settings).map_err(Failure::Final)?;
-        let (token, name) = (self.text.to_owned(), self.name.to_owned());
+        let (token, name) = (self.invitation.present(&self.id, &member), self.name.to_owned());
         let level = features::LEVEL;
         wire::write(&mut stream, &Application { protocol: PROTOCOL, token, name, level }).await?;
         match wire::read(&mut stream).await? {

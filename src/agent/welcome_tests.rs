@@ -4,7 +4,7 @@ use ed25519_dalek::SigningKey;
 
 use super::*;
 use crate::time::Wall;
-use crate::trust::{Member, TokenId};
+use crate::trust::{Member, Token, TokenId};
 
 const NOW: Wall = Wall(1_800_000_000_000_000);
 
@@ -73,8 +73,8 @@ async fn apply(
         let _ = answer.send(verdict(&members, &request));
         true
     });
-    let (token, text) = (token(), token().text(&key(1)));
-    let applicant = Applicant { token: &token, text: &text, name: "n2" };
+    let invitation = Invitation::parse(&token().text(&key(1))).unwrap();
+    let applicant = Applicant { invitation: &invitation, id: id(9), name: "n2" };
     let result = applicant.apply(id(n), Box::new(here), look).await;
     let _ = served.await;
     (result, node.await.unwrap())

@@ -301,8 +301,8 @@ pub fn main() -> ExitCode {
         }
         Command::Manual { folder } => clap_mangen::generate_to(Cli::command(), folder).map_err(Into::into),
         Command::Level => writeln!(std::io::stdout(), "{}", crate::features::LEVEL).map_err(Into::into),
-        Command::Token { command: token::Command::Create { ttl, role, from, place } } => {
-            folder(place, cli.config).and_then(|f| token::create(&f, ttl, role, from))
+        Command::Token { command: token::Command::Create { ttl, role, from, name, place } } => {
+            folder(place, cli.config).and_then(|f| token::create(&f, ttl, role, from, name.as_deref()))
         }
         Command::Status { place, output } => folder(place, cli.config).and_then(|f| status::run(&f, output)),
         Command::Kubeconfig { place } => folder(place, cli.config).and_then(|f| kubeconfig::run(&f)),

@@ -30,6 +30,9 @@ pub enum Command {
         /// Only for a machine that comes from this address or range
         #[arg(long, value_name = "IP|CIDR", value_parser = range)]
         from: Option<Ipv4Net>,
+        /// The node's name. A worker needs this to take over the name of a removed node, with its volumes and pods
+        #[arg(long)]
+        name: Option<String>,
         #[command(flatten)]
         place: Place,
     },
@@ -48,13 +51,19 @@ pub enum Role {
 }
 
 /// Prints a token alone on standard output, so that scripts can take it, and what to do with it beside.
-pub fn create(folder: &Path, ttl: Duration, role: Role, from: Option<Ipv4Net>) -> anyhow::Result<()> {
+pub fn create(
+    folder: &Path,
+    ttl: Duration,
+    role: Role,
+    from: Option<Ipv4Net>,
+    name: Option<&str>,
+) -> anyhow::Result<()> {
     let role = match role {
         Role::Voter => trust::Role::Voter,
         Role::Witness => trust::Role::Witness,
         Role::Worker => trust::Role::Worker,
     };
-    let token = invite::create(folder, ttl, role, from)?;
+    let token = invite::create(folder, ttl, role, from, name)?;
     println!("{token}");
     if std::io::stderr().is_terminal() {
         eprintln!("One machine can join with it within {}: agent join TOKEN", spoken(ttl));

@@ -10,7 +10,8 @@ use crate::ids::{ClusterId, NodeId};
 use crate::object::validation::names;
 use crate::time::Wall;
 
-use super::member::{ClusterSettings, Member, Members, SignedMember};
+use super::invitation::Presented;
+use super::member::{ClusterSettings, Member, Members, Role, SignedMember};
 use super::token::{BadToken, Token};
 
 /// The most characters of a node's name, a suffix included.
@@ -58,6 +59,12 @@ pub enum Refused {
         /// Why not.
         reason: String,
     },
+    /// The token assigns a name that a member has.
+    #[error("the join token is for the name {0}, which a member has: remove that node first")]
+    NameTaken(String),
+    /// The proof was addressed to a machine that may not admit.
+    #[error("the join token was proved to {0:?}, which is no trusted member of this cluster")]
+    Intermediary(NodeId),
     /// There is no room for another node.
     #[error("the cluster is full: the pods' range {0} has no share left for another node")]
     Full(Ipv4Net),
@@ -100,7 +107,7 @@ fn short(cluster: &ClusterId) -> String {
 /// Who wants in.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinRequest {
-    /// The token, as text.
+    /// A bearer token, or the proof of a token: see [`super::Invitation::present`].
     pub token: String,
     /// The joiner's key, which the connection has proven.
     pub id: NodeId,
@@ -153,7 +160,7 @@ impl Members {
         now: Wall,
     ) -> Result<Member, Refused> {
         let judge = self.get(&by).ok_or(Refused::Stranger)?;
-        let token = Token::parse(&request.token)?;
+        let Presented { token, name, member: intermediary } = Presented::verify(&request.token, &request.id)?;
         if token.cluster != judge.cluster {
             return Err(Refused::Cluster { token: token.cluster, here: judge.cluster });
         }
@@ -164,6 +171,12 @@ impl Members {
             return Err(Refused::Removed(former.name.clone()));
         }
         self.check(&token, now)?;
+        if let Some(intermediary) = intermediary.filter(|member| !self.is_trusted(member)) {
+            return Err(Refused::Intermediary(intermediary));
+        }
+        if let Some(taken) = name.as_deref().and_then(|name| self.named(name)) {
+            return Err(Refused::NameTaken(taken.name.clone()));
+        }
         if let Some(wanted) = token.from.filter(|wanted| !request.address.is_some_and(|at| wanted.contains(&at))) {
             return Err(Refused::Address(
                 wanted,
@@ -173,7 +186,7 @@ impl Members {
         Ok(Member {
             cluster: judge.cluster,
             id: request.id,
-            name: self.free_name(&request.name)?,
+            name: self.free_name(name.as_deref().unwrap_or(&request.name), token.role)?,
             tag: self.free_tag().ok_or(Refused::Full(settings.pods))?,
             pod_range: self
                 .free_range(settings.pods, judge.pod_range.prefix_len())
@@ -183,6 +196,11 @@ impl Members {
             by,
             role: token.role,
         })
+    }
+
+    /// Returns whether a removed member was called `name`.
+    pub fn had_name(&self, name: &str) -> bool {
+        self.removed().any(|(member, _)| member.name == name)
     }
 
     fn check(&self, token: &Token, now: Wall) -> Result<(), Refused> {
@@ -200,14 +218,9 @@ impl Members {
     }
 
     /// Returns the name, with the lowest suffix from `-2` on if it is taken; shortened if there is no room for that.
-    fn free_name(&self, wish: &str) -> Result<String, Refused> {
-        let bad = |reason: String| Err(Refused::Name { name: wish.chars().take(MAX_NAME).collect(), reason });
-        if wish.len() > MAX_NAME {
-            return bad(format!("it has more than {MAX_NAME} characters"));
-        }
-        if let Some(reason) = names::dns_subdomain(wish).into_iter().next() {
-            return bad(reason);
-        }
+    /// A worker's suffix also skips the names of removed members, which may come with their volumes and pods.
+    fn free_name(&self, wish: &str, role: Role) -> Result<String, Refused> {
+        check_name(wish)?;
         if self.named(wish).is_none() {
             return Ok(wish.to_owned());
         }
@@ -216,7 +229,8 @@ impl Members {
             let stem = &wish[..wish.len().min(MAX_NAME - suffix.len())];
             format!("{}{suffix}", stem.trim_end_matches(['-', '.']))
         };
-        let free = (2..).map(suffixed).find(|name| self.named(name).is_none());
+        let is_free = |name: &String| self.named(name).is_none() && !(role == Role::Worker && self.had_name(name));
+        let free = (2..).map(suffixed).find(is_free);
         Ok(free.expect("there are more numbers than members"))
     }
 
@@ -234,6 +248,18 @@ impl Members {
     fn free_range(&self, pods: Ipv4Net, prefix: u8) -> Option<Ipv4Net> {
         let overlap = |share: &Ipv4Net, m: &Member| share.contains(&m.pod_range) || m.pod_range.contains(share);
         pods.subnets(prefix).ok()?.find(|share| !self.iter().any(|m| overlap(share, m)))
+    }
+}
+
+/// Checks that `name` is valid for a node.
+///
+/// # Errors
+/// [`Refused::Name`].
+pub fn check_name(name: &str) -> Result<(), Refused> {
+    let too_long = (name.len() > MAX_NAME).then(|| format!("it has more than {MAX_NAME} characters"));
+    match too_long.or_else(|| names::dns_subdomain(name).into_iter().next()) {
+        Some(reason) => Err(Refused::Name { name: name.chars().take(MAX_NAME).collect(), reason }),
+        None => Ok(()),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Who is admitted, as what, and who is not.
 
 use super::super::fixtures::{cluster, id, key};
-use super::super::{Role, TokenId};
+use super::super::{Invitation, Removal, TokenId};
 use super::*;
 
 const NOW: Wall = Wall(1_800_000_000_000_000);
@@ -156,4 +156,28 @@ fn a_token_gives_its_role_to_a_machine_in_its_range_only() {
     };
     assert_eq!(admit("192.0.2.7"), Ok(Role::Worker));
     assert!(matches!([admit("192.0.3.7"), admit("")], [Err(Refused::Address(..)), Err(Refused::Address(..))]));
+}
+
+/// The request of key `n` through member `via`, with a worker's token of version 3.
+fn proved(n: u8, wish: &str, assigned: Option<&str>, via: u8) -> JoinRequest {
+    let text = Invitation::issue(&Token { role: Role::Worker, ..token(2) }, assigned, &[], &key(1));
+    JoinRequest { token: Invitation::parse(&text).unwrap().present(&id(n), &id(via)), ..request(n, wish) }
+}
+
+#[test]
+fn a_proved_token_assigns_its_name_and_admits_once() {
+    let second = admit(&[founder()], &proved(2, "host", Some("till"), 1)).unwrap();
+    assert_eq!((second.name.as_str(), second.role), ("till", Role::Worker));
+    assert_eq!(admit(&[founder(), second], &proved(3, "n3", None, 1)), Err(Refused::Used("till".into())));
+    assert_eq!(admit(&[founder()], &proved(2, "n2", Some("n1"), 1)), Err(Refused::NameTaken("n1".into())));
+    assert_eq!(admit(&[founder()], &proved(2, "n2", None, 9)), Err(Refused::Intermediary(id(9))));
+}
+
+#[test]
+fn a_workers_suffix_skips_the_names_of_removed_members() {
+    let former = admit(&[founder()], &request(5, "n1")).unwrap().sign(&key(1));
+    let removal = Removal { at: NOW, by: id(1), lost: None, manifest: None }.sign(&former, &key(1));
+    let members = Members::of(cluster(), [&founder().sign(&key(1))[..], &removal]);
+    let name = |request: &JoinRequest| members.admit(&settings(), request, id(1), NOW).unwrap().name;
+    assert_eq!([name(&proved(2, "n1", None, 1)), name(&request(2, "n1"))], ["n1-3", "n1-2"]);
 }

@@ -10,6 +10,7 @@ mod base64_text;
 pub mod credential;
 #[cfg(test)]
 pub mod fixtures;
+pub mod invitation;
 pub mod kubeconfig;
 pub mod member;
 pub mod recovery;
@@ -25,6 +26,7 @@ pub mod user;
 pub use admission::{Admission, Declined, JoinRequest, Refused};
 pub use authority::{Authorities, Authority};
 pub use credential::Credential;
+pub use invitation::{Invitation, Presented};
 pub use kubeconfig::{Context, Kubeconfig};
 pub use member::{BadMember, ClusterSettings, Member, Members, Role, SignedMember};
 pub use recovery::Recovery;

@@ -7,6 +7,7 @@
 //! The text is `SK1` and, in base64url: cluster (32 bytes), issuer (32), id (16), expiry in seconds (5), the number of
 //! addresses (1), the addresses (6 each), the issuer's signature over all of that (64), a checksum (4). One that
 //! says more begins with `SK2`, and has behind the addresses the role (1) and the range that its machine is in (5).
+//! Both are bearer tokens. From feature level 8 on, [`super::invitation`] wraps the same body in one that is not.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 
@@ -70,12 +71,10 @@ pub struct Token {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadToken {
     /// Something else altogether.
-    #[error("this is not a join token: one begins with {MARK}{VERSION}, as `agent token create` prints it")]
+    #[error("this is not a join token: one begins with {MARK}, as `agent token create` prints it")]
     Foreign,
     /// A token of another version of the program.
-    #[error(
-        "the join token is of version {0}, this agent reads version {NARROW}: run the same version on all machines"
-    )]
+    #[error("the join token is of version {0}, this agent reads versions 1 to 3: run the same version on all machines")]
     Version(u8),
     /// A part is missing, or a character is another.
     #[error("the join token is cut or mistyped: copy all of it")]
@@ -83,6 +82,9 @@ pub enum BadToken {
     /// Whole, but not from whom it says.
     #[error("the join token is not signed by the member that it names: it is forged")]
     Forged,
+    /// A token of version 3 came without a proof for the joining machine's key.
+    #[error("the join token is not proved for this machine's key")]
+    Unproved,
 }
 
 impl Token {
@@ -100,7 +102,7 @@ impl Token {
         self.role != Role::Voter || self.from.is_some()
     }
 
-    /// Reads a token and checks that it is whole and signed by its issuer. Whether that is a member, and whether the
+    /// Reads a bearer token and checks that it is whole and signed by its issuer. Whether that is a member, and whether the
     /// token is expired or spent, [`super::Members::admit`] says.
     ///
     /// # Errors
@@ -111,7 +113,8 @@ impl Token {
         let is_narrow = rest.starts_with(NARROW);
         let Some(rest) = rest.strip_prefix(VERSION).or_else(|| rest.strip_prefix(NARROW)) else {
             let digit = rest.chars().next().and_then(|c| c.to_digit(10)).ok_or(BadToken::Foreign)?;
-            return Err(BadToken::Version(u8::try_from(digit).map_err(|_| BadToken::Foreign)?));
+            let version = u8::try_from(digit).map_err(|_| BadToken::Foreign)?;
+            return Err(if version == 3 { BadToken::Unproved } else { BadToken::Version(version) });
         };
         let bytes = URL_SAFE_NO_PAD.decode(rest).map_err(|_| BadToken::Damaged)?;
         let (bytes, sum) = split_end(&bytes, CHECKSUM_BYTES)?;
@@ -130,7 +133,7 @@ impl Token {
         key.verify_strict(&signed(body), &signature).map_err(|_| BadToken::Forged)
     }
 
-    fn body(&self) -> Vec<u8> {
+    pub(super) fn body(&self) -> Vec<u8> {
         let addresses = &self.addresses[..self.addresses.len().min(MAX_ADDRESSES)];
         let seconds = u64::try_from(self.expires.0.div_euclid(1_000_000)).unwrap_or_default();
         let mut body = [&self.cluster.0[..], &self.issuer.0, &self.id.0, &seconds.to_be_bytes()[3..]].concat();
@@ -147,7 +150,7 @@ impl Token {
         body
     }
 
-    fn of_body(body: &[u8]) -> Option<Self> {
+    pub(super) fn of_body(body: &[u8]) -> Option<Self> {
         let (cluster, rest) = body.split_first_chunk::<32>()?;
         let (issuer, rest) = rest.split_first_chunk::<32>()?;
         let (id, rest) = rest.split_first_chunk::<16>()?;
@@ -184,7 +187,7 @@ fn signed(body: &[u8]) -> Vec<u8> {
 }
 
 /// Tells a slip of the pen from a forgery; it proves nothing.
-fn checksum(bytes: &[u8]) -> [u8; CHECKSUM_BYTES] {
+pub(super) fn checksum(bytes: &[u8]) -> [u8; CHECKSUM_BYTES] {
     let digest = Sha256::digest(bytes);
     [digest[0], digest[1], digest[2], digest[3]]
 }
@@ -237,7 +240,7 @@ mod tests {
         let text = token().text(&key());
         assert_eq!(Token::parse(""), Err(BadToken::Foreign));
         assert_eq!(Token::parse("hello"), Err(BadToken::Foreign));
-        assert_eq!(Token::parse(&text.replacen('1', "3", 1)), Err(BadToken::Version(3)));
+        assert_eq!(Token::parse(&text.replacen('1', "4", 1)), Err(BadToken::Version(4)));
         for end in 3..text.len() {
             assert_eq!(Token::parse(&text[..end]), Err(BadToken::Damaged), "cut at {end}");
         }

@@ -243,6 +243,20 @@ class Story(unittest.TestCase):
         self.assertEqual(docker("ps", "-q", node=WORKER), "")
         eventually("its Node to go", lambda: kubectl_said("get", "node", WORKER)[0] != 0)
 
+    def test_10b_a_worker_inherits_a_name_only_by_a_token_that_says_so(self):
+        token = agent("n1", "token", "create", "--role", "worker").strip()
+        code, text = on_said(WORKER, "timeout", "20", "agent", "join", token, "--node-name", WORKER, "--data", RUN / "heir",
+                             "--docker", "/nowhere/docker.sock")
+        self.assertTrue(code == 1 and f"agent token create --role worker --name {WORKER}" in text, text)
+        token = agent("n1", "token", "create", "--role", "worker", "--name", WORKER).strip()
+        self.assertIn(f"is for node {WORKER}, not other", refused(WORKER, "join", token, "--node-name", "other", "--data", RUN / "heir"))
+        heir = started(WORKER, AGENT, "join", token, "--data", RUN / "heir", "--docker", "/nowhere/docker.sock",
+                       stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        self.addCleanup(heir.kill)
+        eventually("its Node", lambda: get("node", WORKER))
+        agent("n1", "remove", WORKER, "--lost")
+        heir.wait(60)
+
     def test_11_a_stolen_voter_takes_the_authority_with_it(self):
         testnet("kubeconfig")
         thief, Story.range_of_n3 = kept("n3", "thief"), get("node", "n3")["spec"]["podCIDR"]

@@ -15,7 +15,7 @@ use crate::node::message::{Ask, Message};
 use crate::time::{Mono, Now};
 use crate::trust::{Admission, ClusterSettings, Declined, JoinRequest, Member, Recovery, Role};
 
-use super::Cluster;
+use super::{Cluster, former_names};
 
 /// How long the leader may take to answer.
 const PATIENCE: Duration = Duration::from_secs(8);
@@ -138,10 +138,14 @@ impl Cluster {
         while self.joining.deciding.is_none() {
             let (asker, request) = self.joining.queue.front().cloned()?;
             let me = ledger.store.node_id();
-            match self.peers.members.admit(&self.joining.settings, &request, me, now.wall) {
-                Err(refused) => {
+            let members = &self.peers.members;
+            let admitted = members.admit(&self.joining.settings, &request, me, now.wall).map_err(Declined::from);
+            let check =
+                |member| former_names::check(ledger.store.snapshot(), members, &request, &member).map(|()| member);
+            match admitted.and_then(check) {
+                Err(declined) => {
                     self.joining.queue.pop_front();
-                    answer(&mut ledger.out, asker, Err(refused.into()));
+                    answer(&mut ledger.out, asker, Err(declined));
                 }
                 Ok(member) if self.peers.members.get(&member.id) == Some(&member) => {
                     self.joining.queue.pop_front();

@@ -14,6 +14,7 @@ pub(super) mod budget;
 mod caretaking;
 mod clock;
 mod conduct;
+mod former_names;
 mod horizon;
 mod joining;
 mod leading;

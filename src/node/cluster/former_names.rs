@@ -1,0 +1,170 @@
+//! Keeps a joining worker from inheriting, by name alone, what a removed node had.
+//!
+//! Volume bindings, replicas and pinned pods refer to a node by name, and a joining machine chooses its own. While
+//! anything refers to a former member's name, a worker gets that name only from a token that assigns it. Trusted members
+//! are exempt: they may read and write all of that anyway.
+
+use serde_json::Value;
+
+use crate::object::{Key, kinds};
+use crate::storage::{Deed, copies};
+use crate::store::{Entry, Snapshot};
+use crate::trust::{Declined, JoinRequest, Member, Members, Presented, Role};
+
+const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
+
+/// Checks the name in `member`, the record that `request` is about to get.
+pub(super) fn check(
+    view: &Snapshot,
+    members: &Members,
+    request: &JoinRequest,
+    member: &Member,
+) -> Result<(), Declined> {
+    let name = &member.name;
+    let is_assigned = || Presented::verify(&request.token, &request.id).is_ok_and(|token| token.name.is_some());
+    if member.role != Role::Worker || members.get(&member.id).is_some() || !members.had_name(name) || is_assigned() {
+        return Ok(());
+    }
+    let explain = |inherited: &str| {
+        format!(
+            "the name {name} belonged to a removed node, and this worker would inherit {inherited}: join with another \
+             --node-name, or with a token from `agent token create --role worker --name {name}`"
+        )
+    };
+    if let Some(inherited) = inheritance(view, name) {
+        return Err(Declined::for_good(explain(&inherited)));
+    }
+    // Its labels attract pods. The leader deletes it right after the removal, so a retry succeeds.
+    match view.get(&Key::cluster(&kinds::NODE, name)) {
+        Some(_) => Err(Declined::for_now(explain("its Node"))),
+        None => Ok(()),
+    }
+}
+
+/// Names one thing that a node called `name` would be given.
+fn inheritance(view: &Snapshot, name: &str) -> Option<String> {
+    if let Some(binding) = Deed::of_node(view, name).next() {
+        return Some(format!("volume {}", binding.volume));
+    }
+    // The text search spares parsing nearly every object.
+    let mentions = |entry: &Entry| std::str::from_utf8(&entry.json).is_ok_and(|json| json.contains(name));
+    let mut candidates = view.all().filter(|entry| mentions(entry) && !is_harmless_pod(view, entry));
+    candidates.find(|entry| refers_to(entry, name)).map(|entry| entry.key.to_string())
+}
+
+/// Finished pods never run again, and pods of a DaemonSet or a Node are deleted with the Node.
+fn is_harmless_pod(view: &Snapshot, entry: &Entry) -> bool {
+    let owner = entry.controller.and_then(|uid| view.by_uid(uid)).map(|owner| owner.key.kind);
+    *entry.key.kind == kinds::POD
+        && (matches!(entry.phase.as_deref(), Some("Succeeded" | "Failed"))
+            || owner.is_some_and(|kind| *kind == kinds::DAEMON_SET || *kind == kinds::NODE))
+}
+
+fn refers_to(entry: &Entry, name: &str) -> bool {
+    let object = entry.value();
+    let is_claim = *entry.key.kind == kinds::PERSISTENT_VOLUME_CLAIM;
+    let selects = |selector: &Value| {
+        let words = selector.as_str().unwrap_or_default();
+        words.split(|c: char| c.is_whitespace() || "=,()".contains(c)).any(|word| word == name)
+    };
+    pins(&object["spec"], name)
+        || is_claim && copies::told(&object).iter().any(|replica| replica.node == name)
+        || selects(&object["metadata"]["annotations"]["skein.dev/copies-on"])
+        || selects(&object["parameters"]["copies-on"])
+}
+
+/// Searches a spec of any kind, pod templates and custom resources included, for a `nodeName`, node selector or node
+/// affinity that names the node.
+fn pins(spec: &Value, name: &str) -> bool {
+    match spec {
+        Value::Array(items) => items.iter().any(|item| pins(item, name)),
+        Value::Object(fields) => {
+            let is_requirement = (spec["key"] == HOSTNAME_LABEL || spec["key"] == "metadata.name")
+                && spec["operator"] != "NotIn"
+                && spec["values"].as_array().is_some_and(|values| values.iter().any(|value| value == name));
+            is_requirement
+                || spec["nodeName"] == name
+                || spec[HOSTNAME_LABEL] == name
+                || fields.values().any(|field| pins(field, name))
+        }
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use serde_json::json;
+
+    use super::*;
+    use crate::ids::{Revision, Uid};
+    use crate::object::Kind;
+    use crate::time::Wall;
+    use crate::trust::fixtures::{cluster, id, key, member, signed_member};
+    use crate::trust::{Invitation, Removal, Token, TokenId};
+
+    fn view(kind: &'static Kind, name: &str, mut object: Value) -> Snapshot {
+        let key = if *kind == kinds::NODE { Key::cluster(kind, name) } else { Key::new(kind, "default", name) };
+        object["metadata"]["uid"] = Uid::derived(&[b"x"]).to_string().into();
+        let mut view = Snapshot::default();
+        view.show(&key, Some(Arc::new(Entry::of(key.clone(), Revision(1), &object))), Revision(1));
+        view
+    }
+
+    /// Asks for `name` in a cluster from which n2 was removed.
+    fn ask(view: &Snapshot, role: Role, name: &str, is_assigned: bool) -> Result<(), Declined> {
+        let removal =
+            Removal { at: Wall(1), by: id(1), lost: None, manifest: None }.sign(&signed_member(2, 1), &key(1));
+        let members = Members::of(cluster(), [&signed_member(1, 1)[..], &removal]);
+        let (addresses, expires) = (Vec::new(), Wall::from_secs(9));
+        let token =
+            Token { cluster: cluster(), issuer: id(1), id: TokenId([7; 16]), expires, addresses, role, from: None };
+        let text = Invitation::issue(&token, is_assigned.then_some(name), &[], &key(1));
+        let token = Invitation::parse(&text).unwrap().present(&id(3), &id(1));
+        let request = JoinRequest { token, id: id(3), name: name.into(), level: 8, address: None };
+        check(view, &members, &request, &Member { name: name.into(), role, ..member(3, 1) })
+    }
+
+    fn affinity(operator: &str) -> Value {
+        let term = json!({"matchExpressions": [{"key": HOSTNAME_LABEL, "operator": operator, "values": ["n2"]}]});
+        json!({"spec": {"nodeAffinity": {"required": {"nodeSelectorTerms": [term]}}}})
+    }
+
+    #[test]
+    fn a_name_with_an_inheritance_needs_a_token_that_assigns_it() {
+        let template = json!({"spec": {"template": {"spec": {"nodeSelector": {HOSTNAME_LABEL: "n2"}}}}});
+        let replicas_on = json!({"skein.dev/copies-on": "kubernetes.io/hostname in (n1,n2)"});
+        for (kind, object) in [
+            (&kinds::POD, json!({"spec": {"nodeName": "n2"}})),
+            (&kinds::DEPLOYMENT, template),
+            (&kinds::PERSISTENT_VOLUME, affinity("In")),
+            (&kinds::PERSISTENT_VOLUME_CLAIM, json!({"status": {"conditions": [{"type": "CopyOn-n2"}]}})),
+            (&kinds::PERSISTENT_VOLUME_CLAIM, json!({"metadata": {"annotations": replicas_on}})),
+        ] {
+            let view = view(kind, "till", object);
+            let refused = ask(&view, Role::Worker, "n2", false).unwrap_err();
+            assert!(!refused.passing && refused.reason.contains("till") && refused.reason.contains("--name n2"));
+            assert_eq!(ask(&view, Role::Worker, "n2", true), Ok(()));
+            assert_eq!(ask(&view, Role::Voter, "n2", false), Ok(()));
+        }
+    }
+
+    #[test]
+    fn a_name_without_one_is_free() {
+        for (kind, object, name) in [
+            (&kinds::POD, json!({"spec": {"nodeName": "n2"}, "status": {"phase": "Succeeded"}}), "n2"),
+            (&kinds::POD, json!({"spec": {"nodeName": "n22"}}), "n2"),
+            (&kinds::POD, json!({"spec": {"nodeName": "new"}}), "new"),
+            (&kinds::PERSISTENT_VOLUME, affinity("NotIn"), "n2"),
+        ] {
+            assert_eq!(ask(&view(kind, "till", object), Role::Worker, name, false), Ok(()));
+        }
+    }
+
+    #[test]
+    fn a_worker_waits_until_the_former_node_object_is_deleted() {
+        let view = view(&kinds::NODE, "n2", json!({}));
+        assert!(ask(&view, Role::Worker, "n2", false).unwrap_err().passing);
+    }
+}

@@ -59,6 +59,17 @@ pub enum KeyPlace {
     Tpm,
 }
 
+/// The builds that a node accepts from `agent upgrade`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, clap::ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+pub enum AcceptBuilds {
+    /// Any that a trusted member sends
+    #[default]
+    Any,
+    /// Only those signed with a release key, and no older version
+    Signed,
+}
+
 /// What a user may say; all of it may be left out. The same names in the file, the environment and on the line.
 #[derive(Args, Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
@@ -78,6 +89,13 @@ pub struct Settings {
     /// Where to keep this machine's key from now on [default: where it is; a new one in the file]
     #[arg(long, env = "SKEIN_KEY_IN", value_name = "PLACE")]
     pub key_in: Option<KeyPlace>,
+    /// Which builds this node accepts from `agent upgrade` [default: any]
+    #[arg(long, env = "SKEIN_ACCEPT_BUILDS", value_name = "WHICH")]
+    pub accept_builds: Option<AcceptBuilds>,
+    /// Minisign public keys of releases, or absolute paths of their files [default: those built in]
+    #[arg(long, env = "SKEIN_RELEASE_KEY", value_name = "KEY|FILE", value_delimiter = ',')]
+    #[serde(default, deserialize_with = "typed::list")]
+    pub release_key: Option<Vec<String>>,
     /// More names or addresses by which kubectl may call this node, such as nas.home.example
     #[arg(long, env = "SKEIN_API_NAME", value_name = "NAMES", value_delimiter = ',')]
     #[serde(default, deserialize_with = "typed::list")]
@@ -168,6 +186,10 @@ pub struct Config {
     pub listen: Ipv4Addr,
     /// Where this machine's key is to be moved.
     pub key_in: Option<KeyPlace>,
+    /// The builds that this node accepts.
+    pub accept_builds: AcceptBuilds,
+    /// Public keys of releases, or their files; empty for those built in.
+    pub release_keys: Vec<String>,
     /// More names and addresses of the API.
     pub api_names: Vec<String>,
     /// The API's port.
@@ -273,6 +295,8 @@ impl Settings {
             address: self.address.or(weaker.address),
             listen: self.listen.or(weaker.listen),
             key_in: self.key_in.or(weaker.key_in),
+            accept_builds: self.accept_builds.or(weaker.accept_builds),
+            release_key: self.release_key.or(weaker.release_key),
             api_name: self.api_name.or(weaker.api_name),
             api_port: self.api_port.or(weaker.api_port),
             mesh_port: self.mesh_port.or(weaker.mesh_port),
@@ -322,6 +346,8 @@ impl Settings {
             address: self.address.or(self.listen.filter(|listen| !listen.is_unspecified())),
             listen: self.listen.unwrap_or(Ipv4Addr::UNSPECIFIED),
             key_in: self.key_in,
+            accept_builds: self.accept_builds.unwrap_or_default(),
+            release_keys: self.release_key.unwrap_or_default(),
             api_names: self.api_name.unwrap_or_default(),
             api_port: self.api_port.unwrap_or(API_PORT),
             mesh_port: self.mesh_port.unwrap_or(MESH_PORT),
@@ -393,6 +419,11 @@ impl Config {
         }
         if let Some(name) = self.api_names.iter().find(|name| !is_api_name(&name.to_ascii_lowercase())) {
             return bad("api-name", name.clone(), "it is no address, nor a name such as nas.home.example");
+        }
+        // The service runs in another directory than `agent install` did. Minisign's keys begin with RW.
+        let is_usable = |key: &str| key.is_empty() || key.starts_with("RW") || key.starts_with('/');
+        if let Some(key) = self.release_keys.iter().find(|key| !is_usable(key)) {
+            return bad("release-key", key.clone(), "it is no minisign public key, nor an absolute path");
         }
         if self.mesh_port == self.api_port {
             return bad("mesh-port", self.mesh_port.to_string(), "the API has the same port");

@@ -9,11 +9,19 @@ jobs:
   build:
     runs-on: ubuntu-latest
     container: rust:1.95-bookworm
+    env:
+      SKEIN_RELEASE_KEY: ${{ vars.SKEIN_RELEASE_KEY }}
     steps:
       - uses: actions/checkout@v4
+      - name: The tag names the version that is signed, and there is a key to build in
+        run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml && test -n "$SKEIN_RELEASE_KEY"
       - run: packaging/build
         env:
           SKEIN_RELEASES: ${{ github.server_url }}/${{ github.repository }}/releases/download
+      - run: packaging/sign dist
+        env:
+          SKEIN_SIGNING_KEY: ${{ secrets.SKEIN_SIGNING_KEY }}
+          SKEIN_SIGNING_PASSWORD: ${{ secrets.SKEIN_SIGNING_PASSWORD }}
       - uses: actions/upload-artifact@v4
         with: {name: dist, path: dist}
   publish:

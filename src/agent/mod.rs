@@ -148,6 +148,8 @@ pub struct Removed(String);
 /// As [`run`].
 pub async fn enter(config: &Config, ticket: Option<&Ticket>) -> anyhow::Result<DataFolder> {
     checks::root()?;
+    // Before a token is spent on a machine that then cannot start.
+    upgrade::required_keys(config)?;
     let folder = open_folder(&config.data).await?;
     backup::whole(&folder)?;
     if let Some(sentence) = farewell::read(folder.path()) {

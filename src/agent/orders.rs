@@ -20,7 +20,7 @@ use crate::trust::{Credential, Declined, Roll};
 
 use super::authority::Keyholder;
 use super::traffic::Feed;
-use super::upgrade::Upgrader;
+use super::upgrade::{self, Upgrader};
 use super::{clock, warden, wire};
 
 /// For how long an order is given again that is declined for now; five times as long at the slow pace.
@@ -155,7 +155,11 @@ impl Desk {
         let far = if member == self.node { Ok(None) } else { self.calls.call(member, Call::Upgrade).await.map(Some) };
         wire::write(&mut stream, &far.as_ref().map(|_| "").map_err(ToString::to_string)).await?;
         match far? {
-            Some(mut far) => tokio::io::copy_bidirectional(&mut stream, &mut far).await.map(drop),
+            Some(far) => {
+                // In a task of its own: a worker that stalls must not hold one of the few slots for commands.
+                tokio::spawn(upgrade::forward(stream, far));
+                Ok(())
+            }
             None => self.upgrader.serve(stream).await,
         }
     }

@@ -48,7 +48,7 @@ use super::pulse::Pulse;
 use super::reach::Reach;
 use super::signer;
 use super::traffic::{Feed, Steward};
-use super::upgrade::Upgrader;
+use super::upgrade::{self, Upgrader};
 use super::warden::Board;
 use super::welcome::Welcome;
 use super::{address, announce, clock, farewell, machine, orders, relay, settings, static_pods, tell_systemd};
@@ -127,7 +127,8 @@ pub async fn start(site: &Site<'_>, listener: TcpListener) -> anyhow::Result<Han
     let at = SocketAddrV4::new(site.config.listen, site.config.api_port);
     let at = site.is_trusted().then(|| relay::RelayServer::new(at, relays));
     let (folder, name) = (site.folder.path().to_owned(), site.config.node_name.clone());
-    let upgrader = Arc::new(Upgrader::new(name.clone(), folder.clone(), handle.clone(), site.parting.trying.clone()));
+    let upgrader = Upgrader::new(name.clone(), folder.clone(), handle.clone(), site.parting.trying.clone());
+    let upgrader = Arc::new(upgrader.requiring(upgrade::required_keys(site.config)?));
     let local =
         Local { exit, containers: local, keeper, handle: handle.clone(), api: at, upgrader: Arc::clone(&upgrader) };
     let callee = site.callee(local, keyholder.clone(), joins_in, &watched);

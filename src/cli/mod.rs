@@ -93,7 +93,8 @@ enum Command {
     },
     /// Bring all nodes to another build, one after the other; pods go on
     ///
-    /// A node that is not well with it after a minute goes back by itself, and the upgrade stops there.
+    /// Trusted members go first, then workers. A node that is not well with the build after a minute goes back by itself.
+    /// The upgrade stops at a trusted member that fails, and goes on past a worker.
     Upgrade {
         /// The new binary, one for each kind of machine; or a version
         #[arg(required = true, value_name = "FILE|VERSION")]
@@ -101,6 +102,9 @@ enum Command {
         /// Where versions are fetched from [default: where this build was released]
         #[arg(long, env = "SKEIN_RELEASES", value_name = "URL")]
         releases: Option<String>,
+        /// Minisign public keys, or their files, one of which must have signed a version [default: those built in]
+        #[arg(long, env = "SKEIN_RELEASE_KEY", value_name = "KEY|FILE", value_delimiter = ',')]
+        release_key: Option<Vec<String>>,
         #[command(flatten)]
         place: Place,
     },
@@ -291,9 +295,10 @@ pub fn main() -> ExitCode {
         Command::Uninstall { delete_volumes, force, settings } => {
             complete(settings, cli.config).and_then(|config| install::uninstall(config, force, delete_volumes))
         }
-        Command::Upgrade { to, releases, place } => {
-            folder(place, cli.config).and_then(|f| upgrade::run(&f, &to, releases.as_deref()))
-        }
+        Command::Upgrade { to, releases, release_key, place } => from_file(cli.config.clone()).and_then(|file| {
+            let keys = release_key.or(file.release_key).unwrap_or_default();
+            upgrade::run(&folder(place, cli.config)?, &to, releases.as_deref(), &keys)
+        }),
         Command::Completions { shell } => {
             let mut text = Vec::new();
             clap_complete::generate(shell, &mut Cli::command(), "agent", &mut text);

@@ -1,6 +1,6 @@
-//! Fetches the binaries of a version, as `packaging/build` names them: `RELEASES/vVERSION/agent-MACHINE` and `SHA256SUMS`.
+//! Fetches the binaries of a version, as `packaging/build` names them: `RELEASES/vVERSION/agent-MACHINE`, its
+//! `.minisig` and `SHA256SUMS`.
 
-use std::collections::BTreeSet;
 use std::io::{self, Read as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
@@ -8,6 +8,8 @@ use std::process::Command;
 
 use anyhow::{Context as _, ensure};
 use sha2::{Digest as _, Sha256};
+
+use crate::agent::upgrade::signature::{self, ReleaseKeys};
 
 /// Returns the version that is meant, if no files are.
 pub fn version_in(given: &[PathBuf]) -> Option<&str> {
@@ -29,37 +31,51 @@ fn sha256_of(file: &Path) -> io::Result<String> {
     Ok(hex::encode(hasher.finalize()))
 }
 
-/// Binaries in a folder that goes with this.
+/// One version on the release server, and a temporary directory for its files.
 pub struct Download {
     folder: PathBuf,
-    /// One for each kind of machine.
-    pub files: Vec<PathBuf>,
+    url: String,
+    version: String,
+    keys: ReleaseKeys,
 }
 
 impl Download {
-    pub fn of(releases: Option<&str>, version: &str, machines: &BTreeSet<&str>) -> anyhow::Result<Self> {
+    /// Checks the settings; nothing is fetched yet.
+    pub fn of(releases: Option<&str>, version: &str, keys: &[String]) -> anyhow::Result<Self> {
         let releases = releases.or(option_env!("SKEIN_RELEASES")).filter(|releases| !releases.is_empty());
         let releases =
             releases.context("this build does not know where releases are: give --releases URL, or a file")?;
         ensure!(releases.starts_with("https://"), "--releases {releases:?} must begin with https://");
+        let keys = ReleaseKeys::load(keys)?;
         let folder = std::env::temp_dir().join(format!("skein-{:032x}", rand::random::<u128>()));
         std::fs::DirBuilder::new().mode(0o700).create(&folder).with_context(|| folder.display().to_string())?;
-        let (mut download, from) =
-            (Self { folder, files: Vec::new() }, format!("{}/v{version}", releases.trim_end_matches('/')));
-        let sums = std::fs::read_to_string(download.fetch(&from, "SHA256SUMS")?)?;
+        Ok(Self {
+            folder,
+            url: format!("{}/v{version}", releases.trim_end_matches('/')),
+            version: version.into(),
+            keys,
+        })
+    }
+
+    /// Fetches the binary for a kind of machine and verifies it. Its signature lies beside the returned file.
+    pub fn binary(&self, machine: &str) -> anyhow::Result<PathBuf> {
         // What a node says of itself makes a path here.
-        for name in machines.iter().filter(|machine| is_plain(machine)).map(|machine| format!("agent-{machine}")) {
-            let file = download.fetch(&from, &name)?;
-            let line = format!("{}  {name}", sha256_of(&file)?);
-            ensure!(sums.lines().any(|listed| listed == line), "{from}/{name} is not what SHA256SUMS there says");
-            download.files.push(file);
-        }
-        Ok(download)
+        ensure!(is_plain(machine), "no release is for the machine {machine:?}");
+        let (name, sums) = (format!("agent-{machine}"), std::fs::read_to_string(self.fetch("SHA256SUMS")?)?);
+        let (file, url) = (self.fetch(&name)?, format!("{}/{name}", self.url));
+        let line = format!("{}  {name}", sha256_of(&file)?);
+        ensure!(sums.lines().any(|listed| listed == line), "{url} is not what SHA256SUMS there says");
+        self.fetch(&format!("{name}.minisig"))
+            .context("failed to fetch the signature, without which no version is run")?;
+        let signature = signature::beside(&file)?.unwrap_or_default();
+        let version = self.keys.verify(&file, &signature, machine).with_context(|| format!("{url} is refused"))?;
+        ensure!(version == self.version, "{url} is refused: it is signed as version {version}");
+        Ok(file)
     }
 
     /// curl knows the machine's proxies and authorities.
-    fn fetch(&self, from: &str, name: &str) -> anyhow::Result<PathBuf> {
-        let (url, file) = (format!("{from}/{name}"), self.folder.join(name));
+    fn fetch(&self, name: &str) -> anyhow::Result<PathBuf> {
+        let (url, file) = (format!("{}/{name}", self.url), self.folder.join(name));
         let mut curl = Command::new("curl");
         curl.args([
             "-fsSLg",

@@ -1,15 +1,17 @@
-//! `agent upgrade`: brings all nodes to another build, one after the other, this one last.
+//! `agent upgrade`: brings all nodes to another build, one after the other: trusted members, this one last of them,
+//! then workers.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use tokio::time::{sleep, timeout};
 
 use crate::agent::orders::{self, Wish};
-use crate::agent::upgrade::{Build, Standing, Step, trial};
+use crate::agent::upgrade::{Build, Offer, STEP_TIMEOUT, Standing, Step, signature, trial};
 use crate::agent::{invite, wire};
 
 use super::releases::{self, Download};
@@ -20,56 +22,136 @@ const STEADY: Duration = Duration::from_secs(3);
 const ANSWER: Duration = Duration::from_secs(15);
 /// How long it may take to end one build and start another.
 const RESTART: Duration = Duration::from_secs(30);
+/// Time that workers get to reconnect to this node, whose agent has just been replaced.
+const RECONNECT_GRACE: Duration = Duration::from_secs(5);
+/// Longest time in which a node may accept no bytes of a build, or give no answer after the last one.
+const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Upgrades the cluster to files, one for each kind of machine, or to a version from `releases`.
-pub fn run(folder: &Path, to: &[PathBuf], releases: Option<&str>) -> anyhow::Result<()> {
+/// Upgrades the cluster to files, one for each kind of machine, or to a version from `releases` that one of `keys` signed.
+pub fn run(folder: &Path, to: &[PathBuf], releases: Option<&str>, keys: &[String]) -> anyhow::Result<()> {
     invite::trusted(folder)?;
+    let mut builds = match releases::version_in(to) {
+        Some(version) => Builds { known: BTreeMap::new(), download: Some(Download::of(releases, version, keys)?) },
+        None => Builds::of_files(to)?,
+    };
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-        let version = releases::version_in(to);
-        let mut builds = if version.is_some() { BTreeMap::new() } else { read(to)? };
-        let (mut nodes, mut away) = (Vec::new(), Vec::new());
-        for name in orders::tell(folder, &Wish::Members).await?.0.lines() {
-            let node = Node { folder, name: name.into() };
-            match node.ask(&Step::Tell).await {
-                Ok((standing, _)) => nodes.push((node, standing)),
-                Err(_) => away.push(node.name),
-            }
-        }
-        let machines = nodes.iter().map(|(_, standing)| standing.build.machine.as_str());
-        let download = version.map(|version| Download::of(releases, version, &machines.collect())).transpose()?;
-        builds.extend(read(download.as_ref().map_or(&[], |download| &download.files))?);
-        if let Some((node, standing)) = nodes.iter().find(|(_, standing)| !builds.contains_key(&standing.build.machine))
-        {
-            bail!(
-                "node {} is {}, and none of the files is for that: nothing is changed",
-                node.name,
-                standing.build.machine.escape_debug()
-            );
-        }
-        for (node, before) in &nodes {
-            let (build, file) = &builds[&before.build.machine];
-            let done = node.upgrade(before, build, file).await;
-            println!("{}: {}", node.name, done.with_context(|| format!("the upgrade stops at node {}", node.name))?);
-        }
-        ensure!(
-            away.is_empty(),
-            "left out, since they do not answer or their agents are from before this command: {}",
-            away.join(", ")
-        );
-        Ok(())
+        let (names, members) = (orders::tell(folder, &Wish::Members).await?.0, invite::members(folder)?);
+        let nodes = names.lines().map(|name| Node { folder, name: name.into() });
+        let (workers, trusted): (Vec<_>, Vec<_>) =
+            nodes.partition(|node| members.workers().any(|worker| worker.name == node.name));
+        let mut left_out = LeftOut::default();
+        upgrade_trusted(trusted, &mut builds, &mut left_out).await?;
+        upgrade_workers(workers, &mut builds, &mut left_out).await;
+        left_out.into_result()
     })
 }
 
-/// Reads builds, by the machines that they are for.
-fn read(files: &[PathBuf]) -> anyhow::Result<BTreeMap<String, (Build, PathBuf)>> {
-    let mut builds = BTreeMap::new();
-    for file in files {
-        let build = Build::of(file)?;
-        if let Some((Build { machine, .. }, other)) = builds.insert(build.machine.clone(), (build, file.clone())) {
-            bail!("{} and {} are both for {machine}", other.display(), file.display());
+/// Changes nothing unless there is a build for each member, and stops at the first that fails.
+async fn upgrade_trusted(nodes: Vec<Node<'_>>, builds: &mut Builds, left_out: &mut LeftOut) -> anyhow::Result<()> {
+    let mut plan = Vec::new();
+    for node in nodes {
+        let Ok((before, _)) = node.ask(&Step::Tell).await else {
+            left_out.silent.push(node.name);
+            continue;
+        };
+        let binary = builds.for_machine(&before.build.machine);
+        plan.push((
+            binary.with_context(|| format!("nothing is changed, because of node {}", node.name))?,
+            node,
+            before,
+        ));
+    }
+    for (binary, node, before) in plan {
+        let done = node.upgrade(&before, &binary).await;
+        println!("{}: {}", node.name, done.with_context(|| format!("the upgrade stops at node {}", node.name))?);
+    }
+    Ok(())
+}
+
+/// Reports a worker that fails and goes on: nothing that a worker says may keep another node from being upgraded.
+async fn upgrade_workers(nodes: Vec<Node<'_>>, builds: &mut Builds, left_out: &mut LeftOut) {
+    let reconnected = Instant::now() + RECONNECT_GRACE;
+    for node in nodes {
+        let mut answer = node.ask(&Step::Tell).await.map(|(standing, _)| standing);
+        while answer.is_err() && Instant::now() < reconnected {
+            sleep(Duration::from_millis(200)).await;
+            answer = node.ask(&Step::Tell).await.map(|(standing, _)| standing);
+        }
+        let Ok(before) = answer else {
+            left_out.silent.push(node.name);
+            continue;
+        };
+        let done = async { node.upgrade(&before, &builds.for_machine(&before.build.machine)?).await };
+        match done.await {
+            Ok(outcome) => println!("{}: {outcome}", node.name),
+            Err(why) => {
+                println!("{}: not upgraded: {}", node.name, format!("{why:#}").replace(char::is_control, " "));
+                left_out.failed.push(node.name);
+            }
         }
     }
-    Ok(builds)
+}
+
+/// Names of the nodes that stay on their build.
+#[derive(Default)]
+struct LeftOut {
+    silent: Vec<String>,
+    failed: Vec<String>,
+}
+
+impl LeftOut {
+    fn into_result(self) -> anyhow::Result<()> {
+        let groups = [
+            ("left out, since they do not answer or their agents are from before this command", self.silent),
+            ("these workers are not upgraded", self.failed),
+        ];
+        let groups = groups.iter().filter(|(_, names)| !names.is_empty());
+        let sentences: Vec<_> = groups.map(|(what, names)| format!("{what}: {}", names.join(", "))).collect();
+        ensure!(sentences.is_empty(), sentences.join("; "));
+        Ok(())
+    }
+}
+
+/// A build and its file.
+#[derive(Clone)]
+struct Binary {
+    offer: Offer,
+    file: PathBuf,
+}
+
+impl Binary {
+    fn read(file: PathBuf) -> anyhow::Result<Self> {
+        Ok(Self { offer: Offer { build: Build::of(&file)?, signature: signature::beside(&file)? }, file })
+    }
+}
+
+/// Binaries by the kind of machine. Those of a version are fetched when they are first needed.
+struct Builds {
+    known: BTreeMap<String, Binary>,
+    download: Option<Download>,
+}
+
+impl Builds {
+    fn of_files(files: &[PathBuf]) -> anyhow::Result<Self> {
+        let mut known = BTreeMap::new();
+        for file in files {
+            let binary = Binary::read(file.clone())?;
+            if let Some(other) = known.insert(binary.offer.build.machine.clone(), binary) {
+                bail!("{} and {} are both for {}", other.file.display(), file.display(), other.offer.build.machine);
+            }
+        }
+        Ok(Self { known, download: None })
+    }
+
+    fn for_machine(&mut self, machine: &str) -> anyhow::Result<Binary> {
+        if let Some(binary) = self.known.get(machine) {
+            return Ok(binary.clone());
+        }
+        let missing = || format!("it is {}, and none of the files is for that", machine.escape_debug());
+        let binary = Binary::read(self.download.as_ref().with_context(missing)?.binary(machine)?)?;
+        self.known.insert(machine.to_owned(), binary.clone());
+        Ok(binary)
+    }
 }
 
 struct Node<'a> {
@@ -79,15 +161,17 @@ struct Node<'a> {
 }
 
 impl Node<'_> {
-    async fn upgrade(&self, before: &Standing, build: &Build, file: &Path) -> anyhow::Result<String> {
+    async fn upgrade(&self, before: &Standing, Binary { offer, file }: &Binary) -> anyhow::Result<String> {
+        let build = &offer.build;
         if before.build == *build && !before.on_trial {
             return Ok(format!("has this build of {} already", before.version.escape_debug()));
         }
-        let (_, mut stream) = self.ask(&Step::Take(build.clone())).await?;
-        tokio::io::copy(&mut tokio::fs::File::open(file).await?, &mut stream)
+        let (_, mut stream) = self.ask(&Step::Take(offer.clone())).await?;
+        timeout(STEP_TIMEOUT, send(file, &mut stream))
             .await
+            .unwrap_or_else(|late| Err(late.into()))
             .context("the build cannot be sent")?;
-        answer(&mut stream).await?;
+        timeout(STALL_TIMEOUT, answer(&mut stream)).await.context("it does not answer")??;
         drop(stream);
         let is_well = |now: &Standing| now.build == *build && (now.ready || !before.ready);
         self.until(trial::TIME + RESTART, |now| is_well(now) && now.on_trial).await?;
@@ -126,7 +210,61 @@ impl Node<'_> {
     }
 }
 
+async fn send(file: &Path, stream: &mut UnixStream) -> std::io::Result<()> {
+    let (mut file, mut chunk) = (tokio::fs::File::open(file).await?, vec![0; 64 << 10]);
+    while let length @ 1.. = file.read(&mut chunk).await? {
+        timeout(STALL_TIMEOUT, stream.write_all(&chunk[..length])).await??;
+    }
+    Ok(())
+}
+
 async fn answer(stream: &mut UnixStream) -> anyhow::Result<Standing> {
     let answer: Result<Standing, String> = wire::read(stream).await.context("it does not answer")?;
     answer.map_err(|why| anyhow!(why.replace(char::is_control, " ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::agent::warden;
+
+    fn build(machine: &str, digest: &str) -> Build {
+        Build { digest: digest.into(), size: 1, machine: machine.into() }
+    }
+
+    /// Answers for the agent and its workers: `liar` names an unknown machine, `refuser` takes no build, any other has it.
+    async fn answer_once(mut stream: UnixStream) -> std::io::Result<()> {
+        let Wish::Upgrade(node) = wire::read(&mut stream).await? else { panic!("another command") };
+        wire::write(&mut stream, &Ok::<_, String>("")).await?;
+        let build = match node.as_str() {
+            "liar" => build("../toaster", "old"),
+            "refuser" => build("arm64", "old"),
+            _ => build("arm64", "new"),
+        };
+        let standing = Standing { build, version: "1".into(), on_trial: false, ready: true, failed: None };
+        let is_query = matches!(wire::read(&mut stream).await?, Step::Tell);
+        wire::write(&mut stream, &if is_query { Ok(standing) } else { Err("no") }).await
+    }
+
+    #[tokio::test]
+    async fn workers_that_lie_or_fail_are_named_and_stop_nobody() {
+        let data = tempfile::tempdir().unwrap();
+        let run = warden::folder_of(data.path());
+        let listener = crate::datapath::listen(&run.join("orders.sock")).unwrap();
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                answer_once(stream).await.unwrap();
+            }
+        });
+        let nodes =
+            |names: &[&str]| names.iter().map(|name| Node { folder: data.path(), name: (*name).into() }).collect();
+        let binary = Binary { offer: Offer { build: build("arm64", "new"), signature: None }, file: PathBuf::new() };
+        let mut builds = Builds { known: [("arm64".into(), binary)].into(), download: None };
+        let mut left_out = LeftOut::default();
+        upgrade_workers(nodes(&["liar", "done", "refuser"]), &mut builds, &mut left_out).await;
+        let stopped = upgrade_trusted(nodes(&["refuser", "done"]), &mut builds, &mut left_out).await;
+        std::fs::remove_dir_all(run).unwrap();
+        assert_eq!(left_out.into_result().unwrap_err().to_string(), "these workers are not upgraded: liar, refuser");
+        assert_eq!(stopped.unwrap_err().to_string(), "the upgrade stops at node refuser");
+    }
 }

@@ -46,6 +46,14 @@ def program(node):
     return RUN / node / "bin/agent"
 
 
+def sign(file, comment, key="release"):
+    """Signs with minisign itself, under a key that is created on first use."""
+    function("install", "minisign", "minisign")
+    if not (RUN / f"{key}.key").exists():
+        sh("minisign", "-GW", "-p", RUN / f"{key}.pub", "-s", RUN / f"{key}.key")
+    sh("minisign", "-S", "-s", RUN / f"{key}.key", "-t", comment, "-m", file)
+
+
 def start_old_build(node):
     """Starts a node from a copy of its own, which an upgrade may replace."""
     program(node).parent.mkdir()
@@ -202,11 +210,24 @@ class Upgrade(unittest.TestCase):
         threading.Thread(target=server.serve_forever, daemon=True).start()
         self.enterContext(unittest.mock.patch.dict(os.environ, CURL_CA_BUNDLE=str(RUN / "releases.crt"), no_proxy="*",
                                                    SKEIN_RELEASES=f"https://{here}:{server.server_port}"))
-        self.assertIn("is not what SHA256SUMS there says", upgrade("9.9.9")[1])
+        binary, key = release / "agent-x86_64", ("--release-key", RUN / "release.pub")
+        sign(binary, "skein 9.9.9 x86_64")
+        self.assertIn("give --release-key", upgrade("9.9.9")[1])
+        self.assertIn("is not what SHA256SUMS there says", upgrade("9.9.9", *key)[1])
         (release / "SHA256SUMS").write_text(f"{digest(RUN / 'new')}  agent-x86_64\n")
+        (release / "agent-x86_64.minisig").unlink()
+        self.assertIn("agent-x86_64.minisig", upgrade("9.9.9", *key)[1])
+        for comment, signer, why in (("skein 9.9.9 x86_64", "other", "not signed with a release key"),
+                                     ("skein 9.9.8 x86_64", "release", "is signed as version 9.9.8"),
+                                     ("skein 9.9.9 arm64", "release", "is signed for arm64")):
+            sign(binary, comment, signer)
+            code, text = upgrade("9.9.9", *key)
+            self.assertTrue(code == 1 and why in text, text)
+        self.all_run(RUN / "old")
+        sign(binary, "skein 9.9.9 x86_64")
 
         prober = Prober("x1", [f"{address(node)}:30080" for node in NODES], interval=20, timeout=3000)
-        code, text = upgrade("v9.9.9")
+        code, text = upgrade("v9.9.9", *key)
         report = prober.end()
         self.assertEqual((code, [line.split(" from ")[0] for line in text.splitlines()]), (0, [f"{node}: upgraded" for node in NODES]), text)
         self.assertEqual(report["failed"], [], json.dumps(report)[:500])
@@ -215,9 +236,19 @@ class Upgrade(unittest.TestCase):
     def test_4_a_worker_is_upgraded_and_upgrades_nobody(self):
         function("make_host", "n4")
         (RUN / "n4/token").write_text(on("n1", "agent", "token", "create", "--role", "worker"))
+        sign(RUN / "old", "skein 9.9.9 x86_64")
+        (RUN / "n4/config.yaml").write_text(f"accept-builds: signed\nrelease-key: {RUN}/release.pub\n")
         start_old_build("n4")
         eventually("it to be Ready", lambda: "n4" in ready_nodes("n3"))
         self.assertIn("node n4 is a worker", on_said("n4", "agent", "upgrade", RUN / "old")[1])
+        # The worker accepts only signed builds. Its refusal is reported after the trusted members, and stops nobody.
+        code, text = upgrade(RUN / "new")
+        self.assertEqual((code, [line[:3] for line in text.splitlines()]), (1, ["n1:", "n2:", "n3:", "n4:", "age"]), text)
+        self.assertIn("n4: not upgraded: it accepts only signed builds", text)
+        shutil.copy(RUN / "old.minisig", RUN / "new.minisig")
+        self.assertIn("does not match its signature", upgrade(RUN / "new")[1])
+        self.assertEqual((digest(program("n4")), os.listdir(program("n4").parent)), (digest(RUN / "old"), ["agent"]))
+        sign(RUN / "new", "skein 9.9.9 x86_64")
         code, text = upgrade(RUN / "new")
         self.assertEqual((code, text.count("already"), text.count("n4: upgraded")), (0, 3, 1), text)
         self.assertEqual({digest(program("n4")), digest(f"/proc/{agents.pid_of('n4')}/exe")}, {digest(RUN / "new")})

@@ -8,6 +8,7 @@
 //! Who says `Keep` has reached the new build over the mesh, so a build that others cannot talk to is never kept. Every later build
 //! has to understand what is said here, and by `trial`: fields may only be added.
 
+pub mod signature;
 pub mod trial;
 
 use std::io::{self, Read as _};
@@ -23,10 +24,12 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::beneath::unless_gone;
+use crate::config::{AcceptBuilds, Config};
 use crate::features;
 use crate::handle::Handle;
 
 use super::{invite, machine, wire};
+use signature::ReleaseKeys;
 
 /// The hidden subcommand by which a build tells its feature level.
 pub const LEVEL_COMMAND: &str = "feature-level";
@@ -34,6 +37,9 @@ pub const LEVEL_COMMAND: &str = "feature-level";
 const LARGEST: u64 = 1 << 30;
 /// How long the other end, or a build that is asked for its level, may say nothing.
 const PATIENCE: Duration = Duration::from_secs(30);
+
+/// Longest time that one step may take, the transfer of a build over a slow link included.
+pub const STEP_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 /// A binary of the agent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,13 +73,33 @@ impl Build {
     }
 }
 
+/// A build that a node is to try. Earlier agents read it as a [`Build`], and earlier commands send one.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Offer {
+    /// The build.
+    #[serde(flatten)]
+    pub build: Build,
+    /// The content of its `.minisig` file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub signature: Option<String>,
+}
+
+/// Loads the keys that this node requires a build to be signed with; `None` if it accepts any build.
+///
+/// # Errors
+/// As [`ReleaseKeys::load`].
+pub fn required_keys(config: &Config) -> anyhow::Result<Option<ReleaseKeys>> {
+    let keys = (config.accept_builds == AcceptBuilds::Signed).then(|| ReleaseKeys::load(&config.release_keys));
+    keys.transpose().context("accept-builds is signed")
+}
+
 /// What a node is asked. It answers with a [`Standing`], or why not.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Step {
     /// Nothing but that.
     Tell,
     /// To try a build, whose bytes follow the answer. A second one follows them.
-    Take(Build),
+    Take(Offer),
     /// To keep the one that it tries.
     Keep,
 }
@@ -102,12 +128,19 @@ pub struct Upgrader {
     trying: CancellationToken,
     own: OnceCell<Build>,
     taking: Mutex<()>,
+    required_keys: Option<ReleaseKeys>,
 }
 
 impl Upgrader {
     /// Makes the one of a node with this data folder.
     pub fn new(node: String, data: PathBuf, handle: Handle, trying: CancellationToken) -> Self {
-        Self { node, data, handle, trying, own: OnceCell::new(), taking: Mutex::new(()) }
+        Self { node, data, handle, trying, own: OnceCell::new(), taking: Mutex::new(()), required_keys: None }
+    }
+
+    /// Accepts only builds that are signed with one of `keys`, if there are any.
+    #[must_use]
+    pub fn requiring(self, keys: Option<ReleaseKeys>) -> Self {
+        Self { required_keys: keys, ..self }
     }
 
     /// Does one step.
@@ -118,7 +151,7 @@ impl Upgrader {
         let step = timeout(PATIENCE, wire::read(&mut stream)).await??;
         let done = match &step {
             Step::Tell | Step::Keep => Ok(None),
-            Step::Take(build) => self.take(build, &mut stream).await.map(Some),
+            Step::Take(offer) => self.take(offer, &mut stream).await.map(Some),
         };
         let answer = match &done {
             Ok(_) => self.standing().await,
@@ -148,12 +181,14 @@ impl Upgrader {
 
     async fn take(
         &self,
-        build: &Build,
+        Offer { build, signature }: &Offer,
         stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     ) -> anyhow::Result<tokio::sync::MutexGuard<'_, ()>> {
         let taking = self.taking.try_lock().ok().filter(|_| !trial::is_on() && !self.trying.is_cancelled());
         let taking = taking.context("another upgrade is under way")?;
         ensure!(build.size <= LARGEST, "a build has {LARGEST} bytes at most, and this {}", build.size);
+        let unsigned = "it accepts only signed builds: upgrade to a version, or put FILE.minisig beside the file";
+        ensure!(self.required_keys.is_none() || signature.is_some(), unsigned);
         let staged = trial::staged(&self.data)?;
         let taken = async {
             unless_gone(std::fs::remove_file(&staged))?;
@@ -161,12 +196,35 @@ impl Upgrader {
             let file = file.with_context(|| format!("{} cannot be written", staged.display()))?;
             wire::write(stream, &self.standing().await).await?;
             receive(stream, file, build).await?;
+            // Before the build is run to ask for its level.
+            self.check_signature(&staged, signature.clone().unwrap_or_default()).await?;
             let (its, clusters) = (level_of(&staged).await?, invite::level(&self.data)?);
             ensure!(its >= clusters, features::too_old(its, clusters));
             Ok(taking)
         };
         taken.await.inspect_err(|_| drop(std::fs::remove_file(&staged)))
     }
+
+    async fn check_signature(&self, staged: &Path, signature: String) -> anyhow::Result<()> {
+        let Some(keys) = self.required_keys.clone() else { return Ok(()) };
+        let own = self.standing().await.map_err(anyhow::Error::msg)?;
+        let staged = staged.to_owned();
+        let check =
+            move || signature::refuse_downgrade(&keys.verify(&staged, &signature, &own.build.machine)?, &own.version);
+        tokio::task::spawn_blocking(check).await?.context("the build is refused")
+    }
+}
+
+/// Forwards one step between the command and another node, until either of them closes its end.
+pub(super) async fn forward(command: impl AsyncRead + AsyncWrite, node: impl AsyncRead + AsyncWrite) {
+    let (mut from_command, mut to_command) = tokio::io::split(command);
+    let (mut from_node, mut to_node) = tokio::io::split(node);
+    tokio::select! {
+        _ = tokio::io::copy(&mut from_command, &mut to_node) => {}
+        _ = tokio::io::copy(&mut from_node, &mut to_command) => {}
+        () = sleep(STEP_TIMEOUT) => {}
+    }
+    timeout(PATIENCE, to_node.shutdown()).await.ok();
 }
 
 /// Reads all bytes even if the disk takes no more: who sends them listens only afterwards.
@@ -206,4 +264,23 @@ async fn level_of(program: &Path) -> anyhow::Result<u32> {
         }
     }
     bail!("the build's file stays busy")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn offers_are_compatible_with_the_released_wire_format() {
+        #[derive(Serialize, Deserialize)]
+        enum Released {
+            Take(Build),
+        }
+        let build = Build { digest: "00".into(), size: 7, machine: "arm64".into() };
+        let new = serde_json::to_string(&Step::Take(Offer { build: build.clone(), signature: Some("s".into()) }));
+        assert!(matches!(serde_json::from_str(&new.unwrap()), Ok(Released::Take(read)) if read == build));
+        let old = serde_json::to_string(&Released::Take(build.clone())).unwrap();
+        let read = serde_json::from_str(&old);
+        assert!(matches!(read, Ok(Step::Take(Offer { build: read, signature: None })) if read == build));
+    }
 }

@@ -123,7 +123,7 @@ impl Callee {
         }
         match call {
             Call::Tcp(_) | Call::Udp(_) | Call::For { .. } | Call::Packets | Call::Fence => {
-                inner.exit.call(from, call, stream)
+                inner.exit.call(from, call, stream);
             }
             Call::Log { container, options } => {
                 self.spawn(&self.0.log_room, async move {

@@ -5,6 +5,7 @@
 //! them beneath it (`cap-std`, which goes step by step where the kernel is older than 5.6). Modes and owners are set on
 //! what was opened: its name may be a link by then.
 
+use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::os::fd::{AsFd, AsRawFd};
@@ -14,6 +15,8 @@ use std::path::{Path, PathBuf};
 use cap_std::ambient_authority;
 use cap_std::fs::{Dir, File, OpenOptions, OpenOptionsExt};
 use nix::fcntl::OFlag;
+use rustix::fs::{AtFlags, Mode, OFlags, openat, unlinkat};
+use rustix::io::Errno;
 
 /// Opens a folder by its path on the host, which no pod can change.
 pub fn enter(folder: &Path) -> io::Result<Dir> {
@@ -97,49 +100,95 @@ pub fn make_folders(root: &Dir, path: &Path, finish: impl Fn(&Path) -> io::Resul
     Ok(())
 }
 
-/// Deletes a file, or a folder and all that is in it; nothing may be mounted there. `heap` is a place on the same file
-/// system that no pod sees and nobody else uses: what a crash leaves there goes with the next call.
+/// Deletes a file, or a folder and all that is in it; nothing may be mounted there. Needs no free space.
 ///
-/// `std::fs::remove_dir_all` has a file open and takes stack for each level, and how deep folders are is up to the pod: by
-/// 2,000 levels one could keep itself from being deleted, by 20,000 end the agent. Here folders within folders are moved
-/// up to the heap, so that two are open at a time.
+/// If there is room, `path` first moves into `heap`, so that it disappears at once. That is a place on the same file system that no pod
+/// sees and nobody else uses: what a crash leaves there goes with the next call. On a full disk `path` is deleted in place.
 pub fn delete(path: &Path, heap: &Path) -> io::Result<()> {
     // On an NFS export others can replace the heap with a symlink.
-    let opened = Dir::from_std_file(create_and_open(heap)?);
-    let left = opened.entries()?.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    let mut waiting: Vec<u64> = left.collect();
-    let mut last = waiting.iter().max().map_or(0, |last| last + 1);
-    match fs::rename(path, itself(&opened).join(last.to_string())) {
-        Ok(()) => waiting.push(last),
-        Err(error) if error.kind() == ErrorKind::NotFound => {}
-        Err(error) => return Err(error),
-    }
-    while let Some(number) = waiting.pop() {
-        let name = number.to_string();
-        if !opened.symlink_metadata(&name)?.is_dir() {
-            opened.remove_file(&name)?;
-            continue;
+    let moved = create_and_open(heap).and_then(|opened| {
+        let target = itself(&opened).join("0");
+        delete_in_place(&target)?;
+        unless_gone(fs::rename(path, target))
+    });
+    match moved {
+        Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
+            delete_in_place(path)?;
         }
-        let folder = opened.open_dir(&name)?;
-        let mut any = false;
-        for entry in folder.entries()? {
-            let entry = entry?;
-            any = true;
-            if entry.metadata()?.is_dir() {
-                last += 1;
-                folder.rename(entry.file_name(), &opened, last.to_string())?;
-                waiting.push(last);
-            } else {
-                entry.remove_file()?;
+        other => drop(other?),
+    }
+    delete_in_place(heap)
+}
+
+/// A directory on the way down from the one that is being deleted.
+struct Level {
+    /// Its device and inode.
+    id: (u64, u64),
+    /// Its subdirectories that are not empty.
+    pending: Vec<OsString>,
+}
+
+/// Deletes a tree depth first, and only removes entries.
+///
+/// `std::fs::remove_dir_all` has a file open and takes stack for each level, and how deep folders are is up to the pod: by
+/// 2,000 levels one could keep itself from being deleted, by 20,000 end the agent. Here one directory is open, and the way back up
+/// is `..`, checked against the way down.
+fn delete_in_place(path: &Path) -> io::Result<()> {
+    let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
+        return Err(ErrorKind::InvalidInput.into());
+    };
+    let Some(mut current) = unless_gone(fs::File::open(parent))? else { return Ok(()) };
+    let id = |directory: &fs::File| directory.metadata().map(|found| (found.dev(), found.ino()));
+    let open = |directory: &fs::File, name: &OsStr| {
+        let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        openat(directory, name, flags, Mode::empty()).map(fs::File::from)
+    };
+    let mut levels = vec![Level { id: id(&current)?, pending: vec![name.to_owned()] }];
+    while let Some(level) = levels.last_mut() {
+        match level.pending.last() {
+            Some(name) if remove_entry(&current, name)? => drop(level.pending.pop()),
+            Some(name) => {
+                current = open(&current, name)?;
+                levels.push(Level { id: id(&current)?, pending: remove_entries(&current)? });
+            }
+            None => {
+                levels.pop();
+                let Some(above) = levels.last() else { break };
+                current = open(&current, OsStr::new(".."))?;
+                if id(&current)? != above.id {
+                    return Err(io::Error::other("a directory was moved while it was being deleted"));
+                }
             }
         }
-        match opened.remove_dir(&name) {
-            // A list that is read while it shrinks may have left something out.
-            Err(error) if any && error.kind() == ErrorKind::DirectoryNotEmpty => waiting.push(number),
-            other => other?,
+    }
+    Ok(())
+}
+
+/// Removes the files and empty directories in `directory`, and returns the names of the rest.
+fn remove_entries(directory: &fs::File) -> io::Result<Vec<OsString>> {
+    let (mut rest, mut is_empty) = (Vec::new(), true);
+    for entry in fs::read_dir(itself(directory))? {
+        let name = entry?.file_name();
+        is_empty = false;
+        if !remove_entry(directory, &name)? {
+            rest.push(name);
         }
     }
-    fs::remove_dir(heap)
+    // It could not be removed, yet lists nothing: trying again would never end.
+    if is_empty { Err(ErrorKind::DirectoryNotEmpty.into()) } else { Ok(rest) }
+}
+
+/// Removes a file or an empty directory. Returns false for a directory that is not empty; a mount point is an error.
+fn remove_entry(directory: &fs::File, name: &OsStr) -> io::Result<bool> {
+    let removed = match unlinkat(directory, name, AtFlags::empty()) {
+        Err(Errno::ISDIR) => unlinkat(directory, name, AtFlags::REMOVEDIR),
+        other => other,
+    };
+    match removed {
+        Ok(()) | Err(Errno::NOENT) => Ok(true),
+        Err(Errno::NOTEMPTY | Errno::EXIST) => Ok(false),
+        Err(error) => Err(error.into()),
+    }
 }
 
 #[cfg(test)]

@@ -248,8 +248,14 @@ impl Site<'_> {
         let config = settings::volumes_config(self.config);
         let mounter = Arc::new(Mounter::new(&config));
         docker.mount_by(Arc::clone(&mounter) as _);
-        let keeper =
-            Arc::new(Keeper::new(config, handle.clone(), calls, Arc::clone(&docker) as _, || clock::now().wall));
+        let keeper = Arc::new(Keeper::new(
+            config,
+            self.genesis.cluster,
+            handle.clone(),
+            calls,
+            Arc::clone(&docker) as _,
+            || clock::now().wall,
+        ));
         self.tasks.spawn(Arc::clone(&keeper).run(mounter, self.shutdown.clone()));
         (Arc::clone(&docker) as _, docker, Some(keeper))
     }

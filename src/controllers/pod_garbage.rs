@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use crate::object::disruption::Disruption;
 use crate::object::{Key, kinds};
+use crate::storage::disk::Disk;
+use crate::storage::items;
 use crate::store::{Change, DeleteOptions, Entry, Precondition, Snapshot, WatchEvent};
 use crate::time::{Now, Wall};
 
@@ -30,6 +32,9 @@ pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
         None if entry.terminating => Plan { changes: end(entry), ..Plan::default() },
         Some(None) => lost_node(entry, now),
         Some(Some(node)) if entry.terminating && node::is_down(node) => Plan { changes: end(entry), ..Plan::default() },
+        Some(Some(node)) if entry.terminating && cannot_write(node) && has_stopped(entry) => {
+            Plan { changes: end(entry), ..Plan::default() }
+        }
         _ if pod::finished(entry) && !entry.terminating => {
             let changes = trim(view);
             if changes.is_empty() { found_node(entry) } else { Plan { changes, ..Plan::default() } }
@@ -42,10 +47,23 @@ pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
 pub fn pods_of_node(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     if let (Some(old), Some(new)) = (&event.old, &event.new)
         && node::is_down(old) == node::is_down(new)
+        && cannot_write(old) == cannot_write(new)
     {
         return Vec::new();
     }
     view.on_node(&event.key().name).map(|pod| pod.key.clone()).collect()
+}
+
+/// Returns whether a node cannot write its log. Its kubelet still reports the status of pods, but cannot delete them.
+fn cannot_write(node: &Arc<Entry>) -> bool {
+    Disk::read(node).is_some_and(|disk| disk.log_failure().is_some())
+}
+
+/// Returns whether the status of a pod shows that it has ended, or has not begun.
+fn has_stopped(pod: &Entry) -> bool {
+    let status = pod.value()["status"].take();
+    let mut containers = items(&status["initContainerStatuses"]).chain(items(&status["containerStatuses"]));
+    pod.phase.as_deref() != Some("Running") && containers.all(|container| container["state"]["running"].is_null())
 }
 
 /// Deletes without grace, since nobody is there to grant it. Empty if that was done and only finalizers are left.

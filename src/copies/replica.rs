@@ -116,6 +116,13 @@ impl Replica {
         fs::remove_dir(committed)
     }
 
+    /// Marks it as not whole, without needing space. A crash in the deletion that follows then leaves nothing that could be promoted.
+    pub fn invalidate(&self) -> io::Result<()> {
+        ["committed/state", "state"]
+            .iter()
+            .try_for_each(|file| unless_gone(fs::remove_file(self.0.join(file))).map(drop))
+    }
+
     /// Somebody has been at the files, or the journal cannot be applied: it is not whole until the next round has read all of it.
     fn doubt(&self) -> io::Result<()> {
         unless_gone(fs::remove_file(self.0.join("state")))?;

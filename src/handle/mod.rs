@@ -198,7 +198,12 @@ impl Handle {
         self.notes.try_send(Input::Note(note)).ok();
     }
 
-    /// The same for a call that a worker may not make.
+    /// Reports the names of all volumes that cannot be used on this node. Works while the disk refuses writes.
+    pub async fn report_damaged_volumes(&self, volumes: std::collections::BTreeSet<String>) {
+        self.notes.send(Input::DamagedVolumes(volumes)).await.ok();
+    }
+
+    /// Tells users in an Event of a call that a worker may not make.
     pub fn note_overstep(&self, worker: NodeId, what: &'static str) {
         self.notes.try_send(Input::Overstepped { worker, what }).ok();
     }

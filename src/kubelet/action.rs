@@ -527,6 +527,8 @@ pub enum PodEvent {
     },
     /// The sandbox was not made, since a volume that outlives the pod cannot be had.
     MountFailed(String),
+    /// No process is left of the containers that [`Chore::Kill`](super::gauges::Chore::Kill) named.
+    Killed,
     /// The sandbox has died under its pod.
     SandboxDied,
     /// Only the containers of a finished pod are left.

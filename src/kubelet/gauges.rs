@@ -1,6 +1,6 @@
 //! The words between kubelet and runtime about the machine as a whole: what it has left, who takes how much, and its images.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ids::Uid;
 use crate::time::Wall;
@@ -51,6 +51,8 @@ pub enum Chore {
     WeighFiles(Vec<PodRef>),
     /// Remove images by their ids, but for those that are in use by now. The next gauges show it.
     RemoveImages(Vec<String>),
+    /// Kill the processes of a pod's containers, given by id, without the runtime's daemon. Answer: the pod event `Killed`.
+    Kill(PodRef, BTreeSet<String>),
 }
 
 /// What pods take, as far as that could be measured.

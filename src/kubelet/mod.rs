@@ -9,7 +9,7 @@
 //! - take silence of the runtime for absence of containers (*down is not gone*);
 //! - write a status that says nothing new (*quiet when idle*).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
@@ -34,6 +34,7 @@ mod env;
 mod ephemeral;
 mod eviction;
 mod expansion;
+mod fencing;
 mod fields;
 pub mod gauges;
 mod held;
@@ -188,6 +189,7 @@ pub struct Kubelet {
     report: NodeReport,
     pressure: Pressure,
     shutdown: Option<Shutdown>,
+    outage: Option<fencing::Outage>,
     /// Observations that came before the view was loaded; `None` since it is.
     early: Option<Vec<Observation>>,
     /// Until when each pod may run that must never run twice; `None` while that is not asked for.
@@ -208,6 +210,7 @@ impl Kubelet {
             report: NodeReport::default(),
             pressure: Pressure::default(),
             shutdown: None,
+            outage: None,
             early: Some(Vec::new()),
             leases: None,
             due: None,
@@ -229,6 +232,12 @@ impl Kubelet {
     /// Takes note of how the disk is. Shown with the next input.
     pub fn set_disk(&mut self, disk: Disk) {
         self.report.disk = disk;
+        self.report.refresh();
+    }
+
+    /// Sets the volumes that cannot be used on this node. Shown with the next input.
+    pub fn set_damaged_volumes(&mut self, volumes: BTreeSet<String>) {
+        self.report.damaged_volumes = volumes;
         self.report.refresh();
     }
 
@@ -417,6 +426,7 @@ impl Kubelet {
             let due = if worker.dirty { Some(now.mono) } else { worker.due };
             self.due = [self.due, due].into_iter().flatten().min();
         }
+        self.fence_deleted_pods(now, out);
         if !up {
             return;
         }

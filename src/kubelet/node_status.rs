@@ -1,6 +1,6 @@
 //! `Node.status`: what this machine has, and whether it can run pods. Shown when it changes, only then.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::{
     ContainerImage, DaemonEndpoint, Node, NodeAddress, NodeCondition, NodeDaemonEndpoints, NodeStatus, NodeSystemInfo,
@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use crate::ids::Revision;
 use crate::object::{Key, kinds};
+use crate::storage::disk::{LOG_UNWRITABLE, RUNTIME_DOWN, VOLUMES_DAMAGED};
 use crate::store::Snapshot;
 use crate::time::Now;
 
@@ -57,6 +58,8 @@ pub(super) struct NodeReport {
     pub disk: Disk,
     /// What is wrong with the clock, if something is.
     pub clock: Option<String>,
+    /// The volumes that cannot be used.
+    pub damaged_volumes: BTreeSet<String>,
     /// Why pods cannot be connected, if they cannot.
     pub network: Option<String>,
     /// Whether the machine is being shut down.
@@ -196,11 +199,11 @@ impl NodeReport {
     fn conditions(&mut self, now: Now, runtime: &Runtime) -> Vec<NodeCondition> {
         let (ready, reason, message) = match runtime {
             _ if self.shutting_down => ("False", "KubeletNotReady", "node is shutting down".into()),
-            Runtime::Down(why) => ("False", "KubeletNotReady", format!("container runtime is down: {why}")),
+            Runtime::Down(why) => ("False", "KubeletNotReady", format!("{RUNTIME_DOWN}: {why}")),
             _ => ("True", "KubeletReady", "kubelet is posting ready status".into()),
         };
         let pressure = match &self.disk.trouble {
-            Some(why) => ("DiskPressure", "True", "DataDiskUnwritable", why.clone()),
+            Some(why) => ("DiskPressure", "True", LOG_UNWRITABLE, why.clone()),
             None if self.gauged.short.1 => {
                 ("DiskPressure", "True", "KubeletHasDiskPressure", "kubelet has disk pressure".into())
             }
@@ -223,6 +226,8 @@ impl NodeReport {
         let lost = lost(&self.disk.lost).map(|what| (DATA_LOST, "True", "RecordsLost", what));
         let clock = self.clock.clone().map(|what| (CLOCK_SKEWED, "True", "DisagreesWithMembers", what));
         let network = self.network.clone().map(|what| (NETWORK_UNAVAILABLE, "True", "NoFreeAddress", what));
+        let damaged = Vec::from_iter(self.damaged_volumes.iter().map(String::as_str)).join(", ");
+        let damaged = (!damaged.is_empty()).then_some((VOLUMES_DAMAGED, "True", "Unusable", damaged));
         let transitions = self.transitions.get_or_insert_default();
         [
             memory,
@@ -234,6 +239,7 @@ impl NodeReport {
         .chain(lost)
         .chain(clock)
         .chain(network)
+        .chain(damaged)
         .map(|(name, status, reason, message)| NodeCondition {
             last_heartbeat_time: None,
             last_transition_time: Some(transitions.since(name, status, now.wall)),

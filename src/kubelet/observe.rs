@@ -77,6 +77,7 @@ impl Worker {
                 }
             }
             PodEvent::Probed { id, ok, message } => self.probe_answered(cx, &id, ok, &message),
+            PodEvent::Killed => self.fenced(cx),
             PodEvent::PodRemoved => {
                 if self.settle(|d| matches!(d, Doing::RemovePod { .. })).is_some() {
                     self.removed(cx);

@@ -89,6 +89,8 @@ pub(super) struct Worker {
     pub evicted: bool,
     /// The machine is being shut down, and it is this pod's turn to stop.
     pub halted: bool,
+    /// Whether its processes were killed without the runtime.
+    pub is_fenced: bool,
     /// The pod has ended for good, and its status with it.
     pub over: bool,
     /// Whether the node has found room for it.
@@ -175,6 +177,7 @@ impl Worker {
             verdict: None,
             evicted: false,
             halted: false,
+            is_fenced: false,
             over: false,
             admitted: false,
             slot: None,

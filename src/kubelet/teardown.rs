@@ -21,7 +21,7 @@ const REMIND: Duration = Duration::from_secs(30);
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Teardown {
     /// When containers that still run are killed.
-    deadline: Mono,
+    pub deadline: Mono,
     told: bool,
     /// Since when nothing is left.
     pub finished: Option<Mono>,

@@ -65,6 +65,8 @@ pub enum Input {
         /// Why; `None`: it takes writes.
         trouble: Option<String>,
     },
+    /// The names of all volumes that cannot be used on this node.
+    DamagedVolumes(std::collections::BTreeSet<String>),
     /// This host has another address.
     Address(Ipv4Addr),
     /// This host's resolv.conf says something else.

@@ -119,6 +119,11 @@ impl Ledger {
         Some(Effect::Persist { id: batch.id, records: batch.records, urgent: batch.urgent })
     }
 
+    /// Has the view published although its revision is the same.
+    pub fn publish_again(&mut self) {
+        self.published = Revision(0);
+    }
+
     /// Returns the view if the world has not seen it yet.
     pub fn publication(&mut self) -> Option<Effect> {
         let view = self.store.snapshot();

@@ -208,6 +208,7 @@ impl Node {
             Input::Observed(observation) => self.host.observed(now, &mut self.ledger, observation),
             Input::Tick => self.tick(now),
             Input::Disk { trouble } => self.disk_changed(now, trouble),
+            Input::DamagedVolumes(volumes) => self.host.set_damaged_volumes(now, &mut self.ledger, volumes),
             Input::Shutdown(time) => self.host.wake(now, &mut self.ledger, kubelet::Input::Shutdown(time)),
             Input::Leave => self.leave(now),
             Input::Recover { id, force } => self.recover(now, id, force),
@@ -247,6 +248,7 @@ impl Node {
         self.keep_granting(now);
         self.ask_for_run_leases(now);
         self.tidy_up(now);
+        self.host.follow_unsaved_deletions(now, &mut self.ledger);
         self.host.wake(now, &mut self.ledger, kubelet::Input::Tick);
     }
 

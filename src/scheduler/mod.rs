@@ -51,11 +51,7 @@ pub fn schedule(view: &View, pod: &Pod) -> Result<String, Unschedulable> {
         return Ok(node.name.clone());
     }
     let mut nodes = feasible(view, pod, &filter)?;
-    // Where a copy is, only the last changes have to travel.
-    let has_copy = |node: &&NodeView| filter.volumes.copies.contains(&node.name);
-    if nodes.iter().any(has_copy) {
-        nodes.retain(has_copy);
-    }
+    filter.volumes.keep_best_for_move(&mut nodes);
     let scores = score::scores(view, pod, &nodes);
     let most = scores.iter().max();
     let best = nodes.iter().zip(&scores).filter(|(_, score)| Some(*score) == most).map(|(node, _)| &node.name);

@@ -23,8 +23,8 @@ const UNBOUND: &str = "pod has unbound immediate PersistentVolumeClaims";
 pub(super) struct Volumes {
     /// Why no node will do, whichever it is.
     pub obstacle: Option<String>,
-    /// Nodes that have a copy of a volume that has to move.
-    pub copies: Vec<String>,
+    /// The replicas of the volumes that have to move.
+    replicas: Vec<copies::Copy>,
     is_in_use: bool,
     /// The node must be each of these.
     homes: Vec<String>,
@@ -94,10 +94,25 @@ impl Volumes {
         let is_idle = claim.users(cluster).next().is_none();
         if is_drained && is_idle && !view.is_cautious() && claim.wish(cluster).copies > 0 {
             self.moving = self.moving.saturating_add(claim.size());
-            self.copies.extend(copies::known(claim).into_iter().filter(|copy| copy.of.is_some()).map(|copy| copy.node));
+            self.replicas.extend(copies::known(claim));
         } else {
             self.homes.push(deed.home);
         }
+    }
+
+    /// Keeps the nodes that suit the moving volumes best: first those to which no sync fails, then those with the most replicas,
+    /// since only the last changes have to travel there.
+    pub fn keep_best_for_move(&self, nodes: &mut Vec<&NodeView>) {
+        let rank = |node: &NodeView| {
+            let there = || self.replicas.iter().filter(|copy| copy.node == node.name);
+            if there().any(|copy| copy.is_failing) {
+                // All failing nodes rank the same, so that each gets its turn when the pod is scheduled again.
+                return None;
+            }
+            Some(there().filter(|copy| copy.of.is_some() && !copy.is_missing).count())
+        };
+        let best = nodes.iter().map(|node| rank(node)).max();
+        nodes.retain(|node| Some(rank(node)) == best);
     }
 
     /// Tells why the pod may not go on `node`, if so.

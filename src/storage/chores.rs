@@ -14,6 +14,10 @@ pub struct Held {
     pub tenures: BTreeSet<u32>,
     /// Its copy.
     pub copy: Option<HeldCopy>,
+    /// Whether it has a directory that was being filled for a new volume.
+    pub has_draft: bool,
+    /// Whether the directories may come from another cluster, as on a machine that joins after a restore.
+    pub may_be_foreign: bool,
 }
 
 /// A copy on a node's disk.
@@ -50,19 +54,27 @@ pub enum Chore {
     SetAside(u32),
     /// Once no container has it, delete the data, then the volume: [`erased`].
     Erase(Deed, Volume),
-    /// Delete the copy.
+    /// Delete the copy, and the draft of a new volume.
     Discard,
 }
 
 /// Returns what node `me` has to do for a volume, if anything.
 pub fn next(view: &Snapshot, me: &str, name: &str, held: &Held) -> Option<Chore> {
-    if held.copy.and_then(|copy| copy.of).is_some_and(|uid| view.is_gone(uid) && !view.is_displaced(uid)) {
+    if is_garbage(view, name, held) {
         return Some(Chore::Discard);
+    }
+    if let Some(chore) = view.with_unsaved().and_then(|unsaved| reclaim_early(&unsaved, me, name, held)) {
+        return Some(chore);
     }
     let deed = Deed::of(view, name)?;
     if let Some(&old) = held.tenures.first().filter(|tenure| **tenure < deed.tenure) {
         let was_given = old + 1 == deed.tenure && deed.given_by.as_deref() == Some(me);
         return Some(if was_given { Chore::Demote(old) } else { Chore::SetAside(old) });
+    }
+    // Data of this cluster is never ahead of the binding, though the view of a node that has just restarted may be.
+    let may_be_stale = !held.may_be_foreign || deed.to.as_deref() == Some(me);
+    if let Some(&other) = held.tenures.iter().find(|it| !may_be_stale && (deed.home != me || **it != deed.tenure)) {
+        return Some(Chore::SetAside(other));
     }
     let copy = held.copy.filter(|copy| copy.is_whole);
     if deed.home != me {
@@ -89,6 +101,25 @@ pub fn next(view: &Snapshot, me: &str, name: &str, held: &Held) -> Option<Chore>
         Some(to) => Chore::Give(deed, to),
         None => Chore::Tend(deed, volume),
     })
+}
+
+/// Returns whether the disk holds the replica of a deleted volume, or the draft of a volume whose claim was deleted.
+fn is_garbage(view: &Snapshot, name: &str, held: &Held) -> bool {
+    let is_deleted = |uid: Uid| view.is_gone(uid) && !view.is_displaced(uid);
+    let claim = name.strip_prefix("pvc-").and_then(|uid| uid.parse().ok());
+    held.copy.and_then(|copy| copy.of).is_some_and(is_deleted)
+        || held.has_draft && held.copy.is_none() && claim.is_some_and(is_deleted)
+}
+
+/// Finds data to delete in a view with unsaved changes, on a node whose log waits for the room that this frees. Such a node may not
+/// learn that the binding was released, so the volume's phase stands in for that.
+fn reclaim_early(view: &Snapshot, me: &str, name: &str, held: &Held) -> Option<Chore> {
+    if is_garbage(view, name, held) {
+        return Some(Chore::Discard);
+    }
+    let deed = Deed::of(view, name).filter(|deed| deed.home == me && deed.sort == Sort::Local)?;
+    let volume = Volume::named(view, name).filter(|volume| volume.entry.phase.as_deref() == Some("Released"))?;
+    volume.is_doomed(view).then_some(Chore::Erase(deed, volume))
 }
 
 /// Returns the revisions of a volume's own objects. While they stay the same, news of storage are about other volumes.

@@ -12,8 +12,10 @@ use crate::time::Wall;
 use super::disk::{self, Disk};
 use super::{Claim, Deed, items, report, text};
 
-/// The condition by which a home says that the volume cannot be used.
-pub const DAMAGED: &str = "Damaged";
+/// The start of the message of a sync that failed because the pod could not be frozen, which is no fault of the replica.
+pub const FREEZE_FAILED: &str = "failed to freeze the pod";
+/// The reason of a replica whose syncs fail.
+pub const BEHIND: &str = "Behind";
 const COPY_ON: &str = "CopyOn-";
 const MISSING: &str = "Missing";
 /// How long a lost node is waited for before its copy is made anew elsewhere.
@@ -30,6 +32,8 @@ pub struct Copy {
     pub is_sound: bool,
     /// Whether its node, asked to promote it, has not found it.
     pub is_missing: bool,
+    /// Whether its syncs fail for a cause that a last sync would meet too.
+    pub is_failing: bool,
 }
 
 /// Lists the copies that a claim tells of, the newest first.
@@ -42,7 +46,9 @@ pub fn told(claim: &Value) -> Vec<Copy> {
     let read = |condition: &Value| {
         let node = text(&condition["type"]).strip_prefix(COPY_ON)?.to_owned();
         let of = serde_json::from_value(condition["lastProbeTime"].clone()).ok().map(|time| Wall::of(&time));
-        Some(Copy { node, of, is_sound: condition["reason"] == "Copied", is_missing: condition["reason"] == MISSING })
+        let reason = text(&condition["reason"]);
+        let is_failing = reason == BEHIND && !text(&condition["message"]).contains(FREEZE_FAILED);
+        Some(Copy { node, of, is_sound: reason == "Copied", is_missing: reason == MISSING, is_failing })
     };
     let mut all: Vec<Copy> = items(&claim["status"]["conditions"]).filter_map(read).collect();
     all.sort_by_key(|copy| std::cmp::Reverse(copy.of));
@@ -106,9 +112,11 @@ pub fn dropped(claim: &Claim, node: &str) -> Option<Change> {
     set(claim, &format!("{COPY_ON}{node}"), None, Wall::default())
 }
 
-/// Returns the change that tells why the volume cannot be used, or that it can.
-pub fn damaged(claim: &Claim, why: Option<&str>, now: Wall) -> Option<Change> {
-    set(claim, DAMAGED, why.map(|why| json!({"status": "True", "reason": "Unusable", "message": why})), now)
+/// Returns the change that reports that no node has a replica: those that a restored claim names belong to the old cluster.
+pub fn all_dropped(claim: &Claim) -> Option<Change> {
+    let mut status = claim.object["status"].clone();
+    status.get_mut("conditions")?.as_array_mut()?.retain(|condition| !text(&condition["type"]).starts_with(COPY_ON));
+    (status != claim.object["status"]).then(|| report(&claim.entry, status))
 }
 
 /// Tells whether a claim has a condition.
@@ -139,13 +147,15 @@ fn tell(claim: &Claim, node: &str, of: Option<Wall>, reason: &str, message: &str
 }
 
 /// `None` if the claim says so already.
-fn set(claim: &Claim, name: &str, mut new: Option<Value>, now: Wall) -> Option<Change> {
+pub(super) fn set(claim: &Claim, name: &str, mut new: Option<Value>, now: Wall) -> Option<Change> {
     let mut status = claim.object["status"].clone();
     let (old, others): (Vec<_>, Vec<_>) = items(&status["conditions"]).cloned().partition(|c| c["type"] == name);
     if let Some(new) = &mut new {
         let since =
             old.first().filter(|old| old["status"] == new["status"]).map(|old| old["lastTransitionTime"].clone());
-        new["lastTransitionTime"] = since.unwrap_or_else(|| now.to_string().into());
+        if new["lastTransitionTime"].is_null() {
+            new["lastTransitionTime"] = since.unwrap_or_else(|| now.to_string().into());
+        }
         new["type"] = name.into();
     }
     if old.first() == new.as_ref() {

@@ -1,17 +1,26 @@
 //! A node as a place for volumes: whether it answers, and how much of its disk is not promised yet.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{Node, Taint};
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::{Node, NodeCondition, Taint};
 
 use crate::object::{Key, Quantity, kinds};
-use crate::store::{Change, Entry, Snapshot, UNREACHABLE};
+use crate::store::class::NODE_LEASES;
+use crate::store::{Change, Entry, RETURNING, Snapshot, UNREACHABLE};
 use crate::time::Wall;
 
 use super::{Claim, Deed, Sort, Volume, update};
 
 /// The annotation in which a Node says how large the disk for its volumes is. One without it keeps none.
 pub const CAPACITY: &str = "skein.dev/volume-capacity";
+/// The reason of the Node condition `DiskPressure` while the node cannot write its log.
+pub const LOG_UNWRITABLE: &str = "DataDiskUnwritable";
+/// The start of the message of the Node condition `Ready` while the container runtime does not answer.
+pub const RUNTIME_DOWN: &str = "container runtime is down";
+/// The Node condition whose message lists the volumes that cannot be used there, separated by ", ". Absent while there are none.
+pub const VOLUMES_DAMAGED: &str = "VolumesDamaged";
 
 /// A node, read.
 #[derive(Clone, Debug)]
@@ -37,7 +46,8 @@ impl Disk {
     pub fn open(view: &Snapshot) -> impl Iterator<Item = Self> {
         let all = view.list(&kinds::NODE, None).filter_map(Self::read);
         all.filter(|disk| {
-            capacity(&disk.node) > 0 && !disk.is_cordoned() && disk.taints().all(|t| t.effect == "PreferNoSchedule")
+            let is_plain = !disk.is_cordoned() && disk.taints().all(|t| t.effect == "PreferNoSchedule");
+            capacity(&disk.node) > 0 && is_plain && disk.log_failure().is_none()
         })
     }
 
@@ -53,6 +63,40 @@ impl Disk {
     /// Tells whether it answers.
     pub fn answers(&self) -> bool {
         self.taints().all(|taint| taint.key != UNREACHABLE)
+    }
+
+    /// Returns whether it answers again and may hold records that have not arrived yet.
+    pub fn is_returning(&self) -> bool {
+        self.taints().any(|taint| taint.key == RETURNING)
+    }
+
+    /// Returns whether it can learn that a volume has become its own.
+    pub fn can_take_volumes(&self) -> bool {
+        self.answers() && self.log_failure().is_none()
+    }
+
+    /// Returns why it cannot write its log, if so. It then shows no change of the cluster, and its own changes reach nobody.
+    pub fn log_failure(&self) -> Option<&str> {
+        self.condition("DiskPressure").filter(|it| it.reason.as_deref() == Some(LOG_UNWRITABLE))?.message.as_deref()
+    }
+
+    /// Returns why its container runtime does not answer, if so.
+    pub fn runtime_failure(&self) -> Option<&str> {
+        self.condition("Ready")?.message.as_deref().filter(|message| message.starts_with(RUNTIME_DOWN))
+    }
+
+    /// Returns the message of its condition [`VOLUMES_DAMAGED`].
+    pub fn damaged_volumes(&self) -> Option<&str> {
+        self.condition(VOLUMES_DAMAGED)?.message.as_deref()
+    }
+
+    /// Returns whether its status says that it cannot use a volume.
+    pub fn lists_as_damaged(&self, volume: &str) -> bool {
+        self.damaged_volumes().is_some_and(|names| names.split(", ").any(|name| name == volume))
+    }
+
+    fn condition(&self, name: &str) -> Option<&NodeCondition> {
+        self.node.status.as_ref()?.conditions.iter().flatten().find(|condition| condition.type_ == name)
     }
 
     /// Returns since when it counts as lost.
@@ -78,6 +122,18 @@ impl Disk {
 /// Tells whether there is such a node, and it answers.
 pub fn answers(view: &Snapshot, node: &str) -> bool {
     Disk::of(view, node).is_some_and(|disk| disk.answers())
+}
+
+/// Returns when the heartbeat Lease of a node expires. A machine whose Node was deleted counts as alive until then.
+pub fn presumed_alive_until(view: &Snapshot, node: &str) -> Wall {
+    let expiry = view.get(&Key::new(&kinds::LEASE, NODE_LEASES, node)).and_then(|lease| {
+        let spec = lease.typed::<Lease>()?.spec?;
+        Some(
+            Wall(spec.renew_time?.0.as_microsecond())
+                + Duration::from_secs(spec.lease_duration_seconds?.try_into().ok()?),
+        )
+    });
+    expiry.unwrap_or_default()
 }
 
 /// Returns how many bytes a node has for volumes.

@@ -14,6 +14,7 @@
 pub mod chores;
 pub mod class;
 pub mod copies;
+pub mod damage;
 pub mod disk;
 pub mod drivers;
 pub mod snapshots;

@@ -1,6 +1,6 @@
 //! Watches the cluster for volumes that concern this node, and keeps a tender for each.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use crate::handle::{Calls, Handle};
-use crate::ids::Revision;
+use crate::ids::{ClusterId, Revision};
 use crate::object::{Note, NoteType, kinds};
 use crate::runtime::Writers;
 use crate::storage::disk::Disk;
@@ -34,6 +34,7 @@ const GATHER: Duration = Duration::from_millis(10);
 /// What all work on volumes shares.
 pub struct Keeper {
     pub(super) config: Config,
+    pub(super) cluster: ClusterId,
     pub(super) handle: Handle,
     pub(super) calls: Arc<dyn Calls>,
     pub(super) writers: Arc<dyn Writers>,
@@ -45,12 +46,15 @@ pub struct Keeper {
     pub(super) paid: Mutex<Instant>,
     /// Something about claims, volumes or deeds is new.
     pub(super) news: watch::Sender<()>,
+    /// The volumes that cannot be used here, as last reported to the node.
+    damaged: Mutex<BTreeSet<String>>,
 }
 
 impl Keeper {
     /// Makes one that does nothing before [`Keeper::run`].
     pub fn new(
         config: Config,
+        cluster: ClusterId,
         handle: Handle,
         calls: Arc<dyn Calls>,
         writers: Arc<dyn Writers>,
@@ -58,6 +62,7 @@ impl Keeper {
     ) -> Self {
         Self {
             config,
+            cluster,
             handle,
             calls,
             writers,
@@ -66,6 +71,7 @@ impl Keeper {
             turns: Mutex::default(),
             paid: Mutex::new(Instant::now()),
             news: watch::Sender::new(()),
+            damaged: Mutex::default(),
         }
     }
 
@@ -80,7 +86,7 @@ impl Keeper {
         let (mut views, mut seen) = (self.handle.snapshots(), Revision::default());
         while views.changed().await.is_ok() {
             let view = views.borrow_and_update().clone();
-            if has_news(&view, std::mem::replace(&mut seen, view.revision())) {
+            if has_news(&view, std::mem::replace(&mut seen, view.revision())) || view.has_unsaved() {
                 self.news.send_replace(());
             }
             drop(view);
@@ -113,16 +119,32 @@ impl Keeper {
 
     /// Returns how many were to be deleted.
     async fn erase_snapshots(&self) -> io::Result<usize> {
-        let doomed: Vec<_> =
-            snapshots::doomed(&self.handle.snapshot(), &self.config.node).into_iter().cloned().collect();
+        let doomed: Vec<_> = {
+            let view = self.handle.snapshot();
+            snapshots::doomed(&view.with_unsaved().unwrap_or(view), &self.config.node).into_iter().cloned().collect()
+        };
+        let mut erased = Vec::new();
         for content in &doomed {
             // A volume may be being filled with it.
             let Ok(_lock) = tokio::time::timeout(GATHER, self.locks.lock(&content.key.name)).await else { continue };
             let shelf = self.shelf(&content.key.name)?;
             apart(move || shelf.erase()).await?;
+            erased.push(content);
+        }
+        // The log may have room again only after all of them are erased.
+        for content in erased {
             self.commit(storage::delete(content)).await?;
         }
         Ok(doomed.len())
+    }
+
+    /// Records in the status of the Node whether a volume cannot be used here.
+    pub(super) async fn set_damaged(&self, volume: &str, is_damaged: bool) {
+        let mut damaged = self.damaged.lock().await;
+        let is_new = if is_damaged { damaged.insert(volume.to_owned()) } else { damaged.remove(volume) };
+        if is_new {
+            self.handle.report_damaged_volumes(damaged.clone()).await;
+        }
     }
 
     pub(super) fn shelf(&self, name: &str) -> io::Result<Shelf> {

@@ -114,7 +114,7 @@ impl Rounds {
                 let message = format!("{} KiB sent, frozen for {} ms", done.sent >> 10, done.frozen.as_millis());
                 copies::copied(claim, node, of, &message).filter(|_| done.changed || !is_told)
             }
-            Err(why) => copies::behind(claim, node, "Behind", &why.to_string(), now).filter(|_| is_in_trouble),
+            Err(why) => copies::behind(claim, node, copies::BEHIND, &why.to_string(), now).filter(|_| is_in_trouble),
         });
         told.await?;
         sent.map(drop)
@@ -131,10 +131,16 @@ async fn send(
     if !disk::answers(&keeper.handle.snapshot(), node) {
         return Err(io::Error::other(format!("node {node} does not answer")));
     }
+    if deed.to.is_some() && shelf.is_full() {
+        // The last sync does without the stored index, so that a full node can be drained.
+        *kept = None;
+        std::fs::remove_file(shelf.index(node)).ok();
+        return keeper.copy_to(deed, node, None).await;
+    }
     // After an error of its disk an index has to be opened again.
     let (open, path) = (kept.take(), shelf.index(node));
     let index = apart(move || open.map_or_else(|| Index::open(&path).map(Arc::new), Ok)).await?;
-    let done = keeper.copy_to(deed, node, Arc::clone(&index)).await?;
+    let done = keeper.copy_to(deed, node, Some(Arc::clone(&index))).await?;
     *kept = Some(index);
     Ok(done)
 }

@@ -3,25 +3,32 @@
 //! ```text
 //! VOLUME/data-TENURE/   the volume itself, on its home
 //! VOLUME/claim          there: whose it is, for people
+//! VOLUME/cluster        the id of the cluster that these directories belong to
 //! VOLUME/index-NODE     there: what that node's copy holds
 //! VOLUME/copy/          a copy, with the volume's uid in `of`, and `restored` if it came out of a backup
 //! VOLUME/new/           a volume that is being filled
 //! VOLUME/kept-TENURE/   what a home had when a copy took its place. Only people delete it
+//! VOLUME/kept-copy/     the same for a replica that another cluster has left
 //! snapcontent-UID/copy/ a snapshot
 //! ```
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
+use rustix::io::Errno;
+
 use crate::beneath::{self, unless_gone};
 use crate::copies::Replica;
-use crate::ids::Uid;
+use crate::ids::{ClusterId, Uid};
 use crate::storage::chores::{Held, HeldCopy};
 
 use super::quota;
+
+/// With fewer free bytes a disk may not hold the index of a sync.
+const MIN_SYNC_BYTES: u64 = 32 << 20;
 
 /// A volume's folder.
 #[derive(Clone, Debug)]
@@ -70,7 +77,27 @@ impl Shelf {
             is_whole: copy.state().is_some(),
             is_restored: copy.0.join("restored").exists(),
         });
-        Ok(Held { tenures, copy })
+        Ok(Held { tenures, copy, has_draft: self.0.join("new").exists(), may_be_foreign: false })
+    }
+
+    /// Returns whether the directories belong to `cluster`; `None` if the build that made them did not record it.
+    pub fn belongs_to(&self, cluster: ClusterId) -> Option<bool> {
+        let recorded = fs::read_to_string(self.0.join("cluster")).ok()?;
+        Some(recorded.strip_suffix('\n')? == hex::encode(cluster.0))
+    }
+
+    /// Records that the directories belong to `cluster`. A full disk only delays that: the next call tries again.
+    pub fn assign_to(&self, cluster: ClusterId) {
+        if self.belongs_to(cluster) != Some(true) {
+            let written = File::create(self.0.join("cluster"))
+                .and_then(|mut file| writeln!(file, "{}", hex::encode(cluster.0)).and_then(|()| file.sync_all()));
+            written.inspect_err(|error| tracing::debug!(%error, "failed to record a volume's cluster")).ok();
+        }
+    }
+
+    /// Returns whether the disk is too full for the temporary files of a sync.
+    pub fn is_full(&self) -> bool {
+        rustix::fs::statvfs(&self.0).is_ok_and(|disk| disk.f_bavail * disk.f_frsize < MIN_SYNC_BYTES)
     }
 
     /// Makes the folders of a copy, unless they are there.
@@ -114,21 +141,51 @@ impl Shelf {
 
     /// Returns where it is kept.
     pub fn set_aside(&self, tenure: u32) -> io::Result<PathBuf> {
-        let kept = self.0.join(format!("kept-{tenure}"));
+        let kept = self.unused(&format!("kept-{tenure}"));
         self.delete(|name| name.starts_with("index-"))?;
         beneath::rename(&self.data(tenure), &kept).map(|()| kept)
     }
 
+    /// Keeps a whole replica aside, and returns where.
+    pub fn set_copy_aside(&self) -> io::Result<PathBuf> {
+        let (copy, kept) = (self.copy(), self.unused("kept-copy"));
+        copy.settle()?;
+        beneath::rename(&copy.data(), &kept).map(|()| kept)
+    }
+
+    /// Returns a path called `name`, with a suffix if that is taken: a restored cluster counts through the same generations again.
+    fn unused(&self, name: &str) -> PathBuf {
+        let (mut path, mut number) = (self.0.join(name), 1);
+        while path.exists() {
+            number += 1;
+            path = self.0.join(format!("{name}.{number}"));
+        }
+        path
+    }
+
     pub fn discard_copy(&self) -> io::Result<()> {
-        self.delete(|name| name == "copy" || name == "claim")
+        let has_volume = !self.held()?.tenures.is_empty();
+        self.delete(|name| name == "copy" || name == "new" || !has_volume && (name == "claim" || name == "cluster"))
     }
 
     pub fn erase(&self) -> io::Result<()> {
         self.delete(|name| !name.starts_with("kept-"))
     }
 
+    /// Deletes a volume that was passed on. It loses its name first, so that the rest after a crash cannot become a replica.
+    pub fn erase_given(&self, tenure: u32) -> io::Result<()> {
+        self.delete(|name| name == "new")?;
+        unless_gone(beneath::rename(&self.data(tenure), &self.0.join("new")))?;
+        self.erase()
+    }
+
     /// Deletes what `goes`, and the folder if that was all.
     fn delete(&self, goes: impl Fn(&str) -> bool) -> io::Result<()> {
+        if goes("copy") && self.copy().0.exists() {
+            // On a full disk it is deleted in place. Its label goes last, so that the deletion is resumed after a crash.
+            self.copy().invalidate()?;
+            beneath::delete(&self.copy().data(), &self.0.join("heap"))?;
+        }
         for name in names(&self.0)?.iter().filter(|name| *name == "heap" || goes(name)) {
             // What a crash has left on the heap goes with anything, even with nothing.
             beneath::delete(&self.0.join(if name == "heap" { "nothing" } else { name }), &self.0.join("heap"))?;
@@ -152,9 +209,12 @@ impl Shelf {
             return Some(format!("the volume's folder {} {why}", data.display()));
         }
         // ext4 that has given up after errors does not show that in the flags of its mount.
-        let is_read_only =
-            File::options().append(true).open(self.0.join("claim")).err()?.kind() == ErrorKind::ReadOnlyFilesystem;
-        is_read_only.then(|| format!("the disk of {} has become read-only", data.display()))
+        let error = File::options().append(true).open(self.0.join("claim")).err()?;
+        match Errno::from_io_error(&error)? {
+            Errno::ROFS => Some(format!("the disk of {} has become read-only", data.display())),
+            Errno::IO | Errno::UCLEAN => Some(format!("the disk of {} has failed: {error}", data.display())),
+            _ => None,
+        }
     }
 }
 
@@ -164,4 +224,40 @@ fn prepared(replica: Replica) -> io::Result<Replica> {
         quota::make_project(&replica.data()).ok();
     }
     Ok(replica)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn data_that_is_kept_aside_never_meets_an_older_name_and_outlives_the_volume() {
+        let top = tempfile::tempdir().unwrap();
+        let shelf = Shelf::of(top.path(), "pvc-1").unwrap();
+        for note in ["first", "second"] {
+            shelf.promote(&shelf.begin_new().unwrap(), 1).unwrap();
+            fs::write(shelf.data(1).join("note"), note).unwrap();
+            shelf.set_aside(1).unwrap();
+        }
+        shelf.promote(&shelf.begin_new().unwrap(), 1).unwrap();
+        fs::write(shelf.data(1).join("note"), "third").unwrap();
+        shelf.demote(1, None).and_then(|()| shelf.set_copy_aside()).unwrap();
+        assert!(shelf.copy().state().is_none());
+        shelf.erase().unwrap();
+        let kept = ["kept-1", "kept-1.2", "kept-copy"]
+            .map(|name| fs::read_to_string(shelf.0.join(name).join("note")).unwrap());
+        assert_eq!((kept, names(&shelf.0).unwrap().len()), (["first", "second", "third"].map(String::from), 3));
+    }
+
+    #[test]
+    fn directories_belong_to_the_cluster_that_used_them_last() {
+        let top = tempfile::tempdir().unwrap();
+        let (shelf, [old, new]) = (Shelf::of(top.path(), "pvc-1").unwrap(), [1, 2].map(|n| ClusterId([n; 32])));
+        shelf.begin_copy(None).unwrap();
+        assert_eq!(shelf.belongs_to(old), None);
+        shelf.assign_to(old);
+        assert_eq!([old, new].map(|cluster| shelf.belongs_to(cluster)), [Some(true), Some(false)]);
+        shelf.discard_copy().unwrap();
+        assert!(!shelf.0.exists());
+    }
 }

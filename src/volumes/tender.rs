@@ -1,6 +1,6 @@
 //! Does the chores of one volume, one after the other.
 
-use std::io::{self, Error};
+use std::io::{self, Error, ErrorKind};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +11,8 @@ use crate::kubelet::lasting::Share;
 use crate::object::NoteType::{self, Normal, Warning};
 use crate::object::Quantity;
 use crate::storage::chores::{self, Chore};
+use crate::storage::damage::{self, Cause};
+use crate::storage::disk::Disk;
 use crate::storage::{Claim, Deed, Sort, Volume, copies, snapshots};
 use crate::store::{Change, Entry};
 
@@ -24,6 +26,8 @@ use super::{apart, quota};
 const SOON: Duration = Duration::from_millis(250);
 /// How long it is after a failure at most.
 const LONGEST: Duration = Duration::from_secs(30);
+/// How long the container runtime may be down before the volume counts as damaged. A restart of Docker takes less.
+const RUNTIME_GRACE: Duration = Duration::from_secs(10);
 
 /// Who looks after one volume.
 pub struct Tender {
@@ -35,11 +39,21 @@ pub struct Tender {
     limited: Option<(u32, i64)>,
     /// When snapshots are tried again after one has failed.
     snapshots_at: Instant,
+    /// When the container runtime was first seen to be down.
+    runtime_down_since: Option<Instant>,
 }
 
 impl Tender {
     pub fn new(keeper: Arc<Keeper>, name: String, shelf: Shelf) -> Self {
-        Self { keeper, name, shelf, rounds: Rounds::default(), limited: None, snapshots_at: Instant::now() }
+        Self {
+            keeper,
+            name,
+            shelf,
+            rounds: Rounds::default(),
+            limited: None,
+            snapshots_at: Instant::now(),
+            runtime_down_since: None,
+        }
     }
 
     /// Works until there is nothing to do and nothing of the volume here.
@@ -73,15 +87,26 @@ impl Tender {
     /// Does the next chore. Returns how long it may be until the next look.
     async fn step(&mut self) -> Result<Option<Duration>, (&'static str, Error)> {
         let _lock = self.keeper.locks.lock(&self.name).await;
-        let (held, is_here) = match self.on_shelf(|shelf| Ok((shelf.held()?, shelf.0.exists()))).await {
+        let cluster = self.keeper.cluster;
+        let look = move |shelf: &Shelf| {
+            let may_be_foreign = shelf.belongs_to(cluster) != Some(true);
+            Ok((chores::Held { may_be_foreign, ..shelf.held()? }, shelf.0.exists()))
+        };
+        let (held, is_here) = match self.on_shelf(look).await {
             Ok(found) => found,
             // Of a disk that cannot be read nothing is of any use.
             Err(_) => (chores::Held::default(), true),
         };
-        let Some(chore) = chores::next(&self.keeper.handle.snapshot(), &self.keeper.config.node, &self.name, &held)
-        else {
-            return Ok(is_here.then_some(LOOK));
-        };
+        let chore = chores::next(&self.keeper.handle.snapshot(), &self.keeper.config.node, &self.name, &held);
+        if !matches!(chore, Some(Chore::Tend(..) | Chore::Give(..) | Chore::Miss(_))) {
+            self.runtime_down_since = None;
+            self.keeper.set_damaged(&self.name, false).await;
+        }
+        let Some(chore) = chore else { return Ok(is_here.then_some(LOOK)) };
+        if held.may_be_foreign && matches!(chore, Chore::Tend(..) | Chore::Give(..) | Chore::Promote(_)) {
+            let shelf = self.shelf.clone();
+            tokio::task::spawn_blocking(move || shelf.assign_to(cluster)).await.ok();
+        }
         let reason = match chore {
             Chore::Make(..) => "ProvisioningFailed",
             Chore::Erase(..) | Chore::Discard => "VolumeFailedDelete",
@@ -92,6 +117,11 @@ impl Tender {
     }
 
     async fn carry_out(&mut self, chore: Chore) -> io::Result<Duration> {
+        if let Chore::Give(deed, _) = &chore
+            && !self.is_sound(deed).await?
+        {
+            return Ok(LOOK);
+        }
         let given_up = match &chore {
             Chore::Give(deed, _) | Chore::Erase(deed, _) => Some(deed.tenure),
             Chore::Demote(tenure) | Chore::SetAside(tenure) => Some(*tenure),
@@ -145,10 +175,8 @@ impl Tender {
     }
 
     async fn tend(&mut self, deed: &Deed, volume: &Volume) -> io::Result<Duration> {
-        let Some(claim) = self.claim() else { return Ok(LOOK) };
-        if !self.is_sound(deed).await? {
-            return Ok(LOOK);
-        }
+        let is_sound = self.is_sound(deed).await?;
+        let Some(claim) = self.claim().filter(|_| is_sound) else { return Ok(LOOK) };
         let (tenure, size) = (deed.tenure, volume.size());
         if self.limited.replace((tenure, size)) != Some((tenure, size)) {
             let whose = format!("{}/{}", claim.entry.key.namespace, claim.entry.key.name);
@@ -174,12 +202,26 @@ impl Tender {
         Ok(LOOK.min(self.rounds.keep(&self.keeper, &self.shelf, deed, &claim).await?))
     }
 
-    /// Looks whether the volume can be used, and has its claim say so if not.
-    async fn is_sound(&self, &Deed { tenure, .. }: &Deed) -> io::Result<bool> {
-        let fault = self.on_shelf(move |shelf| Ok(shelf.fault(tenure))).await?;
-        let fault = fault.map(|why| format!("On node {} {why}", self.keeper.config.node));
-        self.report(|claim| copies::damaged(claim, fault.as_deref(), (self.keeper.clock)())).await?;
-        Ok(fault.is_none())
+    /// Returns whether the volume's files can be used, and reports in the claim and the Node whether a pod can use them.
+    async fn is_sound(&mut self, &Deed { tenure, .. }: &Deed) -> io::Result<bool> {
+        let fault = self.on_shelf(move |shelf| Ok(shelf.fault(tenure))).await?.map(|why| (Cause::Volume, why));
+        let is_sound = fault.is_none();
+        let fault = fault.or(self.runtime_fault().map(|why| (Cause::Runtime, why)));
+        let (keeper, fault) = (&self.keeper, fault.as_ref().map(|(cause, why)| (*cause, why.as_str())));
+        keeper.set_damaged(&self.name, fault.is_some()).await;
+        self.report(|claim| damage::report(claim, &keeper.config.node, fault, (keeper.clock)())).await?;
+        Ok(is_sound)
+    }
+
+    /// Returns why the container runtime is down, once that has lasted for [`RUNTIME_GRACE`].
+    fn runtime_fault(&mut self) -> Option<String> {
+        let (me, disk) = (&self.keeper.config.node, Disk::of(&self.keeper.handle.snapshot(), &self.keeper.config.node));
+        let why = disk.as_ref().and_then(Disk::runtime_failure);
+        self.runtime_down_since = why.map(|_| self.runtime_down_since.unwrap_or_else(Instant::now));
+        // A restart of the agent must not restart the wait of `promote-after`.
+        let is_reported = || self.claim().is_some_and(|claim| damage::reported(&claim, me).is_some());
+        let is_lasting = self.runtime_down_since?.elapsed() >= RUNTIME_GRACE || is_reported();
+        why.filter(|_| is_lasting).map(|why| format!("the {why}"))
     }
 
     async fn snapshot(&self, deed: &Deed, volume: &Volume, snapshot: &Entry) -> io::Result<()> {
@@ -217,7 +259,10 @@ impl Tender {
 
     async fn take(&self, deed: &Deed) -> io::Result<()> {
         let me = &self.keeper.config.node;
-        self.on_shelf(|shelf| shelf.copy().settle()).await?;
+        let held = self.on_shelf(|shelf| shelf.copy().settle().and_then(|()| shelf.held())).await?;
+        if held.copy.is_some_and(|copy| copy.is_restored) {
+            self.report(copies::all_dropped).await?;
+        }
         if self.keeper.commit(deed.take(me)).await? {
             self.tell(
                 Warning,
@@ -235,8 +280,14 @@ impl Tender {
     async fn demote(&self, tenure: u32) -> io::Result<()> {
         let (me, now) = (&self.keeper.config.node, (self.keeper.clock)());
         let of = Volume::named(&self.keeper.handle.snapshot(), &self.name).map(|volume| volume.entry.uid);
-        self.on_shelf(move |shelf| shelf.demote(tenure, of)).await?;
-        self.report(|claim| copies::copied(claim, me, now, "it was the volume until then")).await
+        match self.on_shelf(move |shelf| shelf.demote(tenure, of)).await {
+            Ok(()) => self.report(|claim| copies::copied(claim, me, now, "it was the volume until then")).await,
+            // All was passed on, and a disk without room for the replica's label could take no sync either.
+            Err(error) if error.kind() == ErrorKind::StorageFull => {
+                self.on_shelf(move |shelf| shelf.erase_given(tenure)).await
+            }
+            Err(error) => Err(error),
+        }
     }
 
     async fn set_aside(&self, tenure: u32) -> io::Result<()> {
@@ -246,6 +297,10 @@ impl Tender {
             "What node {me} had of the volume may be newer than the copy that took its place: it is kept there in {kept} until you delete it"
         );
         self.tell(Warning, "NewerDataKept", message);
+        // A restored claim may name a replica here that has long become something else.
+        if self.shelf.copy().state().is_none() {
+            self.report(|claim| copies::dropped(claim, me)).await?;
+        }
         Ok(())
     }
 

@@ -13,6 +13,8 @@ use tokio::time::{Instant, sleep_until, timeout};
 use crate::copies::{self, Index, Replica, Report, Round, Thaw};
 use crate::handle::{Call, Errand, Stream};
 use crate::ids::Uid;
+use crate::object::NoteType::Warning;
+use crate::storage::copies::FREEZE_FAILED;
 use crate::storage::{self, Claim, Deed, Volume, chores};
 
 use super::apart;
@@ -35,11 +37,11 @@ const STALL: Duration = Duration::from_secs(120);
 impl Keeper {
     /// Makes a round to a folder of this machine.
     pub(super) async fn copy_here(&self, folder: PathBuf, to: Replica) -> io::Result<Report> {
-        apart(self.round(folder, None, move |round| round.copy(&to))).await
+        apart(self.round(folder, None, None, move |round| round.copy(&to))).await
     }
 
     /// Makes a round to the copy on another node.
-    pub(super) async fn copy_to(&self, deed: &Deed, node: &str, index: Arc<Index>) -> io::Result<Report> {
+    pub(super) async fn copy_to(&self, deed: &Deed, node: &str, index: Option<Arc<Index>>) -> io::Result<Report> {
         let _turn = self.turn(deed, node).await;
         // While a round waits or goes to another node, the volume could not begin its move.
         let holds = |now: &Deed| stands(deed, now) && now.to.as_ref().is_none_or(|to| to == node);
@@ -47,7 +49,7 @@ impl Keeper {
             return Err(Error::other("the volume is about to move"));
         }
         let stream = self.call(deed, node, Errand::Receive).await?;
-        self.send(deed, Some(index), stream, holds).await
+        self.send(deed, index, stream, holds).await
     }
 
     /// Waits for a round's turn, but not once the volume is to move: then a pod waits for it.
@@ -122,7 +124,21 @@ impl Keeper {
     /// Makes the folders of a copy. If it is not whole, as on a new disk, the claim must not go on saying that it is: others would be
     /// deleted for its sake.
     async fn begin_copy(&self, deed: &Deed, shelf: Shelf, of: Option<Uid>) -> io::Result<Replica> {
-        let (copy, state) = apart(move || shelf.begin_copy(of).map(|copy| (copy.clone(), copy.state()))).await?;
+        let cluster = self.cluster;
+        let (kept, copy, state) = apart(move || {
+            let is_foreign = shelf.belongs_to(cluster) == Some(false) && shelf.copy().state().is_some();
+            let (kept, copy) = (is_foreign.then(|| shelf.set_copy_aside()).transpose()?, shelf.begin_copy(of)?);
+            shelf.assign_to(cluster);
+            Ok((kept, copy.clone(), copy.state()))
+        })
+        .await?;
+        if let Some((kept, claim)) = kept.zip(deed.claim.and_then(|uid| Claim::with(&self.handle.snapshot(), uid))) {
+            let (me, kept) = (&self.config.node, kept.display());
+            let message = format!(
+                "Node {me} had a replica from before the restore: it is kept there in {kept} until you delete it"
+            );
+            self.tell(&claim.entry, Warning, "NewerDataKept", message);
+        }
         if state.is_none() {
             // It needs a tender, and a keeper without volumes does not look.
             self.news.send_replace(());
@@ -146,14 +162,19 @@ impl Keeper {
         holds: impl Fn(&Deed) -> bool,
     ) -> io::Result<Report> {
         let (here, there) = UnixStream::pair()?;
-        let work = self.round(self.shelf(&deed.volume)?.data(deed.tenure), index, move |round| round.send(&there));
+        let shelf = self.shelf(&deed.volume)?;
+        // That directory is in memory. No pod writes during a move, so only the index goes there.
+        let spool = self.config.socket.parent().filter(|_| index.is_none() && deed.to.is_some() && shelf.is_full());
+        let work =
+            self.round(shelf.data(deed.tenure), spool.map(PathBuf::from), index, move |round| round.send(&there));
         self.carry(self.as_long_as(deed, holds), here, stream, apart(work)).await
     }
 
-    /// Returns the work of a thread that makes a round of a folder.
+    /// Returns the work of a thread that makes a round of a folder. Temporary files go into `spool`, or else beside the folder.
     fn round<F: FnOnce(&Round<'_>) -> io::Result<Report>>(
         &self,
         folder: PathBuf,
+        spool: Option<PathBuf>,
         index: Option<Arc<Index>>,
         make: F,
     ) -> impl FnOnce() -> io::Result<Report> + use<F> {
@@ -162,14 +183,18 @@ impl Keeper {
             let freeze = || -> io::Result<Thaw> {
                 // A pod waits for this thread now.
                 be_nice(0);
-                let frozen = executor.block_on(async { writers.freeze(folder.clone()).await }).map_err(Error::other)?;
+                let frozen = executor.block_on(async { writers.freeze(folder.clone()).await });
+                let frozen = frozen.map_err(|why| Error::other(format!("{FREEZE_FAILED}: {why}")))?;
                 let executor = executor.clone();
                 Ok(Box::new(move || {
-                    executor.block_on(frozen).inspect(|_| be_nice(LOW)).map_err(|why| Error::new(FROZEN_IN_VAIN, why))
+                    executor
+                        .block_on(frozen)
+                        .inspect(|_| be_nice(LOW))
+                        .map_err(|why| Error::new(FROZEN_IN_VAIN, format!("{FREEZE_FAILED}: {why}")))
                 }))
             };
             be_nice(LOW);
-            let spool = folder.parent().unwrap_or(&folder);
+            let spool = spool.as_deref().or(folder.parent()).unwrap_or(&folder);
             let index = index.map_or_else(|| Index::passing(spool).map(Arc::new), Ok)?;
             make(&Round { folder: &folder, spool, index: &index, freeze: &freeze })
         }

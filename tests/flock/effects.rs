@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use rand::RngExt;
 use skein::ids::Uid;
-use skein::kubelet::action::{Action, ContainerSpec, Step};
-use skein::node::{Effect, Node};
+use skein::kubelet::action::{Action, ContainerSpec, Observation, PodEvent, Step};
+use skein::kubelet::gauges::Chore;
+use skein::node::{Effect, Input, Node};
 use skein::object::{hold, kinds};
 use skein::store::Snapshot;
 
@@ -83,6 +84,12 @@ impl World {
                     self.at(REVIEW, Due::Reviewed(index, self.hosts[index].incarnation, review));
                 }
                 Effect::Measure(survey) => self.at(REVIEW, Due::Measured(index, survey)),
+                Effect::Chore(Chore::Kill(pod, containers)) => {
+                    let host = &mut self.hosts[index];
+                    let now = host.clock(self.now);
+                    containers.iter().for_each(|id| host.docker.kill(now, id));
+                    self.give(index, Input::Observed(Observation::Pod { pod, event: PodEvent::Killed }))?;
+                }
                 // No machine here runs out of anything, and nobody makes a Secret that waits for a token.
                 Effect::Chore(_) | Effect::Sign(_) => {}
                 Effect::Done { done, .. } => self.hosts[index].done = Some(done),

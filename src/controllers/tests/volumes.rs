@@ -407,3 +407,47 @@ fn a_claim_of_an_nfs_class_gets_a_folder_that_any_node_reaches_and_one_deletes()
     c.settle();
     assert!(matches!(chore(&c, "n2"), Some(Chore::Erase(..))));
 }
+
+#[test]
+fn a_released_volume_goes_once_its_node_has_left_the_cluster() {
+    let (mut c, key, name) = with_local();
+    let volume = Key::cluster(&kinds::PERSISTENT_VOLUME, &name);
+    c.create(json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": "n1", "namespace": "kube-node-lease"},
+        "spec": {"renewTime": c.now.wall.micro_time(), "leaseDurationSeconds": 40}}));
+    c.delete(&Key::new(&kinds::POD, "shop", "db"), Background);
+    c.settle();
+    c.delete(&Key::cluster(&kinds::NODE, "n1"), Background);
+    c.delete(&key, Background);
+    c.wait(39);
+    assert_eq!(phase(&c, &volume), "Released", "the machine may be alive, and would delete the data");
+    c.wait(1);
+    assert!(!c.exists(&volume) && Deed::of(&c.view, &name).is_none());
+    assert!(c.messages("VolumeAbandoned")[0].starts_with("Node n1 has left the cluster"));
+}
+
+#[test]
+fn data_of_another_cluster_is_set_aside_but_not_what_a_stale_view_does_not_know() {
+    let (mut c, _, name) = with_local();
+    let aside = |c: &Cluster, node: &str, tenure: u32, may_be_foreign: bool| {
+        let held = Held { tenures: [tenure].into(), may_be_foreign, ..Held::default() };
+        matches!(chores::next(&c.view, node, &name, &held), Some(Chore::SetAside(it)) if it == tenure)
+    };
+    assert!(aside(&c, "n2", 0, true) && aside(&c, "n2", 1, true) && aside(&c, "n1", 2, true));
+    assert!(!aside(&c, "n2", 1, false), "its view is behind its disk");
+    assert!(!aside(&c, "n1", 0, true), "after a restore without volumes this is the volume");
+    c.apply(Deed { to: Some("n2".into()), ..Deed::of(&c.view, &name).unwrap() }.write()).unwrap();
+    assert!(!aside(&c, "n2", 1, true), "an earlier build may just have taken it");
+}
+
+#[test]
+fn the_draft_of_a_volume_goes_with_its_claim() {
+    let mut c = with_disks();
+    let key = claim(&mut c, "data", "1Gi", json!({}));
+    c.settle();
+    let (uid, held) = (data(&c).entry.uid, Held { has_draft: true, ..Held::default() });
+    let mut view = c.view.clone();
+    assert!(chores::next(&view, "n1", &format!("pvc-{uid}"), &held).is_none());
+    view.show(&key, None, view.revision().next());
+    view.set_gone(uid, false);
+    assert!(matches!(chores::next(&view, "n1", &format!("pvc-{uid}"), &held), Some(Chore::Discard)));
+}

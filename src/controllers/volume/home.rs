@@ -1,24 +1,41 @@
-//! Asks for a local volume to get another home: because its pod has another node, or because its node is lost and a copy is to take its
-//! place. Ends the pods that are where it is not.
+//! Moves a local volume to the node of its pod, gives up a move that fails, and deletes the pods that are where the volume is not.
 
 use std::time::Duration;
 
 use crate::object::NoteType::{Normal, Warning};
 use crate::object::kinds;
-use crate::storage::copies::{self, Copy, DAMAGED};
 use crate::storage::disk::{self, Disk};
-use crate::storage::{Claim, Deed, PROMOTE};
+use crate::storage::{Claim, Deed, PROMOTE, copies, damage};
 use crate::store::{Change, DeleteOptions, Entry, Precondition, Snapshot};
 use crate::time::Wall;
 
 use super::super::volumes::{doing, telling};
 use super::super::{Plan, edit};
+use super::failover::{self, Outage};
+
+/// The age at which a pod that waits for a failing move is scheduled again, if another node may do better. The scheduler may choose
+/// the same node, so this also limits how often that is tried.
+const REDIRECT_AFTER: Duration = Duration::from_secs(15);
+/// The same if the syncs to all other nodes have failed too.
+const RETRY_OTHERS_AFTER: Duration = Duration::from_secs(120);
 
 /// Takes the next step for a local volume that is bound.
 pub fn next(view: &Snapshot, deed: &Deed, claim: &Claim, now: Wall) -> Plan {
     let home = Disk::of(view, &deed.home);
-    if copies::has(claim, DAMAGED) && !is_fresh(claim, deed) || !home.as_ref().is_some_and(Disk::answers) {
-        return rescue(view, deed, claim, home.as_ref(), now);
+    if let Some(change) = home.as_ref().and_then(|home| damage::relay(claim, home, &deed.volume, now)) {
+        return doing([change]);
+    }
+    if let Some(outage) = Outage::of(view, deed, claim, home.as_ref(), now) {
+        return failover::promote(view, deed, claim, &outage, now).unwrap_or_else(|| {
+            let mut plan = failover::warn(view, deed, claim, &outage, now);
+            if outage.can_hand_over {
+                let Plan { changes, notes, again, .. } = follow_pods(view, deed, claim, now);
+                plan.changes = changes;
+                plan.notes.extend(notes);
+                again.into_iter().for_each(|wait| plan.look_again(wait));
+            }
+            plan
+        });
     }
     let mut object = claim.object.clone();
     if edit::annotation(&object, PROMOTE).is_some() {
@@ -30,21 +47,19 @@ pub fn next(view: &Snapshot, deed: &Deed, claim: &Claim, now: Wall) -> Plan {
             ..telling(&claim.entry, Normal, "AtHome", message)
         };
     }
+    follow_pods(view, deed, claim, now)
+}
+
+/// Asks for a move to the node where a pod waits, and deletes pods on other nodes.
+fn follow_pods(view: &Snapshot, deed: &Deed, claim: &Claim, now: Wall) -> Plan {
     let to = destination(view, deed, claim);
     if to != deed.to.as_deref() || deed.forced {
-        return doing([ask(deed, to, false)]);
+        return doing([Deed { to: to.map(str::to_owned), forced: false, ..deed.clone() }.write()]);
     }
+    let mut plan = to.and_then(|to| give_up_move(view, deed, claim, to, now)).unwrap_or_default();
     let strays = claim.users(view).filter(|(_, node)| *node != deed.home && Some(*node) != to);
-    doing(strays.filter_map(|(pod, node)| end_stray(view, pod, node)))
-}
-
-/// Tells whether the home has only just become that, and the claim still tells of the time before.
-fn is_fresh(claim: &Claim, deed: &Deed) -> bool {
-    copies::known(claim).iter().any(|copy| copy.node == deed.home)
-}
-
-fn ask(deed: &Deed, to: Option<&str>, forced: bool) -> Change {
-    Deed { to: to.map(str::to_owned), forced, ..deed.clone() }.write()
+    plan.changes.extend(strays.filter_map(|(pod, node)| end_stray(view, pod, node)));
+    plan
 }
 
 /// Names the node on which a pod waits for the volume, if that may move.
@@ -53,7 +68,39 @@ fn destination<'a>(view: &'a Snapshot, deed: &Deed, claim: &'a Claim) -> Option<
         return None;
     }
     let waiting = claim.users(view).filter(|(pod, _)| !pod.terminating && !has_begun(pod)).map(|(_, node)| node);
-    waiting.filter(|node| disk::answers(view, node)).min_by_key(|node| Some(*node) != deed.to.as_deref())
+    let able = waiting.filter(|node| Disk::of(view, node).is_some_and(|disk| disk.can_take_volumes()));
+    able.min_by_key(|node| Some(*node) != deed.to.as_deref())
+}
+
+/// Deletes the pods that wait on node `to` if that cannot take the last sync, so that their replacements go back or elsewhere.
+fn give_up_move(view: &Snapshot, deed: &Deed, claim: &Claim, to: &str, now: Wall) -> Option<Plan> {
+    let known = copies::known(claim);
+    let is_failing = |node: &str| known.iter().any(|copy| copy.node == node && copy.is_failing);
+    if !is_failing(to) {
+        return None;
+    }
+    let is_able = |disk: &Disk| disk.runtime_failure().is_none();
+    let wait = if Disk::of(view, &deed.home).is_some_and(|home| !home.is_cordoned() && is_able(&home)) {
+        Duration::ZERO
+    } else {
+        let others = Disk::open(view).filter(|disk| disk.name() != to && disk.name() != deed.home && is_able(disk));
+        let others = others.filter(|disk| disk::free(view, &disk.node) >= claim.size());
+        others.map(|disk| if is_failing(disk.name()) { RETRY_OTHERS_AFTER } else { REDIRECT_AFTER }).min()?
+    };
+    let mut plan = Plan::default();
+    for (pod, _) in claim.users(view).filter(|(pod, node)| *node == to && !pod.terminating && is_rescheduled(view, pod))
+    {
+        let created = serde_json::from_value(pod.value()["metadata"]["creationTimestamp"].take());
+        let due = created.map_or(now, |created| Wall::of(&created) + wait);
+        if due > now && !wait.is_zero() {
+            plan.look_again(Duration::from_micros(due.0.abs_diff(now.0)));
+        } else {
+            let message = format!("Node {to} cannot take the last sync of the volume: the pod is scheduled again");
+            plan.notes = telling(&claim.entry, Warning, "MoveGivenUp", message).notes;
+            plan.changes.extend(end_stray(view, pod, to));
+        }
+    }
+    Some(plan)
 }
 
 /// Tells whether a container of a pod has run.
@@ -62,55 +109,22 @@ fn has_begun(pod: &Entry) -> bool {
         || pod.value()["status"]["initContainerStatuses"][0]["containerID"].is_string()
 }
 
-/// Deletes a pod that is on a former home, or whose substitute would get the right node. Others are told by their nodes why they wait.
-fn end_stray(view: &Snapshot, pod: &Entry, node: &str) -> Option<Change> {
-    let is_placed_anew = pod.controller.and_then(|uid| view.by_uid(uid)).is_some_and(|owner| {
+/// Returns whether a pod's controller would replace it by one that the scheduler places.
+fn is_rescheduled(view: &Snapshot, pod: &Entry) -> bool {
+    pod.controller.and_then(|uid| view.by_uid(uid)).is_some_and(|owner| {
         [&kinds::REPLICA_SET, &kinds::STATEFUL_SET].contains(&owner.key.kind)
             && owner.value()["spec"]["template"]["spec"]["nodeName"].is_null()
-    });
-    // A node that does not answer would never say that it has ended the pod.
-    let grace_seconds = (!disk::answers(view, node)).then_some(0);
+    })
+}
+
+/// Deletes a pod that is on a former home, or whose substitute would get the right node. Others are told by their nodes why they wait.
+fn end_stray(view: &Snapshot, pod: &Entry, node: &str) -> Option<Change> {
+    // A pod that has begun writes to a superseded volume. A node that is not sound would never report that a pod has stopped.
+    let is_sound = Disk::of(view, node).is_some_and(|disk| disk.can_take_volumes() && disk.runtime_failure().is_none());
+    let grace_seconds = (has_begun(pod) || !is_sound).then_some(0);
     let is_done =
         pod.terminating && (grace_seconds.is_none() || pod.value()["metadata"]["deletionGracePeriodSeconds"] == 0);
     let options = DeleteOptions { when: Precondition::same(pod), grace_seconds, propagation: None };
-    (!is_done && (has_begun(pod) || is_placed_anew)).then(|| Change::Delete { key: pod.key.clone(), options })
-}
-
-/// Has a copy promoted if the user wants that, and else tells what could be done.
-fn rescue(view: &Snapshot, deed: &Deed, claim: &Claim, home: Option<&Disk>, now: Wall) -> Plan {
-    let word = edit::annotation(&claim.object, PROMOTE).filter(|word| *word != "false");
-    let lost_since = home.map_or(Some(Wall::default()), Disk::lost_since);
-    let due = lost_since.zip(claim.wish(view).promote_after).map(|(since, after)| since + after);
-    let is_meant = |copy: &Copy| word.is_none_or(|word| word == "true" || word == copy.node);
-    let usable = |copy: &Copy| copy.node != deed.home && is_meant(copy) && disk::answers(view, &copy.node);
-    let mut known = copies::known(claim);
-    known.sort_by_key(|copy| copy.is_missing);
-    let best = known.into_iter().filter(usable).find_map(|copy| Some((copy.node, copy.of?)));
-    if let Some((node, _)) = best.as_ref().filter(|_| word.is_some() || due.is_some_and(|due| due <= now)) {
-        return doing((!deed.forced || deed.to.as_ref() != Some(node)).then(|| ask(deed, Some(node), true)));
-    }
-    if deed.forced {
-        return doing([ask(deed, None, false)]);
-    }
-    let state = match lost_since {
-        Some(_) => "is lost",
-        None if home.is_some_and(Disk::answers) => "cannot use it",
-        None => return Plan::default(),
-    };
-    let key = &claim.entry.key;
-    let way = match (best, word.filter(|word| *word != "true")) {
-        (Some((node, of)), _) => format!(
-            "Node {node} has a copy of {of}. To go on with that and give up what was written since: \
-             kubectl annotate -n {} pvc {} {PROMOTE}=true",
-            key.namespace, key.name
-        ),
-        (None, Some(node)) => format!("Node {node:?} does not answer or has no copy"),
-        (None, None) => "No node that answers has a copy".into(),
-    };
-    let message = format!("The volume is on node {}, which {state}. {way}", deed.home);
-    let mut plan = telling(&claim.entry, Warning, "VolumeUnavailable", message);
-    if let Some(due) = due.filter(|due| *due > now) {
-        plan.look_again(Duration::from_micros(due.0.abs_diff(now.0)));
-    }
-    plan
+    (!is_done && (has_begun(pod) || is_rescheduled(view, pod)))
+        .then(|| Change::Delete { key: pod.key.clone(), options })
 }

@@ -2,15 +2,19 @@
 //! other.
 
 mod attach;
+mod failover;
 mod home;
 
+use std::time::Duration;
+
 use crate::object::Key;
-use crate::storage::disk::Disk;
+use crate::object::NoteType::Warning;
+use crate::storage::disk::{self, Disk};
 use crate::storage::{self, Claim, Deed, Sort, VOLUME_PROTECTION, Volume, text};
 use crate::store::{Change, Snapshot};
 use crate::time::{Now, Wall};
 
-use super::volumes::doing;
+use super::volumes::{doing, telling};
 use super::{Plan, edit};
 
 /// Takes the next step for the volume at `key`, or for the deed there.
@@ -26,12 +30,34 @@ pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
     let claim = volume.claim().and_then(|uid| Claim::with(view, uid));
     let change = mend_deed(view, &volume, deed.as_ref(), claim.as_ref())
         .or_else(|| tell_phase(view, &volume, claim.as_ref(), now.wall))
-        .or_else(|| mend_object(view, &volume, deed.as_ref()));
+        .or_else(|| mend_object(view, &volume, deed.as_ref(), now.wall));
     match (change, deed, claim) {
         (Some(change), ..) => doing([change]),
         (None, Some(deed), Some(claim)) if deed.sort == Sort::Local => home::next(view, &deed, &claim, now.wall),
+        (None, Some(deed), None) if deed.sort == Sort::Local && volume.is_doomed(view) => {
+            await_erasure(view, &volume, &deed, now.wall)
+        }
         (None, _, claim) => attach::next(view, &volume, claim.as_ref()),
     }
+}
+
+/// Reports why the data of a released volume is not deleted yet, and deletes the volume if its node has left the cluster.
+fn await_erasure(view: &Snapshot, volume: &Volume, deed: &Deed, now: Wall) -> Plan {
+    let node = &deed.home;
+    if let Some(home) = Disk::of(view, node) {
+        let message = format!("The data is on node {node}, which is lost: bring it back, or run `agent remove {node}`");
+        return home
+            .lost_since()
+            .map_or_else(Plan::default, |_| telling(&volume.entry, Warning, "VolumeFailedDelete", message));
+    }
+    let gone = disk::presumed_alive_until(view, node);
+    if gone > now {
+        return Plan { again: Some(Duration::from_micros(gone.0.abs_diff(now.0))), ..Plan::default() };
+    }
+    let message =
+        format!("Node {node} has left the cluster: the volume is deleted, and its data stays on that machine");
+    let changes = Vec::from_iter((!volume.entry.terminating).then(|| storage::delete(&volume.entry)));
+    Plan { changes, ..telling(&volume.entry, Warning, "VolumeAbandoned", message) }
 }
 
 /// Ends the deed of a volume that is no more, or will never be.
@@ -86,13 +112,14 @@ fn tell_phase(view: &Snapshot, volume: &Volume, claim: Option<&Claim>, now: Wall
     (volume.entry.phase.as_deref() != Some(phase)).then(|| storage::report(&volume.entry, status))
 }
 
-fn mend_object(view: &Snapshot, volume: &Volume, deed: Option<&Deed>) -> Option<Change> {
+fn mend_object(view: &Snapshot, volume: &Volume, deed: Option<&Deed>, now: Wall) -> Option<Change> {
     let mut object = volume.object.clone();
     if let Some(deed) = deed.filter(|deed| deed.sort == Sort::Local) {
         Volume::show(&mut object, deed);
     }
     let is_bound = volume.entry.phase.as_deref() == Some("Bound") || deed.is_some_and(|deed| deed.claim.is_some());
-    let awaits_home = volume.is_doomed(view) && deed.is_some_and(|deed| Disk::of(view, &deed.home).is_some());
+    let is_there = |node: &str| Disk::of(view, node).is_some() || disk::presumed_alive_until(view, node) > now;
+    let awaits_home = volume.is_doomed(view) && deed.is_some_and(|deed| is_there(&deed.home));
     if !volume.entry.terminating {
         storage::admit(view, volume.entry.key.kind, &mut object);
     } else if !is_bound && !awaits_home && edit::has_finalizer(&object, VOLUME_PROTECTION) {

@@ -84,8 +84,10 @@ fn sides(event: &WatchEvent) -> impl Iterator<Item = &Arc<Entry>> {
 /// Tells whether a node has come, gone or changed in what matters for volumes. It parses the Node twice: ask it last.
 fn is_other_disk(event: &WatchEvent) -> bool {
     let state = |side: &Option<Arc<Entry>>| {
-        let Disk { node, .. } = Disk::read(side.as_ref()?)?;
-        Some((disk::capacity(&node), node.spec, node.metadata.labels))
+        let disk = Disk::read(side.as_ref()?)?;
+        let failures =
+            [disk.log_failure(), disk.runtime_failure(), disk.damaged_volumes()].map(|why| why.map(str::to_owned));
+        Some((disk::capacity(&disk.node), disk.node.spec, disk.node.metadata.labels, failures))
     };
     state(&event.old) != state(&event.new)
 }

@@ -124,7 +124,7 @@ impl Cluster {
                     }
                 }
                 Some(Arrival::Record { record, .. })
-                    if waits_for_the_disk(&record) && health.must_let_go(&ledger.store) =>
+                    if waits_for_the_disk(&record) && health.must_drop(&ledger.store, record.record()) =>
                 {
                     self.arrivals.any_rejected = true;
                 }

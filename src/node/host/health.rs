@@ -13,6 +13,8 @@ use std::time::Duration;
 
 use crate::kubelet::{self, Kubelet};
 use crate::node::ledger::Ledger;
+use crate::object::kinds;
+use crate::store::record::{Body, Record};
 use crate::store::{Rejected, Store};
 use crate::time::{Mono, Now};
 
@@ -45,6 +47,16 @@ impl Health {
         self.lost.is_empty()
     }
 
+    /// Returns whether the disk takes writes.
+    pub fn is_writable(&self) -> bool {
+        self.trouble.is_none()
+    }
+
+    /// Returns whether records of members were dropped since the disk refuses writes.
+    pub fn has_dropped_records(&self) -> bool {
+        self.missed
+    }
+
     /// Refuses what could not be answered.
     ///
     /// # Errors
@@ -60,6 +72,13 @@ impl Health {
         let must = self.trouble.is_some() && (records >= MOST_RECORDS || bytes >= MOST_BYTES);
         self.missed |= must;
         must
+    }
+
+    /// The same for one record. The deletion of a pod that is shown is never dropped, since the pod must stop. Such records are few.
+    pub fn must_drop(&mut self, store: &Store, record: &Record) -> bool {
+        let deletes_pod = matches!(record.body, Body::Mark { uid, .. } | Body::Tombstone { uid, .. }
+            if store.snapshot().by_uid(uid).is_some_and(|entry| *entry.key.kind == kinds::POD));
+        !deletes_pod && self.must_let_go(store)
     }
 
     /// Tells whether this node, one of so many `members`, must not decide yet, since it may lack what its disk has lost and

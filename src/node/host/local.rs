@@ -37,7 +37,10 @@ pub(super) fn concerns(event: &WatchEvent, name: &str, view: &Snapshot) -> bool 
 impl Host {
     /// Hands the kubelet an input and does what it says.
     pub fn wake(&mut self, now: Now, ledger: &mut Ledger, input: Input) {
-        let outputs = self.kubelet.handle(now, self.retired.as_ref().unwrap_or(ledger.store.snapshot()), input);
+        let shown = self.retired.as_ref().unwrap_or(ledger.store.snapshot());
+        // Only this input makes the kubelet read its pods again.
+        let unsaved = matches!(input, Input::Changed).then(|| shown.with_unsaved()).flatten();
+        let outputs = self.kubelet.handle(now, unsaved.as_ref().unwrap_or(shown), input);
         for output in outputs {
             match output {
                 Output::Act(action) => ledger.out.push(Effect::Act(Box::new(action))),
@@ -47,6 +50,8 @@ impl Host {
                     let key = Key::cluster(&kinds::NODE, &ledger.name);
                     set_status(now, ledger, key, None, status);
                 }
+                // No other node would see the deletion, and it would take back the last status, by which the leader removes the pod.
+                Output::Finished { .. } if !self.health.is_writable() => {}
                 Output::Finished { key, uid } => finish_pod(now, ledger, key, uid),
                 Output::Note(note) => ledger.note(now, &note),
             }

@@ -9,13 +9,14 @@ mod local;
 mod machine;
 mod root_ca;
 mod traffic;
+mod unsaved;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use crate::features::Feature;
-use crate::ids::{NodeId, Revision, Term, Uid};
+use crate::ids::{NodeId, PersistId, Revision, Term, Uid};
 use crate::kubelet::action::{DnsSpec, Observation};
 use crate::kubelet::{self, Kubelet};
 use crate::object::kinds;
@@ -45,6 +46,8 @@ pub(super) struct Host {
     root_ca: RootCa,
     /// What the kubelet of a machine that is removed sees instead of the cluster: nothing.
     retired: Option<Snapshot>,
+    /// The inputs of the last search for unsaved deletions, which is not repeated while they stay the same.
+    unsaved_seen: Option<(usize, PersistId, bool)>,
 }
 
 impl Host {
@@ -66,6 +69,7 @@ impl Host {
             traffic: Traffic::new(routing),
             root_ca: RootCa::new(authority),
             retired: None,
+            unsaved_seen: None,
         }
     }
 
@@ -124,6 +128,12 @@ impl Host {
     /// This host has another address: what is made of it is computed again.
     fn moved(&mut self, now: Now, ledger: &mut Ledger) {
         self.traffic.start(ledger.store.snapshot());
+        self.wake(now, ledger, kubelet::Input::Changed);
+    }
+
+    /// Lists in the status of this node's Node the volumes that cannot be used here.
+    pub fn set_damaged_volumes(&mut self, now: Now, ledger: &mut Ledger, volumes: BTreeSet<String>) {
+        self.kubelet.set_damaged_volumes(volumes);
         self.wake(now, ledger, kubelet::Input::Changed);
     }
 

@@ -15,6 +15,7 @@ use crate::store::{Entry, Snapshot, Store, WatchEvent};
 use crate::time::Now;
 
 use super::machine::{Machine, is_api_service};
+use super::unsaved::drop_deleted_endpoints;
 
 /// What is known of traffic, and what has to be looked at again.
 pub(super) struct Traffic {
@@ -56,11 +57,12 @@ impl Traffic {
     pub fn refresh(&mut self, now: Now, ledger: &mut Ledger, machine: &Machine, seen: Revision) {
         for service in std::mem::take(&mut self.stale) {
             let view = ledger.store.snapshot();
-            let slices = if is_api_service(&service) {
+            let mut slices: Vec<Value> = if is_api_service(&service) {
                 machine.api_slice(view, &ledger.name, &service).into_iter().collect()
             } else {
                 routing::endpoint_slices(view, &service)
             };
+            drop_deleted_endpoints(view, &mut slices);
             self.refresh_slices(now, &mut ledger.store, &service, slices);
         }
         // They wait for the first write to the disk, and routes without them would close all ports of a data path at work.

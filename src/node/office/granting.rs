@@ -140,12 +140,23 @@ impl Granting {
     }
 
     /// Gives a node leases for what it holds: returns them, and which run and ask of the node they answer. `me` leads.
-    fn leases(&mut self, now: Mono, me: NodeId, leading: &Leading, node: NodeId) -> Option<(u64, u64, Vec<Leased>)> {
+    ///
+    /// A pod that is gone gets none: a node without Docker or a disk could never finish removing it, and would hold its slot for ever.
+    fn leases(
+        &mut self,
+        now: Mono,
+        me: NodeId,
+        leading: &Leading,
+        view: &Snapshot,
+        node: NodeId,
+    ) -> Option<(u64, u64, Vec<Leased>)> {
         let until = self.vouched_until(now, me, leading.voters());
         let (run, held) = self.said.get(&node)?;
         let (run, number) = (*run, held.number);
         let mine = |(slot, pod): &(Slot, Uid)| {
-            !self.is_deciding(slot) && holder_of(leading.registers(), slot) == Some(Holder::new(*pod, node))
+            !view.is_gone(*pod)
+                && !self.is_deciding(slot)
+                && holder_of(leading.registers(), slot) == Some(Holder::new(*pod, node))
         };
         let slots: Vec<(Slot, Uid)> = held.slots.iter().filter(|claim| mine(claim)).cloned().collect();
         if slots.is_empty() || until <= now {
@@ -288,7 +299,7 @@ impl Node {
     fn give_leases(&mut self, now: Now, node: NodeId) {
         let Some(term) = self.leads() else { return };
         let me = self.ledger.store.node_id();
-        let given = self.desk.granting.leases(now.mono, me, &self.cluster.leading, node);
+        let given = self.desk.granting.leases(now.mono, me, &self.cluster.leading, self.ledger.store.snapshot(), node);
         let Some((run, number, leased)) = given else { return };
         if node == me {
             self.leased(now, term, run, number, &leased);

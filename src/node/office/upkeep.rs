@@ -9,6 +9,7 @@ use crate::node::cluster::{Cluster, MESH_ADDRESS};
 use crate::node::host::Machine;
 use crate::node::ledger::Ledger;
 use crate::object::{Key, kinds, write};
+use crate::storage::Deed;
 use crate::store::class::NODE_LEASES;
 use crate::store::{Author, Change, Precondition, Store};
 use crate::time::{Mono, Now};
@@ -127,16 +128,23 @@ fn ensure(now: Now, ledger: &mut Ledger, key: &Key, mut object: Value) {
 }
 
 fn renew_lease(now: Now, store: &mut Store, name: &str) {
-    let Some(node) = store.snapshot().get(&Key::cluster(&kinds::NODE, name)) else { return };
-    let created = node.value()["metadata"]["creationTimestamp"].take();
-    let lease = json!({
+    let node = store.snapshot().get(&Key::cluster(&kinds::NODE, name));
+    // After `kubectl delete node` only the lease shows that the machine with a volume is alive.
+    if node.is_none() && Deed::of_node(store.snapshot(), name).next().is_none() {
+        return;
+    }
+    let mut lease = json!({
         "apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
         "metadata": {
             "name": name, "namespace": NODE_LEASES,
-            "uid": Uid::derived(&[b"lease", &node.uid.0]), "creationTimestamp": created,
-            "ownerReferences": [{"apiVersion": "v1", "kind": "Node", "name": name, "uid": node.uid}],
+            "uid": Uid::derived(&[b"lease", node.map_or(name.as_bytes(), |node| &node.uid.0[..])]),
+            "creationTimestamp": node.map_or_else(|| now.wall.to_string().into(), |node| node.value()["metadata"]["creationTimestamp"].take()),
         },
         "spec": {"holderIdentity": name, "leaseDurationSeconds": 40, "renewTime": now.wall.micro_time()},
     });
+    if let Some(node) = node {
+        lease["metadata"]["ownerReferences"] =
+            json!([{"apiVersion": "v1", "kind": "Node", "name": name, "uid": node.uid}]);
+    }
     store.project(now, &Key::new(&kinds::LEASE, NODE_LEASES, name), Some(lease));
 }

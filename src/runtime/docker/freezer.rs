@@ -23,7 +23,7 @@ use super::container::state_of;
 use super::error::Error;
 use super::sandbox::{is_sandbox, seems_to_run};
 use super::volumes::failed;
-use super::{Docker, Engine, body, worker};
+use super::{Docker, Engine, body, lock, worker};
 
 /// How long a pod stands still at most, whatever the disk does.
 const LONGEST: Duration = Duration::from_secs(5);
@@ -124,7 +124,9 @@ impl Engine {
             inside(self.folder(*pod).lasting()).any(|link| fs::read_link(link.path()).is_ok_and(|to| to == folder))
         };
         let mut running = Vec::new();
-        for pod in pods.filter(has).collect::<Vec<_>>() {
+        // Docker need not be asked about those, so their volumes can move while it is down.
+        let is_killed = |pod: &Uid| lock(&self.pods).get(pod).is_some_and(|known| known.is_killed);
+        for pod in pods.filter(has).filter(|pod| !is_killed(pod)).collect::<Vec<_>>() {
             let labels = [body::node_label(&self.config.node), format!("{}={pod}", labels::POD_UID)];
             running.extend(self.client()?.list(&labels).await?.into_iter().filter(seems_to_run));
         }

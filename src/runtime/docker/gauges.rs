@@ -71,6 +71,7 @@ pub async fn see_to(engine: Arc<Engine>, chore: Chore) {
     let weights = match chore {
         Chore::WeighMemory(pods) => weigh::memory(&engine, pods).await,
         Chore::WeighFiles(pods) => weigh::files(&engine, pods).await,
+        Chore::Kill(pod, containers) => return engine.kill(&pod, containers).await,
         Chore::RemoveImages(ids) => return remove_images(&engine, ids).await,
     };
     engine.reporter.send(Observation::Weighed(weights)).await;

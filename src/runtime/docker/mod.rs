@@ -23,6 +23,7 @@ mod gauges;
 mod hijack;
 mod host_paths;
 mod images;
+mod kill;
 mod lasting;
 mod leftovers;
 mod lines;

@@ -21,6 +21,8 @@ pub struct Pod {
     pub busy: bool,
     /// It is on its way out: what dies is no news.
     pub removing: bool,
+    /// Its processes were killed without the daemon.
+    pub is_killed: bool,
     /// Nothing is left of it.
     gone: bool,
     /// Containers that we know of: made by us, or listed. Others that appear, and any that vanish, are news.

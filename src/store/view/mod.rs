@@ -22,6 +22,7 @@ mod show;
 pub mod snapshot;
 mod steps;
 mod tallies;
+mod unsaved;
 mod visits;
 mod watch_history;
 

@@ -13,6 +13,7 @@ use crate::object::{Key, Kind, Selector, json, kinds};
 
 use super::facets::{self, Facet, Facets};
 use super::tallies::Tallies;
+use super::unsaved::Unsaved;
 use super::visits;
 use super::watch_history::{Histories, History};
 
@@ -149,6 +150,8 @@ pub struct Snapshot {
     lost: bool,
     /// Other members may hold what has not come here.
     unsure: bool,
+    /// Changes that wait for a disk that refuses them.
+    pub(super) unsaved: Arc<BTreeMap<Key, Unsaved>>,
 }
 
 /// A watcher asked for events that are gone; it has to list again (HTTP 410).

@@ -92,6 +92,11 @@ impl Steps {
         self.queue.len()
     }
 
+    /// Lists the objects whose changes wait, once for each change.
+    pub fn changed_objects(&self) -> impl Iterator<Item = Uid> {
+        self.queue.iter().filter_map(|step| if let What::Parts { uid, .. } = step.what { Some(uid) } else { None })
+    }
+
     /// Tells whether something of an object is on its way.
     pub fn has(&self, uid: Uid) -> bool {
         self.queue.iter().any(|step| step.is_about(uid))

@@ -12,6 +12,7 @@ use skein::ids::{Revision, Uid};
 use skein::kubelet::lasting;
 use skein::object::{Key, kinds};
 use skein::storage::chores::Held;
+use skein::storage::damage::Cause;
 use skein::storage::{self, Deed, PROMOTE, class, disk};
 use skein::store::{Change, Entry, Precondition, Snapshot, UNREACHABLE};
 use skein::time::{Mono, Now, Wall};
@@ -118,7 +119,7 @@ pub struct Answers {
     pub nodes: [[Text; 2]; 3],
     pub pods: [Text; 3],
     plans: [BTreeMap<Sight, Vec<Write>>; 2],
-    tasks: BTreeMap<(Sight, usize, Holding), Task<Write>>,
+    tasks: BTreeMap<(Sight, usize, Holding, bool), Task<Write>>,
     starts: BTreeMap<(Sight, usize), Option<u32>>,
     rounds: BTreeMap<(Sight, Holding, usize, u32), bool>,
     words: BTreeMap<Text, Text>,
@@ -189,10 +190,10 @@ impl Answers {
     }
 
     /// Returns a host's next chore.
-    pub fn task(&mut self, sight: Sight, host: usize, held: &Held) -> Task<Write> {
+    pub fn task(&mut self, sight: Sight, host: usize, held: &Held, fault: Option<Cause>) -> Task<Write> {
         let (sight, texts) = (self.without(sight, &[0, 1, 2]), &mut self.texts);
-        let task = || Task::of(&texts.view(&sight), host, held, |change| texts.write(&sight, change));
-        *self.tasks.entry((sight, host, holding(held))).or_insert_with(task)
+        let task = || Task::of(&texts.view(&sight), host, held, (fault, Wall(0)), |change| texts.write(&sight, change));
+        *self.tasks.entry((sight, host, holding(held), fault.is_some())).or_insert_with(task)
     }
 
     /// Tells whether a host takes a round from another, which is in that tenure.

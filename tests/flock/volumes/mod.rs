@@ -1,18 +1,22 @@
 //! A volume with copies through cuts, crashes, drains and promotions: on whole nodes here, and in many more orders in `schedules`.
 
 mod answers;
+mod faults;
 mod schedules;
 mod shelves;
 mod traffic;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
+use skein::node::Input;
 use skein::object::{Key, kinds};
+use skein::storage::damage::Cause;
 use skein::storage::disk::Disk;
-use skein::storage::{self, PROMOTE};
+use skein::storage::{self, Deed, PROMOTE};
 
 use crate::seeds::number;
 use crate::stories::{ask, make, world};
@@ -22,12 +26,14 @@ use shelves::{NODES, Shelves};
 struct Story {
     world: World,
     shelves: Shelves,
+    /// For how many more half seconds two pods may run: a promotion does not wait for the old one to stop.
+    overlap: u32,
 }
 
 impl Story {
     /// A StatefulSet of one with two copies.
     fn new(partition: &str) -> Self {
-        let mut story = Self { world: world(3), shelves: Shelves::default() };
+        let mut story = Self { world: world(3), shelves: Shelves::default(), overlap: 0 };
         let labels = json!({"app": "db"});
         let spec = json!({"selector": {"matchLabels": labels}, "serviceName": "db",
             "template": {"metadata": {"labels": labels, "annotations": {"skein.dev/partition": partition}},
@@ -48,17 +54,41 @@ impl Story {
         for _ in 0..seconds * 2 {
             self.world.run_until(self.world.now + Duration::from_millis(500)).expect("keeps its promises");
             let (writers, views) = (self.writers(), [0, 1, 2].map(|host| self.world.hosts[host].view.clone()));
-            assert!(writers.len() <= 1, "at {:?} {writers:?} write", self.world.now);
+            if writers.len() > 1 {
+                assert!(self.overlap > 0, "at {:?} {writers:?} write", self.world.now);
+                self.overlap -= 1;
+            }
             writers.iter().for_each(|host| self.shelves.write(*host));
             let is_up = [0, 1, 2].map(|host| self.world.hosts[host].node.is_some());
             for host in (0..3).filter(|host| is_up[*host]) {
                 let other = (host + 1 + self.world.now.as_secs() as usize % 2) % 3;
                 let other = Some(other).filter(|other| is_up[*other] && alone != Some(host) && alone != Some(*other));
                 let measured = Disk::of(&views[host], NODES[host]).and_then(|disk| disk.measured(10 << 30));
-                let done = self.shelves.chore(&views, host, other, writers.contains(&host)).expect("nothing is lost");
+                let (runs, fault) = (writers.contains(&host), self.report_fault(host));
+                // A pod cannot be frozen for a sync without Docker.
+                let other = other.filter(|_| !runs || self.world.hosts[host].docker_up);
+                let now = self.world.hosts[host].clock(self.world.now).wall;
+                let done = match fault {
+                    None => self.shelves.chore(&views, host, other, runs),
+                    Some(_) => self.shelves.chore_despite(&views, host, other, runs, (fault, now)),
+                };
+                let done = done.expect("nothing is lost");
                 measured.into_iter().chain(done).for_each(|change| ask(&mut self.world, host, change));
             }
         }
+    }
+
+    /// Returns what a host finds wrong with its volume, and has the status of its Node say so.
+    fn report_fault(&mut self, host: usize) -> Option<Cause> {
+        let (view, me) = (&self.world.hosts[host].view, NODES[host]);
+        let disk = Disk::of(view, me)?;
+        let fault = self.shelves.fault(host).or(disk.runtime_failure().map(|_| Cause::Runtime));
+        let own = Deed::of_node(view, me).filter(|deed| deed.home == me && fault.is_some());
+        let damaged: BTreeSet<String> = own.map(|deed| deed.volume).collect();
+        if damaged.is_empty() == disk.damaged_volumes().is_some() {
+            self.world.give(host, Input::DamagedVolumes(damaged)).expect("keeps its promises");
+        }
+        fault
     }
 
     fn edit(&mut self, host: usize, key: &Key, patch: &Value) {

@@ -7,7 +7,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::answers::{Answers, CLAIM, DEED, Needs, POD, Sight, Text, Write};
-use super::shelves::Shelves;
+use super::shelves::{DiskState, Shelves};
 use crate::seeds::{number, planted_bugs_are_caught};
 
 const STEPS: usize = 150;
@@ -100,7 +100,7 @@ impl<'a> Run<'a> {
         let hasty = views[host][DEED].filter(|_| self.bug == Some(Bug::NobodyWaitsForContainers));
         let hasty = hasty.map(|deed| answers.deed(deed.text).tenure);
         let runs = self.running[host].is_some_and(|(_, tenure)| hasty != Some(tenure));
-        let task = answers.task(sight(&views[host]), host, &shelves.held(host));
+        let task = answers.task(sight(&views[host]), host, &shelves.held(host), shelves.fault(host));
         let asked = shelves.work(task, host, Some(other), runs, |to, held, tenure| {
             answers.accepts(sight(&views[to]), held, host, tenure)
         })?;
@@ -120,11 +120,24 @@ impl<'a> Run<'a> {
 }
 
 fn run(answers: &mut Answers, seed: u64, bug: Option<Bug>) -> Result<Shelves, String> {
+    run_on_disks(answers, seed, bug, false)
+}
+
+/// With `disks_fail`, all nodes answer: disks fill up, fail and recover instead, and users ask for a promotion when one has failed.
+fn run_on_disks(answers: &mut Answers, seed: u64, bug: Option<Bug>, disks_fail: bool) -> Result<Shelves, String> {
     let (mut run, mut random) = (Run::new(answers, bug), StdRng::seed_from_u64(seed));
     for step in 0..STEPS {
         let host = random.random_range(0..3);
         if step < 12 || random.random_bool(0.06) {
-            run.user(host, step > 50 && seed % 2 == 1 && random.random_bool(0.5));
+            run.user(host, !disks_fail && step > 50 && seed % 2 == 1 && random.random_bool(0.5));
+        }
+        if disks_fail && step > 40 && random.random_bool(0.1) {
+            run.shelves.disks = Default::default();
+            run.shelves.disks[host] = [DiskState::Sound, DiskState::Full, DiskState::Failed][random.random_range(0..3)];
+        }
+        if run.shelves.disks[host] == DiskState::Failed && random.random_bool(0.5) {
+            let claim = run.truth[CLAIM].map(|claim| run.answers.with_word(claim.text));
+            run.put(CLAIM, claim);
         }
         for heard in [0..DEED, DEED..DEED + 1].into_iter().filter(|_| random.random_bool(0.7)) {
             run.views[host][heard.clone()].copy_from_slice(&run.truth[heard]);
@@ -171,10 +184,26 @@ fn a_volume_never_has_two_writers() {
     planted_bugs_are_caught(&planted, |seed, bug| run(&mut answers, seed, Some(bug)).map(drop));
 }
 
+fn all_survive_their_disks(answers: &mut Answers, seeds: u64) {
+    let mut counts = [0; 3];
+    for seed in 0..seeds {
+        let shelves = run_on_disks(answers, seed, None, true).unwrap_or_else(|broken| panic!("seed {seed}: {broken}"));
+        let more = [shelves.moves(), shelves.refused, shelves.set_aside];
+        counts = std::array::from_fn(|index| counts[index] + more[index] as u64);
+    }
+    assert!(counts.iter().all(|count| *count > seeds / 20), "moves, refused syncs, promotions: {counts:?}");
+}
+
+#[test]
+fn a_volume_has_one_writer_and_moves_whole_while_disks_fill_up_and_fail() {
+    all_survive_their_disks(&mut Answers::new(true), number("SKEIN_SEEDS").unwrap_or(60));
+}
+
 #[test]
 #[ignore = "long: a hundred thousand schedules"]
 fn long_a_volume_never_has_two_writers() {
     let mut answers = Answers::new(true);
     all_keep_the_volume(&mut answers, 100_000);
+    all_survive_their_disks(&mut answers, 10_000);
     nothing_that_is_left_out_is_read(&mut answers, 1_000);
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use skein::object::kinds;
 use skein::storage::chores::{self, Chore, Held, HeldCopy};
+use skein::storage::damage::{self, Cause};
 use skein::storage::{Claim, Volume, copies};
 use skein::store::{Change, Snapshot};
 use skein::time::Wall;
@@ -17,13 +18,24 @@ struct Content {
     last: usize,
 }
 
+/// The state of a disk for volumes.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub enum DiskState {
+    #[default]
+    Sound,
+    /// It takes no write and no sync, and can be read.
+    Full,
+    /// Nothing can be done on it.
+    Failed,
+}
+
 /// A chore, with all that a keeper may ask of the cluster for it.
 #[derive(Clone, Copy)]
 pub enum Task<C> {
     Rest,
     Make(Option<C>),
-    Tend { tenure: u32, dropped: Option<C>, copied: [Option<C>; 3] },
-    Give { tenure: u32, to: usize, given: C },
+    Tend { tenure: u32, dropped: Option<C>, copied: [Option<C>; 3], behind: [Option<C>; 3] },
+    Give { tenure: u32, to: usize, given: C, behind: Option<C> },
     Ask(C),
     Promote(u32),
     Demote(u32),
@@ -33,9 +45,25 @@ pub enum Task<C> {
 
 impl<C> Task<C> {
     /// Works out the next one of a host. `keep` makes of a change what the caller wants to have of it.
-    pub fn of(view: &Snapshot, host: usize, held: &Held, mut keep: impl FnMut(Change) -> C) -> Self {
+    /// `fault` is what the host finds wrong with the volume, and when.
+    pub fn of(
+        view: &Snapshot,
+        host: usize,
+        held: &Held,
+        (fault, now): (Option<Cause>, Wall),
+        mut keep: impl FnMut(Change) -> C,
+    ) -> Self {
         let (Some(claim), me) = (claim(view), NODES[host]) else { return Self::Rest };
-        match chores::next(view, me, &format!("pvc-{}", claim.entry.uid), held) {
+        let chore = chores::next(view, me, &format!("pvc-{}", claim.entry.uid), held);
+        if matches!(chore, Some(Chore::Tend(..) | Chore::Give(..))) {
+            match damage::report(&claim, me, fault.map(|cause| (cause, "it fails")), now) {
+                Some(change) => return Self::Ask(keep(change)),
+                None if fault == Some(Cause::Volume) => return Self::Rest,
+                None => {}
+            }
+        }
+        let behind = |node: &str| copies::behind(&claim, node, copies::BEHIND, "its disk takes nothing", Wall(0));
+        match chore {
             None => Self::Rest,
             Some(Chore::Make(deed, claim)) => {
                 Self::Make(claim.class(view).map(|class| keep(Volume::made(&deed, &claim, &class))))
@@ -45,11 +73,12 @@ impl<C> Task<C> {
                 dropped: copies::dropped(&claim, me).map(&mut keep),
                 copied: NODES
                     .map(|node| (node != me).then(|| copies::copied(&claim, node, Wall(0), ""))?.map(&mut keep)),
+                behind: NODES.map(|node| (node != me).then(|| behind(node))?.map(&mut keep)),
             },
             Some(Chore::Give(deed, to)) => {
                 let (given, to) =
                     (keep(deed.give(&to)), NODES.iter().position(|node| *node == to).expect("it is a node"));
-                Self::Give { tenure: deed.tenure, to, given }
+                Self::Give { tenure: deed.tenure, to, given, behind: behind(NODES[to]).map(keep) }
             }
             Some(Chore::Take(deed)) => Self::Ask(keep(deed.take(me))),
             Some(Chore::Decline) => copies::missing(&claim, me, Wall(0)).map(keep).map_or(Self::Rest, Self::Ask),
@@ -80,10 +109,16 @@ pub struct Shelves {
     begun: BTreeMap<u32, Content>,
     ended: BTreeMap<u32, Content>,
     pub set_aside: usize,
+    pub disks: [DiskState; 3],
+    /// How many syncs a disk has refused.
+    pub refused: usize,
 }
 
 impl Shelves {
     pub fn write(&mut self, host: usize) {
+        if self.disks[host] != DiskState::Sound {
+            return;
+        }
         self.writes += 1;
         let content = self.volumes[host].values_mut().next().expect("who writes has the volume");
         *content = Content { writes: content.writes + 1, last: self.writes };
@@ -93,13 +128,18 @@ impl Shelves {
         self.volumes[host].values().any(|content| content.writes == self.writes)
     }
 
+    /// Returns what a host finds wrong with its disk.
+    pub fn fault(&self, host: usize) -> Option<Cause> {
+        (self.disks[host] == DiskState::Failed).then_some(Cause::Volume)
+    }
+
     pub fn moves(&self) -> usize {
         self.ended.len()
     }
 
     pub fn held(&self, host: usize) -> Held {
         let copy = self.copies[host].as_ref().map(|_| HeldCopy { is_whole: true, ..HeldCopy::default() });
-        Held { tenures: self.volumes[host].keys().copied().collect(), copy }
+        Held { tenures: self.volumes[host].keys().copied().collect(), copy, ..Held::default() }
     }
 
     /// Does a host's next chore; it can reach `other`. Returns what it asks of the cluster.
@@ -110,7 +150,19 @@ impl Shelves {
         other: Option<usize>,
         runs: bool,
     ) -> Result<Option<Change>, String> {
-        let task = Task::of(&views[host], host, &self.held(host), |change| change);
+        self.chore_despite(views, host, other, runs, (None, Wall(0)))
+    }
+
+    /// The same on a host that finds a fault with the volume at that time.
+    pub fn chore_despite(
+        &mut self,
+        views: &[Snapshot; 3],
+        host: usize,
+        other: Option<usize>,
+        runs: bool,
+        fault: (Option<Cause>, Wall),
+    ) -> Result<Option<Change>, String> {
+        let task = Task::of(&views[host], host, &self.held(host), fault, |change| change);
         self.work(task, host, other, runs, |to, held, tenure| accepts(&views[to], held, host, tenure))
     }
 
@@ -130,18 +182,33 @@ impl Shelves {
             }
             is_taken
         };
+        let disks = self.disks;
+        let refuses = |to: &usize| disks[*to] != DiskState::Sound;
         match task {
+            Task::Tend { mut behind, dropped: None, .. } if other.as_ref().is_some_and(refuses) => {
+                self.refused += 1;
+                return Ok(other.and_then(|other| behind[other].take()));
+            }
+            Task::Give { to, behind, .. } if !runs && refuses(&to) => {
+                self.refused += 1;
+                return Ok(behind);
+            }
+            Task::Make(_) | Task::Promote(_) | Task::Demote(_) | Task::SetAside(_)
+                if disks[host] == DiskState::Failed =>
+            {
+                return Ok(None);
+            }
             Task::Make(made) => {
                 if self.volumes[host].is_empty() {
                     self.begin(host, 0, Content::default())?;
                 }
                 return Ok(made);
             }
-            Task::Tend { tenure, dropped, mut copied } => {
-                let sent = other.filter(|other| round(self, *other, tenure));
+            Task::Tend { tenure, dropped, mut copied, .. } => {
+                let sent = other.filter(|other| !refuses(other) && round(self, *other, tenure));
                 return Ok(dropped.or_else(|| copied[sent?].take()));
             }
-            Task::Give { tenure, to, given } if !runs => {
+            Task::Give { tenure, to, given, .. } if !runs => {
                 return Ok((other == Some(to) && round(self, to, tenure)).then_some(given));
             }
             Task::Ask(change) => return Ok(Some(change)),

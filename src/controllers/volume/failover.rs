@@ -1,0 +1,104 @@
+//! Failover of a local volume: detects that its primary node cannot serve it, and asks a replica to take its place.
+
+use std::time::Duration;
+
+use crate::object::NoteType::Warning;
+use crate::storage::copies::{self, Copy};
+use crate::storage::damage::{self, Cause};
+use crate::storage::disk::{self, Disk};
+use crate::storage::{Claim, Deed, PROMOTE};
+use crate::store::Snapshot;
+use crate::time::Wall;
+
+use super::super::volumes::{doing, telling};
+use super::super::{Plan, edit};
+
+/// A state in which the primary node cannot serve a volume.
+#[derive(Default)]
+pub struct Outage {
+    /// The end of "The volume is on node N, which"; `None` while it is too early to warn.
+    state: Option<&'static str>,
+    /// When `promote-after` acts.
+    due: Option<Wall>,
+    /// When the outage changes without an event.
+    changes_at: Option<Wall>,
+    /// Whether the node can still send a last sync, so that a drain loses nothing.
+    pub can_hand_over: bool,
+}
+
+impl Outage {
+    /// Returns the outage of a volume whose primary node is `home`, if there is one.
+    pub fn of(view: &Snapshot, deed: &Deed, claim: &Claim, home: Option<&Disk>, now: Wall) -> Option<Self> {
+        let after = |since: Option<Wall>| Some(since? + claim.wish(view).promote_after?);
+        let Some(home) = home else {
+            // A live machine creates its Node again. Once it is gone as well, there is nothing to wait for.
+            let gone = disk::presumed_alive_until(view, &deed.home);
+            let (state, due) = ((gone <= now).then_some("is lost"), claim.wish(view).promote_after.map(|_| gone));
+            return Some(Self { state, due, changes_at: Some(gone), can_hand_over: false });
+        };
+        if !home.answers() {
+            let since = home.lost_since();
+            return Some(Self { state: since.map(|_| "is lost"), due: after(since), ..Self::default() });
+        }
+        let damage = damage::of(claim, home, &deed.volume);
+        // A node that has just returned may hold the record that clears the condition.
+        let due = after(damage.filter(|_| !home.is_returning()).map(|damage| damage.since));
+        let state = match damage.map(|damage| damage.cause) {
+            Some(Cause::Runtime) => Some("has no container runtime"),
+            Some(_) => Some("cannot use it"),
+            None if home.log_failure().is_some() => Some("cannot write to its data directory"),
+            None if home.runtime_failure().is_some() => None,
+            None => return None,
+        };
+        let can_hand_over = home.log_failure().is_none() && damage.is_none_or(|damage| damage.cause == Cause::Runtime);
+        Some(Self { state, due, changes_at: None, can_hand_over })
+    }
+}
+
+/// Plans the promotion of a replica, if the user has asked for it or `promote-after` is over.
+pub fn promote(view: &Snapshot, deed: &Deed, claim: &Claim, outage: &Outage, now: Wall) -> Option<Plan> {
+    let is_wanted = request(claim).is_some() || outage.due.is_some_and(|due| due <= now);
+    let to = is_wanted.then(|| best_replica(view, deed, claim)).flatten().map(|(node, _)| node);
+    let is_asked = deed.forced && deed.to == to;
+    (to.is_some() || deed.forced)
+        .then(|| doing((!is_asked).then(|| Deed { forced: to.is_some(), to, ..deed.clone() }.write())))
+}
+
+/// Plans an Event that says what the user can do, and the next look at the outage.
+pub fn warn(view: &Snapshot, deed: &Deed, claim: &Claim, outage: &Outage, now: Wall) -> Plan {
+    let mut plan = outage.state.map_or_else(Plan::default, |state| {
+        let key = &claim.entry.key;
+        let remedy = match (best_replica(view, deed, claim), request(claim).filter(|node| *node != "true")) {
+            (Some((node, of)), _) => format!(
+                "Node {node} has a copy of {of}. To go on with that and give up what was written since: \
+                 kubectl annotate -n {} pvc {} {PROMOTE}=true",
+                key.namespace, key.name
+            ),
+            (None, Some(node)) => format!("Node {node:?} does not answer or has no copy"),
+            (None, None) => "No node that answers has a copy".into(),
+        };
+        let drain = if outage.can_hand_over { ". Draining the node gives up nothing" } else { "" };
+        let message = format!("The volume is on node {}, which {state}. {remedy}{drain}", deed.home);
+        telling(&claim.entry, Warning, "VolumeUnavailable", message)
+    });
+    for at in [outage.due, outage.changes_at].into_iter().flatten().filter(|at| *at > now) {
+        plan.look_again(Duration::from_micros(at.0.abs_diff(now.0)));
+    }
+    plan
+}
+
+/// Returns the user's request for a promotion: `true`, or a node.
+fn request(claim: &Claim) -> Option<&str> {
+    edit::annotation(&claim.object, PROMOTE).filter(|request| *request != "false")
+}
+
+/// Finds the newest replica on a node that can take the volume. One whose node cannot run the pod is promoted only on request.
+fn best_replica(view: &Snapshot, deed: &Deed, claim: &Claim) -> Option<(String, Wall)> {
+    let request = request(claim);
+    let is_meant = |copy: &Copy| copy.node != deed.home && request.is_none_or(|it| it == "true" || it == copy.node);
+    let ranked = copies::known(claim).into_iter().filter(is_meant).filter_map(|copy| {
+        let is_idle = Disk::of(view, &copy.node).filter(Disk::can_take_volumes)?.runtime_failure().is_some();
+        (!is_idle || request.is_some()).then_some(((copy.is_missing, is_idle), copy.node, copy.of?))
+    });
+    ranked.min_by_key(|(rank, ..)| *rank).map(|(_, node, of)| (node, of))
+}

@@ -1,0 +1,86 @@
+//! The claim condition `Damaged`: the volume cannot be used on its primary node.
+//!
+//! That node writes the condition. If it cannot write its log, it still lists the volume in the status of its Node, which reaches
+//! other nodes without a disk, and the leader writes the condition in its place.
+
+use serde_json::{Value, json};
+
+use crate::store::Change;
+use crate::time::Wall;
+
+use super::copies::set;
+use super::disk::Disk;
+use super::{Claim, items, text};
+
+/// The condition's type.
+pub const DAMAGED: &str = "Damaged";
+
+/// The cause of the damage, which is the condition's reason.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cause {
+    /// The volume's directory is gone, or its disk has failed.
+    Volume,
+    /// The data is sound, but the container runtime is down.
+    Runtime,
+    /// The node cannot write its log either, so the leader has written the condition.
+    Node,
+}
+
+impl Cause {
+    fn reason(self) -> &'static str {
+        match self {
+            Self::Volume => "Unusable",
+            Self::Runtime => "RuntimeDown",
+            Self::Node => "DataDiskUnwritable",
+        }
+    }
+}
+
+/// The condition, parsed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Damage {
+    /// Its cause.
+    pub cause: Cause,
+    /// When it was first reported.
+    pub since: Wall,
+}
+
+/// Returns the damage of a volume on its primary node `home`.
+///
+/// A node that cannot write cannot clear the condition either, so there the status of its Node must confirm it.
+pub fn of(claim: &Claim, home: &Disk, volume: &str) -> Option<Damage> {
+    reported(claim, home.name()).filter(|_| home.log_failure().is_none() || home.lists_as_damaged(volume))
+}
+
+/// Reads the condition if it is about `node`. After a promotion it is still about the former node for a moment.
+pub fn reported(claim: &Claim, node: &str) -> Option<Damage> {
+    let condition = condition(claim).filter(|it| text(&it["message"]).starts_with(&format!("On node {node} ")))?;
+    let cause = [Cause::Runtime, Cause::Node].into_iter().find(|cause| condition["reason"] == cause.reason());
+    let since = serde_json::from_value(condition["lastTransitionTime"].clone()).ok()?;
+    Some(Damage { cause: cause.unwrap_or(Cause::Volume), since: Wall::of(&since) })
+}
+
+/// Returns the change that reports a fault of the volume on `node`, or that there is none.
+pub fn report(claim: &Claim, node: &str, fault: Option<(Cause, &str)>, now: Wall) -> Option<Change> {
+    let condition = fault.map(|(cause, why)| {
+        let since = reported(claim, node).map_or(now, |damage| damage.since);
+        json!({"status": "True", "reason": cause.reason(), "message": format!("On node {node} {why}"),
+            "lastTransitionTime": since.to_string()})
+    });
+    set(claim, DAMAGED, condition, now)
+}
+
+/// Returns the change by which the leader reports for a primary node that cannot write, or takes such a report back.
+pub fn relay(claim: &Claim, home: &Disk, volume: &str, now: Wall) -> Option<Change> {
+    if home.lists_as_damaged(volume) {
+        let failure = home.log_failure().filter(|_| reported(claim, home.name()).is_none())?;
+        report(claim, home.name(), Some((Cause::Node, &format!("the volume cannot be used, and {failure}"))), now)
+    } else {
+        condition(claim).filter(|condition| condition["reason"] == Cause::Node.reason())?;
+        report(claim, home.name(), None, now)
+    }
+}
+
+fn condition(claim: &Claim) -> Option<&Value> {
+    items(&claim.object["status"]["conditions"]).find(|condition| condition["type"] == DAMAGED)
+}

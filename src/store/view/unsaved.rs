@@ -1,0 +1,70 @@
+//! Changes that the store has merged but cannot show, because its disk refuses to save them.
+//!
+//! Clients never see them. They let a node stop deleted pods and erase deleted volumes, which may be the only way to make its disk
+//! writable again.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::ids::Uid;
+use crate::object::Key;
+use crate::store::parts::{observation, render};
+use crate::store::state::{Store, entry_of};
+
+use super::snapshot::{Entry, Snapshot};
+
+/// The unsaved state of an object that is shown.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Unsaved {
+    uid: Uid,
+    /// `None` if the object is gone.
+    entry: Option<Arc<Entry>>,
+    /// Whether it is gone only because an older object has its name.
+    is_displaced: bool,
+}
+
+impl Store {
+    /// Attaches to the snapshot the unsaved changes that `wanted` selects, by key and by whether the object is deleted or terminating.
+    /// Returns whether they differ from those attached before.
+    pub fn attach_unsaved(&mut self, wanted: impl Fn(&Key, bool) -> bool) -> bool {
+        let mut unsaved = BTreeMap::new();
+        for uid in self.steps.changed_objects() {
+            let (Some(shown), Some(object)) = (self.snapshot.by_uid(uid), self.objects.get(&uid)) else { continue };
+            let (key, parts) = (&shown.key, &object.working);
+            if !unsaved.contains_key(key) && wanted(key, parts.gone || parts.mark.is_some()) {
+                let entry = || entry_of(key, shown.revision.next(), render(uid, parts, observation(object)));
+                let is_displaced = self.tombstones.get(uid).is_some_and(|tombstone| tombstone.displaced);
+                unsaved.insert(key.clone(), Unsaved { uid, entry: (!parts.gone).then(entry), is_displaced });
+            }
+        }
+        let is_new = *self.snapshot.unsaved != unsaved;
+        self.snapshot.unsaved = Arc::new(unsaved);
+        is_new
+    }
+}
+
+impl Snapshot {
+    /// Returns whether [`Store::attach_unsaved`] has attached any change.
+    pub fn has_unsaved(&self) -> bool {
+        !self.unsaved.is_empty()
+    }
+
+    /// Returns whether the object at `key` has an unsaved change.
+    pub fn has_unsaved_at(&self, key: &Key) -> bool {
+        self.unsaved.contains_key(key)
+    }
+
+    /// Returns this snapshot with its unsaved changes applied, or `None` if it has none. Its revisions must not reach a client.
+    pub fn with_unsaved(&self) -> Option<Self> {
+        let mut view = self.has_unsaved().then(|| self.clone())?;
+        for (key, Unsaved { uid, entry, is_displaced }) in std::mem::take(&mut view.unsaved).iter() {
+            if view.get(key).is_some_and(|shown| shown.uid == *uid) {
+                view.show(key, entry.clone(), view.revision().next());
+                if entry.is_none() {
+                    view.set_gone(*uid, *is_displaced);
+                }
+            }
+        }
+        Some(view)
+    }
+}

@@ -7,6 +7,8 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{ContainerPort, Pod};
 use serde::{Deserialize, Serialize};
 
+use crate::object::kinds;
+use crate::storage::disk::Disk;
 use crate::store::Entry;
 
 use super::addresses::Pool;
@@ -34,6 +36,9 @@ pub struct Machine {
     pub peers: BTreeMap<String, bool>,
     /// Those of them that answer fencing queries and accept reverse trunks.
     pub fencing_peers: BTreeSet<String>,
+    /// Whether it cannot write its log, and so learns of no new pod.
+    #[serde(default)]
+    pub is_log_unwritable: bool,
 }
 
 impl Machine {
@@ -48,6 +53,9 @@ impl Machine {
             ports: reader.pods_on(node).iter().filter_map(|pod| host_ports(pod)).flatten().collect(),
             pool: if me.is_some_and(|me| me.excluded) { Pool::default() } else { Pool::of(&members) },
             company: members.iter().filter(|member| member.answers).count(),
+            is_log_unwritable: reader
+                .get(&kinds::NODE, "", node)
+                .is_some_and(|own| Disk::read(own).is_some_and(|disk| disk.log_failure().is_some())),
             fencing_peers: peers
                 .clone()
                 .filter(|member| member.says(DATA_PATH).is_some_and(|takes| takes.contains(FENCING)))
@@ -120,7 +128,9 @@ impl Routes {
         let is_cut_off = company < 2 && self.machine.addresses.len() > 1;
         let fitness = |(address, services): (Ipv4Addr, BTreeSet<Listen>)| {
             let all = || services.iter().filter_map(|listen| self.listeners.get(listen));
-            let affected = || all().filter(|backends| backends.node_unreachable);
+            // Such a node drops deleted pods, and cannot know whether they were replaced.
+            let is_blind = |backends: &Backends| self.machine.is_log_unwritable && backends.endpoints.is_empty();
+            let affected = || all().filter(|backends| backends.node_unreachable || is_blind(backends));
             // A node that hears nobody cannot learn that another holds the address, and must not draw clients for nothing.
             let is_useless = is_cut_off && affected().next().is_some() && all().all(|it| it.endpoints.is_empty());
             if usable.get(&address) != Some(&true) || is_useless || freshness == Freshness::Expired && company > 1 {

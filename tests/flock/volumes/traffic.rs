@@ -196,6 +196,24 @@ fn no_write_is_acknowledged_by_a_superseded_volume_while_its_node_is_reachable()
 }
 
 #[test]
+fn the_address_leaves_a_node_that_cannot_write_and_so_misses_the_new_pod() {
+    let mut run = Run::new("run", "wait", None).expect("it starts");
+    let (home, holder) = (run.home(), run.paths.holder.expect("it is held"));
+    let user = (holder + 1) % 3;
+    run.world.fill_disk(holder, true).expect("keeps its promises");
+    run.pass(12).expect("keeps its promises");
+    assert_eq!(run.paths.holder, Some(holder), "it serves as well as any");
+    let key = Key::new(&kinds::POD, "default", "db-0");
+    ask(&mut run.world, user, skein::store::Change::Delete { key, options: Default::default() });
+    run.pass(5).expect("keeps its promises");
+    if home == holder {
+        run.annotate_claim(user, &json!({PROMOTE: "true"}));
+    }
+    run.pass(15).expect("keeps its promises");
+    assert_eq!(run.pass(1).expect("keeps its promises"), [Some(run.home())].into());
+}
+
+#[test]
 fn the_only_pod_answers_through_every_node_while_its_agent_is_away() {
     let always_answers = |bug| {
         let mut run = Run::new("run", "wait", bug).expect("it starts");

@@ -9,6 +9,10 @@ use super::rule::Rule;
 use super::voters::Voters;
 use super::{Output, Undecided};
 
+/// Prefixes of the registers that commands read from the data directory: the feature level, and members and their removals. A new
+/// value is saved as committed at once, since a quiet cluster has no next save.
+const READ_FROM_DISK: [&str; 2] = ["features/", "member/"];
+
 impl Election {
     /// Follows nobody from now on. Proposals that are not decided are lost.
     pub(super) fn step_down(&mut self) {
@@ -88,7 +92,8 @@ impl Election {
     /// Tells what is in effect now and was not before. A register that only says something else is not worth a save of
     /// its own: its last value is on disk already, if not that it is in effect.
     pub(super) fn show_learnt(&mut self, Learnt { new, is_first }: Learnt) {
-        if is_first || new.is_empty() {
+        let is_read_from_disk = |key: &String| READ_FROM_DISK.iter().any(|prefix| key.starts_with(prefix));
+        if is_first || new.is_empty() || new.keys().any(is_read_from_disk) {
             self.saver.registers_changed();
         } else {
             self.saver.knowledge_changed();

@@ -59,3 +59,14 @@ fn a_machine_that_is_too_old_is_refused_in_a_sentence() {
     let sentence = format!("its feature level is {FIRST}, below the cluster's {LEVEL}");
     assert!(world.trace().contains(&sentence), "{}", world.trace());
 }
+
+#[test]
+fn a_raised_level_is_on_every_disk_at_once() {
+    let mut world = world([FIRST + 1; 3]);
+    pass(&mut world, 20);
+    // Nothing else is written at this level.
+    (0..3).for_each(|host| replace(&mut world, host, FIRST + 2));
+    for host in &world.hosts {
+        assert_eq!(host.disk.registers[skein::features::REGISTER].value, skein::features::write(FIRST + 2));
+    }
+}

@@ -24,7 +24,7 @@ use crate::ids::{Term, Uid};
 use crate::object::{Key, kinds};
 use crate::time::Now;
 
-use super::change::{Author, Change, Precondition, Rejected};
+use super::change::{Author, Change, Precondition, Rejected, check_size};
 use super::epoch::Overgrown;
 use super::parts::{Object, Parts, render, to_json};
 use super::state::Store;
@@ -48,11 +48,25 @@ impl Store {
     pub fn set_keys(&mut self, now: Now, keys: Keys) {
         if keys != self.keys {
             self.advance(now);
+            let mut affected = self.keys.named_beyond(&keys);
+            affected.extend(self.snapshot.sealed());
             self.keys = keys;
-            for key in self.snapshot.sealed() {
+            for key in affected {
                 self.reveal_or_follow(&key);
             }
         }
+    }
+
+    /// Returns whether a worker's keys open the durable state of every Secret that they are for.
+    pub fn opens_all_granted(&self) -> bool {
+        self.keys.named_beyond(&Keys::default()).iter().all(|key| !self.snapshot.is_sealed(key))
+    }
+
+    /// Returns whether this node is a worker that has no key at all for a Secret. Then it forgets what it has shown, so that a
+    /// later pod waits for the key and does not start with an old value.
+    pub(super) fn is_revoked(&self, secret: &Key) -> bool {
+        let name = Keys::name_of(secret);
+        self.keys.is_partial && !self.keys.named.values().any(|names| names.contains_key(&name))
     }
 
     /// Lists all Secrets.
@@ -66,13 +80,25 @@ impl Store {
         let object = self.objects.get(&uid).filter(|object| !object.working.gone)?;
         let (parts, mut intent) = (&object.working, object.working.intent());
         self.keys.current.as_ref()?;
-        let Some(used) = keys::in_use(&mut intent) else {
-            return self.keys.open(parts, &mut intent).then_some(Want::Sealing);
-        };
-        if intent[MARK].as_u64().is_some_and(|clean_from| epoch_of(object) < clean_from) {
+        if !keys::is_all_encrypted(&mut intent, self.keys.pads) {
+            // One that cannot be encrypted must not hold up a rotation, nor lose what is encrypted of it.
+            if self.can_encrypt(uid, object) {
+                return Some(Want::Sealing);
+            }
+        } else if intent[MARK].as_u64().is_some_and(|clean_from| epoch_of(object) < clean_from) {
             return Some(Want::Cutting);
         }
-        (!self.to_carry(parts, used).is_empty()).then_some(Want::Carrying)
+        (!self.to_carry(parts, keys::in_use(&mut intent)).is_empty()).then_some(Want::Carrying)
+    }
+
+    /// Returns whether this node can open a Secret, and whether that still fits into a record once it is encrypted.
+    fn can_encrypt(&self, uid: Uid, object: &Object) -> bool {
+        let (parts, mut intent) = (&object.working, object.working.intent());
+        let key = &parts.birth.key;
+        self.keys.open(parts, &mut intent)
+            && check_size(key, &self.opened(parts, render(uid, parts, None))).is_ok()
+            && self.close(key, Some(object), &mut intent).is_ok()
+            && self.leaves_of(key, &Value::Object(intent)).is_ok()
     }
 
     /// Does the next thing that a Secret needs. Sealing is an edit: the caller sees to it that nobody is away who may have made
@@ -97,7 +123,7 @@ impl Store {
             },
             Want::Carrying => {
                 let mut plan = self.plan_for(parts.birth.key.clone(), uid, object);
-                let fields = self.to_carry(&parts, keys::in_use(&mut parts.intent()).unwrap_or_default());
+                let fields = self.to_carry(&parts, keys::in_use(&mut parts.intent()));
                 self.tell_parts(&mut plan, fields);
                 self.perform_unasked(plan);
             }
@@ -112,7 +138,7 @@ impl Store {
         let carry = |id: String| {
             let current = self.keys.current.as_deref().filter(|current| *current != id)?;
             let (seal, former) = (self.keys.given(current, &parts.birth.key)?, self.keys.find(&id, parts)?);
-            let text = text::close(current, &seal, &id, &hex::encode(former.0));
+            let text = text::close(current, &seal, &id, &hex::encode(former.0), None);
             (keys::carried(&id, parts).as_ref() != Some(&text))
                 .then(|| (format!("{}{id}", keys::CARRIED), Some(to_json(&text.into()))))
         };
@@ -143,9 +169,8 @@ impl Store {
         found: Option<&Object>,
         intent: &mut Map<String, Value>,
     ) -> Result<(), Rejected> {
-        let before = found.map(|object| (&object.working, epoch_of(object)));
-        let is_known = || before.is_none_or(|(parts, _)| self.keys.open(parts, &mut parts.intent()));
-        if *key.kind != kinds::SECRET || is_known() && self.keys.close(key, before, intent) {
+        let is_known = || found.is_none_or(|object| self.keys.open(&object.working, &mut object.working.intent()));
+        if *key.kind != kinds::SECRET || is_known() && self.keys.close(key, found, self.now.wall, intent) {
             return Ok(());
         }
         Err(Rejected::Unavailable { message: format!("this node has not been given the key of {key} yet: try again") })

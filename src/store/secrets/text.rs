@@ -1,23 +1,44 @@
 //! What of a Secret is sealed, and how that is written.
 //!
 //! A sealed value is `sealed:KEY:BASE64`. Its label is its place in the object, and its key is that of the Secret's name, so it
-//! opens nowhere else.
+//! opens nowhere else. Annotations other than [`TELLTALES`] have the prefix [`ANNOTATION_PREFIX`] instead: older builds store
+//! them in clear, whatever they start with.
+//!
+//! The plaintext is a format byte and the value. With [`PADDED`] it is the format byte, a salt, the value, 0x80 and zeros.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Map, Value};
 
 use crate::seal::Seal;
+use crate::store::displaced;
 
 const PREFIX: &str = "sealed:";
+const ANNOTATION_PREFIX: &str = "skein-encrypted:";
 /// Annotations that repeat the values.
 const TELLTALES: [&str; 2] = ["kubectl.kubernetes.io/last-applied-configuration", "skein.dev/displaced-metadata"];
+/// Annotations that stay in clear: the store reads them on nodes that lack the key.
+const CLEAR: [&str; 1] = [displaced::UID];
 /// The first byte of what is sealed: the value is these bytes in base64, which is sealed without its overhead, or is that text.
 const BYTES: u8 = 0;
 const TEXT: u8 = 1;
+/// A bit of the first byte: the value is salted and padded.
+const PADDED: u8 = 2;
+/// Separates a value from the zeros that pad it (ISO/IEC 7816-4).
+const END_OF_VALUE: u8 = 0x80;
 
-/// Lists the values of a Secret that are to be sealed, with their labels.
-pub(super) fn values(secret: &mut Map<String, Value>) -> Vec<(String, &mut String)> {
+/// How a value is disguised before it is encrypted.
+#[derive(Clone, Copy)]
+pub(super) struct Padding {
+    /// Makes the ciphertext differ from earlier ones of the same value. It need not be secret.
+    pub salt: [u8; 8],
+    /// The padded length is a multiple of this.
+    pub block: usize,
+}
+
+/// Lists the values of a Secret that are to be sealed, with their labels. Without `all_annotations`, other annotations than
+/// [`TELLTALES`] are listed only if they are encrypted.
+pub(super) fn values(secret: &mut Map<String, Value>, all_annotations: bool) -> Vec<(String, &mut String)> {
     let mut found = Vec::new();
     for (part, content) in secret {
         let map = match part.as_str() {
@@ -26,33 +47,67 @@ pub(super) fn values(secret: &mut Map<String, Value>) -> Vec<(String, &mut Strin
             _ => None,
         };
         for (name, value) in
-            map.into_iter().flatten().filter(|(name, _)| part == "data" || TELLTALES.contains(&name.as_str()))
+            map.into_iter().flatten().filter(|(name, _)| part == "data" || !CLEAR.contains(&name.as_str()))
         {
-            if let Value::String(text) = value {
-                found.push((format!("{part}/{name}"), text));
+            let label = format!("{part}/{name}");
+            if let Value::String(text) = value
+                && (all_annotations || !is_other_annotation(&label) || key_of(&label, text).is_some())
+            {
+                found.push((label, text));
             }
         }
     }
     found
 }
 
-/// Returns the name of the key that a value is sealed with; `None` if it is not sealed.
-pub(super) fn key_of(value: &str) -> Option<&str> {
-    Some(value.strip_prefix(PREFIX)?.split_once(':')?.0)
+/// Returns whether a label is that of an annotation which only padding builds encrypt.
+pub(super) fn is_other_annotation(label: &str) -> bool {
+    label.strip_prefix("metadata/").is_some_and(|name| !TELLTALES.contains(&name))
 }
 
-pub(super) fn close(id: &str, key: &Seal, label: &str, value: &str) -> String {
-    let text = match STANDARD.decode(value) {
-        Ok(bytes) => [&[BYTES], &bytes[..]].concat(),
-        Err(_) => [&[TEXT], value.as_bytes()].concat(),
+fn prefix(label: &str) -> &'static str {
+    if is_other_annotation(label) { ANNOTATION_PREFIX } else { PREFIX }
+}
+
+/// Returns the name of the key that a value is sealed with; `None` if it is not sealed.
+pub(super) fn key_of<'a>(label: &str, value: &'a str) -> Option<&'a str> {
+    let (id, _) = value.strip_prefix(prefix(label))?.split_once(':')?;
+    let is_id = id.len() == 16 && id.bytes().all(|digit| digit.is_ascii_hexdigit());
+    (is_id || !is_other_annotation(label)).then_some(id)
+}
+
+pub(super) fn close(id: &str, key: &Seal, label: &str, value: &str, padding: Option<Padding>) -> String {
+    let (format, mut bytes) = match STANDARD.decode(value) {
+        Ok(bytes) => (BYTES, bytes),
+        Err(_) => (TEXT, value.as_bytes().to_vec()),
     };
-    format!("{PREFIX}{id}:{}", STANDARD.encode(key.close(label, &text)))
+    let text = match padding {
+        Some(Padding { salt, block }) => {
+            bytes.push(END_OF_VALUE);
+            bytes.resize(padme(bytes.len()).next_multiple_of(block), 0);
+            [&[format | PADDED], &salt[..], &bytes[..]].concat()
+        }
+        None => [&[format], &bytes[..]].concat(),
+    };
+    format!("{}{id}:{}", prefix(label), STANDARD.encode(key.close(label, &text)))
 }
 
 pub(super) fn open(key: &Seal, label: &str, value: &str) -> Option<String> {
     let text = key.open(label, &STANDARD.decode(value.rsplit_once(':')?.1).ok()?)?;
-    match text.split_first()? {
-        (&BYTES, bytes) => Some(STANDARD.encode(bytes)),
-        (_, text) => String::from_utf8(text.to_vec()).ok(),
+    let (format, mut bytes) = text.split_first()?;
+    if format & PADDED != 0 {
+        let (_salt, padded) = bytes.split_first_chunk::<8>()?;
+        bytes = &padded[..padded.iter().rposition(|byte| *byte == END_OF_VALUE)?];
     }
+    match format & !PADDED {
+        BYTES => Some(STANDARD.encode(bytes)),
+        TEXT => String::from_utf8(bytes.to_vec()).ok(),
+        _ => None,
+    }
+}
+
+/// Rounds a length up by the Padmé scheme: it keeps about log log `length` significant bits, and adds at most 12 %.
+fn padme(length: usize) -> usize {
+    let exponent = length.max(2).ilog2();
+    length.next_multiple_of(1 << (exponent - exponent.ilog2() - 1))
 }

@@ -4,6 +4,9 @@ use super::merge::{exchange, pair};
 use super::*;
 use crate::seal::Seal;
 
+#[path = "secrets_padded.rs"]
+mod padded;
+
 const FIRST: Seal = Seal([1; 32]);
 const SECOND: Seal = Seal([2; 32]);
 const WORD: &str = "Y2FuYXJ5LWNhbmFyeQ==";

@@ -149,7 +149,7 @@ impl Store {
         };
         let Some(mut value) = self.note_sealed(key, uid, value) else {
             // What was shown of it stays, but not in the place of another.
-            if old.is_some_and(|old| old.uid != uid) {
+            if old.is_some_and(|old| old.uid != uid || self.is_revoked(key)) {
                 let revision = self.revisions.next(self.now.wall);
                 self.snapshot.show(key, None, revision);
             }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -49,6 +50,8 @@ pub struct Driver {
     pub door: Door,
     /// What only this node held when it came back after too long.
     pub keepsakes: Keepsakes,
+    /// The data directory, where a worker's key grant goes.
+    pub data: PathBuf,
     /// Where records go.
     pub writer: Writer,
     /// Where ballots and registers go.
@@ -83,7 +86,7 @@ pub struct Driver {
     pub directory: watch::Sender<Arc<Directory>>,
     /// Who asks admission webhooks.
     pub api: Arc<Api>,
-    /// What they are being asked.
+    /// What they are being asked, and other work whose result is an input.
     pub reviews: JoinSet<Input>,
     /// Who signs the tokens of Secrets.
     pub unsigned: mpsc::Sender<Unsigned>,
@@ -289,6 +292,10 @@ impl Driver {
                 Effect::Roll(roll) => {
                     self.mesh.set_slow(roll.slow);
                     self.door.roll.send_replace(roll);
+                }
+                Effect::SaveGrant(envelope) => {
+                    let data = self.data.clone();
+                    self.reviews.spawn_blocking(move || super::grant_file::save(&data, &envelope));
                 }
                 Effect::Scrub => self.writer.write(Job::Compact(self.node.records())),
                 Effect::Done { id, done } => drop(callers.ordering.remove(&id).map(|caller| caller.send(done))),

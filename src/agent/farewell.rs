@@ -21,8 +21,17 @@ use super::{access, replace_file, welcome};
 /// The file with the sentence. Without it the next start would found a cluster.
 pub const FILE: &str = "removed";
 /// How the names of what is the cluster's begin, in the data folder.
-const OF_THE_CLUSTER: [&str; 8] =
-    ["identity", "vote", "registers", "certificates", "kubeconfig", "addresses", "displaced-", "damage"];
+const OF_THE_CLUSTER: [&str; 9] = [
+    "identity",
+    "vote",
+    "registers",
+    "certificates",
+    "kubeconfig",
+    "addresses",
+    "displaced-",
+    "damage",
+    super::grant_file::FILE,
+];
 /// How often one of the members is asked that are not connected, and how long it may take.
 const ASKING: Duration = Duration::from_secs(3);
 

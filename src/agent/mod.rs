@@ -19,6 +19,7 @@ pub mod frames;
 pub mod genesis;
 #[cfg(test)]
 mod golden;
+mod grant_file;
 #[cfg(target_env = "gnu")]
 pub mod heap;
 pub mod history;

@@ -51,6 +51,8 @@ pub enum Wish {
     List,
     /// Name all members, a line each, this one last.
     Members,
+    /// List the Secrets that this node was ever granted; nothing unless it is a worker.
+    HeldSecrets,
     /// Make this connection one to a member, for a step of its upgrade.
     Upgrade(String),
     /// Report the cluster's feature level.
@@ -134,6 +136,10 @@ impl Desk {
             Wish::Level => Ok(roll.level.to_string()),
             Wish::List => Ok(list(&roll, clock::now().wall)),
             Wish::Members => Ok(members(&roll, &self.node)),
+            Wish::HeldSecrets => {
+                let own = roll.members.workers().find(|worker| worker.name == self.node);
+                Ok(own.map(|own| crate::node::granted_report(&self.handle.snapshot(), &own.id)).unwrap_or_default())
+            }
             Wish::Pace(None) => Ok(format!("the cluster's pace is {}", if roll.slow { "slow" } else { "quick" })),
             Wish::Pace(Some(slow)) => self.give(&|| Ok(Order::Pace { slow })).await,
             Wish::Remove { node: Some(node), lost: true } if node == self.node => {

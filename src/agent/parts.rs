@@ -156,6 +156,7 @@ pub async fn start(site: &Site<'_>, listener: TcpListener) -> anyhow::Result<Han
         node,
         door,
         keepsakes: Keepsakes::new(site.folder.path().to_owned()),
+        data: site.folder.path().to_owned(),
         writer,
         votes,
         damage,
@@ -213,6 +214,9 @@ impl Site<'_> {
         let (log, mut recovered) = Log::open(self.folder.log_files()?).context("the log cannot be read")?;
         let config = settings::node_config(self.config, self.genesis, address, seeds);
         let (mut node, report) = Node::new(config, std::mem::take(&mut recovered.records), clock::now());
+        if let Some(envelope) = super::grant_file::load(&self.files()?) {
+            node.load_grant(clock::now(), &envelope);
+        }
         let damage = Damage::note(self.folder.path(), &recovered, &report, clock::now().wall);
         if !damage.lines().is_empty() {
             node.lost_records(damage.lines().to_vec());

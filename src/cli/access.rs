@@ -69,6 +69,8 @@ pub fn run(folder: &Path, wish: &Wish) -> anyhow::Result<()> {
 
 /// Takes this machine out, and waits until its agent has ended.
 pub fn leave(folder: &Path) -> anyhow::Result<()> {
+    // Asked first: a removed agent has no state left. One of an older build does not know the request.
+    let held = orders::ask(folder, &Wish::HeldSecrets).unwrap_or_default();
     // The agent ends without an answer if it hears of its removal first.
     let asked = orders::ask(folder, &Wish::Remove { node: None, lost: false });
     let is_refused = asked.as_ref().is_err_and(|why| !why.is::<orders::Unanswered>());
@@ -81,5 +83,8 @@ pub fn leave(folder: &Path) -> anyhow::Result<()> {
         std::thread::sleep(Duration::from_millis(100));
     }
     println!("this machine has left its cluster: its pods, keys and state are gone; volumes are where they were");
+    if !held.is_empty() {
+        println!("{held}");
+    }
     Ok(())
 }

@@ -13,6 +13,7 @@ use crate::object::Note;
 use crate::routing::Routes;
 use crate::store::{Change, Committed, Rejected, Snapshot};
 use crate::time::Mono;
+use crate::trust::ring::Parcel;
 use crate::trust::{Admission, Declined, JoinRequest, Roll};
 
 use super::cluster::partition::Partition;
@@ -53,6 +54,11 @@ pub enum Input {
     Refused(NodeId),
     /// All saves of ballot and registers up to this one are durable.
     Saved(SaveId),
+    /// The result of [`Effect::SaveGrant`].
+    GrantSaved {
+        /// Whether the grant is on the disk.
+        is_durable: bool,
+    },
     /// A stranger asks to be admitted. Answered by exactly one [`Effect::Admit`].
     Join {
         /// Correlates the answer.
@@ -171,6 +177,8 @@ pub enum Effect {
     Partitions(Arc<Vec<Partition>>),
     /// Let in as this says from now on.
     Roll(Arc<Roll>),
+    /// Replace this worker's stored key grant, for [`super::Node::load_grant`]. Answered by one [`Input::GrantSaved`].
+    SaveGrant(Parcel),
     /// Rewrite the log: it may hold Secrets that are gone.
     Scrub,
     /// Answer one that gave an order.

@@ -12,6 +12,7 @@ use crate::ids::{Term, Uid};
 use crate::object::hold::Slot;
 use crate::store::HorizonProgress;
 use crate::time::Wall;
+use crate::trust::grant::GrantMessage;
 use crate::trust::recovery::MAX_RECOVERY_BYTES;
 use crate::trust::{Admission, Declined, JoinRequest, SignedMember};
 use crate::{election, gossip, membership};
@@ -85,6 +86,8 @@ pub enum Message {
         /// What.
         done: Done,
     },
+    /// About a worker's keys. Only from [`crate::features::Feature::KeyGrants`] on. On the lane of records: it can be large.
+    Grant(GrantMessage),
     /// The sender's feature level; goes with everything about being alive.
     Level(u32),
     /// The newest beat of a leader that the sender knows of; goes with everything about being alive.
@@ -186,7 +189,7 @@ impl Message {
     /// Returns the lane it travels on.
     pub fn lane(&self) -> Lane {
         match self {
-            Self::Gossip(_) | Self::Standing { .. } => Lane::Bulk,
+            Self::Gossip(_) | Self::Standing { .. } | Self::Grant(_) => Lane::Bulk,
             _ => Lane::Control,
         }
     }
@@ -221,6 +224,7 @@ const LEASED: u8 = 31;
 const VOUCH: u8 = 34;
 const VOUCHED: u8 = 35;
 const CLOCK: u8 = 42;
+const GRANT: u8 = 45;
 const ORDER: u8 = 50;
 const DONE: u8 = 51;
 
@@ -280,7 +284,7 @@ fn list(
 /// # Errors
 /// [`BadFrame`] if it is too long, of another version, or no list of [`MAX_MESSAGES`] messages at most.
 pub fn decode_on(lane: Lane, frame: &[u8]) -> Result<Vec<Message>, BadFrame> {
-    let is_bulk = |kind| kind == u64::from(GOSSIP) || kind == u64::from(STANDING);
+    let is_bulk = |kind| [GOSSIP, STANDING, GRANT].map(u64::from).contains(&kind);
     // A large register state travels in bulk, so that heartbeats pass it.
     let is_state = |kind, length| {
         (kind == u64::from(ELECTION) || kind == u64::from(ELECTION_OF)) && length > election::LARGE_PAYLOAD
@@ -363,6 +367,7 @@ impl Message {
             Self::LeaseAnswer { id, answer } => (LEASE_ANSWER, record::write_answered(*id, answer)),
             Self::Order { id, order } => (ORDER, numbered(*id, order)),
             Self::Done { id, done } => (DONE, numbered(*id, done)),
+            Self::Grant(message) => (GRANT, crate::trust::ring::json(message)),
             Self::Ask { id, ask: Ask::Join(request) } => (ASK_JOIN, numbered(*id, request)),
             Self::Answer { id, answer: Ok(admission) } => (ANSWER, numbered(*id, admission)),
             Self::Answer { id, answer: Err(declined) } => (REFUSAL, numbered(*id, declined)),
@@ -427,6 +432,7 @@ impl Message {
             }
             ORDER => read_numbered(bytes).map(|(id, order)| Self::Order { id, order })?,
             DONE => read_numbered(bytes).map(|(id, done)| Self::Done { id, done })?,
+            GRANT => Self::Grant(serde_json::from_slice(bytes).map_err(bad)?),
             ASK_JOIN => {
                 let (id, request) = read_numbered(bytes)?;
                 Self::Ask { id, ask: Ask::Join(request) }

@@ -65,7 +65,7 @@ use office::Desk;
 use slice::Slice;
 
 pub use cluster::{CARETAKER, LEADER, leads, leases, partition};
-pub use guard::{Done, Order, Petition, Succession, keys_in};
+pub use guard::{Done, Order, Petition, Succession, granted_report, keys_in};
 pub use io::{Effect, Input, Request, Review};
 pub use office::classify;
 
@@ -202,6 +202,7 @@ impl Node {
             Input::Gone { peer, reset } => self.gone(now, peer, reset),
             Input::Refused(peer) => self.watch_peers(now, membership::Input::Refused(peer)),
             Input::Saved(id) => self.elect(now, election::Input::Saved(id)),
+            Input::GrantSaved { is_durable } => self.grant_saved(now, is_durable),
             Input::Join { id, request } => self.asked_to_join(now, Asker::Here(id), request),
             Input::Address(address) => self.moved(now, address),
             Input::Resolver(dns) => self.host.set_resolver(dns),

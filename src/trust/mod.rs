@@ -10,6 +10,7 @@ mod base64_text;
 pub mod credential;
 #[cfg(test)]
 pub mod fixtures;
+pub mod grant;
 pub mod invitation;
 pub mod kubeconfig;
 pub mod member;

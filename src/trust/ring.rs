@@ -1,7 +1,7 @@
 //! The cluster's keys, as the leader gives them to each member by name: in a quorum register that only that member opens.
 //!
 //! A trusted member gets the whole [`Ring`]. A worker gets a [`Grant`]: what follows from the ring for the Secrets of its pods.
-//! Everybody sees the [`Summary`].
+//! From feature level 8 on that is [no register](super::grant). Everybody sees the [`Summary`].
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -285,6 +285,7 @@ async fn drive(mut door: Door, machine: Arc<Mutex<Machine>>, api: Arc<Api>) {
                 }
                 Effect::Send { .. }
                 | Effect::Scrub
+                | Effect::SaveGrant(_)
                 | Effect::Done { .. }
                 | Effect::Chore(_)
                 | Effect::Deadlines(_)

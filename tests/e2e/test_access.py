@@ -127,6 +127,23 @@ class Story(unittest.TestCase):
         copied("shop", since)
         self.assertNotIn("MemberRefused", kubectl("get", "events", "-A"))
 
+    def test_02b_a_worker_that_is_cut_off_starts_its_pod_with_its_stored_keys(self):
+        def running():
+            return docker("ps", "-q", "--filter", "ancestor=web:1", node=WORKER).split()
+
+        eventually("a stored grant", (RUN / WORKER / "data/grants").exists)
+        testnet("cut", WORKER)
+        try:
+            agents.gone(agents.kill(WORKER))
+            docker("kill", *running(), node=WORKER)
+            testnet("start", WORKER)
+            (container,) = eventually("the pod to start again", running, 60)
+            self.assertIn("WORD=canary-of-the-worker", docker("inspect", container, node=WORKER))
+        finally:
+            testnet("heal")
+        eventually("it to be back", lambda: WORKER in ready_nodes("n1"), 60)
+        eventually("its pod to answer", lambda: inside("shop", "echo $WORD") == "canary-of-the-worker", 60)
+
     def test_03_a_worker_passes_clients_on_and_has_no_rights_itself(self):
         through = kubectl(f"--server=https://{host(WORKER)}:6443", "--tls-server-name=kubernetes", "get", "pods", "-o", "name")
         self.assertEqual(through, "pod/shop\n")

@@ -77,6 +77,10 @@ impl World {
                 }
                 Effect::Send { to, messages, .. } => self.send(index, to, messages),
                 Effect::Save { id, ballot, registers } => self.save(index, id, ballot, registers),
+                Effect::SaveGrant(envelope) => {
+                    let (delay, incarnation) = (self.pause(1, 50), self.hosts[index].incarnation);
+                    self.at(delay, Due::GrantSaved(index, incarnation, Box::new(envelope)));
+                }
                 Effect::Peers(peers) => self.hosts[index].peers = peers.into_keys().collect(),
                 Effect::Review(review) => {
                     invariants::called::webhooks(&self.hosts[index].view)?;

@@ -81,6 +81,8 @@ pub struct Disk {
     pub ballot: Ballot,
     pub registers: Registers,
     pub saving: VecDeque<(SaveId, Option<Ballot>, Option<Registers>)>,
+    /// A worker's key grant.
+    pub grant: Option<skein::trust::ring::Parcel>,
     pub slow: bool,
     /// Whether the log takes no writes.
     pub full: bool,

@@ -84,6 +84,8 @@ pub enum Due {
     Tick(usize),
     Disk(usize, u64, PersistId),
     Saved(usize, u64, SaveId),
+    /// A worker's disk has written its key grant, unless that run of its agent has ended.
+    GrantSaved(usize, u64, Box<skein::trust::ring::Parcel>),
     Frame(Box<Frame>),
     Links,
     /// A stalled agent goes on.
@@ -328,6 +330,16 @@ impl World {
             }
             Due::Disk(host, incarnation, id) => return self.disk_done(host, incarnation, id),
             Due::Saved(host, incarnation, id) => return self.saved(host, incarnation, id),
+            Due::GrantSaved(index, incarnation, envelope) => {
+                let host = &mut self.hosts[index];
+                if host.incarnation == incarnation && host.node.is_some() {
+                    let is_durable = !host.disk.full;
+                    if is_durable {
+                        host.disk.grant = Some(*envelope);
+                    }
+                    return self.give(index, Input::GrantSaved { is_durable });
+                }
+            }
             Due::Frame(frame) => return self.arrive(*frame),
             Due::Links => return self.look_after_links(),
             Due::Wake(host) => return self.wake(host),
@@ -458,6 +470,9 @@ impl World {
         let (mut node, report) = Node::new(config, host.disk.durable.clone(), now);
         // A disk that lies loses parents of what it keeps; the store names those.
         assert!(self.plan.bug.is_some() || report.refused.is_empty(), "{:?}", report.refused);
+        if let Some(envelope) = &host.disk.grant {
+            node.load_grant(now, envelope);
+        }
         let effects = node.start(now);
         host.view = node.snapshot().clone();
         host.node = Some(node);

@@ -62,6 +62,7 @@ pub fn message_name(message: &Message) -> String {
         Message::Leased { .. } => "Leased".into(),
         Message::Order { .. } => "Order".into(),
         Message::Done { .. } => "Done".into(),
+        Message::Grant(message) => format!("Key{}", first_word(&format!("{message:?}"))),
         Message::Vouch { .. } => "Vouch".into(),
         Message::Vouched { .. } => "Vouched".into(),
     }

@@ -120,6 +120,7 @@ impl Cluster {
             Message::Held { .. } | Message::LeaseAsk { .. } | Message::Order { .. } | Message::Recovery(_) => {
                 return Some(message);
             }
+            Message::Grant(_) => return Some(message),
             // Every member says these; they are worth what the one is that does.
             Message::Beat(_) | Message::Clock(_) | Message::Members(_) => return None,
             Message::Election(said) => return self.sift_election(now, ledger, from, said).map(Message::Election),

@@ -215,6 +215,7 @@ impl Node {
                 Message::LeaseAnswer { id, answer } => self.lease_answered(now, from, id, answer),
                 Message::Order { id, order } => self.ordered(now, from, id, *order),
                 Message::Done { id, done } => self.order_answered(now, id, done),
+                Message::Grant(message) => self.grant_message(now, from, message),
                 // Heard above, before anything else.
                 Message::Level(_) => {}
                 Message::Beat(beat) => self.cluster.heard_of_a_leader(now, beat),

@@ -10,6 +10,7 @@ use crate::time::{Mono, Now};
 use crate::trust::{Authorities, Declined, Ring};
 
 use super::asking::{Asker, no_leader};
+use super::granting::Granting;
 use super::{Order, PACE, Succession, Writes};
 
 /// How many orders may wait.
@@ -27,12 +28,18 @@ pub(super) type Verdict = Result<(Writes, String), Declined>;
 pub(super) struct Deciding {
     queue: VecDeque<(Asker, Order)>,
     open: BTreeSet<ProposalId>,
+    /// The open proposals that write workers' registers. Their failure fails nothing else.
+    optional: BTreeSet<ProposalId>,
     /// Who is told what once none is open.
     answer: Option<(Asker, String)>,
     failed: Option<Undecided>,
     /// When the registers are next compared with what they should be.
     look: Mono,
     rest: Mono,
+    /// Whether workers' registers may differ from what they should be.
+    workers_differ: bool,
+    /// Until when those are left alone after a write of one has failed.
+    workers_rest: Mono,
 }
 
 impl Deciding {
@@ -62,6 +69,7 @@ impl Node {
         if !self.cluster.leading.is_leader() {
             self.guard.deciding.look_again();
             self.guard.turning.begin_anew(now.mono);
+            self.guard.granting = Granting::default();
             for (asker, _) in std::mem::take(&mut self.guard.deciding.queue) {
                 self.answer_order(asker, Err(no_leader()));
             }
@@ -79,19 +87,23 @@ impl Node {
             }
             return self.elect(now, election::Input::Resign);
         }
-        let writes = match self.guard.deciding.queue.pop_front() {
+        self.grant_keys(now);
+        let (writes, optional) = match self.guard.deciding.queue.pop_front() {
             Some((asker, order)) => match self.judge(now, ring, order) {
                 Ok((writes, text)) if !writes.is_empty() => {
                     self.guard.deciding.answer = Some((asker, text));
-                    writes
+                    (writes, Writes::new())
                 }
                 verdict => return self.answer_order(asker, verdict.map(|(_, text)| text)),
             },
             None if now.mono < self.guard.deciding.rest => return,
-            None => self.unasked(now, ring),
+            None => (self.unasked(now, ring.clone()), self.due_worker_registers(now, &ring)),
         };
-        let numbered: Vec<_> = writes.into_iter().map(|write| (self.cluster.leading.number(), write)).collect();
+        let required = self.with_room(now, writes);
+        let (first_optional, writes) = (required.len(), required.into_iter().chain(optional));
+        let numbered: Vec<_> = writes.map(|write| (self.cluster.leading.number(), write)).collect();
         self.guard.deciding.open.extend(numbered.iter().map(|(id, _)| *id));
+        self.guard.deciding.optional.extend(numbered[first_optional..].iter().map(|(id, _)| *id));
         for (id, (key, value)) in numbered {
             if self.guard.deciding.failed.is_some() {
                 // What comes later counts on what came before.
@@ -103,13 +115,11 @@ impl Node {
     }
 
     fn unasked(&mut self, now: Now, ring: Ring) -> Writes {
-        let is_due = now.mono >= self.guard.deciding.look;
-        if is_due {
-            self.guard.deciding.look = now.mono + LOOK;
-            self.sweep_up_after_the_removed(now);
-        }
         let mut writes = Writes::new();
-        if is_due || self.needs_may_differ() {
+        if now.mono >= self.guard.deciding.look {
+            self.guard.deciding.look = now.mono + LOOK;
+            self.guard.deciding.workers_differ = true;
+            self.sweep_up_after_the_removed(now);
             writes = self.parcels(&ring, None);
             writes.extend(self.spent_credentials(now));
         }
@@ -117,6 +127,15 @@ impl Node {
             return writes;
         }
         self.next_of_the_ring(now, ring).map(|ring| self.hand_out(ring, None)).unwrap_or_default()
+    }
+
+    fn due_worker_registers(&mut self, now: Now, ring: &Ring) -> Writes {
+        let deciding = &mut self.guard.deciding;
+        deciding.workers_differ |= self.guard.granting.take_changed();
+        if now.mono < deciding.workers_rest || !std::mem::take(&mut deciding.workers_differ) {
+            return Writes::new();
+        }
+        self.worker_registers(now, ring)
     }
 
     fn judge(&mut self, now: Now, mut ring: Ring, order: Order) -> Verdict {
@@ -156,7 +175,11 @@ impl Node {
         if !deciding.open.remove(&id) {
             return;
         }
-        deciding.failed = deciding.failed.or(result.err());
+        if !deciding.optional.remove(&id) {
+            deciding.failed = deciding.failed.or(result.err());
+        } else if result == Err(Undecided::OutOfBounds) {
+            deciding.workers_rest = now.mono + REST;
+        }
         if !deciding.is_idle() {
             return;
         }

@@ -8,15 +8,22 @@
 //!
 //! `order` says what can be asked and `asking` gets it to the leader, which has one thing decided at a time (`deciding`):
 //! `removing`, `revoking`, or the next step of the keys (`turning`), which `parcels` hands out. `petitions` are a worker's changes
-//! on their way, and `rights` judges them.
+//! on their way, and `rights` judges them. Workers' keys go their own way: `needs`, `granting`, `grant_log`, `grants`, and
+//! `worker_registers` below feature level 8.
 //!
 //! Invariants:
 //! - *keys before members*: a trusted member's parcel is written before its record, so whoever can lead has the ring;
-//! - *given before used*: a key seals only once every trusted member has been heard since it was handed out;
+//! - *given before used*: a key seals only once every trusted member has been heard since it was handed out, or at once
+//!   after a member is lost;
+//! - *logged before granted*: the grant log names a Secret durably before a worker gets its key;
 //! - *carried before dropped*: a key goes only when no Secret that any trusted member holds needs it.
 
 mod asking;
 mod deciding;
+mod grant_log;
+mod granting;
+mod grants;
+mod needs;
 mod order;
 mod parcels;
 mod petitions;
@@ -24,12 +31,15 @@ mod removing;
 mod revoking;
 mod rights;
 mod turning;
+mod worker_registers;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ed25519_dalek::SigningKey;
 
 use crate::election::Registers;
+use crate::features::Feature;
 use crate::ids::NodeId;
 use crate::seal::Seal;
 use crate::store::Keys;
@@ -41,9 +51,11 @@ use crate::trust::{Ring, Roll};
 use super::{Effect, Node};
 use asking::Asking;
 use deciding::Deciding;
-use parcels::Needs;
+use granting::Granting;
+use grants::OwnGrant;
 use turning::Turning;
 
+pub use grant_log::granted_report;
 pub use order::{Done, Order, Succession};
 pub use petitions::Petition;
 pub(super) use petitions::Petitions;
@@ -67,15 +79,19 @@ pub(super) struct Guard {
     asking: Asking,
     deciding: Deciding,
     turning: Turning,
-    needs: Needs,
+    granting: Granting,
+    /// The digests of the workers' envelopes that did not fit into the registers, so that each causes one Event.
+    too_large: BTreeMap<NodeId, String>,
+    own: OwnGrant,
 }
 
 impl Guard {
     /// `seed`: secret, and another in every run.
     pub fn new(key: SigningKey, seed: [u8; 32], run: u64) -> Self {
         let chance = Seal(seed).of(&format!("keys of {:?} in {run}", key.verifying_key().as_bytes()));
-        let (roll, deciding, turning, needs) = Default::default();
-        Self { key, chance, roll, ring: None, searched: 0, asking: Asking::new(run), deciding, turning, needs }
+        let (roll, deciding, turning, granting, too_large, own) = Default::default();
+        let asking = Asking::new(run);
+        Self { key, chance, roll, ring: None, searched: 0, asking, deciding, turning, granting, too_large, own }
     }
 }
 
@@ -113,7 +129,12 @@ impl Node {
         let (registers, guard) = (self.cluster.leading.registers(), &mut self.guard);
         let summary = registers.get(ring::SUMMARY).and_then(|register| serde_json::from_slice(&register.value).ok());
         let summary: Summary = summary.unwrap_or_default();
-        let (ring, keys) = keys_in(registers, &guard.key);
+        let (ring, mut keys) = keys_in(registers, &guard.key);
+        keys.is_partial = self.ledger.petitions.is_some();
+        keys.pads = self.cluster.leading.may_use(Feature::PaddedSecrets);
+        if let Some(granted) = &guard.own.keys {
+            keys.named.clone_from(granted);
+        }
         let given = ring.clone().filter(|ring| ring.summary() == summary);
         let given = given.zip(own_parcel(registers, &guard.key).map(<[u8]>::to_vec));
         let entries = beginning(registers, credential::REGISTERS);
@@ -177,6 +198,7 @@ impl Node {
     pub(super) fn keep_guard(&mut self, now: Now) {
         self.give_up_on_orders(now);
         self.send_petitions(now);
+        self.keep_own_grant(now);
         self.decide_next(now);
     }
 }

@@ -1,5 +1,6 @@
 //! Takes members out, and tidies up after them.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -10,15 +11,15 @@ use crate::node::Node;
 use crate::object::{Key, NoteType, kinds};
 use crate::storage::{self, Deed, Sort};
 use crate::store::{Author, Entry, Keys, Snapshot};
-use crate::time::Now;
-use crate::trust::ring::Parcel;
+use crate::time::{Now, Wall};
 use crate::trust::{Declined, Member, Ring, Role, service_account};
 
-use super::Succession;
 use super::deciding::{Verdict, succeed};
+use super::granting::named_in;
+use super::{Succession, Writes, grant_log};
 
-/// How many Secrets are named.
-const NAMED: usize = 1_000;
+/// The most Secrets that the Event about a worker's removal names.
+const MAX_SECRETS_IN_EVENT: usize = 10;
 
 impl Node {
     pub(super) fn remove(&mut self, now: Now, mut ring: Ring, name: &str, lost: Option<Succession>) -> Verdict {
@@ -26,7 +27,14 @@ impl Node {
         let Some(member) = members.named(name).cloned() else {
             let former =
                 members.removed().filter(|(member, _)| member.name == name).max_by_key(|(_, removal)| removal.at);
-            return match former {
+            return match former.cloned() {
+                Some((worker, removal)) if worker.role == Role::Worker => Ok(self.remove_worker_again(
+                    now,
+                    ring,
+                    &worker,
+                    removal.at,
+                    lost.is_some() && removal.lost.is_none(),
+                )),
                 Some((_, removal)) if lost.is_none() || removal.lost.is_some() => {
                     Ok((Vec::new(), format!("node {name} was removed at {}", removal.at)))
                 }
@@ -41,21 +49,41 @@ impl Node {
         let record = self.cluster.leading.registers().get(&register).map(|register| register.value.clone());
         let record = record.ok_or_else(|| Declined::for_now("its record is not in effect yet"))?;
         let removal = self.cluster.removal_of(now, &mut self.ledger, member.id, lost.is_some());
-        let text = self.what_follows(&member, lost.is_some());
+        let is_lost = lost.is_some();
+        let text = self.what_follows(&member, is_lost);
+        let held = self.held_in_brief(&member);
+        self.log_register(now, &member);
         if let Some(succession) = lost.filter(|_| member.role != Role::Worker) {
             succeed(&mut ring, succession, Duration::ZERO, now)?;
         }
-        self.guard.turn(&mut ring, now);
-        let mut writes = self.hand_out(ring, Some(member.id));
+        let mut writes = if is_lost {
+            self.replace_key_now(now, ring, Some(member.id))
+        } else {
+            self.guard.turn(&mut ring, now);
+            self.hand_out(ring, Some(member.id))
+        };
         // Last, so that a removal is never in effect without the keys that shut it out.
         writes.push((register, removal.sign(&record, &self.guard.key)));
-        let told = format!(
-            "Node {name} is being removed from the cluster{}",
-            if removal.lost.is_some() { ", as lost" } else { "" }
-        );
+        let told =
+            format!("Node {name} is being removed from the cluster{}{held}", if is_lost { ", as lost" } else { "" });
         tracing::warn!("{told}");
         self.ledger.note_about_itself(now, NoteType::Normal, "agent", "MemberRemoved", told);
         Ok((writes, text))
+    }
+
+    /// Repeats the report for a worker that is removed already: nobody has seen it if the worker left by itself.
+    fn remove_worker_again(
+        &mut self,
+        now: Now,
+        ring: Ring,
+        worker: &Member,
+        at: Wall,
+        is_lost: bool,
+    ) -> (Writes, String) {
+        let mut lines = vec![format!("node {} was removed at {at}", worker.name)];
+        lines.extend(self.still_on_the_old_key(worker).filter(|_| is_lost));
+        lines.push(grant_log::report(&self.held_by(worker), Some(&worker.id), is_lost));
+        (if is_lost { self.replace_key_now(now, ring, None) } else { Writes::new() }, lines.join("\n"))
     }
 
     fn may_go(&mut self, now: Now, member: &Member, is_lost: bool) -> Result<(), Declined> {
@@ -96,28 +124,43 @@ impl Node {
                 volumes.join(", ")
             ));
         }
-        if !is_lost {
-            return lines.join("\n");
-        }
-        let held: Vec<String> = if member.role == Role::Worker {
-            let parcel = self.cluster.leading.registers().get(&Parcel::register(&member.id));
-            parcel
-                .and_then(|register| Parcel::read(&register.value))
-                .into_iter()
-                .flat_map(|parcel| parcel.secrets)
-                .collect()
-        } else {
+        lines.extend(self.still_on_the_old_key(member).filter(|_| is_lost));
+        if member.role == Role::Worker {
+            lines.push(grant_log::report(&self.held_by(member), Some(&member.id), is_lost));
+        } else if is_lost {
             lines.push("It held the authority's key, so the cluster has a new one: fetch `agent kubeconfig` again, and have users' certificates signed anew".into());
-            view.list(&kinds::SECRET, None).map(|secret| Keys::name_of(&secret.key)).collect()
-        };
-        lines.push(if held.is_empty() {
-            "It held no Secrets".into()
-        } else {
-            "Change the Secrets that it held:".into()
-        });
-        lines.extend(held.iter().take(NAMED).map(|secret| format!("  {secret}")));
-        lines.extend((held.len() > NAMED).then(|| format!("  and {} more", held.len() - NAMED)));
+            let all = view.list(&kinds::SECRET, None).map(|secret| Keys::name_of(&secret.key)).collect();
+            lines.push(grant_log::report(&all, None, is_lost));
+        }
         lines.join("\n")
+    }
+
+    /// Returns the Secrets whose keys a worker was ever granted.
+    fn held_by(&self, worker: &Member) -> BTreeSet<String> {
+        let mut held = grant_log::read(self.ledger.store.snapshot(), &worker.id);
+        held.extend(named_in(self.cluster.leading.registers(), &worker.id));
+        held
+    }
+
+    /// Returns the end of the Event about a removal: the first Secrets that the member was granted, if any.
+    fn held_in_brief(&self, member: &Member) -> String {
+        let held = self.held_by(member);
+        let first = held.iter().take(MAX_SECRETS_IN_EVENT).map(String::as_str).collect::<Vec<_>>().join(", ");
+        match held.len() {
+            0 => String::new(),
+            1..=MAX_SECRETS_IN_EVENT => format!(". It held the Secrets {first}"),
+            _ => format!(". It held the Secrets {first} and more: `agent remove {}` lists them", member.name),
+        }
+    }
+
+    /// Names the trusted members that cannot hear of the new key now, if there are any.
+    fn still_on_the_old_key(&self, removed: &Member) -> Option<String> {
+        let (me, peers) = (self.ledger.store.node_id(), &self.cluster.peers);
+        let silent = peers.members.trusted().filter(|it| ![me, removed.id].contains(&it.id) && !peers.answers(&it.id));
+        let silent = silent.map(|member| member.name.as_str()).collect::<Vec<_>>().join(", ");
+        (!silent.is_empty()).then(|| {
+            format!("These members do not answer and keep the old key until they are back, so change no Secret there: {silent}")
+        })
     }
 
     /// Deletes the Nodes of former members, and has the tokens that they signed into Secrets made anew.

@@ -5,10 +5,12 @@
 //! ```
 //!
 //! Each arrow waits until every trusted member has been heard out since the one before. One that is away may have written
-//! Secrets under the former key, and may be the only one that is left one day.
+//! Secrets under the former key, and may be the only one that is left one day. Only after a member is lost does the new
+//! key encrypt at once (`Node::replace_key_now`).
 
 use std::time::Duration;
 
+use crate::features::Feature;
 use crate::ids::{NodeId, Uid};
 use crate::node::Node;
 use crate::store::Want;
@@ -34,6 +36,8 @@ pub(super) struct Turning {
     /// When the next pass begins, and how many in a row found something.
     next: Mono,
     passes: u32,
+    /// Whether the last pass looked for annotations in clear.
+    with_annotations: bool,
 }
 
 impl Turning {
@@ -78,6 +82,9 @@ impl Node {
     }
 
     fn go_through_secrets(&mut self, now: Now, mut ring: Ring) -> Option<Ring> {
+        if self.may_use(Feature::PaddedSecrets) && !self.guard.turning.with_annotations {
+            self.guard.turning = Turning { with_annotations: true, ..Turning::default() };
+        }
         if self.guard.turning.pass.is_none() && now.mono < self.guard.turning.next {
             return None;
         }

@@ -1,6 +1,7 @@
 //! Three trusted members and a worker: who holds which keys, who is removed, and what a worker tries.
 
 mod forging;
+mod grants;
 mod hostile;
 mod keys;
 mod lying;

@@ -5,7 +5,7 @@ use skein::trust::ring::Private;
 
 use super::*;
 
-fn remove(host: usize, is_lost: bool) -> Order {
+pub(super) fn remove(host: usize, is_lost: bool) -> Order {
     let text = |text: &str| text.to_owned();
     let next =
         Succession { after: text("first"), certificate: text("next"), key: Private(text("key")), bridge: text("") };

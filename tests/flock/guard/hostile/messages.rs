@@ -11,9 +11,10 @@ use skein::node::{Petition, Succession};
 use skein::object::hold::Slot;
 use skein::store::{HorizonProgress, Range};
 use skein::time::Wall;
+use skein::trust::grant::{self, GrantMessage};
 use skein::trust::recovery::Recovery;
 use skein::trust::ring::Private;
-use skein::trust::{Credential, Declined, Member, Removal};
+use skein::trust::{Credential, Declined, Member, Removal, Ring};
 
 use super::*;
 use crate::guard::forging::batch;
@@ -23,7 +24,7 @@ type MembershipMessage = membership::Message;
 type GossipMessage = gossip::Message;
 
 kinds_of!(Message as MessageKind: Membership, Election, ElectionOf, Recovery, Gossip, Standing, Ask, Answer, LeaseAsk, LeaseAnswer,
-    Order, Done, Level, Beat, Clock, Members, Held, Leased, Vouch, Vouched);
+    Order, Done, Grant, Level, Beat, Clock, Members, Held, Leased, Vouch, Vouched);
 kinds_of!(ElectionMessage as ElectionKind: PreVote, PreVoted, Vote, Voted, Beat, Ack, Read, Held, Write, Newer, HandOver, Recall,
     Recalled);
 kinds_of!(MembershipMessage as MembershipKind: Probe, Ack, Ask, Told, News);
@@ -72,6 +73,11 @@ impl Attacker {
             }
             MessageKind::Order => (0..4).map(|_| Message::Order { id, order: Box::new(self.order(world)) }).collect(),
             MessageKind::Done => vec![Message::Done { id: number, done: Ok(String::new()) }],
+            MessageKind::Grant => {
+                let forged = grant::encrypt(&Ring::default(), &Default::default(), &worker.key, &self.member(world));
+                let message = forged.filter(|_| self.chance(0.5)).map(GrantMessage::Grant);
+                vec![Message::Grant(message.unwrap_or_else(|| GrantMessage::Stored(Some(number.to_string()))))]
+            }
             MessageKind::Level => return vec![Message::Level(self.pick(&[0, 7, 9, u32::MAX]))],
             MessageKind::Beat => vec![Message::Beat(Beat { term, count: number })],
             MessageKind::Clock => vec![Message::Clock(Wall(self.pick(&[0, i64::MIN, i64::MAX])))],

@@ -1,0 +1,159 @@
+//! Connects key grants to the node: runs [`Granting`](super::granting::Granting) on the leader, and keeps a worker's own grant.
+
+use std::time::Duration;
+
+use crate::features::Feature;
+use crate::ids::{NodeId, Term};
+use crate::node::message::Message;
+use crate::node::{Effect, Node};
+use crate::store::{Author, Change};
+use crate::time::{Mono, Now};
+use crate::trust::Member;
+use crate::trust::grant::{self, GrantMessage};
+use crate::trust::ring::{Grant, Parcel};
+
+use super::grant_log;
+use super::granting::{Context, Output, named_in};
+
+/// How often a worker repeats to the same leader which grant it has stored, in case the message was lost.
+const REPORT_INTERVAL: Duration = Duration::from_secs(600);
+/// The longest that a new grant waits for the records that go with it before it replaces the stored one.
+const MAX_SAVE_DELAY: Duration = Duration::from_secs(10);
+
+/// A worker's own grant.
+#[derive(Default)]
+pub(super) struct OwnGrant {
+    /// The keys of the newest grant. They replace those of the worker's register.
+    pub keys: Option<Grant>,
+    /// The digest of the newest grant.
+    newest: String,
+    /// The newest grant and when it came, until it is handed to the disk.
+    unsaved: Option<(Parcel, Mono)>,
+    /// The digest of the grant that the disk is writing. There is one write at a time, so they keep their order.
+    saving: Option<String>,
+    /// The digest of the grant on the disk.
+    stored: Option<String>,
+    /// The leader that `stored` was last reported to, and when.
+    reported: Option<((NodeId, Term), Mono)>,
+}
+
+impl Node {
+    /// Gives a worker the grant that it stored with [`Effect::SaveGrant`]. Call it before [`Node::start`].
+    pub fn load_grant(&mut self, now: Now, envelope: &Parcel) {
+        let Some(keys) = grant::decrypt(envelope, &self.guard.key) else {
+            return tracing::warn!("failed to decrypt the stored key grant; Secrets wait for the leader");
+        };
+        let (newest, stored) = (envelope.digest.clone(), Some(envelope.digest.clone()));
+        self.guard.own = OwnGrant { keys: Some(keys), newest, stored, ..OwnGrant::default() };
+        self.read_roll(now);
+    }
+
+    /// Handles a [`GrantMessage`] of a member.
+    pub(in crate::node) fn grant_message(&mut self, now: Now, from: NodeId, message: GrantMessage) {
+        let (me, members) = (self.ledger.store.node_id(), &self.cluster.peers.members);
+        match message {
+            GrantMessage::Grant(_) if !members.is_trusted(&from) => {
+                self.cluster.blame(now, &mut self.ledger, from, "a worker may not grant keys");
+            }
+            // One of a former leader may be stale, and the new leader sends its own.
+            GrantMessage::Grant(envelope) => {
+                if self.ledger.petitions.is_some() && self.cluster.leading.leader(me) == Some(from) {
+                    self.take_grant(now, envelope);
+                }
+            }
+            GrantMessage::Stored(digest) => {
+                if self.cluster.leading.is_leader() && !members.is_trusted(&from) {
+                    self.guard.granting.stored(from, digest.map(|digest| digest.chars().take(64).collect()));
+                }
+            }
+        }
+    }
+
+    fn take_grant(&mut self, now: Now, envelope: Parcel) {
+        let Some(keys) = grant::decrypt(&envelope, &self.guard.key) else {
+            return tracing::warn!("failed to decrypt the leader's key grant");
+        };
+        let own = &mut self.guard.own;
+        (own.keys, own.newest) = (Some(keys), envelope.digest.clone());
+        if own.saving.is_none() && own.stored.as_ref() == Some(&envelope.digest) {
+            (own.unsaved, own.reported) = (None, None);
+        } else {
+            own.unsaved = Some((envelope, own.unsaved.as_ref().map_or(now.mono, |(_, since)| *since)));
+        }
+        self.roll_changed(now);
+        self.keep_own_grant(now);
+    }
+
+    /// Handles the result of [`Effect::SaveGrant`]. After a failure the leader sends the grant again.
+    pub(in crate::node) fn grant_saved(&mut self, now: Now, is_durable: bool) {
+        let own = &mut self.guard.own;
+        if let Some(digest) = own.saving.take().filter(|_| is_durable) {
+            (own.stored, own.reported) = (Some(digest), None);
+        }
+        self.keep_own_grant(now);
+    }
+
+    /// On a worker: saves a new grant, and reports the stored one to the leader.
+    pub(super) fn keep_own_grant(&mut self, now: Now) {
+        if self.ledger.petitions.is_none() {
+            return;
+        }
+        let (own, store) = (&mut self.guard.own, &self.ledger.store);
+        // A grant without the old cluster key opens a Secret only with the record that carries that key. Until the record
+        // is durable, the stored grant is the one that starts the pods after a power cut.
+        let is_ready =
+            |(_, since): &mut (Parcel, Mono)| store.opens_all_granted() || now.mono.since(*since) >= MAX_SAVE_DELAY;
+        if own.saving.is_none()
+            && let Some((envelope, _)) = own.unsaved.take_if(is_ready)
+        {
+            own.saving = Some(envelope.digest.clone());
+            self.ledger.out.push(Effect::SaveGrant(envelope));
+        }
+        let leading = &self.cluster.leading;
+        let Some(leader) = leading.leader(self.ledger.store.node_id()) else { return };
+        let office = (leader, leading.term());
+        let is_due = own.reported.is_none_or(|(to, at)| to != office || now.mono.since(at) >= REPORT_INTERVAL);
+        if is_due && leading.may_use(Feature::KeyGrants) {
+            own.reported = Some((office, now.mono));
+            let stored = own.stored.clone().filter(|stored| *stored == own.newest);
+            self.ledger.out.say(leader, Message::Grant(GrantMessage::Stored(stored)));
+        }
+    }
+
+    /// On the leader: logs and sends grants. Call it only while no proposal is open: a worker whose removal is not yet in
+    /// effect must not get the key that shuts it out.
+    pub(super) fn grant_keys(&mut self, now: Now) {
+        let (roll, sends) = (self.roll(), self.may_use(Feature::KeyGrants));
+        let Some((ring, _)) = &roll.ring else { return };
+        let peers = &self.cluster.peers;
+        // A leader that does not know all of a worker's pods yet would take keys away that they need.
+        let unheard = peers.unheard_since(self.cluster.leading.since().unwrap_or(now.mono));
+        let is_known = |id: &NodeId| peers.answers(id) && peers.was_heard_out(id) && unheard.binary_search(id).is_err();
+        let workers: Vec<&Member> = peers.members.workers().filter(|worker| !sends || is_known(&worker.id)).collect();
+        self.guard.granting.retain(|id| peers.members.get(id).is_some());
+        let (view, registers) = (self.ledger.store.snapshot(), self.cluster.leading.registers());
+        let cx = Context { view, registers, ring, key: &self.guard.key, sends };
+        for output in self.guard.granting.poll(now.mono, &cx, &workers) {
+            match output {
+                Output::Log(change) => self.write_grant_log(now, change),
+                Output::Send(to, envelope) => self.ledger.out.say(to, Message::Grant(GrantMessage::Grant(envelope))),
+                Output::Warn(note) => self.ledger.note(now, &note),
+            }
+        }
+    }
+
+    /// Copies the names in a worker's register to its grant log, before the register is deleted.
+    pub(super) fn log_register(&mut self, now: Now, worker: &Member) {
+        let (store, names) = (&self.ledger.store, named_in(self.cluster.leading.registers(), &worker.id));
+        for change in grant_log::append(store.snapshot(), &store.node_id(), worker, &names) {
+            self.write_grant_log(now, change);
+        }
+    }
+
+    fn write_grant_log(&mut self, now: Now, change: Change) {
+        // The same change is refused while the first attempt waits for the disk.
+        if let Err(rejected) = self.ledger.write(now, Author::Leader, change) {
+            tracing::debug!(%rejected, "the grant log is not written yet");
+        }
+    }
+}

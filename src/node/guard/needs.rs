@@ -1,0 +1,105 @@
+//! Computes which Secrets a worker needs now: those that exist and that its unfinished pods name, and those for all workers.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::ids::{Revision, Uid};
+use crate::kubelet::secrets_of;
+use crate::object::{Key, Selector, kinds};
+use crate::store::{Entry, Keys, Snapshot};
+use crate::trust::grant;
+
+/// The label of a Secret that every worker may open, such as a certificate for their gateways.
+const FOR_WORKERS: &str = "skein.dev/for-workers";
+
+/// The Secrets that the pods of one worker name. Each version of a pod is parsed once.
+#[derive(Default)]
+pub(super) struct Needs(BTreeMap<Uid, PodNeeds>);
+
+struct PodNeeds {
+    version: Revision,
+    created: String,
+    key: Key,
+    secrets: BTreeSet<Key>,
+}
+
+/// A cheap summary of all that [`Needs::select`] reads. While it is equal, so is the selection.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Inputs {
+    pods: usize,
+    newest_pod: Revision,
+    secrets: Revision,
+}
+
+/// The Secrets that go into a grant.
+#[derive(Default)]
+pub(super) struct Selection {
+    /// Their `namespace/name`.
+    pub secrets: BTreeSet<String>,
+    /// The pods, and the Secrets for all workers, for which the grant has no room.
+    pub left_out: Vec<(Key, Uid)>,
+}
+
+impl Inputs {
+    /// Summarises what a worker's needs depend on.
+    pub fn of(view: &Snapshot, worker: &str) -> Self {
+        let (pods, newest_pod) = unfinished(view, worker)
+            .fold((0, Revision::default()), |(count, newest), pod| (count + 1, newest.max(version(view, pod))));
+        Self { pods, newest_pod, secrets: view.last_change(&kinds::SECRET) }
+    }
+}
+
+impl Needs {
+    /// Selects Secrets up to `budget` bytes of [`grant::cost`]. A pod gets all of its Secrets or none. Older pods come
+    /// first, so that a new pod never takes keys from one that runs.
+    pub fn select(&mut self, view: &Snapshot, worker: &str, ring_keys: usize, mut budget: usize) -> Selection {
+        self.refresh(view, worker);
+        let mut selection = Selection::default();
+        let mut add = |key: &Key, uid: Uid, mut names: Vec<String>| {
+            names.retain(|name| !selection.secrets.contains(name));
+            match budget.checked_sub(names.iter().map(|name| grant::cost(name, ring_keys)).sum()) {
+                Some(left) => {
+                    budget = left;
+                    selection.secrets.extend(names);
+                }
+                None => selection.left_out.push((key.clone(), uid)),
+            }
+        };
+        let mut pods: Vec<_> = self.0.iter().collect();
+        pods.sort_by(|(_, a), (_, b)| a.created.cmp(&b.created));
+        for (uid, pod) in pods {
+            let existing = pod.secrets.iter().filter(|key| view.get(key).is_some() || view.is_sealed(key));
+            add(&pod.key, *uid, existing.map(Keys::name_of).collect());
+        }
+        for secret in view.selected(&kinds::SECRET, None, &Selector::of_labels([(FOR_WORKERS, "true")])) {
+            add(&secret.key, secret.uid, vec![Keys::name_of(&secret.key)]);
+        }
+        selection
+    }
+
+    fn refresh(&mut self, view: &Snapshot, worker: &str) {
+        let mut known = std::mem::take(&mut self.0);
+        for pod in unfinished(view, worker) {
+            let version = version(view, pod);
+            let parse = || PodNeeds {
+                version,
+                created: pod.value()["metadata"]["creationTimestamp"].as_str().unwrap_or_default().to_owned(),
+                key: pod.key.clone(),
+                secrets: secrets_of(view, pod),
+            };
+            self.0.insert(pod.uid, known.remove(&pod.uid).filter(|it| it.version == version).unwrap_or_else(parse));
+        }
+    }
+}
+
+fn unfinished<'a>(view: &'a Snapshot, worker: &'a str) -> impl Iterator<Item = &'a Entry> {
+    view.on_node(worker).map(|pod| &**pod).filter(|pod| !matches!(pod.phase.as_deref(), Some("Succeeded" | "Failed")))
+}
+
+/// The volume of a pod's claim can name Secrets too.
+fn version(view: &Snapshot, pod: &Entry) -> Revision {
+    if pod.ties.is_empty() {
+        return pod.revision;
+    }
+    let storage = [&kinds::PERSISTENT_VOLUME_CLAIM, &kinds::PERSISTENT_VOLUME];
+    storage.into_iter().map(|kind| view.last_change(kind)).fold(pod.revision, Ord::max)
+}

@@ -1,0 +1,89 @@
+//! Key grants: the keys of single Secrets, which the leader sends to a worker and the worker stores on its own disk.
+//!
+//! A grant is a [`Parcel`] that only its worker can decrypt. It replaces the worker's register from
+//! feature level 8 on.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use ed25519_dalek::SigningKey;
+use serde::{Deserialize, Serialize};
+
+use crate::ids::NodeId;
+use crate::seal::{Seal, SealId};
+
+use super::Ring;
+use super::ring::{Grant, Parcel, digest};
+
+/// The most that the Secrets of one grant may [`cost`]. In base64 it still fits a frame.
+pub const MAX_GRANT_BYTES: usize = 2 << 20;
+
+/// A message between the leader and a worker. JSON on the wire.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum GrantMessage {
+    /// From the leader: all keys that the worker has from now on.
+    Grant(Parcel),
+    /// From a worker: the digest of the grant that it uses, if that is on its disk.
+    Stored(Option<String>),
+}
+
+/// The plaintext of a grant.
+#[derive(Serialize, Deserialize)]
+struct Content {
+    /// The cluster keys that the Secrets' keys are derived from.
+    ring: Vec<SealId>,
+    /// By `namespace/name`: one key for each of `ring`, concatenated, in base64.
+    secrets: BTreeMap<String, String>,
+}
+
+/// Returns an upper bound for the plaintext bytes that a Secret adds to a grant of a ring with `ring_keys` keys.
+pub fn cost(name: &str, ring_keys: usize) -> usize {
+    name.len() + 8 + 44 * ring_keys
+}
+
+/// Returns the digest that identifies the grant of `secrets`, whichever leader encrypts it.
+pub fn digest_of(ring: &[SealId], secrets: &BTreeSet<String>) -> String {
+    digest(&(ring, secrets))
+}
+
+/// Encrypts the keys of `secrets` for a worker. Returns `None` if `worker` is not a valid public key.
+pub fn encrypt(ring: &Ring, secrets: &BTreeSet<String>, leader: &SigningKey, worker: &NodeId) -> Option<Parcel> {
+    let ids: Vec<SealId> = ring.seals.iter().map(Seal::id).collect();
+    let keys = |name: &str| STANDARD.encode(ring.seals.iter().flat_map(|seal| seal.of(name).0).collect::<Vec<u8>>());
+    let digest = digest_of(&ids, secrets);
+    let content = Content { ring: ids, secrets: secrets.iter().map(|name| (name.clone(), keys(name))).collect() };
+    Parcel::close(&content, digest, leader, worker)
+}
+
+/// Decrypts a grant. Returns `None` if it is damaged or for another worker.
+pub fn decrypt(envelope: &Parcel, worker: &SigningKey) -> Option<Grant> {
+    let content: Content = envelope.open(worker)?;
+    let mut grant = Grant::new();
+    for (name, keys) in content.secrets {
+        let keys = STANDARD.decode(keys).ok().filter(|keys| keys.len() == 32 * content.ring.len())?;
+        for (id, key) in content.ring.iter().zip(keys.as_chunks::<32>().0) {
+            grant.entry(id.clone()).or_default().insert(name.clone(), Seal(*key));
+        }
+    }
+    Some(grant)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::fixtures::{id, key};
+    use super::super::ring::json;
+    use super::*;
+
+    #[test]
+    fn a_grant_opens_for_its_worker_only_and_stays_within_its_cost() {
+        let ring = Ring { seals: vec![Seal([1; 32]), Seal([2; 32])], ..Ring::default() };
+        let secrets: BTreeSet<String> = (0..300).map(|n| format!("shop/secret-{n}")).collect();
+        let envelope = encrypt(&ring, &secrets, &key(1), &id(2)).unwrap();
+        assert_eq!(decrypt(&envelope, &key(2)), Some(ring.grant(&secrets)));
+        assert_eq!(decrypt(&envelope, &key(3)), None);
+        let bound: usize = secrets.iter().map(|name| cost(name, 2)).sum();
+        assert!(json(&envelope).len() < bound * 4 / 3 + 512);
+    }
+}

@@ -64,11 +64,6 @@ impl<'a> Reader<'a> {
         self.want(kind, |wanted| wanted.all = true)
     }
 
-    /// Returns the view for a lookup whose result changes only together with something that was read.
-    pub(super) fn untracked(&self) -> &'a Snapshot {
-        self.view
-    }
-
     /// Lists a kind, the oldest first: of two that want the same, that one has it.
     pub(super) fn by_age(&self, kind: &'static Kind) -> Vec<Object> {
         by_age(self.any(kind).list(kind, None))

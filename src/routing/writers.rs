@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::ids::Uid;
-use crate::object::kinds;
-use crate::storage::{Claim, Deed, Sort, Volume, copies};
+use crate::object::{Key, kinds};
+use crate::storage::{Deed, Sort, Volume, copies};
 use crate::store::Entry;
 
 use super::reader::{Reader, items, mentions, text};
@@ -88,19 +88,21 @@ impl Writer {
 
 /// Returns the volume behind a pod's claim and the generation that the pod uses, if a promotion could supersede that.
 fn mounted(reader: &Reader, pod: &Entry, claim: &str) -> Option<(String, u32)> {
-    let uid = reader.get(&kinds::PERSISTENT_VOLUME_CLAIM, &pod.key.namespace, claim)?.uid;
-    let claim = Claim::with(reader.untracked(), uid)?;
-    let volume = claim.volume_name()?;
-    // The binding is read untracked: the PersistentVolume follows each of its moves.
-    reader.get(&kinds::PERSISTENT_VOLUME, "", volume)?;
-    let binding = Deed::of(reader.untracked(), volume).filter(|binding| binding.sort == Sort::Local)?;
+    let claim = reader.get(&kinds::PERSISTENT_VOLUME_CLAIM, &pod.key.namespace, claim)?.value();
+    let volume = claim["spec"]["volumeName"].as_str()?;
+    let Key { kind, namespace, name } = Deed::key(volume);
+    let decided = reader.get(kind, &namespace, &name).and_then(Deed::read);
+    let shown = reader.get(&kinds::PERSISTENT_VOLUME, "", volume).and_then(|volume| Volume::read(volume).shown_deed());
+    // Either may lag: after a start the binding comes late, and the PersistentVolume only follows it.
+    let binding = shown.into_iter().chain(decided).max_by_key(|binding| binding.tenure)?;
     let generation = if pod.node.as_ref() == Some(&binding.home) {
-        Some(binding.tenure).filter(|_| !copies::known(&claim).is_empty())
+        Some(binding.tenure).filter(|_| !copies::told(&claim).is_empty())
     } else {
         // A pod that waits for the volume to come here has mounted nothing.
-        binding.tenure.checked_sub(1).filter(|_| pod.phase.as_deref() == Some("Running"))
+        let has_mounted = pod.phase.as_deref() == Some("Running") && binding.to != pod.node;
+        binding.tenure.checked_sub(1).filter(|_| has_mounted && binding.given_by != pod.node)
     };
-    Some((volume.to_owned(), generation?))
+    Some((volume.to_owned(), generation.filter(|_| binding.sort == Sort::Local)?))
 }
 
 /// Lists the generations of the local volumes that have ever moved.
@@ -109,4 +111,67 @@ pub fn generations(reader: &Reader) -> Generations {
     // Few have moved, and parsing takes a hundred times as long.
     let moved = volumes.filter(|volume| !mentions(volume, r#""skein.dev/tenure":"0""#));
     moved.filter_map(|volume| Volume::read(volume).shown_deed()).map(|shown| (shown.volume, shown.tenure)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use crate::routing::fixtures::{make, pod, show, view};
+    use crate::store::Snapshot;
+
+    use super::*;
+
+    /// A pod on n1 whose claim has a replica on n2.
+    fn cluster() -> Snapshot {
+        let mut pod = pod("db", "10.240.1.2");
+        pod["spec"]["volumes"] = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]);
+        let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim",
+            "metadata": {"namespace": "shop", "name": "data"}, "spec": {"volumeName": "pvc-1"},
+            "status": {"conditions": [{"type": "CopyOn-n2", "reason": "Copied"}]}});
+        view([pod, claim])
+    }
+
+    fn binding(home: &str, tenure: u32) -> Deed {
+        Deed { tenure, ..Deed::new("pvc-1", Sort::Local, None, home) }
+    }
+
+    fn show_volume(view: &mut Snapshot, binding: &Deed) {
+        let mut volume = json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "pvc-1"}});
+        Volume::show(&mut volume, binding);
+        show(view, volume);
+    }
+
+    fn generation(view: &Snapshot) -> Option<u32> {
+        Reader::track(view, |reader| Writers::of(reader, "n1")).0.pods[0].volumes.get("pvc-1").copied()
+    }
+
+    #[test]
+    fn a_binding_that_is_shown_after_the_start_is_noticed() {
+        let mut view = cluster();
+        let (_, mut read) = Reader::track(&view, |reader| Writers::of(reader, "n1"));
+        make(&mut view, binding("n1", 0).write());
+        assert!(read.is_stale(&view));
+        assert_eq!(generation(&view), Some(0));
+    }
+
+    #[test]
+    fn the_newer_of_binding_and_volume_counts() {
+        let mut view = cluster();
+        show_volume(&mut view, &binding("n1", 2));
+        assert_eq!(generation(&view), Some(2));
+        make(&mut view, binding("n2", 1).write());
+        assert_eq!(generation(&view), Some(2));
+        make(&mut view, binding("n2", 3).write());
+        assert_eq!(generation(&view), Some(2), "the pod runs on the generation before");
+    }
+
+    #[test]
+    fn only_volumes_that_have_moved_are_listed() {
+        let mut view = cluster();
+        for (tenure, listed) in [(0, None), (1, Some(1))] {
+            show_volume(&mut view, &binding("n2", tenure));
+            assert_eq!(Reader::track(&view, generations).0.get("pvc-1").copied(), listed);
+        }
+    }
 }

@@ -6,8 +6,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// The longest document, in bytes: an admission has about 1,000 for each member and 1,600 for each removed one.
-pub const MAX_DOCUMENT: usize = 1024 * 1024;
+/// The longest document, in bytes: an admission has some 400 for every member that there ever was.
+pub const MAX_DOCUMENT: usize = 512 * 1024;
 
 /// Sends a document.
 ///

@@ -142,6 +142,8 @@ enum Undecided {
     Before,
     /// There is no room for so many at once.
     TooMany,
+    /// The namespace's budget for Leases has no room for the ledger; the message names the limit.
+    OverBudget(String),
     /// No leader is heard.
     NoLeader,
     Not(Status),
@@ -226,9 +228,14 @@ impl Desk {
                     let judged = judged.into_iter().map(|answer| answer.and(Err(status.clone()))).collect();
                     return answer(waiting, judged);
                 }
-                Err(Undecided::TooMany) if waiting.len() > 1 => waiting.truncate(waiting.len() / 2),
-                Err(_) if Instant::now() >= until => {
-                    let text = format!("the quotas of namespace {namespace:?} cannot be looked at now: try again");
+                Err(Undecided::TooMany | Undecided::OverBudget(_)) if waiting.len() > 1 => {
+                    waiting.truncate(waiting.len() / 2)
+                }
+                Err(why) if Instant::now() >= until => {
+                    let text = match why {
+                        Undecided::OverBudget(limit) => format!("failed to reserve quota in a Lease: {limit}"),
+                        _ => format!("the quotas of namespace {namespace:?} cannot be looked at now: try again"),
+                    };
                     let judged =
                         judged.into_iter().map(|answer| answer.and(Err(Status::unavailable(&*text)))).collect();
                     return answer(waiting, judged);
@@ -302,7 +309,7 @@ async fn write(
             | Rejected::Unknown { .. }
             | Rejected::NotYet { .. },
         ) => Err(Undecided::Before),
-        Err(Rejected::NoRoom { .. }) => Err(Undecided::TooMany),
+        Err(Rejected::NoRoom { message, .. }) => Err(Undecided::OverBudget(message)),
         Err(other) => Err(Undecided::Not(other.into())),
     }
 }

@@ -32,6 +32,8 @@ pub use usage::Demand;
 pub const SLOT_REGISTERS: &str = "slot/";
 /// Minimum time in office before a compaction, which costs an election.
 const COMPACTION_INTERVAL: Duration = Duration::from_secs(300);
+/// The same during a key rotation, whose pass over all Secrets starts again after an election.
+const COMPACTION_INTERVAL_IN_ROTATION: Duration = Duration::from_secs(3_600);
 
 /// The leader's account, and the term that it is of.
 #[derive(Debug, Default)]
@@ -79,7 +81,9 @@ impl Node {
     pub(super) fn compact_registers(&mut self, now: Now) {
         let leading = &self.cluster.leading;
         let is_needed = leading.budget.term == leading.leads() && leading.budget.usage.needs_compaction;
-        let is_due = leading.since().is_some_and(|since| now.mono >= since + COMPACTION_INTERVAL);
+        let is_rotating = self.roll().summary.seals.len() > 1;
+        let interval = if is_rotating { COMPACTION_INTERVAL_IN_ROTATION } else { COMPACTION_INTERVAL };
+        let is_due = leading.since().is_some_and(|since| now.mono >= since + interval);
         if is_needed && is_due && self.cluster.nobody_joins() {
             tracing::info!("starting a new term to drop deleted registers");
             self.elect(now, election::Input::NewTerm);

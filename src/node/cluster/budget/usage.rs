@@ -76,7 +76,7 @@ impl Usage {
                 return message;
             }
             self.needs_compaction = true;
-            format!("{message}; deleted ones count for up to five more minutes")
+            format!("{message}; deleted ones count until the leader compacts them, usually within five minutes")
         })
     }
 

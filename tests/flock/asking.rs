@@ -96,7 +96,8 @@ impl World {
 
     pub fn admitted(&mut self, id: RequestId, result: Result<Admission, Declined>) -> Result<(), String> {
         let index = usize::try_from(id.0).expect("few hosts");
-        if self.hosts[index].member.is_some() {
+        // A test may have members admitted that have no host.
+        if self.hosts.get(index).is_none_or(|host| host.member.is_some()) {
             return Ok(());
         }
         match result {

@@ -3,15 +3,16 @@
 
 use std::time::{Duration, Instant};
 
+use ed25519_dalek::SigningKey;
 use serde_json::{Value, json};
 use skein::election::{MAX_ALL, OVERHEAD};
 use skein::features::LEVEL;
-use skein::ids::{RequestId, Uid};
+use skein::ids::{NodeId, RequestId, Uid};
 use skein::node::{Input, Node, Order, Request};
 use skein::object::{Key, kinds, write};
 use skein::storage::{Deed, Sort};
 use skein::store::{Change, DeleteOptions, Precondition, Rejected};
-use skein::trust::Credential;
+use skein::trust::{Credential, JoinRequest, Role, Token, TokenId};
 
 use crate::stories::{ask, make, pass, world};
 use crate::world::{OURS, Plan, World};
@@ -236,6 +237,68 @@ fn below_level_8_the_registers_stay_within_what_an_old_build_takes() {
     pass(&mut world, 30);
     assert_eq!(Deed::count(&world.hosts[0].view), 1_100 - refused.len());
     assert_eq!(submit(&mut world, 0, (2_000..2_500).map(|n| binding(n, None))), []);
+}
+
+/// Has a worker admitted that never starts. Returns its name, which is as long as a name can be.
+fn admit_worker(world: &mut World, n: u16) -> String {
+    let (founder, name) = (&world.hosts[0], format!("worker-{n:056}"));
+    let mut seed = [0xee; 32];
+    seed[..2].copy_from_slice(&n.to_be_bytes());
+    let token = Token {
+        cluster: founder.cluster().expect("it is a member"),
+        issuer: founder.id(),
+        id: TokenId(Uid::derived(&[&seed]).0),
+        expires: founder.clock(world.now).wall + Duration::from_secs(600),
+        addresses: Vec::new(),
+        role: Role::Worker,
+        from: None,
+    };
+    let id = NodeId(SigningKey::from_bytes(&seed).verifying_key().to_bytes());
+    let request = JoinRequest { token: token.text(&founder.key), id, name: name.clone(), level: LEVEL, address: None };
+    world.give(0, Input::Join { id: RequestId(OURS), request }).expect("no invariant breaks");
+    world.run_until(world.now + Duration::from_millis(200)).expect("no invariant breaks");
+    name
+}
+
+/// Fills the budgets of Leases and bindings, then admits `count` workers, removes them, and admits as many again.
+fn workers_come_and_go(count: u16) {
+    let mut world = world(1);
+    let tenants: Vec<String> = (0..44).map(|n| format!("tenant-{n}")).collect();
+    add_namespaces(&mut world, &tenants.iter().map(String::as_str).collect::<Vec<_>>());
+    for tenant in &tenants {
+        fill_with_leases(&mut world, 0, tenant);
+    }
+    let bindings = (0..220).map(|n| lease("kube-system", &format!("skein-deed-{n}"), 15_000));
+    assert!(!submit(&mut world, 0, bindings).is_empty());
+
+    let names: Vec<String> = (0..count).map(|n| admit_worker(&mut world, n)).collect();
+    pass(&mut world, 10);
+    for node in names {
+        let order = Box::new(Order::Remove { node, lost: None });
+        world.give(0, Input::Order { id: RequestId(1), order }).expect("no invariant breaks");
+        pass(&mut world, 1);
+        assert!(matches!(world.hosts[0].done.take(), Some(Ok(_))));
+    }
+    for n in count..2 * count {
+        admit_worker(&mut world, n);
+    }
+    let members = world.hosts[0].node.as_ref().expect("it runs").roll().members.clone();
+    assert_eq!([members.workers().count(), members.removed().count()], [usize::from(count); 2]);
+    let own = world.hosts[0].disk.registers.iter().filter(|(name, _)| !name.contains("lease/"));
+    let bytes: usize = own.map(|(name, register)| OVERHEAD + name.len() + register.value.len()).sum();
+    println!("the system's registers take {bytes} bytes");
+    assert!(bytes < 256 * 1024, "half of the reserve is left");
+}
+
+#[test]
+fn full_budgets_block_no_join_and_no_removal() {
+    workers_come_and_go(2);
+}
+
+#[test]
+#[ignore = "long: 400 joins and 200 removals"]
+fn long_two_hundred_workers_and_as_many_removals_fit_beside_full_budgets() {
+    workers_come_and_go(200);
 }
 
 /// Takes `count` bindings through a new leader, new voters, a restart of all and a recovery.

@@ -161,8 +161,8 @@ mod tests {
 
     #[test]
     fn a_ready_pod_goes_first() {
-        let pods = vec![silenced(pod("a", "10.240.1.2")), pod("b", "10.240.3.2")];
-        assert_eq!(endpoints(pods, &["n1"]), (vec!["10.240.3.2".into()], false));
+        let pods = vec![silenced(pod("a", "10.240.1.2")), pod("b", "10.240.1.3")];
+        assert_eq!(endpoints(pods, &["n1"]), (vec!["10.240.1.3".into()], false));
     }
 
     #[test]

@@ -118,7 +118,8 @@ impl Swim {
         }
         for _ in 0..MOST_AT_ONCE {
             let Some(peer) = self.questioned.pop_front() else { break };
-            if !self.trials.iter().any(|trial| trial.peer == peer) {
+            // An older probe may have been lost, and takes seconds to fail while this node doubts itself.
+            if !self.trials.iter().any(|trial| trial.peer == peer && now.since(trial.sent) < ACK + HELP) {
                 self.probe(now, peer, number(), &mut out);
             }
         }
@@ -207,10 +208,10 @@ impl Swim {
 
     /// A probe of ours is answered. Returns whether it was.
     pub fn answered(&mut self, from: NodeId, number: u64) -> bool {
-        let before = self.trials.len();
-        self.trials.retain(|trial| trial.number != number || trial.peer != from);
-        let answered = self.trials.len() < before;
+        let answered = self.trials.iter().any(|trial| trial.number == number && trial.peer == from);
         if answered {
+            // Earlier probes of it that were lost say nothing any more.
+            self.trials.retain(|trial| trial.peer != from || trial.number > number);
             self.illness = self.illness.saturating_sub(1);
             let was_away = self.state(&from).is_some_and(|state| state != State::Alive);
             self.standings.entry(from).and_modify(Standing::acquit);

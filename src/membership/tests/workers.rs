@@ -71,3 +71,18 @@ fn a_death_among_a_hundred_workers_is_seen_by_all_in_five_seconds() {
         assert!(flock.changes.iter().all(|(_, _, about, _)| *about == dead));
     }
 }
+
+#[test]
+fn halves_of_workers_that_were_cut_are_back_as_soon_as_trusted_ones() {
+    let mut flock = cluster(40, 5);
+    flock.cut = (0..20).flat_map(|a| (20..40).flat_map(move |b| [(a, b), (b, a)])).collect();
+    flock.run(ms(25_000));
+    assert_eq!([flock.state(0, 30), flock.state(10, 30), flock.state(30, 0)], [State::Lost; 3]);
+    flock.cut.clear();
+    let healed = flock.now;
+    while (0..40).any(|at| (0..40).any(|of| at != of && flock.state(at, of) != State::Alive)) {
+        flock.run(ms(50));
+        assert!(flock.now.since(healed) < ms(10_000), "{:?}", &flock.changes[flock.changes.len() - 20..]);
+    }
+    println!("40 members, 37 workers, halves: all alive {:?} after the heal", flock.now.since(healed));
+}

@@ -193,9 +193,7 @@ macro_rules! kinds_of {
 
             fn of(value: &$source) -> Self {
                 match value {
-                    $($source::$variant { .. } => Self::$variant,)+
-                    #[allow(unreachable_patterns)]
-                    _ => unreachable!("this kind has no generator"),
+                    $($source::$variant { .. } => Self::$variant),+
                 }
             }
         }

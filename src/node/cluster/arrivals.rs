@@ -10,8 +10,8 @@ use crate::node::host::Health;
 use crate::node::ledger::Ledger;
 use crate::object::{Key, Note, NoteType, kinds};
 use crate::store::record::{Body, Record};
-use crate::store::{Merged, Quarantined, Slot, Verified};
-use crate::time::{Mono, Now};
+use crate::store::{Merged, Quarantined, Slot, Store, Verified};
+use crate::time::{Mono, Now, Wall};
 use crate::trust::Role;
 
 use super::Cluster;
@@ -26,6 +26,8 @@ const TOLD: u32 = 10;
 const WINDOW: Duration = Duration::from_secs(60);
 /// How many authors that is watched for.
 const AUTHORS: usize = 256;
+/// The age up to which an unknown object is accepted from a worker. Longer than a relay takes, and than clocks usually differ.
+const MAX_RELAYED_AGE: Duration = Duration::from_secs(120);
 
 /// What is on its way.
 #[derive(Default)]
@@ -102,6 +104,18 @@ impl Arrivals {
 /// Tells whether a record is shown only when it is durable.
 fn waits_for_the_disk(record: &Verified) -> bool {
     !matches!(record.record().body, Body::Event { .. } | Body::Register { slot: Slot::Observation, .. })
+}
+
+/// Returns whether a record creates an unknown object that is so old that its tombstone may have been collected. A worker could
+/// replay such a record to bring back a deleted role binding; if the object does exist, a trusted member sends it too.
+fn may_be_deleted_long_ago(store: &Store, record: &Record, now: Wall) -> bool {
+    let (Body::Change { uid, birth: Some(birth), .. } | Body::Epoch { uid, birth, .. }) = &record.body else {
+        return false;
+    };
+    store.required_progress().floor > 0
+        && birth.created + MAX_RELAYED_AGE < now
+        && store.subject(*uid).is_none()
+        && !store.has_ended(*uid)
 }
 
 impl Cluster {
@@ -220,6 +234,9 @@ impl Cluster {
             if is_from_trusted {
                 self.exchange_soon(now, ledger, from);
             }
+            return Some(Outcome::Rejected);
+        }
+        if !is_from_trusted && may_be_deleted_long_ago(&ledger.store, record, now.wall) {
             return Some(Outcome::Rejected);
         }
         // A blank node has nothing to judge by, and takes its state from a trusted member.

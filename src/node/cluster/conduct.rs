@@ -74,7 +74,7 @@ pub(super) fn judge(store: &Store, worker: &Member, record: &Record) -> Verdict 
     let (uid, value) = match &record.body {
         Body::Event { object: None, .. } => return Verdict::Taken,
         Body::Event { object: Some(object), .. } => {
-            return check_types(&kinds::EVENT, None, &record.raw[object.clone()]);
+            return judge_types(&kinds::EVENT, None, &record.raw[object.clone()]);
         }
         Body::Register { uid, slot: Slot::Observation, value, .. } => (*uid, &record.raw[value.clone()]),
         _ => return Verdict::Forbidden(NOT_A_WORKERS.into()),
@@ -83,11 +83,11 @@ pub(super) fn judge(store: &Store, worker: &Member, record: &Record) -> Verdict 
         _ if store.has_ended(uid) => Verdict::Late,
         None => Verdict::Early,
         Some((key, _)) if *key.kind == kinds::NODE && key.name == worker.name => {
-            check_types(key.kind, Some("status"), value)
+            judge_types(key.kind, Some("status"), value)
         }
         Some((key, _)) if *key.kind != kinds::POD => Verdict::Forbidden(NOT_A_WORKERS.into()),
         Some((_, None)) => Verdict::Early,
-        Some((key, Some(node))) if node == worker.name => check_types(key.kind, Some("status"), value),
+        Some((key, Some(node))) if node == worker.name => judge_types(key.kind, Some("status"), value),
         Some((key, Some(node))) => {
             Verdict::Misplaced(format!("a worker may not report on {key}, which is on node {node}"))
         }
@@ -96,15 +96,20 @@ pub(super) fn judge(store: &Store, worker: &Member, record: &Record) -> Verdict 
 
 /// Checks the types in an object, or in one `field` of it. Typed clients fail on a whole list if one item does not decode,
 /// so one bad status would stop every controller that lists pods.
-fn check_types(kind: &Kind, field: Option<&str>, json: &[u8]) -> Verdict {
-    let checked = Raw::json(json).and_then(|raw| {
-        let object = match field {
-            Some(field) => Raw::Object(vec![(field.to_owned(), raw)]),
-            None => raw,
-        };
-        decode::typed(&Target::of(kind), object)
-    });
-    checked.map_or_else(Verdict::Forbidden, |_| Verdict::Taken)
+///
+/// # Errors
+/// The field that has a wrong type.
+pub(in crate::node) fn check_types(kind: &Kind, field: Option<&str>, json: &[u8]) -> Result<(), String> {
+    let raw = Raw::json(json)?;
+    let object = match field {
+        Some(field) => Raw::Object(vec![(field.to_owned(), raw)]),
+        None => raw,
+    };
+    decode::typed(&Target::of(kind), object).map(drop)
+}
+
+fn judge_types(kind: &Kind, field: Option<&str>, json: &[u8]) -> Verdict {
+    check_types(kind, field, json).map_or_else(Verdict::Forbidden, |()| Verdict::Taken)
 }
 
 impl Cluster {

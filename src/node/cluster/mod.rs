@@ -57,6 +57,7 @@ use telling::Telling;
 
 pub use caretaking::CARETAKER;
 pub(super) use caretaking::{Office, signed};
+pub(super) use conduct::check_types;
 pub(super) use horizon::REGISTER as HORIZON;
 pub use horizon::Said;
 pub(super) use joining::Asker;

@@ -25,6 +25,8 @@ use super::conduct;
 
 /// The longest wait for an exchange with a trusted member before records are given up without one.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The same while a trusted member answers: a long backlog on a slow link takes minutes.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Progress of checking the store against the removals.
 #[derive(Default)]
@@ -106,7 +108,8 @@ impl Cluster {
         let others: Vec<NodeId> = members.trusted().map(|member| member.id).filter(|id| *id != me).collect();
         let behind = self.peers.unheard_since(found);
         let has_caught_up = others.is_empty() || others.iter().any(|id| self.peers.answers(id) && !behind.contains(id));
-        if has_caught_up || now.mono.since(found) >= EXCHANGE_TIMEOUT {
+        let can_catch_up = others.iter().any(|id| self.peers.answers(id));
+        if has_caught_up || now.mono.since(found) >= if can_catch_up { CATCH_UP_TIMEOUT } else { EXCHANGE_TIMEOUT } {
             self.review.found = None;
             let members = members.clone();
             let counts = counts(&members, &ledger.store);

@@ -4,9 +4,9 @@
 
 use serde_json::{Value, json};
 
-use crate::node::cluster::MESH_ADDRESS;
+use crate::node::cluster::{MESH_ADDRESS, check_types};
 use crate::node::host::Machine;
-use crate::object::{Key, kinds, write};
+use crate::object::{Key, Kind, kinds, write};
 use crate::routing::reader::Reader;
 use crate::routing::{members, sleep};
 use crate::storage::{self, Claim, Deed, HOME, Volume, chores, copies, disk, snapshots, text};
@@ -63,9 +63,11 @@ pub(super) fn judge(
         Petition::Report(_, seen, _) if may_report(view, name, entry) && seen != digest(&entry.value()["status"]) => {
             return Err(Declined::for_now("its status has changed meanwhile"));
         }
-        Petition::Report(_, _, status) => {
-            ("report on", may_report(view, name, entry).then(|| storage::report(entry, status)))
-        }
+        Petition::Report(_, _, status) => (
+            "report on",
+            (may_report(view, name, entry) && has_types(kind, &json!({"status": status})))
+                .then(|| storage::report(entry, status)),
+        ),
         _ => (
             "delete",
             snapshots::doomed(view, name).into_iter().find(|content| content.uid == uid).map(|it| storage::delete(it)),
@@ -189,7 +191,17 @@ pub(super) fn may_write_lease(view: &Snapshot, worker: &str, key: &Key, object: 
     let is_asked = old.forced && old.to.as_deref() == Some(worker);
     let moves = old.to.as_ref() == Some(&new.home) && new.tenure == old.tenure + 1 && (is_asked || old.home == worker);
     let stays = is_asked && (&new.home, new.tenure) == (&old.home, old.tenure);
-    (moves || stays) && new.to.is_none() && (&new.volume, new.claim, new.sort) == (&old.volume, old.claim, old.sort)
+    // A node that is named as the giver keeps nothing aside, so only that node may say so.
+    let is_giver_right = new.given_by.as_deref().is_none_or(|by| by == worker) || stays && new.given_by == old.given_by;
+    (moves || stays)
+        && is_giver_right
+        && new.to.is_none()
+        && (&new.volume, new.claim, new.sort) == (&old.volume, old.claim, old.sort)
+        && has_types(&kinds::LEASE, object)
+}
+
+fn has_types(kind: &Kind, object: &Value) -> bool {
+    check_types(kind, None, object.to_string().as_bytes()).is_ok()
 }
 
 #[cfg(test)]

@@ -6,13 +6,52 @@ use crate::storage::Sort;
 
 #[test]
 fn a_worker_hands_over_a_volume_but_adds_no_owner_to_its_binding() {
-    let asked = Deed { to: Some("n1".into()), ..Deed::new("data", Sort::Local, None, "n4") };
-    let Change::Create { key, mut object } = asked.write() else { panic!("it is new") };
-    object["metadata"]["uid"] = json!(Uid([1; 16]));
-    let mut view = Snapshot::default();
-    view.show(&key, Some(Entry::of(key.clone(), Revision(1), &object).into()), Revision(1));
+    let (view, key) = view_with(&Deed { to: Some("n1".into()), ..Deed::new("data", Sort::Local, None, "n4") });
     let Change::Update { mut object, .. } = Deed::of(&view, "data").unwrap().give("n1") else { panic!("it exists") };
     assert!(may_write_lease(&view, "n4", &key, &object));
     object["metadata"]["ownerReferences"] = json!([{"uid": Uid([2; 16]), "blockOwnerDeletion": true}]);
     assert!(!may_write_lease(&view, "n4", &key, &object));
+}
+
+/// Returns a view with the binding `deed`, and the binding's key.
+fn view_with(deed: &Deed) -> (Snapshot, Key) {
+    let Change::Create { key, mut object } = deed.write() else { panic!("it is new") };
+    object["metadata"]["uid"] = json!(Uid([1; 16]));
+    let mut view = Snapshot::default();
+    view.show(&key, Some(Entry::of(key.clone(), Revision(1), &object).into()), Revision(1));
+    (view, key)
+}
+
+#[test]
+fn a_promoted_worker_cannot_say_that_the_former_primary_handed_over() {
+    let (view, key) =
+        view_with(&Deed { to: Some("n4".into()), forced: true, ..Deed::new("data", Sort::Local, None, "n1") });
+    let deed = Deed::of(&view, "data").unwrap();
+    for (change, is_allowed) in [(deed.take("n4"), true), (deed.give("n4"), false)] {
+        let Change::Update { object, .. } = change else { panic!("it exists") };
+        assert_eq!(may_write_lease(&view, "n4", &key, &object), is_allowed);
+    }
+}
+
+#[test]
+fn a_worker_writes_no_field_of_a_wrong_type_into_a_binding() {
+    let (view, key) = view_with(&Deed { to: Some("n1".into()), ..Deed::new("data", Sort::Local, None, "n4") });
+    let Change::Update { mut object, .. } = Deed::of(&view, "data").unwrap().give("n1") else { panic!("it exists") };
+    object["spec"]["renewTime"] = json!(5);
+    assert!(!may_write_lease(&view, "n4", &key, &object));
+}
+
+#[test]
+fn a_worker_reports_no_field_of_a_wrong_type_on_its_claim() {
+    let uid = Uid([2; 16]);
+    let (mut view, _) = view_with(&Deed::new("data", Sort::Local, Some(uid), "n4"));
+    let key = Key::new(&kinds::PERSISTENT_VOLUME_CLAIM, "shop", "data");
+    let claim = json!({"metadata": {"name": "data", "namespace": "shop", "uid": uid}});
+    view.show(&key, Some(Entry::of(key.clone(), Revision(2), &claim).into()), Revision(2));
+    let report = |phase: Value| {
+        let petition = Petition::Report(uid, digest(&Value::Null), json!({"phase": phase}));
+        judge(&view, &crate::trust::fixtures::member(4, 1), petition, Wall(0)).is_ok()
+    };
+    assert!(report(json!("Bound")));
+    assert!(!report(json!(5)));
 }

@@ -359,3 +359,23 @@ fn a_workers_rumour_makes_no_member_of_twenty_lost() {
     pass(&mut world, 10);
     assert!(revisions(&world) == before, "a Node or a pod has changed");
 }
+
+#[test]
+fn a_worker_cannot_bring_back_a_binding_whose_tombstone_is_collected() {
+    let plan = Plan { horizon: Some(std::time::Duration::from_secs(1)), ..Plan::default() };
+    let mut world = World::of(6, plan, 4);
+    world.storm = false;
+    world.hosts[WORKER].role = Role::Worker;
+    pass(&mut world, 30);
+    ask(&mut world, 0, admin_binding().1);
+    pass(&mut world, 2);
+    let is_its_birth = |record: &Verified| matches!(&record.record().body, Body::Change { birth: Some(birth), .. } if birth.key == admin_key());
+    let kept: Vec<_> = node(&world, WORKER).records().into_iter().map(verified).filter(is_its_birth).collect();
+    let uid = world.hosts[0].view.get(&admin_key()).expect("it is created").uid;
+    ask(&mut world, 0, Change::Delete { key: admin_key(), options: DeleteOptions::default() });
+    pass(&mut world, 125);
+    assert!(!world.hosts[1].view.is_gone(uid), "its tombstone is collected");
+    send_records(&mut world, WORKER, 1, kept);
+    pass(&mut world, 15);
+    assert_eq!(showing(&world, &admin_key(), &[0, 1, 2]), [0; 0]);
+}

@@ -46,18 +46,14 @@ pub enum Feature {
     Guard,
     /// Removals that name the accepted records of the removed member by digest.
     RemovalDigests,
-    /// Keys of Secrets that workers request from a trusted member, outside the quorum registers.
+    /// Keys of Secrets that the leader sends to workers, outside the quorum registers.
     KeyGrants,
     /// Encrypted Secret values that are padded, and encrypted annotations.
     PaddedSecrets,
-    /// Volume bindings outside the shared register budget, and a share of that budget for each namespace.
+    /// A register state of up to 5 MiB, in which volume bindings have a budget of their own.
     VolumeBindings,
-    /// Failover from a node whose volume disk has failed.
-    VolumeFailover,
-    /// Cluster-wide settings that are stored in the cluster, and data paths that other nodes can fence.
+    /// Cluster-wide settings that are stored in the cluster.
     ClusterSettings,
-    /// A separate CA for the certificates of gateways.
-    GatewayCa,
     /// Join tokens that are proved by a signature, and that can name the node.
     JoinProofs,
 }
@@ -74,9 +70,7 @@ impl Feature {
             | Self::KeyGrants
             | Self::PaddedSecrets
             | Self::VolumeBindings
-            | Self::VolumeFailover
             | Self::ClusterSettings
-            | Self::GatewayCa
             | Self::JoinProofs => 8,
         }
     }

@@ -3,6 +3,7 @@
 //! `tests/golden/LEVEL` holds small files as a build of that feature level wrote them. Files are added, never changed:
 //! when a format grows, [`regenerate`] writes the corpus of the new level beside the old ones.
 
+mod level_8;
 mod read;
 mod write;
 
@@ -26,4 +27,5 @@ fn now() -> Now {
 #[ignore = "writes tests/golden: for a level that has none yet"]
 fn regenerate() {
     write::corpus();
+    level_8::write();
 }

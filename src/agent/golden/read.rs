@@ -25,7 +25,7 @@ use crate::trust::{Member, Members, Removal, Role, Token};
 use super::{WALL, corpus, now};
 
 /// Every level of which there is a corpus.
-const LEVELS: [u32; 6] = [1, 3, 4, 5, 6, 7];
+const LEVELS: [u32; 7] = [1, 3, 4, 5, 6, 7, 8];
 
 /// The name of the file that holds a record of this kind.
 pub fn record_name(record: &Record) -> String {

@@ -102,6 +102,7 @@ fn empty(genesis: &Genesis) -> Store {
     let config = Settings::default().complete("n1").unwrap();
     let config = settings::node_config(&config, genesis, "192.0.2.1".parse().unwrap(), Vec::new());
     let (_, keys) = keys_in(&genesis.registers, &genesis.key);
+    let keys = crate::store::Keys { pads: true, ..keys };
     Store::open_with(crate::store::Config { seed: [1; 32], ..config.store }, keys, false, [], now()).0
 }
 

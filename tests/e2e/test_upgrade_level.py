@@ -116,6 +116,7 @@ class Upgrade(unittest.TestCase):
 
         self.assertEqual(output.count(": upgraded"), len(ALL), output)
         self.assertEqual(all_pods(), pods)
+        self.assertEqual([agent(node, "token", "create")[:3] for node in NODES], ["SK3"] * 3)
         for node in NODES:
             self.assertEqual(stored(node), objects)
         self.assertEqual(inside("till", "cat /secret/word /data/sales"), "canary-tillbefore")

@@ -42,7 +42,9 @@ impl Outage {
         }
         let damage = damage::of(claim, home, &deed.volume);
         // A node that has just returned may hold the record that clears the condition.
-        let due = after(damage.filter(|_| !home.is_returning()).map(|damage| damage.since));
+        let settled = damage.filter(|_| !home.is_returning());
+        // Without Docker the pod usually runs on and nothing is synced, so only the user may give up those writes.
+        let due = after(settled.filter(|damage| damage.cause != Cause::Runtime).map(|damage| damage.since));
         let state = match damage.map(|damage| damage.cause) {
             Some(Cause::Runtime) => Some("has no container runtime"),
             Some(_) => Some("cannot use it"),

@@ -149,13 +149,18 @@ fn a_full_log_beside_a_sound_volume_gives_up_no_write() {
 }
 
 #[test]
-fn a_node_whose_docker_is_dead_is_promoted_away_from() {
-    for (partition, name, value) in [("run", PROMOTE, "true"), ("hold", "skein.dev/when-lost", "promote-after=5s")] {
+fn a_node_whose_docker_is_dead_is_promoted_away_from_only_by_hand() {
+    for partition in ["run", "hold"] {
         let (mut story, user) = Story::with_home(1, partition);
+        story.annotate(user, "skein.dev/when-lost", "promote-after=5s");
         story.kill_docker(1);
         story.pass(3, None);
         assert!(story.is_damaged(user, 1));
-        story.annotate(user, name, value);
+        if partition == "run" {
+            story.pass(20, None);
+            assert_eq!(story.writers(), [1], "the pod still serves, and its writes are not synced");
+        }
+        story.annotate(user, PROMOTE, "true");
         story.pass(if partition == "hold" { 45 } else { 15 }, None);
         story.assert_left(user, 1);
     }

@@ -220,7 +220,8 @@ fn protect_keys(identity: &mut Identity, key: &SigningKey, place: Option<KeyPlac
         identity.key = locked(key, place)?;
     }
     let at_rest = AtRest::of(identity, key);
-    if let Some(stored) = &mut identity.authority_key {
+    // The build that a failed trial goes back to cannot read the encrypted form.
+    if let Some(stored) = identity.authority_key.as_mut().filter(|_| !super::upgrade::trial::is_on()) {
         *stored = at_rest.protect(CA_KEY, &at_rest.reveal(CA_KEY, stored).ok_or(GenesisError::Lacks("CA key"))?);
     }
     Ok(before.0 != identity.key || before.1 != identity.authority_key)

@@ -7,7 +7,7 @@
 use serde_json::Value;
 
 use crate::object::{Key, kinds};
-use crate::storage::{Deed, copies};
+use crate::storage::{Deed, HOME, copies};
 use crate::store::{Entry, Snapshot};
 use crate::trust::{Declined, JoinRequest, Member, Members, Presented, Role};
 
@@ -68,6 +68,8 @@ fn refers_to(entry: &Entry, name: &str) -> bool {
         words.split(|c: char| c.is_whitespace() || "=,()".contains(c)).any(|word| word == name)
     };
     pins(&object["spec"], name)
+        // The content of a snapshot has only this label.
+        || entry.key.namespace.is_empty() && entry.labels.get(HOME).is_some_and(|home| home == name)
         || is_claim && copies::told(&object).iter().any(|replica| replica.node == name)
         || selects(&object["metadata"]["annotations"]["skein.dev/copies-on"])
         || selects(&object["parameters"]["copies-on"])
@@ -105,7 +107,11 @@ mod tests {
     use crate::trust::{Invitation, Removal, Token, TokenId};
 
     fn view(kind: &'static Kind, name: &str, mut object: Value) -> Snapshot {
-        let key = if *kind == kinds::NODE { Key::cluster(kind, name) } else { Key::new(kind, "default", name) };
+        let key = if [&kinds::NODE, &kinds::PERSISTENT_VOLUME].contains(&kind) {
+            Key::cluster(kind, name)
+        } else {
+            Key::new(kind, "default", name)
+        };
         object["metadata"]["uid"] = Uid::derived(&[b"x"]).to_string().into();
         let mut view = Snapshot::default();
         view.show(&key, Some(Arc::new(Entry::of(key.clone(), Revision(1), &object))), Revision(1));
@@ -124,6 +130,13 @@ mod tests {
         let token = Invitation::parse(&text).unwrap().present(&id(3), &id(1));
         let request = JoinRequest { token, id: id(3), name: name.into(), level: 8, address: None };
         check(view, &members, &request, &Member { name: name.into(), role, ..member(3, 1) })
+    }
+
+    #[test]
+    fn data_that_is_labelled_with_a_former_name_reserves_it() {
+        let view = view(&kinds::PERSISTENT_VOLUME, "kept", json!({"metadata": {"labels": {HOME: "n2"}}}));
+        assert!(ask(&view, Role::Worker, "n2", false).is_err());
+        assert!(ask(&view, Role::Worker, "n2", true).is_ok());
     }
 
     fn affinity(operator: &str) -> Value {

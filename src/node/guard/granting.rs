@@ -81,6 +81,11 @@ struct Worker {
 }
 
 impl Granting {
+    /// Lists the Secrets that are selected for a worker now.
+    pub fn selected(&self, worker: &NodeId) -> impl Iterator<Item = &String> {
+        self.workers.get(worker).into_iter().flat_map(|worker| &worker.secrets)
+    }
+
     /// Does what is due for `workers`, those that have waited longest first.
     pub fn poll(&mut self, now: Mono, cx: &Context<'_>, workers: &[&Member]) -> Vec<Output> {
         let ring: Vec<SealId> = cx.ring.seals.iter().map(Seal::id).collect();

@@ -139,6 +139,8 @@ impl Node {
     fn held_by(&self, worker: &Member) -> BTreeSet<String> {
         let mut held = grant_log::read(self.ledger.store.snapshot(), &worker.id);
         held.extend(named_in(self.cluster.leading.registers(), &worker.id));
+        // A user may have deleted the log.
+        held.extend(self.guard.granting.selected(&worker.id).cloned());
         held
     }
 

@@ -75,6 +75,15 @@ def run_on_worker(name, secret, volume=None):
     assert ready(name) == WORKER
 
 
+def sell(line):
+    """Appends to a file in the volume, and returns the replica's node once that has it."""
+    inside("till", f"echo {line} >>/data/sales")
+    # Syncs are dated in whole seconds, and an unchanged volume is not synced again.
+    since = time.time()
+    inside("till", "sleep 1; date >/data/touched")
+    return copied("till", since)[0]
+
+
 def stored(node):
     return {(item["kind"], item["metadata"]["name"]): (item["metadata"]["uid"], item.get("spec"), item.get("data"))
             for item in get(*at(node), STORED)["items"]}
@@ -94,8 +103,7 @@ class Upgrade(unittest.TestCase):
             kubectl("create", "secret", "generic", name, f"--from-literal=word=canary-{name}")
         claim("till", annotations={"skein.dev/copies": "1", "skein.dev/copy-every": "2s"})
         run_on_worker("till", "till", of("till"))
-        inside("till", "echo before >/data/sales")
-        copied("till", time.time())
+        sell("before")
         apply(ingress("web", "web"))
         served(lan(240), name="web.example")
         settled()
@@ -151,8 +159,7 @@ class Upgrade(unittest.TestCase):
         witness.wait(30)
 
     def test_4_the_replica_takes_over_from_the_stolen_worker(self):
-        inside("till", "echo after >>/data/sales")
-        replica = copied("till", time.time() + 1)[0]
+        replica = sell("after")
         agents.lose_power(WORKER)
         output = agent("n1", "remove", WORKER, "--lost")
         self.assertEqual(output.partition("Secrets that it held:\n")[2].split(), ["default/later", "default/till"])

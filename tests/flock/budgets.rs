@@ -302,6 +302,7 @@ fn long_two_hundred_workers_and_as_many_removals_fit_beside_full_budgets() {
 }
 
 /// Takes `count` bindings through a new leader, new voters, a restart of all and a recovery.
+#[allow(clippy::disallowed_methods, reason = "it reports how long the run took")]
 fn bindings_survive(count: usize) {
     let started = Instant::now();
     let mut world = World::of(1, Plan::default(), 4);

@@ -188,8 +188,9 @@ impl Proxy {
         let has_moved = |listen: &Listen, at: Ipv4Addr| {
             matches!(listen, Listen::Node { .. }) && !at.is_unspecified() && Some(at) != own
         };
-        let unwanted =
-            self.open.iter().filter(|(listen, open)| !wanted.contains(listen) || has_moved(listen, *open.bound.ip()));
+        let unwanted = self.open.iter().filter(|(listen, open)| {
+            !wanted.contains(listen) || has_moved(listen, *open.bound.ip()) || is_foreign_host_port(**listen, &routes)
+        });
         for listen in unwanted.map(|(listen, _)| *listen).collect::<Vec<_>>() {
             // Closing alone would leave it listening while a child process that is just being started has a copy of it.
             self.close(listen).await.map(|socket| SockRef::from(&socket).shutdown(Shutdown::Both));
@@ -263,7 +264,7 @@ impl Proxy {
 
     async fn open(&mut self, listen: Listen, routes: &Routes, redirected: bool) {
         let service = routes.backends(listen).map_or("gateway", |backends| &backends.service);
-        match self.bind(listen, &routes.machine, redirected).await {
+        match self.bind(listen, routes, redirected).await {
             Ok(open) => {
                 if self.failing.remove(&listen).is_some_and(|(attempts, _)| attempts > 1) {
                     tracing::info!(service, "{listen} is open now");
@@ -280,11 +281,14 @@ impl Proxy {
         }
     }
 
-    async fn bind(&self, listen: Listen, machine: &Machine, redirected: bool) -> io::Result<Open> {
-        if self.is_reserved(listen, machine) {
+    async fn bind(&self, listen: Listen, routes: &Routes, redirected: bool) -> io::Result<Open> {
+        if is_foreign_host_port(listen, routes) {
+            return Err(io::Error::new(io::ErrorKind::AddrNotAvailable, "the hostIP is not an address of this node"));
+        }
+        if self.is_reserved(listen, &routes.machine) {
             return Err(io::Error::new(io::ErrorKind::AddrInUse, "it is the agent's"));
         }
-        let own = machine.address;
+        let own = routes.machine.address;
         let (socket, shared) = (self.sockets.bind(&self.namespace, listen, own).await?, Arc::clone(&self.shared));
         let bound = v4(SockRef::from(&socket).local_addr()?.as_socket().ok_or(io::ErrorKind::InvalidInput)?);
         let (lent, task): (Lent, _) = match listen.parts().0 {
@@ -331,4 +335,10 @@ impl Proxy {
             self.shared.tasks.wait().await;
         }
     }
+}
+
+/// Tells whether a place is a `hostPort` at an address that this host does not have. Opening it would divert what the host and
+/// its pods send to that address.
+fn is_foreign_host_port(listen: Listen, routes: &Routes) -> bool {
+    matches!(listen, Listen::Outer { address, .. } if routes.host_port(listen).is_some() && !is_own(*address.ip()))
 }

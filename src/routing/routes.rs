@@ -41,8 +41,17 @@ pub struct Routes {
 impl Routes {
     /// Returns whom a place leads to. A pod's `hostPort` goes before a Service's port, and both before the gateway's.
     pub fn backends(&self, listen: Listen) -> Option<&Arc<Backends>> {
-        let own = self.machine.ports.iter().find(|(place, _)| *place == listen);
-        own.map(|(_, backends)| backends).or_else(|| self.listeners.get(&listen))
+        self.host_port(listen).or_else(|| self.listeners.get(&listen))
+    }
+
+    /// Returns the pod whose `hostPort` has a place. A `hostIP` other than the node's address takes nothing from a Service or
+    /// the gateway, since any pod could name theirs.
+    pub fn host_port(&self, listen: Listen) -> Option<&Arc<Backends>> {
+        let (_, backends) = self.machine.ports.iter().find(|(place, _)| *place == listen)?;
+        let is_elsewhere =
+            matches!(listen, Listen::Outer { address, .. } if Some(*address.ip()) != self.machine.address);
+        let is_taken = is_elsewhere && (self.listeners.contains_key(&listen) || self.web.entrance(listen).is_some());
+        (!is_taken).then_some(backends)
     }
 
     /// Lists the places that have to be open; one may come twice.

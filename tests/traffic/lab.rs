@@ -14,7 +14,7 @@ use futures_util::future::BoxFuture;
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 use skein::handle::{Call, Calls, Stream};
-use skein::proxy::{Config, Exit, Namespace, NamespaceConfig, Proxy};
+use skein::proxy::{Config, Exit, Namespace, NamespaceConfig, Proxy, Troubles};
 use skein::routing::Routes;
 use skein::routing::routes::{Backends, Endpoint, Listen, Protocol};
 use tokio::sync::watch;
@@ -351,6 +351,7 @@ pub struct Traffic {
     pub namespace: Namespace,
     pub shutdown: CancellationToken,
     pub running: JoinHandle<()>,
+    pub applied: watch::Receiver<(Arc<Routes>, Troubles)>,
     routes: watch::Sender<Arc<Routes>>,
 }
 
@@ -370,8 +371,9 @@ impl Traffic {
         let (routes, watched) = watch::channel(Arc::default());
         let shutdown = CancellationToken::new();
         let proxy = Proxy::new(config, namespace.clone(), watched, Arc::new(mesh));
+        let applied = proxy.applied();
         let running = tokio::spawn(proxy.run(shutdown.clone()));
-        Self { namespace, shutdown, running, routes }
+        Self { namespace, shutdown, running, applied, routes }
     }
 
     pub fn routes(&self) -> watch::Receiver<Arc<Routes>> {

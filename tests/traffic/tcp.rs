@@ -106,6 +106,30 @@ fn the_agents_ports_are_not_taken_though_they_are_free() {
 }
 
 #[test]
+fn a_host_port_is_opened_only_at_an_address_of_the_host() {
+    machine(|| async {
+        let backends = |owner: &str| {
+            let endpoints = vec![Endpoint { address: SocketAddrV4::new([10, 240, 0, 5].into(), 8080), node: None }];
+            Arc::new(Backends { service: owner.into(), endpoints, ..Backends::default() })
+        };
+        let [own, foreign, balancer] = [GATEWAY, [192, 0, 2, 7].into(), [192, 0, 2, 240].into()]
+            .map(|address| Listen::outside(Protocol::Tcp, Some(address), 80));
+        let ports = [own, foreign, balancer].map(|listen| (listen, backends("pod"))).into();
+        let mut routes = Routes { machine: Arc::new(Machine { ports, ..Machine::default() }), ..Routes::default() };
+        routes.listeners.insert(balancer, backends("service"));
+        assert_eq!(routes.backends(balancer).expect("backends").service, "service");
+
+        let traffic = Traffic::start().await;
+        let closed = || traffic.applied.borrow().1.closed.iter().map(|(listen, _)| *listen).collect::<Vec<_>>();
+        traffic.show(routes.clone());
+        eventually("only the foreign address is refused", || closed() == [foreign]);
+        routes.listeners.clear();
+        traffic.show(routes);
+        eventually("the pod does not inherit the Service's port", || closed() == [foreign, balancer]);
+    });
+}
+
+#[test]
 fn one_host_port_leads_to_another_pod_on_each_address() {
     machine(|| async {
         let pods = [(Ipv4Addr::LOCALHOST, Pod::new(5)), (GATEWAY, Pod::new(6))];

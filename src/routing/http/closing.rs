@@ -14,7 +14,7 @@ impl Adding<'_, '_> {
     /// Answers 503 to whatever a rule might have matched, at the rank that the rule would have had.
     pub(super) fn close_way(&mut self, ingress: &Object, annotations: &Annotations, way: &Way, why: &str) {
         let test = way.test(annotations).unwrap_or_else(|_| way.widest_test());
-        self.close(ingress, way.host, test, why);
+        self.close(ingress, way.host, way.text_prefix(&test).into_iter().chain([test]), why);
     }
 
     /// Closes what the paths of each host have in common: an Ingress that is too large gets no choice for each path.
@@ -28,7 +28,7 @@ impl Adding<'_, '_> {
             *rank = (*rank).max(path.len() - 1);
         }
         for (host, (prefix, rank)) in hosts.into_iter().filter(|(host, _)| wanted(host)) {
-            self.close(ingress, host, Test::Begins(prefix, rank), why);
+            self.close(ingress, host, [Test::Begins(prefix, rank)], why);
         }
     }
 
@@ -48,11 +48,13 @@ impl Adding<'_, '_> {
         }
     }
 
-    pub(super) fn close(&mut self, ingress: &Object, host: &str, test: Test, why: &str) {
+    pub(super) fn close(&mut self, ingress: &Object, host: &str, tests: impl IntoIterator<Item = Test>, why: &str) {
         let rule =
             self.builder.rule(Rule { source: ingress.title(), filters: vec![Filter::Fail(503)], ..Rule::default() });
         // A rule with the very same match is the older one, and stays.
-        self.everywhere(host, &Choice::of(rule, test), None).ok();
+        for test in tests {
+            self.everywhere(host, &Choice::of(rule, test), None).ok();
+        }
         self.builder.warn(
             ingress,
             "Unguarded",

@@ -2,16 +2,17 @@
 
 use super::matching::{Pattern, Test};
 use super::path::plain;
+use super::spelling::canonical_expression;
 
 /// Negative look-aheads in one expression; each is compiled once more to count its groups.
 const MAX_LOOKAHEADS: usize = 16;
 
 /// Compiles the path of an Ingress with `use-regex`: anchored at the start and case-insensitive, as in ingress-nginx.
 pub(super) fn compile(path: &str) -> Result<Test, String> {
-    let rank = path.len() - 1;
-    match anchored(path) {
+    let (rank, path) = (path.len() - 1, canonical_expression(path));
+    match anchored(&path) {
         Ok(pattern) => Ok(Test::Pattern(pattern, rank)),
-        Err(why) => split_lookaheads(path).map(|(wanted, excluded)| Test::Except(wanted, excluded, rank)).ok_or(why),
+        Err(why) => split_lookaheads(&path).map(|(wanted, excluded)| Test::Except(wanted, excluded, rank)).ok_or(why),
     }
 }
 

@@ -46,7 +46,7 @@ impl Compiled {
     /// Returns the status for a client outside every range, or the path that reaches the backend.
     fn get(&self, path: &str) -> String {
         let entrance = self.0.entrance(Listen::Node { protocol: Protocol::Tcp, port: 80 }).unwrap();
-        let Ok(choice) = entrance.choose(None, "a.test", path, &Get) else { return "404".into() };
+        let Ok(choice) = entrance.choose(None, "a.test", &plain(path).unwrap(), &Get) else { return "404".into() };
         let (rule, mut sent) = (&self.0.rules[choice.rule], path.to_owned());
         let share = rule.shares.iter().rfind(|share| share.weight > 0);
         for filter in rule.filters.iter().chain(share.iter().flat_map(|share| &share.filters)) {
@@ -123,6 +123,52 @@ fn a_guarded_rule_that_is_dropped_for_another_reason_closes_too() {
         let site = beside_site(dropped);
         assert_eq!((&*site.get("/admin/users"), site.has("b Unguarded")), ("503", true), "{why}");
     }
+}
+
+#[test]
+fn a_guard_covers_every_spelling_of_its_path() {
+    for spellings in [
+        &["/café", "/caf%C3%A9", "/caf%c3%a9", "/%63af%C3%a9"][..],
+        &["/my files", "/my%20files"],
+        &["/a;b", "/a%3Bb", "/a%3bb"],
+        &["/@me", "/%40me"],
+    ] {
+        for (written, annotations) in spellings.iter().flat_map(|it| [(it, &[RANGE][..]), (it, &[RANGE, REGEX][..])]) {
+            let site = beside_site(ingress("b", written, annotations));
+            for asked in spellings {
+                assert_eq!(site.get(&format!("{asked}/x")), "403", "{written} {annotations:?} {asked}");
+            }
+            assert_eq!(site.get("/caf%C3%A8"), "/caf%C3%A8", "{written} {annotations:?}");
+        }
+    }
+}
+
+#[test]
+fn a_rewrite_keeps_the_escapes_of_what_it_captures() {
+    for (path, asked, expected) in [
+        ("/a/(.*)", "/a/b;c%3bd", "/b;c%3bd"),
+        ("/café/(.*)", "/caf%C3%A9/a%3Fb%0A", "/a%3Fb"),
+        ("/caf%C3%A9/(.*)", "/café/a%20b", "/a%20b"),
+    ] {
+        assert_eq!(Compiled::of([ingress("a", path, &[("rewrite-target", "/$1")])]).get(asked), expected, "{path}");
+    }
+    let prefix = Choice::of(0, path::test("/café", false).unwrap());
+    assert_eq!(prefix.rewritten("/café/a%2Fb", &NewPath::Prefix("/x".into())), "/x/a%2Fb");
+}
+
+#[test]
+fn a_guarded_implementation_specific_path_is_a_prefix_of_the_text() {
+    let longer = ingress("c", "/admin-help", &[]);
+    let site = Compiled::of([ingress("a", "/", &[]), ingress("b", "/admin", &[RANGE]), longer]);
+    let asked = ["/adminer", "/admin;x/users", "/admin-help/x", "/admi"];
+    assert_eq!(asked.map(|path| site.get(path)), ["403", "403", "/admin-help/x", "/admi"]);
+
+    let (mut by_segment, mut classless) = (ingress("b", "/admin", &[RANGE]), ingress("b", "/admin", &[RANGE]));
+    by_segment["spec"]["rules"][0]["http"]["paths"][0]["pathType"] = "Prefix".into();
+    classless["spec"]["ingressClassName"] = "traefik".into();
+    let others = [by_segment, ingress("b", "/admin/", &[RANGE]), classless];
+    assert_eq!(others.map(|other| beside_site(other).get("/adminer")), ["/adminer", "/adminer", "503"]);
+    assert_eq!(Compiled::of([ingress("a", "/admin", &[])]).get("/adminer"), "404");
 }
 
 #[test]
@@ -286,7 +332,7 @@ fn grant(from: &str) -> Value {
 fn through_alias(target: &str, more: impl IntoIterator<Item = Value>) -> Compiled {
     let mut site = ingress("a", "/", &[]);
     site["spec"]["rules"][0]["http"]["paths"][0]["backend"]["service"]["name"] = "out".into();
-    let hops = [alias("hop", "vault.bank.svc.cluster.local"), alias("nas", "nas.lan"), alias("loop", "loop.shop")];
+    let hops = [alias("hop", "vault.bank.svc.cluster.local"), alias("nas", "nas.lan"), alias("loop", "loop.shop.svc")];
     Compiled::of([site, alias("out", target), vault()].into_iter().chain(hops).chain(more))
 }
 
@@ -314,6 +360,16 @@ fn an_external_name_does_not_lead_to_another_namespace_a_pod_or_a_node() {
         assert_eq!((&*site.get("/"), site.1.len()), ("/", 0), "{target}");
     }
     assert_eq!(through_alias("hop.shop", [grant("shop")]).get("/"), "/");
+}
+
+#[test]
+fn a_lan_name_that_looks_like_a_service_stays_outside() {
+    for target in ["nas.lan", "files.nas.lan", "www.vault.bank"] {
+        let site = through_alias(target, [within("lan", alias("nas", "nas.lan"))]);
+        assert_eq!((&*site.get("/"), site.1.len()), ("/", 0), "{target}");
+        let mut backends = site.0.rules.iter().flat_map(|rule| &rule.shares).flat_map(|share| &share.to);
+        assert!(backends.all(|to| to.place == Place::Named(target.into(), 80)), "{target}");
+    }
 }
 
 #[test]

@@ -148,6 +148,15 @@ impl Way<'_> {
         }
     }
 
+    /// Returns what a guard covers beside `test`: in ingress-nginx an `ImplementationSpecific` `/admin` takes `/adminer` too.
+    pub fn text_prefix(&self, test: &Test) -> Option<Test> {
+        let is_open_ended = self.path?["pathType"] != "Prefix" && !self.written()?.ends_with('/');
+        match test {
+            Test::Prefix(text) if is_open_ended && !text.is_empty() => Some(Test::TextPrefix(text.clone())),
+            _ => None,
+        }
+    }
+
     /// Returns a test that passes whatever the path might match under any ingress controller.
     pub fn widest_test(&self) -> Test {
         self.written().map_or(Test::Rest, |path| Test::Begins(expression::literal_prefix(path), path.len() - 1))
@@ -276,7 +285,7 @@ impl Adding<'_, '_> {
             && expression::looks_like_one(path)
         {
             let why = format!("the path {path:?} looks like an expression, but use-regex is not set");
-            self.close(ingress, way.host, way.widest_test(), &why);
+            self.close(ingress, way.host, [way.widest_test()], &why);
         }
         let mut rule = Rule { source: ingress.title(), shares: vec![share], ..annotations.rule.clone() };
         rule.filters.retain(|filter| !matches!(filter, Filter::Path(_)) || annotations.rewrites(way.written()));
@@ -292,6 +301,10 @@ impl Adding<'_, '_> {
         }
         let choice = Choice::of(self.builder.rule(rule), test);
         self.mains.entry(name).or_insert_with(|| choice.clone());
+        if let Some(wider) = way.text_prefix(&choice.path).filter(|_| annotations.is_guarded()) {
+            // A conflict is reported once, for the path itself.
+            self.everywhere(way.host, &Choice::of(choice.rule, wider), None).ok();
+        }
         self.everywhere(way.host, &choice, Some(ingress).filter(|_| claims))
     }
 

@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 use regex::bytes::{Regex, RegexBuilder};
 use serde::{Deserialize, Serialize};
 
+use super::spelling;
+
 /// Bytes that one expression may take, compiled.
 pub(super) const PATTERN_SIZE: usize = 64 << 10;
 /// Bytes that a choice is reckoned at, beside its texts and expressions.
@@ -104,6 +106,8 @@ pub(super) enum Test {
     Exact(String),
     /// Whole segments of a path, without a slash at the end.
     Prefix(String),
+    /// Any path with this beginning, like nginx's prefix location. A [`Test::Prefix`] of the same text goes first.
+    TextPrefix(String),
     /// And the length of the longest prefix that it goes before.
     Pattern(Pattern, usize),
     /// The first expression but not the second, ranked like [`Test::Pattern`].
@@ -115,16 +119,19 @@ pub(super) enum Test {
 }
 
 impl Test {
-    fn passes(&self, value: &str) -> bool {
+    /// Expressions are also tried on the `alternatives`, other spellings of `value`.
+    fn passes(&self, value: &str, alternatives: &[Vec<u8>]) -> bool {
+        let matches = |pattern: &Pattern| {
+            pattern.0.is_match(value.as_bytes()) || alternatives.iter().any(|other| pattern.0.is_match(other))
+        };
         match self {
             Self::Exact(wanted) => wanted == value,
             Self::Prefix(wanted) => {
                 value.strip_prefix(wanted).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
             }
-            Self::Pattern(pattern, _) => pattern.0.is_match(value.as_bytes()),
-            Self::Except(wanted, excluded, _) => {
-                wanted.0.is_match(value.as_bytes()) && !excluded.0.is_match(value.as_bytes())
-            }
+            Self::TextPrefix(start) => value.starts_with(start.as_str()),
+            Self::Pattern(pattern, _) => matches(pattern),
+            Self::Except(wanted, excluded, _) => matches(wanted) && !matches(excluded),
             Self::Begins(start, _) => value.get(..start.len()).is_some_and(|found| found.eq_ignore_ascii_case(start)),
             Self::Rest => true,
         }
@@ -132,7 +139,7 @@ impl Test {
 
     fn length(&self) -> usize {
         match self {
-            Self::Exact(text) | Self::Prefix(text) => text.len(),
+            Self::Exact(text) | Self::Prefix(text) | Self::TextPrefix(text) => text.len(),
             Self::Pattern(_, length) | Self::Except(_, _, length) | Self::Begins(_, length) => *length,
             Self::Rest => 0,
         }
@@ -162,13 +169,13 @@ impl Choice {
         CHOICE_SIZE + size(&self.path) + others.sum::<usize>()
     }
 
-    fn takes(&self, path: &str, asked: &impl Asked) -> bool {
+    fn takes(&self, path: &str, alternatives: &[Vec<u8>], asked: &impl Asked) -> bool {
         let parameter =
             |name: &str| url::form_urlencoded::parse(asked.query().as_bytes()).find(|(found, _)| found == name);
-        self.path.passes(path)
+        self.path.passes(path, alternatives)
             && self.method.as_ref().is_none_or(|method| method == asked.method())
-            && self.headers.iter().all(|(name, test)| asked.header(name).is_some_and(|value| test.passes(&value)))
-            && self.query.iter().all(|(name, test)| parameter(name).is_some_and(|(_, value)| test.passes(&value)))
+            && self.headers.iter().all(|(name, test)| asked.header(name).is_some_and(|value| test.passes(&value, &[])))
+            && self.query.iter().all(|(name, test)| parameter(name).is_some_and(|(_, value)| test.passes(&value, &[])))
     }
 
     fn rank(&self) -> impl Ord + use<> {
@@ -186,6 +193,8 @@ impl Choice {
 pub struct Paths {
     exact: BTreeMap<String, Vec<Choice>>,
     prefixes: BTreeMap<String, Vec<Choice>>,
+    #[serde(default)]
+    text_prefixes: BTreeMap<String, Vec<Choice>>,
     patterns: Vec<Choice>,
     rest: Vec<Choice>,
 }
@@ -193,7 +202,8 @@ pub struct Paths {
 impl Paths {
     /// Lists all choices.
     pub(super) fn choices(&self) -> impl Iterator<Item = &Choice> {
-        self.exact.values().chain(self.prefixes.values()).chain([&self.patterns, &self.rest]).flatten()
+        let literals = [&self.exact, &self.prefixes, &self.text_prefixes].into_iter().flat_map(BTreeMap::values);
+        literals.chain([&self.patterns, &self.rest]).flatten()
     }
 
     /// Adds a choice behind those of its rank. Returns the rule of one that takes all its requests already.
@@ -201,6 +211,7 @@ impl Paths {
         let list = match &choice.path {
             Test::Exact(path) => self.exact.entry(path.clone()).or_default(),
             Test::Prefix(path) => self.prefixes.entry(path.clone()).or_default(),
+            Test::TextPrefix(path) => self.text_prefixes.entry(path.clone()).or_default(),
             Test::Pattern(..) | Test::Except(..) | Test::Begins(..) => &mut self.patterns,
             Test::Rest => &mut self.rest,
         };
@@ -216,10 +227,16 @@ impl Paths {
     }
 
     pub(super) fn find<'a>(&'a self, path: &str, asked: &impl Asked) -> Option<&'a Choice> {
-        let first = |list: &'a Vec<Choice>| list.iter().find(|choice| choice.takes(path, asked));
+        let (canonical, alternatives) = (spelling::canonical(path), spelling::alternatives(path));
+        let path = &*canonical;
+        let first = |list: &'a Vec<Choice>| list.iter().find(|choice| choice.takes(path, &alternatives, asked));
         self.exact.get(path).and_then(first).or_else(|| {
             let mut prefixes = std::iter::once(path).chain(path.rmatch_indices('/').map(|(at, _)| &path[..at]));
             let prefix = prefixes.find_map(|prefix| first(self.prefixes.get(prefix)?));
+            let shortest = prefix.map_or(0, |found| found.path.length()) + 1;
+            let longest = if self.text_prefixes.is_empty() { 0 } else { path.len() };
+            let prefix =
+                (shortest..=longest).rev().find_map(|end| first(self.text_prefixes.get(&path[..end])?)).or(prefix);
             let pattern =
                 first(&self.patterns).filter(|found| prefix.is_none_or(|p| found.path.length() >= p.path.length()));
             pattern.or(prefix).or_else(|| first(&self.rest))

@@ -25,6 +25,7 @@ mod path;
 mod routes;
 mod rule;
 mod rules;
+mod spelling;
 mod web;
 
 #[cfg(test)]

@@ -65,10 +65,18 @@ impl Builder<'_> {
         let short = host.strip_suffix(DOMAIN).unwrap_or(host);
         let short = short.strip_suffix(".svc").unwrap_or(short);
         let is_internal = short != host;
-        match short.split('.').collect::<Vec<_>>()[..] {
+        let labels: Vec<_> = short.split('.').collect();
+        // A name of the LAN can look like a short one of the cluster: `nas.lan`, with a Service `nas` in a namespace `lan`.
+        let is_short_name = |name: &str, namespace: &str| {
+            self.reader.get(&kinds::SERVICE, namespace, name).is_some_and(|service| {
+                let spec = service.value()["spec"].take();
+                let is_own_target = text(&spec["externalName"]).trim_end_matches('.').eq_ignore_ascii_case(host);
+                if labels.len() == 2 { !is_own_target } else { spec["clusterIP"] == "None" }
+            })
+        };
+        match labels[..] {
             [name, namespace] | [_, name, namespace]
-                if host.contains(".svc") && is_internal
-                    || self.reader.get(&kinds::SERVICE, namespace, name).is_some() =>
+                if host.contains(".svc") && is_internal || is_short_name(name, namespace) =>
             {
                 Ok(Some((Key::new(&kinds::SERVICE, namespace, name), format!("{short}.svc{DOMAIN}"))))
             }

@@ -9,6 +9,7 @@ use super::builder::{Builder, Refusal};
 use super::expression::literal_prefix;
 use super::matching::{Choice, OBJECT_SIZE, Pattern, Test};
 use super::rule::{Cors, Edit, Filter, NewPath, Redirect, Rule, Share, Upstream};
+use super::spelling::canonical_expression;
 use super::{guards, path};
 
 /// However often a route wants a request repeated.
@@ -84,7 +85,7 @@ pub(super) fn close_guarded(builder: &mut Builder, route: &Object, copies: usize
 fn choice(kind: &str, rule: usize, wanted: &Value) -> Result<Choice, String> {
     let value = wanted["path"]["value"].as_str().unwrap_or("/");
     let path = match (kind, text(&wanted["path"]["type"])) {
-        ("HTTPRoute", "RegularExpression") => Test::Pattern(Pattern::whole(value)?, value.len()),
+        ("HTTPRoute", "RegularExpression") => Test::Pattern(Pattern::whole(&canonical_expression(value))?, value.len()),
         ("HTTPRoute", how) => path::test(value, how == "Exact")?,
         ("GRPCRoute", _) => procedure(&wanted["method"])?,
         _ => Test::Rest,

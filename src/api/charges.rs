@@ -229,7 +229,7 @@ impl Desk {
                     return answer(waiting, judged);
                 }
                 Err(Undecided::TooMany | Undecided::OverBudget(_)) if waiting.len() > 1 => {
-                    waiting.truncate(waiting.len() / 2)
+                    waiting.truncate(waiting.len() / 2);
                 }
                 Err(why) if Instant::now() >= until => {
                     let text = match why {

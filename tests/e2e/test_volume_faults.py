@@ -111,7 +111,7 @@ class Story(unittest.TestCase):
         kubectl("delete", "statefulset", "films", "mirrored")
         self.addCleanup(empty, VOLUME_DISK)
         directories = [next(VOLUME_DISK.glob("snapcontent-*")), *(shelf(claim, "n3") for claim in claims)]
-        for name, directory in zip(["volumesnapshot/films", *(f"pvc/{claim}" for claim in claims)], directories):
+        for name, directory in zip(["volumesnapshot/films", *(f"pvc/{claim}" for claim in claims)], directories, strict=True):
             empty(VOLUME_DISK)
             fill(VOLUME_DISK)
             kubectl("delete", name)

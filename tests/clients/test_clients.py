@@ -276,6 +276,7 @@ class Python(unittest.TestCase):
         self.assertEqual((node.spec.provider_id, node.spec.taints or []), ("test://3", []))
         kubectl("-n", "python", "rollout", "status", "deployment/shop", "--timeout=60s")
         kubectl("-n", "python", "expose", "service/shop", "--name=cloud", "--type=LoadBalancer", "--port=80")
+        eventually("n2 to have the Service", lambda: get(*at("n2"), "-n", "python", "service", "cloud"))
         core.patch_namespaced_service_status("cloud", "python", {"status": {"loadBalancer": {"ingress": [{"ip": "203.0.113.7"}]}}})
         eventually("its address to answer", lambda: fetch("n2", "http://203.0.113.7/", timeout=1)[0] == 0)
         status = core.read_namespaced_service("cloud", "python").status

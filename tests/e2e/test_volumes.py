@@ -93,6 +93,8 @@ class Story(unittest.TestCase):
             eventually(f"{name} on a node alone", lambda: on("n2", "kubectl", "exec", name, "--", *command) == "first\n", 90, every=1)
         testnet("heal")
         all_ready()
+        # A drain avoids a replica whose last sync has failed.
+        self.assertEqual([copied(name, 0)[0] for name in (POSTGRES, REDIS)], ["n3", "n3"])
 
     def test_03_a_drain_takes_the_last_write_along(self):
         kubectl("annotate", "pvc", "--all", "--overwrite", "skein.dev/copy-every=1h")

@@ -10,11 +10,11 @@ use clap::Args;
 use ipnet::Ipv4Net;
 use serde::Deserialize;
 
-use crate::kubelet;
-use crate::object::pod_security::Level;
-use crate::object::{Quantity, sysctl};
-use crate::routing::addresses::Pool;
-use crate::routing::certificates::LETS_ENCRYPT;
+use skein_kubelet as kubelet;
+use skein_object::pod_security::Level;
+use skein_object::{Quantity, sysctl};
+use skein_routing::addresses::Pool;
+use skein_routing::certificates::LETS_ENCRYPT;
 
 /// Where the API listens if nothing else is said.
 pub const API_PORT: u16 = 6443;

@@ -5,16 +5,18 @@
 
 use serde_json::{Value, json};
 
+use skein_auth::trust::{Member, Token, User};
+use skein_base::transport::Lane;
+use skein_consensus::{election, membership};
+use skein_node::message;
+use skein_object::cel::{Budget, Program, Shape, Val};
+use skein_object::patch::PatchType;
+use skein_object::selector::FieldSelector;
+use skein_object::write::{self, By, FieldValidation, How, Part};
+use skein_object::{Key, Kind, Quantity, Selector, kinds, protobuf};
+use skein_state::{gossip, store};
+
 use crate::disk::{Files, Identity, Joining, Log, MemoryFiles, Registry, Vote, identity, registry, sealed};
-use crate::node::message::{self, Lane};
-use crate::object::cel::{Budget, Program, Shape, Val};
-use crate::object::patch::PatchType;
-use crate::object::protobuf;
-use crate::object::selector::FieldSelector;
-use crate::object::write::{self, By, FieldValidation, How, Part};
-use crate::object::{Key, Kind, Quantity, Selector, kinds};
-use crate::trust::{Member, Token, User};
-use crate::{election, gossip, membership, store};
 
 /// Reads bytes; must not panic.
 pub type Target = fn(&[u8]);
@@ -33,8 +35,8 @@ pub const TARGETS: [(&str, Target); 23] = [
     ("token", |bytes| {
         let text = String::from_utf8_lossy(bytes);
         drop(Token::parse(&text));
-        drop(crate::trust::Invitation::parse(&text));
-        drop(crate::trust::Presented::verify(&text, &crate::ids::NodeId([0; 32])));
+        drop(skein_auth::trust::Invitation::parse(&text));
+        drop(skein_auth::trust::Presented::verify(&text, &skein_base::ids::NodeId([0; 32])));
     }),
     ("certificate", |bytes| drop(User::of_der(bytes))),
     ("log", log),
@@ -47,8 +49,8 @@ pub const TARGETS: [(&str, Target); 23] = [
     ("selector", selector),
     ("quantity", quantity),
     ("expression", expression),
-    ("call", |bytes| drop(serde_json::from_slice::<crate::handle::Call>(bytes))),
-    ("round", crate::copies::fuzz),
+    ("call", |bytes| drop(serde_json::from_slice::<skein_io::Call>(bytes))),
+    ("round", skein_volumes::replication::fuzz),
 ];
 
 /// Runs a target.

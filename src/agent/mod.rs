@@ -2,60 +2,18 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
-pub mod access;
-mod account_secrets;
-pub mod address;
-pub mod at_rest;
-pub mod authority;
-pub mod backup;
-pub mod callee;
-pub mod certificates;
-pub mod checks;
-pub mod clock;
-pub mod damage;
+pub mod admin;
+pub mod bootstrap;
 pub mod driver;
-pub mod farewell;
-pub mod frames;
-pub mod genesis;
-#[cfg(test)]
-mod golden;
-mod grant_file;
-#[cfg(target_env = "gnu")]
-pub mod heap;
-pub mod history;
-pub mod invite;
-pub mod join;
-pub mod keepsakes;
-pub mod logs;
-pub mod machine;
-mod meters;
-pub mod open_files;
-pub mod orders;
-#[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
-pub mod own_resolver;
+pub mod host;
 mod parts;
-pub mod places;
-mod pulse;
-mod reach;
-pub mod relay;
-mod routes;
-mod sessions;
-mod settings;
-mod signer;
-mod static_pods;
-mod stopping;
-mod strongbox;
+pub mod peer;
+pub mod pki;
 pub mod traffic;
-pub mod upgrade;
-pub mod vacate;
-pub mod waiting;
-pub mod warden;
-pub mod welcome;
-pub mod wire;
 
-pub use crate::kubelet::node_status::{CLOCK_SKEWED, DATA_LOST};
-pub use crate::node::partition::Partition;
-pub use crate::node::{CARETAKER, LEADER};
+pub use skein_kubelet::node_status::{CLOCK_SKEWED, DATA_LOST};
+pub use skein_node::partition::Partition;
+pub use skein_node::{CARETAKER, LEADER};
 
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -67,15 +25,19 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use skein_base::features;
+use skein_handle::Handle;
+
 use crate::config::Config;
 use crate::disk::DataFolder;
 use crate::disk::identity::IDENTITY;
-use crate::features;
-use crate::handle::Handle;
 
-use driver::Parting;
-use genesis::Genesis;
-pub use join::Ticket;
+use admin::{backup, farewell, upgrade};
+use bootstrap::genesis::{self, Genesis};
+pub use bootstrap::join::Ticket;
+use bootstrap::{checks, join, settings, waiting};
+use driver::{Parting, damage, stopping};
+use host::{clock, machine, routes};
 use parts::Site;
 
 /// How long a leader that stops waits for another to take over.
@@ -127,7 +89,7 @@ pub async fn run(mut config: Config, ticket: Option<Ticket>) -> anyhow::Result<(
         tracing::warn!("some tasks did not end within {DRAIN:?}");
     }
     if let Some(sentence) = farewell::sentence(&handle.roll(), &genesis.node_id()) {
-        crate::runtime::docker::remove_bridge(&settings::docker_config(&config, &genesis).bridge).await;
+        skein_runtime::docker::remove_bridge(&settings::docker_config(&config, &genesis).bridge).await;
         farewell::wipe(folder.path(), &sentence)?;
         routes::keep_in_main(&config, &genesis, false).await;
         bail!(Removed(sentence));
@@ -164,7 +126,7 @@ pub async fn enter(config: &Config, ticket: Option<&Ticket>) -> anyhow::Result<D
     if let Some(ticket) = ticket {
         ports_are_free(config)?;
         join::join(config, &folder, ticket).await?;
-        crate::beneath::unless_gone(std::fs::remove_file(folder.path().join(farewell::FILE)))?;
+        skein_io::safe_fs::unless_gone(std::fs::remove_file(folder.path().join(farewell::FILE)))?;
     }
     Ok(folder)
 }

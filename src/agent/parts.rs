@@ -17,41 +17,47 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::api;
-use crate::certificates::{Clerk, publish_api_names};
-use crate::config::Config;
-use crate::controllers::Unsigned;
-use crate::datapath::Door;
-use crate::disk::{DataFolder, FolderFiles, Log, Votes, Writer};
-use crate::firewall::firewalld;
-use crate::handle::{self, Calls, Containers, Handle};
-use crate::kubelet::action::Observation;
-use crate::mesh::{self, Directory, Mesh};
-use crate::node::Node;
-use crate::runtime::{Docker, Nothing, Runtime};
-use crate::trust::{Issuer, JoinRequest, Role};
-use crate::volumes::{Keeper, Mounter};
+use skein_api as api;
+use skein_auth::trust::{Issuer, JoinRequest, Role};
+use skein_certificates::{Clerk, publish_api_names};
+use skein_control::controllers::Unsigned;
+use skein_handle::{self as handle, Handle};
+use skein_io::{Calls, Containers};
+use skein_kubelet::action::Observation;
+use skein_net::datapath::Door;
+use skein_net::firewall::firewalld;
+use skein_net::mesh::{self, Directory, Mesh};
+use skein_node::Node;
+use skein_runtime::{Docker, Nothing, Runtime};
+use skein_volumes::{Keeper, Mounter};
 
-use super::access::Access;
-use super::account_secrets::{self, Filler};
-use super::authority::{self, Keyholder};
-use super::callee::{Callee, Local};
-use super::certificates::{Certificates, more_names};
-use super::damage::Damage;
+use crate::config::Config;
+use crate::disk::{DataFolder, FolderFiles, Log, Votes, Writer};
+
+use super::admin::upgrade::{self, Upgrader};
+use super::admin::{farewell, orders};
+use super::bootstrap::genesis::{self, Genesis};
+use super::bootstrap::settings;
+use super::bootstrap::welcome::Welcome;
+use super::driver::damage::Damage;
+use super::driver::frames::{self, Inlets};
+use super::driver::keepsakes::Keepsakes;
+use super::driver::pulse::Pulse;
 use super::driver::{Driver, Parting, Verdict};
-use super::frames::{self, Inlets};
-use super::genesis::{self, Genesis};
-use super::keepsakes::Keepsakes;
-use super::open_files::Shares;
-use super::places::{self, Places};
-use super::pulse::Pulse;
-use super::reach::Reach;
-use super::signer;
+use super::host::open_files::Shares;
+use super::host::warden::Board;
+use super::host::{address, clock, machine, static_pods};
+use super::peer::callee::{Callee, Local};
+use super::peer::places::{self, Places};
+use super::peer::reach::Reach;
+use super::peer::relay;
+use super::pki::access::Access;
+use super::pki::account_secrets::{self, Filler};
+use super::pki::authority::{self, Keyholder};
+use super::pki::certificates::{Certificates, more_names};
+use super::pki::signer;
 use super::traffic::{Feed, Steward};
-use super::upgrade::{self, Upgrader};
-use super::warden::Board;
-use super::welcome::Welcome;
-use super::{address, announce, clock, farewell, machine, orders, relay, settings, static_pods, tell_systemd};
+use super::{announce, tell_systemd};
 
 /// How many observations may wait for the loop.
 const OBSERVATIONS: usize = 1_024;
@@ -214,7 +220,7 @@ impl Site<'_> {
         let (log, mut recovered) = Log::open(self.folder.log_files()?).context("the log cannot be read")?;
         let config = settings::node_config(self.config, self.genesis, address, seeds);
         let (mut node, report) = Node::new(config, std::mem::take(&mut recovered.records), clock::now());
-        if let Some(envelope) = super::grant_file::load(&self.files()?) {
+        if let Some(envelope) = super::driver::grant_file::load(&self.files()?) {
             node.load_grant(clock::now(), &envelope);
         }
         let damage = Damage::note(self.folder.path(), &recovered, &report, clock::now().wall);

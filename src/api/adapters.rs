@@ -16,11 +16,11 @@ use percent_encoding::percent_decode_str;
 use serde_json::Value;
 use tokio::time::{Instant, timeout_at};
 
-use crate::node::{Answer, Question};
-use crate::object::adapter::{self, CUSTOM, EXTERNAL, Server};
-use crate::object::kinds::API_SERVICE;
-use crate::object::{Key, Quantity};
-use crate::trust::service_account::{Bound, Claims, ISSUER, Kubernetes};
+use skein_auth::trust::service_account::{Bound, Claims, ISSUER, Kubernetes};
+use skein_node::{Answer, Question};
+use skein_object::adapter::{self, CUSTOM, EXTERNAL, Server};
+use skein_object::kinds::API_SERVICE;
+use skein_object::{Key, Quantity};
 
 use super::asked::Asked;
 use super::clock::now;

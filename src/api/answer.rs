@@ -8,7 +8,7 @@ use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, WARNING};
 use axum::http::{HeaderValue, Response, StatusCode};
 use serde_json::Value;
 
-use crate::object::json;
+use skein_object::json;
 
 use super::negotiate::Form;
 

@@ -2,9 +2,9 @@
 
 use axum::http::Method;
 
-use crate::authorization::Attributes;
-use crate::object::Key;
-use crate::object::kinds::NAMESPACE;
+use skein_auth::authorization::Attributes;
+use skein_object::Key;
+use skein_object::kinds::NAMESPACE;
 
 use super::params::Params;
 use super::routes::{Route, subresource_name};

@@ -12,8 +12,8 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, RootCertStore, SignatureScheme};
 
-use crate::time::Wall;
-use crate::trust::{Credential, Roll, User};
+use skein_auth::trust::{Credential, Roll, User};
+use skein_base::time::Wall;
 
 use super::authenticate::Shown;
 use super::tls::{ApiError, certificates, tls_error};
@@ -120,10 +120,11 @@ mod tests {
 
     use rcgen::KeyPair;
 
+    use skein_auth::trust::credential::Entry;
+    use skein_auth::trust::fixtures::{cluster, id, key, signed_member};
+    use skein_auth::trust::{Authorities, Authority, Members, Removal};
+
     use super::*;
-    use crate::trust::credential::Entry;
-    use crate::trust::fixtures::{cluster, id, key, signed_member};
-    use crate::trust::{Authorities, Authority, Members, Removal};
 
     fn day(number: u64) -> Wall {
         Wall::from_secs(1_800_000_000) + Duration::from_secs(number * 86_400)
@@ -159,7 +160,7 @@ mod tests {
 
     #[test]
     fn it_ends_with_its_user_and_with_its_member() {
-        let (admin, user) = (issued(), crate::trust::authority::ADMIN);
+        let (admin, user) = (issued(), skein_auth::trust::authority::ADMIN);
         assert!(!holds(&admin, &noting(Entry::Barred { user: user.into(), at: day(0) }), 1));
         assert!(holds(&admin, &noting(Entry::Barred { user: user.into(), at: Wall(0) }), 1));
         let removal = Removal { at: day(0), by: id(1), lost: None, manifest: None }.sign(&signed_member(2, 1), &key(1));

@@ -7,13 +7,13 @@ use axum::http::{HeaderMap, header};
 use k8s_openapi::api::core::v1::Pod;
 use tokio::sync::watch;
 
-use crate::ids::NodeId;
-use crate::object::Key;
-use crate::object::kinds::{NODE, POD, SECRET, SERVICE_ACCOUNT};
-use crate::store::Snapshot;
-use crate::time::Wall;
-use crate::trust::service_account::{self, Bound, Claims, ISSUER};
-use crate::trust::{Issuer, Role, Roll, User};
+use skein_auth::trust::service_account::{self, Bound, Claims, ISSUER};
+use skein_auth::trust::{Issuer, Role, Roll, User};
+use skein_base::ids::NodeId;
+use skein_base::time::Wall;
+use skein_object::Key;
+use skein_object::kinds::{NODE, POD, SECRET, SERVICE_ACCOUNT};
+use skein_state::store::Snapshot;
 
 use super::status::Status;
 

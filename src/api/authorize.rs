@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use crate::authorization::escalation::{self, Refused};
-use crate::authorization::{Attributes, Decision, Rules, Versions};
-use crate::object::Key;
-use crate::object::kinds::{CERTIFICATE_SIGNING_REQUEST, CLUSTER_ROLE, ROLE, SERVICE, Subresource};
-use crate::trust::User;
+use skein_auth::authorization::escalation::{self, Refused};
+use skein_auth::authorization::{Attributes, Decision, Rules, Versions};
+use skein_auth::trust::User;
+use skein_object::Key;
+use skein_object::kinds::{CERTIFICATE_SIGNING_REQUEST, CLUSTER_ROLE, ROLE, SERVICE, Subresource};
 
 use super::asked::Asked;
 use super::routes::subresource_name;

@@ -7,11 +7,12 @@ use bytes::Bytes;
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use serde_json::Value;
 
+use skein_object::decode;
+use skein_object::protobuf::{self, Envelope};
+use skein_object::raw::Raw;
+
 use super::params::Params;
 use super::status::Status;
-use crate::object::decode;
-use crate::object::protobuf::{self, Envelope};
-use crate::object::raw::Raw;
 
 /// How many bytes a body may have, as upstream limits it.
 pub const MAX_BODY: usize = 3 * 1024 * 1024;

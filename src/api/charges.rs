@@ -12,14 +12,14 @@ use k8s_openapi::api::core::v1::ResourceQuota;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::handle::Handle;
-use crate::ids::Uid;
-use crate::node::CARETAKER;
-use crate::object::Key;
-use crate::object::fit::Resources;
-use crate::object::kinds::{LEASE, RESOURCE_QUOTA};
-use crate::object::quota::{Charge, Cost, HELD_FOR, Ledger, Quota, ledger_of};
-use crate::store::{Change, Precondition, Rejected, Snapshot};
+use skein_base::ids::Uid;
+use skein_handle::Handle;
+use skein_node::CARETAKER;
+use skein_object::Key;
+use skein_object::fit::Resources;
+use skein_object::kinds::{LEASE, RESOURCE_QUOTA};
+use skein_object::quota::{Charge, Cost, HELD_FOR, Ledger, Quota, ledger_of};
+use skein_state::store::{Change, Precondition, Rejected, Snapshot};
 
 use super::clock::now;
 use super::status::Status;

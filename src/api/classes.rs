@@ -2,13 +2,13 @@
 
 use serde_json::Value;
 
-use crate::node::classify;
-use crate::object::admission::Operation;
-use crate::object::classes;
-use crate::object::kinds::{PERSISTENT_VOLUME_CLAIM, POD, PRIORITY_CLASS};
-use crate::object::write::Part;
-use crate::storage;
-use crate::storage::class::{self, Class};
+use skein_node::classify;
+use skein_object::admission::Operation;
+use skein_object::classes;
+use skein_object::kinds::{PERSISTENT_VOLUME_CLAIM, POD, PRIORITY_CLASS};
+use skein_object::write::Part;
+use skein_state::storage;
+use skein_state::storage::class::{self, Class};
 
 use super::admission::Proposed;
 use super::state::Api;
@@ -25,7 +25,7 @@ impl Api {
         }
         let view = self.handle.snapshot();
         storage::admit(&view, asked.key.kind, object);
-        crate::routing::http::admit(&view, asked.key.kind, object);
+        skein_routing::http::admit(&view, asked.key.kind, object);
         if *asked.key.kind != POD {
             return Ok(());
         }

@@ -2,7 +2,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use crate::time::Wall;
+use skein_base::time::Wall;
 
 /// Reads this machine's clock.
 pub fn now() -> Wall {

@@ -6,11 +6,11 @@ use std::sync::{Arc, LazyLock};
 
 use arc_swap::ArcSwapOption;
 
-use crate::handle::Handle;
-use crate::ids::{Revision, Uid};
-use crate::object::custom::{Catalog, Definition};
-use crate::object::gateway;
-use crate::object::kinds::CUSTOM_RESOURCE_DEFINITION;
+use skein_base::ids::{Revision, Uid};
+use skein_handle::Handle;
+use skein_object::custom::{Catalog, Definition};
+use skein_object::gateway;
+use skein_object::kinds::CUSTOM_RESOURCE_DEFINITION;
 
 /// What is served unless a definition of the same name is stored.
 static BUILT_IN: LazyLock<Vec<Arc<Definition>>> =

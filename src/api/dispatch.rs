@@ -7,11 +7,11 @@ use axum::body::Body;
 use axum::http::request::Parts;
 use axum::http::{Method, Request, Response, StatusCode};
 
-use crate::object::custom::is_builtin;
-use crate::object::kinds::Subresource;
-use crate::object::write::Part;
-use crate::object::{Key, Kind, json};
-use crate::trust::{User, service_account};
+use skein_auth::trust::{User, service_account};
+use skein_object::custom::is_builtin;
+use skein_object::kinds::Subresource;
+use skein_object::write::Part;
+use skein_object::{Key, Kind, json};
 
 use super::answer::{self, warn};
 use super::asked::Asked;

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use crate::object::selector::{FieldSelector, Selector};
-use crate::object::{Key, Kind, kinds};
-use crate::store::{Entry, Snapshot};
+use skein_object::selector::{FieldSelector, Selector};
+use skein_object::{Key, Kind, kinds};
+use skein_state::store::{Entry, Snapshot};
 
 use super::params::Params;
 use super::status::Status;

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use rustls::pki_types::CertificateDer;
 
-use crate::handle::Handle;
-use crate::node::Order;
-use crate::trust::Roll;
+use skein_auth::trust::Roll;
+use skein_handle::Handle;
+use skein_node::Order;
 
 use super::auth::Verifier;
 use super::authenticate::Shown;

@@ -5,15 +5,15 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
 
-use crate::handle::Handle;
-use crate::ids::Revision;
-use crate::object::Kind;
-use crate::object::admission::{Binding, Hook, Policy};
-use crate::object::kinds::{
+use skein_base::ids::Revision;
+use skein_handle::Handle;
+use skein_object::Kind;
+use skein_object::admission::{Binding, Hook, Policy};
+use skein_object::kinds::{
     MUTATING_WEBHOOK_CONFIGURATION, VALIDATING_ADMISSION_POLICY, VALIDATING_ADMISSION_POLICY_BINDING,
     VALIDATING_WEBHOOK_CONFIGURATION,
 };
-use crate::store::Snapshot;
+use skein_state::store::Snapshot;
 
 /// The kinds that say who has a say.
 const SOURCES: [&Kind; 4] = [

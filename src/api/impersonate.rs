@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use axum::http::{HeaderMap, header};
 
-use crate::trust::User;
-use crate::trust::user::{ANONYMOUS, AUTHENTICATED, UNAUTHENTICATED};
+use skein_auth::trust::User;
+use skein_auth::trust::user::{ANONYMOUS, AUTHENTICATED, UNAUTHENTICATED};
 
 use super::asked::Asked;
 use super::authorize::refused;

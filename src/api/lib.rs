@@ -82,7 +82,8 @@ use std::sync::Arc;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use crate::handle::{Containers, Handle};
+use skein_handle::Handle;
+use skein_io::Containers;
 
 pub use audit::Audit;
 pub use authenticate::{Shown, Tokens};

@@ -8,9 +8,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::{Deserialize, Serialize};
 
-use crate::ids::Revision;
-use crate::object::{Key, Kind};
-use crate::store::Snapshot;
+use skein_base::ids::Revision;
+use skein_object::{Key, Kind};
+use skein_state::store::Snapshot;
 
 use super::status::Status;
 
@@ -95,8 +95,9 @@ impl Token {
 
 #[cfg(test)]
 mod tests {
+    use skein_object::kinds::POD;
+
     use super::*;
-    use crate::object::kinds::POD;
 
     #[test]
     fn a_token_is_read_back_and_anything_else_is_a_bad_request() {

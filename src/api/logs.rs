@@ -4,9 +4,9 @@ use axum::body::Body;
 use axum::http::{Response, StatusCode};
 use futures_util::StreamExt as _;
 
-use crate::handle::LogOptions;
-use crate::object::Key;
-use crate::time::Wall;
+use skein_base::time::Wall;
+use skein_io::LogOptions;
+use skein_object::Key;
 
 use super::answer;
 use super::containers::{container, container_id};

@@ -12,12 +12,13 @@ use axum::http::{Method, Response, StatusCode};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 
-use crate::handle::{Amounts, Usage};
-use crate::node::{Measured, PodUse, Survey};
-use crate::object::fit::Resources;
-use crate::object::kinds::{NODE, POD};
-use crate::object::{Key, Kind, Quantity, json as text};
-use crate::store::Entry;
+use skein_io::{Amounts, Usage};
+use skein_node::{Measured, PodUse, Survey};
+use skein_object::fit::Resources;
+use skein_object::kinds::{NODE, POD};
+use skein_object::time::KubeTime;
+use skein_object::{Key, Kind, Quantity, json as text};
+use skein_state::store::Entry;
 
 use super::answer;
 use super::clock::now;

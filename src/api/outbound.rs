@@ -12,9 +12,9 @@ use rustls::{ClientConfig, RootCertStore};
 use tokio_rustls::TlsConnector;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::handle::Stream;
-use crate::object::Key;
-use crate::object::kinds::SERVICE;
+use skein_io::Stream;
+use skein_object::Key;
+use skein_object::kinds::SERVICE;
 
 use super::body::MAX_BODY;
 use super::proxied::find;

@@ -1,6 +1,6 @@
 //! What a URL's query says, read as Kubernetes' servers read it.
 
-use crate::ids::Revision;
+use skein_base::ids::Revision;
 
 use super::status::Status;
 

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::object::Key;
-use crate::object::kinds::{NAMESPACE, POD};
-use crate::object::pod_security::{self, DEFAULT, MAX_PODS, Rules, SYSTEM, Survey, Verdict};
-use crate::object::write::Part;
-use crate::store::Entry;
+use skein_object::Key;
+use skein_object::kinds::{NAMESPACE, POD};
+use skein_object::pod_security::{self, DEFAULT, MAX_PODS, Rules, SYSTEM, Survey, Verdict};
+use skein_object::write::Part;
+use skein_state::store::Entry;
 
 use super::admission::{Objects, Proposed};
 use super::audit::Notes;

@@ -7,12 +7,12 @@ use axum::body::Body;
 use axum::http::{HeaderMap, Response, StatusCode};
 use serde_json::{Value, json};
 
-use crate::ids::Revision;
-use crate::object::custom::Version;
-use crate::object::write::Rules;
-use crate::object::{Kind, json, view};
-use crate::store::Entry;
-use crate::time::Wall;
+use skein_base::ids::Revision;
+use skein_base::time::Wall;
+use skein_object::custom::Version;
+use skein_object::write::Rules;
+use skein_object::{Kind, json, view};
+use skein_state::store::Entry;
 
 use super::answer;
 use super::negotiate::{Form, OBJECTS, View, Wanted, negotiate};

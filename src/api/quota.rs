@@ -6,13 +6,13 @@ use rand::TryRng as _;
 use rand::rngs::SysRng;
 use serde_json::Value;
 
-use crate::ids::Uid;
-use crate::object::admission::Operation;
-use crate::object::kinds::{LIMIT_RANGE, POD, RESOURCE_QUOTA};
-use crate::object::quota::{Cost, Quota, is_counted, may_grow};
-use crate::object::write::Part;
-use crate::object::{Key, limits};
-use crate::store::has_random_uid;
+use skein_base::ids::Uid;
+use skein_object::admission::Operation;
+use skein_object::kinds::{LIMIT_RANGE, POD, RESOURCE_QUOTA};
+use skein_object::quota::{Cost, Quota, is_counted, may_grow};
+use skein_object::write::Part;
+use skein_object::{Key, limits};
+use skein_state::store::has_random_uid;
 
 use super::admission::{Objects, Proposed};
 use super::charges::{Wish, try_on};

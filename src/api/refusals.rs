@@ -1,8 +1,8 @@
 //! What other rooms refuse, in upstream's words.
 
-use crate::object::write::{self, WriteError};
-use crate::object::{Key, kinds, validation};
-use crate::store::{Rejected, TooOld};
+use skein_object::write::{self, WriteError};
+use skein_object::{Key, kinds, validation};
+use skein_state::store::{Rejected, TooOld};
 
 use super::status::{Cause, Details, Status};
 
@@ -94,8 +94,9 @@ pub fn of_write(error: WriteError, key: &Key) -> Status {
 
 #[cfg(test)]
 mod tests {
+    use skein_base::ids::{Revision, Uid};
+
     use super::*;
-    use crate::ids::{Revision, Uid};
 
     fn web() -> Key {
         Key::new(&kinds::DEPLOYMENT, "shop", "web")

@@ -1,8 +1,8 @@
 //! What a path means.
 
-use crate::object::custom::Catalog;
-use crate::object::kinds::{self, SERVED, Subresource};
-use crate::object::{Key, Kind};
+use skein_object::custom::Catalog;
+use skein_object::kinds::{self, SERVED, Subresource};
+use skein_object::{Key, Kind};
 
 use super::params::decode;
 use super::unstored::{self, MEASURED, REVIEWS, Review};
@@ -227,8 +227,9 @@ pub fn subresource_name(subresource: Subresource) -> &'static str {
 
 #[cfg(test)]
 mod tests {
+    use skein_object::kinds::{DEPLOYMENT, NAMESPACE, NODE, POD};
+
     use super::*;
-    use crate::object::kinds::{DEPLOYMENT, NAMESPACE, NODE, POD};
 
     fn collection(kind: &'static Kind, namespace: Option<&str>) -> Option<Route> {
         Some(Route::Collection { kind, namespace: namespace.map(str::to_owned) })

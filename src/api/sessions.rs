@@ -13,8 +13,8 @@ use futures_util::{SinkExt as _, StreamExt as _};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
-use crate::handle::{Ended, Frame, Session, Streams, Talk};
-use crate::object::Key;
+use skein_io::{Ended, Frame, Session, Streams, Talk};
+use skein_object::Key;
 
 use super::containers::{container, running};
 use super::params::Params;

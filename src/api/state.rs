@@ -11,10 +11,11 @@ use axum::http::request::Parts;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-use crate::authorization::{Rules, Versions};
-use crate::handle::{Containers, Handle};
-use crate::object::Kind;
-use crate::trust::User;
+use skein_auth::authorization::{Rules, Versions};
+use skein_auth::trust::User;
+use skein_handle::Handle;
+use skein_io::Containers;
+use skein_object::Kind;
 
 use super::audit::Audit;
 use super::authenticate::Tokens;

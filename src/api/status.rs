@@ -6,7 +6,7 @@ use axum::body::Body;
 use axum::http::{HeaderName, HeaderValue, Response, StatusCode, header};
 use serde::Serialize;
 
-use crate::object::{Key, Kind};
+use skein_object::{Key, Kind};
 
 /// An answer that says why not.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -383,8 +383,9 @@ fn document(document: &Document<'_>) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
+    use skein_object::kinds;
+
     use super::*;
-    use crate::object::kinds;
 
     fn web() -> Key {
         Key::new(&kinds::DEPLOYMENT, "shop", "web")

@@ -1,7 +1,7 @@
 //! Kinds that are served though nobody keeps an object of them: measures, and questions that are their own answers.
 
-use crate::object::Kind;
-use crate::object::kinds::KIND;
+use skein_object::Kind;
+use skein_object::kinds::KIND;
 
 /// What a node uses.
 pub static NODE_METRICS: Kind = Kind {

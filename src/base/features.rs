@@ -11,7 +11,7 @@
 //! | 2 | nothing: such a build knows of levels, and tells its own |
 //! | 3 | [`Feature::Epochs`], [`Feature::Horizon`], [`Feature::Caretakers`] |
 //! | 4 | [`Feature::FiveVoters`], [`Feature::Generations`], [`Feature::Leases`], [`Feature::RunLeases`] |
-//! | 5 | [`Feature::ServiceAccounts`]; kinds of objects beyond the first twelve: [`Kind::since`](crate::object::Kind) |
+//! | 5 | [`Feature::ServiceAccounts`]; kinds of objects beyond the first twelve: [`Kind::since`](skein_object::Kind) |
 //! | 6 | the kind APIService |
 //! | 7 | [`Feature::Guard`] |
 //! | 8 | the features from [`Feature::RemovalDigests`] on |

@@ -4,7 +4,6 @@ use std::fmt;
 use std::ops::{Add, Sub};
 use std::time::Duration;
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, Time};
 use serde::{Deserialize, Serialize};
 
 /// The moment at which an input arrived.
@@ -62,20 +61,9 @@ impl Wall {
         self.0.div_euclid(1_000)
     }
 
-    /// Returns Kubernetes' `Time`: whole seconds.
-    pub fn time(self) -> Time {
-        let secs = self.0.div_euclid(1_000_000);
-        Time(k8s_openapi::jiff::Timestamp::from_second(secs).unwrap_or_default())
-    }
-
-    /// Returns Kubernetes' `MicroTime`.
-    pub fn micro_time(self) -> MicroTime {
-        MicroTime(k8s_openapi::jiff::Timestamp::from_microsecond(self.0).unwrap_or_default())
-    }
-
-    /// Reads a Kubernetes `Time`.
-    pub fn of(time: &Time) -> Self {
-        Self(time.0.as_microsecond())
+    /// Returns this time rounded down to a second, or the Unix epoch if it is out of range.
+    pub fn whole_seconds(self) -> jiff::Timestamp {
+        jiff::Timestamp::from_second(self.0.div_euclid(1_000_000)).unwrap_or_default()
     }
 }
 
@@ -89,7 +77,7 @@ impl Add<Duration> for Wall {
 /// RFC 3339 in UTC, whole seconds, as `metadata.creationTimestamp` has it.
 impl fmt::Display for Wall {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.time().0)
+        write!(f, "{}", self.whole_seconds())
     }
 }
 

@@ -11,9 +11,9 @@ use instant_acme::{
 };
 use x509_parser::extensions::GeneralName;
 
-use crate::object::kinds;
-use crate::routing::certificates::Failure;
-use crate::routing::http::{Pair, data};
+use skein_object::kinds;
+use skein_routing::certificates::Failure;
+use skein_routing::http::{Pair, data};
 
 use super::clerk::{Clerk, ours};
 use super::client::{Client, Error};

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use crate::handle::Handle;
-use crate::object::{Key, kinds};
-use crate::routing::certificates::SERVED_API_NAMES;
-use crate::routing::members;
-use crate::store::Snapshot;
+use skein_handle::Handle;
+use skein_object::{Key, kinds};
+use skein_routing::certificates::SERVED_API_NAMES;
+use skein_routing::members;
+use skein_state::store::Snapshot;
 
 /// The pause after a write, and before a failed one is repeated.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);

@@ -6,19 +6,20 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
-use crate::handle::Handle;
-use crate::node::leads;
-use crate::object::{Key, Kind, Note, NoteType, kinds, write};
-use crate::routing::certificates::{self, Desk, Failure, NAME, Order};
-use crate::routing::duties::{creation, warning};
-use crate::routing::reader::Reader;
-use crate::store::{Change, Precondition};
-use crate::time::Wall;
-use crate::trust::Authority;
+use skein_auth::trust::Authority;
+use skein_base::time::Wall;
+use skein_handle::Handle;
+use skein_node::leads;
+use skein_object::time::KubeTime;
+use skein_object::{Key, Kind, Note, NoteType, kinds, write};
+use skein_routing::certificates::{self, Desk, Failure, NAME, Order};
+use skein_routing::duties::{creation, warning};
+use skein_routing::reader::Reader;
+use skein_state::store::{Change, Precondition};
 
+use super::acme;
 use super::queue::Queue;
-use super::signing::Issued;
-use super::{acme, signing};
+use super::signing::{self, Issued};
 
 /// The longest that an order takes. The Lease is held for a minute more, since clocks differ.
 const LONGEST: Duration = Duration::from_secs(240);

@@ -15,9 +15,9 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::proxy::system_roots;
-use crate::routing::certificates::Failure;
-use crate::time::Wall;
+use skein_base::time::Wall;
+use skein_net::proxy::system_roots;
+use skein_routing::certificates::Failure;
 
 const PATIENCE: Duration = Duration::from_secs(40);
 const LONGEST: usize = 256 * 1024;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::routing::certificates::{Desk, Order};
-use crate::time::Wall;
+use skein_base::time::Wall;
+use skein_routing::certificates::{Desk, Order};
 
 /// The size of all failure records. They share one ConfigMap, without which no order can start or finish.
 const MAX_RECORD_BYTES: usize = 256 * 1024;
@@ -70,10 +70,11 @@ impl Queue {
 mod tests {
     use std::sync::Arc;
 
+    use skein_object::{Key, kinds};
+    use skein_routing::certificates::Failure;
+    use skein_state::store::Entry;
+
     use super::*;
-    use crate::object::{Key, kinds};
-    use crate::routing::certificates::Failure;
-    use crate::store::Entry;
 
     const NOW: Wall = Wall(1_000_000_000);
 

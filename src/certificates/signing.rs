@@ -8,11 +8,11 @@ use base64::engine::general_purpose::STANDARD;
 use rcgen::KeyPair;
 use serde_json::json;
 
-use crate::object::{Key, kinds};
-use crate::routing::certificates::{GATEWAY_CA, Order};
-use crate::routing::http::Pair;
-use crate::time::Wall;
-use crate::trust::Authority;
+use skein_auth::trust::Authority;
+use skein_base::time::Wall;
+use skein_object::{Key, kinds};
+use skein_routing::certificates::{GATEWAY_CA, Order};
+use skein_routing::http::Pair;
 
 use super::clerk::Clerk;
 

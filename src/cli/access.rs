@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use clap::Subcommand;
 
-use crate::agent::orders::{self, Wish};
-use crate::agent::{farewell, invite};
+use crate::agent::admin::orders::{self, Wish};
+use crate::agent::admin::{farewell, invite};
 
 use super::token;
 

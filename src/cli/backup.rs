@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, ensure};
 
-use crate::agent::backup::{self, Vault};
+use crate::agent::admin::backup::{self, Vault};
 use crate::config::Config;
 
 use super::client::{self, Client};

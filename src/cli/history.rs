@@ -5,10 +5,11 @@ use std::path::Path;
 use anyhow::bail;
 use serde_json::Value;
 
+use crate::agent::admin::history::{self, Change, History};
+
 use super::client::{self, Client};
 use super::kubeconfig;
 use super::status::Format;
-use crate::agent::history::{self, Change, History};
 
 /// How many characters of a value are printed.
 const WIDTH: usize = 40;
@@ -100,8 +101,9 @@ fn cell(value: Option<&Value>) -> String {
 
 #[cfg(test)]
 mod tests {
+    use crate::agent::admin::history::Field;
+
     use super::*;
-    use crate::agent::history::Field;
 
     fn change(created: bool, old: Option<Value>, new: Option<Value>) -> Change {
         let field = Field { field: "spec.replicas".into(), old, new };

@@ -7,7 +7,9 @@ use std::process::Command;
 use anyhow::{Context as _, bail, ensure};
 use serde_yaml_ng::{Mapping, Value};
 
-use crate::agent::{self, Ticket, checks, vacate};
+use crate::agent::admin::vacate;
+use crate::agent::bootstrap::checks;
+use crate::agent::{self, Ticket};
 use crate::config::{self, Config, typed};
 
 const UNIT: &str = "skein.service";
@@ -56,7 +58,7 @@ pub fn install(config: &Config, flags: &[(String, String)], ticket: Option<&Tick
     systemctl(&["enable", UNIT])?;
     systemctl(&["restart", UNIT]).context("the agent does not start; `journalctl -u skein` says why")?;
     println!("the agent runs, and starts with this machine");
-    if agent::invite::trusted(&config.data).is_ok() {
+    if agent::admin::invite::trusted(&config.data).is_ok() {
         println!("  agent status\n  export KUBECONFIG={}", config.data.join("kubeconfig").display());
     }
     Ok(())
@@ -95,7 +97,7 @@ pub fn uninstall(config: Config, force: bool, delete_volumes: bool) -> anyhow::R
     let data = config.data.clone();
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(vacate::vacate(config, force))?;
     if delete_volumes {
-        crate::beneath::unless_gone(std::fs::remove_dir_all(&volumes))?;
+        skein_io::safe_fs::unless_gone(std::fs::remove_dir_all(&volumes))?;
         std::fs::remove_dir(data).ok();
     }
     let is_packaged = Path::new(PACKAGED_UNIT).exists();
@@ -104,7 +106,8 @@ pub fn uninstall(config: Config, force: bool, delete_volumes: bool) -> anyhow::R
     let unpackaged =
         [DEFAULTS.0].into_iter().filter(|_| !is_packaged).chain([PROGRAM].into_iter().filter(|_| has_program));
     for path in FILES.map(|(path, _)| path).into_iter().chain([config::FILE]).chain(unpackaged) {
-        crate::beneath::unless_gone(std::fs::remove_file(path)).with_context(|| format!("{path} cannot be deleted"))?;
+        skein_io::safe_fs::unless_gone(std::fs::remove_file(path))
+            .with_context(|| format!("{path} cannot be deleted"))?;
     }
     Path::new(config::FILE).parent().map(std::fs::remove_dir);
     systemctl(&["daemon-reload"]).ok();

@@ -14,7 +14,7 @@ pub fn read(folder: &Path) -> anyhow::Result<String> {
     match std::fs::read_to_string(&path) {
         Ok(text) => Ok(text),
         Err(error) if error.kind() == ErrorKind::NotFound => {
-            crate::agent::invite::trusted(folder)?;
+            crate::agent::admin::invite::trusted(folder)?;
             bail!(
                 "there is no {}: start the agent first (agent up), or name its data folder with --data",
                 path.display()

@@ -25,7 +25,7 @@ use clap::{Args as _, CommandFactory as _, Parser, Subcommand};
 use tracing_subscriber::EnvFilter;
 
 use crate::agent;
-use crate::agent::orders::Wish;
+use crate::agent::admin::orders::Wish;
 use crate::config::{Config, Settings};
 
 /// Skein: a masterless container orchestrator. Every machine runs this one program.
@@ -118,7 +118,7 @@ enum Command {
         /// Where the pages are written
         folder: PathBuf,
     },
-    #[command(hide = true, name = agent::upgrade::LEVEL_COMMAND)]
+    #[command(hide = true, name = agent::admin::upgrade::LEVEL_COMMAND)]
     Level,
     /// Invite machines into the cluster
     Token {
@@ -180,12 +180,12 @@ enum Command {
         #[command(flatten)]
         place: Place,
     },
-    #[command(hide = true, name = agent::warden::COMMAND)]
+    #[command(hide = true, name = agent::host::warden::COMMAND)]
     Warden {
         /// Where the deadlines are
         folder: PathBuf,
     },
-    #[command(hide = true, name = crate::datapath::COMMAND)]
+    #[command(hide = true, name = skein_net::datapath::COMMAND)]
     Traffic,
     /// Put back what one change has done to an object, as a new change
     Undo {
@@ -274,7 +274,7 @@ struct Place {
 /// Runs the program. Exit codes: 0 done, 1 failed (one sentence on standard error), 2 wrong usage, 3 this machine is removed.
 pub fn main() -> ExitCode {
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
-    agent::own_resolver::choose();
+    agent::host::own_resolver::choose();
     let cli = Cli::parse();
     let result = match cli.command {
         Command::Up { settings, log_json } => up(settings, None, log_json, cli.config),
@@ -305,7 +305,7 @@ pub fn main() -> ExitCode {
             std::io::stdout().write_all(&text).map_err(Into::into)
         }
         Command::Manual { folder } => clap_mangen::generate_to(Cli::command(), folder).map_err(Into::into),
-        Command::Level => writeln!(std::io::stdout(), "{}", crate::features::LEVEL).map_err(Into::into),
+        Command::Level => writeln!(std::io::stdout(), "{}", skein_base::features::LEVEL).map_err(Into::into),
         Command::Token { command: token::Command::Create { ttl, role, from, name, place } } => {
             folder(place, cli.config).and_then(|f| token::create(&f, ttl, role, from, name.as_deref()))
         }
@@ -337,12 +337,12 @@ pub fn main() -> ExitCode {
             folder(place, cli.config).and_then(|f| history::show(&f, &object, &home, output))
         }
         Command::Warden { folder } => {
-            agent::open_files::as_before();
-            agent::warden::run(&folder)
+            agent::host::open_files::as_before();
+            agent::host::warden::run(&folder)
         }
         Command::Traffic => {
             #[cfg(target_env = "gnu")]
-            agent::heap::give_back();
+            agent::host::heap::give_back();
             agent::traffic::carry(|voice, json| log_to(move || voice.clone(), json))
         }
         Command::Undo { object, change, force, home, place } => {
@@ -361,13 +361,13 @@ pub fn main() -> ExitCode {
 
 fn up(settings: Settings, ticket: Option<agent::Ticket>, log_json: bool, file: Option<PathBuf>) -> anyhow::Result<()> {
     #[cfg(target_env = "gnu")]
-    agent::heap::give_back();
+    agent::host::heap::give_back();
     log_to(std::io::stderr, log_json);
-    if agent::upgrade::trial::attend()? {
+    if agent::admin::upgrade::trial::attend()? {
         return Ok(());
     }
     let config = Config { log_json, ..complete(settings, file)? };
-    agent::open_files::raise();
+    agent::host::open_files::raise();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(WORKERS).enable_all().build()?;
     runtime.block_on(agent::run(config, ticket))
 }

@@ -9,7 +9,7 @@ use std::process::Command;
 use anyhow::{Context as _, ensure};
 use sha2::{Digest as _, Sha256};
 
-use crate::agent::upgrade::signature::{self, ReleaseKeys};
+use crate::agent::admin::upgrade::signature::{self, ReleaseKeys};
 
 /// Returns the version that is meant, if no files are.
 pub fn version_in(given: &[PathBuf]) -> Option<&str> {

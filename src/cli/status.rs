@@ -7,9 +7,10 @@ use anyhow::bail;
 use serde::Serialize;
 use serde_json::Value;
 
+use crate::agent::{CLOCK_SKEWED, DATA_LOST, Partition};
+
 use super::client::{self, Client};
 use super::kubeconfig;
-use crate::agent::{CLOCK_SKEWED, DATA_LOST, Partition};
 
 /// Where the Leases are that show who is alive and who leads.
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
@@ -81,8 +82,8 @@ struct Pods {
 /// Prints the report. Fails if the agent does not answer or a node is not ready.
 pub fn run(folder: &Path, format: Format) -> anyhow::Result<()> {
     let config = kubeconfig::read(folder)?;
-    let cluster = crate::agent::invite::cluster(folder)?;
-    let level = crate::agent::invite::level(folder)?;
+    let cluster = crate::agent::admin::invite::cluster(folder)?;
+    let level = crate::agent::admin::invite::level(folder)?;
     let mut report = client::wait(report(&config, cluster, level))?;
     report.displaced = displaced(folder);
     match format {

@@ -7,9 +7,11 @@ use std::time::Duration;
 use clap::Subcommand;
 use ipnet::Ipv4Net;
 
+use skein_auth::trust;
+
+use crate::agent::admin::invite;
+
 use super::Place;
-use crate::agent::invite;
-use crate::trust;
 
 /// The longest that a token may be valid.
 const MAX_TTL: Duration = Duration::from_secs(30 * 24 * 3600);

@@ -10,9 +10,10 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use tokio::time::{sleep, timeout};
 
-use crate::agent::orders::{self, Wish};
-use crate::agent::upgrade::{Build, Offer, STEP_TIMEOUT, Standing, Step, signature, trial};
-use crate::agent::{invite, wire};
+use crate::agent::admin::invite;
+use crate::agent::admin::orders::{self, Wish};
+use crate::agent::admin::upgrade::{Build, Offer, STEP_TIMEOUT, Standing, Step, signature, trial};
+use crate::agent::peer::wire;
 
 use super::releases::{self, Download};
 
@@ -225,8 +226,9 @@ async fn answer(stream: &mut UnixStream) -> anyhow::Result<Standing> {
 
 #[cfg(test)]
 mod tests {
+    use crate::agent::host::warden;
+
     use super::*;
-    use crate::agent::warden;
 
     fn build(machine: &str, digest: &str) -> Build {
         Build { digest: digest.into(), size: 1, machine: machine.into() }
@@ -250,7 +252,7 @@ mod tests {
     async fn workers_that_lie_or_fail_are_named_and_stop_nobody() {
         let data = tempfile::tempdir().unwrap();
         let run = warden::folder_of(data.path());
-        let listener = crate::datapath::listen(&run.join("orders.sock")).unwrap();
+        let listener = skein_net::datapath::listen(&run.join("orders.sock")).unwrap();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 answer_once(stream).await.unwrap();

@@ -6,8 +6,9 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
-use crate::agent::orders::{self, Wish};
-use crate::storage::{HOME, PROMOTE, copies, items, text};
+use skein_state::storage::{HOME, PROMOTE, copies, items, text};
+
+use crate::agent::admin::orders::{self, Wish};
 
 use super::client::{self, Client};
 use super::{Place, kubeconfig};

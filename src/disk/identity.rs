@@ -6,8 +6,8 @@ use std::net::SocketAddrV4;
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
-use crate::election::{Ballot, Registers, Voters};
-use crate::ids::Term;
+use skein_base::ids::Term;
+use skein_consensus::election::{Ballot, Registers, Voters};
 
 /// The name of the identity file.
 pub const IDENTITY: &str = "identity";

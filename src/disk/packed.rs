@@ -8,8 +8,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 
-use crate::election::{self, MAX_ALL, Registers, Voters};
-use crate::features::{self, Feature};
+use skein_base::features::{self, Feature};
+use skein_consensus::election::{self, MAX_ALL, Registers, Voters};
 
 use super::identity::Registry;
 
@@ -67,11 +67,12 @@ fn should_pack(registers: &Registers) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use skein_consensus::election::{Register, Stamp};
+
     use super::super::identity::REGISTERS;
     use super::super::registry::{self, Ledger};
     use super::super::{Files, MemoryFiles, sealed};
     use super::*;
-    use crate::election::{Register, Stamp};
 
     /// The file as builds below level 8 read it.
     #[derive(Deserialize)]

@@ -11,7 +11,7 @@
 
 use minicbor::{Decode, Encode};
 
-use crate::election::{self, Register, Registers, Stamp};
+use skein_consensus::election::{self, Register, Registers, Stamp};
 
 use super::files::{Files, remove_if_there};
 use super::identity::{REGISTERS, REGISTERS_COPY, REGISTERS_LOG, REGISTERS_LOG_COPY, Registry};
@@ -246,10 +246,11 @@ fn apply(registers: &mut Registers, edit: Edit) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use skein_base::ids::{NodeId, Term};
+    use skein_consensus::election::Voters;
+
     use super::super::memory::MemoryFiles;
     use super::*;
-    use crate::election::Voters;
-    use crate::ids::{NodeId, Term};
 
     fn register(seq: u64, value: &str) -> Register {
         Register { stamp: Stamp { term: Term(3), seq }, value: value.into() }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use crate::election::{Ballot, Registers, SaveId, Voters};
+use skein_consensus::election::{Ballot, Registers, SaveId, Voters};
 
 use super::files::Files;
 use super::identity::{Registry, VOTE, Vote};
@@ -169,13 +169,15 @@ impl<F: Files, R: FnMut(Report)> Clerk<F, R> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::mpsc::{Receiver, channel};
+
+    use skein_base::ids::{NodeId, Term};
+    use skein_consensus::election::Register;
+
     use super::super::identity::REGISTERS;
     use super::super::memory::MemoryFiles;
     use super::super::registry;
     use super::*;
-    use crate::election::Register;
-    use crate::ids::{NodeId, Term};
-    use std::sync::mpsc::{Receiver, channel};
 
     fn start(files: &MemoryFiles) -> (Votes, Receiver<Report>) {
         let (reports, seen) = channel();
@@ -189,7 +191,8 @@ mod tests {
     }
 
     fn registers(value: u8) -> Registers {
-        [("member/x".to_owned(), Register { stamp: crate::election::Stamp::default(), value: vec![value] })].into()
+        [("member/x".to_owned(), Register { stamp: skein_consensus::election::Stamp::default(), value: vec![value] })]
+            .into()
     }
 
     fn vote(files: &MemoryFiles) -> Vote {

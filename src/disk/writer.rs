@@ -6,8 +6,8 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use crate::election::SaveId;
-use crate::ids::PersistId;
+use skein_base::ids::PersistId;
+use skein_consensus::election::SaveId;
 
 use super::files::Files;
 use super::log::Log;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
-use crate::time::Wall;
+use skein_base::time::Wall;
 
 /// Measures nodes and their containers.
 pub trait Meters: Send + Sync {

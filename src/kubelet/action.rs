@@ -9,8 +9,8 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use crate::ids::Uid;
-use crate::time::Wall;
+use skein_base::ids::Uid;
+use skein_base::time::Wall;
 
 use super::devices::Device;
 use super::gauges::{Gauges, Weights};

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 
 use ipnet::Ipv4Net;
 
-use crate::ids::Uid;
+use skein_base::ids::Uid;
 
 /// The addresses of the node's pod range.
 #[derive(Debug)]

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Pod};
 
-use crate::ids::Uid;
-use crate::object::fit::{self, Misfit, Resources, Usage};
-use crate::object::{Key, Quantity, kinds, sysctl};
-use crate::store::Snapshot;
+use skein_base::ids::Uid;
+use skein_object::fit::{self, Misfit, Resources, Usage};
+use skein_object::{Key, Quantity, kinds, sysctl};
+use skein_state::store::Snapshot;
 
 use super::Config;
 use super::pod::Worker;

@@ -2,7 +2,8 @@
 
 use k8s_openapi::api::core::v1::{ContainerState, ContainerStateTerminated, ContainerStatus, PodStatus};
 
-use crate::time::{Now, Wall};
+use skein_base::time::{Now, Wall};
+use skein_object::time::KubeTime;
 
 use super::action::{ListedContainer, ListedPod};
 use super::pod::{Context, Worker};

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{NodeStatus, PodStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
-use crate::time::Wall;
+use skein_base::time::Wall;
+use skein_object::time::KubeTime;
 
 /// Status and transition time of each condition.
 #[derive(Clone, Debug, Default)]

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
 
-use crate::object::NoteType::{Normal, Warning};
-use crate::time::{Mono, Now, Wall};
+use skein_base::time::{Mono, Now, Wall};
+use skein_object::NoteType::{Normal, Warning};
 
 use super::action::{ContainerSpec, SandboxSpec, Step, VolumeSource, VolumeSpec};
 use super::lasting;

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
-use crate::ids::Uid;
-use crate::object::validation::names;
+use skein_base::ids::Uid;
+use skein_object::validation::names;
 
 use super::admission::Refusal;
 use super::pod::Worker;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{ConfigMap, Container, EnvFromSource, EnvVar, Secret, Service};
 
-use crate::object::{Key, kinds};
-use crate::store::Snapshot;
+use skein_object::{Key, kinds};
+use skein_state::store::Snapshot;
 
 use super::expansion;
 use super::fields::Subject;
@@ -194,10 +194,12 @@ fn service_variables(service: &Service, out: &mut BTreeMap<String, String>) {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::kubelet::resources::Capacity;
-    use crate::kubelet::tests::world;
     use serde_json::{Value, json};
+
+    use crate::resources::Capacity;
+    use crate::tests::world;
+
+    use super::*;
 
     fn resolve(container: &Value, objects: &[Value]) -> Result<Vec<(String, String)>, String> {
         let pod = serde_json::from_value(json!({

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::PodSpec;
 
-use crate::ids::Uid;
-use crate::object::NoteType::Warning;
-use crate::object::{Quantity, fit};
-use crate::time::Mono;
+use skein_base::ids::Uid;
+use skein_base::time::Mono;
+use skein_object::NoteType::Warning;
+use skein_object::{Quantity, fit};
 
 use super::gauges::Files;
 use super::pod::{Context, Worker};

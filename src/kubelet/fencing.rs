@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::ids::Uid;
-use crate::object::NoteType::Warning;
-use crate::time::{Mono, Now};
+use skein_base::ids::Uid;
+use skein_base::time::{Mono, Now};
+use skein_object::NoteType::Warning;
 
 use super::action::Exit;
 use super::gauges::Chore;

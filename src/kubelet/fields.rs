@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceFieldSelector};
 
-use crate::object::Quantity;
+use skein_object::Quantity;
 
 use super::resources::{Capacity, limit, request};
 

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::ids::Uid;
-use crate::time::Wall;
+use skein_base::ids::Uid;
+use skein_base::time::Wall;
 
 use super::action::PodRef;
 

@@ -5,10 +5,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::ids::Uid;
-use crate::object::NoteType;
-use crate::object::hold::{self, Slot};
-use crate::time::{Mono, Now};
+use skein_base::ids::Uid;
+use skein_base::time::{Mono, Now};
+use skein_object::NoteType;
+use skein_object::hold::{self, Slot};
 
 use super::decide::Move;
 use super::pod::{Context, Worker};

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::LifecycleHandler;
 
-use crate::object::NoteType::{Normal, Warning};
-use crate::time::Mono;
+use skein_base::time::Mono;
+use skein_object::NoteType::{Normal, Warning};
 
 use super::action::{ProbeId, ProbeKind, ProbeSpec, Step};
 use super::pod::{Context, Worker};

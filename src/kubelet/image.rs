@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Container;
 
-use crate::time::Mono;
+use skein_base::time::Mono;
 
 use super::action::{ImageError, Login, Step};
 use super::restart::Retry;

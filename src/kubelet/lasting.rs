@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{Pod, Volume as PodVolume};
 use serde_json::{Value, json};
 
-use crate::storage::disk::Disk;
-use crate::storage::{Claim, Deed, Sort, Volume, drivers, items, text};
-use crate::store::Snapshot;
+use skein_state::storage::disk::Disk;
+use skein_state::storage::{Claim, Deed, Sort, Volume, drivers, items, text};
+use skein_state::store::Snapshot;
 
 use super::action::{VolumeSource, VolumeSpec};
 use super::env::secret;

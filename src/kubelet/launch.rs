@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use k8s_openapi::api::core::v1::{AppArmorProfile, Container, Pod, PodSpec, SecurityContext};
 use sha2::{Digest, Sha256};
 
-use crate::object::{Key, kinds, pod_security};
-use crate::store::Snapshot;
+use skein_object::{Key, kinds, pod_security};
+use skein_state::store::Snapshot;
 
 use super::action::{ContainerSpec, MountSpec, Profile, SecuritySpec};
 use super::env::Env;
@@ -199,10 +199,12 @@ fn full_name(pod: &Pod) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::kubelet::resources::Capacity;
-    use crate::kubelet::tests::world;
     use serde_json::{Value, json};
+
+    use crate::resources::Capacity;
+    use crate::tests::world;
+
+    use super::*;
 
     fn build(pod: &Value) -> Result<ContainerSpec, String> {
         build_of(None, pod)

@@ -16,13 +16,15 @@ use std::time::Duration;
 use ipnet::Ipv4Net;
 use serde_json::Value;
 
-use crate::ids::Uid;
-use crate::object::{Key, Note, kinds};
-use crate::store::Snapshot;
-use crate::time::{Mono, Now};
-use crate::trust::Issuer;
+use skein_auth::trust::Issuer;
+use skein_base::ids::Uid;
+use skein_base::time::{Mono, Now};
+use skein_object::{Key, Note, kinds};
+use skein_state::store::Snapshot;
 
 pub mod action;
+pub mod contract;
+pub mod fake;
 
 mod address;
 mod admission;

@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD_NO_PAD;
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use serde_json::Value;
 
-use crate::store::Snapshot;
+use skein_state::store::Snapshot;
 
 use super::action::Login;
 use super::env::secret;
@@ -88,8 +88,9 @@ mod tests {
     use base64::engine::general_purpose::STANDARD;
     use serde_json::json;
 
+    use crate::tests::world;
+
     use super::*;
-    use crate::kubelet::tests::world;
 
     #[test]
     fn a_password_goes_to_its_registry_alone() {

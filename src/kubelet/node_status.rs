@@ -8,11 +8,12 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use serde_json::Value;
 
-use crate::ids::Revision;
-use crate::object::{Key, kinds};
-use crate::storage::disk::{LOG_UNWRITABLE, RUNTIME_DOWN, VOLUMES_DAMAGED};
-use crate::store::Snapshot;
-use crate::time::Now;
+use skein_base::ids::Revision;
+use skein_base::time::Now;
+use skein_object::time::KubeTime;
+use skein_object::{Key, kinds};
+use skein_state::storage::disk::{LOG_UNWRITABLE, RUNTIME_DOWN, VOLUMES_DAMAGED};
+use skein_state::store::Snapshot;
 
 use super::action::RuntimeInfo;
 use super::conditions::Transitions;
@@ -263,8 +264,7 @@ fn lost(all: &[String]) -> Option<String> {
 /// Reads back what an earlier agent wrote, for a node whose runtime does not answer yet.
 fn recalled(status: &NodeStatus) -> Option<RuntimeInfo> {
     let info = status.node_info.clone()?;
-    let amount =
-        |name: &str| -> Option<crate::object::Quantity> { status.capacity.as_ref()?.get(name)?.0.parse().ok() };
+    let amount = |name: &str| -> Option<skein_object::Quantity> { status.capacity.as_ref()?.get(name)?.0.parse().ok() };
     Some(RuntimeInfo {
         version: info.container_runtime_version,
         os_image: info.os_image,
@@ -278,9 +278,11 @@ fn recalled(status: &NodeStatus) -> Option<RuntimeInfo> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::kubelet::tests::world;
     use serde_json::json;
+
+    use crate::tests::world;
+
+    use super::*;
 
     fn info() -> RuntimeInfo {
         RuntimeInfo { version: "docker://27.1.0".into(), cpus: 4, memory: 8 << 30, ..RuntimeInfo::default() }

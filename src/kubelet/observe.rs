@@ -3,8 +3,9 @@
 
 use k8s_openapi::api::core::v1::ContainerStateTerminated;
 
-use crate::object::NoteType::{Normal, Warning};
-use crate::time::{Now, Wall};
+use skein_base::time::{Now, Wall};
+use skein_object::NoteType::{Normal, Warning};
+use skein_object::time::KubeTime;
 
 use super::action::{Exit, ImageError, ListedSandbox, PodEvent};
 use super::image::{go_duration, invalid_name, never_pull};

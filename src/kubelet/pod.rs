@@ -15,18 +15,16 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Pod, PodSpec, PodStatus};
 
-use crate::ids::Revision;
-use crate::object::{Key, Note, NoteType, hold, kinds};
-use crate::store::{Entry, Snapshot};
-use crate::time::{Mono, Now, Wall};
+use skein_base::ids::Revision;
+use skein_base::time::{Mono, Now, Wall};
+use skein_object::{Key, Note, NoteType, hold, kinds};
+use skein_state::store::{Entry, Snapshot};
 
 use super::action::{Action, Exit, ListedSandbox, PodRef, Step, VolumeSpec};
 use super::address::Addresses;
 use super::admission::Refusal;
 use super::conditions::Transitions;
-use super::ephemeral;
 use super::fields::Subject;
-use super::lasting;
 use super::resize::Resize;
 use super::resources::Capacity;
 use super::restart::{Policy, Retry};
@@ -34,7 +32,7 @@ use super::slot::{List, Slot};
 use super::teardown::Teardown;
 use super::tokens::Tokens;
 use super::volumes::references;
-use super::{Config, Output};
+use super::{Config, Output, ephemeral, lasting};
 
 /// After this time without an answer a step is taken for lost, against the runtime's promise.
 const LOST: Duration = Duration::from_secs(600);

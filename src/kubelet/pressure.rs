@@ -8,8 +8,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::ids::Uid;
-use crate::time::{Mono, Now};
+use skein_base::ids::Uid;
+use skein_base::time::{Mono, Now};
 
 use super::Options;
 use super::eviction::{self, Lack};

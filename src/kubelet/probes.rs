@@ -6,7 +6,7 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{Container, ExecAction, HTTPGetAction, Probe, TCPSocketAction};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
-use crate::time::Mono;
+use skein_base::time::Mono;
 
 use super::action::{ProbeHandler, ProbeId, ProbeKind, ProbeSpec};
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Container, PodSpec};
 
-use crate::object::NoteType::{Normal, Warning};
+use skein_object::NoteType::{Normal, Warning};
 
 use super::action::Step;
 use super::admission::Refusal;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{Container, PodSpec};
 use k8s_openapi::apimachinery::pkg::api::resource;
 
-use crate::object::Quantity;
+use skein_object::Quantity;
 
 use super::action::ResourceSpec;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::time::{Backoff, Mono};
+use skein_base::time::{Backoff, Mono};
 
 /// `spec.restartPolicy`, or what stands in for it on an init container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

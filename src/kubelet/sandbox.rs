@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 
 use k8s_openapi::api::core::v1::{Pod, PodSpec, Sysctl};
 
-use crate::object::sysctl;
+use skein_object::sysctl;
 
 use super::Config;
 use super::action::{DnsSpec, SandboxSpec, VolumeSpec};
@@ -82,9 +82,11 @@ fn cluster_dns(config: &Config, namespace: &str) -> DnsSpec {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::kubelet::tests::world;
     use serde_json::{Value, json};
+
+    use crate::tests::world;
+
+    use super::*;
 
     fn build(spec: &Value) -> SandboxSpec {
         let pod: Pod =

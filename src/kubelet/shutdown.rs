@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::ids::Uid;
-use crate::time::Mono;
+use skein_base::ids::Uid;
+use skein_base::time::Mono;
 
 use super::pod::{Context, Doing, Worker};
 use super::restart::Policy;

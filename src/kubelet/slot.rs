@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Container, ContainerStateTerminated, ResourceRequirements};
 
-use crate::time::{Mono, Now, Wall};
+use skein_base::time::{Mono, Now, Wall};
+use skein_object::time::KubeTime;
 
 use super::action::{ContainerState, Exit, ListedContainer};
 use super::devices::Device;

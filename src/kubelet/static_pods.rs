@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-use crate::object::raw::Raw;
-use crate::object::write::{self, FieldValidation};
-use crate::object::{Key, kinds};
-use crate::store::{Change, DeleteOptions, Entry, Precondition, Snapshot};
+use skein_object::raw::Raw;
+use skein_object::write::{self, FieldValidation};
+use skein_object::{Key, kinds};
+use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Snapshot};
 
 /// The annotation that names a pod's file.
 const FILE: &str = "skein.dev/file";
@@ -73,8 +73,9 @@ pub fn plan(view: &Snapshot, node: &Entry, manifests: &Manifests) -> Vec<(String
 
 #[cfg(test)]
 mod tests {
+    use crate::tests::world;
+
     use super::*;
-    use crate::kubelet::tests::world;
 
     const POD: &str =
         "apiVersion: v1\nkind: Pod\nmetadata: {name: dns}\nspec: {containers: [{name: c, image: 'web:1'}]}\n";

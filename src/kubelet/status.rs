@@ -6,8 +6,9 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
-use crate::object::disruption::TARGET;
-use crate::time::Wall;
+use skein_base::time::Wall;
+use skein_object::disruption::TARGET;
+use skein_object::time::KubeTime;
 
 use super::Output;
 use super::lasting::is_lasting;
@@ -337,7 +338,7 @@ fn waiting(
     pod: &str,
     cx: &Context<'_>,
     has_init: bool,
-) -> Option<(ContainerState, Option<crate::time::Mono>)> {
+) -> Option<(ContainerState, Option<skein_base::time::Mono>)> {
     if slot.running().is_some() {
         return None;
     }

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use crate::object::NoteType::Normal;
-use crate::time::{Mono, Now, Wall};
+use skein_base::time::{Mono, Now, Wall};
+use skein_object::NoteType::Normal;
+use skein_object::time::KubeTime;
 
 use super::Output;
 use super::action::Step;

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Pod, ServiceAccountTokenProjection};
 
-use crate::object::{Key, kinds};
-use crate::store::{Entry, Snapshot};
-use crate::time::{Mono, Now};
-use crate::trust::Issuer;
-use crate::trust::service_account::{Bound, Claims, Kubernetes, audience_and_lifetime};
+use skein_auth::trust::Issuer;
+use skein_auth::trust::service_account::{Bound, Claims, Kubernetes, audience_and_lifetime};
+use skein_base::time::{Mono, Now};
+use skein_object::{Key, kinds};
+use skein_state::store::{Entry, Snapshot};
 
 /// A token that is at most this old is kept, however long it lives.
 const OLDEST: Duration = Duration::from_secs(24 * 3600);

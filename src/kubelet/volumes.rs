@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{ConfigMap, DownwardAPIVolumeFile, KeyToPath, Pod, Volume, VolumeProjection};
 
-use crate::object::{Key, Quantity, kinds};
-use crate::store::Snapshot;
+use skein_object::{Key, Quantity, kinds};
+use skein_state::store::Snapshot;
 
 use super::action::{FileSpec, VolumeSource, VolumeSpec};
 use super::env::{config_map, found, secret};
@@ -85,7 +85,7 @@ pub(super) fn references(pod: &Pod) -> BTreeSet<Key> {
 }
 
 /// Lists the Secrets that a node has to open for a pod.
-pub fn secrets_of(view: &Snapshot, entry: &crate::store::Entry) -> BTreeSet<Key> {
+pub fn secrets_of(view: &Snapshot, entry: &skein_state::store::Entry) -> BTreeSet<Key> {
     let Some(pod) = entry.typed::<Pod>() else { return BTreeSet::new() };
     let mut found: BTreeSet<Key> = references(&pod).into_iter().filter(|key| *key.kind == kinds::SECRET).collect();
     let (own, spec) = (entry.key.namespace.as_str(), entry.value()["spec"].take());
@@ -99,7 +99,9 @@ pub fn secrets_of(view: &Snapshot, entry: &crate::store::Entry) -> BTreeSet<Key>
         items(&container["envFrom"]).iter().for_each(|source| add(None, &source["secretRef"]["name"]));
         items(&container["env"]).iter().for_each(|one| add(None, &one["valueFrom"]["secretKeyRef"]["name"]));
     }
-    for volume in entry.ties.iter().filter_map(|claim| crate::storage::Claim::named(view, own, claim)?.volume(view)) {
+    for volume in
+        entry.ties.iter().filter_map(|claim| skein_state::storage::Claim::named(view, own, claim)?.volume(view))
+    {
         for secret in ["nodeStageSecretRef", "nodePublishSecretRef"].map(|field| &volume.object["spec"]["csi"][field]) {
             add(secret["namespace"].as_str(), &secret["name"]);
         }
@@ -261,12 +263,15 @@ fn bits(own: Option<i32>, default: Option<i32>) -> u32 {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::kubelet::resources::Capacity;
-    use crate::kubelet::tests::world;
-    use crate::kubelet::tokens::Tokens;
-    use crate::time::Now;
     use serde_json::{Value, json};
+
+    use skein_base::time::Now;
+
+    use crate::resources::Capacity;
+    use crate::tests::world;
+    use crate::tokens::Tokens;
+
+    use super::*;
 
     fn resolve(volume: &Value) -> Result<VolumeSource, String> {
         resolve_for(&json!({}), volume).map(|volume| volume.source)

@@ -3,11 +3,11 @@
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-use crate::features::Feature;
-use crate::object::{Key, kinds, write};
-use crate::store::class::ROOT_CA;
-use crate::store::{Change, Rejected, Snapshot};
-use crate::time::Now;
+use skein_base::features::Feature;
+use skein_base::time::Now;
+use skein_object::{Key, kinds, write};
+use skein_state::store::class::ROOT_CA;
+use skein_state::store::{Change, Rejected, Snapshot};
 
 use super::Node;
 
@@ -113,9 +113,10 @@ fn volume(name: &str) -> Value {
 mod tests {
     use std::sync::Arc;
 
+    use skein_base::ids::{Revision, Uid};
+    use skein_state::store::Entry;
+
     use super::*;
-    use crate::ids::{Revision, Uid};
-    use crate::store::Entry;
 
     fn view(account: &Value) -> Snapshot {
         let mut view = Snapshot::starting_at(Revision(1));

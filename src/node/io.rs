@@ -4,21 +4,22 @@ use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 
-use crate::controllers::{Measured, Survey, Unsigned};
-use crate::election::{Ballot, Registers, SaveId};
-use crate::ids::{NodeId, PersistId, RequestId, Uid};
-use crate::kubelet::action::{Action, DnsSpec, Observation};
-use crate::kubelet::gauges::Chore;
-use crate::object::Note;
-use crate::routing::Routes;
-use crate::store::{Change, Committed, Rejected, Snapshot};
-use crate::time::Mono;
-use crate::trust::ring::Parcel;
-use crate::trust::{Admission, Declined, JoinRequest, Roll};
+use skein_auth::trust::ring::Parcel;
+use skein_auth::trust::{Admission, Declined, JoinRequest, Roll};
+use skein_base::ids::{NodeId, PersistId, RequestId, Uid};
+use skein_base::time::Mono;
+use skein_base::transport::Lane;
+use skein_consensus::election::{Ballot, Registers, SaveId};
+use skein_control::controllers::{Measured, Survey, Unsigned};
+use skein_kubelet::action::{Action, DnsSpec, Observation};
+use skein_kubelet::gauges::Chore;
+use skein_object::Note;
+use skein_routing::Routes;
+use skein_state::store::{Change, Committed, Rejected, Snapshot};
 
 use super::cluster::partition::Partition;
 use super::guard::{Done, Order};
-use super::message::{Lane, Message};
+use super::message::Message;
 
 /// Something that happened.
 #[derive(Debug)]

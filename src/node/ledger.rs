@@ -5,13 +5,14 @@
 
 use std::collections::BTreeMap;
 
-use crate::ids::{NodeId, PersistId, RequestId, Revision, Term};
-use crate::store::{Author, Change, Committed, Receipt, Rejected, Store, Ticket};
-use crate::time::Now;
+use skein_base::ids::{NodeId, PersistId, RequestId, Revision, Term};
+use skein_base::time::Now;
+use skein_base::transport::Lane;
+use skein_state::store::{Author, Change, Committed, Receipt, Rejected, Store, Ticket};
 
 use super::Effect;
 use super::guard::Petitions;
-use super::message::{Lane, Message};
+use super::message::Message;
 use super::notes::Recorder;
 use super::office::Work;
 
@@ -159,7 +160,7 @@ impl Outbox {
         self.frames.entry((to, message.lane())).or_default().push(message);
     }
 
-    /// Like [`Outbox::say`], but on the bulk lane: for an election message that [`is_large`](crate::election::Message::is_large).
+    /// Like [`Outbox::say`], but on the bulk lane: for an election message that [`is_large`](skein_consensus::election::Message::is_large).
     pub fn say_in_bulk(&mut self, to: NodeId, message: Message) {
         self.frames.entry((to, Lane::Bulk)).or_default().push(message);
     }

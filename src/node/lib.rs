@@ -48,14 +48,17 @@ use std::sync::Arc;
 use ipnet::Ipv4Net;
 use sha2::{Digest, Sha256};
 
-use crate::election::{self, Ballot, Registers};
-use crate::ids::{ClusterId, Revision};
-use crate::object::kinds;
-use crate::object::pod_security::Level;
-use crate::store::{self, OpenReport, Snapshot, Store, WatchEvent};
-use crate::time::Now;
-use crate::trust::{ClusterSettings, Role};
-use crate::{gossip, kubelet, membership, routing};
+use skein_auth::trust::{ClusterSettings, Role};
+use skein_base::ids::{ClusterId, Revision};
+use skein_base::time::Now;
+use skein_consensus::election::{self, Ballot, Registers};
+use skein_consensus::membership;
+use skein_kubelet as kubelet;
+use skein_object::kinds;
+use skein_object::pod_security::Level;
+use skein_routing as routing;
+use skein_state::gossip;
+use skein_state::store::{self, OpenReport, Snapshot, Store, WatchEvent};
 
 use cluster::{Asker, Cluster, Office};
 use guard::Guard;
@@ -69,7 +72,7 @@ pub use guard::{Done, Order, Petition, Succession, granted_report, keys_in};
 pub use io::{Effect, Input, Request, Review};
 pub use office::classify;
 
-pub use crate::controllers::{Answer, Measured, PodUse, Question, Survey};
+pub use skein_control::controllers::{Answer, Measured, PodUse, Question, Survey};
 
 /// What a node is told at its start.
 pub struct Config {
@@ -98,10 +101,10 @@ pub struct Config {
     /// So many tombstones are collected at once where all members are there.
     pub tombstones: usize,
     /// Until when each pod may run that must never run twice, as an earlier run of this node has told its warden.
-    pub leases: BTreeMap<crate::ids::Uid, crate::time::Mono>,
+    pub leases: BTreeMap<skein_base::ids::Uid, skein_base::time::Mono>,
     /// Where members may be whose address is not known yet: those of a joiner's token.
     pub seeds: Vec<SocketAddrV4>,
-    /// The agent's feature level: [`crate::features::LEVEL`], but for tests of mixed clusters.
+    /// The agent's feature level: [`skein_base::features::LEVEL`], but for tests of mixed clusters.
     pub level: u32,
     /// Whether it runs no pods and is a member for its vote.
     pub witness: bool,

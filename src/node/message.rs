@@ -8,14 +8,16 @@ use minicbor::{Decode, Decoder, Encode, Encoder};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::ids::{Term, Uid};
-use crate::object::hold::Slot;
-use crate::store::HorizonProgress;
-use crate::time::Wall;
-use crate::trust::grant::GrantMessage;
-use crate::trust::recovery::MAX_RECOVERY_BYTES;
-use crate::trust::{Admission, Declined, JoinRequest, SignedMember};
-use crate::{election, gossip, membership};
+use skein_auth::trust::grant::GrantMessage;
+use skein_auth::trust::recovery::MAX_RECOVERY_BYTES;
+use skein_auth::trust::{Admission, Declined, JoinRequest, SignedMember};
+use skein_base::ids::{Term, Uid};
+use skein_base::time::Wall;
+use skein_base::transport::Lane;
+use skein_consensus::{election, membership};
+use skein_object::hold::Slot;
+use skein_state::gossip;
+use skein_state::store::HorizonProgress;
 
 use super::cluster::leases::record;
 use super::{Done, Order, run_leases};
@@ -32,7 +34,7 @@ pub enum Message {
     Election(election::Message),
     /// About leading, in a generation of the cluster that is not the first.
     ElectionOf(u64, election::Message),
-    /// What proves the sender's generation of the cluster: a signed [`crate::trust::Recovery`]; nothing in the first.
+    /// What proves the sender's generation of the cluster: a signed [`skein_auth::trust::Recovery`]; nothing in the first.
     Recovery(Vec<u8>),
     /// About records.
     Gossip(gossip::Message),
@@ -58,7 +60,7 @@ pub enum Message {
         answer: Result<Admission, Declined>,
     },
     /// Asks the leader to write a Lease. Answered by [`Message::LeaseAnswer`] with the same number, if at all. Only from
-    /// [`crate::features::Feature::Leases`] on.
+    /// [`skein_base::features::Feature::Leases`] on.
     LeaseAsk {
         /// Correlates the answer.
         id: u64,
@@ -86,7 +88,7 @@ pub enum Message {
         /// What.
         done: Done,
     },
-    /// About a worker's keys. Only from [`crate::features::Feature::KeyGrants`] on. On the lane of records: it can be large.
+    /// About a worker's keys. Only from [`skein_base::features::Feature::KeyGrants`] on. On the lane of records: it can be large.
     Grant(GrantMessage),
     /// The sender's feature level; goes with everything about being alive.
     Level(u32),
@@ -174,15 +176,6 @@ pub struct Beat {
     pub term: Term,
     /// How often it has counted in that term.
     pub count: u64,
-}
-
-/// How urgent a frame is: each lane has a stream of its own, so that bulk never holds up a heartbeat.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Lane {
-    /// Small and urgent: membership, election, asks. When its queue is full the oldest frames are dropped.
-    Control,
-    /// Records. When its queue is full new frames are dropped, and repaired later.
-    Bulk,
 }
 
 impl Message {
@@ -367,7 +360,7 @@ impl Message {
             Self::LeaseAnswer { id, answer } => (LEASE_ANSWER, record::write_answered(*id, answer)),
             Self::Order { id, order } => (ORDER, numbered(*id, order)),
             Self::Done { id, done } => (DONE, numbered(*id, done)),
-            Self::Grant(message) => (GRANT, crate::trust::ring::json(message)),
+            Self::Grant(message) => (GRANT, skein_auth::trust::ring::json(message)),
             Self::Ask { id, ask: Ask::Join(request) } => (ASK_JOIN, numbered(*id, request)),
             Self::Answer { id, answer: Ok(admission) } => (ANSWER, numbered(*id, admission)),
             Self::Answer { id, answer: Err(declined) } => (REFUSAL, numbered(*id, declined)),

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::ids::{NodeId, Term};
-use crate::store::record::{Draft, Scribe};
-use crate::store::{MAX_RECORD_BYTES, PARTS, Range, RecordId, Sum, Verified};
-use crate::time::Mono;
-use crate::trust::ClusterSettings;
+use skein_auth::trust::ClusterSettings;
+use skein_base::ids::{NodeId, Term};
+use skein_base::time::Mono;
+use skein_state::store::record::{Draft, Scribe};
+use skein_state::store::{MAX_RECORD_BYTES, PARTS, Range, RecordId, Sum, Verified};
 
 use super::*;
 
@@ -49,7 +49,7 @@ fn published(count: usize, bytes: usize) -> Vec<Message> {
     let mut scribe = Scribe::new(me, 1, key);
     let value: Option<Arc<[u8]>> = Some(vec![7; bytes].into());
     let fields = [("field".to_owned(), value)];
-    let mut record = || Verified::read(scribe.write(Draft::Told(crate::ids::Uid([1; 16]), 1, &fields))).unwrap();
+    let mut record = || Verified::read(scribe.write(Draft::Told(skein_base::ids::Uid([1; 16]), 1, &fields))).unwrap();
     let mut machine = gossip::Gossip::new(gossip::Origin { node: me, incarnation: 1 }, 1);
     let peer = NodeId([255; 32]);
     let now = Mono::default();

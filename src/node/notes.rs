@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use crate::ids::Uid;
-use crate::object::{Key, Note, NoteType, kinds};
-use crate::store::{Author, Change, Precondition, WatchEvent};
-use crate::time::Now;
+use skein_base::ids::Uid;
+use skein_base::time::Now;
+use skein_object::{Key, Note, NoteType, kinds};
+use skein_state::store::{Author, Change, Precondition, WatchEvent};
 
 use super::ledger::Ledger;
 

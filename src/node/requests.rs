@@ -1,12 +1,11 @@
 //! What API clients ask for, and the one way by which their changes and those of controllers are written.
 
-use crate::ids::RequestId;
-use crate::store::{Author, Change, Committed, Rejected};
-use crate::time::Now;
+use skein_base::ids::RequestId;
+use skein_base::time::Now;
+use skein_state::store::{Author, Change, Committed, Rejected};
 
-use super::leases;
 use super::ledger::Waiter;
-use super::{Node, Request};
+use super::{Node, Request, leases};
 
 impl Node {
     pub(super) fn request(&mut self, now: Now, id: RequestId, request: Request) {

@@ -2,8 +2,8 @@
 
 use minicbor::{Decode, Encode};
 
-use crate::ids::{Term, Uid};
-use crate::object::hold::{MAX_SLOT, Slot};
+use skein_base::ids::{Term, Uid};
+use skein_object::hold::{MAX_SLOT, Slot};
 
 use super::message::{Held, Leased};
 

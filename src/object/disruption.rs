@@ -9,8 +9,9 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
 
+use skein_base::time::Wall;
+
 use super::{Key, kinds};
-use crate::time::Wall;
 
 /// For how long an eviction is held against a budget if its pod does not go (upstream's bound), in seconds.
 pub const HELD_FOR: i64 = 120;

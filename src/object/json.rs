@@ -60,9 +60,11 @@ pub fn write_as(out: &mut Vec<u8>, head: &str, json: &[u8]) {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::object::kinds;
     use serde_json::json;
+
+    use crate::kinds;
+
+    use super::*;
 
     fn text(value: &Value) -> String {
         String::from_utf8(write(value)).unwrap()

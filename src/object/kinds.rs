@@ -174,8 +174,9 @@ pub fn by_api_version(api_version: &str, kind: &str) -> Option<&'static Kind> {
 
 #[cfg(test)]
 mod tests {
+    use crate::schema;
+
     use super::*;
-    use crate::object::schema;
 
     #[test]
     fn kinds_are_found_both_ways() {

@@ -43,5 +43,6 @@ pub mod quota;
 pub mod raw;
 pub mod schema;
 pub mod sysctl;
+pub mod time;
 pub mod view;
 pub mod write;

@@ -1,6 +1,6 @@
 //! What is worth telling the user: the seed of a Kubernetes Event.
 
-use crate::ids::Uid;
+use skein_base::ids::Uid;
 
 use super::Key;
 

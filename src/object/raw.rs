@@ -153,7 +153,7 @@ impl Raw {
 const MAX_REPORTED: usize = 100;
 
 /// Adds `unknown field "spec.x"` and the like to `found`, each once.
-pub(in crate::object) fn report(found: &mut Vec<String>, what: &str, path: &str) {
+pub(crate) fn report(found: &mut Vec<String>, what: &str, path: &str) {
     let text = format!("{what} {path:?}");
     if found.len() < MAX_REPORTED && !found.contains(&text) {
         found.push(text);
@@ -161,7 +161,7 @@ pub(in crate::object) fn report(found: &mut Vec<String>, what: &str, path: &str)
 }
 
 /// Appends a member's name to a path.
-pub(in crate::object) fn push_name(path: &mut String, name: &str) {
+pub(crate) fn push_name(path: &mut String, name: &str) {
     if !path.is_empty() {
         path.push('.');
     }
@@ -169,7 +169,7 @@ pub(in crate::object) fn push_name(path: &mut String, name: &str) {
 }
 
 /// Appends an element's place to a path.
-pub(in crate::object) fn push_index(path: &mut String, index: usize) {
+pub(crate) fn push_index(path: &mut String, index: usize) {
     path.push_str(&format!("[{index}]"));
 }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::time::{Backoff, Mono};
+use skein_base::time::{Backoff, Mono};
 
 use super::routes::{Backends, Endpoint};
 

@@ -13,9 +13,9 @@ use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::object::{Key, Note, kinds};
-use crate::store::{Entry, Snapshot};
-use crate::time::Wall;
+use skein_base::time::Wall;
+use skein_object::{Key, Note, kinds};
+use skein_state::store::{Entry, Snapshot};
 
 use super::duties::warning;
 use super::http::{self, Pair};

@@ -4,14 +4,13 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use crate::ids::Uid;
-use crate::object::Key;
-use crate::store::Snapshot;
-use crate::store::class::{MANAGED_BY, MANAGER};
+use skein_base::ids::Uid;
+use skein_object::{Key, kinds};
+use skein_state::store::Snapshot;
+use skein_state::store::class::{MANAGED_BY, MANAGER};
 
 use super::mirror::is_written;
 use super::slices::SERVICE_NAME;
-use crate::object::kinds;
 
 /// The most addresses in one, as upstream's; what is over is left out and said in [`OVER_CAPACITY`].
 pub const MAX_ADDRESSES: usize = 1000;
@@ -105,9 +104,10 @@ fn address(endpoint: &Value) -> Value {
 mod tests {
     use std::sync::Arc;
 
+    use skein_base::ids::Revision;
+    use skein_state::store::Entry;
+
     use super::*;
-    use crate::ids::Revision;
-    use crate::store::Entry;
 
     fn view(objects: &[Value]) -> Snapshot {
         let mut view = Snapshot::starting_at(Revision(1 << 16));

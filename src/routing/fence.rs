@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::Uid;
-use crate::time::Mono;
+use skein_base::ids::Uid;
+use skein_base::time::Mono;
 
 use super::routes::{Listen, Routes};
 use super::writers::{Generations, Writer};

@@ -1,7 +1,9 @@
 use std::sync::Arc;
 
-use crate::routing::routes::{Backends, Endpoint, Protocol};
-use crate::routing::writers::Writers;
+use skein_base::transport::Protocol;
+
+use crate::routes::{Backends, Endpoint};
+use crate::writers::Writers;
 
 use super::*;
 

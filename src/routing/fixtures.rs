@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-use crate::ids::{Revision, Uid};
-use crate::object::{Key, gateway, kinds};
-use crate::store::{Change, Entry, Snapshot, WatchEvent};
-use crate::time::Wall;
+use skein_base::ids::{Revision, Uid};
+use skein_base::time::Wall;
+use skein_object::{Key, gateway, kinds};
+use skein_state::store::{Change, Entry, Snapshot, WatchEvent};
 
 use super::duties;
 use super::reader::{Reader, text};

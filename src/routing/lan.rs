@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::time::Mono;
+use skein_base::time::Mono;
 
 use super::fence::Freshness;
 

@@ -7,16 +7,17 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{ContainerPort, Pod};
 use serde::{Deserialize, Serialize};
 
-use crate::object::kinds;
-use crate::storage::disk::Disk;
-use crate::store::Entry;
+use skein_base::transport::Protocol;
+use skein_object::kinds;
+use skein_state::storage::disk::Disk;
+use skein_state::store::Entry;
 
 use super::addresses::Pool;
 use super::fence::Freshness;
 use super::lan::Fitness;
 use super::members::{self, DATA_PATH, FENCING};
 use super::reader::Reader;
-use super::routes::{Backends, Endpoint, Listen, Protocol, Routes};
+use super::routes::{Backends, Endpoint, Listen, Routes};
 use super::slices::address;
 
 /// This machine among the others.

@@ -7,8 +7,8 @@ use ipnet::Ipv4Net;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::object::kinds;
-use crate::store::{Change, Entry, Precondition};
+use skein_object::kinds;
+use skein_state::store::{Change, Entry, Precondition};
 
 use super::reader::{Reader, items, number, text};
 use super::routes::Listen;

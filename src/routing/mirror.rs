@@ -5,11 +5,11 @@ use std::net::IpAddr;
 
 use serde_json::{Value, json};
 
-use crate::ids::Uid;
-use crate::object::validation::names::special_address;
-use crate::object::{Key, kinds};
-use crate::store::class::{COMPUTED_BY, MANAGED_BY, MANAGER, MIRROR_MANAGER, is_projection};
-use crate::store::{Entry, Snapshot};
+use skein_base::ids::Uid;
+use skein_object::validation::names::special_address;
+use skein_object::{Key, kinds};
+use skein_state::store::class::{COMPUTED_BY, MANAGED_BY, MANAGER, MIRROR_MANAGER, is_projection};
+use skein_state::store::{Entry, Snapshot};
 
 use super::endpoints::MAX_ADDRESSES;
 use super::reader::items;
@@ -74,9 +74,10 @@ fn endpoints(subset: &Value) -> BTreeMap<&'static str, Vec<Value>> {
 
 #[cfg(test)]
 mod tests {
+    use crate::fixtures::{service, service_key, show, view};
+    use crate::{affected, endpoint_slices};
+
     use super::*;
-    use crate::routing::fixtures::{service, service_key, show, view};
-    use crate::routing::{affected, endpoint_slices};
 
     #[test]
     fn what_is_written_by_hand_is_mirrored_unless_it_says_otherwise() {

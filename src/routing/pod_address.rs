@@ -10,7 +10,7 @@ use std::sync::Arc;
 use ipnet::Ipv4Net;
 use serde::Deserialize;
 
-use crate::store::Entry;
+use skein_state::store::Entry;
 
 /// The pod ranges of the Nodes that were looked up so far.
 #[derive(Default)]
@@ -42,11 +42,12 @@ pub(super) fn range_of(node: &Entry) -> Option<Ipv4Net> {
 mod tests {
     use serde_json::{Value, json};
 
-    use crate::routing::fixtures::{node, pod, service_key, show, thing, view, web};
-    use crate::routing::policy::Policy;
-    use crate::routing::reader::Reader;
-    use crate::routing::routes::Protocol;
-    use crate::routing::{affected, endpoint_slices};
+    use skein_base::transport::Protocol;
+
+    use crate::fixtures::{node, pod, service_key, show, thing, view, web};
+    use crate::policy::Policy;
+    use crate::reader::Reader;
+    use crate::{affected, endpoint_slices};
 
     fn on_n2(name: &str, address: &str) -> Value {
         let mut pod = pod(name, address);

@@ -6,12 +6,13 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use k8s_openapi::api::discovery::v1::{Endpoint as SliceEndpoint, EndpointSlice};
 
-use crate::ids::Uid;
-use crate::object::Key;
-use crate::store::class::BALANCED;
+use skein_base::ids::Uid;
+use skein_base::transport::Protocol;
+use skein_object::Key;
+use skein_state::store::class::BALANCED;
 
 use super::router::Config;
-use super::routes::{Backends, Endpoint, Listen, Name, Protocol};
+use super::routes::{Backends, Endpoint, Listen, Name};
 use super::{addresses, sleep};
 
 /// Kubernetes' default of `sessionAffinityConfig.clientIP.timeoutSeconds`: three hours.

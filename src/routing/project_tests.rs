@@ -2,14 +2,15 @@
 
 use serde_json::{Value, json};
 
+use crate::fixtures::{self, pod, service, slice, terminating, unready, view, web};
+use crate::{Routes, endpoint_slices, routes};
+
 use super::*;
-use crate::routing::fixtures::{pod, service, slice, terminating, unready, view, web};
-use crate::routing::{Routes, endpoint_slices, fixtures, routes};
 
 /// The routes of one Service in namespace `shop`, its pods and slices, seen from node `n1`.
 fn routed(objects: impl IntoIterator<Item = Value>) -> Routes {
     let mut view = view(objects);
-    let services: Vec<_> = view.list(&crate::object::kinds::SERVICE, None).map(|e| e.key.clone()).collect();
+    let services: Vec<_> = view.list(&skein_object::kinds::SERVICE, None).map(|e| e.key.clone()).collect();
     for slice in services.iter().flat_map(|key| endpoint_slices(&view, key)).collect::<Vec<_>>() {
         fixtures::show(&mut view, slice);
     }

@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use crate::ids::Revision;
-use crate::object::{Key, Kind};
-use crate::store::{Entry, Snapshot};
+use skein_base::ids::Revision;
+use skein_object::{Key, Kind};
+use skein_state::store::{Entry, Snapshot};
 
 /// A view that is being read.
 pub struct Reader<'a> {
@@ -79,7 +79,7 @@ impl<'a> Reader<'a> {
     }
 
     pub(super) fn pods_on(&self, node: &str) -> Vec<Arc<Entry>> {
-        self.want(&crate::object::kinds::POD, |wanted| wanted.node = Some(node.to_owned()))
+        self.want(&skein_object::kinds::POD, |wanted| wanted.node = Some(node.to_owned()))
             .on_node(node)
             .cloned()
             .collect()

@@ -9,9 +9,9 @@ use ipnet::Ipv4Net;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 
-use crate::ids::Revision;
-use crate::object::{Key, Selector, kinds};
-use crate::store::{Entry, Snapshot};
+use skein_base::ids::Revision;
+use skein_object::{Key, Selector, kinds};
+use skein_state::store::{Entry, Snapshot};
 
 use super::pod_address::range_of;
 use super::project::{Part, part};

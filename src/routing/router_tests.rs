@@ -3,10 +3,11 @@
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
+use crate::fixtures::{self, namespace, pod, remove, service, service_key, show, view, web};
+use crate::routes::{Backends, Listen};
+use crate::{affected, endpoint_slices};
+
 use super::*;
-use crate::routing::fixtures::{self, namespace, pod, remove, service, service_key, show, view, web};
-use crate::routing::routes::{Backends, Listen};
-use crate::routing::{affected, endpoint_slices};
 
 fn backends<'a>(routes: &'a Routes, service: &str) -> &'a Arc<Backends> {
     routes.listeners.values().find(|b| b.service == service).expect("the service is routed")

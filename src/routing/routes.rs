@@ -9,7 +9,8 @@ use imbl::OrdMap;
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
-use crate::ids::Uid;
+use skein_base::ids::Uid;
+use skein_base::transport::Protocol;
 
 use super::http::Web;
 use super::machine::Machine;
@@ -132,38 +133,6 @@ impl fmt::Display for Listen {
                 write!(f, "port {}/{}", address.port(), protocol.name())
             }
             (protocol, address) => write!(f, "{address}/{}", protocol.name()),
-        }
-    }
-}
-
-/// A transport protocol.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum Protocol {
-    /// TCP.
-    Tcp,
-    /// UDP.
-    Udp,
-}
-
-impl Protocol {
-    /// Reads the field `protocol`; `None` for one that is not carried.
-    pub fn of(text: Option<&str>) -> Option<Self> {
-        [Self::Tcp, Self::Udp].into_iter().find(|protocol| protocol.name() == text.unwrap_or("TCP"))
-    }
-
-    /// Returns its name in manifests.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Tcp => "TCP",
-            Self::Udp => "UDP",
-        }
-    }
-
-    /// Returns its number in packets.
-    pub fn number(self) -> u8 {
-        match self {
-            Self::Tcp => 6,
-            Self::Udp => 17,
         }
     }
 }

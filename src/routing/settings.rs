@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use crate::object::{Note, kinds};
-use crate::store::{Change, Precondition};
+use skein_object::{Note, kinds};
+use skein_state::store::{Change, Precondition};
 
 use super::addresses::Pool;
 use super::certificates::LETS_ENCRYPT;
@@ -149,9 +149,10 @@ pub fn store_flags(reader: &Reader) -> Option<Change> {
 mod tests {
     use serde_json::json;
 
-    use crate::object::Key;
-    use crate::routing::fixtures::{make, named, namespace, node, remove, settle, show, view};
-    use crate::store::Snapshot;
+    use skein_object::Key;
+    use skein_state::store::Snapshot;
+
+    use crate::fixtures::{make, named, namespace, node, remove, settle, show, view};
 
     use super::*;
 

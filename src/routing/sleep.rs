@@ -10,9 +10,10 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::object::{Selector, kinds};
-use crate::store::{Change, Entry, Precondition};
-use crate::time::Wall;
+use skein_base::time::Wall;
+use skein_object::time::KubeTime;
+use skein_object::{Selector, kinds};
+use skein_state::store::{Change, Entry, Precondition};
 
 use super::duties::Duties;
 use super::reader::{Reader, duration, text};

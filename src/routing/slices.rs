@@ -13,10 +13,10 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
-use crate::ids::Uid;
-use crate::object::{Key, Selector, kinds};
-use crate::store::class::{COMPUTED_BY, MANAGED_BY, MANAGER, SLICE_MANAGER};
-use crate::store::{Entry, Snapshot, WatchEvent};
+use skein_base::ids::Uid;
+use skein_object::{Key, Selector, kinds};
+use skein_state::store::class::{COMPUTED_BY, MANAGED_BY, MANAGER, SLICE_MANAGER};
+use skein_state::store::{Entry, Snapshot, WatchEvent};
 
 use super::mirror;
 use super::pod_address::{PodRanges, range_of};

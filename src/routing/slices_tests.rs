@@ -2,10 +2,9 @@
 
 use serde_json::json;
 
+use crate::fixtures::{CREATED, pod, remove, service, service_key, show, terminating, uid, unready, view, web};
+
 use super::*;
-use crate::routing::fixtures::{
-    CREATED, pod, remove, service, service_key, show, terminating, uid, unready, view, web,
-};
 
 fn slices_of(objects: impl IntoIterator<Item = Value>) -> Vec<Value> {
     endpoint_slices(&view(objects), &service_key("web"))

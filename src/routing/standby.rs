@@ -9,8 +9,8 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{Pod, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 
-use crate::object::{Key, Selector, kinds};
-use crate::store::{NODE_UNREACHABLE, Snapshot, UNREACHABLE};
+use skein_object::{Key, Selector, kinds};
+use skein_state::store::{NODE_UNREACHABLE, Snapshot, UNREACHABLE};
 
 use super::project::part;
 use super::reader::mentions;
@@ -122,8 +122,8 @@ fn standby_node(view: &Snapshot, namespace: &str, endpoint: &Endpoint) -> Option
 mod tests {
     use serde_json::{Value, json};
 
-    use crate::routing::fixtures::{node, pod, service_key, show, terminating, unready, view, web};
-    use crate::routing::{endpoint_slices, routes};
+    use crate::fixtures::{node, pod, service_key, show, terminating, unready, view, web};
+    use crate::{endpoint_slices, routes};
 
     use super::*;
 

@@ -6,10 +6,10 @@ use std::net::Ipv4Addr;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::ids::Uid;
-use crate::object::{Key, kinds};
-use crate::storage::{Deed, Sort, Volume, copies};
-use crate::store::Entry;
+use skein_base::ids::Uid;
+use skein_object::{Key, kinds};
+use skein_state::storage::{Deed, Sort, Volume, copies};
+use skein_state::store::Entry;
 
 use super::reader::{Reader, items, mentions, text};
 
@@ -117,8 +117,9 @@ pub fn generations(reader: &Reader) -> Generations {
 mod tests {
     use serde_json::json;
 
-    use crate::routing::fixtures::{make, pod, show, view};
-    use crate::store::Snapshot;
+    use skein_state::store::Snapshot;
+
+    use crate::fixtures::{make, pod, show, view};
 
     use super::*;
 

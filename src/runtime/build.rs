@@ -4,7 +4,7 @@ use std::env;
 use std::path::Path;
 
 fn main() {
-    let source = "src/runtime/pause/pause.c";
+    let source = "pause/pause.c";
     println!("cargo:rerun-if-changed=build.rs");
     println!("cargo:rerun-if-changed={source}");
     let out = env::var("OUT_DIR").expect("cargo sets OUT_DIR for build scripts");

@@ -10,18 +10,15 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
-use crate::ids::Uid;
-use crate::kubelet::action::Action;
-use crate::kubelet::gauges::Chore;
-use crate::kubelet::lasting::Lasting;
+use skein_base::ids::Uid;
+use skein_kubelet::action::Action;
+use skein_kubelet::gauges::Chore;
+use skein_kubelet::lasting::Lasting;
 
-pub mod contract;
 pub mod docker;
-pub mod fake;
 mod nothing;
 
 pub use docker::Docker;
-pub use fake::FakeRuntime;
 pub use nothing::Nothing;
 
 /// Returns where the cgroup of a pod is that must never run twice, below the root of a hierarchy: with Docker's cgroupfs

@@ -3,8 +3,8 @@
 use futures_util::future::BoxFuture;
 use tokio::sync::mpsc;
 
-use crate::handle::{LogOptions, LogStream, Logs, Meters, Session, Sessions, Talk};
-use crate::kubelet::action::{Action, Observation, RuntimeInfo, architecture};
+use skein_io::{LogOptions, LogStream, Logs, Meters, Session, Sessions, Talk};
+use skein_kubelet::action::{Action, Observation, RuntimeInfo, architecture};
 
 use super::Runtime;
 

@@ -13,11 +13,12 @@ use futures_util::StreamExt as _;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::net::UnixListener;
 
-use crate::beneath::unless_gone;
-use crate::copies::{Index, Replica, Round, nobody_writes};
-use crate::handle::Errand;
-use crate::kubelet::lasting::Share;
-use crate::storage::Deed;
+use skein_io::Errand;
+use skein_io::safe_fs::unless_gone;
+use skein_kubelet::lasting::Share;
+use skein_state::storage::Deed;
+
+use crate::replication::{Index, Replica, Round, nobody_writes};
 
 use super::keeper::{Keeper, LOOK};
 use super::nfs::Visit;

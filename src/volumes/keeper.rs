@@ -10,14 +10,15 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use crate::handle::{Calls, Handle};
-use crate::ids::{ClusterId, Revision};
-use crate::object::{Note, NoteType, kinds};
-use crate::runtime::Writers;
-use crate::storage::disk::Disk;
-use crate::storage::{self, Deed, snapshots};
-use crate::store::{Change, Entry, Rejected, Snapshot};
-use crate::time::Wall;
+use skein_base::ids::{ClusterId, Revision};
+use skein_base::time::Wall;
+use skein_handle::Handle;
+use skein_io::Calls;
+use skein_object::{Note, NoteType, kinds};
+use skein_runtime::Writers;
+use skein_state::storage::disk::Disk;
+use skein_state::storage::{self, Deed, snapshots};
+use skein_state::store::{Change, Entry, Rejected, Snapshot};
 
 use super::locks::Locks;
 use super::shelf::{self, Shelf};

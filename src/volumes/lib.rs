@@ -18,6 +18,7 @@ mod locks;
 mod mounter;
 mod nfs;
 mod quota;
+pub mod replication;
 mod rounds;
 mod shelf;
 mod tender;

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
-use crate::beneath::unless_gone;
-use crate::ids::Uid;
-use crate::kubelet::lasting::Lasting;
-use crate::runtime::Mounts;
+use skein_base::ids::Uid;
+use skein_io::safe_fs::unless_gone;
+use skein_kubelet::lasting::Lasting;
+use skein_runtime::Mounts;
 
 use super::csi::Drivers;
 use super::shelf::Shelf;

@@ -9,8 +9,8 @@ use std::process::Command;
 
 use nix::mount::{MntFlags, umount2};
 
-use crate::beneath;
-use crate::kubelet::lasting::Share;
+use skein_io::safe_fs;
+use skein_kubelet::lasting::Share;
 
 /// What is tried where neither the user nor the helper chooses. Locks of version 3 need a daemon that comes with the helper.
 const VERSIONS: [&str; 3] = ["vers=4.1", "vers=4.0", "vers=3,tcp,nolock"];
@@ -76,12 +76,12 @@ impl Visit {
     /// Makes a volume's folder, open to any user.
     pub fn make(&self, volume: &str) -> io::Result<()> {
         // Any client of the server can put a symlink there, which this node would resolve in its own file system.
-        let dir = beneath::create_and_open(&self.0.join(volume))?;
+        let dir = safe_fs::create_and_open(&self.0.join(volume))?;
         dir.set_permissions(fs::Permissions::from_mode(0o777))
     }
 
     pub fn erase(&self, volume: &str) -> io::Result<()> {
-        beneath::delete(&self.0.join(volume), &self.0.join(format!("{volume}.old")))
+        safe_fs::delete(&self.0.join(volume), &self.0.join(format!("{volume}.old")))
     }
 }
 

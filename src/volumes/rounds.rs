@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::copies::{Index, Report};
-use crate::object::NoteType::Warning;
-use crate::storage::disk::Disk;
-use crate::storage::{Claim, Deed, copies, disk};
-use crate::store::Change;
-use crate::time::Wall;
+use skein_base::time::Wall;
+use skein_object::NoteType::Warning;
+use skein_state::storage::disk::{self, Disk};
+use skein_state::storage::{Claim, Deed, copies};
+use skein_state::store::Change;
+
+use crate::replication::{Index, Report};
 
 use super::apart;
 use super::keeper::Keeper;

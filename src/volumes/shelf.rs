@@ -20,10 +20,11 @@ use std::path::{Path, PathBuf};
 
 use rustix::io::Errno;
 
-use crate::beneath::{self, unless_gone};
-use crate::copies::Replica;
-use crate::ids::{ClusterId, Uid};
-use crate::storage::chores::{Held, HeldCopy};
+use skein_base::ids::{ClusterId, Uid};
+use skein_io::safe_fs::{self, unless_gone};
+use skein_state::storage::chores::{Held, HeldCopy};
+
+use crate::replication::Replica;
 
 use super::quota;
 
@@ -127,7 +128,7 @@ impl Shelf {
     /// Makes a copy, or what is new, the volume.
     pub fn promote(&self, from: &Replica, tenure: u32) -> io::Result<()> {
         from.settle()?;
-        beneath::rename(&from.data(), &self.data(tenure))?;
+        safe_fs::rename(&from.data(), &self.data(tenure))?;
         fs::remove_dir_all(&from.0)
     }
 
@@ -143,14 +144,14 @@ impl Shelf {
     pub fn set_aside(&self, tenure: u32) -> io::Result<PathBuf> {
         let kept = self.unused(&format!("kept-{tenure}"));
         self.delete(|name| name.starts_with("index-"))?;
-        beneath::rename(&self.data(tenure), &kept).map(|()| kept)
+        safe_fs::rename(&self.data(tenure), &kept).map(|()| kept)
     }
 
     /// Keeps a whole replica aside, and returns where.
     pub fn set_copy_aside(&self) -> io::Result<PathBuf> {
         let (copy, kept) = (self.copy(), self.unused("kept-copy"));
         copy.settle()?;
-        beneath::rename(&copy.data(), &kept).map(|()| kept)
+        safe_fs::rename(&copy.data(), &kept).map(|()| kept)
     }
 
     /// Returns a path called `name`, with a suffix if that is taken: a restored cluster counts through the same generations again.
@@ -175,7 +176,7 @@ impl Shelf {
     /// Deletes a volume that was passed on. It loses its name first, so that the rest after a crash cannot become a replica.
     pub fn erase_given(&self, tenure: u32) -> io::Result<()> {
         self.delete(|name| name == "new")?;
-        unless_gone(beneath::rename(&self.data(tenure), &self.0.join("new")))?;
+        unless_gone(safe_fs::rename(&self.data(tenure), &self.0.join("new")))?;
         self.erase()
     }
 
@@ -184,11 +185,11 @@ impl Shelf {
         if goes("copy") && self.copy().0.exists() {
             // On a full disk it is deleted in place. Its label goes last, so that the deletion is resumed after a crash.
             self.copy().invalidate()?;
-            beneath::delete(&self.copy().data(), &self.0.join("heap"))?;
+            safe_fs::delete(&self.copy().data(), &self.0.join("heap"))?;
         }
         for name in names(&self.0)?.iter().filter(|name| *name == "heap" || goes(name)) {
             // What a crash has left on the heap goes with anything, even with nothing.
-            beneath::delete(&self.0.join(if name == "heap" { "nothing" } else { name }), &self.0.join("heap"))?;
+            safe_fs::delete(&self.0.join(if name == "heap" { "nothing" } else { name }), &self.0.join("heap"))?;
         }
         fs::remove_dir(&self.0).ok();
         Ok(())

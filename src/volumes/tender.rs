@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::ids::Revision;
-use crate::kubelet::lasting::Share;
-use crate::object::NoteType::{self, Normal, Warning};
-use crate::object::Quantity;
-use crate::storage::chores::{self, Chore};
-use crate::storage::damage::{self, Cause};
-use crate::storage::disk::Disk;
-use crate::storage::{Claim, Deed, Sort, Volume, copies, snapshots};
-use crate::store::{Change, Entry};
+use skein_base::ids::Revision;
+use skein_kubelet::lasting::Share;
+use skein_object::NoteType::{self, Normal, Warning};
+use skein_object::Quantity;
+use skein_state::storage::chores::{self, Chore};
+use skein_state::storage::damage::{self, Cause};
+use skein_state::storage::disk::Disk;
+use skein_state::storage::{Claim, Deed, Sort, Volume, copies, snapshots};
+use skein_state::store::{Change, Entry};
 
 use super::keeper::{Keeper, LOOK};
 use super::nfs::Visit;

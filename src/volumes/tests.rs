@@ -5,8 +5,9 @@ use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::Command;
 
-use crate::copies::{Index, Replica, Round, nobody_writes};
-use crate::kubelet::lasting::Share;
+use skein_kubelet::lasting::Share;
+
+use crate::replication::{Index, Replica, Round, nobody_writes};
 
 use super::backup::Vault;
 use super::nfs::{self, Visit};

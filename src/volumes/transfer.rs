@@ -10,12 +10,13 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use crate::copies::{self, Index, Replica, Report, Round, Thaw};
-use crate::handle::{Call, Errand, Stream};
-use crate::ids::Uid;
-use crate::object::NoteType::Warning;
-use crate::storage::copies::FREEZE_FAILED;
-use crate::storage::{self, Claim, Deed, Volume, chores};
+use skein_base::ids::Uid;
+use skein_io::{Call, Errand, Stream};
+use skein_object::NoteType::Warning;
+use skein_state::storage::copies::FREEZE_FAILED;
+use skein_state::storage::{self, Claim, Deed, Volume, chores};
+
+use crate::replication::{self, Index, Replica, Report, Round, Thaw};
 
 use super::apart;
 use super::keeper::{Keeper, LOOK};
@@ -272,7 +273,7 @@ fn stands(was: &Deed, now: &Deed) -> bool {
 
 /// Tells the other end of a round why that does not begin.
 pub(super) async fn refuse(mut stream: impl AsyncRead + AsyncWrite + Unpin, why: &str) -> io::Result<()> {
-    stream.write_all(&copies::refusal(why)).await?;
+    stream.write_all(&replication::refusal(why)).await?;
     stream.shutdown().await?;
     timeout(LOOK, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await.ok();
     Err(Error::other(why.to_owned()))

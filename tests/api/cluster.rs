@@ -10,16 +10,16 @@ use axum::http::{Method, Request, Response};
 use futures_util::future::BoxFuture;
 use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
-use skein::api::Api;
-use skein::handle::{
-    Amounts, Answer, ContainerUsage, Door, LogOptions, LogStream, Logs, Meters, Session, Sessions, Talk, Usage, door,
-};
-use skein::ids::RequestId;
-use skein::node::{self, Effect, Input};
-use skein::runtime::fake::Image;
 use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
+
+use skein_api::Api;
+use skein_base::ids::RequestId;
+use skein_handle::{Answer, Door, door};
+use skein_io::{Amounts, ContainerUsage, LogOptions, LogStream, Logs, Meters, Session, Sessions, Talk, Usage};
+use skein_kubelet::fake::Image;
+use skein_node::{self as node, Effect, Input};
 
 use crate::harness::Machine;
 

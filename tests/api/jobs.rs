@@ -5,7 +5,8 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::http::{Method, Request};
 use serde_json::{Value, json};
-use skein::runtime::fake::{Image, Life};
+
+use skein_kubelet::fake::{Image, Life};
 
 use crate::cluster::{Cluster, condition, deployment};
 

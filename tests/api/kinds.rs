@@ -2,8 +2,9 @@
 
 use axum::http::Method;
 use serde_json::{Value, json};
-use skein::object::Kind;
-use skein::object::kinds::SERVED;
+
+use skein_object::Kind;
+use skein_object::kinds::SERVED;
 
 use crate::cluster::{Cluster, deployment, pod_spec, version};
 use crate::watching::{Watch, assert_is_a_life};

@@ -5,7 +5,8 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::http::Request;
 use serde_json::{Value, json};
-use skein::object::pod_security::Level;
+
+use skein_object::pod_security::Level;
 
 use crate::cluster::{Cluster, deployment};
 

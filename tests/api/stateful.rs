@@ -1,7 +1,8 @@
 //! StatefulSets, from the request to what runs on the host: names, history, size, and claims that nobody makes.
 
 use serde_json::{Value, json};
-use skein::runtime::fake::Image;
+
+use skein_kubelet::fake::Image;
 
 use crate::cluster::{Cluster, pod_spec};
 

@@ -1,7 +1,8 @@
 //! What becomes of what is asked for: Deployments, DaemonSets and ReplicationControllers run, scale, roll and go.
 
 use serde_json::{Value, json};
-use skein::runtime::fake::Image;
+
+use skein_kubelet::fake::Image;
 
 use crate::cluster::{Cluster, condition, deployment, pod_spec};
 use crate::quotas::started;
@@ -19,7 +20,7 @@ fn running(cluster: &Cluster) -> Vec<String> {
     let machine = cluster.machine();
     let pods = machine.docker.listed();
     let containers = pods.iter().flat_map(|pod| &pod.containers);
-    let running = containers.filter(|c| matches!(c.state, skein::kubelet::action::ContainerState::Running { .. }));
+    let running = containers.filter(|c| matches!(c.state, skein_kubelet::action::ContainerState::Running { .. }));
     running.map(|c| c.image.clone()).collect()
 }
 

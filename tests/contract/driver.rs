@@ -8,12 +8,13 @@ use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use skein::kubelet::action::{Action, Observation};
-use skein::runtime::contract::{Behaviour, Driver, Program};
-use skein::runtime::docker::Config;
-use skein::runtime::{Docker, Runtime};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
+
+use skein_kubelet::action::{Action, Observation};
+use skein_kubelet::contract::{Behaviour, Driver, Program};
+use skein_runtime::docker::Config;
+use skein_runtime::{Docker, Runtime};
 
 use crate::place;
 

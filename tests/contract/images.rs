@@ -8,8 +8,9 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 use sha2::{Digest, Sha256};
-use skein::kubelet::action::{ContainerSpec, ImageError, PodEvent, Step};
-use skein::runtime::contract::{Behaviour, Pod};
+
+use skein_kubelet::action::{ContainerSpec, ImageError, PodEvent, Step};
+use skein_kubelet::contract::{Behaviour, Pod};
 
 use crate::Play;
 use crate::driver::{DockerDriver, busybox, shell};

@@ -6,12 +6,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skein::ids::Uid;
-use skein::kubelet::action::{Action, Observation, PodEvent, PodRef, Step};
-use skein::runtime::docker::Config;
-use skein::runtime::{Docker, Runtime};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
+
+use skein_base::ids::Uid;
+use skein_kubelet::action::{Action, Observation, PodEvent, PodRef, Step};
+use skein_runtime::docker::Config;
+use skein_runtime::{Docker, Runtime};
 
 use crate::Play;
 use crate::driver::DockerDriver;

@@ -16,7 +16,7 @@ mod speed;
 
 use std::time::Instant;
 
-use skein::runtime::contract::{SCENARIOS, Scenario};
+use skein_kubelet::contract::{SCENARIOS, Scenario};
 
 use driver::DockerDriver;
 use place::Place;

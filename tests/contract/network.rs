@@ -6,8 +6,9 @@ use std::process::Command;
 use std::time::Duration;
 
 use nix::sched::{CloneFlags, setns};
-use skein::kubelet::action::{ProbeHandler, SandboxSpec};
-use skein::runtime::contract::{Behaviour, Driver, Plan, Pod};
+
+use skein_kubelet::action::{ProbeHandler, SandboxSpec};
+use skein_kubelet::contract::{Behaviour, Driver, Plan, Pod};
 
 use crate::Play;
 use crate::driver::{DockerDriver, shell};
@@ -27,9 +28,9 @@ const SOON: Duration = Duration::from_secs(5);
 fn translate_addresses() {
     let config = serde_json::json!({"table": "contract", "bridge": "skbr0", "link": "skv0", "proxy": "169.254.77.2", "tunnel": "skt0",
         "pods": "10.240.0.0/12", "own_pods": "10.240.7.0/24", "services": "10.96.0.0/16", "dns": "10.96.0.10"});
-    let mut firewall = skein::firewall::Firewall::new(serde_json::from_value(config).expect("a configuration"));
+    let mut firewall = skein_net::firewall::Firewall::new(serde_json::from_value(config).expect("a configuration"));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    runtime.block_on(firewall.apply(skein::firewall::Rules::default())).expect("nft takes it");
+    runtime.block_on(firewall.apply(skein_net::firewall::Rules::default())).expect("nft takes it");
 }
 
 fn pods_reach_each_other_the_host_and_the_world(driver: &mut DockerDriver) {

@@ -7,16 +7,16 @@ use bollard::query_parameters::RemoveContainerOptionsBuilder;
 use futures_util::TryStreamExt;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use skein::handle::{LogOptions, Logs};
-use skein::kubelet::action::{
+
+use skein_io::{LogOptions, Logs};
+use skein_kubelet::action::{
     ContainerSpec, ContainerState, MountSpec, Observation, PodEvent, ProbeHandler, Profile, ResourceSpec, SandboxSpec,
     SecuritySpec, Step, VolumeSource, VolumeSpec,
 };
-use skein::runtime::contract::{Behaviour, Driver, Pod};
+use skein_kubelet::contract::{Behaviour, Driver, Pod};
 
-use crate::Play;
 use crate::driver::{DockerDriver, shell};
-use crate::place;
+use crate::{Play, place};
 
 pub const SCENARIOS: &[(&str, Play)] = &[
     ("mounts_are_passed_on_as_asked", mounts_are_passed_on_as_asked),

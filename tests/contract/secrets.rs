@@ -3,10 +3,10 @@
 use std::fs;
 use std::time::Duration;
 
-use skein::kubelet::action::{
+use skein_kubelet::action::{
     FileSpec, MountSpec, PodEvent, ProbeHandler, SecuritySpec, Step, VolumeSource, VolumeSpec,
 };
-use skein::runtime::contract::{Behaviour, Driver, Pod};
+use skein_kubelet::contract::{Behaviour, Driver, Pod};
 
 use crate::Play;
 use crate::driver::{DockerDriver, shell};

@@ -6,8 +6,9 @@ use std::time::{Duration, Instant};
 
 use bollard::models::{ContainerCreateBody, HostConfig};
 use bollard::query_parameters::{CreateContainerOptionsBuilder, RemoveContainerOptionsBuilder};
-use skein::kubelet::action::Step;
-use skein::runtime::contract::{Behaviour, Pod};
+
+use skein_kubelet::action::Step;
+use skein_kubelet::contract::{Behaviour, Pod};
 
 use crate::driver::{DockerDriver, IMAGE, shell};
 use crate::place;

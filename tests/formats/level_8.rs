@@ -3,15 +3,15 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use crate::agent::grant_file;
-use crate::disk::FolderFiles;
-use crate::node::message::{Message, decode, encode};
-use crate::seal::Seal;
-use crate::store::record::{Body, Draft, Scribe};
-use crate::store::{RecordId, Verified};
-use crate::trust::fixtures::{id, key, signed_member};
-use crate::trust::grant::{self, GrantMessage};
-use crate::trust::{Invitation, Removal, Ring, Token};
+use skein::agent::driver::grant_file;
+use skein::disk::FolderFiles;
+use skein_auth::trust::fixtures::{id, key, signed_member};
+use skein_auth::trust::grant::{self, GrantMessage};
+use skein_auth::trust::{Invitation, Removal, Ring, Token};
+use skein_base::crypto::Seal;
+use skein_node::message::{Message, decode, encode};
+use skein_state::store::record::{Body, Draft, Scribe};
+use skein_state::store::{RecordId, Verified};
 
 use super::{WALL, corpus};
 
@@ -23,7 +23,7 @@ fn ring_and_secrets() -> (Ring, BTreeSet<String>) {
 
 /// Adds them to the corpus, after the rest is written.
 pub fn write() {
-    let to = corpus(crate::features::LEVEL);
+    let to = corpus(skein_base::features::LEVEL);
     let token = Token::parse(&fs::read_to_string(to.join("token")).unwrap()).unwrap();
     let token = Token { issuer: id(1), ..token };
     fs::write(to.join("invitation"), Invitation::issue(&token, Some("n3"), &[id(2)], &key(1))).unwrap();

@@ -9,7 +9,7 @@ mod write;
 
 use std::path::PathBuf;
 
-use crate::time::{Mono, Now, Wall};
+use skein_base::time::{Mono, Now, Wall};
 
 /// The moment at which everything in the corpus was written.
 const WALL: Wall = Wall(1_763_900_000_000_000);

@@ -7,20 +7,21 @@ use std::path::Path;
 use ipnet::Ipv4Net;
 use serde_json::Value;
 
-use crate::agent::{backup, genesis, settings};
-use crate::config::{Config, Settings};
-use crate::disk::identity::{IDENTITY, JOINING};
-use crate::disk::{Files, FolderFiles, Identity, Joining, Log, MemoryFiles, sealed};
-use crate::election::{self, Stamp};
-use crate::ids::{ClusterId, NodeId, Term, Uid};
-use crate::membership;
-use crate::node::message::{Ask, Leased, Message, decode};
-use crate::node::{Order, keys_in};
-use crate::object::hold;
-use crate::store::record::{Body, Record};
-use crate::store::{Author, Slot, Store, Verified};
-use crate::trust::recovery::Recovery;
-use crate::trust::{Member, Members, Removal, Role, Token};
+use skein::agent::admin::backup;
+use skein::agent::bootstrap::{genesis, settings};
+use skein::config::{Config, Settings};
+use skein::disk::identity::{IDENTITY, JOINING};
+use skein::disk::{Files, FolderFiles, Identity, Joining, Log, MemoryFiles, sealed};
+use skein_auth::trust::recovery::Recovery;
+use skein_auth::trust::{Member, Members, Removal, Role, Token};
+use skein_base::ids::{ClusterId, NodeId, Term, Uid};
+use skein_consensus::election::{self, Stamp};
+use skein_consensus::membership;
+use skein_node::message::{Ask, Leased, Message, decode};
+use skein_node::{Order, keys_in};
+use skein_object::hold;
+use skein_state::store::record::{Body, Record};
+use skein_state::store::{Author, Slot, Store, Verified};
 
 use super::{WALL, corpus, now};
 
@@ -178,7 +179,7 @@ fn a_record_of_each_kind_and_level_is_read_as_what_it_was() {
         let Body::Mark { mark, .. } = read("Mark").body else { panic!("a mark") };
         assert_eq!((mark.at, mark.finalizers), (WALL.0 / 1_000_000, ["x.dev/held".to_owned()].into()));
         let Body::Tombstone { birth, .. } = read("Tombstone").body else { panic!("a tombstone") };
-        assert_eq!(birth.key.to_string(), crate::object::Key::new(birth.key.kind, "shop", "gone").to_string());
+        assert_eq!(birth.key.to_string(), skein_object::Key::new(birth.key.kind, "shop", "gone").to_string());
         let Body::Event { time: 5, object: Some(object), .. } = read("Event").body else { panic!("an Event") };
         assert_eq!(&read("Event").raw[object], br#"{"reason":"Started"}"#);
     }

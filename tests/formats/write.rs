@@ -7,30 +7,31 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-use crate::agent::genesis::{self, Genesis};
-use crate::agent::{backup, settings};
-use crate::config::Settings;
-use crate::disk::identity::{JOINING, REGISTERS, VOTE};
-use crate::disk::{FolderFiles, Log, Registry, sealed};
-use crate::election::{self, Ballot, Register, Registers, Stamp, Voters, VotersId};
-use crate::features;
-use crate::gossip::{self, Gossip, Holdings, Origin};
-use crate::ids::{NodeId, Term, Uid};
-use crate::node::leases::record as lease_record;
-use crate::node::message::{Ask, Beat, Held as HeldSlots, LeaseWrite, Leased, Message, Refusal, Said, encode};
-use crate::node::{Order, keys_in};
-use crate::object::hold::Slot;
-use crate::object::{Key, kinds};
-use crate::seal::Seal;
-use crate::store::record::{Draft, Record, Scribe};
-use crate::store::{
+use skein::agent::admin::backup;
+use skein::agent::bootstrap::genesis::{self, Genesis};
+use skein::agent::bootstrap::settings;
+use skein::config::Settings;
+use skein::disk::identity::{JOINING, REGISTERS, VOTE};
+use skein::disk::{FolderFiles, Log, Registry, sealed};
+use skein_auth::trust::ring::{self, Parcel};
+use skein_auth::trust::{self, Admission, Declined, JoinRequest, Removal, Ring, Role, Token, TokenId};
+use skein_base::crypto::Seal;
+use skein_base::features;
+use skein_base::ids::{NodeId, Term, Uid};
+use skein_base::time::{Mono, Wall};
+use skein_consensus::election::{self, Ballot, Register, Registers, Stamp, Voters, VotersId};
+use skein_consensus::membership;
+use skein_node::leases::record as lease_record;
+use skein_node::message::{Ask, Beat, Held as HeldSlots, LeaseWrite, Leased, Message, Refusal, Said, encode};
+use skein_node::{Order, keys_in};
+use skein_object::hold::Slot;
+use skein_object::{Key, kinds};
+use skein_state::gossip::{self, Gossip, Holdings, Origin};
+use skein_state::store::record::{Draft, Record, Scribe};
+use skein_state::store::{
     Author, Change, DeleteOptions, Horizon, HorizonProgress, Index, Overgrown, PARTS, Precondition, Range, RecordId,
     Store, Sum, Verified,
 };
-use crate::time::{Mono, Wall};
-use crate::trust::ring::{self, Parcel};
-use crate::trust::{Admission, Declined, JoinRequest, Removal, Ring, Role, Token, TokenId};
-use crate::{membership, trust};
 
 use super::{WALL, now};
 
@@ -71,7 +72,7 @@ fn data_folder(folder: &Path) -> Genesis {
     let mut files = FolderFiles::open(folder.to_owned()).unwrap();
     let config = Settings { node_name: Some("n1".into()), ..Settings::default() }.complete("host").unwrap();
     let mut genesis = genesis::load(&mut files, &config, WALL).unwrap();
-    genesis::draft(&mut files, genesis.cluster, crate::config::KeyPlace::File).unwrap();
+    genesis::draft(&mut files, genesis.cluster, skein::config::KeyPlace::File).unwrap();
     // A second member, admitted with a token.
     let joiner = ed25519_dalek::SigningKey::from_bytes(&[2; 32]);
     let id = NodeId(joiner.verifying_key().to_bytes());
@@ -102,8 +103,8 @@ fn empty(genesis: &Genesis) -> Store {
     let config = Settings::default().complete("n1").unwrap();
     let config = settings::node_config(&config, genesis, "192.0.2.1".parse().unwrap(), Vec::new());
     let (_, keys) = keys_in(&genesis.registers, &genesis.key);
-    let keys = crate::store::Keys { pads: true, ..keys };
-    Store::open_with(crate::store::Config { seed: [1; 32], ..config.store }, keys, false, [], now()).0
+    let keys = skein_state::store::Keys { pads: true, ..keys };
+    Store::open_with(skein_state::store::Config { seed: [1; 32], ..config.store }, keys, false, [], now()).0
 }
 
 fn commit(store: &mut Store, author: Author, change: Change) {
@@ -114,7 +115,7 @@ fn create(store: &mut Store, key: &Key, mut object: Value) {
     object["apiVersion"] = key.kind.api_version().into();
     object["kind"] = key.kind.kind.into();
     object["metadata"]["name"] = key.name.clone().into();
-    let written = crate::object::write::create_value(key.kind, &key.namespace, object).unwrap();
+    let written = skein_object::write::create_value(key.kind, &key.namespace, object).unwrap();
     commit(store, Author::Client, Change::Create { key: key.clone(), object: written.object });
 }
 

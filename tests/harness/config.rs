@@ -3,12 +3,16 @@
 use std::net::Ipv4Addr;
 
 use ed25519_dalek::SigningKey;
-use skein::election::{Ballot, Register, Stamp, Voters};
-use skein::ids::{ClusterId, NodeId, Term};
-use skein::kubelet::action::DnsSpec;
-use skein::time::Wall;
-use skein::trust::{ClusterSettings, Issuer, Member};
-use skein::{kubelet, node, routing, store};
+
+use skein_auth::trust::{ClusterSettings, Issuer, Member};
+use skein_base::ids::{ClusterId, NodeId, Term};
+use skein_base::time::Wall;
+use skein_consensus::election::{Ballot, Register, Stamp, Voters};
+use skein_kubelet as kubelet;
+use skein_kubelet::action::DnsSpec;
+use skein_node as node;
+use skein_routing as routing;
+use skein_state::store;
 
 /// Makes the configuration of the founder `n1` at its `incarnation`th start.
 pub fn config(incarnation: u64, seed: [u8; 32]) -> node::Config {
@@ -54,7 +58,7 @@ pub fn config_of(member: &Member, key: SigningKey, incarnation: u64, seed: [u8; 
         tombstones: 2_000,
         leases: [].into(),
         seeds: Vec::new(),
-        level: skein::features::LEVEL,
+        level: skein_base::features::LEVEL,
         witness: false,
         pod_security: None,
         folder: "/var/lib/skein".into(),
@@ -68,7 +72,7 @@ pub fn config_of(member: &Member, key: SigningKey, incarnation: u64, seed: [u8; 
             service_range,
             reserved_addresses: Vec::new(),
             node_ports: 30_000..=32_767,
-            list_keys: skein::object::schema::list_map_keys,
+            list_keys: skein_object::schema::list_map_keys,
         },
         kubelet: kubelet::Config {
             node: name.clone(),

@@ -5,14 +5,15 @@ use std::time::Duration;
 use skein::disk::registry::Ledger;
 use skein::disk::writer::COMPACT_BYTES;
 use skein::disk::{Log, MemoryFiles, Registry};
-use skein::election::{Ballot, Registers};
-use skein::ids::PersistId;
-use skein::node::{Effect, Input, Node, io::TICK};
-use skein::object::pod_security::Level;
-use skein::runtime::fake::{FakeRuntime, Knobs};
-use skein::store::Snapshot;
-use skein::store::record::{Body, Record};
-use skein::time::{Mono, Now, Wall};
+use skein_base::ids::PersistId;
+use skein_base::time::{Mono, Now, Wall};
+use skein_consensus::election::{Ballot, Registers};
+use skein_kubelet::fake::{FakeRuntime, Knobs};
+use skein_node::io::TICK;
+use skein_node::{Effect, Input, Node};
+use skein_object::pod_security::Level;
+use skein_state::store::Snapshot;
+use skein_state::store::record::{Body, Record};
 
 use super::config::config;
 

@@ -7,10 +7,12 @@ use std::time::Duration;
 use minicbor::Encoder;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+
 use skein::disk::{Files as _, Log, MemoryFiles};
 use skein::fuzzing::{TARGETS, run};
-use skein::node::message::{Lane, Message, decode_on};
-use skein::store::fuzzing;
+use skein_base::transport::Lane;
+use skein_node::message::{Message, decode_on};
+use skein_state::store::fuzzing;
 
 use crate::craft::{batch, chunk, envelope, frame};
 use crate::member::{self, FOUNDER, key, member};
@@ -105,7 +107,7 @@ fn seeds_are_as_committed_or_are_written() {
 fn seeds() -> Vec<(&'static str, Vec<Vec<u8>>)> {
     let records = member::records(1);
     let of_kind = |kind: usize| {
-        let body = |record: &&Vec<u8>| skein::store::record::Record::read(&record[..]).unwrap().body;
+        let body = |record: &&Vec<u8>| skein_state::store::record::Record::read(&record[..]).unwrap().body;
         let wanted = |record: &&Vec<u8>| {
             let name = format!("{:?}", body(record));
             name.starts_with(["Change", "Register", "Told", "Mark", "Event"][kind])
@@ -127,10 +129,16 @@ fn seeds() -> Vec<(&'static str, Vec<Vec<u8>>)> {
     vec![
         ("frame", [frames.clone(), election.iter().map(|m| frame(&[(2, m.clone())])).collect()].concat()),
         ("gossip", gossip),
-        ("numbers", vec![skein::gossip::numbers_to_bytes(&[(member::id(1), (1, 7)), (member::id(2), (3, 9))].into())]),
+        (
+            "numbers",
+            vec![skein_state::gossip::numbers_to_bytes(&[(member::id(1), (1, 7)), (member::id(2), (3, 9))].into())],
+        ),
         (
             "membership",
-            vec![skein::membership::Message::Probe(7).to_bytes(), skein::membership::Message::Ack(7).to_bytes()],
+            vec![
+                skein_consensus::membership::Message::Probe(7).to_bytes(),
+                skein_consensus::membership::Message::Ack(7).to_bytes(),
+            ],
         ),
         ("election", election),
         ("record", some.clone()),

@@ -1,8 +1,9 @@
 //! Records, chunks and frames put together byte by byte, as no writer of ours would.
 
 use minicbor::Encoder;
-use skein::store::fuzzing;
-use skein::store::record::{Body, Record};
+
+use skein_state::store::fuzzing;
+use skein_state::store::record::{Body, Record};
 
 use crate::member::{MAD, id, key};
 
@@ -141,7 +142,8 @@ fn a_record_with_its_own_chunk_put_in_again_is_the_same() {
 
 #[test]
 fn a_batch_is_read() {
-    use skein::node::message::{Lane, Message, decode_on, encode};
+    use skein_base::transport::Lane;
+    use skein_node::message::{Message, decode_on, encode};
     let frame = batch(1, &crate::member::records(1)[..3]);
     let messages = decode_on(Lane::Bulk, &frame).unwrap();
     assert!(matches!(&messages[..], [Message::Gossip(_)]));

@@ -3,10 +3,11 @@
 use ed25519_dalek::SigningKey;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
-use skein::ids::{ClusterId, NodeId, Term, Uid};
-use skein::object::{Key, kinds};
-use skein::store::{Author, Change, DeleteOptions, Precondition, Store, fuzzing};
-use skein::trust::Member;
+
+use skein_auth::trust::Member;
+use skein_base::ids::{ClusterId, NodeId, Term, Uid};
+use skein_object::{Key, kinds};
+use skein_state::store::{Author, Change, DeleteOptions, Precondition, Store, fuzzing};
 
 use crate::config::config_of;
 
@@ -29,7 +30,7 @@ pub fn member(n: u8) -> Member {
         name: format!("n{n}"),
         tag: n.into(),
         pod_range: format!("10.240.{n}.0/24").parse().unwrap(),
-        joined: skein::time::Wall(1_700_000_000_000_000),
+        joined: skein_base::time::Wall(1_700_000_000_000_000),
         token: None,
         by: id(FOUNDER),
         role: Default::default(),

@@ -2,9 +2,10 @@
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use skein::node::message::Lane;
-use skein::store::fuzzing;
-use skein::store::record::{Body, Record};
+
+use skein_base::transport::Lane;
+use skein_state::store::fuzzing;
+use skein_state::store::record::{Body, Record};
 
 use crate::craft::{batch, chunk, envelope, sign, with_chunk};
 use crate::member;
@@ -149,8 +150,8 @@ pub fn cut_and_paste(bytes: &mut Vec<u8>, random: &mut StdRng) {
 
 /// Messages about leading.
 pub fn elections() -> Vec<Vec<u8>> {
-    use skein::election::{Message, Register, Registers, Stamp, Voters, VotersId};
-    use skein::ids::Term;
+    use skein_base::ids::Term;
+    use skein_consensus::election::{Message, Register, Registers, Stamp, Voters, VotersId};
     let voters = Voters {
         term: Term(3),
         version: 4,

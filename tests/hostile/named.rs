@@ -7,8 +7,10 @@ use std::time::Duration;
 use flate2::Compression;
 use flate2::write::DeflateEncoder;
 use minicbor::Encoder;
-use skein::node::message::{Lane, MAX_FRAME_BYTES};
-use skein::store::fuzzing::{self, chunk_of};
+
+use skein_base::transport::Lane;
+use skein_node::message::MAX_FRAME_BYTES;
+use skein_state::store::fuzzing::{self, chunk_of};
 
 use crate::craft::{batch, birth, body, frame, leb, record, signed_leb};
 use crate::member::{actor, made_up};

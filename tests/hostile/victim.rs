@@ -6,13 +6,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use nix::time::{ClockId, clock_gettime};
-use skein::election::{Register, Stamp, Voters};
-use skein::ids::Term;
-use skein::node::message::{Lane, decode_on};
-use skein::node::{Effect, Input, Node};
-use skein::store::{OpenReport, fuzzing};
-use skein::time::{Mono, Now};
-use skein::trust::Member;
+
+use skein_auth::trust::Member;
+use skein_base::ids::Term;
+use skein_base::time::{Mono, Now};
+use skein_base::transport::Lane;
+use skein_consensus::election::{Register, Stamp, Voters};
+use skein_node::message::decode_on;
+use skein_node::{Effect, Input, Node};
+use skein_state::store::{OpenReport, fuzzing};
 
 use crate::config;
 use crate::member::{FOUNDER, MAD, id, key, member};
@@ -147,7 +149,7 @@ impl Victim {
             let records: Vec<Vec<u8>> = self.node.records().iter().map(|record| record.to_vec()).collect();
             self.disk.set_len(0).unwrap();
             self.counts.persisted -= records.len() as u64;
-            self.carry_out(vec![Effect::Persist { id: skein::ids::PersistId::default(), records, urgent: true }]);
+            self.carry_out(vec![Effect::Persist { id: skein_base::ids::PersistId::default(), records, urgent: true }]);
         }
         self.disk.seek(SeekFrom::Start(0)).unwrap();
         let mut reader = BufReader::new(&self.disk);

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use skein::object::{Key, kinds};
-use skein::runtime::fake::{Image, Life};
+
+use skein_kubelet::fake::{Image, Life};
+use skein_object::{Key, kinds};
 
 use crate::writes::{Bench, deployment};
 

@@ -57,5 +57,5 @@ scripts! {
 }
 
 fn folder() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts/node")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scenarios/node")
 }

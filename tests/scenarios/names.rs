@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skein::object::{Key, kinds};
-use skein::store::Entry;
+use skein_object::{Key, kinds};
+use skein_state::store::Entry;
 
 /// Which short name stands for which real one. Longer real names come first, so that none hides another.
 #[derive(Default)]

@@ -8,10 +8,11 @@ use std::time::Instant;
 
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
-use skein::ids::Uid;
-use skein::object::Key;
-use skein::scheduler::{View, schedule};
-use skein::store::{Entry, Snapshot};
+
+use skein_base::ids::Uid;
+use skein_control::scheduler::{View, schedule};
+use skein_object::Key;
+use skein_state::store::{Entry, Snapshot};
 
 const HOST: &str = "kubernetes.io/hostname";
 const ZONE: &str = "topology.kubernetes.io/zone";

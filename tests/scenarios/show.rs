@@ -1,8 +1,9 @@
 //! One line for what is to be known of an object.
 
 use serde_json::Value;
-use skein::object::kinds;
-use skein::store::Entry;
+
+use skein_object::kinds;
+use skein_state::store::Entry;
 
 /// Describes an object; `None` for what no story is about.
 pub fn line(entry: &Entry) -> Option<String> {

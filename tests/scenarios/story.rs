@@ -4,15 +4,16 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde_json::Value;
-use skein::ids::{RequestId, Revision};
-use skein::kubelet::action::ContainerState;
-use skein::node::{Effect, Input, Request};
-use skein::object::kinds::{self, KINDS};
-use skein::object::patch::PatchType;
-use skein::object::write::{self, FieldValidation, Part};
-use skein::object::{Key, Kind};
-use skein::runtime::fake::{Image, Life};
-use skein::store::{Change, DeleteOptions, Precondition, Propagation, Snapshot};
+
+use skein_base::ids::{RequestId, Revision};
+use skein_kubelet::action::ContainerState;
+use skein_kubelet::fake::{Image, Life};
+use skein_node::{Effect, Input, Request};
+use skein_object::kinds::{self, KINDS};
+use skein_object::patch::PatchType;
+use skein_object::write::{self, FieldValidation, Part};
+use skein_object::{Key, Kind};
+use skein_state::store::{Change, DeleteOptions, Precondition, Propagation, Snapshot};
 
 use crate::harness::Machine;
 use crate::names::Names;

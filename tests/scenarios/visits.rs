@@ -4,11 +4,12 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use skein::ids::RequestId;
-use skein::node::{Input, Request};
-use skein::object::{Key, Kind, kinds, write};
-use skein::runtime::fake::Image;
-use skein::store::{Change, Precondition, visits};
+
+use skein_base::ids::RequestId;
+use skein_kubelet::fake::Image;
+use skein_node::{Input, Request};
+use skein_object::{Key, Kind, kinds, write};
+use skein_state::store::{Change, Precondition, visits};
 
 use crate::harness::Machine;
 
@@ -137,7 +138,7 @@ fn costs(sets: usize) -> Vec<(&'static str, u64)> {
         "the end of a pod",
         crowd.cost(|crowd| {
             let key = crowd.machine.view().on_node("n1").next().expect("one runs").key.clone();
-            crowd.ask(Change::Delete { key, options: skein::store::DeleteOptions::default() });
+            crowd.ask(Change::Delete { key, options: skein_state::store::DeleteOptions::default() });
         }),
     ));
     costs

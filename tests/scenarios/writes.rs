@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use skein::ids::RequestId;
-use skein::node::{Effect, Input, Request};
-use skein::object::{Key, kinds, write};
-use skein::runtime::fake::Image;
-use skein::store::{Change, Precondition, Rejected};
+
+use skein_base::ids::RequestId;
+use skein_kubelet::fake::Image;
+use skein_node::{Effect, Input, Request};
+use skein_object::{Key, kinds, write};
+use skein_state::store::{Change, Precondition, Rejected};
 
 use crate::harness::Machine;
 

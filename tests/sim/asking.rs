@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use rand::RngExt;
-use skein::ids::RequestId;
-use skein::node::{Input, Request};
-use skein::object::kinds;
-use skein::store::{Change, DeleteOptions, displaced};
-use skein::trust::token::TokenId;
-use skein::trust::{Admission, Declined, JoinRequest, Token};
+
+use skein_auth::trust::token::TokenId;
+use skein_auth::trust::{Admission, Declined, JoinRequest, Token};
+use skein_base::ids::RequestId;
+use skein_node::{Input, Request};
+use skein_object::kinds;
+use skein_state::store::{Change, DeleteOptions, displaced};
 
 use crate::world::{Bug, Due, World};
 
@@ -78,7 +79,7 @@ impl World {
             cluster: host.cluster().expect("it is a member"),
             issuer: issuer.id(),
             id: TokenId([number; 16]),
-            expires: skein::time::Wall(i64::MAX / 2),
+            expires: skein_base::time::Wall(i64::MAX / 2),
             addresses: Vec::new(),
             role: self.hosts[index].role,
             from: None,

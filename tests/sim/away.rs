@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use skein::ids::RequestId;
-use skein::node::{Input, Request};
-use skein::object::{Key, kinds, write};
-use skein::store::{Change, DeleteOptions, Horizon, Precondition};
+
+use skein_base::ids::RequestId;
+use skein_node::{Input, Request};
+use skein_object::{Key, kinds, write};
+use skein_state::store::{Change, DeleteOptions, Horizon, Precondition};
 
 use crate::invariants;
 use crate::world::{Plan, World};
@@ -159,7 +160,7 @@ fn sleep_past_the_horizon(seed: u64) {
         invariants::same(&away.world.hosts).unwrap_or_else(|broken| panic!("seed {seed}: {broken}"));
         let view = &away.world.hosts[sleeper].view;
         let maps = view.list(&kinds::CONFIG_MAP, Some("default")).map(|entry| entry.key.name.clone());
-        let names: BTreeSet<String> = maps.filter(|name| name != skein::store::class::ROOT_CA).collect();
+        let names: BTreeSet<String> = maps.filter(|name| name != skein_state::store::class::ROOT_CA).collect();
         assert_eq!(names, ["old-0".to_owned(), "old-1".to_owned()].into());
         assert_eq!(away.get(sleeper, "old-0").expect("it is there")["data"]["k"], "0");
     };
@@ -186,7 +187,7 @@ fn sleep_past_the_horizon(seed: u64) {
     // Nor does one come short that has lost its log: to it all is new.
     away.world.kill(sleeper).expect("it dies");
     away.world.hosts[sleeper].disk.durable.clear();
-    away.world.hosts[sleeper].newest = skein::ids::Revision(0);
+    away.world.hosts[sleeper].newest = skein_base::ids::Revision(0);
     away.world.start_agent(sleeper).expect("it starts");
     away.run(20);
     check(&away);

@@ -5,14 +5,15 @@ use std::time::{Duration, Instant};
 
 use ed25519_dalek::SigningKey;
 use serde_json::{Value, json};
-use skein::election::{MAX_ALL, OVERHEAD};
-use skein::features::LEVEL;
-use skein::ids::{NodeId, RequestId, Uid};
-use skein::node::{Input, Node, Order, Request};
-use skein::object::{Key, kinds, write};
-use skein::storage::{Deed, Sort};
-use skein::store::{Change, DeleteOptions, Precondition, Rejected};
-use skein::trust::{Credential, JoinRequest, Role, Token, TokenId};
+
+use skein_auth::trust::{Credential, JoinRequest, Role, Token, TokenId};
+use skein_base::features::LEVEL;
+use skein_base::ids::{NodeId, RequestId, Uid};
+use skein_consensus::election::{MAX_ALL, OVERHEAD};
+use skein_node::{Input, Node, Order, Request};
+use skein_object::{Key, kinds, write};
+use skein_state::storage::{Deed, Sort};
+use skein_state::store::{Change, DeleteOptions, Precondition, Rejected};
 
 use crate::stories::{ask, make, pass, world};
 use crate::world::{OURS, Plan, World};

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use rand::RngExt;
-use skein::ids::Term;
+
+use skein_base::ids::Term;
 
 use crate::quiet::{pass, pods, with_pods};
 use crate::world::World;

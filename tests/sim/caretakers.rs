@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use serde_json::json;
-use skein::node::{Input, Node};
-use skein::object::{Key, kinds, write};
-use skein::store::{Change, Precondition};
+
+use skein_node::{Input, Node};
+use skein_object::{Key, kinds, write};
+use skein_state::store::{Change, Precondition};
 
 use crate::stories::{ask, pass, world};
 use crate::world::World;
@@ -151,7 +152,7 @@ fn a_caretaker_decides_nothing_more_once_it_follows_a_leader() {
     gone.iter().for_each(|host| world.bring_back(*host).expect("keeps its promises"));
     pass(&mut world, 4);
     world.heal();
-    let lease = Key::new(&kinds::LEASE, "kube-node-lease", skein::node::LEADER);
+    let lease = Key::new(&kinds::LEASE, "kube-node-lease", skein_node::LEADER);
     let (mut was_caretaker, mut idle) = (false, 0);
     for _ in 0..200 {
         world.run_until(world.now + Duration::from_millis(10)).expect("keeps its promises");

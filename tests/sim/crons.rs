@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use serde_json::json;
-use skein::object::{Key, kinds, write};
-use skein::store::Change;
+
+use skein_object::{Key, kinds, write};
+use skein_state::store::Change;
 
 use crate::quiet::leader;
 use crate::stories::{ask, pass, world};

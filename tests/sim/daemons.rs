@@ -1,8 +1,9 @@
 //! DaemonSets while the cluster is in two: each node keeps its pod, and has exactly one afterwards.
 
 use serde_json::{Value, json};
-use skein::object::{Key, kinds, write};
-use skein::store::{Change, DeleteOptions, Precondition};
+
+use skein_object::{Key, kinds, write};
+use skein_state::store::{Change, DeleteOptions, Precondition};
 
 use crate::caretakers::leader;
 use crate::stories::{ask, pass, world};

@@ -6,15 +6,16 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::Duration;
 
-use skein::routing::fence::{self, Fence};
-use skein::routing::lan::{Heard, Say, Seat};
-use skein::routing::machine::Machine;
-use skein::routing::reader::Reader;
-use skein::routing::routes::{Listen, Protocol};
-use skein::routing::standby::Standby;
-use skein::routing::writers::{self, Writers};
-use skein::routing::{self, Routes};
-use skein::time::Mono;
+use skein_base::time::Mono;
+use skein_base::transport::Protocol;
+use skein_routing::fence::{self, Fence};
+use skein_routing::lan::{Heard, Say, Seat};
+use skein_routing::machine::Machine;
+use skein_routing::reader::Reader;
+use skein_routing::routes::Listen;
+use skein_routing::standby::Standby;
+use skein_routing::writers::{self, Writers};
+use skein_routing::{self as routing, Routes};
 
 use crate::world::World;
 

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use serde_json::json;
-use skein::ids::RequestId;
-use skein::node::{Input, Node, Request};
-use skein::object::{Key, kinds};
-use skein::store::Change;
+
+use skein_base::ids::RequestId;
+use skein_node::{Input, Node, Request};
+use skein_object::{Key, kinds};
+use skein_state::store::Change;
 
 use crate::world::{Plan, World};
 

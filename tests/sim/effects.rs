@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use rand::RngExt;
-use skein::ids::Uid;
-use skein::kubelet::action::{Action, ContainerSpec, Observation, PodEvent, Step};
-use skein::kubelet::gauges::Chore;
-use skein::node::{Effect, Input, Node};
-use skein::object::{hold, kinds};
-use skein::store::Snapshot;
+
+use skein_base::ids::Uid;
+use skein_kubelet::action::{Action, ContainerSpec, Observation, PodEvent, Step};
+use skein_kubelet::gauges::Chore;
+use skein_node::{Effect, Input, Node};
+use skein_object::{hold, kinds};
+use skein_state::store::Snapshot;
 
 use crate::invariants;
 use crate::users::Told;
@@ -144,7 +145,7 @@ impl World {
         }
         let host = &mut self.hosts[index];
         if leads {
-            let lost = |pod: &&std::sync::Arc<skein::store::Entry>| {
+            let lost = |pod: &&std::sync::Arc<skein_state::store::Entry>| {
                 let known = host.view.get(&pod.key);
                 known.is_none_or(|known| !std::sync::Arc::ptr_eq(known, pod)) && is_lost(pod)
             };
@@ -165,11 +166,11 @@ impl World {
     }
 }
 
-fn tells_of_a_loss(event: &skein::store::Entry) -> bool {
+fn tells_of_a_loss(event: &skein_state::store::Entry) -> bool {
     event.value()["reason"] == "MergeConflict"
 }
 
 /// Tells whether a pod is shown as lost with its node.
-pub fn is_lost(pod: &skein::store::Entry) -> bool {
+pub fn is_lost(pod: &skein_state::store::Entry) -> bool {
     pod.json.windows(10).any(|text| text == b"\"NodeLost\"")
 }

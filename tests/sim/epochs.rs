@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use skein::features::LEVEL;
-use skein::ids::RequestId;
-use skein::node::{Input, Request};
-use skein::object::{Key, kinds};
-use skein::store::record::{Body, Record};
-use skein::store::{Change, Precondition};
+
+use skein_base::features::LEVEL;
+use skein_base::ids::RequestId;
+use skein_node::{Input, Request};
+use skein_object::{Key, kinds};
+use skein_state::store::record::{Body, Record};
+use skein_state::store::{Change, Precondition};
 
 use crate::world::{Plan, World};
 

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use skein::election::{Ballot, Stamp};
-use skein::node::Node;
-use skein::runtime::fake::Knobs;
+
+use skein_consensus::election::{Ballot, Stamp};
+use skein_kubelet::fake::Knobs;
+use skein_node::Node;
 
 use crate::host::Host;
 use crate::network::Way;

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use rand::RngExt;
-use skein::gossip;
-use skein::node::Input;
-use skein::node::message::Message;
+
+use skein_node::Input;
+use skein_node::message::Message;
+use skein_state::gossip;
 
 use crate::network::{self, Frame, LOOK};
 use crate::world::{Bug, Due, World};
@@ -14,7 +15,7 @@ use crate::world::{Bug, Due, World};
 const READ: usize = 256;
 
 impl World {
-    pub fn send(&mut self, index: usize, to: skein::ids::NodeId, mut messages: Vec<Message>) {
+    pub fn send(&mut self, index: usize, to: skein_base::ids::NodeId, mut messages: Vec<Message>) {
         let Some(to) = self.hosts.iter().position(|host| host.id() == to) else { return };
         if self.plan.bug == Some(Bug::DeafNode) && to == 1 {
             messages.retain(|message| !matches!(message, Message::Gossip(_)));
@@ -22,7 +23,7 @@ impl World {
         if self.plan.bug == Some(Bug::WrongClock) {
             messages.retain(|message| !matches!(message, Message::Clock(_)));
         }
-        if self.hosts[index].level == skein::features::FIRST {
+        if self.hosts[index].level == skein_base::features::FIRST {
             // Builds of the first level know nothing of levels.
             messages.retain(|message| !matches!(message, Message::Level(_)));
         }

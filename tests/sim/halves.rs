@@ -7,10 +7,11 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::json;
-use skein::ids::Uid;
-use skein::object::{Key, hold, kinds, write};
-use skein::runtime::fake::Knobs;
-use skein::store::{Change, Precondition};
+
+use skein_base::ids::Uid;
+use skein_kubelet::fake::Knobs;
+use skein_object::{Key, hold, kinds, write};
+use skein_state::store::{Change, Precondition};
 
 use crate::quiet::{leader, wait};
 use crate::seeds::number;

@@ -1,10 +1,11 @@
 //! What a node tells of a partition: who was apart, what each side did, what merged and what was displaced.
 
 use serde_json::{Value, json};
-use skein::node::Node;
-use skein::node::partition::Partition;
-use skein::object::{Key, kinds, write};
-use skein::store::{Change, DeleteOptions, Precondition};
+
+use skein_node::Node;
+use skein_node::partition::Partition;
+use skein_object::{Key, kinds, write};
+use skein_state::store::{Change, DeleteOptions, Precondition};
 
 use crate::stories::{ask, pass, world};
 use crate::world::World;

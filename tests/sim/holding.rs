@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use serde_json::json;
-use skein::election::{Ballot, Stamp};
-use skein::ids::Uid;
-use skein::node::Node;
-use skein::object::{Key, hold, kinds, write};
-use skein::store::{Change, DeleteOptions, Precondition};
+
+use skein_base::ids::Uid;
+use skein_consensus::election::{Ballot, Stamp};
+use skein_node::Node;
+use skein_object::{Key, hold, kinds, write};
+use skein_state::store::{Change, DeleteOptions, Precondition};
 
 use crate::quiet;
 use crate::stories::{ask, pass};

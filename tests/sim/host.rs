@@ -5,15 +5,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ed25519_dalek::SigningKey;
-use skein::election::{Ballot, Register, Registers, SaveId, Stamp};
-use skein::ids::{ClusterId, NodeId, PersistId, RequestId, Revision, Uid};
-use skein::node::partition::Partition;
-use skein::node::{self, Input, Node};
-use skein::routing::Routes;
-use skein::runtime::fake::FakeRuntime;
-use skein::store::Snapshot;
-use skein::time::{Mono, Now, Wall};
-use skein::trust::{Admission, Member, Role};
+
+use skein_auth::trust::{Admission, Member, Role};
+use skein_base::ids::{ClusterId, NodeId, PersistId, RequestId, Revision, Uid};
+use skein_base::time::{Mono, Now, Wall};
+use skein_consensus::election::{Ballot, Register, Registers, SaveId, Stamp};
+use skein_kubelet::fake::FakeRuntime;
+use skein_node::partition::Partition;
+use skein_node::{self as node, Input, Node};
+use skein_routing::Routes;
+use skein_state::store::Snapshot;
 
 use crate::config;
 use crate::users::Users;
@@ -82,7 +83,7 @@ pub struct Disk {
     pub registers: Registers,
     pub saving: VecDeque<(SaveId, Option<Ballot>, Option<Registers>)>,
     /// A worker's key grant.
-    pub grant: Option<skein::trust::ring::Parcel>,
+    pub grant: Option<skein_auth::trust::ring::Parcel>,
     pub slow: bool,
     /// Whether the log takes no writes.
     pub full: bool,
@@ -126,7 +127,7 @@ impl Host {
             partitions: Vec::new(),
             ahead: 0,
             drift: (0, 0),
-            level: skein::features::LEVEL,
+            level: skein_base::features::LEVEL,
             deadlines: BTreeMap::new(),
             stalled: None,
             said: Duration::ZERO,

@@ -7,15 +7,17 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
-use skein::election::Registers;
-use skein::features::Feature;
-use skein::ids::RequestId;
-use skein::node::leases::record::{Record, uid_of, version_of};
-use skein::node::message::LeaseWrite;
-use skein::node::{Input, Node, Request};
-use skein::object::{Key, kinds, write};
-use skein::store::{Change, Committed, DeleteOptions, Precondition, Rejected};
-use skein::time::Wall;
+
+use skein_base::features::Feature;
+use skein_base::ids::RequestId;
+use skein_base::time::Wall;
+use skein_consensus::election::Registers;
+use skein_node::leases::record::{Record, uid_of, version_of};
+use skein_node::message::LeaseWrite;
+use skein_node::{Input, Node, Request};
+use skein_object::time::KubeTime;
+use skein_object::{Key, kinds, write};
+use skein_state::store::{Change, Committed, DeleteOptions, Precondition, Rejected};
 
 use crate::world::{OURS, Plan, World};
 
@@ -372,7 +374,7 @@ fn meta(object: &Value, field: &str) -> Value {
 
 #[test]
 fn a_lease_is_written_and_read_at_any_node_and_stays_itself() {
-    let mut calm = Calm::new(skein::features::LEVEL);
+    let mut calm = Calm::new(skein_base::features::LEVEL);
     let made = calm.create(1, "a", &json!({"labels": {"app": "x"}, "annotations": {"y": "z"}})).expect("it is made");
     assert!(calm.shown(1, "a").is_some(), "what is answered is shown");
     calm.pass(1);
@@ -402,7 +404,7 @@ fn a_lease_is_written_and_read_at_any_node_and_stays_itself() {
 
 #[test]
 fn of_two_writes_on_the_same_state_one_is_refused() {
-    let mut calm = Calm::new(skein::features::LEVEL);
+    let mut calm = Calm::new(skein_base::features::LEVEL);
     calm.create(0, "a", &json!({})).expect("it is made");
     calm.pass(1);
     let stale = calm.world.hosts[2].view.get(&key("a")).expect("it is there").clone();
@@ -430,7 +432,7 @@ fn of_two_writes_on_the_same_state_one_is_refused() {
 
 #[test]
 fn a_side_without_a_majority_says_so_and_the_other_goes_on_through_the_leaders_death() {
-    let mut calm = Calm::new(skein::features::LEVEL);
+    let mut calm = Calm::new(skein_base::features::LEVEL);
     calm.create(0, "a", &json!({})).expect("it is made");
     calm.pass(1);
     let former = calm.leader();
@@ -456,7 +458,7 @@ fn a_side_without_a_majority_says_so_and_the_other_goes_on_through_the_leaders_d
 
 #[test]
 fn finalizers_owners_and_namespaces_hold_for_leases_too() {
-    let mut calm = Calm::new(skein::features::LEVEL);
+    let mut calm = Calm::new(skein_base::features::LEVEL);
     calm.create(0, "held", &json!({"finalizers": ["x.dev/held"]})).expect("it is made");
     let marked = calm.delete(0, "held").expect("it is marked");
     assert!(!marked.removed && marked.entry.terminating);
@@ -492,7 +494,7 @@ fn finalizers_owners_and_namespaces_hold_for_leases_too() {
 
 #[test]
 fn what_is_too_large_is_refused_and_there_is_always_room_for_members() {
-    let mut calm = Calm::new(skein::features::LEVEL);
+    let mut calm = Calm::new(skein_base::features::LEVEL);
     let large = json!({"annotations": {"x": "y".repeat(17_000)}});
     assert!(matches!(calm.create(0, "large", &large), Err(Rejected::Invalid { .. })));
     let outcomes =
@@ -516,7 +518,7 @@ fn documents_become_registers_and_stay_what_they_were() {
     let before = calm.shown(2, "old").expect("it is everywhere");
     for host in 0..3 {
         calm.world.crash(host).expect("keeps its promises");
-        calm.world.hosts[host].level = skein::features::LEVEL;
+        calm.world.hosts[host].level = skein_base::features::LEVEL;
         calm.pass(20);
     }
     calm.pass(30);

@@ -5,11 +5,13 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
-use skein::ids::{NodeId, Term, Uid};
-use skein::object::{Key, hold};
-use skein::store::record::{Body, Record};
-use skein::store::{Entry, Slot};
-use skein::time::Wall;
+
+use skein_base::ids::{NodeId, Term, Uid};
+use skein_base::time::Wall;
+use skein_object::time::KubeTime;
+use skein_object::{Key, hold};
+use skein_state::store::record::{Body, Record};
+use skein_state::store::{Entry, Slot};
 
 use crate::host::WALL;
 

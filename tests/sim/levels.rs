@@ -1,7 +1,7 @@
 //! Agents of different feature levels in one cluster.
 
-use skein::features::{FIRST, LEVEL};
-use skein::object::{Key, kinds};
+use skein_base::features::{FIRST, LEVEL};
+use skein_object::{Key, kinds};
 
 use crate::stories::pass;
 use crate::world::{Plan, World};
@@ -17,7 +17,7 @@ fn world(levels: [u32; 3]) -> World {
 }
 
 fn levels(world: &World) -> Vec<Option<u32>> {
-    world.hosts.iter().map(|host| host.node.as_ref().map(skein::node::Node::level)).collect()
+    world.hosts.iter().map(|host| host.node.as_ref().map(skein_node::Node::level)).collect()
 }
 
 /// Starts a host's agent again as a build of another level.
@@ -46,7 +46,7 @@ fn the_level_rises_when_the_last_member_has_it_and_never_falls() {
     assert!((0..3).all(|host| !is_lost(&world, 0, &format!("n{}", host + 1))));
     replace(&mut world, 1, FIRST);
     assert!(is_lost(&world, 0, "n2") && is_lost(&world, 2, "n2"), "who is too old is not listened to");
-    assert_eq!(world.hosts[0].node.as_ref().map(skein::node::Node::level), Some(LEVEL));
+    assert_eq!(world.hosts[0].node.as_ref().map(skein_node::Node::level), Some(LEVEL));
     replace(&mut world, 1, LEVEL);
     assert!(!is_lost(&world, 0, "n2") && !is_lost(&world, 2, "n2"));
 }
@@ -67,6 +67,6 @@ fn a_raised_level_is_on_every_disk_at_once() {
     // Nothing else is written at this level.
     (0..3).for_each(|host| replace(&mut world, host, FIRST + 2));
     for host in &world.hosts {
-        assert_eq!(host.disk.registers[skein::features::REGISTER].value, skein::features::write(FIRST + 2));
+        assert_eq!(host.disk.registers[skein_base::features::REGISTER].value, skein_base::features::write(FIRST + 2));
     }
 }

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use rand::RngExt;
 use rand::rngs::StdRng;
-use skein::node::message::Message;
+
+use skein_node::message::Message;
 
 /// How often connections are looked after.
 pub const LOOK: Duration = Duration::from_millis(50);

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use serde_json::json;
-use skein::features::LEVEL;
-use skein::ids::RequestId;
-use skein::node::{Input, Node, Request};
-use skein::object::{Key, kinds, write};
-use skein::store::Change;
+
+use skein_base::features::LEVEL;
+use skein_base::ids::RequestId;
+use skein_node::{Input, Node, Request};
+use skein_object::{Key, kinds, write};
+use skein_state::store::Change;
 
 use crate::world::{Plan, World};
 
@@ -36,7 +37,7 @@ fn voters(world: &World) -> Vec<usize> {
     (0..world.hosts.len()).filter(|host| members.contains(&world.hosts[*host].id())).collect()
 }
 
-fn term(world: &World) -> Option<skein::ids::Term> {
+fn term(world: &World) -> Option<skein_base::ids::Term> {
     world.hosts.iter().filter_map(|host| host.node.as_ref()?.leads()).max()
 }
 

@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use serde_json::json;
-use skein::ids::Uid;
-use skein::object::{Key, kinds};
+
+use skein_base::ids::Uid;
+use skein_object::{Key, kinds};
 
 use crate::quiet::{leader, wait};
 use crate::stories::{make, pass, world};

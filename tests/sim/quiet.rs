@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use rand::RngExt;
 use serde_json::{Value, json};
-use skein::ids::{RequestId, Uid};
-use skein::node::{Input, Node, Request};
-use skein::object::{Key, kinds, write};
-use skein::runtime::fake::Knobs;
-use skein::store::{Change, Entry};
+
+use skein_base::ids::{RequestId, Uid};
+use skein_kubelet::fake::Knobs;
+use skein_node::{Input, Node, Request};
+use skein_object::{Key, kinds, write};
+use skein_state::store::{Change, Entry};
 
 use crate::invariants::kept::is_ready;
 use crate::world::{Plan, World};

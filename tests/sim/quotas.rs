@@ -1,8 +1,9 @@
 //! What a quota says of two sides of a cut, and once they have met again.
 
 use serde_json::{Value, json};
-use skein::object::{Key, Kind, kinds, write};
-use skein::store::Change;
+
+use skein_object::{Key, Kind, kinds, write};
+use skein_state::store::Change;
 
 use crate::stories::{ask, pass, world};
 use crate::world::World;

@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use skein::ids::Term;
-use skein::node::Node;
-use skein::object::{Key, kinds};
+use skein_base::ids::Term;
+use skein_node::Node;
+use skein_object::{Key, kinds};
 
 use crate::host::Host;
 use crate::network::Frame;

@@ -1,7 +1,8 @@
 //! A node that comes back gets its share of what was placed without it.
 
 use serde_json::json;
-use skein::object::{Key, kinds};
+
+use skein_object::{Key, kinds};
 
 use crate::quiet::leader;
 use crate::stories::{make, pass, world};

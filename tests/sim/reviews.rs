@@ -1,9 +1,10 @@
 //! What controllers make while admission webhooks look at it.
 
 use serde_json::{Value, json};
-use skein::node::Node;
-use skein::object::{Key, Kind, kinds, write};
-use skein::store::{Change, Entry};
+
+use skein_node::Node;
+use skein_object::{Key, Kind, kinds, write};
+use skein_state::store::{Change, Entry};
 
 use crate::stories::{ask, pass, world};
 use crate::world::World;
@@ -101,7 +102,7 @@ fn an_answer_to_a_leader_that_is_none_any_more_counts_for_nothing() {
     let leader = |world: &World| world.hosts.iter().position(|h| h.node.as_ref().is_some_and(|n| n.leads().is_some()));
     let before = leader(&world).expect("one leads");
     assert!(world.hosts[before].node.as_ref().is_some_and(Node::is_in_office) && pods(&world, before).is_empty());
-    world.give(before, skein::node::Input::Leave).expect("keeps its promises");
+    world.give(before, skein_node::Input::Leave).expect("keeps its promises");
     pass(&mut world, 30);
     assert_ne!(leader(&world), Some(before));
     assert_eq!(pods(&world, before).len(), 3, "those of the next leader, and no more");

@@ -1,7 +1,8 @@
 //! Autoscalers and faults: only a leader scales, and a new one is in no hurry to scale down.
 
 use serde_json::json;
-use skein::object::{Key, kinds};
+
+use skein_object::{Key, kinds};
 
 use crate::quiet::{leader, wait};
 use crate::stories::{make, pass, world};

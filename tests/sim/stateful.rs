@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use skein::ids::Uid;
-use skein::object::{Key, hold, kinds, write};
-use skein::store::{Change, Precondition};
+
+use skein_base::ids::Uid;
+use skein_object::{Key, hold, kinds, write};
+use skein_state::store::{Change, Precondition};
 
 use crate::quiet::leader;
 use crate::stories::{ask, pass, world};

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use skein::ids::RequestId;
-use skein::node::{Input, Request};
-use skein::object::{Key, write};
-use skein::store::Change;
+
+use skein_base::ids::RequestId;
+use skein_node::{Input, Request};
+use skein_object::{Key, write};
+use skein_state::store::Change;
 
 use crate::world::{Plan, World};
 

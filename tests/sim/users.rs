@@ -6,10 +6,11 @@ use rand::rngs::StdRng;
 use rand::{Rng, RngExt};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use skein::ids::{RequestId, Uid};
-use skein::node::Request;
-use skein::object::{Key, hold, kinds, write};
-use skein::store::{Change, Committed, DeleteOptions, Precondition, Rejected, Snapshot};
+
+use skein_base::ids::{RequestId, Uid};
+use skein_node::Request;
+use skein_object::{Key, hold, kinds, write};
+use skein_state::store::{Change, Committed, DeleteOptions, Precondition, Rejected, Snapshot};
 
 /// What a user wants of one object: a number in it (a ConfigMap's value, a Deployment's replicas), or its absence.
 pub type Wish = Option<i64>;

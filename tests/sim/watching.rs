@@ -10,13 +10,14 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::json;
-use skein::api::Api;
-use skein::handle::{Door, door};
-use skein::ids::RequestId;
-use skein::node::{Input, Request};
-use skein::object::{Key, kinds, write};
-use skein::store::{Change, DeleteOptions, Precondition, Snapshot};
 use tokio_util::sync::CancellationToken;
+
+use skein_api::Api;
+use skein_base::ids::RequestId;
+use skein_handle::{Door, door};
+use skein_node::{Input, Request};
+use skein_object::{Key, kinds, write};
+use skein_state::store::{Change, DeleteOptions, Precondition, Snapshot};
 
 use crate::quiet::leader;
 use crate::watchers::{Broken, NoLogs, Scope, Truth, Watcher, Way};

@@ -6,14 +6,16 @@ use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use skein::election::SaveId;
-use skein::gossip;
-use skein::ids::{PersistId, RequestId};
-use skein::node::{Input, Measured, Node, Review, Survey, io::TICK};
-use skein::object::Quantity;
-use skein::runtime::fake::{FakeRuntime, Image, Knobs};
-use skein::store::record::{Body, Record};
-use skein::store::{Change, Snapshot};
+
+use skein_base::ids::{PersistId, RequestId};
+use skein_consensus::election::SaveId;
+use skein_kubelet::fake::{FakeRuntime, Image, Knobs};
+use skein_node::io::TICK;
+use skein_node::{Input, Measured, Node, Review, Survey};
+use skein_object::Quantity;
+use skein_state::gossip;
+use skein_state::store::record::{Body, Record};
+use skein_state::store::{Change, Snapshot};
 
 use crate::host::Host;
 use crate::invariants;
@@ -85,7 +87,7 @@ pub enum Due {
     Disk(usize, u64, PersistId),
     Saved(usize, u64, SaveId),
     /// A worker's disk has written its key grant, unless that run of its agent has ended.
-    GrantSaved(usize, u64, Box<skein::trust::ring::Parcel>),
+    GrantSaved(usize, u64, Box<skein_auth::trust::ring::Parcel>),
     Frame(Box<Frame>),
     Links,
     /// A stalled agent goes on.
@@ -130,7 +132,7 @@ pub struct World {
     /// The longest pause between two wishes of users, in milliseconds.
     pub leisure: u64,
     /// What was answered to requests from [`OURS`] on.
-    pub heard: Vec<(usize, RequestId, Result<skein::store::Committed, skein::store::Rejected>)>,
+    pub heard: Vec<(usize, RequestId, Result<skein_state::store::Committed, skein_state::store::Rejected>)>,
     /// All that was shown since somebody looked, by host and start of its agent; `None` while nobody does.
     pub shown: Option<Vec<(usize, u64, Snapshot)>>,
     /// Whether users do nothing, while faults go on.

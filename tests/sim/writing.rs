@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use rand::RngExt;
-use skein::election::SaveId;
-use skein::ids::PersistId;
-use skein::node::Input;
-use skein::store::Slot;
-use skein::store::record::{Draft, Scribe};
+
+use skein_base::ids::PersistId;
+use skein_consensus::election::SaveId;
+use skein_node::Input;
+use skein_state::store::Slot;
+use skein_state::store::record::{Draft, Scribe};
 
 use crate::ledger::Seen;
 use crate::world::{Bug, Due, World};
@@ -86,8 +87,8 @@ impl World {
         &mut self,
         index: usize,
         id: SaveId,
-        ballot: Option<skein::election::Ballot>,
-        registers: Option<skein::election::Registers>,
+        ballot: Option<skein_consensus::election::Ballot>,
+        registers: Option<skein_consensus::election::Registers>,
     ) {
         self.trace.count("disk writes");
         let delay = self.disk_delay(index, true);

@@ -5,13 +5,14 @@ use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use skein::dns::{Config, Server, Upstreams};
-use skein::routing::Routes;
-use skein::routing::routes::{Backends, Endpoint, Name};
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::watch;
 use tokio::task::block_in_place as blocking;
 use tokio_util::sync::CancellationToken;
+
+use skein_net::dns::{Config, Server, Upstreams};
+use skein_routing::Routes;
+use skein_routing::routes::{Backends, Endpoint, Name};
 
 use crate::lab::{LONG, Pod, Server as Web, Traffic, eventually, is_refused, machine, run, tcp, try_run, vip};
 

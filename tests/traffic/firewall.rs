@@ -4,9 +4,10 @@ use std::net::{SocketAddrV4, TcpStream};
 use std::sync::Arc;
 use std::time::Duration;
 
-use skein::firewall::{Firewall, Rules, Shortcut};
-use skein::routing::policy::{Gap, Policy, Walls};
-use skein::routing::routes::{Listen, Protocol};
+use skein_base::transport::Protocol;
+use skein_net::firewall::{Firewall, Rules, Shortcut};
+use skein_routing::policy::{Gap, Policy, Walls};
+use skein_routing::routes::Listen;
 
 use crate::lab::{Pod, greet, machine, run, tcp, vip};
 

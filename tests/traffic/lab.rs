@@ -13,13 +13,15 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
-use skein::handle::{Call, Calls, Stream};
-use skein::proxy::{Config, Exit, Namespace, NamespaceConfig, Proxy, Troubles};
-use skein::routing::Routes;
-use skein::routing::routes::{Backends, Endpoint, Listen, Protocol};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
+
+use skein_base::transport::Protocol;
+use skein_io::{Call, Calls, Stream};
+use skein_net::proxy::{Config, Exit, Namespace, NamespaceConfig, Proxy, Troubles};
+use skein_routing::Routes;
+use skein_routing::routes::{Backends, Endpoint, Listen};
 
 /// The address of the machine on the bridge of its pods.
 pub const GATEWAY: Ipv4Addr = Ipv4Addr::new(10, 240, 0, 1);

@@ -6,9 +6,10 @@ use std::net::{Shutdown, SocketAddrV4, TcpStream, UdpSocket};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use skein::proxy::Config;
-use skein::routing::Routes;
 use tokio::task::block_in_place as blocking;
+
+use skein_net::proxy::Config;
+use skein_routing::Routes;
 
 use crate::lab::{
     LONG, Mesh, Pod, Traffic, ask, call, endpoint, eventually, far, greet, hear, machine, mirror, parrot, tcp,

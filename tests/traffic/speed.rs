@@ -8,13 +8,14 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
 use bytes::Bytes;
-use skein::ids::NodeId;
-use skein::mesh::{self, Directory, Event, Mesh, Peer};
-use skein::node::message::Lane;
-use skein::proxy::{Config, Exit};
-use skein::routing::routes::{Listen, Protocol};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
+
+use skein_base::ids::NodeId;
+use skein_base::transport::{Lane, Protocol};
+use skein_net::mesh::{self, Directory, Event, Mesh, Peer};
+use skein_net::proxy::{Config, Exit};
+use skein_routing::routes::Listen;
 
 use crate::lab::{GATEWAY, Pod, Traffic, endpoint, eventually, machine, run, tcp, try_run, vip};
 

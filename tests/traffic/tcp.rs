@@ -6,11 +6,13 @@ use std::net::{Ipv4Addr, Shutdown, SocketAddrV4, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use skein::proxy::{Config, Namespace, NamespaceError};
-use skein::routing::Routes;
-use skein::routing::machine::Machine;
-use skein::routing::routes::{Backends, Endpoint, Listen, Protocol};
 use tokio::task::block_in_place as blocking;
+
+use skein_base::transport::Protocol;
+use skein_net::proxy::{Config, Namespace, NamespaceError};
+use skein_routing::Routes;
+use skein_routing::machine::Machine;
+use skein_routing::routes::{Backends, Endpoint, Listen};
 
 use crate::lab::{
     GATEWAY, LONG, Pod, Server, Traffic, assert_refused, call, eventually, greet, hear, machine, mirror,

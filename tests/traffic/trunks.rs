@@ -4,16 +4,17 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 
 use ed25519_dalek::SigningKey;
-use skein::handle::{Call, Stream};
-use skein::ids::NodeId;
-use skein::mesh::Peer;
-use skein::mesh::trunk::Trunks;
-use skein::proxy::Tunnel;
-use skein::routing::Routes;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
+
+use skein_base::ids::NodeId;
+use skein_io::{Call, Stream};
+use skein_net::mesh::Peer;
+use skein_net::mesh::trunk::Trunks;
+use skein_net::proxy::Tunnel;
+use skein_routing::Routes;
 
 use crate::lab::{SOON, machine, run};
 

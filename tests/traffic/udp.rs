@@ -3,9 +3,11 @@
 use std::net::{Ipv4Addr, SocketAddrV4, UdpSocket};
 use std::time::Duration;
 
-use skein::proxy::Config;
-use skein::routing::routes::{Listen, Protocol};
 use tokio::task::block_in_place as blocking;
+
+use skein_base::transport::Protocol;
+use skein_net::proxy::Config;
+use skein_routing::routes::Listen;
 
 use crate::lab::{GATEWAY, LONG, Pod, Traffic, ask, assert_refused, eventually, is_refused, machine, udp, vip};
 

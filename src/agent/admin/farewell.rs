@@ -8,15 +8,17 @@ use anyhow::Context as _;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
-use crate::beneath::unless_gone;
-use crate::handle::Call;
-use crate::ids::NodeId;
-use crate::mesh::{Directory, Mesh};
-use crate::node::Input;
-use crate::node::message::Message;
-use crate::trust::Roll;
+use skein_auth::trust::Roll;
+use skein_base::ids::NodeId;
+use skein_io::Call;
+use skein_io::safe_fs::unless_gone;
+use skein_net::mesh::{Directory, Mesh};
+use skein_node::Input;
+use skein_node::message::Message;
 
-use super::{access, replace_file, welcome};
+use crate::agent::bootstrap::welcome;
+use crate::agent::pki::access;
+use crate::agent::replace_file;
 
 /// The file with the sentence. Without it the next start would found a cluster.
 pub const FILE: &str = "removed";
@@ -30,13 +32,13 @@ const OF_THE_CLUSTER: [&str; 9] = [
     "addresses",
     "displaced-",
     "damage",
-    super::grant_file::FILE,
+    crate::agent::driver::grant_file::FILE,
 ];
 /// How often one of the members is asked that are not connected, and how long it may take.
 const ASKING: Duration = Duration::from_secs(3);
 
 /// Asks members that are not connected whether this node is still one: they would not say so by themselves to who is none.
-pub(super) async fn ask(mesh: Mesh, directory: watch::Receiver<Arc<Directory>>, node: mpsc::Sender<Input>) {
+pub(crate) async fn ask(mesh: Mesh, directory: watch::Receiver<Arc<Directory>>, node: mpsc::Sender<Input>) {
     for turn in 0_usize.. {
         sleep(ASKING).await;
         let members = Arc::clone(&directory.borrow());
@@ -54,7 +56,7 @@ pub(super) async fn ask(mesh: Mesh, directory: watch::Receiver<Arc<Directory>>, 
 }
 
 /// Says that a node is removed, if it is.
-pub(super) fn sentence(roll: &Roll, me: &NodeId) -> Option<String> {
+pub(crate) fn sentence(roll: &Roll, me: &NodeId) -> Option<String> {
     let (member, removal) = roll.members.removal(me)?;
     let by = roll.members.ever(&removal.by).map_or("its leader", |leader| &leader.name);
     Some(format!(
@@ -69,7 +71,7 @@ pub fn read(folder: &Path) -> Option<String> {
 }
 
 /// Writes it there, and deletes keys and state.
-pub(super) fn wipe(folder: &Path, sentence: &str) -> anyhow::Result<()> {
+pub(crate) fn wipe(folder: &Path, sentence: &str) -> anyhow::Result<()> {
     let wiped = || {
         replace_file(&folder.join(FILE), sentence.as_bytes())?;
         std::fs::File::open(folder.join(FILE))?.sync_all()?;

@@ -8,17 +8,20 @@ use ed25519_dalek::SigningKey;
 use serde::Serialize;
 use serde_json::Value;
 
+use skein_auth::trust::Members;
+use skein_base::ids::{NodeId, Uid};
+use skein_object::kinds::{self, KINDS};
+use skein_object::{Key, Kind, schema};
+use skein_state::store::record::{Body, Record};
+use skein_state::store::{self, Author, Edit, FieldEdit, Store};
+
+use crate::agent::bootstrap::genesis;
+use crate::agent::host::clock;
 use crate::config::{NODE_PORTS, Settings};
 use crate::disk::identity::REGISTERS;
 use crate::disk::{FolderFiles, look, registry};
-use crate::ids::{NodeId, Uid};
-use crate::object::kinds::KINDS;
-use crate::object::{Key, Kind, kinds, schema};
-use crate::store::record::{Body, Record};
-use crate::store::{self, Author, Edit, FieldEdit, Store};
-use crate::trust::Members;
 
-use super::{clock, genesis, invite};
+use super::invite;
 
 /// Stands for a value that is not to be printed.
 pub const HIDDEN: &str = "(hidden)";

@@ -5,15 +5,16 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 
+use skein_auth::trust::{Invitation, Members, Role, Token, TokenId, admission, member};
+use skein_base::features::Feature;
+use skein_base::ids::NodeId;
+use skein_consensus::election::Registers;
+
+use crate::agent::bootstrap::genesis;
+use crate::agent::host::clock;
+use crate::agent::peer::places::Places;
 use crate::disk::identity::{IDENTITY, REGISTERS};
 use crate::disk::{FolderFiles, Identity, registry, sealed};
-use crate::election::Registers;
-use crate::features::Feature;
-use crate::ids::NodeId;
-use crate::trust::{Invitation, Members, Role, Token, TokenId, admission, member};
-
-use super::places::Places;
-use super::{clock, genesis};
 
 /// Makes a token that is valid for `ttl`, for a machine in the range `from` that is to be called `name`.
 ///
@@ -84,7 +85,7 @@ pub fn trusted(folder: &Path) -> anyhow::Result<()> {
     identity(folder).map_or(Ok(()), |identity| no_worker(&identity))
 }
 
-pub(super) fn no_worker(identity: &Identity) -> anyhow::Result<()> {
+pub(crate) fn no_worker(identity: &Identity) -> anyhow::Result<()> {
     let is_worker = genesis::role_of(identity) == Role::Worker;
     anyhow::ensure!(
         !is_worker,
@@ -121,7 +122,7 @@ fn registers(folder: &Path) -> anyhow::Result<Registers> {
 ///
 /// # Errors
 /// As [`create`].
-pub(super) fn identity(folder: &Path) -> anyhow::Result<Identity> {
+pub(crate) fn identity(folder: &Path) -> anyhow::Result<Identity> {
     // Opening the files would make the folder.
     if !folder.exists() {
         bail!(none(folder));
@@ -143,8 +144,9 @@ fn none(folder: &Path) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use crate::config::Settings;
+
+    use super::*;
 
     #[test]
     fn a_folder_without_an_agent_says_so() {

@@ -11,17 +11,20 @@ use futures_util::StreamExt as _;
 use serde::{Deserialize, Serialize};
 use tokio::net::UnixStream;
 
-use crate::datapath;
-use crate::handle::{Call, Calls, Handle};
-use crate::node::Order;
-use crate::time::Wall;
-use crate::trust::credential::Entry;
-use crate::trust::{Credential, Declined, Roll};
+use skein_auth::trust::credential::Entry;
+use skein_auth::trust::{Credential, Declined, Roll};
+use skein_base::time::Wall;
+use skein_handle::Handle;
+use skein_io::{Call, Calls};
+use skein_net::datapath;
+use skein_node::Order;
 
-use super::authority::Keyholder;
-use super::traffic::Feed;
+use crate::agent::host::{clock, warden};
+use crate::agent::peer::wire;
+use crate::agent::pki::authority::Keyholder;
+use crate::agent::traffic::Feed;
+
 use super::upgrade::{self, Upgrader};
-use super::{clock, warden, wire};
 
 /// For how long an order is given again that is declined for now; five times as long at the slow pace.
 const PATIENCE: Duration = Duration::from_secs(6);
@@ -97,7 +100,7 @@ pub async fn tell(folder: &Path, wish: &Wish) -> anyhow::Result<(String, UnixStr
 }
 
 /// What grants wishes.
-pub(super) struct Desk {
+pub(crate) struct Desk {
     /// This node's name.
     pub node: String,
     pub handle: Handle,
@@ -138,7 +141,7 @@ impl Desk {
             Wish::Members => Ok(members(&roll, &self.node)),
             Wish::HeldSecrets => {
                 let own = roll.members.workers().find(|worker| worker.name == self.node);
-                Ok(own.map(|own| crate::node::granted_report(&self.handle.snapshot(), &own.id)).unwrap_or_default())
+                Ok(own.map(|own| skein_node::granted_report(&self.handle.snapshot(), &own.id)).unwrap_or_default())
             }
             Wish::Pace(None) => Ok(format!("the cluster's pace is {}", if roll.slow { "slow" } else { "quick" })),
             Wish::Pace(Some(slow)) => self.give(&|| Ok(Order::Pace { slow })).await,

@@ -4,15 +4,18 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, ensure};
 
-use crate::beneath::unless_gone;
+use skein_io::safe_fs::unless_gone;
+use skein_net::firewall::{Firewall, firewalld};
+use skein_runtime::docker;
+
+use crate::agent::bootstrap::{genesis, settings};
+use crate::agent::host::{clock, routes, warden};
+use crate::agent::peer::places::Places;
 use crate::config::Config;
 use crate::disk::DataFolder;
 use crate::disk::identity::IDENTITY;
-use crate::firewall::{self, Firewall, firewalld};
-use crate::runtime::docker;
 
-use super::places::Places;
-use super::{clock, farewell, genesis, routes, settings, warden};
+use super::farewell;
 
 /// What a data folder has beside what is the cluster's. Only what is known is deleted: somebody may have named a folder with more.
 const FILES: [&str; 5] = [farewell::FILE, "joining", "audit.log", "audit.log.1", "lock"];
@@ -82,7 +85,7 @@ async fn of_a_member(config: &Config, folder: &DataFolder, anyway: bool) -> anyh
     data_path_has_ended().await;
     // A data path that was killed has left these.
     for link in [&setup.firewall.link, &setup.firewall.tunnel] {
-        firewall::shut_out(link).await.ok();
+        skein_io::iptables::shut_out(link).await.ok();
     }
     Firewall::new(setup.firewall).remove().await;
     routes::keep_in_main(config, &genesis, false).await;

@@ -4,9 +4,8 @@ use std::path::{Path, PathBuf};
 
 use ipnet::Ipv4Net;
 
+use crate::agent::host::routes::Route;
 use crate::config::Config;
-
-use super::routes::Route;
 
 /// Interfaces whose names begin so are our own, left by an earlier run.
 pub const OUR_LINKS: &str = "sk";
@@ -111,14 +110,14 @@ fn memory_enabled(table: &str) -> bool {
 ///
 /// # Errors
 /// One sentence that names the first.
-pub fn role(config: &Config, role: crate::trust::Role) -> anyhow::Result<()> {
+pub fn role(config: &Config, role: skein_auth::trust::Role) -> anyhow::Result<()> {
     let given = [
         ("static-pods", config.static_pods.is_some()),
         ("pod-security", config.pod_security.is_some()),
         ("lan-addresses", !config.lan_addresses.is_empty()),
         ("acme", config.acme.is_some()),
     ];
-    match given.into_iter().find(|(_, given)| *given && role == crate::trust::Role::Worker) {
+    match given.into_iter().find(|(_, given)| *given && role == skein_auth::trust::Role::Worker) {
         Some((name, _)) => {
             anyhow::bail!("this machine is a worker, and has no say in --{name}: give that to a node that is none")
         }

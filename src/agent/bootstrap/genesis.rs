@@ -6,18 +6,18 @@ use ed25519_dalek::SigningKey;
 use ipnet::Ipv4Net;
 use rcgen::KeyPair;
 
+use skein_auth::trust::ring::Parcel;
+use skein_auth::trust::{Admission, Authority, ClusterSettings, Member, Members, Role, SignedMember};
+use skein_base::features;
+use skein_base::ids::{ClusterId, NodeId, Term};
+use skein_base::time::Wall;
+use skein_consensus::election::{Ballot, Register, Registers, Stamp, Voters};
+
+use crate::agent::pki::at_rest::{AtRest, CA_KEY};
+use crate::agent::pki::strongbox;
 use crate::config::{Config, KeyPlace};
 use crate::disk::identity::{IDENTITY, JOINING, REGISTERS, REGISTERS_COPY, VOTE};
 use crate::disk::{Files, Identity, Joining, Registry, Vote, files, registry, sealed};
-use crate::election::{Ballot, Register, Registers, Stamp, Voters};
-use crate::features;
-use crate::ids::{ClusterId, NodeId, Term};
-use crate::time::Wall;
-use crate::trust::ring::Parcel;
-use crate::trust::{Admission, Authority, ClusterSettings, Member, Members, Role, SignedMember};
-
-use super::at_rest::{AtRest, CA_KEY};
-use super::strongbox;
 
 /// So far a sole voter jumps when its vote is lost: terms grow by one an election, so this clears all it may have held.
 const JUMP: u64 = 1 << 20;
@@ -89,7 +89,7 @@ pub enum GenesisError {
     Sealed(#[from] sealed::SealError),
     /// A certificate or key is not what it should be.
     #[error(transparent)]
-    Trust(#[from] crate::trust::TrustError),
+    Trust(#[from] skein_auth::trust::TrustError),
     /// A key cannot be made.
     #[error("a key cannot be made: {0}")]
     Key(#[from] rcgen::Error),
@@ -221,7 +221,7 @@ fn protect_keys(identity: &mut Identity, key: &SigningKey, place: Option<KeyPlac
     }
     let at_rest = AtRest::of(identity, key);
     // The build that a failed trial goes back to cannot read the encrypted form.
-    if let Some(stored) = identity.authority_key.as_mut().filter(|_| !super::upgrade::trial::is_on()) {
+    if let Some(stored) = identity.authority_key.as_mut().filter(|_| !crate::agent::admin::upgrade::trial::is_on()) {
         *stored = at_rest.protect(CA_KEY, &at_rest.reveal(CA_KEY, stored).ok_or(GenesisError::Lacks("CA key"))?);
     }
     Ok(before.0 != identity.key || before.1 != identity.authority_key)

@@ -1,9 +1,11 @@
 //! What a data folder becomes at a start, whole or damaged.
 
-use super::*;
+use skein_auth::trust::{JoinRequest, Token, TokenId};
+
 use crate::config::Settings;
 use crate::disk::MemoryFiles;
-use crate::trust::{JoinRequest, Token, TokenId};
+
+use super::*;
 
 const WALL: Wall = Wall(1_800_000_000_000_000);
 

@@ -8,16 +8,18 @@ use anyhow::{anyhow, bail};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
+use skein_auth::trust::{ClusterSettings, Invitation, Role};
+use skein_base::ids::{ClusterId, NodeId};
+use skein_io::Call;
+use skein_net::mesh::{self, Directory, Mesh};
+
+use crate::agent::host::{address, routes};
 use crate::config::{Config, KeyPlace};
 use crate::disk::DataFolder;
-use crate::handle::Call;
-use crate::ids::{ClusterId, NodeId};
-use crate::mesh::{self, Directory, Mesh};
-use crate::trust::{ClusterSettings, Invitation, Role};
 
+use super::checks;
 use super::genesis::{self, Joined};
 use super::welcome::{Admitted, Applicant, Failure, sentence};
-use super::{address, checks, routes};
 
 /// For how long members that do not answer are called.
 const PATIENCE: Duration = Duration::from_secs(30);

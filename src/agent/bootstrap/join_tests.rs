@@ -8,24 +8,27 @@ use futures_util::future::BoxFuture;
 use tokio::sync::{oneshot, watch};
 use tokio_util::task::TaskTracker;
 
-use super::*;
-use crate::agent::authority::Keyholder;
-use crate::agent::callee::{Callee, Local};
+use skein_auth::trust::{Admission, JoinRequest, Member, Members, Removal};
+use skein_base::features;
+use skein_consensus::election::Register;
+use skein_io::{LogOptions, LogStream, Logs, Meters, Session, Sessions, Talk};
+use skein_net::datapath::Door;
+
+use crate::agent::admin::invite;
+use crate::agent::admin::upgrade::Upgrader;
+use crate::agent::bootstrap::genesis::Genesis;
+use crate::agent::bootstrap::welcome::Welcome;
 use crate::agent::driver::Verdict;
-use crate::agent::frames::{self, Inlets};
-use crate::agent::genesis::Genesis;
-use crate::agent::places::Places;
-use crate::agent::upgrade::Upgrader;
-use crate::agent::welcome::Welcome;
-use crate::agent::{clock, invite};
+use crate::agent::driver::frames::{self, Inlets};
+use crate::agent::host::clock;
+use crate::agent::peer::callee::{Callee, Local};
+use crate::agent::peer::places::Places;
+use crate::agent::pki::authority::Keyholder;
 use crate::config::Settings;
-use crate::datapath::Door;
 use crate::disk::identity::REGISTERS;
 use crate::disk::{FolderFiles, registry, sealed};
-use crate::election::Register;
-use crate::features;
-use crate::handle::{LogOptions, LogStream, Logs, Meters, Session, Sessions, Talk};
-use crate::trust::{Admission, JoinRequest, Member, Members, Removal};
+
+use super::*;
 
 struct NoLogs;
 
@@ -98,7 +101,7 @@ impl Cluster {
         let mesh_config = mesh::Config { key: genesis.key.clone(), listen: at, discover: false };
         let mesh = Mesh::start(mesh_config, Directory::new(), events_in, stop.clone()).await.unwrap();
         let (joins, mut asked) = mpsc::channel::<(JoinRequest, oneshot::Sender<Verdict>)>(1);
-        let handle = crate::handle::door(Default::default()).0;
+        let handle = skein_handle::door(Default::default()).0;
         let keyholder = Keyholder::new(genesis.node_id(), &genesis.identity.authority, None, handle.rolls()).unwrap();
         let upgrader = Arc::new(Upgrader::new("n1".into(), folder.path().into(), handle.clone(), stop.clone()));
         let welcome = Welcome {
@@ -111,7 +114,7 @@ impl Cluster {
         };
         let quiet = Config { access_log: Some("off".into()), ..config(folder.path(), "n1") };
         let (exit, tasks) =
-            (Door::new(crate::agent::settings::data_path(&quiet, &genesis).unwrap()), TaskTracker::new());
+            (Door::new(crate::agent::bootstrap::settings::data_path(&quiet, &genesis).unwrap()), TaskTracker::new());
         let places = watch::Sender::new(places).subscribe();
         let callee = Callee::new(
             Local { exit, containers: Arc::new(NoLogs), keeper: None, handle, api: None, upgrader },
@@ -190,7 +193,7 @@ async fn one_that_joins_as_a_witness_is_one_at_every_start() {
     join(&config, &data, &Ticket { token: cluster.token(), witness: true }).await.unwrap();
     for _ in 0..2 {
         let genesis = genesis::load(&mut data.files().unwrap(), &config, clock::now().wall).unwrap();
-        let node = crate::agent::settings::node_config(&config, &genesis, Ipv4Addr::LOCALHOST, Vec::new());
+        let node = crate::agent::bootstrap::settings::node_config(&config, &genesis, Ipv4Addr::LOCALHOST, Vec::new());
         assert!(node.witness && node.kubelet.max_pods == 0);
     }
 }
@@ -245,7 +248,7 @@ async fn another_voter_admits_but_cannot_use_the_token_for_another_key() {
     join_as(folder.path(), "n3", &cluster.token()).await.unwrap();
     let (seen, founder) = (second.requests.borrow()[0].clone(), load(cluster.folder.path()));
     assert!(admit(&founder, &seen).is_ok());
-    assert!(admit(&founder, &JoinRequest { id: crate::trust::fixtures::id(9), ..seen }).is_err());
+    assert!(admit(&founder, &JoinRequest { id: skein_auth::trust::fixtures::id(9), ..seen }).is_err());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

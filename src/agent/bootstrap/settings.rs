@@ -4,20 +4,28 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
-use crate::config::{Config, DOMAIN, NODE_PORTS};
-use crate::runtime::docker;
-use crate::{api, datapath, firewall, kubelet, node, proxy, routing, store, volumes};
+use skein_api as api;
+use skein_auth::trust::Issuer;
+use skein_kubelet as kubelet;
+use skein_net::{datapath, firewall, proxy};
+use skein_node as node;
+use skein_routing as routing;
+use skein_runtime::docker;
+use skein_state::store;
+use skein_volumes as volumes;
 
+use crate::agent::host::open_files::Shares;
+use crate::agent::host::warden::{self, Board};
+use crate::agent::host::{address, machine};
+use crate::config::{Config, DOMAIN, NODE_PORTS};
+
+use super::checks;
 use super::genesis::Genesis;
-use super::open_files::Shares;
-use super::warden::{self, Board};
-use super::{address, checks, machine};
-use crate::trust::Issuer;
 
 /// How long a data path that was replaced goes on for the connections that it has.
 const RETIREMENT: std::time::Duration = std::time::Duration::from_secs(86_400);
 /// Where data paths listen.
-pub(super) const SOCKETS: &str = "/run/skein-traffic";
+pub(crate) const SOCKETS: &str = "/run/skein-traffic";
 /// Upstream's default for a node.
 const MAX_PODS: u32 = 110;
 /// How often the horizon advances, if there is something to collect.
@@ -27,12 +35,7 @@ const HORIZON: std::time::Duration = std::time::Duration::from_secs(86_400);
 const TOMBSTONES: usize = 2_000;
 
 /// `seeds`: where members may be whose address is not known.
-pub(super) fn node_config(
-    config: &Config,
-    genesis: &Genesis,
-    address: Ipv4Addr,
-    seeds: Vec<SocketAddrV4>,
-) -> node::Config {
+pub fn node_config(config: &Config, genesis: &Genesis, address: Ipv4Addr, seeds: Vec<SocketAddrV4>) -> node::Config {
     let address = config.address.unwrap_or_else(|| address::of_node(address, genesis.identity.pod_range));
     let store = store::Config {
         node: genesis.node_id(),
@@ -43,7 +46,7 @@ pub(super) fn node_config(
         service_range: config.services,
         reserved_addresses: vec![config.dns_address(), config.api_address()],
         node_ports: NODE_PORTS.0..=NODE_PORTS.1,
-        list_keys: crate::object::schema::list_map_keys,
+        list_keys: skein_object::schema::list_map_keys,
     };
     let kubelet = kubelet::Config {
         node: config.node_name.clone(),
@@ -74,7 +77,7 @@ pub(super) fn node_config(
         tombstones: TOMBSTONES,
         leases: Board::new(&config.data).read(),
         seeds,
-        level: super::upgrade::trial::level(),
+        level: crate::agent::admin::upgrade::trial::level(),
         witness: genesis.identity.witness,
         pod_security: config.pod_security,
         folder: std::path::absolute(&config.data).unwrap_or_else(|_| config.data.clone()),
@@ -94,7 +97,7 @@ fn tag(genesis: &Genesis) -> String {
     hex::encode(&genesis.node_id().0[..4])
 }
 
-pub(super) fn docker_config(config: &Config, genesis: &Genesis) -> docker::Config {
+pub(crate) fn docker_config(config: &Config, genesis: &Genesis) -> docker::Config {
     docker::Config {
         socket: config.docker.clone(),
         folder: config.data.clone(),
@@ -105,14 +108,14 @@ pub(super) fn docker_config(config: &Config, genesis: &Genesis) -> docker::Confi
     }
 }
 
-pub(super) fn volumes_config(config: &Config) -> volumes::Config {
+pub(crate) fn volumes_config(config: &Config) -> volumes::Config {
     let absolute = |path: &PathBuf| std::path::absolute(path).unwrap_or_else(|_| path.clone());
     volumes::Config {
         node: config.node_name.clone(),
         folder: absolute(&config.volumes),
         bandwidth: config.copy_bandwidth,
         kubelet: absolute(&config.kubelet_dir),
-        socket: super::backup::socket(&config.data),
+        socket: crate::agent::admin::backup::socket(&config.data),
     }
 }
 
@@ -142,7 +145,7 @@ fn proxy_config(config: &Config, genesis: &Genesis) -> proxy::Config {
     }
 }
 
-pub(super) fn data_path(config: &Config, genesis: &Genesis) -> std::io::Result<datapath::Setup> {
+pub(crate) fn data_path(config: &Config, genesis: &Genesis) -> std::io::Result<datapath::Setup> {
     let namespace = namespace_config(config, genesis);
     // Named after what only one can have, so that a node finds the data path that another has left in its way.
     let network = std::fs::metadata("/proc/thread-self/ns/net")?.ino();
@@ -183,7 +186,7 @@ fn access_log(config: &Config) -> std::io::Result<Option<PathBuf>> {
 
 /// A /30 out of 169.254.0.0/16 for the link to the proxy's namespace, by the node's key: agents that share a host
 /// take different ones.
-pub(super) fn link_network(genesis: &Genesis) -> ipnet::Ipv4Net {
+pub(crate) fn link_network(genesis: &Genesis) -> ipnet::Ipv4Net {
     let id = genesis.node_id().0;
     let third = 64 + id[4] % 128;
     ipnet::Ipv4Net::new(Ipv4Addr::new(169, 254, third, id[5] & 0xfc), 30).expect("30 is a prefix length")

@@ -17,16 +17,17 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 
-use crate::features;
-use crate::handle::Stream;
-use crate::ids::{ClusterId, NodeId};
-use crate::time::Wall;
-use crate::trust::{
+use skein_auth::trust::{
     Admission, ClusterSettings, Declined, Invitation, JoinRequest, Member, Members, Role, Roll, SignedMember,
 };
+use skein_base::features;
+use skein_base::ids::{ClusterId, NodeId};
+use skein_base::time::Wall;
+use skein_io::Stream;
 
-use super::driver::Verdict;
-use super::{clock, wire};
+use crate::agent::driver::Verdict;
+use crate::agent::host::clock;
+use crate::agent::peer::wire;
 
 /// Grows with every change of what members say to each other that an older one does not understand.
 pub const PROTOCOL: u32 = 1;

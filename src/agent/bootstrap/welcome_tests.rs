@@ -2,9 +2,10 @@
 
 use ed25519_dalek::SigningKey;
 
+use skein_auth::trust::{Member, Token, TokenId};
+use skein_base::time::Wall;
+
 use super::*;
-use crate::time::Wall;
-use crate::trust::{Member, Token, TokenId};
 
 const NOW: Wall = Wall(1_800_000_000_000_000);
 

@@ -3,15 +3,14 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::disk::{DataFolder, Recovered, look};
-use crate::ids::{NodeId, Term};
-use crate::store::OpenReport;
-use crate::store::Slot;
-use crate::store::record::{Body, Record};
-use crate::time::{Mono, Wall};
+use skein_base::ids::{NodeId, Term};
+use skein_base::time::{Mono, Wall};
+use skein_state::store::record::{Body, Record};
+use skein_state::store::{OpenReport, Slot};
 
-use super::genesis::Traces;
-use super::replace_file;
+use crate::agent::bootstrap::genesis::Traces;
+use crate::agent::replace_file;
+use crate::disk::{DataFolder, Recovered, look};
 
 /// The file, in the data folder: a line for each piece.
 pub const FILE: &str = "damage";
@@ -126,8 +125,9 @@ pub fn traces(folder: &DataFolder, me: NodeId) -> Option<Traces> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use crate::disk::log::Piece;
+
+    use super::*;
 
     fn lost(what: &str) -> Recovered {
         Recovered { damage: vec![Piece { what: what.into(), bytes: Vec::new() }], ..Recovered::default() }

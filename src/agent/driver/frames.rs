@@ -11,12 +11,13 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::ids::NodeId;
-use crate::mesh::Event;
-use crate::node::Input;
-use crate::node::message::{BadFrame, Lane, Message, decode_on};
+use skein_base::ids::NodeId;
+use skein_base::transport::Lane;
+use skein_net::mesh::Event;
+use skein_node::Input;
+use skein_node::message::{BadFrame, Message, decode_on};
 
-use super::callee::Callee;
+use crate::agent::peer::callee::Callee;
 
 /// How many events of the mesh may wait to be read.
 pub const EVENTS: usize = 256;

@@ -2,22 +2,23 @@
 
 use std::path::{Path, PathBuf};
 
+use skein_auth::trust::ring::Parcel;
+use skein_node::Input;
+
 use crate::disk::{FolderFiles, sealed};
-use crate::node::Input;
-use crate::trust::ring::Parcel;
 
 /// The file's name in the data directory.
 pub const FILE: &str = "grants";
 
 /// Reads the stored grant. A damaged file counts as none: the leader sends the grant again.
-pub(super) fn load(files: &FolderFiles) -> Option<Parcel> {
+pub fn load(files: &FolderFiles) -> Option<Parcel> {
     sealed::read(files, FILE)
         .inspect_err(|error| tracing::warn!(%error, "failed to read the key grant; Secrets wait for the leader"))
         .ok()?
 }
 
 /// Replaces the stored grant, durably, and returns the result for the node. Blocks.
-pub(super) fn save(directory: &Path, envelope: &Parcel) -> Input {
+pub fn save(directory: &Path, envelope: &Parcel) -> Input {
     let write = || anyhow::Ok(sealed::write(&mut FolderFiles::open(PathBuf::from(directory))?, FILE, envelope)?);
     let result = write().inspect_err(|error| {
         tracing::warn!(%error, "failed to store the key grant; after a reboot, pods may wait for the leader");
@@ -27,8 +28,9 @@ pub(super) fn save(directory: &Path, envelope: &Parcel) -> Input {
 
 #[cfg(test)]
 mod tests {
+    use skein_auth::trust::fixtures::{id, key};
+
     use super::*;
-    use crate::trust::fixtures::{id, key};
 
     #[test]
     fn a_saved_grant_is_loaded_and_a_damaged_file_is_none() {

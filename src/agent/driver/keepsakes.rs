@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::path::PathBuf;
 
-use super::replace_file;
+use crate::agent::replace_file;
 
 /// Writes the files, and tries again what could not be written.
 pub struct Keepsakes {

@@ -1,5 +1,12 @@
 //! Drives the node: one task owns it, feeds it inputs in order of urgency and executes its outputs.
 
+pub mod damage;
+pub mod frames;
+pub mod grant_file;
+pub mod keepsakes;
+pub(crate) mod pulse;
+pub(crate) mod stopping;
+
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -13,26 +20,27 @@ use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
-use crate::api::Api;
-use crate::controllers::Unsigned;
-use crate::disk::{Job, Place, Report, Votes, Writer};
-use crate::handle::{Answer, Door, Letter, Recovery};
-use crate::ids::RequestId;
-use crate::kubelet::action::{DnsSpec, Observation};
-use crate::mesh::{Directory, Mesh, Peer};
-use crate::node::io::TICK;
-use crate::node::message::{Message, frames};
-use crate::node::{Done, Effect, Input, Node, Order};
-use crate::runtime::Runtime;
-use crate::time::Now;
-use crate::trust::{Admission, Declined, JoinRequest};
+use skein_api::Api;
+use skein_auth::trust::{Admission, Declined, JoinRequest};
+use skein_base::ids::RequestId;
+use skein_base::time::Now;
+use skein_control::controllers::Unsigned;
+use skein_handle::{Answer, Door, Letter, Recovery};
+use skein_kubelet::action::{DnsSpec, Observation};
+use skein_net::mesh::{Directory, Mesh, Peer};
+use skein_node::io::TICK;
+use skein_node::message::{Message, frames};
+use skein_node::{Done, Effect, Input, Node, Order};
+use skein_runtime::Runtime;
 
-use super::address;
-use super::clock;
-use super::damage::Damage;
-use super::keepsakes::Keepsakes;
-use super::pulse::Pulse;
-use super::warden::Board;
+use crate::disk::{Job, Place, Report, Votes, Writer};
+
+use super::host::warden::Board;
+use super::host::{address, clock};
+
+use damage::Damage;
+use keepsakes::Keepsakes;
+use pulse::Pulse;
 
 /// A turn of the loop longer than this is worth a word in the log.
 const SLOW: Duration = Duration::from_millis(100);
@@ -261,7 +269,7 @@ impl Driver {
             return;
         }
         if self.damage.is_given_up(now.mono) {
-            tracing::info!("the file {} is gone: what was lost is given up", super::damage::FILE);
+            tracing::info!("the file {} is gone: what was lost is given up", damage::FILE);
             self.node.forget_the_loss(now);
         }
         if self.node.is_whole() {
@@ -295,7 +303,7 @@ impl Driver {
                 }
                 Effect::SaveGrant(envelope) => {
                     let data = self.data.clone();
-                    self.reviews.spawn_blocking(move || super::grant_file::save(&data, &envelope));
+                    self.reviews.spawn_blocking(move || grant_file::save(&data, &envelope));
                 }
                 Effect::Scrub => self.writer.write(Job::Compact(self.node.records())),
                 Effect::Done { id, done } => drop(callers.ordering.remove(&id).map(|caller| caller.send(done))),

@@ -7,7 +7,7 @@ use tokio::process::Command;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
 
-use super::driver::Parting;
+use super::Parting;
 
 /// How long systemd may take to say what it is doing, and Docker to kill what has not stopped in time.
 const PATIENCE: Duration = Duration::from_secs(2);

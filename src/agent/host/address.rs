@@ -11,8 +11,8 @@ use ipnet::Ipv4Net;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::places::Places;
-use super::waiting;
+use crate::agent::bootstrap::waiting;
+use crate::agent::peer::places::Places;
 
 /// The address of a host that has none for others.
 pub const NOWHERE: Ipv4Addr = Ipv4Addr::LOCALHOST;

@@ -7,7 +7,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use nix::time::{ClockId, clock_gettime, clock_settime};
 
-use crate::time::{Mono, Now, Wall};
+use skein_base::time::{Mono, Now, Wall};
 
 /// The start of 2025: a clock before it is not set.
 const EPOCH: Wall = Wall(1_735_689_600_000_000);

@@ -6,10 +6,10 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::kubelet::Machine;
-use crate::kubelet::action::DnsSpec;
-use crate::object::{Key, kinds};
-use crate::store::Snapshot;
+use skein_kubelet::Machine;
+use skein_kubelet::action::DnsSpec;
+use skein_object::{Key, kinds};
+use skein_state::store::Snapshot;
 
 /// How often the host's resolv.conf is looked at.
 const LOOK: Duration = Duration::from_secs(2);

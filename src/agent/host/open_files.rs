@@ -3,7 +3,7 @@
 
 use nix::sys::resource::{Resource, getrlimit, rlim_t, setrlimit};
 
-use crate::proxy;
+use skein_net::proxy;
 
 /// Below this the agent says that it has few.
 const ENOUGH: u64 = 4_096;

@@ -8,12 +8,12 @@ use rtnetlink::RouteMessageBuilder;
 use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteProtocol, RouteType};
 use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute};
 
-use crate::config::Config;
-use crate::firewall::stand_in;
+use skein_net::firewall::stand_in;
 
-use super::checks::OUR_LINKS;
-use super::genesis::Genesis;
-use super::settings::link_network;
+use crate::agent::bootstrap::checks::OUR_LINKS;
+use crate::agent::bootstrap::genesis::Genesis;
+use crate::agent::bootstrap::settings::link_network;
+use crate::config::Config;
 
 /// Wider routes are pieces of a default route, such as OpenVPN's two halves: nothing particular lives there.
 const WIDEST: u8 = 8;

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 
-use crate::handle::Handle;
-use crate::kubelet::static_pods::{self, Manifests};
-use crate::node::classify;
-use crate::object::{Key, kinds};
-use crate::store::{Change, MAX_OBJECT_BYTES};
+use skein_handle::Handle;
+use skein_kubelet::static_pods::{self, Manifests};
+use skein_node::classify;
+use skein_object::{Key, kinds};
+use skein_state::store::{Change, MAX_OBJECT_BYTES};
 
 /// How often the folder is looked at.
 const LOOK: Duration = Duration::from_secs(2);

@@ -11,19 +11,22 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::api::Relay;
-use crate::datapath::Door;
-use crate::handle::{Call, Containers, Errand, Handle, Stream};
-use crate::ids::NodeId;
-use crate::storage::Deed;
-use crate::volumes::Keeper;
+use skein_api::Relay;
+use skein_base::ids::NodeId;
+use skein_handle::Handle;
+use skein_io::{Call, Containers, Errand, Stream};
+use skein_net::datapath::Door;
+use skein_state::storage::Deed;
+use skein_volumes::Keeper;
 
-use super::authority::Keyholder;
+use crate::agent::admin::upgrade::Upgrader;
+use crate::agent::bootstrap::welcome::Welcome;
+use crate::agent::pki::authority::Keyholder;
+use crate::agent::pki::certificates;
+
 use super::places::Places;
 use super::relay::{MAX_RELAYED, RelayServer};
-use super::upgrade::Upgrader;
-use super::welcome::Welcome;
-use super::{certificates, logs, meters, sessions};
+use super::{logs, meters, sessions};
 
 /// How many logs may be read by other nodes at the same time.
 const LOGS: usize = 256;
@@ -186,7 +189,7 @@ impl Callee {
 }
 
 /// Says what a call would be that a worker may not make.
-fn forbidden(view: &crate::store::Snapshot, worker: &str, call: &Call) -> Option<&'static str> {
+fn forbidden(view: &skein_state::store::Snapshot, worker: &str, call: &Call) -> Option<&'static str> {
     match call {
         Call::Tcp(_) | Call::Udp(_) | Call::For { .. } | Call::Packets | Call::Fence | Call::Api | Call::Join => None,
         Call::Volume { errand: Errand::Send, .. } => Some("read volumes of other nodes"),
@@ -210,7 +213,7 @@ mod tests {
 
     #[test]
     fn a_worker_calls_for_traffic_and_for_nothing_that_reaches_into_a_node() {
-        let view = crate::store::Snapshot::default();
+        let view = skein_state::store::Snapshot::default();
         let volume = |errand| Call::Volume { volume: "pvc-1".into(), home: "w".into(), tenure: 0, errand };
         let log = Call::Log { container: "c".into(), options: Default::default() };
         for call in [

@@ -12,7 +12,7 @@ use futures_util::{StreamExt as _, stream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
-use crate::handle::{Call, Containers, LogOptions, LogStream, Logs, Stream};
+use skein_io::{Call, Containers, LogOptions, LogStream, Logs, Stream};
 
 use super::reach::Reach;
 
@@ -119,8 +119,9 @@ async fn write(stream: &mut Stream, kind: u8, bytes: &[u8]) -> io::Result<()> {
 mod tests {
     use std::sync::Arc;
 
+    use skein_io::{Calls, Meters, Session, Sessions, Talk};
+
     use super::*;
-    use crate::handle::{Calls, Meters, Session, Sessions, Talk};
 
     /// A node whose logs are what the container's name says.
     struct Echo;

@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
-use crate::handle::{Call, Containers, Meters, Stream, Usage};
+use skein_io::{Call, Containers, Meters, Stream, Usage};
 
 use super::reach::Reach;
 
@@ -51,8 +51,9 @@ pub async fn serve(local: &dyn Containers, mut stream: Stream) -> io::Result<()>
 
 #[cfg(test)]
 mod tests {
+    use skein_io::{Amounts, LogOptions, LogStream, Logs, Session, Sessions, Talk};
+
     use super::*;
-    use crate::handle::{Amounts, LogOptions, LogStream, Logs, Session, Sessions, Talk};
 
     /// A node that uses half a core.
     struct Half;

@@ -9,10 +9,11 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::ids::NodeId;
-use crate::mesh::Directory;
+use skein_base::ids::NodeId;
+use skein_net::mesh::Directory;
 
-use super::{address, replace_file};
+use crate::agent::host::address;
+use crate::agent::replace_file;
 
 /// The file, in the data folder.
 pub const FILE: &str = "addresses";
@@ -88,8 +89,9 @@ pub async fn keep(
 
 #[cfg(test)]
 mod tests {
+    use skein_net::mesh::Peer;
+
     use super::*;
-    use crate::mesh::Peer;
 
     #[test]
     fn own_address_comes_first_and_none_twice() {

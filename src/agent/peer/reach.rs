@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::handle::{Calls, Containers};
+use skein_io::{Calls, Containers};
 
 /// The way to containers, wherever they run.
 pub struct Reach {

@@ -12,13 +12,14 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::api::{Relay, Relays};
-use crate::handle::{Call, Calls, Handle, Stream};
+use skein_api::{Relay, Relays};
+use skein_handle::Handle;
+use skein_io::{Call, Calls, Stream};
 
 /// How many clients a worker has at once. Those that say nothing are ended by the member that serves them.
 const CLIENTS: usize = 256;
 /// Most relayed clients that a member serves, of all workers together.
-pub(super) const MAX_RELAYED: usize = 1_024;
+pub(crate) const MAX_RELAYED: usize = 1_024;
 /// The last of those slots are reserved for workers that hold fewer than [`SMALL_SHARE`].
 const RESERVED: usize = 256;
 const SMALL_SHARE: usize = 8;
@@ -26,7 +27,7 @@ const SMALL_SHARE: usize = 8;
 const PATIENCE: Duration = Duration::from_secs(2);
 
 /// Passes clients on for ever.
-pub(super) async fn run(listener: TcpListener, handle: Handle, calls: Arc<dyn Calls>) {
+pub(crate) async fn run(listener: TcpListener, handle: Handle, calls: Arc<dyn Calls>) {
     let (room, mut clients) = (Arc::new(Semaphore::new(CLIENTS)), JoinSet::new());
     // Always the same first, since a client should see its own writes; another for each worker.
     let first = rand::random::<u32>() as usize;
@@ -71,7 +72,7 @@ impl RelayServer {
     }
 
     /// Serves one client, unless its worker has used up its share.
-    pub(super) async fn serve(&self, relay: Relay, mut stream: Stream) -> std::io::Result<()> {
+    pub(crate) async fn serve(&self, relay: Relay, mut stream: Stream) -> std::io::Result<()> {
         let _slot = self.take_slot(&relay.worker).ok_or(std::io::ErrorKind::QuotaExceeded)?;
         let host = if self.api.ip().is_unspecified() { Ipv4Addr::LOCALHOST } else { *self.api.ip() };
         // Bound first, so that the source is registered before the API accepts it.

@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 use tokio_util::codec::{FramedRead, FramedWrite, LengthDelimitedCodec};
 
-use crate::handle::{Call, Ended, Frame, PIECE, Session, Sessions, Stream, Talk, talk};
+use skein_io::{Call, Ended, Frame, PIECE, Session, Sessions, Stream, Talk, talk};
 
 use super::reach::Reach;
 
@@ -58,7 +58,7 @@ async fn begin(stream: Stream) -> io::Result<Result<Talk, String>> {
 ///
 /// # Errors
 /// The stream's.
-pub async fn serve(local: &dyn crate::handle::Containers, session: Session, stream: Stream) -> io::Result<()> {
+pub async fn serve(local: &dyn skein_io::Containers, session: Session, stream: Stream) -> io::Result<()> {
     let (reader, mut writer) = halves(stream);
     match local.begin("", session).await {
         Ok(talk) => {
@@ -167,8 +167,9 @@ fn decode(bytes: BytesMut) -> io::Result<Frame> {
 mod tests {
     use std::sync::Arc;
 
+    use skein_io::{Calls, LogOptions, LogStream, Logs, Meters};
+
     use super::*;
-    use crate::handle::{Calls, LogOptions, LogStream, Logs, Meters};
 
     /// A node whose commands answer what they hear, and end with the input.
     struct Echo;

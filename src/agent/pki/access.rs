@@ -11,15 +11,17 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use crate::beneath::unless_gone;
-use crate::handle::Handle;
-use crate::object::kinds;
-use crate::store::Snapshot;
-use crate::trust::authority::ADMIN;
-use crate::trust::{Context, Kubeconfig};
+use skein_auth::trust::authority::ADMIN;
+use skein_auth::trust::{Context, Kubeconfig};
+use skein_handle::Handle;
+use skein_io::safe_fs::unless_gone;
+use skein_object::kinds;
+use skein_state::store::Snapshot;
+
+use crate::agent::host::warden;
+use crate::agent::replace_file;
 
 use super::certificates::Pair;
-use super::{replace_file, warden};
 
 const FILE: &str = "kubeconfig";
 /// Nodes that come one after the other are written at once.
@@ -116,7 +118,7 @@ impl Access {
 }
 
 /// Returns where the kubeconfig of a data folder is kept while it must stay off the disk.
-pub(super) fn volatile_path(folder: &Path) -> PathBuf {
+pub(crate) fn volatile_path(folder: &Path) -> PathBuf {
     warden::folder_of(folder).join(FILE)
 }
 

@@ -4,15 +4,16 @@
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use crate::controllers::Unsigned;
-use crate::handle::Handle;
-use crate::store::Entry;
-use crate::time::Wall;
-use crate::trust::Issuer;
-use crate::trust::service_account::{Bound, Claims, ISSUER, Kubernetes};
+use skein_auth::trust::Issuer;
+use skein_auth::trust::service_account::{Bound, Claims, ISSUER, Kubernetes};
+use skein_base::time::Wall;
+use skein_control::controllers::Unsigned;
+use skein_handle::Handle;
+use skein_state::store::Entry;
+
+use crate::agent::host::clock;
 
 use super::authority::Keyholder;
-use super::clock;
 
 /// How many Secrets may wait here. What does not fit is asked for again.
 pub const WAITING: usize = 256;

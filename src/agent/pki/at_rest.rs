@@ -2,9 +2,10 @@
 
 use ed25519_dalek::SigningKey;
 
+use skein_base::crypto::Seal;
+
 use crate::config::KeyPlace;
 use crate::disk::Identity;
-use crate::seal::Seal;
 
 use super::strongbox;
 

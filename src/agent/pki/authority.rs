@@ -6,15 +6,15 @@ use std::time::Duration;
 use rcgen::KeyPair;
 use tokio::sync::watch;
 
+use skein_auth::trust::ring::Private;
+use skein_auth::trust::{Authorities, Authority, Roll, TrustError};
+use skein_base::ids::NodeId;
+use skein_handle::Handle;
+use skein_node::{Order, Succession};
+
+use crate::agent::host::clock;
 use crate::disk::identity::IDENTITY;
 use crate::disk::{FolderFiles, Identity, sealed};
-use crate::handle::Handle;
-use crate::ids::NodeId;
-use crate::node::{Order, Succession};
-use crate::trust::ring::Private;
-use crate::trust::{Authorities, Authority, Roll, TrustError};
-
-use super::clock;
 
 /// How many members sign what users ask for. Any number could, and all would write the same object at once.
 const SIGNERS: usize = 3;
@@ -104,7 +104,7 @@ impl Keyholder {
 
 /// Hands the authority's key in, if the identity has it, and keeps a copy of this node's parcel there in its place. Ends with the
 /// node's loop.
-pub(super) async fn keep(handle: Handle, mut files: FolderFiles, mut identity: Identity, ca_key: Option<String>) {
+pub(crate) async fn keep(handle: Handle, mut files: FolderFiles, mut identity: Identity, ca_key: Option<String>) {
     let mut rolls = handle.rolls();
     loop {
         let (roll, mut again) = (handle.roll(), false);

@@ -14,20 +14,23 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use skein_api as api;
+use skein_auth::trust::authority::ADMIN_LIFETIME;
+use skein_auth::trust::{Authority, Credential, Roll, TrustError};
+use skein_base::ids::NodeId;
+use skein_base::time::Wall;
+use skein_io::{Call, Calls, Stream};
+use skein_net::mesh::Directory;
+use skein_object::{Key, kinds};
+use skein_state::store::Snapshot;
+
+use crate::agent::host::{clock, routes};
+use crate::agent::peer::wire;
+use crate::config;
 use crate::disk::{Files, sealed};
-use crate::handle::{Call, Calls, Stream};
-use crate::ids::NodeId;
-use crate::mesh::Directory;
-use crate::object::{Key, kinds};
-use crate::store::Snapshot;
-use crate::time::Wall;
-use crate::trust::authority::ADMIN_LIFETIME;
-use crate::trust::{Authority, Credential, Roll, TrustError};
-use crate::{api, config};
 
 use super::at_rest::AtRest;
 use super::authority::Keyholder;
-use super::{clock, routes, wire};
 
 /// The file that keeps certificates and their keys.
 pub const FILE: &str = "certificates";
@@ -368,13 +371,16 @@ fn addresses(host: Ipv4Addr, service: Ipv4Addr) -> Vec<IpAddr> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use futures_util::future::BoxFuture;
+
+    use skein_auth::trust::Members;
+    use skein_auth::trust::fixtures::{cluster, id, key, signed_member};
+    use skein_net::mesh::Peer;
+
     use crate::config::KeyPlace;
     use crate::disk::MemoryFiles;
-    use crate::mesh::Peer;
-    use crate::trust::Members;
-    use crate::trust::fixtures::{cluster, id, key, signed_member};
-    use futures_util::future::BoxFuture;
+
+    use super::*;
 
     const ME: NodeId = NodeId([2; 32]);
 

@@ -8,15 +8,17 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
-use crate::handle::Handle;
-use crate::object::kinds::CERTIFICATE_SIGNING_REQUEST;
-use crate::store::{Change, Entry, Precondition, Snapshot};
-use crate::time::Wall;
-use crate::trust::Authority;
-use crate::trust::request::SigningRequest;
+use skein_auth::trust::Authority;
+use skein_auth::trust::request::SigningRequest;
+use skein_base::time::Wall;
+use skein_handle::Handle;
+use skein_object::kinds::CERTIFICATE_SIGNING_REQUEST;
+use skein_object::time::KubeTime;
+use skein_state::store::{Change, Entry, Precondition, Snapshot};
+
+use crate::agent::host::clock;
 
 use super::authority::Keyholder;
-use super::clock;
 
 /// The one signer that is served.
 const CLIENTS: &str = "kubernetes.io/kube-apiserver-client";

@@ -1,4 +1,4 @@
-//! The I/O side of [cluster-wide settings](crate::routing::settings): the leader stores the nodes' flags, and commands check values.
+//! The I/O side of [cluster-wide settings](skein_routing::settings): the leader stores the nodes' flags, and commands check values.
 
 use std::path::Path;
 use std::time::Duration;
@@ -7,16 +7,17 @@ use anyhow::{anyhow, ensure};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
-use crate::agent::invite;
-use crate::agent::orders::{self, Wish};
-use crate::features::Feature;
-use crate::handle::Handle;
-use crate::node::leads;
-use crate::routing::addresses::Pool;
-use crate::routing::reader::Reader;
-use crate::routing::settings::store_flags;
+use skein_base::features::Feature;
+use skein_handle::Handle;
+use skein_node::leads;
+use skein_routing::addresses::Pool;
+use skein_routing::reader::Reader;
+use skein_routing::settings::store_flags;
 
-pub use crate::routing::settings::{NAMESPACE, Setting};
+use crate::agent::admin::invite;
+use crate::agent::admin::orders::{self, Wish};
+
+pub use skein_routing::settings::{NAMESPACE, Setting};
 
 /// Pause before a refused write is repeated.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);

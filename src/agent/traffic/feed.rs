@@ -12,20 +12,21 @@ use tokio::net::unix::{ReadHalf, WriteHalf};
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
+use skein_handle::Handle;
+use skein_net::datapath::{Door, HEARTBEAT_INTERVAL, Order, Report, receive, send};
+use skein_net::mesh::Directory;
+use skein_object::kinds;
+use skein_routing::delta::Delta;
+use skein_routing::http::Web;
+use skein_routing::machine::Machine;
+use skein_routing::policy::Policy;
+use skein_routing::standby::Standby;
+use skein_routing::writers::{self, Generations, Writers};
+use skein_routing::{self as routing, Routes};
+use skein_runtime::Traffic;
+use skein_state::storage::Volume;
+
 use crate::config::{Config, DOMAIN};
-use crate::datapath::{Door, HEARTBEAT_INTERVAL, Order, Report, receive, send};
-use crate::handle::Handle;
-use crate::mesh::Directory;
-use crate::object::kinds;
-use crate::routing::delta::Delta;
-use crate::routing::http::Web;
-use crate::routing::machine::Machine;
-use crate::routing::policy::Policy;
-use crate::routing::standby::Standby;
-use crate::routing::writers::{self, Generations, Writers};
-use crate::routing::{self, Routes};
-use crate::runtime::Traffic;
-use crate::storage::Volume;
 
 use super::{Followed, Steward, follow};
 

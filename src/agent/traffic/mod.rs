@@ -10,10 +10,10 @@ use std::time::Instant;
 
 use tokio::sync::watch;
 
-use crate::datapath::{self, Setup, Voice};
-use crate::handle::Handle;
-use crate::ids::Revision;
-use crate::routing::reader::Reader;
+use skein_base::ids::Revision;
+use skein_handle::Handle;
+use skein_net::datapath::{self, Setup, Voice};
+use skein_routing::reader::Reader;
 
 pub(super) use feed::Feed;
 pub(super) use steward::Steward;
@@ -29,7 +29,7 @@ pub fn carry(log: impl FnOnce(Voice, bool)) -> anyhow::Result<()> {
     log(voice.clone(), setup.log_json);
     std::panic::set_hook(Box::new(|panic| tracing::error!("the data path has {panic}")));
     nix::sys::prctl::set_name(c"skein-traffic")?;
-    if let Err(error) = super::warden::leave_unit(datapath::COMMAND) {
+    if let Err(error) = super::host::warden::leave_unit(datapath::COMMAND) {
         tracing::warn!("the data path may end with the agent, for it cannot leave the cgroup {error}");
     }
     // The pods that it carries for need processors too, and threads that share little work spend it on waking each other.

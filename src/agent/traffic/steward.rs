@@ -8,17 +8,18 @@ use futures_util::{StreamExt, stream};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use crate::agent::clock;
+use skein_base::ids::Uid;
+use skein_handle::Handle;
+use skein_net::proxy::Troubles;
+use skein_node::leads;
+use skein_object::{Key, Note, kinds};
+use skein_routing::duties::{self, warning};
+use skein_routing::reader::Reader;
+use skein_routing::{self as routing, members};
+use skein_state::store::{Change, Entry, Snapshot};
+
+use crate::agent::host::clock;
 use crate::config::Config;
-use crate::handle::Handle;
-use crate::ids::Uid;
-use crate::node::leads;
-use crate::object::{Key, Note, kinds};
-use crate::proxy::Troubles;
-use crate::routing::duties::{self, warning};
-use crate::routing::reader::Reader;
-use crate::routing::{self, members};
-use crate::store::{Change, Entry, Snapshot};
 
 /// After a change was refused.
 const RETRY: Duration = Duration::from_secs(1);

@@ -3,16 +3,17 @@
 use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 
-use crate::api::params::Params;
-use crate::api::proxied;
-use crate::api::routes::subresource_name;
-use crate::api::state::Api;
-use crate::api::status::Status;
-use crate::object::Key;
-use crate::object::admission::Operation;
-use crate::object::kinds::{POD, SERVICE, Subresource};
-use crate::object::write::Part;
-use crate::trust::User;
+use skein_auth::trust::User;
+use skein_object::Key;
+use skein_object::admission::Operation;
+use skein_object::kinds::{POD, SERVICE, Subresource};
+use skein_object::write::Part;
+
+use crate::params::Params;
+use crate::proxied;
+use crate::routes::subresource_name;
+use crate::state::Api;
+use crate::status::Status;
 
 use super::proposed::{Action, Mutated, Objects, Proposed};
 
@@ -21,7 +22,7 @@ impl Api {
     ///
     /// # Errors
     /// The denial of a webhook or policy.
-    pub(in crate::api) async fn admit_action(
+    pub(crate) async fn admit_action(
         &self,
         action: Action,
         key: &Key,
@@ -42,7 +43,7 @@ impl Api {
     ///
     /// # Errors
     /// The denial of a webhook or policy; 500 if a webhook changes the options, since the change would not take effect.
-    pub(in crate::api) async fn admit_connection(
+    pub(crate) async fn admit_connection(
         &self,
         key: &Key,
         subresource: Subresource,

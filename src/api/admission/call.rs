@@ -7,10 +7,11 @@ use axum::http::{Request, Uri};
 use serde_json::Value;
 use tokio::net::TcpStream;
 
-use crate::api::outbound;
-use crate::api::state::Api;
-use crate::handle::Stream;
-use crate::object::admission::{Hook, Place};
+use skein_io::Stream;
+use skein_object::admission::{Hook, Place};
+
+use crate::outbound;
+use crate::state::Api;
 
 /// Where a question goes.
 struct Target {

@@ -19,11 +19,12 @@ use rand::TryRng as _;
 use rand::rngs::SysRng;
 use serde_json::Value;
 
-use crate::object::Kind;
-use crate::object::admission::{Hook, MatchError};
+use skein_object::Kind;
+use skein_object::admission::{Hook, MatchError};
 
 use super::state::Api;
 use super::status::Status;
+
 use review::Review;
 
 pub use proposed::{Action, Mutated, Objects, Proposed};

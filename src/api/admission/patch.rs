@@ -4,12 +4,13 @@ use std::fmt::Display;
 
 use serde_json::Value;
 
-use crate::api::status::Status;
-use crate::object::admission::Hook;
-use crate::object::decode::{self, Target};
-use crate::object::raw::Raw;
-use crate::object::write::Part;
-use crate::object::{Kind, patch};
+use skein_object::admission::Hook;
+use skein_object::decode::{self, Target};
+use skein_object::raw::Raw;
+use skein_object::write::Part;
+use skein_object::{Kind, patch};
+
+use crate::status::Status;
 
 use super::proposed::{Proposed, converted};
 

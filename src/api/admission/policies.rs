@@ -5,12 +5,13 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use crate::api::state::Api;
-use crate::api::status::Status;
-use crate::object::admission::{Binding, Denied, MatchError, Missing, Params, Policy};
-use crate::object::kinds::SERVED;
-use crate::object::{Key, Kind, view};
-use crate::store::Entry;
+use skein_object::admission::{Binding, Denied, MatchError, Missing, Params, Policy};
+use skein_object::kinds::SERVED;
+use skein_object::{Key, Kind, view};
+use skein_state::store::Entry;
+
+use crate::state::Api;
+use crate::status::Status;
 
 use super::proposed::{Objects, Proposed};
 use super::review::Review;

@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use crate::api::state::Api;
-use crate::object::admission::{MatchError, Operation, Reach, forms};
-use crate::object::kinds::NAMESPACE;
-use crate::object::write::Part;
-use crate::object::{Key, Kind, view};
-use crate::trust::User;
+use skein_auth::trust::User;
+use skein_object::admission::{MatchError, Operation, Reach, forms};
+use skein_object::kinds::NAMESPACE;
+use skein_object::write::Part;
+use skein_object::{Key, Kind, view};
+
+use crate::state::Api;
 
 /// A write that is asked about.
 #[derive(Clone, Copy)]

@@ -4,10 +4,11 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
-use crate::api::status::Status;
-use crate::object::Kind;
-use crate::object::admission::Hook;
-use crate::object::write::Part;
+use skein_object::Kind;
+use skein_object::admission::Hook;
+use skein_object::write::Part;
+
+use crate::status::Status;
 
 use super::proposed::Proposed;
 
@@ -68,7 +69,7 @@ impl Review<'_> {
         });
         if asked.key.kind.namespaced {
             request["namespace"] = asked.key.namespace.clone().into();
-        } else if *asked.key.kind == crate::object::kinds::NAMESPACE {
+        } else if *asked.key.kind == skein_object::kinds::NAMESPACE {
             request["namespace"] = asked.key.name.clone().into();
         }
         if !asked.subresource().is_empty() {

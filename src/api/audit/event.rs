@@ -7,10 +7,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use axum::http::{HeaderMap, header};
 use serde_json::{Value, json};
 
-use crate::api::asked::Asked;
-use crate::ids::Uid;
-use crate::time::Wall;
-use crate::trust::User;
+use skein_auth::trust::User;
+use skein_base::ids::Uid;
+use skein_base::time::Wall;
+use skein_object::time::KubeTime;
+
+use crate::asked::Asked;
 
 /// The most bytes of a path that are told.
 const MAX_PATH: usize = 1_024;

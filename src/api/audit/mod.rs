@@ -22,10 +22,11 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::time::Wall;
-use crate::trust::User;
+use skein_auth::trust::User;
+use skein_base::time::Wall;
 
 use super::clock::now;
+
 use event::{event, line};
 use refused::Refused;
 use unprivileged::Unprivileged;
@@ -259,8 +260,9 @@ impl Writer {
 mod tests {
     use axum::http::HeaderMap;
 
+    use crate::asked::Asked;
+
     use super::*;
-    use crate::api::asked::Asked;
 
     fn line(n: usize) -> String {
         format!("{{\"n\":{n},\"pad\":\"{}\"}}", "x".repeat(1_000))

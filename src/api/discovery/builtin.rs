@@ -2,10 +2,11 @@
 
 use serde_json::{Map, Value, json};
 
-use crate::api::routes::subresource_name;
-use crate::api::unstored::{MEASURED, REVIEWS, Review};
-use crate::object::Kind;
-use crate::object::kinds::{self, NAMESPACE, SERVED, Subresource};
+use skein_object::Kind;
+use skein_object::kinds::{self, NAMESPACE, SERVED, Subresource};
+
+use crate::routes::subresource_name;
+use crate::unstored::{MEASURED, REVIEWS, Review};
 
 /// Returns the answer of `/`.
 pub fn root() -> Value {

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::object::custom::{Catalog, Definition};
+use skein_object::custom::{Catalog, Definition};
 
 use super::builtin::{aggregated_resource, resource};
 

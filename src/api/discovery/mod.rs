@@ -9,8 +9,8 @@ use axum::http::request::Parts;
 use axum::http::{HeaderValue, Response, StatusCode};
 use serde_json::Value;
 
-use crate::object::custom::Catalog;
-use crate::object::json;
+use skein_object::custom::Catalog;
+use skein_object::json;
 
 use super::answer;
 use super::negotiate::{DISCOVERY, View, WHOLE, negotiate};

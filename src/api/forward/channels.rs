@@ -6,10 +6,11 @@ use futures_util::{SinkExt as _, StreamExt as _};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use crate::api::params::Params;
-use crate::api::status::Status;
-use crate::api::websocket::{close, message};
-use crate::handle::Frame;
+use skein_io::Frame;
+
+use crate::params::Params;
+use crate::status::Status;
+use crate::websocket::{close, message};
 
 use super::target::{Failed, Target};
 

@@ -11,12 +11,13 @@ use axum::body::Body;
 use axum::http::Response;
 use axum::http::request::Parts;
 
-use crate::object::Key;
+use skein_object::Key;
 
 use super::params::Params;
 use super::state::Api;
 use super::status::Status;
 use super::websocket::{room, upgrade};
+
 use target::Target;
 
 const SPDY: &str = "SPDY/3.1+portforward.k8s.io";

@@ -194,7 +194,7 @@ impl Writer {
     }
 }
 
-/// Bytes on a stream; `fin`: no more come. No more than [`crate::handle::PIECE`] at once.
+/// Bytes on a stream; `fin`: no more come. No more than [`skein_io::PIECE`] at once.
 pub fn data(stream: u32, bytes: &[u8], fin: bool) -> Bytes {
     frame(stream, u8::from(fin), bytes)
 }

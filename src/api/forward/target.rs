@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use tokio::sync::mpsc;
 
-use crate::api::containers::running;
-use crate::api::state::Api;
-use crate::api::status::Status;
-use crate::handle::{Containers, Ended, Frame, Session, Talk};
-use crate::object::Key;
+use skein_io::{Containers, Ended, Frame, Session, Talk};
+use skein_object::Key;
+
+use crate::containers::running;
+use crate::state::Api;
+use crate::status::Status;
 
 /// A pod whose ports are wanted.
 #[derive(Clone)]

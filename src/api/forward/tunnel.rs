@@ -9,8 +9,9 @@ use futures_util::{SinkExt as _, StreamExt as _};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use crate::api::websocket::close;
-use crate::handle::Frame;
+use skein_io::Frame;
+
+use crate::websocket::close;
 
 use super::spdy::{self, Reader, Said, Writer};
 use super::target::{Failed, Target};
@@ -150,10 +151,12 @@ impl Session<'_> {
 mod tests {
     use std::sync::Arc;
 
+    use skein_object::Key;
+    use skein_object::kinds::POD;
+
+    use crate::tests::FakeLogs;
+
     use super::*;
-    use crate::api::tests::FakeLogs;
-    use crate::object::Key;
-    use crate::object::kinds::POD;
 
     /// Connects to a port, says something, and returns what comes on the stream of errors.
     async fn told_of(session: &mut Session<'_>, frames: &mut mpsc::Receiver<Bytes>, id: u32, port: &str) -> String {

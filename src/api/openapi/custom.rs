@@ -5,11 +5,12 @@ use std::sync::{Mutex, PoisonError};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-use crate::api::status::Status;
-use crate::handle::Handle;
-use crate::object::custom::Catalog;
-use crate::object::kinds::CUSTOM_RESOURCE_DEFINITION;
-use crate::object::{Key, gateway, openapi};
+use skein_handle::Handle;
+use skein_object::custom::Catalog;
+use skein_object::kinds::CUSTOM_RESOURCE_DEFINITION;
+use skein_object::{Key, gateway, openapi};
+
+use crate::status::Status;
 
 use super::document::Document;
 

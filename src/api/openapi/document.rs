@@ -10,10 +10,10 @@ use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 
-use crate::api::answer;
-use crate::api::negotiate::{WHOLE, negotiate};
-use crate::api::params::Params;
-use crate::api::status::Status;
+use crate::answer;
+use crate::negotiate::{WHOLE, negotiate};
+use crate::params::Params;
+use crate::status::Status;
 
 /// A document, packed.
 #[derive(Clone, Debug)]

@@ -16,13 +16,14 @@ use bytes::Bytes;
 use serde_json::Value;
 use tokio::sync::OnceCell;
 
-use crate::object::custom::Catalog;
-use crate::object::{json, openapi};
+use skein_object::custom::Catalog;
+use skein_object::{json, openapi};
 
 use super::answer;
 use super::negotiate::{WHOLE, negotiate};
 use super::params::Params;
 use super::status::Status;
+
 use document::Document;
 
 pub use custom::Documents;

@@ -10,10 +10,11 @@ use axum::http::header::ACCEPT;
 use axum::http::{HeaderMap, Response, StatusCode};
 use serde_json::json;
 
-use crate::api::negotiate::{WHOLE, negotiate};
-use crate::api::status::Status;
-use crate::api::{answer, version};
-use crate::object::json;
+use skein_object::json;
+
+use crate::negotiate::{WHOLE, negotiate};
+use crate::status::Status;
+use crate::{answer, version};
 
 /// The form that client-go asks for.
 const ASKED: &str = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";

@@ -11,7 +11,7 @@ use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex, split};
 use tokio_rustls::TlsConnector;
 
-use crate::handle::{Frame, PIECE, Stream, Talk};
+use skein_io::{Frame, PIECE, Stream, Talk};
 
 /// Turns a session with a port into a stream.
 pub fn carry(mut talk: Talk) -> Stream {
@@ -106,8 +106,9 @@ impl ServerCertVerifier for Anybody {
 
 #[cfg(test)]
 mod tests {
+    use skein_io::{Ended, talk};
+
     use super::*;
-    use crate::handle::{Ended, talk};
 
     #[tokio::test]
     async fn bytes_go_both_ways_and_the_end_is_told() {

@@ -17,7 +17,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, 
 use hyper_util::rt::TokioIo;
 use tokio::io::copy_bidirectional;
 
-use crate::object::Key;
+use skein_object::Key;
 
 use super::answer;
 use super::state::Api;

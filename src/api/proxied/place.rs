@@ -7,13 +7,14 @@ use rand::seq::IndexedRandom as _;
 use serde_json::Value;
 use tokio::net::TcpStream;
 
-use crate::api::containers::running;
-use crate::api::status::Status;
-use crate::handle::{Containers, Session, Stream};
-use crate::object::kinds::{ENDPOINT_SLICE, NODE, POD, SERVICE};
-use crate::object::{Key, Selector};
-use crate::routing::slices::SERVICE_NAME;
-use crate::store::Snapshot;
+use skein_io::{Containers, Session, Stream};
+use skein_object::kinds::{ENDPOINT_SLICE, NODE, POD, SERVICE};
+use skein_object::{Key, Selector};
+use skein_routing::slices::SERVICE_NAME;
+use skein_state::store::Snapshot;
+
+use crate::containers::running;
+use crate::status::Status;
 
 use super::carry::{carry, encrypted};
 
@@ -168,9 +169,10 @@ fn node(node: &Value, port: &str) -> Result<(Way, String), Status> {
 mod tests {
     use serde_json::json;
 
+    use skein_base::ids::Revision;
+    use skein_state::store::Entry;
+
     use super::*;
-    use crate::ids::Revision;
-    use crate::store::Entry;
 
     fn view(objects: &[Value]) -> Snapshot {
         let mut view = Snapshot::starting_at(Revision(1 << 16));

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::time::Wall;
+use skein_base::time::Wall;
 
 use super::format::{NONE, UNSET, count, items, lasting, len, or};
 use super::printer::{AGE, NAME, Printer, age, boolean, integer, name, text, wide};

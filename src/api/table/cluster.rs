@@ -47,9 +47,11 @@ pub(super) const LEASES: Printer = Printer {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::time::Wall;
     use serde_json::{Value, json};
+
+    use skein_base::time::Wall;
+
+    use super::*;
 
     #[test]
     fn small_kinds_are_printed_as_upstream_does() {

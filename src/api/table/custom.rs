@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use crate::object::custom::{Column, Version};
-use crate::time::Wall;
+use skein_base::time::Wall;
+use skein_object::custom::{Column, Version};
 
 use super::format;
 use super::printer::NAME_DESCRIPTION;
@@ -66,7 +66,7 @@ fn whole(number: &serde_json::Number) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use crate::object::custom::Definition;
+    use skein_object::custom::Definition;
 
     use super::*;
 

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::time::Wall;
+use skein_base::time::Wall;
 
 use super::format::{count, elapsed, or, time};
 use super::printer::{NAME, Printer, integer, name, text, wide};

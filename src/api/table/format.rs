@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::time::Wall;
+use skein_base::time::Wall;
 
 /// What stands where there is nothing.
 pub const NONE: &str = "<none>";

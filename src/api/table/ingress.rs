@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::time::Wall;
+use skein_base::time::Wall;
 
 use super::format::{NONE, count, items, len, or, selector, texts};
 use super::printer::{AGE, NAME, Printer, age, name, text};

@@ -2,8 +2,9 @@
 
 use serde_json::Value;
 
+use skein_object::Quantity;
+
 use super::printer::{Column, NAME, Printer, name, text};
-use crate::object::Quantity;
 
 const CPU: Column = text("CPU", "Processor time used, in cores.");
 const MEMORY: Column = text("Memory", "Memory used.");

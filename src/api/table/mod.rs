@@ -18,11 +18,12 @@ mod workloads;
 
 use serde_json::{Value, json};
 
-use crate::object::{Kind, view};
-use crate::time::Wall;
+use skein_base::time::Wall;
+use skein_object::{Kind, view};
 
 use super::params::Params;
 use super::status::Status;
+
 use printer::{AGE, Column, NAME, Printer, name};
 
 /// For a kind that has no printer of its own.
@@ -151,7 +152,7 @@ pub fn row(kind: &'static Kind, object: &Value, include: Include, now: Wall) -> 
     let cells = (printer.cells)(object, now);
     debug_assert_eq!(cells.len(), printer.columns.len(), "a cell a column");
     let mut row = of_cells(kind, cells, object, include);
-    if kind == &crate::object::kinds::POD
+    if kind == &skein_object::kinds::POD
         && let Some(conditions) = pods::row_conditions(object)
     {
         row["conditions"] = conditions;
@@ -185,8 +186,9 @@ fn members<const N: usize>(members: [(&str, Value); N]) -> Value {
 
 #[cfg(test)]
 mod tests {
+    use skein_object::kinds::{CONFIG_MAP, KINDS, POD};
+
     use super::*;
-    use crate::object::kinds::{CONFIG_MAP, KINDS, POD};
 
     const NOW: Wall = Wall(1_763_882_730_000_000);
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use crate::time::Wall;
+use skein_base::time::Wall;
 
 use super::format::{NONE, count, items, labels, or, some_of};
 use super::printer::{AGE, NAME, Printer, age, name, text, wide};

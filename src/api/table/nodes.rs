@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use crate::time::Wall;
+use skein_base::time::Wall;
 
 use super::format::{NONE, items, or};
 use super::printer::{AGE, Column, NAME, Printer, age, name, text, wide};

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::time::Wall;
+use skein_base::time::Wall;
 
 use super::format::{NONE, count, elapsed, items, or, time};
 use super::printer::{AGE, Column, NAME, Printer, age, name, text, wide};

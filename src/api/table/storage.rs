@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::time::Wall;
+use skein_base::time::Wall;
 
 use super::format::{NONE, UNSET, items, len, or, texts};
 use super::printer::{AGE, Column, NAME, Printer, age, boolean, integer, name, text, wide};

@@ -4,10 +4,12 @@ use std::time::Duration;
 
 use serde_json::json;
 
+use skein_auth::trust::service_account::{Bound, Claims, ISSUER, Kubernetes};
+
+use crate::clock::now;
+use crate::discovery::builtin;
+
 use super::*;
-use crate::api::clock::now;
-use crate::api::discovery::builtin;
-use crate::trust::service_account::{Bound, Claims, ISSUER, Kubernetes};
 
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 
@@ -56,7 +58,7 @@ impl Cluster {
             secret: None,
             serviceaccount: Bound { name: name.into(), uid },
         };
-        let then = crate::time::Wall(now().0 - i64::try_from(age.as_micros()).unwrap());
+        let then = skein_base::time::Wall(now().0 - i64::try_from(age.as_micros()).unwrap());
         issuer().sign(&Claims::new(issuer().id(), kubernetes, vec![ISSUER.into()], then, Some(life)))
     }
 }

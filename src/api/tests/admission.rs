@@ -1,8 +1,9 @@
 //! Admission fails closed: malformed selectors, missing parameters, and requests that store no object.
 
+use skein_object::{Key, kinds};
+use skein_state::store::Change;
+
 use super::*;
-use crate::object::{Key, kinds};
-use crate::store::Change;
 
 const GROUP: &str = "/apis/admissionregistration.k8s.io/v1";
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
@@ -42,7 +43,7 @@ impl Cluster {
     }
 
     /// Stores an object without validation, as an earlier release accepted it.
-    async fn store(&self, kind: &'static crate::object::Kind, mut object: Value) {
+    async fn store(&self, kind: &'static skein_object::Kind, mut object: Value) {
         (object["apiVersion"], object["kind"]) = (kind.api_version().into(), kind.kind.into());
         self.handle.commit(Change::Create { key: Key::cluster(kind, "guard"), object }, false).await.unwrap();
     }

@@ -1,7 +1,8 @@
 //! A client can neither avoid the audit log nor flush it without rights.
 
+use crate::Audit;
+
 use super::*;
-use crate::api::Audit;
 
 fn audited(handle: Handle, dir: &std::path::Path) -> Api {
     Api::new(handle, Arc::new(FakeLogs), CancellationToken::new()).with_audit(Audit::open(dir, 400_000).unwrap())

@@ -8,13 +8,14 @@ use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
-use crate::api::charges::{Charges, Wish};
-use crate::handle::{Door, Handle, door};
-use crate::ids::{Revision, Uid};
-use crate::object::kinds::{POD, RESOURCE_QUOTA};
-use crate::object::quota::{Cost, ledger_of};
-use crate::object::{Key, kinds};
-use crate::store::{Change, Committed, Entry, Precondition, Rejected, Snapshot};
+use skein_base::ids::{Revision, Uid};
+use skein_handle::{Door, Handle, door};
+use skein_object::Key;
+use skein_object::kinds::{self, POD, RESOURCE_QUOTA};
+use skein_object::quota::{Cost, ledger_of};
+use skein_state::store::{Change, Committed, Entry, Precondition, Rejected, Snapshot};
+
+use crate::charges::{Charges, Wish};
 
 /// What one node shows.
 struct Node {
@@ -40,7 +41,7 @@ impl Node {
 
 /// Decides about Leases, in one order for both nodes, or says that no leader is heard.
 async fn decide(
-    mut requests: tokio::sync::mpsc::Receiver<crate::handle::Letter>,
+    mut requests: tokio::sync::mpsc::Receiver<skein_handle::Letter>,
     at: usize,
     nodes: Arc<[Node; 2]>,
     leads: bool,
@@ -125,7 +126,7 @@ async fn two_nodes_never_spend_the_same() {
 #[tokio::test]
 async fn without_a_leader_each_node_goes_by_what_it_sees() {
     let nodes = nodes(10, false);
-    let lease = Key::new(&kinds::LEASE, "kube-node-lease", crate::node::CARETAKER);
+    let lease = Key::new(&kinds::LEASE, "kube-node-lease", skein_node::CARETAKER);
     let caretaker = json!({"metadata": {"name": lease.name, "uid": Uid([2; 16])}});
     nodes.iter().for_each(|node| drop(node.show(&lease, Some(&caretaker))));
     let made = join_all((0..40).map(|n| make(&nodes, 0, n))).await;

@@ -23,9 +23,10 @@ use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 
-use crate::api::clock::now;
-use crate::api::{Config, MAX_BODY, Server, Tls, serve};
-use crate::trust::{ADMINS, Authority};
+use skein_auth::trust::{ADMINS, Authority};
+
+use crate::clock::now;
+use crate::{Config, MAX_BODY, Server, Tls, serve};
 
 use super::sessions::with_pod;
 use super::{Cluster, FakeLogs, MAPS, PODS};
@@ -145,7 +146,7 @@ async fn every_way_to_connect_is_served() {
 async fn only_a_certificate_of_ours_proves_anything() {
     let served = served().await;
     let stranger = Authority::new(KeyPair::generate().unwrap(), "skein", now()).unwrap();
-    let expired = Authority::new(KeyPair::generate().unwrap(), "skein", crate::time::Wall(0)).unwrap();
+    let expired = Authority::new(KeyPair::generate().unwrap(), "skein", skein_base::time::Wall(0)).unwrap();
     for (signed_by, code, reason) in
         [(None, 403, "Forbidden"), (Some(&stranger), 401, "Unauthorized"), (Some(&expired), 401, "Unauthorized")]
     {

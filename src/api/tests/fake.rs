@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use crate::handle::{Answer, Door};
-use crate::ids::{Revision, Uid};
-use crate::node::Request;
-use crate::object::Key;
-use crate::object::kinds::NAMESPACE;
-use crate::store::{Change, Committed, Entry, Precondition, Rejected, Snapshot};
+use skein_base::ids::{Revision, Uid};
+use skein_handle::{Answer, Door};
+use skein_node::Request;
+use skein_object::Key;
+use skein_object::kinds::NAMESPACE;
+use skein_state::store::{Change, Committed, Entry, Precondition, Rejected, Snapshot};
 
 pub fn empty() -> Snapshot {
     Snapshot::starting_at(Revision(100 << 16))

@@ -106,8 +106,8 @@ async fn a_chunk_with_a_selector_does_not_count_the_rest() {
 #[tokio::test]
 async fn a_token_that_is_forgotten_or_forged_is_refused() {
     let cluster = with_maps(1).await;
-    let key = crate::object::Key::new(&crate::object::kinds::CONFIG_MAP, "default", "m0");
-    let old = super::super::lists::Token::new(crate::ids::Revision(3), &key).text();
+    let key = skein_object::Key::new(&skein_object::kinds::CONFIG_MAP, "default", "m0");
+    let old = super::super::lists::Token::new(skein_base::ids::Revision(3), &key).text();
     let (code, status) = cluster.get(&format!("{MAPS}?limit=1&continue={old}")).await;
     assert_eq!((code, &status["reason"]), (410, &json!("Expired")));
     assert_eq!(cluster.get(&format!("{MAPS}?limit=1&continue=rubbish")).await.0, 400);

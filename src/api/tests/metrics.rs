@@ -5,8 +5,8 @@ use std::time::Duration;
 use axum::http::Method;
 use serde_json::{Value, json};
 
-use crate::handle::{Amounts, ContainerUsage, Usage};
-use crate::time::Wall;
+use skein_base::time::Wall;
+use skein_io::{Amounts, ContainerUsage, Usage};
 
 use super::{Cluster, PODS, pod};
 

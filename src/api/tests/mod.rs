@@ -32,8 +32,9 @@ use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
-use crate::handle::{Handle, LogOptions, LogStream, Logs, Meters, Session, Sessions, Talk, Usage, door};
-use crate::trust::{ADMINS, Issuer, User};
+use skein_auth::trust::{ADMINS, Issuer, User};
+use skein_handle::{Handle, door};
+use skein_io::{LogOptions, LogStream, Logs, Meters, Session, Sessions, Talk, Usage};
 
 use super::{Api, Tokens};
 

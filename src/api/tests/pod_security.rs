@@ -1,7 +1,8 @@
 //! What the audit log is told of pods that break a standard.
 
+use crate::Audit;
+
 use super::*;
-use crate::api::Audit;
 
 #[tokio::test]
 async fn pods_that_break_what_is_audited_are_let_in_and_noted() {

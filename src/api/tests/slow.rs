@@ -6,14 +6,15 @@ use axum::http::HeaderMap;
 use serde_json::json;
 use tokio::io::AsyncReadExt as _;
 
-use crate::api::clock::now;
-use crate::api::filter::Filter;
-use crate::api::params::Params;
-use crate::api::present::Lens;
-use crate::api::server::UNREAD;
-use crate::api::watch::{self, Options, Scope};
-use crate::object::kinds::CONFIG_MAP;
-use crate::store::snapshot::HISTORY_PER_KIND;
+use skein_object::kinds::CONFIG_MAP;
+use skein_state::store::snapshot::HISTORY_PER_KIND;
+
+use crate::clock::now;
+use crate::filter::Filter;
+use crate::params::Params;
+use crate::present::Lens;
+use crate::server::UNREAD;
+use crate::watch::{self, Options, Scope};
 
 use super::connections::serving;
 use super::watches::Lines;

@@ -181,7 +181,7 @@ async fn a_client_that_does_not_read_is_told_to_list_again() {
     cluster.config_map("a", "x").await;
     let revision = cluster.handle.snapshot().revision();
     let mut lines = Lines::of(&cluster, &format!("resourceVersion={revision}")).await;
-    for i in 0..=crate::store::snapshot::HISTORY_PER_KIND {
+    for i in 0..=skein_state::store::snapshot::HISTORY_PER_KIND {
         relabel(&cluster, "a", &format!("x{i}")).await;
     }
     assert_eq!(lines.next().await.unwrap()["object"]["code"], 410);

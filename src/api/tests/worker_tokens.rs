@@ -6,14 +6,15 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
-use crate::api::authenticate::Tokens;
-use crate::ids::{Revision, Uid};
-use crate::object::{Key, kinds};
-use crate::store::{Entry, Snapshot};
-use crate::time::Wall;
-use crate::trust::fixtures::{cluster, id, key, member, signed_member};
-use crate::trust::service_account::{Bound, Claims, ISSUER, Kubernetes};
-use crate::trust::{Issuer, Member, Members, Role, Roll};
+use skein_auth::trust::fixtures::{cluster, id, key, member, signed_member};
+use skein_auth::trust::service_account::{Bound, Claims, ISSUER, Kubernetes};
+use skein_auth::trust::{Issuer, Member, Members, Role, Roll};
+use skein_base::ids::{Revision, Uid};
+use skein_base::time::Wall;
+use skein_object::{Key, kinds};
+use skein_state::store::{Entry, Snapshot};
+
+use crate::authenticate::Tokens;
 
 const NOW: Wall = Wall(1_800_000_000_000_000);
 const HOUR: Duration = Duration::from_secs(3600);

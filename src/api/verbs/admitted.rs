@@ -2,16 +2,17 @@
 
 use serde_json::Value;
 
-use crate::api::admission::{Objects, Proposed};
-use crate::api::audit::Notes;
-use crate::api::present::Lens;
-use crate::api::refusals;
-use crate::api::state::Api;
-use crate::api::status::Status;
-use crate::object::admission::Operation;
-use crate::object::write::{self, FieldValidation, How, Part, Rules, WriteError, Written};
-use crate::object::{Key, view};
-use crate::trust::User;
+use skein_auth::trust::User;
+use skein_object::admission::Operation;
+use skein_object::write::{self, FieldValidation, How, Part, Rules, WriteError, Written};
+use skein_object::{Key, view};
+
+use crate::admission::{Objects, Proposed};
+use crate::audit::Notes;
+use crate::present::Lens;
+use crate::refusals;
+use crate::state::Api;
+use crate::status::Status;
 
 use super::options::{Options, shown_options};
 

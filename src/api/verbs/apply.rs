@@ -3,14 +3,15 @@
 use axum::body::Body;
 use axum::http::{Response, StatusCode};
 
-use crate::api::answer::warn;
-use crate::api::asked::Asked;
-use crate::api::body;
-use crate::api::state::{Api, Call};
-use crate::api::status::Status;
-use crate::object::Key;
-use crate::object::write::{self, How, Part, Written};
-use crate::store::{Change, Committed, Entry, Rejected};
+use skein_object::Key;
+use skein_object::write::{self, How, Part, Written};
+use skein_state::store::{Change, Committed, Entry, Rejected};
+
+use crate::answer::warn;
+use crate::asked::Asked;
+use crate::body;
+use crate::state::{Api, Call};
+use crate::status::Status;
 
 use super::admitted::Request;
 use super::commit::{ATTEMPTS, SHOWN_WITHIN, change_of, commit_new, open, shown};

@@ -6,13 +6,14 @@ use axum::body::Body;
 use axum::http::{Response, StatusCode};
 use serde_json::Value;
 
-use crate::api::answer;
-use crate::api::present::Lens;
-use crate::api::state::Api;
-use crate::api::status::Status;
-use crate::object::write::{self, Part};
-use crate::object::{Key, json};
-use crate::store::{Change, Committed, Entry, Precondition, Rejected};
+use skein_object::write::{self, Part};
+use skein_object::{Key, json};
+use skein_state::store::{Change, Committed, Entry, Precondition, Rejected};
+
+use crate::answer;
+use crate::present::Lens;
+use crate::state::Api;
+use crate::status::Status;
 
 /// How often a write is computed anew because the object was changed meanwhile.
 pub const ATTEMPTS: usize = 20;

@@ -5,18 +5,19 @@ use axum::http::{HeaderMap, Response, StatusCode};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use serde_json::Value;
 
-use crate::api::answer::{self, warn};
-use crate::api::body;
-use crate::api::filter::Filter;
-use crate::api::params::Params;
-use crate::api::present::ListMeta;
-use crate::api::state::Api;
-use crate::api::status::{self, Details, Status};
-use crate::ids::{Revision, Uid};
-use crate::object::kinds::{NAMESPACE, PRIORITY_CLASS};
-use crate::object::{Key, Kind, classes};
-use crate::store::{Change, Committed, DeleteOptions, Entry, Precondition, Propagation, Rejected};
-use crate::trust::User;
+use skein_auth::trust::User;
+use skein_base::ids::{Revision, Uid};
+use skein_object::kinds::{NAMESPACE, PRIORITY_CLASS};
+use skein_object::{Key, Kind, classes};
+use skein_state::store::{Change, Committed, DeleteOptions, Entry, Precondition, Propagation, Rejected};
+
+use crate::answer::{self, warn};
+use crate::body;
+use crate::filter::Filter;
+use crate::params::Params;
+use crate::present::ListMeta;
+use crate::state::Api;
+use crate::status::{self, Details, Status};
 
 use super::admitted::deleted;
 use super::commit::{ATTEMPTS, SHOWN_WITHIN};

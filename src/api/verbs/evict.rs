@@ -12,15 +12,16 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use serde_json::Value;
 
-use crate::api::admission::Action;
-use crate::api::clock::now;
-use crate::api::state::{Api, Call};
-use crate::api::status::{self, Status};
-use crate::api::{answer, body};
-use crate::object::decode::{self, BadBody, FieldValidation, Target};
-use crate::object::disruption::{self, Disruption, Ledger};
-use crate::object::{Key, Selector, kinds, schema};
-use crate::store::{Change, Entry, Precondition, Rejected, Snapshot};
+use skein_object::decode::{self, BadBody, FieldValidation, Target};
+use skein_object::disruption::{self, Disruption, Ledger};
+use skein_object::{Key, Selector, kinds, schema};
+use skein_state::store::{Change, Entry, Precondition, Rejected, Snapshot};
+
+use crate::admission::Action;
+use crate::clock::now;
+use crate::state::{Api, Call};
+use crate::status::{self, Status};
+use crate::{answer, body};
 
 use super::commit::{ATTEMPTS, SHOWN_WITHIN};
 use super::delete;

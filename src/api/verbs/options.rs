@@ -4,11 +4,12 @@ use axum::http::{HeaderMap, header};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use crate::api::body;
-use crate::api::clock::now;
-use crate::api::params::Params;
-use crate::api::status::Status;
-use crate::object::write::{By, FieldValidation, Part};
+use skein_object::write::{By, FieldValidation, Part};
+
+use crate::body;
+use crate::clock::now;
+use crate::params::Params;
+use crate::status::Status;
 
 /// The most bytes of a field manager's name.
 const MAX_MANAGER: usize = 128;

@@ -6,18 +6,19 @@ use std::time::{Duration, Instant};
 use axum::body::Body;
 use axum::http::{HeaderMap, Response, StatusCode};
 
-use crate::api::answer;
-use crate::api::filter::Filter;
-use crate::api::lists::Token;
-use crate::api::negotiate::{WHOLE, negotiate};
-use crate::api::params::Params;
-use crate::api::present::{Lens, ListMeta};
-use crate::api::state::Api;
-use crate::api::status::Status;
-use crate::api::watch::{self, Options, Scope};
-use crate::ids::Revision;
-use crate::object::{Key, Kind, json};
-use crate::store::{Entry, Snapshot};
+use skein_base::ids::Revision;
+use skein_object::{Key, Kind, json};
+use skein_state::store::{Entry, Snapshot};
+
+use crate::answer;
+use crate::filter::Filter;
+use crate::lists::Token;
+use crate::negotiate::{WHOLE, negotiate};
+use crate::params::Params;
+use crate::present::{Lens, ListMeta};
+use crate::state::Api;
+use crate::status::Status;
+use crate::watch::{self, Options, Scope};
 
 /// How long a read waits for a revision that is not shown yet.
 const FRESH_WITHIN: Duration = Duration::from_secs(3);

@@ -9,18 +9,19 @@ use axum::http::{Response, StatusCode};
 use k8s_openapi::api::rbac::v1::PolicyRule;
 use serde_json::{Value, json};
 
-use crate::api::answer::{self, warn};
-use crate::api::body;
-use crate::api::clock::now;
-use crate::api::negotiate::{WHOLE, negotiate};
-use crate::api::state::{Api, Call};
-use crate::api::status::{Cause, Details, Status};
-use crate::api::unstored::{Question, Review};
-use crate::authorization::Attributes;
-use crate::object::decode::{self, BadBody, Decoded, Target};
-use crate::object::{json as text, schema};
-use crate::trust::User;
-use crate::trust::service_account::ISSUER;
+use skein_auth::authorization::Attributes;
+use skein_auth::trust::User;
+use skein_auth::trust::service_account::ISSUER;
+use skein_object::decode::{self, BadBody, Decoded, Target};
+use skein_object::{json as text, schema};
+
+use crate::answer::{self, warn};
+use crate::body;
+use crate::clock::now;
+use crate::negotiate::{WHOLE, negotiate};
+use crate::state::{Api, Call};
+use crate::status::{Cause, Details, Status};
+use crate::unstored::{Question, Review};
 
 use super::options::Options;
 

@@ -2,15 +2,16 @@
 
 use serde_json::Value;
 
-use crate::api::admission::{Objects, Proposed};
-use crate::api::refusals;
-use crate::api::state::{Api, REQUEST_TIMEOUT};
-use crate::api::status::Status;
-use crate::node::Review;
-use crate::object::admission::Operation;
-use crate::object::write::{self, FieldValidation, Part};
-use crate::store::Change;
-use crate::trust::User;
+use skein_auth::trust::User;
+use skein_node::Review;
+use skein_object::admission::Operation;
+use skein_object::write::{self, FieldValidation, Part};
+use skein_state::store::Change;
+
+use crate::admission::{Objects, Proposed};
+use crate::refusals;
+use crate::state::{Api, REQUEST_TIMEOUT};
+use crate::status::Status;
 
 use super::options::shown_options;
 

@@ -6,18 +6,20 @@ use axum::body::Body;
 use axum::http::{Response, StatusCode};
 use serde_json::{Value, json};
 
-use crate::api::admission::Action;
-use crate::api::answer::{self, warn};
-use crate::api::clock::now;
-use crate::api::negotiate::{WHOLE, negotiate};
-use crate::api::state::{Api, Call};
-use crate::api::status::{Cause, Details, Status};
-use crate::object::decode::Target;
-use crate::object::kinds::{NODE, POD, SECRET};
-use crate::object::{Key, Kind, json as text, schema};
-use crate::store::{Entry, Snapshot};
-use crate::time::Wall;
-use crate::trust::service_account::{Bound, Claims, Kubernetes, LIFETIME, LONGEST, SHORTEST};
+use skein_auth::trust::service_account::{Bound, Claims, Kubernetes, LIFETIME, LONGEST, SHORTEST};
+use skein_base::time::Wall;
+use skein_object::decode::Target;
+use skein_object::kinds::{NODE, POD, SECRET};
+use skein_object::time::KubeTime;
+use skein_object::{Key, Kind, json as text, schema};
+use skein_state::store::{Entry, Snapshot};
+
+use crate::admission::Action;
+use crate::answer::{self, warn};
+use crate::clock::now;
+use crate::negotiate::{WHOLE, negotiate};
+use crate::state::{Api, Call};
+use crate::status::{Cause, Details, Status};
 
 use super::options::Options;
 use super::review::{audiences, read};

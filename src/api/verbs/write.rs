@@ -6,14 +6,15 @@ use rand::TryRng as _;
 use rand::rngs::SysRng;
 use serde_json::Value;
 
-use crate::api::answer::warn;
-use crate::api::body;
-use crate::api::state::{Api, Call};
-use crate::api::status::Status;
-use crate::object::patch::PatchType;
-use crate::object::write::{self, Part, Rules, WriteError, Written};
-use crate::object::{Key, Kind};
-use crate::store::{Change, Committed, Rejected};
+use skein_object::patch::PatchType;
+use skein_object::write::{self, Part, Rules, WriteError, Written};
+use skein_object::{Key, Kind};
+use skein_state::store::{Change, Committed, Rejected};
+
+use crate::answer::warn;
+use crate::body;
+use crate::state::{Api, Call};
+use crate::status::Status;
 
 use super::admitted::Request;
 use super::apply::apply;

@@ -10,9 +10,9 @@ use std::time::Duration;
 use tokio::sync::watch::Receiver;
 use tokio_util::sync::CancellationToken;
 
-use crate::ids::Revision;
-use crate::object::Kind;
-use crate::store::Snapshot;
+use skein_base::ids::Revision;
+use skein_object::Kind;
+use skein_state::store::Snapshot;
 
 use super::options::{Scope, Start};
 use super::watcher::Watcher;

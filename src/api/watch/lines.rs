@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-use crate::api::present::Lens;
-use crate::api::status::Status;
-use crate::ids::Revision;
-use crate::object::Kind;
-use crate::store::{Entry, Snapshot, TooOld, WatchEvent};
+use skein_base::ids::Revision;
+use skein_object::Kind;
+use skein_state::store::{Entry, Snapshot, TooOld, WatchEvent};
+
+use crate::present::Lens;
+use crate::status::Status;
 
 use super::options::Scope;
 

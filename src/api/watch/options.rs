@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use crate::api::filter::Filter;
-use crate::api::params::Params;
-use crate::api::status::Status;
-use crate::ids::Revision;
-use crate::object::Kind;
+use skein_base::ids::Revision;
+use skein_object::Kind;
+
+use crate::filter::Filter;
+use crate::params::Params;
+use crate::status::Status;
 
 /// How often a watch that allows them gets a bookmark.
 pub const BOOKMARK_EVERY: Duration = Duration::from_secs(60);

@@ -8,9 +8,10 @@ use tokio::sync::Notify;
 use tokio::sync::watch::Receiver;
 use tokio::time::Instant;
 
-use crate::api::status::Status;
-use crate::ids::Revision;
-use crate::store::{Snapshot, WatchEvent};
+use skein_base::ids::Revision;
+use skein_state::store::{Snapshot, WatchEvent};
+
+use crate::status::Status;
 
 use super::lines::{Line, concerns, initial, lines};
 use super::options::{Scope, Start};

@@ -5,8 +5,8 @@ use std::sync::LazyLock;
 
 use serde_json::{Value, json};
 
-use crate::object::kinds::{CLUSTER_ROLE, CLUSTER_ROLE_BINDING};
-use crate::object::{Key, Kind};
+use skein_object::kinds::{CLUSTER_ROLE, CLUSTER_ROLE_BINDING};
+use skein_object::{Key, Kind};
 
 /// The annotation that says, with the value `false`, that what is missing of a default is not put back.
 pub const AUTOUPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";

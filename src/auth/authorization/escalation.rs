@@ -6,8 +6,9 @@
 use k8s_openapi::api::rbac::v1::{PolicyRule, RoleRef};
 use serde_json::Value;
 
-use crate::object::Key;
-use crate::object::kinds::{CLUSTER_ROLE, CLUSTER_ROLE_BINDING, ROLE, ROLE_BINDING};
+use skein_object::Key;
+use skein_object::kinds::{CLUSTER_ROLE, CLUSTER_ROLE_BINDING, ROLE, ROLE_BINDING};
+
 use crate::trust::User;
 
 use super::rule::one_line;

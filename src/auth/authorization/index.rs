@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, PolicyRule, Role, RoleBinding, RoleRef, Subject};
 
-use crate::ids::Revision;
-use crate::object::kinds::{CLUSTER_ROLE, CLUSTER_ROLE_BINDING, ROLE, ROLE_BINDING};
-use crate::object::{Key, Kind};
-use crate::store::Snapshot;
+use skein_base::ids::Revision;
+use skein_object::kinds::{CLUSTER_ROLE, CLUSTER_ROLE_BINDING, ROLE, ROLE_BINDING};
+use skein_object::{Key, Kind};
+use skein_state::store::Snapshot;
+
 use crate::trust::User;
 
 use super::{Attributes, Decision, rule};

@@ -6,10 +6,10 @@ use k8s_openapi::api::core::v1::PodSpec;
 use k8s_openapi::api::rbac::v1::Subject;
 use serde::Deserialize;
 
-use crate::ids::Revision;
-use crate::object::Key;
-use crate::object::kinds::{CLUSTER_ROLE_BINDING, ROLE_BINDING};
-use crate::store::Snapshot;
+use skein_base::ids::Revision;
+use skein_object::Key;
+use skein_object::kinds::{CLUSTER_ROLE_BINDING, ROLE_BINDING};
+use skein_state::store::Snapshot;
 
 use super::index::{Who, who};
 

@@ -4,13 +4,15 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
+use skein_base::ids::{Revision, Uid};
+use skein_object::Key;
+use skein_object::kinds::{CLUSTER_ROLE, CLUSTER_ROLE_BINDING, ROLE};
+use skein_state::store::{Entry, Snapshot};
+
+use crate::trust::User;
+
 use super::escalation::{self, Refused};
 use super::*;
-use crate::ids::{Revision, Uid};
-use crate::object::Key;
-use crate::object::kinds::{CLUSTER_ROLE, CLUSTER_ROLE_BINDING, ROLE};
-use crate::store::{Entry, Snapshot};
-use crate::trust::User;
 
 const RBAC: &str = "rbac.authorization.k8s.io";
 
@@ -240,7 +242,7 @@ fn nobody_gives_away_more_than_they_have() {
     let root = user("root", &["system:masters"]);
     assert_eq!(escalation::check(&plain, &root, &key, None, &before), Ok(()));
 
-    let binding = Key::new(&crate::object::kinds::ROLE_BINDING, "shop", "b");
+    let binding = Key::new(&skein_object::kinds::ROLE_BINDING, "shop", "b");
     let of = |role: (&str, &str)| bind("RoleBinding", "shop", role, &jane());
     assert_eq!(escalation::check(&plain, &jane_is, &binding, None, &of(("Role", "own"))), Ok(()));
     let refused = escalation::check(&plain, &jane_is, &binding, None, &of(("ClusterRole", "cluster-admin")));

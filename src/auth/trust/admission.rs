@@ -6,9 +6,9 @@ use std::net::Ipv4Addr;
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{ClusterId, NodeId};
-use crate::object::validation::names;
-use crate::time::Wall;
+use skein_base::ids::{ClusterId, NodeId};
+use skein_base::time::Wall;
+use skein_object::validation::names;
 
 use super::invitation::Presented;
 use super::member::{ClusterSettings, Member, Members, Role, SignedMember};

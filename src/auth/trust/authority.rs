@@ -14,8 +14,8 @@ use sha2::{Digest, Sha256};
 use time::OffsetDateTime;
 use x509_parser::prelude::parse_x509_certificate;
 
-use crate::ids::NodeId;
-use crate::time::Wall;
+use skein_base::ids::NodeId;
+use skein_base::time::Wall;
 
 use super::{ADMINS, TrustError, user};
 

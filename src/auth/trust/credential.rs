@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use x509_parser::prelude::parse_x509_certificate;
 
-use crate::ids::NodeId;
-use crate::time::Wall;
+use skein_base::ids::NodeId;
+use skein_base::time::Wall;
 
 use super::authority::{ADMIN_LIFETIME, BACKDATED, LEAF_LIFETIME};
 

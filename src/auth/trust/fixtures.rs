@@ -2,8 +2,8 @@
 
 use ed25519_dalek::SigningKey;
 
-use crate::ids::{ClusterId, NodeId};
-use crate::time::Wall;
+use skein_base::ids::{ClusterId, NodeId};
+use skein_base::time::Wall;
 
 use super::{Member, Role, SignedMember, TokenId};
 
@@ -29,7 +29,7 @@ pub fn member(n: u8, by: u8) -> Member {
         id: id(n),
         name: format!("n{n}"),
         tag: n.into(),
-        pod_range: format!("10.240.{n}.0/24").parse().unwrap(),
+        pod_range: format!("10.240.{n}.0/24").parse().expect("a valid CIDR"),
         joined: Wall::from_secs(n.into()),
         token: (n > 1).then_some(TokenId([n; 16])),
         by: id(by),

@@ -10,8 +10,8 @@ use base64::engine::general_purpose::STANDARD;
 use ed25519_dalek::SigningKey;
 use serde::{Deserialize, Serialize};
 
-use crate::ids::NodeId;
-use crate::seal::{Seal, SealId};
+use skein_base::crypto::{Seal, SealId};
+use skein_base::ids::NodeId;
 
 use super::Ring;
 use super::ring::{Grant, Parcel, digest};

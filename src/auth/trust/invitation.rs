@@ -20,7 +20,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ed25519_dalek::SigningKey;
 
-use crate::ids::NodeId;
+use skein_base::ids::NodeId;
 
 use super::signed;
 use super::token::{BadToken, Token, TokenId, checksum};
@@ -194,10 +194,11 @@ fn pin(member: &NodeId) -> Pin {
 
 #[cfg(test)]
 mod tests {
+    use skein_base::time::Wall;
+
     use super::super::Role;
     use super::super::fixtures::{cluster, id, key};
     use super::*;
-    use crate::time::Wall;
 
     fn token() -> Token {
         Token {

@@ -16,8 +16,8 @@ use ipnet::Ipv4Net;
 use minicbor::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{ClusterId, NodeId};
-use crate::time::Wall;
+use skein_base::ids::{ClusterId, NodeId};
+use skein_base::time::Wall;
 
 use super::removal::Removal;
 use super::signed::{self, SIGNATURE_BYTES};

@@ -8,7 +8,7 @@ pub mod admission;
 pub mod authority;
 mod base64_text;
 pub mod credential;
-#[cfg(test)]
+#[doc(hidden)]
 pub mod fixtures;
 pub mod grant;
 pub mod invitation;
@@ -74,5 +74,5 @@ pub enum TrustError {
     Administrators,
     /// A moment that no certificate can name.
     #[error("the time {0} cannot be written into a certificate")]
-    Time(crate::time::Wall),
+    Time(skein_base::time::Wall),
 }

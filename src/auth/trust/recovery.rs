@@ -6,8 +6,8 @@
 use ed25519_dalek::SigningKey;
 use minicbor::{Decode, Encode};
 
-use crate::ids::{ClusterId, NodeId, Term};
-use crate::time::Wall;
+use skein_base::ids::{ClusterId, NodeId, Term};
+use skein_base::time::Wall;
 
 use super::signed;
 

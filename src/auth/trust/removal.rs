@@ -5,8 +5,8 @@
 use ed25519_dalek::SigningKey;
 use minicbor::{Decode, Encode};
 
-use crate::ids::NodeId;
-use crate::time::Wall;
+use skein_base::ids::NodeId;
+use skein_base::time::Wall;
 
 use super::member::MAX_MEMBER_BYTES;
 use super::signed;

@@ -8,7 +8,7 @@ use rustls_pki_types::pem::PemObject as _;
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::prelude::FromDer as _;
 
-use crate::time::Wall;
+use skein_base::time::Wall;
 
 use super::authority::LEAF_LIFETIME;
 use super::{ADMINS, Authority, TrustError, User};

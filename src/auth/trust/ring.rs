@@ -11,9 +11,9 @@ use ed25519_dalek::SigningKey;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::ids::NodeId;
-use crate::seal::{Seal, SealId};
-use crate::time::Wall;
+use skein_base::crypto::{Seal, SealId};
+use skein_base::ids::NodeId;
+use skein_base::time::Wall;
 
 use super::{Authorities, Authority};
 

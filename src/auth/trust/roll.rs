@@ -1,7 +1,7 @@
 //! All that a node knows of who is who, for the rooms that let others in.
 
-use crate::ids::NodeId;
-use crate::time::Wall;
+use skein_base::ids::NodeId;
+use skein_base::time::Wall;
 
 use super::credential::Credentials;
 use super::ring::Summary;

@@ -18,8 +18,8 @@ use k8s_openapi::api::core::v1::ServiceAccountTokenProjection;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::ids::{NodeId, Uid};
-use crate::time::Wall;
+use skein_base::ids::{NodeId, Uid};
+use skein_base::time::Wall;
 
 use super::User;
 use super::user::AUTHENTICATED;

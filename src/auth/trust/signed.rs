@@ -3,7 +3,7 @@
 
 use ed25519_dalek::{Signature, Signer as _, SigningKey, VerifyingKey};
 
-use crate::ids::NodeId;
+use skein_base::ids::NodeId;
 
 pub(super) const SIGNATURE_BYTES: usize = 64;
 

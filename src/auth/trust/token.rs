@@ -18,8 +18,8 @@ use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::ids::{ClusterId, NodeId};
-use crate::time::Wall;
+use skein_base::ids::{ClusterId, NodeId};
+use skein_base::time::Wall;
 
 use super::member::Role;
 

@@ -93,7 +93,8 @@ mod tests {
     use rustls_pki_types::CertificateDer;
     use rustls_pki_types::pem::PemObject;
 
-    use crate::time::Wall;
+    use skein_base::time::Wall;
+
     use crate::trust::Authority;
 
     use super::*;

@@ -9,10 +9,11 @@ use hyper::{Request, Response};
 use instant_acme::{BodyWrapper, BytesResponse};
 use serde_json::json;
 
+use skein_base::time::Wall;
+use skein_handle::{Door, door};
+use skein_state::store::{Change, Committed, Entry, Snapshot};
+
 use super::*;
-use crate::handle::{Door, door};
-use crate::store::{Change, Committed, Entry, Snapshot};
-use crate::time::Wall;
 
 const DIRECTORY: &str = "https://acme.test/directory";
 

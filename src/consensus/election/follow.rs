@@ -1,6 +1,6 @@
 //! Following: beats, writes, and noticing that nobody leads.
 
-use crate::ids::{NodeId, Term};
+use skein_base::ids::{NodeId, Term};
 
 use super::machine::{Election, Follower, Part};
 use super::message::Message;

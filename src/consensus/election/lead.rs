@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::ids::{NodeId, Term};
-use crate::time::Mono;
+use skein_base::ids::{NodeId, Term};
+use skein_base::time::Mono;
 
 use super::machine::{Election, Part};
 use super::message::Message;

@@ -6,8 +6,8 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::ids::{NodeId, Term};
-use crate::time::Mono;
+use skein_base::ids::{NodeId, Term};
+use skein_base::time::Mono;
 
 use super::lead::Leader;
 use super::message::Message;

@@ -2,7 +2,7 @@
 
 use minicbor::{Decode, Encode};
 
-use crate::ids::Term;
+use skein_base::ids::Term;
 
 use super::recall::Told;
 use super::register::{MAX_ALL, MAX_KEY, MAX_STATE, MAX_VALUE, Registers, Stamp, size};

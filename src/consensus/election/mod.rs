@@ -52,7 +52,7 @@ mod tests;
 
 use std::collections::BTreeSet;
 
-use crate::ids::{NodeId, Term};
+use skein_base::ids::{NodeId, Term};
 
 pub use machine::Election;
 pub use message::{BadMessage, MAX_MESSAGE, Message};

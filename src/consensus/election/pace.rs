@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-use crate::ids::NodeId;
-use crate::time::Mono;
+use skein_base::ids::NodeId;
+use skein_base::time::Mono;
 
 /// How often an input comes at least, and a beat is sent: with the tick.
 const TICK: Duration = Duration::from_millis(100);

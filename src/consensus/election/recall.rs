@@ -10,16 +10,15 @@ use std::time::Duration;
 
 use minicbor::{Decode, Encode};
 
-use crate::ids::{NodeId, Term};
-use crate::time::Mono;
+use skein_base::ids::{NodeId, Term};
+use skein_base::time::Mono;
 
-use super::Output;
 use super::machine::{AGAIN, Election, Part};
 use super::message::Message;
 use super::register::{Registers, Stamp, newest};
 use super::rule::Rule;
 use super::voters::VotersId;
-use super::wire;
+use super::{Output, wire};
 
 /// How soon one is asked again that has not answered in time.
 const LATER: Duration = Duration::from_secs(1);

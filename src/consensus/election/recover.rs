@@ -6,7 +6,7 @@
 //! makes it a voter, and what it holds is no state of theirs. So the proofs hold within a generation, and what was
 //! decided in a former one stands as far as the first voter of the new one knows it.
 
-use crate::ids::{NodeId, Term};
+use skein_base::ids::{NodeId, Term};
 
 use super::machine::Election;
 use super::message::MAX_NUMBER;

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use minicbor::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-use crate::ids::Term;
+use skein_base::ids::Term;
 
 use super::wire;
 

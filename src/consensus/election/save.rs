@@ -4,7 +4,7 @@
 
 use std::collections::VecDeque;
 
-use crate::ids::{NodeId, Term};
+use skein_base::ids::{NodeId, Term};
 
 use super::message::Message;
 use super::register::Stamp;

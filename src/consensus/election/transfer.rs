@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use crate::ids::NodeId;
-use crate::time::Mono;
+use skein_base::ids::NodeId;
+use skein_base::time::Mono;
 
 use super::machine::Election;
 use super::register::Registers;

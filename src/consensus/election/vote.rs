@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::ids::{NodeId, Term};
+use skein_base::ids::{NodeId, Term};
 
 use super::machine::{AGAIN, Election, Follower, Part, WAY};
 use super::message::Message;

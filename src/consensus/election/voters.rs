@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use minicbor::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{NodeId, Term};
+use skein_base::ids::{NodeId, Term};
 
 use super::wire;
 

@@ -5,7 +5,7 @@ pub(super) mod term {
     use minicbor::decode::{Decoder, Error};
     use minicbor::encode::{self, Encoder, Write};
 
-    use crate::ids::Term;
+    use skein_base::ids::Term;
 
     pub fn encode<C, W: Write>(term: &Term, e: &mut Encoder<W>, _: &mut C) -> Result<(), encode::Error<W::Error>> {
         e.u64(term.0)?.ok()
@@ -23,7 +23,7 @@ pub(super) mod nodes {
     use minicbor::decode::{Decoder, Error};
     use minicbor::encode::{self, Encoder, Write};
 
-    use crate::ids::NodeId;
+    use skein_base::ids::NodeId;
 
     pub fn encode<C, W: Write>(
         nodes: &BTreeSet<NodeId>,
@@ -54,7 +54,7 @@ pub(super) mod seats {
     use minicbor::decode::{Decoder, Error};
     use minicbor::encode::{self, Encoder, Write};
 
-    use crate::ids::NodeId;
+    use skein_base::ids::NodeId;
 
     pub fn encode<C, W: Write>(
         seats: &BTreeMap<NodeId, u64>,

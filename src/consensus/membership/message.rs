@@ -3,7 +3,7 @@
 use minicbor::decode::Error as Bad;
 use minicbor::{Decode, Encode};
 
-use crate::ids::NodeId;
+use skein_base::ids::NodeId;
 
 /// The most rumours of a message.
 pub(super) const MOST_RUMOURS: usize = 32;

@@ -54,8 +54,8 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom;
 
-use crate::ids::NodeId;
-use crate::time::Mono;
+use skein_base::ids::NodeId;
+use skein_base::time::Mono;
 
 use peer::Peer;
 use relays::Relays;

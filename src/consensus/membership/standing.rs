@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::ids::NodeId;
-use crate::time::Mono;
+use skein_base::ids::NodeId;
+use skein_base::time::Mono;
 
 use super::message::{MOST_ACCUSERS, Rumour};
 use super::{Config, REFUSED, State};

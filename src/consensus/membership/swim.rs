@@ -8,8 +8,8 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 use rand::seq::{IteratorRandom, SliceRandom};
 
-use crate::ids::NodeId;
-use crate::time::Mono;
+use skein_base::ids::NodeId;
+use skein_base::time::Mono;
 
 use super::message::{MOST_RUMOURS, Message, Rumour};
 use super::standing::Standing;

@@ -5,9 +5,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::ids::Uid;
-use crate::object::{Key, Kind, kinds};
-use crate::store::{Entry, Snapshot, WatchEvent};
+use skein_base::ids::Uid;
+use skein_object::{Key, Kind, kinds};
+use skein_state::store::{Entry, Snapshot, WatchEvent};
 
 use super::registry::{Keys, ROWS};
 use super::{Controller, node, pod};

@@ -2,10 +2,10 @@
 
 use serde_json::{Value, json};
 
-use crate::object::adapter::{self, CUSTOM, EXTERNAL, NOT_SERVED, Server};
-use crate::object::{Key, kinds};
-use crate::store::{Change, Precondition, Snapshot, WatchEvent};
-use crate::time::Now;
+use skein_base::time::Now;
+use skein_object::adapter::{self, CUSTOM, EXTERNAL, NOT_SERVED, Server};
+use skein_object::{Key, kinds};
+use skein_state::store::{Change, Precondition, Snapshot, WatchEvent};
 
 use super::Plan;
 

@@ -1,9 +1,9 @@
 //! What a caretaker does of what a leader would: it keeps what is asked for running, and does nothing that needs the whole
 //! cluster's word. What that comes to for a controller says its row.
 
-use crate::object::Key;
-use crate::store::{Change, Entry, Snapshot};
-use crate::time::Now;
+use skein_base::time::Now;
+use skein_object::Key;
+use skein_state::store::{Change, Entry, Snapshot};
 
 use super::registry::Reconcile;
 use super::{Controller, Plan};

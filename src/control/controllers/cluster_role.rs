@@ -8,11 +8,11 @@ use k8s_openapi::api::rbac::v1::{ClusterRole, PolicyRule};
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
-use crate::authorization::defaults;
-use crate::object::kinds::CLUSTER_ROLE;
-use crate::object::{Key, Selector};
-use crate::store::{Change, Entry, Precondition, Snapshot, WatchEvent};
-use crate::time::Now;
+use skein_auth::authorization::defaults;
+use skein_base::time::Now;
+use skein_object::kinds::CLUSTER_ROLE;
+use skein_object::{Key, Selector};
+use skein_state::store::{Change, Entry, Precondition, Snapshot, WatchEvent};
 
 use super::Plan;
 

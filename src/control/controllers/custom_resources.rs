@@ -2,10 +2,10 @@
 
 use serde_json::{Value, json};
 
-use crate::object::custom::{self, CLEANUP, Catalog, Definition};
-use crate::object::{Key, Kind, kinds};
-use crate::store::{Change, DeleteOptions, Entry, Precondition, Snapshot, WatchEvent};
-use crate::time::Now;
+use skein_base::time::Now;
+use skein_object::custom::{self, CLEANUP, Catalog, Definition};
+use skein_object::{Key, Kind, kinds};
+use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Snapshot, WatchEvent};
 
 use super::{BURST, Plan, edit};
 

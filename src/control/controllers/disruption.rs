@@ -13,10 +13,10 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::ids::Uid;
-use crate::object::{Key, Selector, disruption, kinds};
-use crate::store::{Change, Entry, Precondition, Snapshot, WatchEvent};
-use crate::time::Now;
+use skein_base::ids::Uid;
+use skein_base::time::Now;
+use skein_object::{Key, Selector, disruption, kinds};
+use skein_state::store::{Change, Entry, Precondition, Snapshot, WatchEvent};
 
 use super::{Plan, pod};
 

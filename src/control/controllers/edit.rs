@@ -3,11 +3,11 @@
 
 use serde_json::{Map, Value, json};
 
-use crate::object::disruption::Disruption;
-use crate::store::{Change, Entry, Precondition};
-use crate::time::Wall;
+use skein_base::time::Wall;
+use skein_object::disruption::Disruption;
+use skein_state::store::{Change, Entry, Precondition};
 
-pub use crate::storage::update;
+pub use skein_state::storage::update;
 
 /// Returns an annotation.
 pub fn annotation<'a>(object: &'a Value, name: &str) -> Option<&'a str> {

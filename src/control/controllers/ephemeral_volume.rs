@@ -2,10 +2,10 @@
 
 use serde_json::json;
 
-use crate::object::{Key, Note, NoteType, kinds};
-use crate::storage::{self, items, text};
-use crate::store::{Change, Entry, Snapshot, WatchEvent};
-use crate::time::Now;
+use skein_base::time::Now;
+use skein_object::{Key, Note, NoteType, kinds};
+use skein_state::storage::{self, items, text};
+use skein_state::store::{Change, Entry, Snapshot, WatchEvent};
 
 use super::volumes::doing;
 use super::{Plan, note, pod};

@@ -10,10 +10,10 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use crate::ids::Uid;
-use crate::object::Key;
-use crate::store::{Change, DeleteOptions, Entry, Precondition, Propagation, Snapshot, WatchEvent};
-use crate::time::Now;
+use skein_base::ids::Uid;
+use skein_base::time::Now;
+use skein_object::Key;
+use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Propagation, Snapshot, WatchEvent};
 
 use super::{BURST, Plan, computed, edit};
 

@@ -76,9 +76,9 @@ pub use horizontal_pod_autoscaler::{
 pub use registry::Controller;
 pub use service_account_token::{Unsigned, holds_token};
 
-use crate::object::{Key, Note, NoteType, kinds};
-use crate::store::{Change, Entry, Snapshot, class};
-use crate::time::Now;
+use skein_base::time::Now;
+use skein_object::{Key, Note, NoteType, kinds};
+use skein_state::store::{Change, Entry, Snapshot, class};
 
 /// How many dependants one plan creates, deletes or edits at most (upstream's `BurstReplicas`).
 pub const BURST: usize = 500;

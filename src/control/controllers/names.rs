@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
-use crate::object::{Key, kinds};
-use crate::store::{Entry, Snapshot};
+use skein_object::{Key, kinds};
+use skein_state::store::{Entry, Snapshot};
 
 /// Longest name a pod gets from `generateName` (its host name has to fit a DNS label), and the part that is drawn.
 const LONGEST: usize = 63;

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use serde_json::json;
 
-use crate::object::Key;
-use crate::object::kinds::{EVENT, NAMESPACE};
-use crate::object::write::FINALIZED;
-use crate::store::{Change, DeleteOptions, Entry, Precondition, Snapshot, WatchEvent};
-use crate::time::Now;
+use skein_base::time::Now;
+use skein_object::Key;
+use skein_object::kinds::{EVENT, NAMESPACE};
+use skein_object::write::FINALIZED;
+use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Snapshot, WatchEvent};
 
 use super::{BURST, Plan, computed, edit};
 

@@ -10,9 +10,10 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{PodSpec, Taint};
 use serde::Deserialize;
 
-use crate::object::{Key, fit, kinds};
-use crate::store::{Entry, RETURNING, Snapshot, UNREACHABLE};
-use crate::time::Wall;
+use skein_base::time::Wall;
+use skein_object::time::KubeTime;
+use skein_object::{Key, fit, kinds};
+use skein_state::store::{Entry, RETURNING, Snapshot, UNREACHABLE};
 
 /// The effect of taints that end pods.
 pub const NO_EXECUTE: &str = "NoExecute";

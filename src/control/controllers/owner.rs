@@ -5,8 +5,8 @@ use std::sync::Arc;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use serde_json::{Value, json};
 
-use crate::object::{Kind, Selector};
-use crate::store::{Change, Entry, Snapshot};
+use skein_object::{Kind, Selector};
+use skein_state::store::{Change, Entry, Snapshot};
 
 use super::{BURST, edit};
 

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Pod, PodCondition};
-
 use serde_json::{Value, json};
 
-use crate::object::{Key, Note, NoteType};
-use crate::store::{Change, Entry};
-use crate::time::Wall;
+use skein_base::time::Wall;
+use skein_object::time::KubeTime;
+use skein_object::{Key, Note, NoteType};
+use skein_state::store::{Change, Entry};
 
 use super::{edit, note, owner};
 

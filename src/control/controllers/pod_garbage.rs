@@ -4,12 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::object::disruption::Disruption;
-use crate::object::{Key, kinds};
-use crate::storage::disk::Disk;
-use crate::storage::items;
-use crate::store::{Change, DeleteOptions, Entry, Precondition, Snapshot, WatchEvent};
-use crate::time::{Now, Wall};
+use skein_base::time::{Now, Wall};
+use skein_object::disruption::Disruption;
+use skein_object::{Key, kinds};
+use skein_state::storage::disk::Disk;
+use skein_state::storage::items;
+use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Snapshot, WatchEvent};
 
 use super::{BURST, Plan, edit, job, node, pod};
 

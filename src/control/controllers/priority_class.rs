@@ -1,10 +1,9 @@
 //! The PriorityClasses that every cluster has: one that is missing is made. Pods may name them before, and all the same.
 
-use crate::object::Key;
-use crate::object::classes;
-use crate::object::kinds::PRIORITY_CLASS;
-use crate::store::{Change, Snapshot};
-use crate::time::Now;
+use skein_base::time::Now;
+use skein_object::kinds::PRIORITY_CLASS;
+use skein_object::{Key, classes};
+use skein_state::store::{Change, Snapshot};
 
 use super::Plan;
 

@@ -9,10 +9,10 @@
 //!
 //! What is read and not watched is missed: a key that nothing wakes is not looked at before the next leader takes office.
 
-use crate::object::{Key, Kind, Note, Selector, kinds};
-use crate::storage::snapshots;
-use crate::store::{Change, Entry, Snapshot, WatchEvent};
-use crate::time::Now;
+use skein_base::time::Now;
+use skein_object::{Key, Kind, Note, Selector, kinds};
+use skein_state::storage::snapshots;
+use skein_state::store::{Change, Entry, Snapshot, WatchEvent};
 
 use super::caretaker::Care;
 use super::{

@@ -1,8 +1,8 @@
 //! ReplicationControllers, which came before ReplicaSets and do the same: it is done by the same code.
 
-use crate::object::Key;
-use crate::store::Snapshot;
-use crate::time::Now;
+use skein_base::time::Now;
+use skein_object::Key;
+use skein_state::store::Snapshot;
 
 use super::{Plan, replica_set};
 

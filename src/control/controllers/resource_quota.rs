@@ -3,14 +3,13 @@
 
 use std::time::Duration;
 
+use k8s_openapi::api::core::v1::ResourceQuota;
 use serde_json::{Map, Value, json};
 
-use k8s_openapi::api::core::v1::ResourceQuota;
-
-use crate::object::quota::{Quota, is_counted, may_grow};
-use crate::object::{Key, kinds};
-use crate::store::{Change, Precondition, Snapshot, WatchEvent};
-use crate::time::Now;
+use skein_base::time::Now;
+use skein_object::quota::{Quota, is_counted, may_grow};
+use skein_object::{Key, kinds};
+use skein_state::store::{Change, Precondition, Snapshot, WatchEvent};
 
 use super::Plan;
 

@@ -11,9 +11,10 @@ use std::sync::Arc;
 use k8s_openapi::api::apps::v1::ControllerRevision;
 use serde_json::{Value, json};
 
-use crate::object::{Key, Selector, kinds};
-use crate::store::{Change, DeleteOptions, Entry, Precondition, Snapshot};
-use crate::time::Wall;
+use skein_base::time::Wall;
+use skein_object::time::KubeTime;
+use skein_object::{Key, Selector, kinds};
+use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Snapshot};
 
 use super::{BURST, edit, names, owner};
 

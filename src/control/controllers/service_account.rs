@@ -2,9 +2,9 @@
 
 use serde_json::json;
 
-use crate::object::{Key, kinds};
-use crate::store::{Change, Snapshot, WatchEvent};
-use crate::time::Now;
+use skein_base::time::Now;
+use skein_object::{Key, kinds};
+use skein_state::store::{Change, Snapshot, WatchEvent};
 
 use super::{Plan, open};
 

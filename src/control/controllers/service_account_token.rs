@@ -11,9 +11,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::json;
 
-use crate::object::{Key, kinds};
-use crate::store::{Change, Entry, Precondition, Snapshot, WatchEvent};
-use crate::time::Now;
+use skein_base::time::Now;
+use skein_object::{Key, kinds};
+use skein_state::store::{Change, Entry, Precondition, Snapshot, WatchEvent};
 
 use super::{Plan, edit};
 
@@ -96,8 +96,9 @@ fn account_of(secret: &Entry) -> Option<Key> {
 mod tests {
     use serde_json::Value;
 
+    use skein_base::ids::{Revision, Uid};
+
     use super::*;
-    use crate::ids::{Revision, Uid};
 
     fn entry(object: &Value) -> Entry {
         let mut object = object.clone();

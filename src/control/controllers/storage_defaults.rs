@@ -1,10 +1,10 @@
 //! What storage needs nobody to install: the class `local`, and from the first local volume on the definitions of snapshots. A cluster
 //! without such volumes has none that could be in the way of upstream's.
 
-use crate::object::{Key, kinds};
-use crate::storage::{self, HOME, class, snapshots};
-use crate::store::{Snapshot, WatchEvent};
-use crate::time::Now;
+use skein_base::time::Now;
+use skein_object::{Key, kinds};
+use skein_state::storage::{self, HOME, class, snapshots};
+use skein_state::store::{Snapshot, WatchEvent};
 
 use super::Plan;
 use super::volumes::doing;

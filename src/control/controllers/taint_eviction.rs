@@ -6,10 +6,10 @@
 use k8s_openapi::api::core::v1::{Pod, PodSpec, Taint};
 use serde_json::Value;
 
-use crate::object::disruption::Disruption;
-use crate::object::{Key, NoteType, kinds};
-use crate::store::{Change, DeleteOptions, Entry, Precondition, Snapshot, WatchEvent};
-use crate::time::{Now, Wall};
+use skein_base::time::{Now, Wall};
+use skein_object::disruption::Disruption;
+use skein_object::{Key, NoteType, kinds};
+use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Snapshot, WatchEvent};
 
 use super::node::{self, NO_EXECUTE};
 use super::{BURST, Plan, edit, note};

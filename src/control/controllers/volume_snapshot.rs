@@ -1,10 +1,10 @@
 //! Speaks for VolumeSnapshots that no node will take. All others are for their volume's home, or for its driver.
 
-use crate::object::Key;
-use crate::object::NoteType::Warning;
-use crate::storage::{Claim, snapshots};
-use crate::store::{Snapshot, WatchEvent};
-use crate::time::Now;
+use skein_base::time::Now;
+use skein_object::Key;
+use skein_object::NoteType::Warning;
+use skein_state::storage::{Claim, snapshots};
+use skein_state::store::{Snapshot, WatchEvent};
 
 use super::Plan;
 use super::volumes::telling;

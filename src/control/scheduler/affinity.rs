@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::{Pod, PodAffinityTerm};
 
+use skein_object::Selector;
+use skein_state::store::Entry;
+
 use super::view::{Facts, NodeView, View};
-use crate::object::Selector;
-use crate::store::Entry;
 
 /// No pod that goes makes this any better.
 pub(super) const NOT_BESIDE: &str = "node(s) didn't match pod affinity rules";

@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::core::v1::Pod;
 
-use crate::object::fit::{self, Misfit, Usage, Wish};
+use skein_object::fit::{self, Misfit, Usage, Wish};
 
 use super::affinity::Affinity;
 use super::spread::Spread;

@@ -4,7 +4,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use k8s_openapi::api::core::v1::Pod;
 
-use crate::object::fit;
+use skein_object::fit;
 
 use super::view::View;
 

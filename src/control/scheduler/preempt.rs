@@ -18,10 +18,10 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 
-use crate::object::fit::Wish;
-use crate::object::{Key, Selector, disruption};
-use crate::store::Entry;
-use crate::time::Wall;
+use skein_base::time::Wall;
+use skein_object::fit::Wish;
+use skein_object::{Key, Selector, disruption};
+use skein_state::store::Entry;
 
 use super::affinity::NOT_BESIDE;
 use super::filter::{Filter, is_hopeless};

@@ -6,8 +6,9 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde::Deserialize;
 
-use crate::store::Entry;
-use crate::time::Wall;
+use skein_base::time::Wall;
+use skein_object::time::KubeTime;
+use skein_state::store::Entry;
 
 /// Tells whether this scheduler is to find a node for `pod` now.
 pub fn is_waiting(pod: &Pod) -> bool {

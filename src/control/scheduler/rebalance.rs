@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
 
-use crate::object::{Key, hold, kinds};
-use crate::store::{Entry, Snapshot};
+use skein_object::{Key, hold, kinds};
+use skein_state::store::{Entry, Snapshot};
 
 use super::view::View;
 

@@ -4,14 +4,12 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Pod, PodSpec, Taint};
 
-use super::affinity;
-use super::images;
-use super::spread;
+use skein_base::ids::Uid;
+use skein_object::fit;
+use skein_state::store::Entry;
+
 use super::view::{Facts, NodeView, View};
-use super::workers;
-use crate::ids::Uid;
-use crate::object::fit;
-use crate::store::Entry;
+use super::{affinity, images, spread, workers};
 
 pub(super) const BEST: i64 = 100;
 

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Pod, PodSpec, TopologySpreadConstraint};
 
+use skein_object::{Selector, fit};
+
 use super::view::{Facts, NodeView, View};
-use crate::object::Selector;
-use crate::object::fit;
 
 /// Why a node will not do that lies outside of the topology.
 pub(super) const NO_DOMAIN: &str = "node(s) didn't match pod topology spread constraints (missing required label)";

@@ -11,10 +11,11 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 
+use skein_base::ids::{Revision, Uid};
+use skein_object::{Key, defaults, kinds};
+use skein_state::store::{Entry, Snapshot};
+
 use super::*;
-use crate::ids::{Revision, Uid};
-use crate::object::{Key, defaults, kinds};
-use crate::store::{Entry, Snapshot};
 
 /// A cluster made of objects, each shown at a revision of its own.
 #[derive(Default)]

@@ -11,11 +11,12 @@ use k8s_openapi::api::core::v1::{Node, Pod, PodAffinityTerm, PodSpec, PodStatus}
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde::Deserialize;
 
-use crate::ids::{Revision, Uid};
-use crate::object::fit::{self, HostPort, Resources, Usage};
-use crate::object::{Key, Selector, kinds};
-use crate::store::{Entry, Snapshot, UNREACHABLE, WatchEvent};
-use crate::time::Wall;
+use skein_base::ids::{Revision, Uid};
+use skein_base::time::Wall;
+use skein_object::fit::{self, HostPort, Resources, Usage};
+use skein_object::time::KubeTime;
+use skein_object::{Key, Selector, kinds};
+use skein_state::store::{Entry, Snapshot, UNREACHABLE, WatchEvent};
 
 use super::images;
 use super::indexes::{ANY, ByLabel, hooks, pairs};

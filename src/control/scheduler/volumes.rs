@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::Pod;
 
-use crate::storage::class::Class;
-use crate::storage::disk::{self, Disk};
-use crate::storage::{Claim, Deed, Sort, Volume, copies};
-use crate::store::Snapshot;
+use skein_state::storage::class::Class;
+use skein_state::storage::disk::{self, Disk};
+use skein_state::storage::{Claim, Deed, Sort, Volume, copies};
+use skein_state::store::Snapshot;
 
 use super::view::{NodeView, View};
 

@@ -5,8 +5,8 @@
 
 use k8s_openapi::api::core::v1::Pod;
 
-use crate::authorization::PrivilegedAccounts;
-use crate::store::Snapshot;
+use skein_auth::authorization::PrivilegedAccounts;
+use skein_state::store::Snapshot;
 
 use super::view::NodeView;
 

@@ -4,11 +4,12 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
+use skein_base::ids::PersistId;
+
 use crate::disk::log::Log;
 use crate::disk::memory::{MemoryFiles, Tail};
 use crate::disk::writer::{Job, Report, State};
 use crate::disk::{Files, sealed};
-use crate::ids::PersistId;
 
 /// Long enough to span sectors, and to be torn in interesting places.
 fn record(n: u64) -> Vec<u8> {

@@ -6,7 +6,7 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use crate::kubelet::action::{
+use crate::action::{
     Action, ContainerState, FileSpec, ImageError, MountSpec, Observation, PodEvent, ProbeHandler, ProbeKind, Step,
     VolumeSource, VolumeSpec,
 };

@@ -3,12 +3,13 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use crate::ids::Uid;
-use crate::kubelet::action::{
+use skein_base::ids::Uid;
+use skein_base::time::Wall;
+
+use crate::action::{
     Action, ContainerSpec, DnsSpec, Exit, ListedPod, ListedSandbox, Observation, PodEvent, PodRef, ProbeHandler,
     ProbeId, ProbeKind, ProbeSpec, SandboxSpec, Step, VolumeSpec,
 };
-use crate::time::Wall;
 
 use super::{Behaviour, Driver, PATIENCE};
 

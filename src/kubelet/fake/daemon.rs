@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::ids::Uid;
-use crate::kubelet::action::{
+use skein_base::ids::Uid;
+use skein_base::time::{Mono, Wall};
+
+use crate::action::{
     ContainerSpec, ContainerState, Exit, ListedContainer, ListedPod, ListedSandbox, MountSpec, PodRef, VolumeSource,
     VolumeSpec,
 };
-use crate::time::{Mono, Wall};
 
 use super::knobs::Life;
 

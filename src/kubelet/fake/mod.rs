@@ -15,9 +15,10 @@ use std::time::Duration;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
-use crate::ids::Uid;
-use crate::kubelet::action::{Action, Observation, PodEvent, PodRef, ProbeSpec, RuntimeInfo, Step};
-use crate::time::{Mono, Now, Wall};
+use skein_base::ids::Uid;
+use skein_base::time::{Mono, Now, Wall};
+
+use crate::action::{Action, Observation, PodEvent, PodRef, ProbeSpec, RuntimeInfo, Step};
 
 pub use daemon::Start;
 pub use knobs::{Faults, Image, Knobs, Latency, Life};
@@ -211,7 +212,7 @@ impl FakeRuntime {
     }
 
     /// Returns what is there, as a list would say it.
-    pub fn listed(&self) -> Vec<crate::kubelet::action::ListedPod> {
+    pub fn listed(&self) -> Vec<crate::action::ListedPod> {
         self.daemon.list()
     }
 

@@ -1,8 +1,9 @@
 //! What befalls a simulated runtime from outside: its agent dies, its daemon goes, somebody kills and removes.
 
-use crate::ids::Uid;
-use crate::kubelet::action::PodEvent;
-use crate::time::Now;
+use skein_base::ids::Uid;
+use skein_base::time::Now;
+
+use crate::action::PodEvent;
 
 use super::knobs::strikes;
 use super::{Due, FakeRuntime, daemon};

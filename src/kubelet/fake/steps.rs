@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use crate::ids::Uid;
-use crate::kubelet::action::{
+use skein_base::ids::Uid;
+use skein_base::time::Mono;
+
+use crate::action::{
     ContainerSpec, ContainerState, Exit, ImageError, ListedSandbox, Observation, PodEvent, PodRef, ProbeHandler,
     ProbeId, ProbeKind, ProbeSpec, SandboxSpec, Step,
 };
-use crate::time::Mono;
 
 use super::knobs::{self, Life, strikes};
 use super::{Due, FakeRuntime};

@@ -4,9 +4,10 @@ use std::collections::VecDeque;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use crate::kubelet::action::{Action, Observation};
-use crate::runtime::contract::{Behaviour, Driver, Program, SCENARIOS};
-use crate::time::{Mono, Now, Wall};
+use skein_base::time::{Mono, Now, Wall};
+
+use crate::action::{Action, Observation};
+use crate::contract::{Behaviour, Driver, Program, SCENARIOS};
 
 use super::{FakeRuntime, Image, Knobs, Life};
 
@@ -101,17 +102,12 @@ fn the_same_seed_tells_the_same_story() {
     let story = |seed| {
         let mut driver = FakeDriver::new(seed, Knobs { echo: 300, ..Knobs::lying() });
         driver.fake.set_image("web:1", Image::default());
-        let pod = crate::kubelet::action::PodRef {
+        let pod = crate::action::PodRef {
             namespace: "default".into(),
             name: "web".into(),
-            uid: crate::ids::Uid([7; 16]),
+            uid: skein_base::ids::Uid([7; 16]),
         };
-        let pull = crate::kubelet::action::Step::PullImage {
-            image: "web:1".into(),
-            always: true,
-            never: false,
-            logins: vec![],
-        };
+        let pull = crate::action::Step::PullImage { image: "web:1".into(), always: true, never: false, logins: vec![] };
         for _ in 0..20 {
             driver.act(Action { pod: pod.clone(), step: pull.clone() });
         }

@@ -7,8 +7,8 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::json;
 
-use crate::kubelet::action::{ContainerState, ListedContainer, Step};
-use crate::runtime::fake::{Image, Knobs, Latency};
+use crate::action::{ContainerState, ListedContainer, Step};
+use crate::fake::{Image, Knobs, Latency};
 
 use super::drive::Drive;
 

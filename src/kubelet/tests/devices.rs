@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use serde_json::json;
 
+use crate::action::Step;
+
 use super::drive::Drive;
-use crate::kubelet::action::Step;
 
 /// Starts a pod whose containers each ask for one; returns what the first that is started got.
 fn given(drive: &mut Drive, name: &str, lists: &[&str]) -> Vec<String> {

@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::kubelet::action::{Action, Observation, Step};
-use crate::kubelet::gauges::Chore;
-use crate::kubelet::{Input, Kubelet, Output};
-use crate::object::{Key, Note, kinds};
-use crate::runtime::fake::{FakeRuntime, Image, Knobs};
-use crate::store::Snapshot;
-use crate::time::Now;
+use skein_base::time::Now;
+use skein_object::{Key, Note, kinds};
+use skein_state::store::Snapshot;
+
+use crate::action::{Action, Observation, Step};
+use crate::fake::{FakeRuntime, Image, Knobs};
+use crate::gauges::Chore;
+use crate::{Input, Kubelet, Output};
 
 use super::world;
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::runtime::fake::{Image, Knobs, Latency, Life};
+use crate::fake::{Image, Knobs, Latency, Life};
 
 use super::drive::{Drive, web};
 

@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::kubelet::Claim;
-use crate::kubelet::action::Step;
-use crate::object::hold::{HOLD, PARTITION, Slot};
-use crate::time::Mono;
+use skein_base::time::Mono;
+use skein_object::hold::{HOLD, PARTITION, Slot};
+
+use crate::Claim;
+use crate::action::Step;
 
 use super::drive::{Drive, key, web};
 use super::world;

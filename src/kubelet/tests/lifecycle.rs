@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::kubelet::action::{DnsSpec, Step};
-use crate::runtime::fake::{Image, Life};
-use crate::time::Wall;
+use skein_base::time::Wall;
+use skein_object::time::KubeTime;
+
+use crate::action::{DnsSpec, Step};
+use crate::fake::{Image, Life};
 
 use super::drive::{Drive, web};
 

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::kubelet::action::Step;
-use crate::runtime::fake::{Image, Life};
+use crate::action::Step;
+use crate::fake::{Image, Life};
 
 use super::drive::{Drive, key};
 

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::kubelet::action::{Exit, Observation, PodEvent, Step};
-use crate::runtime::fake::{Image, Knobs, Latency, Life};
+use crate::action::{Exit, Observation, PodEvent, Step};
+use crate::fake::{Image, Knobs, Latency, Life};
 
 use super::drive::{Drive, web};
 
@@ -310,7 +310,7 @@ fn a_dead_sandbox_is_replaced_with_all_that_was_in_it() {
 
 #[test]
 fn a_sandbox_that_fails_is_tried_again() {
-    let mut drive = Drive::lying(1, crate::runtime::fake::Knobs { fail: 1_000, ..Default::default() });
+    let mut drive = Drive::lying(1, crate::fake::Knobs { fail: 1_000, ..Default::default() });
     drive.pod("web", web());
     drive.secs(10);
     assert_eq!(drive.status("web")["phase"], "Pending");
@@ -324,12 +324,12 @@ fn reports_about_nobody_are_nothing() {
     drive.pod("web", web());
     drive.secs(2);
     drive.forget();
-    let pod = crate::kubelet::action::PodRef {
+    let pod = crate::action::PodRef {
         namespace: "default".into(),
         name: "nobody".into(),
-        uid: crate::ids::Uid([9; 16]),
+        uid: skein_base::ids::Uid([9; 16]),
     };
-    drive.say(Observation::Pod { pod, event: crate::kubelet::action::PodEvent::PodRemoved });
+    drive.say(Observation::Pod { pod, event: crate::action::PodEvent::PodRemoved });
     drive.secs(5);
     assert_eq!((drive.actions.len(), drive.statuses.len()), (0, 0));
 }

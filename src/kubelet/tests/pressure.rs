@@ -2,10 +2,11 @@
 
 use serde_json::{Value, json};
 
+use crate::action::Observation;
+use crate::gauges::{Chore, Files, Gauges, Image, Space, Weights};
+
 use super::drive::{Drive, key, web};
 use super::world;
-use crate::kubelet::action::Observation;
-use crate::kubelet::gauges::{Chore, Files, Gauges, Image, Space, Weights};
 
 const MI: u64 = 1 << 20;
 

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::runtime::fake::Image;
+use crate::fake::Image;
 
 use super::drive::Drive;
 

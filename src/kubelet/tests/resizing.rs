@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use crate::action::Step;
+
 use super::drive::{Drive, web};
-use crate::kubelet::action::Step;
 
 fn running(policy: &str) -> Drive {
     let (mut drive, mut spec) = (Drive::new(), web());

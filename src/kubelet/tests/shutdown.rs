@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use serde_json::json;
 
+use crate::Input;
+use crate::action::Step;
+
 use super::drive::{Drive, web};
-use crate::kubelet::Input;
-use crate::kubelet::action::Step;
 
 #[test]
 fn critical_pods_stop_last_and_only_what_can_be_replaced_fails() {

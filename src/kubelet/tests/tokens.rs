@@ -2,11 +2,13 @@
 
 use serde_json::{Value, json};
 
+use skein_auth::trust::service_account::{self, Claims};
+use skein_base::time::Wall;
+
+use crate::action::{Step, VolumeSource, VolumeSpec};
+
 use super::drive::{Drive, web};
 use super::world;
-use crate::kubelet::action::{Step, VolumeSource, VolumeSpec};
-use crate::time::Wall;
-use crate::trust::service_account::{self, Claims};
 
 /// A token's life in these tests, in seconds.
 const LIFE: u64 = 1_000;

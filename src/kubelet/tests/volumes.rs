@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::kubelet::action::{Step, VolumeSource};
+use crate::action::{Step, VolumeSource};
 
 use super::drive::{Drive, web};
 

@@ -6,13 +6,14 @@ use std::time::Duration;
 use ed25519_dalek::SigningKey;
 use serde_json::{Value, json};
 
-use crate::ids::{Revision, Uid};
-use crate::kubelet::action::DnsSpec;
-use crate::kubelet::{Config, Machine, Options};
-use crate::object::Key;
-use crate::store::{Entry, Snapshot};
-use crate::time::{Mono, Now, Wall};
-use crate::trust::Issuer;
+use skein_auth::trust::Issuer;
+use skein_base::ids::{Revision, Uid};
+use skein_base::time::{Mono, Now, Wall};
+use skein_object::Key;
+use skein_state::store::{Entry, Snapshot};
+
+use crate::action::DnsSpec;
+use crate::{Config, Machine, Options};
 
 /// The moment `secs` after the test began.
 pub fn at(secs: u64) -> Now {

@@ -10,8 +10,8 @@ use tokio::process::Command;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
-use crate::handle::{Call, Calls, Stream};
-use crate::ids::NodeId;
+use skein_base::ids::NodeId;
+use skein_io::{Call, Calls, Stream};
 
 use super::wire::{Hello, Setup, receive, send, send_file};
 use super::{estate, ways};

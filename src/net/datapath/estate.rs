@@ -13,11 +13,13 @@ use tokio::io::AsyncReadExt;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::time::timeout;
 
-use crate::firewall::{self, Firewall};
+use skein_routing::fence::Fence;
+use skein_routing::lan::Seat;
+use skein_routing::routes::Listen;
+
+use crate::firewall::Firewall;
 use crate::proxy::{Lan, Namespace, NamespaceError, Sockets, Tunnel};
-use crate::routing::fence::Fence;
-use crate::routing::lan::Seat;
-use crate::routing::routes::Listen;
+use skein_io::iptables;
 
 use super::fencer::Fencer;
 use super::wire::{Hello, Setup, receive, receive_file, send, send_file};
@@ -121,7 +123,7 @@ impl Estate {
     /// Takes from the host what would outlive the process, as far as that goes.
     pub async fn clear(&self, setup: &Setup) {
         Firewall::new(setup.firewall.clone()).remove().await;
-        firewall::shut_out(&setup.firewall.tunnel).await.ok();
+        iptables::shut_out(&setup.firewall.tunnel).await.ok();
         self.namespace.clone().close().await.ok();
         for socket in [&setup.socket, &setup.agent_socket()] {
             std::fs::remove_file(socket).ok();
@@ -132,7 +134,7 @@ impl Estate {
 async fn open_tunnel(setup: &Setup, inherited: Option<std::os::fd::OwnedFd>) -> Option<Tunnel> {
     let opened = Tunnel::open(&setup.firewall.tunnel, setup.firewall.own_pods, inherited).await;
     // Without iptables nothing drops what is forwarded.
-    firewall::let_through(&setup.firewall.tunnel).await.ok();
+    iptables::let_through(&setup.firewall.tunnel).await.ok();
     opened
         .inspect_err(
             |error| tracing::warn!(%error, "without a TUN device only TCP goes to the addresses of other nodes' pods"),

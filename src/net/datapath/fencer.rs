@@ -1,4 +1,4 @@
-//! Carries out [fencing](crate::routing::fence): asks the trusted members, answers other data paths, and cuts pods off.
+//! Carries out [fencing](skein_routing::fence): asks the trusted members, answers other data paths, and cuts pods off.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -16,12 +16,13 @@ use tokio::time::sleep;
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::handle::{Call, Calls, Stream};
-use crate::ids::NodeId;
+use skein_base::ids::NodeId;
+use skein_io::{Call, Calls, Stream};
+use skein_routing::Routes;
+use skein_routing::fence::{self, Fence, Freshness, Query};
+use skein_routing::writers::Generations;
+
 use crate::proxy::now;
-use crate::routing::Routes;
-use crate::routing::fence::{self, Fence, Freshness, Query};
-use crate::routing::writers::Generations;
 
 use super::session::Session;
 use super::ways::Ways;

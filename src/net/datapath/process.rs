@@ -14,13 +14,15 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use skein_base::ids::NodeId;
+use skein_base::transport::Protocol;
+use skein_io::{Call, Stream};
+use skein_routing::routes::Listen;
+
 use crate::dns;
 use crate::firewall::Firewall;
-use crate::handle::{Call, Stream};
-use crate::ids::NodeId;
 use crate::mesh::trunk::Trunks;
 use crate::proxy::{Exit, Proxy};
-use crate::routing::routes::{Listen, Protocol};
 
 use super::estate::{Estate, Will};
 use super::session::{Session, Voice};

@@ -9,10 +9,11 @@ use tokio::net::UnixStream;
 use tokio::sync::{Mutex, Notify, mpsc, watch};
 use tokio::time::Instant;
 
-use crate::ids::NodeId;
+use skein_base::ids::NodeId;
+use skein_routing::Routes;
+
 use crate::mesh::trunk::Trunks;
 use crate::proxy::Troubles;
-use crate::routing::Routes;
 
 use super::fencer::Fencer;
 use super::wire::{Order, Report, receive, send};

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use futures_util::future::{BoxFuture, FutureExt};
 use tokio::net::UnixStream;
 
-use crate::handle::{Call, Calls, Stream};
+use skein_io::{Call, Calls, Stream};
+
 use crate::mesh::trunk::Trunks;
 
 use super::wire::{receive, send};

@@ -19,13 +19,14 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, Interest};
 use tokio::net::UnixStream;
 
+use skein_base::ids::NodeId;
+use skein_io::Call;
+use skein_routing::delta::Delta;
+use skein_routing::writers::Generations;
+
 use crate::firewall;
-use crate::handle::Call;
-use crate::ids::NodeId;
 use crate::mesh::Directory;
 use crate::proxy::{self, NamespaceConfig, Troubles};
-use crate::routing::delta::Delta;
-use crate::routing::writers::Generations;
 
 /// Longer messages are parsed beside the threads that carry traffic.
 const SMALL: usize = 64 * 1024;

@@ -1,6 +1,6 @@
 //! Answers names at the cluster's DNS address. Knows nothing but Routes.
 //!
-//! Names of the cluster are answered from the routes as they are at that moment, by [`crate::routing::answer()`]; all
+//! Names of the cluster are answered from the routes as they are at that moment, by [`skein_routing::answer()`]; all
 //! others are handed, byte for byte, to the servers that the host itself uses. Nothing is kept.
 //!
 //! Invariants: a query is answered at most once and only by an answer; an answer that does not fit is cut and marked

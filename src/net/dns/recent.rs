@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::routing::Routes;
+use skein_routing::Routes;
 
 /// Bytes that are kept; then all is forgotten.
 const MOST: usize = 128 * 1024;

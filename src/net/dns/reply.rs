@@ -4,8 +4,8 @@ use hickory_proto::op::{Edns, Message, MessageType, Metadata, OpCode, Query, Res
 use hickory_proto::rr::rdata::{A, CNAME, PTR, SOA, SRV, TXT};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 
-use crate::routing::answer::{Data, Kind, Record as Fact, TTL};
-use crate::routing::{Answer, Question, Routes, answer};
+use skein_routing::answer::{Data, Kind, Record as Fact, TTL, answer};
+use skein_routing::{Answer, Question, Routes};
 
 /// The largest answer over UDP, whatever the client would take: it fits every network unfragmented (DNS flag day
 /// 2020).

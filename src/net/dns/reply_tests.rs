@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
+use skein_routing::routes::Name as Meaning;
+
 use super::*;
-use crate::routing::routes::Name as Meaning;
 
 const DOMAIN: &str = "cluster.local";
 const WEB: &str = "web.shop.svc.cluster.local.";

@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::routing::Routes;
+use skein_routing::Routes;
 
 use super::recent::Recent;
 use super::reply::{Outcome, Reply, decide};

@@ -14,7 +14,8 @@ use rtnetlink::packet_core::{NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NetlinkMessag
 use rtnetlink::sys::{SocketAddr, protocols::NETLINK_NETFILTER};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::routing::routes::{Listen, Protocol};
+use skein_base::transport::Protocol;
+use skein_routing::routes::Listen;
 
 use super::table::Shortcut;
 

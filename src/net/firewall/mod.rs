@@ -1,6 +1,6 @@
 //! The one owner of the host's firewall: one table of nftables, replaced as a whole and at once.
 //!
-//! It stays when the process ends, so that policies hold and pods reach the world. Only [`let_through`] and [`firewalld`] write
+//! It stays when the process ends, so that policies hold and pods reach the world. Only [`skein_io::iptables`] and [`firewalld`] write
 //! elsewhere: what Docker's, ufw's or firewalld's chains drop no other table can accept.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
@@ -18,9 +18,8 @@ use std::process::Stdio;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
-use crate::routing::routes::Listen;
+use skein_routing::routes::Listen;
 
-pub use iptables::{FirewallError, let_through, shut_out};
 pub use table::{Config, Rules, Shortcut, stand_in};
 
 /// Is there while the kernel can filter what stays within a bridge.

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
-use crate::routing::policy::{Gap, Policy, Shut};
-use crate::routing::routes::Listen;
+use skein_routing::policy::{Gap, Policy, Shut};
+use skein_routing::routes::Listen;
 
 /// The links and ranges of one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

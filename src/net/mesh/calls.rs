@@ -11,10 +11,10 @@ use tokio::sync::mpsc;
 use tokio_util::compat::{Compat, FuturesAsyncReadCompatExt};
 use tracing::debug;
 
-use super::Event;
-use super::limits;
+use skein_io::{Call, Stream};
+
 use super::link::{Link, Purpose, Slot};
-use crate::handle::{Call, Stream};
+use super::{Event, limits};
 
 /// Calls the far side of a connection. The head travels with the stream's negotiation: nothing is waited for.
 ///

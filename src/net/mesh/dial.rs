@@ -8,8 +8,9 @@ use std::time::Instant;
 
 use libp2p::swarm::{ConnectionId, DialError};
 
+use skein_base::ids::NodeId;
+
 use super::{Directory, identity, limits};
-use crate::ids::NodeId;
 
 /// Redials members that have no connection.
 #[derive(Default)]
@@ -144,8 +145,9 @@ fn deepest(error: &(dyn std::error::Error + 'static)) -> String {
 mod tests {
     use std::time::Duration;
 
-    use super::*;
     use crate::mesh::Peer;
+
+    use super::*;
 
     fn address(port: u16) -> SocketAddrV4 {
         SocketAddrV4::new([127, 0, 0, 1].into(), port)

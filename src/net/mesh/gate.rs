@@ -21,11 +21,12 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{debug, info};
 
+use skein_base::ids::NodeId;
+
 use super::handler::Handler;
 use super::link::Link;
 use super::member::Member;
 use super::{Event, dial, identity, limits, transport};
-use crate::ids::NodeId;
 
 /// The other members.
 pub(super) type Members = BTreeMap<NodeId, Arc<Member>>;

@@ -15,9 +15,10 @@ use tokio::task::AbortHandle;
 use tokio_util::task::TaskTracker;
 use tracing::debug;
 
+use skein_base::transport::Lane;
+
 use super::link::{Link, Open, Purpose};
 use super::{Event, calls, lanes, limits};
-use crate::node::message::Lane;
 
 /// The handler of one connection.
 pub(super) struct Handler {

@@ -6,7 +6,7 @@ use libp2p::identity::{Keypair, PublicKey, ed25519};
 use libp2p::multiaddr::Protocol;
 use libp2p::{Multiaddr, PeerId};
 
-use crate::ids::NodeId;
+use skein_base::ids::NodeId;
 
 /// Returns the key pair of a node.
 pub(super) fn keypair(key: &ed25519_dalek::SigningKey) -> Keypair {

@@ -11,11 +11,12 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio_util::compat::{Compat, FuturesAsyncReadCompatExt};
 use tracing::debug;
 
+use skein_base::transport::Lane;
+
 use super::limits;
 use super::link::{Link, Purpose};
 use super::member::Member;
 use super::queue::longest;
-use crate::node::message::Lane;
 
 /// What the accepter of a lane sends first.
 const ACCEPTED: u8 = 1;

@@ -12,10 +12,11 @@ use libp2p::{PeerId, Stream, StreamProtocol};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
+use skein_base::ids::NodeId;
+use skein_base::transport::Lane;
+
 use super::limits;
 use super::member::Member;
-use crate::ids::NodeId;
-use crate::node::message::Lane;
 
 /// What a stream is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -10,13 +10,12 @@ use libp2p::swarm::ConnectionId;
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::Event;
-use super::lanes;
-use super::limits;
+use skein_base::ids::NodeId;
+use skein_base::transport::Lane;
+
 use super::link::Link;
 use super::queue::Outbox;
-use crate::ids::NodeId;
-use crate::node::message::Lane;
+use super::{Event, lanes, limits};
 
 /// A member.
 pub(super) struct Member {

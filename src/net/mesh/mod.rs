@@ -58,12 +58,13 @@ use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
+use skein_base::ids::NodeId;
+use skein_base::transport::Lane;
+use skein_io::{Call, Calls, Stream};
+
 use self::gate::Members;
 use self::link::Link;
 use self::swarm::{Errand, Task};
-use crate::handle::{Call, Calls, Stream};
-use crate::ids::NodeId;
-use crate::node::message::Lane;
 
 /// How a mesh is set up.
 pub struct Config {

@@ -6,8 +6,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use tokio::sync::Notify;
 
+use skein_base::transport::Lane;
+
 use super::limits;
-use crate::node::message::Lane;
 
 /// The frames that wait for one peer.
 #[derive(Default)]

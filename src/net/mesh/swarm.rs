@@ -16,11 +16,12 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{debug, warn};
 
+use skein_base::ids::NodeId;
+
 use super::dial::{self, Dialer};
 use super::gate::{Gate, Members, Reached};
 use super::member::Member;
 use super::{Config, Directory, Event, MeshError, Roster, Shared, identity, limits, transport};
-use crate::ids::NodeId;
 
 /// A call to a stranger.
 pub(super) struct Errand {

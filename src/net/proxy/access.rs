@@ -10,9 +10,10 @@ use nix::sys::socket::{setsockopt, sockopt};
 use tokio::net::{TcpSocket, TcpStream, UdpSocket};
 use tokio::sync::watch;
 
+use skein_base::transport::Protocol;
+use skein_routing::Routes;
+
 use crate::firewall::stand_in;
-use crate::routing::Routes;
-use crate::routing::routes::Protocol;
 
 /// Who has come to the proxy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

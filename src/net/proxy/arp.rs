@@ -20,9 +20,9 @@ use tokio::io::unix::AsyncFd;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::routing::Routes;
-use crate::routing::fence::Freshness;
-use crate::routing::lan::{Claim, Fitness, Heard, Say, Seat, Station as Mac};
+use skein_routing::Routes;
+use skein_routing::fence::Freshness;
+use skein_routing::lan::{Claim, Fitness, Heard, Say, Seat, Station as Mac};
 
 use super::shared::{Complaints, lock};
 use super::sockets::watched;

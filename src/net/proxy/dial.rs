@@ -12,8 +12,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::handle::{Call, Stream};
-use crate::routing::routes::Protocol;
+use skein_base::transport::Protocol;
+use skein_io::{Call, Stream};
 
 use super::access::Client;
 use super::pieced::Pieced;

@@ -12,9 +12,9 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::handle::{Call, Stream};
-use crate::routing::policy::GATEWAY;
-use crate::routing::routes::Protocol;
+use skein_base::transport::Protocol;
+use skein_io::{Call, Stream};
+use skein_routing::policy::GATEWAY;
 
 use super::access::Access;
 use super::datagrams::{self, Silence};
@@ -186,10 +186,12 @@ mod tests {
     use tokio::io::AsyncReadExt;
     use tokio::net::TcpListener;
 
-    use super::*;
+    use skein_routing::Routes;
+    use skein_routing::policy::{Gap, Policy, Walls};
+
     use crate::proxy::access::v4;
-    use crate::routing::Routes;
-    use crate::routing::policy::{Gap, Policy, Walls};
+
+    use super::*;
 
     /// Calls a pod of n1 from n2, in the name of `client`. The pod admits `admitted` only. Loopback stands in for the pod range.
     async fn call(client: [u8; 4], admitted: [u8; 4]) -> u8 {

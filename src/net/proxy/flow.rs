@@ -7,8 +7,8 @@ use tokio::net::UdpSocket;
 use tokio::sync::mpsc::{self, error::TrySendError};
 use tokio::time::timeout;
 
-use crate::handle::Stream;
-use crate::routing::routes::Protocol;
+use skein_base::transport::Protocol;
+use skein_io::Stream;
 
 use super::access::Client;
 use super::datagrams::{self, Silence};

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use crate::routing::http::{Mode, Place, Rule, Upstream, draw};
-use crate::routing::policy::GATEWAY;
-use crate::routing::routes::{Backends, Listen};
+use skein_routing::http::{Mode, Place, Rule, Upstream, draw};
+use skein_routing::policy::GATEWAY;
+use skein_routing::routes::{Backends, Listen};
 
 use super::access::Client;
 use super::shared::Shared;

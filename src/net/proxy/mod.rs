@@ -9,7 +9,7 @@
 //!
 //! - [`Namespace`]: a network namespace without a name, in which the whole service range is local. Nothing that
 //!   listens on the host gets in the way of a virtual address, and no virtual address reaches what the host listens on.
-//! - [`Proxy`]: keeps listeners as [`crate::routing::Routes`] has them. A port without a ready endpoint has no listener,
+//! - [`Proxy`]: keeps listeners as [`skein_routing::Routes`] has them. A port without a ready endpoint has no listener,
 //!   so that connections to it are refused at once.
 //! - [`Exit`]: what other nodes' proxies call to reach the pods of this one.
 //! - [`Lan`]: draws the clients of load balancers to this node.

@@ -14,7 +14,10 @@ use serde::{Deserialize, Serialize};
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::firewall::{self, FirewallError, redirect};
+use skein_io::iptables::FirewallError;
+
+use crate::firewall::{self, redirect};
+use skein_io::iptables;
 
 use super::link::Links;
 
@@ -175,7 +178,7 @@ impl Namespace {
     /// # Errors
     /// [`FirewallError`] if iptables is missing or refuses.
     pub async fn permit(&self) -> Result<(), FirewallError> {
-        firewall::let_through(&self.config.link).await
+        iptables::let_through(&self.config.link).await
     }
 
     /// Takes away what is on the host: firewall rules, the link, and with it the route.
@@ -183,7 +186,7 @@ impl Namespace {
     /// # Errors
     /// [`NamespaceError`] if the kernel or iptables refuses.
     pub async fn close(self) -> Result<(), NamespaceError> {
-        firewall::shut_out(&self.config.link).await?;
+        iptables::shut_out(&self.config.link).await?;
         let host = Links::connect().map_err(|e| network("netlink", e))?;
         host.delete(&self.config.link).await.map_err(|e| network(format!("removing link {}", self.config.link), e))
     }

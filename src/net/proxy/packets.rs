@@ -20,8 +20,8 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 use tokio_util::codec::LengthDelimitedCodec;
 
-use crate::handle::{Call, Calls, Stream};
-use crate::routing::Routes;
+use skein_io::{Call, Calls, Stream};
+use skein_routing::Routes;
 
 use super::link::Links;
 use super::sockets::watched;

@@ -16,12 +16,15 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::firewall::{Firewall, FirewallError, Rules, Shortcut};
-use crate::handle::Calls;
-use crate::routing::Routes;
-use crate::routing::machine::Machine;
-use crate::routing::policy::{Doors, Shut};
-use crate::routing::routes::{Listen, Protocol};
+use skein_base::transport::Protocol;
+use skein_io::Calls;
+use skein_io::iptables::FirewallError;
+use skein_routing::Routes;
+use skein_routing::machine::Machine;
+use skein_routing::policy::{Doors, Shut};
+use skein_routing::routes::Listen;
+
+use crate::firewall::{Firewall, Rules, Shortcut};
 
 use super::access::{Access, v4};
 use super::exit::Exit;
@@ -45,7 +48,7 @@ pub struct Troubles {
     pub closed: Vec<(Listen, String)>,
     /// Why there is no firewall.
     pub firewall: Option<String>,
-    /// Backends that the gateway has refused to dial: a message for each [`Rule::source`](crate::routing::http::Rule).
+    /// Backends that the gateway has refused to dial: a message for each [`Rule::source`](skein_routing::http::Rule).
     #[serde(default)]
     pub refused: BTreeMap<String, String>,
 }

@@ -12,10 +12,10 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::handle::Calls;
-use crate::routing::Routes;
-use crate::routing::routes::Listen;
-use crate::time::Mono;
+use skein_base::time::Mono;
+use skein_io::Calls;
+use skein_routing::Routes;
+use skein_routing::routes::Listen;
 
 use super::access::Access;
 use super::http::Gateway;

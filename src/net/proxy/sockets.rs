@@ -10,7 +10,8 @@ use std::sync::{Arc, Mutex};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-use crate::routing::routes::{Listen, Protocol};
+use skein_base::transport::Protocol;
+use skein_routing::routes::Listen;
 
 use super::namespace::{self, Namespace};
 use super::shared::lock;

@@ -8,9 +8,9 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use nix::time::{ClockId, clock_gettime};
 
-use crate::routing::Balancer;
-use crate::routing::routes::{Backends, Listen};
-use crate::time::Mono;
+use skein_base::time::Mono;
+use skein_routing::Balancer;
+use skein_routing::routes::{Backends, Listen};
 
 /// One listener's backends and balancer.
 #[derive(Debug)]

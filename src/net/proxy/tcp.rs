@@ -10,7 +10,8 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
-use crate::routing::routes::{Listen, Protocol};
+use skein_base::transport::Protocol;
+use skein_routing::routes::Listen;
 
 use super::access::v4;
 use super::dial::{Server, call, dial, is_shortage};

@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf, ReadHalf, WriteHa
 use tokio::net::TcpStream;
 use tokio::net::tcp::ReadHalf as NearReader;
 
-use crate::handle::Stream;
+use skein_io::Stream;
 
 use super::relay::{finish, reset, write_all};
 

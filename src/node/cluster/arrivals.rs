@@ -4,21 +4,21 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use crate::gossip::{self, Relay, Source};
-use crate::ids::NodeId;
-use crate::node::host::Health;
-use crate::node::ledger::Ledger;
-use crate::object::{Key, Note, NoteType, kinds};
-use crate::store::record::{Body, Record};
-use crate::store::{Merged, Quarantined, Slot, Store, Verified};
-use crate::time::{Mono, Now, Wall};
-use crate::trust::Role;
+use skein_auth::trust::Role;
+use skein_base::ids::NodeId;
+use skein_base::time::{Mono, Now, Wall};
+use skein_object::{Key, Note, NoteType, kinds};
+use skein_state::gossip::{self, Relay, Source};
+use skein_state::store::record::{Body, Record};
+use skein_state::store::{Merged, Quarantined, Slot, Store, Verified};
 
-use super::Cluster;
+use crate::host::Health;
+use crate::ledger::Ledger;
+
 use super::conduct::{self, Verdict};
-use super::removals;
+use super::{Cluster, removals};
 
-/// What one turn may take, in microseconds as [`crate::store::Store::cost`] reckons them. A record that takes longer
+/// What one turn may take, in microseconds as [`skein_state::store::Store::cost`] reckons them. A record that takes longer
 /// is a turn of its own.
 const SLICE: u64 = 10_000;
 /// How many refusals of one author are told as Events within [`WINDOW`]; the others are only counted.

@@ -21,15 +21,17 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::json;
 
-use crate::controllers::{MADE_BY_CARETAKER, is_made_by_caretaker};
-use crate::features::Feature;
-use crate::ids::{NodeId, Uid};
-use crate::node::Node;
-use crate::node::ledger::Ledger;
-use crate::node::message::Beat;
-use crate::object::{NoteType, fit, hold, kinds};
-use crate::store::{Author, Change, Entry, WatchEvent};
-use crate::time::{Mono, Now};
+use skein_base::features::Feature;
+use skein_base::ids::{NodeId, Uid};
+use skein_base::time::{Mono, Now};
+use skein_control::controllers::{MADE_BY_CARETAKER, is_made_by_caretaker};
+use skein_object::time::KubeTime;
+use skein_object::{NoteType, fit, hold, kinds};
+use skein_state::store::{Author, Change, Entry, WatchEvent};
+
+use crate::Node;
+use crate::ledger::Ledger;
+use crate::message::Beat;
 
 use super::Cluster;
 use super::leading::show_office;
@@ -51,7 +53,7 @@ const COMPONENT: &str = "caretaker";
 
 /// By what right this node decides.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::node) enum Office {
+pub(crate) enum Office {
     /// It was elected.
     Leader,
     /// Its side hears no leader.
@@ -153,7 +155,7 @@ impl Caretaking {
 }
 
 /// Marks a pod as made by a caretaker.
-pub(in crate::node) fn signed(change: Change) -> Change {
+pub(crate) fn signed(change: Change) -> Change {
     match change {
         Change::Create { key, mut object } if *key.kind == kinds::POD => {
             object["metadata"]["annotations"][MADE_BY_CARETAKER] = "true".into();
@@ -236,7 +238,7 @@ impl Node {
     }
 
     /// Counts a beat as leader; becomes the caretaker of a side that hears none, and ceases to be.
-    pub(in crate::node) fn take_care(&mut self, now: Now) {
+    pub(crate) fn take_care(&mut self, now: Now) {
         self.cluster.caretaking.doubt_self(now.mono);
         if let Some(term) = self.leads() {
             let Beat { term: last, count } = self.cluster.caretaking.newest;

@@ -4,16 +4,17 @@
 //! monotonic clock its wall clock was at zero, so that it is seen at once when this node's own wall clock is set. A
 //! disagreement needs two others at least: of two clocks nobody can say which is wrong.
 //!
-//! Nothing safe depends on any of this (see [`crate::time`]): a wrong clock dates objects wrongly, which decides who is the
+//! Nothing safe depends on any of this (see [`skein_base::time`]): a wrong clock dates objects wrongly, which decides who is the
 //! elder of two pods, and lets deadlines that people gave in wall time pass early or late.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use crate::ids::NodeId;
-use crate::node::ledger::Outbox;
-use crate::node::message::Message;
-use crate::time::{Mono, Now, Wall};
+use skein_base::ids::NodeId;
+use skein_base::time::{Mono, Now, Wall};
+
+use crate::ledger::Outbox;
+use crate::message::Message;
 
 /// By how many microseconds a clock must be wrong to be flagged: far more than a message takes.
 const WRONG: i64 = 10_000_000;

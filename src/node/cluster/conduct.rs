@@ -3,18 +3,19 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::election::{self, Registers};
-use crate::ids::NodeId;
-use crate::node::Node;
-use crate::node::ledger::Ledger;
-use crate::node::message::Message;
-use crate::object::decode::{self, Target};
-use crate::object::raw::Raw;
-use crate::object::{Key, Kind, Note, NoteType, kinds};
-use crate::store::record::{Body, Record};
-use crate::store::{Slot, Store};
-use crate::time::{Mono, Now};
-use crate::trust::Member;
+use skein_auth::trust::Member;
+use skein_base::ids::NodeId;
+use skein_base::time::{Mono, Now};
+use skein_consensus::election::{self, Registers};
+use skein_object::decode::{self, Target};
+use skein_object::raw::Raw;
+use skein_object::{Key, Kind, Note, NoteType, kinds};
+use skein_state::store::record::{Body, Record};
+use skein_state::store::{Slot, Store};
+
+use crate::Node;
+use crate::ledger::Ledger;
+use crate::message::Message;
 
 use super::Cluster;
 
@@ -99,7 +100,7 @@ pub(super) fn judge(store: &Store, worker: &Member, record: &Record) -> Verdict 
 ///
 /// # Errors
 /// The field that has a wrong type.
-pub(in crate::node) fn check_types(kind: &Kind, field: Option<&str>, json: &[u8]) -> Result<(), String> {
+pub(crate) fn check_types(kind: &Kind, field: Option<&str>, json: &[u8]) -> Result<(), String> {
     let raw = Raw::json(json)?;
     let object = match field {
         Some(field) => Raw::Object(vec![(field.to_owned(), raw)]),
@@ -197,7 +198,7 @@ impl Cluster {
 
 impl Node {
     /// Cuts off who has spent too much, and lets in again who has been cut off long enough.
-    pub(in crate::node) fn judge_conduct(&mut self, now: Now) {
+    pub(crate) fn judge_conduct(&mut self, now: Now) {
         let Conduct { even, shunned } = &mut self.cluster.peers.conduct;
         let behind: Vec<_> = even.extract_if(.., |_, even| even.since(now.mono) > CREDIT).map(|(id, _)| id).collect();
         let pardoned = shunned.extract_if(.., |_, until| *until <= now.mono).count();

@@ -6,10 +6,10 @@
 
 use serde_json::Value;
 
-use crate::object::{Key, kinds};
-use crate::storage::{Deed, HOME, copies};
-use crate::store::{Entry, Snapshot};
-use crate::trust::{Declined, JoinRequest, Member, Members, Presented, Role};
+use skein_auth::trust::{Declined, JoinRequest, Member, Members, Presented, Role};
+use skein_object::{Key, kinds};
+use skein_state::storage::{Deed, HOME, copies};
+use skein_state::store::{Entry, Snapshot};
 
 const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
 
@@ -99,12 +99,13 @@ mod tests {
 
     use serde_json::json;
 
+    use skein_auth::trust::fixtures::{cluster, id, key, member, signed_member};
+    use skein_auth::trust::{Invitation, Removal, Token, TokenId};
+    use skein_base::ids::{Revision, Uid};
+    use skein_base::time::Wall;
+    use skein_object::Kind;
+
     use super::*;
-    use crate::ids::{Revision, Uid};
-    use crate::object::Kind;
-    use crate::time::Wall;
-    use crate::trust::fixtures::{cluster, id, key, member, signed_member};
-    use crate::trust::{Invitation, Removal, Token, TokenId};
 
     fn view(kind: &'static Kind, name: &str, mut object: Value) -> Snapshot {
         let key = if [&kinds::NODE, &kinds::PERSISTENT_VOLUME].contains(&kind) {

@@ -4,26 +4,26 @@
 //! A node tells its [`HorizonProgress`] on the lane of the records, so that what it sent before is known to be from before. It
 //! listens to a peer's records only while the peer has acked its own floor and forgotten what it has forgotten. A node
 //! that is too old itself is *blank*: it presents, as its holdings, what it has taken since it knew, and nothing of its
-//! own; once it has all that a peer holds, that takes the place of its state ([`Store::rejoin`](crate::store::Store)).
+//! own; once it has all that a peer holds, that takes the place of its state ([`Store::rejoin`](skein_state::store::Store)).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::gossip;
-use crate::ids::NodeId;
-use crate::node::Effect;
-use crate::node::ledger::Ledger;
-use crate::node::message::Message;
-use crate::store::{Horizon, HorizonProgress, Store};
-use crate::time::{Mono, Now};
+use skein_base::ids::NodeId;
+use skein_base::time::{Mono, Now};
+use skein_state::gossip;
+use skein_state::store::{Horizon, HorizonProgress, Store};
 
-use super::Cluster;
+use crate::Effect;
+use crate::ledger::Ledger;
+use crate::message::Message;
+
 use super::pace::Pace;
-use super::removals;
 use super::shadow::Shadow;
+use super::{Cluster, removals};
 
 /// The quorum register's name.
-pub(in crate::node) const REGISTER: &str = "horizon";
+pub(crate) const REGISTER: &str = "horizon";
 /// How often a standing is told again: it may have been lost.
 const AGAIN: Duration = Duration::from_secs(10);
 /// How often a peer is told that it was not listened to.
@@ -31,7 +31,7 @@ const ASKING: Duration = Duration::from_secs(1);
 
 /// How far everybody has come.
 #[derive(Default)]
-pub(in crate::node) struct Horizons {
+pub(crate) struct Horizons {
     pub(super) pace: Pace,
     connected: BTreeSet<NodeId>,
     told: BTreeMap<NodeId, Told>,

@@ -6,14 +6,15 @@ use std::time::Duration;
 
 use ed25519_dalek::SigningKey;
 
-use crate::election::{self, ProposalId, Undecided};
-use crate::features::{self, Feature};
-use crate::ids::{NodeId, RequestId};
-use crate::node::Effect;
-use crate::node::ledger::{Ledger, Outbox};
-use crate::node::message::{Ask, Message};
-use crate::time::{Mono, Now};
-use crate::trust::{Admission, ClusterSettings, Declined, JoinRequest, Member, Recovery, Role};
+use skein_auth::trust::{Admission, ClusterSettings, Declined, JoinRequest, Member, Recovery, Role};
+use skein_base::features::{self, Feature};
+use skein_base::ids::{NodeId, RequestId};
+use skein_base::time::{Mono, Now};
+use skein_consensus::election::{self, ProposalId, Undecided};
+
+use crate::Effect;
+use crate::ledger::{Ledger, Outbox};
+use crate::message::{Ask, Message};
 
 use super::{Cluster, former_names};
 
@@ -24,7 +25,7 @@ const QUEUE: usize = 64;
 
 /// Who asks for a new member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::node) enum Asker {
+pub(crate) enum Asker {
     /// One that is connected to this node.
     Here(RequestId),
     /// Another member, for one that is connected to it.

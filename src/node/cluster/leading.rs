@@ -4,20 +4,22 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use crate::election::{
+use skein_auth::trust::SignedMember;
+use skein_auth::trust::member::REGISTERS;
+use skein_base::features::{self, Feature};
+use skein_base::ids::{NodeId, RequestId, Term, Uid};
+use skein_base::time::{Mono, Now, Slowed, Wall};
+use skein_consensus::election::{
     Ballot, Election, FORMER_VOTERS, Input, MOST_VOTERS, Output, ProposalId, Registers, Role, Stamp, Timing, Voters,
 };
-use crate::features::{self, Feature};
-use crate::ids::{NodeId, RequestId, Term, Uid};
-use crate::node::host::WITNESS_ROLE;
-use crate::node::ledger::{Ledger, Outbox};
-use crate::node::message::Message;
-use crate::object::{Key, kinds};
-use crate::store::class::NODE_LEASES;
-use crate::store::{Snapshot, Store};
-use crate::time::{Mono, Now, Slowed, Wall};
-use crate::trust::SignedMember;
-use crate::trust::member::REGISTERS;
+use skein_object::time::KubeTime;
+use skein_object::{Key, kinds};
+use skein_state::store::class::NODE_LEASES;
+use skein_state::store::{Snapshot, Store};
+
+use crate::host::WITNESS_ROLE;
+use crate::ledger::{Ledger, Outbox};
+use crate::message::Message;
 
 use super::Cluster;
 use super::budget::Budget;
@@ -33,7 +35,7 @@ pub fn leads(view: &Snapshot, node: &str) -> bool {
 }
 
 /// The election, and since when this node leads.
-pub(in crate::node) struct Leading {
+pub(crate) struct Leading {
     pub(super) election: Election,
     /// Who waits for this node to lead the generation that it has begun, and what it is told then.
     pub(super) recovering: Option<(RequestId, String)>,

@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::election::{self, ProposalId};
-use crate::features;
-use crate::ids::NodeId;
-use crate::node::message::Message;
-use crate::trust::Members;
+use skein_auth::trust::Members;
+use skein_base::features;
+use skein_base::ids::NodeId;
+use skein_consensus::election::{self, ProposalId};
+
+use crate::message::Message;
 
 use super::leading::Leading;
 use super::peers::Peers;

@@ -30,18 +30,19 @@ mod returns;
 mod shadow;
 mod telling;
 
-use crate::election::{self, Output, ProposalId, Registers, Role, Undecided};
-use crate::features::{self, Feature};
-use crate::gossip::{self, Origin};
-use crate::ids::{NodeId, Term};
-use crate::membership;
-use crate::store::{Store, WatchEvent};
-use crate::time::{Mono, Now};
-use crate::trust::JoinRequest;
+use skein_auth::trust::JoinRequest;
+use skein_base::features::{self, Feature};
+use skein_base::ids::{NodeId, Term};
+use skein_base::time::{Mono, Now};
+use skein_consensus::election::{self, Output, ProposalId, Registers, Role, Undecided};
+use skein_consensus::membership;
+use skein_state::gossip::{self, Origin};
+use skein_state::store::{Store, WatchEvent};
 
 use super::ledger::{Ledger, Outbox};
 use super::message::Message;
 use super::{Config, Effect, Node};
+
 use arrivals::Arrivals;
 use caretaking::Caretaking;
 use clock::Clock;

@@ -15,14 +15,15 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::controllers::is_made_by_caretaker;
-use crate::ids::{NodeId, Uid};
-use crate::node::Effect;
-use crate::node::ledger::Ledger;
-use crate::object::{Key, NoteType, kinds};
-use crate::store::record::{Body, Record};
-use crate::store::{Store, Verified, WatchEvent, displaced};
-use crate::time::{Mono, Now, Wall};
+use skein_base::ids::{NodeId, Uid};
+use skein_base::time::{Mono, Now, Wall};
+use skein_control::controllers::is_made_by_caretaker;
+use skein_object::{Key, NoteType, kinds};
+use skein_state::store::record::{Body, Record};
+use skein_state::store::{Store, Verified, WatchEvent, displaced};
+
+use crate::Effect;
+use crate::ledger::Ledger;
 
 use super::partition::{Deed, Names, Partition, Pods, name};
 use super::peers::Peers;

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::object::Key;
+use skein_object::Key;
 
 /// How many names of a kind are told; the others are only counted.
 const TOLD: usize = 5;

@@ -3,24 +3,25 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddrV4;
 
-use crate::gossip;
-use crate::ids::{ClusterId, NodeId, PersistId};
-use crate::membership::{self, Membership, Output, State};
-use crate::node::Effect;
-use crate::node::ledger::Ledger;
-use crate::node::message::Message;
-use crate::object::kinds;
-use crate::store::{Reach, Store};
-use crate::time::{Mono, Now, Slowed};
-use crate::trust::member::MAX_MEMBER_BYTES;
-use crate::trust::{Member, Members, SignedMember};
+use skein_auth::trust::member::MAX_MEMBER_BYTES;
+use skein_auth::trust::{Member, Members, SignedMember};
+use skein_base::ids::{ClusterId, NodeId, PersistId};
+use skein_base::time::{Mono, Now, Slowed};
+use skein_consensus::membership::{self, Membership, Output, State};
+use skein_object::kinds;
+use skein_state::gossip;
+use skein_state::store::{Reach, Store};
+
+use crate::Effect;
+use crate::ledger::Ledger;
+use crate::message::Message;
 
 use super::Cluster;
 use super::conduct::Conduct;
 use super::pace::Pace;
 
 /// The annotation that says where a node's mesh can be dialled.
-pub(in crate::node) const MESH_ADDRESS: &str = "skein.dev/mesh-address";
+pub(crate) const MESH_ADDRESS: &str = "skein.dev/mesh-address";
 
 /// How many membership records are taken from others before a leader has told them.
 const MOST_HEARD: usize = 256;
@@ -29,7 +30,7 @@ const MOST_HEARD: usize = 256;
 const EXCHANGE_AGAIN: std::time::Duration = std::time::Duration::from_secs(3);
 
 /// What is known of the other members.
-pub(in crate::node) struct Peers {
+pub(crate) struct Peers {
     pub cluster: ClusterId,
     seeds: Vec<SocketAddrV4>,
     pub members: Members,

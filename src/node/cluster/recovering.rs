@@ -4,14 +4,15 @@
 //! What is said of leading goes with its generation. Who hears something of another says what proves its own, or nothing
 //! if it is of the first: so the one that is behind is shown what it has missed.
 
-use crate::election::{self, Generation, RECOVERY};
-use crate::features::Feature;
-use crate::ids::{NodeId, RequestId};
-use crate::node::ledger::{Ledger, Outbox};
-use crate::node::message::Message;
-use crate::node::{Effect, Node};
-use crate::time::Now;
-use crate::trust::recovery::{Recovery, count, next_generation};
+use skein_auth::trust::recovery::{Recovery, count, next_generation};
+use skein_base::features::Feature;
+use skein_base::ids::{NodeId, RequestId};
+use skein_base::time::Now;
+use skein_consensus::election::{self, Generation, RECOVERY};
+
+use crate::ledger::{Ledger, Outbox};
+use crate::message::Message;
+use crate::{Effect, Node};
 
 use super::leading::Leading;
 use super::peers::Peers;
@@ -89,7 +90,7 @@ impl Leading {
 
 impl Node {
     /// Makes this node the first voter of a new generation; answers once it leads it.
-    pub(in crate::node) fn recover(&mut self, now: Now, id: RequestId, force: bool) {
+    pub(crate) fn recover(&mut self, now: Now, id: RequestId, force: bool) {
         let given_up = match self.cluster.leading.may_recover(&self.ledger, &self.cluster.peers, force) {
             Ok(given_up) => given_up,
             Err(refused) => return self.ledger.out.push(Effect::Recovered { id, result: Err(refused) }),

@@ -12,16 +12,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::features::Feature;
-use crate::ids::NodeId;
-use crate::node::ledger::Ledger;
-use crate::store::record::{Body, Record};
-use crate::store::{RecordId, Store};
-use crate::time::{Mono, Now};
-use crate::trust::{Members, Removal, Role};
+use skein_auth::trust::{Members, Removal, Role};
+use skein_base::features::Feature;
+use skein_base::ids::NodeId;
+use skein_base::time::{Mono, Now};
+use skein_state::store::record::{Body, Record};
+use skein_state::store::{RecordId, Store};
 
-use super::Cluster;
-use super::conduct;
+use crate::ledger::Ledger;
+
+use super::{Cluster, conduct};
 
 /// The longest wait for an exchange with a trusted member before records are given up without one.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -16,10 +16,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::ids::{NodeId, Uid};
-use crate::object::{Key, kinds};
-use crate::store::{Snapshot, Store, WatchEvent};
-use crate::time::{Mono, Now};
+use skein_base::ids::{NodeId, Uid};
+use skein_base::time::{Mono, Now};
+use skein_object::{Key, kinds};
+use skein_state::store::{Snapshot, Store, WatchEvent};
 
 use super::Cluster;
 use super::peers::Peers;
@@ -35,7 +35,7 @@ const LEVELS: usize = 4;
 
 /// Whether others are waited for, and what goes on all the same.
 #[derive(Debug)]
-pub(in crate::node) struct Returns {
+pub(crate) struct Returns {
     /// When somebody last gave a sign of being back.
     sign: Option<Mono>,
     /// Since when it is waited, if it is.

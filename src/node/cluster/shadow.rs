@@ -2,11 +2,12 @@
 
 use serde_json::{Value, json};
 
-use crate::node::Effect;
-use crate::node::ledger::Ledger;
-use crate::object::NoteType;
-use crate::store::{Displaced, How, Index, Verified};
-use crate::time::Now;
+use skein_base::time::Now;
+use skein_object::NoteType;
+use skein_state::store::{Displaced, How, Index, Verified};
+
+use crate::Effect;
+use crate::ledger::Ledger;
 
 use super::horizon::Horizons;
 

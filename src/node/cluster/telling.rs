@@ -4,12 +4,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::gossip::{Gossip, Holdings, Input, Numbers, Origin, Output};
-use crate::ids::{NodeId, PersistId};
-use crate::node::ledger::Ledger;
-use crate::node::message::Message;
-use crate::store::{Index, PARTS, Range, RecordId, Store, Sum, Verified};
-use crate::time::{Mono, Now};
+use skein_base::ids::{NodeId, PersistId};
+use skein_base::time::{Mono, Now};
+use skein_state::gossip::{Gossip, Holdings, Input, Numbers, Origin, Output};
+use skein_state::store::{Index, PARTS, Range, RecordId, Store, Sum, Verified};
+
+use crate::ledger::Ledger;
+use crate::message::Message;
 
 use super::Cluster;
 use super::shadow::Shadow;

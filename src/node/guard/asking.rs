@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::features::Feature;
-use crate::ids::{NodeId, RequestId};
-use crate::node::leases::record;
-use crate::node::message::{LeaseWrite, Message};
-use crate::node::{Effect, Node};
-use crate::time::{Mono, Now};
-use crate::trust::Declined;
+use skein_auth::trust::Declined;
+use skein_base::features::Feature;
+use skein_base::ids::{NodeId, RequestId};
+use skein_base::time::{Mono, Now};
+
+use crate::leases::record;
+use crate::message::{LeaseWrite, Message};
+use crate::{Effect, Node};
 
 use super::{Done, Order, rights};
 
@@ -45,7 +46,7 @@ impl Asking {
 
 impl Node {
     /// Somebody at this node gives an order.
-    pub(in crate::node) fn order(&mut self, now: Now, request: RequestId, order: Order) {
+    pub(crate) fn order(&mut self, now: Now, request: RequestId, order: Order) {
         let me = self.ledger.store.node_id();
         match self.cluster.leading.leader(me) {
             Some(leader) if leader == me => self.take_order(now, Asker::Here(request), order),
@@ -59,7 +60,7 @@ impl Node {
     }
 
     /// A member does.
-    pub(in crate::node) fn ordered(&mut self, now: Now, from: NodeId, id: u64, order: Order) {
+    pub(crate) fn ordered(&mut self, now: Now, from: NodeId, id: u64, order: Order) {
         let Some(member) = self.cluster.peers.members.get(&from).cloned() else { return };
         let asker = Asker::There(from, id);
         match order {
@@ -79,7 +80,7 @@ impl Node {
     }
 
     /// Tells whether a member may have a Lease written, and blames it if not.
-    pub(in crate::node) fn may_ask_for(&mut self, now: Now, from: NodeId, write: &LeaseWrite) -> bool {
+    pub(crate) fn may_ask_for(&mut self, now: Now, from: NodeId, write: &LeaseWrite) -> bool {
         let peers = &self.cluster.peers;
         if peers.members.is_trusted(&from) {
             return true;
@@ -121,7 +122,7 @@ impl Node {
     }
 
     /// The leader answers this node.
-    pub(in crate::node) fn order_answered(&mut self, now: Now, id: u64, done: Done) {
+    pub(crate) fn order_answered(&mut self, now: Now, id: u64, done: Done) {
         match self.guard.asking.open.remove(&id) {
             Some((request, _)) => self.answer_order(Asker::Here(request), done),
             None => self.petition_answered(now, id, done),

@@ -3,11 +3,12 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use crate::election::{self, ProposalId, Undecided};
-use crate::features::Feature;
-use crate::node::Node;
-use crate::time::{Mono, Now};
-use crate::trust::{Authorities, Declined, Ring};
+use skein_auth::trust::{Authorities, Declined, Ring};
+use skein_base::features::Feature;
+use skein_base::time::{Mono, Now};
+use skein_consensus::election::{self, ProposalId, Undecided};
+
+use crate::Node;
 
 use super::asking::{Asker, no_leader};
 use super::granting::Granting;
@@ -170,7 +171,7 @@ impl Node {
     }
 
     /// The election says what became of a proposal.
-    pub(in crate::node) fn guard_decided(&mut self, now: Now, id: ProposalId, result: Result<(), Undecided>) {
+    pub(crate) fn guard_decided(&mut self, now: Now, id: ProposalId, result: Result<(), Undecided>) {
         let deciding = &mut self.guard.deciding;
         if !deciding.open.remove(&id) {
             return;

@@ -9,12 +9,12 @@ use std::sync::Arc;
 
 use serde_json::json;
 
-use crate::ids::NodeId;
-use crate::object::{Key, Selector, kinds};
-use crate::storage;
-use crate::store::{Change, Entry, Snapshot};
-use crate::trust::Member;
-use crate::trust::ring::digest;
+use skein_auth::trust::Member;
+use skein_auth::trust::ring::digest;
+use skein_base::ids::NodeId;
+use skein_object::{Key, Selector, kinds};
+use skein_state::storage;
+use skein_state::store::{Change, Entry, Snapshot};
 
 const NAMESPACE: &str = "kube-system";
 /// The label whose value is the first half of the worker's id: the whole is too long for a label.

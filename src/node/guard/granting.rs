@@ -4,7 +4,7 @@
 //! pods, Secrets -> needs -> grant log (durable) -> GrantMessage::Grant -> the worker's disk -> GrantMessage::Stored
 //! ```
 //!
-//! Below [`Feature::KeyGrants`](crate::features::Feature) nothing is sent: `worker_registers` writes the selection into a
+//! Below [`Feature::KeyGrants`](skein_base::features::Feature) nothing is sent: `worker_registers` writes the selection into a
 //! register instead. No step of a removal or a rotation waits for anything here.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,15 +12,15 @@ use std::time::Duration;
 
 use ed25519_dalek::SigningKey;
 
-use crate::election::Registers;
-use crate::ids::{NodeId, Uid};
-use crate::object::{Key, Note, NoteType};
-use crate::seal::{Seal, SealId};
-use crate::store::{Change, Snapshot};
-use crate::time::Mono;
-use crate::trust::grant::{self, MAX_GRANT_BYTES};
-use crate::trust::ring::Parcel;
-use crate::trust::{Member, Ring};
+use skein_auth::trust::grant::{self, MAX_GRANT_BYTES};
+use skein_auth::trust::ring::Parcel;
+use skein_auth::trust::{Member, Ring};
+use skein_base::crypto::{Seal, SealId};
+use skein_base::ids::{NodeId, Uid};
+use skein_base::time::Mono;
+use skein_consensus::election::Registers;
+use skein_object::{Key, Note, NoteType};
+use skein_state::store::{Change, Snapshot};
 
 use super::grant_log;
 use super::needs::{Inputs, Needs};

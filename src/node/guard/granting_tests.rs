@@ -4,15 +4,17 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
+use skein_auth::trust::Role;
+use skein_auth::trust::fixtures::{key, member};
+use skein_auth::trust::grant::GrantMessage;
+use skein_auth::trust::ring::Grant;
+use skein_base::ids::Revision;
+use skein_object::kinds;
+use skein_state::store::Entry;
+
+use crate::message::{self, MAX_FRAME_BYTES, Message};
+
 use super::*;
-use crate::ids::Revision;
-use crate::node::message::{self, MAX_FRAME_BYTES, Message};
-use crate::object::kinds;
-use crate::store::Entry;
-use crate::trust::Role;
-use crate::trust::fixtures::{key, member};
-use crate::trust::grant::GrantMessage;
-use crate::trust::ring::Grant;
 
 struct Rig {
     granting: Granting,
@@ -63,7 +65,7 @@ impl Rig {
 
     fn add_pod(&mut self, name: &str, node: &str, secrets: &[String], phase: &str) {
         let sources: Vec<Value> = secrets.iter().map(|name| json!({"secretRef": {"name": name}})).collect();
-        let created = crate::time::Wall::from_secs(i64::try_from(self.view.revision().0).unwrap()).to_string();
+        let created = skein_base::time::Wall::from_secs(i64::try_from(self.view.revision().0).unwrap()).to_string();
         let pod = json!({
             "apiVersion": "v1", "kind": "Pod",
             "metadata": {"name": name, "namespace": "shop", "creationTimestamp": created},
@@ -195,8 +197,9 @@ fn the_names_in_a_register_of_an_older_leader_are_logged_and_not_granted_again()
     let mut rig = Rig::new(1);
     let (worker, secrets) = (rig.workers[0].id, BTreeSet::from(["shop/past".to_owned()]));
     let envelope = Parcel::close(&rig.ring.grant(&secrets), String::new(), &key(1), &worker).unwrap();
-    let value = crate::trust::ring::json(&envelope.naming(secrets.clone()));
-    rig.registers.insert(Parcel::register(&worker), crate::election::Register { stamp: Default::default(), value });
+    let value = skein_auth::trust::ring::json(&envelope.naming(secrets.clone()));
+    rig.registers
+        .insert(Parcel::register(&worker), skein_consensus::election::Register { stamp: Default::default(), value });
     rig.run(3);
     rig.assert_holds(0, &[]);
     assert_eq!(grant_log::read(&rig.view, &worker), secrets);

@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
-use crate::features::Feature;
-use crate::ids::{NodeId, Term};
-use crate::node::message::Message;
-use crate::node::{Effect, Node};
-use crate::store::{Author, Change};
-use crate::time::{Mono, Now};
-use crate::trust::Member;
-use crate::trust::grant::{self, GrantMessage};
-use crate::trust::ring::{Grant, Parcel};
+use skein_auth::trust::Member;
+use skein_auth::trust::grant::{self, GrantMessage};
+use skein_auth::trust::ring::{Grant, Parcel};
+use skein_base::features::Feature;
+use skein_base::ids::{NodeId, Term};
+use skein_base::time::{Mono, Now};
+use skein_state::store::{Author, Change};
+
+use crate::message::Message;
+use crate::{Effect, Node};
 
 use super::grant_log;
 use super::granting::{Context, Output, named_in};
@@ -49,7 +50,7 @@ impl Node {
     }
 
     /// Handles a [`GrantMessage`] of a member.
-    pub(in crate::node) fn grant_message(&mut self, now: Now, from: NodeId, message: GrantMessage) {
+    pub(crate) fn grant_message(&mut self, now: Now, from: NodeId, message: GrantMessage) {
         let (me, members) = (self.ledger.store.node_id(), &self.cluster.peers.members);
         match message {
             GrantMessage::Grant(_) if !members.is_trusted(&from) => {
@@ -85,7 +86,7 @@ impl Node {
     }
 
     /// Handles the result of [`Effect::SaveGrant`]. After a failure the leader sends the grant again.
-    pub(in crate::node) fn grant_saved(&mut self, now: Now, is_durable: bool) {
+    pub(crate) fn grant_saved(&mut self, now: Now, is_durable: bool) {
         let own = &mut self.guard.own;
         if let Some(digest) = own.saving.take().filter(|_| is_durable) {
             (own.stored, own.reported) = (Some(digest), None);

@@ -38,17 +38,18 @@ use std::sync::Arc;
 
 use ed25519_dalek::SigningKey;
 
-use crate::election::Registers;
-use crate::features::Feature;
-use crate::ids::NodeId;
-use crate::seal::Seal;
-use crate::store::Keys;
-use crate::time::Now;
-use crate::trust::credential::{self, Credentials};
-use crate::trust::ring::{self, Parcel, Summary};
-use crate::trust::{Ring, Roll};
+use skein_auth::trust::credential::{self, Credentials};
+use skein_auth::trust::ring::{self, Parcel, Summary};
+use skein_auth::trust::{Ring, Roll};
+use skein_base::crypto::Seal;
+use skein_base::features::Feature;
+use skein_base::ids::NodeId;
+use skein_base::time::Now;
+use skein_consensus::election::Registers;
+use skein_state::store::Keys;
 
 use super::{Effect, Node};
+
 use asking::Asking;
 use deciding::Deciding;
 use granting::Granting;

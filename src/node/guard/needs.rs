@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::ids::{Revision, Uid};
-use crate::kubelet::secrets_of;
-use crate::object::{Key, Selector, kinds};
-use crate::store::{Entry, Keys, Snapshot};
-use crate::trust::grant;
+use skein_auth::trust::grant;
+use skein_base::ids::{Revision, Uid};
+use skein_kubelet::secrets_of;
+use skein_object::{Key, Selector, kinds};
+use skein_state::store::{Entry, Keys, Snapshot};
 
 /// The label of a Secret that every worker may open, such as a certificate for their gateways.
 const FOR_WORKERS: &str = "skein.dev/for-workers";

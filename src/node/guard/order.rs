@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::trust::ring::Private;
-use crate::trust::{Credential, Declined};
+use skein_auth::trust::ring::Private;
+use skein_auth::trust::{Credential, Declined};
 
 use super::Petition;
 

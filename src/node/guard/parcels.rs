@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use crate::election;
-use crate::ids::NodeId;
-use crate::node::Node;
-use crate::seal::Seal;
-use crate::time::Now;
-use crate::trust::ring::{self, Parcel, digest, json};
-use crate::trust::{Member, Ring, Role};
+use skein_auth::trust::ring::{self, Parcel, digest, json};
+use skein_auth::trust::{Member, Ring, Role};
+use skein_base::crypto::Seal;
+use skein_base::ids::NodeId;
+use skein_base::time::Now;
+use skein_consensus::election;
+
+use crate::Node;
 
 use super::{Writes, beginning};
 
@@ -68,7 +69,7 @@ impl Node {
     }
 
     /// Gives the ring to one whose record is about to be proposed.
-    pub(in crate::node) fn give_keys_ahead(&mut self, now: Now, record: &[u8]) {
+    pub(crate) fn give_keys_ahead(&mut self, now: Now, record: &[u8]) {
         let (Ok(member), Some(ring)) = (Member::read(record), &self.guard.ring) else { return };
         let parcel = Parcel::close(ring, digest(ring), &self.guard.key, &member.id);
         if let Some(parcel) = parcel.filter(|_| member.role != Role::Worker) {

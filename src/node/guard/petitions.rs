@@ -9,15 +9,16 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::ids::Uid;
-use crate::node::Node;
-use crate::node::ledger::Waiter;
-use crate::node::message::Message;
-use crate::object::{Key, kinds};
-use crate::store::{Author, Change, Committed, Entry, Rejected, Snapshot};
-use crate::time::{Mono, Now};
-use crate::trust::ring::digest;
-use crate::trust::{Declined, Member};
+use skein_auth::trust::ring::digest;
+use skein_auth::trust::{Declined, Member};
+use skein_base::ids::Uid;
+use skein_base::time::{Mono, Now};
+use skein_object::{Key, kinds};
+use skein_state::store::{Author, Change, Committed, Entry, Rejected, Snapshot};
+
+use crate::Node;
+use crate::ledger::Waiter;
+use crate::message::Message;
 
 use super::{Done, Order, rights};
 
@@ -44,7 +45,7 @@ pub enum Petition {
 
 /// Those that are under way, by their objects.
 #[derive(Default)]
-pub(in crate::node) struct Petitions(BTreeMap<Key, Open>);
+pub(crate) struct Petitions(BTreeMap<Key, Open>);
 
 struct Open {
     petition: Petition,

@@ -6,13 +6,14 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-use crate::election;
-use crate::node::Node;
-use crate::object::{Key, NoteType, kinds};
-use crate::storage::{self, Deed, Sort};
-use crate::store::{Author, Entry, Keys, Snapshot};
-use crate::time::{Now, Wall};
-use crate::trust::{Declined, Member, Ring, Role, service_account};
+use skein_auth::trust::{Declined, Member, Ring, Role, service_account};
+use skein_base::time::{Now, Wall};
+use skein_consensus::election;
+use skein_object::{Key, NoteType, kinds};
+use skein_state::storage::{self, Deed, Sort};
+use skein_state::store::{Author, Entry, Keys, Snapshot};
+
+use crate::Node;
 
 use super::deciding::{Verdict, succeed};
 use super::granting::named_in;
@@ -179,8 +180,9 @@ impl Node {
             }
         }
         let any_removed = roll.members.removed().next().is_some();
-        let secrets =
-            view.list(&kinds::SECRET, None).filter(|secret| any_removed && crate::controllers::holds_token(secret));
+        let secrets = view
+            .list(&kinds::SECRET, None)
+            .filter(|secret| any_removed && skein_control::controllers::holds_token(secret));
         for secret in secrets {
             let mut object = secret.value();
             let token =

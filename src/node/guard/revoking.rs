@@ -1,12 +1,13 @@
 //! Notes the certificates that clients show, and revokes them.
 
-use crate::node::Node;
-use crate::node::cluster::budget::{Demand, Pool};
-use crate::time::Now;
-use crate::trust::authority::LEAF_LIFETIME;
-use crate::trust::credential::Entry;
-use crate::trust::ring::json;
-use crate::trust::{Credential, Declined};
+use skein_auth::trust::authority::LEAF_LIFETIME;
+use skein_auth::trust::credential::Entry;
+use skein_auth::trust::ring::json;
+use skein_auth::trust::{Credential, Declined};
+use skein_base::time::Now;
+
+use crate::Node;
+use crate::cluster::budget::{Demand, Pool};
 
 use super::Writes;
 use super::deciding::Verdict;

@@ -4,16 +4,17 @@
 
 use serde_json::{Value, json};
 
-use crate::node::cluster::{MESH_ADDRESS, check_types};
-use crate::node::host::Machine;
-use crate::object::{Key, Kind, kinds, write};
-use crate::routing::reader::Reader;
-use crate::routing::{members, sleep};
-use crate::storage::{self, Claim, Deed, HOME, Volume, chores, copies, disk, snapshots, text};
-use crate::store::{Author, Change, DeleteOptions, Entry, Precondition, Snapshot};
-use crate::time::Wall;
-use crate::trust::ring::digest;
-use crate::trust::{Declined, Member};
+use skein_auth::trust::ring::digest;
+use skein_auth::trust::{Declined, Member};
+use skein_base::time::Wall;
+use skein_object::{Key, Kind, kinds, write};
+use skein_routing::reader::Reader;
+use skein_routing::{members, sleep};
+use skein_state::storage::{self, Claim, Deed, HOME, Volume, chores, copies, disk, snapshots, text};
+use skein_state::store::{Author, Change, DeleteOptions, Entry, Precondition, Snapshot};
+
+use crate::cluster::{MESH_ADDRESS, check_types};
+use crate::host::Machine;
 
 use super::Petition;
 

@@ -1,8 +1,9 @@
 //! Tests of what a worker may have written.
 
+use skein_base::ids::{Revision, Uid};
+use skein_state::storage::Sort;
+
 use super::*;
-use crate::ids::{Revision, Uid};
-use crate::storage::Sort;
 
 #[test]
 fn a_worker_hands_over_a_volume_but_adds_no_owner_to_its_binding() {
@@ -50,7 +51,7 @@ fn a_worker_reports_no_field_of_a_wrong_type_on_its_claim() {
     view.show(&key, Some(Entry::of(key.clone(), Revision(2), &claim).into()), Revision(2));
     let report = |phase: Value| {
         let petition = Petition::Report(uid, digest(&Value::Null), json!({"phase": phase}));
-        judge(&view, &crate::trust::fixtures::member(4, 1), petition, Wall(0)).is_ok()
+        judge(&view, &skein_auth::trust::fixtures::member(4, 1), petition, Wall(0)).is_ok()
     };
     assert!(report(json!("Bound")));
     assert!(!report(json!(5)));

@@ -10,12 +10,13 @@
 
 use std::time::Duration;
 
-use crate::features::Feature;
-use crate::ids::{NodeId, Uid};
-use crate::node::Node;
-use crate::store::Want;
-use crate::time::{Mono, Now};
-use crate::trust::Ring;
+use skein_auth::trust::Ring;
+use skein_base::features::Feature;
+use skein_base::ids::{NodeId, Uid};
+use skein_base::time::{Mono, Now};
+use skein_state::store::Want;
+
+use crate::Node;
 
 use super::Guard;
 
@@ -64,7 +65,7 @@ impl Guard {
 impl Node {
     /// Does what is due for Secrets. Returns the ring if it is to change.
     pub(super) fn next_of_the_ring(&mut self, now: Now, mut ring: Ring) -> Option<Ring> {
-        let newest = ring.seals.last().map(crate::seal::Seal::id);
+        let newest = ring.seals.last().map(skein_base::crypto::Seal::id);
         let ends = |(_, until): &(String, _)| *until <= now.wall;
         if let Some((authorities, _)) =
             ring.authority.as_mut().filter(|(authorities, _)| authorities.former.iter().any(ends))

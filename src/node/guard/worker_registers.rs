@@ -5,13 +5,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::election::{MAX_ALL, MAX_VALUE, OVERHEAD, Registers};
-use crate::features::Feature;
-use crate::node::Node;
-use crate::object::{Key, kinds};
-use crate::time::Now;
-use crate::trust::ring::{Parcel, json};
-use crate::trust::{Member, Ring, grant};
+use skein_auth::trust::ring::{Parcel, json};
+use skein_auth::trust::{Member, Ring, grant};
+use skein_base::features::Feature;
+use skein_base::time::Now;
+use skein_consensus::election::{MAX_ALL, MAX_VALUE, OVERHEAD, Registers};
+use skein_object::{Key, kinds};
+
+use crate::Node;
 
 use super::Writes;
 use super::granting::warning;
@@ -140,8 +141,9 @@ fn size(name: &str, value: &[u8]) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use skein_consensus::election::{Register, Stamp};
+
     use super::*;
-    use crate::election::{Register, Stamp};
 
     #[test]
     fn the_largest_envelopes_make_room_for_a_removal_and_none_goes_without_need() {

@@ -6,17 +6,18 @@
 //! exchange when the disk can be written again.
 //!
 //! *Records that are lost*: an owner that is not here may be one of them, so nothing is taken for gone because it is absent
-//! ([`Snapshot::is_complete`](crate::store::Snapshot::is_complete)), and a leader decides nothing on what it lacks. That
+//! ([`Snapshot::is_complete`](skein_state::store::Snapshot::is_complete)), and a leader decides nothing on what it lacks. That
 //! ends when a majority of the members has shown what it holds, or when somebody says that what is lost is lost.
 
 use std::time::Duration;
 
-use crate::kubelet::{self, Kubelet};
-use crate::node::ledger::Ledger;
-use crate::object::kinds;
-use crate::store::record::{Body, Record};
-use crate::store::{Rejected, Store};
-use crate::time::{Mono, Now};
+use skein_base::time::{Mono, Now};
+use skein_kubelet::{self as kubelet, Kubelet};
+use skein_object::kinds;
+use skein_state::store::record::{Body, Record};
+use skein_state::store::{Rejected, Store};
+
+use crate::ledger::Ledger;
 
 use super::Host;
 
@@ -30,7 +31,7 @@ const MOST_BYTES: usize = 16 << 20;
 
 /// What is wrong with the disk.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Health {
+pub(crate) struct Health {
     /// Why it cannot be written.
     trouble: Option<String>,
     /// Whether records of members were let go meanwhile.

@@ -7,18 +7,19 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::ids::Uid;
-use crate::kubelet::{Claim, Claims};
-use crate::node::Effect;
-use crate::node::ledger::Ledger;
-use crate::node::message::{Held, Leased};
-use crate::object::hold::Slot;
-use crate::time::{Mono, Now};
+use skein_base::ids::Uid;
+use skein_base::time::{Mono, Now};
+use skein_kubelet::{Claim, Claims};
+use skein_object::hold::Slot;
+
+use crate::Effect;
+use crate::ledger::Ledger;
+use crate::message::{Held, Leased};
 
 use super::Host;
 
 /// For how long a lease is given at most.
-pub(in crate::node) const RUN_LEASE: Duration = Duration::from_secs(15);
+pub(crate) const RUN_LEASE: Duration = Duration::from_secs(15);
 /// Which part of a lease a node uses: two thirds.
 const SHARE: (u32, u32) = (2, 3);
 /// How often leases are asked for anew.
@@ -160,7 +161,7 @@ impl Host {
 
     fn leases_changed(&mut self, now: Now, ledger: &mut Ledger) {
         self.kubelet.set_leases(now, self.holding.leases.clone());
-        self.wake(now, ledger, crate::kubelet::Input::Tick);
+        self.wake(now, ledger, skein_kubelet::Input::Tick);
     }
 
     /// Tells the world until when each pod may run, if that is new: before anything is started that needs it.

@@ -2,14 +2,15 @@
 
 use serde_json::Value;
 
-use crate::ids::Uid;
-use crate::kubelet::{Input, Output};
-use crate::node::Effect;
-use crate::node::ledger::Ledger;
-use crate::object::{Key, kinds};
-use crate::storage;
-use crate::store::{Author, Change, DeleteOptions, Precondition, Rejected, Snapshot, WatchEvent};
-use crate::time::Now;
+use skein_base::ids::Uid;
+use skein_base::time::Now;
+use skein_kubelet::{Input, Output};
+use skein_object::{Key, kinds};
+use skein_state::storage;
+use skein_state::store::{Author, Change, DeleteOptions, Precondition, Rejected, Snapshot, WatchEvent};
+
+use crate::Effect;
+use crate::ledger::Ledger;
 
 use super::Host;
 
@@ -22,7 +23,7 @@ pub(super) fn concerns(event: &WatchEvent, name: &str, view: &Snapshot) -> bool 
     }
     if kind == &kinds::POD {
         let here = |side: &Option<_>| {
-            side.as_ref().is_some_and(|e: &std::sync::Arc<crate::store::Entry>| e.node.as_deref() == Some(name))
+            side.as_ref().is_some_and(|e: &std::sync::Arc<skein_state::store::Entry>| e.node.as_deref() == Some(name))
         };
         return here(&event.old) || here(&event.new);
     }

@@ -6,16 +6,17 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use ipnet::Ipv4Net;
 use serde_json::{Value, json};
 
-use crate::ids::{NodeId, Uid};
-use crate::kubelet::action::architecture;
-use crate::node::Config;
-use crate::node::cluster::MESH_ADDRESS;
-use crate::object::fit::{MEMBER_ROLE, WORKER_ROLE};
-use crate::object::{Key, kinds};
-use crate::routing::members::Member;
-use crate::routing::slices::SERVICE_NAME;
-use crate::store::Snapshot;
-use crate::store::class::{COMPUTED_BY, MANAGER};
+use skein_base::ids::{NodeId, Uid};
+use skein_kubelet::action::architecture;
+use skein_object::fit::{MEMBER_ROLE, WORKER_ROLE};
+use skein_object::{Key, kinds};
+use skein_routing::members::Member;
+use skein_routing::slices::SERVICE_NAME;
+use skein_state::store::Snapshot;
+use skein_state::store::class::{COMPUTED_BY, MANAGER};
+
+use crate::Config;
+use crate::cluster::MESH_ADDRESS;
 
 /// The taint of a node that waits for a cloud controller manager.
 const UNINITIALIZED: &str = "node.cloudprovider.kubernetes.io/uninitialized";
@@ -25,12 +26,12 @@ const TTL: &str = "node.alpha.kubernetes.io/ttl";
 /// The taint of a node that runs no pods.
 const WITNESS: &str = "skein.dev/witness";
 /// Its label.
-pub(in crate::node) const WITNESS_ROLE: &str = "node-role.kubernetes.io/witness";
+pub(crate) const WITNESS_ROLE: &str = "node-role.kubernetes.io/witness";
 
 const ARCHITECTURE: &str = "kubernetes.io/arch";
 
 /// Its addresses and ports, and what it is for.
-pub(in crate::node) struct Machine {
+pub(crate) struct Machine {
     address: Ipv4Addr,
     api_port: u16,
     api_address: Ipv4Addr,
@@ -94,7 +95,7 @@ impl Machine {
     }
 
     /// Returns the Node of a worker. Of the one that it has `asked` for only that counts which nobody else can know.
-    pub fn of_worker(worker: &crate::trust::Member, asked: &Value) -> Value {
+    pub fn of_worker(worker: &skein_auth::trust::Member, asked: &Value) -> Value {
         let meta = &asked["metadata"];
         let place = meta["annotations"][MESH_ADDRESS].as_str().and_then(|place| place.parse().ok());
         let place: SocketAddrV4 = place.unwrap_or(SocketAddrV4::new(worker.pod_range.network(), 0));

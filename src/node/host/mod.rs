@@ -15,14 +15,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use crate::features::Feature;
-use crate::ids::{NodeId, PersistId, Revision, Term, Uid};
-use crate::kubelet::action::{DnsSpec, Observation};
-use crate::kubelet::{self, Kubelet};
-use crate::object::kinds;
-use crate::routing;
-use crate::store::{Snapshot, WatchEvent};
-use crate::time::{Mono, Now};
+use skein_base::features::Feature;
+use skein_base::ids::{NodeId, PersistId, Revision, Term, Uid};
+use skein_base::time::{Mono, Now};
+use skein_kubelet::action::{DnsSpec, Observation};
+use skein_kubelet::{self as kubelet, Kubelet};
+use skein_object::kinds;
+use skein_routing as routing;
+use skein_state::store::{Snapshot, WatchEvent};
 
 use super::Node;
 use super::ledger::Ledger;

@@ -3,11 +3,11 @@
 
 use serde_json::json;
 
-use crate::ids::Uid;
-use crate::object::{Key, kinds};
-use crate::store::Store;
-use crate::store::class::ROOT_CA;
-use crate::time::Now;
+use skein_base::ids::Uid;
+use skein_base::time::Now;
+use skein_object::{Key, kinds};
+use skein_state::store::Store;
+use skein_state::store::class::ROOT_CA;
 
 /// The certificate of the cluster's authority, PEM; empty where there is none to show.
 #[derive(PartialEq, Eq)]

@@ -5,14 +5,15 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use crate::ids::Revision;
-use crate::node::Effect;
-use crate::node::ledger::Ledger;
-use crate::object::{Key, kinds};
-use crate::routing::members::Member;
-use crate::routing::{self, Router};
-use crate::store::{Entry, Snapshot, Store, WatchEvent};
-use crate::time::Now;
+use skein_base::ids::Revision;
+use skein_base::time::Now;
+use skein_object::{Key, kinds};
+use skein_routing::members::Member;
+use skein_routing::{self as routing, Router};
+use skein_state::store::{Entry, Snapshot, Store, WatchEvent};
+
+use crate::Effect;
+use crate::ledger::Ledger;
 
 use super::machine::{Machine, is_api_service};
 use super::unsaved::drop_deleted_endpoints;

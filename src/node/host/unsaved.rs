@@ -5,12 +5,13 @@
 
 use serde_json::Value;
 
-use crate::kubelet;
-use crate::node::ledger::Ledger;
-use crate::object::{Key, kinds};
-use crate::storage::{snapshots, text};
-use crate::store::Snapshot;
-use crate::time::Now;
+use skein_base::time::Now;
+use skein_kubelet as kubelet;
+use skein_object::{Key, kinds};
+use skein_state::storage::{snapshots, text};
+use skein_state::store::Snapshot;
+
+use crate::ledger::Ledger;
 
 use super::Host;
 

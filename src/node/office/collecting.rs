@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use crate::election::{self, ProposalId, Undecided};
-use crate::features::Feature;
-use crate::ids::NodeId;
-use crate::node::cluster::{Cluster, HORIZON};
-use crate::store::{Horizon, HorizonProgress, RecordId, Store};
-use crate::time::{Mono, Now};
+use skein_base::features::Feature;
+use skein_base::ids::NodeId;
+use skein_base::time::{Mono, Now};
+use skein_consensus::election::{self, ProposalId, Undecided};
+use skein_state::store::{Horizon, HorizonProgress, RecordId, Store};
+
+use crate::cluster::{Cluster, HORIZON};
 
 use super::Desk;
 

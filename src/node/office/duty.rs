@@ -8,12 +8,14 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
 
-use crate::ids::PersistId;
-use crate::node::Node;
-use crate::object::{Key, kinds};
-use crate::store::Store;
-use crate::time::{Mono, Now};
-use crate::{election, scheduler};
+use skein_base::ids::PersistId;
+use skein_base::time::{Mono, Now};
+use skein_consensus::election;
+use skein_control::scheduler;
+use skein_object::{Key, kinds};
+use skein_state::store::Store;
+
+use crate::Node;
 
 use super::Desk;
 
@@ -91,13 +93,13 @@ impl Node {
     }
 
     /// The agent is about to stop: another voter shall lead before it does.
-    pub(in crate::node) fn leave(&mut self, now: Now) {
+    pub(crate) fn leave(&mut self, now: Now) {
         self.desk.duty.leaving = true;
         self.elect(now, election::Input::Resign);
     }
 
     /// Leaves the office to another voter if this node does not get its work done.
-    pub(in crate::node) fn look_after_duty(&mut self, now: Now) {
+    pub(crate) fn look_after_duty(&mut self, now: Now) {
         if self.desk.duty.leaving {
             self.elect(now, election::Input::Resign);
         }
@@ -126,7 +128,7 @@ impl Node {
     }
 
     /// Says whether this node could lead as well as any: a witness leads only where no other does.
-    pub(in crate::node) fn say_whether_able(&mut self, now: Now) {
+    pub(crate) fn say_whether_able(&mut self, now: Now) {
         let able = !self.desk.duty.hindered && !self.host.machine.is_witness();
         self.elect(now, election::Input::Able(able));
     }

@@ -3,11 +3,12 @@
 
 use std::time::Duration;
 
-use crate::features::Feature;
-use crate::node::cluster::Cluster;
-use crate::node::ledger::Ledger;
-use crate::store::Overgrown;
-use crate::time::{Mono, Now};
+use skein_base::features::Feature;
+use skein_base::time::{Mono, Now};
+use skein_state::store::Overgrown;
+
+use crate::cluster::Cluster;
+use crate::ledger::Ledger;
 
 /// How often long histories are looked for.
 const LOOK: Duration = Duration::from_secs(60);

@@ -16,19 +16,20 @@ use std::time::Duration;
 
 use minicbor::{Decode, Encode};
 
-use crate::election::{self, ProposalId, Registers, Voters};
-use crate::features::Feature;
-use crate::ids::{NodeId, Term, Uid};
-use crate::node::Node;
-use crate::node::cluster::budget::{Demand, Pool, SLOT_REGISTERS as REGISTERS};
-use crate::node::cluster::{Cluster, Leading};
-use crate::node::host::RUN_LEASE;
-use crate::node::ledger::Outbox;
-use crate::node::message::{Held, Leased, Message};
-use crate::object::hold::{self, Slot};
-use crate::object::{Key, kinds};
-use crate::store::Snapshot;
-use crate::time::{Mono, Now};
+use skein_base::features::Feature;
+use skein_base::ids::{NodeId, Term, Uid};
+use skein_base::time::{Mono, Now};
+use skein_consensus::election::{self, ProposalId, Registers, Voters};
+use skein_object::hold::{self, Slot};
+use skein_object::{Key, kinds};
+use skein_state::store::Snapshot;
+
+use crate::Node;
+use crate::cluster::budget::{Demand, Pool, SLOT_REGISTERS as REGISTERS};
+use crate::cluster::{Cluster, Leading};
+use crate::host::RUN_LEASE;
+use crate::ledger::Outbox;
+use crate::message::{Held, Leased, Message};
 
 /// How often voters are asked to vouch while leases are asked for.
 const VOUCH: Duration = Duration::from_secs(1);
@@ -42,7 +43,7 @@ const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 /// Who may run a slot's pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
-pub(in crate::node) struct Holder {
+pub(crate) struct Holder {
     #[cbor(n(0), with = "minicbor::bytes")]
     pod: [u8; 16],
     #[cbor(n(1), with = "minicbor::bytes")]
@@ -71,7 +72,7 @@ fn holder(key: &str, value: &[u8]) -> Option<Holder> {
 }
 
 /// Lists the slots that have a holder.
-pub(in crate::node) fn holders(registers: &Registers) -> impl Iterator<Item = (Slot, Holder)> + '_ {
+pub(crate) fn holders(registers: &Registers) -> impl Iterator<Item = (Slot, Holder)> + '_ {
     let own = registers.range(REGISTERS.to_owned()..).take_while(|(key, _)| key.starts_with(REGISTERS));
     own.filter_map(|(key, register)| Some((Slot(key[REGISTERS.len()..].to_owned()), holder(key, &register.value)?)))
 }
@@ -243,7 +244,7 @@ fn is_out_of_service(view: &Snapshot, node: &str) -> bool {
 /// Who holds a slot is decided by the election, and this node may be the one that asks.
 impl Node {
     /// A node says what it holds and asks for leases; answered if this node leads.
-    pub(in crate::node) fn asked_for_run_leases(&mut self, now: Now, from: NodeId, run: u64, held: Held) {
+    pub(crate) fn asked_for_run_leases(&mut self, now: Now, from: NodeId, run: u64, held: Held) {
         if !self.cluster.leading.is_leader() || !self.may_use(Feature::RunLeases) {
             return;
         }
@@ -279,12 +280,7 @@ impl Node {
     }
 
     /// A proposal has ended.
-    pub(in crate::node) fn holder_decided(
-        &mut self,
-        now: Now,
-        id: ProposalId,
-        result: Result<(), election::Undecided>,
-    ) {
+    pub(crate) fn holder_decided(&mut self, now: Now, id: ProposalId, result: Result<(), election::Undecided>) {
         let Some(slot) = self.desk.granting.deciding.remove(&id) else { return };
         if result.is_ok()
             && let Some(holder) = holder_of(self.cluster.leading.registers(), &slot)
@@ -309,7 +305,7 @@ impl Node {
     }
 
     /// Asks the voters to vouch while anybody asks for leases; forgets holders whose pods are gone.
-    pub(in crate::node) fn keep_granting(&mut self, now: Now) {
+    pub(crate) fn keep_granting(&mut self, now: Now) {
         let Some(term) = self.leads() else { return };
         let (me, voters) = (self.ledger.store.node_id(), self.cluster.leading.voters());
         self.desk.granting.have_vouched(now.mono, me, term, voters, &mut self.ledger.out);
@@ -319,14 +315,14 @@ impl Node {
     }
 
     /// The leader of a term asks whether this node has voted in a newer one.
-    pub(in crate::node) fn asked_to_vouch(&mut self, from: NodeId, term: Term, at: u64) {
+    pub(crate) fn asked_to_vouch(&mut self, from: NodeId, term: Term, at: u64) {
         if self.cluster.leading.vouches_for(term) {
             self.ledger.out.say(from, Message::Vouched { term, at });
         }
     }
 
     /// A voter vouches.
-    pub(in crate::node) fn vouched(&mut self, now: Now, from: NodeId, term: Term, at: u64) {
+    pub(crate) fn vouched(&mut self, now: Now, from: NodeId, term: Term, at: u64) {
         let at = Mono(Duration::from_micros(at));
         if self.leads() != Some(term) || at > now.mono {
             return;

@@ -1,9 +1,10 @@
 //! After a merge: has the leader bring names in order.
 
-use crate::controllers::Controller;
-use crate::node::cluster::Cluster;
-use crate::node::ledger::Ledger;
-use crate::time::Now;
+use skein_base::time::Now;
+use skein_control::controllers::Controller;
+
+use crate::cluster::Cluster;
+use crate::ledger::Ledger;
 
 use super::Desk;
 

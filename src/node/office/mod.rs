@@ -25,12 +25,13 @@ mod sweep;
 mod upkeep;
 mod work;
 
-use crate::store::{Snapshot, WatchEvent};
-use crate::time::Now;
+use skein_base::time::Now;
+use skein_state::store::{Snapshot, WatchEvent};
 
 use super::cluster::Cluster;
 use super::ledger::Ledger;
 use super::{Config, Node};
+
 use collecting::Collecting;
 use duty::Duty;
 use epochs::Epochs;
@@ -103,7 +104,7 @@ impl Desk {
 
     /// Wakes controllers and scheduler with a visible change.
     pub fn notice(&mut self, now: Now, view: &Snapshot, event: &WatchEvent) {
-        self.work.add_all(crate::controllers::affected(event, view), now.mono);
+        self.work.add_all(skein_control::controllers::affected(event, view), now.mono);
         self.placement.notice(event);
     }
 

@@ -12,14 +12,15 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{Node as NodeObject, Pod};
 use serde_json::{Value, json};
 
-use crate::node::cluster::{Cluster, Office};
-use crate::node::ledger::{Ledger, Waiter};
-use crate::node::slice::Slice;
-use crate::object::{Key, Note, NoteType, kinds};
-use crate::scheduler::{self, Rank, View};
-use crate::storage::{self, disk};
-use crate::store::{Change, Entry, Precondition, Snapshot, WatchEvent};
-use crate::time::{Mono, Now};
+use skein_base::time::{Mono, Now};
+use skein_control::scheduler::{self, Rank, View};
+use skein_object::{Key, Note, NoteType, kinds};
+use skein_state::storage::{self, disk};
+use skein_state::store::{Change, Entry, Precondition, Snapshot, WatchEvent};
+
+use crate::cluster::{Cluster, Office};
+use crate::ledger::{Ledger, Waiter};
+use crate::slice::Slice;
 
 use super::Desk;
 use super::preempting::{end_nomination, nominated};
@@ -446,8 +447,9 @@ pub(super) fn note(entry: &Entry, kind: NoteType, reason: &'static str, message:
 
 #[cfg(test)]
 mod tests {
+    use skein_base::time::Wall;
+
     use super::*;
-    use crate::time::Wall;
 
     #[test]
     fn another_reason_is_no_transition() {

@@ -6,13 +6,14 @@
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::json;
 
-use crate::node::cluster::Office;
-use crate::node::ledger::{Ledger, Waiter};
-use crate::object::NoteType;
-use crate::object::disruption::Disruption;
-use crate::scheduler::{self, Preemption, Unschedulable};
-use crate::store::{Author, Change, DeleteOptions, Entry, Precondition};
-use crate::time::Now;
+use skein_base::time::Now;
+use skein_control::scheduler::{self, Preemption, Unschedulable};
+use skein_object::NoteType;
+use skein_object::disruption::Disruption;
+use skein_state::store::{Author, Change, DeleteOptions, Entry, Precondition};
+
+use crate::cluster::Office;
+use crate::ledger::{Ledger, Waiter};
 
 use super::Desk;
 use super::placement::{Turn, note};

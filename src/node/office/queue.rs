@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use crate::time::Mono;
+use skein_base::time::Mono;
 
 use super::work::Work;
 
@@ -83,9 +83,10 @@ impl Queue {
 mod tests {
     use std::time::Duration;
 
+    use skein_control::controllers::Controller;
+    use skein_object::{Key, kinds};
+
     use super::*;
-    use crate::controllers::Controller;
-    use crate::object::{Key, kinds};
 
     fn at(millis: u64) -> Mono {
         Mono(Duration::from_millis(millis))

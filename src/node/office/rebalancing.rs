@@ -6,12 +6,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::node::Node;
-use crate::node::cluster::Office;
-use crate::object::{Key, NoteType, kinds};
-use crate::scheduler;
-use crate::store::{Author, Change, DeleteOptions, Entry, Precondition, WatchEvent};
-use crate::time::{Mono, Now};
+use skein_base::time::{Mono, Now};
+use skein_control::scheduler;
+use skein_object::{Key, NoteType, kinds};
+use skein_state::store::{Author, Change, DeleteOptions, Entry, Precondition, WatchEvent};
+
+use crate::Node;
+use crate::cluster::Office;
 
 use super::placement::note;
 
@@ -24,7 +25,7 @@ const STRETCH: usize = 16;
 
 /// How far it is.
 #[derive(Default)]
-pub(in crate::node) struct Rebalancing {
+pub(crate) struct Rebalancing {
     /// Nodes that are Ready again.
     back: BTreeSet<String>,
     next: Mono,
@@ -58,7 +59,7 @@ fn readiness(node: &Entry) -> Option<bool> {
 
 impl Node {
     /// Goes on with the round, if there is one and it is time.
-    pub(in crate::node) fn rebalance(&mut self, now: Now) {
+    pub(crate) fn rebalance(&mut self, now: Now) {
         if self.desk.rebalancing.back.is_empty() || now.mono < self.desk.rebalancing.next {
             return;
         }

@@ -12,19 +12,20 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::ids::Revision;
-use crate::node::Node;
-use crate::node::cluster::Office;
-use crate::node::io::{Effect, Review};
-use crate::node::ledger::Ledger;
-use crate::object::admission::{Operation, Reach, forms};
-use crate::object::kinds::{
+use skein_base::ids::Revision;
+use skein_base::time::{Mono, Now};
+use skein_object::admission::{Operation, Reach, forms};
+use skein_object::kinds::{
     LIMIT_RANGE, MUTATING_WEBHOOK_CONFIGURATION, NAMESPACE, VALIDATING_ADMISSION_POLICY,
     VALIDATING_WEBHOOK_CONFIGURATION,
 };
-use crate::object::{Key, Kind, Note, limits, quota};
-use crate::store::{Change, Snapshot};
-use crate::time::{Mono, Now};
+use skein_object::{Key, Kind, Note, limits, quota};
+use skein_state::store::{Change, Snapshot};
+
+use crate::Node;
+use crate::cluster::Office;
+use crate::io::{Effect, Review};
+use crate::ledger::Ledger;
 
 use super::Desk;
 use super::work::Work;
@@ -115,7 +116,7 @@ impl Reviews {
         }
         self.asks += 1;
         let id = self.asks;
-        let by = crate::controllers::account(work.0);
+        let by = skein_control::controllers::account(work.0);
         ledger.out.push(Effect::Review(Box::new(Review { id, by, change: change.clone() })));
         self.asked.insert(id, Asked { work: work.clone(), change, office, until: now.mono + PATIENCE });
         let held = Held { changes: 0, refused: false, notes: Vec::new() };
@@ -155,7 +156,7 @@ impl Desk {
 
 impl Node {
     /// Webhooks have looked at a change: it is made as they want it, or refused.
-    pub(in crate::node) fn reviewed(&mut self, now: Now, id: u64, result: Result<Change, String>) {
+    pub(crate) fn reviewed(&mut self, now: Now, id: u64, result: Result<Change, String>) {
         // One that was asked for in an earlier term of office is not known any more.
         let Some(Asked { work, change, office, .. }) = self.desk.reviews.asked.remove(&id) else { return };
         let made = match result {
@@ -176,7 +177,7 @@ impl Node {
     }
 
     /// Ends the wait for answers that have not come.
-    pub(in crate::node) fn give_up_on_reviews(&mut self, now: Now) {
+    pub(crate) fn give_up_on_reviews(&mut self, now: Now) {
         let late = self.desk.reviews.asked.iter().filter(|(_, asked)| asked.until <= now.mono).map(|(id, _)| *id);
         for id in late.collect::<Vec<_>>() {
             let why = "Timeout: request did not complete within requested timeout - context deadline exceeded";

@@ -1,20 +1,21 @@
 //! Has the load of pods measured for autoscalers, and sees to it that each looks once at what comes of it.
 //!
 //! Nodes measure what runs on them, so the API's side asks them: all that autoscalers want to know goes out as one
-//! [`Effect::Measure`] and comes back as [`Input::Measured`](crate::node::Input::Measured). It may be lost with the agent.
+//! [`Effect::Measure`] and comes back as [`Input::Measured`](crate::Input::Measured). It may be lost with the agent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::controllers::{self, Controller, Load, Measured, Plan};
-use crate::ids::Uid;
-use crate::node::Node;
-use crate::node::cluster::Office;
-use crate::node::io::Effect;
-use crate::object::Key;
-use crate::object::kinds::HORIZONTAL_POD_AUTOSCALER;
-use crate::store::Snapshot;
-use crate::time::{Mono, Now};
+use skein_base::ids::Uid;
+use skein_base::time::{Mono, Now};
+use skein_control::controllers::{self, Controller, Load, Measured, Plan};
+use skein_object::Key;
+use skein_object::kinds::HORIZONTAL_POD_AUTOSCALER;
+use skein_state::store::Snapshot;
+
+use crate::Node;
+use crate::cluster::Office;
+use crate::io::Effect;
 
 /// How often it is measured.
 const PERIOD: Duration = Duration::from_secs(10);
@@ -44,7 +45,7 @@ impl Scaling {
 
 impl Node {
     /// Has measured what autoscalers want to know, if it is time.
-    pub(in crate::node) fn measure_load(&mut self, now: Now) {
+    pub(crate) fn measure_load(&mut self, now: Now) {
         if now.mono < self.desk.scaling.next {
             return;
         }
@@ -62,7 +63,7 @@ impl Node {
     }
 
     /// Has all autoscalers look at what was measured.
-    pub(in crate::node) fn measured(&mut self, now: Now, measured: Measured) {
+    pub(crate) fn measured(&mut self, now: Now, measured: Measured) {
         let view = self.ledger.store.snapshot();
         let keys: BTreeSet<Key> = view.list(&HORIZONTAL_POD_AUTOSCALER, None).map(|entry| entry.key.clone()).collect();
         let work = keys.iter().map(|key| (Controller::HorizontalPodAutoscaler, key.clone()));

@@ -5,16 +5,17 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-use crate::node::Node;
-use crate::node::cluster::Office;
-use crate::node::ledger::{Ledger, Waiter};
-use crate::object::classes::{self, Classes};
-use crate::object::kinds::{NAMESPACE, POD, PRIORITY_CLASS};
-use crate::object::pod_security::{DEFAULT, Level, Rules, SYSTEM};
-use crate::object::{Key, Kind};
-use crate::storage;
-use crate::store::{Author, Change, Precondition, Snapshot};
-use crate::time::Now;
+use skein_base::time::Now;
+use skein_object::classes::{self, Classes};
+use skein_object::kinds::{NAMESPACE, POD, PRIORITY_CLASS};
+use skein_object::pod_security::{DEFAULT, Level, Rules, SYSTEM};
+use skein_object::{Key, Kind};
+use skein_state::storage;
+use skein_state::store::{Author, Change, Precondition, Snapshot};
+
+use crate::Node;
+use crate::cluster::Office;
+use crate::ledger::{Ledger, Waiter};
 
 use super::work::{Work, reason};
 

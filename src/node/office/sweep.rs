@@ -1,9 +1,9 @@
 //! Going through all there is, for the start of an office and after changes that went by unseen: a stretch at a time, so that a new
 //! leader speaks before it has seen everything.
 
-use crate::controllers;
-use crate::object::Key;
-use crate::store::Snapshot;
+use skein_control::controllers;
+use skein_object::Key;
+use skein_state::store::Snapshot;
 
 use super::work::Work;
 
@@ -35,11 +35,12 @@ mod tests {
 
     use serde_json::json;
 
+    use skein_base::ids::Revision;
+    use skein_control::controllers::Controller;
+    use skein_object::kinds;
+    use skein_state::store::Entry;
+
     use super::*;
-    use crate::controllers::Controller;
-    use crate::ids::Revision;
-    use crate::object::kinds;
-    use crate::store::Entry;
 
     #[test]
     fn every_object_has_its_turn_in_stretches() {

@@ -4,15 +4,17 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::ids::Uid;
-use crate::node::cluster::{Cluster, MESH_ADDRESS};
-use crate::node::host::Machine;
-use crate::node::ledger::Ledger;
-use crate::object::{Key, kinds, write};
-use crate::storage::Deed;
-use crate::store::class::NODE_LEASES;
-use crate::store::{Author, Change, Precondition, Store};
-use crate::time::{Mono, Now};
+use skein_base::ids::Uid;
+use skein_base::time::{Mono, Now};
+use skein_object::time::KubeTime;
+use skein_object::{Key, kinds, write};
+use skein_state::storage::Deed;
+use skein_state::store::class::NODE_LEASES;
+use skein_state::store::{Author, Change, Precondition, Store};
+
+use crate::cluster::{Cluster, MESH_ADDRESS};
+use crate::host::Machine;
+use crate::ledger::Ledger;
 
 use super::securing::Securing;
 
@@ -27,7 +29,7 @@ const SOON: Duration = Duration::from_millis(100);
 
 /// When what every cluster has is next looked after.
 #[derive(Default)]
-pub(in crate::node) struct Upkeep {
+pub(crate) struct Upkeep {
     next: Mono,
 }
 

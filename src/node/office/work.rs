@@ -4,21 +4,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::controllers::{self, Controller, Plan};
-use crate::node::cluster::{Office, signed};
-use crate::node::io::{Effect, TICK};
-use crate::node::ledger::Ledger;
-use crate::node::{Node, slice};
-use crate::object::{Key, Note, write};
-use crate::store::{Change, Rejected, Snapshot, Store};
-use crate::time::{Backoff, Mono, Now};
+use skein_base::time::{Backoff, Mono, Now};
+use skein_control::controllers::{self, Controller, Plan};
+use skein_object::{Key, Note, write};
+use skein_state::store::{Change, Rejected, Snapshot, Store};
+
+use crate::cluster::{Office, signed};
+use crate::io::{Effect, TICK};
+use crate::ledger::Ledger;
+use crate::{Node, slice};
 
 use super::queue::Queue;
 use super::securing::classified;
 use super::sweep::Sweep;
 
 /// One thing to reconcile.
-pub(in crate::node) type Work = (Controller, Key);
+pub(crate) type Work = (Controller, Key);
 
 /// How long to wait after a failed change: at first, at most, and when failures are forgotten. Upstream's rate
 /// limiter starts at 5 ms; ours need not, since a view that lags is waited for.
@@ -26,7 +27,7 @@ const RETRY: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_se
 
 /// Keys that wait for their turn, and keys whose last changes are not shown yet.
 #[derive(Default)]
-pub(in crate::node) struct WorkQueue {
+pub(crate) struct WorkQueue {
     due: Queue,
     /// What is still to be looked at of all there is.
     sweep: Option<Sweep>,
@@ -139,7 +140,7 @@ impl WorkQueue {
 
 impl Node {
     /// Reconciles what is due.
-    pub(in crate::node) fn run_work(&mut self, now: Now, office: Office) {
+    pub(crate) fn run_work(&mut self, now: Now, office: Office) {
         let reconcile = match office {
             Office::Leader => controllers::reconcile,
             Office::Caretaker => controllers::look_after,

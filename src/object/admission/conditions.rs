@@ -2,8 +2,8 @@
 
 use serde_json::Value;
 
-use crate::object::cel::{Budget, Fault, Program, Shape, Val};
-use crate::object::custom::Type;
+use crate::cel::{Budget, Fault, Program, Shape, Val};
+use crate::custom::Type;
 
 /// What conditions are about.
 pub const NAMES: [&str; 3] = ["object", "oldObject", "request"];

@@ -2,10 +2,11 @@
 
 use serde_json::Value;
 
+use crate::cel::{Budget, Fault, Program, Shape, Val};
+use crate::custom::Type;
+use crate::selector::{BadSelector, Selector};
+
 use super::{Conditions, NAMES, Reach};
-use crate::object::cel::{Budget, Fault, Program, Shape, Val};
-use crate::object::custom::Type;
-use crate::object::selector::{BadSelector, Selector};
 
 /// What expressions of a policy are about.
 const ABOUT: [&str; 6] = [NAMES[0], NAMES[1], NAMES[2], "params", "namespaceObject", "variables"];

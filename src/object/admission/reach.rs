@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
+use crate::Kind;
+use crate::kinds::{NAMESPACE, SERVED};
+use crate::selector::{BadSelector, Selector};
+
 use super::Operation;
-use crate::object::Kind;
-use crate::object::kinds::{NAMESPACE, SERVED};
-use crate::object::selector::{BadSelector, Selector};
 
 /// Which writes somebody wants to have a say in.
 #[derive(Clone, Debug)]
@@ -178,8 +179,9 @@ fn labels(object: &Value) -> BTreeMap<String, String> {
 mod tests {
     use serde_json::json;
 
+    use crate::kinds::{DEPLOYMENT, HORIZONTAL_POD_AUTOSCALER, POD};
+
     use super::*;
-    use crate::object::kinds::{DEPLOYMENT, HORIZONTAL_POD_AUTOSCALER, POD};
 
     fn wants(rule: &Value, operation: Operation, kind: &'static Kind, subresource: &str) -> bool {
         let reach = Reach::of(&json!({"rules": [rule], "matchPolicy": "Exact"}));

@@ -3,10 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::custom::{Pattern, Schema, Type};
+
 use super::expr::{Call, Expr, How, Literal, Loop, Name, Op, Select, Sort};
 use super::functions::{self, Known};
 use super::run::type_named;
-use crate::object::custom::{Pattern, Schema, Type};
 
 /// What is known of a value that is not there yet.
 #[derive(Clone, Copy, Debug)]

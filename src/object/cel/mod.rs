@@ -13,7 +13,7 @@ mod parse;
 mod run;
 #[cfg(test)]
 mod tests;
-pub(in crate::object) mod time;
+pub(crate) mod time;
 mod token;
 mod url;
 mod value;

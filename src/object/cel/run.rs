@@ -3,11 +3,12 @@
 
 use std::collections::BTreeMap;
 
+use crate::custom::Pattern;
+
 use super::budget::{Answer, Budget, Fault, no_overload};
 use super::expr::{Bind, Binding, Expr, How, Index, Literal, Op, Select};
 use super::functions;
 use super::value::{Map, Text, Val, compare, same};
-use crate::object::custom::Pattern;
 
 /// An expression being computed.
 pub struct Run<'a, 'b> {

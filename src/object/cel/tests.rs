@@ -2,8 +2,9 @@
 
 use serde_json::{Value, json};
 
+use crate::custom::Schema;
+
 use super::*;
-use crate::object::custom::Schema;
 
 fn computed(text: &str, object: &Value) -> Result<String, String> {
     computed_by(text, object, None)

@@ -11,11 +11,12 @@ use ipnet::IpNet;
 use jiff::Timestamp;
 use serde_json::Value;
 
+use crate::Quantity;
+use crate::custom::{Schema, Type};
+use crate::schema::ListType;
+
 use super::time;
 use super::url::Url;
-use crate::object::Quantity;
-use crate::object::custom::{Schema, Type};
-use crate::object::schema::ListType;
 
 /// A value.
 #[derive(Clone, Debug)]

@@ -9,9 +9,10 @@ mod zone;
 #[cfg(test)]
 mod tests;
 
-use crate::time::Wall;
+use skein_base::time::Wall;
 
 use super::cel;
+
 use fields::Fields;
 
 pub use zone::Zone;

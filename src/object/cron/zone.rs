@@ -5,7 +5,9 @@ use jiff::Timestamp;
 use jiff::civil::{Date, DateTime};
 use jiff::tz::TimeZone;
 
-use crate::time::Wall;
+use skein_base::time::Wall;
+
+use crate::time::KubeTime;
 
 /// A time zone.
 #[derive(Clone, Debug)]

@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
+use crate::kinds::{KINDS, Kind};
+
 use super::definition::{Definition, Version};
-use crate::object::kinds::{KINDS, Kind};
 
 /// What is served of users' kinds.
 #[derive(Clone, Debug, Default)]

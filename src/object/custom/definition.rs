@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value, json};
 
+use crate::kinds::{Kind, Subresource};
+
 use super::fill;
 use super::intern::{self, Names};
 use super::path::{self, JsonPath};
 use super::schema::Schema;
-use crate::object::kinds::{Kind, Subresource};
 
 /// What a definition says.
 #[derive(Clone, Debug)]

@@ -2,8 +2,9 @@
 
 use serde_json::{Map, Value};
 
+use crate::raw;
+
 use super::schema::{Schema, Type};
-use crate::object::raw;
 
 /// The members of an embedded object that are known whatever its schema says.
 const TYPE_META: [&str; 3] = ["apiVersion", "kind", "metadata"];

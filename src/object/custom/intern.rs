@@ -7,7 +7,7 @@
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::object::kinds::{CUSTOM, Kind, Subresource};
+use crate::kinds::{CUSTOM, Kind, Subresource};
 
 /// How many kinds (each version and set of subresources counts) are ever made.
 pub const MAX_KINDS: usize = 4_096;

@@ -6,10 +6,11 @@ use std::sync::OnceLock;
 
 use serde_json::Value;
 
+use crate::cel::{Bad, Budget, Fault, Program, Shape, Val};
+use crate::schema::ListType;
+use crate::validation::{Cause, CauseReason};
+
 use super::schema::{Schema, Type};
-use crate::object::cel::{Bad, Budget, Fault, Program, Shape, Val};
-use crate::object::schema::ListType;
-use crate::object::validation::{Cause, CauseReason};
 
 /// How many steps one rule may take, and all rules of an object together.
 const OF_A_RULE: u64 = 1_000_000;

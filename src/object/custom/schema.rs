@@ -9,8 +9,9 @@ use std::sync::OnceLock;
 use regex::{Regex, RegexBuilder};
 use serde_json::Value;
 
+use crate::schema::ListType;
+
 use super::judge::Rule;
-use crate::object::schema::ListType;
 
 /// The most bytes that a compiled pattern may take.
 const MAX_PATTERN: usize = 1 << 20;

@@ -2,10 +2,11 @@
 
 use serde_json::{Map, Value};
 
+use crate::schema::ListType;
+use crate::validation::{Cause, CauseReason, shown};
+
 use super::formats;
 use super::schema::{Range, Rules, Schema, Type};
-use crate::object::schema::ListType;
-use crate::object::validation::{Cause, CauseReason, shown};
 
 /// How many faults of one object are told.
 const MOST: usize = 100;

@@ -5,9 +5,9 @@ use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use serde_json::{Number, Value, json};
 
-use crate::object::quantity::Quantity;
-use crate::object::raw::Raw;
-use crate::object::schema::Shape;
+use crate::quantity::Quantity;
+use crate::raw::Raw;
+use crate::schema::Shape;
 
 /// Why a value does not do.
 pub enum Bad {
@@ -90,8 +90,7 @@ fn quantity(raw: &Raw) -> Result<Value, Bad> {
         // Upstream reads the JSON text itself, and an object's text is as little a quantity as any.
         _ => String::from("-"),
     };
-    let quantity: Quantity =
-        text.parse().map_err(|e: crate::object::quantity::BadQuantity| Bad::Value(e.to_string()))?;
+    let quantity: Quantity = text.parse().map_err(|e: crate::quantity::BadQuantity| Bad::Value(e.to_string()))?;
     Ok(quantity.to_string().into())
 }
 

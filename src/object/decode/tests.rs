@@ -2,9 +2,10 @@ use std::fmt::Write;
 
 use serde_json::json;
 
+use crate::kinds;
+use crate::raw::MAX_DEPTH;
+
 use super::*;
-use crate::object::kinds;
-use crate::object::raw::MAX_DEPTH;
 
 fn json_as(kind: &'static Kind, body: &str, validation: FieldValidation) -> Result<Decoded, BadBody> {
     decode(&Target::of(kind), body.as_bytes(), "application/json", validation)

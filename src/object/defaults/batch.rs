@@ -2,9 +2,10 @@
 
 use serde_json::{Map, Value};
 
+use skein_base::ids::Uid;
+
 use super::fill::{Members, each, fill, fill_text, open, open_or_make};
 use super::pod;
-use crate::ids::Uid;
 
 /// The labels of a Job's pods: the Job's uid and name. The short forms are older.
 pub const CONTROLLER_UID: &str = "batch.kubernetes.io/controller-uid";

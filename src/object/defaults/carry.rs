@@ -2,9 +2,10 @@
 
 use serde_json::{Value, json};
 
+use crate::{Kind, kinds};
+
 use super::core::spec_of;
 use super::fill::{Members, each, fill, fill_text, open_or_make, text_of};
-use crate::object::{Kind, kinds};
 
 /// Copies from `old` into `new` what the cluster has given the object and `new` leaves open (upstream's
 /// `patchAllocatedValues` and the like): a Service's addresses and node ports, a pod's priority and service account,

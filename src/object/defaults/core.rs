@@ -6,8 +6,9 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Value, json};
 
+use crate::{Kind, Quantity, kinds};
+
 use super::fill::{Members, each, fill, fill_text, open, open_or_make, resources, text_of};
-use crate::object::{Kind, Quantity, kinds};
 
 /// The type, and `stringData` folded into `data`, where it wins.
 pub(super) fn secret(object: &mut Value) {

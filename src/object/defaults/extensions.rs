@@ -2,8 +2,9 @@
 
 use serde_json::{Value, json};
 
+use crate::custom::CLEANUP;
+
 use super::fill::{fill, fill_text, open, open_or_make, text_of};
-use crate::object::custom::CLEANUP;
 
 /// The names that follow from others, no conversion, and the finalizer by which its objects go before it.
 pub(super) fn custom_resource_definition(object: &mut Value) {

@@ -3,7 +3,7 @@
 
 use serde_json::{Map, Value};
 
-use crate::object::Quantity;
+use crate::Quantity;
 
 /// A JSON object under our hands.
 pub(super) type Members = Map<String, Value>;

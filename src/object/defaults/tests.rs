@@ -294,7 +294,7 @@ fn a_job_gets_all_its_defaults_and_its_own_labels() {
         (None, &json!("Failed"))
     );
 
-    let uid = crate::ids::Uid([7; 16]);
+    let uid = skein_base::ids::Uid([7; 16]);
     let named = |mut job: Value| {
         let members = job.as_object_mut().unwrap();
         name_pods(members, "pi", uid);

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{Container, PodSpec, PodStatus};
 use k8s_openapi::apimachinery::pkg::api::resource;
 
+use crate::Quantity;
+
 use super::is_sidecar;
-use crate::object::Quantity;
 
 /// Amounts by resource name.
 pub type Resources = BTreeMap<String, Quantity>;

@@ -93,8 +93,9 @@ fn expand(short: &Value) -> Value {
 
 #[cfg(test)]
 mod tests {
+    use crate::custom::Definition;
+
     use super::*;
-    use crate::object::custom::Definition;
 
     /// What is said of an object whose spec is given in YAML, and the object with its defaults.
     fn judged(kind: &str, spec: &str) -> (String, Value) {

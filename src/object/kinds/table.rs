@@ -18,7 +18,7 @@ macro_rules! kinds {
 }
 
 /// What most kinds have in common.
-pub(crate) const KIND: Kind = Kind {
+pub const KIND: Kind = Kind {
     group: "",
     version: "",
     kind: "",

@@ -2,6 +2,9 @@
 
 use serde_json::{Value, json};
 
+use crate::Kind;
+use crate::custom::Schema;
+
 use super::element::{Element, show};
 use super::entries::{Manager, Managers, Operation};
 use super::merge::{merge, remove};
@@ -9,8 +12,6 @@ use super::place::Place;
 use super::set::FieldSet;
 use super::walk::{Comparison, fields};
 use super::{By, ownable};
-use crate::object::Kind;
-use crate::object::custom::Schema;
 
 /// Who owns what was there before anybody applied anything.
 const BEFORE: &str = "before-first-apply";

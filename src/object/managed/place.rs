@@ -2,11 +2,12 @@
 
 use serde_json::{Map, Value};
 
+use crate::Kind;
+use crate::custom::{Schema, Type};
+use crate::kinds::CUSTOM;
+use crate::schema::{self, Field, ListType, Shape, Struct};
+
 use super::element::Element;
-use crate::object::Kind;
-use crate::object::custom::{Schema, Type};
-use crate::object::kinds::CUSTOM;
-use crate::object::schema::{self, Field, ListType, Shape, Struct};
 
 /// A place, by what it may hold.
 #[derive(Clone, Copy, Debug)]

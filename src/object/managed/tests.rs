@@ -1,9 +1,11 @@
-use proptest::prelude::*;
 use std::collections::BTreeMap;
 
+use proptest::prelude::*;
+
+use crate::kinds::{CONFIG_MAP, DEPLOYMENT, POD, SERVICE};
+use crate::write::{self, FieldValidation, How, Part, WriteError};
+
 use super::*;
-use crate::object::kinds::{CONFIG_MAP, DEPLOYMENT, POD, SERVICE};
-use crate::object::write::{self, FieldValidation, How, Part, WriteError};
 
 fn at(second: i64) -> Timestamp {
     Timestamp::from_second(1_700_000_000 + second).unwrap()

@@ -2,8 +2,9 @@
 
 use serde_json::{Map, Value, json};
 
+use crate::{Kind, schema};
+
 use super::{paths, write_schemas};
-use crate::object::{Kind, schema};
 
 const META: &str = "#/components/schemas/io.k8s.apimachinery.pkg.apis.meta.v1";
 

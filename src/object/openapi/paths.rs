@@ -2,9 +2,10 @@
 
 use serde_json::{Map, Value, json};
 
+use crate::Kind;
+use crate::kinds::Subresource;
+
 use super::{parameters, root};
-use crate::object::Kind;
-use crate::object::kinds::Subresource;
 
 const META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1";
 const EVICTION: &str = "io.k8s.api.policy.v1.Eviction";

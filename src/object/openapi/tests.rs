@@ -1,8 +1,9 @@
 use std::collections::BTreeMap;
 
+use crate::Kind;
+use crate::kinds::Subresource;
+
 use super::*;
-use crate::object::Kind;
-use crate::object::kinds::Subresource;
 
 fn documents() -> BTreeMap<(&'static str, &'static str), Value> {
     let parsed = |(group, version)| {

@@ -6,8 +6,9 @@ use json_patch::jsonptr::Pointer;
 use json_patch::{PatchOperation, patch_unsafe};
 use serde_json::Value;
 
+use crate::raw::{MAX_DEPTH, Raw, report};
+
 use super::{BadPatch, Patched};
-use crate::object::raw::{MAX_DEPTH, Raw, report};
 
 /// Upstream's bound.
 const MAX_OPERATIONS: usize = 10_000;

@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value};
 
+use crate::schema::{Field, Struct};
+
 use super::BadPatch;
 use super::order::{Key, Places, arrange, identity};
-use crate::object::schema::{Field, Struct};
 
 const PATCH: &str = "$patch";
 const RETAIN_KEYS: &str = "$retainKeys";

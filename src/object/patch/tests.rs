@@ -3,10 +3,11 @@
 use proptest::prelude::*;
 use serde_json::{Map, json};
 
+use crate::kinds;
+use crate::raw::MAX_DEPTH;
+use crate::schema::{self, Field};
+
 use super::*;
-use crate::object::kinds;
-use crate::object::raw::MAX_DEPTH;
-use crate::object::schema::{self, Field};
 
 fn patched(form: PatchType, current: &Value, patch: &Value) -> Result<Value, BadPatch> {
     apply(current, patch.to_string().as_bytes(), form, schema::of(&kinds::POD)).map(|p| p.value)

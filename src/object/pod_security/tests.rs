@@ -2,8 +2,9 @@
 
 use serde_json::{Value, json};
 
+use crate::kinds::{CRON_JOB, DEPLOYMENT, POD};
+
 use super::*;
-use crate::object::kinds::{CRON_JOB, DEPLOYMENT, POD};
 
 fn rules(labels: &[(&str, &str)], default: Option<&str>) -> Rules {
     let label = |name: &str| {

@@ -6,10 +6,11 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Number;
 
+use crate::raw::{MAX_DEPTH, Raw};
+
 use super::numbers::{self, Field, INLINE, Kind, Often, WRAPPED};
 use super::values;
 use super::wire::{Fields, Wire};
-use crate::object::raw::{MAX_DEPTH, Raw};
 
 /// What a message may become at most, if it is not larger itself: members, elements and bytes of text together.
 const MAX_EXPANSION: usize = 4 << 20;

@@ -1,9 +1,10 @@
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
+use crate::schema::{self, Shape};
+
 use super::numbers::{self, Field, INLINE, Kind, Often, WRAPPED};
 use super::*;
-use crate::object::schema::{self, Shape};
 
 const META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
 const CORE: &str = "io.k8s.api.core.v1";
@@ -189,7 +190,7 @@ fn every_number_leads_to_a_field_of_the_schema_that_holds_the_same() {
         }
     }
     assert!(looked_at > 1_500, "{looked_at}");
-    for kind in crate::object::kinds::KINDS {
+    for kind in crate::kinds::KINDS {
         assert!(numbers::fields(kind.definition).is_some(), "{kind}");
     }
 }

@@ -2,9 +2,10 @@
 
 use jiff::Timestamp;
 
+use crate::raw::Raw;
+
 use super::message::Reader;
 use super::wire::Fields;
-use crate::object::raw::Raw;
 
 /// The package of the schemas of custom kinds.
 const EXTENSIONS: &str = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaProps";

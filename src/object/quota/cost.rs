@@ -8,9 +8,11 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::object::fit::{self, Resources, amounts};
-use crate::object::{Kind, Quantity, kinds};
-use crate::time::Wall;
+use skein_base::time::Wall;
+
+use crate::fit::{self, Resources, amounts};
+use crate::time::KubeTime;
+use crate::{Kind, Quantity, kinds};
 
 /// What ends the part of a resource's name that is a storage class.
 const BY_CLASS: &str = ".storageclass.storage.k8s.io/";

@@ -4,6 +4,7 @@
 //! the second finds the first one's charge. A charge counts while the object that it is for is not shown where somebody looks, and
 //! for [`HELD_FOR`] at most: then it is shown everywhere, or was never made.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -12,12 +13,11 @@ use k8s_openapi::apimachinery::pkg::api::resource;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use std::collections::BTreeMap;
+use skein_base::ids::Uid;
+use skein_base::time::Wall;
 
-use crate::ids::Uid;
-use crate::object::fit::{Resources, amounts};
-use crate::object::{Key, kinds};
-use crate::time::Wall;
+use crate::fit::{Resources, amounts};
+use crate::{Key, kinds};
 
 use super::{Class, Cost};
 

@@ -19,8 +19,9 @@ use k8s_openapi::api::core::v1::{Container, Pod, ResourceQuota, ScopedResourceSe
 use serde::Deserialize as _;
 use serde_json::Value;
 
+use skein_base::time::Wall;
+
 use super::fit::{Resources, amounts};
-use crate::time::Wall;
 
 pub use cost::{Class, Cost, is_counted, may_grow};
 pub use ledger::{Charge, HELD_FOR, Ledger, ledger_of};

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::object::fit::Resources;
-use crate::time::Wall;
+use skein_base::time::Wall;
+
+use crate::fit::Resources;
 
 use super::{Class, Cost};
 

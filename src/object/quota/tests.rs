@@ -1,9 +1,11 @@
 use serde_json::{Value, json};
 
+use skein_base::ids::Uid;
+use skein_base::time::Wall;
+
+use crate::{Kind, kinds};
+
 use super::*;
-use crate::ids::Uid;
-use crate::object::{Kind, kinds};
-use crate::time::Wall;
 
 const NOW: Wall = Wall(0);
 
@@ -153,7 +155,7 @@ fn charges_are_kept_in_a_lease_until_their_objects_are_shown() {
     let cost = Cost::of(&kinds::POD, pod(&json!({"requests": {"cpu": "1"}})));
     let charge = |n: u8, grows| Charge { uid: Uid([n; 16]), key: None, at, cost: cost.clone(), grows };
     let mut ledger = Ledger((0..200).map(|n| charge(n, n == 7)).collect());
-    ledger.0[9].key = Some(crate::object::Key::new(&kinds::JOB, "shop", "tidy-1"));
+    ledger.0[9].key = Some(crate::Key::new(&kinds::JOB, "shop", "tidy-1"));
     let key = ledger_of("shop");
     let lease = ledger.written(&key, None, &[("q".into(), Uid([1; 16]))]).unwrap();
     assert!(lease.to_string().len() < 6_000, "those that are alike share what is said of them");

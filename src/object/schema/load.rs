@@ -9,7 +9,7 @@ use std::io::Read;
 use flate2::read::GzDecoder;
 use serde::Deserialize;
 
-use crate::object::kinds::CUSTOM;
+use crate::kinds::CUSTOM;
 
 use super::{Field, ListType, Schema, Shape, Struct, StructId};
 

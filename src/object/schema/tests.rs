@@ -1,5 +1,6 @@
+use crate::kinds::{self, KINDS};
+
 use super::*;
-use crate::object::kinds::{self, KINDS};
 
 #[test]
 fn every_kind_and_its_list_are_in_the_schema() {

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::object::{Kind, kinds};
+use crate::{Kind, kinds};
 
 /// A conjunction of requirements on fields. The empty one matches everything.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -175,7 +175,7 @@ impl Selected {
     fn read(&self, object: &Value) -> String {
         match self {
             Self::Known(field) => field.read(object),
-            Self::Path(path) => text(crate::object::custom::at(object, path)),
+            Self::Path(path) => text(crate::custom::at(object, path)),
         }
     }
 }

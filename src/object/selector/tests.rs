@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
+use crate::kinds;
+
 use super::*;
-use crate::object::kinds;
 
 fn labels(text: &str) -> BTreeMap<String, String> {
     text.split(',').filter_map(|l| l.split_once('=')).map(|(k, v)| (k.to_owned(), v.to_owned())).collect()

@@ -2,10 +2,11 @@
 
 use serde_json::{Value, json};
 
+use crate::Selector;
+use crate::selector::BadSelector;
+
 use super::field::{Causes, Field, go_map, go_selector, quoted};
 use super::{meta, names, pod, selector, storage};
-use crate::object::Selector;
-use crate::object::selector::BadSelector;
 
 /// Checks a Deployment.
 pub(super) fn deployment(root: &Field<'_>, causes: &mut Causes) {
@@ -328,8 +329,8 @@ fn counts_of_replicas(status: &Field<'_>, counts: &[&str], parts: &[&str], cause
 mod tests {
     use serde_json::{Value, json};
 
-    use crate::object::validation::{on_birth, on_create, on_status, on_update};
-    use crate::object::{defaults, kinds};
+    use crate::validation::{on_birth, on_create, on_status, on_update};
+    use crate::{defaults, kinds};
 
     fn web(change: impl FnOnce(&mut Value)) -> Value {
         let mut web = json!({"apiVersion": "apps/v1", "kind": "Deployment",

@@ -2,9 +2,10 @@
 
 use serde_json::Value;
 
+use crate::cron;
+
 use super::field::{Causes, Field, go_selector, same};
 use super::{apps, job_policies as policies, meta, pod, selector};
-use crate::object::cron;
 
 /// Most a Job may ask for at once, and most indexes (upstream's bounds).
 const MOST_INDEXES: i64 = 100_000;

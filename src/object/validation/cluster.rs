@@ -180,8 +180,8 @@ pub(super) fn event(root: &Field<'_>, causes: &mut Causes) {
 mod tests {
     use serde_json::{Value, json};
 
-    use crate::object::validation::{on_create, on_status, on_update};
-    use crate::object::{Kind, kinds};
+    use crate::validation::{on_create, on_status, on_update};
+    use crate::{Kind, kinds};
 
     fn faults(kind: &'static Kind, mut object: Value) -> Vec<String> {
         object["metadata"] = json!({"name": "x"});

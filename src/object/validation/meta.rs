@@ -2,9 +2,10 @@
 
 use serde_json::Value;
 
+use crate::{Kind, hold, kinds};
+
 use super::field::{Causes, Field};
 use super::names;
-use crate::object::{Kind, hold, kinds};
 
 /// All annotations of an object together.
 const ANNOTATIONS_LIMIT: usize = 256 << 10;

@@ -23,7 +23,7 @@ mod webhooks;
 
 use serde_json::Value;
 
-pub(in crate::object) use field::shown;
+pub(crate) use field::shown;
 pub use field::{Cause, CauseReason};
 
 use super::adapter::{self, Server};

@@ -82,8 +82,8 @@ fn exceptions(block: &Field<'_>, causes: &mut Causes) {
 mod tests {
     use serde_json::{Value, json};
 
-    use crate::object::validation::{on_birth, on_edit};
-    use crate::object::{Kind, kinds};
+    use crate::validation::{on_birth, on_edit};
+    use crate::{Kind, kinds};
 
     fn check(kind: &'static Kind, spec: &str, expected: &str) {
         let object = json!({"spec": serde_yaml_ng::from_str::<Value>(spec).unwrap()});

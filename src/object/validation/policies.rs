@@ -1,9 +1,10 @@
 //! ValidatingAdmissionPolicies and their bindings (`pkg/apis/admissionregistration/validation`).
 
+use crate::admission::policy_faults;
+
 use super::field::{Causes, Field};
 use super::selector::label_selector;
 use super::webhooks::{condition_texts, conditions, rule, selectors};
-use crate::object::admission::policy_faults;
 
 /// Checks a ValidatingAdmissionPolicy.
 pub(super) fn policy(root: &Field<'_>, causes: &mut Causes) {
@@ -55,7 +56,7 @@ fn match_resources(resources: &Field<'_>, causes: &mut Causes) {
 mod tests {
     use serde_json::{Value, json};
 
-    use crate::object::{kinds, validation};
+    use crate::{kinds, validation};
 
     fn told(edit: fn(&mut Value)) -> Vec<String> {
         let rule = json!({"operations": ["CREATE"], "apiGroups": ["apps"], "apiVersions": ["v1"], "resources": ["deployments"], "scope": "*"});

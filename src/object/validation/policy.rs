@@ -2,9 +2,10 @@
 
 use serde_json::Value;
 
+use crate::classes;
+
 use super::field::{Causes, Field, quoted, same};
 use super::{apps, names, selector};
-use crate::object::classes;
 
 /// Checks a PodDisruptionBudget.
 pub(super) fn budget(root: &Field<'_>, causes: &mut Causes) {

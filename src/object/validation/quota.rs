@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
+use crate::Quantity;
+
 use super::field::{Causes, Field, quoted};
 use super::{names, pod};
-use crate::object::Quantity;
 
 /// What a quota may limit by a bare name.
 const LIMITED: [&str; 19] = [
@@ -228,8 +229,8 @@ fn amounts(item: &Field<'_>, causes: &mut Causes) {
 mod tests {
     use serde_json::{Value, json};
 
-    use crate::object::validation::{on_birth, on_edit, on_update};
-    use crate::object::{Kind, kinds};
+    use crate::validation::{on_birth, on_edit, on_update};
+    use crate::{Kind, kinds};
 
     fn faults(kind: &'static Kind, spec: &Value) -> Vec<String> {
         on_birth(kind, &json!({"metadata": {"name": "x"}, "spec": spec})).iter().map(ToString::to_string).collect()

@@ -44,8 +44,8 @@ pub(super) fn warnings(root: &Field<'_>) -> Vec<String> {
 mod tests {
     use serde_json::{Value, json};
 
-    use crate::object::validation::{on_birth, warnings};
-    use crate::object::{defaults, kinds};
+    use crate::validation::{on_birth, warnings};
+    use crate::{defaults, kinds};
 
     fn faults(spec: &Value) -> Vec<String> {
         let mut set = json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": {"name": "db", "namespace": "shop"},

@@ -2,10 +2,11 @@
 
 use serde_json::Value;
 
+use crate::Quantity;
+use crate::copies::{self, Wish};
+
 use super::field::{Causes, Field, same};
 use super::{names, selector};
-use crate::object::Quantity;
-use crate::object::copies::{self, Wish};
 
 const MODES: &[&str] = &["ReadOnlyMany", "ReadWriteMany", "ReadWriteOnce", "ReadWriteOncePod"];
 

@@ -4,8 +4,9 @@
 
 use serde_json::{Value, json};
 
+use crate::{Kind, defaults, kinds};
+
 use super::{on_birth, on_create, on_status, on_update};
-use crate::object::{Kind, defaults, kinds};
 
 fn made(kind: &'static Kind, mut object: Value) -> Value {
     object["metadata"]["name"] = json!("x");

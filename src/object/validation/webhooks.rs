@@ -5,12 +5,13 @@ use std::collections::BTreeSet;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
+use crate::admission::NAMES;
+use crate::cel::{Program, Shape};
+use crate::custom::Type;
+
 use super::field::{Causes, Field};
 use super::names;
 use super::selector::label_selector;
-use crate::object::admission::NAMES;
-use crate::object::cel::{Program, Shape};
-use crate::object::custom::Type;
 
 /// The longest a webhook may take, in seconds.
 const MAX_TIMEOUT: i64 = 30;
@@ -175,7 +176,7 @@ fn client(config: &Field<'_>, causes: &mut Causes) {
 mod tests {
     use serde_json::{Value, json};
 
-    use crate::object::{defaults, kinds, validation};
+    use crate::{defaults, kinds, validation};
 
     /// What a test does to a webhook that is valid.
     type Edit = fn(&mut Value);

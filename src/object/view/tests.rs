@@ -1,7 +1,8 @@
 use serde_json::{Value, json};
 
+use crate::kinds::{EVENT, EVENT_V1, HORIZONTAL_POD_AUTOSCALER as V2, HORIZONTAL_POD_AUTOSCALER_V1 as V1};
+
 use super::{show, store};
-use crate::object::kinds::{EVENT, EVENT_V1, HORIZONTAL_POD_AUTOSCALER as V2, HORIZONTAL_POD_AUTOSCALER_V1 as V1};
 
 fn hpa(metrics: &Value) -> Value {
     json!({"apiVersion": "autoscaling/v2", "kind": "HorizontalPodAutoscaler", "metadata": {"name": "web"},

@@ -2,11 +2,12 @@
 
 use serde_json::{Value, json};
 
+use crate::decode::{self, FieldValidation};
+use crate::managed::{self, Applied, ApplyError, By};
+use crate::raw::Raw;
+use crate::{Key, Kind, validation, view};
+
 use super::{Part, Rules, WriteError, Written, changed, made, meta, set};
-use crate::object::decode::{self, FieldValidation};
-use crate::object::managed::{self, Applied, ApplyError, By};
-use crate::object::raw::Raw;
-use crate::object::{Key, Kind, validation, view};
 
 /// The media type of what is applied; JSON is YAML too.
 pub const APPLY: &str = "application/apply-patch+yaml";
@@ -141,7 +142,7 @@ fn of_part(rules: Rules<'_>, mut config: Value, part: Part) -> Value {
         meta::SYSTEM.iter().for_each(|name| drop(metadata.remove(*name)));
     }
     match part {
-        Part::Spec if kind.has(crate::object::kinds::Subresource::Status) => set(&mut config, "status", None),
+        Part::Spec if kind.has(crate::kinds::Subresource::Status) => set(&mut config, "status", None),
         Part::Status | Part::Approval => {
             let (status, said) = (config.get("status").cloned(), config.clone());
             config = bare(kind, &config);

@@ -2,11 +2,11 @@
 
 use serde_json::Value;
 
-use crate::object::Kind;
-use crate::object::decode::BadBody;
-use crate::object::managed::FieldConflict;
-use crate::object::patch::BadPatch;
-use crate::object::validation::{Cause, CauseReason};
+use crate::Kind;
+use crate::decode::BadBody;
+use crate::managed::FieldConflict;
+use crate::patch::BadPatch;
+use crate::validation::{Cause, CauseReason};
 
 /// Why an object is not written. Messages are upstream's; the API gives each its code.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

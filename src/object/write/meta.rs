@@ -2,11 +2,13 @@
 
 use serde_json::{Map, Value};
 
+use skein_base::ids::Revision;
+
+use crate::Kind;
+use crate::kinds::{DEPLOYMENT, POD, VALIDATING_ADMISSION_POLICY, VOLUME_ATTACHMENT};
+use crate::validation::{Cause, CauseReason};
+
 use super::error::{WriteError, invalid_value};
-use crate::ids::Revision;
-use crate::object::Kind;
-use crate::object::kinds::{DEPLOYMENT, POD, VALIDATING_ADMISSION_POLICY, VOLUME_ATTACHMENT};
-use crate::object::validation::{Cause, CauseReason};
 
 /// What the store gives an object; a client's values of these do not count.
 pub(super) const SYSTEM: [&str; 7] = [

@@ -12,13 +12,13 @@ mod scale;
 
 use serde_json::Value;
 
+use skein_base::ids::Revision;
+
 use super::decode::{self, BadBody, Decoded};
-use super::kinds::Subresource;
-use super::managed;
+use super::kinds::{self, Subresource};
 use super::patch::{self, PatchType};
 use super::raw::Raw;
-use super::{Kind, kinds, validation, view};
-use crate::ids::Revision;
+use super::{Kind, managed, validation, view};
 
 pub use super::decode::FieldValidation;
 pub use super::managed::{By, FieldConflict};

@@ -2,14 +2,15 @@
 
 use serde_json::{Value, json};
 
+use crate::custom::{self, Schema, Version};
+use crate::decode::{self, Target};
+use crate::kinds::{self, Subresource};
+use crate::raw::Raw;
+use crate::validation::{self, Cause};
+use crate::{Kind, defaults};
+
 use super::error::WriteError;
 use super::{Part, scale, set};
-use crate::object::custom::{self, Schema, Version};
-use crate::object::decode::{self, Target};
-use crate::object::kinds::{self, Subresource};
-use crate::object::raw::Raw;
-use crate::object::validation::{self, Cause};
-use crate::object::{Kind, defaults};
 
 /// By which rules an object is written: those of a kind of the table, or those of a version of a kind that users define.
 #[derive(Clone, Copy, Debug)]

@@ -3,11 +3,11 @@
 
 use serde_json::{Map, Value, json};
 
+use crate::decode::Target;
+use crate::validation::{Cause, CauseReason};
+use crate::{Kind, Selector, kinds, schema};
+
 use super::error::WriteError;
-use crate::object::decode::Target;
-use crate::object::schema;
-use crate::object::validation::{Cause, CauseReason};
-use crate::object::{Kind, Selector, kinds};
 
 /// What a Scale is read as.
 pub(super) fn target() -> Target {

@@ -1,8 +1,9 @@
 use serde_json::json;
 
+use crate::kinds::KINDS;
+use crate::validation::Cause;
+
 use super::*;
-use crate::object::kinds::KINDS;
-use crate::object::validation::Cause;
 
 const JSON: &str = "application/json";
 const STRICT: FieldValidation = FieldValidation::Strict;
@@ -421,7 +422,7 @@ fn what_was_stored_before_there_was_a_rule_may_stay_and_not_grow() {
     ] {
         stored["metadata"] = json!({"name": "web", "namespace": "shop"});
         (stored["apiVersion"], stored["kind"]) = (kind.api_version().into(), kind.kind.into());
-        crate::object::defaults::apply(kind, &mut stored);
+        crate::defaults::apply(kind, &mut stored);
         assert!(post(kind, &stored).is_err(), "{stored}");
         let patched =
             |body: &Value, part| patch(kind, &stored, body.to_string().as_bytes(), PatchType::Strategic, part, STRICT);

@@ -10,16 +10,16 @@ use std::net::Ipv4Addr;
 
 use serde_json::{Value, json};
 
-use crate::object::{Key, Note, NoteType};
-use crate::store::{Change, Entry, Precondition};
-use crate::time::Wall;
+use skein_base::time::Wall;
+use skein_object::{Key, Note, NoteType};
+use skein_state::store::{Change, Entry, Precondition};
 
 use super::addresses::{self, Granted};
-use super::http::Condition;
+use super::http::{self, Condition};
 use super::members::{self, Member};
 use super::reader::{Object, Reader, items};
 use super::routes::Listen;
-use super::{certificates, http, settings, sleep};
+use super::{certificates, settings, sleep};
 
 /// The most nodes that a status names: the Gateway API's limit.
 const MOST_ADDRESSES: usize = 16;

@@ -4,14 +4,16 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use crate::object::{Selector, kinds};
-use crate::routing::addresses::{Granted, ON_NODES, Wish};
-use crate::routing::http::Condition;
-use crate::routing::members::{CLOUD_PROVIDER, Member};
-use crate::routing::reader::{Object, Reader, items, number, text};
-use crate::routing::routes::{Listen, Protocol};
-use crate::routing::slices::SERVICE_NAME;
-use crate::store::class::BALANCED;
+use skein_base::transport::Protocol;
+use skein_object::{Selector, kinds};
+use skein_state::store::class::BALANCED;
+
+use crate::addresses::{Granted, ON_NODES, Wish};
+use crate::http::Condition;
+use crate::members::{CLOUD_PROVIDER, Member};
+use crate::reader::{Object, Reader, items, number, text};
+use crate::routes::Listen;
+use crate::slices::SERVICE_NAME;
 
 use super::{Duties, reached_at};
 

@@ -1,9 +1,10 @@
-use crate::routing::addresses::Pool;
-use crate::routing::certificates::{Desk, Failure};
-use crate::routing::fixtures::{make, named, node, pod, remove, service_key, settle, show, thing, view};
-use crate::routing::members::{ACME, CLOUD_PROVIDER, LAN_ADDRESSES};
-use crate::routing::reader::text;
-use crate::store::Snapshot;
+use skein_state::store::Snapshot;
+
+use crate::addresses::Pool;
+use crate::certificates::{Desk, Failure};
+use crate::fixtures::{make, named, node, pod, remove, service_key, settle, show, thing, view};
+use crate::members::{ACME, CLOUD_PROVIDER, LAN_ADDRESSES};
+use crate::reader::text;
 
 use super::*;
 
@@ -175,7 +176,7 @@ fn a_certificate_of_the_cluster_ca_is_replaced_when_it_covers_a_name_of_the_api(
         let mut view = secured(host, json!({"skein.dev/certificate": "cluster"}));
         assert_eq!(order(&view).unwrap().renews, None, "a new certificate is the gateway CA's");
         issue(&mut view, None);
-        remove(&mut view, &Key::cluster(&crate::object::kinds::NODE, "n1"));
+        remove(&mut view, &Key::cluster(&skein_object::kinds::NODE, "n1"));
         show(&mut view, node(2, annotations));
         let order = order(&view).unwrap();
         assert_eq!(order.exposes.as_deref(), exposed, "{host}");

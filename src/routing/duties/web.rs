@@ -2,12 +2,14 @@
 
 use serde_json::{Value, json};
 
-use crate::object::{Key, gateway, kinds};
-use crate::routing::addresses::{Granted, Wish};
-use crate::routing::http::{self, CLASS, CONTROLLER, Condition, DEFAULT_CLASS, Gateway, Report};
-use crate::routing::members::Member;
-use crate::routing::reader::{Object, Reader, items};
-use crate::routing::routes::{Listen, Protocol};
+use skein_base::transport::Protocol;
+use skein_object::{Key, gateway, kinds};
+
+use crate::addresses::{Granted, Wish};
+use crate::http::{self, CLASS, CONTROLLER, Condition, DEFAULT_CLASS, Gateway, Report};
+use crate::members::Member;
+use crate::reader::{Object, Reader, items};
+use crate::routes::Listen;
 
 use super::{Duties, creation, reached_at, warning};
 

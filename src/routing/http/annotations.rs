@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ipnet::{IpNet, Ipv4Net};
 
-use crate::routing::reader::{Object, text};
+use crate::reader::{Object, text};
 
 use super::builder::Refusal;
 use super::guards::{self, NGINX as PREFIX};

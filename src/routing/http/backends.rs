@@ -6,9 +6,11 @@ use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use serde_json::{Value, json};
 
-use crate::object::{gateway, kinds};
-use crate::routing::reader::{Object, Reader, items, number, text};
-use crate::routing::routes::{Listen, Protocol};
+use skein_base::transport::Protocol;
+use skein_object::{gateway, kinds};
+
+use crate::reader::{Object, Reader, items, number, text};
+use crate::routes::Listen;
 
 use super::builder::{Condition, Refusal, Relatives};
 use super::guards;

@@ -5,13 +5,14 @@ use std::net::Ipv4Addr;
 
 use serde_json::Value;
 
-use crate::object::{Key, Note, kinds};
-use crate::routing::addresses::Pool;
-use crate::routing::certificates::{Desk, Need};
-use crate::routing::duties::warning;
-use crate::routing::members::{self, Member};
-use crate::routing::reader::{Object, Reader, text};
-use crate::routing::routes::Listen;
+use skein_object::{Key, Note, kinds};
+
+use crate::addresses::Pool;
+use crate::certificates::{Desk, Need};
+use crate::duties::warning;
+use crate::members::{self, Member};
+use crate::reader::{Object, Reader, text};
+use crate::routes::Listen;
 
 use super::backends::Backends;
 use super::gateways::{self, Gateway};
@@ -28,7 +29,7 @@ pub type Refusal = (&'static str, String);
 pub type Relatives = Vec<(Value, Vec<Condition>)>;
 
 #[derive(Clone, Debug)]
-pub(in crate::routing) struct Condition {
+pub(crate) struct Condition {
     pub name: &'static str,
     pub holds: bool,
     pub reason: &'static str,
@@ -44,7 +45,7 @@ impl Condition {
 
 /// How each object has fared.
 #[derive(Default)]
-pub(in crate::routing) struct Report {
+pub(crate) struct Report {
     pub classes: Vec<(Object, Condition)>,
     pub gateways: Vec<Gateway>,
     pub routes: Vec<(Object, Relatives)>,
@@ -69,7 +70,7 @@ pub(super) struct Builder<'a> {
     pub cluster_ips: BTreeMap<Ipv4Addr, Option<Key>>,
 }
 
-pub(in crate::routing) fn compile(reader: &Reader) -> (Web, Report) {
+pub(crate) fn compile(reader: &Reader) -> (Web, Report) {
     let (backends, desk) = (Backends::new(reader), Desk::read(reader));
     let web = Web { challenges: desk.challenges.clone(), ..Web::default() };
     let mut builder = Builder {

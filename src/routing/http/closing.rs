@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::routing::reader::Object;
+use crate::reader::Object;
 
 use super::annotations::Annotations;
 use super::expression::literal_prefix;

@@ -4,16 +4,18 @@ use std::net::Ipv4Addr;
 
 use serde_json::Value;
 
-use crate::object::{Selector, gateway, kinds};
-use crate::routing::reader::{Object, Reader, items, number, text};
-use crate::routing::routes::{Listen, Protocol};
+use skein_base::transport::Protocol;
+use skein_object::{Selector, gateway, kinds};
+
+use crate::reader::{Object, Reader, items, number, text};
+use crate::routes::Listen;
 
 use super::CONTROLLER;
 use super::builder::{Builder, Condition, Refusal};
 use super::web::Mode;
 
 /// One of ours.
-pub(in crate::routing) struct Gateway {
+pub(crate) struct Gateway {
     pub object: Object,
     /// Its address on the LAN. Without one it shares the nodes' with all others.
     pub address: Option<Ipv4Addr>,
@@ -23,7 +25,7 @@ pub(in crate::routing) struct Gateway {
     pub listeners: Vec<Listener>,
 }
 
-pub(in crate::routing) struct Listener {
+pub(crate) struct Listener {
     pub name: String,
     /// The kinds of routes that it takes.
     pub kinds: Vec<&'static str>,

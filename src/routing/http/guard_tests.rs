@@ -4,11 +4,13 @@ use std::borrow::Cow;
 
 use serde_json::{Value, json};
 
-use crate::routing::duties;
-use crate::routing::fixtures::{node, settle, thing, view, web};
-use crate::routing::reader::Reader;
-use crate::routing::routes::{Listen, Protocol};
-use crate::time::Wall;
+use skein_base::time::Wall;
+use skein_base::transport::Protocol;
+
+use crate::duties;
+use crate::fixtures::{node, settle, thing, view, web};
+use crate::reader::Reader;
+use crate::routes::Listen;
 
 use super::*;
 

@@ -4,11 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use crate::object::{Kind, kinds};
-use crate::routing::certificates::Need;
-use crate::routing::reader::{Object, Reader, items, text, texts};
-use crate::routing::routes::{Listen, Protocol};
-use crate::store::Snapshot;
+use skein_base::transport::Protocol;
+use skein_object::{Kind, kinds};
+use skein_state::store::Snapshot;
+
+use crate::certificates::Need;
+use crate::reader::{Object, Reader, items, text, texts};
+use crate::routes::Listen;
 
 use super::annotations::{Annotations, Canary};
 use super::builder::Builder;
@@ -33,7 +35,7 @@ pub fn admit(view: &Snapshot, kind: &Kind, object: &mut Value) {
 }
 
 /// Of several that call themselves the default, the youngest is.
-pub(in crate::routing) fn default_class(reader: &Reader) -> Option<String> {
+pub(crate) fn default_class(reader: &Reader) -> Option<String> {
     let all = reader.by_age(&kinds::INGRESS_CLASS);
     all.iter().rfind(|class| class.annotation(DEFAULT_CLASS) == Some("true")).map(|class| class.entry.key.name.clone())
 }

@@ -8,8 +8,9 @@ use std::net::Ipv4Addr;
 
 use serde_json::Value;
 
-use crate::object::{Key, Selector, kinds};
-use crate::routing::reader::{Object, items, text};
+use skein_object::{Key, Selector, kinds};
+
+use crate::reader::{Object, items, text};
 
 use super::builder::Builder;
 use super::rule::Place;

@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use crate::object::{Key, gateway};
-use crate::routing::certificates::Need;
-use crate::routing::reader::{Object, Reader, items, text};
+use skein_object::{Key, gateway};
+
+use crate::certificates::Need;
+use crate::reader::{Object, Reader, items, text};
 
 use super::builder::{Builder, Condition, Refusal, Relatives};
 use super::gateways::{Gateway, Listener};

@@ -5,7 +5,7 @@ use std::time::Duration;
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
-use crate::routing::routes::Listen;
+use crate::routes::Listen;
 
 /// The nginx variables that the gateway fills into URLs.
 pub const VARIABLES: [&str; 6] =

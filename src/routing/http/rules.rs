@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::routing::reader::{Object, duration, items, number, text, texts};
+use crate::reader::{Object, duration, items, number, text, texts};
 
 use super::backends::Backends;
 use super::builder::{Builder, Refusal};

@@ -2,11 +2,13 @@ use std::borrow::Cow;
 
 use serde_json::{Value, json};
 
-use crate::routing::fixtures::{named, node, settle, show, thing, view, web};
-use crate::routing::members::LAN_ADDRESSES;
-use crate::routing::reader::{Reader, items, text};
-use crate::routing::routes::{Listen, Protocol};
-use crate::store::Snapshot;
+use skein_base::transport::Protocol;
+use skein_state::store::Snapshot;
+
+use crate::fixtures::{named, node, settle, show, thing, view, web};
+use crate::members::LAN_ADDRESSES;
+use crate::reader::{Reader, items, text};
+use crate::routes::Listen;
 
 use super::matching::Test;
 use super::*;
@@ -256,7 +258,7 @@ fn a_gateway_is_told_which_addresses_it_can_have() {
 
 #[test]
 fn a_class_lists_its_features_as_the_api_wants_them() {
-    let class = cluster([]).list(crate::object::gateway::kind("GatewayClass"), None).next().unwrap().value();
+    let class = cluster([]).list(skein_object::gateway::kind("GatewayClass"), None).next().unwrap().value();
     let names: Vec<_> = items(&class["status"]["supportedFeatures"]).map(|feature| text(&feature["name"])).collect();
     assert!(names.is_sorted() && names.len() <= 64, "{names:?}");
     assert!(

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::routing::reader::Reader;
-use crate::routing::routes::Listen;
+use crate::reader::Reader;
+use crate::routes::Listen;
 
 use super::matching::{Asked, Choice, Hosts, Paths};
 use super::pairs::Pair;

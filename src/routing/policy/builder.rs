@@ -9,14 +9,15 @@ use k8s_openapi::api::core::v1::Pod;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::ids::Uid;
-use crate::object::{Selector, kinds};
-use crate::routing::members::{self, Member};
-use crate::routing::pod_address::PodRanges;
-use crate::routing::reader::{Object, Reader, items, number, text};
-use crate::routing::routes::Protocol;
-use crate::routing::slices::named_port;
-use crate::store::Entry;
+use skein_base::ids::Uid;
+use skein_base::transport::Protocol;
+use skein_object::{Selector, kinds};
+use skein_state::store::Entry;
+
+use crate::members::{self, Member};
+use crate::pod_address::PodRanges;
+use crate::reader::{Object, Reader, items, number, text};
+use crate::slices::named_port;
 
 use super::{Far, GATEWAY, Gap, Policy, Span, Walls, contains};
 

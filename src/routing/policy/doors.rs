@@ -7,7 +7,9 @@ use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 
-use crate::routing::routes::{Backends, Listen, Protocol, Routes};
+use skein_base::transport::Protocol;
+
+use crate::routes::{Backends, Listen, Routes};
 
 use super::{Gap, Policy};
 

@@ -15,7 +15,7 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
-use super::routes::Protocol;
+use skein_base::transport::Protocol;
 
 pub use doors::{Doors, Shut};
 

@@ -2,9 +2,9 @@ use std::sync::Arc;
 
 use serde_json::json;
 
-use crate::routing::fixtures::{namespace, node, pod, show, thing, view};
-use crate::routing::reader::Reader;
-use crate::routing::routes::{Backends, Endpoint, Listen, Routes};
+use crate::fixtures::{namespace, node, pod, show, thing, view};
+use crate::reader::Reader;
+use crate::routes::{Backends, Endpoint, Listen, Routes};
 
 use super::*;
 

@@ -8,9 +8,10 @@ use bollard::models::{
     HostConfigLogConfig, Mount, MountType, RestartPolicy, RestartPolicyNameEnum,
 };
 
-use crate::kubelet::action::{ContainerSpec, PodRef, ResourceSpec, SandboxSpec, labels};
-use crate::kubelet::devices::{Device, Part};
-use crate::runtime::cgroup_parents;
+use skein_kubelet::action::{ContainerSpec, PodRef, ResourceSpec, SandboxSpec, labels};
+use skein_kubelet::devices::{Device, Part};
+
+use crate::cgroup_parents;
 
 /// Docker takes no lower limit of memory.
 const LEAST_MEMORY: i64 = 6 << 20;
@@ -218,9 +219,10 @@ fn pod_labels(node: &str, pod: &PodRef, kind: &str) -> HashMap<String, String> {
 
 #[cfg(test)]
 mod tests {
+    use skein_base::ids::Uid;
+    use skein_kubelet::action::SecuritySpec;
+
     use super::*;
-    use crate::ids::Uid;
-    use crate::kubelet::action::SecuritySpec;
 
     fn pod() -> PodRef {
         PodRef { namespace: "shop".into(), name: "web".into(), uid: Uid::derived(&[b"x"]) }

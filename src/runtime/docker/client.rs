@@ -17,8 +17,8 @@ use bollard::query_parameters::{
 use futures_util::stream::BoxStream;
 use futures_util::{FutureExt as _, Stream, StreamExt};
 
-use crate::handle::Streams;
-use crate::kubelet::action::Login;
+use skein_io::Streams;
+use skein_kubelet::action::Login;
 
 use super::dialect::{DETACH_KEYS, mended, url_safe_login, versioned};
 use super::error::Error;

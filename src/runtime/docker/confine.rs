@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use bollard::models::{HostConfig, Mount};
 
-use crate::kubelet::action::{ContainerSpec, PodRef, Profile, SecuritySpec};
+use skein_kubelet::action::{ContainerSpec, PodRef, Profile, SecuritySpec};
 
 use super::Engine;
 use super::error::Error;

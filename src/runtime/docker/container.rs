@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bollard::models::{ContainerCreateBody, ContainerInspectResponse, Mount, MountBindOptions};
 
-use crate::kubelet::action::{ContainerSpec, Exit, PodEvent, PodRef, labels};
+use skein_kubelet::action::{ContainerSpec, Exit, PodEvent, PodRef, labels};
 
 use super::client::Client;
 use super::error::Error;

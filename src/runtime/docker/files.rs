@@ -14,8 +14,8 @@ use std::path::{Component, Path, PathBuf};
 
 use cap_std::fs::{Dir, MetadataExt, OpenOptions, OpenOptionsExt};
 
-use crate::beneath;
-use crate::kubelet::action::FileSpec;
+use skein_io::safe_fs;
+use skein_kubelet::action::FileSpec;
 
 use super::error::Error;
 use super::volumes::{failed, is_plain};
@@ -29,7 +29,7 @@ type Files<'a> = BTreeMap<PathBuf, &'a FileSpec>;
 /// Makes the volume at `path`, an existing folder, hold exactly `files`, owned by `group` if one is given.
 pub fn write(path: &Path, files: &[FileSpec], group: Option<u32>) -> Result<(), Error> {
     let files = by_path(files)?;
-    let dir = beneath::enter(path).map_err(failed("open", path))?;
+    let dir = safe_fs::enter(path).map_err(failed("open", path))?;
     let volume = Volume { path, dir, group };
     if !volume.holds(&files) {
         volume.replace(&files).map_err(failed("write the files of", path))?;
@@ -87,7 +87,7 @@ impl Volume<'_> {
     }
 
     fn is_same(&self, path: &Path, file: &FileSpec) -> io::Result<bool> {
-        let found = beneath::find(&self.dir, &Path::new(DATA).join(path))?;
+        let found = safe_fs::find(&self.dir, &Path::new(DATA).join(path))?;
         let about = found.metadata()?;
         let size = file.bytes.len() as u64;
         if !about.is_file()
@@ -98,7 +98,7 @@ impl Volume<'_> {
             return Ok(false);
         }
         let mut bytes = Vec::with_capacity(file.bytes.len());
-        fs::File::open(beneath::itself(&found))?.take(size).read_to_end(&mut bytes)?;
+        fs::File::open(safe_fs::itself(&found))?.take(size).read_to_end(&mut bytes)?;
         Ok(bytes == file.bytes)
     }
 
@@ -114,12 +114,12 @@ impl Volume<'_> {
         };
         let fresh = self.dir.open_dir(&name)?;
         let finish = |folder: &Path| self.own(folder, 0o755);
-        finish(&beneath::itself(&fresh))?;
+        finish(&safe_fs::itself(&fresh))?;
         for (path, file) in files {
-            beneath::make_folders(&fresh, path.parent().unwrap_or(Path::new("")), finish)?;
+            safe_fs::make_folders(&fresh, path.parent().unwrap_or(Path::new("")), finish)?;
             let mut written = fresh.open_with(path, OpenOptions::new().write(true).create_new(true).mode(0o600))?;
             written.write_all(&file.bytes)?;
-            self.own(&beneath::itself(&written), file.mode & 0o7777)?;
+            self.own(&safe_fs::itself(&written), file.mode & 0o7777)?;
         }
         let _ = self.dir.remove_file(NEXT);
         self.dir.symlink(&name, NEXT)?;
@@ -158,7 +158,7 @@ impl Volume<'_> {
             };
             if old {
                 // Not within the volume, where a container may see it. A volume's name has no dot.
-                beneath::delete(&self.path.join(&name), &self.path.with_added_extension("old"))?;
+                safe_fs::delete(&self.path.join(&name), &self.path.with_added_extension("old"))?;
             }
         }
         Ok(())

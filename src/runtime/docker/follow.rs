@@ -8,7 +8,7 @@ use bollard::models::{EventMessage, SystemInfo, SystemInfoCgroupDriverEnum};
 use futures_util::StreamExt;
 use tokio::time::{MissedTickBehavior, interval};
 
-use crate::kubelet::action::{
+use skein_kubelet::action::{
     ContainerState, ListedPod, Observation, PodEvent, PodRef, RuntimeInfo, architecture, labels,
 };
 

@@ -14,9 +14,10 @@ use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
-use crate::ids::Uid;
-use crate::kubelet::action::labels;
-use crate::runtime::{Frozen, Writers};
+use skein_base::ids::Uid;
+use skein_kubelet::action::labels;
+
+use crate::{Frozen, Writers};
 
 use super::cgroup::{Safeguard, Switch};
 use super::container::state_of;

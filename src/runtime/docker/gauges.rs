@@ -5,8 +5,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::kubelet::action::Observation;
-use crate::kubelet::gauges::{Chore, Gauges, Image, Space};
+use skein_kubelet::action::Observation;
+use skein_kubelet::gauges::{Chore, Gauges, Image, Space};
 
 use super::error::Error;
 use super::{Engine, blocking, lock, usage, weigh};

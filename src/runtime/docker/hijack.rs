@@ -17,8 +17,9 @@ use tokio::net::UnixStream;
 use tokio::net::unix::OwnedWriteHalf;
 use tokio_util::codec::Decoder;
 
+use skein_io::Frame;
+
 use super::error::{Error, reason};
-use crate::handle::Frame;
 
 /// The most bytes of a frame of the daemon's that are held until it is whole.
 const HELD: usize = 1 << 20;

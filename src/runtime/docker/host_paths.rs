@@ -13,7 +13,7 @@ use bollard::models::MountBindOptionsPropagationEnum as Propagation;
 use nix::fcntl::OFlag;
 use nix::mount::{MsFlags, mount};
 
-use crate::object::pod_security::{meet, shows_data};
+use skein_object::pod_security::{meet, shows_data};
 
 use super::error::Error;
 use super::mounts::{make_place, unescape};

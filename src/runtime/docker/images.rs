@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use bollard::models::ImageInspect;
 
-use crate::kubelet::action::{ImageError, Login, PodEvent};
+use skein_kubelet::action::{ImageError, Login, PodEvent};
 
 use super::Engine;
 use super::client::Client;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::kubelet::action::{PodEvent, PodRef};
+use skein_kubelet::action::{PodEvent, PodRef};
 
 use super::Engine;
 

@@ -1,8 +1,8 @@
 //! Has the volumes of a pod mounted that outlive it, before its sandbox is made, and unmounted when that has gone.
 
-use crate::beneath;
-use crate::kubelet::action::{PodRef, VolumeSource, VolumeSpec};
-use crate::kubelet::lasting::Lasting;
+use skein_io::safe_fs;
+use skein_kubelet::action::{PodRef, VolumeSource, VolumeSpec};
+use skein_kubelet::lasting::Lasting;
 
 use super::error::Error;
 use super::volumes::failed;
@@ -28,7 +28,7 @@ impl Engine {
         }
         let Some(group) = volume.group else { return Ok(()) };
         let path = folder.volume(&volume.name)?;
-        blocking(move || beneath::give_to_group(&path, group, trusts_root).map_err(failed("give a group", &path))).await
+        blocking(move || safe_fs::give_to_group(&path, group, trusts_root).map_err(failed("give a group", &path))).await
     }
 
     pub(super) async fn unmount_lasting(&self, pod: &PodRef) -> Result<(), Error> {

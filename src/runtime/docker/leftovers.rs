@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use crate::kubelet::action::PodRef;
+use skein_kubelet::action::PodRef;
 
 use super::sandbox::seems_to_run;
 use super::{Engine, blocking, volumes};

@@ -4,7 +4,7 @@
 use bollard::container::LogOutput;
 use bytes::Bytes;
 
-use crate::time::Wall;
+use skein_base::time::Wall;
 
 /// The most bytes of a piece.
 const PIECE: usize = 16 << 10;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use bollard::models::{ContainerInspectResponse, ContainerSummaryStateEnum};
 use futures_util::{StreamExt, TryStreamExt, stream};
 
-use crate::ids::Uid;
-use crate::kubelet::action::{ContainerState, ListedContainer, ListedPod, ListedSandbox, PodRef, labels};
+use skein_base::ids::Uid;
+use skein_kubelet::action::{ContainerState, ListedContainer, ListedPod, ListedSandbox, PodRef, labels};
 
 use super::client::Client;
 use super::container::{attempt_of, is_running, label_of, state_of};

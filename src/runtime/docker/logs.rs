@@ -7,8 +7,8 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 
-use crate::handle::{LogOptions, LogStream};
-use crate::kubelet::action::labels;
+use skein_io::{LogOptions, LogStream};
+use skein_kubelet::action::labels;
 
 use super::Engine;
 use super::client::LOOK;

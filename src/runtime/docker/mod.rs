@@ -60,13 +60,14 @@ use tokio::sync::{Notify, RwLock, Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::handle::{LogOptions, LogStream, Logs, Meters, Session, Sessions, Talk, Usage};
-use crate::ids::Uid;
-use crate::kubelet::action::{Action, Observation, PodEvent, PodRef};
-use crate::kubelet::gauges::Chore;
-use crate::time::Wall;
+use skein_base::ids::Uid;
+use skein_base::time::Wall;
+use skein_io::{LogOptions, LogStream, Logs, Meters, Session, Sessions, Talk, Usage};
+use skein_kubelet::action::{Action, Observation, PodEvent, PodRef};
+use skein_kubelet::gauges::Chore;
 
 use super::{Mounts, Runtime, Traffic};
+
 use client::Client;
 use error::Error;
 use network::Network;
@@ -88,7 +89,7 @@ pub struct Config {
     pub socket: PathBuf,
     /// Where volumes, hosts files and termination messages are kept.
     pub folder: PathBuf,
-    /// Which node of which cluster this is: the value of [`labels::NODE`](crate::kubelet::action::labels::NODE). Only
+    /// Which node of which cluster this is: the value of [`labels::NODE`](skein_kubelet::action::labels::NODE). Only
     /// containers that carry it are ours.
     pub node: String,
     /// The bridge that pods are on: at most 15 characters, made if missing.

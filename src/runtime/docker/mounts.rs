@@ -8,7 +8,7 @@ use cap_std::fs::{Dir, File};
 use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
-use crate::beneath;
+use skein_io::safe_fs;
 
 use super::error::Error;
 use super::volumes::{failed, is_plain};
@@ -38,9 +38,9 @@ pub fn mount_part(volume: &Path, sub_path: &str, place: &Path) -> Result<(), Err
     if !is_plain(Path::new(sub_path)) {
         return Err(Error::Files(format!("subPath {sub_path:?} must be a path below its volume")));
     }
-    let root = beneath::enter(volume).map_err(failed("open", volume))?;
+    let root = safe_fs::enter(volume).map_err(failed("open", volume))?;
     let part = find_or_make(&root, Path::new(sub_path))?;
-    let source = beneath::itself(&part);
+    let source = safe_fs::itself(&part);
     let is_folder = fs::metadata(&source).map_err(failed("read", volume))?.is_dir();
     make_place(place, is_folder)?;
     mount(Some(&source), place, None::<&str>, MsFlags::MS_BIND | MsFlags::MS_REC, None::<&str>)
@@ -59,13 +59,13 @@ fn find_or_make(root: &Dir, path: &Path) -> Result<File, Error> {
         }
         _ => failed("open subPath", path)(error),
     };
-    match beneath::find(root, path) {
+    match safe_fs::find(root, path) {
         Err(error) if error.kind() == ErrorKind::NotFound => {}
         result => return result.map_err(fails),
     }
-    let open_to = fs::metadata(beneath::itself(root)).map_err(failed("read volume of subPath", path))?.permissions();
-    beneath::make_folders(root, path, |made| fs::set_permissions(made, open_to.clone())).map_err(fails)?;
-    beneath::find(root, path).map_err(fails)
+    let open_to = fs::metadata(safe_fs::itself(root)).map_err(failed("read volume of subPath", path))?.permissions();
+    safe_fs::make_folders(root, path, |made| fs::set_permissions(made, open_to.clone())).map_err(fails)?;
+    safe_fs::find(root, path).map_err(fails)
 }
 
 /// Makes an empty folder or file to mount something on; a mount of an earlier try goes.
@@ -139,9 +139,9 @@ mod tests {
     use std::os::unix::fs::{PermissionsExt as _, symlink};
 
     fn resolve(root: &Path, path: &str) -> Result<PathBuf, String> {
-        let root = beneath::enter(root).unwrap();
+        let root = safe_fs::enter(root).unwrap();
         let found = find_or_make(&root, Path::new(path)).map_err(|e| e.to_string())?;
-        Ok(fs::read_link(beneath::itself(&found)).unwrap())
+        Ok(fs::read_link(safe_fs::itself(&found)).unwrap())
     }
 
     #[test]

@@ -14,8 +14,8 @@ use ipnet::Ipv4Net;
 use nix::sched::{CloneFlags, setns};
 use tokio::net::{TcpSocket, TcpStream};
 
-use crate::firewall::{FirewallError, let_through};
-use crate::ids::Uid;
+use skein_base::ids::Uid;
+use skein_io::iptables::{FirewallError, let_through};
 
 use super::netlink::{Netlink, controller_of, name_of};
 
@@ -137,7 +137,7 @@ impl Ports {
 
 /// Takes a node's bridge off the host, with its rules. Its range may be another node's soon.
 pub async fn remove_bridge(name: &str) {
-    crate::firewall::shut_out(name).await.ok();
+    skein_io::iptables::shut_out(name).await.ok();
     if let Err(error) = async { Netlink::open()?.delete(name).await }.await {
         tracing::warn!(%error, "the pods' bridge stays until the next boot");
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
 
-use crate::kubelet::action::{Observation, PodEvent, PodRef, ProbeHandler, ProbeKind, ProbeSpec};
+use skein_kubelet::action::{Observation, PodEvent, PodRef, ProbeHandler, ProbeKind, ProbeSpec};
 
 use super::error::{Error, reason};
 use super::{Engine, probe_grpc, probe_http};
@@ -122,13 +122,15 @@ pub fn joined(host: &str, port: u16) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Config, Docker};
-    use super::*;
-    use crate::ids::Uid;
-    use crate::kubelet::action::ProbeId;
     use tokio::net::TcpListener;
     use tokio::sync::mpsc;
     use tokio_util::sync::CancellationToken;
+
+    use skein_base::ids::Uid;
+    use skein_kubelet::action::ProbeId;
+
+    use super::super::{Config, Docker};
+    use super::*;
 
     const SOON: Duration = Duration::from_secs(5);
 

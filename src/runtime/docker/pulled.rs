@@ -7,7 +7,7 @@ use std::fs::{self, File};
 use std::path::PathBuf;
 use std::time::SystemTime;
 
-use crate::time::Wall;
+use skein_base::time::Wall;
 
 use super::Engine;
 

@@ -5,11 +5,10 @@ use std::time::Duration;
 use bollard::models::{ContainerInspectResponse, ContainerSummary, ContainerSummaryStateEnum};
 use futures_util::future::join_all;
 
-use crate::kubelet::action::{ListedSandbox, PodEvent, PodRef, SandboxSpec, labels};
+use skein_kubelet::action::{ListedSandbox, PodEvent, PodRef, SandboxSpec, labels};
 
 use super::client::Client;
-use super::container::{NAME_PAUSE, NAME_TRIES};
-use super::container::{is_running, label_of, state_of};
+use super::container::{NAME_PAUSE, NAME_TRIES, is_running, label_of, state_of};
 use super::error::Error;
 use super::{Engine, blocking, body, images, wall, worker};
 

@@ -14,15 +14,14 @@ use tokio::net::unix::OwnedWriteHalf;
 use tokio::sync::mpsc;
 use tokio_util::codec::FramedRead;
 
-use crate::handle::{Ended, Frame, PIECE, Session, Streams, Talk, talk};
-use crate::kubelet::action::labels;
+use skein_io::{Ended, Frame, PIECE, Session, Streams, Talk, talk};
+use skein_kubelet::action::labels;
 
-use super::Engine;
 use super::client::Client;
 use super::container::{is_running, label_of};
 use super::error::{Error, reason};
 use super::hijack::{Hijacked, Output};
-use super::network;
+use super::{Engine, network};
 
 /// How long the daemon may take to know how a command ended whose output has ended.
 const ENDING: Duration = Duration::from_secs(5);

@@ -11,9 +11,9 @@ use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, stream};
 use tokio::time::Instant;
 
-use crate::handle::{Amounts, ContainerUsage, Usage};
-use crate::kubelet::action::labels;
-use crate::time::Wall;
+use skein_base::time::Wall;
+use skein_io::{Amounts, ContainerUsage, Usage};
+use skein_kubelet::action::labels;
 
 use super::Engine;
 use super::body::{CONTAINER, node_label};

@@ -17,9 +17,9 @@ use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::{FileTypeExt, PermissionsExt, chown, symlink};
 use std::path::{Component, Path, PathBuf};
 
-use crate::beneath;
-use crate::ids::Uid;
-use crate::kubelet::action::{DnsSpec, FileSpec, SandboxSpec, VolumeSource, VolumeSpec};
+use skein_base::ids::Uid;
+use skein_io::safe_fs;
+use skein_kubelet::action::{DnsSpec, FileSpec, SandboxSpec, VolumeSource, VolumeSpec};
 
 use super::error::{Error, reason};
 use super::{files, host_paths, mounts};
@@ -217,7 +217,7 @@ impl PodFolder {
 
 /// Deletes a folder that pods wrote to, if it is there.
 pub fn delete(folder: &Path) -> Result<(), Error> {
-    match beneath::delete(folder, &folder.with_added_extension("old")) {
+    match safe_fs::delete(folder, &folder.with_added_extension("old")) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed("delete", folder)(error)),
         _ => Ok(()),
     }

@@ -7,8 +7,8 @@ use std::path::Path;
 use walkdir::WalkDir;
 use walkdir::os::unix::MetadataExt;
 
-use crate::kubelet::action::{PodRef, labels};
-use crate::kubelet::gauges::{Files, Weights};
+use skein_kubelet::action::{PodRef, labels};
+use skein_kubelet::gauges::{Files, Weights};
 
 use super::container::{is_running, label_of};
 use super::error::Error;

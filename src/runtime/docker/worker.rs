@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 
-use crate::ids::Uid;
-use crate::kubelet::action::{Action, ImageError, Login, PodEvent, PodRef, Step};
+use skein_base::ids::Uid;
+use skein_kubelet::action::{Action, ImageError, Login, PodEvent, PodRef, Step};
 
 use super::error::Error;
 use super::{Engine, blocking, body, images, lock, probe};

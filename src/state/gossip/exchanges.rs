@@ -6,8 +6,8 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::ids::NodeId;
-use crate::time::{Backoff, Mono};
+use skein_base::ids::NodeId;
+use skein_base::time::{Backoff, Mono};
 
 use super::message::{Message, SessionId, Step};
 use super::session::{Context, Outcome, Session};

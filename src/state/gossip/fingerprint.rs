@@ -134,9 +134,10 @@ pub(super) fn bucket(range: Range) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use crate::store::RecordId;
+
     use super::super::tests::world::Held;
     use super::*;
-    use crate::store::RecordId;
 
     /// Records whose ids begin with these bytes.
     fn held(firsts: &[u8]) -> Held {
@@ -145,7 +146,7 @@ mod tests {
             let record =
                 |n: u32| -> std::sync::Arc<[u8]> { [[*first; 76].as_slice(), &n.to_be_bytes()].concat().into() };
             let record = (0..).map(record).find(|record| RecordId::of(record).0[0] == *first).unwrap();
-            held.insert(crate::time::Mono::default(), &record);
+            held.insert(skein_base::time::Mono::default(), &record);
         }
         held
     }

@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use crate::ids::NodeId;
+use skein_base::ids::NodeId;
+use skein_base::time::Mono;
+
 use crate::store::Verified;
-use crate::time::Mono;
 
 use super::log::{self, KEPT, Log, Raws, Remedy};
 use super::message::{Batch, FRAME_BYTES, FRAME_RECORDS, Message, PULL_NUMBERS, Records};

@@ -47,9 +47,10 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom;
 
-use crate::ids::NodeId;
+use skein_base::ids::NodeId;
+use skein_base::time::Mono;
+
 use crate::store::{PARTS, Range, RecordId, Sum, Verified};
-use crate::time::Mono;
 
 use exchanges::Exchanges;
 use logs::{Logs, Taken};

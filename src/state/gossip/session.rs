@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::ids::NodeId;
+use skein_base::ids::NodeId;
+use skein_base::time::Mono;
+
 use crate::store::{Range, RecordId};
-use crate::time::Mono;
 
 use super::descent::{Descent, Watch};
 use super::fingerprint::{Buckets, Difference, Fingerprint, Mask, Probe};

@@ -3,7 +3,7 @@
 use minicbor::decode::Error as Bad;
 use minicbor::{Decoder, Encoder};
 
-use crate::ids::NodeId;
+use skein_base::ids::NodeId;
 
 use super::Numbers;
 use super::message::Malformed;
@@ -95,8 +95,9 @@ pub(super) mod ids {
     use minicbor::encode::{Error, Write};
     use minicbor::{Decoder, Encoder};
 
-    use super::super::message::FRAME_IDS;
     use crate::store::RecordId;
+
+    use super::super::message::FRAME_IDS;
 
     pub fn encode<C, W: Write>(ids: &[RecordId], e: &mut Encoder<W>, _: &mut C) -> Result<(), Error<W::Error>> {
         e.bytes(&ids.iter().flat_map(|id| id.0).collect::<Vec<u8>>())?;
@@ -121,8 +122,9 @@ pub(super) mod ranges {
     use minicbor::encode::{Error, Write};
     use minicbor::{Decoder, Encoder};
 
-    use super::super::message::FRAME_RANGES;
     use crate::store::Range;
+
+    use super::super::message::FRAME_RANGES;
 
     pub fn encode<C, W: Write>(ranges: &[Range], e: &mut Encoder<W>, _: &mut C) -> Result<(), Error<W::Error>> {
         e.bytes(&ranges.iter().flat_map(|range| to_bytes(*range)).collect::<Vec<u8>>())?;
@@ -158,10 +160,11 @@ pub(super) mod probes {
     use minicbor::encode::{Error, Write};
     use minicbor::{Decoder, Encoder};
 
+    use crate::store::PARTS;
+
     use super::super::fingerprint::Probe;
     use super::super::message::MOST_RANGES;
     use super::ranges;
-    use crate::store::PARTS;
 
     const BYTES: usize = 9 + 8 * PARTS;
 

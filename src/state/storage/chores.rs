@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::ids::{Revision, Uid};
+use skein_base::ids::{Revision, Uid};
+
 use crate::store::{Change, Snapshot};
 
 use super::{Claim, Deed, Sort, VOLUME_PROTECTION, Volume, delete, items, snapshots, update};

@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-use crate::ids::Uid;
-use crate::object::copies::Wish;
-use crate::object::{Key, Quantity, Selector, kinds};
+use skein_base::ids::Uid;
+use skein_object::copies::Wish;
+use skein_object::{Key, Quantity, Selector, kinds};
+
 use crate::store::{Entry, Snapshot};
 
 use super::class::{self, Class};

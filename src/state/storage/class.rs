@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use crate::object::copies::{LOCAL, NFS};
-use crate::object::{Key, kinds};
+use skein_object::copies::{LOCAL, NFS};
+use skein_object::{Key, kinds};
+
 use crate::store::Snapshot;
 
 use super::{Sort, items, text};

@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::ids::Uid;
+use skein_base::ids::Uid;
+use skein_base::time::Wall;
+use skein_object::time::KubeTime;
+
 use crate::store::{Change, Entry, Snapshot, WatchEvent};
-use crate::time::Wall;
 
 use super::disk::{self, Disk};
 use super::{Claim, Deed, items, report, text};

@@ -5,8 +5,10 @@
 
 use serde_json::{Value, json};
 
+use skein_base::time::Wall;
+use skein_object::time::KubeTime;
+
 use crate::store::Change;
-use crate::time::Wall;
 
 use super::copies::set;
 use super::disk::Disk;

@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-use crate::ids::Uid;
-use crate::object::{Key, Selector, kinds};
+use skein_base::ids::Uid;
+use skein_object::{Key, Selector, kinds};
+
 use crate::store::{Change, Entry, Snapshot};
 
 use super::{Volume, create, delete, update};

@@ -6,10 +6,12 @@ use std::time::Duration;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Taint};
 
-use crate::object::{Key, Quantity, kinds};
+use skein_base::time::Wall;
+use skein_object::time::KubeTime;
+use skein_object::{Key, Quantity, kinds};
+
 use crate::store::class::NODE_LEASES;
 use crate::store::{Change, Entry, RETURNING, Snapshot, UNREACHABLE};
-use crate::time::Wall;
 
 use super::{Claim, Deed, Sort, Volume, update};
 

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-use crate::ids::Uid;
-use crate::object::{Key, kinds};
+use skein_base::ids::Uid;
+use skein_object::{Key, kinds};
+
 use crate::store::{Change, Snapshot};
 
 use super::{Claim, Sort, Volume, copies, create, items, report, text, update};

@@ -27,7 +27,8 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-use crate::object::{Key, Kind, Quantity, Selector, kinds};
+use skein_object::{Key, Kind, Quantity, Selector, kinds};
+
 use crate::store::{Change, DeleteOptions, Entry, Precondition, Snapshot, WatchEvent};
 
 pub use claim::{CLAIM_PROTECTION, Claim, PROMOTE, Source};

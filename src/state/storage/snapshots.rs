@@ -6,11 +6,12 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-use crate::object::copies::LOCAL;
-use crate::object::custom::Definition;
-use crate::object::{Key, Kind, Quantity, kinds};
+use skein_base::time::Wall;
+use skein_object::copies::LOCAL;
+use skein_object::custom::Definition;
+use skein_object::{Key, Kind, Quantity, kinds};
+
 use crate::store::{Change, Entry, Snapshot};
-use crate::time::Wall;
 
 use super::{Claim, HOME, Source, Volume, is_deleted, labelled, report, text};
 

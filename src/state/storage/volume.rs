@@ -6,9 +6,10 @@ use k8s_openapi::api::core::v1::{Node, NodeSelector};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::ids::Uid;
-use crate::object::copies::LOCAL;
-use crate::object::{Key, fit, kinds};
+use skein_base::ids::Uid;
+use skein_object::copies::LOCAL;
+use skein_object::{Key, fit, kinds};
+
 use crate::store::{Change, Entry, Snapshot};
 
 use super::class::{self, Class};

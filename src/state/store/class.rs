@@ -18,7 +18,7 @@
 
 use serde_json::{Value, json};
 
-use crate::object::{Key, Kind, defaults, kinds};
+use skein_object::{Key, Kind, defaults, kinds};
 
 use super::change::Author;
 

@@ -7,12 +7,13 @@ use ed25519_dalek::{Signer, SigningKey};
 use sha2::{Digest, Sha256};
 
 pub use super::document::guarded;
+use skein_base::ids::NodeId;
+use skein_base::time::{Mono, Now, Wall};
+use skein_object::kinds;
+
 use super::document::{Actor, Chunk, Document, Leaf};
 use super::record::{CONTEXT, Verified};
 use super::state::{Config, Store};
-use crate::ids::NodeId;
-use crate::object::kinds;
-use crate::time::{Mono, Now, Wall};
 
 /// Signs a record's envelope, whatever it says, as the member would whose key it is.
 pub fn sign(envelope: &[u8], key: &SigningKey) -> Vec<u8> {
@@ -86,7 +87,7 @@ fn config(incarnation: u64) -> Config {
         service_range: "10.96.0.0/24".parse().expect("a range"),
         node_ports: 30_000..=30_100,
         reserved_addresses: Vec::new(),
-        list_keys: crate::object::schema::list_map_keys,
+        list_keys: skein_object::schema::list_map_keys,
     }
 }
 

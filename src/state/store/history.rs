@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use crate::ids::NodeId;
-use crate::object::Key;
+use skein_base::ids::NodeId;
+use skein_object::Key;
 
 use super::document::{Chunk, Delta, Hash, Leaf, Leaves, ListKeys, Segment, Shape, flatten, inflate, leaves, path};
 use super::record::{Credit, Record};
@@ -127,7 +127,7 @@ impl Store {
     /// A value whose key has turned since it was replaced stays sealed.
     fn open_leaves(&self, parts: &crate::store::parts::Parts, leaves: Leaves) -> Leaves {
         let shape = self.shape(&parts.birth.key);
-        if *shape.kind != crate::object::kinds::SECRET || leaves.is_empty() {
+        if *shape.kind != skein_object::kinds::SECRET || leaves.is_empty() {
             return leaves;
         }
         flatten(shape, &self.opened(parts, inflate(shape, &leaves)))

@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value};
 
-use crate::ids::Uid;
-use crate::object::Key;
-use crate::time::Now;
+use skein_base::ids::Uid;
+use skein_base::time::Now;
+use skein_object::Key;
 
 use super::conflicts::settle;
 use super::document::{DocumentError, Shape, inflate};

@@ -10,9 +10,9 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 
-use crate::ids::{NodeId, Term, Uid};
-use crate::object::{Key, kinds};
-use crate::time::Now;
+use skein_base::ids::{NodeId, Term, Uid};
+use skein_base::time::Now;
+use skein_object::{Key, kinds};
 
 use super::document::{Actor, Document, flatten};
 use super::epoch::{Clock, Decision, Epoch, Serial};

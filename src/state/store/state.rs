@@ -12,9 +12,9 @@ use rand::{Rng, SeedableRng};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
-use crate::ids::{NodeId, PersistId, Revision, Uid};
-use crate::object::{Key, kinds};
-use crate::time::Now;
+use skein_base::ids::{NodeId, PersistId, Revision, Uid};
+use skein_base::time::Now;
+use skein_object::{Key, kinds};
 
 use super::change::{Allocations, Committed, Decided, Precondition, Rejected};
 use super::conflicts::{Disorder, Notices};

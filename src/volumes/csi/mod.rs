@@ -19,11 +19,12 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use tokio::sync::watch;
 
-use crate::beneath::unless_gone;
-use crate::ids::Uid;
-use crate::kubelet::lasting::Csi;
+use skein_base::ids::Uid;
+use skein_io::safe_fs::unless_gone;
+use skein_kubelet::lasting::Csi;
 
 use super::locks::Locks;
+
 use wire::{Access, Capabilities, Mount, Number, Publish, Stage, Undo, call};
 
 /// Capabilities of a driver's node service.

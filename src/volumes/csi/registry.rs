@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use crate::object::validation::names;
-use crate::object::{NoteType, kinds};
-use crate::storage::drivers::{self, Driver};
-use crate::storage::{self, Claim};
+use skein_object::validation::names;
+use skein_object::{NoteType, kinds};
+use skein_state::storage::drivers::{self, Driver};
+use skein_state::storage::{self, Claim};
 
 use super::super::keeper::{Keeper, LOOK};
 use super::wire::{Expand, NodeInfo, Number, PluginInfo, RegistrationStatus, call};

@@ -9,8 +9,8 @@ use prost::Message;
 use tokio::net::UnixStream;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::beneath;
-use crate::kubelet::lasting::Texts;
+use skein_io::safe_fs;
+use skein_kubelet::lasting::Texts;
 
 /// As long as the kubelet waits for a driver.
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -28,7 +28,7 @@ pub async fn call<Q: Message + 'static, A: Message + Default + 'static>(
             rustix::fs::OFlags::PATH | rustix::fs::OFlags::CLOEXEC,
             rustix::fs::Mode::empty(),
         )?;
-        let stream = TokioIo::new(UnixStream::connect(beneath::itself(&found)).await?);
+        let stream = TokioIo::new(UnixStream::connect(safe_fs::itself(&found)).await?);
         let (mut sender, connection) =
             hyper::client::conn::http2::handshake(TokioExecutor::new(), stream).await.map_err(Error::other)?;
         let _connection = AbortOnDropHandle::new(tokio::spawn(connection));

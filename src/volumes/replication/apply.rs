@@ -12,7 +12,7 @@ use cap_std::fs::Dir;
 use rustix::fs::{CWD, FallocateFlags, FileType, Mode, fallocate, mknodat};
 use rustix::io::Errno;
 
-use crate::beneath::{self, unless_gone};
+use skein_io::safe_fs::{self, unless_gone};
 
 use super::item::Shape;
 use super::wire::{Step, at, nonsense};
@@ -33,7 +33,7 @@ pub struct Tree {
 
 impl Tree {
     pub fn open(folder: &Path) -> io::Result<Self> {
-        let (root, heap) = (beneath::enter(folder)?, folder.with_extension("old"));
+        let (root, heap) = (safe_fs::enter(folder)?, folder.with_extension("old"));
         Ok(Self { root, heap, open: None, touched: BTreeSet::new() })
     }
 
@@ -64,7 +64,7 @@ impl Tree {
 
     /// Returns when all of its file system is on the disk, also what an earlier round has left that was cut off.
     pub fn sync_all(&self) -> io::Result<()> {
-        Ok(rustix::fs::syncfs(File::open(beneath::itself(&self.root))?)?)
+        Ok(rustix::fs::syncfs(File::open(safe_fs::itself(&self.root))?)?)
     }
 
     fn try_apply(&mut self, path: &[u8], step: &Step) -> io::Result<()> {
@@ -85,7 +85,7 @@ impl Tree {
             return Err(nonsense());
         }
         let folder = self.root.open_dir(OsStr::from_bytes(parent))?;
-        let place = beneath::itself(&folder).join(OsStr::from_bytes(name));
+        let place = safe_fs::itself(&folder).join(OsStr::from_bytes(name));
         Ok((folder, place))
     }
 
@@ -106,7 +106,7 @@ impl Tree {
     fn remove(&mut self, place: &Path) -> io::Result<()> {
         self.open = None;
         match unless_gone(fs::symlink_metadata(place))? {
-            Some(found) if found.is_dir() => beneath::delete(place, &self.heap),
+            Some(found) if found.is_dir() => safe_fs::delete(place, &self.heap),
             Some(_) => fs::remove_file(place),
             None => Ok(()),
         }

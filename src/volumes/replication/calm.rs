@@ -13,7 +13,7 @@ use std::os::unix::ffi::OsStrExt as _;
 
 use cap_std::fs::Dir;
 
-use crate::beneath;
+use skein_io::safe_fs;
 
 use super::cores;
 use super::item::Stamp;
@@ -61,7 +61,7 @@ impl Calm {
 
     fn look(&self, root: &Dir, path: &[u8]) -> io::Result<(u64, Vec<Vec<u8>>)> {
         let folder = root.open_dir(OsStr::from_bytes(path))?;
-        let place = beneath::itself(&folder);
+        let place = safe_fs::itself(&folder);
         let (mut sum, mut within) = (self.add(0, b".", &fs::metadata(&place)?), Vec::new());
         for entry in fs::read_dir(&place)? {
             let entry = entry?;

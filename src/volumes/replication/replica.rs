@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::beneath::{self, unless_gone};
+use skein_io::safe_fs::{self, unless_gone};
 
 use super::apply::Tree;
 use super::index::{Index, nameless};
@@ -84,7 +84,7 @@ impl Replica {
     pub fn adopt(&self, folder: &Path) -> io::Result<()> {
         fs::create_dir_all(&self.0)?;
         write_state(&self.0, None)?;
-        beneath::rename(folder, &self.data())
+        safe_fs::rename(folder, &self.data())
     }
 
     /// Applies a round that is committed, and drops one that is not.
@@ -112,7 +112,7 @@ impl Replica {
             fs::remove_file(pass)?;
             File::open(&committed)?.sync_all()?;
         }
-        unless_gone(beneath::rename(&committed.join("state"), &self.0.join("state")))?;
+        unless_gone(safe_fs::rename(&committed.join("state"), &self.0.join("state")))?;
         fs::remove_dir(committed)
     }
 
@@ -180,7 +180,7 @@ impl Replica {
             let journal = self.0.join("journal");
             fs::create_dir_all(&journal)?;
             write_state(&journal, round)?;
-            beneath::rename(&journal, &self.0.join("committed"))?;
+            safe_fs::rename(&journal, &self.0.join("committed"))?;
             self.settle()?;
         }
         out.write_all(&Message::Done.frame())
@@ -238,7 +238,7 @@ impl Replica {
 
     fn describe(&self, mut out: impl Write) -> io::Result<()> {
         Index::passing(&self.0)?.with(|rows| {
-            Scan::new(rows, &mut io::sink(), Mode::Describe).run(&beneath::enter(&self.data())?)?;
+            Scan::new(rows, &mut io::sink(), Mode::Describe).run(&safe_fs::enter(&self.data())?)?;
             rows.each(|key, value| out.write_all(&Message::Row(key.to_vec().into(), value.to_vec().into()).frame()))
         })?;
         out.write_all(&Message::Done.frame())?;

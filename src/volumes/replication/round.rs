@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use cap_std::fs::Dir;
 use nix::sys::socket::{MsgFlags, recv};
 
-use crate::beneath;
+use skein_io::safe_fs;
 
 use super::calm::Calm;
 use super::index::{Index, Rows, nameless};
@@ -83,7 +83,7 @@ impl Round<'_> {
     }
 
     fn converse(&self, rows: &mut Rows<'_>, stream: &UnixStream) -> io::Result<Report> {
-        let root = beneath::enter(self.folder)?;
+        let root = safe_fs::enter(self.folder)?;
         let had = learn(rows, stream)?;
         let mut out = BufWriter::with_capacity(64 << 10, Counted { stream, bytes: 0 });
         let mut report = Report { of: Instant::now(), changed: false, sent: 0, frozen: Duration::ZERO };

@@ -10,7 +10,7 @@ use std::path::Path;
 
 use cap_std::fs::Dir;
 
-use crate::beneath::{self, unless_gone};
+use skein_io::safe_fs::{self, unless_gone};
 
 use super::calm::{Calm, Unchanged};
 use super::index::{Rows, key, nameless};
@@ -107,7 +107,7 @@ impl<'a, 'r> Scan<'a, 'r> {
         };
         let mut entries = BTreeMap::new();
         if let Some(folder) = &opened {
-            for entry in fs::read_dir(beneath::itself(folder)).map_err(at(path))? {
+            for entry in fs::read_dir(safe_fs::itself(folder)).map_err(at(path))? {
                 let entry = entry.map_err(at(path))?;
                 entries.insert(entry.file_name().into_vec(), entry);
             }
@@ -142,7 +142,7 @@ impl<'a, 'r> Scan<'a, 'r> {
     /// A folder's attributes come after its names, each of which gives the copy another time. Returns what was found, if a change would
     /// show in that.
     fn folder_itself(&mut self, folder: &Dir, path: &[u8], is_changed: bool) -> io::Result<Option<Metadata>> {
-        let (place, key) = (beneath::itself(folder).join("."), key(path, b"."));
+        let (place, key) = (safe_fs::itself(folder).join("."), key(path, b"."));
         let (found, known) = (fs::metadata(&place)?, self.rows.item(&key)?);
         if !is_changed && known.as_ref().is_some_and(|known| known.is_as(&found)) {
             return Ok(Some(found));
@@ -192,7 +192,7 @@ impl<'a, 'r> Scan<'a, 'r> {
         found: &Metadata,
         known: Option<&Item>,
     ) -> io::Result<Item> {
-        let (place, before) = (beneath::itself(folder).join(name), self.found.steps);
+        let (place, before) = (safe_fs::itself(folder).join(name), self.found.steps);
         let (stamp, shape, attributes) =
             (self.stamp(found), Shape::read(&place, found)?, Attributes::read(&place, found)?);
         // Opened before any step is sent. If it is gone it is removed, and a pass that first changes and then removes a file cannot be
@@ -265,8 +265,8 @@ fn send(out: &mut dyn Write, mode: Mode<'_>, found: &mut Found, path: &[u8], ste
 
 /// Opens a file to read it. It is looked at first: a pod may have put a device in its place.
 fn open(folder: &Dir, name: &Path) -> io::Result<File> {
-    let found = beneath::find_itself(folder, name)?;
-    if found.metadata()?.is_file() { File::open(beneath::itself(&found)) } else { Err(ErrorKind::NotFound.into()) }
+    let found = safe_fs::find_itself(folder, name)?;
+    if found.metadata()?.is_file() { File::open(safe_fs::itself(&found)) } else { Err(ErrorKind::NotFound.into()) }
 }
 
 /// Begins to write all changed pages of a file. Unlike `fdatasync` it waits neither for them nor for the disk's cache, which for many

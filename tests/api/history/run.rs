@@ -10,13 +10,14 @@ use http_body_util::BodyExt as _;
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};
 use serde_json::{Value, json};
-use skein::api::Api;
-use skein::handle::{Answer, Door, door};
-use skein::ids::RequestId;
-use skein::node::{Effect, Input};
-use skein::store::snapshot::HISTORY_PER_KIND;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
+
+use skein_api::Api;
+use skein_base::ids::RequestId;
+use skein_handle::{Answer, Door, door};
+use skein_node::{Effect, Input};
+use skein_state::store::snapshot::HISTORY_PER_KIND;
 
 use crate::harness::Machine;
 use crate::watchers::watcher::get;

@@ -6,8 +6,9 @@ pub mod watcher;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use serde_json::Value;
-use skein::handle::{LogOptions, LogStream, Logs, Meters, Session, Sessions, Talk};
-use skein::trust::{ADMINS, User};
+
+use skein_auth::trust::{ADMINS, User};
+use skein_io::{LogOptions, LogStream, Logs, Meters, Session, Sessions, Talk};
 
 pub use truth::{Broken, Truth};
 pub use watcher::{Scope, Watcher, Way};

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde_json::Value;
-use skein::object::kinds::CONFIG_MAP;
-use skein::store::{Entry, Snapshot};
+
+use skein_object::kinds::CONFIG_MAP;
+use skein_state::store::{Entry, Snapshot};
 
 use super::version;
 

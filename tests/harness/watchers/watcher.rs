@@ -7,7 +7,8 @@ use axum::http::Request;
 use futures_util::{FutureExt as _, StreamExt as _};
 use http_body_util::BodyExt as _;
 use serde_json::Value;
-use skein::api::Api;
+
+use skein_api::Api;
 
 use super::truth::{Broken, Objects, Truth, name};
 use super::{admin, version};

@@ -1,18 +1,18 @@
 //! Records, Events and rumours that are forged with the key of a worker or of a removed member.
 
-use skein::gossip::{self, Batch, Origin, Records};
-use skein::ids::{Term, Uid};
-use skein::membership::{self, Rumour};
-use skein::node::message::Message;
-use skein::node::{Succession, keys_in};
-use skein::object::write;
-use skein::runtime::fake::Knobs;
-use skein::store::record::{Body, Draft, Record, Scribe};
-use skein::store::{Author, Change, DeleteOptions, Slot, Store, Verified};
-use skein::trust::ring::Private;
+use skein_auth::trust::ring::Private;
+use skein_base::ids::{Term, Uid};
+use skein_consensus::membership::{self, Rumour};
+use skein_kubelet::fake::Knobs;
+use skein_node::message::Message;
+use skein_node::{Succession, keys_in};
+use skein_object::write;
+use skein_state::gossip::{self, Batch, Origin, Records};
+use skein_state::store::record::{Body, Draft, Record, Scribe};
+use skein_state::store::{Author, Change, DeleteOptions, Slot, Store, Verified};
 
-use super::*;
 use crate::config::config_of;
+use crate::guard::*;
 use crate::stories::ask;
 
 /// A second worker, which passes on what a removed member signs.
@@ -48,7 +48,7 @@ pub(super) fn cluster(seed: u64, count: usize, workers: &[usize], level: u32) ->
 }
 
 fn five(seed: u64) -> World {
-    cluster(seed, 5, &[WORKER, ACCOMPLICE], skein::features::LEVEL)
+    cluster(seed, 5, &[WORKER, ACCOMPLICE], skein_base::features::LEVEL)
 }
 
 /// Returns the records that a host's key makes of `changes`, in a store that has no regard for roles.
@@ -179,7 +179,7 @@ fn lose_a_voter(level: u32) -> (World, Key) {
 
 #[test]
 fn a_backdated_record_of_a_lost_voter_is_given_up_and_reaches_nobody_else() {
-    let (mut world, honest) = lose_a_voter(skein::features::LEVEL);
+    let (mut world, honest) = lose_a_voter(skein_base::features::LEVEL);
     let records = backdated_binding(&world, 5);
     send_records(&mut world, 5, 4, records);
     pass(&mut world, 2);
@@ -199,7 +199,7 @@ fn a_backdated_record_of_a_lost_voter_is_given_up_and_reaches_nobody_else() {
 
 #[test]
 fn a_member_that_missed_a_lost_voters_records_gets_them_after_the_removal() {
-    for level in [7, skein::features::LEVEL] {
+    for level in [7, skein_base::features::LEVEL] {
         let mut world = cluster(5, 5, &[WORKER, ACCOMPLICE], level);
         world.isolate(ACCOMPLICE);
         let honest = Key::new(&kinds::CONFIG_MAP, "default", "honest");
@@ -347,14 +347,14 @@ fn a_workers_batch_numbers_do_not_hide_what_an_author_sends_itself() {
 
 #[test]
 fn a_workers_rumour_makes_no_member_of_twenty_lost() {
-    let mut world = cluster(10, 20, &(WORKER..20).collect::<Vec<_>>(), skein::features::LEVEL);
+    let mut world = cluster(10, 20, &(WORKER..20).collect::<Vec<_>>(), skein_base::features::LEVEL);
     let before = revisions(&world);
     let accusers: Vec<_> = world.hosts[5..8].iter().map(|host| host.id()).collect();
     let rumours = [0, 1, ACCOMPLICE].map(|victim| world.hosts[victim].id());
     let rumours = rumours.map(|about| Rumour { about, incarnation: u64::MAX, accusers: accusers.clone() });
     let message = Message::Membership(membership::Message::News(rumours.to_vec()), gossip::Numbers::new());
     for host in [0, 2, 9] {
-        send(&mut world, WORKER, host, vec![message.clone(), Message::Level(skein::features::LEVEL)]);
+        send(&mut world, WORKER, host, vec![message.clone(), Message::Level(skein_base::features::LEVEL)]);
     }
     pass(&mut world, 10);
     assert!(revisions(&world) == before, "a Node or a pod has changed");

@@ -3,14 +3,15 @@
 use std::time::Duration;
 
 use serde_json::Value;
-use skein::features::LEVEL;
-use skein::node::keys_in;
-use skein::store::{Change, Precondition};
-use skein::trust::grant;
-use skein::trust::ring::{Grant, Parcel};
 
-use super::removal::remove;
-use super::*;
+use skein_auth::trust::grant;
+use skein_auth::trust::ring::{Grant, Parcel};
+use skein_base::features::LEVEL;
+use skein_node::keys_in;
+use skein_state::store::{Change, Precondition};
+
+use crate::guard::removal::remove;
+use crate::guard::*;
 use crate::stories::ask;
 
 const NEW_WORD: &str = "bmV3";
@@ -213,7 +214,7 @@ fn a_lost_voters_ring_opens_nothing_written_after_its_removal_while_another_vote
         assert!(!stolen.whole.is_empty());
         let config = crate::config::config_of(thief.member.as_ref().unwrap(), thief.key.clone(), 99, [9; 32]).store;
         let records = world.hosts[0].disk.durable.clone();
-        let (store, _) = skein::store::Store::open_with(config, stolen, false, records, thief.clock(world.now));
+        let (store, _) = skein_state::store::Store::open_with(config, stolen, false, records, thief.clock(world.now));
         for name in ["new", "changed"] {
             assert!(store.snapshot().is_sealed(&secret(name)), "level {level}: the old ring opens {name}");
         }

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use rand::RngExt as _;
-use skein::features::LEVEL;
-use skein::node::keys_in;
 
-use super::*;
+use skein_base::features::LEVEL;
+use skein_node::keys_in;
+
+use crate::guard::*;
 use crate::seeds::number;
 
 fn seals(world: &World) -> Vec<String> {
@@ -24,7 +25,11 @@ fn a_worker_opens_the_secrets_of_its_pods_and_never_votes() {
         assert!(!host.disk.durable.iter().any(|raw| raw.windows(WORD.len()).any(|window| window == WORD.as_bytes())));
         assert!(!host.disk.ballot.voters.members.contains(&worker.id()));
     }
-    crate::stories::ask(&mut world, 0, skein::store::Change::Delete { key: pod("mine"), options: Default::default() });
+    crate::stories::ask(
+        &mut world,
+        0,
+        skein_state::store::Change::Delete { key: pod("mine"), options: Default::default() },
+    );
     pass(&mut world, 60);
     assert!(world.hosts[0].view.get(&pod("mine")).is_none() && !is_told(&world, 0, "is refused"));
 }

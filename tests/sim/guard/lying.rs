@@ -1,17 +1,18 @@
 //! A worker in wrong hands: it has its key, and says what it likes.
 
 use serde_json::Value;
-use skein::election::{self, Register, Stamp};
-use skein::gossip::{self, Batch, Origin, Records};
-use skein::ids::Term;
-use skein::node::message::{Ask, LeaseWrite, Message};
-use skein::node::{Petition, keys_in};
-use skein::object::write;
-use skein::store::{Author, Change, DeleteOptions, Precondition, Store};
-use skein::trust::{JoinRequest, Member, Removal};
 
-use super::*;
+use skein_auth::trust::{JoinRequest, Member, Removal};
+use skein_base::ids::Term;
+use skein_consensus::election::{self, Register, Stamp};
+use skein_node::message::{Ask, LeaseWrite, Message};
+use skein_node::{Petition, keys_in};
+use skein_object::write;
+use skein_state::gossip::{self, Batch, Origin, Records};
+use skein_state::store::{Author, Change, DeleteOptions, Precondition, Store};
+
 use crate::config::config_of;
+use crate::guard::*;
 
 /// Signs a change as a build would that knows no bounds.
 fn signed(world: &World, author: Author, change: Change) -> Message {
@@ -63,7 +64,7 @@ fn attempts(world: &World) -> Vec<(Message, &'static str)> {
     let (term, voters) = (Term(99), world.hosts[0].disk.ballot.voters.clone());
     let request = JoinRequest {
         token: String::new(),
-        id: skein::ids::NodeId([9; 32]),
+        id: skein_base::ids::NodeId([9; 32]),
         name: "n9".into(),
         level: 7,
         address: None,
@@ -163,8 +164,8 @@ fn it_makes_no_member_and_removes_none_by_records() {
     let mut world = world(2);
     let (worker, before) = (&world.hosts[WORKER], node(&world, 0).roll());
     let own = worker.member.clone().expect("a member");
-    let voter = Member { role: Role::Voter, by: worker.id(), joined: skein::time::Wall(0), ..own };
-    let friend = Member { id: skein::ids::NodeId([9; 32]), name: "n9".into(), ..voter.clone() };
+    let voter = Member { role: Role::Voter, by: worker.id(), joined: skein_base::time::Wall(0), ..own };
+    let friend = Member { id: skein_base::ids::NodeId([9; 32]), name: "n9".into(), ..voter.clone() };
     let record = &worker.disk.registers[&Member::register(&world.hosts[1].id())].value;
     let removal = Removal { at: voter.joined, by: worker.id(), lost: None, manifest: None }.sign(record, &worker.key);
     let records = vec![voter.sign(&worker.key), friend.sign(&worker.key), removal];

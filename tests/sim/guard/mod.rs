@@ -8,10 +8,11 @@ mod lying;
 mod removal;
 
 use serde_json::json;
-use skein::ids::RequestId;
-use skein::node::{Input, Node, Order};
-use skein::object::{Key, kinds};
-use skein::trust::Role;
+
+use skein_auth::trust::Role;
+use skein_base::ids::RequestId;
+use skein_node::{Input, Node, Order};
+use skein_object::{Key, kinds};
 
 use crate::stories::{make, pass};
 use crate::world::{Plan, World};

@@ -1,9 +1,9 @@
 //! Members are taken out: drained, gone, or in wrong hands.
 
-use skein::node::Succession;
-use skein::trust::ring::Private;
+use skein_auth::trust::ring::Private;
+use skein_node::Succession;
 
-use super::*;
+use crate::guard::*;
 
 pub(super) fn remove(host: usize, is_lost: bool) -> Order {
     let text = |text: &str| text.to_owned();
@@ -61,7 +61,7 @@ fn what_a_lost_machine_told_one_that_was_cut_off_with_it_is_given_up() {
         let view = &world.hosts[host].view;
         assert!(view.get(&planted).is_none() && view.get(&honest).is_some(), "host {host}");
     }
-    let (_, stolen) = skein::node::keys_in(&world.hosts[lost].disk.registers, &world.hosts[lost].key);
+    let (_, stolen) = skein_node::keys_in(&world.hosts[lost].disk.registers, &world.hosts[lost].key);
     let current = node(&world, 0).roll().summary.current.clone();
     assert!(!stolen.whole.is_empty() && stolen.whole.iter().all(|seal| Some(seal.id()) != current));
     assert_eq!(word(&world, WORKER, "mine").as_deref(), Some(WORD));

@@ -1,6 +1,6 @@
 //! What was acknowledged is so, unless somebody asked for something else since.
 
-use skein::store::Snapshot;
+use skein_state::store::Snapshot;
 
 use crate::users::{Users, look};
 

@@ -1,8 +1,8 @@
 //! An object whose tombstone is on a disk is not shown there any more; after a heal, nowhere. But for Leases: the document
 //! of one makes way for its register, which goes on with the uid. And for Events, whose uids are their authors' choice.
 
-use skein::object::kinds::{EVENT, LEASE};
-use skein::store::Entry;
+use skein_object::kinds::{EVENT, LEASE};
+use skein_state::store::Entry;
 
 use crate::host::Host;
 use crate::ledger::Ledger;

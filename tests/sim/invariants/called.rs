@@ -1,10 +1,10 @@
 //! Nobody is called for nothing: webhooks are asked only where somebody has configured one, and a sole member never hears that it
 //! came back too late.
 
-use skein::object::kinds::{
+use skein_object::kinds::{
     MUTATING_WEBHOOK_CONFIGURATION, VALIDATING_ADMISSION_POLICY, VALIDATING_WEBHOOK_CONFIGURATION,
 };
-use skein::store::Snapshot;
+use skein_state::store::Snapshot;
 
 use crate::host::Host;
 

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
-use skein::object::{Key, kinds};
-use skein::time::Wall;
+
+use skein_base::time::Wall;
+use skein_object::{Key, kinds};
 
 use crate::host::{Host, WALL};
 use crate::rare::{WRONG, goes_by_the_others};

@@ -1,6 +1,6 @@
 //! What was deleted stays deleted: its uid is never shown again.
 
-use skein::store::Snapshot;
+use skein_state::store::Snapshot;
 
 use crate::users::Users;
 

@@ -1,8 +1,8 @@
 //! Nothing that was acknowledged is lost: what users made is shown, or they deleted it, or a copy of it is kept because
 //! an older object has its name.
 
-use skein::object::{Key, kinds};
-use skein::store::{Snapshot, displaced};
+use skein_object::{Key, kinds};
+use skein_state::store::{Snapshot, displaced};
 
 use crate::host::Host;
 use crate::ledger::Ledger;
@@ -29,7 +29,7 @@ pub fn check(ledger: &Ledger, hosts: &[Host]) -> Result<(), String> {
     Ok(())
 }
 
-fn copy(view: &Snapshot, key: &Key, uid: skein::ids::Uid) -> bool {
+fn copy(view: &Snapshot, key: &Key, uid: skein_base::ids::Uid) -> bool {
     let at = displaced::copy_key(key, uid, &key.namespace);
     view.get(&at).is_some_and(|copy| copy.value()["metadata"]["annotations"][displaced::UID] == uid.to_string())
 }

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
-use skein::object::{Key, kinds};
-use skein::store::class::{is_projection, keeper};
+
+use skein_object::{Key, kinds};
+use skein_state::store::class::{is_projection, keeper};
 
 use crate::host::Host;
 
@@ -32,7 +33,7 @@ fn shown(host: &Host) -> BTreeMap<&Key, Value> {
         let managed_by = keeper(|label| entry.labels.get(label).map(String::as_str));
         *entry.key.kind != kinds::EVENT && !is_projection(&entry.key, managed_by)
     });
-    let value = |entry: &std::sync::Arc<skein::store::Entry>| {
+    let value = |entry: &std::sync::Arc<skein_state::store::Entry>| {
         let mut value = entry.value();
         value["metadata"]["resourceVersion"] = Value::Null;
         value

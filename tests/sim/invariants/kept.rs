@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::Value;
-use skein::ids::NodeId;
-use skein::object::kinds;
-use skein::store::{Entry, Snapshot};
+
+use skein_base::ids::NodeId;
+use skein_object::kinds;
+use skein_state::store::{Entry, Snapshot};
 
 use crate::ledger::Ledger;
 

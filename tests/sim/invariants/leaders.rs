@@ -1,6 +1,6 @@
 //! Each term has one leader, and one run of it.
 
-use skein::ids::Term;
+use skein_base::ids::Term;
 
 use crate::ledger::Ledger;
 

@@ -3,9 +3,9 @@
 use crate::host::Host;
 
 pub fn check(hosts: &[Host]) -> Result<(), String> {
-    let lowest = hosts.iter().map(|host| host.level).min().unwrap_or(skein::features::FIRST);
+    let lowest = hosts.iter().map(|host| host.level).min().unwrap_or(skein_base::features::FIRST);
     for host in hosts {
-        let level = host.node.as_ref().map(skein::node::Node::level);
+        let level = host.node.as_ref().map(skein_node::Node::level);
         if level != Some(lowest) {
             return Err(format!("levels rise: {} has {level:?}, all have {lowest}", host.name()));
         }

@@ -18,8 +18,8 @@ mod versions;
 
 use std::time::Duration;
 
-use skein::ids::Term;
-use skein::store::Snapshot;
+use skein_base::ids::Term;
+use skein_state::store::Snapshot;
 
 use crate::host::Host;
 use crate::ledger::Ledger;

@@ -1,6 +1,6 @@
 //! No container is started for a slot whose container still runs.
 
-use skein::runtime::fake::FakeRuntime;
+use skein_kubelet::fake::FakeRuntime;
 
 pub const NAME: &str = "no container runs twice";
 

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use skein::kubelet::action::ContainerState;
-use skein::object::kinds;
-use skein::store::Snapshot;
+use skein_kubelet::action::ContainerState;
+use skein_object::kinds;
+use skein_state::store::Snapshot;
 
 use crate::host::Host;
 use crate::users::look;

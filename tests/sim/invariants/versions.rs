@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use skein::ids::Revision;
-use skein::store::Snapshot;
+use skein_base::ids::Revision;
+use skein_state::store::Snapshot;
 
 pub const NAME: &str = "versions grow";
 

@@ -7,17 +7,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde_json::{Value, json};
-use skein::controllers::{Controller, reconcile};
-use skein::ids::{Revision, Uid};
-use skein::kubelet::lasting;
-use skein::object::{Key, kinds};
-use skein::storage::chores::Held;
-use skein::storage::damage::Cause;
-use skein::storage::{self, Deed, PROMOTE, class, disk};
-use skein::store::{Change, Entry, Precondition, Snapshot, UNREACHABLE};
-use skein::time::{Mono, Now, Wall};
 
-use super::shelves::{self, NODES, Task};
+use skein_base::ids::{Revision, Uid};
+use skein_base::time::{Mono, Now, Wall};
+use skein_control::controllers::{Controller, reconcile};
+use skein_kubelet::lasting;
+use skein_object::{Key, kinds};
+use skein_state::storage::chores::Held;
+use skein_state::storage::damage::Cause;
+use skein_state::storage::{self, Deed, PROMOTE, class, disk};
+use skein_state::store::{Change, Entry, Precondition, Snapshot, UNREACHABLE};
+
+use crate::volumes::shelves::{self, NODES, Task};
 
 /// The places of the objects. The three before these are the nodes.
 pub const CLASS: usize = 3;

@@ -3,14 +3,15 @@
 use std::time::Duration;
 
 use serde_json::json;
-use skein::object::{Key, kinds};
-use skein::storage::chores::{self, Chore};
-use skein::storage::{Claim, Deed, PROMOTE, damage};
-use skein::store::{Change, DeleteOptions};
 
-use super::Story;
-use super::shelves::{DiskState, NODES};
+use skein_object::{Key, kinds};
+use skein_state::storage::chores::{self, Chore};
+use skein_state::storage::{Claim, Deed, PROMOTE, damage};
+use skein_state::store::{Change, DeleteOptions};
+
 use crate::stories::{ask, make, pass};
+use crate::volumes::Story;
+use crate::volumes::shelves::{DiskState, NODES};
 
 fn pod() -> Key {
     Key::new(&kinds::POD, "default", "db-0")

@@ -12,15 +12,17 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
-use skein::node::Input;
-use skein::object::{Key, kinds};
-use skein::storage::damage::Cause;
-use skein::storage::disk::Disk;
-use skein::storage::{self, Deed, PROMOTE};
+
+use skein_node::Input;
+use skein_object::{Key, kinds};
+use skein_state::storage::damage::Cause;
+use skein_state::storage::disk::Disk;
+use skein_state::storage::{self, Deed, PROMOTE};
 
 use crate::seeds::number;
 use crate::stories::{ask, make, world};
 use crate::world::World;
+
 use shelves::{NODES, Shelves};
 
 struct Story {
@@ -121,7 +123,7 @@ fn a_drain_that_is_cut_at_any_moment_loses_nothing() {
         let (mut random, home) = (StdRng::seed_from_u64(seed), story.writers()[0]);
         let (node, pod) = (Key::cluster(&kinds::NODE, NODES[home]), Key::new(&kinds::POD, "default", "db-0"));
         story.edit(0, &node, &json!({"spec": {"unschedulable": true}}));
-        ask(&mut story.world, 0, skein::store::Change::Delete { key: pod, options: Default::default() });
+        ask(&mut story.world, 0, skein_state::store::Change::Delete { key: pod, options: Default::default() });
         story.pass(random.random_range(0..4), None);
         let alone = random.random_range(0..3);
         story.world.isolate(alone);

@@ -6,9 +6,9 @@
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::answers::{Answers, CLAIM, DEED, Needs, POD, Sight, Text, Write};
-use super::shelves::{DiskState, Shelves};
 use crate::seeds::{number, planted_bugs_are_caught};
+use crate::volumes::answers::{Answers, CLAIM, DEED, Needs, POD, Sight, Text, Write};
+use crate::volumes::shelves::{DiskState, Shelves};
 
 const STEPS: usize = 150;
 

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use skein::object::kinds;
-use skein::storage::chores::{self, Chore, Held, HeldCopy};
-use skein::storage::damage::{self, Cause};
-use skein::storage::{Claim, Volume, copies};
-use skein::store::{Change, Snapshot};
-use skein::time::Wall;
+use skein_base::time::Wall;
+use skein_object::kinds;
+use skein_state::storage::chores::{self, Chore, Held, HeldCopy};
+use skein_state::storage::damage::{self, Cause};
+use skein_state::storage::{Claim, Volume, copies};
+use skein_state::store::{Change, Snapshot};
 
 pub const NODES: [&str; 3] = ["n1", "n2", "n3"];
 

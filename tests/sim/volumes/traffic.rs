@@ -8,15 +8,16 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
-use skein::ids::Uid;
-use skein::object::{Key, kinds};
-use skein::storage::disk::Disk;
-use skein::storage::{self, PROMOTE, Volume};
 
-use super::shelves::{NODES, Shelves};
+use skein_base::ids::Uid;
+use skein_object::{Key, kinds};
+use skein_state::storage::disk::Disk;
+use skein_state::storage::{self, PROMOTE, Volume};
+
 use crate::datapath::{Bug, DataPaths, LAN, has_agent, linked};
 use crate::seeds::{number, planted_bugs_are_caught};
 use crate::stories::{ask, make, world};
+use crate::volumes::shelves::{NODES, Shelves};
 use crate::world::World;
 
 const STEP: Duration = Duration::from_millis(100);
@@ -204,7 +205,7 @@ fn the_address_leaves_a_node_that_cannot_write_and_so_misses_the_new_pod() {
     run.pass(12).expect("keeps its promises");
     assert_eq!(run.paths.holder, Some(holder), "it serves as well as any");
     let key = Key::new(&kinds::POD, "default", "db-0");
-    ask(&mut run.world, user, skein::store::Change::Delete { key, options: Default::default() });
+    ask(&mut run.world, user, skein_state::store::Change::Delete { key, options: Default::default() });
     run.pass(5).expect("keeps its promises");
     if home == holder {
         run.annotate_claim(user, &json!({PROMOTE: "true"}));

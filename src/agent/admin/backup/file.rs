@@ -14,8 +14,8 @@ use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::ids::{NodeId, Term};
-use crate::store::Verified;
+use skein_base::ids::{NodeId, Term};
+use skein_state::store::Verified;
 
 const MARK: &[u8] = b"SKEINBK";
 const VERSION: u8 = b'1';

@@ -7,14 +7,16 @@ use std::path::Path;
 use anyhow::{Context as _, bail};
 use serde::{Deserialize, Serialize};
 
-use crate::agent::{genesis, invite};
+use skein_auth::trust::Ring;
+use skein_auth::trust::ring::json;
+use skein_base::crypto::{Seal, SealId};
+use skein_node::keys_in;
+use skein_state::store::Keys;
+
+use crate::agent::admin::invite;
+use crate::agent::bootstrap::genesis;
 use crate::disk::identity::REGISTERS;
 use crate::disk::{FolderFiles, registry};
-use crate::node::keys_in;
-use crate::seal::{Seal, SealId};
-use crate::store::Keys;
-use crate::trust::Ring;
-use crate::trust::ring::json;
 
 const LABEL: &str = "backup";
 
@@ -30,7 +32,7 @@ pub struct Enclosed {
 }
 
 /// Reads the keys that a data folder has.
-pub(in crate::agent) fn keys(folder: &Path) -> anyhow::Result<(Option<Ring>, Keys)> {
+pub(crate) fn keys(folder: &Path) -> anyhow::Result<(Option<Ring>, Keys)> {
     let key = genesis::key_of(&invite::identity(folder)?.key)?;
     let files = FolderFiles::open(folder.to_owned()).with_context(|| folder.display().to_string())?;
     Ok(keys_in(&registry::read(&files, REGISTERS)?.unwrap_or_default().registers, &key))

@@ -16,22 +16,26 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
 
+use skein_auth::trust::ring::{Parcel, digest};
+use skein_auth::trust::{Members, Ring};
+use skein_base::features;
+use skein_base::ids::{NodeId, Term, Uid};
+use skein_object::{Key, kinds};
+use skein_state::store::record::{Body, Record};
+use skein_state::store::{self, Slot};
+
 use crate::config::Config;
 use crate::disk::identity::{REGISTERS, VOTE};
 use crate::disk::{DataFolder, Files, FolderFiles, Log, Vote, look, registry, sealed};
-use crate::features;
-use crate::ids::{NodeId, Term, Uid};
-use crate::object::{Key, kinds};
-use crate::store::record::{Body, Record};
-use crate::store::{self, Slot};
-use crate::trust::ring::{Parcel, digest};
-use crate::trust::{Members, Ring};
 
-pub use crate::volumes::backup::Vault;
 pub use file::{BadBackup, Header};
-pub(super) use keys::keys;
+pub(crate) use keys::keys;
+pub use skein_volumes::backup::Vault;
 
-use super::{clock, genesis, invite, settings};
+use crate::agent::bootstrap::{genesis, settings};
+use crate::agent::host::clock;
+
+use super::invite;
 
 /// The file that is there while a restore is under way.
 const RESTORING: &str = "restoring";
@@ -97,7 +101,7 @@ pub fn create(folder: &Path, to: &Path, key: Option<&Path>) -> anyhow::Result<Ma
 
 /// Returns where the agent of a data folder is asked for volumes.
 pub fn socket(folder: &Path) -> PathBuf {
-    super::warden::folder_of(folder).join("volumes.sock")
+    crate::agent::host::warden::folder_of(folder).join("volumes.sock")
 }
 
 /// Leaves out of a log what has been replaced since, and counts objects by kind. What is not understood stays.

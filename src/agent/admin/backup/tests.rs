@@ -5,12 +5,14 @@ use std::os::unix::fs::PermissionsExt as _;
 use serde_json::json;
 use tempfile::TempDir;
 
-use super::*;
-use crate::agent::genesis::{self as founding, Genesis};
-use crate::agent::history;
+use skein_object::{Key, kinds};
+use skein_state::store::{Author, Change, Store};
+
+use crate::agent::admin::history;
+use crate::agent::bootstrap::genesis::{self as founding, Genesis};
 use crate::config::Settings;
-use crate::object::{Key, kinds};
-use crate::store::{Author, Change, Store};
+
+use super::*;
 
 fn config(folder: &Path, name: &str) -> Config {
     let settings = Settings {
@@ -45,7 +47,7 @@ fn make(store: &mut Store, key: &Key, mut object: serde_json::Value) {
     object["apiVersion"] = key.kind.api_version().into();
     object["kind"] = key.kind.kind.into();
     object["metadata"] = json!({"name": key.name});
-    let object = crate::object::write::create_value(key.kind, &key.namespace, object).unwrap().object;
+    let object = skein_object::write::create_value(key.kind, &key.namespace, object).unwrap().object;
     store.commit(clock::now(), Author::Client, Term(1), Change::Create { key: key.clone(), object }).unwrap();
 }
 

@@ -23,12 +23,16 @@ use tokio::sync::{Mutex, OnceCell};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::beneath::unless_gone;
-use crate::config::{AcceptBuilds, Config};
-use crate::features;
-use crate::handle::Handle;
+use skein_base::features;
+use skein_handle::Handle;
+use skein_io::safe_fs::unless_gone;
 
-use super::{invite, machine, wire};
+use crate::agent::host::machine;
+use crate::agent::peer::wire;
+use crate::config::{AcceptBuilds, Config};
+
+use super::invite;
+
 use signature::ReleaseKeys;
 
 /// The hidden subcommand by which a build tells its feature level.
@@ -216,7 +220,7 @@ impl Upgrader {
 }
 
 /// Forwards one step between the command and another node, until either of them closes its end.
-pub(super) async fn forward(command: impl AsyncRead + AsyncWrite, node: impl AsyncRead + AsyncWrite) {
+pub(crate) async fn forward(command: impl AsyncRead + AsyncWrite, node: impl AsyncRead + AsyncWrite) {
     let (mut from_command, mut to_command) = tokio::io::split(command);
     let (mut from_node, mut to_node) = tokio::io::split(node);
     tokio::select! {

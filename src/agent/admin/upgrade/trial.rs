@@ -16,8 +16,9 @@ use tokio::process::Child;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, interval, sleep_until, timeout};
 
-use crate::agent::warden;
-use crate::features;
+use skein_base::features;
+
+use crate::agent::host::warden;
 
 const VARIABLE: &str = "SKEIN_TRIAL";
 /// For how long a build is tried.

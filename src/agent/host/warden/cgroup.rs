@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 use nix::sys::signal::{Signal, kill as send};
 use nix::unistd::Pid;
 
-use crate::ids::Uid;
-use crate::runtime::cgroup_parents;
+use skein_base::ids::Uid;
+use skein_runtime::cgroup_parents;
 
 const ROOT: &str = "/sys/fs/cgroup";
 /// Kills everything in a cgroup of the second version at once.

@@ -17,11 +17,11 @@ use std::time::Duration;
 
 use sha2::{Digest, Sha256};
 
-use crate::ids::Uid;
-use crate::time::Mono;
+use skein_base::ids::Uid;
+use skein_base::time::Mono;
 
 use super::clock;
-pub(super) use cgroup::leave_unit;
+pub(crate) use cgroup::leave_unit;
 
 /// The hidden subcommand that is the warden.
 pub const COMMAND: &str = "warden";
@@ -57,7 +57,7 @@ pub fn folder_of(data: &Path) -> PathBuf {
 }
 
 /// Removes what a data folder has under `/run`, and the cgroups that nobody is in.
-pub(super) fn forget(data: &Path) {
+pub(crate) fn forget(data: &Path) {
     std::fs::remove_dir_all(folder_of(data)).ok();
     cgroup::tidy();
 }

@@ -1,8 +1,10 @@
 //! Registers that are let go of, and what is saved when.
 
-use super::world::{FINE, World, nodes};
+use skein_base::ids::Term;
+
 use crate::election::{Register, Registers, Stamp, settle, settled};
-use crate::ids::Term;
+
+use super::world::{FINE, World, nodes};
 
 const KEY: &str = "lease/a";
 

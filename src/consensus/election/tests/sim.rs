@@ -4,8 +4,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use rand::RngExt;
 
-use super::world::{FINE, Faults, ROUGH, World, node};
 use crate::election::rule::Rule;
+
+use super::world::{FINE, Faults, ROUGH, World, node};
 
 /// So slow that a voter stands before it hears that another one does.
 const SLOW: Faults = Faults { delay: 300, ..ROUGH };

@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
-use super::world::{FINE, Faults, World, node, nodes};
+use skein_base::ids::Term;
+use skein_base::time::Mono;
+
 use crate::election::rule::Rule;
 use crate::election::{Election, Input, Message, Output, ProposalId, Role, Timing, Undecided};
-use crate::ids::Term;
-use crate::time::Mono;
+
+use super::world::{FINE, Faults, World, node, nodes};
 
 #[test]
 fn a_sole_voter_leads_after_its_own_saves() {

@@ -2,9 +2,11 @@
 
 use proptest::prelude::*;
 
-use super::world::{node, nodes};
+use skein_base::ids::Term;
+
 use crate::election::{MAX_VALUE, Message, Register, Registers, Stamp, Told, Voters, VotersId};
-use crate::ids::Term;
+
+use super::world::{node, nodes};
 
 fn samples() -> Vec<Message> {
     let seats = [(node(2), 77)].into();

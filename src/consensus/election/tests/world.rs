@@ -6,13 +6,14 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
+use skein_base::ids::{NodeId, Term};
+use skein_base::time::Mono;
+
 use crate::election::rule::Rule;
 use crate::election::{
     Ballot, Election, Generation, Input, Message, Output, ProposalId, Register, Registers, Role, Stamp, Timing,
     Undecided, Voters,
 };
-use crate::ids::{NodeId, Term};
-use crate::time::Mono;
 
 /// How bad the network and the disks are.
 #[derive(Clone, Copy)]

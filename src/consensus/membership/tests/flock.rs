@@ -6,9 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use super::{TICK, ms};
-use crate::ids::NodeId;
+use skein_base::ids::NodeId;
+
 use crate::membership::*;
+
+use super::{TICK, ms};
 
 const START: Duration = Duration::from_secs(1_000);
 

@@ -1,11 +1,11 @@
 //! Finds a volume for a claim, has one made, or says why not. The deed comes first; the volume names its claim only after that.
 
-use crate::object::NoteType::{Normal, Warning};
-use crate::object::Quantity;
-use crate::storage::class::Class;
-use crate::storage::disk::{self, Disk};
-use crate::storage::{self, Claim, Deed, Sort, Volume, text};
-use crate::store::Snapshot;
+use skein_object::NoteType::{Normal, Warning};
+use skein_object::Quantity;
+use skein_state::storage::class::Class;
+use skein_state::storage::disk::{self, Disk};
+use skein_state::storage::{self, Claim, Deed, Sort, Volume, text};
+use skein_state::store::Snapshot;
 
 use super::super::volumes::{doing, telling};
 use super::super::{Plan, edit};

@@ -2,12 +2,12 @@
 
 mod bind;
 
-use crate::object::NoteType::{Normal, Warning};
-use crate::object::{Key, Quantity, kinds};
-use crate::storage::disk::{self, Disk};
-use crate::storage::{self, CLAIM_PROTECTION, Claim, Deed, Sort, Volume};
-use crate::store::{Entry, Snapshot};
-use crate::time::Now;
+use skein_base::time::Now;
+use skein_object::NoteType::{Normal, Warning};
+use skein_object::{Key, Quantity, kinds};
+use skein_state::storage::disk::{self, Disk};
+use skein_state::storage::{self, CLAIM_PROTECTION, Claim, Deed, Sort, Volume};
+use skein_state::store::{Entry, Snapshot};
 
 use super::volumes::{doing, telling};
 use super::{Plan, edit};

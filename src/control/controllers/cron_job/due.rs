@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::object::cron::{Schedule, Zone};
-use crate::time::Wall;
+use skein_base::time::Wall;
+use skein_object::cron::{Schedule, Zone};
 
 /// More missed starts than these are worth a warning: it may be the clock.
 const MANY: i64 = 100;

@@ -15,10 +15,11 @@ use std::time::Duration;
 use k8s_openapi::api::batch::v1::{CronJob, CronJobSpec, CronJobStatus};
 use serde_json::{Value, json};
 
-use crate::object::cron::{SCHEDULED, Schedule, Zone};
-use crate::object::{Key, Note, NoteType};
-use crate::store::{Change, DeleteOptions, Entry, Precondition, Propagation, Snapshot};
-use crate::time::{Now, Wall};
+use skein_base::time::{Now, Wall};
+use skein_object::cron::{SCHEDULED, Schedule, Zone};
+use skein_object::time::KubeTime;
+use skein_object::{Key, Note, NoteType};
+use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Propagation, Snapshot};
 
 use super::{Plan, edit, note, open, owner};
 

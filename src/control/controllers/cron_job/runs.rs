@@ -7,10 +7,11 @@ use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
-use crate::object::cron::SCHEDULED;
-use crate::object::{Key, NoteType, kinds};
-use crate::store::{Entry, Snapshot, WatchEvent};
-use crate::time::Wall;
+use skein_base::time::Wall;
+use skein_object::cron::SCHEDULED;
+use skein_object::time::KubeTime;
+use skein_object::{Key, NoteType, kinds};
+use skein_state::store::{Entry, Snapshot, WatchEvent};
 
 use super::Sync;
 

@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
+use skein_object::Key;
+use skein_state::store::{Entry, Snapshot};
+
 use crate::controllers::revisions::POD_LABEL;
 use crate::controllers::{names, pod};
-use crate::object::Key;
-use crate::store::{Entry, Snapshot};
 
 use super::places::tolerated;
 

@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use skein_base::time::Wall;
+use skein_object::NoteType;
+use skein_object::time::KubeTime;
+
 use crate::controllers::pod;
-use crate::object::NoteType;
-use crate::time::Wall;
 
 use super::create::FAILURES;
 use super::{Daemon, Site, Step};

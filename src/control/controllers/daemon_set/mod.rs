@@ -24,10 +24,11 @@ use k8s_openapi::api::apps::v1::{DaemonSet, DaemonSetSpec};
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::Value;
 
-use crate::ids::Uid;
-use crate::object::{Key, Note, NoteType, Selector, fit, hold, kinds};
-use crate::store::{Change, DeleteOptions, Entry, Precondition, Snapshot};
-use crate::time::{Now, Wall};
+use skein_base::ids::Uid;
+use skein_base::time::{Now, Wall};
+use skein_object::time::KubeTime;
+use skein_object::{Key, Note, NoteType, Selector, fit, hold, kinds};
+use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Snapshot};
 
 use super::node::Nodes;
 use super::revisions::{POD_LABEL, Revisions};

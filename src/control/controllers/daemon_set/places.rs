@@ -7,10 +7,11 @@ use std::sync::Arc;
 use k8s_openapi::api::apps::v1::{DaemonSet, DaemonSetSpec};
 use k8s_openapi::api::core::v1::{Node, PodSpec, Taint, Toleration};
 
-use crate::authorization::PrivilegedAccounts;
+use skein_auth::authorization::PrivilegedAccounts;
+use skein_object::{Key, Selector, fit, kinds};
+use skein_state::store::{Entry, RETURNING, Snapshot, UNREACHABLE, WatchEvent};
+
 use crate::controllers::node::NO_EXECUTE;
-use crate::object::{Key, Selector, fit, kinds};
-use crate::store::{Entry, RETURNING, Snapshot, UNREACHABLE, WatchEvent};
 
 /// What every daemon pod tolerates besides what its template says: key and effect.
 const TOLERATED: [(&str, &str); 6] = [

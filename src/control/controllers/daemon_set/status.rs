@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use k8s_openapi::api::apps::v1::{DaemonSet, DaemonSetStatus};
 
+use skein_state::store::{Change, Precondition};
+
 use crate::controllers::pod;
-use crate::store::{Change, Precondition};
 
 use super::{Site, Step};
 

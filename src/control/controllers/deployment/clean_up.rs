@@ -1,6 +1,6 @@
 //! Old ReplicaSets beyond `revisionHistoryLimit`.
 
-use crate::store::{Change, DeleteOptions, Precondition};
+use skein_state::store::{Change, DeleteOptions, Precondition};
 
 use super::super::BURST;
 use super::Step;

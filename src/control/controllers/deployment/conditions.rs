@@ -2,7 +2,8 @@
 
 use k8s_openapi::api::apps::v1::{DeploymentCondition, DeploymentStatus};
 
-use crate::time::Now;
+use skein_base::time::Now;
+use skein_object::time::KubeTime;
 
 /// Whether as many pods are available as must be.
 pub const AVAILABLE: &str = "Available";

@@ -28,12 +28,13 @@ use std::sync::Arc;
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentStatus};
 use serde_json::Value;
 
-use crate::object::{Key, Note, NoteType, Selector, hold, kinds};
-use crate::store::{Change, Entry, Precondition, Snapshot};
-use crate::time::Now;
+use skein_base::time::Now;
+use skein_object::{Key, Note, NoteType, Selector, hold, kinds};
+use skein_state::store::{Change, Entry, Precondition, Snapshot};
 
 use super::node::Nodes;
 use super::{Plan, edit, note, open, owner};
+
 use conditions::{PROGRESSING, condition, set_condition};
 use set::Set;
 use wanted::Wanted;

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use k8s_openapi::api::apps::v1::{DeploymentCondition, DeploymentStatus};
 
-use crate::time::Wall;
+use skein_base::time::Wall;
+use skein_object::time::KubeTime;
 
 use super::Step;
 use super::conditions::{

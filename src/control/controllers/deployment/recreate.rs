@@ -1,6 +1,6 @@
 //! The strategy Recreate: nothing new before all that is old is gone.
 
-use crate::object::kinds;
+use skein_object::kinds;
 
 use super::super::pod;
 use super::Step;

@@ -3,7 +3,7 @@
 
 use serde_json::{Value, json};
 
-use crate::store::Entry;
+use skein_state::store::Entry;
 
 use super::super::{edit, names, owner};
 use super::set::{DESIRED, MAX, Set};

@@ -5,11 +5,13 @@ use std::sync::Arc;
 use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetCondition};
 use serde_json::Value;
 
-use crate::object::{Key, kinds};
-use crate::store::{Change, Entry, Snapshot};
-use crate::time::Wall;
+use skein_base::time::Wall;
+use skein_object::time::KubeTime;
+use skein_object::{Key, kinds};
+use skein_state::store::{Change, Entry, Snapshot};
 
-use super::super::{edit, node::Nodes, pod};
+use super::super::node::Nodes;
+use super::super::{edit, pod};
 use super::revision;
 use super::wanted::Wanted;
 

@@ -6,9 +6,9 @@ use k8s_openapi::api::autoscaling::v2::{MetricIdentifier, MetricSpec, MetricTarg
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
-use crate::object::adapter::{CUSTOM, EXTERNAL};
-use crate::object::{Quantity, Selector, kinds};
-use crate::store::Snapshot;
+use skein_object::adapter::{CUSTOM, EXTERNAL};
+use skein_object::{Quantity, Selector, kinds};
+use skein_state::store::Snapshot;
 
 use super::target::{Target, kind_of};
 use super::usage::{Found, Pods, Unknown, Wanted, amount, is_near, shown, up};
@@ -112,7 +112,7 @@ impl<'a> Metric<'a> {
 
 /// Escapes a user's name for a path. An adapter may undo that before it looks for slashes, and then read another namespace.
 fn segment(name: &str) -> Result<String, String> {
-    match crate::object::validation::names::path_segment(name).pop() {
+    match skein_object::validation::names::path_segment(name).pop() {
         Some(fault) => Err(format!("{name:?} {fault}")),
         None => Ok(utf8_percent_encode(name, RESERVED).to_string()),
     }

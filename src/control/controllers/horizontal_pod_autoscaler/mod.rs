@@ -14,11 +14,11 @@ use std::time::Duration;
 
 use k8s_openapi::api::autoscaling::v2::{HorizontalPodAutoscaler, HorizontalPodAutoscalerSpec};
 
-use crate::object::fit::Resources;
-use crate::object::kinds::HORIZONTAL_POD_AUTOSCALER;
-use crate::object::{Key, NoteType};
-use crate::store::Snapshot;
-use crate::time::{Now, Wall};
+use skein_base::time::{Now, Wall};
+use skein_object::fit::Resources;
+use skein_object::kinds::HORIZONTAL_POD_AUTOSCALER;
+use skein_object::{Key, NoteType};
+use skein_state::store::Snapshot;
 
 use super::{Plan, note};
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::autoscaling::v2::{HPAScalingRules, HorizontalPodAutoscalerBehavior};
 
-use crate::time::Mono;
+use skein_base::time::Mono;
 
 use super::status::Told;
 

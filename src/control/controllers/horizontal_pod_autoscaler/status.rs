@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 
-use crate::object::{NoteType, Quantity};
-use crate::store::{Change, Entry, Precondition};
-use crate::time::Now;
+use skein_base::time::Now;
+use skein_object::{NoteType, Quantity};
+use skein_state::store::{Change, Entry, Precondition};
 
 use super::{COMPONENT, Plan, note};
 

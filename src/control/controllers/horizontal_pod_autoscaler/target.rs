@@ -5,10 +5,10 @@ use std::sync::Arc;
 use k8s_openapi::api::autoscaling::v2::CrossVersionObjectReference;
 use serde_json::Value;
 
-use crate::object::custom::{self, Definition};
-use crate::object::kinds::{CUSTOM_RESOURCE_DEFINITION, POD, Subresource};
-use crate::object::{Key, Kind, Selector, write};
-use crate::store::{Change, Entry, Precondition, Snapshot};
+use skein_object::custom::{self, Definition};
+use skein_object::kinds::{CUSTOM_RESOURCE_DEFINITION, POD, Subresource};
+use skein_object::{Key, Kind, Selector, write};
+use skein_state::store::{Change, Entry, Precondition, Snapshot};
 
 /// An object that has replicas.
 pub(super) struct Target {

@@ -7,16 +7,17 @@ use std::time::Duration;
 use k8s_openapi::api::autoscaling::v2::{HorizontalPodAutoscalerBehavior, MetricSpec};
 use serde_json::{Value, json};
 
+use skein_base::ids::{Revision, Uid};
+use skein_base::time::{Mono, Now, Wall};
+use skein_object::fit::Resources;
+use skein_object::kinds::{HORIZONTAL_POD_AUTOSCALER, POD};
+use skein_object::{Key, Quantity};
+use skein_state::store::Entry;
+
 use super::pace::Memory;
 use super::status::Told;
 use super::usage::{Pods, wanted};
 use super::{Measured, PodUse};
-use crate::ids::{Revision, Uid};
-use crate::object::fit::Resources;
-use crate::object::kinds::{HORIZONTAL_POD_AUTOSCALER, POD};
-use crate::object::{Key, Quantity};
-use crate::store::Entry;
-use crate::time::{Mono, Now, Wall};
 
 fn at(seconds: u64) -> Now {
     let wall = Wall::from_secs(1_763_900_000 + i64::try_from(seconds).unwrap());

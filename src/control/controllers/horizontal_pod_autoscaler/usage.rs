@@ -11,11 +11,13 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 use k8s_openapi::apimachinery::pkg::api::resource;
 use serde_json::{Value, json};
 
+use skein_base::time::{Now, Wall};
+use skein_object::Quantity;
+use skein_object::fit::amounts;
+use skein_object::time::KubeTime;
+use skein_state::store::Entry;
+
 use crate::controllers::pod::ready_since;
-use crate::object::Quantity;
-use crate::object::fit::amounts;
-use crate::store::Entry;
-use crate::time::{Now, Wall};
 
 use super::{Measured, PodUse};
 

@@ -5,10 +5,12 @@ use std::sync::Arc;
 use k8s_openapi::api::batch::v1::JobSpec;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 
+use skein_base::time::Wall;
+use skein_object::time::KubeTime;
+use skein_state::store::Entry;
+
 use crate::controllers::node::Nodes;
 use crate::controllers::{Plan, edit, pod};
-use crate::store::Entry;
-use crate::time::Wall;
 
 use super::TRACKING;
 

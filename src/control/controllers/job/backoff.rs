@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::time::Wall;
+use skein_base::time::Wall;
 
 use super::attempts::{Attempt, State};
 use super::left;

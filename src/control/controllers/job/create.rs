@@ -6,9 +6,10 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
+use skein_object::{Key, NoteType, kinds};
+use skein_state::store::{Change, Entry};
+
 use crate::controllers::{BURST, names, open, pod as pods};
-use crate::object::{Key, NoteType, kinds};
-use crate::store::{Change, Entry};
 
 use super::attempts::{Attempt, INDEX, State};
 use super::limits::{self, Failures};

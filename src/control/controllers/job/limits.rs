@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::ids::Uid;
+use skein_base::ids::Uid;
 
 use super::attempts::{Attempt, State};
 use super::{Sync, backoff, create, policy, verdict};

@@ -25,9 +25,10 @@ use std::time::Duration;
 
 use k8s_openapi::api::batch::v1::{Job, JobSpec, JobStatus, UncountedTerminatedPods};
 
-use crate::object::{Key, Note, NoteType, Selector, kinds};
-use crate::store::{Change, DeleteOptions, Entry, Precondition, Propagation, Snapshot};
-use crate::time::{Now, Wall};
+use skein_base::time::{Now, Wall};
+use skein_object::time::KubeTime;
+use skein_object::{Key, Note, NoteType, Selector, kinds};
+use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Propagation, Snapshot};
 
 use super::node::Nodes;
 use super::{BURST, Plan, edit, note, owner, pod};
@@ -310,7 +311,7 @@ pub fn released(pod: &Entry) -> Change {
 /// Tells whether a pod waits to be counted by a Job that is gone for good.
 pub fn is_forgotten(view: &Snapshot, pod: &Entry) -> bool {
     // Every pod of a Job has the label; most pods have not, and are not parsed.
-    pod.labels.contains_key(crate::object::defaults::JOB_NAME)
+    pod.labels.contains_key(skein_object::defaults::JOB_NAME)
         && pod.controller.is_none_or(|uid| view.by_uid(uid).is_none() && (view.is_gone(uid) || view.is_complete()))
         && edit::has_finalizer(&pod.value(), TRACKING)
 }

@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use k8s_openapi::api::batch::v1::{JobCondition, JobStatus};
 
-use crate::object::NoteType;
-use crate::time::{Now, Wall};
+use skein_base::time::{Now, Wall};
+use skein_object::NoteType;
+use skein_object::time::KubeTime;
 
 use super::attempts::{Attempt, State};
 use super::{Sync, left, number, policy, success};

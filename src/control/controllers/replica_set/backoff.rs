@@ -9,10 +9,11 @@ use std::time::Duration;
 use k8s_openapi::api::apps::v1::ReplicaSetSpec;
 use k8s_openapi::api::core::v1::Pod;
 
+use skein_base::time::{Now, Wall};
+use skein_object::kinds;
+use skein_state::store::{Entry, Snapshot};
+
 use crate::controllers::pod;
-use crate::object::kinds;
-use crate::store::{Entry, Snapshot};
-use crate::time::{Now, Wall};
 
 const LEAST: Duration = Duration::from_secs(10);
 const MOST: Duration = Duration::from_secs(300);

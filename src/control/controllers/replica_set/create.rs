@@ -5,13 +5,14 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use serde_json::{Value, json};
 
-use crate::ids::Uid;
-use crate::object::hold::{HOLD, PARTITION, SLOT, SLOT_OF, is_hold};
-use crate::object::{Key, NoteType, kinds};
-use crate::store::{Change, Entry, Snapshot};
+use skein_base::ids::Uid;
+use skein_object::hold::{HOLD, PARTITION, SLOT, SLOT_OF, is_hold};
+use skein_object::{Key, NoteType, kinds};
+use skein_state::store::{Change, Entry, Snapshot};
+
+use crate::controllers::{edit, names, note, pod as pods};
 
 use super::{Plan, Replica, component};
-use crate::controllers::{edit, names, note, pod as pods};
 
 /// Plans `count` new pods for the ReplicaSet that `set` shows. They get the slots of `lost` pods first, then the smallest
 /// that are free. `holder`: whose slots they hold, if they must never run twice.

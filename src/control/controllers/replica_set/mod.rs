@@ -21,9 +21,9 @@ use k8s_openapi::api::core::v1::Pod;
 use serde::Deserialize as _;
 use serde_json::json;
 
-use crate::object::{Key, Note, Selector, hold, kinds};
-use crate::store::{Change, Entry, Snapshot};
-use crate::time::Now;
+use skein_base::time::Now;
+use skein_object::{Key, Note, Selector, hold, kinds};
+use skein_state::store::{Change, Entry, Snapshot};
 
 use super::node::{Nodes, Standing};
 use super::{BURST, Plan, open, owner, pod};

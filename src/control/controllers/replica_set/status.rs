@@ -5,8 +5,9 @@ use std::time::Duration;
 use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetCondition, ReplicaSetStatus};
 use k8s_openapi::api::core::v1::Event;
 
-use crate::store::{Change, Entry, Precondition, Snapshot};
-use crate::time::{Now, Wall};
+use skein_base::time::{Now, Wall};
+use skein_object::time::KubeTime;
+use skein_state::store::{Change, Entry, Precondition, Snapshot};
 
 use super::{Plan, Replica, pod};
 

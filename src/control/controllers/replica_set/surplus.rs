@@ -10,14 +10,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::Pod;
 
-use crate::ids::Uid;
-use crate::object::{NoteType, kinds};
-use crate::store::{Change, DeleteOptions, Entry, Precondition, Snapshot};
-use crate::time::Wall;
+use skein_base::ids::Uid;
+use skein_base::time::Wall;
+use skein_object::time::KubeTime;
+use skein_object::{NoteType, kinds};
+use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Snapshot};
 
-use super::{Plan, Replica, component, create, pod};
 use crate::controllers::node::{Nodes, Standing};
 use crate::controllers::{is_made_by_caretaker, note};
+
+use super::{Plan, Replica, component, create, pod};
 
 /// Says how dear a pod is: cheaper ones are deleted first.
 const COST: &str = "controller.kubernetes.io/pod-deletion-cost";

@@ -4,9 +4,9 @@ use std::ops::Range;
 
 use serde_json::{Value, json};
 
-use crate::object::{Key, kinds};
-use crate::storage::{self, items, text};
-use crate::store::{Change, Entry, Snapshot, WatchEvent};
+use skein_object::{Key, kinds};
+use skein_state::storage::{self, items, text};
+use skein_state::store::{Change, Entry, Snapshot, WatchEvent};
 
 use super::super::{edit, owner};
 

@@ -2,9 +2,9 @@
 
 use serde_json::{Map, Value, json};
 
-use crate::object::hold::{HOLD, PARTITION, holds};
-use crate::object::{Key, kinds};
-use crate::store::Entry;
+use skein_object::hold::{HOLD, PARTITION, holds};
+use skein_object::{Key, kinds};
+use skein_state::store::Entry;
 
 use super::super::revisions::{POD_LABEL, Revision};
 use super::super::{edit, pod};

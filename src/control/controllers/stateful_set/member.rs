@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
 
-use crate::object::hold;
-use crate::store::Entry;
-use crate::time::{Now, Wall};
+use skein_base::time::{Now, Wall};
+use skein_object::hold;
+use skein_state::store::Entry;
 
 use super::super::node::Nodes;
 use super::super::revisions::POD_LABEL;

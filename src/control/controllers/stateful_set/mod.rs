@@ -17,13 +17,14 @@ mod wanted;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 
-use crate::object::{Key, Note, NoteType, Selector, kinds};
-use crate::store::{Change, Entry, Snapshot, WatchEvent};
-use crate::time::Now;
+use skein_base::time::Now;
+use skein_object::{Key, Note, NoteType, Selector, kinds};
+use skein_state::store::{Change, Entry, Snapshot, WatchEvent};
 
 use super::node::Nodes;
 use super::revisions::Revisions;
 use super::{Plan, note, owner};
+
 use claims::Claims;
 pub use claims::sets_of_claim;
 use member::{Members, ordinal};

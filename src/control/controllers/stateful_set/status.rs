@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::apps::v1::StatefulSetStatus;
 
-use crate::store::{Change, Entry, Precondition};
+use skein_state::store::{Change, Entry, Precondition};
 
 use super::super::Plan;
 use super::super::revisions::{Revision, Revisions};

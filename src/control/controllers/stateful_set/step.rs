@@ -3,8 +3,8 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use crate::object::NoteType;
-use crate::store::{Change, DeleteOptions, Entry, Precondition, Snapshot};
+use skein_object::NoteType;
+use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Snapshot};
 
 use super::super::node::{Nodes, Standing};
 use super::super::revisions::Revision;

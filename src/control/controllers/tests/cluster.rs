@@ -13,12 +13,14 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 
-use super::objects::{BROKEN, ready};
+use skein_base::ids::Revision;
+use skein_base::time::{Mono, Now, Wall};
+use skein_object::{Key, Kind, Note, fit, kinds};
+use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Propagation, Snapshot};
+
 use crate::controllers::{Controller, Plan, affected, always, concerned, pod, reconcile};
-use crate::ids::Revision;
-use crate::object::{Key, Kind, Note, fit, kinds};
-use crate::store::{Change, DeleteOptions, Entry, Precondition, Propagation, Snapshot};
-use crate::time::{Mono, Now, Wall};
+
+use super::objects::{BROKEN, ready};
 
 /// How many moves a cluster may need to come to rest.
 const PATIENCE: usize = 20_000;

@@ -2,11 +2,12 @@
 
 use serde_json::{Value, json};
 
+use skein_auth::authorization::defaults;
+use skein_object::Key;
+use skein_object::kinds::{CLUSTER_ROLE, CLUSTER_ROLE_BINDING};
+use skein_state::store::Propagation;
+
 use super::cluster::Cluster;
-use crate::authorization::defaults;
-use crate::object::Key;
-use crate::object::kinds::{CLUSTER_ROLE, CLUSTER_ROLE_BINDING};
-use crate::store::Propagation;
 
 fn role(name: &str) -> Key {
     Key::cluster(&CLUSTER_ROLE, name)

@@ -2,11 +2,13 @@
 
 use serde_json::{Value, json};
 
-use super::cluster::Cluster;
+use skein_base::time::Wall;
+use skein_object::{Key, kinds};
+use skein_state::store::{Change, Propagation};
+
 use crate::controllers::{Controller, look_after, reconcile};
-use crate::object::{Key, kinds};
-use crate::store::{Change, Propagation};
-use crate::time::Wall;
+
+use super::cluster::Cluster;
 
 /// The minute in which the cluster begins, as runs are named after it. It is 12:13:20.
 const FIRST: u64 = 1_763_900_000 / 60;

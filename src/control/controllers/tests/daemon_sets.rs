@@ -4,11 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
+use skein_object::{Key, kinds};
+use skein_state::store::{Change, Propagation, RETURNING, UNREACHABLE};
+
+use crate::controllers::{Controller, affected, look_after, pod, reconcile};
+
 use super::cluster::Cluster;
 use super::objects::{ready, set_image};
-use crate::controllers::{Controller, affected, look_after, pod, reconcile};
-use crate::object::{Key, kinds};
-use crate::store::{Change, Propagation, RETURNING, UNREACHABLE};
 
 fn daemon_set(name: &str) -> Value {
     json!({

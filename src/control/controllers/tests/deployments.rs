@@ -2,11 +2,13 @@
 
 use serde_json::json;
 
+use skein_object::{Key, kinds};
+use skein_state::store::Propagation;
+
+use crate::controllers::{Controller, reconcile};
+
 use super::cluster::Cluster;
 use super::objects::{BROKEN, condition, deployment, rollout_status, set_image};
-use crate::controllers::{Controller, reconcile};
-use crate::object::{Key, kinds};
-use crate::store::Propagation;
 
 const REVISION: &str = "deployment.kubernetes.io/revision";
 

@@ -2,9 +2,10 @@
 
 use serde_json::{Value, json};
 
+use skein_object::{Key, disruption, kinds};
+
 use super::cluster::Cluster;
 use super::objects::{condition, deployment};
-use crate::object::{Key, disruption, kinds};
 
 fn budget(c: &mut Cluster, spec: &Value) -> Key {
     let mut spec = spec.clone();

@@ -4,13 +4,15 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
+use skein_base::ids::Revision;
+use skein_base::time::Now;
+use skein_object::{Key, kinds};
+use skein_state::store::{Propagation, Snapshot};
+
+use crate::controllers::{Controller, reconcile};
+
 use super::cluster::Cluster;
 use super::objects::deployment;
-use crate::controllers::{Controller, reconcile};
-use crate::ids::Revision;
-use crate::object::{Key, kinds};
-use crate::store::{Propagation, Snapshot};
-use crate::time::Now;
 
 fn owned(c: &Cluster, name: &str, owners: &[&Key]) -> Value {
     let reference = |key: &&Key| {
@@ -202,13 +204,13 @@ fn what_a_displaced_owner_had_lives_on_and_is_taken_over_by_whoever_selects_it()
     // An older Deployment of the same name comes from the other side of a cut.
     let mut older = c.value(&key);
     let displaced = set.owners[0];
-    older["metadata"]["uid"] = crate::ids::Uid([9; 16]).to_string().into();
+    older["metadata"]["uid"] = skein_base::ids::Uid([9; 16]).to_string().into();
     c.replace(&key, older);
     c.view.set_displaced(displaced, true);
     c.settle();
     let after = c.entries(&kinds::REPLICA_SET);
     assert_eq!(after.iter().map(|e| e.uid).collect::<Vec<_>>(), [set.uid], "the same ReplicaSet");
-    assert_eq!(after[0].controller, Some(crate::ids::Uid([9; 16])), "has another owner");
+    assert_eq!(after[0].controller, Some(skein_base::ids::Uid([9; 16])), "has another owner");
     assert_eq!(c.pod_names(), pods, "no pod was touched");
 }
 
@@ -217,11 +219,11 @@ fn an_owner_that_is_not_known_to_be_gone_is_not_gone_because_another_has_its_nam
     let mut c = Cluster::new(1);
     let owner = c.create(config_map("a"));
     let mut child = owned(&c, "child", &[&owner]);
-    child["metadata"]["ownerReferences"][0]["uid"] = crate::ids::Uid([9; 16]).to_string().into();
+    child["metadata"]["ownerReferences"][0]["uid"] = skein_base::ids::Uid([9; 16]).to_string().into();
     let child = c.create(child);
     c.settle();
     assert!(c.exists(&child), "its owner may be still on its way");
-    c.view.set_gone(crate::ids::Uid([9; 16]), false);
+    c.view.set_gone(skein_base::ids::Uid([9; 16]), false);
     let plan = reconcile(Controller::Garbage, &c.view, &child, c.now);
     assert_eq!(plan.changes.len(), 1, "the tombstone has come");
 }

@@ -4,11 +4,13 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
+use skein_object::{Key, kinds};
+use skein_state::store::{Change, DeleteOptions, Precondition, Propagation};
+
+use crate::controllers::job::TRACKING;
+
 use super::cluster::Cluster;
 use super::objects::condition;
-use crate::controllers::job::TRACKING;
-use crate::object::{Key, kinds};
-use crate::store::{Change, DeleteOptions, Precondition, Propagation};
 
 fn job(spec: &Value) -> Value {
     let mut job = json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "pi", "namespace": "shop"},

@@ -4,11 +4,13 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use skein_object::{Key, kinds};
+use skein_state::store::{Change, Precondition, Propagation, RETURNING, UNREACHABLE};
+
+use crate::controllers::{Controller, reconcile};
+
 use super::cluster::Cluster;
 use super::objects::{deployment, rollout_status, set_image};
-use crate::controllers::{Controller, reconcile};
-use crate::object::{Key, kinds};
-use crate::store::{Change, Precondition, Propagation, RETURNING, UNREACHABLE};
 
 /// A node that does not answer, and what its kubelet said of its pods.
 pub struct Away {

@@ -2,11 +2,13 @@
 
 use serde_json::json;
 
+use skein_object::{Key, kinds};
+use skein_state::store::Propagation;
+
+use crate::controllers::{BURST, Controller, reconcile};
+
 use super::cluster::Cluster;
 use super::objects::deployment;
-use crate::controllers::{BURST, Controller, reconcile};
-use crate::object::{Key, kinds};
-use crate::store::Propagation;
 
 fn shop() -> Key {
     Key::cluster(&kinds::NAMESPACE, "shop")

@@ -2,11 +2,13 @@
 
 use serde_json::{Value, json};
 
+use skein_object::{Key, kinds};
+use skein_state::store::{Change, DeleteOptions, Precondition, UNREACHABLE};
+
+use crate::controllers::{Controller, reconcile};
+
 use super::cluster::Cluster;
 use super::objects::deployment;
-use crate::controllers::{Controller, reconcile};
-use crate::object::{Key, kinds};
-use crate::store::{Change, DeleteOptions, Precondition, UNREACHABLE};
 
 fn pod(name: &str, node: Option<&str>, phase: &str) -> Value {
     let mut pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "namespace": "shop"},

@@ -1,9 +1,10 @@
 //! The PriorityClasses that every cluster has.
 
+use skein_object::Key;
+use skein_object::kinds::PRIORITY_CLASS;
+use skein_state::store::Propagation;
+
 use super::cluster::Cluster;
-use crate::object::Key;
-use crate::object::kinds::PRIORITY_CLASS;
-use crate::store::Propagation;
 
 #[test]
 fn every_cluster_has_two_classes_and_they_are_made_again() {

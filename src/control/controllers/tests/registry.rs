@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
+use skein_object::{Kind, kinds};
+
 use crate::controllers::registry::{Controller, ROWS, Row};
-use crate::object::{Kind, kinds};
 
 #[test]
 fn no_two_controllers_share_a_name_or_an_account() {
@@ -58,7 +59,7 @@ fn name(row: &Row) -> String {
 
 /// The code of each file and folder of this room, without comments and tests.
 fn sources() -> BTreeMap<String, String> {
-    let room = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/controllers");
+    let room = Path::new(env!("CARGO_MANIFEST_DIR")).join("controllers");
     let parts = fs::read_dir(room).unwrap().map(|part| part.unwrap().path()).filter(|part| !part.ends_with("tests"));
     parts.map(|part| (part.file_stem().unwrap().to_str().unwrap().replace('_', ""), code(&part))).collect()
 }

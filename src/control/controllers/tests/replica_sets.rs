@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use skein_object::{Key, kinds};
+use skein_state::store::{Change, Propagation};
+
+use crate::controllers::{BURST, Controller, reconcile, refused};
+
 use super::cluster::Cluster;
 use super::objects::BROKEN;
-use crate::controllers::{BURST, Controller, reconcile, refused};
-use crate::object::{Key, kinds};
-use crate::store::{Change, Propagation};
 
 fn replica_set(name: &str, replicas: usize) -> Value {
     json!({

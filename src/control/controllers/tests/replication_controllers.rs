@@ -2,8 +2,9 @@
 
 use serde_json::json;
 
+use skein_object::{Key, kinds};
+
 use super::cluster::Cluster;
-use crate::object::{Key, kinds};
 
 #[test]
 fn one_keeps_its_pods_adopts_and_releases() {

@@ -2,9 +2,10 @@
 
 use serde_json::{Value, json};
 
+use skein_object::Key;
+
 use super::cluster::Cluster;
 use super::objects::deployment;
-use crate::object::Key;
 
 fn quota(c: &mut Cluster, spec: &Value) -> Key {
     c.create(json!({"apiVersion": "v1", "kind": "ResourceQuota", "metadata": {"name": "few", "namespace": "shop"},

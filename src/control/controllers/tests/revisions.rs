@@ -2,10 +2,12 @@
 
 use serde_json::{Value, json};
 
+use skein_object::{Key, Selector, kinds};
+
+use crate::controllers::revisions::{POD_LABEL, Revision, Revisions};
+
 use super::cluster::Cluster;
 use super::objects::set_image;
-use crate::controllers::revisions::{POD_LABEL, Revision, Revisions};
-use crate::object::{Key, Selector, kinds};
 
 const OWNER: &str = "history-owner";
 

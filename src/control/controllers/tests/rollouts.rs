@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
+use skein_object::{Key, kinds};
+use skein_state::store::Propagation;
+
 use super::cluster::Cluster;
 use super::objects::{BROKEN, deployment, ready, rollout_status, set_image};
-use crate::object::{Key, kinds};
-use crate::store::Propagation;
 
 /// Rolls from one image to the next under one strategy and checks the bounds in every state on the way. With every
 /// fourth seed the view lags: a ReplicaSet may then still make pods for a size it lost meanwhile, but those that work

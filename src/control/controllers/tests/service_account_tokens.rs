@@ -2,10 +2,12 @@
 
 use serde_json::json;
 
-use super::cluster::Cluster;
+use skein_object::Key;
+use skein_state::store::Propagation;
+
 use crate::controllers::{Controller, look_after, reconcile};
-use crate::object::Key;
-use crate::store::Propagation;
+
+use super::cluster::Cluster;
 
 fn secret(c: &mut Cluster, name: &str, account: &str) -> Key {
     let annotations = json!({"kubernetes.io/service-account.name": account});

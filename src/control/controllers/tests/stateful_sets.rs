@@ -2,12 +2,14 @@
 
 use serde_json::{Value, json};
 
+use skein_object::{Key, kinds};
+use skein_state::store::{Change, Propagation, RETURNING};
+
+use crate::controllers::{BURST, Controller, look_after, reconcile, refused};
+
 use super::cluster::Cluster;
 use super::lost_nodes::{Away, taint};
 use super::objects::{BROKEN, ready, set_image};
-use crate::controllers::{BURST, Controller, look_after, reconcile, refused};
-use crate::object::{Key, kinds};
-use crate::store::{Change, Propagation, RETURNING};
 
 pub fn stateful_set(name: &str, replicas: usize) -> Value {
     json!({

@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
+use skein_base::ids::{Revision, Uid};
+use skein_object::{Key, kinds};
+use skein_state::store::{Change, DeleteOptions, Entry, Propagation, Rejected};
+
 use super::cluster::Cluster;
-use crate::ids::{Revision, Uid};
-use crate::object::{Key, kinds};
-use crate::store::{Change, DeleteOptions, Entry, Propagation, Rejected};
 
 impl Cluster {
     /// Makes a change as the store would.

@@ -2,9 +2,10 @@
 
 use serde_json::{Value, json};
 
+use skein_object::{Key, kinds};
+use skein_state::store::{RETURNING, UNREACHABLE};
+
 use super::cluster::Cluster;
-use crate::object::{Key, kinds};
-use crate::store::{RETURNING, UNREACHABLE};
 
 fn node(name: &str) -> Key {
     Key::cluster(&kinds::NODE, name)

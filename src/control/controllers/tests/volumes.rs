@@ -4,13 +4,17 @@
 
 use serde_json::{Value, json};
 
+use skein_object::time::KubeTime;
+use skein_object::{Key, kinds};
+use skein_state::storage::chores::{self, Chore, Held};
+use skein_state::storage::{self, Claim, Deed, PROMOTE, Volume, copies, disk};
+use skein_state::store::Propagation::Background;
+use skein_state::store::{UNREACHABLE, WatchEvent};
+
+use crate::controllers::{Controller, reconcile};
+
 use super::cluster::Cluster;
 use super::stateful_sets::stateful_set;
-use crate::controllers::{Controller, reconcile};
-use crate::object::{Key, kinds};
-use crate::storage::chores::{self, Chore, Held};
-use crate::storage::{self, Claim, Deed, PROMOTE, Volume, copies, disk};
-use crate::store::{Propagation::Background, UNREACHABLE, WatchEvent};
 
 fn over(mut object: Value, more: Value) -> Value {
     json_patch::merge(&mut object, &more);

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use serde_json::json;
 
-use crate::object::{NoteType, kinds};
-use crate::storage::{self, Claim, Volume, drivers, items};
-use crate::store::Snapshot;
+use skein_object::{NoteType, kinds};
+use skein_state::storage::{self, Claim, Volume, drivers, items};
+use skein_state::store::Snapshot;
 
 use super::super::{Plan, note};
 

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use crate::object::NoteType::Warning;
-use crate::storage::copies::{self, Copy};
-use crate::storage::damage::{self, Cause};
-use crate::storage::disk::{self, Disk};
-use crate::storage::{Claim, Deed, PROMOTE};
-use crate::store::Snapshot;
-use crate::time::Wall;
+use skein_base::time::Wall;
+use skein_object::NoteType::Warning;
+use skein_state::storage::copies::{self, Copy};
+use skein_state::storage::damage::{self, Cause};
+use skein_state::storage::disk::{self, Disk};
+use skein_state::storage::{Claim, Deed, PROMOTE};
+use skein_state::store::Snapshot;
 
 use super::super::volumes::{doing, telling};
 use super::super::{Plan, edit};

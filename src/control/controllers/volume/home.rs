@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use crate::object::NoteType::{Normal, Warning};
-use crate::object::kinds;
-use crate::storage::disk::{self, Disk};
-use crate::storage::{Claim, Deed, PROMOTE, copies, damage};
-use crate::store::{Change, DeleteOptions, Entry, Precondition, Snapshot};
-use crate::time::Wall;
+use skein_base::time::Wall;
+use skein_object::NoteType::{Normal, Warning};
+use skein_object::kinds;
+use skein_object::time::KubeTime;
+use skein_state::storage::disk::{self, Disk};
+use skein_state::storage::{Claim, Deed, PROMOTE, copies, damage};
+use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Snapshot};
 
 use super::super::volumes::{doing, telling};
 use super::super::{Plan, edit};

@@ -7,12 +7,12 @@ mod home;
 
 use std::time::Duration;
 
-use crate::object::Key;
-use crate::object::NoteType::Warning;
-use crate::storage::disk::{self, Disk};
-use crate::storage::{self, Claim, Deed, Sort, VOLUME_PROTECTION, Volume, text};
-use crate::store::{Change, Snapshot};
-use crate::time::{Now, Wall};
+use skein_base::time::{Now, Wall};
+use skein_object::Key;
+use skein_object::NoteType::Warning;
+use skein_state::storage::disk::{self, Disk};
+use skein_state::storage::{self, Claim, Deed, Sort, VOLUME_PROTECTION, Volume, text};
+use skein_state::store::{Change, Snapshot};
 
 use super::volumes::{doing, telling};
 use super::{Plan, edit};

@@ -4,8 +4,8 @@ pub mod wakes;
 
 use std::time::Duration;
 
-use crate::object::NoteType;
-use crate::store::{Change, Entry};
+use skein_object::NoteType;
+use skein_state::store::{Change, Entry};
 
 use super::{Plan, note};
 

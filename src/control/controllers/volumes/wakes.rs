@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use crate::object::kinds::{CSI_DRIVER, NODE, PERSISTENT_VOLUME, PERSISTENT_VOLUME_CLAIM, POD, STORAGE_CLASS};
-use crate::object::{Key, kinds};
-use crate::storage::disk::{self, Disk};
-use crate::storage::{Deed, snapshots, text};
-use crate::store::{Entry, Snapshot, WatchEvent};
+use skein_object::Key;
+use skein_object::kinds::{self, CSI_DRIVER, NODE, PERSISTENT_VOLUME, PERSISTENT_VOLUME_CLAIM, POD, STORAGE_CLASS};
+use skein_state::storage::disk::{self, Disk};
+use skein_state::storage::{Deed, snapshots, text};
+use skein_state::store::{Entry, Snapshot, WatchEvent};
 
 /// Names the claims.
 pub fn claims(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {

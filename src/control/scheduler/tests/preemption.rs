@@ -3,8 +3,9 @@
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
+use skein_state::store::visits;
+
 use super::*;
-use crate::store::visits;
 
 /// A pod of some priority that asks for processors.
 fn ranked(priority: i32, cpu: &str) -> Value {

@@ -1,7 +1,8 @@
 //! Where claims let pods go.
 
+use skein_state::storage::{class, disk};
+
 use super::*;
-use crate::storage::{class, disk};
 
 /// Two nodes of which n1 has 10 GiB for volumes, and the claims `a` and `b` of 6 GiB.
 fn cluster(class: &str, mode: &str) -> Cluster {

@@ -6,9 +6,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::world::{Node, PATIENCE, pair};
-use crate::handle::{Call, Calls};
+use skein_io::{Call, Calls};
+
 use crate::mesh::Event;
+
+use super::world::{Node, PATIENCE, pair};
 
 fn target() -> Call {
     Call::Tcp("10.240.0.2:80".parse().unwrap())

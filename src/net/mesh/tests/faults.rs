@@ -5,10 +5,11 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use tokio::time::timeout;
 
+use skein_base::transport::Lane;
+
+use crate::mesh::{Event, limits};
+
 use super::world::{Line, Node, directory, free, id, name, ordered, pair};
-use crate::mesh::Event;
-use crate::mesh::limits;
-use crate::node::message::Lane;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restarted_peer_is_gone_by_reset_and_back_within_two_seconds() {

@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::world::{Node, directory, free, name, pair};
+use skein_base::transport::Lane;
+
 use crate::mesh::{Event, limits};
-use crate::node::message::Lane;
+
+use super::world::{Node, directory, free, name, pair};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_connect_and_exchange_frames_on_both_lanes() {

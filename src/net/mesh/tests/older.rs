@@ -11,8 +11,9 @@ use libp2p::identity::Keypair;
 use libp2p::{PeerId, Transport, noise, tcp, yamux};
 use tokio::time::timeout;
 
-use super::world::{PATIENCE, key};
 use crate::mesh::{identity, transport};
+
+use super::world::{PATIENCE, key};
 
 type Built = Boxed<(PeerId, StreamMuxerBox)>;
 

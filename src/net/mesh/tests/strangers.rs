@@ -9,10 +9,12 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::timeout;
 
-use super::world::{Node, PATIENCE, directory, free, id, name, pair};
-use crate::handle::{Call, Stream};
+use skein_base::transport::Lane;
+use skein_io::{Call, Stream};
+
 use crate::mesh::{Directory, Event};
-use crate::node::message::Lane;
+
+use super::world::{Node, PATIENCE, directory, free, id, name, pair};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_raw_connection_is_closed_and_hears_nothing_of_the_cluster() {

@@ -10,9 +10,10 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use crate::ids::NodeId;
+use skein_base::ids::NodeId;
+use skein_base::transport::Lane;
+
 use crate::mesh::{Config, Directory, Event, Mesh, Peer};
-use crate::node::message::Lane;
 
 /// How long a test waits for what must come.
 pub const PATIENCE: Duration = Duration::from_secs(5);

@@ -27,11 +27,12 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::handle::{Call, Stream};
-use crate::ids::NodeId;
+use skein_base::ids::NodeId;
+use skein_io::{Call, Stream};
 
 use super::tls::{Tls, peer_of};
 use super::{Directory, identity, limits};
+
 use stream::Bodies;
 
 /// A record of TLS's handshake begins so; libp2p's negotiation never does.

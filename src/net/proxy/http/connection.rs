@@ -17,13 +17,14 @@ use tokio::io::copy_bidirectional;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
-use crate::handle::Stream;
+use skein_io::Stream;
+use skein_routing::policy::GATEWAY;
+use skein_routing::routes::{Backends, Listen};
+
 use crate::proxy::access::Client;
 use crate::proxy::dial::dial;
 use crate::proxy::guide::by_rule;
 use crate::proxy::shared::{Shared, lock};
-use crate::routing::policy::GATEWAY;
-use crate::routing::routes::{Backends, Listen};
 
 use super::exchange;
 use super::tls::{self, Greeted};

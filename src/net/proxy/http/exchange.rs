@@ -11,8 +11,9 @@ use hyper::upgrade::OnUpgrade;
 use hyper::{Request, Response, StatusCode, Version};
 use hyper_util::rt::TokioIo;
 
+use skein_routing::http::{CHALLENGE_PATH, draw, plain};
+
 use crate::proxy::shared::lock;
-use crate::routing::http::{CHALLENGE_PATH, draw, plain};
 
 use super::bodies::{Answer, Question};
 use super::connection::Connection;
@@ -47,8 +48,12 @@ async fn route(visit: &mut Visit, request: Request<Incoming>) -> Result<Response
     {
         return Ok(Answer::own(200, proof.clone()));
     }
-    let choice =
-        web.entrance(connection.listen).ok_or(404_u16)?.choose(connection.greeted.as_deref(), &host, &path, &head)?;
+    let choice = web.entrance(connection.listen).ok_or(404_u16)?.choose(
+        connection.greeted.as_deref(),
+        &host,
+        &path,
+        &headers::RequestHead(&head),
+    )?;
     let rule = &web.rules[choice.rule];
     visit.route.clone_from(&rule.source);
     let share = draw(&rule.shares, if rule.shares.len() > 1 { rand::random() } else { 0 });

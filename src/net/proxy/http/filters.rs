@@ -12,7 +12,7 @@ use hyper::{HeaderMap, Method, Response};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::sync::{Semaphore, oneshot};
 
-use crate::routing::http::{
+use skein_routing::http::{
     Auth, CHALLENGE_PATH, Choice, Cors, Filter, NewPath, Redirect, Rule, Upstream, VARIABLES, plain,
 };
 

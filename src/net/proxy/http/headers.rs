@@ -8,7 +8,7 @@ use hyper::header::{
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, Method, Version};
 
-use crate::routing::http::{Asked, Edit};
+use skein_routing::http::{Asked, Edit};
 
 use super::connection::Connection;
 
@@ -16,17 +16,20 @@ use super::connection::Connection;
 pub(super) const HOPS: HeaderName = HeaderName::from_static("x-skein-hops");
 const MOST_HOPS: usize = 8;
 
-impl Asked for Parts {
+/// A request head, as the routing rules read it.
+pub(super) struct RequestHead<'a>(pub &'a Parts);
+
+impl Asked for RequestHead<'_> {
     fn method(&self) -> &str {
-        self.method.as_str()
+        self.0.method.as_str()
     }
 
     fn query(&self) -> &str {
-        self.uri.query().unwrap_or_default()
+        self.0.uri.query().unwrap_or_default()
     }
 
     fn header(&self, name: &str) -> Option<Cow<'_, str>> {
-        let all = self.headers.get_all(name).iter().map(|value| String::from_utf8_lossy(value.as_bytes()));
+        let all = self.0.headers.get_all(name).iter().map(|value| String::from_utf8_lossy(value.as_bytes()));
         all.reduce(|all, next| format!("{all},{next}").into())
     }
 }

@@ -18,10 +18,11 @@ use hyper::client::conn::{http1, http2};
 use hyper::{Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 
-use crate::handle::Stream;
+use skein_io::Stream;
+use skein_routing::http::Upstream;
+
 use crate::proxy::shared::{Shared, lock};
 use crate::proxy::target::Pick;
-use crate::routing::http::Upstream;
 
 use super::bodies::Question;
 use super::connection::BUFFER;

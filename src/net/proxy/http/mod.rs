@@ -16,7 +16,7 @@ mod upstream;
 
 use std::path::PathBuf;
 
-use crate::routing::http::Web;
+use skein_routing::http::Web;
 
 pub(super) use connection::{health, serve};
 pub use trust::system_roots;

@@ -10,10 +10,12 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::Notify;
 
+use skein_base::transport::Protocol;
+use skein_routing::Routes;
+use skein_routing::routes::{Listen, Name};
+
 use crate::proxy::access::Access;
 use crate::proxy::shared::lock;
-use crate::routing::Routes;
-use crate::routing::routes::{Listen, Name, Protocol};
 
 /// A refusal is reported again after this time, if requests still meet it.
 const REPORT_INTERVAL: Duration = Duration::from_secs(600);
@@ -114,9 +116,10 @@ impl Refusals {
 mod tests {
     use std::sync::Arc;
 
+    use skein_routing::http::{Entrance, Web};
+    use skein_routing::machine::Machine;
+
     use super::*;
-    use crate::routing::http::{Entrance, Web};
-    use crate::routing::machine::Machine;
 
     #[test]
     fn only_addresses_outside_the_cluster_are_dialled() {

@@ -14,10 +14,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::StartHandshake;
 
-use crate::handle::Stream;
+use skein_io::Stream;
+use skein_routing::http::{Entrance, Mode, Pair, Site, Web};
+use skein_routing::routes::Listen;
+
 use crate::proxy::shared::{Shared, lock};
-use crate::routing::http::{Entrance, Mode, Pair, Site, Web};
-use crate::routing::routes::Listen;
 
 use super::connection::BUFFER;
 

@@ -16,9 +16,10 @@ use tokio_rustls::TlsConnector;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 
-use crate::handle::Stream;
+use skein_io::Stream;
+use skein_routing::http::{Roots, Trust, Upstream, Web};
+
 use crate::proxy::shared::lock;
-use crate::routing::http::{Roots, Trust, Upstream, Web};
 
 use super::tls::is_for;
 

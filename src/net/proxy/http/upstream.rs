@@ -12,13 +12,15 @@ use hyper::http::request::Parts;
 use hyper::{Request, Response, Uri, Version};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use crate::handle::Stream;
+use skein_base::transport::Protocol;
+use skein_io::Stream;
+use skein_routing::http::{Place, Rule, Upstream};
+use skein_routing::routes::Listen;
+
 use crate::proxy::dial::dial;
 use crate::proxy::shared::Shared;
 use crate::proxy::target::Pick;
 use crate::proxy::tcp::prepare;
-use crate::routing::http::{Place, Rule, Upstream};
-use crate::routing::routes::{Listen, Protocol};
 
 use super::bodies::{Answer, Progress, Question};
 use super::connection::{BUFFER, Connection};

@@ -1,6 +1,6 @@
 //! The sizes of the budgets, and the rule that divides each among namespaces.
 
-use crate::election::{MAX_ALL, MAX_STATE};
+use skein_consensus::election::{MAX_ALL, MAX_STATE};
 
 const KIB: usize = 1024;
 

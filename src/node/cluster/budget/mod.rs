@@ -10,18 +10,20 @@ mod usage;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::election::{self, Registers};
-use crate::features::Feature;
-use crate::ids::Term;
-use crate::node::Node;
-use crate::node::office::holders;
-use crate::object::{Key, Note, NoteType, kinds};
-use crate::storage::Deed;
-use crate::store::{Entry, Snapshot};
-use crate::time::Now;
-use crate::trust::credential;
+use skein_auth::trust::credential;
+use skein_base::features::Feature;
+use skein_base::ids::Term;
+use skein_base::time::Now;
+use skein_consensus::election::{self, Registers};
+use skein_object::{Key, Note, NoteType, kinds};
+use skein_state::storage::Deed;
+use skein_state::store::{Entry, Snapshot};
+
+use crate::Node;
+use crate::office::holders;
 
 use super::leases::record::{self, Record};
+
 use limits::SYSTEM_NAMESPACE;
 use usage::{Charge, StateSize, Usage};
 
@@ -54,7 +56,7 @@ impl Node {
     ///
     /// # Errors
     /// A message that names the owner and the limit, if the write does not fit.
-    pub(in crate::node) fn charge_register(&mut self, demand: Demand) -> Result<(), String> {
+    pub(crate) fn charge_register(&mut self, demand: Demand) -> Result<(), String> {
         let charge = self.check_register(&demand)?;
         self.cluster.leading.budget.usage.record(demand.register, charge);
         Ok(())
@@ -71,7 +73,7 @@ impl Node {
     }
 
     /// Records a Warning Event about an object that waits because of a budget.
-    pub(in crate::node) fn report_over_budget(&mut self, now: Now, about: Key, reason: &'static str, message: String) {
+    pub(crate) fn report_over_budget(&mut self, now: Now, about: Key, reason: &'static str, message: String) {
         let Some(uid) = self.ledger.store.snapshot().get(&about).map(|entry| entry.uid) else { return };
         let (kind, field_path) = (NoteType::Warning, String::new());
         self.ledger.note(now, &Note { regarding: about, uid, field_path, kind, reason, message, component: "agent" });

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::node::leases::record::{MAX_LEASES, size};
+use crate::leases::record::{MAX_LEASES, size};
 
 use super::limits::{Pool, SYSTEM_NAMESPACE, capacity_and_reserve};
 

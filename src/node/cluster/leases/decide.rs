@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use crate::election::{self, ProposalId, Stamp, Undecided};
-use crate::ids::NodeId;
-use crate::node::Node;
-use crate::node::cluster::budget::Limits;
-use crate::node::message::Message;
-use crate::time::Now;
+use skein_base::ids::NodeId;
+use skein_base::time::Now;
+use skein_consensus::election::{self, ProposalId, Stamp, Undecided};
+
+use crate::Node;
+use crate::cluster::budget::Limits;
+use crate::message::Message;
 
 use super::record::{self, LeaseWrite, Refusal, version_of};
 
@@ -29,7 +30,7 @@ pub enum Asker {
 
 impl Node {
     /// Another member asks for a write.
-    pub(in crate::node) fn lease_asked(&mut self, now: Now, from: NodeId, id: u64, write: LeaseWrite) {
+    pub(crate) fn lease_asked(&mut self, now: Now, from: NodeId, id: u64, write: LeaseWrite) {
         let taken = self.cluster.leases.taken.entry(from).or_default();
         if !taken.insert(id) {
             return;
@@ -81,7 +82,7 @@ impl Node {
     }
 
     /// The election says what became of a proposal.
-    pub(in crate::node) fn lease_decided(&mut self, now: Now, id: ProposalId, result: Result<(), Undecided>) {
+    pub(crate) fn lease_decided(&mut self, now: Now, id: ProposalId, result: Result<(), Undecided>) {
         let found = self.cluster.leases.deciding.iter().find(|(_, (deciding, _))| *deciding == id);
         let Some((key, asker)) = found.map(|(key, (_, asker))| (key.clone(), *asker)) else { return };
         self.cluster.leases.deciding.remove(&key);
@@ -103,7 +104,7 @@ impl Node {
     }
 
     /// This node leads no more: what waits was not done.
-    pub(in crate::node) fn no_lease_can_be_decided(&mut self, now: Now) {
+    pub(crate) fn no_lease_can_be_decided(&mut self, now: Now) {
         for (asker, _) in std::mem::take(&mut self.cluster.leases.queue) {
             self.answer_lease(now, asker, Err(Refusal::NotLeader));
         }

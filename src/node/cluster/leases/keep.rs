@@ -3,14 +3,15 @@
 
 use std::time::Duration;
 
-use crate::election::Registers;
-use crate::features::Feature;
-use crate::node::Node;
-use crate::node::cluster::Cluster;
-use crate::node::ledger::Ledger;
-use crate::object::kinds;
-use crate::store::{Author, Change, Precondition};
-use crate::time::Now;
+use skein_base::features::Feature;
+use skein_base::time::Now;
+use skein_consensus::election::Registers;
+use skein_object::kinds;
+use skein_state::store::{Author, Change, Precondition};
+
+use crate::Node;
+use crate::cluster::Cluster;
+use crate::ledger::Ledger;
 
 use super::decide::Asker;
 use super::record::{
@@ -28,7 +29,7 @@ impl Cluster {
     }
 
     /// Shows what registers say of Leases now.
-    pub(in crate::node::cluster) fn show_leases(&mut self, now: Now, ledger: &mut Ledger, registers: &Registers) {
+    pub(in crate::cluster) fn show_leases(&mut self, now: Now, ledger: &mut Ledger, registers: &Registers) {
         let leases = registers.range(REGISTERS.to_owned()..).take_while(|(key, _)| key.starts_with(REGISTERS));
         for (name, register) in leases {
             let read = Record::read(&register.value);
@@ -51,7 +52,7 @@ impl Cluster {
 
 impl Node {
     /// Does what is due as the leader.
-    pub(in crate::node) fn keep_leases(&mut self, now: Now) {
+    pub(crate) fn keep_leases(&mut self, now: Now) {
         if !self.cluster.leading.is_leader()
             || now.mono < self.cluster.leases.next_look
             || !self.may_use(Feature::Leases)

@@ -22,16 +22,17 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::election::{ProposalId, Stamp};
-use crate::features::Feature;
-use crate::ids::NodeId;
-use crate::node::Node;
-use crate::node::cluster::Cluster;
-use crate::node::ledger::{Ledger, Waiter};
-use crate::node::message::Message;
-use crate::object::{Key, json, kinds};
-use crate::store::{After, Change, Committed, Decision, Rejected, Store, class};
-use crate::time::{Mono, Now};
+use skein_base::features::Feature;
+use skein_base::ids::NodeId;
+use skein_base::time::{Mono, Now};
+use skein_consensus::election::{ProposalId, Stamp};
+use skein_object::{Key, json, kinds};
+use skein_state::store::{After, Change, Committed, Decision, Rejected, Store, class};
+
+use crate::Node;
+use crate::cluster::Cluster;
+use crate::ledger::{Ledger, Waiter};
+use crate::message::Message;
 
 use decide::Asker;
 use record::{LeaseWrite, MAX_LEASE, Record, Refusal, Version, register_of};
@@ -43,7 +44,7 @@ const YOUNG: Duration = Duration::from_secs(5);
 
 /// Leases as this node shows them, and writes under way.
 #[derive(Default)]
-pub(in crate::node) struct Leases {
+pub(crate) struct Leases {
     /// What was handed to the store, by register.
     shown: BTreeMap<String, (Key, Version)>,
     /// Writes that this node has asked the leader for.
@@ -129,7 +130,7 @@ impl Cluster {
 
 impl Node {
     /// Has the leader decide a change to a Lease; `waiter` is told when it is shown, or that it is not.
-    pub(in crate::node) fn ask_for_lease(&mut self, now: Now, change: Change, waiter: Waiter) -> Result<(), Rejected> {
+    pub(crate) fn ask_for_lease(&mut self, now: Now, change: Change, waiter: Waiter) -> Result<(), Rejected> {
         match self.cluster.prepare(now, &mut self.ledger, change)? {
             Prepared::Same(committed) => self.tell(now, waiter, committed),
             Prepared::Ask(ask) => {
@@ -156,7 +157,7 @@ impl Node {
     }
 
     /// The leader answers.
-    pub(in crate::node) fn lease_answered(&mut self, now: Now, from: NodeId, id: u64, answer: Result<Stamp, Refusal>) {
+    pub(crate) fn lease_answered(&mut self, now: Now, from: NodeId, id: u64, answer: Result<Stamp, Refusal>) {
         let Some(asked) = self.cluster.leases.asked.get_mut(&id).filter(|asked| asked.leader == from) else { return };
         match answer {
             Ok(stamp) => asked.decided = asked.decided.or(Some(stamp)),
@@ -192,7 +193,7 @@ impl Node {
     }
 
     /// Answers whoever waits for a write that is in effect and shown here, or was and is no more.
-    pub(in crate::node) fn answer_leases(&mut self, now: Now) {
+    pub(crate) fn answer_leases(&mut self, now: Now) {
         if self.cluster.leases.asked.is_empty() {
             return;
         }
@@ -218,7 +219,7 @@ impl Node {
     }
 
     /// Ends the wait for answers that will not come.
-    pub(in crate::node) fn give_up_on_leases(&mut self, now: Now) {
+    pub(crate) fn give_up_on_leases(&mut self, now: Now) {
         let until = *self.cluster.leases.young_until.get_or_insert(now.mono + YOUNG);
         self.cluster.leases.is_young = now.mono < until;
         let leader = self.cluster.leading.leader(self.ledger.store.node_id());
@@ -234,7 +235,7 @@ impl Node {
 }
 
 /// Answers what would become of a Lease.
-pub(in crate::node) fn try_on(now: Now, store: &mut Store, change: Change) -> Result<Committed, Rejected> {
+pub(crate) fn try_on(now: Now, store: &mut Store, change: Change) -> Result<Committed, Rejected> {
     let key = change.key().clone();
     let decision = store.plan_decided(now, change)?;
     record_of(&key, &decision, 1)?;

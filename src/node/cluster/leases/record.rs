@@ -5,16 +5,16 @@ use minicbor::{Decode, Encode};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
-use crate::election::{MAX_KEY, OVERHEAD, Stamp};
-use crate::ids::{Term, Uid};
-use crate::object::{Key, json, kinds};
+use skein_base::ids::{Term, Uid};
+use skein_consensus::election::{MAX_KEY, OVERHEAD, Stamp};
+use skein_object::{Key, json, kinds};
 
 /// Begins the names of the registers that are Leases.
 pub const REGISTERS: &str = "lease/";
 /// How many bytes a Lease may have, as JSON.
 pub const MAX_LEASE: usize = 16 * 1024;
-/// Bytes that all Leases, volume bindings included, may take below [`crate::features::Feature::VolumeBindings`].
-pub const MAX_LEASES: usize = crate::election::MAX_ALL / 2;
+/// Bytes that all Leases, volume bindings included, may take below [`skein_base::features::Feature::VolumeBindings`].
+pub const MAX_LEASES: usize = skein_consensus::election::MAX_ALL / 2;
 /// What a record may have beside the object.
 const FRAME: usize = 128;
 

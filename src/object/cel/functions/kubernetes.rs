@@ -6,11 +6,12 @@ use std::rc::Rc;
 
 use ipnet::IpNet;
 
+use crate::Quantity;
+
 use super::super::budget::{Answer, Fault, no_overload};
 use super::super::url::Url;
 use super::super::value::Val;
 use super::count;
-use crate::object::Quantity;
 
 /// Makes one of these of a text, or tells whether that can be done.
 pub fn of_text<'a>(name: &str, text: &str) -> Answer<'a> {

@@ -4,13 +4,14 @@ use std::borrow::Cow;
 
 use regex::Regex;
 
+use crate::custom::pattern;
+
 use super::super::budget::{Answer, Fault, no_overload};
 use super::super::run::Run;
 use super::super::time;
 use super::super::url::Url;
 use super::super::value::{Text, Val, double};
 use super::{count, kubernetes};
-use crate::object::custom::pattern;
 
 /// What it costs to read a form that is not written in the expression.
 const READING: u64 = 10_000;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use crate::object::sysctl;
+use crate::sysctl;
 
 use super::{Breach, Pod, containers, plural, quoted, setters, text};
 

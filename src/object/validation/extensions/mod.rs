@@ -9,9 +9,10 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
+use crate::custom::{self, JsonPath};
+
 use super::field::{Causes, Field};
 use super::names;
-use crate::object::custom::{self, JsonPath};
 
 const APPROVAL: &str = "api-approved.kubernetes.io";
 const TYPES: &[&str] = &["boolean", "date", "integer", "number", "string"];

@@ -1,9 +1,10 @@
 //! Whether the rules of a schema make sense (`x-kubernetes-validations`).
 
+use crate::cel::{Bad, Shape};
+use crate::custom::Schema;
+use crate::schema::ListType;
+
 use super::super::field::{Causes, Field};
-use crate::object::cel::{Bad, Shape};
-use crate::object::custom::Schema;
-use crate::object::schema::ListType;
 
 const RULES: &str = "x-kubernetes-validations";
 const REASONS: &[&str] = &["FieldValueDuplicate", "FieldValueForbidden", "FieldValueInvalid", "FieldValueRequired"];

@@ -3,8 +3,9 @@
 
 use serde_json::Value;
 
+use crate::custom::{self, Schema, Type};
+
 use super::super::field::{Causes, Field, shown};
-use crate::object::custom::{self, Schema, Type};
 
 /// Words of JSON Schema that are not understood.
 const UNSUPPORTED: &[&str] = &["definitions", "dependencies", "patternProperties", "id", "$schema", "additionalItems"];

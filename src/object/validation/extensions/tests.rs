@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::object::{defaults, kinds, validation};
+use crate::{defaults, kinds, validation};
 
 /// What a test does to an object that is valid.
 type Edit = fn(&mut Value);

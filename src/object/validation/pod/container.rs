@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use crate::validation::field::{Causes, Field, quoted};
+use crate::validation::names;
+
 use super::volume::Volumes;
 use super::{env, handler, resources, user_id};
-use crate::object::validation::field::{Causes, Field, quoted};
-use crate::object::validation::names;
 
 /// Checks all containers of a pod spec: regular, init, ephemeral. Names are unique among them.
 pub(super) fn containers(spec: &Field<'_>, volumes: &Volumes, causes: &mut Causes) {
@@ -89,7 +90,7 @@ fn common(container: &Field<'_>, volumes: &Volumes, causes: &mut Causes) {
 }
 
 /// Protocols of ports, as upstream lists them.
-pub(in crate::object::validation) const PROTOCOLS: &[&str] = &["SCTP", "TCP", "UDP"];
+pub(in crate::validation) const PROTOCOLS: &[&str] = &["SCTP", "TCP", "UDP"];
 
 fn ports(ports: &Field<'_>, causes: &mut Causes) {
     let mut used = BTreeSet::new();

@@ -1,8 +1,8 @@
 //! The environment: names, and where values come from.
 
-use crate::object::Quantity;
-use crate::object::validation::field::{Causes, Field};
-use crate::object::validation::{meta, names};
+use crate::Quantity;
+use crate::validation::field::{Causes, Field};
+use crate::validation::{meta, names};
 
 /// Fields of a pod that its environment can show.
 const POD_FIELDS: &[&str] = &[
@@ -135,7 +135,7 @@ fn divisor(resource: &str, divisor: &Field<'_>, causes: &mut Causes) {
         _ => return,
     };
     if !quantity.is_zero() && !allowed.contains(&written.as_str()) {
-        let shown = crate::object::validation::field::quoted(resource);
+        let shown = crate::validation::field::quoted(resource);
         causes.invalid_as(divisor, &shown, &format!("only divisor's {of}"));
     }
 }

@@ -1,9 +1,9 @@
 //! Ephemeral containers: what they may not have, and that they can only be added.
 
-use super::container;
-use super::volume;
-use crate::object::validation::field::{Causes, Field, same};
-use crate::object::validation::meta;
+use crate::validation::field::{Causes, Field, same};
+use crate::validation::meta;
+
+use super::{container, volume};
 
 /// Fields that an ephemeral container may have (upstream's `allowedEphemeralContainerFields`).
 const ALLOWED: [&str; 17] = [
@@ -50,8 +50,8 @@ pub(super) fn ephemeral(spec: &Field<'_>, container: &Field<'_>, causes: &mut Ca
 }
 
 /// Checks a change of a Pod's ephemeral containers: what is there stays as it is.
-pub(in crate::object::validation) fn on_ephemeral_containers(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
-    meta::on_update(&crate::object::kinds::POD, new, old, causes);
+pub(in crate::validation) fn on_ephemeral_containers(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
+    meta::on_update(&crate::kinds::POD, new, old, causes);
     let (new, old) = (new.child("spec"), old.child("spec"));
     let volumes = volume::volumes(&new.child("volumes"), causes);
     container::containers(&new, &volumes, causes);
@@ -72,8 +72,8 @@ pub(in crate::object::validation) fn on_ephemeral_containers(new: &Field<'_>, ol
 mod tests {
     use serde_json::{Value, json};
 
-    use crate::object::validation::on_ephemeral_containers;
-    use crate::object::{defaults, kinds};
+    use crate::validation::on_ephemeral_containers;
+    use crate::{defaults, kinds};
 
     fn pod(ephemeral: &Value) -> Value {
         let mut pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "web", "namespace": "shop"},

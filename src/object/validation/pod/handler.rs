@@ -1,7 +1,7 @@
 //! Probes and lifecycle hooks: exactly one handler each.
 
-use crate::object::validation::field::{Causes, Field};
-use crate::object::validation::names;
+use crate::validation::field::{Causes, Field};
+use crate::validation::names;
 
 /// Checks what a container that stays may have: hooks and probes.
 pub(super) fn lifecycle_and_probes(container: &Field<'_>, grace: Option<i64>, causes: &mut Causes) {
@@ -77,7 +77,7 @@ fn sleep(action: &Field<'_>, grace: Option<i64>, causes: &mut Causes) {
 }
 
 /// Checks a port that is a number or the name of a container's port.
-pub(in crate::object::validation) fn port_number_or_name(port: &Field<'_>, causes: &mut Causes) {
+pub(in crate::validation) fn port_number_or_name(port: &Field<'_>, causes: &mut Causes) {
     if port.value.is_string() {
         causes.invalid_each(port, names::port_name(port.text()));
     } else {

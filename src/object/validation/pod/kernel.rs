@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::object::sysctl::{self, Namespace};
-use crate::object::validation::field::{Causes, Field};
+use crate::sysctl::{self, Namespace};
+use crate::validation::field::{Causes, Field};
 
 const SYSCTL_FORM: &str = r"must have at most 253 characters and match regex ^([a-z0-9]([-_a-z0-9]*[a-z0-9])?[\./])*[a-z0-9]([-_a-z0-9]*[a-z0-9])?$";
 const PROFILES: [&str; 3] = ["Localhost", "RuntimeDefault", "Unconfined"];

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use crate::object::validation::field::{Causes, Field, quoted};
-use crate::object::validation::{meta, names, selector};
+use crate::validation::field::{Causes, Field, quoted};
+use crate::validation::{meta, names, selector};
 
 /// Checks tolerations.
 pub(super) fn tolerations(tolerations: &Field<'_>, causes: &mut Causes) {
@@ -42,7 +42,7 @@ pub(super) fn tolerations(tolerations: &Field<'_>, causes: &mut Causes) {
 }
 
 /// Checks the effect of a taint.
-pub(in crate::object::validation) fn taint_effect(effect: &Field<'_>, causes: &mut Causes) {
+pub(in crate::validation) fn taint_effect(effect: &Field<'_>, causes: &mut Causes) {
     causes.one_of(effect, &["NoSchedule", "PreferNoSchedule", "NoExecute"]);
 }
 

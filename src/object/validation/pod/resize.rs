@@ -1,7 +1,7 @@
 //! What may be changed of the resources of a pod that exists: processors and memory, within its class of service.
 
-use crate::object::validation::field::{Causes, Field, quoted, same};
-use crate::object::{Quantity, defaults};
+use crate::validation::field::{Causes, Field, quoted, same};
+use crate::{Quantity, defaults};
 
 const RESIZABLE: [&str; 2] = ["cpu", "memory"];
 
@@ -22,7 +22,7 @@ pub(super) fn policies(spec: &Field<'_>, causes: &mut Causes) {
 }
 
 /// Checks a resize.
-pub(in crate::object::validation) fn on_resize(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
+pub(in crate::validation) fn on_resize(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
     let spec = new.child("spec");
     super::pod(&spec, causes);
     let class = defaults::qos_class(old.value);
@@ -72,7 +72,7 @@ fn container(spec: &Field<'_>, new: &Field<'_>, old: &Field<'_>, causes: &mut Ca
 mod tests {
     use serde_json::{Value, json};
 
-    use crate::object::{defaults, kinds, validation};
+    use crate::{defaults, kinds, validation};
 
     #[test]
     fn processors_and_memory_change_within_the_class() {

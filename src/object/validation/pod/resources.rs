@@ -1,8 +1,8 @@
 //! Resource requests and limits.
 
-use crate::object::Quantity;
-use crate::object::validation::field::{Causes, Field, quoted};
-use crate::object::validation::names;
+use crate::Quantity;
+use crate::validation::field::{Causes, Field, quoted};
+use crate::validation::names;
 
 /// Checks a container's `resources`.
 pub(super) fn requirements(resources: &Field<'_>, causes: &mut Causes) {
@@ -48,7 +48,7 @@ fn quantity(name: &str, amount: &Field<'_>, causes: &mut Causes) {
 }
 
 /// Checks the name of something that a container can ask for; `amount` is where it stands.
-pub(in crate::object::validation) fn container_resource(name: &str, amount: &Field<'_>, causes: &mut Causes) {
+pub(in crate::validation) fn container_resource(name: &str, amount: &Field<'_>, causes: &mut Causes) {
     let shown = quoted(name);
     let faults = names::qualified_name(name);
     let malformed = !faults.is_empty();
@@ -68,7 +68,7 @@ pub(in crate::object::validation) fn container_resource(name: &str, amount: &Fie
 }
 
 /// Checks an amount, whatever its name: not negative, and whole where it counts things.
-pub(in crate::object::validation) fn value(name: &str, amount: &Field<'_>, causes: &mut Causes) {
+pub(in crate::validation) fn value(name: &str, amount: &Field<'_>, causes: &mut Causes) {
     match Quantity::of(amount.value) {
         Err(why) => causes.invalid(amount, &why.to_string()),
         Ok(quantity) if quantity.is_negative() => {
@@ -99,7 +99,7 @@ fn is_extended(name: &str) -> bool {
 }
 
 /// Tells whether limits may be higher than requests.
-pub(in crate::object::validation) fn may_be_overcommitted(name: &str) -> bool {
+pub(in crate::validation) fn may_be_overcommitted(name: &str) -> bool {
     is_native(name) && !name.starts_with("hugepages-")
 }
 

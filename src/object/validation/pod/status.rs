@@ -1,10 +1,10 @@
 //! What a pod's status may say.
 
-use crate::object::validation::field::{Causes, Field};
-use crate::object::validation::names;
+use crate::validation::field::{Causes, Field};
+use crate::validation::names;
 
 /// Checks a change of a Pod's status.
-pub(in crate::object::validation) fn on_status(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
+pub(in crate::validation) fn on_status(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
     let (status, before) = (new.child("status"), old.child("status"));
     for condition in status.child("conditions").items().map(|c| c.child("type").named(c.child("Type").path)) {
         if !["PodScheduled", "Ready", "Initialized"].contains(&condition.text()) {

@@ -4,8 +4,8 @@
 
 use serde_json::{Value, json};
 
-use crate::object::validation::{on_create, on_status, on_update};
-use crate::object::{defaults, kinds};
+use crate::validation::{on_create, on_status, on_update};
+use crate::{defaults, kinds};
 
 fn pod(spec: Value) -> Value {
     let mut pod = json!({"metadata": {"name": "web", "namespace": "shop"}, "spec": spec});

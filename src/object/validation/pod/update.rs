@@ -2,16 +2,17 @@
 
 use serde_json::Value;
 
+use crate::validation::field::{Causes, Field, go_map, same};
+use crate::validation::{meta, names};
+
 use super::placement;
-use crate::object::validation::field::{Causes, Field, go_map, same};
-use crate::object::validation::{meta, names};
 
 const UPDATABLE: &str = "`spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,\
      `spec.tolerations` (only additions to existing tolerations),\
      `spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
 
 /// Checks a change of a Pod.
-pub(in crate::object::validation) fn on_update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
+pub(in crate::validation) fn on_update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
     meta::slot_is_kept(new, old, causes);
     let (new, old) = (new.child("spec"), old.child("spec"));
     super::pod(&new, causes);

@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
+use crate::Quantity;
+use crate::validation::field::{Causes, Field, quoted};
+use crate::validation::names;
+
 use super::env;
-use crate::object::Quantity;
-use crate::object::validation::field::{Causes, Field, quoted};
-use crate::object::validation::names;
 
 /// Names of the volumes that are sound, for mounts to refer to.
 pub(super) type Volumes = BTreeSet<String>;

@@ -4,8 +4,8 @@
 
 use serde_json::{Value, json};
 
-use crate::object::validation::{on_create, on_update};
-use crate::object::{defaults, kinds};
+use crate::validation::{on_create, on_update};
+use crate::{defaults, kinds};
 
 fn web(spec: Value) -> Value {
     let mut web = json!({"metadata": {"name": "web", "namespace": "shop"}, "spec": spec});

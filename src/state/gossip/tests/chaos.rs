@@ -2,8 +2,9 @@
 
 use rand::RngExt;
 
-use super::world::*;
 use crate::gossip::Numbers;
+
+use super::world::*;
 
 #[derive(Debug, Default)]
 struct Faults {

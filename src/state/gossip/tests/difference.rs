@@ -2,8 +2,9 @@
 
 use proptest::prelude::*;
 
-use super::world::*;
 use crate::gossip::*;
+
+use super::world::*;
 
 /// Records that nobody ever sends: nothing but their number, where the signature is.
 fn stand_ins(count: u32) -> impl Iterator<Item = Arc<[u8]>> {

@@ -3,9 +3,10 @@
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use super::world::*;
 use crate::gossip::message::{FRAME_BYTES, FRAME_RECORDS};
 use crate::gossip::*;
+
+use super::world::*;
 
 /// One of each message that two nodes say to each other while they differ.
 fn messages() -> Vec<Message> {

@@ -6,11 +6,13 @@
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use super::world::{Held, TICK, ms};
+use skein_base::ids::Uid;
+
 use crate::gossip::message::Step;
 use crate::gossip::*;
-use crate::ids::Uid;
 use crate::store::record::{Draft, Scribe};
+
+use super::world::{Held, TICK, ms};
 
 const DISK: Duration = Duration::from_millis(5);
 const NANOSECONDS_A_BYTE: u64 = 80;

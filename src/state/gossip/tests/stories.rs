@@ -1,7 +1,8 @@
 //! What gossip does, one story at a time.
 
-use super::world::*;
 use crate::gossip::*;
+
+use super::world::*;
 
 #[test]
 fn what_is_published_is_everywhere_after_one_hop() {

@@ -8,9 +8,10 @@ use ed25519_dalek::SigningKey;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
+use skein_base::ids::Uid;
+
 use crate::gossip::message::Step;
 use crate::gossip::*;
-use crate::ids::Uid;
 use crate::store::record::{Draft, Scribe};
 use crate::store::{Index, PARTS, Range, Sum};
 

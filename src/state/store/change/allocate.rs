@@ -7,8 +7,8 @@ use std::ops::RangeInclusive;
 use ipnet::Ipv4Net;
 use serde_json::{Map, Value, json};
 
-use crate::ids::Uid;
-use crate::object::Key;
+use skein_base::ids::Uid;
+use skein_object::Key;
 
 use super::request::Rejected;
 

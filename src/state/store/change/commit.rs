@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::ids::{Term, Uid};
-use crate::object::kinds;
+use skein_base::ids::{Term, Uid};
+use skein_base::time::Now;
+use skein_object::kinds;
+
 use crate::store::class::{self, Class};
 use crate::store::conflicts::settle;
 use crate::store::document::{Chunk, Document, Leaves, Written, leaves};
@@ -14,7 +16,6 @@ use crate::store::record::{Body, Credit, Draft, Record};
 use crate::store::state::{Receipt, Store, entry_of};
 use crate::store::tombstones::Tombstone;
 use crate::store::view::{Entry, What};
-use crate::time::Now;
 
 use super::plan::{Plan, Planned, Write};
 use super::request::{Author, Change, Committed, Rejected};
@@ -95,7 +96,7 @@ impl Store {
         Committed { entry, removed: plan.after.gone }
     }
 
-    fn unchanged(&mut self, key: &crate::object::Key, uid: Uid) -> Receipt {
+    fn unchanged(&mut self, key: &skein_object::Key, uid: Uid) -> Receipt {
         let waits = self.steps.has(uid);
         match self.committed(key, uid) {
             Some(committed) if !waits => Receipt::Unchanged(committed),
@@ -131,7 +132,7 @@ impl Store {
         }
     }
 
-    fn show_now(&mut self, key: &crate::object::Key, uid: Uid) -> Receipt {
+    fn show_now(&mut self, key: &skein_object::Key, uid: Uid) -> Receipt {
         let shown = self.objects.get(&uid).is_some_and(|object| object.shown.is_some());
         if !shown || !self.revisions.has(2) {
             return self.follow(key, uid);
@@ -182,7 +183,7 @@ impl Store {
     pub(in crate::store) fn reallocate(
         &mut self,
         uid: Uid,
-        key: &crate::object::Key,
+        key: &skein_object::Key,
         after: Option<&crate::store::parts::Parts>,
     ) {
         if *key.kind != kinds::SERVICE {

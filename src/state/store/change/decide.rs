@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value, json};
 
-use crate::ids::{NodeId, Term, Uid};
-use crate::object::{Key, kinds};
+use skein_base::ids::{NodeId, Term, Uid};
+use skein_object::{Key, kinds};
+
 use crate::store::class::{self, StatusClass};
 use crate::store::parts::{
     Layer, Object, Register, Slot, Stamp, Told, by_part, joined, novel, observation, render, to_json,

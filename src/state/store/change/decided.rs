@@ -8,13 +8,14 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use crate::ids::Uid;
-use crate::object::{Key, json};
+use skein_base::ids::Uid;
+use skein_base::time::Now;
+use skein_object::{Key, json};
+
 use crate::store::class::{self, Class};
 use crate::store::parts::to_json;
 use crate::store::state::{Store, entry_of, without_revision};
 use crate::store::view::Entry;
-use crate::time::Now;
 
 use super::delete::with_propagation;
 use super::plan::{check_finalizers, check_size};
@@ -179,7 +180,7 @@ impl Store {
             before.iter().filter(|name| wanted.contains(name)).cloned().collect()
         } else {
             let at = self.now.wall.0.div_euclid(1_000_000);
-            object["metadata"]["deletionTimestamp"] = crate::time::Wall::from_secs(at).to_string().into();
+            object["metadata"]["deletionTimestamp"] = skein_base::time::Wall::from_secs(at).to_string().into();
             object["metadata"]["deletionGracePeriodSeconds"] = 0.into();
             wanted
         };

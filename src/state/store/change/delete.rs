@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value, json};
 
-use crate::object::{Key, kinds};
+use skein_object::{Key, kinds};
+
 use crate::store::class;
 use crate::store::parts::{Mark, Object, Parts, observation, phase, to_json};
 use crate::store::state::Store;

@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value};
 
-use crate::ids::{Term, Uid};
-use crate::object::{Key, defaults, kinds};
+use skein_base::ids::{Term, Uid};
+use skein_object::{Key, defaults, kinds};
+
 use crate::store::class::{self, Class};
 use crate::store::document::{Leaves, MAX_DEPTH, MAX_LEAVES, flatten, inflate, leaves};
 use crate::store::parts::{Birth, Object, Parts, Register, Slot, Stamp, intent_of, status, to_json};

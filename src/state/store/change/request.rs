@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use crate::ids::{Revision, Uid};
-use crate::object::Key;
+use skein_base::ids::{Revision, Uid};
+use skein_object::Key;
+
 use crate::store::view::Entry;
 
 /// Who asks; with the table of classes it decides into which document or register a change goes.

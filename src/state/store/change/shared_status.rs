@@ -10,7 +10,8 @@
 
 use serde_json::{Map, Value};
 
-use crate::ids::Term;
+use skein_base::ids::Term;
+
 use crate::store::parts::status::{is_field, part_of_condition};
 use crate::store::parts::{Object, Slot};
 use crate::store::state::Store;

@@ -2,9 +2,10 @@
 
 use serde_json::{Map, Value};
 
-use crate::ids::Uid;
-use crate::object::cron::SCHEDULED;
-use crate::object::{Key, Kind, kinds};
+use skein_base::ids::Uid;
+use skein_object::cron::SCHEDULED;
+use skein_object::{Key, Kind, kinds};
+
 use crate::store::conflicts::displaced;
 
 /// The annotation by which a Node names its member's key.

@@ -6,8 +6,8 @@
 
 use serde_json::{Map, Value, json};
 
-use crate::ids::Uid;
-use crate::object::{Key, kinds};
+use skein_base::ids::Uid;
+use skein_object::{Key, kinds};
 
 /// The label of a copy: the kind of what it is a copy of, in small letters.
 pub const LABEL: &str = "skein.dev/displaced";
@@ -110,10 +110,12 @@ pub fn of_intent(intent: &Map<String, Value>) -> Option<Uid> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::object::write;
+    use skein_base::time::Wall;
+    use skein_object::write;
+
     use crate::store::parts::{Birth, Parts, render};
-    use crate::time::Wall;
+
+    use super::*;
 
     fn copied(key: &Key, intent: &Value) -> Value {
         let birth = Birth { key: key.clone(), created: Wall(0), turn: 0, origin: None, namespace: None };

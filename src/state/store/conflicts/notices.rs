@@ -3,13 +3,14 @@
 //! Every node merges alike, but each thing is told once: by the node whose own edit was lost, when the edit comes to
 //! which it was lost.
 
-use crate::object::{Key, Note, NoteType, kinds};
+use skein_base::ids::Uid;
+use skein_object::{Key, Note, NoteType, kinds};
 
-use super::repair::Settled;
-use crate::ids::Uid;
 use crate::store::document::{Actor, Chunk, Document, Leaf, Rival, Segment, Shape, parse};
 use crate::store::record::Record;
 use crate::store::state::Store;
+
+use super::repair::Settled;
 
 /// Who says so.
 pub(super) const COMPONENT: &str = "skein-merge";

@@ -10,13 +10,14 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use crate::ids::{Term, Uid};
-use crate::object::{Key, Note, NoteType, kinds, write};
+use skein_base::ids::{Term, Uid};
+use skein_base::time::{Mono, Now};
+use skein_object::{Key, Note, NoteType, kinds, write};
+
 use crate::store::change::{Author, Change, Rejected};
 use crate::store::class;
 use crate::store::parts::{Object, Parts, to_json};
 use crate::store::state::Store;
-use crate::time::{Mono, Now};
 
 use super::displaced::{copy, copy_key, of_intent};
 use super::notices::COMPONENT;

@@ -9,8 +9,9 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value};
 
-use crate::object::validation::{self, Cause, CauseReason};
-use crate::object::{Key, defaults, kinds};
+use skein_object::validation::{self, Cause, CauseReason};
+use skein_object::{Key, defaults, kinds};
+
 use crate::store::class;
 use crate::store::document::{Document, Hash, Leaf, Leaves, Segment, Shape, flatten, inflate, parse};
 use crate::store::parts::intent_of;

@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use crate::ids::Uid;
-use crate::time::Mono;
+use skein_base::ids::Uid;
+use skein_base::time::Mono;
 
 use super::live::Document;
 
@@ -70,9 +70,11 @@ impl Cache {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::ids::NodeId;
+    use skein_base::ids::NodeId;
+
     use crate::store::document::{Actor, Leaf};
+
+    use super::*;
 
     #[test]
     fn few_large_documents_are_kept_alive_and_many_small_ones() {

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use automerge::{ActorId, Change};
 use sha2::{Digest, Sha256};
 
-use crate::ids::{NodeId, Uid};
+use skein_base::ids::{NodeId, Uid};
+
 use crate::store::epoch::{Name, Serial};
 
 use super::guard::guarded;

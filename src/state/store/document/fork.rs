@@ -85,9 +85,10 @@ fn actor_of(id: &automerge::ObjId) -> Option<Actor> {
 
 #[cfg(test)]
 mod tests {
+    use skein_base::ids::NodeId;
+
     use super::super::chunk::Chunk;
     use super::*;
-    use crate::ids::NodeId;
 
     fn actor(n: u8) -> Actor {
         Actor::new(NodeId([n; 32]), 1)

@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value};
 
-use crate::object::Kind;
+use skein_object::Kind;
+
 use crate::store::class::{self, Atom};
 
 use super::path::{push_element, push_key};

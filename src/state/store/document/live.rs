@@ -237,8 +237,9 @@ pub(super) fn leaf_of(value: ScalarValue) -> Option<Leaf> {
 
 #[cfg(test)]
 mod tests {
+    use skein_base::ids::NodeId;
+
     use super::*;
-    use crate::ids::NodeId;
 
     fn actor(n: u8) -> Actor {
         Actor::new(NodeId([n; 32]), 1)

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::ids::Uid;
+use skein_base::ids::Uid;
+
 use crate::store::document::{Chunk, Document, Hash, Leaves};
 use crate::store::intake::{Rank, elder, evict, evicted, named};
 use crate::store::parts::{Birth, Kept, spec_changes};

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::ids::Uid;
+use skein_base::ids::Uid;
+
 use crate::store::document::{Actor, Chunk, Document, Hash};
 use crate::store::parts::{Kept, spec_changes};
 

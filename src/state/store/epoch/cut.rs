@@ -1,11 +1,12 @@
 //! Which histories are long enough to begin anew, and the decision to do so.
 
-use crate::ids::Uid;
+use skein_base::ids::Uid;
+use skein_base::time::Now;
+
 use crate::store::parts::{Kept, Object};
 use crate::store::record::{Draft, Record};
 use crate::store::state::Store;
 use crate::store::tombstones::KEPT;
-use crate::time::Now;
 
 use super::begin::{begin, joined};
 use super::decision::{Clock, Decision, Epoch, MOST_EPOCHS, MOST_RUNS};

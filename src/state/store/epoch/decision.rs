@@ -12,7 +12,8 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use crate::ids::{NodeId, Uid};
+use skein_base::ids::{NodeId, Uid};
+
 use crate::store::document::{Actor, Chunk, Document, DocumentError, Hash};
 use crate::store::parts::Birth;
 use crate::store::record::{Body, Record};

@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-use crate::ids::Uid;
+use skein_base::ids::Uid;
+
 use crate::store::document::{Actor, Chunk, Document, DocumentError, Hash};
 use crate::store::parts::{Birth, Image, Kept};
 use crate::store::record::{Body, Record};

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value};
 
-use crate::ids::{NodeId, Uid};
+use skein_base::ids::{NodeId, Uid};
+
 use crate::store::conflicts::settle;
 use crate::store::document::{Chunk, DocumentError};
 use crate::store::intake::{MergeError, Merged};

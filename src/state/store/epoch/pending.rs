@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::ids::Uid;
+use skein_base::ids::Uid;
+
 use crate::store::document::Chunk;
 use crate::store::parts::Kept;
 

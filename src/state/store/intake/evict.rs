@@ -5,7 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::ids::Uid;
+use skein_base::ids::Uid;
+
 use crate::store::document::{Actor, Chunk, Document, DocumentError, Hash};
 use crate::store::epoch::{Found, Serial};
 use crate::store::parts::{Birth, Kept, spec_changes};

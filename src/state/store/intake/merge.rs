@@ -7,8 +7,10 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use crate::ids::{NodeId, Uid};
-use crate::object::Key;
+use skein_base::ids::{NodeId, Uid};
+use skein_base::time::Now;
+use skein_object::Key;
+
 use crate::store::conflicts::settle;
 use crate::store::document::DocumentError;
 use crate::store::epoch::{Found, Place};
@@ -17,7 +19,6 @@ use crate::store::record::{Body, Record, Verified, bounds};
 use crate::store::state::Store;
 use crate::store::tombstones::Tombstone;
 use crate::store::view::What;
-use crate::time::Now;
 
 use super::rename::Naming;
 

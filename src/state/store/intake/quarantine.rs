@@ -5,8 +5,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::ids::{NodeId, Uid};
-use crate::object::Key;
+use skein_base::ids::{NodeId, Uid};
+use skein_object::Key;
+
 use crate::store::document::Hash;
 use crate::store::record::{Body, Record, RecordId, Verified};
 use crate::store::state::Store;

@@ -9,8 +9,10 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value};
 
-use crate::ids::Uid;
-use crate::object::Key;
+use skein_base::ids::Uid;
+use skein_base::time::Wall;
+use skein_object::Key;
+
 use crate::store::change::uid;
 use crate::store::document::{Document, Hash};
 use crate::store::epoch::Found;
@@ -18,7 +20,6 @@ use crate::store::parts::{Birth, to_json};
 use crate::store::record::Record;
 use crate::store::state::Store;
 use crate::store::view::What;
-use crate::time::Wall;
 
 /// The least stands.
 type Rank<'a> = (bool, Wall, u64, Option<Uid>, Option<Uid>, &'a Key);

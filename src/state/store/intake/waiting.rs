@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::ids::Uid;
+use skein_base::ids::Uid;
+
 use crate::store::record::Record;
 
 /// How many may wait.

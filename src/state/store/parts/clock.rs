@@ -1,6 +1,6 @@
 //! The clock by which it is known what clients said last: real time, and never behind what was said before.
 
-use crate::time::Wall;
+use skein_base::time::Wall;
 
 /// How far ahead of this node's clock a peer's may pull it.
 const MAX_PULL_MICROS: u64 = 60_000_000;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::ids::Uid;
-use crate::object::{Key, Kind};
+use skein_base::ids::Uid;
+use skein_object::{Key, Kind};
 
 use super::small::SmallMap;
 

@@ -6,12 +6,13 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value, json};
 
-use crate::ids::{NodeId, Uid};
-use crate::object::{Key, kinds};
+use skein_base::ids::{NodeId, Uid};
+use skein_base::time::Wall;
+use skein_object::{Key, kinds};
+
 use crate::store::document::Hash;
 use crate::store::epoch::{Epoch, Serial};
 use crate::store::record::Record;
-use crate::time::Wall;
 
 use super::register::{Register, Slot, Told};
 use super::small::SmallMap;

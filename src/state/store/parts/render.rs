@@ -2,11 +2,12 @@
 
 use serde_json::{Map, Value, json};
 
-use crate::ids::Uid;
-use crate::object::kinds;
-use crate::object::write::FINALIZED;
+use skein_base::ids::Uid;
+use skein_base::time::Wall;
+use skein_object::kinds;
+use skein_object::write::FINALIZED;
+
 use crate::store::class;
-use crate::time::Wall;
 
 use super::object::{Object, Parts};
 use super::register::{Register, Slot};
@@ -26,7 +27,7 @@ const GIVEN: &[&str] = &[
 ];
 
 /// Takes from `object` what is asked of it.
-pub fn intent_of(kind: &crate::object::Kind, object: Value) -> Map<String, Value> {
+pub fn intent_of(kind: &skein_object::Kind, object: Value) -> Map<String, Value> {
     let Value::Object(mut intent) = object else { return Map::new() };
     intent.remove("apiVersion");
     intent.remove("kind");

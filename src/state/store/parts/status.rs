@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value, json};
 
-use crate::object::{Kind, custom, kinds};
+use skein_object::{Kind, custom, kinds};
+
 use crate::store::class;
 
 use super::object::Parts;

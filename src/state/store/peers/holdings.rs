@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::ids::Uid;
+use skein_base::ids::Uid;
+
 use crate::store::parts::{Mark, Object, Parts, Register};
 use crate::store::record::{Record, RecordId};
 use crate::store::state::Store;

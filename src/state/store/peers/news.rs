@@ -6,8 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::ids::{PersistId, Uid};
-use crate::object::Key;
+use skein_base::ids::{PersistId, Uid};
+use skein_object::Key;
+
 use crate::store::parts::{Register, Stamp};
 use crate::store::record::{Body, Draft, Record, RecordId, Verified};
 use crate::store::state::{News, Store};

@@ -2,8 +2,9 @@
 
 use minicbor::{Decode, Encode};
 
+use skein_base::time::Wall;
+
 use crate::store::change::Author;
-use crate::time::Wall;
 
 /// Who asked for a change, and when by the clock of the node that wrote it. Unknown of changes that an older build wrote.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -11,8 +11,9 @@ use ed25519_dalek::{Signature, Signer, SigningKey, VerifyingKey};
 use minicbor::{Decode, Encode};
 use sha2::{Digest, Sha256};
 
-use crate::ids::{NodeId, Uid};
-use crate::object::Key;
+use skein_base::ids::{NodeId, Uid};
+use skein_object::Key;
+
 use crate::store::epoch::{Decision, Name, Serial};
 use crate::store::parts::{Birth, Mark, Slot};
 use crate::store::tombstones::Horizon;

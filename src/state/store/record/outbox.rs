@@ -3,7 +3,8 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use crate::ids::PersistId;
+use skein_base::ids::PersistId;
+
 use crate::store::state::Batch;
 
 use super::envelope::RecordId;

@@ -5,14 +5,15 @@ use std::sync::Arc;
 
 use minicbor::{Decode, Encode};
 
-use crate::ids::{NodeId, Uid};
-use crate::object::custom::{self, Names};
-use crate::object::{Key, Kind, kinds};
+use skein_base::ids::{NodeId, Uid};
+use skein_base::time::Wall;
+use skein_object::custom::{self, Names};
+use skein_object::{Key, Kind, kinds};
+
 use crate::store::class::{self, Class};
 use crate::store::epoch::{Clock, Decision, Name, Serial};
 use crate::store::parts::{Birth, Mark, Slot};
 use crate::store::tombstones::Horizon;
-use crate::time::Wall;
 
 use super::credit::{Credit, CreditBody};
 use super::envelope::{Body, Draft, RecordError, RecordId, of_cbor, to_cbor};

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value};
 
-use crate::object::{Key, kinds};
-use crate::seal::{Seal, SealId};
+use skein_base::crypto::{Seal, SealId};
+use skein_base::time::Wall;
+use skein_object::{Key, kinds};
+
 use crate::store::parts::{Object, Parts};
-use crate::time::Wall;
 
 use super::epoch_of;
 use super::text::{self, Padding};

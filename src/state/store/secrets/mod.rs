@@ -20,9 +20,9 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 
-use crate::ids::{Term, Uid};
-use crate::object::{Key, kinds};
-use crate::time::Now;
+use skein_base::ids::{Term, Uid};
+use skein_base::time::Now;
+use skein_object::{Key, kinds};
 
 use super::change::{Author, Change, Precondition, Rejected, check_size};
 use super::epoch::Overgrown;

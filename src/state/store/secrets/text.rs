@@ -10,7 +10,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Map, Value};
 
-use crate::seal::Seal;
+use skein_base::crypto::Seal;
+
 use crate::store::displaced;
 
 const PREFIX: &str = "sealed:";

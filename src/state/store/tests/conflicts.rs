@@ -1,8 +1,9 @@
 //! Two sides change the same thing: one outcome everywhere, valid, and told once.
 
+use skein_object::{Note, validation};
+
 use super::merge::pair;
 use super::*;
-use crate::object::{Note, validation};
 
 fn exchange(a: &mut Rig, b: &mut Rig) -> (Vec<Note>, Vec<Note>) {
     for _ in 0..2 {
@@ -32,7 +33,7 @@ fn meet(a: &mut Rig, b: &mut Rig) -> Vec<Note> {
 
 fn complete(object: Value) -> Value {
     let key = Key::of(&object).unwrap();
-    crate::object::write::create_value(key.kind, &key.namespace, object).unwrap().object
+    skein_object::write::create_value(key.kind, &key.namespace, object).unwrap().object
 }
 
 fn edit(rig: &mut Rig, key: &Key, edit: impl FnOnce(&mut Value)) {

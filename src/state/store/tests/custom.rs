@@ -1,9 +1,10 @@
 //! Objects of kinds that users define: no definition is needed to keep, tell and merge them.
 
+use skein_object::custom::{self, Names};
+use skein_object::kinds::Subresource;
+
 use super::merge::{exchange, pair};
 use super::*;
-use crate::object::custom::{self, Names};
-use crate::object::kinds::Subresource;
 
 /// A kind as the API knows it, by a definition that no store ever sees.
 fn kind(version: &str) -> &'static Kind {

@@ -193,7 +193,7 @@ fn preconditions_hold_for_deletion() {
     let mut rig = Rig::new(1);
     rig.create(config_map("a", json!({})));
     let key = map_key("a");
-    let other = Precondition { uid: Some(crate::ids::Uid([1; 16])), revision: None };
+    let other = Precondition { uid: Some(skein_base::ids::Uid([1; 16])), revision: None };
     let wrong = DeleteOptions { when: other, ..DeleteOptions::default() };
     assert!(matches!(rig.try_as(Author::Client, with(&key, wrong)), Err(Rejected::UidMismatch { .. })));
     let right = DeleteOptions { when: Precondition::unchanged(rig.entry(&key)), ..DeleteOptions::default() };

@@ -1,11 +1,13 @@
 //! Two sides made the same name: one stays, nothing that was asked for is lost.
 
+use skein_base::ids::Uid;
+use skein_object::Note;
+
+use crate::store::displaced;
+
 use super::super::record::{Body, Record};
 use super::merge::{exchange, pair};
 use super::*;
-use crate::ids::Uid;
-use crate::object::Note;
-use crate::store::displaced;
 
 /// What a leader does until all is in order. Dependants let go of owners that lost their name.
 fn settle(rig: &mut Rig) -> Vec<Note> {

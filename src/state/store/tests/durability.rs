@@ -2,8 +2,9 @@
 
 use proptest::prelude::*;
 
+use skein_base::ids::Revision;
+
 use super::*;
-use crate::ids::Revision;
 
 #[test]
 fn what_was_answered_is_there_after_a_crash_and_what_was_not_may_be_gone() {

@@ -122,7 +122,7 @@ fn a_peers_event_that_cannot_be_one_is_refused_or_made_readable() {
     let mad = config(2, 1);
     let mut scribe = Scribe::new(mad.node, 1, mad.key);
     let time = u64::try_from(rig.now.wall.0).unwrap();
-    let (uid, key) = (crate::ids::Uid([3; 16]), key("e"));
+    let (uid, key) = (skein_base::ids::Uid([3; 16]), key("e"));
     let deep = format!("{{\"a\":{}{}}}", "[".repeat(120), "]".repeat(120));
     for json in ["", "7", "[]", &deep] {
         let raw = scribe.write(Draft::Event(uid, &key, time, Some(json.as_bytes())));

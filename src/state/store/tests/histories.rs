@@ -10,10 +10,11 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 
+use skein_object::{defaults, schema, validation, write};
+
 use super::super::document::leaves::{self, diff};
 use super::super::document::{Shape, flatten, inflate};
 use super::*;
-use crate::object::{defaults, schema, validation, write};
 
 /// Operations of one history.
 const LENGTH: usize = 250;

@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use minicbor::Encoder;
 
+use skein_object::Key;
+
 use super::super::record::{Body, Draft, Record, Scribe};
 use super::super::{CannotUndo, Credit, Edit, restore, undo};
 use super::*;
-use crate::object::Key;
 
 const ANN: &str = "ann";
 

@@ -8,11 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
+use skein_base::ids::Uid;
+
 use super::super::record::RecordId;
 use super::super::tombstones::How;
 use super::epochs::{cut, set};
 use super::*;
-use crate::ids::Uid;
 
 /// Records on their way: from whom, and how far that one was.
 struct Frame {

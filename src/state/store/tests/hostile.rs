@@ -1,17 +1,18 @@
 //! A member gone mad: validly signed records whose changes are garbage.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use sha2::{Digest, Sha256};
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
+use skein_base::ids::Uid;
 
 use super::super::document::{Actor, Chunk, Document, Leaf};
 use super::super::parts::{Birth, Mark, Slot};
 use super::super::record::{Draft, Scribe};
 use super::*;
-use crate::ids::Uid;
 
 /// Where a chunk's body begins: behind magic, checksum, type and length.
 fn body_start(chunk: &[u8]) -> usize {
@@ -520,6 +521,6 @@ fn a_machine_that_was_set_back_while_it_ran_writes_under_other_numbers_once_it_h
 }
 
 /// Drafts a change that says nothing of what it builds on.
-fn change<'a>(uid: crate::ids::Uid, birth: Option<&'a Birth>, spec: bool, chunk: &'a [u8]) -> Draft<'a> {
+fn change<'a>(uid: skein_base::ids::Uid, birth: Option<&'a Birth>, spec: bool, chunk: &'a [u8]) -> Draft<'a> {
     Draft::Change { uid, birth, spec, chunk, base: None, parents: None }
 }

@@ -184,7 +184,7 @@ fn a_stale_revision_or_another_uid_is_refused() {
     assert_eq!(rig.try_as(Author::Client, next.clone()), stale, "another change is on its way");
     rig.flush();
     assert_eq!(rig.try_as(Author::Client, next), stale, "another change was made");
-    let other = crate::ids::Uid([9; 16]);
+    let other = skein_base::ids::Uid([9; 16]);
     let wrong = Precondition { uid: Some(other), revision: None };
     let refused = Err(Rejected::UidMismatch { key: key.clone(), given: other, found: seen.uid });
     assert_eq!(rig.try_as(Author::Client, with(wrong)), refused);
@@ -316,7 +316,7 @@ fn projections_are_computed_not_written() {
     let mut rig = Rig::new(1);
     let lease = Key::new(&kinds::LEASE, "kube-node-lease", "n1");
     let object = json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
-        "metadata": {"name": "n1", "namespace": "kube-node-lease", "uid": crate::ids::Uid([3; 16])}, "spec": {}});
+        "metadata": {"name": "n1", "namespace": "kube-node-lease", "uid": skein_base::ids::Uid([3; 16])}, "spec": {}});
     for change in [create(object.clone()), update(object.clone()), delete(&lease)] {
         assert_eq!(rig.try_as(Author::Client, change), Err(Rejected::Projection { key: lease.clone() }));
     }

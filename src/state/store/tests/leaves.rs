@@ -69,7 +69,7 @@ proptest! {
 
     #[test]
     fn a_document_goes_from_any_object_to_any_other(from in any_object(), to in any_object()) {
-        let actor = Actor::new(crate::ids::NodeId([1; 32]), 1);
+        let actor = Actor::new(skein_base::ids::NodeId([1; 32]), 1);
         for kind in [&kinds::DEPLOYMENT, &kinds::POD] {
             let (a, b) = (flatten(shape(kind), &from), flatten(shape(kind), &to));
             let mut document = Document::default();

@@ -78,7 +78,7 @@ fn of_two_objects_of_one_name_the_older_stays() {
     let events: Vec<_> = b.store.snapshot().events_since(&kinds::CONFIG_MAP, from).unwrap().collect();
     assert_eq!(events.len(), 2, "one goes, the other comes");
     assert!(events[0].new.is_none() && events[1].old.is_none());
-    let hidden: crate::ids::Uid = younger["metadata"]["uid"].as_str().unwrap().parse().unwrap();
+    let hidden: skein_base::ids::Uid = younger["metadata"]["uid"].as_str().unwrap().parse().unwrap();
     assert!(b.store.objects.contains_key(&hidden), "kept for its user");
     assert_eq!(b.update(config_map("x", json!({"k": "c"})))["metadata"]["uid"], older["metadata"]["uid"]);
     exchange(&mut a, &mut b);
@@ -94,7 +94,7 @@ fn namespaces_and_replica_sets_made_on_two_sides_are_one() {
         json!({"apiVersion": "apps/v1", "kind": "ReplicaSet",
         "metadata": {"name": "web-1", "namespace": "shop", "labels": {"pod-template-hash": "1"},
             "ownerReferences": [{"apiVersion": "apps/v1", "kind": "Deployment", "name": "web", "controller": true,
-                "uid": crate::ids::Uid([4; 16])}]},
+                "uid": skein_base::ids::Uid([4; 16])}]},
         "spec": {"replicas": 1, "template": {"spec": {"containers": [{"name": "web", "image": image}]}}}})
     };
     a.create(owned("x"));
@@ -111,9 +111,9 @@ fn namespaces_and_replica_sets_made_on_two_sides_are_one() {
 fn a_run_of_a_cron_job_that_two_leaders_make_is_one() {
     let (mut a, mut b) = pair();
     let run = json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "tidy-29398334", "namespace": "shop",
-        "annotations": {crate::object::cron::SCHEDULED: "2025-11-23T12:14:00Z"},
+        "annotations": {skein_object::cron::SCHEDULED: "2025-11-23T12:14:00Z"},
         "ownerReferences": [{"apiVersion": "batch/v1", "kind": "CronJob", "name": "tidy", "controller": true,
-            "uid": crate::ids::Uid([4; 16])}]},
+            "uid": skein_base::ids::Uid([4; 16])}]},
         "spec": {"template": {"spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]}}}});
     let uids = [a.create(run.clone()), b.create(run)].map(|made| made["metadata"]["uid"].clone());
     assert_eq!(uids[0], uids[1]);

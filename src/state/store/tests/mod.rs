@@ -36,9 +36,9 @@ use std::time::Duration;
 use ed25519_dalek::SigningKey;
 use serde_json::{Value, json};
 
-use crate::ids::{NodeId, Term};
-use crate::object::{Key, Kind, kinds};
-use crate::time::{Mono, Now, Wall};
+use skein_base::ids::{NodeId, Term};
+use skein_base::time::{Mono, Now, Wall};
+use skein_object::{Key, Kind, kinds};
 
 use super::*;
 

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use ed25519_dalek::Signer;
 use minicbor::Encoder;
 
+use skein_base::ids::Uid;
+
 use super::super::parts::Slot;
 use super::super::record::{Body, Draft, Record, RecordError, Scribe};
 use super::*;
-use crate::ids::Uid;
 
 fn scribe() -> Scribe {
     let config = config(1, 7);

@@ -1,8 +1,9 @@
 //! Secrets are sealed in records, open to who has their key, and lost with it.
 
+use skein_base::crypto::Seal;
+
 use super::merge::{exchange, pair};
 use super::*;
-use crate::seal::Seal;
 
 #[path = "secrets_padded.rs"]
 mod padded;

@@ -2,8 +2,9 @@
 //! `CARGO_PROFILE_DEV_OPT_LEVEL=3 cargo test --lib store::tests::size -- --ignored --nocapture --test-threads=1`.
 //! `SKEIN_OBJECTS` says how many.
 
+use skein_base::ids::Uid;
+
 use super::*;
-use crate::ids::Uid;
 
 /// What the process has in memory, in bytes.
 fn resident() -> usize {

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use crate::ids::{PersistId, Uid};
+use skein_base::ids::{PersistId, Uid};
+
 use crate::store::record::{Draft, RecordId};
 
 use super::horizon::{Horizon, HorizonProgress};

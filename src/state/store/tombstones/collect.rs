@@ -14,13 +14,13 @@
 
 use std::sync::Arc;
 
-use crate::ids::Uid;
-use crate::object::Key;
-use crate::store::intake::Merged;
+use skein_base::ids::Uid;
+use skein_base::time::Now;
+use skein_object::Key;
 
+use crate::store::intake::Merged;
 use crate::store::record::{Draft, RecordId};
 use crate::store::state::Store;
-use crate::time::Now;
 
 use super::batches::Due;
 use super::horizon::{Horizon, HorizonProgress};

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::ids::Uid;
-use crate::object::Key;
+use skein_base::ids::Uid;
+use skein_object::Key;
+
 use crate::store::change::uid;
 use crate::store::parts::Birth;
 

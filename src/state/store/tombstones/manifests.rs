@@ -7,7 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::ids::NodeId;
+use skein_base::ids::NodeId;
+
 use crate::store::intake::Merged;
 use crate::store::record::{Body, Draft, Record, RecordId};
 use crate::store::state::Store;

@@ -6,8 +6,10 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-use crate::ids::{NodeId, Uid};
-use crate::object::Key;
+use skein_base::ids::{NodeId, Uid};
+use skein_base::time::Now;
+use skein_object::Key;
+
 use crate::store::epoch::{Epoch, Judged, Serial};
 use crate::store::intake::Waiting;
 use crate::store::parts::{Object, observation, render};
@@ -15,7 +17,6 @@ use crate::store::peers::{visit_documents, visit_parts};
 use crate::store::record::{Body, Draft, Record, RecordId, Verified};
 use crate::store::state::Store;
 use crate::store::view::What;
-use crate::time::Now;
 
 /// The most ids of one record.
 const MOST_IDS: usize = 100_000;

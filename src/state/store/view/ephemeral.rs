@@ -6,15 +6,17 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::ids::Uid;
-use crate::object::Key;
+use skein_base::ids::Uid;
+use skein_base::time::{Mono, Wall};
+use skein_object::Key;
+use skein_object::time::KubeTime;
+
 use crate::store::change::{Change, Committed, MAX_OBJECT_BYTES, Rejected};
 use crate::store::document::{MAX_DEPTH, depth};
 use crate::store::intake::{MergeError, Merged};
 use crate::store::parts::{Stamp, to_json};
 use crate::store::record::{Body, Record};
 use crate::store::state::{Receipt, Store, entry_of};
-use crate::time::{Mono, Wall};
 
 /// How long one is kept after it was last written.
 pub const KEPT: Duration = Duration::from_secs(3_600);

@@ -14,8 +14,8 @@ use std::sync::Arc;
 use imbl::OrdSet;
 use serde_json::Value;
 
-use crate::ids::Uid;
-use crate::object::{Key, Kind, kinds};
+use skein_base::ids::Uid;
+use skein_object::{Key, Kind, kinds};
 
 use super::snapshot::Entry;
 use super::visits;
@@ -183,10 +183,12 @@ mod tests {
     use rand::{RngExt, SeedableRng};
     use serde_json::json;
 
-    use super::*;
-    use crate::ids::Revision;
-    use crate::object::Selector;
+    use skein_base::ids::Revision;
+    use skein_object::Selector;
+
     use crate::store::{Snapshot, visits};
+
+    use super::*;
 
     fn show(view: &mut Snapshot, kind: &'static Kind, name: &str, object: Option<Value>) {
         let revision = Revision(view.revision().0 + 1);

@@ -8,12 +8,13 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use crate::ids::Uid;
-use crate::object::Key;
+use skein_base::ids::Uid;
+use skein_base::time::Now;
+use skein_object::Key;
+
 use crate::store::change::{Change, Committed, Precondition, Rejected};
 use crate::store::parts::to_json;
 use crate::store::state::{Store, without_revision};
-use crate::time::Now;
 
 use super::snapshot::Entry;
 

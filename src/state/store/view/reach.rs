@@ -14,9 +14,10 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
 
-use crate::object::{Key, kinds};
+use skein_base::time::{Now, Wall};
+use skein_object::{Key, kinds};
+
 use crate::store::state::Store;
-use crate::time::{Now, Wall};
 
 /// The taint of a node that does not answer, as upstream's node lifecycle controller sets it.
 pub const UNREACHABLE: &str = "node.kubernetes.io/unreachable";

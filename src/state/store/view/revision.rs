@@ -7,8 +7,8 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use crate::ids::{PersistId, Revision};
-use crate::time::Wall;
+use skein_base::ids::{PersistId, Revision};
+use skein_base::time::Wall;
 
 /// How many numbers a reservation holds: as many as an hour has milliseconds.
 pub const BLOCK: u64 = 3_600_000;

@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use crate::ids::{PersistId, Uid};
-use crate::object::{Key, json, kinds};
+use skein_base::ids::{PersistId, Uid};
+use skein_object::{Key, json, kinds};
+
 use crate::store::change::Committed;
 use crate::store::parts::{Parts, observation, render};
 use crate::store::record::Draft;

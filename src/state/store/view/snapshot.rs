@@ -8,8 +8,8 @@ use imbl::{OrdMap, OrdSet};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::ids::{Revision, Uid};
-use crate::object::{Key, Kind, Selector, json, kinds};
+use skein_base::ids::{Revision, Uid};
+use skein_object::{Key, Kind, Selector, json, kinds};
 
 use super::facets::{self, Facet, Facets};
 use super::tallies::Tallies;

@@ -3,8 +3,9 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use crate::ids::{PersistId, Uid};
-use crate::object::Key;
+use skein_base::ids::{PersistId, Uid};
+use skein_object::Key;
+
 use crate::store::parts::Parts;
 use crate::store::state::Ticket;
 

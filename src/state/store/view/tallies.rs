@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
-use crate::object::kinds::RESOURCE_QUOTA;
-use crate::object::quota::{Cost, Tally, is_counted, may_grow};
-use crate::object::{Key, Kind};
+use skein_object::kinds::RESOURCE_QUOTA;
+use skein_object::quota::{Cost, Tally, is_counted, may_grow};
+use skein_object::{Key, Kind};
 
 use super::snapshot::{Entry, Snapshot};
 
@@ -82,9 +82,10 @@ mod tests {
     use rand::{RngExt, SeedableRng};
     use serde_json::json;
 
+    use skein_base::ids::{Revision, Uid};
+    use skein_object::kinds::{CONFIG_MAP, EVENT, POD, SERVICE};
+
     use super::*;
-    use crate::ids::{Revision, Uid};
-    use crate::object::kinds::{CONFIG_MAP, EVENT, POD, SERVICE};
 
     #[test]
     fn the_kept_sum_is_what_counting_comes_to() {

@@ -6,8 +6,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::ids::Uid;
-use crate::object::Key;
+use skein_base::ids::Uid;
+use skein_object::Key;
+
 use crate::store::parts::{observation, render};
 use crate::store::state::{Store, entry_of};
 

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, Vector};
 
-use crate::ids::Revision;
-use crate::object::Kind;
+use skein_base::ids::Revision;
+use skein_object::Kind;
 
 use super::snapshot::{Entry, WatchEvent};
 
@@ -111,10 +111,12 @@ fn cost(event: &WatchEvent) -> usize {
 mod tests {
     use serde_json::json;
 
-    use super::*;
-    use crate::object::Key;
-    use crate::object::kinds::{CONFIG_MAP, KINDS, POD, SECRET};
+    use skein_object::Key;
+    use skein_object::kinds::{CONFIG_MAP, KINDS, POD, SECRET};
+
     use crate::store::Snapshot;
+
+    use super::*;
 
     /// The `n`-th revision of one node.
     fn at(n: u64) -> Revision {

@@ -38,7 +38,7 @@ fn what_changes_in_calm_folders_just_before_the_freeze_is_in_the_copy() {
     fs::hard_link(pair.from.join("linked/file"), pair.from.join("linked/below/second")).unwrap();
     std::thread::sleep(SETTLE);
 
-    let (root, index) = (crate::beneath::enter(&pair.from).unwrap(), Index::passing(pair.top.path()).unwrap());
+    let (root, index) = (skein_io::safe_fs::enter(&pair.from).unwrap(), Index::passing(pair.top.path()).unwrap());
     let calm = index.with(|rows| Scan::new(rows, &mut io::sink(), Mode::Live).run(&root)).unwrap().calm;
     assert_eq!(calm.unchanged(&root).len(), 1 + 2 * (changes.len() + 2), "all but the two with a file of two names");
     let freeze = || {

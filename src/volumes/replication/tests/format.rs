@@ -4,7 +4,7 @@ use super::super::item::{Attributes, Item, Stamp};
 use super::*;
 
 fn golden(name: &str) -> Vec<u8> {
-    fs::read(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/copies-1").join(name)).unwrap()
+    fs::read(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/golden/copies-1").join(name)).unwrap()
 }
 
 fn attributes(mode: u32) -> Attributes {
@@ -116,7 +116,7 @@ fn a_later_format_is_refused_and_left_as_it_is() {
 #[test]
 #[ignore = "writes tests/golden, for a format that has none yet, and the seeds of the fuzz target"]
 fn regenerate() {
-    let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests");
+    let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests");
     let (golden, seeds) = (tests.join(format!("golden/copies-{}", wire::VERSION)), tests.join("fuzz/corpus/round"));
     fs::create_dir(&golden).and_then(|()| fs::create_dir_all(&seeds)).unwrap();
     for (name, messages, bare) in [("journal", journal(), 6), ("talk", talk(), 3)] {

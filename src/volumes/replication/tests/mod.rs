@@ -147,7 +147,7 @@ fn a_journal_that_was_applied_in_part_is_applied_again() {
         stir(&mut random, &pair.from);
         let mut journal = Vec::new();
         pair.index
-            .with(|rows| Scan::new(rows, &mut journal, Mode::Live).run(&crate::beneath::enter(&pair.from)?))
+            .with(|rows| Scan::new(rows, &mut journal, Mode::Live).run(&skein_io::safe_fs::enter(&pair.from)?))
             .unwrap();
         fs::create_dir(pair.to.0.join("committed")).unwrap();
         fs::write(pair.to.0.join("committed/1"), &journal).unwrap();

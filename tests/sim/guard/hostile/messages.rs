@@ -1,23 +1,24 @@
 //! Generators of messages of every kind.
 
 use serde_json::Value;
-use skein::election::{self, Register, Registers, Stamp, Told, Voters};
-use skein::gossip::{self, Numbers, Origin, Part, Records, SessionId, Step};
-use skein::ids::Term;
-use skein::membership::{self, Rumour};
-use skein::node::leases::record;
-use skein::node::message::{Ask, Beat, Held, LeaseWrite, Leased, Message, Refusal, Said};
-use skein::node::{Petition, Succession};
-use skein::object::hold::Slot;
-use skein::store::{HorizonProgress, Range};
-use skein::time::Wall;
-use skein::trust::grant::{self, GrantMessage};
-use skein::trust::recovery::Recovery;
-use skein::trust::ring::Private;
-use skein::trust::{Credential, Declined, Member, Removal, Ring};
 
-use super::*;
+use skein_auth::trust::grant::{self, GrantMessage};
+use skein_auth::trust::recovery::Recovery;
+use skein_auth::trust::ring::Private;
+use skein_auth::trust::{Credential, Declined, Member, Removal, Ring};
+use skein_base::ids::Term;
+use skein_base::time::Wall;
+use skein_consensus::election::{self, Register, Registers, Stamp, Told, Voters};
+use skein_consensus::membership::{self, Rumour};
+use skein_node::leases::record;
+use skein_node::message::{Ask, Beat, Held, LeaseWrite, Leased, Message, Refusal, Said};
+use skein_node::{Petition, Succession};
+use skein_object::hold::Slot;
+use skein_state::gossip::{self, Numbers, Origin, Part, Records, SessionId, Step};
+use skein_state::store::{HorizonProgress, Range};
+
 use crate::guard::forging::batch;
+use crate::guard::hostile::*;
 
 type ElectionMessage = election::Message;
 type MembershipMessage = membership::Message;
@@ -62,7 +63,7 @@ impl Attacker {
             }
             MessageKind::Ask => {
                 let request =
-                    json!({"token": "", "id": self.member(world), "name": "n99", "level": skein::features::LEVEL});
+                    json!({"token": "", "id": self.member(world), "name": "n99", "level": skein_base::features::LEVEL});
                 vec![Message::Ask { id, ask: Ask::Join(serde_json::from_value(request).expect("a request")) }]
             }
             MessageKind::Answer => vec![Message::Answer { id: number, answer: Err(Declined::for_good("no")) }],
@@ -96,7 +97,7 @@ impl Attacker {
         assert_eq!(MessageKind::of(&frame[0]), kind);
         self.sent.extend([kind, MessageKind::Level].map(|kind| format!("message {kind:?}")));
         // Without it the sender is taken for an old build, and ignored.
-        frame.push(Message::Level(skein::features::LEVEL));
+        frame.push(Message::Level(skein_base::features::LEVEL));
         frame
     }
 
@@ -247,7 +248,7 @@ impl Attacker {
                 Petition::Edit(victim.uid, self.pick(&patches))
             }
             PetitionKind::Report => {
-                let seen = skein::trust::ring::digest(&victim.value()["status"]);
+                let seen = skein_auth::trust::ring::digest(&victim.value()["status"]);
                 Petition::Report(victim.uid, seen, json!({"phase": "Lost"}))
             }
             PetitionKind::Delete => Petition::Delete(victim.uid),

@@ -18,12 +18,14 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
-use skein::store::Verified;
-use skein::store::record::Record;
 
-use super::forging::{ACCOMPLICE, cluster, make_workload, remove, send};
-use super::*;
+use skein_state::store::Verified;
+use skein_state::store::record::Record;
+
+use crate::guard::forging::{ACCOMPLICE, cluster, make_workload, remove, send};
+use crate::guard::*;
 use crate::seeds;
+
 use messages::MessageKind;
 use records::RecordKind;
 use state::State;
@@ -107,7 +109,7 @@ impl Scenario {
 
     fn set_up(self) -> World {
         let workers: Vec<_> = (WORKER..self.hosts).filter(|host| *host != 6).collect();
-        let mut world = cluster(self.seed, self.hosts, &workers, skein::features::LEVEL);
+        let mut world = cluster(self.seed, self.hosts, &workers, skein_base::features::LEVEL);
         let spec = |node: &str| json!({"nodeSelector": {"kubernetes.io/hostname": node}, "containers": [{"name": "c", "image": "app:1"}]});
         make(&mut world, 0, &pod("waits"), json!({"spec": spec("none")}));
         make(&mut world, 0, &pod("neighbour"), json!({"spec": spec("n5")}));

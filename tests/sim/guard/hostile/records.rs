@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use skein::store::epoch::{Clock, Decision, Serial};
-use skein::store::record::{Body, Draft, Scribe};
-use skein::store::{Author, Birth, Change, DeleteOptions, Horizon, Mark, Precondition, RecordId, Slot};
+use skein_state::store::epoch::{Clock, Decision, Serial};
+use skein_state::store::record::{Body, Draft, Scribe};
+use skein_state::store::{Author, Birth, Change, DeleteOptions, Horizon, Mark, Precondition, RecordId, Slot};
 
-use super::*;
 use crate::guard::forging::{admin_binding, forge, scribe_of, verified};
+use crate::guard::hostile::*;
 
 kinds_of!(Body as RecordKind: Change, Epoch, Register, Told, Mark, Tombstone, Ceiling, Unreadable, Sealed, Acked, Forgotten,
     Manifest, Event);

@@ -1,10 +1,11 @@
 //! The part of a cluster's state over which a worker has no say.
 
 use serde_json::Value;
-use skein::ids::Revision;
-use skein::store::Entry;
 
-use super::*;
+use skein_base::ids::Revision;
+use skein_state::store::Entry;
+
+use crate::guard::hostile::*;
 
 /// The revision of each object on each host.
 pub type Revisions = BTreeMap<(usize, Key), Revision>;

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use serde_json::Value;
-use skein::ids::{NodeId, Uid};
-use skein::store::Entry;
 
-use super::*;
+use skein_base::ids::{NodeId, Uid};
+use skein_state::store::Entry;
+
+use crate::guard::hostile::*;
 
 const FIELDS: &[&str] = &[
     "metadata",

@@ -5,10 +5,11 @@ use std::sync::{Arc, RwLock};
 
 use stateright::{Model, Property};
 
+use skein_base::ids::NodeId;
+
 use crate::election::Message;
 use crate::election::rule::Rule;
 use crate::election::tests::world::node;
-use crate::ids::NodeId;
 
 use super::local::{Event, Local};
 

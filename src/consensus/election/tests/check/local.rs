@@ -8,6 +8,9 @@ use std::time::Duration;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
+use skein_base::ids::{NodeId, Term};
+use skein_base::time::Mono;
+
 use crate::election::lead::Leader;
 use crate::election::machine::{Follower, Part};
 use crate::election::pace::Pace;
@@ -16,8 +19,6 @@ use crate::election::tests::world::{node, nodes};
 use crate::election::{
     Ballot, Election, Input, MOST_VOTERS, Message, Output, ProposalId, Register, Registers, Role, Stamp, Timing, Voters,
 };
-use crate::ids::{NodeId, Term};
-use crate::time::Mono;
 
 use super::cluster::Bounds;
 

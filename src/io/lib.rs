@@ -1,0 +1,21 @@
+//! I/O types and helpers that the network, runtime, volume and API crates share.
+
+#![allow(clippy::disallowed_methods)]
+
+pub mod iptables;
+pub mod safe_fs;
+
+mod call;
+mod logs;
+mod session;
+mod usage;
+
+pub use call::{Call, Calls, Duplex, Errand, Stream};
+pub use logs::{LogOptions, LogStream, Logs};
+pub use session::{Ended, Frame, PIECE, Session, Sessions, Streams, Talk, talk};
+pub use usage::{Amounts, ContainerUsage, Meters, Usage};
+
+/// Access to the logs, sessions and resource usage of containers on any node.
+pub trait Containers: Logs + Sessions + Meters {}
+
+impl<T: Logs + Sessions + Meters> Containers for T {}

@@ -1,0 +1,7 @@
+//! Network I/O: the mesh between agents, and the data path process with its proxy, DNS server and firewall.
+
+pub mod datapath;
+pub mod dns;
+pub mod firewall;
+pub mod mesh;
+pub mod proxy;

@@ -1,0 +1,5 @@
+//! The sans-IO cluster state: a CRDT store, the gossip that replicates it, and the volume model derived from it.
+
+pub mod gossip;
+pub mod storage;
+pub mod store;

@@ -66,8 +66,9 @@ def setUpModule():
     install(pip, PYTHON_CLIENT_LIST)
     install(pip, SCHEMATHESIS_LIST)
     install(npm, JAVASCRIPT_CLIENT_LIST)
-    sh("cargo", "build", "--quiet", "--locked", "--example", "operator", "--manifest-path",
-       str(HERE / "operator/Cargo.toml"), timeout=900)
+    if not os.environ.get("SKEIN_NO_BUILD"):
+        sh("cargo", "build", "--quiet", "--locked", "--example", "operator", "--manifest-path",
+           str(HERE / "operator/Cargo.toml"), timeout=900)
 
 
 def namespace(name):

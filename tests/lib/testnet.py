@@ -23,13 +23,10 @@ NODES = ("n1", "n2", "n3")
 
 
 def boot(*flags):
-    """Boots a testnet for the stories of a module, and ends it after them. Stories that leave a cluster as they found it may share
-    one: SKEIN_LEAVE says that it is not to be ended since others come next, SKEIN_TAKE that it was left by such."""
-    if not os.environ.get("SKEIN_TAKE"):
-        testnet("down")
-    if not os.environ.get("SKEIN_LEAVE"):
-        # Not left to tearDownModule, which does not run if this fails.
-        unittest.addModuleCleanup(testnet, "down")
+    """Boots a testnet for the stories of a module, and ends it after them."""
+    testnet("down")
+    # Not left to tearDownModule, which does not run if this fails.
+    unittest.addModuleCleanup(testnet, "down")
     print(testnet("up", *flags, timeout=1500))
 
 

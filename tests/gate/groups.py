@@ -1,0 +1,110 @@
+"""The test groups, and the jobs of each."""
+
+import json
+import os
+import subprocess
+import sys
+from dataclasses import replace
+from pathlib import Path
+
+from job import ROOT, Format, Job
+
+# Rust integration tests: the group, which is also the name of the test target, and whether it runs in real time.
+INTEGRATION = {
+    "sim": False, "models": False, "hostile": False, "scenarios": False, "formats": False, "imports": False,
+    "api": True, "contract": True, "traffic": True,
+}
+# End-to-end modules by group, the longest first so that the testnets finish together.
+END_TO_END = {
+    "kubectl": ["kubectl/kubectl", "e2e/workloads"],
+    "clients": ["clients/clients"],
+    "e2e": [
+        "e2e/three_nodes", "e2e/one_node", "e2e/traffic", "e2e/volumes", "e2e/pods", "e2e/hosts", "e2e/access",
+        "e2e/fencing", "e2e/volume_faults", "e2e/backup", "e2e/recover", "e2e/damage",
+    ],
+}
+GATE = [*END_TO_END, *INTEGRATION, "unit", "lint"]
+QUICK = ["seeds", "scenarios", "unit", "lint"]
+QUICK_SEEDS = 20
+KNOWN = [*GATE, "seeds", "long"]
+
+# Crates whose unit tests use sockets, files or timers.
+IO_CRATES = {"skein"} | {f"skein_{name}" for name in "api certificates handle io net runtime volumes".split()}
+
+# Test binaries by target name, each with the directory of its package.
+Binaries = dict[str, tuple[str, Path]]
+
+
+def build(groups: list[str]) -> Binaries | None:
+    """Builds what the groups run, in one call so that all cores are used. Returns None if the build fails."""
+    tests = {"sim" if group == "seeds" else group for group in groups} & INTEGRATION.keys()
+    targets = ["--lib"] * ("unit" in groups) + [f"--test={name}" for name in sorted(tests)]
+    binaries = {}
+    if targets:
+        command = ["cargo", "test", "--quiet", "--locked", "--no-run", "--message-format=json-render-diagnostics"]
+        built = subprocess.run(command + targets, cwd=ROOT, stdout=subprocess.PIPE, text=True)
+        if built.returncode != 0:
+            return None
+        for message in map(json.loads, built.stdout.splitlines()):
+            if message.get("executable") and message["profile"]["test"]:
+                binaries[message["target"]["name"]] = (message["executable"], Path(message["manifest_path"]).parent)
+    more = []
+    if END_TO_END.keys() & groups:
+        more.append(["testnet/build"])
+    if "clients" in groups:
+        manifest = "--manifest-path=tests/clients/operator/Cargo.toml"
+        more.append(["cargo", "build", "--quiet", "--locked", "--example=operator", manifest])
+    return binaries if all(subprocess.run(command, cwd=ROOT).returncode == 0 for command in more) else None
+
+
+def jobs(group: str, binaries: Binaries) -> list[Job]:
+    if group in END_TO_END:
+        return [end_to_end(group, module, SKEIN_NO_BUILD="1") for module in END_TO_END[group]]
+    if group in INTEGRATION:
+        return [rust(group, group, binaries, INTEGRATION[group])]
+    if group == "unit":
+        return [rust(group, name, binaries, name in IO_CRATES) for name in sorted(binaries) if name not in INTEGRATION]
+    if group == "seeds":
+        job = rust(group, "sim", binaries, False)
+        only = ("--exact", "every_seed_keeps_every_promise")
+        return [replace(job, command=job.command + only, env=job.env | {"SKEIN_SEEDS": str(QUICK_SEEDS)})]
+    return lint() if group == "lint" else long()
+
+
+def rust(group: str, target: str, binaries: Binaries, real_time: bool) -> Job:
+    """Runs a test binary directly, since `cargo test` would wait while clippy holds the target directory."""
+    binary, package = binaries[target]
+    # libtest reports the time of each test only with an unstable flag. The variable affects no build.
+    command = (binary, "-Zunstable-options", "--report-time")
+    return Job(group, target, command, Format.LIBTEST, real_time, package, {"RUSTC_BOOTSTRAP": "1"})
+
+
+def end_to_end(group: str, module: str, **env: str) -> Job:
+    directory, name = module.split("/")
+    command = (sys.executable, "-u", "-W", "ignore", f"tests/{directory}/test_{name}.py")
+    # Each module has a testnet of its own. Link names keep only the first 11 characters of its name.
+    number = [*(other for modules in END_TO_END.values() for other in modules), module].index(module)
+    return Job(group, name, command, Format.UNITTEST, True, env={"SKEIN_TESTNET": f"e{number}-{os.getpid()}"} | env)
+
+
+def lint() -> list[Job]:
+    rustdoc = {"RUSTDOCFLAGS": "-D warnings -A rustdoc::private_intra_doc_links"}
+    return [
+        Job("lint", "format", ("cargo", "fmt", "--all", "--check")),
+        Job("lint", "clippy", ("cargo", "clippy", "--quiet", "--all-targets", "--", "-D", "warnings")),
+        Job("lint", "rustdoc", ("cargo", "doc", "--quiet", "--no-deps", "--lib"), env=rustdoc),
+        Job("lint", "ruff and shellcheck", ("tests/lint/run",)),
+        Job("lint", "cargo install --git", ("tests/lint/installable",)),
+    ]
+
+
+def long() -> list[Job]:
+    cargo = ("cargo", "test", "--no-fail-fast")
+    return [
+        Job("long", "long_ tests", (*cargo, "--release", "--lib", "--tests", "--", "--ignored", "long_"), Format.LIBTEST),
+        Job("long", "3000 seeds", (*cargo, "--test", "sim"), Format.LIBTEST, env={"SKEIN_SEEDS": "3000"}),
+        Job("long", "quotas and NFS", ("tests/kernel/run",), env={"SKEIN_PROFILE": "release"}),
+        *(end_to_end("long", f"e2e/{name}") for name in ("upgrade", "upgrade_level", "slow_disk", "machine")),
+        *(end_to_end("long", f"e2e/{name}", SKEIN_LONG="1") for name in ("hosts", "volume_faults", "fencing")),
+        end_to_end("long", "e2e/damage", SKEIN_DAMAGE="20"),
+    ]

@@ -1,34 +1,34 @@
-//! Adapters: programs in the cluster that serve metrics for autoscalers, each made known by an APIService.
+//! Metrics adapters: in-cluster servers that provide metrics for autoscalers, each registered by an APIService.
 
 use serde_json::Value;
 
 use super::{Key, kinds};
 
-/// The group of metrics that are about an object.
+/// API group of custom metrics, which describe a Kubernetes object.
 pub const CUSTOM: &str = "custom.metrics.k8s.io";
-/// The group of those that are about anything else.
+/// API group of external metrics, which are not tied to a Kubernetes object.
 pub const EXTERNAL: &str = "external.metrics.k8s.io";
 
-/// Returns the ServiceAccount in whose name adapters are asked: upstream's, to which their manifests give the right.
+/// Returns the ServiceAccount used to query adapters. It is upstream's, which adapter manifests already authorize.
 pub fn account() -> Key {
     Key::new(&kinds::SERVICE_ACCOUNT, "kube-system", "horizontal-pod-autoscaler")
 }
 
-/// Who serves what an APIService names.
+/// The backend that serves an APIService.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Server {
     /// The agent itself.
     Local,
     /// An adapter behind this Service.
     Adapter(Key),
-    /// Nobody: no other requests are passed on.
+    /// No backend: requests for other API groups are not proxied.
     Nobody,
 }
 
-/// What is said of [`Server::Nobody`].
-pub const NOT_SERVED: &str = "requests are passed on for custom.metrics.k8s.io and external.metrics.k8s.io only";
+/// Message reported for [`Server::Unsupported`].
+pub const NOT_SERVED: &str = "requests are proxied only for custom.metrics.k8s.io and external.metrics.k8s.io";
 
-/// Reads who serves what an APIService names.
+/// Returns the backend that serves the APIService `object`.
 pub fn server(object: &Value) -> Server {
     let service = &object["spec"]["service"];
     match (object["spec"]["group"].as_str(), service["namespace"].as_str().zip(service["name"].as_str())) {

@@ -1,8 +1,8 @@
-//! Kubernetes objects as data: kinds and keys, the upstream schema, selectors, quantities, patches, defaults,
-//! validation, and the predicates that say whether a pod fits a node.
+//! The Kubernetes object model: kinds and keys, the upstream schema, selectors, quantities, patches, defaults,
+//! validation, and the predicates that decide whether a pod fits a node.
 //!
-//! Objects are raw JSON here, so that no field is lost; what is known about their shape comes from the upstream
-//! schema, never from a struct written by hand. The room is pure: it may not read a clock or draw a random number.
+//! Objects are raw JSON here, so that no field is lost. Their structure comes from the upstream schema, never from
+//! handwritten structs. This module is sans-IO: it must not read a clock or generate random numbers.
 
 pub mod json;
 pub mod key;

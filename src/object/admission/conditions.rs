@@ -1,21 +1,21 @@
-//! What must hold of a request for somebody to have a say in it: `matchConditions`.
+//! `matchConditions`: CEL expressions that decide whether a webhook or policy applies to a request.
 
 use serde_json::Value;
 
 use crate::object::cel::{Budget, Fault, Program, Shape, Val};
 use crate::object::custom::Type;
 
-/// What conditions are about.
+/// CEL variables available to match conditions.
 pub const NAMES: [&str; 3] = ["object", "oldObject", "request"];
-/// How many steps all conditions may take together.
+/// CEL cost budget shared by all conditions of one list.
 const COST: u64 = 2_500_000;
 
-/// Conditions that must all hold.
+/// Compiled `matchConditions`, all of which must be true.
 #[derive(Clone, Debug)]
 pub struct Conditions(Vec<Result<Program, String>>);
 
 impl Conditions {
-    /// Reads a list of conditions.
+    /// Compiles a `matchConditions` list. Compile errors are reported on evaluation.
     pub fn of(json: &Value) -> Self {
         let names = NAMES.map(|name| (name, Shape::Any));
         let texts = json.as_array().into_iter().flatten().map(|c| c["expression"].as_str().unwrap_or_default());
@@ -23,11 +23,11 @@ impl Conditions {
         Self(texts.map(read).collect())
     }
 
-    /// Tells whether they hold of a request, as a webhook is shown it. One that does not hold counts more than one that cannot be
-    /// computed.
+    /// Evaluates the conditions against `request`, an AdmissionRequest. A false condition takes precedence over one
+    /// that fails to evaluate.
     ///
     /// # Errors
-    /// Why they cannot be computed.
+    /// Returns the evaluation errors, joined by commas, if no condition is false.
     pub fn hold(&self, request: &Value) -> Result<bool, String> {
         if self.0.is_empty() {
             return Ok(true);
@@ -64,6 +64,6 @@ mod tests {
         assert_eq!(conditions(&["object.a == 1 && oldObject == null", "request.operation == 'CREATE'"]), Ok(true));
         assert_eq!(conditions(&["object.b == 1", "object.a == 2"]), Ok(false));
         assert_eq!(conditions(&["object.b == 1", "true"]), Err("no such key: b".into()));
-        assert!(conditions(&["object."]).is_err(), "one that nobody understands is no reason to pass by");
+        assert!(conditions(&["object."]).is_err(), "an invalid condition must not skip admission");
     }
 }

@@ -1,4 +1,4 @@
-//! Webhooks, as their configurations have them.
+//! Admission webhooks, parsed from validating and mutating webhook configurations.
 
 use std::time::Duration;
 
@@ -8,44 +8,44 @@ use serde_json::Value;
 
 use super::{Conditions, Reach};
 
-/// How long a webhook may take if nothing is said.
+/// Default for `timeoutSeconds`.
 const TIMEOUT: u64 = 10;
 
-/// A webhook.
+/// An admission webhook.
 #[derive(Clone, Debug)]
 pub struct Hook {
-    /// Its name.
+    /// Name of the webhook.
     pub name: String,
-    /// What it wants to hear of.
+    /// Rules and selectors for the requests sent to the webhook.
     pub reach: Reach,
-    /// Whether a write goes on if it does not answer.
+    /// Whether the request proceeds if the call fails (`failurePolicy: Ignore`).
     pub ignores_failure: bool,
-    /// Whether it may be asked about what is not done.
+    /// Whether `sideEffects` allows calling the webhook for dry-run requests.
     pub dry_runs: bool,
-    /// Whether it wants to be asked again about what others have changed since.
+    /// Whether the webhook is called again after other webhooks change the object (`reinvocationPolicy: IfNeeded`).
     pub reinvoked: bool,
-    /// How long it may take.
+    /// Timeout of a call, 1 to 30 s.
     pub timeout: Duration,
-    /// Where it is.
+    /// Address of the webhook.
     pub at: Place,
-    /// The authorities whose certificates it may show, in PEM.
+    /// PEM-encoded CA certificates that verify the webhook's serving certificate.
     pub authorities: Vec<u8>,
-    /// What must hold of a request for it to be asked.
+    /// The webhook's `matchConditions`.
     pub conditions: Conditions,
 }
 
-/// Where a webhook is.
+/// The address of a webhook, from its `clientConfig`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Place {
     /// A Service.
     Service {
-        /// Its namespace.
+        /// Namespace of the Service.
         namespace: String,
-        /// Its name.
+        /// Name of the Service.
         name: String,
-        /// Its port.
+        /// Port of the Service.
         port: u16,
-        /// The path there.
+        /// URL path of the request.
         path: String,
     },
     /// A URL.
@@ -53,7 +53,7 @@ pub enum Place {
 }
 
 impl Hook {
-    /// Reads a webhook. `None` if it is none that could be asked, which validation prevents.
+    /// Parses a webhook. Returns `None` if its name or address is missing, which validation prevents.
     pub fn of(json: &Value) -> Option<Self> {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let config = &json["clientConfig"];

@@ -1,4 +1,4 @@
-//! Who has a say in writes besides the one who writes: webhooks, and policies in expressions.
+//! Dynamic admission control: admission webhooks and CEL-based ValidatingAdmissionPolicies.
 
 mod conditions;
 mod hook;
@@ -10,21 +10,21 @@ pub use hook::{Hook, Place};
 pub use policy::{Binding, Denied, Missing, Params, Policy, faults as policy_faults};
 pub use reach::{MatchError, Reach, forms};
 
-/// What is done to an object.
+/// The operation of an admission request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
-    /// It is made.
+    /// The object is created.
     Create,
-    /// It is changed.
+    /// The object is updated.
     Update,
-    /// It is deleted.
+    /// The object is deleted.
     Delete,
-    /// A connection to it is opened: exec, attach, port-forward or proxy.
+    /// A connection to the object is opened: exec, attach, port-forward or proxy.
     Connect,
 }
 
 impl Operation {
-    /// Returns the word of the API.
+    /// Returns the operation as spelled in the API, such as `CREATE`.
     pub fn word(self) -> &'static str {
         match self {
             Self::Create => "CREATE",

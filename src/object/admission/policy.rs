@@ -1,4 +1,4 @@
-//! ValidatingAdmissionPolicies and their bindings: what must hold of writes, in expressions.
+//! ValidatingAdmissionPolicies and their bindings, which validate writes with CEL expressions.
 
 use serde_json::Value;
 
@@ -7,30 +7,30 @@ use crate::object::cel::{Budget, Fault, Program, Shape, Val};
 use crate::object::custom::Type;
 use crate::object::selector::{BadSelector, Selector};
 
-/// What expressions of a policy are about.
+/// CEL variables available to policy expressions.
 const ABOUT: [&str; 6] = [NAMES[0], NAMES[1], NAMES[2], "params", "namespaceObject", "variables"];
-/// How many steps one expression may take, and all of a policy about one write.
+/// CEL cost limits: per expression, and for all expressions of a policy on one request.
 const OF_ONE: u64 = 1_000_000;
 const OF_ALL: u64 = 10 * OF_ONE;
 
-/// A policy.
+/// A compiled ValidatingAdmissionPolicy.
 #[derive(Clone, Debug)]
 pub struct Policy {
-    /// Its name.
+    /// Name of the policy.
     pub name: String,
-    /// What it is about.
+    /// The policy's `matchConstraints`.
     pub reach: Reach,
-    /// What must hold for it to count.
+    /// The policy's `matchConditions`.
     pub conditions: Conditions,
-    /// Whether what cannot be computed is passed over.
+    /// Whether evaluation errors are ignored (`failurePolicy: Ignore`).
     pub ignores_failure: bool,
-    /// The apiVersion and kind of its parameters, if it takes any.
+    /// The `apiVersion` and `kind` from `paramKind`, if the policy takes parameters.
     pub params: Option<(String, String)>,
     variables: Vec<(String, Read)>,
     validations: Vec<Validation>,
 }
 
-/// An expression, or why it is none.
+/// A compiled expression, or its compile error.
 type Read = Result<Program, String>;
 
 #[derive(Clone, Debug)]
@@ -42,51 +42,51 @@ struct Validation {
     reason: String,
 }
 
-/// Why a write is refused.
+/// A failed policy validation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Denied {
-    /// A sentence.
+    /// Human-readable description of the failure.
     pub message: String,
-    /// The reason of the Status; empty if none is named.
+    /// The `reason` for the Status; empty if the policy sets none.
     pub reason: String,
 }
 
-/// Has a policy act.
+/// A ValidatingAdmissionPolicyBinding, which puts a policy into effect.
 #[derive(Clone, Debug)]
 pub struct Binding {
-    /// Its name.
+    /// Name of the binding.
     pub name: String,
-    /// The policy's.
+    /// Name of the bound policy.
     pub policy: String,
-    /// Which parameters it takes.
+    /// The binding's `paramRef`.
     pub params: Option<Params>,
-    /// Of what the policy is about, that which counts here.
+    /// The binding's `matchResources`, which narrow the requests that the policy matches.
     pub reach: Option<Reach>,
-    /// Whether a write is refused.
+    /// Whether `validationActions` includes `Deny`.
     pub denies: bool,
-    /// Whether a client is warned.
+    /// Whether `validationActions` includes `Warn`.
     pub warns: bool,
 }
 
-/// Which objects are a binding's parameters.
+/// A binding's `paramRef`, which selects the parameter objects.
 #[derive(Clone, Debug)]
 pub struct Params {
-    /// The one of this name.
+    /// Name of a single parameter object.
     pub name: Option<String>,
-    /// Their namespace; that of the write if none is named.
+    /// Namespace of the parameter objects; defaults to that of the request.
     pub namespace: Option<String>,
-    /// Those that it selects.
+    /// Label selector for the parameter objects.
     pub selector: Option<Result<Selector, BadSelector>>,
-    /// What if there are none.
+    /// Action to take if no parameter object is found.
     pub missing: Missing,
 }
 
-/// What follows if there are no parameters.
+/// A binding's `parameterNotFoundAction`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Missing {
-    /// The binding does not count.
+    /// The binding is skipped.
     Allow,
-    /// It is taken for a failure.
+    /// Missing parameters count as a failure.
     Deny,
 }
 
@@ -98,7 +98,7 @@ fn read(json: &Value, wanted: Option<Type>) -> Read {
     Program::compile(&text(json), &ABOUT.map(|name| (name, Shape::Any)), wanted).map_err(|bad| bad.to_string())
 }
 
-/// Lists the expressions of a policy that are wrong, each with its place in the spec, and why.
+/// Returns the compile errors in a policy's `spec` as `(list, index, field, message)`.
 pub fn faults(spec: &Value) -> Vec<(&'static str, usize, &'static str, String)> {
     const PLACES: [(&str, &str, Option<Type>); 3] = [
         ("variables", "expression", None),
@@ -118,7 +118,7 @@ pub fn faults(spec: &Value) -> Vec<(&'static str, usize, &'static str, String)> 
 }
 
 impl Policy {
-    /// Reads a policy. `None` if it is none, which validation prevents.
+    /// Compiles a policy. Returns `None` if it has no name, which validation prevents.
     pub fn of(json: &Value) -> Option<Self> {
         let spec = &json["spec"];
         let all = |name: &str| spec[name].as_array().into_iter().flatten();
@@ -141,7 +141,8 @@ impl Policy {
         })
     }
 
-    /// Judges a write. `request`: as a webhook is shown it; `params` and `namespace`: objects, or null.
+    /// Runs the policy's validations against `request`, an AdmissionRequest. `params` and `namespace` are objects or
+    /// null.
     pub fn judge(&self, request: &Value, params: &Value, namespace: &Value) -> Vec<Denied> {
         let about = [&request["object"], &request["oldObject"], request, params, namespace];
         let mut names: Vec<(&str, Val<'_>)> =
@@ -150,7 +151,7 @@ impl Policy {
         let mut variables = Vec::new();
         for (name, read) in &self.variables {
             names.push(("variables", Val::map(variables.clone())));
-            // One that cannot be computed is missing only where it is used.
+            // A variable that fails to evaluate causes an error only where it is used.
             if let Ok(Ok(value)) = read.as_ref().map(|program| program.run_within(&names, &mut budget, OF_ONE)) {
                 variables.push((Val::text(name.as_str()), value));
             }
@@ -189,7 +190,7 @@ impl Policy {
 }
 
 impl Binding {
-    /// Reads a binding. `None` if it is none, which validation prevents.
+    /// Parses a binding. Returns `None` if it has no name, which validation prevents.
     pub fn of(json: &Value) -> Option<Self> {
         let spec = &json["spec"];
         let acts =

@@ -1,4 +1,4 @@
-//! Which writes somebody wants to have a say in, by their resources and by selectors.
+//! Matching of admission requests by resource rules and label selectors.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,18 +10,18 @@ use crate::object::Kind;
 use crate::object::kinds::{NAMESPACE, SERVED};
 use crate::object::selector::{BadSelector, Selector};
 
-/// Which writes somebody wants to have a say in.
+/// The rules and selectors that decide which requests a webhook, policy or binding applies to.
 #[derive(Clone, Debug)]
 pub struct Reach {
     rules: Vec<Rule>,
     excluded: Vec<Rule>,
     namespaces: Result<Selector, BadSelector>,
     objects: Result<Selector, BadSelector>,
-    /// Whether other forms of what the rules name count as well.
+    /// Whether other versions of a matched resource also match (`matchPolicy: Equivalent`).
     equivalent: bool,
 }
 
-/// The reason why [`Reach::selects`] cannot decide. Callers must not take it for "not selected".
+/// The reason why [`RequestMatcher::selects`] cannot decide. Callers must not treat it as "not selected".
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MatchError {
     /// A selector is malformed. Earlier releases stored such selectors.
@@ -36,7 +36,7 @@ struct Rule {
     groups: Vec<String>,
     versions: Vec<String>,
     resources: Vec<String>,
-    /// The names of objects; empty for all.
+    /// Object names (`resourceNames`); empty matches all.
     names: Vec<String>,
     scope: String,
 }
@@ -86,7 +86,7 @@ impl Rule {
 }
 
 impl Reach {
-    /// Reads what a webhook, or the constraints of a policy, say of it.
+    /// Parses the rules and selectors of a webhook, or of `matchConstraints` or `matchResources`.
     pub fn of(json: &Value) -> Self {
         let selector = |value: &Value| {
             if value.is_null() { Ok(Selector::everything()) } else { Selector::of_object(value) }
@@ -101,13 +101,13 @@ impl Reach {
         }
     }
 
-    /// Tells whether no resources are named, which in a binding stands for all of its policy's.
+    /// Returns whether there are no resource rules. In a binding, this matches all resources of its policy.
     pub fn names_nothing(&self) -> bool {
         self.rules.is_empty()
     }
 
-    /// Returns the form in which such writes are to be shown, whatever the object says: that of the request, or another of
-    /// `forms`.
+    /// Returns the version in which a matching request is presented: `kind` itself or, with `matchPolicy: Equivalent`,
+    /// the first match in `forms`. Does not depend on the object's contents.
     pub fn form(
         &self,
         operation: Operation,
@@ -122,7 +122,8 @@ impl Reach {
         if self.equivalent { forms.into_iter().find(|form| wants(form)) } else { None }
     }
 
-    /// Tells whether the object of a write in this form is among those that count. `namespace`: the labels of its namespace.
+    /// Returns whether the object of a request in version `form` is selected. `namespace` supplies the labels of its
+    /// namespace.
     ///
     /// # Errors
     /// [`MatchError`] if the rules match and no selector rules the object out.
@@ -164,7 +165,7 @@ impl Reach {
     }
 }
 
-/// Lists the forms in which a built-in kind is served.
+/// Returns the versions in which a built-in kind is served.
 pub fn forms(kind: &'static Kind) -> impl Iterator<Item = &'static Kind> {
     SERVED.iter().copied().filter(move |other| std::ptr::eq(other.stored(), kind.stored()))
 }

@@ -1,13 +1,13 @@
-//! What ends an expression that would go on and on, and the other reasons why there is no value.
+//! The runtime cost budget that bounds CEL evaluation, and evaluation errors.
 
 use super::value::Val;
 
-/// Why there is no value.
+/// An error from evaluating a CEL expression.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// What is said cannot be computed: a key is not there, a number too large.
+    /// A runtime error, such as a missing key or an overflow.
     Error(String),
-    /// The budget is spent.
+    /// The cost budget is exhausted.
     Cost,
 }
 
@@ -17,33 +17,33 @@ impl From<&str> for Fault {
     }
 }
 
-/// A value, or why there is none.
+/// The result of evaluating an expression.
 pub type Answer<'a> = Result<Val<'a>, Fault>;
 
-/// An operator or a function has no meaning for values of these sorts.
+/// Returns the error for an operator or function that is not defined for its argument types.
 pub fn no_overload<T>() -> Result<T, Fault> {
     Err("no such overload".into())
 }
 
-/// How much may still be done.
+/// The remaining CEL cost budget, in steps.
 #[derive(Debug)]
 pub struct Budget(u64);
 
 impl Budget {
-    /// Allows so many steps.
+    /// Creates a budget of `steps` steps.
     pub fn new(steps: u64) -> Self {
         Self(steps)
     }
 
-    /// Returns how many steps are left.
+    /// Returns the number of steps remaining.
     pub fn left(&self) -> u64 {
         self.0
     }
 
-    /// Takes steps away.
+    /// Charges `steps` to the budget.
     ///
     /// # Errors
-    /// [`Fault::Cost`] if there are not so many; then none are left.
+    /// [`EvalError::Cost`] if fewer steps remain. The budget is then empty.
     pub fn spend(&mut self, steps: u64) -> Result<(), Fault> {
         let left = self.0.checked_sub(steps);
         self.0 = left.unwrap_or_default();

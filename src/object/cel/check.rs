@@ -1,5 +1,5 @@
-//! Whether an expression makes sense before there is anything to compute: its names and functions are known, and the fields that
-//! it reads are in the schema.
+//! The CEL type checker: verifies that variables and functions are declared and that selected fields exist in the
+//! schema.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,16 +8,16 @@ use super::functions::{self, Known};
 use super::run::type_named;
 use crate::object::custom::{Pattern, Schema, Type};
 
-/// What is known of a value that is not there yet.
+/// The static type of a CEL value.
 #[derive(Clone, Copy, Debug)]
 pub enum Shape<'s> {
-    /// Nothing.
+    /// Unknown until runtime (`dyn`).
     Any,
-    /// It is an object by this schema, with the fields that every object has.
+    /// A resource with this schema, plus `apiVersion`, `kind` and `metadata`.
     Object(&'s Schema),
-    /// It is what this schema says.
+    /// A value with this schema.
     Of(&'s Schema),
-    /// It is of this type.
+    /// A value of this type.
     Is(Type),
 }
 
@@ -34,28 +34,29 @@ impl Shape<'_> {
     }
 }
 
-/// Why an expression is not taken.
+/// An error from type-checking an expression.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refused {
-    /// It is wrong; at which character, and why.
+    /// The expression is invalid. Holds the character offset and the message.
     Wrong(usize, String),
-    /// It uses something that Kubernetes has, and that is not here.
+    /// The expression uses a Kubernetes CEL function that is not implemented.
     Missing(String),
 }
 
-/// What there is to know of an expression that makes sense.
+/// Information collected while checking a valid expression.
 #[derive(Debug, Default)]
 pub struct Facts {
-    /// The variables that it reads.
+    /// Variables that the expression reads.
     pub reads: BTreeSet<String>,
-    /// The forms of texts that are written in it.
+    /// Precompiled regular expression literals, by source text.
     pub patterns: BTreeMap<String, Pattern>,
 }
 
-/// Looks through an expression; functions of families get their full names. `names` are the variables there are.
+/// Type-checks `expr` against the variables in `names`, and rewrites calls of namespaced functions to their qualified
+/// names.
 ///
 /// # Errors
-/// What is wrong with it.
+/// [`CheckError`] for the first problem found.
 pub fn check<'s>(expr: &mut Expr, names: &[(&str, Shape<'s>)], wanted: Option<Type>) -> Result<Facts, Refused> {
     let names = names.iter().map(|(name, shape)| ((*name).to_owned(), *shape)).collect::<Vec<_>>();
     let mut checker = Checker { outer: names.len(), names, facts: Facts::default() };
@@ -68,9 +69,9 @@ pub fn check<'s>(expr: &mut Expr, names: &[(&str, Shape<'s>)], wanted: Option<Ty
 }
 
 struct Checker<'s> {
-    /// What names stand for, the innermost last.
+    /// Names in scope with their types, innermost last.
     names: Vec<(String, Shape<'s>)>,
-    /// How many of them are variables.
+    /// Number of leading entries in `names` that are top-level variables.
     outer: usize,
     facts: Facts,
 }
@@ -130,7 +131,7 @@ impl<'s> Checker<'s> {
         }
     }
 
-    /// Looks at what has to be true or false.
+    /// Checks an expression that must be a boolean.
     fn condition(&mut self, expr: &mut Expr) -> Result<(), Refused> {
         let kind = self.shape(expr)?.kind();
         match kind.filter(|kind| *kind != Type::Boolean) {
@@ -182,7 +183,7 @@ impl<'s> Checker<'s> {
             Known::Missing => return Err(Refused::Missing(call.name.clone())),
             Known::No => return Err(undeclared(call.at, &call.name)),
         }
-        // The form stands behind the text, of which it may be a method.
+        // The pattern follows the string, which is either the receiver or the first argument.
         let form = call.args.get(usize::from(call.target.is_none()));
         if let ("matches" | "find" | "findAll", Some(Expr::Literal(Literal::Text(form)))) = (&*call.name, form) {
             let pattern = Pattern::of(form);
@@ -234,7 +235,7 @@ fn written<'s>(literal: &Literal) -> Shape<'s> {
     }
 }
 
-/// Returns what the elements of a list or a map are.
+/// Returns the element type of a list or the value type of a map.
 fn element(of: Shape<'_>) -> Shape<'_> {
     match of {
         Shape::Of(schema) => schema.items.as_deref().or(schema.values.as_deref()).map_or(Shape::Any, Shape::Of),
@@ -242,7 +243,7 @@ fn element(of: Shape<'_>) -> Shape<'_> {
     }
 }
 
-/// Returns what a field is; refuses one that the schema has not.
+/// Returns the type of the selected field, or an error if the schema does not define it.
 fn member<'s>(of: Shape<'s>, select: &Select) -> Result<Shape<'s>, Refused> {
     let schema = match of {
         Shape::Object(schema) | Shape::Of(schema) => schema,

@@ -1,4 +1,4 @@
-//! Computes what is said of each element of a list or a map.
+//! Evaluation of CEL comprehensions (`all`, `exists`, `map`, `filter` and others) over lists and maps.
 
 use super::budget::{Answer, Fault, no_overload};
 use super::expr::{Loop, Sort};
@@ -7,7 +7,7 @@ use super::run::Run;
 use super::value::{Val, same};
 
 impl<'a> Run<'a, '_> {
-    /// Looks at the elements one after another, as far as it matters.
+    /// Evaluates a comprehension, stopping as soon as the result is known.
     pub(super) fn each(&mut self, inner: &'a Loop) -> Answer<'a> {
         let over = self.value(&inner.over)?;
         let is_map = matches!(over, Val::Map(_));
@@ -36,7 +36,7 @@ impl<'a> Run<'a, '_> {
         state.end(inner.sort)
     }
 
-    /// Looks at one element; returns the answer if the others do not matter any more.
+    /// Processes one element. Returns the result if the remaining elements cannot change it.
     fn look(
         &mut self,
         inner: &'a Loop,
@@ -77,7 +77,7 @@ impl<'a> Run<'a, '_> {
         Ok(None)
     }
 
-    /// Adds an entry to a map that is being made.
+    /// Inserts an entry into a map under construction. Rejects duplicate keys and unsupported key types.
     pub(super) fn insert(
         &mut self,
         map: &mut Vec<(Val<'a>, Val<'a>)>,
@@ -96,7 +96,7 @@ impl<'a> Run<'a, '_> {
     }
 }
 
-/// What a loop has found so far.
+/// The intermediate state of a comprehension.
 #[derive(Default)]
 struct Gathered<'a> {
     fault: Option<Fault>,

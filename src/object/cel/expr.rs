@@ -1,98 +1,98 @@
-//! An expression, read.
+//! The CEL abstract syntax tree.
 
 /// An expression.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Expr {
-    /// A value that is written down.
+    /// A literal value.
     Literal(Literal),
-    /// What a name stands for.
+    /// An identifier.
     Name(Name),
-    /// A member of an object.
+    /// A field selection: `a.b`.
     Select(Box<Select>),
-    /// An element of a list or a map.
+    /// An index into a list or map: `a[b]`.
     Index(Box<Index>),
-    /// A list; an element that is marked is left out if it is nothing.
+    /// A list literal. An element flagged `true` (`?a`) is omitted if it is an empty optional.
     List(Vec<(bool, Expr)>),
-    /// A map; an entry that is marked is left out if its value is nothing.
+    /// A map literal. An entry flagged `true` (`?k: v`) is omitted if its value is an empty optional.
     Map(Vec<(bool, Expr, Expr)>),
-    /// All of these hold.
+    /// A conjunction: `a && b`.
     And(Vec<Expr>),
-    /// One of these holds.
+    /// A disjunction: `a || b`.
     Or(Vec<Expr>),
-    /// If the first holds the second, else the third.
+    /// A conditional: `a ? b : c`.
     If(Box<[Expr; 3]>),
-    /// It does not hold.
+    /// Logical negation: `!a`.
     Not(Box<Expr>),
-    /// The number with the other sign.
+    /// Arithmetic negation: `-a`.
     Minus(Box<Expr>),
-    /// Two values and what stands between them.
+    /// A binary operation.
     Pair(Op, Box<[Expr; 2]>),
-    /// A function.
+    /// A function call.
     Call(Box<Call>),
-    /// What is said of each element.
+    /// A comprehension over a list or map.
     Loop(Box<Loop>),
-    /// What is said of a value that gets a name.
+    /// An expression with a local variable binding.
     Bind(Box<Bind>),
 }
 
-/// A value that is written down.
+/// A literal value.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Literal {
     /// `null`.
     Null,
     /// `true` or `false`.
     Bool(bool),
-    /// A whole number.
+    /// A signed integer.
     Int(i64),
-    /// A whole number without a sign.
+    /// An unsigned integer.
     Uint(u64),
-    /// Another number.
+    /// A floating-point number.
     Double(f64),
-    /// A text.
+    /// A string.
     Text(String),
     /// Bytes.
     Bytes(Vec<u8>),
 }
 
-/// A name, and where it stands.
+/// An identifier and its character offset.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Name {
     pub at: usize,
     pub name: String,
 }
 
-/// A member of an object.
+/// A field selection.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Select {
     pub at: usize,
     pub of: Expr,
     pub field: String,
-    /// What the field is called in JSON, if its name had to be written otherwise.
+    /// The field's name in JSON, if `field` is an escaped form of it.
     pub unescaped: Option<String>,
     pub how: How,
 }
 
-/// What is asked of a member.
+/// The mode of a field selection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum How {
-    /// Its value.
+    /// The field's value: `a.b`.
     Value,
-    /// Whether it is there: `has(a.b)`.
+    /// A presence test: `has(a.b)`.
     Has,
-    /// Its value, or nothing: `a.?b`.
+    /// The field's value as an optional: `a.?b`.
     Optional,
 }
 
-/// An element of a list or a map.
+/// An index into a list or map.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Index {
     pub of: Expr,
     pub at: Expr,
-    /// Whether nothing is an answer: `a[?b]`.
+    /// Whether the result is an optional: `a[?b]`.
     pub optional: bool,
 }
 
-/// What stands between two values.
+/// A binary operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Op {
     Add,
@@ -109,47 +109,47 @@ pub enum Op {
     In,
 }
 
-/// A function.
+/// A function call.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Call {
     pub at: usize,
-    /// The name; of one that belongs to a family with it: `optional.of`.
+    /// Function name, qualified if the function is namespaced: `optional.of`.
     pub name: String,
-    /// The value that it is a method of.
+    /// The receiver of a method call.
     pub target: Option<Expr>,
     pub args: Vec<Expr>,
 }
 
-/// What is said of each element of a list, or each key of a map.
+/// A comprehension over the elements of a list or the keys of a map.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Loop {
     pub sort: Sort,
     pub over: Expr,
-    /// The names of the element; with two, of its index or key and its value.
+    /// Iteration variables: one for the element, or two for the index or key and the value.
     pub names: Vec<String>,
-    /// Which elements are looked at.
+    /// Predicate that selects the elements to process.
     pub filter: Option<Expr>,
     pub body: Expr,
 }
 
-/// What a loop is for.
+/// The macro that a comprehension was expanded from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sort {
-    /// Whether all are so.
+    /// True if the predicate holds for all elements.
     All,
-    /// Whether one at least is so.
+    /// True if the predicate holds for at least one element.
     Exists,
-    /// Whether exactly one is so.
+    /// True if the predicate holds for exactly one element.
     ExistsOne,
-    /// The list of what they become.
+    /// A list of the transformed elements.
     Map,
-    /// The list of those that are so.
+    /// A list of the elements for which the predicate holds.
     Filter,
-    /// The map of what they become, by their keys.
+    /// A map of the transformed values under their original keys.
     MapOfKeys,
 }
 
-/// A value that gets a name.
+/// A local variable binding and the expression in its scope.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Bind {
     pub name: String,
@@ -158,20 +158,20 @@ pub struct Bind {
     pub how: Binding,
 }
 
-/// Where the value of a [`Bind`] comes from.
+/// The macro that a [`Bind`] was expanded from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Binding {
     /// `cel.bind(name, value, body)`.
     Plain,
-    /// `value.optMap(name, body)`: nothing becomes nothing.
+    /// `value.optMap(name, body)`: an empty optional stays empty.
     Optional,
-    /// `value.optFlatMap(name, body)`: the same, and the body may be nothing.
+    /// `value.optFlatMap(name, body)`: like `optMap`, but `body` itself returns an optional.
     Flat,
 }
 
-/// How names are written that could not stand in an expression.
+/// Escapes (`__dot__` and others) for field names that are not valid CEL identifiers.
 const ESCAPES: &[(&str, &str)] = &[("underscores", "__"), ("dot", "."), ("dash", "-"), ("slash", "/")];
-/// Names that mean something else in an expression.
+/// CEL reserved words.
 const RESERVED: &[&str] = &[
     "true",
     "false",
@@ -196,12 +196,13 @@ const RESERVED: &[&str] = &[
     "while",
 ];
 
-/// Tells whether a name stands for nothing that a user may name.
+/// Returns whether `name` is a CEL reserved word.
 pub fn is_reserved(name: &str) -> bool {
     RESERVED.contains(&name)
 }
 
-/// Returns the field that is written as `name`, if it is another: `a__dash__b` is `a-b`, `__namespace__` is `namespace`.
+/// Unescapes a field name: `a__dash__b` is `a-b`, `__namespace__` is `namespace`. Returns `None` if `name` is not an
+/// escaped name.
 pub fn unescape(name: &str) -> Option<String> {
     let inner = name.strip_prefix("__").and_then(|rest| rest.strip_suffix("__"));
     if let Some(inner) = inner.filter(|inner| is_reserved(inner)) {

@@ -1,16 +1,16 @@
-//! Calls that are no functions: what is said of each element, names for values, and whether a field is there.
+//! CEL macro expansion: comprehensions, variable bindings and `has()`.
 
 use super::expr::{Bind, Binding, Call, Expr, How, Loop, Sort};
 use super::parse::Wrong;
 
-/// Turns a call into what it stands for, if it is no function.
+/// Expands `call` if it is a macro, and otherwise returns it as a plain call.
 pub fn expanded(mut call: Call) -> Result<Expr, Wrong> {
     let count = call.args.len();
     let Some(target) = call.target.take() else {
         return if call.name == "has" && count == 1 { has(call) } else { Ok(Expr::Call(Box::new(call))) };
     };
     let is_family = matches!(&target, Expr::Name(name) if name.name == "cel");
-    // How many names the element gets, and whether there is a filter before the body.
+    // The number of iteration variables, and whether a filter precedes the body.
     let (sort, names, filtered) = match (call.name.as_str(), count) {
         ("bind", 3) if is_family => return bind(call, None, Binding::Plain),
         ("optMap", 2) => return bind(call, Some(target), Binding::Optional),
@@ -44,7 +44,7 @@ fn has(mut call: Call) -> Result<Expr, Wrong> {
     }
 }
 
-/// A name, the value if it is not the target, and a body.
+/// Expands a binding macro. Its arguments are a name, the value (unless that is `target`) and a body.
 fn bind(call: Call, target: Option<Expr>, how: Binding) -> Result<Expr, Wrong> {
     let (at, mut args) = (call.at, call.args.into_iter());
     let missing = || (at, "an argument is missing".to_owned());

@@ -1,7 +1,7 @@
-//! Expressions of the Common Expression Language, by which users say what must hold of an object: read, checked, computed.
+//! Common Expression Language (CEL): parser, type checker and interpreter for user-supplied validation rules.
 //!
-//! They are strangers' programs that run where objects are written. So how deep one may be nested is bounded when it is read, and
-//! what it may do when it is computed, by a [`Budget`] of steps: the same expression and object come to the same end everywhere.
+//! Expressions are untrusted code that runs on the write path. Their nesting depth is therefore limited at parse time,
+//! and their runtime cost by a [`Budget`] of steps. The same expression and object give the same result on every node.
 
 mod budget;
 mod check;
@@ -30,10 +30,10 @@ use check::Refused;
 use expr::Expr;
 use run::Run;
 
-/// The longest expression, in bytes.
+/// Maximum length of an expression, in bytes.
 const MAX_TEXT: usize = 100_000;
 
-/// An expression that makes sense.
+/// A parsed and type-checked CEL expression.
 #[derive(Clone, Debug)]
 pub struct Program {
     expr: Expr,
@@ -41,12 +41,12 @@ pub struct Program {
     patterns: BTreeMap<String, Pattern>,
 }
 
-/// Why an expression is not taken.
+/// An error from compiling a CEL expression.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Bad {
-    /// It makes no sense. In upstream's words, with the place.
+    /// The expression is invalid. The message uses upstream's wording and includes the position.
     Wrong(String),
-    /// It uses a function of Kubernetes that is not here.
+    /// The expression uses a Kubernetes CEL function that is not implemented.
     Missing(String),
 }
 
@@ -60,10 +60,10 @@ impl fmt::Display for Bad {
 }
 
 impl Program {
-    /// Reads an expression about these variables that comes to a value of type `wanted`, if that matters.
+    /// Compiles an expression over the variables in `names`. If `wanted` is set, the result must have that type.
     ///
     /// # Errors
-    /// [`Bad`]: why there is none.
+    /// [`CompileError`] if the expression is invalid or uses an unsupported function.
     pub fn compile(text: &str, names: &[(&str, Shape<'_>)], wanted: Option<Type>) -> Result<Self, Bad> {
         if text.len() > MAX_TEXT {
             return Err(Bad::Wrong(format!("an expression may not be longer than {MAX_TEXT} bytes")));
@@ -76,23 +76,23 @@ impl Program {
         }
     }
 
-    /// Tells whether it reads a variable.
+    /// Returns whether the expression reads the variable `name`.
     pub fn reads(&self, name: &str) -> bool {
         self.reads.contains(name)
     }
 
-    /// Computes it.
+    /// Evaluates the expression with the variables in `names`.
     ///
     /// # Errors
-    /// [`Fault`]: why there is no value.
+    /// [`EvalError`] if evaluation fails or `budget` runs out.
     pub fn run<'a>(&'a self, names: &[(&'a str, Val<'a>)], budget: &mut Budget) -> Result<Val<'a>, Fault> {
         Run { names: names.to_vec(), patterns: &self.patterns, budget }.value(&self.expr)
     }
 
-    /// Computes it in `most` steps at most, of those that are left of a budget for several.
+    /// Evaluates the expression in at most `limit` steps, which are charged to the shared `budget`.
     ///
     /// # Errors
-    /// [`Fault`]: why there is no value.
+    /// [`EvalError`] if evaluation fails or exceeds `limit` or `budget`.
     pub fn run_within<'a>(
         &'a self,
         names: &[(&'a str, Val<'a>)],
@@ -107,7 +107,7 @@ impl Program {
     }
 }
 
-/// Says where something is wrong, as upstream does.
+/// Formats an error with its line, column and a caret, as upstream does.
 fn placed(text: &str, at: usize, why: &str) -> String {
     let before: String = text.chars().take(at).collect();
     let line = before.matches('\n').count();

@@ -1,4 +1,4 @@
-//! What Kubernetes adds: quantities, URLs, addresses and their ranges.
+//! The Kubernetes CEL libraries for quantities, URLs, IP addresses and CIDRs.
 
 use std::cmp::Ordering;
 use std::net::IpAddr;
@@ -12,7 +12,7 @@ use super::super::value::Val;
 use super::count;
 use crate::object::Quantity;
 
-/// Makes one of these of a text, or tells whether that can be done.
+/// Calls a function that parses a string (`quantity`, `url`, `ip`, `cidr`) or tests whether it would parse.
 pub fn of_text<'a>(name: &str, text: &str) -> Answer<'a> {
     let bad = |what: &str| Fault::Error(format!("{what} {text:?}"));
     let address = || text.parse::<IpAddr>().ok().filter(|address| !is_mapped(address));
@@ -34,12 +34,12 @@ pub fn of_text<'a>(name: &str, text: &str) -> Answer<'a> {
     }
 }
 
-/// Upstream takes no address of the one family that is written as one of the other.
+/// Returns whether `address` is an IPv4-mapped IPv6 address, which upstream rejects.
 fn is_mapped(address: &IpAddr) -> bool {
     matches!(address, IpAddr::V6(address) if address.to_ipv4_mapped().is_some())
 }
 
-/// Calls a function of one of these.
+/// Calls a method of a quantity, URL, IP address or CIDR.
 pub fn call<'a>(name: &str, values: &[Val<'a>]) -> Answer<'a> {
     match values.first() {
         Some(Val::Quantity(quantity)) => of_quantity(name, *quantity, &values[1..]),
@@ -92,7 +92,7 @@ fn of_url<'a>(name: &str, url: &Url) -> Answer<'a> {
     Ok(Val::text(text))
 }
 
-/// Returns the parts of a query, each name with the list of its values.
+/// Parses a URL query into a map from each name to its list of values.
 fn query<'a>(query: &str) -> Val<'a> {
     let mut found: Vec<(String, Vec<Val<'a>>)> = Vec::new();
     for part in query.split('&').filter(|part| !part.is_empty()) {
@@ -131,14 +131,14 @@ fn of_address<'a>(name: &str, address: IpAddr) -> Answer<'a> {
 }
 
 fn of_network<'a>(name: &str, network: IpNet, args: &[Val<'a>]) -> Answer<'a> {
-    let read = |text: &str| text.parse::<IpNet>().map_err(|_| Fault::Error(format!("no CIDR: {text:?}")));
+    let read = |text: &str| text.parse::<IpNet>().map_err(|_| Fault::Error(format!("invalid CIDR: {text:?}")));
     Ok(match (name, args) {
         ("ip", []) => Val::Address(network.addr()),
         ("masked", []) => Val::Network(network.trunc()),
         ("prefixLength", []) => count(network.prefix_len().into()),
         ("containsIP", [Val::Address(address)]) => Val::Bool(network.contains(address)),
         ("containsIP", [Val::Text(text)]) => {
-            let address: IpAddr = text.parse().map_err(|_| Fault::Error(format!("no IP address: {:?}", &**text)))?;
+            let address: IpAddr = text.parse().map_err(|_| Fault::Error(format!("invalid IP address: {:?}", &**text)))?;
             Val::Bool(network.contains(&address))
         }
         ("containsCIDR", [Val::Network(other)]) => Val::Bool(network.contains(other)),

@@ -1,4 +1,4 @@
-//! Lists: what is in them, taken together.
+//! CEL list and set functions.
 
 use std::cmp::Ordering;
 
@@ -8,7 +8,7 @@ use super::super::run::Run;
 use super::super::value::{List, Val, compare, same};
 use super::{arithmetic, count};
 
-/// Calls a function of a list.
+/// Calls a function whose receiver or first argument is a list.
 pub fn call<'a>(run: &mut Run<'a, '_>, name: &str, values: &[Val<'a>]) -> Answer<'a> {
     let Some(Val::List(list)) = values.first() else { return no_overload() };
     if name == "size" {
@@ -44,7 +44,7 @@ fn place<'a>(at: Option<usize>) -> Val<'a> {
     at.map_or(Val::Int(-1), count)
 }
 
-/// Tells whether all of `part` is in `list`.
+/// Returns whether `list` contains every element of `part`.
 fn covers<'a>(run: &mut Run<'a, '_>, list: &List<'a>, part: &List<'a>) -> Answer<'a> {
     run.budget.spend((list.len() as u64).saturating_mul(part.len() as u64))?;
     Ok(Val::Bool(part.iter().all(|wanted| list.iter().any(|item| same(&item, &wanted)))))

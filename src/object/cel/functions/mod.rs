@@ -1,4 +1,4 @@
-//! What an expression can call: the functions of CEL and those that Kubernetes adds.
+//! The CEL standard functions and the Kubernetes extension libraries.
 
 mod kubernetes;
 mod lists;
@@ -14,7 +14,7 @@ use super::value::Val;
 pub use numbers::arithmetic;
 pub use texts::shown;
 
-/// The functions: name, whether there is a value before the dot, the fewest and the most arguments behind it.
+/// Supported functions: name, whether it is a method, and the minimum and maximum number of arguments.
 const KNOWN: &[(&str, bool, usize, usize)] = &[
     ("bool", false, 1, 1),
     ("bytes", false, 1, 1),
@@ -107,7 +107,7 @@ const KNOWN: &[(&str, bool, usize, usize)] = &[
     ("value", true, 0, 0),
 ];
 
-/// Functions of Kubernetes that are not here: an expression with one makes sense, and is not computed.
+/// Kubernetes CEL functions that are not implemented. An expression that uses one is valid but is not evaluated.
 const MISSING: &[&str] = &[
     "allowed",
     "authorizer",
@@ -140,21 +140,21 @@ const MISSING: &[&str] = &[
     "validate",
 ];
 
-/// Families of functions, whose names stand before a dot.
+/// Function namespaces, such as `optional` in `optional.of`.
 const FAMILIES: &[&str] = &["ip", "optional", "sets"];
 
-/// What is known of a function.
+/// The result of looking up a function signature.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Known {
-    /// It can be called so.
+    /// The function is implemented with this signature.
     Yes,
-    /// Kubernetes has it, and it is not here.
+    /// The function exists in Kubernetes but is not implemented.
     Missing,
-    /// There is none that could be called so.
+    /// No function has this signature.
     No,
 }
 
-/// Tells whether a function can be called.
+/// Looks up a function by name, call style and number of arguments.
 pub fn known(name: &str, method: bool, args: usize) -> Known {
     let fits = |(n, m, least, most): &(&str, bool, usize, usize)| {
         *n == name && *m == method && (*least..=*most).contains(&args)
@@ -166,13 +166,13 @@ pub fn known(name: &str, method: bool, args: usize) -> Known {
     }
 }
 
-/// Returns the full name of a function that belongs to a family, as `optional.of`.
+/// Returns the qualified name of a namespaced function, such as `optional.of`.
 pub fn of_family(call: &Call) -> Option<String> {
     let Some(Expr::Name(family)) = &call.target else { return None };
     FAMILIES.contains(&family.name.as_str()).then(|| format!("{}.{}", family.name, call.name))
 }
 
-/// Tells whether a name stands for a family of functions that are not here.
+/// Returns whether `name` is a function namespace that is not implemented.
 pub fn is_missing_family(name: &str) -> bool {
     ["authorizer", "base64", "format", "jsonpatch", "lists", "math", "strings"].contains(&name)
 }
@@ -184,7 +184,7 @@ pub fn call<'a>(run: &mut Run<'a, '_>, call: &'a Call) -> Answer<'a> {
         values.push(run.value(target)?);
     }
     if let ("or" | "orValue", [Val::Optional(Some(value))]) = (&*call.name, &*values) {
-        // The other is not looked at.
+        // Short-circuit: the alternative is not evaluated.
         return Ok(if call.name == "or" { values[0].clone() } else { (**value).clone() });
     }
     for arg in &call.args {
@@ -201,7 +201,7 @@ pub fn call<'a>(run: &mut Run<'a, '_>, call: &'a Call) -> Answer<'a> {
     }
 }
 
-/// Calls what there is for values of several sorts; `None` if it is none of these.
+/// Calls a function that is not specific to one receiver type. Returns `None` if no such function matches.
 fn of_values<'a>(name: &str, values: &[Val<'a>]) -> Result<Option<Val<'a>>, Fault> {
     Ok(Some(match (name, values) {
         ("dyn", [value]) => value.clone(),
@@ -236,7 +236,7 @@ fn of_values<'a>(name: &str, values: &[Val<'a>]) -> Result<Option<Val<'a>>, Faul
     }))
 }
 
-/// Returns a number of things.
+/// Converts a count to a CEL `int`, saturating.
 fn count<'a>(number: usize) -> Val<'a> {
     Val::Int(i64::try_from(number).unwrap_or(i64::MAX))
 }

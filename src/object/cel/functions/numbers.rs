@@ -1,4 +1,4 @@
-//! Numbers: arithmetic, and what can be made a number.
+//! CEL arithmetic and numeric conversions.
 
 use std::rc::Rc;
 
@@ -8,7 +8,7 @@ use super::super::budget::{Answer, Fault, no_overload};
 use super::super::expr::Op;
 use super::super::value::{List, Val, double};
 
-/// Puts two values together.
+/// Applies an arithmetic operator. `+` also concatenates strings, bytes and lists.
 pub fn arithmetic<'a>(op: Op, left: &Val<'a>, right: &Val<'a>) -> Answer<'a> {
     match (left, right) {
         (Val::Int(a), Val::Int(b)) => whole(op, *a, *b),
@@ -75,7 +75,7 @@ fn moments<'a>(op: Op, left: &Val<'a>, right: &Val<'a>) -> Answer<'a> {
     }
 }
 
-/// Makes a number, or a truth value, of something else.
+/// Converts `value` to the type `name`: `int`, `uint`, `double` or `bool`.
 pub fn converted<'a>(name: &str, value: &Val<'a>) -> Answer<'a> {
     let range = || Fault::Error(format!("type conversion error from {:?} to {name:?}", value.type_name()));
     match (name, value) {
@@ -93,12 +93,12 @@ pub fn converted<'a>(name: &str, value: &Val<'a>) -> Answer<'a> {
         ("uint", Val::Uint(number)) => Ok(Val::Uint(*number)),
         ("int", Val::Uint(number)) => i64::try_from(*number).map(Val::Int).map_err(|_| range()),
         ("uint", Val::Int(number)) => u64::try_from(*number).map(Val::Uint).map_err(|_| range()),
-        #[allow(clippy::cast_possible_truncation, reason = "what does not fit is refused before")]
+        #[allow(clippy::cast_possible_truncation, reason = "the match guard checks the range")]
         ("int", Val::Double(number)) if number.abs() < 9.2e18 => Ok(Val::Int(*number as i64)),
         #[allow(
             clippy::cast_possible_truncation,
             clippy::cast_sign_loss,
-            reason = "what does not fit is refused before"
+            reason = "the match guard checks the range"
         )]
         ("uint", Val::Double(number)) if (0.0..1.8e19).contains(number) => Ok(Val::Uint(*number as u64)),
         ("int" | "uint", Val::Double(_)) => Err(range()),

@@ -1,4 +1,4 @@
-//! Texts: parts of them, forms that they have, and what is written into them.
+//! CEL string functions: substrings, regular expressions and formatting.
 
 use std::borrow::Cow;
 
@@ -12,10 +12,10 @@ use super::super::value::{Text, Val, double};
 use super::{count, kubernetes};
 use crate::object::custom::pattern;
 
-/// What it costs to read a form that is not written in the expression.
+/// Cost of compiling a regular expression that is not a literal in the expression.
 const READING: u64 = 10_000;
 
-/// Calls a function of a text.
+/// Calls a function whose receiver or first argument is a string.
 pub fn call<'a>(run: &mut Run<'a, '_>, name: &str, values: &[Val<'a>]) -> Answer<'a> {
     let Some(Val::Text(text)) = values.first() else { return no_overload() };
     run.budget.spend(text.len() as u64 / 10)?;
@@ -60,7 +60,7 @@ pub fn call<'a>(run: &mut Run<'a, '_>, name: &str, values: &[Val<'a>]) -> Answer
     }
 }
 
-/// Returns the form that a text is to have.
+/// Returns the compiled regular expression, and charges the cost of matching it against `text`.
 fn form_of<'a>(run: &mut Run<'a, '_>, form: &Text<'a>, text: &str) -> Result<Cow<'a, Regex>, Fault> {
     let (length, size) = (1 + text.len() as u64 / 10, 1 + form.len() as u64 / 4);
     run.budget.spend(length.saturating_mul(size))?;
@@ -83,7 +83,7 @@ fn length(text: &str) -> i64 {
     i64::try_from(text.chars().count()).unwrap_or(i64::MAX)
 }
 
-/// Returns the characters from one number to another.
+/// Returns the characters in the range `from..to`.
 fn part<'a>(text: &str, from: i64, to: i64) -> Answer<'a> {
     let all = length(text);
     if from < 0 || from > all {
@@ -96,12 +96,12 @@ fn part<'a>(text: &str, from: i64, to: i64) -> Answer<'a> {
     Ok(Val::text(text.chars().skip(number(from)).take(number(to - from)).collect::<String>()))
 }
 
-/// Returns at which character a byte is.
+/// Converts a byte offset to a character index, or -1 for `None`.
 fn character<'a>(text: &str, byte: Option<usize>) -> Val<'a> {
     byte.map_or(Val::Int(-1), |byte| count(text[..byte].chars().count()))
 }
 
-/// Returns at which byte a character is; the end for one that is not there.
+/// Converts a character index to a byte offset, clamped to the end of `text`.
 fn byte(text: &str, character: i64) -> usize {
     let number = usize::try_from(character).unwrap_or_default();
     text.char_indices().nth(number).map_or(text.len(), |(at, _)| at)
@@ -148,7 +148,7 @@ fn replace<'a>(run: &mut Run<'a, '_>, text: &str, from: &str, to: &str, most: i6
     Ok(Val::text(text.replacen(from, to, most)))
 }
 
-/// Makes a text of a value.
+/// Converts a value to a string, as CEL's `string()` does.
 pub fn string(value: &Val<'_>) -> Result<String, Fault> {
     Ok(match value {
         Val::Text(text) => text.to_string(),
@@ -165,7 +165,7 @@ pub fn string(value: &Val<'_>) -> Result<String, Fault> {
     })
 }
 
-/// Shows a value in a text: also those that are none themselves.
+/// Formats any value for display, including those that `string()` rejects.
 pub fn shown(value: &Val<'_>) -> String {
     let all = |parts: Vec<String>| parts.join(", ");
     match value {
@@ -182,7 +182,7 @@ pub fn shown(value: &Val<'_>) -> String {
     }
 }
 
-/// Fills values into a text, as `%s`, `%d`, `%.2f`.
+/// Implements `format`: substitutes values for clauses such as `%s`, `%d` and `%.2f`.
 fn formatted(text: &str, given: &[Val<'_>]) -> Result<String, Fault> {
     let (mut found, mut rest, mut given) = (String::new(), text, given.iter());
     while let Some((before, after)) = rest.split_once('%') {
@@ -217,7 +217,7 @@ fn written(sign: char, digits: usize, value: &Val<'_>) -> Result<String, Fault> 
         ('x', Val::Text(text)) => hex::encode(text.as_bytes()),
         ('X', Val::Text(text)) => hex::encode_upper(text.as_bytes()),
         ('d' | 'f' | 'e' | 'b' | 'o' | 'x' | 'X', _) => {
-            return Err(Fault::Error(format!("%{sign} does not fit a value of type {}", value.type_name())));
+            return Err(Fault::Error(format!("%{sign} cannot format a value of type {}", value.type_name())));
         }
         _ => {
             return Err(Fault::Error(format!(

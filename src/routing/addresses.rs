@@ -1,6 +1,7 @@
-//! Addresses of load balancers: out of the pool of the LAN, or without one the nodes' own.
+//! Address allocation for load balancers: from the LAN pool or, without a pool, the nodes' own addresses.
 //!
-//! Nothing is kept but the statuses. Who shows an address keeps it; of two that show the same after a partition, the older.
+//! Object statuses are the only state. An object keeps the address in its status. If two objects have the same address
+//! after a partition, the older one keeps it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -12,13 +13,13 @@ use serde::{Deserialize, Serialize};
 use super::members::{LAN_ADDRESSES, Member};
 use super::routes::Listen;
 
-/// The reason of a load balancer's condition when its ports are opened on all nodes.
+/// Condition reason of a load balancer whose ports are opened on all nodes.
 pub const ON_NODES: &str = "NodeAddresses";
 
-/// The most addresses in one range: each that is in use costs three broadcasts a second.
+/// Maximum number of addresses in one range. Each address in use costs three broadcasts per second.
 const WIDEST: u32 = 1_024;
 
-/// Ranges of addresses, each by its first and last.
+/// A set of inclusive IPv4 address ranges.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pool(BTreeSet<(Ipv4Addr, Ipv4Addr)>);
 
@@ -30,12 +31,12 @@ impl FromStr for Pool {
             let (first, last) = text.split_once('-').unwrap_or((text, text));
             let net = text.parse().ok().and_then(|net: Ipv4Net| net.hosts().next().zip(net.hosts().next_back()));
             let ends = net.or_else(|| first.trim().parse().ok().zip(last.trim().parse().ok()));
-            let (first, last) = ends.ok_or("a range is written like 192.0.2.240-192.0.2.250 or 192.0.2.240/28")?;
+            let (first, last) = ends.ok_or("expected a range such as 192.0.2.240-192.0.2.250 or 192.0.2.240/28")?;
             match last.to_bits().checked_sub(first.to_bits()) {
-                None => Err("a range ends before it begins"),
-                Some(WIDEST..) => Err("a range has 1024 addresses at most"),
+                None => Err("the range ends before it starts"),
+                Some(WIDEST..) => Err("a range may have at most 1024 addresses"),
                 _ if first.is_loopback() || first.is_unspecified() || last.is_multicast() => {
-                    Err("no LAN has such addresses")
+                    Err("loopback, unspecified and multicast addresses are not allowed")
                 }
                 _ => Ok((first, last)),
             }
@@ -45,43 +46,43 @@ impl FromStr for Pool {
 }
 
 impl Pool {
-    /// Puts together what the nodes were given.
+    /// Returns the union of all nodes' `--lan-addresses` ranges.
     pub(super) fn of(members: &[Member]) -> Self {
         let given = members.iter().filter_map(|member| member.says(LAN_ADDRESSES)?.parse::<Self>().ok());
         Self(given.flat_map(|pool| pool.0).collect())
     }
 
-    /// Tells whether an address is one of it.
+    /// Returns whether `address` is in the pool.
     pub fn contains(&self, address: Ipv4Addr) -> bool {
         self.0.iter().any(|(first, last)| (*first..=*last).contains(&address))
     }
 
-    /// Lists its addresses.
+    /// Iterates over all addresses in the pool.
     pub fn iter(&self) -> impl Iterator<Item = Ipv4Addr> {
         self.0.iter().flat_map(|(first, last)| *first..=*last)
     }
 }
 
-/// Something that needs an address.
+/// A request for a load balancer address.
 #[derive(Debug, Default)]
 pub(super) struct Wish {
     pub who: String,
-    /// Its ports, as if they were opened on the nodes.
+    /// The requested ports, expressed as node ports.
     pub ports: Vec<Listen>,
-    /// The one that it asks for.
+    /// The specific address requested, if any.
     pub asked: Option<String>,
-    /// What its status shows.
+    /// The allocation currently in the object's status.
     pub has: Option<Granted>,
-    /// Those with the same are put on one address, if their ports differ.
+    /// Sharing key. Requests with the same key share an address if their ports differ.
     pub sharing: Option<String>,
-    /// Which pods must be on the node that answers. Two that need different ones cannot share.
+    /// The pods that must run on the announcing node. Requests that need different pods cannot share an address.
     pub needs_pods: Option<String>,
-    /// The gateway tells its clients apart by names, and gives way to Services on the nodes' addresses.
+    /// Whether this is for the gateway, which routes by host name and yields to Services on the nodes' addresses.
     pub is_web: bool,
 }
 
 impl Wish {
-    /// Tells whether a node's address will do for it.
+    /// Returns whether the address of `member` satisfies the request.
     pub fn takes(&self, member: &Member) -> bool {
         self.asked.as_ref().is_none_or(|asked| asked.parse() == Ok(member.address))
     }
@@ -93,7 +94,7 @@ pub(super) enum Granted {
     Lan(Ipv4Addr),
 }
 
-/// Answers each wish, or says in a sentence why not. They come in order of age.
+/// Returns an allocation or an error message for each request. `requests` must be sorted oldest first.
 pub(super) fn grant(wishes: &[Wish], members: &[Member]) -> Vec<Result<Granted, String>> {
     let mut ledger = Ledger { pool: Pool::of(members), members, given: BTreeMap::new() };
     let mut answers = vec![Ok(Granted::Nodes); wishes.len()];
@@ -104,7 +105,7 @@ pub(super) fn grant(wishes: &[Wish], members: &[Member]) -> Vec<Result<Granted, 
             None => rest.push((wish, answer)),
         }
     }
-    // Who asks for a certain one goes before those whom any would do.
+    // Serve requests for a specific address first.
     rest.sort_by_key(|(wish, _)| wish.asked.is_none());
     for (wish, answer) in rest {
         *answer = ledger.find(wish).map(|found| ledger.give(wish, found));
@@ -139,8 +140,8 @@ impl<'a> Ledger<'a> {
             return match asked.parse() {
                 Ok(address) if self.is_usable(address) => self.fits(wish, Granted::Lan(address)),
                 Ok(address) if self.is_node(address) => self.fits(wish, Granted::Nodes),
-                _ if asked.contains(',') => Err(format!("only one of the addresses {asked:?} can be had")),
-                _ => Err(format!("the address {asked:?} is no node's, and in no range that --lan-addresses names")),
+                _ if asked.contains(',') => Err(format!("only one of the addresses {asked:?} can be assigned")),
+                _ => Err(format!("the address {asked:?} is neither a node address nor within --lan-addresses")),
             };
         }
         if self.pool.0.is_empty() {
@@ -153,7 +154,7 @@ impl<'a> Ledger<'a> {
         let free =
             self.pool.iter().filter(|a| self.is_usable(*a)).map(Granted::Lan).filter(|a| !self.given.contains_key(a));
         let found = shared.map(|(place, _)| *place).chain(free).find_map(|place| self.fits(wish, place).ok());
-        found.ok_or_else(|| "all addresses that --lan-addresses names are taken".to_owned())
+        found.ok_or_else(|| "all addresses in --lan-addresses are taken".to_owned())
     }
 
     fn is_node(&self, address: Ipv4Addr) -> bool {
@@ -176,7 +177,8 @@ impl<'a> Ledger<'a> {
             }
             if place != Granted::Nodes && wish.needs_pods != other.needs_pods {
                 return Err(format!(
-                    "{at} is taken by {}: with externalTrafficPolicy Local only Services of the same pods can share",
+                    "{at} is taken by {}: with externalTrafficPolicy Local, only Services that select the same \
+                     pods can share an address",
                     other.who
                 ));
             }

@@ -1,100 +1,100 @@
-//! What a DNS question is answered: names of the cluster from the routes, all else from elsewhere.
+//! Cluster DNS resolution: answers cluster names from the routes and marks all other names for forwarding.
 //!
-//! Follows *Kubernetes DNS-Based Service Discovery* 1.1.0; where that is silent, what CoreDNS answers.
+//! Follows *Kubernetes DNS-Based Service Discovery* 1.1.0, and CoreDNS where the specification is silent.
 
 use std::net::Ipv4Addr;
 
 use super::routes::{Name, Routes};
 
-/// For how many seconds an answer may be kept.
+/// Time to live of answers, in seconds.
 pub const TTL: u32 = 5;
-/// The version of the specification, as the TXT record `dns-version` states it.
+/// Version of the specification, as served in the `dns-version` TXT record.
 const SCHEMA_VERSION: &str = "1.1.0";
-/// How many aliases are followed within the cluster before the last one is taken for a loop.
+/// Maximum number of CNAMEs followed within the cluster before a loop is assumed.
 const ALIASES_MAX: usize = 8;
 
-/// A question.
+/// A DNS question.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Question {
-    /// The name in any case, with or without the last dot.
+    /// The queried name. Case and a trailing dot are ignored.
     pub name: String,
-    /// What is wanted of it.
+    /// The queried record type.
     pub kind: Kind,
 }
 
-/// The types of record that are told apart.
+/// The DNS record types that the resolver distinguishes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// An IPv4 address.
     A,
-    /// An IPv6 address, which nothing in the cluster has.
+    /// An IPv6 address. No cluster name has one.
     Aaaa,
-    /// Another name.
+    /// An alias.
     Cname,
-    /// The name of an address.
+    /// A reverse lookup.
     Ptr,
-    /// The head of the zone.
+    /// The zone's start of authority.
     Soa,
     /// A named port.
     Srv,
-    /// Text.
+    /// A text record.
     Txt,
-    /// Any type that no name in the cluster has.
+    /// Any other type. No cluster name has such records.
     Other,
 }
 
-/// One record of an answer.
+/// A DNS resource record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// Whose it is: lower-case, without the last dot.
+    /// The owner name, in lower case and without the trailing dot.
     pub name: String,
-    /// What it says.
+    /// The record data.
     pub data: Data,
 }
 
-/// What a record says.
+/// The data of a [`Record`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Data {
     /// An IPv4 address.
     A(Ipv4Addr),
-    /// The name it stands for.
+    /// The canonical name.
     Cname(String),
-    /// The name of an address.
+    /// The name that an address maps to.
     Ptr(String),
-    /// The head of the zone; its fields are the server's to fill in.
+    /// The zone's start of authority. The server fills in the fields.
     Soa,
-    /// Target and port; priority and weight are all alike.
+    /// Target and port. All targets have equal priority and weight.
     Srv(String, u16),
-    /// One text.
+    /// A single text string.
     Txt(&'static str),
 }
 
-/// What to answer.
+/// The result of resolving a [`Question`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// These records.
+    /// The name has matching records.
     Found {
-        /// They answer the question.
+        /// The answer section.
         records: Vec<Record>,
-        /// They spare the client the next question.
+        /// The additional section, which saves the client a follow-up query.
         additional: Vec<Record>,
     },
-    /// These records, and what a server elsewhere answers the same question about `target`.
+    /// A CNAME chain that leaves the cluster. The server appends the upstream answer for `target`.
     Elsewhere {
-        /// The aliases that lead to the target.
+        /// The CNAME records that lead to `target`.
         records: Vec<Record>,
         /// A name outside the cluster.
         target: String,
     },
-    /// The name is there, but has no such record (NOERROR without answers).
+    /// The name exists but has no record of this type (NOERROR without answers).
     Empty,
-    /// There is no such name (NXDOMAIN).
+    /// The name does not exist (NXDOMAIN).
     Unknown,
-    /// The name is not the cluster's: ask elsewhere.
+    /// The name is outside the cluster and must be forwarded upstream.
     Forward,
 }
 
-/// Answers a question about the cluster domain `domain`, or about an address that has a name in it.
+/// Answers a question within the cluster domain `domain`, or a reverse lookup of a cluster address.
 pub fn answer(routes: &Routes, domain: &str, question: &Question) -> Answer {
     let name = question.name.trim_end_matches('.').to_ascii_lowercase();
     if name.ends_with(".in-addr.arpa") {
@@ -125,7 +125,7 @@ fn found(records: Vec<Record>) -> Answer {
     if records.is_empty() { Answer::Empty } else { Answer::Found { records, additional: Vec::new() } }
 }
 
-/// An address of which the cluster knows nothing may still have a name elsewhere.
+/// Answers a reverse lookup. Unknown addresses are forwarded, since upstream may have a name for them.
 fn pointer(routes: &Routes, name: &str, kind: Kind) -> Answer {
     match routes.names.get(name).map(|n| &**n) {
         Some(Name::Pointer(target)) if kind == Kind::Ptr => {
@@ -136,7 +136,7 @@ fn pointer(routes: &Routes, name: &str, kind: Kind) -> Answer {
     }
 }
 
-/// `10-240-0-5.shop.pod`: the address is in the name, and only the namespace has to be there.
+/// Resolves a name like `10-240-0-5.shop.pod`. The name encodes the address, so only the namespace must exist.
 fn pod_address(routes: &Routes, domain: &str, within: &str, name: &str, kind: Kind) -> Answer {
     let (host, namespace) = match within.rsplit_once('.') {
         Some((host, namespace)) => (Some(host), namespace),
@@ -155,12 +155,12 @@ fn pod_address(routes: &Routes, domain: &str, within: &str, name: &str, kind: Ki
     }
 }
 
-/// A Service's name or one below it; follows aliases for as long as they stay within the cluster.
+/// Resolves a Service name or one of its subdomains, following CNAMEs within the cluster.
 fn service(routes: &Routes, domain: &str, mut name: String, kind: Kind) -> Answer {
     let mut records = Vec::new();
     for _ in 0..ALIASES_MAX {
         let Some(meaning) = routes.names.get(&name) else {
-            // An alias that leads nowhere is still an answer.
+            // A dangling CNAME is still an answer.
             return if records.is_empty() { Answer::Unknown } else { found(records) };
         };
         let Name::Alias(target) = &**meaning else {

@@ -1,4 +1,4 @@
-//! Questions and answers.
+//! Tests for cluster DNS resolution.
 
 use std::sync::Arc;
 
@@ -140,7 +140,7 @@ fn aliases_are_followed_to_where_the_cluster_ends() {
     assert_eq!(ask(&twice, Kind::A), Answer::Elsewhere { records: chain, target: "example.com".into() });
     let lost = name("lost");
     assert_eq!(ask(&lost, Kind::A), records(vec![cname(&lost, &name("gone"))]));
-    let Answer::Found { records, .. } = ask(&name("loop"), Kind::A) else { panic!("a loop ends") };
+    let Answer::Found { records, .. } = ask(&name("loop"), Kind::A) else { panic!("a CNAME loop should terminate") };
     assert_eq!(records.len(), ALIASES_MAX);
 }
 

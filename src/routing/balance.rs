@@ -1,8 +1,9 @@
-//! The balancing choice: which endpoint a new connection goes to.
+//! Load balancing with the power of two choices, passive ejection and session affinity.
 //!
-//! Power of two choices: of two endpoints drawn at random, the one with fewer open connections; equal ones by lot.
-//! An endpoint whose last dial failed is passed over for a moment, then let one connection try, and taken back when
-//! that succeeds. With `sessionAffinity: ClientIP` a client keeps its endpoint while that is ready; another stands in while it fails.
+//! The balancer draws two endpoints at random and picks the one with fewer open connections, breaking ties at random.
+//! An endpoint whose last dial failed is ejected for a short time. One connection then probes it, and it is restored if
+//! that succeeds. With `sessionAffinity: ClientIP`, a client keeps its endpoint as long as it is ready, and uses a
+//! substitute while dials to it fail.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -15,17 +16,17 @@ use crate::time::{Backoff, Mono};
 
 use super::routes::{Backends, Endpoint};
 
-/// How long an endpoint is passed over after its first failed dial; doubles with each further one.
+/// Ejection time after an endpoint's first failed dial. Doubles with each further failure.
 pub const EJECTION: Duration = Duration::from_secs(1);
-/// The longest time that an endpoint is passed over.
+/// Maximum ejection time.
 pub const EJECTION_MAX: Duration = Duration::from_secs(10);
-/// How many clients' endpoints are remembered; beyond, the one that would be forgotten first is.
+/// Maximum number of session affinity entries. When full, the entry closest to expiry is evicted.
 pub const STICKY_MAX: usize = 16_384;
 
-/// Failures are forgotten after so long without one.
+/// Time without a failure after which an endpoint's backoff is reset.
 const FORGET: Duration = Duration::from_secs(60);
 
-/// Chooses endpoints for one listener and keeps count of what it chose.
+/// Picks endpoints for one listener and tracks their open connections.
 #[derive(Debug)]
 pub struct Balancer {
     random: StdRng,
@@ -35,10 +36,10 @@ pub struct Balancer {
 
 #[derive(Debug)]
 struct Load {
-    /// Open connections, those being dialled included.
+    /// Number of open connections, including those being dialled.
     open: u32,
     backoff: Backoff,
-    /// Set while the last dial is a failed one: until when the endpoint is passed over.
+    /// End of the ejection. Set as long as the most recent dial has failed.
     ejected: Option<Mono>,
 }
 
@@ -55,15 +56,15 @@ struct Sticky {
 }
 
 impl Balancer {
-    /// Makes a balancer whose lots are fixed by `seed`.
+    /// Creates a balancer whose random choices are determined by `seed`.
     pub fn new(seed: u64) -> Self {
         Self { random: StdRng::seed_from_u64(seed), loads: BTreeMap::new(), sticky: BTreeMap::new() }
     }
 
-    /// Chooses an endpoint that is not in `tried` and counts a connection to it, which the caller ends with
-    /// [`Balancer::closed`]. `None` if all have been tried.
+    /// Picks an endpoint that is not in `tried` and counts a connection to it, which the caller must release with
+    /// [`Balancer::closed`]. Returns `None` if all have been tried.
     ///
-    /// If every endpoint left is passed over just now, the one whose time is up first is chosen all the same.
+    /// If all remaining endpoints are ejected, picks the one whose ejection ends first.
     pub fn pick(
         &mut self,
         now: Mono,
@@ -79,7 +80,7 @@ impl Balancer {
         }
         .clone();
         if let Some(seconds) = backends.affinity_seconds {
-            // One that stands in for a moment does not get the client: its session is with the other.
+            // A temporary substitute does not take over the affinity: the session is on the original endpoint.
             let is_listed = |s: &&Sticky| now < s.until && backends.endpoints.iter().any(|e| e.address == s.address);
             let home = self.sticky.get(&client).filter(is_listed).map_or(chosen.address, |sticky| sticky.address);
             self.keep(now, client, home, seconds);
@@ -87,13 +88,13 @@ impl Balancer {
         let load = self.loads.entry(chosen.address).or_default();
         load.open += 1;
         if load.ejected.is_some() {
-            // This connection is the probe: the others wait for what becomes of it.
+            // This connection is the probe. Keep the endpoint ejected until its result is known.
             load.ejected = Some(now + EJECTION);
         }
         Some(chosen)
     }
 
-    /// Takes note that a dial succeeded.
+    /// Records a successful dial.
     pub fn succeeded(&mut self, address: SocketAddrV4) {
         if let Some(load) = self.loads.get_mut(&address) {
             load.ejected = None;
@@ -101,25 +102,25 @@ impl Balancer {
         }
     }
 
-    /// Takes note that a dial failed, or took so long that another endpoint was tried.
+    /// Records a dial that failed, or was so slow that another endpoint was tried.
     pub fn failed(&mut self, now: Mono, address: SocketAddrV4) {
         let load = self.loads.entry(address).or_default();
         load.ejected = Some(now + load.backoff.fail(now));
     }
 
-    /// Ends a connection that [`Balancer::pick`] counted.
+    /// Releases a connection counted by [`Balancer::pick`].
     pub fn closed(&mut self, address: SocketAddrV4) {
         if let Some(load) = self.loads.get_mut(&address) {
             load.open = load.open.saturating_sub(1);
         }
     }
 
-    /// Tells whether any connection is open.
+    /// Returns whether any connection is open.
     pub fn is_busy(&self) -> bool {
         self.loads.values().any(|load| load.open > 0)
     }
 
-    /// Forgets endpoints that are not in `backends` any more and have no connection open.
+    /// Drops the state of endpoints that are no longer in `backends` and have no open connections.
     pub fn retain(&mut self, backends: &Backends) {
         let listed: BTreeSet<_> = backends.endpoints.iter().map(|e| e.address).collect();
         self.loads.retain(|address, load| load.open > 0 || listed.contains(address));

@@ -1,4 +1,4 @@
-//! Fairness, ejection and affinity.
+//! Tests for fairness, ejection and session affinity.
 
 use super::*;
 
@@ -84,13 +84,14 @@ fn a_failed_endpoint_is_passed_over_then_probed_by_one() {
     for t in 0..100 {
         assert_eq!(choose(&mut balancer, at(t * 9)), address(1));
     }
-    // Its time is up: sooner or later a connection goes there, and while that one's fate is open no other does.
+    // The ejection has ended. One connection eventually probes the endpoint, and no other follows until its result is
+    // known.
     let probe = (0..100).find(|_| choose(&mut balancer, at(1_000)) == address(0));
     assert!(probe.is_some(), "never probed");
     for _ in 0..100 {
         assert_eq!(choose(&mut balancer, at(1_100)), address(1));
     }
-    // It failed again: twice as long.
+    // A second failure doubles the ejection time.
     balancer.failed(at(1_100), address(0));
     for t in 0..100 {
         assert_eq!(choose(&mut balancer, at(1_100 + t * 19)), address(1));
@@ -99,7 +100,7 @@ fn a_failed_endpoint_is_passed_over_then_probed_by_one() {
     assert!(probe.is_some(), "never probed again");
     balancer.succeeded(address(0));
     let back = (0..100).filter(|_| choose(&mut balancer, at(3_201)) == address(0)).count();
-    assert!(back > 20, "taken back, but chosen {back} times of 100");
+    assert!(back > 20, "restored, but chosen {back} times of 100");
 }
 
 #[test]
@@ -107,7 +108,7 @@ fn when_all_have_failed_one_is_tried_all_the_same() {
     let (mut balancer, backends) = (Balancer::new(1), backends(2));
     balancer.failed(at(0), address(1));
     balancer.failed(at(100), address(0));
-    assert_eq!(picked(&mut balancer, at(200), &backends), Some(address(1)), "its time is up first");
+    assert_eq!(picked(&mut balancer, at(200), &backends), Some(address(1)), "its ejection ends first");
     assert_eq!(picked(&mut balancer, at(200), &Backends::default()), None);
 }
 
@@ -117,13 +118,13 @@ fn a_client_keeps_its_endpoint_for_as_long_as_asked() {
     let backends = Backends { affinity_seconds: Some(10), ..backends(8) };
     let mut pick = |now, who| balancer.pick(now, client(who), &backends, &[]).expect("an endpoint").address;
     let first: Vec<_> = (0..20).map(|who| pick(at(0), who)).collect();
-    // Each connection starts the time anew.
+    // Each connection restarts the timeout.
     for t in [9_000, 18_000, 27_000] {
         let again: Vec<_> = (0..20).map(|who| pick(at(t), who)).collect();
         assert_eq!(first, again);
     }
     let later: Vec<_> = (0..20).map(|who| pick(at(60_000), who)).collect();
-    assert_ne!(first, later, "forgotten when the time is up");
+    assert_ne!(first, later, "affinity should expire");
 }
 
 #[test]
@@ -134,7 +135,7 @@ fn affinity_comes_back_to_an_endpoint_that_failed_and_leaves_one_that_goes() {
     balancer.failed(at(0), first);
     let second = balancer.pick(at(1), client(1), &all, &[first]).expect("another").address;
     assert_ne!(first, second);
-    assert_eq!(balancer.pick(at(5_000), client(1), &all, &[]).map(|e| e.address), Some(first), "its session is there");
+    assert_eq!(balancer.pick(at(5_000), client(1), &all, &[]).map(|e| e.address), Some(first), "the client should return to its endpoint");
     let mut fewer = all.clone();
     fewer.endpoints.retain(|e| e.address != first);
     balancer.retain(&fewer);
@@ -163,5 +164,5 @@ fn not_more_clients_are_remembered_than_the_limit() {
         balancer.closed(chosen.address);
     }
     assert_eq!(balancer.sticky.len(), STICKY_MAX);
-    assert!(!balancer.sticky.contains_key(&Ipv4Addr::new(10, 0, 0, 0)), "the oldest is forgotten first");
+    assert!(!balancer.sticky.contains_key(&Ipv4Addr::new(10, 0, 0, 0)), "the oldest entry is evicted first");
 }

@@ -1,7 +1,8 @@
-//! Which certificates are to be made, by whom, and when.
+//! Certificate planning: decides which certificates to issue, from which issuer, and when.
 //!
-//! A Secret that an Ingress or Gateway names is filled if it is missing, and renewed if it was made here. What is under way and
-//! what was refused is on the [`Desk`], so that every node answers challenges and a restart forgets no rate limit.
+//! A TLS Secret referenced by an Ingress or Gateway is created if it is missing, and renewed if Skein issued it.
+//! Pending challenges and failed orders are stored in the [`OrderState`], so that every node can answer challenges and
+//! rate limits survive a restart.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -22,31 +23,32 @@ use super::http::{self, Pair};
 use super::members::{self, ACME, Member};
 use super::reader::{Object, Reader, text};
 
-/// Let's Encrypt's directory.
+/// Directory URL of Let's Encrypt.
 pub const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
-/// The name of the ConfigMap, the Lease and the Secret of `kube-system` that making certificates takes.
+/// Name of the ConfigMap, Lease and Secret in `kube-system` that certificate issuance uses.
 pub const NAME: &str = "skein-certificates";
-/// The Secret of `kube-system` with the CA that signs for Ingresses and Gateways.
+/// Name of the Secret in `kube-system` holding the CA that signs for Ingresses and Gateways.
 pub const GATEWAY_CA: &str = "skein-gateway-ca";
-/// On a Node: the host names in its API's certificate beside the built-in ones, separated by commas.
+/// Node annotation: comma-separated host names in its API certificate, besides the built-in ones.
 pub const SERVED_API_NAMES: &str = "skein.dev/served-api-names";
 
-/// On an Ingress or Gateway: `acme`, `cluster` or `none`.
+/// Ingress or Gateway annotation that selects the issuer: `acme`, `cluster` or `none`.
 const WISH: &str = "skein.dev/certificate";
-/// On a Node: names that an administrator gives its API.
+/// Node annotation: additional API host names set by an administrator.
 const API_NAMES: &str = "skein.dev/api-names";
-/// On a Secret that was made here: by whom and for what.
+/// Annotation on Secrets issued by Skein, recording the issuer and hosts.
 const MADE: &str = "skein.dev/issued";
-/// No public authority signs for these.
+/// Top-level domains for which no public CA issues certificates.
 const PRIVATE: [&str; 10] =
     ["corp", "example", "home", "arpa", "internal", "invalid", "lan", "local", "localhost", "test"];
-/// Tripled each time, this stays below Let's Encrypt's five failures an hour, with two kinds of challenge a try.
+/// Initial retry delay, tripled after each failure. With two challenge types per attempt, this stays below Let's
+/// Encrypt's limit of five failures per hour.
 const FIRST_WAIT: Duration = Duration::from_secs(15 * 60);
 const LONGEST_WAIT: Duration = Duration::from_secs(86_400);
-/// For a server that was not even reached.
+/// Retry delay when the ACME server was unreachable.
 const SOON: Duration = Duration::from_secs(60);
 
-/// An object names a Secret of its namespace for some hosts.
+/// An object's reference to a TLS Secret in its namespace, with the hosts that it must cover.
 pub(super) struct Need {
     by: Arc<Entry>,
     secret: Key,
@@ -55,7 +57,7 @@ pub(super) struct Need {
 }
 
 impl Need {
-    /// `None` if cert-manager is asked to fill it.
+    /// Creates a request. Returns `None` if `secret` is empty or cert-manager is asked to fill it.
     pub fn of(object: &Object, secret: &str, hosts: impl Iterator<Item = String>) -> Option<Self> {
         let theirs = ["cert-manager.io/issuer", "cert-manager.io/cluster-issuer", "kubernetes.io/tls-acme"];
         let wish = object.annotation(WISH).map(str::to_owned);
@@ -70,27 +72,27 @@ impl Need {
     }
 }
 
-/// A certificate that is looked after.
+/// A managed certificate.
 #[derive(Clone, Debug)]
 pub struct Order {
-    /// Who wants it.
+    /// The Ingress or Gateway that requests it.
     pub by: Arc<Entry>,
-    /// Where it goes.
+    /// The Secret that stores it.
     pub secret: Key,
-    /// What it is for.
+    /// The host names that it covers.
     pub hosts: Vec<String>,
-    /// The directory of the ACME server; `None` for a CA of the cluster.
+    /// Directory URL of the ACME server, or `None` for a cluster-internal CA.
     pub acme: Option<String>,
-    /// When it is to be made.
+    /// Time at which to issue or renew it.
     pub due: Wall,
-    /// The chain in the Secret, if the cluster's CA may renew it. Whether that CA signed it is still to be verified.
+    /// The Secret's current chain, if the cluster CA may renew it. The caller must still verify that this CA signed it.
     pub renews: Option<String>,
-    /// A name of the API that the certificate in the Secret covers, although it is not of the gateway CA.
+    /// An API host name covered by the Secret's current certificate, if that is not from the gateway CA.
     pub exposes: Option<String>,
 }
 
 impl Order {
-    /// Returns `namespace/name` of its Secret.
+    /// Returns the Secret's `namespace/name`.
     pub fn name(&self) -> String {
         format!("{}/{}", self.secret.namespace, self.secret.name)
     }
@@ -99,12 +101,12 @@ impl Order {
         format!("by {} for {}", self.acme.as_deref().unwrap_or("the cluster"), self.hosts.join(" "))
     }
 
-    /// Tells whether its Secret may be written: somebody may have brought their own meanwhile.
+    /// Returns whether the Secret may be written. A user may have supplied their own in the meantime.
     pub fn is_free(&self, view: &Snapshot) -> bool {
         view.get(&self.secret).is_none_or(|secret| is_ours(&secret.value()))
     }
 
-    /// Puts a certificate into its Secret, and as `ca.crt` that of the gateway CA if it has signed.
+    /// Stores `pair` in `secret`. If the gateway CA signed it, pass that CA's certificate to store as `ca.crt`.
     pub fn fill(&self, secret: &mut Value, pair: &Pair, gateway_ca: Option<&str>) {
         secret["type"] = "kubernetes.io/tls".into();
         secret["metadata"]["annotations"][MADE] = self.terms().into();
@@ -115,23 +117,23 @@ impl Order {
     }
 }
 
-/// What all nodes know of orders.
+/// Replicated state of certificate orders, stored in a ConfigMap.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Desk {
-    /// The key authorizations of the order under way, by host.
+    /// Key authorizations of the pending order, by host.
     pub challenges: BTreeMap<String, String>,
-    /// By [`Order::name`].
+    /// Failed orders, by [`Order::name`].
     pub refusals: BTreeMap<String, Refusal>,
 }
 
-/// An order has failed.
+/// A failed order and its backoff state.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Refusal {
     terms: String,
     why: String,
     times: u32,
-    /// Microseconds since 1970.
+    /// Earliest time of the next attempt, in microseconds since the Unix epoch.
     until: i64,
 }
 
@@ -141,24 +143,24 @@ impl fmt::Display for Refusal {
     }
 }
 
-/// Why an order has failed.
+/// The cause of a failed order.
 #[derive(Debug)]
 pub struct Failure {
-    /// One sentence.
+    /// A one-sentence error message.
     pub why: String,
-    /// Whether the server has answered at all.
+    /// Whether the server responded at all.
     pub reached: bool,
-    /// Its `Retry-After`.
+    /// The server's `Retry-After` time.
     pub not_before: Option<Wall>,
 }
 
 impl Desk {
-    /// Reads it from its ConfigMap.
+    /// Parses the state from its ConfigMap.
     pub fn of(map: &Value) -> Self {
         serde_json::from_str(text(&map["data"]["orders"])).unwrap_or_default()
     }
 
-    /// Writes it there.
+    /// Writes the state to its ConfigMap.
     pub fn write(&self, map: &mut Value) {
         map["data"] = json!({"orders": format!("{:#}", json!(self))});
     }
@@ -167,7 +169,7 @@ impl Desk {
         reader.get(&kinds::CONFIG_MAP, "kube-system", NAME).map(|map| Self::of(&map.value())).unwrap_or_default()
     }
 
-    /// Notes how an order has ended.
+    /// Records the result of an order and, on failure, schedules the next attempt.
     pub fn close(&mut self, order: &Order, failure: Option<&Failure>, now: Wall) {
         self.challenges.clear();
         self.refusals.retain(|_, refusal| now < Wall(refusal.until) + LONGEST_WAIT);
@@ -184,12 +186,12 @@ impl Desk {
     }
 }
 
-/// Lists the certificates that are looked after.
+/// Returns all managed certificates.
 pub fn orders(reader: &Reader) -> Vec<Order> {
     plan(reader, http::compile(reader).1.needs).0
 }
 
-/// Says too why others cannot be.
+/// Returns all managed certificates, and warnings for those that cannot be issued.
 pub(super) fn plan(reader: &Reader, needs: Vec<Need>) -> (Vec<Order>, Vec<Note>) {
     let mut merged: BTreeMap<Key, Need> = BTreeMap::new();
     for mut need in needs {
@@ -222,7 +224,8 @@ pub(super) fn plan(reader: &Reader, needs: Vec<Need>) -> (Vec<Order>, Vec<Note>)
     (orders, notes)
 }
 
-/// Tells whether the CA of a Secret's certificate is still the right one, and notes in `order` what follows.
+/// Returns whether the Secret's certificate is still from the right CA, and sets `order.exposes` and `order.renews`
+/// accordingly.
 fn keeps_ca(reader: &Reader, order: &mut Order, secret: &Value, members: &[Member]) -> bool {
     let signer = http::data(secret, "ca.crt");
     if !signer.is_empty() {
@@ -231,7 +234,7 @@ fn keeps_ca(reader: &Reader, order: &mut Order, secret: &Value, members: &[Membe
     }
     let mut api_names = members.iter().flat_map(|member| {
         let listed = [SERVED_API_NAMES, API_NAMES].into_iter().filter_map(|annotation| member.says(annotation));
-        // Nodes of earlier builds publish no names; most have the name of their host.
+        // Older builds publish no names. Most nodes are named after their host.
         let local = format!("{}.local", member.name.split('.').next().unwrap_or_default());
         listed.flat_map(|list| list.split(',')).map(|name| name.trim().to_ascii_lowercase()).chain([local])
     });
@@ -244,7 +247,8 @@ fn keeps_ca(reader: &Reader, order: &mut Order, secret: &Value, members: &[Membe
     order.exposes.is_none()
 }
 
-/// Tells whether a Secret was made here and has not been taken over. cert-manager leaves the annotations that it finds.
+/// Returns whether Skein issued a Secret and cert-manager has not taken it over. cert-manager keeps existing
+/// annotations.
 fn is_ours(secret: &Value) -> bool {
     let annotations = &secret["metadata"]["annotations"];
     annotations[MADE].is_string() && annotations["cert-manager.io/certificate-name"].is_null()
@@ -258,16 +262,16 @@ fn order(need: &Need, members: &[Member]) -> Result<Option<Order>, String> {
         (Some("cluster"), _) => None,
         (Some("acme"), _) => server.or(Some(LETS_ENCRYPT)),
         (None, Some(_)) => server.filter(|_| need.hosts.iter().all(is_public)),
-        (Some(other), _) => return Err(format!("{WISH} is {other:?}, which is none of acme, cluster and none")),
+        (Some(other), _) => return Err(format!("{WISH} is {other:?}; expected acme, cluster or none")),
     };
-    // A wildcard would take a challenge by DNS.
+    // Wildcards would require a DNS-01 challenge.
     let hosts: Vec<_> = need.hosts.iter().filter(|host| acme.is_none() || !host.starts_with('*')).cloned().collect();
     if hosts.is_empty() {
-        return Err(format!("Secret {} is named for no host that a certificate can be had for", need.secret.name));
+        return Err(format!("Secret {} has no host for which a certificate can be issued", need.secret.name));
     }
     if let Some(host) = hosts.iter().find(|host| acme.is_none() && is_reserved(host, members)) {
         return Err(format!(
-            "the cluster's authority does not sign for {host:?}: clients would take that for the cluster itself"
+            "the cluster CA does not sign for {host:?}: clients would mistake it for the cluster itself"
         ));
     }
     Ok(Some(Order {
@@ -281,7 +285,7 @@ fn order(need: &Need, members: &[Member]) -> Result<Option<Order>, String> {
     }))
 }
 
-/// Tells whether a name may be that of the API or of a Service.
+/// Returns whether `host` could be a name of the API server or of a Service.
 fn is_reserved(host: &str, members: &[Member]) -> bool {
     let host = host.trim_end_matches('.').to_ascii_lowercase();
     let Some((first, rest)) = host.split_once('.') else { return true };
@@ -296,7 +300,7 @@ fn is_reserved(host: &str, members: &[Member]) -> bool {
         || members.iter().any(is_node)
 }
 
-/// Returns when a certificate is to be renewed: after two thirds of its life.
+/// Returns the renewal time of a certificate: two thirds into its validity period.
 pub fn renewal(pair: &Pair) -> Option<Wall> {
     let loaded = pair.load().ok()?;
     let (_, leaf) = x509_parser::parse_x509_certificate(loaded.cert.first()?).ok()?;

@@ -1,4 +1,4 @@
-//! How routes travel to another process: as what differs from those that it has.
+//! Delta encoding of [`Routes`], for sending them to another process.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use super::policy::Policy;
 use super::routes::{Backends, Listen, Name, Routes};
 use super::writers::{Generations, Writers};
 
-/// What is new; a place or name with `None` is gone.
+/// The difference between two [`Routes`]. A listener or name mapped to `None` was removed.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Delta {
     listeners: Vec<(Listen, Option<Arc<Backends>>)>,
@@ -27,7 +27,7 @@ pub struct Delta {
 }
 
 impl Delta {
-    /// Returns what makes `new` of `old`.
+    /// Returns the delta that turns `old` into `new`.
     pub fn between(old: &Routes, new: &Routes) -> Self {
         Self {
             listeners: differences(&old.listeners, &new.listeners),
@@ -41,7 +41,7 @@ impl Delta {
         }
     }
 
-    /// Returns what it makes of `old`.
+    /// Applies the delta to `old`.
     pub fn apply(self, old: Routes) -> Routes {
         Routes {
             listeners: patched(old.listeners, self.listeners),

@@ -1,4 +1,4 @@
-//! Endpoints: the older form of a Service's EndpointSlices, for clients that know no other.
+//! Endpoints objects: the legacy form of a Service's EndpointSlices, for older clients.
 
 use std::collections::BTreeMap;
 
@@ -13,12 +13,14 @@ use super::mirror::is_written;
 use super::slices::SERVICE_NAME;
 use crate::object::kinds;
 
-/// The most addresses in one, as upstream's; what is over is left out and said in [`OVER_CAPACITY`].
+/// Maximum number of addresses in an Endpoints object, as upstream. The excess is dropped and flagged with
+/// [`OVER_CAPACITY`].
 pub const MAX_ADDRESSES: usize = 1000;
-/// The annotation of one that does not name all.
+/// Annotation on a truncated Endpoints object.
 pub const OVER_CAPACITY: &str = "endpoints.kubernetes.io/over-capacity";
 
-/// Computes the Endpoints of a Service from its slices; `None` without slices, or where somebody has made one.
+/// Computes a Service's Endpoints from its slices. Returns `None` if there are no slices or a client has written the
+/// object.
 pub fn endpoints(view: &Snapshot, service: &Key, slices: &[Value]) -> Option<Value> {
     let owner = view.get(service)?;
     let key = Key::new(&kinds::ENDPOINTS, &*service.namespace, &*service.name);
@@ -49,7 +51,7 @@ pub fn endpoints(view: &Snapshot, service: &Key, slices: &[Value]) -> Option<Val
     Some(endpoints)
 }
 
-/// Puts together what has the same ports. Says whether everything fitted in.
+/// Groups endpoints with equal ports into subsets. The flag is `false` if they were truncated.
 fn subsets(slices: &[Value]) -> (Vec<Value>, bool) {
     let mut by_ports: BTreeMap<String, (Value, Vec<Value>, Vec<Value>)> = BTreeMap::new();
     let mut room = MAX_ADDRESSES;
@@ -61,7 +63,7 @@ fn subsets(slices: &[Value]) -> (Vec<Value>, bool) {
             room = left;
             let ready = endpoint["conditions"]["ready"] != false;
             let terminating = endpoint["conditions"]["terminating"] == true;
-            // One that is on its way out is in neither list.
+            // Terminating endpoints appear in neither list.
             match (ready, terminating) {
                 (true, _) => subset.1.push(address(endpoint)),
                 (false, false) => subset.2.push(address(endpoint)),

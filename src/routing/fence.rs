@@ -1,9 +1,20 @@
-//! Fencing: a data path cuts off the pods of its node whose volume has been promoted on another node.
+//! Fencing: isolates local pods whose replicated volume has failed over to another node.
 //!
-//! The node's own agent may be dead, stalled or unable to store the news, so the data path does not rely on it. It sends a
-//! [`Query`] to every trusted member's data path, which [`answer`]s from its routes and answers again when those change.
-//! Workers are never asked, so they cannot fence anything. An answer holds only volume generations, which a quorum decides
-//! and which never go down, so a late or repeated answer does no harm.
+//! When a volume's primary node stops responding, the cluster promotes a replica elsewhere and starts a new pod on it.
+//! The old node may not be dead, though: its pod can keep accepting writes that the new primary will never see (split
+//! brain). Fencing prevents this by cutting the old pod off from its clients.
+//!
+//! The volume generation serves as the fencing token. A quorum raises it whenever the primary changes, and each pod is
+//! tagged with the generations that it runs on. A pod is *superseded* once a higher generation is known for any of its
+//! volumes, and the data path then blocks its address in the firewall.
+//!
+//! The node's own agent may be dead, stalled or unable to persist the failover, so the data path does not rely on it.
+//! It sends a [`Query`] to the data path of every trusted member, which replies from its routes ([`answer`]) and again
+//! whenever they change. Workers are never queried, so they cannot fence anything. Generations never decrease, so late
+//! or duplicate answers are harmless. A node that can reach no informed member learns nothing and fences nothing until
+//! it reconnects.
+//!
+//! This module is the sans-IO state machine; `datapath::fencer` does the I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -17,20 +28,20 @@ use crate::time::Mono;
 use super::routes::{Listen, Routes};
 use super::writers::{Generations, Writer};
 
-/// Time for which a deleted pod is still watched: its containers run on if Docker does not answer.
+/// Time for which a deleted pod is still tracked. Its containers keep running if Docker is unresponsive.
 const DELETED_POD_RETENTION: Duration = Duration::from_secs(3_600);
-/// Time without an agent after which the routes are compared with other nodes'. A restart takes less.
+/// Time without an agent after which the routes are compared with other nodes'. Longer than an agent restart.
 const COMPARE_ROUTES_AFTER: Duration = Duration::from_secs(10);
 /// Time without an agent after which the routes count as [`Freshness::Expired`].
 const ROUTES_EXPIRE_AFTER: Duration = Duration::from_secs(60);
 const MAX_QUERIED_SERVICES: usize = 1_024;
 const MAX_QUERIED_ENDPOINTS: usize = 32;
 
-/// The fencing state of one data path. It is handed to a successor of any build, so its fields may only grow.
+/// The fencing state of one data path. Handed over to successors of any version, so fields may only be added.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Fence {
     pods: Vec<WatchedPod>,
-    /// Whether a member has found the routes outdated since the agent went away.
+    /// Whether a member has reported the routes as outdated since the agent disconnected.
     #[serde(skip)]
     has_outdated_routes: bool,
 }
@@ -38,23 +49,23 @@ pub struct Fence {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct WatchedPod {
     writer: Writer,
-    /// The newest generations heard of for its volumes.
+    /// The highest known generation of each of the pod's volumes.
     newest: Generations,
-    /// Since when the agent has not listed it.
+    /// Time at which the agent stopped listing the pod.
     unlisted_since: Option<Duration>,
     #[serde(skip)]
     is_cut_off: bool,
 }
 
-/// A data path's question to a trusted member. It goes between builds, so its fields may only grow.
+/// A data path's query to a trusted member. Exchanged between versions, so fields may only be added.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Query {
-    /// The volumes that its pods use.
+    /// The volumes used by the sender's pods.
     pub volumes: BTreeSet<String>,
-    /// Volumes whose pods it has cut off, with the generation that superseded theirs.
+    /// Volumes whose pods the sender has fenced, with the superseding generation.
     pub fenced: Generations,
-    /// The endpoints that it has for the Services at its LAN addresses. Empty while its agent is there.
+    /// The sender's endpoints for the Services on its LAN addresses. Empty while its agent is connected.
     pub services: Vec<(Listen, Vec<SocketAddrV4>)>,
 }
 
@@ -62,26 +73,26 @@ pub struct Query {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Answer {
-    /// The generations of those volumes in the query that have ever moved.
+    /// Current generations of the queried volumes that have ever moved.
     pub generations: Generations,
-    /// Whether a Service in the query has ready endpoints, and the asker knows none of them.
+    /// Whether a queried Service has ready endpoints of which the sender knows none.
     pub outdated: bool,
 }
 
-/// How far a data path can rely on its routes.
+/// The degree to which a data path can rely on its routes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Freshness {
-    /// Its agent keeps them up to date.
+    /// The agent is connected and keeps the routes up to date.
     Current,
-    /// Its agent is away, and nothing speaks against them.
+    /// The agent is disconnected, but the routes are not known to be wrong.
     Frozen,
-    /// They lead to a fenced pod, or miss the pods of a Service.
+    /// The routes lead to a fenced pod, or miss all pods of a Service.
     Outdated,
-    /// Its agent has been away for a minute.
+    /// The agent has been disconnected for at least a minute.
     Expired,
 }
 
-/// Answers a query from this node's routes. `has_agent`: whether those are kept up to date.
+/// Answers a query from this node's routes. `has_agent` indicates whether they are being kept up to date.
 pub fn answer(routes: &Routes, has_agent: bool, query: &Query) -> Answer {
     let has_moved = |(listen, known): &(Listen, Vec<SocketAddrV4>)| {
         routes.listeners.get(listen).is_some_and(|backends| {
@@ -97,7 +108,7 @@ pub fn answer(routes: &Routes, has_agent: bool, query: &Query) -> Answer {
 }
 
 impl Fence {
-    /// Takes in routes from this node's agent.
+    /// Updates the tracked pods and generations from the local agent's routes.
     pub fn follow(&mut self, now: Mono, routes: &Routes) {
         let writers = &routes.writers;
         for writer in &writers.pods {
@@ -111,7 +122,7 @@ impl Fence {
             let is_listed = writers.pods.iter().any(|writer| writer.uid == pod.writer.uid);
             pod.unlisted_since = if is_listed { None } else { pod.unlisted_since.or(Some(now.0)) };
         }
-        // A fence lasts until another pod has the address: nothing else proves that the old one has stopped.
+        // Keep a fence until the address is reused: nothing else proves that the old pod has stopped.
         self.pods.retain(|pod| {
             let is_reused = pod.writer.address.is_some_and(|address| writers.addresses.contains(&address));
             let blocks_address = pod.is_superseded() && pod.writer.address.is_some();
@@ -120,7 +131,7 @@ impl Fence {
         self.learn(&routes.generations);
     }
 
-    /// Takes in a trusted member's answer.
+    /// Applies a trusted member's answer.
     pub fn hear(&mut self, answer: &Answer) {
         self.learn(&answer.generations);
         self.has_outdated_routes |= answer.outdated;
@@ -136,7 +147,8 @@ impl Fence {
         }
     }
 
-    /// Returns what to ask every trusted member; the default if there is nothing to ask. `agent_away`: for how long.
+    /// Builds the query for all trusted members, or the default if there is nothing to ask. `agent_away` is the time
+    /// since the agent disconnected.
     pub fn query(&self, now: Mono, routes: &Routes, agent_away: Option<Duration>) -> Query {
         let mut query = Query::default();
         let recent = || self.pods.iter().filter(|pod| pod.is_recent(now));
@@ -157,7 +169,7 @@ impl Fence {
         query
     }
 
-    /// Lists the pods that have to be cut off.
+    /// Returns the pods that must be fenced.
     pub fn superseded(&self) -> impl Iterator<Item = &Writer> {
         self.pods.iter().filter(|pod| pod.is_superseded()).map(|pod| &pod.writer)
     }
@@ -167,14 +179,14 @@ impl Fence {
         self.superseded().filter_map(|writer| writer.address).collect()
     }
 
-    /// Records which pods are cut off in fact. Only those are reported in [`Query::fenced`].
+    /// Records which pods have actually been fenced. Only those are reported in [`Query::fenced`].
     pub fn set_cut_off(&mut self, pods: &BTreeSet<Uid>) {
         for pod in &mut self.pods {
             pod.is_cut_off = pods.contains(&pod.writer.uid);
         }
     }
 
-    /// Judges the routes. `agent_away`: for how long.
+    /// Returns the freshness of the routes. `agent_away` is the time since the agent disconnected.
     pub fn freshness(&mut self, agent_away: Option<Duration>) -> Freshness {
         self.has_outdated_routes &= agent_away.is_some();
         let is_routed_to = |pod: &WatchedPod| pod.unlisted_since.is_none() && !pod.writer.terminating;
@@ -194,7 +206,8 @@ impl WatchedPod {
         Self { writer, newest: BTreeMap::new(), unlisted_since: None, is_cut_off: false }
     }
 
-    /// Keeps the volumes that the agent no longer lists: it drops them when they move, which is when they matter.
+    /// Updates the pod but keeps volumes that the agent no longer lists. The agent drops a volume when it moves, which
+    /// is exactly when fencing needs it.
     fn update(&mut self, writer: &Writer) {
         let known = std::mem::replace(&mut self.writer, writer.clone());
         for (volume, generation) in &known.volumes {

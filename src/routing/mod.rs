@@ -1,23 +1,30 @@
-//! Where traffic goes: routes projected from Services, EndpointSlices and liveness; the balancing choice; DNS answers.
+//! Service routing: computes routes from Services, EndpointSlices and node liveness, balances load and answers DNS
+//! queries.
 //!
-//! Three projections and two choices, all pure:
+//! All code here is sans-IO. The core consists of:
 //!
-//! - [`endpoint_slices`]: a Service and its pods -> EndpointSlices; [`affected`] says when to compute them again.
-//! - [`Router`]: Services and EndpointSlices -> [`Routes`], all that the proxy and the DNS server know.
-//! - [`Balancer`]: which endpoint a new connection goes to.
-//! - [`answer()`]: what a DNS question within the cluster domain is answered.
+//! - [`endpoint_slices`]: computes a Service's EndpointSlices from its pods; [`affected`] decides when to recompute
+//!   them.
+//! - [`Router`]: turns Services and EndpointSlices into [`Routes`], the only input of the proxy and the DNS server.
+//! - [`Balancer`]: picks the endpoint for a new connection.
+//! - [`answer()`]: answers DNS queries within the cluster domain.
 //!
-//! What needs the whole picture is computed beside the node's loop, and again when something changes that a [`reader`] has read:
+//! Results that depend on the whole cluster state are computed off the event loop, and recomputed when an object that
+//! the [`reader`] tracked changes:
 //!
-//! - [`http`]: Ingresses and the Gateway API. [`policy`]: who may reach whom. [`machine`]: host ports, addresses on the LAN.
-//! - [`duties`], what one node writes for all: [`addresses`] of load balancers, statuses, workloads that [`sleep`].
-//! - [`standby`]: pods whose agent is silent. [`writers`] and [`fence`]: pods whose volume has been promoted elsewhere.
-//! - [`certificates`]: which are to be made. [`lan`]: which node answers for an address. [`settings`]: what is the
-//!   same for all nodes.
+//! - [`http`]: Ingresses and the Gateway API. [`policy`]: NetworkPolicies. [`machine`]: host ports and LAN addresses.
+//! - [`status`] (leader only): load balancer [`addresses`], statuses and scale-to-zero ([`sleep`]).
+//! - [`standby`]: pods whose agent is unreachable. [`writers`] and [`fence`]: fencing of pods whose volume has failed
+//!   over.
+//! - [`certificates`]: certificates to issue. [`lan`]: the node that announces each address. [`settings`]: cluster-wide
+//!   settings.
 //!
-//! Invariants: equal views give equal routes whatever was before (a [`Router`] is only a cache of [`routes()`]);
-//! a part that did not change is the same `Arc` as before; only ready endpoints get traffic, unless none is and some
-//! still serve while they terminate or are on standby.
+//! Invariants:
+//!
+//! - Equal snapshots give equal routes regardless of history; a [`Router`] only caches [`routes()`].
+//! - An unchanged part of the routes keeps its `Arc`.
+//! - Only ready endpoints get traffic. If there are none, endpoints that are terminating but still serving, or on
+//!   standby, are used.
 
 pub mod addresses;
 pub mod answer;

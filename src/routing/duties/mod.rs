@@ -1,7 +1,8 @@
-//! What one node writes about traffic for all: addresses, statuses, the built-in classes.
+//! Leader only: assigns load balancer addresses, writes traffic statuses and creates the built-in classes.
 //!
-//! These are no controllers of the registry. One route's status depends on all others, so all are computed at once, beside the
-//! node's loop. And they are written as a client's, because a leader's would hide what other load balancers and gateways say.
+//! This is not a controller in the registry. One route's status depends on all other routes, so everything is computed
+//! at once, off the event loop. Statuses are written as a client, because a leader's writes would hide those of other
+//! load balancer and gateway controllers.
 
 mod services;
 mod web;
@@ -21,22 +22,22 @@ use super::reader::{Object, Reader, items};
 use super::routes::Listen;
 use super::{certificates, http, settings, sleep};
 
-/// The most nodes that a status names: the Gateway API's limit.
+/// Maximum number of node addresses in a status, as limited by the Gateway API.
 const MOST_ADDRESSES: usize = 16;
 
-/// What is to be done.
+/// The writes and Events computed by [`plan`].
 #[derive(Debug)]
 pub struct Duties {
-    /// Changes, each of another object.
+    /// Changes to apply, at most one per object.
     pub changes: Vec<Change>,
-    /// All that users are to know of just now.
+    /// All Events that currently apply.
     pub notes: Vec<Note>,
-    /// When to look again though nothing has changed.
+    /// Time at which to recompute even if nothing has changed.
     pub again: Option<Wall>,
     pub(super) now: Wall,
 }
 
-/// Compares what is asked with what the view shows. A settled view gives no changes.
+/// Compares the desired statuses with the snapshot. Yields no changes once they have converged.
 pub fn plan(reader: &Reader, now: Wall) -> Duties {
     let mut duties = Duties { changes: Vec::new(), notes: Vec::new(), again: None, now };
     let (members, (_, mut report)) = (members::all(reader), http::compile(reader));
@@ -57,7 +58,7 @@ pub fn plan(reader: &Reader, now: Wall) -> Duties {
     duties
 }
 
-/// Returns a warning about an object.
+/// Builds a warning Event about an object.
 pub fn warning(about: &Entry, reason: &'static str, message: String) -> Note {
     let (regarding, uid) = (about.key.clone(), about.uid);
     Note {
@@ -71,7 +72,7 @@ pub fn warning(about: &Entry, reason: &'static str, message: String) -> Note {
     }
 }
 
-/// Returns the change that makes an object of what it holds.
+/// Builds the change that creates `object`, filling in its type and name from `key`.
 pub fn creation(key: Key, mut object: Value) -> Change {
     object["apiVersion"] = key.kind.api_version().into();
     object["kind"] = key.kind.kind.into();
@@ -87,7 +88,7 @@ impl Duties {
         self.notes.push(warning(about, reason, message));
     }
 
-    /// Has an object show these fields in its status.
+    /// Sets `fields` in the object's status, if they differ.
     fn show<const N: usize>(&mut self, object: &Object, fields: [(&str, Value); N]) {
         let before = &object.value["status"];
         let mut status = Value::Object(before.as_object().cloned().unwrap_or_default());
@@ -98,7 +99,8 @@ impl Duties {
         }
     }
 
-    /// Writes conditions, in the order in which the store shows them. Those of others, whose types have a domain, stay.
+    /// Builds a condition list in the store's sort order. Keeps other controllers' conditions, whose types have a
+    /// domain prefix.
     fn conditions(&self, object: &Object, before: &Value, conditions: &[Condition]) -> Value {
         let written = conditions.iter().map(|Condition { name, holds, reason, message }| {
             let status = if *holds { "True" } else { "False" };
@@ -119,7 +121,7 @@ impl Duties {
     }
 }
 
-/// Returns where clients find what was granted, and a sentence on the nodes that cannot open one of its `ports`.
+/// Returns the client-facing addresses of an allocation, and a message listing nodes that cannot open one of `ports`.
 fn reached_at<'a>(
     granted: Granted,
     ports: &[Listen],

@@ -1,4 +1,4 @@
-//! Services of the type LoadBalancer.
+//! Status of Services of type LoadBalancer.
 
 use std::collections::BTreeSet;
 
@@ -15,12 +15,12 @@ use crate::store::class::BALANCED;
 
 use super::{Duties, reached_at};
 
-/// The `loadBalancerClass` of the built-in one.
+/// The `loadBalancerClass` of the built-in load balancer.
 const CLASS: &str = "skein.dev/lan";
-/// Beside ours MetalLB's, which most manifests for the LAN have.
+/// Accepted annotation prefixes: Skein's own and MetalLB's, which most bare-metal manifests use.
 const PREFIXES: [&str; 3] = ["skein.dev", "metallb.io", "metallb.universe.tf"];
 
-/// Lists those that the built-in load balancer looks after: not one that has its address from another.
+/// Lists the Services handled by the built-in load balancer, excluding those with an address from another one.
 pub fn ours(reader: &Reader, members: &[Member]) -> Vec<Object> {
     let has_cloud = members.iter().any(|member| member.says(CLOUD_PROVIDER).is_some());
     let mut all = reader.tied(&kinds::SERVICE, "LoadBalancer");

@@ -30,9 +30,9 @@ fn addresses_are_kept_shared_and_given_again() {
         show(&mut view, late);
     }
     let told = [
-        "a: all addresses that --lan-addresses names are taken",
+        "a: all addresses in --lan-addresses are taken",
         "b: port 80/TCP of 192.0.2.2 is taken by Service shop/o",
-        "d: the address \"x\" is no node's, and in no range that --lan-addresses names",
+        "d: the address \"x\" is neither a node address nor within --lan-addresses",
     ];
     assert_eq!(settle(&mut view, 0), told);
     assert_eq!(["m", "o", "c"].map(|name| shown(&view, name)), ["192.0.2.3", "192.0.2.2", "192.0.2.2"]);
@@ -140,7 +140,7 @@ fn a_certificate_is_renewed_after_two_thirds_unless_it_is_the_users() {
     let mut view = secured("a.example.org", json!({}));
     let (key, mut params) = (rcgen::KeyPair::generate().unwrap(), rcgen::CertificateParams::default());
     (params.not_before, params.not_after) = (rcgen::date_time_ymd(2030, 1, 1), rcgen::date_time_ymd(2030, 1, 31));
-    // As an editor on Windows saves it.
+    // With a BOM and CRLF line endings, as a Windows editor saves it.
     let chain = format!("\u{feff}{}", params.self_signed(&key).unwrap().pem().replace('\n', "\r\n"));
     let mut secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"namespace": "shop", "name": "s"}});
     order(&view).unwrap().fill(&mut secret, &http::Pair { chain, key: key.serialize_pem() }, None);
@@ -154,7 +154,7 @@ fn a_certificate_is_renewed_after_two_thirds_unless_it_is_the_users() {
     assert!(order(&view).is_none());
 }
 
-/// Shows the Secret of `secured` with a certificate that is far from due.
+/// Adds the Secret referenced by `secured`, with a certificate that is far from expiry.
 fn issue(view: &mut Snapshot, gateway_ca: Option<&str>) {
     let issued = rcgen::generate_simple_self_signed(["a.lan".to_owned()]).unwrap();
     let pair = http::Pair { chain: issued.cert.pem(), key: issued.signing_key.serialize_pem() };
@@ -173,7 +173,7 @@ fn a_certificate_of_the_cluster_ca_is_replaced_when_it_covers_a_name_of_the_api(
         ("*.local", json!({}), Some("n2.local")),
     ] {
         let mut view = secured(host, json!({"skein.dev/certificate": "cluster"}));
-        assert_eq!(order(&view).unwrap().renews, None, "a new certificate is the gateway CA's");
+        assert_eq!(order(&view).unwrap().renews, None, "new certificates come from the gateway CA");
         issue(&mut view, None);
         remove(&mut view, &Key::cluster(&crate::object::kinds::NODE, "n1"));
         show(&mut view, node(2, annotations));

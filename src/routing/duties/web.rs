@@ -1,4 +1,4 @@
-//! The statuses of Ingresses and of the Gateway API's objects.
+//! Status of Ingresses and Gateway API objects.
 
 use serde_json::{Value, json};
 
@@ -14,8 +14,8 @@ use super::{Duties, creation, reached_at, warning};
 const INGRESS_PORTS: [Listen; 2] =
     [Listen::Node { protocol: Protocol::Tcp, port: 80 }, Listen::Node { protocol: Protocol::Tcp, port: 443 }];
 
-/// What a GatewayClass says that it supports, sorted. Upstream's conformance suite chooses its tests by this. Retries act
-/// but are left out: upstream's standard definitions have no field for them.
+/// The sorted `supportedFeatures` of the GatewayClass, from which upstream's conformance suite selects its tests.
+/// Retries work but are not listed, because upstream's standard CRDs have no field for them.
 const FEATURES: &str = "BackendTLSPolicy BackendTLSPolicySANValidation GRPCRoute GRPCRouteNamedRouteRule
     Gateway GatewayAddressEmpty GatewayHTTPListenerIsolation GatewayHTTPSListenerDetectMisdirectedRequests GatewayPort8080
     GatewayStaticAddresses HTTPRoute HTTPRoute303RedirectStatusCode HTTPRoute307RedirectStatusCode HTTPRoute308RedirectStatusCode
@@ -26,7 +26,7 @@ const FEATURES: &str = "BackendTLSPolicy BackendTLSPolicySANValidation GRPCRoute
     HTTPRouteRequestMultipleMirrors HTTPRouteRequestPercentageMirror HTTPRouteRequestTimeout HTTPRouteResponseHeaderModification
     HTTPRouteSchemeRedirect ReferenceGrant TCPRoute TLSRoute TLSRouteModeMixed TLSRouteModeTerminate UDPRoute";
 
-/// Makes the classes `skein` where they are missing.
+/// Creates the `skein` IngressClass and GatewayClass if they are missing.
 pub fn classes(reader: &Reader, duties: &mut Duties) {
     if reader.get(&kinds::INGRESS_CLASS, "", CLASS).is_none() {
         let is_default = http::default_class(reader).is_none().to_string();
@@ -35,14 +35,14 @@ pub fn classes(reader: &Reader, duties: &mut Duties) {
         duties.changes.push(creation(Key::cluster(&kinds::INGRESS_CLASS, CLASS), class));
     }
     let kind = gateway::kind("GatewayClass");
-    // A definition that is being deleted waits until all its objects are gone.
+    // A terminating CRD waits until all its objects are gone.
     let is_going = reader.get(&kinds::CUSTOM_RESOURCE_DEFINITION, "", &kind.to_string()).is_some_and(|d| d.terminating);
     if reader.get(kind, "", CLASS).is_none() && !is_going {
         duties.changes.push(creation(Key::cluster(kind, CLASS), json!({"spec": {"controllerName": CONTROLLER}})));
     }
 }
 
-/// One for each Gateway, then one for all Ingresses.
+/// Returns one address request per Gateway, followed by one shared by all Ingresses.
 pub fn wishes(report: &Report) -> Vec<Wish> {
     let gateways = report.gateways.iter().map(|gateway| Wish {
         who: gateway.object.title(),
@@ -62,7 +62,7 @@ pub fn wishes(report: &Report) -> Vec<Wish> {
     gateways.chain(ingresses).collect()
 }
 
-/// Notes which of the nodes' ports go to a Service.
+/// Marks listeners and Ingresses as unavailable on the node ports that `service` occupies.
 pub fn give_way(report: &mut Report, service: &Wish) {
     for port in &service.ports {
         let why = format!("{port} of the nodes' addresses is taken by {}", service.who);
@@ -79,7 +79,7 @@ pub fn give_way(report: &mut Report, service: &Wish) {
     }
 }
 
-/// Writes all statuses; `answers` are those to [`wishes`].
+/// Writes all statuses. `results` correspond to [`address_requests`].
 pub fn tell<'a>(
     duties: &mut Duties,
     report: Report,
@@ -163,7 +163,7 @@ fn tell_gateway(
     duties.show(object, [("addresses", addresses), ("conditions", conditions), ("listeners", listeners)]);
 }
 
-/// Replaces our items in a list to which other controllers add theirs. They may order it as they like.
+/// Replaces our entries in a status list shared with other controllers, which may reorder it.
 fn tell_relatives(duties: &mut Duties, object: &Object, (list, field): (&str, &str), ours: &[(Value, Vec<Condition>)]) {
     let (before, others): (Vec<_>, Vec<_>) =
         items(&object.value["status"][list]).partition(|item| item["controllerName"] == CONTROLLER);

@@ -1,6 +1,6 @@
-//! Which keys to reconcile after a visible change: all whose plan may have come to differ, and few others.
+//! Maps watch events to the keys to reconcile: every key whose plan may have changed, and few others.
 //!
-//! Which controller wants to hear of what says the registry. Here is what holds of all of them.
+//! The registry lists each controller's own watches. This module holds the rules common to all controllers.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,17 +12,17 @@ use crate::store::{Entry, Snapshot, WatchEvent};
 use super::registry::{Keys, ROWS};
 use super::{Controller, node, pod};
 
-/// Names the keys to reconcile after `event`, which `view` shows already. Sorted, each once.
+/// Returns the keys to reconcile after `event`, sorted and deduplicated. `view` must already reflect the event.
 pub fn affected(event: &WatchEvent, view: &Snapshot) -> Vec<(Controller, Key)> {
     if *event.key().kind == kinds::EVENT {
-        // Any worker can write one, with any uid and any fields.
+        // Ignore Events: any worker can write one, with arbitrary uid and fields.
         return Vec::new();
     }
     let mut wake = Wake { view, keys: BTreeSet::new() };
     if let (Some(before), Some(after)) = (&event.old, &event.new)
         && before.uid != after.uid
     {
-        // One object went and another took its name.
+        // The object was deleted and another was created under the same name.
         wake.after(&WatchEvent { new: None, ..event.clone() });
         wake.after(&WatchEvent { old: None, ..event.clone() });
     } else {
@@ -31,7 +31,7 @@ pub fn affected(event: &WatchEvent, view: &Snapshot) -> Vec<(Controller, Key)> {
     wake.keys.into_iter().collect()
 }
 
-/// Names the keys to reconcile for what an object is, whatever happened to it: for the start, and for taking office.
+/// Returns the keys to reconcile for an existing object. Used to fill the queue at startup and on becoming leader.
 pub fn concerned(entry: &Entry, view: &Snapshot) -> impl Iterator<Item = (Controller, Key)> + use<> {
     let mut wake = Wake { view, keys: BTreeSet::new() };
     wake.own(&entry.key);
@@ -46,7 +46,8 @@ pub fn concerned(entry: &Entry, view: &Snapshot) -> impl Iterator<Item = (Contro
     wake.keys.into_iter()
 }
 
-/// Names the keys that are looked after whether there is an object or not: what is not there cannot wake anybody.
+/// Returns the keys that are reconciled even if their object is missing, since a missing object produces no watch
+/// event.
 pub fn always() -> Vec<(Controller, Key)> {
     let wanted = ROWS.iter().filter_map(|row| match row.keys {
         Keys::Always(_, wanted) => Some((row.controller, wanted())),
@@ -86,14 +87,14 @@ impl Wake<'_> {
         }
     }
 
-    /// The controllers whose keys are objects of this kind.
+    /// Triggers the controllers that reconcile objects of this kind.
     fn own(&mut self, key: &Key) {
         for row in ROWS.iter().filter(|row| row.keys.kinds().contains(&key.kind)) {
             self.add(row.controller, key);
         }
     }
 
-    /// Who controls an object, if that is one that owns others: the ReplicaSet of a pod, the Deployment of a ReplicaSet.
+    /// Triggers the controller of the owner with this `uid`, such as a pod's ReplicaSet or a ReplicaSet's Deployment.
     fn owner(&mut self, uid: Uid) {
         let Some(owner) = self.view.by_uid(uid) else { return };
         for row in ROWS.iter().filter(|row| row.owns.is_some() && row.keys.kinds().contains(&owner.key.kind)) {
@@ -101,7 +102,7 @@ impl Wake<'_> {
         }
     }
 
-    /// Who may want to control an object that nobody does.
+    /// Triggers the potential owners whose selector matches `orphan`.
     fn adopters(&mut self, orphan: &Entry) {
         let view = self.view;
         let selecting = |&kind: &&'static Kind| view.selecting(kind, &orphan.key.namespace, &orphan.labels);
@@ -115,7 +116,8 @@ impl Wake<'_> {
         }
     }
 
-    /// What a pod's coming, going and end means beyond its owner: a Deployment counts the pods it has to wait for.
+    /// Triggers the owner of a pod's owner when the pod is created, terminates or finishes: a Deployment counts the
+    /// pods it waits for.
     fn pod(&mut self, event: &WatchEvent) {
         let state = |side: &Option<Arc<Entry>>| side.as_ref().map(|pod| (pod.terminating, pod::finished(pod)));
         if state(&event.old) == state(&event.new) {
@@ -127,7 +129,7 @@ impl Wake<'_> {
         }
     }
 
-    /// What a node's coming, going and taints mean for those that count the pods there.
+    /// Triggers the owners of a node's pods, and their owners, when the node is added or removed or its taints change.
     fn node(&mut self, event: &WatchEvent) {
         let taints = |side: &Option<Arc<Entry>>| side.as_ref().map(|node| node::taints(node));
         if taints(&event.old) == taints(&event.new) {

@@ -1,4 +1,4 @@
-//! Says whether what an APIService names is served, and makes what an adapter of metrics counts on finding.
+//! APIService controller: sets the `Available` condition and creates the RBAC objects that metrics adapters expect.
 
 use serde_json::{Value, json};
 
@@ -10,10 +10,11 @@ use crate::time::Now;
 use super::Plan;
 
 const METRICS_READER: &str = "system:controller:horizontal-pod-autoscaler";
-/// Adapters bind themselves to this Role. They do without the ConfigMap that it is about, but end if they may not look for it.
+/// The Role that adapters bind themselves to. They work without the ConfigMap it covers, but exit if they are forbidden
+/// to read it.
 const SETTINGS_READER: &str = "extension-apiserver-authentication-reader";
 
-/// Looks after the APIService at `key`.
+/// Reconciles the APIService at `key`.
 pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
     let mut plan = Plan::default();
     let Some(entry) = view.get(key).filter(|entry| !entry.terminating) else { return plan };
@@ -76,7 +77,8 @@ fn needed() -> [(Key, Value); 4] {
     })
 }
 
-/// Names the APIServices whose Service or Endpoints have changed, or that lack something now. There are two or three in all.
+/// Returns the APIServices whose Service or Endpoints changed, or all of them if a required object was deleted. A
+/// cluster has only two or three.
 pub fn concerned(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     let key = event.key();
     let lacks =

@@ -1,5 +1,7 @@
-//! What a caretaker does of what a leader would: it keeps what is asked for running, and does nothing that needs the whole
-//! cluster's word. What that comes to for a controller says its row.
+//! Reconciliation by a caretaker (an acting leader without a quorum).
+//!
+//! A caretaker keeps the desired workloads running but does nothing that needs cluster-wide agreement. Each
+//! controller's registry row defines what that allows.
 
 use crate::object::Key;
 use crate::store::{Change, Entry, Snapshot};
@@ -8,35 +10,35 @@ use crate::time::Now;
 use super::registry::Reconcile;
 use super::{Controller, Plan};
 
-/// The annotation of pods that a caretaker has made.
+/// Annotation on pods created by a caretaker.
 pub const MADE_BY_CARETAKER: &str = "skein.dev/made-by-caretaker";
 
-/// Tells whether a caretaker has made a pod.
+/// Returns whether a caretaker created `pod`.
 pub fn is_made_by_caretaker(pod: &Entry) -> bool {
     pod.value()["metadata"]["annotations"][MADE_BY_CARETAKER].is_string()
 }
 
-/// What a caretaker does of a controller's work.
+/// The part of a controller's work that a caretaker performs.
 #[derive(Debug)]
 pub enum Care {
-    /// All that a leader does.
+    /// Everything that a leader does.
     All,
-    /// The changes that this allows, of those that a leader makes.
+    /// Only those of the leader's changes that the predicate allows.
     Within(fn(&Snapshot, &Change) -> bool),
-    /// What this decides in the place of the leader's reconcile.
+    /// A separate reconcile function, used instead of the leader's.
     Other(Reconcile),
-    /// Nothing.
+    /// No changes.
     Nothing,
 }
 
-/// As [`super::reconcile`], within what a caretaker may do.
+/// Like [`super::reconcile`], but limited to what a caretaker may do.
 pub fn look_after(controller: Controller, view: &Snapshot, key: &Key, now: Now) -> Plan {
     let row = controller.row();
     match row.caretaker {
         Care::All => (row.reconcile)(view, key, now),
         Care::Within(may) => (row.reconcile)(view, key, now).only(|change| may(view, change)),
         Care::Other(look_after) => look_after(view, key, now),
-        // When to look again stands all the same.
+        // The requeue delay still applies.
         Care::Nothing => Plan { again: (row.reconcile)(view, key, now).again, ..Plan::default() },
     }
 }

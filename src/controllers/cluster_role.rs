@@ -1,8 +1,8 @@
-//! The roles and bindings that every cluster has, and ClusterRoles that are put together from others.
+//! Default RBAC roles and bindings, and ClusterRole aggregation.
 //!
-//! A default that is missing is made, and one that lacks something of what it should have gets that back, unless its
-//! annotation `rbac.authorization.kubernetes.io/autoupdate` is `false`. What was added to one stays. The rules of a role
-//! with an `aggregationRule` are those of all roles that its selectors match, whatever was written there.
+//! A missing default is created and an incomplete one is repaired, unless its annotation
+//! `rbac.authorization.kubernetes.io/autoupdate` is `false`. Additions by users are kept. The rules of a role with an
+//! `aggregationRule` are overwritten with those of all roles that its selectors match.
 
 use k8s_openapi::api::rbac::v1::{ClusterRole, PolicyRule};
 use serde::Deserialize as _;
@@ -16,7 +16,7 @@ use crate::time::Now;
 
 use super::Plan;
 
-/// Makes the default at `key` if it is missing, puts back what it lacks, and puts together what is to be.
+/// Creates or repairs the default object at `key`, and aggregates its rules if it has an `aggregationRule`.
 pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {
     let mut plan = Plan::default();
     let wanted = defaults::all().get(key);
@@ -38,12 +38,12 @@ pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {
     plan
 }
 
-/// Names the roles and bindings that every cluster has.
+/// Returns the keys of the default roles and bindings.
 pub fn wanted() -> Vec<Key> {
     defaults::all().keys().cloned().collect()
 }
 
-/// Names the roles that are put together, of which one may have to be anew after another has changed.
+/// Returns all aggregated roles, since any of them may need an update when another role changes.
 pub fn aggregates(_: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     view.list(&CLUSTER_ROLE, None).filter(|entry| is_aggregate(entry)).map(|entry| entry.key.clone()).collect()
 }
@@ -53,12 +53,12 @@ fn is_aggregate(entry: &Entry) -> bool {
     entry.json.windows(MARK.len()).any(|bytes| bytes == MARK)
 }
 
-/// Writes the rules of all roles that `object`'s selectors match, in the order of their names, each once.
+/// Sets the rules of `object` to the deduplicated rules of all roles that its selectors match, in role name order.
 fn aggregated(view: &Snapshot, entry: &Entry, mut object: Value) -> Value {
     let role = ClusterRole::deserialize(&object).ok();
     let Some(aggregation) = role.and_then(|role| role.aggregation_rule) else { return object };
     let selectors = aggregation.cluster_role_selectors.unwrap_or_default();
-    // An empty one means every role.
+    // An empty selector matches every role.
     let selectors: Vec<_> = selectors.iter().filter_map(|selector| Selector::of_typed(selector).ok()).collect();
     let mut rules: Vec<PolicyRule> = Vec::new();
     for other in view.list(&CLUSTER_ROLE, None) {

@@ -1,4 +1,4 @@
-//! Looks after CustomResourceDefinitions: whose names are taken, and that their objects go before them.
+//! CustomResourceDefinition controller: reports name conflicts, and deletes custom resources before their CRD.
 
 use serde_json::{Value, json};
 
@@ -9,22 +9,23 @@ use crate::time::Now;
 
 use super::{BURST, Plan, edit};
 
-/// Brings a definition's status up to what holds, or one that is being deleted closer to its end.
+/// Updates the status of the CRD at `key`, or finalizes it if it is terminating.
 ///
-/// Whose names a definition has follows from all definitions, on each node alike; this only tells it. So a definition is
-/// served at once, whether anybody leads or not.
+/// Every node derives the accepted names from the set of all CRDs, and the status only reports the result. A CRD is
+/// therefore served immediately, with or without a leader.
 pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
     let Some(entry) = view.get(key) else { return Plan::default() };
     let changes = if entry.terminating { clean_up(view, entry, now) } else { tell_status(view, entry, now) };
     Plan { changes, ..Plan::default() }
 }
 
-/// Tells whether a caretaker may make a change: a definition is let go of once everybody's objects are known to be gone.
+/// Returns whether a caretaker may make `change`. It may not remove the finalizer, which requires knowing that the
+/// custom resources are gone on all nodes.
 pub fn may_without_leader(_: &Snapshot, change: &Change) -> bool {
     !matches!(change, Change::Update { .. })
 }
 
-/// Names the definitions that may have got names which another one has given up.
+/// Returns the CRDs that may have acquired names that another CRD has released.
 pub fn rivals(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     let names = |entry: &Entry| {
         let heading = Definition::heading(&entry.json)?;
@@ -37,18 +38,18 @@ pub fn rivals(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     }
 }
 
-/// Names the definition of an object that has changed, if it is being deleted and waits for its objects to go.
+/// Returns the CRD of a changed custom resource, if that CRD is terminating and waits for its resources to be deleted.
 pub fn definition_above(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     let definition = Some(event.key().kind).filter(|kind| kind.is_custom()).map(definition_of);
     definition.filter(|key| view.get(key).is_some_and(|d| d.terminating)).into_iter().collect()
 }
 
-/// Returns the definition of a user's kind.
+/// Returns the key of the CRD that defines `kind`.
 fn definition_of(kind: &Kind) -> Key {
     Key::cluster(&kinds::CUSTOM_RESOURCE_DEFINITION, format!("{}.{}", kind.plural, kind.group))
 }
 
-/// Lists the definitions of a group, that of `key` among them.
+/// Lists the CRDs in the same API group as `key`, including `key` itself.
 fn neighbours<'a>(view: &'a Snapshot, key: &Key) -> impl Iterator<Item = &'a std::sync::Arc<Entry>> {
     let group = key.name.split_once('.').map_or("", |(_, group)| group).to_owned();
     let all = view.list(&kinds::CUSTOM_RESOURCE_DEFINITION, None);
@@ -73,7 +74,7 @@ fn tell_status(view: &Snapshot, entry: &Entry, now: Now) -> Vec<Change> {
     vec![Change::Status { key: entry.key.clone(), status, when: Precondition::same(entry) }]
 }
 
-/// Puts a condition in a status, and tells whether it says something new.
+/// Sets a condition in `status`. Returns whether it is new or its status or reason changed.
 fn set_condition(status: &mut Value, condition: &Value) -> bool {
     if !status["conditions"].is_array() {
         status["conditions"] = json!([]);
@@ -92,7 +93,7 @@ fn set_condition(status: &mut Value, condition: &Value) -> bool {
     }
 }
 
-/// Deletes the objects of a definition that is being deleted, and lets go of it once there are none.
+/// Deletes the custom resources of a terminating CRD, and removes its finalizer once none are left.
 fn clean_up(view: &Snapshot, entry: &Entry, now: Now) -> Vec<Change> {
     let mut object = entry.value();
     if !edit::has_finalizer(&object, CLEANUP) {

@@ -1,31 +1,33 @@
-//! What should exist: one file or folder a controller, and a row in `registry`, which says how to add one.
+//! The built-in controllers. Each has one module and one row in `registry`, which also explains how to add one.
 //!
-//! Each controller is a pure function of a [`Snapshot`]: it compares what is asked of one object with what the view
-//! shows and returns the [`Change`]s that bring the two closer, all of them made as `Author::Leader`. The node owns
-//! the queue of keys, makes the changes, and keeps the one rule that makes this safe: a key is reconciled again only
-//! on a view that contains all changes of its last reconcile, rejected ones counted (else a view that lags makes a
-//! second pod for every first one).
+//! A controller is a pure function of a [`Snapshot`]: it compares the desired state of one object with the observed
+//! state and returns the [`Change`]s that move them closer, all applied as `Author::Leader`. The node owns the work
+//! queue, applies the changes, and enforces the rule that makes this safe: a key is reconciled again only on a snapshot
+//! that reflects every change of its previous plan, including rejected ones. Otherwise a stale snapshot would cause
+//! every pod to be created twice.
 //!
-//! What holds of every controller:
-//! - *idempotent*: reconciling a settled view gives an empty plan;
-//! - *bounded*: one plan makes at most [`BURST`] changes of dependants, the rest follows when those are visible;
-//! - *deterministic*: the same view, key and time give the same plan, names of new objects included;
-//! - *woken by what it reads*: [`affected`] names a key after every visible change that may alter its plan, except
-//!   for the passing of time, which [`Plan::again`] asks for.
+//! Every controller is:
+//! - *idempotent*: reconciling a converged snapshot gives an empty plan;
+//! - *bounded*: one plan changes at most [`BURST`] dependents, and the rest follow once those are visible;
+//! - *deterministic*: the same snapshot, key and time give the same plan, including the names of new objects;
+//! - *triggered by what it reads*: [`affected()`] returns a key after every visible change that may alter its plan.
+//!   Time-based wakeups are requested through [`Plan::requeue`].
 //!
-//! It must never act on what the view does not show, and of a pod's status write nothing but why it has to go: the rest is its node's.
+//! A controller must act only on what the snapshot shows. The only pod status it may write is the reason for a
+//! disruption; the rest belongs to the pod's node.
 //!
-//! A terminating namespace is emptied by `namespace`, dependants of what is gone by `garbage`, pods nobody else will
-//! end by `pod_garbage`, those that do not tolerate a user's taint by `taint_eviction`. Not here: endpoints (a
-//! projection of `routing`), the taints and conditions of nodes that do not answer (a projection of `store`), and the
-//! ConfigMap `kube-root-ca.crt` (its content is the certificate authority's, which no pure room but `trust` knows).
+//! Four controllers clean up: `namespace` empties terminating namespaces, `garbage` deletes dependents of deleted
+//! owners, `pod_garbage` deletes pods that nothing else will, and `taint_eviction` evicts pods that do not tolerate a
+//! user's taint. Handled elsewhere are endpoints (a projection in `routing`), the taints and conditions of unreachable
+//! nodes (a projection in `store`), and the ConfigMap `kube-root-ca.crt` (`trust` is the only sans-IO module that knows
+//! the CA).
 //!
-//! # Nodes that come and go
+//! # Unreachable nodes
 //!
-//! A pod whose node does not answer is deleted by nobody here. Once it is *lost* (`node`), it does not count: not as
-//! a replica, not in any status. Deletion marks it all the same where its user asked for it (of the pod, of its owner
-//! or namespace, or a ReplicaSet of none): it stays Terminating until its node is back and ends it, its Node is
-//! deleted, or a user deletes it by force.
+//! No controller deletes a pod because its node is unreachable. Once the pod is *lost* (see `node`), it no longer
+//! counts as a replica or in any status. It is still marked for deletion if the user asks for that, by deleting the
+//! pod, its owner or its namespace, or by scaling its ReplicaSet to zero. It then stays Terminating until its node
+//! returns and stops it, its Node is deleted, or a user force-deletes it.
 
 mod affected;
 mod api_service;
@@ -80,30 +82,30 @@ use crate::object::{Key, Note, NoteType, kinds};
 use crate::store::{Change, Entry, Snapshot, class};
 use crate::time::Now;
 
-/// How many dependants one plan creates, deletes or edits at most (upstream's `BurstReplicas`).
+/// Maximum number of dependents that one plan creates, deletes or edits (upstream's `BurstReplicas`).
 pub const BURST: usize = 500;
 
-/// What one reconcile wants done.
+/// The result of one reconcile.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Plan {
-    /// Changes to make, in order, as `Author::Leader`.
+    /// Changes to apply, in order, as `Author::Leader`.
     pub changes: Vec<Change>,
-    /// What to tell the user.
+    /// Events to record.
     pub notes: Vec<Note>,
-    /// Reconcile the key again after so long even if nothing changes.
+    /// Delay after which to reconcile the key again even if nothing changes.
     pub again: Option<Duration>,
-    /// A Secret to be filled with a token, which only the edge can sign.
+    /// A Secret that needs a token. Only I/O code can sign one.
     pub unsigned: Option<Unsigned>,
 }
 
 impl Plan {
-    /// Asks for another look after `wait`, or earlier if that was asked for already.
+    /// Requests another reconcile after `wait`, unless an earlier one is already requested.
     fn look_again(&mut self, wait: Duration) {
         self.again = Some(self.again.map_or(wait, |w| w.min(wait)));
     }
 
-    /// Keeps the changes that `may` be made, and no token: a caretaker has none signed. If some may not, the plan tells nothing: it may
-    /// not have been done.
+    /// Keeps only the changes that `allowed` accepts, and drops the token request because a caretaker signs no tokens.
+    /// If any change is dropped, all Events are dropped too, since they may describe it.
     fn only(mut self, may: impl FnMut(&Change) -> bool) -> Self {
         let before = self.changes.len();
         self.changes.retain(may);
@@ -115,19 +117,19 @@ impl Plan {
     }
 }
 
-/// Compares what is asked of the object at `key` with what `view` shows. An object that is gone, or whose shape does
-/// not fit its kind, gives an empty plan.
+/// Reconciles the object at `key` against `view`. Returns an empty plan if the object is gone or does not deserialize
+/// as its kind.
 pub fn reconcile(controller: Controller, view: &Snapshot, key: &Key, now: Now) -> Plan {
     (controller.row().reconcile)(view, key, now)
 }
 
-/// Returns the ServiceAccount of `kube-system` in whose name a controller acts, for whoever is asked about what it does.
+/// Returns the name of the ServiceAccount in `kube-system` that `controller` acts as, for admission of its changes.
 pub fn account(controller: Controller) -> &'static str {
     controller.row().account
 }
 
-/// Words what the user is told when `change`, wanted by the reconcile of `key`, was refused because of `why`.
-/// `None` where upstream says nothing either.
+/// Builds the Event to record when `change`, planned by the reconcile of `key`, was rejected for the reason `why`.
+/// Returns `None` where upstream records none either.
 pub fn refused(controller: Controller, view: &Snapshot, key: &Key, change: &Change, why: &str) -> Option<Note> {
     controller.row().refused?(view.get(key)?, change, why)
 }
@@ -136,13 +138,13 @@ fn note(about: &Entry, kind: NoteType, component: &'static str, reason: &'static
     Note { regarding: about.key.clone(), uid: about.uid, field_path: String::new(), kind, reason, message, component }
 }
 
-/// Tells whether every node computes the object for itself: such a one is neither deleted nor waited
-/// for, it goes with what it is computed from.
+/// Returns whether the object is a projection, which every node computes locally. A projection is neither deleted nor
+/// waited for; it disappears with its source.
 fn computed(entry: &Entry) -> bool {
     class::is_projection(&entry.key, class::keeper(|label| entry.labels.get(label).map(String::as_str)))
 }
 
-/// Tells whether objects can be created in `namespace`: it exists and is not being deleted.
+/// Returns whether objects can be created in `namespace`: it exists and is not terminating.
 fn open(view: &Snapshot, namespace: &str) -> bool {
     view.get(&Key::cluster(&kinds::NAMESPACE, namespace)).is_some_and(|e| !e.terminating)
 }

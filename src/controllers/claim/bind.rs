@@ -1,4 +1,6 @@
-//! Finds a volume for a claim, has one made, or says why not. The deed comes first; the volume names its claim only after that.
+//! Binds a claim to an existing volume, provisions one, or records an Event with the reason why neither is possible.
+//!
+//! The volume binding is written first. Only then does the volume's `claimRef` name the claim.
 
 use crate::object::NoteType::{Normal, Warning};
 use crate::object::Quantity;
@@ -47,7 +49,7 @@ pub fn next(view: &Snapshot, claim: &Claim) -> Plan {
     };
     let planned = match class.makes() {
         None | Some(Sort::Foreign) if waits => Ok(waiting(claim)),
-        None => Err("it makes no volumes, and none of its volumes will do".into()),
+        None => Err("the class has no provisioner, and none of its volumes matches".into()),
         Some(Sort::Foreign) => Ok(ask_driver(claim, &class, node.as_ref())),
         Some(sort) => choose_home(view, claim, &class, sort, node).map(|home| match home.filter(|_| !waits) {
             Some(home) => decide(claim, &Deed::new(&format!("pvc-{}", claim.entry.uid), sort, None, &home)),
@@ -64,7 +66,7 @@ fn waiting(claim: &Claim) -> Plan {
     telling(&claim.entry, Normal, "WaitForFirstConsumer", "waiting for first consumer to be created before binding")
 }
 
-/// Binds a claim to the volume that it names.
+/// Binds a claim to the volume in its `spec.volumeName`.
 fn named(view: &Snapshot, claim: &Claim, name: &str) -> Plan {
     let is_taken = Deed::of(view, name).and_then(|deed| deed.claim).is_some_and(|uid| uid != claim.entry.uid);
     let (reason, message) = match Volume::named(view, name) {
@@ -100,18 +102,18 @@ fn bind(view: &Snapshot, claim: &Claim, volume: &Volume) -> Plan {
         }
         Some(deed) => decide(claim, &deed),
         None if volume.sort() == Sort::Foreign => decide(claim, &Deed::new(volume.name(), Sort::Foreign, None, "")),
-        // It is about to get one that names its home.
+        // A volume binding that names the primary node is about to be written.
         None => Plan::default(),
     }
 }
 
-/// Has a deed name the claim.
+/// Writes the volume binding with `claim` as its claim.
 fn decide(claim: &Claim, deed: &Deed) -> Plan {
     doing([Deed { claim: Some(claim.entry.uid), ..deed.clone() }.write()])
 }
 
-/// Chooses the node that makes the folder: that of what it is filled with, that of its pod, or the one with most room. `None`: only a pod
-/// can say.
+/// Chooses the primary node, which creates the directory: the node of the data source, else the pod's node, else the
+/// node with the most free space. Returns `None` if the choice has to wait for a pod.
 fn choose_home(
     view: &Snapshot,
     claim: &Claim,
@@ -127,13 +129,13 @@ fn choose_home(
     match disks.iter().map(|disk| (disk::free(view, &disk.node).max(0), disk.name())).max() {
         Some((free, node)) if sort == Sort::Local && free < claim.size() => {
             let [asked, free] = [claim.size(), free].map(Quantity::binary);
-            Err(format!("it asks for {asked}, and the most that it can have is {free}, on node {node}"))
+            Err(format!("requested {asked}, but at most {free} is available, on node {node}"))
         }
         best => Ok(best.map(|(_, node)| node.to_owned())),
     }
 }
 
-/// Says in the claim who is to make its volume, and for which node: that is what upstream's external-provisioner waits for.
+/// Annotates the claim with its provisioner and selected node, which upstream's external-provisioner waits for.
 fn ask_driver(claim: &Claim, class: &Class, node: Option<&Disk>) -> Plan {
     let (mut object, driver) = (claim.object.clone(), text(&class.0["provisioner"]));
     let selected = node.filter(|_| class.waits()).map(|node| (SELECTED_NODE, node.name()));

@@ -1,4 +1,4 @@
-//! Looks after a claim: keeps it while it is used, has it bound (`bind`), tells what it has, and lets it grow.
+//! PersistentVolumeClaim controller: protects claims in use, binds them (`bind`), writes their status and expands them.
 
 mod bind;
 
@@ -12,12 +12,12 @@ use crate::time::Now;
 use super::volumes::{doing, telling};
 use super::{Plan, edit};
 
-/// The annotation of a claim that is bound, or was.
+/// Annotation on a claim that is or was bound.
 const COMPLETED: &str = "pv.kubernetes.io/bind-completed";
-/// The annotation of a claim or volume whose partner no user has chosen.
+/// Annotation on a claim or volume that was bound by the controller rather than by a user.
 const CHOSEN: &str = "pv.kubernetes.io/bound-by-controller";
 
-/// Takes the next step for the claim at `key`.
+/// Reconciles the claim at `key`, one step at a time.
 pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {
     let Some(claim) = Claim::named(view, &key.namespace, &key.name) else { return Plan::default() };
     let (mut object, volume) = (claim.object.clone(), claim.volume(view));
@@ -46,15 +46,16 @@ pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {
     }
 }
 
-/// Tells whether a claim that was stored without a class gets the default one now. As upstream, a volume without a class that will do
-/// comes first: it was written for such a claim, and may hold its data.
+/// Returns whether a claim stored without a class should get the default class now. As upstream, a matching volume
+/// without a class takes precedence: it was created for such a claim and may hold its data.
 fn may_get_default_class(view: &Snapshot, claim: &Claim) -> bool {
     storage::class::named_by(&claim.object).is_none()
         && Deed::of_claim(view, claim.entry.uid).is_none()
         && claim.candidates(view).is_empty()
 }
 
-/// Tells whether a pod keeps its claims. One that only finalizers hold does not: it may be waiting for them to go.
+/// Returns whether `pod` blocks the deletion of its claims. A pod held only by finalizers does not, because it may be
+/// waiting for that deletion.
 fn keeps(pod: &Entry) -> bool {
     pod.node.is_some() && !(pod.terminating && pod.value()["metadata"]["deletionGracePeriodSeconds"] == 0)
 }
@@ -62,7 +63,7 @@ fn keeps(pod: &Entry) -> bool {
 fn bound(view: &Snapshot, claim: &Claim, volume: &Volume) -> Plan {
     let (mut status, spec) = (claim.object["status"].clone(), &volume.object["spec"]);
     let is_ours = volume.sort() != Sort::Foreign;
-    // A driver's volume is larger before its file system is, and the driver tells when that is.
+    // A CSI volume grows before its file system does, so the driver reports the new capacity.
     if is_ours || status["phase"] != "Bound" {
         status["capacity"] = spec["capacity"].clone();
     }
@@ -82,7 +83,7 @@ fn grow(view: &Snapshot, claim: &Claim, volume: &Volume) -> Plan {
         let most = disk::free(view, &home.node).max(0).saturating_add(volume.size());
         if claim.size() > most {
             let message = format!(
-                "node {} has room for {}, not for {}",
+                "node {} has room for {}, but {} was requested",
                 home.name(),
                 Quantity::binary(most),
                 storage::text(asked)

@@ -1,26 +1,26 @@
-//! Which run is due: the latest whose time has come since the last one was made.
+//! Finds the run that is due: the most recent scheduled time since the last run.
 
 use std::time::Duration;
 
 use crate::object::cron::{Schedule, Zone};
 use crate::time::Wall;
 
-/// More missed starts than these are worth a warning: it may be the clock.
+/// Number of missed starts above which a warning about possible clock skew is recorded.
 const MANY: i64 = 100;
 
-/// A run whose time has come.
+/// A run whose scheduled time has passed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Due {
-    /// Its time.
+    /// The scheduled time.
     pub at: Wall,
-    /// Whether more than a hundred others were missed.
+    /// Whether more than 100 starts were missed.
     pub is_one_of_many: bool,
 }
 
-/// Finds the latest moment of a schedule after `since`, unless it is longer ago than the deadline in seconds.
+/// Finds the most recent scheduled time after `since`, unless it is more than `deadline` seconds ago.
 ///
 /// # Errors
-/// Why the schedule names no moment.
+/// Fails if the schedule never fires.
 pub fn find(
     schedule: &Schedule,
     zone: &Zone,
@@ -38,15 +38,15 @@ pub fn find(
     if at <= oldest {
         return Ok(None);
     }
-    // As upstream counts: as if all were as far apart as the first two.
+    // Estimate as upstream does: assume all runs are as far apart as the first two.
     let apart = second.map_or(i64::MAX, |second| (second.0 - first.0).max(1));
     let missed = (now.0 - first.max(oldest).0) / apart + 1;
     Ok(Some(Due { at, is_one_of_many: missed > MANY }))
 }
 
-/// Returns how long until the next moment after `now`, or `most` if that is less.
+/// Returns the time until the next scheduled run after `now`, capped at `max`.
 pub fn until_next(schedule: &Schedule, zone: &Zone, since: Wall, now: Wall, most: Duration) -> Duration {
-    // What comes again after so long is counted from the last time.
+    // An `@every` interval counts from the previous run.
     let from = if matches!(schedule, Schedule::Every(_)) { schedule.latest(zone, since, now) } else { now };
     let next = schedule.next(zone, from).and_then(|next| u64::try_from(next.0 - now.0).ok());
     next.map_or(most, |micros| Duration::from_micros(micros).min(most))
@@ -78,9 +78,9 @@ mod tests {
             ("0 0 * * *", 60, Some(200), DAY + 199, Some((DAY, false))),
             ("0 0 * * *", 60, Some(200), DAY + 200, None),
             ("0 0 * * *", 60, Some(i64::MAX), DAY + 200, Some((DAY, false))),
-            // The clock was put back.
+            // The clock was set back.
             ("* * * * *", 20_000 * DAY, None, 600, None),
-            // The deadline is no reason to count anew.
+            // A missed deadline does not restart the interval.
             ("@every 5m", 10, Some(20), 311, Some((310, false))),
             ("@every 5m", 10, Some(20), 331, None),
             ("@every 5m", 10, None, 1_000, Some((910, false))),

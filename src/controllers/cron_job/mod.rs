@@ -1,11 +1,11 @@
-//! Starts a Job whenever a CronJob's schedule says so, and keeps as many finished ones as asked for.
+//! CronJob controller: creates Jobs on schedule and enforces the history limits.
 //!
-//! A Job is named after the minute for which it is made, so a run that is there is never made again, whoever leads. When the last
-//! one was made says the status; it is written as soon as the Job is seen, and no Job goes before it is. Who was away or had a wrong
-//! clock has many runs to make up for: only the latest is made.
+//! A Job is named after its scheduled minute, so an existing run is never created again, even by a new leader.
+//! `status.lastScheduleTime` is written as soon as the Job is visible, and no Job is deleted before that. If several
+//! runs were missed (after downtime or with a wrong clock), only the latest is started.
 //!
-//! What the user started of a CronJob (`kubectl create job --from`) is none of its runs: it stands in nobody's way, and goes when
-//! it has finished and is too old.
+//! A Job started by hand (`kubectl create job --from`) is not a scheduled run. It does not count for the concurrency
+//! policy, but the history limits apply once it has finished.
 
 mod due;
 mod runs;
@@ -26,11 +26,12 @@ use runs::Run;
 
 pub use runs::owner_of_run;
 
-/// Who says what this controller has to say.
+/// Source component of this controller's Events.
 const COMPONENT: &str = "cronjob-controller";
-/// How often each is looked at, at least: clocks are put right, and nobody is woken by that.
+/// Maximum interval between reconciles. A clock adjustment produces no watch event.
 const LOOK: Duration = Duration::from_secs(60);
-/// How many microseconds after its time a run is made, as upstream: by a clock that is a little behind it would be too early.
+/// Delay of a run after its scheduled time, in microseconds. As upstream, this keeps it from being early by a slightly
+/// slow clock.
 const DELAY: i64 = 100_000;
 
 /// A CronJob under reconciliation.
@@ -40,12 +41,12 @@ struct Sync<'a> {
     spec: &'a CronJobSpec,
     now: Now,
     runs: Vec<Run>,
-    /// As it is to become.
+    /// The new status.
     status: CronJobStatus,
     plan: Plan,
 }
 
-/// Brings the Jobs of the CronJob at `key` closer to what it asks for.
+/// Reconciles the Jobs of the CronJob at `key`.
 pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
     let Some(entry) = view.get(key) else { return Plan::default() };
     let Some(cron) = entry.typed::<CronJob>() else { return Plan::default() };
@@ -68,7 +69,7 @@ pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
     sync.plan
 }
 
-/// Words why a Job could not be made or deleted.
+/// Builds the Event for a Job that could not be created or deleted.
 pub fn refused(cron: &Entry, change: &Change, why: &str) -> Option<Note> {
     let (reason, message) = match change {
         Change::Create { .. } => ("FailedCreate", format!("Error creating job: {why}")),
@@ -87,12 +88,12 @@ impl Sync<'_> {
         self.tell(NoteType::Warning, reason, message);
     }
 
-    /// Tells whether something has been so for so short a time that nobody was told.
+    /// Returns whether `since` is recent enough that no Event has reported it yet.
     fn is_news(&self, since: Wall) -> bool {
         self.now.wall < since + LOOK
     }
 
-    /// Makes the run that is due, if there is one.
+    /// Starts the run that is due, if any.
     fn start(&mut self, created: Wall) {
         let zone = match self.spec.time_zone.as_deref() {
             None => Zone::UTC,
@@ -151,7 +152,7 @@ impl Sync<'_> {
             self.warn("TooManyMissedTimes", format!("too many missed start times. {advice}"));
         }
         if matches!(schedule, Schedule::Every(..60)) {
-            let why = "a Job is named after its minute, so others that are due in the same minute are left out";
+            let why = "Jobs are named after their minute, so further runs in the same minute are skipped";
             self.warn("TooFrequent", format!("schedule {:?} asks for too many runs: {why}", self.spec.schedule));
         }
         self.tell(NoteType::Normal, "SuccessfulCreate", format!("Created job {}", key.name));
@@ -167,7 +168,7 @@ impl Sync<'_> {
     }
 }
 
-/// Builds the Job at `key` from the template, for a moment.
+/// Builds the Job at `key` from the template, for the given scheduled time.
 fn job(template: &Value, cron: &Entry, key: &Key, scheduled: String) -> Value {
     let mut metadata = json!({
         "name": key.name,

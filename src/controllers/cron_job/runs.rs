@@ -1,4 +1,4 @@
-//! The Jobs of a CronJob: which are its runs, what became of them, and which are too old to be kept.
+//! The Jobs of a CronJob: identifies scheduled runs, tracks their outcome and enforces the history limits.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,20 +19,20 @@ use super::Sync;
 pub struct Run {
     pub entry: Arc<Entry>,
     job: Job,
-    /// For which moment it was made; `None` if somebody else made it.
+    /// The scheduled time, or `None` if the controller did not create the Job.
     scheduled: Option<Wall>,
-    /// How it ended: `Complete` or `Failed`.
+    /// `Complete` or `Failed`, once the Job has finished.
     outcome: Option<&'static str>,
 }
 
 impl Run {
-    /// Tells whether it keeps others from running.
+    /// Returns whether this is an unfinished scheduled run, which counts for the concurrency policy.
     pub fn is_active(&self) -> bool {
         self.scheduled.is_some() && self.outcome.is_none()
     }
 }
 
-/// Lists the Jobs that a CronJob controls, the one first that was made for the earliest moment.
+/// Lists the Jobs that `cron` controls, earliest scheduled time first.
 pub fn of(view: &Snapshot, cron: &Entry) -> Vec<Run> {
     let run = |entry: &Arc<Entry>| {
         let job: Job = entry.typed()?;
@@ -46,7 +46,7 @@ pub fn of(view: &Snapshot, cron: &Entry) -> Vec<Run> {
     runs
 }
 
-/// Returns where the run of a moment is: its minute is part of its name.
+/// Returns the key of the Job scheduled for `at`. Its name ends with the minute since the Unix epoch.
 pub fn key(cron: &Entry, at: Wall) -> Key {
     let minute = at.0.div_euclid(60_000_000);
     Key::new(&kinds::JOB, cron.key.namespace.clone(), format!("{}-{minute}", cron.key.name))
@@ -58,7 +58,7 @@ fn outcome(job: &Job) -> Option<&'static str> {
     ["Complete", "Failed"].into_iter().find(is)
 }
 
-/// Names the CronJob whose Job came, ended or went. All else that happens to a Job is its own matter, and happens often.
+/// Returns the CronJob whose Job was created, finished or deleted. Other Job updates are frequent and irrelevant.
 pub fn owner_of_run(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     let sides = [&event.old, &event.new];
     let owner = |job: &Arc<Entry>| view.by_uid(job.controller?).filter(|owner| *owner.key.kind == kinds::CRON_JOB);
@@ -70,7 +70,7 @@ pub fn owner_of_run(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
 }
 
 impl Sync<'_> {
-    /// Has the status say what the Jobs show, and tells what is new.
+    /// Updates the status from the Jobs and records Events for the changes.
     pub(super) fn follow_runs(&mut self) {
         let known = self.status.active.take().unwrap_or_default();
         let is_known = |run: &Run| known.iter().any(|job| job.uid.as_ref() == Some(&run.entry.uid.to_string()));
@@ -105,7 +105,7 @@ impl Sync<'_> {
         self.runs = runs;
     }
 
-    /// Deletes the oldest finished Jobs, of which more are there than are to be kept.
+    /// Deletes the oldest finished Jobs beyond the history limits.
     pub(super) fn clean_up(&mut self) {
         let limits =
             [("Complete", self.spec.successful_jobs_history_limit), ("Failed", self.spec.failed_jobs_history_limit)];
@@ -114,7 +114,7 @@ impl Sync<'_> {
             let mut finished: Vec<&Run> =
                 self.runs.iter().filter(|run| run.outcome == Some(outcome) && !run.entry.terminating).collect();
             let start = |run: &Run| run.job.status.as_ref()?.start_time.as_ref().map(Wall::of);
-            // Those that never began are the last to go.
+            // Jobs that never started are deleted last.
             finished.sort_by_cached_key(|run| (start(run).is_none(), start(run), run.entry.key.name.clone()));
             let surplus = finished.len().saturating_sub(limit);
             let old: Vec<_> = finished[..surplus].iter().map(|run| Arc::clone(&run.entry)).collect();
@@ -127,7 +127,7 @@ fn created(run: &Run) -> Wall {
     run.job.metadata.creation_timestamp.as_ref().map_or(Wall(0), Wall::of)
 }
 
-/// Puts a time forward, never back.
+/// Advances `time` to `to`, never moving it back.
 fn raise(time: &mut Option<Time>, to: Option<Wall>) {
     if to > time.as_ref().map(Wall::of) {
         *time = to.map(Wall::time);

@@ -1,4 +1,4 @@
-//! New pods: what they are called, and how each is tied to its node.
+//! Builds daemon pods: their names, tolerations and node affinity.
 
 use std::collections::BTreeSet;
 
@@ -11,10 +11,10 @@ use crate::store::{Entry, Snapshot};
 
 use super::places::tolerated;
 
-/// The annotation that says how many pods before this one have ended on its node in a row.
+/// Annotation with the number of consecutive pods that terminated on the node before this one.
 pub const FAILURES: &str = "skein.dev/daemon-failures";
 
-/// Finds a name for the pod of a node.
+/// Returns an unused key for the pod on `node`.
 pub fn free_key(view: &Snapshot, set: &Entry, node: &str, named: &BTreeSet<Key>) -> Key {
     names::free_pod(view, set, node.as_bytes(), named)
 }
@@ -33,7 +33,7 @@ pub fn pod(template: &Value, set: &Entry, key: &Key, hash: &str, node: &str, fai
     json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec})
 }
 
-/// Adds the tolerations that a daemon pod has of itself.
+/// Adds the default daemon pod tolerations.
 fn tolerate(spec: &mut Value) {
     let host_network = spec["hostNetwork"] == true;
     let mut all = spec["tolerations"].as_array().cloned().unwrap_or_default();
@@ -46,8 +46,8 @@ fn tolerate(spec: &mut Value) {
     spec["tolerations"] = all.into();
 }
 
-/// Ties a pod to a node, by the affinity that upstream writes. It takes the place of what the template requires, which the node
-/// meets.
+/// Pins a pod to `node` with the same node affinity as upstream. This replaces the template's required affinity, which
+/// the node satisfies.
 fn pin(spec: &mut Value, node: &str) {
     let term = json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]});
     spec["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"] =

@@ -1,4 +1,4 @@
-//! What a node needs whatever its pods' template is: one pod, and one that has not ended.
+//! Keeps exactly one running pod on each eligible node, regardless of revision.
 
 use std::time::Duration;
 
@@ -9,11 +9,11 @@ use crate::time::Wall;
 use super::create::FAILURES;
 use super::{Daemon, Site, Step};
 
-/// How long a pod is let lie that ended after another one had: twice as long each time.
+/// Initial delay before replacing a pod whose predecessor also terminated. Doubles with each failure.
 const FIRST: Duration = Duration::from_secs(1);
 const MOST: Duration = Duration::from_secs(15 * 60);
 
-/// Makes the pod of a node, replaces one that has ended, and ends what is too much.
+/// Creates the node's pod if it is missing, replaces a finished one, and deletes surplus pods.
 pub fn manage(step: &mut Step<'_>, node: &str, site: &Site) {
     if !site.place.is_settled {
         return;
@@ -44,7 +44,7 @@ fn end_all<'a>(step: &mut Step<'_>, doomed: impl Iterator<Item = &'a Daemon>) {
     }
 }
 
-/// Ends a pod that has run its course, unless it is too soon. Returns how many have failed in a row with it.
+/// Deletes a finished pod unless it is in backoff. Returns the number of consecutive failures, including this one.
 fn clear(step: &mut Step<'_>, node: &str, daemon: &Daemon) -> Option<u32> {
     let before = failures(daemon, step.now.wall);
     if let Some(wait) = wait(daemon, before, step.now.wall) {
@@ -69,24 +69,24 @@ fn created(daemon: &Daemon) -> Wall {
     daemon.pod.metadata.creation_timestamp.as_ref().map(Wall::of).unwrap_or_default()
 }
 
-/// How many pods before this one ended in a row. One that has lasted long starts a new row.
+/// Returns the number of consecutive failures before this pod. A long-lived pod resets the count.
 fn failures(daemon: &Daemon, now: Wall) -> u32 {
     let annotations = daemon.pod.metadata.annotations.as_ref();
     let count = annotations.and_then(|all| all.get(FAILURES)?.parse().ok()).unwrap_or(0);
     if now > created(daemon) + 2 * MOST { 0 } else { count }
 }
 
-/// How long a pod is to lie still; `None` if it may go. The time counts from when it took the last one's place.
+/// Returns the remaining backoff, counted from the pod's creation, or `None` if the pod may be deleted.
 fn wait(daemon: &Daemon, before: u32, now: Wall) -> Option<Duration> {
     let doublings = before.checked_sub(1)?.min(16);
     let patience = FIRST.saturating_mul(1 << doublings).min(MOST);
     let left = (created(daemon) + patience).0.saturating_sub(now.0);
-    // A clock that was wrong must not make it wait for days.
+    // Cap the wait so that a wrong clock cannot extend it to days.
     u64::try_from(left).ok().filter(|left| *left > 0).map(|left| Duration::from_micros(left).min(patience))
 }
 
-/// Ends all but the most useful pod of a node. While a new one starts beside an old one, both stay as long as the old one is
-/// ready and the new one is not available.
+/// Deletes all but the best pod of a node. During a surge, the old and the new pod both stay while the old one is ready
+/// and the new one is not yet available.
 fn trim(step: &mut Step<'_>, running: &[&Daemon]) {
     if !step.surges {
         return end_all(step, running.iter().copied().skip(1));

@@ -1,14 +1,16 @@
-//! Runs a pod on every node that a DaemonSet's pods fit on.
+//! DaemonSet controller: runs one pod on every eligible node.
 //!
-//! Which nodes those are is decided here ([`places`]); the scheduler then binds each pod to the one node that its affinity names.
-//! [`manage`] makes what is missing on a node and ends what is too much, [`rollout`] replaces pods of an older template, node by
-//! node. What a template was says its ControllerRevision, and the label `controller-revision-hash` which one a pod is of.
+//! [`eligibility`] decides which nodes those are, and the scheduler binds each pod to the node that its affinity names.
+//! [`manage`] creates missing pods and deletes surplus ones. [`rollout`] replaces pods of an older template, node by
+//! node. Templates are stored in ControllerRevisions, and a pod's `controller-revision-hash` label identifies its
+//! revision.
 //!
-//! # Nodes that do not answer
+//! # Unreachable nodes
 //!
-//! A daemon pod has no substitute elsewhere, so nothing is made or ended for a node that does not answer: its own pod runs on, and
-//! its side of a cut restarts it. The caretaker there makes a pod where a node of its side has none. As either side only touches
-//! nodes that it sees, two pods on one node are rare; then the older one that is ready stays. A new template waits for a leader.
+//! A daemon pod cannot be replaced on another node, so no pod is created or deleted for an unreachable node. Its pod
+//! keeps running and is restarted on its own side of the partition, where the caretaker also creates pods for nodes
+//! that have none. Each side only touches nodes that it can reach, so two pods on one node are rare; if it happens, the
+//! older ready pod is kept. A rollout waits for a leader.
 
 mod create;
 mod manage;
@@ -37,10 +39,10 @@ use places::{Needs, Place};
 
 pub use places::{sets_of_binding, sets_of_node};
 
-/// Who says what this controller has to say.
+/// Source component of this controller's Events.
 const COMPONENT: &str = "daemonset-controller";
 
-/// How soon it is looked again whether pods may be ended.
+/// Retry interval while pod deletions are on hold.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// A pod of the set.
@@ -50,32 +52,32 @@ struct Daemon {
     pod: Pod,
 }
 
-/// A node that the set runs on or has pods on.
+/// A node that is eligible for the set or has pods of it.
 #[derive(Debug)]
 struct Site {
     place: Place,
-    /// Those that still take their place, the most useful first.
+    /// The pods that still occupy the node, best first.
     pods: Vec<Daemon>,
 }
 
-/// Brings the pods of the DaemonSet at `key` closer to what it asks for.
+/// Reconciles the pods of the DaemonSet at `key`.
 pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
     reconcile_with(view, key, now, false)
 }
 
-/// As [`reconcile`], on a side that hears no leader: pods of an older template stay, unless the set says that this need not wait.
-/// What must never run twice is not made.
+/// Like [`reconcile`], but without a leader. Pods of an older template are kept unless the set opts in to rollouts
+/// during a partition. Pods that must never run twice are not created.
 pub fn look_after(view: &Snapshot, key: &Key, now: Now) -> Plan {
     let holds = |change: &Change| matches!(change, Change::Create { object, .. } if hold::holds(object));
     reconcile_with(view, key, now, true).only(|change| !holds(change))
 }
 
-/// Reads which pods and revisions a DaemonSet adopts.
+/// Returns the selector by which a DaemonSet adopts pods and revisions.
 pub fn selector(set: &Entry) -> Option<Selector> {
     owner::selector(&set.typed::<DaemonSet>()?.spec?.selector)
 }
 
-/// Words why a pod could not be made or deleted.
+/// Builds the Event for a pod that could not be created or deleted.
 pub fn refused(set: &Entry, change: &Change, why: &str) -> Option<Note> {
     pod::refused(set, COMPONENT, change, why)
 }
@@ -86,7 +88,7 @@ fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Pla
     let Some(spec) = &set.spec else { return Plan::default() };
     let Some(selector) = owner::selector(&spec.selector) else { return Plan::default() };
     if !open(view, &key.namespace) {
-        // All of it goes.
+        // The namespace controller deletes everything.
         return Plan::default();
     }
 
@@ -144,7 +146,8 @@ fn pods(sites: &BTreeMap<String, Site>) -> impl Iterator<Item = &Daemon> {
     sites.values().flat_map(|site| &site.pods)
 }
 
-/// Finds the nodes that the set runs on, and those of its pods. Beside them come the pods that wait for a node that is no more.
+/// Groups the pods by node, including eligible nodes without pods. Also returns the unscheduled pods whose target node
+/// no longer exists.
 fn survey(view: &Snapshot, needs: &Needs<'_>, pods: Vec<Arc<Entry>>) -> (BTreeMap<String, Site>, Vec<Daemon>) {
     let fitting = needs.nodes().into_iter().map(|node| (node.key.name.clone(), needs.place(node)));
     let mut sites: BTreeMap<String, Site> = fitting
@@ -152,7 +155,7 @@ fn survey(view: &Snapshot, needs: &Needs<'_>, pods: Vec<Arc<Entry>>) -> (BTreeMa
         .map(|(name, place)| (name, Site { place, pods: Vec::new() }))
         .collect();
     let mut strays = Vec::new();
-    // What has ended and is being deleted takes no place any more.
+    // A finished pod that is being deleted no longer occupies its node.
     for entry in pods.into_iter().filter(|entry| !(entry.terminating && pod::finished(entry))) {
         let daemon = Daemon { pod: entry.typed().unwrap_or_default(), entry };
         let pinned = || fit::only_node(daemon.pod.spec.as_ref()?).map(str::to_owned);
@@ -170,7 +173,7 @@ fn survey(view: &Snapshot, needs: &Needs<'_>, pods: Vec<Arc<Entry>>) -> (BTreeMa
 }
 
 impl Daemon {
-    /// What pods of one node are compared by; the least stays.
+    /// Sort key among the pods of one node. The smallest is kept.
     fn worth(&self) -> (bool, bool, bool, Wall, Uid) {
         let created = self.pod.metadata.creation_timestamp.as_ref().map_or(Wall(i64::MAX), Wall::of);
         let entry = &self.entry;
@@ -178,21 +181,21 @@ impl Daemon {
     }
 }
 
-/// One look at a set, and what comes of it.
+/// State of one DaemonSet reconcile.
 struct Step<'a> {
     view: &'a Snapshot,
     entry: &'a Entry,
     spec: &'a DaemonSetSpec,
     now: Now,
-    /// Which pods are of the current template.
+    /// Hash of the current template.
     hash: String,
-    /// Whether a new pod starts before the old one on its node ends.
+    /// Whether a new pod starts before the old pod on its node is deleted.
     surges: bool,
     template: &'a Value,
     plan: Plan,
     named: BTreeSet<Key>,
     ended: BTreeSet<Uid>,
-    /// Whether pods may be ended now, once that was asked.
+    /// Whether pods may be deleted now. Computed on first use.
     may_end: Option<bool>,
 }
 
@@ -201,7 +204,7 @@ impl Step<'_> {
         daemon.entry.labels.get(POD_LABEL).is_some_and(|hash| *hash == self.hash)
     }
 
-    /// Tells how long until the pod counts as available; `None` if it is not ready.
+    /// Returns the time until the pod is available, or `None` if it is not ready.
     fn until_available(&self, daemon: &Daemon) -> Option<Duration> {
         let min_ready = self.spec.min_ready_seconds.and_then(|s| u64::try_from(s).ok()).unwrap_or(0);
         pod::until_available(&daemon.pod, Duration::from_secs(min_ready), self.now.wall)
@@ -215,7 +218,7 @@ impl Step<'_> {
         self.plan.notes.push(note(self.entry, kind, COMPONENT, reason, message));
     }
 
-    /// Plans a pod for a node. `failures`: how many before it have ended there in a row.
+    /// Plans a pod for `node`. `failures` is the number of consecutive pods that terminated there before it.
     fn make(&mut self, node: &str, failures: u32) {
         if self.named.len() >= BURST {
             return;
@@ -227,8 +230,8 @@ impl Step<'_> {
         self.named.insert(key);
     }
 
-    /// Plans the end of a pod. Returns whether it may be now: not while a node comes back that may bring a newer word of what the
-    /// set asks for, or half of one.
+    /// Plans the deletion of a pod. Returns `false` if it must wait, because the burst limit is reached or a node is
+    /// rejoining: that node may bring a newer spec, which may so far be only partly merged.
     fn end(&mut self, daemon: &Daemon) -> bool {
         let (view, wall) = (self.view, self.now.wall);
         if !*self.may_end.get_or_insert_with(|| !Nodes::new(view, wall).is_any_returning()) {

@@ -1,4 +1,4 @@
-//! On which nodes a DaemonSet's pods run, and which sets a change of a node concerns.
+//! Node eligibility: decides which nodes run a DaemonSet's pods, and which sets a node change affects.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -12,7 +12,7 @@ use crate::controllers::node::NO_EXECUTE;
 use crate::object::{Key, Selector, fit, kinds};
 use crate::store::{Entry, RETURNING, Snapshot, UNREACHABLE, WatchEvent};
 
-/// What every daemon pod tolerates besides what its template says: key and effect.
+/// Key and effect of the tolerations added to every daemon pod.
 const TOLERATED: [(&str, &str); 6] = [
     ("node.kubernetes.io/not-ready", NO_EXECUTE),
     (UNREACHABLE, NO_EXECUTE),
@@ -21,48 +21,48 @@ const TOLERATED: [(&str, &str); 6] = [
     ("node.kubernetes.io/pid-pressure", "NoSchedule"),
     ("node.kubernetes.io/unschedulable", "NoSchedule"),
 ];
-/// What one in the host's network tolerates too.
+/// Additional toleration for pods with `hostNetwork`.
 const WITHOUT_NETWORK: (&str, &str) = ("node.kubernetes.io/network-unavailable", "NoSchedule");
 
-/// What a node is to a set.
+/// The eligibility of one node for one DaemonSet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Place {
-    /// It should run a pod.
+    /// Whether the node should run a pod.
     pub runs: bool,
-    /// It would run a pod, but it is a worker and the pod is privileged.
+    /// Whether the node is skipped only because it is a worker and the pod is privileged.
     pub is_skipped_worker: bool,
-    /// It may keep the one that it runs.
+    /// Whether a pod already on the node may keep running.
     pub stays: bool,
-    /// It answers, and what it holds is known.
+    /// Whether the node is reachable and its state is fully synced.
     pub is_settled: bool,
 }
 
-/// What a set's pods ask of a node.
+/// The node requirements of a DaemonSet's pods.
 pub struct Needs<'a> {
     pod: PodSpec,
     view: &'a Snapshot,
     namespace: &'a str,
-    /// Whether the pods are privileged; read at the first worker, since that goes through the bindings.
+    /// Whether the pods are privileged. Computed at the first worker, because it scans the role bindings.
     is_privileged: OnceCell<bool>,
 }
 
 impl<'a> Needs<'a> {
-    /// Reads what a set asks for.
+    /// Reads the requirements from a DaemonSet's spec.
     pub fn of(view: &'a Snapshot, namespace: &'a str, spec: &DaemonSetSpec) -> Self {
         let mut pod = spec.template.spec.clone().unwrap_or_default();
         let tolerations = pod.tolerations.get_or_insert_default();
         tolerations.extend(tolerated(pod.host_network == Some(true)));
-        // It is about to be what it was: the set runs there all the while.
+        // The taint of a rejoining node is transient, so the node stays eligible.
         tolerations.push(exists(RETURNING, "NoSchedule"));
         Self { pod, view, namespace, is_privileged: OnceCell::new() }
     }
 
-    /// Lists the nodes that have the labels which the set asks for.
+    /// Lists the nodes that match the pod's `nodeSelector`.
     pub fn nodes(&self) -> Vec<&'a Arc<Entry>> {
         self.view.selected(&kinds::NODE, None, &Selector::of_labels(self.pod.node_selector.iter().flatten()))
     }
 
-    /// Tells what a node is to the set.
+    /// Returns the eligibility of `node`.
     pub fn place(&self, node: &Entry) -> Place {
         self.place_of(&node.typed::<Node>().unwrap_or_default())
     }
@@ -83,8 +83,8 @@ impl<'a> Needs<'a> {
         }
     }
 
-    /// Returns whether `node` is a worker that privileged pods have not asked for. For a DaemonSet, tolerating every taint is the
-    /// usual way to ask for every node.
+    /// Returns whether `node` is a worker that these privileged pods have not opted in to. Tolerating every taint
+    /// counts as opting in, since that is how a DaemonSet usually targets all nodes.
     fn skips_worker(&self, node: &Node) -> bool {
         let is_wildcard = |toleration: &Toleration| {
             toleration.key.as_deref().is_none_or(str::is_empty)
@@ -97,7 +97,7 @@ impl<'a> Needs<'a> {
     }
 }
 
-/// Returns the tolerations that daemon pods have of themselves.
+/// Returns the default daemon pod tolerations.
 pub fn tolerated(host_network: bool) -> impl Iterator<Item = Toleration> {
     let all = TOLERATED.into_iter().chain(host_network.then_some(WITHOUT_NETWORK));
     all.map(|(key, effect)| exists(key, effect))
@@ -112,8 +112,8 @@ fn taints(node: &Node) -> &[Taint] {
     node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default()
 }
 
-/// Names the sets to which a node is something else than before. Most of what a node says of itself changes that for none, so
-/// then no set is looked at.
+/// Returns the DaemonSets for which the node's eligibility changed. Most node updates cannot affect eligibility, and
+/// then no set is read.
 pub fn sets_of_node(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     let read = |side: &Option<Arc<Entry>>| side.as_ref().and_then(|node| node.typed::<Node>());
     let (old, new) = (read(&event.old), read(&event.new));
@@ -129,7 +129,7 @@ pub fn sets_of_node(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     view.list(&kinds::DAEMON_SET, None).filter(concerned).map(|set| set.key.clone()).collect()
 }
 
-/// Names all sets if a binding may have changed which of them run on workers.
+/// Returns all DaemonSets if a role binding change may affect which of them run on workers.
 pub fn sets_of_binding(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     let workers = Selector::of_labels([(fit::WORKER_ROLE, "")]);
     if !PrivilegedAccounts::depends_on(event.key()) || view.selected(&kinds::NODE, None, &workers).is_empty() {
@@ -138,7 +138,7 @@ pub fn sets_of_binding(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     view.list(&kinds::DAEMON_SET, None).map(|set| set.key.clone()).collect()
 }
 
-/// What of a node says where it stands to any set.
+/// Returns the node fields that can affect eligibility.
 fn offer(node: &Node) -> impl PartialEq + use<'_> {
     let conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
     let conditions: BTreeMap<&str, &str> = conditions.map(|c| (c.type_.as_str(), c.status.as_str())).collect();

@@ -1,4 +1,4 @@
-//! The strategy RollingUpdate: pods of an older template give way, a few nodes at a time.
+//! The RollingUpdate strategy: replaces pods of an older template, a few nodes at a time.
 
 use std::collections::BTreeMap;
 
@@ -10,8 +10,8 @@ use crate::controllers::pod;
 
 use super::{Daemon, Site, Step};
 
-/// Returns on how many of so many nodes there may be a second pod, and on how many none that is available. Both are rounded up.
-/// Should both come to 0 then one node may be without, for else nothing could ever move.
+/// Resolves `maxSurge` and `maxUnavailable` for `nodes` nodes, rounding both up. If both are 0, `maxUnavailable`
+/// becomes 1 so that the rollout can progress.
 pub fn limits(spec: &DaemonSetSpec, nodes: i32) -> (usize, usize) {
     let rolling = spec.update_strategy.as_ref().and_then(|strategy| strategy.rolling_update.as_ref());
     let number = |value: Option<&IntOrString>| value.map(|v| usize::try_from(share(v, nodes, 99)).unwrap_or(0));
@@ -20,7 +20,7 @@ pub fn limits(spec: &DaemonSetSpec, nodes: i32) -> (usize, usize) {
     if surge == 0 && unavailable == 0 { (0, 1) } else { (surge, unavailable) }
 }
 
-/// Takes one step on the nodes that answer.
+/// Advances the rollout by one step on the reachable nodes.
 pub fn roll(step: &mut Step<'_>, sites: &BTreeMap<String, Site>) {
     let strategy = step.spec.update_strategy.as_ref().and_then(|strategy| strategy.type_.as_deref());
     if strategy == Some("OnDelete") {
@@ -29,7 +29,7 @@ pub fn roll(step: &mut Step<'_>, sites: &BTreeMap<String, Site>) {
     let nodes = sites.values().filter(|site| site.place.runs).count();
     let (surge, unavailable) = limits(step.spec, i32::try_from(nodes).unwrap_or(i32::MAX));
     let most = if step.surges { surge } else { unavailable };
-    // Nodes on which something is under way take one of the places each, those whose old pod does not work anyway none.
+    // Each node with an update in progress uses one unit of the budget. Replacing an unavailable old pod is free.
     let (mut busy, mut broken, mut sound) = (0, Vec::new(), Vec::new());
     for (name, site) in sites.iter().filter(|(_, site)| site.place.is_settled && site.place.stays) {
         match stage(step, site) {
@@ -49,15 +49,15 @@ pub fn roll(step: &mut Step<'_>, sites: &BTreeMap<String, Site>) {
     }
 }
 
-/// How far a node has come.
+/// Rollout state of one node.
 enum Stage<'a> {
-    /// Its pod is of the current template and available, or it needs none.
+    /// The pod is current and available, or the node needs none.
     Done,
-    /// It has no pod that is available, or too many: what can be done about that is done already.
+    /// The node has no available pod or too many pods, and the necessary changes are already in progress.
     Busy,
-    /// Its pod is of an older template, and not available.
+    /// The pod is outdated and unavailable.
     Broken(&'a Daemon),
-    /// Its pod is of an older template, and available.
+    /// The pod is outdated and available.
     Sound(&'a Daemon),
 }
 
@@ -68,7 +68,7 @@ fn stage<'a>(step: &Step<'_>, site: &'a Site) -> Stage<'a> {
         [only] if !step.is_current(only) && step.is_available(only) => Stage::Sound(only),
         [only] if !step.is_current(only) => Stage::Broken(only),
         [only] if step.is_available(only) => Stage::Done,
-        // No old pod waits for one that starts alone.
+        // With surge, a new pod that has no old pod beside it uses no budget.
         [_] | [] if step.surges => Stage::Done,
         [] if site.pods.is_empty() && !site.place.runs => Stage::Done,
         _ => Stage::Busy,

@@ -1,4 +1,4 @@
-//! A DaemonSet's status: counts of nodes.
+//! DaemonSet status: node counts.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use crate::store::{Change, Precondition};
 
 use super::{Site, Step};
 
-/// Plans the new status if it differs, and another look when the next pod becomes available by mere waiting.
+/// Plans a status update if it changed, and a requeue for when the next pod passes `minReadySeconds`.
 pub fn count(step: &mut Step<'_>, set: &DaemonSet, sites: &BTreeMap<String, Site>, collisions: i32) {
     let (mut desired, mut current, mut misplaced, mut ready, mut available, mut updated) = (0, 0, 0, 0, 0, 0);
     for site in sites.values() {
@@ -50,7 +50,7 @@ pub fn count(step: &mut Step<'_>, set: &DaemonSet, sites: &BTreeMap<String, Site
     }
 }
 
-/// Kubernetes leaves zeros out.
+/// Maps 0 to `None`, as Kubernetes omits zero counts.
 fn some(count: i32) -> Option<i32> {
     Some(count).filter(|n| *n != 0)
 }

@@ -1,4 +1,4 @@
-//! Old ReplicaSets beyond `revisionHistoryLimit`.
+//! Deletes old ReplicaSets beyond `revisionHistoryLimit`.
 
 use crate::store::{Change, DeleteOptions, Precondition};
 
@@ -7,7 +7,7 @@ use super::Step;
 use super::set::Set;
 
 impl Step<'_> {
-    /// Deletes the sets of the oldest revisions, except those that have pods, shall have some, or may yet.
+    /// Deletes the sets of the oldest revisions, except those that have pods, want pods, or have a stale status.
     pub fn clean_up(&mut self) {
         let Some(history) = self.wanted.history else { return };
         let mut older: Vec<&Set> = self.older().map(|i| &self.sets[i]).filter(|s| !s.terminating()).collect();

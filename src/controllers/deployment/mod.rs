@@ -1,17 +1,17 @@
-//! Rolls out a Deployment's pod template by scaling ReplicaSets, one per template: upstream's algorithm, one step a
-//! reconcile.
+//! Deployment controller: rolls out a pod template by scaling one ReplicaSet per template. This is upstream's
+//! algorithm, one step per reconcile.
 //!
-//! A step scales the newest set up as far as `maxSurge` allows, or else the older ones down as far as
-//! `maxUnavailable` allows, and says in the status how far things are. The next step follows when the ReplicaSets'
-//! statuses show what the last one did. Where upstream trusts those statuses, which lag, this controller also looks
-//! at the pods in the view, so that the bounds hold at every moment: pods that count never exceed
-//! `replicas + maxSurge`, and available ones are not taken below `replicas - maxUnavailable`.
+//! A step scales the newest set up as far as `maxSurge` allows, or else the older sets down as far as `maxUnavailable`
+//! allows, and reports progress in the status. The next step follows once the ReplicaSet statuses reflect the previous
+//! one. Upstream trusts those statuses, which lag. This controller also counts the pods in the snapshot, so the bounds
+//! hold at all times: counted pods never exceed `replicas + maxSurge`, and available pods are never scaled below
+//! `replicas - maxUnavailable`.
 //!
-//! Lost pods (`super::node`) do not count here either, so that a rollout goes on without the node that is cut off. Only
-//! the strategy Recreate waits for them, as upstream does: they may still run, and it promises that nothing old runs
-//! beside what is new. Their node's return, the deletion of its Node or a deletion by force ends the wait.
+//! Lost pods (see `super::node`) are not counted, so a rollout continues without a partitioned node. Only the Recreate
+//! strategy waits for them, as upstream does: they may still be running, and Recreate guarantees that old and new pods
+//! never overlap. The wait ends when the node returns, its Node is deleted, or the pods are force-deleted.
 //!
-//! A rollback is a rollout whose template is an old set's: that set becomes the newest again.
+//! A rollback is a rollout to the template of an old set, which becomes the newest again.
 
 mod clean_up;
 mod conditions;
@@ -40,16 +40,17 @@ use wanted::Wanted;
 
 pub use wanted::share;
 
-/// Who says what this controller has to say.
+/// Source component of this controller's Events.
 const COMPONENT: &str = "deployment-controller";
 
-/// Brings the ReplicaSets of the Deployment at `key` one step closer to what it asks for.
+/// Reconciles the ReplicaSets of the Deployment at `key` by one step.
 pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
     reconcile_with(view, key, now, false)
 }
 
-/// As [`reconcile`], on a side that hears no leader: it scales, and rolls out what is new on this side. A rollout under way
-/// waits for a leader, unless the annotation [`hold::PARTITION`] is `run`.
+/// Like [`reconcile`], but without a leader. Scales the Deployment and rolls out one that is new on this side of the
+/// partition. Replacing pods of an older template waits for a leader, unless the annotation [`hold::PARTITION`] is
+/// `run`.
 pub fn look_after(view: &Snapshot, key: &Key, now: Now) -> Plan {
     reconcile_with(view, key, now, true)
 }
@@ -61,8 +62,8 @@ fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Pla
     let Some(selector) = owner::selector(&spec.selector) else { return Plan::default() };
     let claimed = owner::claim(view, entry, &selector, &kinds::REPLICA_SET, |_| true);
     if !claimed.changes.is_empty() {
-        // An adopted set is edited once the view shows it as adopted: two edits of one object cannot both be made
-        // on condition that it is unchanged.
+        // Edit an adopted set only once the snapshot shows the adoption: two updates of one object cannot both pass the
+        // `unchanged` precondition.
         return Plan { changes: claimed.changes, ..Plan::default() };
     }
     let mut nodes = Nodes::new(view, now.wall);
@@ -76,39 +77,39 @@ fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Pla
     step.run()
 }
 
-/// Reads which ReplicaSets a Deployment adopts.
+/// Returns the selector by which a Deployment adopts ReplicaSets.
 pub fn selector(deployment: &Entry) -> Option<Selector> {
     owner::selector(&deployment.typed::<Deployment>()?.spec?.selector)
 }
 
-/// Words why a ReplicaSet could not be made.
+/// Builds the Event for a ReplicaSet that could not be created.
 pub fn refused(deployment: &Entry, change: &Change, why: &str) -> Option<Note> {
     let Change::Create { key, .. } = change else { return None };
     let message = format!("Failed to create new replica set {:?}: {why}", key.name);
     Some(note(deployment, NoteType::Warning, COMPONENT, "ReplicaSetCreateError", message))
 }
 
-/// One step of one Deployment: what was read, and what the plan has come to so far.
+/// State of one Deployment reconcile: the inputs and the plan so far.
 struct Step<'a> {
     view: &'a Snapshot,
     now: Now,
     entry: &'a Arc<Entry>,
     wanted: Wanted,
-    /// All sets, in name order; a planned one comes last.
+    /// All ReplicaSets in name order, followed by the one to be created, if any.
     sets: Vec<Set>,
-    /// Which of them is the current template's.
+    /// Index in `sets` of the current template's ReplicaSet.
     newest: Option<usize>,
-    /// The name that the current template's set has or will have, and the template's hash.
+    /// Name of the current template's ReplicaSet, which may not exist yet. `hash` is the template's hash.
     name: String,
     hash: String,
-    /// The Deployment, as it shall be (but for its status).
+    /// The updated Deployment, apart from its status.
     object: Value,
     edited: bool,
-    /// Whether its rollout has to wait for a leader.
+    /// Whether the rollout has to wait for a leader.
     holds: bool,
-    /// The status as it is.
+    /// The stored status.
     before: DeploymentStatus,
-    /// The same, with what happened in this step entered into its conditions.
+    /// The stored status plus the conditions set in this step.
     status: DeploymentStatus,
     plan: Plan,
 }
@@ -155,14 +156,15 @@ impl<'a> Step<'a> {
         self.finish(status)
     }
 
-    /// Whether pods of an older template are to be replaced, and nobody has said that this may be done without a leader.
+    /// Returns whether pods of an older template need replacing and the Deployment does not allow that without a
+    /// leader.
     fn needs_a_rollout(&self) -> bool {
         let under_way = self.newest.is_none() && !self.sets.is_empty() || !self.active_older().is_empty();
         let may_run = edit::annotation(&self.object, hold::PARTITION) == Some(hold::RUN);
         under_way && !may_run
     }
 
-    /// Brings the annotations of an existing newest set, and with them the Deployment's revision, up to date.
+    /// Updates the annotations of the newest set, if it exists, and the Deployment's revision.
     fn sync_newest(&mut self) {
         let Some(newest) = self.newest else { return };
         let older = self.last_revision();
@@ -176,7 +178,7 @@ impl<'a> Step<'a> {
         }
     }
 
-    /// The highest revision among the older sets.
+    /// Returns the highest revision among the older sets.
     fn last_revision(&self) -> i64 {
         self.older().filter_map(|i| self.sets[i].revision()).max().unwrap_or(0)
     }
@@ -187,7 +189,8 @@ impl<'a> Step<'a> {
         }
     }
 
-    /// Returns the current template's set; plans it if there is none. `None` if it cannot be made now.
+    /// Returns the index of the current template's set, planning its creation if needed. Returns `None` if it cannot be
+    /// created now.
     fn ensure_newest(&mut self) -> Option<usize> {
         if self.newest.is_some() {
             return self.newest;
@@ -197,7 +200,8 @@ impl<'a> Step<'a> {
         }
         let key = Key::new(&kinds::REPLICA_SET, self.entry.key.namespace.clone(), self.name.clone());
         if self.view.get(&key).is_some() {
-            // It is none of this Deployment's, or it would be the newest. The next step hashes with the new count.
+            // Hash collision: the set is not this Deployment's, or it would be the newest. The next step hashes with
+            // the new count.
             self.status.collision_count = Some(self.status.collision_count.unwrap_or(0).saturating_add(1));
             return None;
         }
@@ -216,20 +220,20 @@ impl<'a> Step<'a> {
         Some(newest)
     }
 
-    /// Indices of all sets but the newest.
+    /// Returns the indices of all sets but the newest.
     fn older(&self) -> impl Iterator<Item = usize> + use<> {
         let newest = self.newest;
         (0..self.sets.len()).filter(move |i| Some(*i) != newest)
     }
 
-    /// Indices of the older sets that ask for pods, oldest first.
+    /// Returns the indices of the older sets with `replicas > 0`, oldest first.
     fn active_older(&self) -> Vec<usize> {
         let mut older: Vec<usize> = self.older().filter(|i| self.sets[*i].active()).collect();
         older.sort_by_key(|i| (self.sets[*i].created, self.sets[*i].name.clone()));
         older
     }
 
-    /// Scales a set and tells the user; remembers for which size of the Deployment even if the count stays.
+    /// Scales a set and records an Event. The Deployment's size is annotated on the set even if the count is unchanged.
     fn resize(&mut self, index: usize, replicas: i32) {
         let set = &mut self.sets[index];
         let before = set.replicas;
@@ -241,7 +245,7 @@ impl<'a> Step<'a> {
         }
     }
 
-    /// Turns what the step has come to into changes.
+    /// Converts the result of the step into a plan.
     fn finish(mut self, status: DeploymentStatus) -> Plan {
         self.plan.changes.extend(self.sets.into_iter().filter_map(Set::change));
         if self.edited {

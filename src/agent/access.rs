@@ -1,4 +1,4 @@
-//! The administrator's kubeconfig: a context for every node that is known, this one's current.
+//! The admin kubeconfig, with one context per known node and the local node as the current context.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::{DirBuilderExt as _, symlink};
@@ -22,26 +22,27 @@ use super::certificates::Pair;
 use super::{replace_file, warden};
 
 const FILE: &str = "kubeconfig";
-/// Nodes that come one after the other are written at once.
+/// Minimum interval between writes, which batches bursts of node changes.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// What writes the file.
+/// Keeps the admin kubeconfig up to date.
 pub struct Access {
-    /// The data folder.
+    /// The data directory.
     pub folder: PathBuf,
-    /// This node's name, and its API's port.
+    /// This node's name and API port.
     pub node: (String, u16),
-    /// Tells which nodes are workers: no server's certificate names their addresses.
+    /// Used to skip workers, whose addresses are not in any API server certificate.
     pub handle: Handle,
-    /// Whether the file is kept under `/run`, with only a link to it in the data folder.
+    /// Whether the file is kept under `/run`, with only a symlink in the data directory.
     pub in_memory: bool,
 }
 
 impl Access {
-    /// Removes a kubeconfig from the place where it is no longer kept, and links to the one under `/run` if that is used.
+    /// Removes the kubeconfig from the location that is not in use, and creates the symlink to `/run` if `in_memory` is
+    /// set.
     ///
     /// # Errors
-    /// The file system's.
+    /// Returns any file system error.
     pub fn prepare(&self) -> std::io::Result<()> {
         let (link, target) = (self.folder.join(FILE), volatile_path(&self.folder));
         if !self.in_memory {
@@ -57,17 +58,17 @@ impl Access {
         std::fs::rename(draft, link)
     }
 
-    /// Writes the file.
+    /// Writes the kubeconfig.
     ///
     /// # Errors
-    /// It cannot be written.
+    /// Fails if the file cannot be written.
     pub fn write(&self, (Pair { certificate, key }, ca): &(Pair, String), contexts: &[Context]) -> anyhow::Result<()> {
         let text = Kubeconfig { user: ADMIN, contexts, ca, certificate, key }.yaml();
         let path = if self.in_memory { volatile_path(&self.folder) } else { self.folder.join(FILE) };
-        self.prepare().and_then(|()| replace_file(&path, text.as_bytes())).context("the kubeconfig cannot be written")
+        self.prepare().and_then(|()| replace_file(&path, text.as_bytes())).context("failed to write the kubeconfig")
     }
 
-    /// Returns the ways to the cluster: this node at `address`, then the others as `view` has them.
+    /// Returns the kubeconfig contexts: this node at `address` first, then the other non-worker nodes in `view`.
     pub fn contexts(&self, view: &Snapshot, address: Ipv4Addr) -> Vec<Context> {
         let own = context(&self.node.0, SocketAddr::from((address, self.node.1)));
         let nodes = view.list(&kinds::NODE, None).map(|node| (node.key.name.clone(), node.value()));
@@ -78,7 +79,7 @@ impl Access {
         [own].into_iter().chain(others).collect()
     }
 
-    /// Keeps the file as certificate, address and nodes say, until `shutdown`.
+    /// Rewrites the file whenever the certificate, the address or the nodes change, until `shutdown`.
     pub async fn run(
         self,
         mut admin: watch::Receiver<Option<(Pair, String)>>,
@@ -115,7 +116,7 @@ impl Access {
     }
 }
 
-/// Returns where the kubeconfig of a data folder is kept while it must stay off the disk.
+/// Returns the path under `/run` that holds a data directory's kubeconfig when it must stay off the disk.
 pub(super) fn volatile_path(folder: &Path) -> PathBuf {
     warden::folder_of(folder).join(FILE)
 }
@@ -124,7 +125,7 @@ fn context(name: &str, server: SocketAddr) -> Context {
     Context { name: name.to_owned(), server: format!("https://{server}") }
 }
 
-/// Where a node says that its API is.
+/// Returns the API address from a Node's status.
 fn server(node: &Value) -> Option<SocketAddr> {
     let addresses = node["status"]["addresses"].as_array()?;
     let address = addresses.iter().find(|a| a["type"] == "InternalIP")?["address"].as_str()?.parse().ok()?;

@@ -1,5 +1,5 @@
-//! Signs the tokens that the node wants for Secrets of type `kubernetes.io/service-account-token`, and writes them into these. For
-//! which Secrets, and when, `controllers` decides.
+//! Signs tokens and writes them into Secrets of type `kubernetes.io/service-account-token`. The `controllers` module
+//! decides which Secrets need one, and when.
 
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -14,29 +14,29 @@ use crate::trust::service_account::{Bound, Claims, ISSUER, Kubernetes};
 use super::authority::Keyholder;
 use super::clock;
 
-/// How many Secrets may wait here. What does not fit is asked for again.
+/// Capacity of the queue of Secrets waiting for a token. Requests that do not fit are retried later.
 pub const WAITING: usize = 256;
 
-/// What fills them.
+/// The task that fills service account token Secrets.
 pub struct Filler {
-    /// Where they are written.
+    /// Used to commit the updated Secrets.
     pub handle: Handle,
-    /// Signs.
+    /// Signs the tokens.
     pub issuer: Issuer,
-    /// Knows the authority's certificate.
+    /// Provides the CA certificate.
     pub keyholder: Keyholder,
 }
 
 impl Filler {
-    /// Fills those that come until `shutdown`.
+    /// Fills each Secret received on `wanted`, until `shutdown`.
     pub async fn run(self, mut wanted: mpsc::Receiver<Unsigned>, shutdown: CancellationToken) {
         let filling = async {
             while let Some(unsigned) = wanted.recv().await {
                 let token = self.issuer.sign(&self.claims(&unsigned, clock::now().wall));
                 let change = unsigned.filled(&token, &self.keyholder.authorities().believed(clock::now().wall));
                 if let Err(refused) = self.handle.commit(change, false).await {
-                    // It has changed meanwhile, or the disk takes no writes: it is asked for again.
-                    tracing::debug!(secret = %unsigned.secret.key, %refused, "not filled yet");
+                    // The Secret changed in the meantime, or the disk is not writable. It will be requested again.
+                    tracing::debug!(secret = %unsigned.secret.key, %refused, "failed to write the service account token; will retry");
                 }
             }
         };

@@ -1,8 +1,8 @@
-//! At which address others reach this host: the routing table is asked, at the start and every two seconds.
+//! Detects the address at which peers reach this host, by querying the routing table at startup and every two seconds.
 //!
-//! After a power cut a board is up before its router, and a cable may be out for days; what is here runs all the same.
-//! While there is no address the API is reached at [`NOWHERE`], and the node gives the address that its host has on its pods'
-//! own bridge ([`of_node`]): host and pods reach that without any network.
+//! The node must work without a network: after a power cut a board boots before its router, and a cable may be
+//! unplugged for days. While the host has no address, the API is served at [`NO_ADDRESS`] and the Node reports the
+//! host's address on the pod bridge ([`of_node`]), which both the host and its pods can always reach.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddrV4, UdpSocket};
 use std::time::Duration;
@@ -14,30 +14,33 @@ use tokio_util::sync::CancellationToken;
 use super::places::Places;
 use super::waiting;
 
-/// The address of a host that has none for others.
+/// Placeholder address of a host that peers cannot reach.
 pub const NOWHERE: Ipv4Addr = Ipv4Addr::LOCALHOST;
 
-/// An address of the outside, from a range for documentation: the way there is the default route.
+/// An external address from a documentation range, used to look up the default route.
 const OUTSIDE: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(192, 0, 2, 1), 9);
-/// How often this host's address is looked at.
+/// Interval between address checks.
 const LOOK: Duration = Duration::from_secs(2);
-/// How often in a row there must be none: while a lease is renewed there may be none for a moment.
+/// Number of consecutive failed checks after which the address counts as lost. It can vanish briefly during a DHCP
+/// renewal.
 const PATIENCE: u32 = 3;
 
-/// Finds the address at which others reach this host: the given one; or the one that leads to the outside, or else to one
-/// of the members; or the last one, if it is this host's still.
+/// Returns the address at which peers reach this host.
+///
+/// In order of preference: `given`, the source address of the default route, that of the route to one of `members`, and
+/// `last` if the host still has it.
 pub fn find(given: Option<Ipv4Addr>, members: &[SocketAddrV4], last: Option<Ipv4Addr>) -> Option<Ipv4Addr> {
     let mut ways = [OUTSIDE].into_iter().chain(members.iter().copied());
     given.or_else(|| ways.find_map(source)).or_else(|| last.filter(|last| is_here(*last)))
 }
 
-/// Returns the address of this host that others can reach, if it has one on the way to them.
+/// Returns the source address for reaching `to`, unless it is a loopback address.
 fn source(to: SocketAddrV4) -> Option<Ipv4Addr> {
     route(to).filter(|found| !found.is_loopback())
 }
 
-/// Returns the address from which this host would speak to another. Connecting a datagram socket sends nothing; it asks the
-/// routing table.
+/// Returns the source address that the kernel picks for `to`. Connecting a UDP socket only queries the routing table
+/// and sends nothing.
 fn route(to: SocketAddrV4) -> Option<Ipv4Addr> {
     let socket = UdpSocket::bind("0.0.0.0:0").ok()?;
     socket.connect(to).ok()?;
@@ -51,32 +54,34 @@ fn is_here(address: Ipv4Addr) -> bool {
     !address.is_loopback() && UdpSocket::bind((address, 0)).is_ok()
 }
 
-/// Returns where others reach the agent of this host; with port 0 nobody does. Who has given a loopback address has others there.
+/// Returns the address that peers should dial. Port 0 means unreachable. An explicitly `given` loopback address is
+/// dialable, since the peers are then on the same host.
 pub fn to_dial(address: Ipv4Addr, port: u16, given: Option<Ipv4Addr>) -> SocketAddrV4 {
     SocketAddrV4::new(address, if address == NOWHERE && given.is_none() { 0 } else { port })
 }
 
-/// Returns what a node gives as its host's address.
+/// Returns the host address for the Node's status: `address`, or the pod bridge's address if there is none.
 pub fn of_node(address: Ipv4Addr, pods: Ipv4Net) -> Ipv4Addr {
     if address == NOWHERE { pods.hosts().next().unwrap_or(pods.addr()) } else { address }
 }
 
-/// Waits until there is a way to one of these machines.
+/// Waits until there is a route to at least one of `members`.
 pub async fn way_to(members: &[SocketAddrV4]) {
     let Some(first) = members.first() else { return };
     let what = format!("the network: this host has no route to the cluster's members ({})", first.ip());
     waiting::until(&what, || members.iter().any(|member| route(*member).is_some())).await;
 }
 
-/// Says what it means to have no address.
+/// Logs a warning that the host has no usable address.
 pub fn complain(port: u16) {
     tracing::warn!(
-        "this host has no route to the outside, so others cannot reach it: pods run, and the API answers at \
-         https://{NOWHERE}:{port}. It takes its address when there is one; on a network without a router give --address"
+        "this host has no route to the outside, so other nodes cannot reach it; pods still run, and the API is \
+         served at https://{NOWHERE}:{port}. An address is picked up as soon as one appears; on a network without a \
+         router, set --address"
     );
 }
 
-/// Looks at this host's address and tells when it has changed.
+/// Polls this host's address and publishes changes on `address`, until `shutdown`.
 pub async fn follow(
     given: Option<Ipv4Addr>,
     port: u16,
@@ -113,7 +118,7 @@ mod tests {
     fn a_given_address_counts_and_a_lost_one_does_not() {
         let [given, lost] = ["192.0.2.7", "192.0.2.8"].map(|text| text.parse::<Ipv4Addr>().unwrap());
         assert_eq!(find(Some(given), &[], Some(lost)), Some(given));
-        assert!(!is_here(lost) && !is_here(NOWHERE), "loopback is nobody's");
+        assert!(!is_here(lost) && !is_here(NOWHERE), "loopback does not count as a host address");
         assert_ne!(find(None, &["127.0.0.1:7443".parse().unwrap()], Some(lost)), Some(lost));
     }
 

@@ -12,11 +12,12 @@ const PREFIX: &str = "encrypted:";
 /// The label of [`Identity::authority_key`].
 pub const CA_KEY: &str = "authority_key";
 
-/// Encrypts texts for the data directory under a key that is derived from the machine's.
+/// Encrypts strings stored in the data directory, with a key derived from the machine key.
 #[derive(Clone, Copy)]
 pub struct AtRest {
     key: Seal,
-    /// Whether texts are written encrypted. Both forms are always read, which is how the key changes its place.
+    /// Whether strings are written encrypted. Both forms are always readable, which allows moving the key to another
+    /// store.
     pub is_on: bool,
 }
 
@@ -26,7 +27,7 @@ impl AtRest {
         Self { key: Seal(blake3::derive_key("skein at rest 1", machine.as_bytes())), is_on: place != KeyPlace::File }
     }
 
-    /// Creates the cipher that an identity calls for.
+    /// Creates the cipher that matches how `identity` stores its key.
     pub fn of(identity: &Identity, machine: &SigningKey) -> Self {
         Self::new(machine, strongbox::place_of(&identity.key))
     }

@@ -1,4 +1,5 @@
-//! The cluster's authority as this node has it: in its identity at first, and in its parcel of the cluster's keys from then on.
+//! This node's access to the cluster CA. The CA starts out in the identity file and later moves into the node's key
+//! envelope.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -16,29 +17,30 @@ use crate::trust::{Authorities, Authority, Roll, TrustError};
 
 use super::clock;
 
-/// How many members sign what users ask for. Any number could, and all would write the same object at once.
+/// Number of members that sign users' requests. Any member with the key could, but all would write the same object at
+/// once.
 const SIGNERS: usize = 3;
-/// How soon something is tried again.
+/// Delay before retrying a failed handover or write of the keys.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// Cheap to clone.
+/// Provides the cluster's CA certificates and, if this node has the key, the signing CA. Cheap to clone.
 #[derive(Clone)]
 pub struct Keyholder(Arc<Inner>);
 
 struct Inner {
     me: NodeId,
     rolls: watch::Receiver<Arc<Roll>>,
-    /// What the identity says.
+    /// The CA certificate from the identity file, in PEM.
     first: String,
-    /// The one that was used last, and of which ring.
+    /// The cached signing CA, with the serial number of the key ring it came from.
     ready: Mutex<(u64, Option<Arc<Authority>>)>,
 }
 
 impl Keyholder {
-    /// Takes up what an identity has.
+    /// Creates a provider from the CA certificate and optional key in the identity file.
     ///
     /// # Errors
-    /// Certificate and key there are not what they should be.
+    /// Fails if the certificate or key is invalid.
     pub fn new(
         me: NodeId,
         authority: &str,
@@ -49,22 +51,22 @@ impl Keyholder {
         Ok(Self(Arc::new(Inner { me, rolls, first: authority.into(), ready: Mutex::new((0, own.map(Arc::new))) })))
     }
 
-    /// Returns who is who.
+    /// Returns the current trust state.
     pub fn roll(&self) -> Arc<Roll> {
         Arc::clone(&self.0.rolls.borrow())
     }
 
-    /// Tells whether this node is a member no more.
+    /// Returns whether this node has been removed from the cluster.
     pub fn is_removed(&self) -> bool {
         self.roll().members.removal(&self.0.me).is_some()
     }
 
-    /// Returns the certificates of the authority and of those before it.
+    /// Returns the certificates of the current CA and its predecessors.
     pub fn authorities(&self) -> Authorities {
         self.roll().authorities().cloned().unwrap_or_else(|| Authorities::first(self.0.first.clone()))
     }
 
-    /// Returns the authority, if this node has its key.
+    /// Returns the signing CA, if this node has its key.
     pub fn signer(&self) -> Option<Arc<Authority>> {
         let (roll, mut ready) = (self.roll(), self.0.ready.lock().unwrap_or_else(PoisonError::into_inner));
         if let Some((ring, _)) =
@@ -75,7 +77,8 @@ impl Keyholder {
         ready.1.clone().filter(|signer| roll.authorities().is_none_or(|all| all.current == signer.pem()))
     }
 
-    /// The same, if this node is among those that sign for users and gateways.
+    /// Returns the signing CA if this node is one of the `MAX_SIGNERS` oldest trusted members, which sign for users and
+    /// gateways.
     pub fn public_signer(&self) -> Option<Arc<Authority>> {
         let roll = self.roll();
         let own = roll.members.get(&self.0.me)?;
@@ -83,10 +86,10 @@ impl Keyholder {
         (elders.count() < SIGNERS || roll.authorities().is_none()).then(|| self.signer()).flatten()
     }
 
-    /// Makes an authority that could follow.
+    /// Generates the next CA for a rotation.
     ///
     /// # Errors
-    /// A key or a certificate cannot be made.
+    /// Fails if a key or certificate cannot be generated.
     pub fn succession(&self) -> anyhow::Result<Succession> {
         let (key, now) = (KeyPair::generate()?, clock::now().wall);
         let (next, bridge) = match self.signer() {
@@ -102,8 +105,8 @@ impl Keyholder {
     }
 }
 
-/// Hands the authority's key in, if the identity has it, and keeps a copy of this node's parcel there in its place. Ends with the
-/// node's loop.
+/// Hands the CA key from the identity file to the leader, then stores a copy of this node's key envelope in its place.
+/// Returns when the event loop stops.
 pub(super) async fn keep(handle: Handle, mut files: FolderFiles, mut identity: Identity, ca_key: Option<String>) {
     let mut rolls = handle.rolls();
     loop {

@@ -1,4 +1,4 @@
-//! Answers calls of other agents: traffic, logs, sessions, volumes, certificates, admission.
+//! Serves calls from other agents over the mesh: traffic, logs, sessions, volumes, certificates and joins.
 
 use std::future::Future;
 use std::io;
@@ -25,34 +25,34 @@ use super::upgrade::Upgrader;
 use super::welcome::Welcome;
 use super::{certificates, logs, meters, sessions};
 
-/// How many logs may be read by other nodes at the same time.
+/// Maximum number of container logs streamed to other nodes at once.
 const LOGS: usize = 256;
-/// How many sessions of other nodes may be open.
+/// Maximum number of open sessions from other nodes.
 const SESSIONS: usize = 256;
-/// How many rounds of other nodes may be under way: each has a thread.
+/// Maximum number of concurrent volume syncs from other nodes. Each uses a thread.
 const ROUNDS: usize = 16;
-/// How many other calls may be under way.
+/// Maximum number of concurrent calls of other kinds. Joins have a separate limit of the same size.
 const ERRANDS: usize = 16;
-/// How long a call other than for traffic, logs and sessions may take; a stranger's connection lives no longer either.
+/// Timeout for usage, signing and join calls. An unknown peer's connection lives no longer than this either.
 const PATIENCE: Duration = Duration::from_secs(15);
 
-/// What serves calls. Cheap to clone.
+/// Dispatches incoming mesh calls to local services. Cheap to clone.
 #[derive(Clone)]
 pub struct Callee(Arc<Inner>);
 
-/// What this machine has that others may call for.
+/// The local services that other nodes may call.
 pub struct Local {
-    /// The way to its pods.
+    /// Forwards traffic to local pods.
     pub exit: Door,
-    /// Its containers.
+    /// The container runtime.
     pub containers: Arc<dyn Containers>,
-    /// Its volumes; a witness has none.
+    /// The volume manager; `None` on a witness.
     pub keeper: Option<Arc<Keeper>>,
-    /// Its node.
+    /// The handle to the node's event loop.
     pub handle: Handle,
-    /// The way to its API; a worker has none.
+    /// The API server for relayed requests; `None` on a worker.
     pub api: Option<RelayServer>,
-    /// What takes other builds.
+    /// Receives new builds.
     pub upgrader: Arc<Upgrader>,
 }
 
@@ -77,8 +77,8 @@ struct Inner {
 }
 
 impl Callee {
-    /// Makes what serves calls until `shutdown`: traffic by `exit`, logs and sessions by `containers`, certificates if it holds the
-    /// authority's key, strangers by `welcome`.
+    /// Creates a server that runs calls on `tasks` until `shutdown`. It signs certificates only if this node holds the
+    /// CA key.
     pub fn new(
         Local { exit, containers, keeper, handle, api, upgrader }: Local,
         keyholder: Keyholder,
@@ -110,12 +110,13 @@ impl Callee {
         }))
     }
 
-    /// Takes a connection that was dialled for a trunk.
+    /// Hands an incoming tunnel connection to the data path.
     pub fn trunk(&self, socket: tokio::net::TcpStream) {
         self.0.exit.trunk(socket);
     }
 
-    /// Serves a call in a task of its own. What cannot be served is dropped, by which the caller knows.
+    /// Serves a call in its own task. A call that cannot be served is dropped, which the caller sees as a closed
+    /// stream.
     pub fn serve(&self, from: NodeId, address: Option<IpAddr>, call: Call, stream: Stream) {
         let inner = Arc::clone(&self.0);
         if !self.allows(&from, &call) {
@@ -159,7 +160,7 @@ impl Callee {
         }
     }
 
-    /// Tells whether a member may make a call, and says so on its Node if not.
+    /// Returns whether `from` may make `call`. A worker's forbidden call is reported on its Node.
     fn allows(&self, from: &NodeId, call: &Call) -> bool {
         let roll = self.0.handle.roll();
         if roll.members.is_trusted(from) || *call == Call::Join {
@@ -173,19 +174,19 @@ impl Callee {
 
     fn spawn(&self, room: &Arc<Semaphore>, work: impl Future<Output = io::Result<()>> + Send + 'static) {
         let Ok(permit) = Arc::clone(room).try_acquire_owned() else {
-            return tracing::warn!("too many calls of other nodes at once; one is dropped");
+            return tracing::warn!("too many concurrent calls from other nodes; dropping one");
         };
         let shutdown = self.0.shutdown.clone();
         self.0.tasks.spawn(async move {
             if let Some(Err(error)) = shutdown.run_until_cancelled(work).await {
-                tracing::debug!(%error, "a call of another node ended early");
+                tracing::debug!(%error, "a call from another node ended early");
             }
             drop(permit);
         });
     }
 }
 
-/// Says what a call would be that a worker may not make.
+/// Returns a description of `call` if `worker` is not allowed to make it.
 fn forbidden(view: &crate::store::Snapshot, worker: &str, call: &Call) -> Option<&'static str> {
     match call {
         Call::Tcp(_) | Call::Udp(_) | Call::For { .. } | Call::Packets | Call::Fence | Call::Api | Call::Join => None,

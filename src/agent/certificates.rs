@@ -1,6 +1,8 @@
-//! The certificates of this node: the API server's and the administrator's. Members that hold the authority's key sign
-//! for themselves and for others, which ask them. Kept on disk, so that a node that starts cut off from all
-//! others serves its API at once; renewed while the agent runs.
+//! This node's API server and admin certificates.
+//!
+//! Members that hold the CA key sign their own certificates, and those of other members on request. The certificates
+//! are stored on disk, so that a node that starts while partitioned can serve its API immediately, and are renewed
+//! while the agent runs.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -29,22 +31,22 @@ use super::at_rest::AtRest;
 use super::authority::Keyholder;
 use super::{clock, routes, wire};
 
-/// The file that keeps certificates and their keys.
+/// The file that stores the certificates and their keys.
 pub const FILE: &str = "certificates";
 
-/// How long a member may take to sign.
+/// Timeout for a signing request to another member.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// How soon an attempt that failed is repeated.
+/// Delay before retrying a failed renewal.
 const RETRY: Duration = Duration::from_secs(1);
-/// How often it is looked whether certificates are old.
+/// Interval between checks for certificates that need renewal.
 const LOOK: Duration = Duration::from_secs(600);
-/// How many names and addresses a certificate may have.
+/// Maximum number of names and addresses in a certificate.
 const MAX_NAMES: usize = 128;
-/// How many earlier builds sign.
+/// Maximum number of names and addresses that older builds will sign.
 const FEW_NAMES: usize = 16;
-/// How often it is looked whether the host has new ones.
+/// Interval between checks for new host names and addresses.
 const GLANCE: Duration = Duration::from_secs(3);
-/// The annotation of a Node with more names for its API.
+/// The Node annotation that lists extra names for its API server.
 const API_NAMES: &str = "skein.dev/api-names";
 
 /// A certificate and its key, in PEM.
@@ -56,36 +58,39 @@ pub struct Pair {
     pub key: String,
 }
 
-/// What this node has.
+/// This node's certificates and what they were issued for.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Kept {
-    /// Under which names the server may be called.
+    /// The DNS names in the server certificate.
     names: Vec<String>,
-    /// At which addresses.
+    /// The IP addresses in the server certificate.
     addresses: Vec<IpAddr>,
-    /// When they were issued.
+    /// The time of issue.
     issued: Wall,
-    /// The authority that signed; earlier builds knew one only.
+    /// The certificate of the signing CA; `None` if written by an older build, which had only one CA.
     #[serde(default)]
     authority: Option<String>,
-    /// The API server's.
+    /// The API server's certificate and key.
     server: Pair,
-    /// The administrator's.
+    /// The admin's client certificate and key.
     pub admin: Pair,
 }
 
 impl Kept {
-    /// One for the last address does for a host that has none now.
+    /// Returns whether the server certificate covers `names` and `addresses`. One issued for the last address remains
+    /// usable while the host has none.
     fn serves(&self, names: &[String], addresses: &[IpAddr]) -> bool {
         self.names == names && addresses.iter().all(|address| self.addresses.contains(address))
     }
 
-    /// Tells whether a third of the life is left at most; or they are of the future, by a clock that was wrong.
+    /// Returns whether at most a third of the lifetime remains, or a wrong clock put the issue time more than an hour
+    /// in the future.
     fn is_old(&self, now: Wall) -> bool {
         now >= self.issued + ADMIN_LIFETIME * 2 / 3 || self.issued.0 > now.0 + 3_600_000_000
     }
 
-    /// Tells whether they are revoked, of a former authority, or from before the administrator's named its member.
+    /// Returns whether the certificates are revoked, were signed by a former CA, or predate admin certificates that
+    /// name their member.
     fn is_void(&self, roll: &Roll, now: Wall) -> bool {
         let Some(authorities) = roll.authorities() else { return false };
         let admin = Credential::of_pem(&self.admin.certificate).filter(|admin| admin.node.is_some());
@@ -93,7 +98,7 @@ impl Kept {
     }
 }
 
-/// The content of [`FILE`]. An earlier build takes the encrypted form for damage, and gets new certificates.
+/// The contents of [`FILE`]. An older build treats the encrypted form as damaged and obtains new certificates.
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
 enum Stored {
@@ -117,7 +122,7 @@ impl Stored {
     }
 }
 
-/// What a member asks another to sign.
+/// A request to another member to sign this node's server and admin keys.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct SignRequest {
     server_key: String,
@@ -126,21 +131,21 @@ pub struct SignRequest {
     admin_key: String,
 }
 
-/// What comes back: both certificates, or why not.
+/// The signed server and admin certificates, in PEM.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Signed {
     server: String,
     admin: String,
 }
 
-/// Signs for members.
+/// Signs the server and admin certificates of member `node`.
 ///
 /// # Errors
-/// One sentence.
+/// Returns a message if this node has no CA key or the request is invalid.
 pub fn sign(authority: Option<&Authority>, node: &NodeId, request: &SignRequest, now: Wall) -> Result<Signed, String> {
-    let authority = authority.ok_or("this node does not hold the authority's key")?;
+    let authority = authority.ok_or("this node does not hold the CA key")?;
     if request.names.is_empty() || request.names.len() + request.addresses.len() > MAX_NAMES {
-        return Err(format!("a certificate has 1 to {MAX_NAMES} names and addresses"));
+        return Err(format!("a certificate must have 1 to {MAX_NAMES} names and addresses"));
     }
     let key = |pem: &str| {
         let source = |source| TrustError::Certificate { what: "the public key".into(), source };
@@ -152,39 +157,39 @@ pub fn sign(authority: Option<&Authority>, node: &NodeId, request: &SignRequest,
     Ok(Signed { server, admin })
 }
 
-/// Answers a member that asks for certificates.
+/// Serves a member's signing request.
 ///
 /// # Errors
-/// The stream's.
+/// Returns any I/O error on the stream.
 pub async fn serve(authority: Option<&Authority>, from: &NodeId, mut stream: Stream) -> io::Result<()> {
     let request: SignRequest = wire::read(&mut stream).await?;
     wire::write(&mut stream, &sign(authority, from, &request, clock::now().wall)).await
 }
 
-/// Keeps this node's certificates.
+/// Obtains, stores and renews this node's certificates.
 pub struct Certificates {
-    /// This node's key and name, and the address of the API's Service.
+    /// This node's id and name, and the ClusterIP of the API Service.
     pub node: (NodeId, String, Ipv4Addr),
-    /// The authority.
+    /// The cluster CA.
     pub keyholder: Keyholder,
-    /// The way to members that may.
+    /// Used to call members that hold the CA key.
     pub calls: Arc<dyn Calls>,
-    /// Who they are.
+    /// The known members.
     pub directory: watch::Receiver<Arc<Directory>>,
-    /// Where they are kept.
+    /// Storage for the certificates.
     pub files: Box<dyn Files + Sync>,
-    /// What the API shows.
+    /// The certificate that the API server presents.
     pub api: api::Certificate,
-    /// What the kubeconfig carries: the administrator's certificate, and those of the authorities.
+    /// Publishes the admin certificate and the CA bundle for the kubeconfig.
     pub admin: watch::Sender<Option<(Pair, String)>>,
-    /// Lists further names and addresses that the API is called by.
+    /// Returns extra names and addresses for the server certificate.
     pub more: Box<dyn Fn() -> Vec<String> + Send + Sync>,
     at_rest: AtRest,
     kept: Option<Kept>,
 }
 
 impl Certificates {
-    /// Takes up what is on disk, and stores it again if `at_rest` calls for the other form.
+    /// Loads the stored certificates, and rewrites them if `at_rest` requires the other form (encrypted or clear).
     pub fn open(
         node: (NodeId, String, Ipv4Addr),
         keyholder: Keyholder,
@@ -194,7 +199,7 @@ impl Certificates {
         at_rest: AtRest,
     ) -> Self {
         let stored = sealed::read::<Stored>(&*files, FILE).unwrap_or_else(|error| {
-            tracing::warn!(%error, "new certificates are needed");
+            tracing::warn!(%error, "failed to read the stored certificates; requesting new ones");
             None
         });
         let is_in_other_form = matches!(stored, Some(Stored::Encrypted { .. })) != at_rest.is_on;
@@ -215,10 +220,10 @@ impl Certificates {
         }
     }
 
-    /// Makes sure that there are certificates for this address.
+    /// Ensures that valid certificates exist for `address`, and publishes them.
     ///
     /// # Errors
-    /// One sentence: nobody signs just now. Those that there are, are shown.
+    /// Returns a message if no member can sign right now. Existing certificates stay in use.
     pub async fn refresh(&mut self, address: Ipv4Addr) -> Result<(), String> {
         let (names, addresses) = self.wanted(address);
         let (now, authority) = (clock::now().wall, Some(self.keyholder.authorities().current));
@@ -241,7 +246,7 @@ impl Certificates {
         let (server, admin) = (pair(signed.server, &server), pair(signed.admin, &admin));
         let kept = Kept { names, addresses, issued: now, authority, server, admin };
         if kept.is_void(&self.keyholder.roll(), now) {
-            return Err("what was signed just now does not hold".into());
+            return Err("the newly signed certificates are not valid".into());
         }
         self.show(&kept)?;
         self.kept = Some(kept);
@@ -263,7 +268,8 @@ impl Certificates {
         (names, addresses)
     }
 
-    /// Returns when the host has got a name that the certificate lacks, or the clock has leapt.
+    /// Waits until the host has a name that the certificate lacks, or the certificate needs renewal (for example after
+    /// a clock jump).
     async fn outgrown(&self, address: Ipv4Addr) {
         loop {
             sleep(GLANCE).await;
@@ -302,10 +308,10 @@ impl Certificates {
                 Err(_) => refusals.insert(name, "it does not answer".into()),
             };
         }
-        Err(format!("no member that holds the authority's key can be asked ({refusals:?})"))
+        Err(format!("failed to reach a member that holds the CA key ({refusals:?})"))
     }
 
-    /// Keeps certificates fresh and for the right address, until `shutdown`.
+    /// Renews the certificates when they age or the address or trust state changes, until `shutdown`.
     pub async fn run(
         mut self,
         mut address: watch::Receiver<Ipv4Addr>,
@@ -323,7 +329,7 @@ impl Certificates {
                     }
                     Err(reason) => {
                         if !std::mem::replace(&mut complained, true) {
-                            tracing::warn!(reason, "the API has no new certificate yet");
+                            tracing::warn!(reason, "failed to obtain a new API certificate; will retry");
                         }
                         RETRY
                     }
@@ -346,7 +352,7 @@ async fn ask(calls: &dyn Calls, node: &str, request: &SignRequest) -> io::Result
     wire::read(&mut stream).await
 }
 
-/// Lists the names that were `given`, those that the Node is annotated with, and the host's own with its addresses.
+/// Returns the `given` names, those in the Node's annotation, and the host's own names and addresses.
 pub fn more_names(given: &[String], view: &Snapshot, node: &str) -> Vec<String> {
     let node = view.get(&Key::cluster(&kinds::NODE, node)).map(|node| node.value()).unwrap_or_default();
     let annotated = node["metadata"]["annotations"][API_NAMES].as_str().unwrap_or_default().split(',').map(str::trim);
@@ -378,7 +384,7 @@ mod tests {
 
     const ME: NodeId = NodeId([2; 32]);
 
-    /// A way to n1, which may hold the key, while the wire is whole.
+    /// A fake connection to n1, which signs with the given CA if there is one.
     struct Wire(Option<Arc<Authority>>);
 
     impl Calls for Wire {
@@ -425,7 +431,7 @@ mod tests {
         let mut first = certificates(None, Some(authority()), &files);
         first.refresh(here()).await.unwrap();
         let got = first.admin.borrow().clone().unwrap();
-        // Cut off from all others, it goes on with them after a restart, but gets none for another address.
+        // When partitioned, the node reuses its certificates after a restart but cannot get one for a new address.
         let mut again = certificates(None, None, &files);
         again.refresh(here()).await.unwrap();
         assert_eq!(again.admin.borrow().clone(), Some(got.clone()));
@@ -457,7 +463,7 @@ mod tests {
             let opened = stored_with(AtRest::new(&key(2), place), None, None, &files);
             assert_eq!(opened.kept.map(|kept| kept.admin), admin);
             assert_eq!(String::from_utf8_lossy(&files.read(FILE).unwrap()).contains("PRIVATE KEY"), is_clear);
-            assert_eq!(sealed::read::<Kept>(&files, FILE).is_ok(), is_clear, "the clear form is the released one");
+            assert_eq!(sealed::read::<Kept>(&files, FILE).is_ok(), is_clear, "the clear form matches the released format");
         }
         assert!(stored_with(AtRest::new(&key(3), KeyPlace::Host), None, None, &files).kept.is_none());
     }
@@ -475,7 +481,7 @@ mod tests {
         };
         let now = clock::now().wall;
         assert!(sign(Some(&ca), &ME, &request(&key, &names), now).is_ok());
-        assert!(sign(None, &ME, &request(&key, &names), now).unwrap_err().contains("authority"));
+        assert!(sign(None, &ME, &request(&key, &names), now).unwrap_err().contains("CA key"));
         assert!(sign(Some(&ca), &ME, &request("rubbish", &names), now).unwrap_err().contains("public key"));
         assert!(sign(Some(&ca), &ME, &request(&key, &vec!["n".into(); 999]), now).is_err());
     }

@@ -1,4 +1,4 @@
-//! What is looked at before the agent starts: a sentence each, so that nobody has to guess.
+//! Preflight checks that run before the agent starts. Each failure has a message that names the problem.
 
 use std::path::{Path, PathBuf};
 
@@ -8,31 +8,31 @@ use crate::config::Config;
 
 use super::routes::Route;
 
-/// Interfaces whose names begin so are our own, left by an earlier run.
+/// Name prefix of the agent's own network interfaces, which an earlier run may have left behind.
 pub const OUR_LINKS: &str = "sk";
 
-/// Something that keeps the agent from starting.
+/// A problem that prevents the agent from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum CheckError {
-    /// A range of ours is somebody else's already.
+    /// The pod or Service range overlaps an existing route.
     #[error("the {what} range {range} overlaps the route {route} of {link}: choose another with --{what}")]
     Overlap {
         /// `pods` or `services`.
         what: &'static str,
-        /// Our range.
+        /// The configured range.
         range: Ipv4Net,
-        /// The route that is there.
+        /// The conflicting route.
         route: Ipv4Net,
-        /// Its interface.
+        /// The interface of the conflicting route.
         link: String,
     },
-    /// The agent may not do its work.
-    #[error("the agent needs root: it makes network namespaces and links for pods")]
+    /// The agent is not running as root.
+    #[error("the agent needs root: it creates network namespaces and links for pods")]
     NotRoot,
 }
 
 impl CheckError {
-    /// Says it to one that joins: the ranges are the cluster's, and no flag changes them.
+    /// Formats the error for a joining node, which cannot change the cluster's ranges with a flag.
     pub fn for_joiner(&self) -> String {
         match self {
             Self::Overlap { what, range, route, link } => {
@@ -43,10 +43,10 @@ impl CheckError {
     }
 }
 
-/// Checks the ranges.
+/// Checks that the pod and Service ranges overlap none of `routes`.
 ///
 /// # Errors
-/// [`CheckError::Overlap`], the first that is found.
+/// Returns [`CheckError::Overlap`] for the first overlap found.
 pub fn ranges(config: &Config, routes: &[Route]) -> Result<(), CheckError> {
     for (link, route) in routes.iter().cloned() {
         for (what, range) in [("pods", config.pods), ("services", config.services)] {
@@ -66,10 +66,10 @@ pub fn root() -> Result<(), CheckError> {
     if nix::unistd::geteuid().is_root() { Ok(()) } else { Err(CheckError::NotRoot) }
 }
 
-/// Returns where a disk is yet to be mounted that `/etc/fstab` puts above `folder`, if it is. A disk may be slow to come up, and
-/// what is under its mount point meanwhile is another folder.
+/// Returns the mount point above `dir` that `/etc/fstab` lists but that is not mounted yet, if any. A disk may be slow
+/// to come up, and until then the path refers to a different directory.
 pub fn missing_disk(folder: &Path) -> Option<PathBuf> {
-    // A link to a disk that is not there leads nowhere.
+    // A symlink into an unmounted disk dangles, so it cannot be canonicalized.
     let real = std::fs::canonicalize(folder).or_else(|_| std::fs::read_link(folder));
     let folder = real.or_else(|_| std::path::absolute(folder)).unwrap_or_else(|_| folder.to_owned());
     let read = |path| std::fs::read_to_string(path).unwrap_or_default();
@@ -84,7 +84,7 @@ fn unmounted(folder: &Path, wanted: &str, mounted: &str) -> Option<PathBuf> {
     above.map(|(point, _)| point).find(|point| !mounted.contains(point))
 }
 
-/// Reads mount points and their options from a table in the form of fstab(5), in which a blank is `\040`.
+/// Parses mount points and their options from a table in fstab(5) format, where a space is written `\040`.
 fn mount_points(table: &str) -> impl Iterator<Item = (PathBuf, &str)> {
     table.lines().filter(|line| !line.trim_start().starts_with('#')).filter_map(|line| {
         let mut words = line.split_whitespace().skip(1);
@@ -93,7 +93,7 @@ fn mount_points(table: &str) -> impl Iterator<Item = (PathBuf, &str)> {
     })
 }
 
-/// Tells whether the kernel counts and limits memory by cgroup; without it memory limits are not enforced.
+/// Returns whether the memory cgroup controller is enabled. Without it, memory limits are not enforced.
 pub fn memory_cgroup() -> bool {
     let unified = std::fs::read_to_string("/sys/fs/cgroup/cgroup.controllers").unwrap_or_default();
     let table = std::fs::read_to_string("/proc/cgroups").unwrap_or_default();
@@ -107,10 +107,10 @@ fn memory_enabled(table: &str) -> bool {
     })
 }
 
-/// Refuses settings that a member of this role has no right to.
+/// Rejects settings that a member with this `role` may not use.
 ///
 /// # Errors
-/// One sentence that names the first.
+/// Names the first offending setting.
 pub fn role(config: &Config, role: crate::trust::Role) -> anyhow::Result<()> {
     let given = [
         ("static-pods", config.static_pods.is_some()),
@@ -120,7 +120,7 @@ pub fn role(config: &Config, role: crate::trust::Role) -> anyhow::Result<()> {
     ];
     match given.into_iter().find(|(_, given)| *given && role == crate::trust::Role::Worker) {
         Some((name, _)) => {
-            anyhow::bail!("this machine is a worker, and has no say in --{name}: give that to a node that is none")
+            anyhow::bail!("this machine is a worker and cannot use --{name}: set it on a node that is not a worker")
         }
         None => Ok(()),
     }
@@ -139,8 +139,8 @@ mod tests {
         let disk = Some(PathBuf::from("/mnt/my disk"));
         assert_eq!(missing("/mnt/my disk/skein", "/dev/sda1 / ext4 rw 0 0\n"), disk);
         assert_eq!(missing("/mnt/my disk/skein", "/dev/sdb1 /mnt/my\\040disk ext4 rw 0 0\n"), None);
-        assert_eq!(missing("/mnt/my disks/skein", ""), None, "another folder");
-        assert_eq!(missing("/mnt/stick/skein", ""), None, "nobody mounts it at a start");
+        assert_eq!(missing("/mnt/my disks/skein", ""), None, "a different directory");
+        assert_eq!(missing("/mnt/stick/skein", ""), None, "noauto disks are not mounted at boot");
         assert_eq!(missing("/var/lib/skein", ""), None);
     }
 

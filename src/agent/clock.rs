@@ -1,4 +1,5 @@
-//! Reads the clocks, so that nobody else has to; and sets that of a board without a battery, which begins in 1970.
+//! Reads the system clocks for the rest of the code, and sets the wall clock on boards without a clock battery, which
+//! boot in 1970.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -9,42 +10,44 @@ use nix::time::{ClockId, clock_gettime, clock_settime};
 
 use crate::time::{Mono, Now, Wall};
 
-/// The start of 2025: a clock before it is not set.
+/// The start of 2025. An earlier wall clock counts as unset.
 const EPOCH: Wall = Wall(1_735_689_600_000_000);
 
-/// What is added to a wall clock that is not set and cannot be, in microseconds.
+/// Offset in microseconds that is added to an unset wall clock when setting it fails.
 static AHEAD: AtomicI64 = AtomicI64::new(0);
-/// Is there while the time is a guess.
+/// `Some` while the wall clock is an estimate.
 static GUESS: Mutex<Option<Guess>> = Mutex::new(None);
-/// For how long members are listened to, from the first on: one that goes wrong later must not take others along.
+/// Period after the first report during which members' times are accepted. A member whose clock goes wrong later must
+/// not affect others.
 const LISTENING: Duration = Duration::from_secs(3_600);
-/// Less than this is no step of a clock.
+/// Clock differences up to this size are ignored.
 const STEP: Duration = Duration::from_secs(2);
 
 struct Guess {
-    /// What the host's clock would have said at boot. It changes when somebody who knows better sets that.
+    /// The wall time of boot, in microseconds. A change means that something else, such as NTP, has set the clock.
     zero: i64,
     until: Option<Mono>,
 }
 
-/// Returns this moment: boot time, which counts through suspend, and wall time.
+/// Returns the current monotonic time (`CLOCK_BOOTTIME`, which includes suspend) and wall time.
 pub fn now() -> Now {
     Now { mono: Mono(read(ClockId::CLOCK_BOOTTIME)), wall: corrected(host(), AHEAD.load(Ordering::Relaxed)) }
 }
 
-/// Tells whether anybody has set this host's wall clock. Boards without a battery begin in 1970.
+/// Returns whether the host's wall clock has been set. Boards without a battery boot in 1970.
 pub fn is_set() -> bool {
     host() >= EPOCH
 }
 
-/// Guesses that it is when something was last written in `folder`.
+/// Sets the clock to the time of the last write in `dir`, as an estimate, and returns that time.
 pub fn go_on_from(folder: &Path) -> Wall {
     let last = last_written(folder).max(EPOCH);
     guess(last);
     last
 }
 
-/// Guesses a time that does for the mesh's handshake, which fails before 1975, and still counts as not set.
+/// Sets the clock to a time that is late enough for the mesh handshake, which fails before 1975, but still counts as
+/// unset.
 pub fn guess_to_join() {
     guess(Wall(EPOCH.0 / 2));
 }
@@ -53,7 +56,8 @@ fn guess(time: Wall) {
     *GUESS.lock().unwrap_or_else(PoisonError::into_inner) = Some(Guess { zero: set(time), until: None });
 }
 
-/// A trusted member tells the time. While this host's is a guess it goes by the latest: every guess is too early.
+/// Handles a time reported by a trusted member. While the local clock is an estimate it adopts the latest time, since
+/// every estimate is too early.
 pub fn hear(told: Wall) {
     let (mut guess, now) = (GUESS.lock().unwrap_or_else(PoisonError::into_inner), now());
     guess.take_if(|guess| {
@@ -62,16 +66,16 @@ pub fn hear(told: Wall) {
     });
     if let Some(guess) = guess.as_mut().filter(|_| told > now.wall + STEP) {
         guess.zero = set(told);
-        tracing::info!("the clock is set to {told}, as a member tells it");
+        tracing::info!("set the clock to {told}, as reported by a member");
     }
 }
 
-/// Tells whether [`hear`] has anything to do.
+/// Returns whether the clock is an estimate, so that [`on_peer_time`] may adjust it.
 pub fn is_guessed() -> bool {
     GUESS.lock().unwrap_or_else(PoisonError::into_inner).is_some()
 }
 
-/// Sets the host's clock, since pods need the time too.
+/// Sets the host's clock, since pods need the time too. Returns the new wall time of boot.
 fn set(time: Wall) -> i64 {
     let is_done = clock_settime(ClockId::CLOCK_REALTIME, time.since(Wall(0)).into()).is_ok();
     AHEAD.store(if is_done { 0 } else { time.0.saturating_sub(host().0) }, Ordering::Relaxed);
@@ -112,7 +116,7 @@ mod tests {
         std::fs::write(folder.path().join("log/1"), "x").unwrap();
         let last = last_written(folder.path());
         assert!(host().0 - last.0 < 60_000_000, "{last}");
-        // Five seconds after the start, at which the clock said 1970.
+        // Five seconds after a boot with the clock at 1970.
         let ahead = last.0;
         assert_eq!(corrected(Wall(5_000_000), ahead), Wall(last.0 + 5_000_000));
         assert_eq!(corrected(EPOCH, ahead), EPOCH);

@@ -1,4 +1,4 @@
-//! The composition root: owns the node, executes its outputs, ticks, starts and drains tasks.
+//! The composition root: bootstraps the node, runs its event loop, and starts and drains all other tasks.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -78,26 +78,28 @@ use genesis::Genesis;
 pub use join::Ticket;
 use parts::Site;
 
-/// How long a leader that stops waits for another to take over.
+/// Maximum time a leader waits at shutdown for another voter to take over.
 const HAND_OVER: Duration = Duration::from_millis(300);
-/// How long systemd waits for the node to be Ready: it gives up after 90 s, or 45 on some systems.
+/// Maximum time to wait for the node to become Ready before notifying systemd anyway. systemd gives up after 90 s, or
+/// 45 s on some systems.
 const UNREADY: Duration = Duration::from_secs(30);
-/// How long tasks may take to end after a signal.
+/// Maximum time for tasks to finish after a shutdown signal.
 const DRAIN: Duration = Duration::from_secs(10);
 
-/// Runs an agent until SIGTERM, SIGINT or SIGPWR. With a `token` the machine joins its cluster first, unless it is a member.
+/// Runs the agent until SIGTERM, SIGINT or SIGPWR. With a `ticket`, first joins that cluster unless the machine is
+/// already a member.
 ///
 /// # Errors
-/// One sentence on why it cannot start, is not admitted, or is a member no more.
+/// Fails if the agent cannot start, is refused by the cluster, or has been removed from it ([`Removed`]).
 pub async fn run(mut config: Config, ticket: Option<Ticket>) -> anyhow::Result<()> {
     let folder = enter(&config, ticket.as_ref()).await?;
     if let Some(why) = upgrade::trial::failure() {
-        tracing::warn!("the new build is given up: {why}");
+        tracing::warn!("rolled back the new build: {why}");
     }
     let listener = listen(config.listen, config.api_port).await?;
     genesis::adopt(&folder.files()?, &mut config)?;
     match checks::ranges(&config, &routes::all().await) {
-        // A member cannot choose other ranges, and a VPN that is up at its start must not keep it down.
+        // Only warn: a member cannot change its ranges, and a VPN that is up at boot must not keep it from starting.
         Err(overlap) if folder.path().join(IDENTITY).exists() => tracing::warn!("{}", overlap.for_joiner()),
         checked => checked?,
     }
@@ -119,12 +121,12 @@ pub async fn run(mut config: Config, ticket: Option<Ticket>) -> anyhow::Result<(
     let handle = parts::start(&site, listener).await?;
     stopping::wait(&parting).await?;
     parting.asked.cancel();
-    // Whom the others cannot do without for longer than this, they replace as one that has crashed.
+    // If the handover times out, the other voters elect a new leader as they would after a crash.
     tokio::time::timeout(HAND_OVER, parting.done.cancelled()).await.ok();
     shutdown.cancel();
     tasks.close();
     if tokio::time::timeout(DRAIN, tasks.wait()).await.is_err() {
-        tracing::warn!("some tasks did not end within {DRAIN:?}");
+        tracing::warn!("some tasks did not stop within {DRAIN:?}");
     }
     if let Some(sentence) = farewell::sentence(&handle.roll(), &genesis.node_id()) {
         crate::runtime::docker::remove_bridge(&settings::docker_config(&config, &genesis).bridge).await;
@@ -133,28 +135,29 @@ pub async fn run(mut config: Config, ticket: Option<Ticket>) -> anyhow::Result<(
         bail!(Removed(sentence));
     }
     if parting.trying.is_cancelled() {
-        bail!("the new build cannot be tried: {}", upgrade::trial::begin(folder.path()));
+        bail!("failed to start the trial of the new build: {}", upgrade::trial::begin(folder.path()));
     }
     Ok(())
 }
 
-/// This machine is a member no more; to start it again does not help.
+/// The error returned when this machine has been removed from its cluster. Restarting the agent does not help.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct Removed(String);
 
-/// Waits for what a start needs and opens the data folder. With a `ticket` the machine joins, unless it is a member.
+/// Waits for the startup prerequisites and opens the data directory. With a `ticket`, joins the cluster unless the
+/// machine is already a member.
 ///
 /// # Errors
-/// As [`run`].
+/// See [`run`].
 pub async fn enter(config: &Config, ticket: Option<&Ticket>) -> anyhow::Result<DataFolder> {
     checks::root()?;
-    // Before a token is spent on a machine that then cannot start.
+    // Check this first, so that a join token is not spent on a machine that cannot start.
     upgrade::required_keys(config)?;
     let folder = open_folder(&config.data).await?;
     backup::whole(&folder)?;
     if let Some(sentence) = farewell::read(folder.path()) {
-        // A crash may have come in between.
+        // Finish the cleanup, in case a crash interrupted it.
         farewell::wipe(folder.path(), &sentence)?;
         anyhow::ensure!(ticket.is_some(), Removed(sentence));
     }
@@ -169,20 +172,23 @@ pub async fn enter(config: &Config, ticket: Option<&Ticket>) -> anyhow::Result<D
     Ok(folder)
 }
 
-/// Opens the data folder, once the disk is there that it is on: without it this node would found another cluster.
+/// Opens the data directory, waiting until its disk is mounted. Otherwise the node would find an empty directory and
+/// create a new cluster.
 async fn open_folder(path: &Path) -> anyhow::Result<DataFolder> {
     if !path.join(IDENTITY).exists()
         && let Some(disk) = checks::missing_disk(path)
     {
         let what =
-            format!("the disk of the data folder {}: /etc/fstab mounts it at {}", path.display(), disk.display());
+            format!("the disk of the data directory {}: /etc/fstab mounts it at {}", path.display(), disk.display());
         waiting::until(&what, || checks::missing_disk(path).is_none()).await;
     }
     Ok(DataFolder::open(path)?)
 }
 
-/// Boards without a battery begin in 1970. A member goes on from when it last wrote something, until others tell it the time. A
-/// founder waits until the clock is set, for certificates and tokens have dates.
+/// Handles an unset wall clock: boards without a clock battery boot in 1970.
+///
+/// A member resumes from the time of its last write until a peer reports the time. A node that creates a cluster waits
+/// for the clock to be set, because certificates and tokens carry dates.
 async fn wait_for_clock(folder: &DataFolder, joins: bool) -> anyhow::Result<()> {
     if clock::is_set() {
         return Ok(());
@@ -190,11 +196,12 @@ async fn wait_for_clock(folder: &DataFolder, joins: bool) -> anyhow::Result<()> 
     let says = clock::now().wall;
     if genesis::cluster_in(&folder.files()?)?.is_some() {
         let last = clock::go_on_from(folder.path());
-        tracing::warn!("the clock says {says}: going on from {last}, until a member or the network tells the time");
+        tracing::warn!("the clock is not set (it reads {says}): resuming from {last} until a member or the network provides \
+             the time");
     } else if joins {
         clock::guess_to_join();
     } else {
-        waiting::until(&format!("the clock: it says {says}"), clock::is_set).await;
+        waiting::until(&format!("the clock to be set: it reads {says}"), clock::is_set).await;
     }
     Ok(())
 }
@@ -203,7 +210,8 @@ async fn listen(address: Ipv4Addr, port: u16) -> anyhow::Result<TcpListener> {
     TcpListener::bind((address, port)).await.map_err(|error| cannot_listen(port, &error, "api-port"))
 }
 
-/// Looks before anything is asked of the cluster: a token must not be spent on a machine that then cannot start.
+/// Checks that the API and mesh ports are free. Runs before joining, so that a token is not spent on a machine that
+/// cannot start.
 fn ports_are_free(config: &Config) -> anyhow::Result<()> {
     for (port, setting) in [(config.api_port, "api-port"), (config.mesh_port, "mesh-port")] {
         std::net::TcpListener::bind((config.listen, port)).map_err(|error| cannot_listen(port, &error, setting))?;
@@ -214,13 +222,13 @@ fn ports_are_free(config: &Config) -> anyhow::Result<()> {
 fn cannot_listen(port: u16, error: &std::io::Error, setting: &str) -> anyhow::Error {
     match error.kind() {
         std::io::ErrorKind::AddrInUse => {
-            anyhow!("port {port} is taken by another program: stop that, or choose another port with --{setting}")
+            anyhow!("port {port} is taken by another program: stop it, or choose another port with --{setting}")
         }
-        _ => anyhow!("port {port} cannot be listened on: {error}"),
+        _ => anyhow!("failed to listen on port {port}: {error}"),
     }
 }
 
-/// An agent that is older than what its cluster uses already would not understand what it is told.
+/// Fails if the cluster's feature level is higher than this build supports.
 fn understands(genesis: &Genesis) -> anyhow::Result<()> {
     let level = genesis.level();
     if level > features::LEVEL {
@@ -242,7 +250,7 @@ fn announce(config: &Config, genesis: &Genesis, address: Ipv4Addr) {
     }
 }
 
-/// Replaces a file that only its owner may read, at once.
+/// Atomically replaces the file at `path`, with mode 0600. Does not fsync.
 fn replace_file(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
     use std::io::Write as _;
     use std::os::unix::fs::OpenOptionsExt as _;
@@ -252,8 +260,10 @@ fn replace_file(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
     std::fs::rename(draft, path)
 }
 
-/// Tells systemd when the node is Ready, or after a while that it is not yet: the agent does all else without Docker, and
-/// would be ended if it said nothing. A unit without Type=notify hears nothing.
+/// Notifies systemd once the node is Ready, or after `READY_TIMEOUT` with a status that says it is not.
+///
+/// Everything but pods works without Docker, and systemd would kill an agent that never notified it. Has no effect
+/// unless the unit has `Type=notify`.
 fn tell_systemd(handle: &Handle, name: String, tasks: &TaskTracker, shutdown: &CancellationToken) {
     let (handle, shutdown) = (handle.clone(), shutdown.clone());
     let work = async move {
@@ -261,14 +271,14 @@ fn tell_systemd(handle: &Handle, name: String, tasks: &TaskTracker, shutdown: &C
         let found = match tokio::time::timeout(UNREADY, &mut ready).await {
             Ok(found) => found,
             Err(_) => {
-                let why = "the node is not Ready: `agent status` says why";
+                let why = "the node is not Ready: see `agent status` for the reason";
                 let _ = sd_notify::notify(&[NotifyState::Ready, NotifyState::Status(why)]);
                 ready.await
             }
         };
         if found {
             tracing::info!("ready");
-            // Nobody listens: nothing to do about it.
+            // Ignore the error: there may be no systemd to notify.
             let _ = sd_notify::notify(&[NotifyState::Ready, NotifyState::Status("ready")]);
         }
     };

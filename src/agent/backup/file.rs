@@ -1,8 +1,8 @@
-//! The form of a backup file.
+//! The backup file format.
 //!
-//! `SKEINBK` and the version's digit; then the header and the records, each with its length before it (four bytes,
-//! big-endian); then the SHA-256 of everything before. The header is JSON, so that it can grow; the records are as
-//! their authors signed them.
+//! A file consists of `SKEINBK` and a version digit, then the header and the records, each prefixed with its length
+//! (four bytes, big-endian), then the SHA-256 of everything before. The header is JSON so that it can be extended.
+//! Records are stored exactly as their authors signed them.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -21,79 +21,79 @@ const MARK: &[u8] = b"SKEINBK";
 const VERSION: u8 = b'1';
 const SUM_BYTES: usize = 32;
 
-/// What a backup says of itself.
+/// The metadata at the start of a backup file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Header {
     /// The cluster's id, hexadecimal.
     pub cluster: String,
     /// The name of the node that wrote it.
     pub node: String,
-    /// When, in RFC 3339.
+    /// The creation time, in RFC 3339 format.
     pub time: String,
     /// The version of the program that wrote it.
     pub version: String,
-    /// The least feature level of a program that understands all of it.
+    /// The minimum feature level needed to read the whole backup.
     pub level: u32,
-    /// The range of all pods, if it is known.
+    /// The cluster's pod range, if known.
     pub pods: Option<Ipv4Net>,
-    /// The range of all Services.
+    /// The cluster's Service range.
     pub services: Ipv4Net,
     /// The newest term that the node knew.
     pub term: Term,
-    /// The names of the members.
+    /// Member names by hexadecimal node id.
     pub members: BTreeMap<String, String>,
-    /// How many objects there are, by kind.
+    /// Object counts by kind.
     pub objects: BTreeMap<String, usize>,
-    /// The keys of its Secrets; none before those were sealed.
+    /// The keys that encrypt its Secrets; `None` if Secrets were not encrypted yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keys: Option<super::keys::Enclosed>,
-    /// How many records follow.
+    /// Number of records that follow the header.
     pub records: usize,
 }
 
 impl Header {
-    /// Returns the members' names by key.
+    /// Returns the member names by node id.
     pub fn names(&self) -> BTreeMap<NodeId, String> {
         let id = |text: &String| hex::decode(text).ok()?.try_into().ok().map(NodeId);
         self.members.iter().filter_map(|(key, name)| Some((id(key)?, name.clone()))).collect()
     }
 }
 
-/// Why a file cannot be restored from.
+/// An error reading a backup file.
 #[derive(Debug, thiserror::Error)]
 pub enum BadBackup {
-    /// It cannot be read.
+    /// The file cannot be read.
     #[error("{path}: {error}")]
     Unreadable {
         /// The file.
         path: PathBuf,
-        /// What the system says.
+        /// The underlying I/O error.
         error: io::Error,
     },
-    /// Something else altogether.
-    #[error("it is no backup: `agent backup` writes one")]
+    /// The file is not a backup.
+    #[error("not a backup file: create one with `agent backup`")]
     Foreign,
-    /// Of another version.
-    #[error("it is a backup of format {0}, this agent reads format {known}: use a newer agent", known = char::from(VERSION))]
+    /// The file has an unsupported format version.
+    #[error("the backup has format {0}, but this agent reads format {known}: use a newer agent", known = char::from(VERSION))]
     Version(char),
-    /// Its end is missing.
-    #[error("it is cut short: it ends within {0}")]
+    /// The file is truncated.
+    #[error("the file is truncated within {0}")]
     Cut(String),
-    /// Something is not as it was written.
-    #[error("it is damaged: {0}")]
+    /// The file's contents are corrupt.
+    #[error("the file is damaged: {0}")]
     Damaged(String),
 }
 
-/// Writes a backup in place of what may be there, at once and readable by its owner only.
+/// Atomically and durably replaces `path` with a backup that only its owner can read.
 ///
 /// # Errors
-/// What the system says.
+/// Returns any I/O error.
 pub fn write(path: &Path, header: &Header, records: &[Vec<u8>]) -> io::Result<()> {
     let mut draft = path.as_os_str().to_owned();
     draft.push(".tmp");
     let written = write_to(Path::new(&draft), header, records).and_then(|()| fs::rename(&draft, path));
     if written.is_err() {
-        // Half a backup helps nobody.
+        // Do not leave a partial backup behind.
         let _ = fs::remove_file(&draft);
     }
     written?;
@@ -116,7 +116,7 @@ fn write_to(path: &Path, header: &Header, records: &[Vec<u8>]) -> io::Result<()>
     };
     put(MARK)?;
     put(&[VERSION])?;
-    let header = serde_json::to_vec(header).expect("it has string keys only");
+    let header = serde_json::to_vec(header).expect("the header has only string keys");
     for piece in std::iter::once(&header).chain(records) {
         put(&u32::try_from(piece.len()).map_err(io::Error::other)?.to_be_bytes())?;
         put(piece)?;
@@ -127,19 +127,19 @@ fn write_to(path: &Path, header: &Header, records: &[Vec<u8>]) -> io::Result<()>
     file.sync_all()
 }
 
-/// Reads a backup and checks all of it.
+/// Reads and fully verifies a backup file.
 ///
 /// # Errors
-/// [`BadBackup`] names what is wrong.
+/// Returns [`BackupError`] if the file is unreadable or invalid.
 pub fn read(path: &Path) -> Result<(Header, Vec<Vec<u8>>), BadBackup> {
     let bytes = fs::read(path).map_err(|error| BadBackup::Unreadable { path: path.to_owned(), error })?;
     parse(&bytes)
 }
 
-/// Reads the bytes of a backup.
+/// Parses and verifies the bytes of a backup.
 ///
 /// # Errors
-/// As [`read`].
+/// See [`read`].
 pub fn parse(bytes: &[u8]) -> Result<(Header, Vec<Vec<u8>>), BadBackup> {
     let rest = bytes.strip_prefix(MARK).ok_or(BadBackup::Foreign)?;
     let (version, mut rest) = rest.split_first().ok_or_else(|| BadBackup::Cut("its first line".into()))?;

@@ -1,4 +1,5 @@
-//! The keys of Secrets in a backup. They are sealed with a key that is in the backup too, unless its maker keeps that apart.
+//! The Secret encryption keys in a backup. They are wrapped with a key that is stored in the backup too, unless the
+//! user keeps it in a separate file.
 
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -18,30 +19,30 @@ use crate::trust::ring::json;
 
 const LABEL: &str = "backup";
 
-/// What a backup's header has.
+/// The wrapped key ring, as stored in the backup header.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Enclosed {
-    /// The ring without the authority, hexadecimal.
+    /// The encrypted key ring without the CA, in hexadecimal.
     sealed: String,
-    /// The name of what opens it.
+    /// The id of the wrapping key.
     name: SealId,
-    /// That itself.
+    /// The wrapping key, unless it is kept in a separate file.
     key: Option<Seal>,
 }
 
-/// Reads the keys that a data folder has.
+/// Reads the key ring and Secret keys from a data directory.
 pub(in crate::agent) fn keys(folder: &Path) -> anyhow::Result<(Option<Ring>, Keys)> {
     let key = genesis::key_of(&invite::identity(folder)?.key)?;
     let files = FolderFiles::open(folder.to_owned()).with_context(|| folder.display().to_string())?;
     Ok(keys_in(&registry::read(&files, REGISTERS)?.unwrap_or_default().registers, &key))
 }
 
-/// `apart`: a file with the key, which is made if it is not there.
+/// Wraps `ring` for a backup. With a `key_file`, the wrapping key is read from that file, which is created if missing.
 pub(super) fn enclose(ring: Ring, apart: Option<&Path>) -> anyhow::Result<Enclosed> {
     let mut key = Seal(rand::random());
     match apart {
         Some(file) if file.exists() => key = read(file)?,
-        Some(file) => write(file, &key).with_context(|| format!("{} cannot be written", file.display()))?,
+        Some(file) => write(file, &key).with_context(|| format!("failed to write {}", file.display()))?,
         None => {}
     }
     let sealed = hex::encode(key.close(LABEL, &json(&Ring { authority: None, ..ring })));
@@ -53,11 +54,11 @@ pub(super) fn disclose(enclosed: &Enclosed, apart: Option<&Path>) -> anyhow::Res
         (Some(key), _) => key,
         (None, Some(file)) => read(file)?,
         (None, None) => {
-            bail!("its Secrets take the key that `agent backup --key` was given: name that file with --key")
+            bail!("its Secrets need the key file that was passed to `agent backup --key`: pass that file with --key")
         }
     };
     let text = hex::decode(&enclosed.sealed).ok().and_then(|sealed| key.open(LABEL, &sealed));
-    let text = text.with_context(|| format!("its Secrets take the key {}, and this is {}", enclosed.name, key.id()))?;
+    let text = text.with_context(|| format!("its Secrets need the key {}, but the given key is {}", enclosed.name, key.id()))?;
     Ok(serde_json::from_slice(&text)?)
 }
 
@@ -68,10 +69,10 @@ fn write(file: &Path, key: &Seal) -> std::io::Result<()> {
     std::fs::File::open(std::path::absolute(file)?.parent().unwrap_or(file))?.sync_all()
 }
 
-/// It may have been through a password manager and an editor.
+/// Reads a key file, ignoring whitespace and non-ASCII bytes that a password manager or editor may have added.
 fn read(file: &Path) -> anyhow::Result<Seal> {
     let bytes = std::fs::read(file).with_context(|| file.display().to_string())?;
     let digits: Vec<u8> = bytes.into_iter().filter(u8::is_ascii_graphic).collect();
     let key = hex::decode(digits).ok().and_then(|key| key.try_into().ok());
-    key.map(Seal).with_context(|| format!("{} is no key of a backup: one has 64 hexadecimal digits", file.display()))
+    key.map(Seal).with_context(|| format!("{} is not a backup key: expected 64 hexadecimal digits", file.display()))
 }

@@ -1,8 +1,10 @@
-//! `agent backup` and `agent restore`: the cluster's state as one file, and a new cluster out of it.
+//! `agent backup` and `agent restore`: export the cluster state to one file, and create a new cluster from it.
 //!
-//! A backup is made of what is on this node's disk, without asking the agent, which may run meanwhile: the log is
-//! appended to and replaced as a whole, so what is read is all that was acknowledged. It holds neither identity nor vote
-//! (a vote that is given back old would be given twice), so a restore founds a *new* cluster, with keys and an authority of its own: two clusters of one identity
+//! A backup is read from this node's disk without involving the agent, which may keep running. The WAL is only appended
+//! to or replaced as a whole, so a reader sees every acknowledged write.
+//!
+//! A backup contains neither the node's identity nor its vote, because restoring a stale vote could make a node vote
+//! twice. A restore therefore creates a *new* cluster with its own keys and CA: two clusters with the same identity
 //! must never meet.
 
 mod file;
@@ -33,43 +35,44 @@ pub(super) use keys::keys;
 
 use super::{clock, genesis, invite, settings};
 
-/// The file that is there while a restore is under way.
+/// Marker file that exists while a restore is in progress.
 const RESTORING: &str = "restoring";
-/// The cluster's state in a backup that has volumes too.
+/// Name of the cluster state file inside a backup directory that also holds volumes.
 pub const STATE: &str = "cluster.backup";
-/// How many records are appended at once.
+/// Number of records per WAL append during a restore.
 const AT_ONCE: usize = 1_024;
 
-/// What a backup holds.
+/// The result of [`create`].
 #[derive(Debug)]
 pub struct Made {
-    /// What it says of itself.
+    /// The header of the backup.
     pub header: Header,
-    /// What of the log could not be read, one sentence each.
+    /// One message for each unreadable part of the WAL.
     pub damage: Vec<String>,
 }
 
-/// Writes a backup of the data folder's state to `to`. With a `key`, its Secrets open only with that file.
+/// Writes a backup of the data directory to `to`. If a `key` file is given, the backup's Secrets can only be decrypted
+/// with it.
 ///
 /// # Errors
-/// One sentence: no agent has started there, the folder is not ours to read, or the file cannot be written.
+/// Fails if no agent has ever run in the directory, the directory is unreadable, or the file cannot be written.
 pub fn create(folder: &Path, to: &Path, key: Option<&Path>) -> anyhow::Result<Made> {
     let identity = invite::identity(folder)?;
     invite::no_worker(&identity)?;
     let former = keys(folder)?.0.unwrap_or_default().seals;
     let files = FolderFiles::open(folder.to_owned()).with_context(|| folder.display().to_string())?;
     let log = FolderFiles::open(folder.join("log")).and_then(|files| look(&files));
-    let log = log.with_context(|| format!("the log in {} cannot be read", folder.display()))?;
+    let log = log.with_context(|| format!("failed to read the write-ahead log in {}", folder.display()))?;
     let registry = registry::read(&files, REGISTERS)?.unwrap_or_default();
     let vote: Option<Vote> = sealed::read(&files, VOTE).unwrap_or_default();
     let mut ring = keys(folder)?.0;
     if let Some(Ring { seals, .. }) = &mut ring {
-        // A key may have gone while the log was read.
+        // A key may have been retired while the WAL was being read.
         let gone: Vec<_> = former.into_iter().filter(|seal| !seals.contains(seal)).collect();
         seals.splice(..0, gone);
     }
     if key.is_some() && ring.as_ref().is_none_or(|ring| ring.current.is_none()) {
-        bail!("--key would protect nothing: this cluster's Secrets are not sealed yet (`agent access ls` tells)");
+        bail!("--key would protect nothing: this cluster's Secrets are not encrypted yet (see `agent access ls`)");
     }
     let (records, objects) = living(&log.records);
     let members = Members::of(genesis::cluster_of(&identity)?, registry.registers.values().map(|r| r.value.as_slice()));
@@ -91,16 +94,16 @@ pub fn create(folder: &Path, to: &Path, key: Option<&Path>) -> anyhow::Result<Ma
         objects,
         records: records.len(),
     };
-    file::write(to, &header, &records).with_context(|| format!("{} cannot be written", to.display()))?;
+    file::write(to, &header, &records).with_context(|| format!("failed to write {}", to.display()))?;
     Ok(Made { header, damage: log.damage.into_iter().map(|piece| piece.what).collect() })
 }
 
-/// Returns where the agent of a data folder is asked for volumes.
+/// Returns the path of the socket on which a data directory's agent serves volume backups.
 pub fn socket(folder: &Path) -> PathBuf {
     super::warden::folder_of(folder).join("volumes.sock")
 }
 
-/// Leaves out of a log what has been replaced since, and counts objects by kind. What is not understood stays.
+/// Drops superseded records from `log` and counts live objects by kind. Records that cannot be parsed are kept.
 fn living(log: &[Vec<u8>]) -> (Vec<Vec<u8>>, BTreeMap<String, usize>) {
     let (mut kinds, mut graves) = (BTreeMap::<Uid, String>::new(), BTreeSet::new());
     let (mut newest, mut ceiling) = (BTreeMap::new(), 0);
@@ -137,36 +140,36 @@ fn living(log: &[Vec<u8>]) -> (Vec<Vec<u8>>, BTreeMap<String, usize>) {
     (log.iter().filter(|raw| counts(raw)).cloned().collect(), objects)
 }
 
-/// Each observer has a register of its own.
+/// Returns the key that identifies a register. Observations have one register per author.
 fn place(uid: Uid, slot: Slot, author: NodeId) -> (Uid, Slot, Option<NodeId>) {
     (uid, slot, (slot == Slot::Observation).then_some(author))
 }
 
-/// What a restore has done.
+/// The result of [`restore`].
 #[derive(Debug)]
 pub struct Done {
-    /// What the backup says of itself.
+    /// The header of the backup.
     pub header: Header,
     /// The new cluster's id.
     pub cluster: String,
-    /// How many objects there are now.
+    /// Number of objects restored.
     pub kept: usize,
-    /// The PersistentVolumes among them, and whether the backup had the data of each.
+    /// The restored PersistentVolumes, each with whether the backup contained its data.
     pub volumes: Vec<(String, bool)>,
-    /// What was left out, and why.
+    /// The objects that were skipped, each with the reason.
     pub left: Vec<(Key, &'static str)>,
-    /// Records of the backup that could not be used, one sentence each.
+    /// One message for each record that could not be applied.
     pub refused: Vec<String>,
 }
 
-/// Makes the data folder of `config` that of the founder of a new cluster with the state of a backup, and with its volumes if it
-/// is a folder.
+/// Initializes the data directory of `config` as the first node of a new cluster with the state of a backup. If `from`
+/// is a directory, its volumes are restored too.
 ///
 /// # Errors
-/// One sentence: the backup is damaged or too new, the settings are not its own, the folder holds something, or it cannot
-/// be written. Nothing has been written then, except in the last case.
+/// Fails without writing anything if the backup is damaged or too new, the settings conflict with it, or the data
+/// directory is not empty. Also fails if the directory cannot be written.
 pub fn restore(mut config: Config, from: &Path, key: Option<&Path>) -> anyhow::Result<Done> {
-    let named = || format!("the backup {} is refused", from.display());
+    let named = || format!("failed to load the backup {}", from.display());
     let vault = Vault::is_at(from).then(|| Vault::open(from)).transpose().with_context(named)?;
     let state = vault.as_ref().map_or(from.to_owned(), |vault| vault.folder.join(STATE));
     let (header, records) = file::read(&state).with_context(named)?;
@@ -201,7 +204,7 @@ pub fn restore(mut config: Config, from: &Path, key: Option<&Path>) -> anyhow::R
     let mut volumes = Vec::new();
     for Key { name, .. } in restored.kept.iter().filter(|key| *key.kind == kinds::PERSISTENT_VOLUME) {
         let had = vault.as_ref().map_or(Ok(false), |vault| vault.restore(name, &config.volumes));
-        volumes.push((name.clone(), had.with_context(|| format!("volume {name} cannot be restored"))?));
+        volumes.push((name.clone(), had.with_context(|| format!("failed to restore volume {name}"))?));
     }
     files.remove(RESTORING)?;
     files.sync_folder()?;
@@ -215,20 +218,20 @@ pub fn restore(mut config: Config, from: &Path, key: Option<&Path>) -> anyhow::R
     })
 }
 
-/// Refuses a folder in which a restore was not finished.
+/// Checks that the data directory does not hold an unfinished restore.
 ///
 /// # Errors
-/// That sentence.
+/// Fails if a restore was interrupted.
 pub fn whole(folder: &DataFolder) -> anyhow::Result<()> {
     if folder.path().join(RESTORING).exists() {
-        bail!("a restore into {} was interrupted: empty the folder and restore again", folder.path().display());
+        bail!("a restore into {} was interrupted: empty the directory and restore again", folder.path().display());
     }
     Ok(())
 }
 
-/// Takes the ranges of the old cluster, in which its Services have their addresses.
+/// Adopts the old cluster's address ranges, which its Services' addresses belong to.
 fn adopt(config: &mut Config, header: &Header) -> anyhow::Result<()> {
-    // A folder of the first release does not tell the range of all pods.
+    // Data directories from the first release do not record the cluster's pod range.
     let pods = header.pods.unwrap_or(config.pods);
     let ranges = [("pods", config.given.pods, pods), ("services", config.given.services, header.services)];
     for (what, given, theirs) in ranges {
@@ -240,7 +243,7 @@ fn adopt(config: &mut Config, header: &Header) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Refuses a folder in which there is anything.
+/// Fails unless the directory is empty or missing.
 fn empty(folder: &Path) -> anyhow::Result<()> {
     let entries = match std::fs::read_dir(folder) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
@@ -248,10 +251,10 @@ fn empty(folder: &Path) -> anyhow::Result<()> {
     };
     for entry in entries {
         let name = entry?.file_name();
-        // A mounted file system of its own has the latter.
+        // A dedicated file system has `lost+found` at its root.
         if name != "lock" && name != "lost+found" {
             bail!(
-                "the data folder {} is not empty (it holds {}): restore into a fresh one",
+                "the data directory {} is not empty (it holds {}): restore into a fresh one",
                 folder.display(),
                 name.display()
             );

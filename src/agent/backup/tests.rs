@@ -1,4 +1,4 @@
-//! The file there and back, whole and damaged, and a data folder out of it.
+//! Tests of backup round trips, damaged backup files, and restores.
 
 use std::os::unix::fs::PermissionsExt as _;
 
@@ -49,7 +49,7 @@ fn make(store: &mut Store, key: &Key, mut object: serde_json::Value) {
     store.commit(clock::now(), Author::Client, Term(1), Change::Create { key: key.clone(), object }).unwrap();
 }
 
-/// A data folder with a little state.
+/// Creates a data directory with a few objects.
 fn cluster() -> TempDir {
     let folder = tempfile::tempdir().unwrap();
     let config = config(folder.path(), "n1");
@@ -139,7 +139,7 @@ fn a_backup_cut_or_changed_anywhere_is_refused_by_name_and_nothing_is_written() 
     let (file, _) = backup(&old);
     let bytes = std::fs::read(&file).unwrap();
     let (target, bad) = (fresh.path().join("data"), fresh.path().join("bad"));
-    let why = |bytes: &[u8]| file::parse(bytes).expect_err("is refused").to_string();
+    let why = |bytes: &[u8]| file::parse(bytes).expect_err("the backup must be rejected").to_string();
     for length in 0..bytes.len() {
         assert!(!why(&bytes[..length]).is_empty());
     }
@@ -148,17 +148,17 @@ fn a_backup_cut_or_changed_anywhere_is_refused_by_name_and_nothing_is_written() 
         flipped[at] ^= 0x10;
         assert!(!why(&flipped).is_empty(), "byte {at}");
     }
-    assert_eq!(why(b"hello"), "it is no backup: `agent backup` writes one");
-    assert_eq!(why(b"SKEINBK2"), "it is a backup of format 2, this agent reads format 1: use a newer agent");
+    assert_eq!(why(b"hello"), "not a backup file: create one with `agent backup`");
+    assert_eq!(why(b"SKEINBK2"), "the backup has format 2, but this agent reads format 1: use a newer agent");
     let records = file::parse(&bytes).unwrap().0.records;
     assert_eq!(
         why(&bytes[..bytes.len() - 40]),
-        format!("it is cut short: it ends within record {records} of {records}")
+        format!("the file is truncated within record {records} of {records}")
     );
-    assert_eq!(why(&[&bytes[..], b"more"].concat()), "it is damaged: 4 bytes follow its end");
+    assert_eq!(why(&[&bytes[..], b"more"].concat()), "the file is damaged: 4 bytes follow its end");
     std::fs::write(&bad, &bytes[..bytes.len() / 2]).unwrap();
     let error = format!("{:#}", restore(config(&target, "m1"), &bad, None).unwrap_err());
-    assert!(error.starts_with(&format!("the backup {} is refused: it is cut short", bad.display())), "{error}");
+    assert!(error.starts_with(&format!("failed to load the backup {}: the file is truncated", bad.display())), "{error}");
     assert!(!target.exists());
 }
 

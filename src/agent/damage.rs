@@ -1,4 +1,5 @@
-//! What the log has lost, kept in a file until it is back or given up: a log that was rewritten shows no trace of it.
+//! The damage report: a file that lists what the WAL has lost, kept until the data is recovered or the operator accepts
+//! the loss. A rewritten WAL shows no trace of the damage.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -13,32 +14,32 @@ use crate::time::{Mono, Wall};
 use super::genesis::Traces;
 use super::replace_file;
 
-/// The file, in the data folder: a line for each piece.
+/// The report's file name in the data directory. It has one line per damaged piece.
 pub const FILE: &str = "damage";
-/// How often it is looked whether somebody has removed it.
+/// Interval between checks for whether the operator has deleted the file.
 const LOOK: Duration = Duration::from_secs(5);
-/// How many lines the file has at most.
+/// Maximum number of lines in the file.
 const LINES: usize = 1_000;
-/// What comes before a damaged record.
+/// Size of the WAL frame header that precedes a record.
 const FRAME_HEADER: usize = 12;
 
-/// The file of a data folder.
+/// The damage report of a data directory.
 pub struct Damage {
     path: PathBuf,
     lines: Vec<String>,
-    /// Whether all of them are in the file: on a full disk they may not be, and nobody has given up what they say then.
+    /// Whether the file is up to date. On a full disk it may be missing, which must not count as accepting the loss.
     written: bool,
     looked: Mono,
 }
 
 impl Damage {
-    /// Adds what was found at this start to the file, if anything was. It is told in the log too.
+    /// Loads the report, and appends and logs any damage found during this startup.
     pub fn note(folder: &Path, recovered: &Recovered, report: &OpenReport, now: Wall) -> Self {
         let path = folder.join(FILE);
         let before = std::fs::read_to_string(&path).unwrap_or_default();
         let mut lines: Vec<String> = before.lines().map(str::to_owned).collect();
         for torn in &recovered.torn {
-            tracing::info!("{torn}: nobody was told that it was done");
+            tracing::info!("{torn}: the write was never acknowledged");
         }
         let named = recovered.damage.iter().map(|piece| format!("{}{}", piece.what, about(&piece.bytes)));
         let refused = report.refused.iter().map(|r| format!("record {} is refused: {}", r.index, r.reason));
@@ -57,12 +58,13 @@ impl Damage {
         damage
     }
 
-    /// Lists what is lost, a sentence each.
+    /// Returns one message for each loss.
     pub fn lines(&self) -> &[String] {
         &self.lines
     }
 
-    /// Tells whether somebody has given up what is lost: the file is gone. Looks only now and then.
+    /// Returns whether the operator has accepted the loss by deleting the file. Checks at most once per
+    /// `POLL_INTERVAL`.
     pub fn is_given_up(&mut self, now: Mono) -> bool {
         if self.lines.is_empty() || now.since(self.looked) < LOOK {
             return false;
@@ -75,26 +77,26 @@ impl Damage {
         matches!(self.path.try_exists(), Ok(false))
     }
 
-    /// All is back: the file goes.
+    /// Deletes the report once all data has been recovered.
     pub fn clear(&mut self) {
         self.lines.clear();
-        // Gone already: somebody was faster.
+        // The operator may have deleted it already.
         let _ = std::fs::remove_file(&self.path);
     }
 
     fn write(&mut self) {
         let text = self.lines.join("\n") + "\n";
         let written = replace_file(&self.path, text.as_bytes());
-        // Durable before the log is ever rewritten.
+        // The report must be durable before the WAL is rewritten.
         let synced = written.and_then(|()| std::fs::File::open(&self.path)?.sync_all());
         self.written = synced.is_ok();
         if let Err(error) = synced {
-            tracing::warn!(%error, "the file {FILE} cannot be written");
+            tracing::warn!(%error, "failed to write the file {FILE}");
         }
     }
 }
 
-/// Says what a damaged piece was about, if it can still be made out.
+/// Returns a message suffix naming the object that a damaged frame was about, if it can still be parsed.
 fn about(bytes: &[u8]) -> String {
     let record = bytes.get(FRAME_HEADER..).and_then(|payload| Record::read(payload).ok());
     let Some(record) = record else { return String::new() };
@@ -107,8 +109,8 @@ fn about(bytes: &[u8]) -> String {
     }
 }
 
-/// Reads what the log tells of a node that has lost ballot and registers; `None` if others have written there, or if
-/// some of it is lost.
+/// Scans the WAL of a node that has lost its ballot and registers. Returns `None` if another node has written records
+/// or the WAL is damaged.
 pub fn traces(folder: &DataFolder, me: NodeId) -> Option<Traces> {
     let recovered = look(&folder.log_files().ok()?).ok()?;
     let mut term = Term(0);
@@ -140,10 +142,10 @@ mod tests {
         assert!(note(&Recovered::default()).lines().is_empty());
         assert!(!folder.path().join(FILE).exists());
         assert_eq!(note(&lost("a is damaged")).lines().len(), 1);
-        assert_eq!(note(&lost("a is damaged")).lines().len(), 1, "told once");
+        assert_eq!(note(&lost("a is damaged")).lines().len(), 1, "reported only once");
         assert_eq!(note(&lost("b is damaged")).lines().len(), 2);
         let mut damage = note(&Recovered::default());
-        assert_eq!(damage.lines().len(), 2, "a log that was rewritten shows nothing");
+        assert_eq!(damage.lines().len(), 2, "the report outlives a WAL rewrite");
         damage.clear();
         assert!(note(&Recovered::default()).lines().is_empty());
     }
@@ -154,7 +156,7 @@ mod tests {
         let mut damage = Damage::note(folder.path(), &lost("a"), &OpenReport::default(), Wall(0));
         assert!(!damage.is_given_up(Mono(LOOK)));
         std::fs::remove_file(folder.path().join(FILE)).unwrap();
-        assert!(!damage.is_given_up(Mono(LOOK)), "not looked at all the time");
+        assert!(!damage.is_given_up(Mono(LOOK)), "checks are rate limited");
         assert!(damage.is_given_up(Mono(LOOK * 2)));
     }
 }

@@ -1,4 +1,4 @@
-//! A machine that is removed: finds that out, and keeps nothing of the cluster but its volumes.
+//! Removal of this machine from its cluster: detects it, then deletes all cluster data except volumes.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -18,9 +18,9 @@ use crate::trust::Roll;
 
 use super::{access, replace_file, welcome};
 
-/// The file with the sentence. Without it the next start would found a cluster.
+/// The file that holds the removal message. Without it, the next start would create a new cluster.
 pub const FILE: &str = "removed";
-/// How the names of what is the cluster's begin, in the data folder.
+/// Name prefixes of the files in the data directory that belong to the cluster.
 const OF_THE_CLUSTER: [&str; 9] = [
     "identity",
     "vote",
@@ -32,10 +32,11 @@ const OF_THE_CLUSTER: [&str; 9] = [
     "damage",
     super::grant_file::FILE,
 ];
-/// How often one of the members is asked that are not connected, and how long it may take.
+/// Interval between removal queries to disconnected members, and the timeout of each.
 const ASKING: Duration = Duration::from_secs(3);
 
-/// Asks members that are not connected whether this node is still one: they would not say so by themselves to who is none.
+/// Asks disconnected members, round-robin, whether this node has been removed. They never connect to a removed node on
+/// their own.
 pub(super) async fn ask(mesh: Mesh, directory: watch::Receiver<Arc<Directory>>, node: mpsc::Sender<Input>) {
     for turn in 0_usize.. {
         sleep(ASKING).await;
@@ -53,22 +54,22 @@ pub(super) async fn ask(mesh: Mesh, directory: watch::Receiver<Arc<Directory>>, 
     }
 }
 
-/// Says that a node is removed, if it is.
+/// Returns the removal message if node `me` has been removed.
 pub(super) fn sentence(roll: &Roll, me: &NodeId) -> Option<String> {
     let (member, removal) = roll.members.removal(me)?;
     let by = roll.members.ever(&removal.by).map_or("its leader", |leader| &leader.name);
     Some(format!(
-        "node {} was removed from its cluster at {} by {by}: to be a member again it needs `agent join` with a new token",
+        "node {} was removed from its cluster at {} by {by}: to rejoin, run `agent join` with a new token",
         member.name, removal.at
     ))
 }
 
-/// Reads that in a data folder.
+/// Reads the removal message from a data directory.
 pub fn read(folder: &Path) -> Option<String> {
     std::fs::read_to_string(folder.join(FILE)).ok()
 }
 
-/// Writes it there, and deletes keys and state.
+/// Durably writes the removal message, then deletes the cluster's keys and state.
 pub(super) fn wipe(folder: &Path, sentence: &str) -> anyhow::Result<()> {
     let wiped = || {
         replace_file(&folder.join(FILE), sentence.as_bytes())?;
@@ -86,5 +87,5 @@ pub(super) fn wipe(folder: &Path, sentence: &str) -> anyhow::Result<()> {
         }
         std::fs::File::open(folder)?.sync_all()
     };
-    wiped().with_context(|| format!("{sentence}; its keys in {} cannot be deleted", folder.display()))
+    wiped().with_context(|| format!("{sentence}; failed to delete its keys in {}", folder.display()))
 }

@@ -1,7 +1,8 @@
-//! Between the mesh and the node: reads frames off the loop, since checking signatures takes time, and hands calls on.
+//! Decodes mesh frames outside the event loop, since verifying signatures is slow, and dispatches incoming calls.
 //!
-//! Bulk is read by a task of its own: a heartbeat never waits for records. If that cannot keep up, records are dropped,
-//! and repaired later by the exchange. Members take turns there, so one that floods loses its own frames only.
+//! Bulk frames are decoded by a separate task, so a heartbeat never waits behind records. If that task falls behind,
+//! records are dropped and later repaired by anti-entropy. Senders are served round-robin, so a member that floods
+//! loses only its own frames.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -18,23 +19,23 @@ use crate::node::message::{BadFrame, Lane, Message, decode_on};
 
 use super::callee::Callee;
 
-/// How many events of the mesh may wait to be read.
+/// Capacity of the queue of mesh events.
 pub const EVENTS: usize = 256;
-/// How many urgent inputs may wait for the loop.
+/// Capacity of the queue of urgent inputs to the event loop.
 pub const URGENT: usize = 256;
-/// How many frames of records may wait to be read, and read ones for the loop.
+/// Capacity of each bulk queue: frames waiting to be decoded, and decoded inputs waiting for the event loop.
 pub const BULK: usize = 32;
 
-/// Where what members say goes.
+/// The channels that carry peers' messages to the event loop.
 #[derive(Clone)]
 pub struct Inlets {
-    /// Small and urgent.
+    /// Small, latency-sensitive messages.
     pub urgent: mpsc::Sender<Input>,
     /// Records.
     pub bulk: mpsc::Sender<Input>,
 }
 
-/// Hands on what the mesh says, until `shutdown` or the loop is gone.
+/// Forwards mesh events until `shutdown` or until the event loop stops.
 pub async fn run(
     mut events: mpsc::Receiver<Event>,
     inlets: Inlets,
@@ -57,7 +58,7 @@ pub async fn run(
             Some(Event::Refused { peer }) => Some(Input::Refused(peer)),
             Some(Event::Frame { from, lane: Lane::Control, frame }) => reader.read(from, Lane::Control, &frame),
             Some(Event::Frame { from, lane: Lane::Bulk, frame }) => {
-                // It is taken at once: see `read_bulk`.
+                // Does not block for long: `read_bulk` keeps draining this channel.
                 bulk.send((from, frame)).await.ok();
                 None
             }
@@ -106,12 +107,12 @@ async fn read_bulk(mut frames: mpsc::Receiver<(NodeId, Bytes)>, inlet: mpsc::Sen
     }
 }
 
-/// Frames that wait to be read, by their senders, of which the first is next.
+/// A round-robin queue of undecoded frames, grouped by sender. The sender at the front is next.
 #[derive(Default)]
 struct Turns(VecDeque<(NodeId, VecDeque<Bytes>)>);
 
 impl Turns {
-    /// Beyond [`BULK`] frames the newest of who has most is dropped.
+    /// Queues a frame. Beyond `BULK_QUEUE_CAPACITY` frames, drops the newest frame of the sender with the most.
     fn push(&mut self, from: NodeId, frame: Bytes) {
         match self.0.iter_mut().find(|(sender, _)| *sender == from) {
             Some((_, frames)) => frames.push_back(frame),
@@ -120,7 +121,7 @@ impl Turns {
         if self.0.iter().map(|(_, frames)| frames.len()).sum::<usize>() > BULK
             && let Some((from, frames)) = self.0.iter_mut().max_by_key(|(_, frames)| frames.len())
         {
-            tracing::debug!(?from, "more records come than can be read; some are dropped");
+            tracing::debug!(?from, "records arrive faster than they can be decoded; dropping some");
             frames.pop_back();
             self.0.retain(|(_, frames)| !frames.is_empty());
         }
@@ -134,7 +135,7 @@ impl Turns {
     }
 }
 
-/// Reads frames and complains of each peer once.
+/// Decodes frames, and warns about undecodable ones once per peer.
 #[derive(Default)]
 struct Reader {
     complained: BTreeSet<NodeId>,
@@ -146,7 +147,7 @@ impl Reader {
             Ok(messages) => Some(Input::Received { from, messages }),
             Err(error) => {
                 if self.complained.insert(from) {
-                    tracing::warn!(?from, %error, "a member says what is not understood: is its agent of another version?");
+                    tracing::warn!(?from, %error, "failed to decode a member's message; its agent may be a different version");
                 }
                 None
             }
@@ -154,10 +155,10 @@ impl Reader {
     }
 }
 
-/// What a peer sends never ends this agent, not even by a mistake of ours.
+/// Decodes a frame and catches panics, so that a peer's input cannot crash the agent even through a decoder bug.
 fn safely(lane: Lane, frame: &[u8]) -> Result<Vec<Message>, BadFrame> {
     catch_unwind(AssertUnwindSafe(|| decode_on(lane, frame)))
-        .unwrap_or_else(|_| Err(BadFrame("reading it has failed".into())))
+        .unwrap_or_else(|_| Err(BadFrame("the decoder panicked".into())))
 }
 
 #[cfg(test)]

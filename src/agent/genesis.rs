@@ -1,4 +1,9 @@
-//! Who this node is: read from the data folder, or made when the folder is new.
+//! Node bootstrap: loads the node's identity and election state from the data directory, or creates them.
+//!
+//! A data directory without an identity file is new. The node then either creates a cluster, with itself as the only
+//! member and voter, or stores the membership it obtained by joining one. Every start takes a higher incarnation
+//! number. If the vote or the registers are lost, a sole voter continues at a much higher term, and any other node
+//! stays a non-voter until a leader promotes it again.
 
 use std::net::SocketAddrV4;
 
@@ -19,29 +24,30 @@ use crate::trust::{Admission, Authority, ClusterSettings, Member, Members, Role,
 use super::at_rest::{AtRest, CA_KEY};
 use super::strongbox;
 
-/// So far a sole voter jumps when its vote is lost: terms grow by one an election, so this clears all it may have held.
+/// Number of terms that a sole voter skips after losing its vote. Terms grow by one per election, so this clears any
+/// term it may have held.
 const JUMP: u64 = 1 << 20;
-/// By how much at most the run's number grows where the clock does not tell it: a disk that was given an older copy, on a
-/// machine whose clock begins anew at every start, would else number two runs alike.
+/// Upper bound of the random incarnation increment, used when the clock is behind. Without it, a disk rolled back to an
+/// older copy on a machine whose clock resets at boot would reuse an incarnation.
 const STRIDE: u64 = 1 << 16;
 
-/// The node's secrets, ready for use.
+/// The node's identity, keys and election state, as loaded at startup.
 pub struct Genesis {
-    /// What the identity file holds.
+    /// The contents of the identity file.
     pub identity: Identity,
     /// The node's key.
     pub key: SigningKey,
-    /// The cluster.
+    /// The cluster's id.
     pub cluster: ClusterId,
-    /// What is the same for all its members.
+    /// The settings shared by all members.
     pub settings: ClusterSettings,
-    /// The ballot, and the incarnation of this start; durable already unless it is `owed`.
+    /// The ballot and this run's incarnation. Already durable unless `vote_unsaved` is set.
     pub vote: Vote,
-    /// What voters have decided, as far as this node knows.
+    /// The quorum registers known to this node.
     pub registers: Registers,
-    /// Whether the cluster was made just now.
+    /// Whether this start created the cluster.
     pub fresh: bool,
-    /// Whether the disk takes no writes, so that `vote` is yet to be made durable.
+    /// Whether `vote` still has to be made durable, because the disk is not writable.
     pub owed: bool,
 }
 
@@ -51,7 +57,7 @@ impl Genesis {
         id_of(&self.key)
     }
 
-    /// Returns the cipher for private keys in the data folder.
+    /// Returns the cipher for private keys in the data directory.
     pub fn at_rest(&self) -> AtRest {
         AtRest::of(&self.identity, &self.key)
     }
@@ -67,7 +73,7 @@ impl Genesis {
     }
 }
 
-/// Tells what an identity's member was let in for.
+/// Returns the role that an identity's member was admitted with.
 pub fn role_of(identity: &Identity) -> Role {
     own_record(identity).map(|member| member.role).unwrap_or_default()
 }
@@ -76,61 +82,63 @@ fn own_record(identity: &Identity) -> Option<Member> {
     Member::read(&hex::decode(identity.chain.first()?).ok()?).ok()
 }
 
-/// Reads the cluster's feature level out of registers.
+/// Returns the cluster's feature level as stored in `registers`.
 pub fn level_of(registers: &Registers) -> u32 {
     features::of(registers.get(features::REGISTER).map(|register| register.value.as_slice()))
 }
 
-/// Why a node cannot say who it is.
+/// An error loading or creating the node's identity.
 #[derive(Debug, thiserror::Error)]
 pub enum GenesisError {
     /// A file cannot be read or written, or is damaged.
     #[error(transparent)]
     Sealed(#[from] sealed::SealError),
-    /// A certificate or key is not what it should be.
+    /// A certificate or key is invalid.
     #[error(transparent)]
     Trust(#[from] crate::trust::TrustError),
-    /// A key cannot be made.
-    #[error("a key cannot be made: {0}")]
+    /// Key generation failed.
+    #[error("failed to generate a key: {0}")]
     Key(#[from] rcgen::Error),
-    /// The identity file holds no key, cluster or membership record that fit together.
+    /// The identity file lacks a valid key, cluster id or membership record.
     #[error("file identity is damaged: it holds no {0}")]
     Lacks(&'static str),
-    /// The key is locked by another machine, or cannot be locked here.
+    /// The key was locked on another machine, or cannot be locked on this one.
     #[error("this machine's key cannot be {0}: {1}")]
     Locked(&'static str, String),
-    /// The draft of an earlier attempt to join cannot be removed.
+    /// A file left by an earlier attempt to join or create a cluster cannot be removed.
     #[error("file {JOINING}: {0}")]
     Draft(std::io::Error),
-    /// What the cluster has sent is not a membership of this node.
-    #[error("the cluster has answered without a membership record of this machine")]
+    /// The cluster's response has no membership record for this node.
+    #[error("the cluster's response has no membership record for this machine")]
     NoMembership,
-    /// The settings are not those of the cluster in the data folder.
+    /// A setting differs from the one recorded in the data directory.
     #[error(
-        "the data folder belongs to a node with {what} {there}, not {here}: give it back its {what}, or use another folder"
+        "the data directory belongs to a node with {what} {there}, not {here}: restore its {what} setting, or use \
+         another directory"
     )]
     Other {
-        /// Which setting.
+        /// The name of the setting.
         what: &'static str,
-        /// The folder's.
+        /// The value in the data directory.
         there: String,
-        /// The settings'.
+        /// The configured value.
         here: String,
     },
 }
 
-/// Tells of which cluster a data folder is, if of any.
+/// Returns the cluster that a data directory belongs to, if any.
 ///
 /// # Errors
-/// [`GenesisError`] if the identity cannot be read.
+/// Fails if the identity cannot be read.
 pub fn cluster_in(files: &dyn Files) -> Result<Option<ClusterId>, GenesisError> {
     sealed::read::<Identity>(files, IDENTITY)?.map(|identity| cluster_of(&identity)).transpose()
 }
 
-/// Takes name and ranges from a data folder that is a node's, unless they were given.
+/// Copies the node name and address ranges from an existing identity into `config`.
 ///
 /// # Errors
-/// [`GenesisError::Other`] if they were given and are others; or the identity cannot be read.
+/// Returns [`BootstrapError::SettingMismatch`] if an explicit setting differs. Also fails if the identity cannot be
+/// read.
 pub fn adopt(files: &dyn Files, config: &mut Config) -> Result<(), GenesisError> {
     let Some(identity) = sealed::read::<Identity>(files, IDENTITY)? else { return Ok(()) };
     let differ = |what, there: String, here: String| Err(GenesisError::Other { what, there, here });
@@ -157,25 +165,26 @@ pub fn adopt(files: &dyn Files, config: &mut Config) -> Result<(), GenesisError>
     Ok(())
 }
 
-/// Tells whether a node that asked for name `wish` may have got `name`: it gets a suffix if another was there first.
+/// Returns whether a node that asked for the name `requested` could have been given `name`. A numeric suffix is added
+/// if the name is taken.
 fn is_name_for(name: &str, wish: &str) -> bool {
     let suffix = name.strip_prefix(wish);
     name == wish || suffix.and_then(|s| s.strip_prefix('-')).is_some_and(|n| n.parse::<u32>().is_ok())
 }
 
-/// Reads the node's identity, or founds a cluster; then begins a new incarnation.
+/// Loads the node's identity, or creates a new cluster if there is none, and starts a new incarnation.
 ///
 /// # Errors
-/// [`GenesisError`].
+/// Fails if the data directory is damaged or cannot be read or written.
 pub fn load(files: &mut dyn Files, config: &Config, wall: Wall) -> Result<Genesis, GenesisError> {
     load_traced(files, config, wall, &|_| None)
 }
 
-/// Does as [`load`]. `traces` tells what the log says of a node that has lost ballot and registers, `None` if others
-/// have written there too.
+/// Like [`load`], but can recover a cluster's first node that has lost its ballot and registers. `traces` returns the
+/// evidence from the WAL, or `None` if other nodes have written records too.
 ///
 /// # Errors
-/// [`GenesisError`].
+/// See [`load`].
 pub fn load_traced(
     files: &mut dyn Files,
     config: &Config,
@@ -213,29 +222,30 @@ pub fn load_traced(
     })
 }
 
-/// Moves the machine's key to `place`, if one is given, and stores the CA's key to match. Returns whether anything changed.
+/// Moves the machine key to `place`, if given, and encrypts or decrypts the CA key to match. Returns whether anything
+/// changed.
 fn protect_keys(identity: &mut Identity, key: &SigningKey, place: Option<KeyPlace>) -> Result<bool, GenesisError> {
     let before = (identity.key.clone(), identity.authority_key.clone());
     if let Some(place) = place.filter(|place| *place != strongbox::place_of(&identity.key)) {
         identity.key = locked(key, place)?;
     }
     let at_rest = AtRest::of(identity, key);
-    // The build that a failed trial goes back to cannot read the encrypted form.
+    // The build that a failed upgrade trial rolls back to cannot read the encrypted form.
     if let Some(stored) = identity.authority_key.as_mut().filter(|_| !super::upgrade::trial::is_on()) {
         *stored = at_rest.protect(CA_KEY, &at_rest.reveal(CA_KEY, stored).ok_or(GenesisError::Lacks("CA key"))?);
     }
     Ok(before.0 != identity.key || before.1 != identity.authority_key)
 }
 
-/// What the log tells of a founder that has lost ballot and registers.
+/// Evidence from the WAL that a node which has lost its ballot and registers is the only author.
 pub struct Traces {
-    /// The newest term in which it has decided something.
+    /// The latest term in which the node made a leader's decision.
     pub term: Term,
 }
 
-/// A founder in whose log nobody else has ever written is alone, and so the only voter.
+/// Rebuilds the registers of a cluster's first node. No other node has written to its WAL, so it is the only voter.
 fn alone(identity: &Identity, me: NodeId, traces: &Traces) -> Registry {
-    tracing::warn!("ballot and registers are lost; nobody else has ever written here, so this node is the only voter");
+    tracing::warn!("ballot and registers are lost; no other node has written to the log, so this node is the only voter");
     let voters = Voters { term: traces.term, version: 1, members: [me].into(), ..Voters::default() };
     Registry { voters, registers: own_records(identity) }
 }
@@ -248,7 +258,7 @@ fn found(files: &mut dyn Files, config: &Config, wall: Wall) -> Result<Identity,
         name: config.node_name.clone(),
         cluster: ClusterId::founded_by(id_of(&key)).to_string(),
         tag: 1,
-        pod_range: config.pod_range(0).expect("the range holds one node's share at least"),
+        pod_range: config.pod_range(0).expect("the pod range fits at least one node"),
         service_range: config.services,
         pods: None,
         authority_key: Some(authority.key_pem()),
@@ -259,13 +269,14 @@ fn found(files: &mut dyn Files, config: &Config, wall: Wall) -> Result<Identity,
         seeds: Vec::new(),
     };
     protect_keys(&mut identity, &key, config.key_in)?;
-    // A vote that is there already is of a cluster that was never founded to the end.
+    // An existing vote is left over from an interrupted attempt to create a cluster.
     files::remove_if_there(files, VOTE).map_err(GenesisError::Draft)?;
     sealed::write(files, IDENTITY, &identity)?;
     Ok(identity)
 }
 
-/// Makes the founder a member of its cluster. Also done on the first start after a release that knew only one node.
+/// Registers the cluster's first node as a member. Also runs on the first start after upgrading from the single-node
+/// release.
 fn first_member(
     files: &mut dyn Files,
     identity: &mut Identity,
@@ -303,10 +314,10 @@ fn first_member(
     Ok(sealed::write(files, IDENTITY, identity)?)
 }
 
-/// Founds a cluster whose elections are for terms after `term`.
+/// Creates a cluster whose elections use terms after `term`.
 ///
 /// # Errors
-/// [`GenesisError`].
+/// See [`load`].
 pub fn found_after(files: &mut dyn Files, config: &Config, term: Term, wall: Wall) -> Result<Genesis, GenesisError> {
     let mut genesis = load(files, config, wall)?;
     if let Some(ballot) = &mut genesis.vote.ballot {
@@ -316,28 +327,29 @@ pub fn found_after(files: &mut dyn Files, config: &Config, term: Term, wall: Wal
     Ok(genesis)
 }
 
-/// What a new member keeps.
+/// The result of a successful join, to be stored by the new member.
 pub struct Joined {
-    /// Its key.
+    /// The node's key.
     pub key: SigningKey,
-    /// Where that is to be kept.
+    /// The store for the node's key.
     pub key_in: KeyPlace,
-    /// What the leader has sent.
+    /// The leader's response.
     pub admission: Admission,
-    /// The authority's certificate, PEM.
+    /// The CA certificate, in PEM.
     pub authority: String,
-    /// The authority's key, if it was given.
+    /// The CA key, if the cluster sent it.
     pub authority_key: Option<String>,
-    /// Whether it shall run no pods.
+    /// Whether the node is a witness, which runs no pods.
     pub witness: bool,
-    /// Where members are.
+    /// Addresses of known members.
     pub seeds: Vec<SocketAddrV4>,
 }
 
-/// Makes this machine a member of `cluster`, durably.
+/// Durably stores this machine's membership in `cluster`.
 ///
 /// # Errors
-/// [`GenesisError::NoMembership`] if the admission has no chain to the cluster's founder, or is another machine's.
+/// Returns [`BootstrapError::NoMembership`] if the admission is for another machine or has no signature chain to the
+/// cluster's first node.
 pub fn settle(files: &mut dyn Files, cluster: ClusterId, joined: Joined) -> Result<Member, GenesisError> {
     let Joined { key, key_in, admission, authority, authority_key, witness, seeds } = joined;
     if let Some(key) = &authority_key {
@@ -364,20 +376,21 @@ pub fn settle(files: &mut dyn Files, cluster: ClusterId, joined: Joined) -> Resu
     let registry = Registry { voters: Voters::default(), registers: registers_of(admission.members) };
     sealed::write(files, REGISTERS, &registry)?;
     sealed::write(files, VOTE, &Vote { ballot: Some(Ballot::default()), ..Vote::default() })?;
-    // From here on the folder is a member's.
+    // Writing the identity is the commit point: the directory now belongs to a member.
     sealed::write(files, IDENTITY, &identity)?;
     files::remove_if_there(files, JOINING).map_err(GenesisError::Draft)?;
     Ok(member)
 }
 
-/// Returns the key under which this machine asks to join `cluster`: that of an earlier attempt, or a new one, durably.
+/// Returns the key with which this machine asks to join `cluster`. Reuses the key of an earlier attempt, or durably
+/// stores a new one.
 ///
 /// # Errors
-/// [`GenesisError::Sealed`].
+/// Fails if the key cannot be read or stored.
 pub fn draft(files: &mut dyn Files, cluster: ClusterId, place: KeyPlace) -> Result<SigningKey, GenesisError> {
     let key = match sealed::read::<Joining>(files, JOINING) {
         Ok(Some(draft)) if draft.cluster == cluster.to_string() => key_of(&draft.key)?,
-        // Nobody has seen the key of a draft that is damaged or of another cluster here.
+        // A key from a damaged file or from an attempt to join another cluster is unknown to this cluster.
         Ok(_) | Err(sealed::SealError::Damaged { .. }) => SigningKey::from_bytes(&rand::random()),
         Err(error) => return Err(error.into()),
     };
@@ -386,14 +399,14 @@ pub fn draft(files: &mut dyn Files, cluster: ClusterId, place: KeyPlace) -> Resu
     Ok(key)
 }
 
-/// The records from `member` up to the founder, in hexadecimal.
+/// Returns the chain of membership records from `member` up to the cluster's first node, in hexadecimal.
 fn chain(member: &Member, records: &[SignedMember]) -> Vec<String> {
     let read = |raw| Member::read(raw).ok().map(|m| (m, raw));
     let table: Vec<_> = records.iter().map(|raw| Member::record_in(raw)).filter_map(read).collect();
     let (mut chain, mut next) = (Vec::new(), Some(member.id));
     while let Some((link, raw)) = next.and_then(|id| table.iter().find(|(m, _)| m.id == id)) {
         chain.push(hex::encode(raw));
-        // A chain is never longer than the table, whatever it says.
+        // Guard against cycles: a chain cannot be longer than the table.
         next = (!link.is_founder() && chain.len() < table.len()).then_some(link.by);
     }
     chain
@@ -407,21 +420,22 @@ fn registers_of(records: impl IntoIterator<Item = SignedMember>) -> Registers {
     records.into_iter().filter_map(entry).collect()
 }
 
-/// Reads the registers; `None` if they are lost.
+/// Reads the registers, falling back to their backup copy. Returns `None` if both are lost.
 fn known_registry(files: &dyn Files) -> Result<Option<Registry>, GenesisError> {
     for name in [REGISTERS, REGISTERS_COPY] {
         match registry::read(files, name) {
             Ok(Some(registry)) => return Ok(Some(registry)),
-            Ok(None) => tracing::warn!("the file {name} is not there"),
+            Ok(None) => tracing::warn!("the file {name} is missing"),
             Err(sealed::SealError::Damaged { reason, .. }) => tracing::warn!(%reason, "the file {name} is damaged"),
             Err(error) => return Err(error.into()),
         }
     }
-    tracing::warn!("the registers are lost; the other members are to be learnt anew");
+    tracing::warn!("the registers are lost; the member list will be fetched from peers");
     Ok(None)
 }
 
-/// A member that has lost the registers still knows its own record, how it came in, and its keys; the rest it learns.
+/// Rebuilds registers from the identity file: the node's membership chain and its key envelope. The rest comes from
+/// peers.
 fn own_records(identity: &Identity) -> Registers {
     let mut registers = registers_of(identity.chain.iter().filter_map(|text| hex::decode(text).ok()));
     if let Some((member, parcel)) = own_record(identity).zip(identity.parcel.clone()) {
@@ -430,10 +444,10 @@ fn own_records(identity: &Identity) -> Registers {
     registers
 }
 
-/// Gives the founder of a cluster that has not started yet a parcel of keys.
+/// Stores a key envelope for the first node of a cluster that has not started yet.
 ///
 /// # Errors
-/// [`GenesisError::Sealed`].
+/// Fails if the registers or the identity cannot be read or written.
 pub fn endow(files: &mut dyn Files, genesis: &Genesis, parcel: &Parcel) -> Result<(), GenesisError> {
     let identity = Identity { parcel: serde_json::to_string(parcel).ok(), ..genesis.identity.clone() };
     let registry = Registry { registers: own_records(&identity), ..known_registry(files)?.unwrap_or_default() };
@@ -452,9 +466,10 @@ fn read_vote(files: &dyn Files) -> Result<Option<Vote>, GenesisError> {
     }
 }
 
-/// Raises the incarnation. If the vote is lost, a sole voter goes on at a term above all it may have
-/// held; any other comes back as none, and is made a voter anew by a leader. So does one that has lost the registers
-/// which other voters count on.
+/// Returns the vote for this run, with a higher incarnation.
+///
+/// If the vote is lost, a sole voter continues at a term above any it may have held. Any other voter restarts as a
+/// non-voter until a leader promotes it again, as does one that has lost the registers that other voters rely on.
 fn next_vote(files: &dyn Files, registry: Option<&Registry>, me: NodeId, wall: Wall) -> Result<Vote, GenesisError> {
     let mut vote = match (read_vote(files)?, registry) {
         (Some(vote), registry) if vote.ballot.is_some() => {
@@ -463,13 +478,13 @@ fn next_vote(files: &dyn Files, registry: Option<&Registry>, me: NodeId, wall: W
         }
         (_, registry) => lost_vote(registry, me, wall),
     };
-    // Ahead of every earlier run also where the disk was given an older copy, which has forgotten some.
+    // Must exceed every earlier run, even if the disk was rolled back to a copy that misses some.
     vote.incarnation = incarnation(wall).max(vote.incarnation + rand::random_range(1..STRIDE));
     Ok(vote)
 }
 
-/// Makes the vote durable. Returns `false` if the disk takes no writes: the agent runs from memory then, and nothing that
-/// depends on the vote is said until it is written.
+/// Makes the vote durable. Returns `false` if the disk is full or read-only: the agent then runs from memory, and sends
+/// nothing that depends on the vote until it is written.
 fn keep_vote(files: &mut dyn Files, vote: &Vote) -> Result<bool, GenesisError> {
     use std::io::ErrorKind::{QuotaExceeded, ReadOnlyFilesystem, StorageFull};
     match sealed::write(files, VOTE, vote) {
@@ -477,7 +492,7 @@ fn keep_vote(files: &mut dyn Files, vote: &Vote) -> Result<bool, GenesisError> {
         Err(sealed::SealError::Io { error, .. })
             if matches!(error.kind(), QuotaExceeded | ReadOnlyFilesystem | StorageFull) =>
         {
-            tracing::error!("the data folder cannot be written: {error}: starting from what is there");
+            tracing::error!("the data directory cannot be written: {error}; starting from the existing data");
             Ok(false)
         }
         Err(error) => Err(error.into()),
@@ -487,23 +502,23 @@ fn keep_vote(files: &mut dyn Files, vote: &Vote) -> Result<bool, GenesisError> {
 fn lost_vote(registry: Option<&Registry>, me: NodeId, wall: Wall) -> Vote {
     let ballot = match registry.map(|r| &r.voters) {
         Some(voters) if voters.only(&me) => {
-            tracing::warn!("going on far above every term that the lost vote may have been for");
+            tracing::warn!("the vote is lost; continuing at a term far above any it may have been cast in");
             let (term, seat) = (Term(voters.term.0 + JUMP), voters.seat(&me));
             Ballot { term, voted_for: None, voters: voters.clone(), seat }
         }
         _ => no_ballot(),
     };
-    // Runs were counted in the lost file.
+    // The incarnation counter was in the lost file.
     Vote { incarnation: incarnation(wall), ballot: Some(ballot), term: Term(0) }
 }
 
-/// Numbers a run by its time: no node starts a thousand times a second.
+/// Derives an incarnation from the wall clock in milliseconds. No node restarts a thousand times a second.
 fn incarnation(wall: Wall) -> u64 {
     u64::try_from(wall.millis()).unwrap_or(JUMP)
 }
 
 fn no_ballot() -> Ballot {
-    tracing::warn!("this node has lost what a voter must not forget, and is no voter until a leader makes it one");
+    tracing::warn!("this node has lost its voter state and will not vote until a leader promotes it again");
     Ballot { seat: rand::random_range(1..u64::MAX), ..Ballot::default() }
 }
 
@@ -515,10 +530,10 @@ fn locked(key: &SigningKey, place: KeyPlace) -> Result<String, GenesisError> {
     strongbox::lock(&hex::encode(key.to_bytes()), place).map_err(|why| GenesisError::Locked("locked", why))
 }
 
-/// Returns the key that an identity keeps.
+/// Unlocks and decodes the key stored in an identity.
 ///
 /// # Errors
-/// [`GenesisError::Lacks`], [`GenesisError::Locked`].
+/// Returns [`BootstrapError::Locked`] if it cannot be unlocked, or [`BootstrapError::Lacks`] if it is malformed.
 pub fn key_of(kept: &str) -> Result<SigningKey, GenesisError> {
     let seed = strongbox::unlock(kept).map_err(|why| GenesisError::Locked("unlocked here", why))?;
     let mut bytes = [0; 32];
@@ -526,20 +541,20 @@ pub fn key_of(kept: &str) -> Result<SigningKey, GenesisError> {
     Ok(SigningKey::from_bytes(&bytes))
 }
 
-/// Returns the cluster of an identity.
+/// Returns the cluster id of an identity.
 ///
 /// # Errors
-/// [`GenesisError::Lacks`].
+/// Returns [`BootstrapError::Lacks`] if the id is malformed.
 pub fn cluster_of(identity: &Identity) -> Result<ClusterId, GenesisError> {
     let mut bytes = [0; 32];
     hex::decode_to_slice(&identity.cluster, &mut bytes).map_err(|_| GenesisError::Lacks("cluster"))?;
     Ok(ClusterId(bytes))
 }
 
-/// Tells whether settings that were given are those of a cluster.
+/// Checks that explicitly configured ranges match those of the cluster being joined.
 ///
 /// # Errors
-/// [`GenesisError::Other`]'s sentence, for one that joins.
+/// Returns a message that names the conflicting flag.
 pub fn agree(config: &Config, settings: &ClusterSettings) -> Result<(), String> {
     let check = |what: &str, given: Option<Ipv4Net>, theirs: Ipv4Net| match given {
         Some(given) if given != theirs => {

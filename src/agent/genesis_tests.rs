@@ -1,4 +1,4 @@
-//! What a data folder becomes at a start, whole or damaged.
+//! Tests of bootstrap from intact and damaged data directories.
 
 use super::*;
 use crate::config::Settings;
@@ -23,7 +23,7 @@ fn members(genesis: &Genesis) -> Members {
     Members::of(genesis.cluster, genesis.registers.values().map(|r| r.value.as_slice()))
 }
 
-/// A machine that the founder of `first` admits. Returns its files.
+/// Joins a new machine to the cluster of `first` and returns its files.
 fn join(first: &Genesis, name: &str) -> MemoryFiles {
     let mut files = MemoryFiles::default();
     let key = draft(&mut files, first.cluster, KeyPlace::File).unwrap();
@@ -72,7 +72,7 @@ fn a_start_on_a_full_disk_runs_on_what_is_there_and_owes_its_vote() {
     assert!(!third.owed && third.vote.incarnation > first.vote.incarnation);
     let nothing = MemoryFiles::default();
     nothing.fail_after(0);
-    assert!(load(&mut nothing.clone(), &config("n1"), WALL).is_err(), "no cluster is founded on a full disk");
+    assert!(load(&mut nothing.clone(), &config("n1"), WALL).is_err(), "no cluster is created on a full disk");
 }
 
 #[test]
@@ -94,7 +94,7 @@ fn a_restart_keeps_the_identity_and_raises_the_incarnation() {
     assert_eq!(first.node_id(), second.node_id());
     assert_eq!(first.identity.authority, second.identity.authority);
     assert_eq!(first.registers, second.registers);
-    assert!(second.vote.incarnation > first.vote.incarnation, "the clock stands still");
+    assert!(second.vote.incarnation > first.vote.incarnation, "even though the clock has not advanced");
 }
 
 #[test]
@@ -112,7 +112,7 @@ fn a_crash_at_any_point_of_the_founding_leaves_a_folder_that_starts() {
             return;
         }
     }
-    panic!("the founding takes more than 60 steps");
+    panic!("cluster creation takes more than 60 steps");
 }
 
 #[test]
@@ -303,7 +303,7 @@ fn a_founder_that_has_lost_all_but_its_log_goes_on_if_it_is_alone_there() {
     let mut files = MemoryFiles::default();
     start(&mut files, "n1");
     lose(&mut files);
-    assert!(start(&mut files, "n1").vote.ballot.unwrap().voters.members.is_empty(), "there are others");
+    assert!(start(&mut files, "n1").vote.ballot.unwrap().voters.members.is_empty(), "other nodes have written records");
 }
 
 #[test]
@@ -311,7 +311,7 @@ fn the_ca_key_is_encrypted_while_the_machines_key_is_in_a_credential() {
     let config = crate::config::Settings::default().complete("n1").unwrap();
     let Genesis { mut identity, key, .. } = load(&mut MemoryFiles::default(), &config, WALL).unwrap();
     let clear = identity.authority_key.clone();
-    // As an earlier build left it.
+    // Simulate an identity written by an older build.
     identity.key = "host:credential".into();
     assert!(protect_keys(&mut identity, &key, None).unwrap());
     assert!(!serde_json::to_string(&identity).unwrap().contains("PRIVATE KEY"));

@@ -1,35 +1,36 @@
-//! Gives memory that is not needed any more back to the system.
+//! Returns unused heap memory to the operating system.
 //!
-//! The C library keeps what is freed: it has up to eight pools a core, gives back only what is free at a pool's end, and after one
-//! large buffer keeps the others too. So there are few pools, large buffers are the system's own, and all pages that hold
-//! nothing are given back while the agent grows, and for a while afterwards.
+//! glibc holds on to freed memory: it has up to eight arenas per core, trims only the free space at the end of an
+//! arena, and raises its mmap threshold after the first large buffer is freed. This module limits the number of arenas,
+//! fixes the mmap threshold, and calls `malloc_trim` while the agent grows and for a while afterwards.
 
 // No crate wraps these calls.
 #![allow(unsafe_code)]
 
 use std::time::{Duration, Instant};
 
-/// How many pools there are for all threads.
+/// Number of malloc arenas shared by all threads.
 const POOLS: i32 = 2;
-/// Buffers of more bytes are the system's own.
+/// Allocations larger than this use `mmap`.
 const LARGE: i32 = 256 << 10;
-/// So much may be free at a pool's end before it is given back at once. Whoever sets one of the two sets both: the library
-/// adapts neither then, and less would have each large request take its pages anew.
+/// Free space allowed at the end of an arena before it is trimmed. Setting either threshold stops glibc from adapting
+/// both, so both are set. A lower value would make every large request fault its pages in again.
 const SPARE: i32 = 4 << 20;
-/// How often it is looked whether there may be something to give back.
+/// Minimum interval between checks for memory to release.
 const LOOK: Duration = Duration::from_secs(15);
-/// Meanwhile whoever allocates waits: a millisecond, or 100 in a heap of hundreds of MB. So it takes this part of the time at most.
+/// Ratio of waiting time to trimming time. A trim blocks allocations for about 1 ms, or 100 ms with a heap of hundreds
+/// of MB.
 const SHARE: u32 = 1_000;
-/// Growth of so many pages is worth a round.
+/// Growth in resident pages that triggers a trim.
 const GROWN: usize = 512;
-/// So many more follow: what a load leaves is freed bit by bit.
+/// Number of further trims after growth, because memory is freed gradually after a load spike.
 const MORE: u32 = 12;
-/// After so many looks without one there is a round all the same.
+/// Number of idle checks after which a trim runs anyway.
 const RESTS: u32 = 20;
 
-/// Sets the C library's allocator up, and has it give back what is free from now on. To be called while there is one thread.
+/// Configures glibc's allocator and starts the trimming thread. Must be called while the process is single-threaded.
 pub fn give_back() {
-    // SAFETY: no other thread is there yet that could allocate meanwhile.
+    // SAFETY: no other thread exists yet that could allocate concurrently.
     unsafe {
         nix::libc::mallopt(nix::libc::M_ARENA_MAX, POOLS);
         nix::libc::mallopt(nix::libc::M_MMAP_THRESHOLD, LARGE);
@@ -41,25 +42,25 @@ pub fn give_back() {
             std::thread::sleep(wait);
             if rounds.is_due(resident()) {
                 let began = Instant::now();
-                // SAFETY: it may be called by any thread at any time.
+                // SAFETY: `malloc_trim` is thread-safe.
                 unsafe { nix::libc::malloc_trim(0) };
                 wait = LOOK.max(began.elapsed() * SHARE);
                 rounds.least = resident();
             }
         }
     };
-    // Without the thread all goes on, with more memory.
+    // If the thread cannot be spawned, the agent only uses more memory.
     let _ = std::thread::Builder::new().name("heap".into()).spawn(rounds);
 }
 
-/// When to give back.
+/// Decides when to trim.
 #[derive(Default)]
 struct Rounds {
-    /// How many pages there were after the last round.
+    /// Resident pages after the last trim.
     least: usize,
-    /// How many rounds follow without growth.
+    /// Number of follow-up trims remaining.
     more: u32,
-    /// How many looks there were since the last round.
+    /// Number of checks since the last trim.
     rested: u32,
 }
 
@@ -73,7 +74,7 @@ impl Rounds {
     }
 }
 
-/// Returns how many pages the process has in memory; 0 if nobody says.
+/// Returns the number of resident pages of this process, or 0 if unknown.
 fn resident() -> usize {
     let text = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
     text.split(' ').nth(1).and_then(|pages| pages.parse().ok()).unwrap_or_default()

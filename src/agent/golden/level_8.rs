@@ -1,4 +1,5 @@
-//! The formats that came with level 8: a proved join token, a removal with its manifest, and a worker's key grant.
+//! The formats added in level 8: a join token with proof of possession, a removal with its manifest, and a worker's key
+//! grant.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -21,7 +22,7 @@ fn ring_and_secrets() -> (Ring, BTreeSet<String>) {
     (Ring { seals: vec![Seal([5; 32])], ..Ring::default() }, ["shop/till".to_owned()].into())
 }
 
-/// Adds them to the corpus, after the rest is written.
+/// Adds the level 8 files to the corpus. Must run after the rest has been written.
 pub fn write() {
     let to = corpus(crate::features::LEVEL);
     let token = Token::parse(&fs::read_to_string(to.join("token")).unwrap()).unwrap();

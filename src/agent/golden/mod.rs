@@ -1,7 +1,7 @@
-//! The golden corpus: what earlier builds wrote must mean the same to this one, for good.
+//! Golden tests for backward compatibility: data written by any earlier build must always mean the same to this one.
 //!
-//! `tests/golden/LEVEL` holds small files as a build of that feature level wrote them. Files are added, never changed:
-//! when a format grows, [`regenerate`] writes the corpus of the new level beside the old ones.
+//! `tests/golden/LEVEL` holds small files as written by a build of that feature level. Files are added but never
+//! changed: when a format is extended, [`regenerate`] writes the corpus of the new level next to the old ones.
 
 mod level_8;
 mod read;
@@ -11,10 +11,10 @@ use std::path::PathBuf;
 
 use crate::time::{Mono, Now, Wall};
 
-/// The moment at which everything in the corpus was written.
+/// The timestamp of everything in the corpus.
 const WALL: Wall = Wall(1_763_900_000_000_000);
 
-/// The folder of a level.
+/// Returns the corpus directory of a feature level.
 fn corpus(level: u32) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(format!("tests/golden/{level}"))
 }
@@ -24,7 +24,7 @@ fn now() -> Now {
 }
 
 #[test]
-#[ignore = "writes tests/golden: for a level that has none yet"]
+#[ignore = "writes tests/golden: run it for a level that has no corpus yet"]
 fn regenerate() {
     write::corpus();
     level_8::write();

@@ -24,10 +24,10 @@ use crate::trust::{Member, Members, Removal, Role, Token};
 
 use super::{WALL, corpus, now};
 
-/// Every level of which there is a corpus.
+/// The feature levels that have a corpus.
 const LEVELS: [u32; 7] = [1, 3, 4, 5, 6, 7, 8];
 
-/// The name of the file that holds a record of this kind.
+/// Returns the corpus file name for a record of this kind.
 pub fn record_name(record: &Record) -> String {
     match &record.body {
         Body::Change { birth, .. } => if birth.is_some() { "Birth" } else { "Change" }.to_owned(),
@@ -36,7 +36,7 @@ pub fn record_name(record: &Record) -> String {
     }
 }
 
-/// The name of the file that holds a message of this kind.
+/// Returns the corpus file name for a message of this kind.
 pub fn message_name(message: &Message) -> String {
     let text = format!("{message:?}");
     match message {
@@ -80,7 +80,7 @@ fn names(folder: &Path) -> Vec<String> {
     names
 }
 
-/// A copy of a data folder in memory, so that the corpus stays as it is.
+/// Copies a data directory into memory, so that tests do not modify the corpus.
 fn copy(folder: &Path) -> MemoryFiles {
     let mut files = MemoryFiles::default();
     for name in names(folder).iter().filter(|name| folder.join(name).is_file()) {
@@ -95,7 +95,7 @@ fn config() -> Config {
     Settings::default().complete("n1").unwrap()
 }
 
-/// Whether all that is in `old` is in `new`; a later version may add fields of its own.
+/// Returns whether `new` contains everything in `old`. A later version may add fields.
 fn holds(new: &Value, old: &Value) -> bool {
     match (new, old) {
         (Value::Object(new), Value::Object(old)) => {

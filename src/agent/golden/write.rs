@@ -34,7 +34,7 @@ use crate::{membership, trust};
 
 use super::{WALL, now};
 
-/// Writes all of it, over what may be there.
+/// Writes the corpus, replacing any existing one for this level.
 pub fn corpus() {
     let to = super::corpus(features::LEVEL);
     let _ = fs::remove_dir_all(&to);
@@ -123,7 +123,7 @@ fn template(image: &str) -> Value {
         {"name": "web", "image": image, "ports": [{"containerPort": 53, "protocol": "UDP"}, {"containerPort": 53}]}]}})
 }
 
-/// A small cluster's state; writes what it shows. Returns its records.
+/// Builds a small cluster state, writes its objects to `objects.json`, and returns its records.
 fn state(genesis: &Genesis, to: &Path) -> Vec<Vec<u8>> {
     let mut store = empty(genesis);
     let mut records = Vec::new();
@@ -175,7 +175,7 @@ fn state(genesis: &Genesis, to: &Path) -> Vec<Vec<u8>> {
     commit(&mut store, Author::Client, Change::Delete { key: shop(&kinds::CONFIG_MAP, "held"), options });
     commit(&mut store, Author::Client, Change::Remove { key: shop(&kinds::CONFIG_MAP, "gone"), when });
     flush(&mut store, &mut records);
-    // What leads the store then: a history is cut, a tombstone sealed, and a caretaker decides.
+    // Leader-side operations: compact a history, close a batch of tombstones, and make caretaker decisions.
     let uid = store.snapshot().get(&shop(&kinds::DEPLOYMENT, "web")).unwrap().uid;
     assert!(store.cut(now(), Overgrown { uid, epoch: 1, changes: 2 }));
     store.seal(now()).unwrap();
@@ -198,7 +198,7 @@ fn write_log(to: &Path, records: &[Vec<u8>]) {
     log.sync().unwrap();
 }
 
-/// One file a kind of record.
+/// Writes one file per kind of record.
 fn write_records(to: &Path, genesis: &Genesis, records: &[Vec<u8>]) {
     let mut files: BTreeMap<String, Vec<u8>> = BTreeMap::new();
     for raw in records {
@@ -218,7 +218,7 @@ fn write_records(to: &Path, genesis: &Genesis, records: &[Vec<u8>]) {
     }
 }
 
-/// One file a kind of message.
+/// Writes one file per kind of message.
 fn write_frames(to: &Path, genesis: &Genesis) {
     let mut messages = elections(genesis);
     let numbers: gossip::Numbers = [(NodeId([3; 32]), (1, 9))].into();
@@ -335,7 +335,7 @@ impl Holdings for Held {
     }
 }
 
-/// Everything that members of which each lacks what the others have say to each other.
+/// Returns every gossip message exchanged by members that each start with different records.
 fn gossiping() -> Vec<gossip::Message> {
     let count = 12;
     let key = |n: u8| ed25519_dalek::SigningKey::from_bytes(&[n + 1; 32]);
@@ -369,7 +369,7 @@ fn gossiping() -> Vec<gossip::Message> {
             }
         }
         if round == 200 {
-            // Nobody has these.
+            // Announce records that no member has.
             let numbers = [(NodeId([77; 32]), (1, 3))].into();
             inputs.push((0, gossip::Input::Heard { from: id(1), numbers }));
             let raw = machines[2].2.write(Draft::Told(Uid([1; 16]), 100, &[]));

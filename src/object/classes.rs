@@ -1,8 +1,7 @@
-//! What a new pod takes from the classes that it names: from a PriorityClass how important it is, from a RuntimeClass what it
-//! costs besides and where it may run. The rules and words are those of upstream's admission plugins `Priority` and
-//! `RuntimeClass`.
+//! The `Priority` and `RuntimeClass` admission plugins, with upstream's rules and messages. A new pod gets its priority
+//! from its PriorityClass, and its overhead and scheduling constraints from its RuntimeClass.
 //!
-//! A pod keeps what it got: classes that change or go later change no pod.
+//! The values are copied at creation: changing or deleting a class later does not affect existing pods.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +10,7 @@ use serde_json::{Map, Value, json};
 use super::kinds::{PRIORITY_CLASS, RUNTIME_CLASS};
 use super::{Kind, Quantity};
 
-/// The PriorityClasses that every cluster has: name, value, and what they are for.
+/// The built-in PriorityClasses: name, value and description.
 pub const BUILT_IN: [(&str, i64, &str); 2] = [
     (
         "system-cluster-critical",
@@ -25,17 +24,17 @@ pub const BUILT_IN: [(&str, i64, &str); 2] = [
     ),
 ];
 
-/// Whether a pod may have others make room for it, if nobody says.
+/// The default `preemptionPolicy`.
 const MAY_PREEMPT: &str = "PreemptLowerPriority";
 
-/// What is said of a value that is not the class's.
+/// Part of the error for a pod whose value differs from its PriorityClass.
 const COMPUTED: &str = "must not be provided in pod spec; priority admission controller computed";
 
-/// Where classes are looked up.
+/// Lookup functions for PriorityClasses and RuntimeClasses.
 pub struct Classes<'a> {
     /// Finds a class by its kind and name.
     pub named: &'a dyn Fn(&'static Kind, &str) -> Option<Value>,
-    /// Lists the PriorityClasses. They are few, and only pods that name none ask.
+    /// Lists the PriorityClasses. There are few, and this is called only for pods without a `priorityClassName`.
     pub priorities: &'a dyn Fn() -> Vec<Value>,
 }
 
@@ -45,24 +44,24 @@ impl std::fmt::Debug for Classes<'_> {
     }
 }
 
-/// Returns a PriorityClass that every cluster has. It counts whether or not its object has been made yet.
+/// Returns a built-in PriorityClass. It applies even if its object has not been created yet.
 pub fn built_in(name: &str) -> Option<Value> {
     let (name, value, description) = BUILT_IN.into_iter().find(|(known, ..)| *known == name)?;
     Some(json!({"apiVersion": "scheduling.k8s.io/v1", "kind": "PriorityClass", "metadata": {"name": name},
         "value": value, "description": description, "preemptionPolicy": MAY_PREEMPT}))
 }
 
-/// Writes into a new pod what its classes say.
+/// Applies the PriorityClass and RuntimeClass to a new pod.
 ///
 /// # Errors
-/// Why the pod is forbidden: a class that is not there, or values that are not its class's.
+/// The reason the pod is forbidden: a class does not exist, or the pod's values conflict with it.
 pub fn fill(pod: &mut Value, classes: &Classes<'_>) -> Result<(), String> {
     let Some(spec) = pod.get_mut("spec").and_then(Value::as_object_mut) else { return Ok(()) };
     priority(spec, classes)?;
     runtime(spec, classes)
 }
 
-/// Finds the PriorityClass of pods that name none. If two sides of a cut have each made one, the lower value counts.
+/// Returns the `globalDefault` PriorityClass. If both sides of a partition created one, the lower value wins.
 pub fn default_class(classes: Vec<Value>) -> Option<Value> {
     let defaults = classes.into_iter().filter(|class| class["globalDefault"] == true);
     defaults.min_by_key(|class| class["value"].as_i64().unwrap_or_default())
@@ -179,7 +178,7 @@ mod tests {
         let mut pod = json!({ "spec": spec });
         fill(&mut pod, &Classes { named: &named, priorities: &priorities })?;
         let again = fill(&mut pod.clone(), &Classes { named: &named, priorities: &priorities });
-        assert_eq!(again, Ok(()), "what was filled in may be said again");
+        assert_eq!(again, Ok(()), "an admitted pod must pass admission again");
         Ok(pod["spec"].take())
     }
 

@@ -1,4 +1,5 @@
-//! What users say about the copies of a volume: in annotations of its claim, or without the prefix in parameters of its class.
+//! Volume replication settings, read from a claim's annotations or, without the prefix, from its StorageClass's
+//! parameters.
 
 use std::time::Duration;
 
@@ -6,25 +7,25 @@ use serde_json::Value;
 
 use super::{Selector, cel};
 
-/// The provisioner of folders on nodes' own disks.
+/// Provisioner of directories on the nodes' local disks.
 pub const LOCAL: &str = "local.skein.dev";
-/// The provisioner of folders on an NFS server.
+/// Provisioner of directories on an NFS server.
 pub const NFS: &str = "nfs.skein.dev";
-/// What stands before the [`SETTINGS`] in annotations.
+/// Prefix of the [`SETTINGS`] when used as annotations.
 pub const PREFIX: &str = "skein.dev/";
-/// What can be said.
+/// Names of the supported settings.
 pub const SETTINGS: [&str; 4] = ["copies", "copy-every", "copies-on", "when-lost"];
 
-/// What is wished for one volume.
+/// The replication policy of one volume.
 #[derive(Clone, Debug)]
 pub struct Wish {
-    /// On how many other nodes it is kept.
+    /// Number of replicas on other nodes, 0 to 4.
     pub copies: usize,
-    /// How long it is between two rounds.
+    /// Interval between syncs.
     pub every: Duration,
-    /// Which nodes may have a copy.
+    /// Selector for the nodes that may hold a replica.
     pub on: Selector,
-    /// How long after its node is lost a copy takes its place; `None`: when somebody says so.
+    /// Delay between losing the primary node and promoting a replica; `None` means manual promotion only.
     pub promote_after: Option<Duration>,
 }
 
@@ -35,7 +36,7 @@ impl Default for Wish {
 }
 
 impl Wish {
-    /// Reads it. The claim's word stands over that of its class; what validation would refuse counts as not said.
+    /// Parses the policy. Claim annotations override class parameters, and invalid values are ignored.
     pub fn of(annotations: &Value, parameters: &Value) -> Self {
         let mut wish = Self::default();
         for name in SETTINGS {
@@ -47,10 +48,10 @@ impl Wish {
         wish
     }
 
-    /// Takes one setting.
+    /// Applies one setting.
     ///
     /// # Errors
-    /// What its value must be.
+    /// A description of the valid values, or of the valid names if `name` is unknown.
     pub fn set(&mut self, name: &str, text: &str) -> Result<(), &'static str> {
         match name {
             "copies" => self.copies = text.parse().ok().filter(|n| *n <= 4).ok_or("must be a number from 0 to 4")?,
@@ -61,7 +62,7 @@ impl Wish {
                 let after = text.strip_prefix("promote-after=").and_then(span);
                 self.promote_after = Some(after.ok_or("must be wait, or promote-after= and a duration such as 10m")?);
             }
-            _ => return Err("is none of copies, copy-every, copies-on, when-lost"),
+            _ => return Err("must be one of copies, copy-every, copies-on, when-lost"),
         }
         Ok(())
     }

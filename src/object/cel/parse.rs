@@ -1,13 +1,14 @@
-//! Reads an expression. How deep it is nested is bounded, so that whoever walks it has room to.
+//! A recursive-descent parser for CEL. Nesting depth is limited, so that walking the syntax tree cannot overflow the
+//! stack.
 
 use super::expr::{Call, Expr, How, Index, Literal, Name, Op, Select, is_reserved, unescape};
 use super::macros::expanded;
 use super::token::{Token, Word, tokens};
 
-/// How deep an expression may be nested, `a.b.c` counted as three.
+/// Maximum depth of the syntax tree; `a.b.c` has depth three.
 const MAX_DEPTH: usize = 100;
 
-/// What stands between values, those that bind least first.
+/// Binary operators by precedence level, lowest first.
 const LEVELS: &[&[(&str, Op)]] = &[
     &[
         ("==", Op::Equal),
@@ -22,10 +23,10 @@ const LEVELS: &[&[(&str, Op)]] = &[
     &[("*", Op::Multiply), ("/", Op::Divide), ("%", Op::Modulo)],
 ];
 
-/// Where an expression is wrong, and why.
+/// A syntax error: the character offset and the message.
 pub type Wrong = (usize, String);
 
-/// An expression and how deep it is nested.
+/// An expression and its nesting depth.
 struct Part {
     expr: Expr,
     depth: usize,
@@ -39,10 +40,10 @@ impl Part {
 
 type Parsed = Result<Part, Wrong>;
 
-/// Reads an expression.
+/// Parses a CEL expression.
 ///
 /// # Errors
-/// Where it is wrong, and why.
+/// The character offset and message of the first syntax error.
 pub fn parse(text: &str) -> Result<Expr, Wrong> {
     let tokens = tokens(text).map_err(|(at, why)| (at, format!("Syntax error: {why}")))?;
     let mut parser = Parser { tokens, at: 0, depth: 0 };
@@ -56,7 +57,7 @@ pub fn parse(text: &str) -> Result<Expr, Wrong> {
 struct Parser {
     tokens: Vec<Token>,
     at: usize,
-    /// How many brackets are open.
+    /// Current recursion depth of `expression`, which each bracket increases.
     depth: usize,
 }
 
@@ -71,7 +72,7 @@ impl Parser {
 
     fn next(&mut self) -> Word {
         let word = self.peek().clone();
-        // The last word is the end, which stays.
+        // Never advance past the final end-of-input token.
         self.at = (self.at + 1).min(self.tokens.len() - 1);
         word
     }
@@ -99,7 +100,7 @@ impl Parser {
         (self.place(), format!("Syntax error: mismatched input '{found}' expecting {wanted}"))
     }
 
-    /// Puts parts together, unless that is nested too deep.
+    /// Wraps `expr`, whose children have the given `depths`. Fails if the result is deeper than `MAX_DEPTH`.
     fn above(&self, depths: impl IntoIterator<Item = usize>, expr: Expr) -> Parsed {
         let depth = 1 + depths.into_iter().max().unwrap_or_default();
         if depth > MAX_DEPTH {
@@ -111,7 +112,7 @@ impl Parser {
     fn expression(&mut self) -> Parsed {
         self.depth += 1;
         if self.depth > MAX_DEPTH / 2 {
-            return Err((self.place(), format!("more than {} brackets are open", MAX_DEPTH / 2)));
+            return Err((self.place(), format!("brackets are nested more than {} levels deep", MAX_DEPTH / 2)));
         }
         let condition = self.any()?;
         let part = if self.takes("?") {
@@ -169,7 +170,7 @@ impl Parser {
         }
     }
 
-    /// A value with any number of `!` or `-` before it; two of them are none.
+    /// Parses an operand with any number of leading `!` or `-`. Pairs of them cancel out.
     fn signed(&mut self) -> Parsed {
         for (sign, outer) in [("!", Expr::Not as fn(Box<Expr>) -> Expr), ("-", Expr::Minus)] {
             let mut odd = false;
@@ -262,7 +263,7 @@ impl Parser {
         self.above(depths, Expr::Map(found))
     }
 
-    /// What follows a value: members, elements, methods.
+    /// Parses the postfix operations after an operand: field selections, indexes and method calls.
     fn members(&mut self, mut part: Part) -> Parsed {
         loop {
             let at = self.place();
@@ -291,7 +292,7 @@ impl Parser {
         }
     }
 
-    /// A call whose bracket is open.
+    /// Parses a call whose opening parenthesis has been consumed.
     fn call(&mut self, at: usize, name: String, target: Option<Part>) -> Parsed {
         let (mut args, mut depths) = (Vec::new(), Vec::new());
         while !self.takes(")") {
@@ -314,7 +315,7 @@ impl Parser {
 mod tests {
     use super::*;
 
-    /// Writes an expression with a bracket around each pair.
+    /// Formats an expression with parentheses around each binary operation.
     fn shape(expr: &Expr) -> String {
         let all = |all: &[Expr], sign: &str| all.iter().map(shape).collect::<Vec<_>>().join(sign);
         match expr {
@@ -347,8 +348,8 @@ mod tests {
             ("a.b in c.d", "(a.b In c.d)"),
             ("-1 - -a", "(-1 Subtract -a)"),
             ("!!a && --a < 1", "(a && (a Less 1))"),
-            ("a.all(x, x > 1)", "All(x of a: (x More 1))"),
-            ("a.existsOne(i, x, x > i)", "ExistsOne(i, x of a: (x More i))"),
+            ("a.all(x, x > 1)", "All(x of a: (x Greater 1))"),
+            ("a.existsOne(i, x, x > i)", "ExistsOne(i, x of a: (x Greater i))"),
             ("a.map(x, x.b, x)", "Map(x of a: x)"),
             ("-9223372036854775808", "-9223372036854775808"),
         ] {
@@ -381,6 +382,6 @@ mod tests {
             let text = format!("a{}", more.repeat(50_000));
             assert!(parse(&text).is_err(), "{more}");
         }
-        assert!(parse(&format!("a{}", " && a".repeat(5_000))).is_ok(), "a long row is not deep");
+        assert!(parse(&format!("a{}", " && a".repeat(5_000))).is_ok(), "a long && chain does not count as nesting");
     }
 }

@@ -1,5 +1,5 @@
-//! Computes an expression. Each step costs, and so does what a step looks at and makes: an expression ends when its budget is
-//! spent, however large what it is about.
+//! The CEL interpreter. Every step is charged to a cost budget, as is the data that it reads and allocates, so
+//! evaluation is bounded however large the input is.
 
 use std::collections::BTreeMap;
 
@@ -9,17 +9,17 @@ use super::functions;
 use super::value::{Map, Text, Val, compare, same};
 use crate::object::custom::Pattern;
 
-/// An expression being computed.
+/// The state of one CEL evaluation.
 pub struct Run<'a, 'b> {
-    /// What names stand for, the innermost last.
+    /// Names in scope with their values, innermost last.
     pub names: Vec<(&'a str, Val<'a>)>,
-    /// The forms of texts that are written in the expression.
+    /// Precompiled regular expression literals, by source text.
     pub patterns: &'a BTreeMap<String, Pattern>,
     pub budget: &'b mut Budget,
 }
 
 impl<'a> Run<'a, '_> {
-    /// Computes an expression.
+    /// Evaluates an expression.
     pub fn value(&mut self, expr: &'a Expr) -> Answer<'a> {
         self.budget.spend(1)?;
         match expr {
@@ -75,7 +75,7 @@ impl<'a> Run<'a, '_> {
         }
     }
 
-    /// Pays for what was read: bytes are decoded each time.
+    /// Charges for reading a value. Only bytes cost anything, because they are decoded on every access.
     pub(super) fn pay(&mut self, found: Option<&Val<'a>>) -> Result<(), Fault> {
         if let Some(Val::Bytes(bytes)) = found { self.budget.spend(bytes.len() as u64 / 10) } else { Ok(()) }
     }
@@ -102,7 +102,7 @@ impl<'a> Run<'a, '_> {
         if optional { Ok(Val::optional(found.ok())) } else { found.map_err(Fault::Error) }
     }
 
-    /// Returns what stands in a list or a map: nothing if it is marked and is nothing.
+    /// Evaluates an element of a list or map literal. Returns `None` if it is marked with `?` and is an empty optional.
     fn element(&mut self, marked: bool, expr: &'a Expr) -> Result<Option<Val<'a>>, Fault> {
         match (marked, self.value(expr)?) {
             (true, Val::Optional(value)) => Ok(value.map(|value| (*value).clone())),
@@ -130,7 +130,8 @@ impl<'a> Run<'a, '_> {
         Ok(Val::map(found))
     }
 
-    /// Computes a row of conditions, of which one that is `decisive` decides, whatever others come to.
+    /// Evaluates an `&&` or `||` chain. An operand equal to `decisive` determines the result, even if other operands
+    /// fail.
     fn holds(&mut self, parts: &'a [Expr], decisive: bool) -> Answer<'a> {
         let mut fault = None;
         for part in parts {
@@ -149,7 +150,7 @@ impl<'a> Run<'a, '_> {
         self.budget.spend(effort(op, &left, &right))?;
         let ordered = |fits: fn(std::cmp::Ordering) -> bool| match compare(&left, &right) {
             Some(order) => Ok(Val::Bool(fits(order))),
-            // Numbers that are none have no order.
+            // NaN is unordered.
             None if matches!((&left, &right), (Val::Double(_), _) | (_, Val::Double(_))) => Ok(Val::Bool(false)),
             None => no_overload(),
         };
@@ -194,7 +195,7 @@ impl<'a> Run<'a, '_> {
     }
 }
 
-/// Returns what an operator costs.
+/// Returns the cost of applying `op` to these operands.
 fn effort(op: Op, left: &Val<'_>, right: &Val<'_>) -> u64 {
     match (left, right) {
         (Val::Text(a), Val::Text(b)) if op == Op::Add => (a.len() + b.len()) as u64 / 10,
@@ -202,7 +203,7 @@ fn effort(op: Op, left: &Val<'_>, right: &Val<'_>) -> u64 {
         (Val::List(a), Val::List(b)) if op == Op::Add => (a.len() + b.len()) as u64,
         (Val::Text(a), Val::Text(b)) => a.len().min(b.len()) as u64 / 10,
         (Val::Bytes(a), Val::Bytes(b)) => a.len().min(b.len()) as u64 / 10,
-        // Those of different lengths are told apart at once.
+        // Collections of different lengths compare unequal in constant time.
         (Val::List(a), Val::List(b)) if a.len() == b.len() => left.weight(),
         (Val::Map(a), Val::Map(b)) if a.len() == b.len() => left.weight() + right.weight(),
         (Val::Optional(_), Val::Optional(_)) => left.weight(),
@@ -210,7 +211,7 @@ fn effort(op: Op, left: &Val<'_>, right: &Val<'_>) -> u64 {
     }
 }
 
-/// Returns what it costs to find a key.
+/// Returns the cost of a key lookup in `map`.
 fn search(map: &Map<'_>) -> u64 {
     if matches!(map, Map::Made(_)) { map.len() as u64 } else { 1 }
 }
@@ -236,7 +237,7 @@ fn minus<'a>(value: &Val<'a>) -> Answer<'a> {
     }
 }
 
-/// Returns the sort of values that a name stands for.
+/// Returns the type value for a type name such as `int`.
 pub fn type_named<'a>(name: &str) -> Option<Val<'a>> {
     const TYPES: &[&str] =
         &["bool", "bytes", "double", "int", "list", "map", "null_type", "string", "type", "uint", "optional_type"];

@@ -1,4 +1,4 @@
-//! Expressions and what they come to.
+//! Tests of CEL evaluation.
 
 use serde_json::{Value, json};
 
@@ -209,8 +209,8 @@ fn an_expression_ends_when_its_budget_is_spent() {
     }
 }
 
-/// Rules of the shapes that definitions of widespread operators have: forks by a type, fields that come together, elements that
-/// are told apart by several fields of which some may be missing, patterns.
+/// Covers rule patterns from the CRDs of popular operators: branching on a type, co-required fields, uniqueness over
+/// several optional fields, and regular expressions.
 #[test]
 fn rules_as_operators_write_them_are_understood() {
     let pipe = json!({"stages": [{"from": {"sort": "Bucket", "name": "/raw"}}], "sinks": [{"sort": "Copy", "copy": {

@@ -1,13 +1,13 @@
-//! Moments and durations, as expressions have them.
+//! CEL timestamps and durations.
 
 use jiff::tz::{Offset, TimeZone};
 use jiff::{Timestamp, Zoned};
 
-/// The units of a duration, and how many nanoseconds each has; longer names stand before those that they begin with.
+/// Duration units and their lengths in nanoseconds. A name precedes any name that is a prefix of it.
 const UNITS: &[(&str, f64)] =
     &[("ns", 1.0), ("us", 1e3), ("µs", 1e3), ("μs", 1e3), ("ms", 1e6), ("s", 1e9), ("m", 60e9), ("h", 3_600e9)];
 
-/// Reads a duration as Go writes it, `1h30m`, in nanoseconds.
+/// Parses a Go duration such as `1h30m` into nanoseconds.
 pub fn span(text: &str) -> Option<i64> {
     let (sign, mut rest) = match text.strip_prefix(['-', '+']) {
         Some(rest) => (if text.starts_with('-') { -1.0 } else { 1.0 }, rest),
@@ -27,11 +27,11 @@ pub fn span(text: &str) -> Option<i64> {
         total += number.parse::<f64>().ok()? * nanos;
         rest = &after[unit.len()..];
     }
-    #[allow(clippy::cast_possible_truncation, reason = "it is looked at before")]
+    #[allow(clippy::cast_possible_truncation, reason = "the range is checked first")]
     (total < 9.2e18).then(|| (sign * total).round() as i64)
 }
 
-/// Says why a text is no duration, in the words of Go's `time.ParseDuration`.
+/// Returns the error that Go's `time.ParseDuration` gives for the invalid duration `text`.
 pub fn why_no_span(text: &str) -> String {
     let is_number = |c: char| c.is_ascii_digit() || c == '.';
     let mut rest = text.strip_prefix(['-', '+']).unwrap_or(text);
@@ -49,13 +49,13 @@ pub fn why_no_span(text: &str) -> String {
     format!("invalid duration {text:?}")
 }
 
-/// Writes a duration: `5400s`.
-#[allow(clippy::cast_precision_loss, reason = "so it is upstream")]
+/// Formats a duration in seconds: `5400s`.
+#[allow(clippy::cast_precision_loss, reason = "matches upstream")]
 pub fn written(nanos: i64) -> String {
     format!("{}s", nanos as f64 / 1e9)
 }
 
-/// Returns a part of a moment, at UTC or a zone that is written as its offset.
+/// Returns the timestamp component for the accessor `name`, in UTC or in a zone given as a fixed offset.
 pub fn part(time: Timestamp, name: &str, zone: Option<&str>) -> Result<i64, String> {
     let zoned: Zoned = time.to_zoned(match zone {
         None | Some("UTC" | "") => TimeZone::UTC,
@@ -75,14 +75,14 @@ pub fn part(time: Timestamp, name: &str, zone: Option<&str>) -> Result<i64, Stri
     })
 }
 
-/// `+02:00`.
+/// Parses a UTC offset such as `+02:00`.
 fn offset(zone: &str) -> Option<Offset> {
     let (hours, minutes) = zone.strip_prefix(['+', '-']).unwrap_or(zone).split_once(':')?;
     let seconds = hours.parse::<i32>().ok()?.checked_mul(3_600)? + minutes.parse::<u8>().map(i32::from).ok()? * 60;
     Offset::from_seconds(if zone.starts_with('-') { -seconds } else { seconds }).ok()
 }
 
-/// Returns a duration in whole units.
+/// Converts a duration to the unit of the accessor `name`, truncating.
 pub fn whole(nanos: i64, name: &str) -> i64 {
     nanos
         / match name {

@@ -1,43 +1,43 @@
-//! The words of an expression.
+//! The CEL lexer.
 
-/// A word, and the character at which it begins.
+/// A token and the character offset at which it starts.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Token {
     pub at: usize,
     pub word: Word,
 }
 
-/// What a word is.
+/// The kind and value of a token.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Word {
-    /// A name.
+    /// An identifier or keyword.
     Name(String),
-    /// A whole number, without a sign.
+    /// The magnitude of an integer literal. The sign is a separate token.
     Int(u64),
-    /// A whole number that is marked as one without a sign.
+    /// An integer literal with the `u` suffix.
     Uint(u64),
-    /// Another number.
+    /// A floating-point literal.
     Double(f64),
-    /// A text.
+    /// A string literal.
     Text(String),
-    /// Bytes.
+    /// A bytes literal.
     Bytes(Vec<u8>),
-    /// An operator, or what stands between others.
+    /// An operator or punctuation.
     Sign(&'static str),
-    /// Nothing follows.
+    /// The end of the input.
     End,
 }
 
-/// Longer ones stand before those that they begin with.
+/// Operators and punctuation. A symbol precedes any symbol that is a prefix of it.
 const SIGNS: &[&str] = &[
     "&&", "||", "==", "!=", "<=", ">=", "[", "]", "{", "}", "(", ")", ".", ",", "-", "!", "?", ":", "+", "*", "/", "%",
     "<", ">",
 ];
 
-/// Takes a text apart.
+/// Splits an expression into tokens.
 ///
 /// # Errors
-/// Where it makes no sense, and why.
+/// The character offset and message of the first invalid token.
 pub fn tokens(text: &str) -> Result<Vec<Token>, (usize, String)> {
     let mut reader = Reader { text: text.chars().collect(), at: 0 };
     let mut found = Vec::new();
@@ -70,7 +70,7 @@ impl Reader {
         taken
     }
 
-    /// Passes over spaces and comments.
+    /// Skips whitespace and comments.
     fn skip(&mut self) {
         loop {
             self.take_while(char::is_whitespace);
@@ -99,7 +99,8 @@ impl Reader {
         Ok(Word::Sign(sign))
     }
 
-    /// Tells whether a quote begins here: whether it is raw, whether it holds bytes, and how long what marks that is.
+    /// Detects the start of a quoted literal. Returns whether it is raw, whether it is a bytes literal, and the length
+    /// of its prefix.
     fn quote(&self) -> Option<(bool, bool, usize)> {
         let (mut raw, mut bytes, mut length) = (false, false, 0);
         while let Some(c) = self.peek(length) {
@@ -125,8 +126,8 @@ impl Reader {
                 break;
             }
             match self.peek(0) {
-                None => return Err("the text does not end".into()),
-                Some('\n') if length == 1 => return Err("the text does not end on its line".into()),
+                None => return Err("unterminated string literal".into()),
+                Some('\n') if length == 1 => return Err("unterminated string literal at end of line".into()),
                 Some('\\') if !raw => self.escape(bytes, &mut found)?,
                 Some(c) => {
                     self.at += 1;
@@ -137,11 +138,11 @@ impl Reader {
         if bytes {
             return Ok(Word::Bytes(found));
         }
-        String::from_utf8(found).map(Word::Text).map_err(|_| "the text is no UTF-8".into())
+        String::from_utf8(found).map(Word::Text).map_err(|_| "string literal is not valid UTF-8".into())
     }
 
     fn escape(&mut self, bytes: bool, found: &mut Vec<u8>) -> Result<(), String> {
-        let c = self.peek(1).ok_or("the text does not end")?;
+        let c = self.peek(1).ok_or("unterminated string literal")?;
         self.at += 2;
         let simple = match c {
             'a' => '\u{7}',
@@ -165,7 +166,7 @@ impl Reader {
         Ok(())
     }
 
-    /// A character by its number, or a byte.
+    /// Decodes a numeric escape into a code point, or into a single byte if `byte` is set.
     fn code(&mut self, digits: usize, radix: u32, byte: bool, found: &mut Vec<u8>) -> Result<(), String> {
         let text: String = self.text[self.at..].iter().take(digits).collect();
         let bad = || format!("unable to unescape the number {text:?}");

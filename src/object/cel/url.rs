@@ -1,20 +1,20 @@
-//! URLs, as far as expressions look at them: what Go's `url.ParseRequestURI` takes.
+//! URL parsing for the CEL URL library. Accepts what Go's `url.ParseRequestURI` accepts.
 
-/// A URL, taken apart.
+/// A parsed URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Url {
-    /// `https`; empty for a path alone.
+    /// The scheme, such as `https`; empty for a bare path.
     pub scheme: String,
     /// The host with its port.
     pub host: String,
     /// The path.
     pub path: String,
-    /// What follows a question mark.
+    /// The query string, without the `?`.
     pub query: String,
 }
 
 impl Url {
-    /// Reads a URL, or a path that begins at the root.
+    /// Parses an absolute URL or an absolute path.
     pub fn of(text: &str) -> Option<Self> {
         if text.is_empty() || text.contains(|c: char| c.is_control() || c == ' ') {
             return None;
@@ -44,14 +44,14 @@ impl Url {
         found.port().bytes().all(|b| b.is_ascii_digit()).then_some(found)
     }
 
-    /// Returns the host without its port, and without the brackets of an address.
+    /// Returns the host without its port and without IPv6 brackets.
     pub fn hostname(&self) -> &str {
         let port = self.port();
         let name = if port.is_empty() { &*self.host } else { &self.host[..self.host.len() - port.len() - 1] };
         name.trim_end_matches(':').trim_matches(['[', ']'])
     }
 
-    /// Returns the port; empty if none is named.
+    /// Returns the port, or an empty string if there is none.
     pub fn port(&self) -> &str {
         let after = self.host.rfind(']').map_or(0, |at| at + 1);
         self.host[after..].rsplit_once(':').map_or("", |(_, port)| port)

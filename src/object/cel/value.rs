@@ -1,4 +1,4 @@
-//! What an expression deals with: JSON as it lies there, and what is made of it.
+//! CEL runtime values, which either borrow from the input JSON or own computed data.
 
 use std::cmp::Ordering;
 use std::net::IpAddr;
@@ -17,20 +17,20 @@ use crate::object::Quantity;
 use crate::object::custom::{Schema, Type};
 use crate::object::schema::ListType;
 
-/// A value.
+/// A CEL value.
 #[derive(Clone, Debug)]
 pub enum Val<'a> {
     /// `null`.
     Null,
     /// `true` or `false`.
     Bool(bool),
-    /// A whole number.
+    /// A signed integer.
     Int(i64),
-    /// A whole number without a sign.
+    /// An unsigned integer.
     Uint(u64),
-    /// Another number.
+    /// A floating-point number.
     Double(f64),
-    /// A text.
+    /// A string.
     Text(Text<'a>),
     /// Bytes.
     Bytes(Rc<[u8]>),
@@ -38,30 +38,30 @@ pub enum Val<'a> {
     List(List<'a>),
     /// A map, or an object.
     Map(Map<'a>),
-    /// A moment.
+    /// A timestamp.
     Time(Timestamp),
     /// A duration, in nanoseconds.
     Span(i64),
-    /// A value, or nothing.
+    /// An optional value.
     Optional(Option<Rc<Val<'a>>>),
-    /// What sort of value another is.
+    /// A type, by name.
     Type(&'static str),
-    /// An amount of a resource.
+    /// A resource quantity.
     Quantity(Quantity),
     /// A URL.
     Url(Rc<Url>),
-    /// An address.
+    /// An IP address.
     Address(IpAddr),
-    /// A range of addresses.
+    /// A CIDR range.
     Network(IpNet),
 }
 
-/// A text.
+/// A CEL string.
 #[derive(Clone, Debug)]
 pub enum Text<'a> {
-    /// One that is somewhere.
+    /// A string borrowed from the input or the expression.
     There(&'a str),
-    /// One that was made.
+    /// A computed string.
     Made(Rc<str>),
 }
 
@@ -76,17 +76,17 @@ impl Deref for Text<'_> {
     }
 }
 
-/// A list.
+/// A CEL list.
 #[derive(Clone, Debug)]
 pub enum List<'a> {
-    /// One that is somewhere, and what it holds by its schema.
+    /// A list borrowed from the input, with its schema.
     There(&'a [Value], Option<&'a Schema>),
-    /// One that was made.
+    /// A computed list.
     Made(Rc<Vec<Val<'a>>>),
 }
 
 impl<'a> List<'a> {
-    /// Returns how many elements there are.
+    /// Returns the number of elements.
     pub fn len(&self) -> usize {
         match self {
             Self::There(items, _) => items.len(),
@@ -94,7 +94,7 @@ impl<'a> List<'a> {
         }
     }
 
-    /// Returns an element.
+    /// Returns the element at `index`.
     pub fn at(&self, index: usize) -> Option<Val<'a>> {
         match self {
             Self::There(items, schema) => {
@@ -104,12 +104,12 @@ impl<'a> List<'a> {
         }
     }
 
-    /// Lists the elements.
+    /// Iterates over the elements.
     pub fn iter(&self) -> impl Iterator<Item = Val<'a>> {
         (0..self.len()).filter_map(|index| self.at(index))
     }
 
-    /// Returns the elements if their order says nothing.
+    /// Returns the elements if the list type is `set` or `map`, for which order is irrelevant.
     fn unordered(&self) -> Option<&'a [Value]> {
         match self {
             Self::There(items, Some(schema)) if schema.list != ListType::Atomic => Some(items),
@@ -118,17 +118,17 @@ impl<'a> List<'a> {
     }
 }
 
-/// A map, or an object.
+/// A CEL map or object.
 #[derive(Clone, Debug)]
 pub enum Map<'a> {
-    /// One that is somewhere, and what it holds by its schema.
+    /// An object borrowed from the input, with its schema.
     There(&'a serde_json::Map<String, Value>, Option<&'a Schema>),
-    /// One that was made.
+    /// A computed map.
     Made(Rc<Vec<(Val<'a>, Val<'a>)>>),
 }
 
 impl<'a> Map<'a> {
-    /// Returns how many members there are.
+    /// Returns the number of entries.
     pub fn len(&self) -> usize {
         match self {
             Self::There(members, _) => members.len(),
@@ -136,7 +136,7 @@ impl<'a> Map<'a> {
         }
     }
 
-    /// Returns what a key has.
+    /// Returns the value for `key`.
     pub fn at(&self, key: &Val<'_>) -> Option<Val<'a>> {
         match (self, key) {
             (Self::There(..), Val::Text(name)) => self.member(name),
@@ -145,7 +145,7 @@ impl<'a> Map<'a> {
         }
     }
 
-    /// Returns what a field has.
+    /// Returns the value of the field `name`.
     pub fn member(&self, name: &str) -> Option<Val<'a>> {
         match self {
             Self::There(members, schema) => {
@@ -158,7 +158,7 @@ impl<'a> Map<'a> {
         }
     }
 
-    /// Lists keys and values.
+    /// Returns all keys and values.
     pub fn entries(&self) -> Vec<(Val<'a>, Val<'a>)> {
         match self {
             Self::There(members, schema) => {
@@ -171,7 +171,7 @@ impl<'a> Map<'a> {
 }
 
 impl<'a> Val<'a> {
-    /// Reads JSON as its schema has it.
+    /// Wraps a JSON value, using `schema` to choose its CEL type.
     pub fn of(json: &'a Value, schema: Option<&'a Schema>) -> Self {
         let kind = schema.filter(|schema| !schema.int_or_string).and_then(|schema| schema.kind);
         match json {
@@ -191,7 +191,7 @@ impl<'a> Val<'a> {
         }
     }
 
-    /// Texts of some forms are no texts in an expression.
+    /// Converts a string whose schema `format` maps to another CEL type: bytes, timestamp or duration.
     fn formatted(format: &str, text: &str) -> Option<Self> {
         match format {
             "byte" => STANDARD.decode(text).ok().map(|bytes| Self::Bytes(bytes.into())),
@@ -202,27 +202,27 @@ impl<'a> Val<'a> {
         }
     }
 
-    /// Makes a text.
+    /// Creates a string.
     pub fn text(text: impl Into<Rc<str>>) -> Self {
         Self::Text(Text::Made(text.into()))
     }
 
-    /// Makes a list.
+    /// Creates a list.
     pub fn list(items: Vec<Self>) -> Self {
         Self::List(List::Made(Rc::new(items)))
     }
 
-    /// Makes a map of keys that differ.
+    /// Creates a map. The keys must be distinct.
     pub fn map(entries: Vec<(Self, Self)>) -> Self {
         Self::Map(Map::Made(Rc::new(entries)))
     }
 
-    /// Makes a value that may be nothing.
+    /// Creates an optional.
     pub fn optional(value: Option<Self>) -> Self {
         Self::Optional(value.map(Rc::new))
     }
 
-    /// Returns what the sort of the value is called.
+    /// Returns the name of the value's CEL type.
     pub fn type_name(&self) -> &'static str {
         match self {
             Self::Null => "null_type",
@@ -245,7 +245,7 @@ impl<'a> Val<'a> {
         }
     }
 
-    /// Returns how much there is to look at, about: what comparing it costs.
+    /// Returns the approximate size of the value, used as the cost of comparing it.
     pub fn weight(&self) -> u64 {
         match self {
             Self::Text(text) => text.len() as u64 / 10,
@@ -269,7 +269,7 @@ fn weight(json: &Value) -> u64 {
     }
 }
 
-/// Tells whether two values are equal. Those of different sorts are not, numbers apart.
+/// Returns whether two values are equal. Values of different types are unequal, except for numbers.
 pub fn same(a: &Val<'_>, b: &Val<'_>) -> bool {
     match (a, b) {
         (Val::Null, Val::Null) | (Val::Optional(None), Val::Optional(None)) => true,
@@ -287,7 +287,7 @@ pub fn same(a: &Val<'_>, b: &Val<'_>) -> bool {
     }
 }
 
-/// Sets and lists whose elements have keys are equal in any order.
+/// Compares two lists. Lists of type `set` or `map` are equal regardless of order.
 fn same_lists(a: &List<'_>, b: &List<'_>) -> bool {
     if a.len() != b.len() {
         return false;
@@ -324,8 +324,8 @@ pub fn compare(a: &Val<'_>, b: &Val<'_>) -> Option<Ordering> {
     })
 }
 
-/// Returns a number as one that need not be whole.
-#[allow(clippy::cast_precision_loss, reason = "so it is upstream")]
+/// Converts a numeric value to `f64`.
+#[allow(clippy::cast_precision_loss, reason = "matches upstream")]
 pub fn double(value: &Val<'_>) -> Option<f64> {
     match value {
         Val::Int(number) => Some(*number as f64),

@@ -1,11 +1,11 @@
-//! The five fields of a schedule: the minutes that fit them.
+//! The five fields of a cron schedule, and the search for the next matching minute.
 
 use jiff::ToSpan;
 use jiff::civil::Date;
 
 use super::zone::Zone;
 
-/// Which minutes, hours, days, months and weekdays fit: a bit a number, and [`ANY`].
+/// The matching minutes, hours, days, months and weekdays, as bit sets with one bit per value plus [`ANY`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fields {
     minutes: u64,
@@ -15,12 +15,12 @@ pub struct Fields {
     weekdays: u64,
 }
 
-/// Set in a field with a `*` or `?`, unless a step follows.
+/// Bit set for a field that has `*` or `?` without a step greater than 1.
 const ANY: u64 = 1 << 63;
-/// How many years are looked through: what fits nothing, such as 30 February, must come to an end.
+/// Search limit in years, so that a schedule that never matches, such as 30 February, terminates.
 const YEARS: i16 = 5;
 
-/// Least and greatest number of a field, and words for numbers from the least on.
+/// A field's minimum, its maximum, and the names of its values starting at the minimum.
 type Bounds = (u64, u64, &'static [&'static str]);
 
 const BOUNDS: [Bounds; 5] = [
@@ -32,7 +32,7 @@ const BOUNDS: [Bounds; 5] = [
 ];
 
 impl Fields {
-    /// Reads five fields.
+    /// Parses five whitespace-separated fields.
     pub fn parse(text: &str) -> Result<Self, String> {
         let parts: Vec<&str> = text.split_whitespace().collect();
         if parts.len() != BOUNDS.len() {
@@ -48,9 +48,11 @@ impl Fields {
         Ok(Self { minutes, hours, days, months, weekdays })
     }
 
-    /// Returns the first minute that fits after `after`, both in seconds since the epoch. `None` if none does for years.
+    /// Returns the first matching minute after `after`, both in Unix seconds, or `None` if there is none within
+    /// `MAX_SEARCH_YEARS`.
     ///
-    /// It goes by what clocks show. So nothing fits in an hour that they skip, and all in an hour that they repeat fits twice.
+    /// Matching uses local wall-clock time: nothing matches in an hour that daylight saving time skips, and times in a
+    /// repeated hour match twice.
     pub fn next(&self, zone: &Zone, after: i64) -> Option<i64> {
         if self.minutes == 0 || self.hours == 0 {
             return None;
@@ -74,13 +76,14 @@ impl Fields {
         }
     }
 
-    /// A day has to fit both fields if one of them is `*`, and else either.
+    /// Returns whether `day` matches. If day of month or day of week is `*`, both must match; otherwise either
+    /// suffices.
     fn fits(&self, day: Date) -> bool {
         let fits = (has(self.days, day.day()), has(self.weekdays, day.weekday().to_sunday_zero_offset()));
         if (self.days | self.weekdays) & ANY != 0 { fits.0 && fits.1 } else { fits.0 || fits.1 }
     }
 
-    /// How many minutes until the next that fits in this hour, or until the next hour.
+    /// Returns the minutes until the next matching minute of this hour, or until the next hour.
     fn until_minute(&self, minute: i64) -> i64 {
         let later = (self.minutes & !ANY) >> minute;
         if later == 0 { 60 - minute } else { i64::from(later.trailing_zeros()) }
@@ -91,7 +94,7 @@ fn has(field: u64, number: i8) -> bool {
     field & (1 << number) != 0
 }
 
-/// Reads `*`, `7`, `1-5`, each perhaps with `/2`.
+/// Parses `*`, `7` or `1-5`, each with an optional step such as `/2`, into a bit set.
 fn range_of(text: &str, (least, most, words): Bounds) -> Result<u64, String> {
     let (range, step) = text.split_once('/').map_or((text, None), |(range, step)| (range, Some(step)));
     let ends: Vec<&str> = range.split('-').collect();
@@ -130,7 +133,7 @@ fn range_of(text: &str, (least, most, words): Bounds) -> Result<u64, String> {
     }
 }
 
-/// Reads a number, and refuses what is none in the words of Go's `strconv`.
+/// Parses a number, with the error messages of Go's `strconv`.
 fn number(text: &str) -> Result<u64, String> {
     let wrong = |why: &str| format!("failed to parse int from {text}: strconv.Atoi: parsing {text:?}: {why}");
     let digits = text.strip_prefix(['+', '-']).unwrap_or(text);

@@ -1,7 +1,8 @@
-//! Schedules of CronJobs: five fields as cron has them, a word such as `@daily`, or `@every 90s`.
+//! CronJob schedules: five cron fields, a descriptor such as `@daily`, or `@every 90s`.
 //!
-//! They are read as upstream's parser (`robfig/cron`) reads them and mean the same moments. The crates for schedules mean others:
-//! they know `L`, `#` or a Sunday 7, want seconds, or make up for what falls into an hour that the clocks skip.
+//! Parsing and activation times match upstream's parser, `robfig/cron`. The Rust cron crates differ: they accept `L`,
+//! `#` or 7 for Sunday, require a seconds field, or make up runs that fall into an hour skipped by daylight saving
+//! time.
 
 mod fields;
 mod zone;
@@ -16,23 +17,23 @@ use fields::Fields;
 
 pub use zone::Zone;
 
-/// The annotation that says for which moment a Job was made.
+/// Annotation that holds the time for which a Job was scheduled.
 pub const SCHEDULED: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
 
-/// A schedule that can be read.
+/// A parsed cron schedule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Schedule {
-    /// Every minute that fits.
+    /// Every minute that matches the five fields.
     Fields(Fields),
-    /// Again after so many seconds, at least one.
+    /// A fixed interval in seconds, at least one.
     Every(i64),
 }
 
 impl Schedule {
-    /// Reads a schedule.
+    /// Parses a schedule.
     ///
     /// # Errors
-    /// What is wrong with it, in upstream's words.
+    /// The parse error, in upstream's wording.
     pub fn parse(text: &str) -> Result<Self, String> {
         let fields = match text {
             "" => return Err("empty spec string".into()),
@@ -54,7 +55,7 @@ impl Schedule {
         Fields::parse(fields).map(Self::Fields)
     }
 
-    /// Returns the first moment after `after`. `None` if there is none within five years.
+    /// Returns the first activation time after `after`, or `None` if there is none within five years.
     pub fn next(&self, zone: &Zone, after: Wall) -> Option<Wall> {
         let after = seconds(after);
         let next = match self {
@@ -64,12 +65,13 @@ impl Schedule {
         Some(Wall::from_secs(next))
     }
 
-    /// Returns the last moment up to `now`, where `known` is one of them that is not after it. It costs no more if years lie between.
+    /// Returns the last activation time up to `now`, given a `known` activation time that is not after `now`. Uses
+    /// binary search, so a gap of years is cheap.
     pub fn latest(&self, zone: &Zone, known: Wall, now: Wall) -> Wall {
         let (mut latest, mut end) = (seconds(known), seconds(now));
         match self {
             Self::Every(span) => latest += (end - latest).max(0) / span * span,
-            // Nothing fits after `end`. Whichever half has the last moment, the other is done with.
+            // Invariant: no activation lies between `end` and `now`. Keep the half that has the last one.
             Self::Fields(fields) => {
                 while end - latest >= 60 {
                     let middle = latest + (end - latest) / 2;

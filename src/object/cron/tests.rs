@@ -1,11 +1,11 @@
 use super::*;
 
-/// Reads a moment of a table.
+/// Parses an RFC 3339 timestamp.
 fn at(text: &str) -> Wall {
     Wall(text.parse::<jiff::Timestamp>().unwrap().as_microsecond())
 }
 
-/// Writes the moments of a schedule after one, in the words of a zone.
+/// Returns the next `count` activation times after `after`, formatted in `zone`.
 fn moments(schedule: &str, zone: &str, after: &str, count: usize) -> Vec<String> {
     let (schedule, zone) = (Schedule::parse(schedule).unwrap(), Zone::find(zone).unwrap());
     let next = |after: &Wall| schedule.next(&zone, *after);
@@ -22,11 +22,11 @@ fn schedules_mean_what_they_mean_upstream() {
         ("20-35/15 10-12 * * *", "2012-07-09T23:35:51Z", "2012-07-10T10:20:00Z"),
         ("5 1-3,23 * * *", "2012-07-09T03:05:00Z", "2012-07-09T23:05:00Z"),
         ("0 0 9 Apr-Oct ?", "2012-07-09T23:35:00Z", "2012-08-09T00:00:00Z"),
-        // With a step a star is none any more, so that a day has to fit one of the two fields.
+        // A `*` with a step is not a wildcard, so either day field may match.
         ("0 0 */5 apr,AUG,oct Mon", "2012-07-09T23:35:00Z", "2012-08-01T00:00:00Z"),
         ("0 0 13 * 5", "2012-07-09T23:35:00Z", "2012-07-13T00:00:00Z"),
         ("0 0 13 * 5", "2012-07-13T00:00:00Z", "2012-07-20T00:00:00Z"),
-        // With one it has to fit both.
+        // With a wildcard, both day fields must match.
         ("0 0 * Feb Mon", "2012-07-09T23:35:00Z", "2013-02-04T00:00:00Z"),
         ("0 0 */1 Feb Mon", "2012-07-09T23:35:00Z", "2013-02-04T00:00:00Z"),
         ("0 0 * Feb Mon/2", "2012-07-09T23:35:00Z", "2013-02-01T00:00:00Z"),
@@ -65,10 +65,10 @@ fn clocks_that_are_put_forward_and_back_skip_and_repeat() {
         times(["2012-11-04T01:00:00-04:00", "2012-11-04T01:00:00-05:00", "2012-11-05T01:00:00-05:00"])
     );
     assert_eq!(new_york("30 2 4 Nov ?", "2012-11-04T00:00:00-04:00")[0], "2012-11-04T02:30:00-05:00");
-    // Where midnight is skipped the day begins at one.
+    // If midnight is skipped, the day starts at 01:00.
     assert_eq!(moments("0 9 10 * ?", "America/Sao_Paulo", "2018-10-17T09:00:00Z", 1), ["2018-11-10T09:00:00-02:00"]);
     assert_eq!(moments("0 12 * * 5", "Africa/Cairo", "2024-04-25T12:00:00Z", 1), ["2024-04-26T12:00:00+03:00"]);
-    // Where a whole day is, the next one comes.
+    // If a whole day is skipped, the search continues with the next day.
     assert_eq!(moments("0 9 * * 6", "Pacific/Apia", "2011-12-29T20:00:00Z", 1), ["2011-12-31T09:00:00+14:00"]);
     assert_eq!(moments("14 14 * * *", "Asia/Kolkata", "2016-01-03T13:09:03+05:30", 1), ["2016-01-03T14:14:00+05:30"]);
     assert_eq!(moments("0 0 * * *", "Europe/London", "2016-01-03T13:00:00Z", 1), ["2016-01-04T00:00:00Z"]);
@@ -80,7 +80,7 @@ fn the_latest_of_many_years_is_found_at_once() {
     for (schedule, known, now, latest) in [
         ("* * * * *", "1970-01-01T00:01:00Z", "2026-07-09T10:20:30Z", "2026-07-09T10:20:00Z"),
         ("0 3 * * *", "1970-01-01T03:00:00Z", "2026-07-09T02:20:30Z", "2026-07-08T03:00:00Z"),
-        // What comes in a burst.
+        // Activations that come in a burst.
         ("* 0 1 1 *", "1970-01-01T00:59:00Z", "2026-07-09T02:20:30Z", "2026-01-01T00:59:00Z"),
         ("* 0 1 1 *", "2026-01-01T00:59:00Z", "2026-07-09T02:20:30Z", "2026-01-01T00:59:00Z"),
         ("@every 7m", "2026-07-09T10:00:05Z", "2026-07-09T10:20:30Z", "2026-07-09T10:14:05Z"),

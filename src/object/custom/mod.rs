@@ -1,11 +1,11 @@
-//! Kinds that users define (apiextensions.k8s.io): what a CustomResourceDefinition says, and what follows from it.
+//! Custom resources (apiextensions.k8s.io): CustomResourceDefinitions, and the pruning, defaulting and validation that
+//! they imply.
 //!
-//! A kind is a name; which versions of it are served, and what its objects may hold, is its definition's to say, and the
-//! definition is an object like any other. So whoever holds an object needs no definition to keep, merge or tell it: by a
-//! document's layout maps are merged by key and lists are one value, whatever the schema says. The schema counts where a
-//! client writes or reads.
+//! A custom kind is only a name. Its CRD, an ordinary object, defines the served versions and their schemas. A node
+//! therefore needs no CRD to store, merge or replicate a custom object: in its document, maps merge by key and lists
+//! are atomic, regardless of the schema. The schema applies only when a client reads or writes.
 
-/// The finalizer by which the objects of a definition go before it.
+/// Finalizer that keeps a CRD until its custom objects have been deleted.
 pub const CLEANUP: &str = "customresourcecleanup.apiextensions.k8s.io";
 
 mod catalog;

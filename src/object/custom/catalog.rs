@@ -1,4 +1,4 @@
-//! All definitions together: which of them have the names they want, and what is served.
+//! The catalog of CRDs: resolves name conflicts between them and determines which are served.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,24 +8,24 @@ use serde_json::{Value, json};
 use super::definition::{Definition, Version};
 use crate::object::kinds::{KINDS, Kind};
 
-/// What is served of users' kinds.
+/// The set of served CRDs.
 #[derive(Clone, Debug, Default)]
 pub struct Catalog {
-    /// By group and plural.
+    /// Served CRDs by group and plural name.
     served: BTreeMap<(String, String), Arc<Definition>>,
 }
 
-/// A name that a definition wants and does not get.
+/// A name that a CRD requests but another CRD already uses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Taken {
-    /// Which: `Plural`, `Singular`, `ShortNames`, `Kind`, `ListKind`.
+    /// The conflicting field: `Plural`, `Singular`, `ShortNames`, `Kind` or `ListKind`.
     pub what: &'static str,
-    /// The name.
+    /// The conflicting name.
     pub name: String,
 }
 
 impl Catalog {
-    /// Makes the catalog of these definitions, in any order.
+    /// Builds the catalog. The order of `definitions` does not affect the result.
     pub fn of(definitions: impl IntoIterator<Item = Arc<Definition>>) -> Self {
         let mut all: Vec<_> = definitions.into_iter().filter(|d| !is_builtin(&d.group)).collect();
         all.sort_by(|a, b| (&a.created, &a.name).cmp(&(&b.created, &b.name)));
@@ -38,7 +38,7 @@ impl Catalog {
         catalog
     }
 
-    /// Returns the names that others have already, which a definition wants.
+    /// Returns the names requested by `definition` that other served CRDs already use.
     pub fn taken(&self, definition: &Definition) -> Vec<Taken> {
         let others = || self.of_group(&definition.group).filter(|other| other.name != definition.name);
         let resources: BTreeSet<&str> = others().flat_map(|other| other.resource_names()).collect();
@@ -60,12 +60,12 @@ impl Catalog {
         self.served.range((group.to_owned(), String::new())..).take_while(move |((g, _), _)| g == group).map(|(_, d)| d)
     }
 
-    /// Lists what is served, by group and plural.
+    /// Iterates over the served CRDs, ordered by group and plural name.
     pub fn definitions(&self) -> impl Iterator<Item = &Arc<Definition>> {
         self.served.values()
     }
 
-    /// Lists the groups, sorted, each with its versions, the preferred one first.
+    /// Returns the served groups, each with its versions in order of preference.
     pub fn groups(&self) -> BTreeMap<&str, Vec<&str>> {
         let mut groups = BTreeMap::<&str, Vec<&str>>::new();
         for definition in self.served.values() {
@@ -81,17 +81,17 @@ impl Catalog {
         groups
     }
 
-    /// Finds a version by its place in a URL.
+    /// Finds a served version by the group, version and resource in a URL.
     pub fn find(&self, group: &str, version: &str, plural: &str) -> Option<&Arc<Version>> {
         self.served.get(&(group.to_owned(), plural.to_owned()))?.version(version)
     }
 
-    /// Finds the version that a kind is.
+    /// Finds the served version that corresponds to `kind`.
     pub fn version(&self, kind: &Kind) -> Option<&Arc<Version>> {
         self.find(kind.group, kind.version, kind.plural)
     }
 
-    /// Lists the definitions that serve something in a group version.
+    /// Iterates over the CRDs served in a group version, each with that version.
     pub fn in_version<'a>(
         &'a self,
         group: &'a str,
@@ -101,13 +101,13 @@ impl Catalog {
     }
 }
 
-/// Tells whether a group is this house's own: no definition adds to it.
+/// Returns whether `group` is a built-in API group, which CRDs cannot extend.
 pub fn is_builtin(group: &str) -> bool {
     KINDS.iter().any(|kind| kind.group == group)
 }
 
-/// Returns the status of a definition with this spec: its names, and whether it has them. `since` is the time of each
-/// condition.
+/// Returns the status of a CRD with this `spec`: its accepted names and conditions. `since` is the `lastTransitionTime`
+/// of each condition.
 pub fn status(spec: &Value, taken: &[Taken], since: &str) -> Value {
     let accepted = taken.is_empty();
     let condition = |kind: &str, holds: bool, reason: &str, message: &str| {

@@ -1,4 +1,4 @@
-//! A CustomResourceDefinition, read: the names of a kind and what each of its versions is like.
+//! A parsed CustomResourceDefinition: the names of a custom kind and its served versions.
 
 use std::sync::Arc;
 
@@ -10,55 +10,55 @@ use super::path::{self, JsonPath};
 use super::schema::Schema;
 use crate::object::kinds::{Kind, Subresource};
 
-/// What a definition says.
+/// A parsed CustomResourceDefinition.
 #[derive(Clone, Debug)]
 pub struct Definition {
-    /// The definition's own name: `widgets.example.com`.
+    /// Name of the CRD, such as `widgets.example.com`.
     pub name: String,
-    /// When it was made; of two that want the same names, the older has them.
+    /// Creation timestamp. The older CRD wins a name conflict.
     pub created: String,
     /// API group.
     pub group: String,
     /// The resource's name in URLs.
     pub plural: String,
-    /// The name kubectl prints for one.
+    /// Singular name, as kubectl prints it.
     pub singular: String,
-    /// CamelCase.
+    /// Kind, in CamelCase.
     pub kind: String,
-    /// What a list of them is.
+    /// Kind of a list of these objects.
     pub list_kind: String,
-    /// What kubectl accepts for short.
+    /// Short names that kubectl accepts.
     pub short_names: Vec<String>,
-    /// Groups such as `all`.
+    /// Categories, such as `all`.
     pub categories: Vec<String>,
-    /// Which state of it this is: its uid and generation.
+    /// The CRD's uid and generation, which identify this revision of it.
     pub stamp: String,
-    /// Whether it is being deleted: no more objects are made.
+    /// Whether the CRD is being deleted, which blocks the creation of objects.
     pub terminating: bool,
-    /// Its served versions, the one that clients should prefer first.
+    /// Served versions, the preferred one first.
     pub versions: Vec<Arc<Version>>,
 }
 
-/// A version of a kind.
+/// A served version of a custom kind.
 #[derive(Clone, Debug)]
 pub struct Version {
     /// The kind in this version.
     pub kind: &'static Kind,
-    /// What a list of them is.
+    /// Kind of a list of these objects.
     pub list_kind: String,
-    /// What an object may hold.
+    /// The version's `openAPIV3Schema`.
     pub schema: Schema,
-    /// How objects are printed.
+    /// The version's `additionalPrinterColumns`.
     pub columns: Vec<Column>,
-    /// The plain paths by which objects can be selected.
+    /// Paths of the `selectableFields`, which field selectors may use.
     pub selectable: Vec<String>,
-    /// Where the replica count is, if `/scale` is served.
+    /// Paths of the replica counts, if `/scale` is served.
     pub scale: Option<Scale>,
-    /// Whether its definition is being deleted: no more objects are made.
+    /// Whether the CRD is being deleted, which blocks the creation of objects.
     pub terminating: bool,
-    /// What users of the version are warned of.
+    /// Deprecation warning for clients of this version.
     pub warning: Option<String>,
-    /// Whether the schema fills something in.
+    /// Whether the schema has any defaults.
     has_defaults: bool,
 }
 
@@ -69,29 +69,29 @@ pub struct Column {
     pub name: String,
     /// `string`, `integer`, `number`, `boolean` or `date`.
     pub kind: String,
-    /// What refines the type.
+    /// OpenAPI format that refines the type.
     pub format: String,
-    /// A sentence.
+    /// Human-readable description of the column.
     pub description: String,
-    /// 0 is always shown, others only by `-o wide`.
+    /// Priority 0 is always shown; other priorities only with `-o wide`.
     pub priority: i64,
-    /// Where the value is.
+    /// JSONPath of the value.
     pub path: JsonPath,
 }
 
-/// Plain paths into an object.
+/// The field paths behind a CRD's `/scale` subresource.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Scale {
-    /// The replica count that is asked for.
+    /// Path of the desired replica count (`specReplicasPath`).
     pub wanted: String,
-    /// The one there is.
+    /// Path of the observed replica count (`statusReplicasPath`).
     pub there: String,
-    /// A label selector as text.
+    /// Path of the label selector string (`labelSelectorPath`).
     pub selector: Option<String>,
 }
 
 impl Definition {
-    /// Reads a definition. `None` if it is none that objects could be of.
+    /// Parses a CRD. Returns `None` if its name, group, kind or plural is missing.
     pub fn of(crd: &Value) -> Option<Self> {
         let (spec, names) = (&crd["spec"], &crd["spec"]["names"]);
         let text = |value: &Value| value.as_str().map(str::to_owned);
@@ -118,9 +118,9 @@ impl Definition {
         Some(definition)
     }
 
-    /// Reads what a definition says of its names, and nothing else: `json` is as it is shown.
+    /// Parses only the metadata, group and names of a CRD from its JSON, as served.
     pub fn heading(json: &[u8]) -> Option<Self> {
-        /// Of the rest, which may be large, nothing is kept.
+        /// The fields to parse. The rest of a CRD, which may be large, is skipped.
         #[derive(serde::Deserialize)]
         struct Heading {
             metadata: Value,
@@ -140,7 +140,7 @@ impl Definition {
         self.versions.iter().find(|v| v.kind.version == name)
     }
 
-    /// Returns every name that no other kind of the group may have.
+    /// Returns the plural, singular and short names, which must be unique in the group.
     pub fn resource_names(&self) -> impl Iterator<Item = &str> {
         [&self.plural, &self.singular].into_iter().chain(&self.short_names).map(String::as_str)
     }
@@ -195,8 +195,8 @@ impl Version {
         })
     }
 
-    /// Makes an object that is kept in any version into one of this version. Conversion changes nothing but the
-    /// version; an object that is older than its schema gets the defaults that it lacks.
+    /// Converts an object stored in any version to this version. Conversion changes only `apiVersion`; an object that
+    /// predates the schema also gets its missing defaults.
     pub fn show(&self, object: &mut Value) {
         object["apiVersion"] = self.kind.api_version().into();
         if self.has_defaults {
@@ -204,14 +204,14 @@ impl Version {
         }
     }
 
-    /// Tells whether [`Version::show`] changes more than the version.
+    /// Returns whether [`Version::convert`] also applies defaults.
     pub fn completes(&self) -> bool {
         self.has_defaults
     }
 
-    /// Gives an object its defaults, and takes out nulls that are no value.
+    /// Applies the schema's defaults to `object` and removes nulls from non-nullable fields.
     pub fn complete(&self, object: &mut Value) {
-        // The metadata is not the schema's.
+        // The schema does not apply to metadata.
         let metadata = object.as_object_mut().and_then(|members| members.remove("metadata"));
         fill::defaults(object, &self.schema);
         if let (Some(metadata), Some(members)) = (metadata, object.as_object_mut()) {

@@ -1,15 +1,15 @@
-//! What a schema adds to an object, and what it takes away: defaults, and fields that it does not know.
+//! Pruning and defaulting of custom objects by their structural schema.
 
 use serde_json::{Map, Value};
 
 use super::schema::{Schema, Type};
 use crate::object::raw;
 
-/// The members of an embedded object that are known whatever its schema says.
+/// Fields that an embedded resource always has, regardless of its schema.
 const TYPE_META: [&str; 3] = ["apiVersion", "kind", "metadata"];
 
-/// Takes out of an object what its schema does not know, and reports it: `unknown field "spec.x"`. The root's apiVersion,
-/// kind and metadata are no business of the schema's.
+/// Removes the fields that `schema` does not define and returns messages such as `unknown field "spec.x"`. The root's
+/// `apiVersion`, `kind` and `metadata` are never pruned.
 pub fn prune(object: &mut Value, schema: &Schema) -> Vec<String> {
     let mut faults = Vec::new();
     prune_at(object, schema, true, &mut String::new(), &mut faults);
@@ -52,11 +52,11 @@ fn prune_at(value: &mut Value, schema: &Schema, is_object: bool, path: &mut Stri
     }
 }
 
-/// The most bytes of defaults that one object is given. What would take more is larger than any object may be, and is
-/// refused for that; a few empty elements must not become gigabytes first.
+/// Maximum bytes of defaults applied to one object. An object that needs more exceeds the object size limit and is
+/// rejected anyway; this keeps a few empty elements from expanding to gigabytes first.
 const MAX_DEFAULTS: usize = 4 << 20;
 
-/// Gives fields that are not there, or null where that is no value, their defaults; other such nulls go.
+/// Applies defaults to fields that are absent, or null but not nullable. Such nulls are removed if there is no default.
 pub fn defaults(value: &mut Value, schema: &Schema) {
     let mut left = MAX_DEFAULTS;
     fill(value, schema, &mut left);
@@ -95,7 +95,7 @@ fn fill(value: &mut Value, schema: &Schema, left: &mut usize) {
     }
 }
 
-/// Takes a default, if there is one and room for it.
+/// Returns the schema's default, if it has one that fits in the `left` remaining bytes.
 fn default(schema: &Schema, left: &mut usize) -> Option<Value> {
     let default = schema.default.as_ref()?;
     *left = left.checked_sub(schema.default_bytes + 1)?;
@@ -109,11 +109,11 @@ fn drop_nulls(members: &mut Map<String, Value>, schema: &Schema) {
     members.retain(|name, value| !value.is_null() || is_value(name));
 }
 
-/// Makes whole numbers of numbers that are written as if they were none, where whole ones are asked for: `1.0`.
+/// Converts floats such as `1.0` to integers where the schema requires an integer.
 pub fn whole_numbers(value: &mut Value, schema: &Schema) {
     match value {
         Value::Number(number) if schema.kind == Some(Type::Integer) && number.is_f64() => {
-            #[allow(clippy::cast_possible_truncation, reason = "it is looked at first")]
+            #[allow(clippy::cast_possible_truncation, reason = "the range is checked first")]
             if let Some(float) = number.as_f64().filter(|f| f.fract() == 0.0 && f.abs() < 9e15) {
                 *value = (float as i64).into();
             }
@@ -180,7 +180,7 @@ mod tests {
         let given = json!({"spec": {"replicas": null, "null": null, "plain": null, "list": [{}, {"p": "UDP"}]}});
         let expected = json!({"spec": {"replicas": 1, "null": null, "list": [{"p": "TCP"}, {"p": "UDP"}]}});
         assert_eq!(filled(given), expected);
-        assert_eq!(filled(expected.clone()), expected, "twice is once");
+        assert_eq!(filled(expected.clone()), expected, "defaulting is idempotent");
         assert!(schema.has_defaults());
     }
 
@@ -192,6 +192,6 @@ mod tests {
         let mut object = json!({"list": vec![json!({}); 10_000]});
         defaults(&mut object, &schema);
         let bytes = object.to_string().len();
-        assert!((2 << 20..5 << 20).contains(&bytes), "{bytes}: too much to be kept, and not more than that");
+        assert!((2 << 20..5 << 20).contains(&bytes), "{bytes}: must exceed the object size limit, but stay bounded");
     }
 }

@@ -1,11 +1,11 @@
-//! Forms of texts and numbers that have a name, as far as upstream looks at them.
+//! OpenAPI string and number formats, to the extent that upstream validates them.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-/// Tells whether a text has the form `format`. One that is not known is not looked at.
+/// Returns whether `text` is valid for `format`. Unknown formats accept any string.
 pub fn text_fits(format: &str, text: &str) -> bool {
     match format {
         "date-time" | "datetime" => is_date_time(text),
@@ -24,7 +24,7 @@ pub fn text_fits(format: &str, text: &str) -> bool {
     }
 }
 
-/// Tells whether a number has the form `format`.
+/// Returns whether `number` is valid for `format`.
 pub fn number_fits(format: &str, number: &serde_json::Number) -> bool {
     match format {
         "int32" => {
@@ -38,13 +38,13 @@ pub fn number_fits(format: &str, number: &serde_json::Number) -> bool {
 }
 
 fn is_date_time(text: &str) -> bool {
-    // A timestamp says its offset; a civil time alone is none.
+    // A timestamp needs a UTC offset; a local time alone is invalid.
     text.len() >= 20
         && text.as_bytes().get(10).is_some_and(|b| matches!(b, b'T' | b't'))
         && text.parse::<jiff::Timestamp>().is_ok()
 }
 
-/// Go's durations: `1h30m`, `-1.5s`, `0`.
+/// Returns whether `text` is a Go duration, such as `1h30m`, `-1.5s` or `0`.
 fn is_duration(text: &str) -> bool {
     let mut rest = text.strip_prefix(['+', '-']).unwrap_or(text);
     if rest == "0" {
@@ -81,7 +81,7 @@ fn is_uuid(text: &str) -> bool {
     digits.len() == 32 && digits.bytes().all(|b| b.is_ascii_hexdigit())
 }
 
-/// What Go takes for a request's URI: a path, or a scheme and what follows.
+/// Returns whether Go accepts `text` as a request URI: an absolute path, or a scheme followed by more text.
 fn is_uri(text: &str) -> bool {
     if text.is_empty() || text.contains(|c: char| c.is_control() || c == ' ') {
         return false;

@@ -1,33 +1,33 @@
-//! The kinds that users define, each made once for as long as the process lives.
+//! Interning of custom kinds, each allocated once for the lifetime of the process.
 //!
-//! A key holds its kind by reference, and most kinds are in the one table. Those that users define come and go with their
-//! definitions, and are told apart by what a URL or a record says of them. Each that was ever met stays: there are few, and
-//! [`MAX_KINDS`] bounds what somebody who makes and deletes definitions can have us keep (about 1 MB).
+//! A key holds a `&'static` reference to its kind. Built-in kinds are in a static table, but custom kinds come and go
+//! with their CRDs and are identified by the names in a URL or record. Interned kinds are never freed: there are few,
+//! and [`MAX_KINDS`] limits the memory that creating and deleting CRDs can leak to about 1 MB.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::object::kinds::{CUSTOM, Kind, Subresource};
 
-/// How many kinds (each version and set of subresources counts) are ever made.
+/// Maximum number of interned kinds. Each version and set of subresources counts separately.
 pub const MAX_KINDS: usize = 4_096;
-/// The feature level with which records of such kinds came.
+/// The feature level that introduced records of custom kinds.
 const SINCE: u32 = 5;
-/// The most bytes of a group, as of any domain.
+/// Maximum length of a group in bytes, as for any DNS name.
 const MAX_GROUP: usize = 253;
-/// The most bytes of any other name.
+/// Maximum length of a version, plural or kind, in bytes.
 const MAX_NAME: usize = 63;
 
-/// What a kind is told apart by.
+/// The attributes that identify a custom kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Names<'a> {
     /// API group; never empty.
     pub group: &'a str,
-    /// A version.
+    /// API version, without the group.
     pub version: &'a str,
     /// The resource's name in URLs.
     pub plural: &'a str,
-    /// CamelCase.
+    /// Kind, in CamelCase.
     pub kind: &'a str,
     /// Whether objects live in a namespace.
     pub namespaced: bool,
@@ -42,7 +42,7 @@ struct Link {
 
 const CHAINS: usize = 64;
 
-/// Every kind that was met. A chain only grows, so nothing has to be locked.
+/// Hash table of all interned kinds. Its chains are append-only, so it needs no lock.
 static KINDS: [OnceLock<&'static Link>; CHAINS] = [const { OnceLock::new() }; CHAINS];
 static COUNT: AtomicUsize = AtomicUsize::new(0);
 
@@ -52,7 +52,7 @@ impl Names<'_> {
             && (self.namespaced, self.subresources) == (kind.namespaced, kind.subresources)
     }
 
-    /// Names that no definition may have are not kept, whoever says them.
+    /// Returns whether a CRD could have these names. Invalid names are never interned, whatever their source.
     fn are_names(&self) -> bool {
         let fits = |text: &str, most: usize, dot: bool| {
             let known = |b: u8| b.is_ascii_alphanumeric() || b == b'-' || (dot && b == b'.');
@@ -63,10 +63,10 @@ impl Names<'_> {
     }
 
     fn chain(&self) -> usize {
-        // FNV-1a: any spread will do, as long as it needs no random seed.
+        // FNV-1a: any hash will do, as long as it needs no random seed.
         let bytes = [self.group, self.plural].into_iter().flat_map(str::bytes);
         let hash = bytes.fold(0xcbf2_9ce4_8422_2325_u64, |h, b| (h ^ u64::from(b)).wrapping_mul(0x0100_0000_01b3));
-        usize::try_from(hash % CHAINS as u64).expect("a small number")
+        usize::try_from(hash % CHAINS as u64).expect("a chain index fits in usize")
     }
 
     fn link(&self) -> &'static Link {
@@ -92,7 +92,8 @@ impl Names<'_> {
     }
 }
 
-/// Returns the kind of these names, the same each time. `None` if they are no names, or [`MAX_KINDS`] others were met.
+/// Returns the interned kind for `names`. Returns `None` if the names are invalid or [`MAX_KINDS`] other kinds are
+/// already interned.
 pub fn kind(names: Names<'_>) -> Option<&'static Kind> {
     if !names.are_names() {
         return None;
@@ -129,7 +130,7 @@ mod tests {
         assert_eq!((a.singular, a.api_version().as_str()), ("widget", "intern.example.com/v1"));
         let v2 = kind(Names { version: "v2", ..v1 }).unwrap();
         assert!(!std::ptr::eq(a, v2));
-        assert_eq!(a, v2, "keys of both name one object");
+        assert_eq!(a, v2, "keys in both versions refer to the same object");
         assert_ne!(a, kind(Names { plural: "gadgets", ..v1 }).unwrap());
     }
 

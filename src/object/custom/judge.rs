@@ -1,5 +1,5 @@
-//! Whether an object is as the rules of its definition ask (`x-kubernetes-validations`), in upstream's words. They are asked where
-//! an object is written, never where states are merged.
+//! CEL validation rules of CRDs (`x-kubernetes-validations`), with upstream's messages. Rules run when an object is
+//! written, never when replicated states are merged.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
@@ -11,31 +11,31 @@ use crate::object::cel::{Bad, Budget, Fault, Program, Shape, Val};
 use crate::object::schema::ListType;
 use crate::object::validation::{Cause, CauseReason};
 
-/// How many steps one rule may take, and all rules of an object together.
+/// CEL cost limits: per rule, and for all rules of one object.
 const OF_A_RULE: u64 = 1_000_000;
 const OF_AN_OBJECT: u64 = 10 * OF_A_RULE;
-/// The longest message that a rule may make, in bytes.
+/// Maximum length of the result of a `messageExpression`, in bytes.
 const MAX_MESSAGE: usize = 5_000;
 
-/// A rule.
+/// An entry of `x-kubernetes-validations`.
 #[derive(Clone, Debug)]
 pub struct Rule {
-    /// What must hold.
+    /// The CEL expression that must be true.
     pub text: String,
-    /// What is said if it does not.
+    /// Message reported if the rule fails.
     pub message: String,
-    /// What makes a better message.
+    /// CEL expression that computes the message; takes precedence over `message`.
     pub message_expression: String,
-    /// The sort of fault.
+    /// Reason of the reported cause.
     reason: CauseReason,
-    /// The field that is to blame, below the one with the rule.
+    /// The `fieldPath` to report, relative to the field that has the rule.
     field: String,
-    /// Whether it is asked also of what was not there before.
+    /// Whether a transition rule also runs when there is no old value (`optionalOldSelf`).
     pub optional_old: bool,
     compiled: OnceLock<Option<Compiled>>,
 }
 
-/// A rule that can be asked.
+/// The compiled expressions of a [`Rule`].
 #[derive(Clone, Debug)]
 pub struct Compiled {
     rule: Program,
@@ -43,14 +43,14 @@ pub struct Compiled {
 }
 
 impl Compiled {
-    /// Tells whether it is about a change.
+    /// Returns whether this is a transition rule, that is, whether it reads `oldSelf`.
     pub fn is_of_change(&self) -> bool {
         self.rule.reads("oldSelf")
     }
 }
 
 impl Rule {
-    /// Reads a rule.
+    /// Parses a rule without compiling it.
     pub fn of(json: &Value) -> Self {
         let text = |name: &str| json[name].as_str().unwrap_or_default().trim().to_owned();
         Self {
@@ -69,10 +69,10 @@ impl Rule {
         }
     }
 
-    /// Reads the expressions of the rule, which is about values of this shape.
+    /// Compiles the rule's expressions, with `of` as the type of `self`.
     ///
     /// # Errors
-    /// The name of the field that is wrong, and why.
+    /// The name of the invalid field and its compile error.
     pub fn compile(&self, of: Shape<'_>) -> Result<Compiled, (&'static str, Bad)> {
         let names = [("self", of), ("oldSelf", if self.optional_old { Shape::Any } else { of })];
         let rule = Program::compile(&self.text, &names, Some(Type::Boolean)).map_err(|bad| ("rule", bad))?;
@@ -83,12 +83,12 @@ impl Rule {
         Ok(Compiled { rule, message })
     }
 
-    /// Returns what there is to ask. One that cannot be read, which validation prevents, is not asked.
+    /// Returns the lazily compiled rule. A rule that fails to compile, which validation prevents, is skipped.
     fn compiled(&self) -> Option<&Compiled> {
         self.compiled.get_or_init(|| self.compile(Shape::Any).ok()).as_ref()
     }
 
-    /// What upstream calls the rule where it speaks of it.
+    /// Returns the text by which upstream's errors refer to the rule.
     fn shown(&self) -> &str {
         if self.message.is_empty() { &self.text } else { &self.message }
     }
@@ -98,8 +98,8 @@ impl Rule {
     }
 }
 
-/// Judges `object` by the rules of its definition; `old` is what it was. `faults` are those that the schema has found: with some of
-/// them no rule makes sense.
+/// Runs the schema's CEL rules on `object`; `old` is its previous state. `faults` are the schema validation errors,
+/// some of which prevent rules from running.
 pub fn judge(object: &Value, old: Option<&Value>, schema: &Schema, faults: &[Cause]) -> Vec<Cause> {
     use CauseReason::{
         FieldValueNotSupported, FieldValueRequired, FieldValueTooLong, FieldValueTooMany, FieldValueTypeInvalid,
@@ -116,12 +116,12 @@ pub fn judge(object: &Value, old: Option<&Value>, schema: &Schema, faults: &[Cau
         return vec![Cause { reason: CauseReason::FieldValueInvalid, field: "<nil>".into(), message }];
     }
     let mut judge = Judge { budget: Budget::new(OF_AN_OBJECT), causes: Vec::new() };
-    // What stops it is among the causes.
+    // The reason for stopping early is already in `causes`.
     let _ = judge.place(schema, "", object, old);
     judge.causes
 }
 
-/// No more rules are asked.
+/// Signals that a cost limit was reached and no further rules run.
 struct Stopped;
 
 struct Judge {
@@ -131,7 +131,7 @@ struct Judge {
 
 impl Judge {
     fn place(&mut self, schema: &Schema, path: &str, new: &Value, old: Option<&Value>) -> Result<(), Stopped> {
-        // Whether null may be there is for the place around it to say.
+        // Nullability is checked with the enclosing value.
         if !schema.is_ruled || new.is_null() {
             return Ok(());
         }
@@ -182,7 +182,7 @@ impl Judge {
         let before = old.map(|old| Val::of(old, Some(schema)));
         let mut names = vec![("self", value)];
         match (of_change, before) {
-            // What was wrong before there was a rule may stay until somebody touches it.
+            // Validation ratcheting: an unchanged value may stay invalid.
             (false, _) if same => return Ok(()),
             (false, _) => {}
             (true, before) if rule.optional_old => names.push(("oldSelf", Val::optional(before))),
@@ -252,7 +252,7 @@ impl Judge {
     }
 }
 
-/// Returns what tells an element from others in a list whose elements have keys. Elsewhere none was another before.
+/// Returns the key of an element in a list of type `map`. Elements of other lists cannot be correlated with old values.
 fn key(schema: &Schema, item: &Value) -> Option<String> {
     let ListType::Map(keys) = &schema.list else { return None };
     Some(keys.iter().map(|key| item[key].to_string()).collect::<Vec<_>>().join(" "))
@@ -355,7 +355,7 @@ mod tests {
         let schema = json!({"type": "object", "properties": {"l": list}, "x-kubernetes-validations": [
             {"rule": "self.l.all(a, self.l.all(b, self.l.all(c, a + b + c >= 0)))", "message": "m"}, {"rule": "false"}]});
         let found = told(&schema, None, &json!({"l": vec![1; 1_000]}));
-        assert_eq!(found.len(), 1, "and no other is asked: {found:?}");
+        assert_eq!(found.len(), 1, "no further rule must run: {found:?}");
         assert!(found[0].ends_with("call cost exceeds limit for rule: m"), "{found:?}");
     }
 

@@ -1,4 +1,4 @@
-//! Which version clients should prefer: `v2` before `v1` before `v1beta2` before `v1beta1` before `v1alpha1` before others.
+//! Kubernetes version priority: `v2`, `v1`, `v1beta2`, `v1beta1`, `v1alpha1`, then all other names.
 
 use std::cmp::Ordering;
 
@@ -12,7 +12,7 @@ pub fn compare(a: &str, b: &str) -> Ordering {
     }
 }
 
-/// How stable it is, its number, and the number of its stage.
+/// Returns the stability level, the major version and the alpha or beta number.
 fn rank(version: &str) -> Option<(u8, u64, u64)> {
     let rest = version.strip_prefix('v')?;
     let number = |text: &str| text.parse::<u64>().ok().filter(|n| *n > 0);

@@ -1,18 +1,18 @@
-//! The paths by which a definition names a place in its objects: those of printer columns, and plain ones.
+//! JSONPath for CRD printer columns, and simple dotted field paths.
 //!
-//! Of JSONPath a column may use what leads to one value: fields, elements by number, all of them, and those that a
-//! condition picks: `.status.conditions[?(@.type=="Ready")].status`. The first value that is found is shown.
+//! Columns support the subset of JSONPath that can yield a single value: fields, array indexes, wildcards and filters,
+//! as in `.status.conditions[?(@.type=="Ready")].status`. The first match is shown.
 
 use serde_json::Value;
 
-/// A path that was read.
+/// A parsed JSONPath expression.
 #[derive(Clone, Debug, PartialEq)]
 pub struct JsonPath(Vec<Step>);
 
 #[derive(Clone, Debug, PartialEq)]
 enum Step {
     Field(String),
-    /// From the end, if it is negative.
+    /// An array index; a negative one counts from the end.
     Index(i64),
     All,
     Where(Vec<Step>, Option<(Compare, Value)>),
@@ -29,10 +29,10 @@ enum Compare {
 }
 
 impl JsonPath {
-    /// Reads a path, with or without braces around it.
+    /// Parses a path, with or without surrounding braces.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// A description of the syntax error.
     pub fn parse(text: &str) -> Result<Self, String> {
         let inner = text.strip_prefix('{').and_then(|t| t.strip_suffix('}')).unwrap_or(text);
         let mut reader = Reader { rest: inner.strip_prefix('$').unwrap_or(inner), depth: 0 };
@@ -44,7 +44,7 @@ impl JsonPath {
         }
     }
 
-    /// Finds the first value that it leads to.
+    /// Returns the first match in `value`.
     pub fn first<'a>(&self, value: &'a Value) -> Option<&'a Value> {
         walk(value, &self.0)
     }
@@ -94,7 +94,7 @@ fn holds(item: &Value, path: &[Step], condition: Option<&(Compare, Value)>) -> b
     })
 }
 
-/// How deep conditions may stand in conditions.
+/// Maximum nesting depth of filters.
 const MAX_DEPTH: usize = 8;
 
 struct Reader<'a> {
@@ -128,7 +128,7 @@ impl Reader<'_> {
         }
     }
 
-    /// A field's name; a backslash protects a dot in it.
+    /// Parses a field name, in which a backslash escapes a dot.
     fn field(&mut self) -> Result<String, String> {
         let mut name = String::new();
         let mut letters = self.rest.char_indices();
@@ -144,7 +144,7 @@ impl Reader<'_> {
             }
         }
         self.rest = &self.rest[end..];
-        if name.is_empty() { Err(format!("a field's name is missing at {:?}", self.rest)) } else { Ok(name) }
+        if name.is_empty() { Err(format!("missing field name at {:?}", self.rest)) } else { Ok(name) }
     }
 
     fn bracket(&mut self) -> Result<Step, String> {
@@ -152,11 +152,11 @@ impl Reader<'_> {
             Step::All
         } else if self.take("?(") {
             if !self.take("@") {
-                return Err("a condition begins with @".into());
+                return Err("a filter must start with @".into());
             }
             self.depth += 1;
             if self.depth > MAX_DEPTH {
-                return Err("too many conditions in conditions".into());
+                return Err("filters are nested too deeply".into());
             }
             let path = self.steps()?;
             self.depth -= 1;
@@ -210,16 +210,16 @@ impl Reader<'_> {
         let end = self.rest.find([')', ' ']).unwrap_or(self.rest.len());
         let (text, rest) = self.rest.split_at(end);
         self.rest = rest;
-        serde_json::from_str(text).map_err(|_| format!("no value: {text:?}"))
+        serde_json::from_str(text).map_err(|_| format!("invalid literal: {text:?}"))
     }
 }
 
-/// Returns what is at a plain path, as `.spec.replicas`.
+/// Returns the value at a dotted path such as `.spec.replicas`.
 pub fn at<'a>(object: &'a Value, path: &str) -> &'a Value {
     path.split('.').filter(|s| !s.is_empty()).fold(object, |value, name| &value[name])
 }
 
-/// Sets what is at a plain path; makes what is missing on the way. `false` if something on the way is no object.
+/// Sets the value at a dotted path, creating missing parents. Returns `false` if a parent is not an object.
 pub fn put(object: &mut Value, path: &str, new: Value) -> bool {
     let mut here = object;
     for name in path.split('.').filter(|s| !s.is_empty()) {
@@ -257,7 +257,7 @@ mod tests {
         for path in [".spec.none", ".status.conditions[?(@.type=='X')].status", ".spec.hosts[9]", ".spec.replicas.x"] {
             assert_eq!(JsonPath::parse(path).unwrap().first(&object), None, "{path}");
         }
-        assert!(JsonPath::parse(&format!(".a{}", "[?(@".repeat(100_000))).is_err(), "and no stack is used up");
+        assert!(JsonPath::parse(&format!(".a{}", "[?(@".repeat(100_000))).is_err(), "deep nesting must fail without a stack overflow");
         for path in ["..spec", ".spec[", ".spec[x]", ".a[?(@.b==)]", "x", ".a b"] {
             assert!(JsonPath::parse(path).is_err(), "{path}");
         }

@@ -1,7 +1,7 @@
-//! A definition's schema, read: which values a place in an object may hold (`openAPIV3Schema`, structural).
+//! The parsed structural schema (`openAPIV3Schema`) of a CRD.
 //!
-//! It is read leniently: what a definition may say is judged when it is written (`object::validation`), and one that came
-//! from elsewhere must not take anything down.
+//! Parsing is lenient. CRDs are validated on write (`object::validation`), and one that arrives by another route must
+//! not cause a crash.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
@@ -12,67 +12,67 @@ use serde_json::Value;
 use super::judge::Rule;
 use crate::object::schema::ListType;
 
-/// The most bytes that a compiled pattern may take.
+/// Maximum size of a compiled pattern, in bytes.
 const MAX_PATTERN: usize = 1 << 20;
-/// How deep a schema is read; what is below may be anything. As deep as an object may be.
+/// Maximum schema depth, equal to the maximum object depth. Deeper levels accept any value.
 const MAX_DEPTH: usize = 100;
 
-/// What a place may hold.
+/// The structural schema of a value.
 #[derive(Clone, Debug, Default)]
 pub struct Schema {
     /// The type, `None` for any.
     pub kind: Option<Type>,
-    /// Whether null is a value.
+    /// Whether null is allowed.
     pub nullable: bool,
-    /// Whether a number or a text may be here.
+    /// Whether both integers and strings are allowed (`x-kubernetes-int-or-string`).
     pub int_or_string: bool,
-    /// Whether fields that are not known are kept.
+    /// Whether unknown fields are kept (`x-kubernetes-preserve-unknown-fields`).
     pub preserves: bool,
-    /// Whether an object with apiVersion, kind and metadata is here.
+    /// Whether the value is a resource with `apiVersion`, `kind` and `metadata` (`x-kubernetes-embedded-resource`).
     pub embedded: bool,
     /// The known fields of an object.
     pub properties: BTreeMap<String, Schema>,
-    /// What each free key of an object holds.
+    /// Schema of a map's values (`additionalProperties`).
     pub values: Option<Box<Schema>>,
-    /// What each element of a list is.
+    /// Schema of a list's elements.
     pub items: Option<Box<Schema>>,
-    /// Which fields must be there.
+    /// Names of the required fields.
     pub required: Vec<String>,
-    /// What stands for nothing.
+    /// The default value.
     pub default: Option<Value>,
-    /// How many bytes that takes as JSON.
+    /// Size of `default` as JSON, in bytes.
     pub default_bytes: usize,
-    /// How the elements of a list are told apart.
+    /// The `x-kubernetes-list-type`, which defines the identity of list elements.
     pub list: ListType,
-    /// Whether an object is one value, whose fields have no owners of their own.
+    /// Whether an object is owned as a whole in server-side apply (`x-kubernetes-map-type: atomic`).
     pub atomic: bool,
-    /// What else a value must be.
+    /// OpenAPI value validations.
     pub rules: Rules,
-    /// What must hold of it, as expressions.
+    /// CEL rules (`x-kubernetes-validations`).
     pub validations: Vec<Rule>,
-    /// Whether some place in it has such a rule.
+    /// Whether this schema or a nested one has CEL rules.
     pub is_ruled: bool,
 }
 
 /// A JSON type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Type {
-    /// Of members.
+    /// An object.
     Object,
-    /// Of elements.
+    /// An array.
     Array,
-    /// A text.
+    /// A string.
     String,
-    /// A whole number.
+    /// An integer.
     Integer,
     /// A number.
     Number,
-    /// True or false.
+    /// A boolean.
     Boolean,
 }
 
 impl Type {
-    /// Finds a type by its name.
+    /// Parses an OpenAPI type name.
     pub fn of(name: &str) -> Option<Self> {
         Some(match name {
             "object" => Self::Object,
@@ -85,7 +85,7 @@ impl Type {
         })
     }
 
-    /// Returns its name.
+    /// Returns the OpenAPI type name.
     pub fn name(self) -> &'static str {
         match self {
             Self::Object => "object",
@@ -98,81 +98,81 @@ impl Type {
     }
 }
 
-/// What a value must be besides its type.
+/// OpenAPI value validations: the constraints on a value other than its type.
 #[derive(Clone, Debug, Default)]
 pub struct Rules {
-    /// One of these.
+    /// The allowed values (`enum`).
     pub one: Option<Vec<Value>>,
-    /// A form that has a name, as `date-time`.
+    /// A named format, such as `date-time`.
     pub format: Option<String>,
-    /// A form that is written down.
+    /// A regular expression that strings must match.
     pub pattern: Option<Pattern>,
-    /// At least this; whether more than it.
+    /// The minimum, and whether it is exclusive.
     pub minimum: Option<(f64, bool)>,
-    /// At most this; whether less than it.
+    /// The maximum, and whether it is exclusive.
     pub maximum: Option<(f64, bool)>,
-    /// A multiple of it.
+    /// A factor that numbers must be a multiple of.
     pub multiple_of: Option<f64>,
-    /// The fewest and most characters.
+    /// Bounds on the number of characters.
     pub length: Range,
-    /// The fewest and most elements.
+    /// Bounds on the number of list elements.
     pub items: Range,
-    /// The fewest and most members.
+    /// Bounds on the number of object properties.
     pub members: Range,
-    /// Each of these.
+    /// Schemas that must all match.
     pub all_of: Vec<Schema>,
-    /// At least one of these.
+    /// Schemas of which at least one must match.
     pub any_of: Vec<Schema>,
-    /// Exactly one of these.
+    /// Schemas of which exactly one must match.
     pub one_of: Vec<Schema>,
-    /// Not this.
+    /// A schema that must not match.
     pub not: Option<Box<Schema>>,
 }
 
-/// A form that is written down. It is compiled when it is first asked for: a definition may have thousands.
+/// A regular expression. It is compiled on first use, because a CRD may have thousands.
 #[derive(Clone, Debug)]
 pub struct Pattern {
-    /// The text, as the definition has it.
+    /// Source text of the regular expression.
     pub text: String,
     compiled: OnceLock<Option<Regex>>,
 }
 
 impl Pattern {
-    /// Keeps a form that is written down.
+    /// Creates a pattern without compiling it.
     pub fn of(text: &str) -> Self {
         Self { text: text.to_owned(), compiled: OnceLock::new() }
     }
 
-    /// Returns the form, if it is one.
+    /// Returns the compiled regular expression, or `None` if it is invalid.
     pub fn regex(&self) -> Option<&Regex> {
         self.compiled.get_or_init(|| pattern(&self.text).ok()).as_ref()
     }
 
-    /// Tells whether a text has the form. Any has one that is no form, which validation prevents.
+    /// Returns whether `text` matches. An invalid pattern, which validation prevents, matches everything.
     pub fn fits(&self, text: &str) -> bool {
         self.regex().is_none_or(|regex| regex.is_match(text))
     }
 }
 
-/// A least and a most.
+/// Optional inclusive bounds on a count.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Range {
-    /// The least.
+    /// The minimum.
     pub least: Option<u64>,
-    /// The most.
+    /// The maximum.
     pub most: Option<u64>,
 }
 
-/// Compiles a pattern, as clients of upstream write them.
+/// Compiles a regular expression as written for Kubernetes.
 ///
 /// # Errors
-/// Why it is none.
+/// The compile error, if the pattern is invalid or too large.
 pub fn pattern(text: &str) -> Result<Regex, String> {
     RegexBuilder::new(text).size_limit(MAX_PATTERN).build().map_err(|e| e.to_string())
 }
 
 impl Schema {
-    /// Reads a schema.
+    /// Parses an `openAPIV3Schema`.
     pub fn of(json: &Value) -> Self {
         Self::at(json, 0)
     }
@@ -235,12 +235,12 @@ impl Schema {
         schema
     }
 
-    /// Returns what a member holds, if that is known.
+    /// Returns the schema of the field `name`, from `properties` or else `additionalProperties`.
     pub fn member(&self, name: &str) -> Option<&Self> {
         self.properties.get(name).or(self.values.as_deref())
     }
 
-    /// Tells whether some place in it has a default.
+    /// Returns whether this schema or a nested one has a default.
     pub fn has_defaults(&self) -> bool {
         self.default.is_some()
             || self

@@ -1,4 +1,4 @@
-//! Whether an object is as its definition's schema asks, in upstream's words.
+//! Validation of custom objects against their CRD's OpenAPI schema, with upstream's messages.
 
 use serde_json::{Map, Value};
 
@@ -7,10 +7,10 @@ use super::schema::{Range, Rules, Schema, Type};
 use crate::object::schema::ListType;
 use crate::object::validation::{Cause, CauseReason, shown};
 
-/// How many faults of one object are told.
+/// Maximum number of errors reported for one object.
 const MOST: usize = 100;
 
-/// Judges `object`, all but its apiVersion, kind and metadata.
+/// Validates `object`, except for its `apiVersion`, `kind` and metadata other than `name` and `generateName`.
 pub fn validate(object: &Value, schema: &Schema) -> Vec<Cause> {
     let mut found = Found::default();
     found.value(schema, "", object);
@@ -20,7 +20,7 @@ pub fn validate(object: &Value, schema: &Schema) -> Vec<Cause> {
     found.0
 }
 
-/// Judges a value that is to stand somewhere in an object: a default.
+/// Validates a standalone value, such as a default.
 pub fn validate_value(value: &Value, schema: &Schema) -> Vec<Cause> {
     let mut found = Found::default();
     found.value(schema, "", value);
@@ -34,7 +34,7 @@ fn child(path: &str, name: &str) -> String {
     if path.is_empty() { name.to_owned() } else { format!("{path}.{name}") }
 }
 
-/// What upstream's validator calls the type of a value.
+/// Returns upstream's name for the type of `value`.
 fn type_name(value: &Value) -> &'static str {
     match value {
         Value::Null => "null",
@@ -56,7 +56,7 @@ fn is_of(value: &Value, kind: Type) -> bool {
 
 impl Found {
     fn add(&mut self, reason: CauseReason, path: &str, message: String) {
-        // What is told in the end is less; this keeps the rest in bounds.
+        // The list is truncated at the end; this only bounds memory until then.
         if self.0.len() < 10 * MOST {
             self.0.push(Cause { reason, field: path.to_owned(), message });
         }
@@ -67,7 +67,7 @@ impl Found {
         self.add(CauseReason::FieldValueInvalid, path, message);
     }
 
-    /// What several schemas together say is about no field, as upstream has it.
+    /// Reports an `allOf`, `anyOf`, `oneOf` or `not` failure. As upstream, it has no field path.
     fn composite(&mut self, path: &str, why: &str) {
         self.add(CauseReason::FieldValueInvalid, "<nil>", format!("Invalid value: \"\": {path:?} must {why}"));
     }
@@ -172,7 +172,7 @@ impl Found {
             if let Some(inner) = schema.member(name).filter(|_| !is_meta) {
                 self.value(inner, &child(path, name), value);
             }
-            // Of the metadata a definition may restrict name and generateName.
+            // Within metadata, a CRD may restrict only `name` and `generateName`.
             if let Some(inner) = schema.properties.get(name).filter(|_| is_meta && name == "metadata") {
                 for field in ["name", "generateName"] {
                     if let (Some(inner), Some(value)) = (inner.properties.get(field), value.get(field)) {
@@ -242,7 +242,7 @@ impl Found {
         }
     }
 
-    /// Looks whether the elements of sets and keyed lists are told apart.
+    /// Checks that lists of type `set` and `map` have no duplicates.
     fn lists(&mut self, schema: &Schema, path: &str, value: &Value) {
         match value {
             Value::Object(members) => {
@@ -280,7 +280,7 @@ impl Found {
         }
     }
 
-    /// Looks whether embedded objects say what they are.
+    /// Checks that embedded resources have an `apiVersion` and a `kind`.
     fn embedded(&mut self, schema: &Schema, path: &str, value: &Value) {
         match value {
             Value::Object(members) => {

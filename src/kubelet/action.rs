@@ -1,10 +1,11 @@
-//! What the kubelet wants done, and what it is told: the words between it and a runtime.
+//! The interface between the kubelet and a container runtime: actions and observations.
 //!
-//! The kubelet never has more than one [`Step`] under way for a pod, except that [`Step::Probe`]s run beside, and
-//! that a [`Step::RemovePod`] may be sent while a [`Step::PullImage`], [`Step::StopContainer`] or longer
-//! [`Step::RemovePod`] is under way: its grace holds from then on.
-//! A runtime answers every action with at least one [`Observation`] about that pod, and reports on its own
-//! what it was not asked for: a container that exits, a daemon that goes away and comes back.
+//! The kubelet has at most one [`PodStep`] in flight per pod, with two exceptions. [`PodStep::Probe`]s run
+//! concurrently. A [`PodStep::RemovePod`] may be sent during a [`PodStep::PullImage`], a [`PodStep::StopContainer`] or
+//! a longer [`PodStep::RemovePod`], and its grace period applies from then on.
+//!
+//! A runtime answers every action with at least one [`Observation`] about that pod. It also reports unsolicited events,
+//! such as a container exiting or the daemon going down and coming back.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -16,84 +17,86 @@ use super::devices::Device;
 use super::gauges::{Gauges, Weights};
 use super::lasting::Lasting;
 
-/// Which pod.
+/// A reference to a pod.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PodRef {
-    /// Its namespace.
+    /// The pod's namespace.
     pub namespace: String,
-    /// Its name.
+    /// The pod's name.
     pub name: String,
-    /// Its uid.
+    /// The pod's UID.
     pub uid: Uid,
 }
 
-/// One thing to do for one pod.
+/// A step to run for one pod.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Action {
     /// The pod.
     pub pod: PodRef,
-    /// What to do.
+    /// The step to run.
     pub step: Step,
 }
 
-/// What to do.
+/// A runtime operation on a pod.
 #[derive(Clone, Debug, PartialEq)]
 #[allow(clippy::large_enum_variant, reason = "steps are few and short-lived")]
 pub enum Step {
-    /// Make the sandbox: volumes on disk, the pause container that holds the namespaces, the pod's address.
-    /// A half-made or dead sandbox of the same pod is removed first. Answer: `SandboxReady`, `MountFailed` or `SandboxFailed`.
+    /// Creates the sandbox: volumes on disk, the pause container that holds the namespaces, and the pod's address. A
+    /// partial or dead sandbox of the same pod is removed first. Response: `SandboxReady`, `MountFailed` or
+    /// `SandboxFailed`.
     CreateSandbox(SandboxSpec),
-    /// Make sure that an image is there. Answer: `ImageReady` or `ImageFailed`.
+    /// Ensures that an image is present. Response: `ImageReady` or `ImageFailed`.
     PullImage {
-        /// The reference, as the manifest has it.
+        /// The image reference as written in the manifest.
         image: String,
-        /// Ask the registry even if a local image has the name.
+        /// Pull even if the image is present locally.
         always: bool,
-        /// Never ask the registry.
+        /// Never contact the registry.
         never: bool,
-        /// As whom to ask the registry, one after the other; without any, as nobody.
+        /// Credentials to try in order. If empty, the pull is anonymous.
         logins: Vec<Login>,
     },
-    /// Create and start a container in the sandbox. Answer: `ContainerStarted` or `ContainerFailed`.
+    /// Creates and starts a container in the sandbox. Response: `ContainerStarted` or `ContainerFailed`.
     StartContainer(ContainerSpec),
-    /// Ask a container to stop, kill it after `grace`. Answer: `ContainerExited` (also if it had exited already).
+    /// Signals a container to stop and kills it after `grace`. Response: `ContainerExited`, even if it had already
+    /// exited.
     StopContainer {
-        /// The runtime's id.
+        /// The container ID.
         id: String,
         /// The container's name in the pod.
         name: String,
-        /// How long it may take.
+        /// The grace period.
         grace: Duration,
     },
-    /// Give a running container other limits. Answer: `ContainerResized`.
+    /// Updates the limits of a running container. Response: `ContainerResized`.
     ResizeContainer {
-        /// The runtime's id.
+        /// The container ID.
         id: String,
         /// The limits.
         resources: ResourceSpec,
     },
-    /// Forget an exited container and its logs. Answer: `ContainerRemoved`.
+    /// Removes an exited container and its logs. Response: `ContainerRemoved`.
     RemoveContainer {
-        /// The runtime's id.
+        /// The container ID.
         id: String,
     },
-    /// Take away what a pod no longer needs that has run to its end: sandbox, address, network and volumes. Its containers
-    /// stay, with their logs. Answer: `SandboxEnded`, also if nothing was there.
+    /// Removes the sandbox, address, network and volumes of a finished pod, but keeps its containers and their logs.
+    /// Response: `SandboxRemoved`, even if there was no sandbox.
     EndSandbox,
-    /// Rewrite the files of configMap, secret and downward volumes. Answer: `VolumesWritten` or `SandboxFailed`.
+    /// Rewrites the files of ConfigMap, Secret and downward API volumes. Response: `VolumesWritten` or `SandboxFailed`.
     WriteVolumes(Vec<VolumeSpec>),
-    /// Kill and remove all that is left of the pod: containers, sandbox, address, volumes. Answer: `PodRemoved`,
-    /// also if nothing was there.
+    /// Kills and removes the pod's containers, sandbox, address and volumes. Response: `PodRemoved`, even if nothing
+    /// existed.
     RemovePod {
-        /// How long containers that still run may take to stop.
+        /// Grace period for containers that are still running.
         grace: Duration,
     },
-    /// Ask a container how it is, by HTTP, gRPC and TCP also while the runtime's daemon is away. Answer: `Probed`; for a
-    /// probe by a command that the daemon could not be asked for, only `Down` or `Listed`.
+    /// Probes a container. HTTP, gRPC and TCP probes also work while the daemon is down. Response: `Probed`. An exec
+    /// probe that cannot reach the daemon yields only `Down` or `Listed`.
     Probe(ProbeSpec),
 }
 
-/// A user of a registry.
+/// Credentials for an image registry.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Login {
     /// The user's name.
@@ -102,29 +105,30 @@ pub struct Login {
     pub password: String,
 }
 
-/// Steps are logged.
+/// Omits the password, because steps are logged.
 impl std::fmt::Debug for Login {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Login").field("user", &self.user).finish_non_exhaustive()
     }
 }
 
-/// What a sandbox is made of.
+/// Specification of a pod sandbox.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct SandboxSpec {
     /// The pod's host name (`spec.hostname`, or the pod's name).
     pub hostname: String,
-    /// The address it gets from the node's pod range; `None` for host networking.
+    /// The pod's address from the node's pod CIDR; `None` for host networking.
     pub address: Option<Ipv4Addr>,
-    /// What goes into its resolv.conf.
+    /// Contents of the pod's resolv.conf.
     pub dns: DnsSpec,
-    /// Its volumes.
+    /// The pod's volumes.
     pub volumes: Vec<VolumeSpec>,
-    /// Lines of /etc/hosts: address and names. If the first has the own address, it takes the place of the own line.
+    /// `/etc/hosts` entries as address and names. If the first has the pod's own address, it replaces the pod's default
+    /// entry.
     pub host_aliases: Vec<(String, Vec<String>)>,
-    /// Whether the pod must never run twice: what runs of it must be found without the runtime.
+    /// Whether this is an at-most-once pod, whose processes must be discoverable without the runtime.
     pub held: bool,
-    /// Settings of the kernel for its namespaces, their names with dots.
+    /// Sysctls for the pod's namespaces, with dot-separated names.
     pub sysctls: Vec<(String, String)>,
 }
 
@@ -142,39 +146,40 @@ pub struct DnsSpec {
 /// A volume of a pod.
 #[derive(Clone, Debug, PartialEq)]
 pub struct VolumeSpec {
-    /// Its name in the pod.
+    /// The volume's name in the pod.
     pub name: String,
-    /// What it is.
+    /// The volume's source.
     pub source: VolumeSource,
-    /// Which group owns what is in it (`fsGroup`): root's if `None`. Of paths of the host it is not asked.
+    /// The group that owns the contents (`fsGroup`); root if `None`. Not applied to host paths.
     pub group: Option<u32>,
 }
 
-/// What a volume is.
+/// The source of a pod volume.
 #[derive(Clone, Debug, PartialEq)]
 pub enum VolumeSource {
-    /// An empty folder that lives as long as the pod.
+    /// An empty directory with the lifetime of the pod (`emptyDir`).
     Empty {
         /// Whether it is kept in memory.
         memory: bool,
-        /// At most so many bytes, where the medium can enforce it.
+        /// Size limit in bytes, if the medium can enforce it.
         limit: Option<u64>,
     },
     /// Files of a configMap, secret, downward API or projected volume.
     Files {
         /// The files.
         files: Vec<FileSpec>,
-        /// Whether some are of a secret, or a token: then none is ever written to a disk.
+        /// Whether any file holds a Secret or token. If so, none of the files is written to disk.
         secret: bool,
     },
     /// Data that outlives the pod.
     Lasting {
-        /// Where it is.
+        /// The location of the data.
         place: Lasting,
-        /// Whether all in it is taken to be the group's if its root is.
+        /// Whether to skip the recursive ownership change if the root directory already has the group
+        /// (`OnRootMismatch`).
         trusts_root: bool,
     },
-    /// A path of the host.
+    /// A host path.
     Host {
         /// The path.
         path: String,
@@ -188,7 +193,7 @@ pub enum VolumeSource {
 pub struct FileSpec {
     /// Relative to the volume, no `..`.
     pub path: String,
-    /// What is in it.
+    /// The file's contents.
     pub bytes: Vec<u8>,
     /// Permission bits.
     pub mode: u32,
@@ -197,11 +202,11 @@ pub struct FileSpec {
 /// A container to start.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ContainerSpec {
-    /// Its name in the pod.
+    /// The container's name in the pod.
     pub name: String,
-    /// How often it was restarted before this start: 0 the first time.
+    /// Number of restarts before this start; 0 for the first.
     pub attempt: u32,
-    /// Changes when the container's part of the pod spec does.
+    /// Hash of the container's name and image. A change restarts the container.
     pub hash: String,
     /// The image reference.
     pub image: String,
@@ -213,31 +218,31 @@ pub struct ContainerSpec {
     pub working_dir: Option<String>,
     /// The resolved environment, in order.
     pub env: Vec<(String, String)>,
-    /// Where volumes appear.
+    /// Volume mounts.
     pub mounts: Vec<MountSpec>,
-    /// Which of them, by their paths, see what the host mounts there later; with `true` the host sees what they mount too.
+    /// Paths of the mounts that receive later host mounts. `true` also propagates the container's mounts to the host.
     pub propagation: Vec<(String, bool)>,
     /// Limits.
     pub resources: ResourceSpec,
-    /// Devices of the machine.
+    /// Host devices.
     pub devices: Vec<Device>,
-    /// What it may do.
+    /// The resolved security context.
     pub security: SecuritySpec,
     /// `stdin`.
     pub stdin: bool,
-    /// `stdinOnce`: its input ends when the first who attaches has gone.
+    /// `stdinOnce`: stdin is closed when the first attached client disconnects.
     pub stdin_once: bool,
     /// `tty`.
     pub tty: bool,
-    /// `terminationMessagePath`: what the container leaves there is its exit message.
+    /// `terminationMessagePath`: the file that holds the container's termination message.
     pub termination_message_path: String,
-    /// Whether the end of its log is that message if it fails and leaves none.
+    /// Whether to use the log tail as termination message if the container fails without writing one.
     pub message_from_log: bool,
-    /// As [`SandboxSpec::held`].
+    /// See [`SandboxSpec::held`].
     pub held: bool,
-    /// Whether it may mount the agent's own data folder.
+    /// Whether the container may mount the agent's data directory.
     pub sees_data: bool,
-    /// The runtime's id of the container whose processes it sees beside its own; `None`: it sees its own only.
+    /// ID of the container whose PID namespace to join; `None` for a private one.
     pub processes: Option<String>,
 }
 
@@ -246,11 +251,11 @@ pub struct ContainerSpec {
 pub struct MountSpec {
     /// The volume's name.
     pub volume: String,
-    /// Where in the container.
+    /// The mount path in the container.
     pub path: String,
-    /// Which part of the volume; empty for all.
+    /// The `subPath` within the volume; empty for the whole volume.
     pub sub_path: String,
-    /// Whether writing is refused.
+    /// Whether the mount is read-only.
     pub read_only: bool,
 }
 
@@ -261,9 +266,9 @@ pub struct ResourceSpec {
     pub memory_limit: Option<i64>,
     /// Billionths of a core.
     pub nano_cpus: Option<i64>,
-    /// Relative weight, 1,024 a core.
+    /// Relative CPU weight, 1,024 per core.
     pub cpu_shares: Option<i64>,
-    /// Who is killed first when memory runs out: -1000 to 1000.
+    /// OOM killer score adjustment, from -1000 to 1000.
     pub oom_score_adj: Option<i64>,
 }
 
@@ -284,73 +289,73 @@ pub struct SecuritySpec {
     pub drop_capabilities: Vec<String>,
     /// `allowPrivilegeEscalation: false`.
     pub no_new_privileges: bool,
-    /// It sees all processes of the host.
+    /// Whether the container shares the host's PID namespace.
     pub host_pid: bool,
-    /// It has the host's shared memory, semaphores and message queues.
+    /// Whether the container shares the host's IPC namespace.
     pub host_ipc: bool,
-    /// Which system calls it may make; a name is that of a file in the folder of such profiles.
+    /// The seccomp profile. A name refers to a file in the seccomp profile directory.
     pub seccomp: Profile,
-    /// What AppArmor lets it do; a name is that of a profile that the kernel has loaded.
+    /// The AppArmor profile. A name refers to a profile loaded in the kernel.
     pub apparmor: Profile,
 }
 
-/// What confines a container.
+/// A seccomp or AppArmor profile.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Profile {
-    /// The runtime's own profile.
+    /// The runtime's default profile.
     #[default]
     Runtime,
-    /// Nothing.
+    /// No profile.
     Unconfined,
-    /// A profile of the host.
+    /// A named profile on the host.
     Named(String),
 }
 
-/// One try of a probe.
+/// A single probe attempt.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ProbeSpec {
     /// Correlates with [`PodEvent::Probed`].
     pub id: ProbeId,
-    /// The runtime's id of the container.
+    /// The container ID.
     pub container: String,
-    /// How to ask.
+    /// The check to run.
     pub handler: ProbeHandler,
-    /// No answer within this time is a failure.
+    /// Time after which the probe fails without a response.
     pub timeout: Duration,
 }
 
-/// Which probe of which start of which container.
+/// Identifies one probe of one container attempt.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ProbeId {
     /// The container's name in the pod.
     pub container: String,
     /// The container's attempt.
     pub attempt: u32,
-    /// Which of its probes.
+    /// The probe kind.
     pub probe: ProbeKind,
 }
 
-/// Which probe.
+/// The kind of a probe or lifecycle hook.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ProbeKind {
-    /// Holds the others back until it succeeds.
+    /// Delays the other probes until it succeeds.
     Startup,
     /// Restarts the container when it fails.
     Liveness,
     /// Takes the pod out of Services while it fails.
     Readiness,
-    /// Not a probe: the `postStart` hook, run once by the same means.
+    /// The `postStart` hook, run once through the probe mechanism.
     PostStart,
-    /// Not a probe: the `preStop` hook, run once by the same means.
+    /// The `preStop` hook, run once through the probe mechanism.
     PreStop,
 }
 
-/// How to ask.
+/// The check that a probe or hook performs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ProbeHandler {
-    /// GET a path; 200 to 399 is success. To a hook any answer is.
+    /// An HTTP GET. Status 200 to 399 is success; for a hook, any response is.
     Http {
-        /// `http` or `https` (certificates are not checked, as in Kubernetes).
+        /// Whether to use HTTPS. As in Kubernetes, certificates are not verified.
         https: bool,
         /// The host to connect to.
         host: String,
@@ -374,7 +379,7 @@ pub enum ProbeHandler {
         host: String,
         /// The port.
         port: u16,
-        /// Which of the server's services is asked about; empty for the server itself.
+        /// The service to check; empty for the server as a whole.
         service: String,
     },
     /// Run a command in the container; exit code 0 is success.
@@ -384,35 +389,36 @@ pub enum ProbeHandler {
     },
 }
 
-/// What a runtime reports.
+/// A report from the runtime.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Observation {
-    /// The runtime answers (first, or again): all that is there of ours. What is not in it is gone.
+    /// A full listing of this node's pods, sent when the runtime first responds and after each outage. Anything not
+    /// listed is gone.
     Listed {
         /// Everything that carries our labels.
         pods: Vec<ListedPod>,
-        /// What the runtime is.
+        /// Runtime and host information.
         info: RuntimeInfo,
     },
-    /// The runtime does not answer; what runs is unknown, not gone.
+    /// The runtime is not responding. Containers may still be running.
     Down {
-        /// One sentence why.
+        /// The cause.
         message: String,
     },
-    /// What the machine has left.
+    /// The host's available resources.
     Gauged(Gauges),
-    /// What pods take.
+    /// Measured resource usage of pods.
     Weighed(Weights),
-    /// Something about one pod.
+    /// An event for one pod.
     Pod {
         /// The pod.
         pod: PodRef,
-        /// What.
+        /// The event.
         event: PodEvent,
     },
 }
 
-/// Names a kind of machine as Go does, and so Kubernetes; `name` is the kernel's or Rust's.
+/// Maps a kernel or Rust architecture name to the Go name that Kubernetes uses.
 pub fn architecture(name: &str) -> &str {
     match name {
         "x86_64" => "amd64",
@@ -422,207 +428,207 @@ pub fn architecture(name: &str) -> &str {
     }
 }
 
-/// What the runtime is.
+/// Information about the runtime and its host.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RuntimeInfo {
-    /// As `docker://27.1.0`.
+    /// Runtime version, e.g. `docker://27.1.0`.
     pub version: String,
-    /// As `Debian GNU/Linux 12 (bookworm)`.
+    /// OS image, e.g. `Debian GNU/Linux 12 (bookworm)`.
     pub os_image: String,
-    /// As `6.1.0-18-amd64`.
+    /// Kernel version, e.g. `6.1.0-18-amd64`.
     pub kernel: String,
-    /// As `amd64`.
+    /// Architecture, e.g. `amd64`.
     pub architecture: String,
-    /// As `linux`.
+    /// Operating system, e.g. `linux`.
     pub operating_system: String,
-    /// Cores.
+    /// Number of CPU cores.
     pub cpus: u32,
-    /// Bytes.
+    /// Total memory in bytes.
     pub memory: u64,
 }
 
-/// One of our pods as the runtime has it.
+/// One of this node's pods as listed by the runtime.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ListedPod {
     /// The pod, from the labels.
     pub pod: PodRef,
-    /// Its sandbox, if that runs.
+    /// The sandbox, if it is running.
     pub sandbox: Option<ListedSandbox>,
-    /// Whether there is a sandbox, if only a dead one: with it there may be volumes.
+    /// Whether a sandbox exists, running or dead. If so, volumes may exist too.
     pub sandboxed: bool,
-    /// Its containers, running or exited, oldest first.
+    /// The pod's running and exited containers, oldest first.
     pub containers: Vec<ListedContainer>,
 }
 
 /// A running sandbox.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListedSandbox {
-    /// The runtime's id.
+    /// The sandbox's container ID.
     pub id: String,
     /// The pod's address; `None` for host networking.
     pub address: Option<Ipv4Addr>,
-    /// When it started.
+    /// The start time.
     pub started: Wall,
 }
 
-/// A container as the runtime has it.
+/// A container as listed by the runtime.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ListedContainer {
-    /// The runtime's id.
+    /// The container ID.
     pub id: String,
-    /// Its name in the pod.
+    /// The container's name in the pod.
     pub name: String,
-    /// Its attempt, from the label.
+    /// The attempt number, from the label.
     pub attempt: u32,
-    /// Its spec's hash, from the label.
+    /// The spec hash, from the label.
     pub hash: String,
-    /// The image reference it was made from.
+    /// The image reference that the container was created from.
     pub image: String,
     /// The image's id (`sha256:…`).
     pub image_id: String,
-    /// Its devices, from the label.
+    /// The assigned devices, from the label.
     pub devices: Vec<Device>,
-    /// What it does.
+    /// The container's state.
     pub state: ContainerState,
 }
 
-/// What a container does.
+/// The state of a container.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ContainerState {
-    /// Made, never started (the agent died in between).
+    /// Created but never started, because the agent died in between.
     Created,
-    /// It runs.
+    /// Running.
     Running {
-        /// Since when.
+        /// The start time.
         started: Wall,
     },
-    /// It has exited.
+    /// Exited.
     Exited(Exit),
 }
 
-/// How a container ended.
+/// The exit status of a container.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Exit {
     /// The exit code; 128 + n for signal n.
     pub code: i32,
-    /// Whether the kernel killed it for memory.
+    /// Whether the container was OOM-killed.
     pub oom: bool,
-    /// When it had started.
+    /// The start time.
     pub started: Wall,
-    /// When it ended.
+    /// The exit time.
     pub finished: Wall,
-    /// What it left in its termination message file, at most 4,096 bytes.
+    /// Contents of the termination message file, at most 4,096 bytes.
     pub message: String,
 }
 
-/// Something that happened to a pod.
+/// A runtime event for a pod.
 #[derive(Clone, Debug, PartialEq)]
 pub enum PodEvent {
-    /// The sandbox runs.
+    /// The sandbox is running.
     SandboxReady(ListedSandbox),
-    /// The sandbox could not be made, or its volumes not written.
+    /// Creating the sandbox or writing its volumes failed.
     SandboxFailed {
-        /// The runtime's words.
+        /// The runtime's error message.
         message: String,
     },
-    /// The sandbox was not made, since a volume that outlives the pod cannot be had.
+    /// The sandbox was not created because a persistent volume failed to mount.
     MountFailed(String),
-    /// No process is left of the containers that [`Chore::Kill`](super::gauges::Chore::Kill) named.
+    /// All processes of the containers named by [`HostAction::Kill`](super::gauges::HostAction::Kill) are gone.
     Killed,
-    /// The sandbox has died under its pod.
+    /// The sandbox died unexpectedly.
     SandboxDied,
-    /// Only the containers of a finished pod are left.
+    /// The sandbox of a finished pod was removed; only its containers remain.
     SandboxEnded,
-    /// The image is there.
+    /// The image is present.
     ImageReady {
         /// The reference.
         image: String,
-        /// Its id.
+        /// The image ID.
         id: String,
-        /// How long the pull took; `None` if nothing had to be pulled.
+        /// Duration of the pull; `None` if no pull was needed.
         pulled_in: Option<Duration>,
-        /// Its size in bytes.
+        /// The image size in bytes.
         size: u64,
-        /// Whom its containers run as unless told otherwise, as the image has it (`nginx`, `1000:1000`); `None` for
-        /// root.
+        /// The image's default user (`nginx`, `1000:1000`); `None` for root.
         user: Option<String>,
     },
-    /// The image is not to be had.
+    /// The image is unavailable.
     ImageFailed {
         /// The reference.
         image: String,
-        /// What kind of failure.
+        /// The kind of failure.
         kind: ImageError,
-        /// The runtime's words.
+        /// The runtime's error message.
         message: String,
     },
-    /// A container runs.
+    /// A container started.
     ContainerStarted {
-        /// Its name in the pod.
+        /// The container's name in the pod.
         name: String,
-        /// Its attempt.
+        /// The attempt number.
         attempt: u32,
-        /// The runtime's id.
+        /// The container ID.
         id: String,
         /// The image's id.
         image_id: String,
-        /// Since when.
+        /// The start time.
         started: Wall,
     },
-    /// A container could not be made or started.
+    /// Creating or starting a container failed.
     ContainerFailed {
-        /// Its name in the pod.
+        /// The container's name in the pod.
         name: String,
-        /// Its attempt.
+        /// The attempt number.
         attempt: u32,
-        /// Whether it could not even be made (`CreateContainerError`), or made but not started (`RunContainerError`).
+        /// `true` if the container was created but failed to start (`RunContainerError`), `false` if creation failed
+        /// (`CreateContainerError`).
         created: bool,
-        /// The runtime's words.
+        /// The runtime's error message.
         message: String,
     },
-    /// A container ended, asked or not.
+    /// A container exited, on request or by itself.
     ContainerExited {
-        /// Its name in the pod.
+        /// The container's name in the pod.
         name: String,
-        /// The runtime's id.
+        /// The container ID.
         id: String,
-        /// How.
+        /// The exit status.
         exit: Exit,
     },
-    /// A container has the limits that were asked for, or the runtime says why not.
+    /// The result of a resize, with the runtime's error message on failure.
     ContainerResized(Result<(), String>),
-    /// A container is gone.
+    /// A container was removed.
     ContainerRemoved {
-        /// The runtime's id.
+        /// The container ID.
         id: String,
     },
-    /// Files of volumes are as asked.
+    /// The volume files were written.
     VolumesWritten,
-    /// A probe has answered.
+    /// A probe completed.
     Probed {
-        /// Which.
+        /// The probe's ID.
         id: ProbeId,
         /// Whether it succeeded.
         ok: bool,
-        /// What it said; shown when it failed, or if it is a success by HTTP with something to know about.
+        /// The probe's output. Reported on failure, or as a warning for a successful HTTP probe.
         message: String,
     },
-    /// Nothing is left of the pod.
+    /// The pod was removed completely.
     PodRemoved,
 }
 
-/// What kind of failure an image met.
+/// The reason that an image is unavailable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ImageError {
     /// The reference cannot be parsed (`InvalidImageName`).
     InvalidName,
-    /// It is not here and may not be pulled (`ErrImageNeverPull`).
+    /// The image is absent and may not be pulled (`ErrImageNeverPull`).
     NeverPull,
     /// The pull failed (`ErrImagePull`, then `ImagePullBackOff`).
     PullFailed,
 }
 
-/// Labels that tie what a runtime holds to our pods; values are read back on adoption.
+/// Container labels that tie containers to pods. They are read back on adoption.
 pub mod labels {
     /// The pod's uid.
     pub const POD_UID: &str = "io.kubernetes.pod.uid";
@@ -634,7 +640,7 @@ pub mod labels {
     pub const CONTAINER_NAME: &str = "io.kubernetes.container.name";
     /// `container` or `sandbox`.
     pub const TYPE: &str = "skein.dev/type";
-    /// A container's devices, with commas between them.
+    /// A container's devices, comma-separated.
     pub const DEVICES: &str = "skein.dev/devices";
     /// The attempt.
     pub const ATTEMPT: &str = "skein.dev/attempt";
@@ -642,9 +648,9 @@ pub mod labels {
     pub const HASH: &str = "skein.dev/hash";
     /// The pod's address, on a sandbox.
     pub const ADDRESS: &str = "skein.dev/address";
-    /// Which node of which cluster made it: several agents may share one daemon in tests.
+    /// The owning cluster and node. Several agents may share one daemon in tests.
     pub const NODE: &str = "skein.dev/node";
-    /// On a container whose log stands in for its termination message.
+    /// Set on a container whose log tail is the fallback for its termination message.
     pub const MESSAGE_FROM_LOG: &str = "skein.dev/message-from-log";
     /// The termination message path, on a container.
     pub const TERMINATION_MESSAGE_PATH: &str = "skein.dev/termination-message-path";

@@ -1,4 +1,4 @@
-//! Which address a pod gets: from the node's range, never one in use, and not at once one that was just given back.
+//! Pod IP allocation from the node's pod CIDR. Released addresses are reused as late as possible.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -7,7 +7,7 @@ use ipnet::Ipv4Net;
 
 use crate::ids::Uid;
 
-/// The addresses of the node's pod range.
+/// Allocator for the addresses of the node's pod CIDR.
 #[derive(Debug)]
 pub(super) struct Addresses {
     range: Ipv4Net,
@@ -16,14 +16,14 @@ pub(super) struct Addresses {
 }
 
 impl Addresses {
-    /// Makes a range of which nothing is held.
+    /// Creates an allocator with all addresses free.
     pub fn new(range: Ipv4Net) -> Self {
         let range = range.trunc();
         Self { range, held: BTreeMap::new(), last: u32::from(range.network()) + 1 }
     }
 
-    /// Gives `pod` an address; `None` if all are held. The search starts after the one given last, so that
-    /// a freed address rests as long as possible: peers may still have it in their caches.
+    /// Allocates an address for `pod`; `None` if the range is exhausted. The search starts after the last allocated
+    /// address, which delays reuse: peers may still have a freed address in their caches.
     pub fn give(&mut self, pod: Uid) -> Option<Ipv4Addr> {
         let (first, past) = self.bounds();
         let from = if (first..past).contains(&(self.last + 1)) { self.last + 1 } else { first };
@@ -33,13 +33,13 @@ impl Addresses {
         Some(free)
     }
 
-    /// The first address to give and the one past the last. The network's own address, the gateway (the first) and the
-    /// broadcast address are nobody's.
+    /// Returns the half-open range of allocatable addresses. It excludes the network address, the gateway (the first
+    /// host) and the broadcast address.
     fn bounds(&self) -> (u32, u32) {
         (u32::from(self.range.network()) + 2, u32::from(self.range.broadcast()))
     }
 
-    /// Says so if there is none to give.
+    /// Returns an error message if the range is exhausted.
     pub fn shortage(&self) -> Option<String> {
         let (first, past) = self.bounds();
         let held = self.held.keys().filter(|address| (first..past).contains(&u32::from(**address))).count();
@@ -47,7 +47,7 @@ impl Addresses {
         full.then(|| format!("no free address in {}: {held} pods have one", self.range))
     }
 
-    /// Notes that `pod` has `address`, whoever gave it.
+    /// Marks `address` as used by `pod`, also if an earlier agent allocated it.
     pub fn hold(&mut self, address: Ipv4Addr, pod: Uid) {
         self.held.insert(address, pod);
         if self.range.contains(&address) {
@@ -55,7 +55,7 @@ impl Addresses {
         }
     }
 
-    /// Takes back what `pod` has.
+    /// Releases the address of `pod`.
     pub fn release(&mut self, pod: Uid) {
         self.held.retain(|_, holder| *holder != pod);
     }

@@ -1,4 +1,4 @@
-//! Whether a pod that was bound here may run here: the node looks again, for whoever bound it may not have known all.
+//! Kubelet admission: rechecks that a bound pod fits this node, since it may have been bound on incomplete information.
 
 use std::collections::BTreeMap;
 
@@ -14,17 +14,16 @@ use super::pod::Worker;
 use super::resources::Capacity;
 use super::sandbox::sysctls;
 
-/// Why a pod is refused, as upstream words it: reason and message.
+/// Reason and message of a rejection, in upstream's wording.
 pub(super) type Refusal = (&'static str, String);
 
-/// Decides on a pod that has not run here yet, against those that were admitted before it.
+/// Checks a new pod against the pods already admitted. Returns the rejection, if any.
 pub(super) fn refusal(view: &Snapshot, config: &Config, workers: &BTreeMap<Uid, Worker>, pod: &Pod) -> Option<Refusal> {
     if let Some(one) = sysctls(pod.spec.as_ref()?).find(|one| !sysctl::is_allowed(&one.name, &config.options.sysctls)) {
         return Some(("SysctlForbidden", format!("forbidden sysctl: {:?} not allowlisted", one.name)));
     }
     let mut node: Node = view.get(&Key::cluster(&kinds::NODE, &config.node))?.typed()?;
-    // Taints and cordons, and those that a node has while it is not ready, are the scheduler's business: a pod that is
-    // bound is bound.
+    // Taints and cordons, including the not-ready taints, only affect scheduling. They do not reject a bound pod.
     node.spec = None;
     let status = node.status.as_mut()?;
     status.conditions = Some(vec![ready()]);
@@ -38,7 +37,8 @@ pub(super) fn refusal(view: &Snapshot, config: &Config, workers: &BTreeMap<Uid, 
     Some(worded(&misfit, &requested, &usage, &allocatable))
 }
 
-/// Decides whether a pod that runs can have what its spec asks for now: never, or not beside the others.
+/// Checks a running pod's resize. Returns `Infeasible` if it can never fit, `Deferred` if it does not fit beside the
+/// other pods.
 pub(super) fn resize_refusal(capacity: Capacity, workers: &BTreeMap<Uid, Worker>, uid: Uid) -> Option<Refusal> {
     let worker = workers.get(&uid)?;
     let (asked, has) = (fit::requests(worker.spec()?), fit::requests(&*worker.allocated()?));
@@ -101,7 +101,7 @@ fn short(resource: &str, requested: i64, used: i64, capacity: i64) -> Refusal {
     (reason, format!("Node didn't have enough resource: {resource}, {numbers}"))
 }
 
-/// An amount as upstream counts it: processors in thousandths.
+/// Converts an amount to upstream's unit: millicores for CPU, whole units otherwise.
 fn shown(resource: &str, amount: Quantity) -> i64 {
     if resource == "cpu" { amount.milli_value() } else { amount.value() }
 }

@@ -1,4 +1,4 @@
-//! Adoption: a pod is brought in line with what the runtime lists, and with what an earlier agent wrote about it.
+//! Adoption: rebuilds a pod's state from the runtime's listing and from the status that an earlier agent wrote.
 
 use k8s_openapi::api::core::v1::{ContainerState, ContainerStateTerminated, ContainerStatus, PodStatus};
 
@@ -10,7 +10,7 @@ use super::probes::Probes;
 use super::slot::{self, End, Past, Run, Slot, failed_run, mono_of};
 
 impl Worker {
-    /// Brings the pod in line with all that the runtime has of it.
+    /// Syncs the worker with the runtime's listing of its pod.
     pub fn adopt(&mut self, cx: &mut Context<'_>, listed: Option<&ListedPod>) {
         self.dirty = true;
         self.touched |= listed.is_some();
@@ -31,11 +31,11 @@ impl Worker {
         }
     }
 
-    /// Fills in, once, what only the status that an earlier agent left tells.
+    /// Restores, once, the state that only an earlier agent's pod status records.
     fn recall(&mut self, cx: &Context<'_>, seed: &PodStatus) {
         self.start_time = seed.start_time.as_ref().map(Wall::of);
         self.shown_address = seed.pod_ip.as_deref().and_then(|ip| ip.parse().ok());
-        // Files of it may be on the disk even if nothing runs.
+        // The pod may have files on disk even if nothing is running.
         self.touched |= seed.start_time.is_some();
         let lists = [&seed.container_statuses, &seed.init_container_statuses, &seed.ephemeral_container_statuses];
         for status in lists.into_iter().flatten().flatten() {
@@ -62,7 +62,7 @@ fn recall_slot(slot: &mut Slot, status: &ContainerStatus, now: Now) {
         }
         Some(run) if run.attempt >= attempt => {}
         _ if id.is_empty() && !has_ended(status) => {}
-        // The status tells of a run that the runtime has nothing of any more.
+        // The status describes a run that the runtime no longer has.
         older => {
             let older = older.and_then(|run| Some(Past { id: run.id.clone(), state: run.end.as_ref()?.state.clone() }));
             if let Some(older) = older
@@ -82,7 +82,7 @@ fn recall_slot(slot: &mut Slot, status: &ContainerStatus, now: Now) {
     }
 }
 
-/// Whether a status tells of an end, if only of a run that could not even start.
+/// Returns whether a status records a termination, including that of a run that failed to start.
 fn has_ended(status: &ContainerStatus) -> bool {
     let ended = |state: &Option<ContainerState>| state.as_ref().is_some_and(|s| s.terminated.is_some());
     ended(&status.state) || ended(&status.last_state)
@@ -100,7 +100,7 @@ fn lost_run(slot: &Slot, status: &ContainerStatus, id: String, attempt: u32, now
     }
 }
 
-/// How a run ended of which only a status is left.
+/// Returns the terminated state of a run that is known only from its status.
 fn ended_as(status: &ContainerStatus) -> ContainerStateTerminated {
     let of = |state: &Option<ContainerState>| state.as_ref().and_then(|s| s.terminated.clone());
     let known = of(&status.state).or_else(|| {

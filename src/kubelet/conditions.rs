@@ -1,4 +1,4 @@
-//! When a condition last changed: its `lastTransitionTime` moves only with its status.
+//! Tracks `lastTransitionTime` of conditions, which changes only when the condition's status does.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use crate::time::Wall;
 pub(super) struct Transitions(BTreeMap<String, (String, Time)>);
 
 impl Transitions {
-    /// Reads what an earlier agent wrote about a pod.
+    /// Restores the transitions from a pod status.
     pub fn of(status: &PodStatus) -> Self {
         let conditions = status.conditions.iter().flatten();
         let known =
@@ -20,7 +20,7 @@ impl Transitions {
         Self(known.collect())
     }
 
-    /// Reads what an earlier agent wrote about the node.
+    /// Restores the transitions from a node status.
     pub fn of_node(status: &NodeStatus) -> Self {
         let conditions = status.conditions.iter().flatten();
         let known =
@@ -28,12 +28,12 @@ impl Transitions {
         Self(known.collect())
     }
 
-    /// Forgets the conditions that are not there any more.
+    /// Retains only the conditions for which the predicate returns `true`.
     pub fn keep(&mut self, is_there: impl Fn(&str) -> bool) {
         self.0.retain(|name, _| is_there(name));
     }
 
-    /// Notes a condition's status, and returns since when it is so.
+    /// Records a condition's status and returns its last transition time.
     pub fn since(&mut self, condition: &str, status: &str, now: Wall) -> Time {
         match self.0.get(condition) {
             Some((before, at)) if before == status => at.clone(),

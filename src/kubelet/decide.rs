@@ -1,4 +1,4 @@
-//! The next step of a pod that should run, or that has ended and keeps its logs.
+//! Chooses the next step for a pod that should be running, or that has finished and keeps its logs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +24,7 @@ const DEADLINE_EXCEEDED: &str = "Pod was active on the node longer than the spec
 pub(super) type Move = Option<(Doing, Step)>;
 
 impl Worker {
-    /// Fails the pod if its `activeDeadlineSeconds` are over.
+    /// Fails the pod if it has exceeded `activeDeadlineSeconds`.
     pub fn judge(&mut self, cx: &mut Context<'_>) {
         let start = *self.start_time.get_or_insert(cx.now.wall);
         let Some(secs) = self.spec().and_then(|s| s.active_deadline_seconds) else { return };
@@ -55,7 +55,7 @@ impl Worker {
             self.wake(until);
         }
         if self.sandbox.is_none() {
-            // What still runs hangs in the network of a dead sandbox.
+            // Any container that is still running is attached to a dead sandbox's network.
             self.condemn_all(cx.now.mono + self.grace(), self.paced());
             return self.kill_next(cx).or_else(|| self.make_sandbox(cx, &pod, spec));
         }
@@ -67,8 +67,8 @@ impl Worker {
             .or_else(|| self.tidy())
     }
 
-    /// Tells whether the pod's work is over: all containers have ended for good, or an init container has failed
-    /// for good. Sidecars do not count.
+    /// Returns whether the pod has finished: all containers have exited, or an init container has failed, and none of
+    /// them will restart. Sidecars are ignored.
     pub fn has_ended(&self, now: Now) -> bool {
         let over = |role: Role| {
             let policy = self.policy();
@@ -82,7 +82,7 @@ impl Worker {
             || (!main.is_empty() && main.iter().all(Option::is_some))
     }
 
-    /// Tells whether the init containers are through for the sandbox that the pod has now.
+    /// Returns whether the init containers have completed in the current sandbox.
     pub fn initialized(&self) -> bool {
         self.slots.iter().any(|s| s.role == Role::Main && s.run.as_ref().is_some_and(|run| run.here))
             || self.slots.iter().all(|s| match s.role {
@@ -92,12 +92,13 @@ impl Worker {
             })
     }
 
-    /// How a container that had to be stopped comes back: unless the pod asks for no restarts at all.
+    /// Returns the restart mode for a container that the kubelet kills: restart with backoff, unless the policy is
+    /// `Never`.
     pub fn paced(&self) -> Revive {
         if self.policy() == Policy::Never { Revive::ByPolicy } else { Revive::Paced }
     }
 
-    /// Condemns all that runs. Returns whether there was anything that was not condemned before.
+    /// Marks all running containers to be killed. Returns whether any was newly marked.
     pub(super) fn condemn_all(&mut self, deadline: Mono, revive: Revive) -> bool {
         let mut any = false;
         for slot in &mut self.slots {
@@ -123,7 +124,7 @@ impl Worker {
         }
     }
 
-    /// Stops the next condemned container, those that started last first.
+    /// Stops the next container that is marked to be killed, in reverse start order.
     pub(super) fn kill_next(&mut self, cx: &mut Context<'_>) -> Move {
         for i in (0..self.slots.len()).rev() {
             let Some(deadline) = self.slots[i].kill.as_ref().map(|kill| kill.deadline) else { continue };
@@ -142,11 +143,12 @@ impl Worker {
         Some((Doing::Stop { id: id.clone(), deadline }, Step::StopContainer { id, name, grace }))
     }
 
-    /// Takes away all but the containers, once the pod is shown to have ended: its address may be another's after that.
+    /// Removes everything but the containers. Waits until the terminal phase is published, because the address may be
+    /// reused afterwards.
     fn end_sandbox(&self) -> Move {
         let runs = self.slots.iter().any(|s| s.running().is_some());
         if self.over && self.evicted && !self.halted && self.touched && !runs {
-            // What its containers have written is what the machine wants back.
+            // Remove an evicted pod's containers too, to reclaim their disk space.
             return Some((Doing::RemovePod { deadline: Mono::default() }, Step::RemovePod { grace: Duration::ZERO }));
         }
         (self.over && self.sandboxed && !runs).then_some((Doing::EndSandbox, Step::EndSandbox))
@@ -174,7 +176,8 @@ impl Worker {
         Some((Doing::Sandbox, Step::CreateSandbox(SandboxSpec { held: self.slot.is_some(), ..made })))
     }
 
-    /// Finds the volumes that outlive the pod. That it has to wait is told from the second try on: a new claim takes a moment.
+    /// Resolves the pod's persistent volumes. `FailedMount` is emitted only from the second try, since a new claim
+    /// takes a moment to bind.
     fn find_lasting(&mut self, cx: &mut Context<'_>, pod: &Pod) -> Option<Vec<VolumeSpec>> {
         if self.volumes.are_taken {
             self.wake(cx.now.mono + Duration::from_millis(100));
@@ -192,7 +195,8 @@ impl Worker {
         found.ok()
     }
 
-    /// Resolves the pod's volumes; what is missing is told, and tried again later or when it appears.
+    /// Resolves the pod's volumes. A missing source emits an Event and is retried after a backoff, or as soon as it
+    /// appears.
     fn resolve_volumes(&mut self, cx: &mut Context<'_>, pod: &Pod) -> Option<Vec<VolumeSpec>> {
         let subject = self.subject(cx, pod);
         let (issuer, node) = (cx.config.issuer.as_ref(), cx.config.node.as_str());
@@ -238,7 +242,7 @@ impl Worker {
     }
 
     fn start_next(&mut self, cx: &mut Context<'_>, pod: &Pod, spec: &PodSpec) -> Move {
-        // Who looks at a pod may want to see why it does not start.
+        // Ephemeral containers go first: they may be there to debug why the pod does not start.
         for i in 0..self.slots.len() {
             if self.slots[i].role != Role::Ephemeral || self.slots[i].run.is_some() {
                 continue;
@@ -264,7 +268,7 @@ impl Worker {
             if step.is_some() {
                 return step;
             }
-            // Init containers are waited for one by one; the others do not wait for each other.
+            // Init containers run sequentially; the others do not wait for each other.
             if !initialized && self.slots[i].role != Role::Main {
                 return None;
             }
@@ -305,7 +309,7 @@ impl Worker {
                 let slot = &mut self.slots[i];
                 slot.problem = Some(("CreateContainerConfigError", message));
                 slot.retry.fail(cx.now.mono);
-                // The image may be what has to change.
+                // The fix may be a new image, so check the image again.
                 slot.puller.forget();
                 if let Some(at) = slot.retry.pending(cx.now.mono) {
                     self.wake(at);
@@ -345,7 +349,7 @@ impl Worker {
         Some((Doing::Image { container: name, image }, step))
     }
 
-    /// Tells once per run that it waits in a crash loop.
+    /// Emits the crash loop `BackOff` Event, once per run.
     fn tell_crash_loop(&mut self, cx: &mut Context<'_>, i: usize) {
         let slot = &mut self.slots[i];
         let attempt = slot.run.as_ref().map(|run| run.attempt);
@@ -358,7 +362,7 @@ impl Worker {
         self.note_on(cx, &name, Warning, "BackOff", message);
     }
 
-    /// Returns `web-abc_default(uid)`, as upstream words a pod in messages.
+    /// Formats the pod's name as upstream does in messages: `web-abc_default(uid)`.
     pub fn full_name(&self) -> String {
         format!("{}_{}({})", self.pod.name, self.pod.namespace, self.pod.uid)
     }

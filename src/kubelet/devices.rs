@@ -1,6 +1,6 @@
-//! Devices of the machine, handed out as extended resources: a container that asks for one has it until its pod has ended.
+//! Host devices exposed as extended resources. A container keeps its devices until its pod has finished.
 //!
-//! Who has which is on the containers themselves, so it outlives the agent.
+//! Assignments are stored in container labels, so they survive an agent restart.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,21 +14,22 @@ use super::pod::Worker;
 use super::resources::request;
 use super::slot::{Role, Slot};
 
-/// One piece of an extended resource, written `example.com/zigbee=/dev/ttyUSB0`. Given twice it serves two containers.
+/// One unit of an extended resource, written `example.com/zigbee=/dev/ttyUSB0`. Listing it twice lets two containers
+/// use it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Device {
-    /// What pods ask for.
+    /// The resource name that pods request.
     pub resource: String,
-    /// What they get; written with `+` between them.
+    /// The parts passed to the container, written joined by `+`.
     pub parts: Vec<Part>,
 }
 
-/// What a container gets of a device.
+/// One part of a [`Device`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Part {
-    /// A device file, or a folder of such.
+    /// A device file, or a directory of device files.
     Path(String),
-    /// What Docker's `--gpus device=ID` gives, written `gpu:ID`.
+    /// A GPU, written `gpu:ID`. Equivalent to Docker's `--gpus device=ID`.
     Gpu(String),
 }
 
@@ -36,16 +37,16 @@ impl FromStr for Device {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let (resource, parts) = text.trim().split_once('=').ok_or("a device is written RESOURCE=PATH")?;
+        let (resource, parts) = text.trim().split_once('=').ok_or("expected RESOURCE=PATH")?;
         if !resource.contains('/') || resource.contains("kubernetes.io/") || !names::qualified_name(resource).is_empty()
         {
-            return Err("a resource is named like example.com/zigbee");
+            return Err("expected a resource name such as example.com/zigbee");
         }
         let part = |part: &str| match part.strip_prefix("gpu:") {
-            _ if part.contains(',') => Err("several parts of one device have + between them"),
+            _ if part.contains(',') => Err("separate the parts of a device with +, not with a comma"),
             Some(id) if !id.is_empty() => Ok(Part::Gpu(id.into())),
             _ if part.starts_with("/dev/") => Ok(Part::Path(part.into())),
-            _ => Err("a device is a path below /dev, or gpu:ID"),
+            _ => Err("expected a path under /dev, or gpu:ID"),
         };
         Ok(Self { resource: resource.into(), parts: parts.split('+').map(part).collect::<Result<_, _>>()? })
     }
@@ -68,15 +69,15 @@ pub(super) fn counted(devices: &[Device]) -> BTreeMap<&str, usize> {
     counts
 }
 
-/// Gives each container of a pod what it asks for and does not have yet, of `all` that the machine has. Returns why not, if there are
-/// too few.
+/// Assigns each container of `pod` the devices it still needs, out of `all` host devices. Returns a rejection if too
+/// few are free.
 pub(super) fn hand_out(all: &[Device], workers: &mut BTreeMap<Uid, Worker>, pod: Uid) -> Option<Refusal> {
     let mut free = all.to_vec();
     for worker in workers.values().filter(|worker| worker.pod.uid != pod && !worker.has_left_room()) {
         free = without(free, &held(&worker.slots));
     }
     let slots = &mut workers.get_mut(&pod)?.slots;
-    // From the last one on: an init container has ended before those behind it start, so it takes theirs first.
+    // Assign in reverse order: an init container exits before later containers start, so it reuses their devices first.
     for i in (0..slots.len()).rev() {
         let own = held(slots);
         let mut offered = without(free.clone(), &own);
@@ -103,12 +104,12 @@ fn take(slot: &mut Slot, resource: &str, offered: &[Device]) -> Option<Refusal> 
     (available < lacks).then_some(("UnexpectedAdmissionError", why))
 }
 
-/// The devices of the containers that run side by side.
+/// Returns the devices of the containers that run concurrently.
 fn lasting(slots: &[Slot]) -> Vec<Device> {
     slots.iter().filter(|slot| slot.role != Role::Init).flat_map(|slot| slot.devices.clone()).collect()
 }
 
-/// The devices of all containers, those counted once that init containers use before others.
+/// Returns the devices of all containers. A device that an init container shares with later ones counts once.
 fn held(slots: &[Slot]) -> Vec<Device> {
     let mut held = lasting(slots);
     for slot in slots.iter().filter(|slot| slot.role == Role::Init) {
@@ -117,7 +118,7 @@ fn held(slots: &[Slot]) -> Vec<Device> {
     held
 }
 
-/// Takes one away for each that is `taken`.
+/// Removes one occurrence from `devices` for each entry in `taken`.
 fn without(mut devices: Vec<Device>, taken: &[Device]) -> Vec<Device> {
     for device in taken {
         if let Some(at) = devices.iter().position(|one| one == device) {

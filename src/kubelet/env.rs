@@ -1,5 +1,4 @@
-//! A container's environment: what its manifest says, what configMaps and secrets hold, and Kubernetes' service
-//! variables.
+//! Resolves a container's environment from its manifest, ConfigMaps, Secrets and Kubernetes' service variables.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +21,8 @@ impl Env {
     /// Resolves the environment of `container`.
     ///
     /// # Errors
-    /// What is missing, in upstream's words; the container waits with reason CreateContainerConfigError.
+    /// Returns upstream's message for a missing source. The container then waits with reason
+    /// `CreateContainerConfigError`.
     pub fn of(view: &Snapshot, subject: &Subject<'_>, container: &Container) -> Result<Self, String> {
         let namespace = subject.pod.metadata.namespace.as_deref().unwrap_or_default();
         let links = subject.pod.spec.as_ref().and_then(|s| s.enable_service_links).unwrap_or(true);
@@ -45,10 +45,10 @@ impl Env {
         expansion::expand(text, |name| self.lookup(name))
     }
 
-    /// The same for a path, which would be another one if a variable were missing or empty.
+    /// Expands variable references in a path, where a missing or empty variable would silently change the path.
     ///
     /// # Errors
-    /// Which are, in upstream's words.
+    /// Returns upstream's message listing the missing or empty variables.
     pub fn expand_all(&self, text: &str) -> Result<String, String> {
         let mut missing = std::collections::BTreeSet::new();
         let expanded = expansion::expand(text, |name| {
@@ -81,7 +81,7 @@ impl Env {
         }
     }
 
-    /// Returns the value of one variable; `None` if it comes from something optional that is not there.
+    /// Returns the value of one variable; `None` if its optional source is missing.
     fn value(
         &self,
         view: &Snapshot,
@@ -123,19 +123,20 @@ pub(super) fn config_map(view: &Snapshot, namespace: &str, name: &str) -> Option
     view.get(&Key::new(&kinds::CONFIG_MAP, namespace, name))?.typed()
 }
 
-/// Returns a secret of the namespace.
+/// Returns a Secret of the namespace.
 ///
 /// # Errors
-/// It is there and this node has no key for it yet: a pod must not start without it, even if it is optional.
+/// Fails if the Secret exists but this node cannot decrypt it yet. The pod must then wait, even if the Secret is
+/// optional.
 pub(super) fn secret(view: &Snapshot, namespace: &str, name: &str) -> Result<Option<Secret>, String> {
     let key = Key::new(&kinds::SECRET, namespace, name);
     match view.get(&key) {
-        None if view.is_sealed(&key) => Err(format!("secret {name:?} is sealed: this node waits for its key")),
+        None if view.is_sealed(&key) => Err(format!("secret {name:?} is encrypted: this node is waiting for its key")),
         entry => Ok(entry.and_then(|entry| entry.typed())),
     }
 }
 
-/// Turns absence into upstream's error, unless it is allowed.
+/// Returns upstream's "not found" error if `object` is `None` and not optional.
 pub(super) fn found<T>(object: Option<T>, optional: bool, kind: &str, name: &str) -> Result<Option<T>, String> {
     if object.is_none() && !optional { Err(format!("{kind} {name:?} not found")) } else { Ok(object) }
 }

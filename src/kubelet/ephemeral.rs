@@ -1,6 +1,6 @@
-//! Ephemeral containers: those that somebody adds to a running pod to look at it (`kubectl debug`).
+//! Ephemeral containers, which `kubectl debug` adds to a running pod.
 //!
-//! They start as soon as there is a sandbox, run once, and count neither for the pod's phase nor for its readiness.
+//! They start as soon as the sandbox exists, run once, and affect neither the pod's phase nor its readiness.
 
 use k8s_openapi::api::core::v1::{Container, EphemeralContainer, Pod};
 use serde::Deserialize as _;
@@ -8,16 +8,16 @@ use serde::Deserialize as _;
 use super::pod::Worker;
 use super::slot::{Role, Slot};
 
-/// Returns an ephemeral container as a container: it has the same fields but for whom it looks at.
+/// Converts an ephemeral container to a `Container`. The fields are the same except for `targetContainerName`.
 pub(super) fn as_container(ephemeral: &EphemeralContainer) -> Option<Container> {
     Container::deserialize(&serde_json::to_value(ephemeral).ok()?).ok()
 }
 
 impl Worker {
-    /// Returns the runtime's id of the container whose processes a slot's container is to see, if it is to see any.
+    /// Returns the ID of the container whose PID namespace the slot's container joins, if any.
     ///
     /// # Errors
-    /// That container does not run.
+    /// Fails if the target container is not running.
     pub(super) fn processes(&self, pod: &Pod, slot: &Slot) -> Result<Option<String>, String> {
         if pod.spec.as_ref().is_some_and(|spec| spec.share_process_namespace == Some(true)) {
             return Ok(self.sandbox.as_ref().map(|sandbox| sandbox.id.clone()));

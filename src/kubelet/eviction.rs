@@ -1,4 +1,4 @@
-//! Which pod its node ends: one that has written more than it may, or the one whose end helps most where something runs out.
+//! Eviction policy: evicts pods that exceed their storage limits, and picks a victim under node pressure.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -15,14 +15,14 @@ use super::pod::{Context, Worker};
 use super::resources::limit;
 use super::slot::Revive;
 
-/// The resource that files count as.
+/// The resource name for local disk usage.
 pub(super) const STORAGE: &str = "ephemeral-storage";
-/// From this priority on a pod is one that the node cannot do without: the two built-in classes.
+/// Minimum priority of a critical pod. Covers the two built-in priority classes.
 const CRITICAL: i32 = 2_000_000_000;
-/// A pod that takes less is not what the machine suffers from. Logs alone take up to 20 MB.
+/// Pods that use less are never evicted under pressure, as it would not help. Logs alone take up to 20 MB.
 const WORTH: u64 = 32 << 20;
 
-/// There is less of something than there should be, in bytes.
+/// A resource that is below its eviction threshold. Amounts are in bytes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Lack {
     pub least: u64,
@@ -30,13 +30,13 @@ pub(super) struct Lack {
 }
 
 impl Worker {
-    /// Tells whether the node cannot do without the pod: a static one, or one of such a priority.
+    /// Returns whether the pod is critical: a static pod, or one with critical priority.
     pub fn is_critical(&self) -> bool {
         self.controller() == Some("Node")
             || self.spec().and_then(|spec| spec.priority).is_some_and(|priority| priority >= CRITICAL)
     }
 
-    /// Has the pod fail by its node's decision, its containers killed at `deadline` if they have not stopped.
+    /// Evicts the pod: marks it failed and kills any container still running at `deadline`.
     pub fn evict(&mut self, cx: &mut Context<'_>, reason: &'static str, message: String, deadline: Mono) {
         self.note(cx, Warning, reason, &message);
         self.verdict = Some((reason, message));
@@ -45,8 +45,8 @@ impl Worker {
     }
 }
 
-/// Picks of the pods that use more than they have requested the least important, and of those the one that is furthest over. None while
-/// what an evicted one had is not back yet.
+/// Picks the pod to evict among those that exceed their requests: lowest priority first, then largest excess. Returns
+/// `None` while a previously evicted pod has not released its resources.
 pub(super) fn victim(
     resource: &str,
     lack: Lack,
@@ -72,12 +72,12 @@ pub(super) fn victim(
     Some((uid, message))
 }
 
-/// Tells whether a pod says how much it may write.
+/// Returns whether a pod has an ephemeral storage limit or a size limit on a disk-backed `emptyDir`.
 pub(super) fn limits_files(spec: &PodSpec) -> bool {
     volume_limits(spec).next().is_some() || fit::limits(spec).contains_key(STORAGE)
 }
 
-/// Says in upstream's words which of its limits a pod has passed.
+/// Returns upstream's eviction message if the pod exceeds one of its storage limits.
 pub(super) fn over_limit(worker: &Worker, files: &Files) -> Option<String> {
     let spec = worker.spec().filter(|_| worker.takes_room() && !worker.is_critical())?;
     let exceeds = |used: Option<&u64>, most: Quantity| !most.is_zero() && used.is_some_and(|used| bytes(*used) > most);
@@ -94,7 +94,8 @@ pub(super) fn over_limit(worker: &Worker, files: &Files) -> Option<String> {
     })
 }
 
-/// Lists the volumes on disk that have a limit. The kernel holds those in memory to theirs.
+/// Lists the disk-backed `emptyDir` volumes that have a size limit. The kernel enforces the limits of memory-backed
+/// ones.
 fn volume_limits(spec: &PodSpec) -> impl Iterator<Item = (&str, Quantity)> {
     spec.volumes.iter().flatten().filter_map(|volume| {
         let empty = volume.empty_dir.as_ref().filter(|empty| empty.medium.as_deref() != Some("Memory"))?;

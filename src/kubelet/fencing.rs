@@ -16,9 +16,9 @@ use super::pod::{Context, Worker};
 use super::slot::{raw_id, terminated};
 use super::{Kubelet, Output, Runtime};
 
-/// How long the runtime may be down before terminating pods lose their chance of a graceful stop.
+/// Runtime downtime after which terminating pods are killed without a graceful stop.
 const OUTAGE_GRACE: Duration = Duration::from_secs(40);
-/// Interval at which a kill is repeated, in case it or the report of the pod's end was lost.
+/// Interval at which a kill is repeated, in case the kill or its confirmation was lost.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 /// The exit code of a process that got SIGKILL.
 const KILLED: i32 = 137;
@@ -27,12 +27,12 @@ const KILLED: i32 = 137;
 #[derive(Debug)]
 pub(super) struct Outage {
     since: Mono,
-    /// When the kill of each pod is repeated.
+    /// The next kill retry for each pod.
     retries: BTreeMap<Uid, Mono>,
 }
 
 impl Kubelet {
-    /// Requests the kill of the deleted pods whose time is up, if the runtime is down.
+    /// While the runtime is down, requests a kill for each deleted pod whose deadline has passed.
     pub(super) fn fence_deleted_pods(&mut self, now: Now, out: &mut Vec<Output>) {
         if !matches!(self.runtime, Runtime::Down(_)) {
             self.outage = None;
@@ -65,7 +65,8 @@ impl Worker {
         Some(if is_urgent { since } else { teardown.deadline.max(since + OUTAGE_GRACE) })
     }
 
-    /// Lists the containers that may run. After a restart of the agent only the pod's status names them.
+    /// Lists the IDs of containers that may be running. After an agent restart they are known only from the pod's
+    /// status.
     fn container_ids(&self) -> BTreeSet<String> {
         let lists = self.shown.iter().flat_map(|status| {
             [&status.init_container_statuses, &status.container_statuses, &status.ephemeral_container_statuses]
@@ -75,7 +76,7 @@ impl Worker {
         shown.chain(running).map(str::to_owned).collect()
     }
 
-    /// Records that no process of the pod is left, and lets its object go.
+    /// Records that all of the pod's processes are gone, and allows its object to be deleted.
     pub fn fenced(&mut self, cx: &mut Context<'_>) {
         if self.teardown.is_none() {
             return;

@@ -1,13 +1,15 @@
-//! What this node should run: desired x observed -> actions; probes, restarts, pod status.
+//! The sans-IO kubelet: reconciles this node's pods with the container runtime, and handles probes, restarts and pod
+//! status.
 //!
-//! Desired are the pods of the view that are bound to this node, actual is what the runtime lists and reports.
-//! A worker a pod (`pod.rs`) holds both and takes one step after the other; the kubelet only deals inputs out.
+//! The desired state is the set of pods that the snapshot binds to this node. The actual state is what the runtime
+//! lists and reports. One worker per pod (`pod.rs`) holds both and takes one step at a time; [`Kubelet`] dispatches
+//! inputs to the workers.
 //!
-//! It must never
-//! - act before the runtime has listed what is there: what runs is adopted first (*adoption before trust*);
-//! - start one attempt of a container twice, or a container beside its earlier run (*one run a slot*);
-//! - take silence of the runtime for absence of containers (*down is not gone*);
-//! - write a status that says nothing new (*quiet when idle*).
+//! Invariants. The kubelet never
+//! - acts before the runtime has listed its containers: running ones are adopted first;
+//! - starts the same attempt of a container twice, or starts a container while its previous run is alive;
+//! - treats an unresponsive runtime as proof that containers are gone;
+//! - writes an unchanged status.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -71,51 +73,51 @@ use pressure::Pressure;
 use resources::Capacity;
 use shutdown::Shutdown;
 
-/// What a kubelet has to know about its node.
+/// Node configuration for a [`Kubelet`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
     /// The Node's name.
     pub node: String,
-    /// Where pods get their addresses from. The first host address is the gateway's.
+    /// The node's pod CIDR. Its first host address belongs to the gateway.
     pub pod_range: Ipv4Net,
     /// The node's own address.
     pub host_address: Ipv4Addr,
-    /// Where pods ask for names.
+    /// The cluster DNS address.
     pub dns: Ipv4Addr,
-    /// As `cluster.local`.
+    /// The cluster domain, e.g. `cluster.local`.
     pub cluster_domain: String,
     /// The host's own resolv.conf, for `dnsPolicy: Default`.
     pub upstream_dns: DnsSpec,
-    /// How many pods the node takes.
+    /// Maximum number of pods on the node.
     pub max_pods: u32,
-    /// As `v1.33.0+skein`.
+    /// The reported kubelet version, e.g. `v1.33.0+skein`.
     pub version: String,
-    /// Where the node serves what upstream's kubelet serves.
+    /// Port on which the node serves the kubelet API.
     pub port: u16,
-    /// Names of the machine.
+    /// Machine identifiers.
     pub machine: Machine,
-    /// What signs service account tokens for pods; without it, volumes that ask for one are not made.
+    /// Signs service account tokens for pods. If `None`, volumes that request a token are not created.
     pub issuer: Option<Issuer>,
-    /// What the machine's owner has said.
+    /// Options set by the node's administrator.
     pub options: Options,
 }
 
-/// What a machine's owner says about pods.
+/// Kubelet options set by the node's administrator.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Options {
-    /// Settings of the kernel that pods may have beyond the safe ones: names, or their beginnings followed by `*`.
+    /// Sysctls allowed in addition to the safe set: full names, or prefixes followed by `*`.
     pub sysctls: Vec<String>,
-    /// What pods may ask for of its devices.
+    /// Host devices that pods may request.
     pub devices: Vec<devices::Device>,
-    /// Pods are evicted where fewer bytes of memory are left.
+    /// Eviction threshold for available memory, in bytes.
     pub least_memory: u64,
-    /// The same for disks; `None` to go by their size.
+    /// Eviction threshold for free disk space, in bytes. `None` derives it from the disk's size.
     pub least_disk: Option<u64>,
-    /// None is placed here before a cloud controller manager has seen to the node.
+    /// Whether scheduling on this node waits until a cloud controller manager has initialized it.
     pub external_cloud: bool,
 }
 
-/// Names of the machine, as `Node.status.nodeInfo` has them; empty if not known.
+/// Machine identifiers for `Node.status.nodeInfo`. Each is empty if unknown.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Machine {
     /// `/etc/machine-id`.
@@ -126,55 +128,55 @@ pub struct Machine {
     pub boot_id: String,
 }
 
-/// What is wrong with the disk that holds this node's state.
+/// Health of the disk that stores this node's state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Disk {
-    /// Why it cannot be written.
+    /// The write error, if the disk is not writable.
     pub trouble: Option<String>,
-    /// What it has lost, a sentence each.
+    /// One message per piece of lost data.
     pub lost: Vec<String>,
 }
 
-/// What happens to a kubelet.
+/// An input to [`Kubelet::handle`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum Input {
-    /// The view has changed. The first one says that it is loaded: what is not in it then is gone.
+    /// The snapshot changed. The first such input signals that it is fully loaded, so pods missing from it are deleted.
     Changed,
-    /// The runtime reports.
+    /// An observation from the runtime.
     Observed(Observation),
-    /// The machine is being shut down: all pods are to stop within this time.
+    /// The machine is shutting down; all pods must stop within this duration.
     Shutdown(Duration),
-    /// Time has passed.
+    /// A timer tick.
     Tick,
 }
 
-/// What a kubelet wants.
+/// An effect requested by the [`Kubelet`].
 #[derive(Clone, Debug, PartialEq)]
 #[allow(clippy::large_enum_variant, reason = "outputs are few and short-lived")]
 pub enum Output {
-    /// Have the runtime do something.
+    /// Run a pod action on the runtime.
     Act(Action),
-    /// Have the runtime do something for the machine.
+    /// Run a host-level action on the runtime.
     Chore(gauges::Chore),
     /// Write a pod's status.
     Status {
         /// The pod.
         key: Key,
-        /// Its uid: a pod of another uid is not meant.
+        /// The pod's UID, which guards against a recreated pod of the same name.
         uid: Uid,
-        /// The whole of `.status`.
+        /// The complete `.status`.
         status: Value,
     },
-    /// Nothing is left of a pod that is being deleted: delete the object with grace 0.
+    /// A terminating pod is fully cleaned up: delete its object with a grace period of 0.
     Finished {
         /// The pod.
         key: Key,
-        /// Its uid: a pod of another uid is not meant.
+        /// The pod's UID, which guards against a recreated pod of the same name.
         uid: Uid,
     },
-    /// Write the whole of `.status` of this node's Node.
+    /// Write the complete `.status` of this node's Node.
     NodeStatus(Value),
-    /// Tell the user.
+    /// Emit an Event.
     Note(Note),
 }
 
@@ -190,16 +192,16 @@ pub struct Kubelet {
     pressure: Pressure,
     shutdown: Option<Shutdown>,
     outage: Option<fencing::Outage>,
-    /// Observations that came before the view was loaded; `None` since it is.
+    /// Observations buffered until the snapshot is loaded; `None` afterwards.
     early: Option<Vec<Observation>>,
-    /// Until when each pod may run that must never run twice; `None` while that is not asked for.
+    /// Run-lease expiry of each at-most-once pod; `None` while run-leases are not required.
     leases: Option<BTreeMap<Uid, Mono>>,
-    /// When something is due without any input.
+    /// The next timer deadline.
     due: Option<Mono>,
 }
 
 impl Kubelet {
-    /// Makes a kubelet that knows of no pod yet.
+    /// Creates a kubelet with no pods.
     pub fn new(config: Config) -> Self {
         Self {
             addresses: Addresses::new(config.pod_range),
@@ -217,47 +219,48 @@ impl Kubelet {
         }
     }
 
-    /// Takes note that the host has another address. Shown with the next input.
+    /// Updates the host address. Published with the next input.
     pub fn set_host_address(&mut self, address: Ipv4Addr) {
         self.config.host_address = address;
         self.report.refresh();
         self.workers.values_mut().for_each(|worker| worker.dirty = true);
     }
 
-    /// Takes note that the host's resolv.conf says something else. Pods that are there keep theirs.
+    /// Updates the host's resolv.conf settings. Existing pods keep their old settings.
     pub fn set_upstream_dns(&mut self, dns: DnsSpec) {
         self.config.upstream_dns = dns;
     }
 
-    /// Takes note of how the disk is. Shown with the next input.
+    /// Updates the disk health. Published with the next input.
     pub fn set_disk(&mut self, disk: Disk) {
         self.report.disk = disk;
         self.report.refresh();
     }
 
-    /// Sets the volumes that cannot be used on this node. Shown with the next input.
+    /// Sets the volumes that are unusable on this node. Published with the next input.
     pub fn set_damaged_volumes(&mut self, volumes: BTreeSet<String>) {
         self.report.damaged_volumes = volumes;
         self.report.refresh();
     }
 
-    /// Takes note of what is wrong with the clock, if something is. Shown with the next input.
+    /// Sets or clears the clock skew message. Published with the next input.
     pub fn set_clock(&mut self, trouble: Option<String>) {
         self.report.clock = trouble;
         self.report.refresh();
     }
 
-    /// Tells whether the machine is being shut down, and nothing is left that could be stopped.
+    /// Returns whether the machine is shutting down and nothing is left that can be stopped.
     pub fn has_shut_down(&self) -> bool {
         self.shutdown.is_some() && (self.runtime != Runtime::Up || !self.workers.values().any(Worker::runs))
     }
 
-    /// Tells whether nothing is left of any pod, as far as the runtime can be asked.
+    /// Returns whether all pods are cleaned up, or the runtime is down so that none can be.
     pub fn is_empty(&self) -> bool {
         matches!(self.runtime, Runtime::Down(_)) || self.runtime == Runtime::Up && self.workers.is_empty()
     }
 
-    /// Takes one input and returns what is to be done, in order. A tick before anything is due costs nothing.
+    /// Handles one input and returns the resulting outputs in order. A tick before the next deadline returns
+    /// immediately.
     pub fn handle(&mut self, now: Now, view: &Snapshot, input: Input) -> Vec<Output> {
         let mut out = Vec::new();
         match input {
@@ -283,7 +286,7 @@ impl Kubelet {
         out
     }
 
-    /// Takes in the pods that the view binds to this node.
+    /// Syncs the workers with the pods that the snapshot binds to this node.
     fn look(&mut self, now: Now, view: &Snapshot, out: &mut Vec<Output>) {
         let mut new = Vec::new();
         for entry in view.on_node(&self.config.node) {
@@ -302,7 +305,7 @@ impl Kubelet {
         self.workers.values_mut().filter(|w| !here(w)).for_each(|w| w.lose(now));
         self.apply_leases(now);
         if self.runtime != Runtime::Unknown {
-            // The runtime has been asked before the pod came: there is nothing of it.
+            // The runtime's listing predates this pod, so the pod has no containers.
             new.into_iter().for_each(|uid| self.adopt(now, view, uid, None, out));
         }
     }
@@ -340,7 +343,7 @@ impl Kubelet {
         }
     }
 
-    /// Brings all workers in line with what the runtime has; what nobody asked for gets a worker that ends it.
+    /// Syncs all workers with the runtime's listing. Each orphaned pod gets a worker that tears it down.
     fn list(&mut self, now: Now, view: &Snapshot, pods: Vec<ListedPod>, out: &mut Vec<Output>) {
         let mut listed: BTreeMap<Uid, ListedPod> = pods.into_iter().map(|l| (l.pod.uid, l)).collect();
         for pod in listed.values().map(|l| &l.pod) {
@@ -362,7 +365,7 @@ impl Kubelet {
         }
     }
 
-    /// Looks at the pods that have not been admitted yet, one after the other.
+    /// Runs admission on each pod that is not yet admitted, one at a time.
     fn admit(&mut self, now: Now, view: &Snapshot, out: &mut Vec<Output>) {
         let waiting = |w: &&Worker| !w.admitted && w.dirty && !w.over && w.verdict.is_none() && w.teardown.is_none();
         for uid in self.workers.values().filter(waiting).map(|w| w.pod.uid).collect::<Vec<_>>() {
@@ -375,7 +378,7 @@ impl Kubelet {
         }
     }
 
-    /// Looks at the pods that ask for other resources than they have.
+    /// Runs resize admission on each pod whose requested resources differ from its allocation.
     fn resize(&mut self, now: Now, view: &Snapshot, out: &mut Vec<Output>) {
         let asking = |w: &&Worker| w.resize.asked && w.under_way.is_none() && w.takes_room();
         for uid in self.workers.values().filter(asking).map(|w| w.pod.uid).collect::<Vec<_>>() {
@@ -388,7 +391,7 @@ impl Kubelet {
         }
     }
 
-    /// Holds back pods whose claims a pod may still write to that was deleted by force.
+    /// Blocks pods whose claims a force-deleted pod may still be writing to.
     fn mind_former_users(&mut self) {
         let former = self.workers.values().filter(|w| w.object.is_none() && w.touched);
         let former: Vec<_> = former.map(|w| (w.pod.namespace.clone(), w.known, w.volumes.claims.clone())).collect();
@@ -399,7 +402,7 @@ impl Kubelet {
         }
     }
 
-    /// Lets every worker act that has reason to; while the runtime is away they only watch.
+    /// Advances every worker that is dirty or due. While the runtime is down, workers only probe and publish status.
     fn advance(&mut self, now: Now, view: &Snapshot, out: &mut Vec<Output>) {
         out.extend(self.report.publish(now, view, &self.config, &self.runtime).map(Output::NodeStatus));
         self.due = None;
@@ -422,7 +425,7 @@ impl Kubelet {
                 let mut cx = context(now, up, view, &self.config, self.capacity, &mut self.addresses, out);
                 if up { worker.advance(&mut cx) } else { worker.watch(&mut cx) }
             }
-            // What a step found out about itself is looked at on the next tick.
+            // A worker that marked itself dirty runs again on the next tick.
             let due = if worker.dirty { Some(now.mono) } else { worker.due };
             self.due = [self.due, due].into_iter().flatten().min();
         }
@@ -439,7 +442,7 @@ impl Kubelet {
         self.note_shortage(now);
     }
 
-    /// Has the node say whether it has addresses left. Pods that wait for one try again as soon as it has.
+    /// Reports in the node status whether the pod CIDR is exhausted. Waiting pods retry as soon as an address is free.
     fn note_shortage(&mut self, now: Now) {
         let shortage = self.addresses.shortage();
         if shortage == self.report.network {

@@ -1,4 +1,4 @@
-//! What a pod may learn about itself: `fieldRef` and `resourceFieldRef`, in variables and in files.
+//! The downward API: resolves `fieldRef` and `resourceFieldRef` for environment variables and volume files.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -9,7 +9,7 @@ use crate::object::Quantity;
 
 use super::resources::{Capacity, limit, request};
 
-/// A pod and what this node knows about it.
+/// A pod together with the node-side values that the downward API exposes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Subject<'a> {
     pub pod: &'a Pod,
@@ -24,7 +24,7 @@ impl Subject<'_> {
     /// Returns the value of a field of the pod.
     ///
     /// # Errors
-    /// The field is not one of those that Kubernetes offers.
+    /// Fails if the downward API does not support the field.
     pub fn field(&self, path: &str) -> Result<String, String> {
         let meta = &self.pod.metadata;
         let text = |t: &Option<String>| t.clone().unwrap_or_default();
@@ -51,11 +51,11 @@ impl Subject<'_> {
         })
     }
 
-    /// Returns a limit or request of `container`, or of the container that `selector` names, in units of its
-    /// divisor, rounded up. A limit that is not set is what the node has.
+    /// Returns a limit or request of `container`, or of the container that `selector` names, in units of its divisor,
+    /// rounded up. An unset CPU or memory limit defaults to the node's capacity.
     ///
     /// # Errors
-    /// The resource is not one of those that Kubernetes offers, or there is no such container.
+    /// Fails if the resource is unsupported or the container does not exist.
     pub fn resource(&self, selector: &ResourceFieldSelector, container: Option<&Container>) -> Result<String, String> {
         let named = |name: &str| {
             let spec = self.pod.spec.as_ref()?;
@@ -89,7 +89,7 @@ fn subscript(path: &str) -> Option<(&str, &str)> {
     Some((map, rest.strip_suffix("']")?))
 }
 
-/// A map as a file shows it: sorted lines of `key="value"` (upstream's `fieldpath.FormatMap`).
+/// Formats a map as sorted lines of `key="value"` (upstream's `fieldpath.FormatMap`).
 fn lines(map: Option<&BTreeMap<String, String>>) -> String {
     let lines: Vec<String> = map.into_iter().flatten().map(|(k, v)| format!("{k}={v:?}")).collect();
     lines.join("\n")

@@ -1,4 +1,4 @@
-//! The words between kubelet and runtime about the machine as a whole: what it has left, who takes how much, and its images.
+//! Host-level messages between the kubelet and the runtime: available resources, per-pod usage and images.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,68 +7,70 @@ use crate::time::Wall;
 
 use super::action::PodRef;
 
-/// What a machine has left. A runtime reports it every few seconds.
+/// The host's available resources, reported by the runtime every few seconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Gauges {
-    /// Bytes of memory that can be had without swapping.
+    /// Bytes of memory available without swapping.
     pub memory: Option<u64>,
-    /// Where pods' volumes are.
+    /// The file system that holds pod volumes.
     pub volumes: Option<Space>,
-    /// Where images are, and what containers write and log. Mostly the same disk.
+    /// The file system that holds images, writable layers and logs. Usually the same as `volumes`.
     pub containers: Option<Space>,
     /// All images.
     pub images: Vec<Image>,
 }
 
-/// A file system, in bytes.
+/// Size and free space of a file system, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Space {
-    /// What it holds.
+    /// Total size.
     pub capacity: u64,
-    /// What can still be written; nothing once it is out of inodes.
+    /// Free space; 0 if the file system is out of inodes.
     pub available: u64,
 }
 
 /// An image on the machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Image {
-    /// The runtime's id.
+    /// The image ID.
     pub id: String,
-    /// Its references.
+    /// The image's references.
     pub names: Vec<String>,
-    /// Bytes.
+    /// Size in bytes.
     pub size: u64,
-    /// When a pod last wanted it, if it was pulled for pods and no container is made of it. Others may be the owner's, and nowhere else.
+    /// The last time a pod needed the image, if it was pulled for pods and no container uses it. Other images may
+    /// belong to the administrator and exist nowhere else, so they are never collected.
     pub unused_since: Option<Wall>,
 }
 
-/// Something to do for the machine.
+/// A host-level action for the runtime.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Chore {
-    /// Find out how much memory these pods use. Answer: `Weighed`.
+    /// Measures the memory usage of these pods. Response: `Measured`.
     WeighMemory(Vec<PodRef>),
-    /// Find out how much they have written, which takes a look at each of their files. Answer: `Weighed`.
+    /// Measures the disk usage of these pods, which walks all their files. Response: `Measured`.
     WeighFiles(Vec<PodRef>),
-    /// Remove images by their ids, but for those that are in use by now. The next gauges show it.
+    /// Removes images by ID, skipping any that are now in use. The next [`Gauges`] show the result.
     RemoveImages(Vec<String>),
-    /// Kill the processes of a pod's containers, given by id, without the runtime's daemon. Answer: the pod event `Killed`.
+    /// Kills the processes of a pod's containers, given by ID, without the runtime's daemon. Response: the pod event
+    /// `Killed`.
     Kill(PodRef, BTreeSet<String>),
 }
 
-/// What pods take, as far as that could be measured.
+/// Resource usage of the pods that could be measured.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Weights {
     /// Bytes of memory.
     Memory(BTreeMap<Uid, u64>),
-    /// What they have written.
+    /// Disk usage.
     Files(BTreeMap<Uid, Files>),
 }
 
-/// Bytes that a pod has on disks.
+/// Disk usage of one pod, in bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Files {
-    /// By container: what it has written to its own file system, and its log.
+    /// Size of the writable layer and log, by container name.
     pub containers: BTreeMap<String, u64>,
-    /// By volume.
+    /// Size by volume name.
     pub volumes: BTreeMap<String, u64>,
 }

@@ -1,7 +1,7 @@
-//! Pods that must never run twice (`object::hold`): they run only while this node has a *run-lease* for them.
+//! Run-lease enforcement for at-most-once pods (`object::hold`), which must never run twice.
 //!
-//! Nothing of such a pod is started without one. When it lapses, what runs is stopped; should this program be too late, or
-//! not there at all, the warden (`agent::warden`) has killed it by then.
+//! Such a pod starts only while this node holds a *run-lease* for it, and is stopped when the lease expires. If the
+//! agent is too slow or has died, the pod fencer (process `skein-warden`) kills the pod instead.
 
 use std::collections::BTreeMap;
 
@@ -16,35 +16,35 @@ use super::slot::Revive;
 use super::teardown::LEAST;
 use super::{Kubelet, Runtime};
 
-/// What a pod that must never run twice holds here.
+/// This node's claim on the slot of an at-most-once pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Claim {
     /// The slot.
     pub slot: Slot,
     /// The pod.
     pub pod: Uid,
-    /// Whether something of it may be running, or may be about to.
+    /// Whether any container of the pod may be running or starting.
     pub there: bool,
 }
 
-/// All that a node has, or waits to start, of pods that must never run twice.
+/// The slot claims of all at-most-once pods that this node runs or is waiting to start.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Claims {
     /// One for each pod.
     pub claims: Vec<Claim>,
-    /// Whether nothing else runs here: not so while pods are being ended of which nobody knows any more what they hold.
+    /// Whether `claims` is exhaustive. `false` while orphaned pods with unknown slots are being torn down.
     pub complete: bool,
 }
 
 impl Kubelet {
-    /// Sets until when each pod may run that must never run twice. Until this is called they are like any other. Shown
-    /// with the next input.
+    /// Sets the run-lease expiry of each at-most-once pod. Before the first call, such pods run like any other. Takes
+    /// effect with the next input.
     pub fn set_leases(&mut self, now: Now, leases: BTreeMap<Uid, Mono>) {
         self.leases = Some(leases);
         self.apply_leases(now);
     }
 
-    /// Lets pods that must never run twice run like any other. Shown with the next input.
+    /// Lets at-most-once pods run without run-leases. Takes effect with the next input.
     pub fn need_no_leases(&mut self, now: Now) {
         self.leases = None;
         for worker in self.workers.values_mut().filter(|worker| worker.leased) {
@@ -53,7 +53,7 @@ impl Kubelet {
         }
     }
 
-    /// Tells every pod its lease.
+    /// Passes each at-most-once pod's lease to its worker.
     pub(super) fn apply_leases(&mut self, now: Now) {
         let Some(leases) = &self.leases else { return };
         for worker in self.workers.values_mut().filter(|worker| worker.slot.is_some()) {
@@ -63,12 +63,12 @@ impl Kubelet {
         }
     }
 
-    /// Tells whether it is known what runs on this node.
+    /// Returns whether the snapshot is loaded and the runtime has reported at least once.
     pub fn has_looked(&self) -> bool {
         self.early.is_none() && self.runtime != Runtime::Unknown
     }
 
-    /// Returns what this node holds of slots; `None` before it knows what runs.
+    /// Returns this node's slot claims; `None` until [`Self::is_synced`].
     pub fn claims(&self) -> Option<Claims> {
         if !self.has_looked() {
             return None;
@@ -78,8 +78,8 @@ impl Kubelet {
         Some(Claims { claims, complete })
     }
 
-    /// Returns until when each pod that must never run twice may run; the beginning of time for one without a lease. One
-    /// that has run to its end, and is cleared away, is none of them.
+    /// Returns the run-lease expiry of each at-most-once pod, or time zero for a pod without a lease. Omits pods that
+    /// have finished and been cleaned up.
     pub fn deadlines(&self) -> BTreeMap<Uid, Mono> {
         let left = |worker: &&Worker| !worker.over || worker.sandboxed;
         let held = self.workers.values().filter(|worker| worker.slot.is_some() && worker.leased).filter(left);
@@ -88,7 +88,7 @@ impl Kubelet {
 }
 
 impl Worker {
-    /// Reads what the pod holds; that never changes.
+    /// Reads the pod's slot, which never changes.
     pub(super) fn learn_slot(&mut self, pod: &serde_json::Value) {
         self.known = true;
         self.slot = self.slot.take().or_else(|| hold::slot(pod));
@@ -110,19 +110,19 @@ impl Worker {
         }
     }
 
-    /// Tells whether the pod may run now.
+    /// Returns whether the pod needs no run-lease or holds a valid one.
     pub(super) fn may_run(&self, now: Now) -> bool {
         self.slot.is_none() || !self.leased || self.lease.is_some_and(|until| now.mono < until)
     }
 
-    /// Stops what runs without a lease, and starts nothing.
+    /// Stops the containers of a pod without a run-lease, and starts none.
     pub(super) fn wait_for_lease(&mut self, cx: &mut Context<'_>) -> Move {
         if self.condemn_all(cx.now.mono + LEAST, Revive::AtOnce) {
             self.note(
                 cx,
                 NoteType::Warning,
                 "RunLeaseLost",
-                "The run-lease is over: no leader has renewed it; stopping",
+                "The run-lease expired because no leader has renewed it; stopping the pod",
             );
         }
         self.kill_next(cx)

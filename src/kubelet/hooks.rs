@@ -12,11 +12,11 @@ use super::pod::{Context, Worker};
 use super::probes::{self, Asked, Verdict};
 use super::slot::{Hook, Kill, Revive, Slot};
 
-/// Upstream lets a postStart hook take for ever; a runtime wants a bound.
+/// Timeout for a `postStart` hook. Upstream has none, but the runtime requires a bound.
 const POST_START_LIMIT: Duration = Duration::from_secs(3600);
 
 impl Worker {
-    /// Sends the probes that are due; while the runtime is away, those that do without it.
+    /// Sends the probes that are due. While the runtime is down, exec probes are skipped.
     pub fn probe(&mut self, cx: &mut Context<'_>) {
         if self.sandbox.is_none() {
             return;
@@ -59,7 +59,7 @@ impl Worker {
         }
     }
 
-    /// Takes the answer of a probe or a hook.
+    /// Handles the result of a probe or hook.
     pub fn probe_answered(&mut self, cx: &mut Context<'_>, id: &ProbeId, ok: bool, message: &str) {
         let asked = |s: &Slot| s.name() == id.container && s.running().is_some_and(|run| run.attempt == id.attempt);
         let Some(i) = self.slots.iter().position(asked) else { return };
@@ -88,7 +88,7 @@ impl Worker {
             self.note_on(cx, &name, Warning, "Unhealthy", format!("{} probe failed: {message}", word(kind)));
         }
         if waited_for && ok && !message.is_empty() && self.slots[i].running().is_some_and(|r| r.probes.is_http(kind)) {
-            // It was sent to another host, which says little of this one.
+            // The probe was redirected to another host, so its success says little about this container.
             self.note_on(cx, &name, Warning, "ProbeWarning", format!("{} probe warning: {message}", word(kind)));
         }
         if let Verdict::Condemned(own) = verdict {
@@ -116,7 +116,7 @@ impl Worker {
         }
     }
 
-    /// Forgets the probes that a runtime which went away will not answer.
+    /// Drops pending exec probes, which a runtime that is down will not answer.
     pub fn forget_commands(&mut self) {
         self.slots.iter_mut().filter_map(Slot::running_mut).for_each(|run| run.probes.forget_commands());
     }
@@ -124,7 +124,7 @@ impl Worker {
     fn await_post_start(&mut self, cx: &mut Context<'_>, i: usize) {
         let Some(Hook::Until(at)) = self.slots[i].running().map(|run| run.post_start) else { return };
         if at <= cx.now.mono {
-            // Only sleeping ends by itself; a command that takes that long is taken for done.
+            // Only a sleep hook normally ends by timer. A command that reaches the timeout counts as successful too.
             self.post_started(cx, i, true);
         } else {
             self.wake(at);
@@ -144,7 +144,7 @@ impl Worker {
         }
     }
 
-    /// Sees to it that the preStop hook of a container runs; returns whether it is over, or there is none.
+    /// Starts the container's `preStop` hook if needed. Returns `true` once it has finished, or if there is none.
     pub fn pre_stop(&mut self, cx: &mut Context<'_>, i: usize, deadline: Mono) -> bool {
         let Some(hook) = self.slots[i].container.lifecycle.as_ref().and_then(|l| l.pre_stop.clone()) else {
             return true;
@@ -170,7 +170,7 @@ impl Worker {
         state == Hook::Done
     }
 
-    /// Begins a hook that must be over by `limit`. `None` if it cannot even be asked for.
+    /// Starts a hook that must finish by `limit`. Returns `None` if it cannot be started.
     fn launch(
         &self,
         cx: &mut Context<'_>,

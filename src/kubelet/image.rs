@@ -1,4 +1,4 @@
-//! Whether a container's image is there: pull policy, back-off, and what to tell about it.
+//! Image pull state of a container: pull policy, backoff and waiting reason.
 
 use std::time::Duration;
 
@@ -9,22 +9,22 @@ use crate::time::Mono;
 use super::action::{ImageError, Login, Step};
 use super::restart::Retry;
 
-/// How long a failed pull shows as ErrImagePull before it shows as ImagePullBackOff.
+/// Time for which a failed pull shows as `ErrImagePull` before it becomes `ImagePullBackOff`.
 const ERROR_SHOWN: Duration = Duration::from_secs(3);
 
-/// How far a container's image is for its next start.
+/// State of a container's image for its next start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Stage {
-    /// Nothing is known.
+    /// Not checked yet.
     #[default]
     Unchecked,
-    /// A look at the local images found none: it has to be pulled.
+    /// Not present locally; it must be pulled.
     Absent,
-    /// It is there.
+    /// Present locally.
     Ready,
 }
 
-/// Why the image was not to be had when it was tried last.
+/// The last failure to get the image.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Failure {
     kind: ImageError,
@@ -32,15 +32,15 @@ struct Failure {
     at: Mono,
 }
 
-/// When and how a container's image is fetched.
+/// Decides when and how a container's image is pulled.
 #[derive(Clone, Debug)]
 pub(super) struct Puller {
     stage: Stage,
     failure: Option<Failure>,
     retry: Retry,
-    /// Whether the back-off was told since the last failure.
+    /// Whether the `BackOff` Event was emitted since the last failure.
     told: bool,
-    /// Whom the image runs as by itself, once it is there.
+    /// The image's default user, once the image is present.
     user: Option<String>,
 }
 
@@ -51,22 +51,22 @@ impl Default for Puller {
 }
 
 impl Puller {
-    /// Tells whether the image is there for the next start.
+    /// Returns whether the image is present for the next start.
     pub fn is_ready(&self) -> bool {
         self.stage == Stage::Ready
     }
 
-    /// Returns whom the image runs as by itself; `None` for root.
+    /// Returns the image's default user; `None` for root.
     pub fn user(&self) -> Option<&str> {
         self.user.as_deref()
     }
 
-    /// Returns when the next try is due, if that lies ahead.
+    /// Returns the time of the next retry, if it is in the future.
     pub fn pending(&self, now: Mono) -> Option<Mono> {
         self.retry.pending(now)
     }
 
-    /// Returns the step that brings the image nearer; `None` if it has to wait.
+    /// Returns the next check or pull step; `None` during backoff.
     pub fn step(&self, container: &Container, logins: Vec<Login>, now: Mono) -> Option<Step> {
         if self.retry.pending(now).is_some() {
             return None;
@@ -75,13 +75,13 @@ impl Puller {
         let (always, never) = match policy(container) {
             "Always" => (true, false),
             "Never" => (false, true),
-            // A look first, so that Pulling can be told before it takes its time.
+            // Check locally first, so that the `Pulling` Event can be emitted before a slow pull.
             _ => (false, self.stage != Stage::Absent),
         };
         Some(Step::PullImage { image, always, never, logins })
     }
 
-    /// Takes note of a failure. Returns `false` if it only says that the image has to be pulled.
+    /// Records a failure. Returns `false` if it was only the local check finding that a pull is needed.
     pub fn failed(&mut self, container: &Container, kind: ImageError, message: String, now: Mono) -> bool {
         let looked = policy(container) == "IfNotPresent" && self.stage == Stage::Unchecked;
         if kind == ImageError::NeverPull && looked {
@@ -95,13 +95,13 @@ impl Puller {
         true
     }
 
-    /// Tells whether it is time to tell the user of the back-off; `true` once per failure.
+    /// Returns whether to emit the `BackOff` Event now; `true` once per failure.
     pub fn tell_back_off(&mut self, container: &Container, now: Mono) -> bool {
         let backing_off = self.waiting(container, now).is_some_and(|(reason, ..)| reason == "ImagePullBackOff");
         backing_off && !std::mem::replace(&mut self.told, true)
     }
 
-    /// Takes note that the image is there, and whom it runs as by itself.
+    /// Records that the image is present, and its default user.
     pub fn ready(&mut self, user: Option<String>) {
         self.stage = Stage::Ready;
         self.user = user;
@@ -109,12 +109,12 @@ impl Puller {
         self.retry.succeed();
     }
 
-    /// Forgets whether the image is there: the next start looks again.
+    /// Resets the state, so that the next start checks the image again.
     pub fn forget(&mut self) {
         self.stage = Stage::Unchecked;
     }
 
-    /// Returns reason and message of the waiting state, and when they change by themselves.
+    /// Returns the reason and message of the waiting state, and the time at which they next change.
     pub fn waiting(&self, container: &Container, now: Mono) -> Option<(&'static str, String, Option<Mono>)> {
         let Failure { kind, message, at } = self.failure.as_ref()?;
         let image = container.image.as_deref().unwrap_or_default();
@@ -143,17 +143,17 @@ fn policy(container: &Container) -> &str {
     }
 }
 
-/// Upstream's words for a reference that cannot be parsed.
+/// Returns upstream's message for an unparsable image reference.
 pub(super) fn invalid_name(image: &str, message: &str) -> String {
     format!("Failed to apply default image tag {image:?}: couldn't parse image name {image:?}: {message}")
 }
 
-/// Upstream's words for an image that is not here and may not be pulled.
+/// Returns upstream's message for an absent image with pull policy `Never`.
 pub(super) fn never_pull(image: &str) -> String {
     format!("Container image {image:?} is not present with pull policy of Never")
 }
 
-/// A duration as Go prints it, to the millisecond: `1.204s`, `87ms`, `1m2.5s`.
+/// Formats a duration as Go does, with millisecond precision: `1.204s`, `87ms`, `1m2.5s`.
 pub(super) fn go_duration(d: Duration) -> String {
     let ms = d.as_millis();
     if ms < 1_000 {

@@ -1,4 +1,4 @@
-//! The volumes of a pod that are not its own: claims, NFS shares, what CSI drivers have. They are found once, for its sandbox.
+//! Resolves a pod's persistent volumes: claims, NFS shares and CSI volumes. This happens once per sandbox.
 
 use std::collections::BTreeMap;
 
@@ -13,35 +13,35 @@ use super::action::{VolumeSource, VolumeSpec};
 use super::env::secret;
 use super::volumes::fs_group;
 
-/// Texts by name.
+/// A map from names to string values.
 pub type Texts = BTreeMap<String, String>;
 
-/// Where data is that outlives a pod.
+/// The location of a volume that outlives its pod.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Lasting {
-    /// A volume of which this node is the home.
+    /// A built-in volume whose primary is this node.
     Local {
-        /// Its name.
+        /// The volume's name.
         volume: String,
-        /// As its deed says.
+        /// The volume generation from its binding.
         tenure: u32,
     },
-    /// A folder that the machine's owner has made.
+    /// A directory created by the node's administrator (a `local` PersistentVolume).
     Folder(String),
-    /// A folder of an NFS server.
+    /// A directory on an NFS server.
     Nfs(Share),
-    /// What a CSI driver mounts.
+    /// A volume mounted by a CSI driver.
     Csi(Box<Csi>),
 }
 
-/// A folder of an NFS server.
+/// A directory on an NFS server.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Share {
     /// The server's name or address.
     pub server: String,
-    /// The folder.
+    /// The exported path.
     pub path: String,
-    /// Options of the mount.
+    /// Mount options.
     pub options: Vec<String>,
 }
 
@@ -57,41 +57,41 @@ impl Share {
     }
 }
 
-/// What a CSI driver is told of a volume.
+/// The volume parameters passed to a CSI driver.
 #[derive(Clone, Default, PartialEq)]
 pub struct Csi {
     /// The driver's name.
     pub driver: String,
-    /// Its name for the volume.
+    /// The driver's ID for the volume.
     pub handle: String,
-    /// Whether it is written into the pod, and so is not staged.
+    /// Whether this is an inline ephemeral volume, which is not staged.
     pub inline: bool,
-    /// The first of its access modes.
+    /// The volume's first access mode.
     pub mode: String,
-    /// Its file system.
+    /// The file system type.
     pub fs_type: String,
-    /// Options of the mount.
+    /// Mount options.
     pub options: Vec<String>,
-    /// Whether nothing may be written.
+    /// Whether the volume is read-only.
     pub read_only: bool,
-    /// Its attributes, and what the driver wants to know of the pod.
+    /// The volume attributes, plus pod information if the driver sets `podInfoOnMount`.
     pub context: Texts,
-    /// What attaching it has answered.
+    /// The attachment metadata (CSI `publish_context`).
     pub attached: Texts,
-    /// The Secret for staging it.
+    /// Secret data for `NodeStageVolume`.
     pub stage_secret: Texts,
-    /// The Secret for publishing it.
+    /// Secret data for `NodePublishVolume`.
     pub publish_secret: Texts,
 }
 
-/// Steps are logged.
+/// Omits the secrets, because steps are logged.
 impl std::fmt::Debug for Csi {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Csi").field("driver", &self.driver).field("handle", &self.handle).finish_non_exhaustive()
     }
 }
 
-/// Tells whether a volume is one of these.
+/// Returns whether a volume is a claim, a generic ephemeral volume, an NFS share or a CSI volume.
 pub(super) fn is_lasting(volume: &PodVolume) -> bool {
     volume.persistent_volume_claim.is_some()
         || volume.ephemeral.is_some()
@@ -99,15 +99,15 @@ pub(super) fn is_lasting(volume: &PodVolume) -> bool {
         || volume.csi.is_some()
 }
 
-/// Tells whether a pod asks for a claim only to read it.
+/// Returns whether the volume is a claim with `readOnly` set.
 pub(super) fn is_read_only(volume: &PodVolume) -> bool {
     volume.persistent_volume_claim.as_ref().is_some_and(|claim| claim.read_only == Some(true))
 }
 
-/// Finds all of a pod on `node`.
+/// Resolves all persistent volumes of a pod on `node`.
 ///
 /// # Errors
-/// What it has to wait for, as the FailedMount event has it.
+/// Returns the `FailedMount` message for the first volume that is not ready.
 pub fn find(view: &Snapshot, node: &str, pod: &Pod) -> Result<Vec<VolumeSpec>, String> {
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).filter(|volume| is_lasting(volume));
     let found = volumes.map(|volume| {
@@ -150,17 +150,17 @@ impl Finder<'_> {
     }
 
     fn local(&self, name: &str) -> Result<VolumeSpec, String> {
-        let deed = Deed::of(self.view, name).ok_or_else(|| format!("no leader has said yet where volume {name} is"))?;
+        let deed = Deed::of(self.view, name).ok_or_else(|| format!("no leader has assigned volume {name} to a node yet"))?;
         match deed.to {
             Some(to) => Err(format!("volume {name} is moving from node {} to node {to}", deed.home)),
             None if deed.home != self.node => {
-                Err(format!("volume {name} is on node {}, and only pods there can have it", deed.home))
+                Err(format!("volume {name} is on node {}, and only pods on that node can mount it", deed.home))
             }
             None => Ok(self.spec(Lasting::Local { volume: deed.volume, tenure: deed.tenure }, true)),
         }
     }
 
-    /// `spec`: of the volume, or what the pod says if there is none.
+    /// Resolves `spec`: the PersistentVolume's spec, or the pod's inline volume if `volume` is `None`.
     fn of_source(&self, spec: &Value, volume: Option<&Volume>) -> Result<VolumeSpec, String> {
         if let Some(host) = spec.get("hostPath") {
             let source = VolumeSource::Host { path: text(&host["path"]).into(), kind: text(&host["type"]).into() };
@@ -172,11 +172,11 @@ impl Finder<'_> {
         } else if spec["csi"].is_object() {
             self.csi(spec, volume)
         } else {
-            Err("of PersistentVolumes only the types hostPath, local, nfs and csi are supported".into())
+            Err("unsupported PersistentVolume type: only hostPath, local, nfs and csi are supported".into())
         }
     }
 
-    /// `owned`: whether the pod's `fsGroup` is to own it.
+    /// Builds the volume spec. `owned` selects whether the pod's `fsGroup` owns the volume.
     fn spec(&self, place: Lasting, owned: bool) -> VolumeSpec {
         let context = self.pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
         let trusts_root =
@@ -189,7 +189,8 @@ impl Finder<'_> {
         let (source, meta) = (&spec["csi"], &self.pod.metadata);
         let name = text(&source["driver"]);
         let driver = drivers::spec(self.view, name);
-        // Else whoever may make a pod could have any volume of the driver, by its attributes.
+        // Without this check, anyone who can create a pod could mount any of the driver's volumes through its
+        // attributes.
         if volume.is_none() && !items(&driver["volumeLifecycleModes"]).any(|mode| mode == "Ephemeral") {
             return Err(format!("volume mode \"Ephemeral\" not supported by driver {name}"));
         }

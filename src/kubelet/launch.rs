@@ -1,4 +1,4 @@
-//! What a container is started with: command, environment, mounts, limits, and what it may do.
+//! Builds a container's runtime spec: command, environment, mounts, limits and security context.
 
 use std::path::{Path, PathBuf};
 
@@ -17,11 +17,11 @@ use super::volumes::is_written_here;
 
 const TERMINATION_MESSAGE_PATH: &str = "/dev/termination-log";
 
-/// Builds what the runtime needs for one start of `container`, whose image runs as `image_user` by itself (`None`: root).
+/// Builds the runtime spec for one start of `container`. `image_user` is the image's default user (`None` for root).
 ///
 /// # Errors
-/// What is missing or contradictory, in upstream's words; the container waits with reason
-/// CreateContainerConfigError.
+/// Returns upstream's message for a missing or conflicting setting. The container then waits with reason
+/// `CreateContainerConfigError`.
 pub(super) fn container_spec(
     view: &Snapshot,
     subject: &Subject<'_>,
@@ -61,15 +61,16 @@ pub(super) fn container_spec(
     })
 }
 
-/// Tells whether the pod's namespace lets it mount the agent's own data folder.
+/// Returns whether the pod's namespace allows mounting the agent's data directory.
 fn sees_data(view: &Snapshot, pod: &Pod) -> bool {
     let namespace = Key::cluster(&kinds::NAMESPACE, pod.metadata.namespace.as_deref().unwrap_or_default());
     let level = view.get(&namespace).and_then(|entry| entry.labels.get(pod_security::ENFORCE));
     pod_security::sees_data(level.map(String::as_str))
 }
 
-/// Names what a container is: a running one with another hash is replaced. Only name and image count, for nothing
-/// else can change under a running pod, and a new default in a newer agent must not restart everything.
+/// Hashes a container's identity; a running container with a different hash is replaced. Only name and image are
+/// hashed: nothing else that needs a restart can change on a running pod, and a new default in a newer agent must not
+/// restart every container.
 pub(super) fn hash(container: &Container) -> String {
     let mut hash = Sha256::new();
     for part in [container.name.as_str(), container.image.as_deref().unwrap_or_default()] {
@@ -85,7 +86,7 @@ fn mounts(spec: &PodSpec, container: &Container, env: &Env) -> Result<Vec<MountS
     let mut mounts: Vec<MountSpec> = Vec::new();
     for m in container.volume_mounts.iter().flatten() {
         let path = absolute(&m.mount_path);
-        // Of two at one place the later one is seen; a runtime need not take both.
+        // A later mount at the same path hides the earlier one, and a runtime may reject duplicates.
         mounts.retain(|earlier| earlier.path != path);
         mounts.push(MountSpec {
             volume: m.name.clone(),
@@ -109,7 +110,7 @@ fn propagation(container: &Container) -> Vec<(String, bool)> {
     mounts.collect()
 }
 
-/// Refuses a sub path that its variables lead out of the volume.
+/// Rejects an expanded `subPathExpr` that escapes the volume.
 fn inside(path: String) -> Result<String, String> {
     if path.starts_with('/') {
         return Err(format!("error SubPath `{path}` must not be an absolute path"));
@@ -120,7 +121,7 @@ fn inside(path: String) -> Result<String, String> {
     Ok(path)
 }
 
-/// A path as it is from the root, where upstream's kubelet begins too, without needless slashes.
+/// Makes a path absolute relative to `/`, as upstream's kubelet does, and removes redundant slashes.
 fn absolute(path: &str) -> String {
     Path::new("/").join(path).components().collect::<PathBuf>().display().to_string()
 }
@@ -170,7 +171,7 @@ fn profile(kind: &str, name: Option<String>) -> Profile {
     }
 }
 
-/// Reads a container's AppArmor profile as manifests from before Kubernetes 1.30 name it.
+/// Reads a container's AppArmor profile from the annotation used before Kubernetes 1.30.
 fn annotated(pod: &Pod, container: &Container) -> Option<Profile> {
     let key = format!("container.apparmor.security.beta.kubernetes.io/{}", container.name);
     Some(match pod.metadata.annotations.as_ref()?.get(&key)?.as_str() {
@@ -179,7 +180,7 @@ fn annotated(pod: &Pod, container: &Container) -> Option<Profile> {
     })
 }
 
-/// Why a container that must not run as root may not start (upstream's `verifyRunAsNonRoot`).
+/// Returns the error for a `runAsNonRoot` container that may run as root (upstream's `verifyRunAsNonRoot`).
 fn root_problem(user: Option<i64>, image_user: &str) -> Option<String> {
     match (user, image_user.parse::<i64>()) {
         (Some(0), _) => Some("container's runAsUser breaks non-root policy".into()),
@@ -294,7 +295,7 @@ mod tests {
         }
         let own = json!({"securityContext": {"runAsNonRoot": true},
             "containers": [{"name": "web", "securityContext": {"runAsNonRoot": false}}]});
-        assert!(build_of(None, &own).is_ok(), "the container's own word counts");
+        assert!(build_of(None, &own).is_ok(), "the container's setting overrides the pod's");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! As whom an image is pulled: the entries of a pod's `imagePullSecrets` that are for the image's registry.
+//! Registry credentials: selects the entries of a pod's `imagePullSecrets` that match an image.
 
 use std::cmp::Reverse;
 
@@ -12,10 +12,10 @@ use crate::store::Snapshot;
 use super::action::Login;
 use super::env::secret;
 
-/// The registry of images that name none, and its other names.
+/// The default registry, followed by its aliases.
 const HUB: [&str; 3] = ["docker.io", "index.docker.io", "registry-1.docker.io"];
 
-/// Returns the logins for an image, that of the longest path first, and the names of the Secrets that are not there.
+/// Returns the credentials for an image, longest path match first, and the names of missing Secrets.
 pub(super) fn logins<'a>(view: &Snapshot, pod: &'a Pod, image: &str) -> (Vec<Login>, Vec<&'a str>) {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let named = pod.spec.iter().flat_map(|spec| spec.image_pull_secrets.iter().flatten());
@@ -31,7 +31,7 @@ pub(super) fn logins<'a>(view: &Snapshot, pod: &'a Pod, image: &str) -> (Vec<Log
     (found.into_iter().map(|(_, login)| login).collect(), missing)
 }
 
-/// Reads for which place a Secret has which login, in either of Docker's formats.
+/// Parses a Secret in either Docker config format into pairs of registry scope and credentials.
 fn entries(secret: &Secret) -> Option<Vec<(String, Login)>> {
     let read = |key: &str| serde_json::from_slice::<Value>(&secret.data.as_ref()?.get(key)?.0).ok();
     let all = match secret.type_.as_deref()? {
@@ -46,13 +46,13 @@ fn login(entry: &Value) -> Option<Login> {
     let Some(both) = entry["auth"].as_str().filter(|both| !both.is_empty()) else {
         return Some(Login { user: entry["username"].as_str()?.into(), password: entry["password"].as_str()?.into() });
     };
-    // The command `base64` breaks long lines.
+    // The `base64` command wraps long lines.
     let both = both.replace(['\r', '\n', '='], "");
     let both = String::from_utf8(STANDARD_NO_PAD.decode(both).ok()?).ok()?;
     both.split_once(':').map(|(user, password)| Login { user: user.into(), password: password.into() })
 }
 
-/// Returns registry and path of a place, which may be the URL of a registry's API.
+/// Splits a scope, which may be a registry API URL, into registry and path.
 fn parts(place: &str) -> (&str, &str) {
     let place = place.split_once("://").map_or(place, |(_, rest)| rest);
     let (registry, path) = place.split_once('/').unwrap_or((place, ""));
@@ -64,8 +64,8 @@ fn canonical(registry: &str) -> &str {
     if HUB.contains(&registry) { HUB[0] } else { registry }
 }
 
-/// Tells whether an image is at a place: the same port, the same host, in each part of which `*` stands for anything, and a path that
-/// begins alike.
+/// Returns whether an image matches a scope: same port, same host (`*` is a wildcard within one label), and the scope's
+/// path as a prefix.
 fn is_for(place: &str, image: &str) -> bool {
     let is_host =
         |first: &str| first == "localhost" || first.contains(['.', ':']) || first.contains(char::is_uppercase);

@@ -1,4 +1,4 @@
-//! `Node.status`: what this machine has, and whether it can run pods. Shown when it changes, only then.
+//! Builds `Node.status`: capacity, conditions and node info. It is published only when it changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,57 +20,57 @@ use super::eviction::STORAGE;
 use super::gauges::Gauges;
 use super::{Config, Disk, devices};
 
-/// The condition that says that this node's disk has lost records, and which; not there while it has not.
+/// Condition that lists the records lost from this node's disk. Absent if there are none.
 pub const DATA_LOST: &str = "DataLost";
-/// The condition that says that this node's clock is wrong, and by how much; not there while it is not.
+/// Condition that reports this node's clock skew. Absent while the clock is correct.
 pub const CLOCK_SKEWED: &str = "ClockSkewed";
-/// Upstream's condition of a node whose pods get no network; not there while they do.
+/// Upstream's condition for a node that cannot network its pods. Absent otherwise.
 const NETWORK_UNAVAILABLE: &str = "NetworkUnavailable";
-/// How many lost pieces are named.
+/// Maximum number of lost records listed in the condition message.
 const SHOWN: usize = 20;
-/// How many images are named, the largest, and how many names of each: as upstream.
+/// Maximum number of images listed (largest first) and of names per image, as upstream.
 const IMAGES: (usize, usize) = (50, 5);
 
-/// Whether the runtime answers.
+/// Availability of the container runtime.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) enum Runtime {
-    /// It has not said a word yet.
+    /// The runtime has not reported yet.
     #[default]
     Unknown,
     Up,
     Down(String),
 }
 
-/// What was shown of the node.
+/// The node status as last published, and its inputs.
 #[derive(Debug, Default)]
 pub(super) struct NodeReport {
     transitions: Option<Transitions>,
-    /// What the runtime said it is, or what an earlier agent wrote.
+    /// Runtime information, as reported by the runtime or restored from an earlier agent's status.
     info: Option<RuntimeInfo>,
     shown: Option<Value>,
-    /// Whether the runtime answered when the status was made last.
+    /// The runtime's state when the status was last built.
     runtime: Runtime,
-    /// The Node's revision when it was looked at last.
+    /// The last seen revision of the Node.
     revision: Option<Revision>,
-    /// Something may have changed.
+    /// Whether the status needs rebuilding.
     stale: bool,
-    /// How the disk is.
+    /// Health of the data disk.
     pub disk: Disk,
-    /// What is wrong with the clock, if something is.
+    /// The clock skew message, if any.
     pub clock: Option<String>,
     /// The volumes that cannot be used.
     pub damaged_volumes: BTreeSet<String>,
-    /// Why pods cannot be connected, if they cannot.
+    /// The reason that pods cannot get a network, if any.
     pub network: Option<String>,
     /// Whether the machine is being shut down.
     pub shutting_down: bool,
     gauged: Gauged,
 }
 
-/// What is shown of the runtime's gauges.
+/// The part of the runtime's gauges that appears in the status.
 #[derive(Debug, Default, PartialEq)]
 struct Gauged {
-    /// Whether memory is short, and disk.
+    /// Whether there is memory pressure and disk pressure, in that order.
     short: (bool, bool),
     /// The size of the disk.
     storage: Option<Quantity>,
@@ -78,13 +78,13 @@ struct Gauged {
 }
 
 impl NodeReport {
-    /// Takes what the runtime says it is.
+    /// Records the runtime's information.
     pub fn learn(&mut self, info: RuntimeInfo) {
         self.stale |= self.info.as_ref() != Some(&info);
         self.info = Some(info);
     }
 
-    /// Takes what the machine has, and whether that is too little memory, and disk.
+    /// Records the host's gauges and whether there is memory and disk pressure.
     pub fn gauged(&mut self, mut gauges: Gauges, short: (bool, bool)) {
         gauges.images.sort_by(|a, b| (b.size, &b.id).cmp(&(a.size, &a.id)));
         let images =
@@ -92,7 +92,8 @@ impl NodeReport {
                 image.names.truncate(IMAGES.1);
                 ContainerImage { names: Some(image.names), size_bytes: image.size.try_into().ok() }
             });
-        // To three digits or so: the size of a file system on ZFS or btrfs changes all the time, and each status is written to disks.
+        // Round to about three digits: the size of a ZFS or btrfs file system changes constantly, and every status
+        // change is persisted.
         let rounded = |kib: u64| kib & (u64::MAX << kib.max(1).ilog2().saturating_sub(8));
         let storage = gauges.volumes.map(|space| Quantity(format!("{}Ki", rounded(space.capacity / 1024))));
         let gauged = Gauged { short, storage, images: images.collect() };
@@ -100,7 +101,7 @@ impl NodeReport {
         self.gauged = gauged;
     }
 
-    /// Returns the node's status if it is another than before.
+    /// Returns the node status if it has changed.
     pub fn publish(&mut self, now: Now, view: &Snapshot, config: &Config, runtime: &Runtime) -> Option<Value> {
         if *runtime == Runtime::Unknown {
             return None;
@@ -114,7 +115,7 @@ impl NodeReport {
         }
         self.runtime = runtime.clone();
         let mut status = self.status(now, config, runtime);
-        // Compared without the time of looking, which alone is no change.
+        // Compare before setting `lastHeartbeatTime`, which alone does not count as a change.
         let bare = serde_json::to_value(&status).ok()?;
         if self.shown.as_ref() == Some(&bare) {
             return None;
@@ -126,12 +127,13 @@ impl NodeReport {
         serde_json::to_value(&status).ok()
     }
 
-    /// Has the status looked at again: the configuration has changed.
+    /// Marks the status stale after a configuration change.
     pub fn refresh(&mut self) {
         self.stale = true;
     }
 
-    /// Shows the status again if the Node in the view has none: it may have been made after the first time.
+    /// Republishes the status if the Node in the snapshot has none. The Node may have been created after the first
+    /// publish.
     fn look(&mut self, view: &Snapshot, config: &Config) {
         let Some(entry) = view.get(&Key::cluster(&kinds::NODE, config.node.as_str())) else { return };
         if self.revision.replace(entry.revision) != Some(entry.revision)
@@ -147,7 +149,7 @@ impl NodeReport {
         let status = node.and_then(|n| n.status).unwrap_or_default();
         self.transitions = Some(Transitions::of_node(&status));
         if self.gauged == Gauged::default() {
-            // Else a pod that asks for storage would be refused until the first gauges have come.
+            // Otherwise a pod that requests storage would be rejected until the first gauges arrive.
             self.gauged.storage = status.capacity.as_ref().and_then(|capacity| capacity.get(STORAGE).cloned());
             self.gauged.images = status.images.clone().unwrap_or_default();
         }
@@ -252,7 +254,7 @@ impl NodeReport {
     }
 }
 
-/// Names what is lost, as far as it fits.
+/// Joins the lost-record messages, up to `MAX_LOST_LISTED`.
 fn lost(all: &[String]) -> Option<String> {
     let shown: Vec<&str> = all.iter().take(SHOWN).map(String::as_str).collect();
     let more = all.len().saturating_sub(SHOWN);
@@ -260,7 +262,7 @@ fn lost(all: &[String]) -> Option<String> {
     (!all.is_empty()).then(|| shown.join("; ") + &rest)
 }
 
-/// Reads back what an earlier agent wrote, for a node whose runtime does not answer yet.
+/// Restores runtime information from an earlier agent's status, for use until the runtime responds.
 fn recalled(status: &NodeStatus) -> Option<RuntimeInfo> {
     let info = status.node_info.clone()?;
     let amount =
@@ -302,7 +304,7 @@ mod tests {
         assert_eq!(down["conditions"][3]["message"], "container runtime is down: no socket");
         assert_eq!(down["conditions"][3]["lastTransitionTime"], world::at(10).wall.to_string());
         assert_eq!(down["conditions"][0]["lastTransitionTime"], world::at(5).wall.to_string());
-        assert_eq!(down["capacity"], up["capacity"], "what was known stays");
+        assert_eq!(down["capacity"], up["capacity"], "capacity is kept while the runtime is down");
     }
 
     #[test]

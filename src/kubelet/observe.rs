@@ -1,5 +1,5 @@
-//! What the runtime says about a pod. Events may come twice, late, or for what is long gone: each is checked
-//! against what is known before it counts.
+//! Handles runtime events for a pod. Events may be duplicated, late or stale, so each is checked against the worker's
+//! state first.
 
 use k8s_openapi::api::core::v1::ContainerStateTerminated;
 
@@ -12,11 +12,11 @@ use super::pod::{Context, Doing, Worker};
 use super::probes::Probes;
 use super::slot::{self, Hook, Run, failed_run, mono_of};
 
-/// The exit code of a container that was made but could not be started (containerd's `StartError`).
+/// The exit code of a container that was created but failed to start (containerd's `StartError`).
 const START_ERROR: i32 = 128;
 
 impl Worker {
-    /// Takes one event.
+    /// Handles one event.
     pub fn observe(&mut self, cx: &mut Context<'_>, event: PodEvent) {
         self.dirty = true;
         match event {
@@ -86,7 +86,8 @@ impl Worker {
         }
     }
 
-    /// Notes which sandbox the pod has; what ran in another one is not in it.
+    /// Records the pod's current sandbox. If it is a new one, existing runs are marked as belonging to an earlier
+    /// sandbox.
     pub fn take_sandbox(&mut self, cx: &mut Context<'_>, sandbox: Option<&ListedSandbox>) {
         let id = |s: Option<&ListedSandbox>| s.map(|s| s.id.clone());
         if sandbox.is_some() && id(sandbox) != id(self.sandbox.as_ref()) {
@@ -111,11 +112,11 @@ impl Worker {
         }
     }
 
-    /// Ends the wait for an image, and returns for which container it was.
+    /// Completes the in-flight pull of `image` and returns the name of its container.
     fn settle_image(&mut self, image: &str) -> Option<String> {
         let doing = self.settle(|d| matches!(d, Doing::Image { image: asked, .. } if asked == image))?;
         let Doing::Image { container, .. } = doing else { return None };
-        // The manifest may ask for another one by now.
+        // The manifest may name a different image by now.
         let slot = self.slot_mut(&container)?;
         (slot.container.image.as_deref() == Some(image)).then_some(container)
     }
@@ -190,7 +191,7 @@ impl Worker {
         }
         let Some(slot) = self.slots.iter_mut().find(|s| s.name() == name) else { return };
         if slot.run.as_ref().is_some_and(|run| run.attempt >= attempt) {
-            // It did start, as a list said since.
+            // A later listing showed that the container did start.
             return;
         }
         if created {
@@ -228,7 +229,7 @@ impl Worker {
         for slot in &mut self.slots {
             slot.removed(id);
             if slot.running().is_some_and(|run| run.id == id) {
-                // Somebody else did.
+                // The container was removed externally.
                 slot.end(slot::vanished(slot.run.as_ref()), cx.now.mono);
             }
         }

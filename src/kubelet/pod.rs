@@ -1,12 +1,12 @@
-//! One pod on this node: what is asked for, what is there, and the one step that is under way between them.
+//! The pod worker: one pod's desired state, its observed state, and the single step in flight between them.
 //!
 //! ```text
 //! volumes resolved -> sandbox -> init containers in order -> containers    (decide.rs)
 //!        ^________________|  the sandbox died                    |
-//! ended for good: shown -> sandbox, address and volumes go  <----+
-//! deleted, or gone from the view: hooks -> stop -> removed -> finished     (teardown.rs)
+//! finished: publish -> remove sandbox, address and volumes  <----+
+//! deleted, or not in the snapshot: hooks -> stop -> removed -> finished    (teardown.rs)
 //! ```
-//! Facts come in through `observe.rs`; `status.rs` words them for the API.
+//! `observe.rs` handles runtime events; `status.rs` builds the pod status.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -36,13 +36,13 @@ use super::tokens::Tokens;
 use super::volumes::references;
 use super::{Config, Output};
 
-/// After this time without an answer a step is taken for lost, against the runtime's promise.
+/// Time after which an unanswered step is considered lost, although the runtime should answer every step.
 const LOST: Duration = Duration::from_secs(600);
 
-/// What a pod may use while it decides.
+/// Kubelet state that a worker borrows while it runs.
 pub(super) struct Context<'a> {
     pub now: Now,
-    /// Whether the runtime answers.
+    /// Whether the runtime is responding.
     pub up: bool,
     pub view: &'a Snapshot,
     pub config: &'a Config,
@@ -51,75 +51,75 @@ pub(super) struct Context<'a> {
     pub out: &'a mut Vec<Output>,
 }
 
-/// A pod on this node.
+/// The state of one pod on this node.
 #[derive(Debug)]
 pub(super) struct Worker {
     pub pod: PodRef,
     pub key: Key,
-    /// The object in the view; `None` once it is gone from there.
+    /// The Pod object; `None` once it is gone from the snapshot.
     pub object: Option<Arc<Pod>>,
     revision: Option<Revision>,
-    /// What the configMaps and secrets that it names looked like when they were looked at last.
+    /// The last seen revisions of the ConfigMaps and Secrets that the pod references.
     references: BTreeMap<Key, Option<Revision>>,
     /// Init containers in order, then containers, then ephemeral ones.
     pub slots: Vec<Slot>,
     pub sandbox: Option<ListedSandbox>,
     pub address: Option<Ipv4Addr>,
-    /// The address that an earlier agent showed.
+    /// The pod IP from an earlier agent's status.
     pub shown_address: Option<Ipv4Addr>,
-    /// Whether the runtime may have something of it.
+    /// Whether the runtime may hold any state of the pod.
     pub touched: bool,
-    /// Whether that may be more than containers: a sandbox, if only a dead one, or volumes.
+    /// Whether that state may include a sandbox (even a dead one) or volumes, besides containers.
     pub sandboxed: bool,
     pub under_way: Option<UnderWay>,
-    /// A container that ended before the answer that it had started.
+    /// A container exit that arrived before the container's `ContainerStarted` event.
     pub early: Option<(String, Exit)>,
     pub volumes: Volumes,
     pub sandbox_retry: Retry,
     pub resize: Resize,
     pub teardown: Option<Teardown>,
-    /// The status in the view when the pod was seen first: what an earlier agent knew.
+    /// The pod's status when the worker first saw it, as written by an earlier agent.
     pub seed: Option<PodStatus>,
-    /// When an agent first saw to the pod.
+    /// The time at which an agent first handled the pod (`status.startTime`).
     pub start_time: Option<Wall>,
     pub transitions: Transitions,
-    /// Reason and message for which the pod has failed as a whole.
+    /// Reason and message, if the pod as a whole has failed.
     pub verdict: Option<(&'static str, String)>,
-    /// That is its node's decision, and no fault of its own.
+    /// Whether the failure is an eviction by the node.
     pub evicted: bool,
-    /// The machine is being shut down, and it is this pod's turn to stop.
+    /// Whether the pod is being stopped for a node shutdown.
     pub halted: bool,
-    /// Whether its processes were killed without the runtime.
+    /// Whether the pod's processes were killed without the runtime.
     pub is_fenced: bool,
-    /// The pod has ended for good, and its status with it.
+    /// Whether the pod has reached a terminal phase, so that its status is final.
     pub over: bool,
-    /// Whether the node has found room for it.
+    /// Whether the pod has passed kubelet admission.
     pub admitted: bool,
-    /// What it holds, if it must never run twice.
+    /// The pod's slot, if it is an at-most-once pod.
     pub slot: Option<hold::Slot>,
-    /// Whether what it holds is known: not of one that only the runtime remembers.
+    /// Whether `slot` is known. `false` for an orphan that only the runtime lists.
     pub known: bool,
-    /// Whether it needs a run-lease for that.
+    /// Whether run-leases are enforced for the pod.
     pub leased: bool,
-    /// Until when it may run.
+    /// Expiry of the pod's run-lease.
     pub lease: Option<Mono>,
     pub shown: Option<PodStatus>,
     pub shown_at: Mono,
-    /// Something changed since the last look.
+    /// Whether anything changed since the worker last ran.
     pub dirty: bool,
-    /// When to look again in any case.
+    /// The worker's next timer deadline.
     pub due: Option<Mono>,
 }
 
-/// A step that waits for its answer.
+/// A step that is awaiting the runtime's response.
 #[derive(Clone, Debug)]
 pub(super) struct UnderWay {
     pub doing: Doing,
-    /// When it is taken for lost.
+    /// The time at which the step is considered lost.
     until: Mono,
 }
 
-/// Which step.
+/// Identifies an in-flight step, so that its response can be matched.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Doing {
     Sandbox,
@@ -133,25 +133,25 @@ pub(super) enum Doing {
     RemovePod { deadline: Mono },
 }
 
-/// What is known about the pod's volumes.
+/// State of the pod's volumes.
 #[derive(Debug, Default)]
 pub(super) struct Volumes {
-    /// As they are on disk; `None` if an earlier agent wrote them.
+    /// The volumes as written to disk; `None` if an earlier agent wrote them.
     pub written: Option<Vec<VolumeSpec>>,
-    /// Something that they are made of has changed.
+    /// Whether a source of the volumes has changed.
     pub stale: bool,
-    /// The tokens in them.
+    /// Service account tokens in the volumes.
     pub tokens: Tokens,
-    /// The names of its claims.
+    /// Names of the pod's PersistentVolumeClaims.
     pub claims: Box<[String]>,
-    /// Whether it has found that it has to wait for one.
+    /// Whether the pod is waiting for a persistent volume.
     pub are_awaited: bool,
-    /// Whether a pod that is being ended may still write to one.
+    /// Whether a force-deleted pod may still be writing to one of the claims.
     pub are_taken: bool,
 }
 
 impl Worker {
-    /// Makes the worker of a pod of which nothing is known yet.
+    /// Creates a worker with no known state.
     pub fn new(pod: PodRef) -> Self {
         Self {
             key: Key::new(&kinds::POD, pod.namespace.as_str(), pod.name.as_str()),
@@ -191,7 +191,7 @@ impl Worker {
         }
     }
 
-    /// Looks at the pod's entry in the view.
+    /// Syncs the worker with the pod's snapshot entry.
     pub fn look(&mut self, now: Now, view: &Snapshot, entry: &Entry) {
         if self.revision != Some(entry.revision) {
             self.revision = Some(entry.revision);
@@ -212,12 +212,12 @@ impl Worker {
             self.dirty = true;
             self.volumes.stale = true;
             self.sandbox_retry.hurry();
-            // What could not be made for lack of one of these is worth a try at once.
+            // Immediately retry containers that may have failed on a missing ConfigMap or Secret.
             self.slots.iter_mut().filter(|s| s.problem.is_some()).for_each(|s| s.retry.hurry());
         }
     }
 
-    /// Ends the wait for claims that can be mounted by now.
+    /// Wakes a waiting pod whose claims have become mountable.
     pub fn look_at_claims(&mut self, view: &Snapshot, node: &str) {
         if self.volumes.are_awaited && self.object.as_ref().is_some_and(|pod| lasting::find(view, node, pod).is_ok()) {
             (self.dirty, self.volumes.are_awaited) = (true, false);
@@ -266,7 +266,7 @@ impl Worker {
         self.seed = Some(status);
     }
 
-    /// Writes the status again if the view, long after, still shows another: a write may get lost.
+    /// Republishes the status if the snapshot still differs long after the write, which may have been lost.
     fn check_shown(&mut self, now: Now, status: &PodStatus) {
         const SETTLED: Duration = Duration::from_secs(10);
         let settled = now.mono.since(self.shown_at) > SETTLED;
@@ -276,7 +276,7 @@ impl Worker {
         }
     }
 
-    /// Makes the slots fit the manifest.
+    /// Updates the container slots to match the manifest.
     fn arrange(&mut self, spec: Option<&PodSpec>) {
         let Some(spec) = spec else { return };
         let init = spec.init_containers.iter().flatten().map(|c| (c.clone(), List::Init));
@@ -292,7 +292,7 @@ impl Worker {
         }
     }
 
-    /// Notes that the pod is gone from the view.
+    /// Records that the pod is gone from the snapshot.
     pub fn lose(&mut self, now: Now) {
         if self.object.is_some() || self.teardown.is_none() {
             self.object = None;
@@ -302,19 +302,19 @@ impl Worker {
         }
     }
 
-    /// Tells whether the room that the pod asked for is taken. The scheduler gives it to others from when the pod says that it
-    /// has ended, though its sandbox may still be there.
+    /// Returns whether the pod's requests count against the node's capacity. The scheduler reuses them as soon as the
+    /// pod's phase is terminal, even if its sandbox still exists.
     pub fn takes_room(&self) -> bool {
         self.admitted && !self.has_left_room()
     }
 
-    /// Tells whether the pod has no claim to room any more, admitted or not.
+    /// Returns whether the pod is deleted, failed or finished and so needs no capacity, whether or not it was admitted.
     pub fn has_left_room(&self) -> bool {
         let phase = self.shown.as_ref().and_then(|status| status.phase.as_deref());
         self.object.is_none() || self.over || self.verdict.is_some() || matches!(phase, Some("Succeeded" | "Failed"))
     }
 
-    /// Tells whether the worker has nothing left to do, for ever.
+    /// Returns whether the worker has finished and can be dropped.
     pub fn is_done(&self) -> bool {
         self.object.is_none() && !self.touched && self.under_way.is_none()
     }
@@ -332,13 +332,13 @@ impl Worker {
         self.spec().and_then(|s| s.host_network).unwrap_or(false)
     }
 
-    /// How long its containers may take to stop.
+    /// Returns the termination grace period, at least 1 s.
     pub fn grace(&self) -> Duration {
         let secs = self.spec().and_then(|s| s.termination_grace_period_seconds).unwrap_or(30);
         Duration::from_secs(u64::try_from(secs).unwrap_or(1).max(1))
     }
 
-    /// Where probes find the pod.
+    /// Returns the address that probes connect to.
     pub fn reached_at(&self, config: &Config) -> Ipv4Addr {
         if self.host_network() { config.host_address } else { self.address.unwrap_or(config.host_address) }
     }
@@ -347,7 +347,7 @@ impl Worker {
         self.slots.iter_mut().find(|s| s.name() == name)
     }
 
-    /// Takes the node's word on whether there is room for the pod. One that has begun here already is not asked.
+    /// Applies the admission result. A pod that has already started on this node is always admitted.
     pub fn admit(&mut self, cx: &mut Context<'_>, refusal: Option<Refusal>) {
         let begun = self.touched || self.slots.iter().any(|s| s.run.is_some());
         match refusal.filter(|_| !begun) {
@@ -359,7 +359,7 @@ impl Worker {
         }
     }
 
-    /// Decides and does what is due, and shows how things are.
+    /// Runs the steps and probes that are due, and publishes the status.
     pub fn advance(&mut self, cx: &mut Context<'_>) {
         self.dirty = false;
         self.due = None;
@@ -384,14 +384,14 @@ impl Worker {
         }
     }
 
-    /// Tells whether something of it runs, as far as is known, that is to go on running. Nothing does before the
-    /// runtime has listed what is there.
+    /// Returns whether the pod has a running container and is not terminating. `false` before the runtime's first
+    /// listing.
     pub fn is_alive(&self) -> bool {
         self.teardown.is_none() && self.sandbox.is_some() && self.slots.iter().any(|s| s.running().is_some())
     }
 
-    /// Looks after the pod while the runtime is away: probes that do without it go on, and what they say is shown. The
-    /// list that comes when it is back has the rest looked at again.
+    /// Runs the worker while the runtime is down: network probes continue and their results are published. Everything
+    /// else waits for the listing that follows the outage.
     pub fn watch(&mut self, cx: &mut Context<'_>) {
         self.dirty = false;
         self.due = None;
@@ -403,7 +403,7 @@ impl Worker {
     pub fn begin(&mut self, cx: &mut Context<'_>, doing: Doing, step: Step) {
         let patience = match &step {
             Step::StopContainer { grace, .. } | Step::RemovePod { grace } => *grace + LOST,
-            // Nobody knows how long a download takes.
+            // A pull can take arbitrarily long.
             Step::PullImage { .. } => LOST * 36,
             _ => LOST,
         };
@@ -418,24 +418,24 @@ impl Worker {
         cx.out.push(Output::Act(Action { pod: self.pod.clone(), step }));
     }
 
-    /// Tells whether the step under way is `doing`, and if so ends it.
+    /// Completes and returns the in-flight step if it matches `is`.
     pub fn settle(&mut self, is: impl Fn(&Doing) -> bool) -> Option<Doing> {
         let under_way = self.under_way.take_if(|u| is(&u.doing))?;
         self.dirty = true;
         Some(under_way.doing)
     }
 
-    /// Asks to be looked at again at `at`, or earlier.
+    /// Schedules the worker to run no later than `at`.
     pub fn wake(&mut self, at: Mono) {
         self.due = Some(self.due.map_or(at, |due| due.min(at)));
     }
 
-    /// Tells the user something about the pod.
+    /// Emits an Event about the pod.
     pub fn note(&self, cx: &mut Context<'_>, kind: NoteType, reason: &'static str, message: impl Into<String>) {
         self.tell(cx, String::new(), kind, reason, message.into());
     }
 
-    /// Tells the user something about a container.
+    /// Emits an Event about a container.
     pub fn note_on(
         &self,
         cx: &mut Context<'_>,
@@ -454,7 +454,7 @@ impl Worker {
         cx.out.push(Output::Note(Note { regarding, uid, field_path, kind, reason, message, component: "kubelet" }));
     }
 
-    /// Returns the pod as environment and volumes see it.
+    /// Returns the downward API values for the pod's environment and volumes.
     pub fn subject<'a>(&self, cx: &Context<'a>, pod: &'a Pod) -> Subject<'a> {
         Subject {
             pod,
@@ -466,7 +466,7 @@ impl Worker {
     }
 }
 
-/// Tells whether two versions of a pod are the same in what its volumes and its end depend on.
+/// Returns whether two versions of a pod agree in the metadata that affects volumes and termination.
 fn same_metadata(a: &Pod, b: &Pod) -> bool {
     let (a, b) = (&a.metadata, &b.metadata);
     a.labels == b.labels

@@ -1,8 +1,8 @@
-//! A machine that runs out of memory or disk: it says so, removes images, and at last ends pods.
+//! Node-pressure handling: sets pressure conditions, garbage-collects images and finally evicts pods.
 //!
 //! ```text
-//! gauges -> disk gets scarce: unused images go, the longest unused first
-//!        -> below the least:  MemoryPressure, DiskPressure -> pods are weighed -> one is evicted (eviction.rs) -> next gauges
+//! gauges -> disk is low:     remove unused images, least recently used first
+//!        -> below threshold: MemoryPressure, DiskPressure -> measure pods -> evict one (eviction.rs) -> next gauges
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,34 +16,35 @@ use super::eviction::{self, Lack};
 use super::gauges::{Chore, Gauges, Space, Weights};
 use super::pod::Worker;
 
-/// How long a node that has evicted a pod keeps others away, lest its substitute come right back: upstream's transition period.
+/// Time for which a pressure condition stays set after an eviction, so that the replacement pod is not scheduled right
+/// back. Upstream's pressure transition period.
 const WARY: Duration = Duration::from_secs(300);
-/// How often files are weighed at most.
+/// Minimum interval between disk usage measurements.
 const WEIGH: Duration = Duration::from_secs(30);
-/// After this time pods are weighed again although there was no answer.
+/// Time after which an unanswered measurement is requested again.
 const LOST: Duration = Duration::from_secs(300);
-/// An image that was wanted so recently may be about to be started.
+/// Minimum time that an image must be unused before removal. A container may be about to start from a more recent one.
 const YOUNG: Duration = Duration::from_secs(120);
 
-/// What the machine lacks.
+/// Memory and disk pressure state of the node.
 #[derive(Debug, Default)]
 pub(super) struct Pressure {
     memory: Signal,
-    /// Of the disk with volumes, and of that with containers.
+    /// Signals for the volume disk and the container disk, in that order.
     disks: [Signal; 2],
-    /// When memory may be weighed next, and files.
+    /// Earliest time of the next memory and disk measurement, in that order.
     next: [Mono; 2],
-    /// Images that were to be removed since the disk got scarce: one that stays must not hold up all else.
+    /// Images whose removal was requested since the disk got low, so that an unremovable one does not block the rest.
     tried: BTreeSet<String>,
 }
 
-/// One thing that may run out.
+/// An eviction signal for one resource.
 #[derive(Debug, Default)]
 struct Signal {
     lack: Option<Lack>,
-    /// Whether the node says so: until there is a tenth more than the least, so that it does not flap.
+    /// Whether the pressure condition is set. It clears at 10% above the threshold, to avoid flapping.
     shown: bool,
-    /// And until then in any case.
+    /// The condition stays set at least until this time.
     wary: Mono,
 }
 
@@ -55,12 +56,12 @@ impl Signal {
 }
 
 impl Pressure {
-    /// Tells whether the node is to say that it lacks memory, and disk.
+    /// Returns whether to report memory pressure and disk pressure, in that order.
     pub fn shown(&self) -> (bool, bool) {
         (self.memory.shown, self.disks.iter().any(|disk| disk.shown))
     }
 
-    /// Takes in what the machine has left, and returns what is to be done about it.
+    /// Updates the signals from `gauges` and returns the host actions to take.
     pub fn gauged(
         &mut self,
         now: Now,
@@ -94,7 +95,8 @@ impl Pressure {
         chores
     }
 
-    /// Picks images once less than three times the least is free, to have four times: on a small disk, upstream's 85 and 80 %.
+    /// Picks images to remove once free space is below three times the threshold, aiming for four times. On a small
+    /// disk this equals upstream's 85% and 80% usage.
     fn needless_images(&mut self, now: Now, options: &Options, gauges: &Gauges) -> Vec<String> {
         let times = |factor, space| least_of(options, space).saturating_mul(factor);
         let Some(space) = gauges.containers.filter(|space| space.available < times(3, *space)) else {
@@ -115,7 +117,7 @@ impl Pressure {
         picked
     }
 
-    /// Takes in what pods take. Returns who has to go, and why.
+    /// Handles measured pod usage. Returns the pods to evict, each with its message.
     pub fn weighed(&mut self, now: Mono, weights: &Weights, workers: &BTreeMap<Uid, Worker>) -> Vec<(Uid, String)> {
         let files = match weights {
             Weights::Files(files) => files,
@@ -131,7 +133,7 @@ impl Pressure {
         if !over.is_empty() {
             return over;
         }
-        // Only what is on a disk that is short helps.
+        // Count only the usage on disks that are under pressure.
         let short = self.disks.each_ref().map(|disk| disk.lack.is_some());
         let used = files.iter().map(|(uid, files)| {
             let parts = [&files.volumes, &files.containers].into_iter().zip(short).filter(|(_, short)| *short);
@@ -156,7 +158,7 @@ impl Signal {
     }
 }
 
-/// Returns how much of a disk is to stay free. Upstream's tenth would end all pods on a disk of 2 TB that has 199 GB left.
+/// Returns a disk's eviction threshold in bytes. Upstream's 10% would evict all pods from a 2 TB disk with 199 GB free.
 fn least_of(options: &Options, space: Space) -> u64 {
     options.least_disk.unwrap_or((space.capacity / 20).min(1 << 30))
 }

@@ -1,4 +1,4 @@
-//! Startup, liveness and readiness probes of one start of a container: when to ask, and what the answers mean.
+//! Startup, liveness and readiness probes of one container run: scheduling and evaluation of results.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -10,19 +10,19 @@ use crate::time::Mono;
 
 use super::action::{ProbeHandler, ProbeId, ProbeKind, ProbeSpec};
 
-/// How much longer than its timeout a probe may take before it counts as failed without an answer.
+/// Time beyond its timeout after which an unanswered probe counts as failed.
 const OVERDUE: Duration = Duration::from_secs(10);
 
-/// The probes of one start of a container.
+/// The probes of one container run.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Probes {
     probers: Vec<Prober>,
     running_since: Mono,
     /// Whether the startup probe has succeeded, or there is none.
     pub started: bool,
-    /// Whether the readiness probe says so, or there is none.
+    /// Whether the readiness probe passes, or there is none.
     pub ready: bool,
-    /// A probe has condemned this start: no more questions.
+    /// Whether a probe has failed this run, which stops all probing.
     condemned: bool,
 }
 
@@ -31,26 +31,26 @@ struct Prober {
     kind: ProbeKind,
     probe: Probe,
     next: Mono,
-    /// A question is out, and when it counts as failed without an answer.
+    /// Deadline of the in-flight probe, if there is one.
     asked: Option<Mono>,
-    /// How many answers in a row were the same.
+    /// Number of consecutive equal results.
     run: i32,
     last: Option<bool>,
 }
 
-/// What an answer changes.
+/// The effect of a probe result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Nothing,
-    /// `started` or `ready` is another now.
+    /// `started` or `ready` changed.
     Changed,
-    /// The container must be restarted, within this grace if the probe has one of its own.
+    /// The container must be restarted. Holds the probe's own grace period in seconds, if set.
     Condemned(Option<i64>),
 }
 
 impl Probes {
-    /// Begins to probe a container that runs since `since`. One that was `started` or `ready` before this agent
-    /// was restarted is so until a probe says otherwise.
+    /// Starts probing a container that has been running since `since`. `started` and `ready` carry state over an agent
+    /// restart, and hold until a probe changes them.
     pub fn begin(container: &Container, since: Mono, started: bool, ready: bool) -> Self {
         let mut probers = Vec::new();
         for (kind, probe) in [
@@ -68,7 +68,7 @@ impl Probes {
         Self { probers, running_since: since, started, ready, condemned: false }
     }
 
-    /// Returns when the next question or verdict is due. Commands wait for a runtime that is `up`.
+    /// Returns the time of the next probe or probe deadline. Exec probes count only if the runtime is `up`.
     pub fn due(&self, up: bool) -> Option<Mono> {
         let waits = |p: &&Prober| self.active(p.kind) && (up || !p.needs_runtime());
         self.probers.iter().filter(waits).map(|p| p.asked.unwrap_or(p.next)).min()
@@ -78,7 +78,7 @@ impl Probes {
         !self.condemned && (kind == ProbeKind::Startup) != self.started
     }
 
-    /// Returns the questions that are due at `now`; with an error, one that cannot even be asked.
+    /// Returns the probes that are due at `now`, with an error for each that cannot be built.
     pub fn ask(&mut self, now: Mono, asked: &Asked<'_>) -> Vec<Result<ProbeSpec, (ProbeKind, String)>> {
         let mut out = Vec::new();
         let (started, condemned) = (self.started, self.condemned);
@@ -101,23 +101,23 @@ impl Probes {
         out
     }
 
-    /// Returns the kinds of probe whose answer is overdue.
+    /// Returns the kinds of probe whose result is overdue.
     pub fn overdue(&self, now: Mono) -> Vec<ProbeKind> {
         self.probers.iter().filter(|p| p.asked.is_some_and(|at| at <= now)).map(|p| p.kind).collect()
     }
 
-    /// Tells whether an answer is waited for.
+    /// Returns whether a probe of this kind is in flight.
     pub fn is_asked(&self, kind: ProbeKind) -> bool {
         self.probers.iter().any(|p| p.kind == kind && p.asked.is_some())
     }
 
-    /// Tells whether a probe asks by HTTP.
+    /// Returns whether the probe of this kind is an HTTP probe.
     pub fn is_http(&self, kind: ProbeKind) -> bool {
         self.probers.iter().any(|p| p.kind == kind && p.probe.http_get.is_some())
     }
 
-    /// Takes an answer. While the runtime is not `up` nothing is condemned, for nobody could carry it out: failures
-    /// count on, and the first one after that tips the scale.
+    /// Records a probe result. No restart is requested unless the runtime is `up`, since it could not be carried out.
+    /// Failures still accumulate, and the first one after the outage triggers the restart.
     pub fn answered(&mut self, now: Mono, kind: ProbeKind, ok: bool, up: bool) -> Verdict {
         let active = self.active(kind);
         let Some(p) = self.probers.iter_mut().find(|p| p.kind == kind) else { return Verdict::Nothing };
@@ -155,14 +155,14 @@ impl Probes {
         Verdict::Changed
     }
 
-    /// Forgets the questions that are out: nobody will answer them.
+    /// Drops all in-flight probes, whose results will never arrive.
     pub fn forget_asked(&mut self) {
         for p in &mut self.probers {
             p.asked = None;
         }
     }
 
-    /// Forgets those that a runtime which went away will not answer.
+    /// Drops in-flight exec probes, which a runtime that is down will not answer.
     pub fn forget_commands(&mut self) {
         for p in self.probers.iter_mut().filter(|p| p.needs_runtime()) {
             p.asked = None;
@@ -171,20 +171,20 @@ impl Probes {
 }
 
 impl Prober {
-    /// Tells whether only the runtime can ask: it runs commands in containers, while ports are reached without it.
+    /// Returns whether this is an exec probe. Network probes work without the runtime.
     fn needs_runtime(&self) -> bool {
         self.probe.exec.is_some()
     }
 }
 
-/// Whom a probe asks.
+/// The container run that a probe checks.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Asked<'a> {
     pub container: &'a Container,
     pub id: &'a str,
     pub attempt: u32,
     pub address: Ipv4Addr,
-    /// Whether the runtime answers; without it no command can be run.
+    /// Whether the runtime is responding. Exec probes need it.
     pub up: bool,
 }
 
@@ -202,10 +202,10 @@ fn handler(probe: &Probe, container: &Container, address: Ipv4Addr) -> Result<Pr
     ask(exec, http, tcp, container, address, "kube-probe/1.33")
 }
 
-/// Translates what a probe or a hook does.
+/// Converts the action of a probe or hook to a [`ProbeHandler`].
 ///
 /// # Errors
-/// The port has a name that the container does not know, or nothing is asked for.
+/// Fails if the port is invalid or unknown to the container, or if no action is set.
 pub(super) fn ask(
     exec: Option<&ExecAction>,
     http: Option<&HTTPGetAction>,
@@ -290,7 +290,7 @@ mod tests {
         assert_eq!((probes.started, probes.ready, probes.due(true)), (true, false, Some(at(102))));
         assert_eq!(questions(&mut probes, &web, 101), []);
         assert_eq!(questions(&mut probes, &web, 102), [ProbeKind::Readiness]);
-        assert_eq!(questions(&mut probes, &web, 107), [], "one question at a time");
+        assert_eq!(questions(&mut probes, &web, 107), [], "only one probe is in flight at a time");
         assert_eq!(probes.answered(at(107), ProbeKind::Readiness, true, true), Verdict::Changed);
         assert!(probes.ready);
         for (t, verdict) in [(107, Verdict::Nothing), (112, Verdict::Nothing), (117, Verdict::Changed)] {
@@ -331,7 +331,7 @@ mod tests {
         assert!(probes.is_asked(ProbeKind::Liveness) && !probes.is_asked(ProbeKind::Readiness));
         for t in [2, 7, 12, 17] {
             assert_eq!(probes.answered(at(t), ProbeKind::Liveness, false, false), Verdict::Nothing);
-            assert_eq!(probes.due(false), Some(at(t + 5)), "a command is not waited for");
+            assert_eq!(probes.due(false), Some(at(t + 5)), "exec probes are not scheduled");
             let asked = Asked { container: &web, id: "c1", attempt: 0, address: [10, 0, 0, 7].into(), up: false };
             let kinds = probes.ask(at(t + 5), &asked).into_iter().map(|q| q.unwrap().id.probe);
             assert_eq!(kinds.collect::<Vec<_>>(), [ProbeKind::Liveness]);

@@ -1,8 +1,8 @@
-//! Other processors and memory for a pod that runs.
+//! In-place resize of a running pod's CPU and memory.
 //!
 //! ```text
-//! asked for (the spec) --the node has room--> allocated (the slot) --the runtime did it--> in effect (the run)
-//!            `PodResizePending`                         `PodResizeInProgress`
+//! desired (the spec) --the node has capacity--> allocated (the slot) --the runtime applied it--> actual (the run)
+//!             `PodResizePending`                          `PodResizeInProgress`
 //! ```
 
 use std::borrow::Cow;
@@ -20,14 +20,14 @@ use super::resources::{limit, request, resources};
 use super::restart::Retry;
 use super::slot::{Kill, Revive, Slot};
 
-/// What holds up a resize.
+/// State of a pod's resize.
 #[derive(Debug)]
 pub(super) struct Resize {
-    /// Whether the spec asks for something else than is allocated.
+    /// Whether the spec's resources differ from the allocated ones.
     pub asked: bool,
-    /// Why the node has no room for that.
+    /// The reason that the node cannot allocate the requested resources.
     pub pending: Option<Refusal>,
-    /// Why the runtime did not do what is allocated.
+    /// The runtime's error from applying the allocated resources.
     pub error: Option<String>,
     retry: Retry,
 }
@@ -40,7 +40,7 @@ impl Default for Resize {
 }
 
 impl Worker {
-    /// Returns the pod's spec with the resources that the node has given it.
+    /// Returns the pod's spec with the resources that the node has allocated.
     pub fn allocated(&self) -> Option<Cow<'_, PodSpec>> {
         if !self.resize.asked {
             return self.spec().map(Cow::Borrowed);
@@ -51,7 +51,7 @@ impl Worker {
         Some(Cow::Owned(spec))
     }
 
-    /// Notes whether the spec asks for something else than that.
+    /// Records whether the spec's resources differ from the allocated ones.
     pub fn look_at_size(&mut self) {
         let asked = self.object.iter().flat_map(|pod| &pod.spec).flat_map(containers);
         self.resize.asked =
@@ -59,7 +59,7 @@ impl Worker {
         self.resize.pending.take_if(|_| !self.resize.asked);
     }
 
-    /// Takes the node's word on whether there is room for what the spec asks for.
+    /// Applies the result of resize admission.
     pub fn allocate(&mut self, cx: &mut Context<'_>, refusal: Option<Refusal>) {
         if refusal.is_some() && refusal == self.resize.pending {
             return;
@@ -76,7 +76,8 @@ impl Worker {
         self.resize = Resize::default();
     }
 
-    /// Gives the next container what is allocated to it: while it runs, or by a restart if it wants that.
+    /// Applies the allocated resources to the next container: in place, or by a restart if its `resizePolicy` requires
+    /// one.
     pub fn resize_next(&mut self, cx: &mut Context<'_>, spec: &PodSpec) -> Move {
         let i = self.slots.iter().position(|slot| slot.kill.is_none() && !slot.unresized().is_empty())?;
         let slot = &self.slots[i];
@@ -100,7 +101,8 @@ impl Worker {
         Some((Doing::Resize { id: id.clone() }, Step::ResizeContainer { id, resources }))
     }
 
-    /// Takes the runtime's answer. Nothing is allocated while a step is under way, so it is about what the slot has.
+    /// Handles the result of a resize. Allocations do not change while a step is in flight, so the result applies to
+    /// the slot's current resources.
     pub fn resized(&mut self, cx: &mut Context<'_>, result: Result<(), String>) {
         let Some(Doing::Resize { id }) = self.settle(|d| matches!(d, Doing::Resize { .. })) else { return };
         self.resize.error = result.err();
@@ -118,7 +120,7 @@ impl Worker {
 }
 
 impl Slot {
-    /// Names the resources of which the running container has other amounts than are allocated.
+    /// Returns the resources whose actual amounts differ from the allocated ones.
     pub fn unresized(&self) -> Vec<&'static str> {
         let Some(run) = self.running().filter(|run| run.resources != self.container.resources) else {
             return Vec::new();

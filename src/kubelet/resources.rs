@@ -9,11 +9,12 @@ use crate::object::Quantity;
 
 use super::action::ResourceSpec;
 
-/// What the kernel kills last: a Guaranteed pod, one below the kubelet itself (upstream's `guaranteedOOMScoreAdj`).
+/// OOM score adjustment of a Guaranteed pod, killed last except for the kubelet itself (upstream's
+/// `guaranteedOOMScoreAdj`).
 const OOM_GUARANTEED: i64 = -997;
 const OOM_BEST_EFFORT: i64 = 1000;
 
-/// What the node has, as far as the runtime told.
+/// The node's capacity as reported by the runtime.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Capacity {
     pub cpus: u32,
@@ -31,7 +32,7 @@ pub(super) fn limit(container: &Container, resource: &str) -> Option<Quantity> {
     amount(container.resources.as_ref()?.limits.as_ref(), resource)
 }
 
-/// Returns a container's request; what has only a limit requests that (the API's default).
+/// Returns a container's request, defaulting to its limit as the API does.
 pub(super) fn request(container: &Container, resource: &str) -> Option<Quantity> {
     let asked = amount(container.resources.as_ref()?.requests.as_ref(), resource);
     asked.or_else(|| limit(container, resource))
@@ -44,14 +45,14 @@ pub(super) fn resources(pod: &PodSpec, container: &Container, capacity: Capacity
     ResourceSpec {
         memory_limit: limit(container, "memory").map(Quantity::value).filter(|b| *b > 0),
         nano_cpus: cpu.map(|milli| milli.saturating_mul(1_000_000)),
-        // 2 is the kernel's least, and what upstream gives to who asks for nothing.
+        // 2 is the kernel's minimum, and upstream's value for a container without a CPU request.
         cpu_shares: Some(shares.clamp(2, 262_144)),
         oom_score_adj: Some(oom_score_adj(pod, container, capacity)),
     }
 }
 
-/// As upstream's `GetContainerOOMScoreAdjust`: the more of the memory a Burstable container asked for, the later
-/// it is killed.
+/// Follows upstream's `GetContainerOOMScoreAdjust`: the larger a Burstable container's memory request, the later it is
+/// killed.
 fn oom_score_adj(pod: &PodSpec, container: &Container, capacity: Capacity) -> i64 {
     match qos_class(pod) {
         _ if pod.priority_class_name.as_deref() == Some("system-node-critical") => OOM_GUARANTEED,
@@ -65,8 +66,8 @@ fn oom_score_adj(pod: &PodSpec, container: &Container, capacity: Capacity) -> i6
     }
 }
 
-/// Returns `status.qosClass`: Guaranteed if every container limits cpu and memory and requests as much,
-/// BestEffort if none asks for anything.
+/// Returns `status.qosClass`: Guaranteed if every container has CPU and memory limits equal to its requests, BestEffort
+/// if none has any requests or limits, otherwise Burstable.
 pub(super) fn qos_class(pod: &PodSpec) -> &'static str {
     let all = || pod.init_containers.iter().flatten().chain(&pod.containers);
     let asks = |c: &Container, r: &str| [limit(c, r), request(c, r)].into_iter().flatten().any(|q| !q.is_zero());

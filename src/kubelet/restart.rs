@@ -1,10 +1,10 @@
-//! Whether and when a container that ended is started again: restart policy and crash loop back-off.
+//! Restart policy and crash loop backoff.
 
 use std::time::Duration;
 
 use crate::time::{Backoff, Mono};
 
-/// `spec.restartPolicy`, or what stands in for it on an init container.
+/// `spec.restartPolicy`, or the effective policy of an init container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Policy {
     Always,
@@ -22,7 +22,7 @@ impl Policy {
         }
     }
 
-    /// Tells whether a container that ended with `code` is started again.
+    /// Returns whether a container that exited with `code` is restarted.
     pub fn restarts(self, code: i32) -> bool {
         match self {
             Self::Always => true,
@@ -36,8 +36,8 @@ const FIRST: Duration = Duration::from_secs(10);
 const MAX: Duration = Duration::from_secs(300);
 const FORGET: Duration = Duration::from_secs(600);
 
-/// Kubernetes' crash loop back-off: the first restart comes at once, the next ones 10 s, 20 s ... 5 min after the
-/// container ended; all is forgotten once it ran for 10 minutes.
+/// Kubernetes' crash loop backoff. The first restart is immediate; later ones come 10 s, 20 s and so on up to 5 min
+/// after the exit. The backoff resets once the container has run for 10 minutes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CrashLoop {
     backoff: Backoff,
@@ -52,25 +52,25 @@ impl Default for CrashLoop {
 }
 
 impl CrashLoop {
-    /// Returns when a container that ended at `end` may start again.
+    /// Returns the earliest restart time of a container that exited at `end`.
     pub fn next(&self, end: Mono) -> Mono {
         end + self.hold(end)
     }
 
-    /// Returns how long a container that ended at `end` waits.
+    /// Returns the restart delay of a container that exited at `end`.
     pub fn hold(&self, end: Mono) -> Duration {
         if end.since(self.started) > FORGET { Duration::ZERO } else { self.hold }
     }
 
-    /// Notes that the container is started again at `now`.
+    /// Records a restart at `now`.
     pub fn restarted(&mut self, now: Mono) {
-        // The hold counts from the next end, not from now: Backoff only does the doubling.
+        // The delay counts from the next exit, not from now. `Backoff` only does the doubling.
         self.hold = self.backoff.fail(now);
         self.started = now;
     }
 }
 
-/// The same for what could not be made at all: images, sandboxes, containers.
+/// Exponential backoff for failed image pulls and for failed sandbox or container creation.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Retry {
     backoff: Backoff,
@@ -78,12 +78,12 @@ pub(super) struct Retry {
 }
 
 impl Retry {
-    /// Makes a retry that waits `first`, then doubles up to `max`.
+    /// Creates a backoff that starts at `first` and doubles up to `max`.
     pub const fn new(first: Duration, max: Duration) -> Self {
         Self { backoff: Backoff::new(first, max, FORGET), at: None }
     }
 
-    /// As images have it: 10 s to 5 min.
+    /// Creates Kubernetes' image pull backoff: 10 s to 5 min.
     pub const fn kubernetes() -> Self {
         Self::new(FIRST, MAX)
     }
@@ -93,18 +93,18 @@ impl Retry {
         self.at = Some(now + self.backoff.fail(now));
     }
 
-    /// Forgets all failures.
+    /// Resets the backoff.
     pub fn succeed(&mut self) {
         self.backoff.succeed();
         self.at = None;
     }
 
-    /// Lets the next try come at once; the count stays.
+    /// Allows an immediate retry without resetting the failure count.
     pub fn hurry(&mut self) {
         self.at = None;
     }
 
-    /// Returns when to try again, if that lies ahead.
+    /// Returns the time of the next retry, if it is in the future.
     pub fn pending(&self, now: Mono) -> Option<Mono> {
         self.at.filter(|at| *at > now)
     }

@@ -1,4 +1,4 @@
-//! What a pod's sandbox is made of: host name, names it resolves, volumes.
+//! Builds a pod's sandbox spec: hostname, DNS configuration and volumes.
 
 use std::net::Ipv4Addr;
 
@@ -9,10 +9,10 @@ use crate::object::sysctl;
 use super::Config;
 use super::action::{DnsSpec, SandboxSpec, VolumeSpec};
 
-/// Linux' longest host name; upstream cuts a pod's name there (`GeneratePodHostNameAndDomain`).
+/// Maximum hostname length. Upstream truncates a pod's name to it (`GeneratePodHostNameAndDomain`).
 const HOSTNAME_MAX: usize = 63;
 
-/// Builds what the runtime needs for the sandbox of `pod`.
+/// Builds the runtime spec for the sandbox of `pod`.
 pub(super) fn sandbox_spec(
     config: &Config,
     pod: &Pod,
@@ -30,13 +30,13 @@ pub(super) fn sandbox_spec(
     }
     let aliases = spec.host_aliases.iter().flatten();
     host_aliases.extend(aliases.map(|a| (a.ip.clone(), a.hostnames.clone().unwrap_or_default())));
-    // A pod that an older agent began was not asked about them.
+    // Filter again: a pod started by an older agent did not pass sysctl admission.
     let allowed = sysctls(spec).filter(|one| sysctl::is_allowed(&one.name, &config.options.sysctls));
     let sysctls = allowed.map(|one| (sysctl::dotted(&one.name), one.value.clone())).collect();
     SandboxSpec { hostname, address, dns: dns(config, namespace, spec), volumes, host_aliases, held: false, sysctls }
 }
 
-/// Lists the settings of the kernel that a pod asks for.
+/// Lists the sysctls that a pod requests.
 pub(super) fn sysctls(spec: &PodSpec) -> impl Iterator<Item = &Sysctl> {
     spec.security_context.iter().flat_map(|context| context.sysctls.iter().flatten())
 }

@@ -1,7 +1,7 @@
-//! The machine is being shut down: its pods stop in good order first, the critical ones last.
+//! Graceful node shutdown: stops ordinary pods first and critical pods last.
 //!
-//! A pod that a controller can replace elsewhere fails, as upstream. One that belongs to this machine, or to nobody, only stops, and runs
-//! again when the machine is back: nobody would make it anew.
+//! As upstream, a pod that a controller can replace elsewhere is marked Failed. A DaemonSet, static or unowned pod with
+//! restart policy `Always` is only stopped, and runs again after the reboot, because nothing would recreate it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use super::slot::Revive;
 
 const TERMINATED: &str = "Pod was terminated in response to imminent node shutdown.";
 
-/// Until when pods may take to stop.
+/// Shutdown deadlines for ordinary and critical pods.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Shutdown {
     ordinary: Mono,
@@ -23,12 +23,12 @@ pub(super) struct Shutdown {
 }
 
 impl Shutdown {
-    /// Leaves the last third of the time to critical pods.
+    /// Creates the deadlines, reserving the last third of `time` for critical pods.
     pub fn within(now: Mono, time: Duration) -> Self {
         Self { ordinary: now + time * 2 / 3, critical: now + time }
     }
 
-    /// Has those pods stop whose turn it is.
+    /// Stops the ordinary pods, then the critical ones once the ordinary pods have exited or run out of time.
     pub fn advance(self, cx: &mut Context<'_>, workers: &mut BTreeMap<Uid, Worker>) {
         let others_run = workers.values().any(|w| !w.is_critical() && w.runs()) && cx.now.mono < self.ordinary;
         let begun = |w: &Worker| w.halted || w.has_left_room() || w.teardown.is_some();
@@ -46,7 +46,7 @@ impl Shutdown {
 }
 
 impl Worker {
-    /// Tells whether a container of the pod runs, or may be about to.
+    /// Returns whether a container of the pod is running or starting.
     pub fn runs(&self) -> bool {
         let starting = matches!(self.under_way.as_ref().map(|u| &u.doing), Some(Doing::Start { .. }));
         starting || self.slots.iter().any(|s| s.running().is_some())

@@ -1,5 +1,4 @@
-//! One container of a pod as the kubelet sees it: what its manifest asks for, its newest run, the run before, and
-//! what keeps the next one from starting.
+//! The kubelet's state for one container: its spec, its latest and previous run, and whatever delays the next start.
 
 use std::time::Duration;
 
@@ -14,22 +13,22 @@ use super::launch;
 use super::probes::Probes;
 use super::restart::{CrashLoop, Policy, Retry};
 
-/// How a container id reads in a status.
+/// Prefix of container IDs in a pod status.
 const SCHEME: &str = "docker://";
 
-/// What part a container plays.
+/// The role of a container in its pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
-    /// Runs to its end before the next one starts.
+    /// Runs to completion before the next container starts.
     Init,
-    /// An init container with restartPolicy Always: runs beside the others, from before until after them.
+    /// An init container with `restartPolicy: Always`. Starts before the main containers and stops after them.
     Sidecar,
     Main,
-    /// Added to look at a running pod: runs once, and counts for nothing.
+    /// A debug container. Runs once and does not affect the pod's phase or readiness.
     Ephemeral,
 }
 
-/// Which of the pod spec's lists a container is in.
+/// The list in the pod spec that declares a container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum List {
     Init,
@@ -43,30 +42,30 @@ pub(super) struct Slot {
     pub container: Container,
     pub role: Role,
     pub hash: String,
-    /// The newest run that is known of.
+    /// The latest known run.
     pub run: Option<Run>,
-    /// The run before that.
+    /// The previous run.
     pub last: Option<Past>,
-    /// What it was given of the machine's devices.
+    /// The host devices assigned to the container.
     pub devices: Vec<Device>,
     pub crash: CrashLoop,
     pub puller: Puller,
-    /// Why the container could not be made, and when that is tried again.
+    /// Reason and message of the last failure to create or start the container.
     pub problem: Option<(&'static str, String)>,
     pub retry: Retry,
-    /// The run must be stopped.
+    /// Set if the current run must be stopped.
     pub kill: Option<Kill>,
-    /// Whether the next start comes whatever the restart policy says of the exit code.
+    /// The restart mode for the next start, which may override the restart policy.
     pub revive: Revive,
-    /// Attempt whose back-off was told.
+    /// The attempt for which the `BackOff` Event was emitted.
     pub backoff_told: Option<u32>,
-    /// Containers to remove before the next start, for they hold its name.
+    /// Containers that occupy the next run's name and must be removed before it starts.
     pub blockers: Vec<String>,
-    /// Containers to remove some time.
+    /// Containers to remove eventually.
     pub garbage: Vec<String>,
 }
 
-/// One start of a container.
+/// One run of a container.
 #[derive(Clone, Debug)]
 pub(super) struct Run {
     pub id: String,
@@ -75,72 +74,72 @@ pub(super) struct Run {
     pub hash: String,
     pub image: String,
     pub image_id: String,
-    /// What is in effect for it.
+    /// The resources currently applied to the run.
     pub resources: Option<ResourceRequirements>,
     pub started: Wall,
     pub end: Option<End>,
-    /// Whether it runs, or ran, in the sandbox that the pod has now.
+    /// Whether the run belongs to the pod's current sandbox.
     pub here: bool,
     pub probes: Probes,
     pub post_start: Hook,
     pub pre_stop: Hook,
 }
 
-/// How a run ended, and when.
+/// The terminated state and exit time of a run.
 #[derive(Clone, Debug)]
 pub(super) struct End {
     pub state: ContainerStateTerminated,
     pub at: Mono,
 }
 
-/// A run that is over and replaced.
+/// A finished run that a newer one has replaced.
 #[derive(Clone, Debug)]
 pub(super) struct Past {
-    /// The runtime's id.
+    /// The container ID.
     pub id: String,
     pub state: ContainerStateTerminated,
 }
 
-/// Why and how a run is stopped.
+/// A pending kill: its deadline and the restart mode that follows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Kill {
     pub deadline: Mono,
     pub revive: Revive,
 }
 
-/// Whether a container that was stopped on purpose starts again.
+/// The restart behavior of a container that the kubelet stopped.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Revive {
     /// The restart policy decides.
     #[default]
     ByPolicy,
-    /// Whatever its exit code, but a crash loop is slowed down.
+    /// Restart regardless of the exit code, with crash loop backoff.
     Paced,
-    /// Now.
+    /// Restart immediately.
     AtOnce,
 }
 
-/// How far a lifecycle hook is.
+/// Progress of a lifecycle hook.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Hook {
     #[default]
     Idle,
-    /// Over at this time at the latest.
+    /// Running, with this deadline.
     Until(Mono),
     Done,
 }
 
-/// When a container starts next.
+/// The time of a container's next start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Next {
-    /// It runs, or has ended for good.
+    /// The container is running or will not restart.
     Never,
     At(Mono),
     Now,
 }
 
 impl Slot {
-    /// Makes the slot of a container that never ran.
+    /// Creates the slot of a container that has never run.
     pub fn new(container: Container, list: List) -> Self {
         let role = match (list, container.restart_policy.as_deref()) {
             (List::Init, Some("Always")) => Role::Sidecar,
@@ -167,7 +166,7 @@ impl Slot {
         }
     }
 
-    /// Takes the container's part of a changed manifest; another image starts with a clean slate. Other resources have to
+    /// Updates the container's spec. A new image resets the backoffs. Resource changes are left out, because they must
     /// be allocated first.
     pub fn update(&mut self, container: Container) {
         let hash = launch::hash(&container);
@@ -195,7 +194,7 @@ impl Slot {
         format!("spec.{list}{{{}}}", self.name())
     }
 
-    /// The policy that holds for this container.
+    /// Returns the effective restart policy of this container.
     pub fn policy(&self, pod: Policy) -> Policy {
         match self.role {
             Role::Main => pod,
@@ -211,37 +210,37 @@ impl Slot {
         self.run.as_ref().filter(|run| run.end.is_none())
     }
 
-    /// The same, to change it.
+    /// Returns the run mutably if it is alive.
     pub fn running_mut(&mut self) -> Option<&mut Run> {
         self.run.as_mut().filter(|run| run.end.is_none())
     }
 
-    /// Returns how the newest run ended, if it did.
+    /// Returns the exit of the latest run, if it has exited.
     pub fn ended(&self) -> Option<&End> {
         self.run.as_ref()?.end.as_ref()
     }
 
-    /// Tells whether an init container has done its work for the sandbox that the pod has now.
+    /// Returns whether an init container has succeeded in the current sandbox.
     pub fn completed(&self) -> bool {
         self.run.as_ref().is_some_and(|run| run.here) && self.ended().is_some_and(|end| end.state.exit_code == 0)
     }
 
-    /// Tells whether the container has started as far as its startup probe and its hook are concerned.
+    /// Returns whether the container has passed its startup probe and finished its `postStart` hook.
     pub fn started(&self) -> bool {
         self.running().is_some_and(|run| run.probes.started && run.post_start == Hook::Done)
     }
 
-    /// Tells whether the container may get traffic.
+    /// Returns whether the container is ready for traffic.
     pub fn ready(&self) -> bool {
         self.started() && self.running().is_some_and(|run| run.probes.ready)
     }
 
-    /// The attempt of the next start.
+    /// Returns the attempt number of the next start.
     pub fn next_attempt(&self) -> u32 {
         self.run.as_ref().map_or(0, |run| run.attempt + 1)
     }
 
-    /// Returns when the container starts next as far as policy and back-offs go.
+    /// Returns the time of the next start according to the restart policy and backoffs.
     pub fn next(&self, pod: Policy, now: Mono) -> Next {
         let next = match &self.run {
             None => Next::Now,
@@ -265,7 +264,7 @@ impl Slot {
         }
     }
 
-    /// Notes that a run has begun.
+    /// Records a new run.
     pub fn begin(&mut self, run: Run, now: Now) {
         if let Some(old) = self.run.take() {
             self.crash.restarted(now.mono);
@@ -282,7 +281,7 @@ impl Slot {
         self.puller.forget();
     }
 
-    /// Notes that the newest run has ended.
+    /// Records the exit of the latest run.
     pub fn end(&mut self, state: ContainerStateTerminated, at: Mono) {
         let revive = self.kill.take().map(|kill| kill.revive).unwrap_or_default();
         if let Some(run) = self.running_mut() {
@@ -291,7 +290,7 @@ impl Slot {
         }
     }
 
-    /// Lets go of a container, if it was made at all.
+    /// Queues a container for removal, unless it was never created (empty `id`).
     pub fn discard(&mut self, id: String) {
         if !id.is_empty() && !self.garbage.contains(&id) {
             self.garbage.push(id);
@@ -304,13 +303,13 @@ impl Slot {
         self.blockers.retain(|b| b != id);
     }
 
-    /// Brings the slot in line with all that the runtime has of it, oldest first.
+    /// Syncs the slot with the runtime's containers for it, given oldest first.
     pub fn adopt(&mut self, listed: &[&ListedContainer], here: bool, now: Now) {
         self.blockers = ids(listed.iter().filter(|c| c.state == ContainerState::Created));
         let mut runs: Vec<&ListedContainer> =
             listed.iter().copied().filter(|c| c.state != ContainerState::Created).collect();
         runs.sort_by_key(|c| c.attempt);
-        // A newer run than any that is left is gone, and its attempt is used up.
+        // If the known run is newer than every listed one, it was removed, and its attempt number stays used.
         let known = self.run.as_ref().map(|run| run.attempt);
         let newest = runs.pop_if(|c| known.is_none_or(|attempt| c.attempt >= attempt));
         match newest {
@@ -329,7 +328,7 @@ impl Slot {
     fn adopt_run(&mut self, listed: &ListedContainer, here: bool, now: Now) {
         let same = self.run.as_ref().is_some_and(|run| run.id == listed.id);
         let alive = matches!(listed.state, ContainerState::Running { .. });
-        // One that was said to have ended, and lives, is taken anew: a list is the runtime's own word.
+        // The listing is authoritative: a run recorded as exited but listed as running is adopted again.
         if !same || (alive && self.running().is_none()) {
             if alive {
                 self.devices.clone_from(&listed.devices);
@@ -369,23 +368,23 @@ fn run_of(listed: &ListedContainer, container: &Container, here: bool, now: Now)
     }
 }
 
-/// Estimates when a wall-clock time in the past was.
+/// Estimates the monotonic time of a past wall-clock time.
 pub(super) fn mono_of(wall: Wall, now: Now) -> Mono {
     let ago = u64::try_from(now.wall.0.saturating_sub(wall.0)).unwrap_or_default();
     now.mono - Duration::from_micros(ago)
 }
 
-/// Returns an id as a status shows it.
+/// Formats a container ID for a pod status.
 pub(super) fn shown_id(id: &str) -> String {
     format!("{SCHEME}{id}")
 }
 
-/// Returns the runtime's id of one that a status shows.
+/// Strips the scheme from a container ID in a pod status.
 pub(super) fn raw_id(shown: &str) -> &str {
     shown.split_once("://").map_or(shown, |(_, id)| id)
 }
 
-/// Words an exit as a status does.
+/// Converts an exit to a terminated container state.
 pub(super) fn terminated(exit: &Exit, id: &str) -> ContainerStateTerminated {
     let reason = match (exit.oom, exit.code) {
         (true, _) => "OOMKilled",
@@ -403,7 +402,7 @@ pub(super) fn terminated(exit: &Exit, id: &str) -> ContainerStateTerminated {
     }
 }
 
-/// Words the end of a run of which nothing is left (upstream's `ContainerStatusUnknown`).
+/// Returns the terminated state of a container that has disappeared (upstream's `ContainerStatusUnknown`).
 pub(super) fn vanished(run: Option<&Run>) -> ContainerStateTerminated {
     ContainerStateTerminated {
         container_id: run.map(|run| shown_id(&run.id)),
@@ -414,7 +413,7 @@ pub(super) fn vanished(run: Option<&Run>) -> ContainerStateTerminated {
     }
 }
 
-/// A run that never came to life.
+/// Returns a placeholder run for a container that failed to start.
 pub(super) fn failed_run(container: &Container, attempt: u32, hash: String, now: Now) -> Run {
     Run {
         id: String::new(),

@@ -1,7 +1,7 @@
-//! Static pods: those that a machine runs because their manifests are in a folder of it.
+//! Static pods, defined by manifest files in a directory on the node.
 //!
-//! Every node takes writes by itself, so they need no way of their own: the node keeps a Pod for each file, bound to itself. It looks
-//! like upstream's mirror pod, which is what `kubectl drain` leaves alone.
+//! Every node accepts writes locally, so static pods need no separate mechanism: the node maintains one Pod per file,
+//! bound to itself. The Pod looks like upstream's mirror pod, so `kubectl drain` skips it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,20 +17,20 @@ use crate::store::{Change, DeleteOptions, Entry, Precondition, Snapshot};
 const FILE: &str = "skein.dev/file";
 const HASH: &str = "kubernetes.io/config.hash";
 
-/// What each file says: a pod, or why it is none.
+/// The parsed pod or the parse error, by file name.
 pub type Manifests = BTreeMap<String, Result<Value, String>>;
 
-/// Reads the pod of a file, in YAML or JSON, as `node` is to run it.
+/// Parses a YAML or JSON manifest into the pod that `node` should run.
 ///
 /// # Errors
-/// What is wrong with it, as the API would say it.
+/// Returns the API's error message for an invalid manifest.
 pub fn read(node: &str, file: &str, text: &[u8]) -> Result<Value, String> {
     let raw = Raw::yaml(text)?;
     let namespace = raw.member("metadata").and_then(|meta| meta.member("namespace")).and_then(Raw::as_str);
     let namespace = namespace.filter(|name| !name.is_empty()).unwrap_or("default");
     let read = write::create(&kinds::POD, namespace, text, "application/yaml", FieldValidation::Strict, "");
     let mut pod = read.map_err(|error| error.to_string())?.object;
-    // Of the text, so that a new default in a newer agent restarts nothing.
+    // Hash the raw text, so that a new default in a newer agent restarts nothing.
     let hash = hex::encode(&Sha256::digest(text)[..16]);
     let meta = &mut pod["metadata"];
     meta["name"] = format!("{}-{node}", meta["name"].as_str().unwrap_or_default()).into();
@@ -41,12 +41,13 @@ pub fn read(node: &str, file: &str, text: &[u8]) -> Result<Value, String> {
     }
     pod["spec"]["nodeName"] = node.into();
     pod["spec"]["automountServiceAccountToken"] = false.into();
-    // It stays whatever others think of its node.
+    // Never evict a static pod because of its node's taints.
     pod["spec"]["tolerations"] = json!([{"operator": "Exists", "effect": "NoExecute"}]);
     Ok(write::create_value(&kinds::POD, namespace, pod).map_err(|error| error.to_string())?.object)
 }
 
-/// Returns what brings the static pods of a Node nearer to its files, and for which file. A file that is broken keeps the pod it had.
+/// Returns the changes that reconcile a Node's static pods with its manifests, each with its file name. An invalid file
+/// keeps its existing pod.
 pub fn plan(view: &Snapshot, node: &Entry, manifests: &Manifests) -> Vec<(String, Change)> {
     let (mut changes, mut there) = (Vec::new(), BTreeSet::new());
     for entry in view.controlled_by(node.uid, &kinds::POD) {
@@ -88,7 +89,7 @@ mod tests {
     #[test]
     fn a_pod_follows_its_file_and_outlives_a_typing_error() {
         let mut view = world::view(&[json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}})]);
-        let Some(Change::Create { key, object }) = planned(&view, Some(POD)) else { panic!("it is not made") };
+        let Some(Change::Create { key, object }) = planned(&view, Some(POD)) else { panic!("the pod was not created") };
         assert_eq!(key, Key::new(&kinds::POD, "default", "dns-n1"));
         world::show(&mut view, object);
         assert_eq!(planned(&view, Some(POD)), None);

@@ -1,4 +1,4 @@
-//! `PodStatus` as kubectl and controllers read it. Written when it differs from what was written last, only then.
+//! Builds `PodStatus`. It is published only when it differs from the last published one.
 
 use k8s_openapi::api::core::v1::{
     ContainerState, ContainerStateRunning, ContainerStateTerminated, ContainerStateWaiting, ContainerStatus, HostIP,
@@ -16,7 +16,7 @@ use super::resources::qos_class;
 use super::restart::Policy;
 use super::slot::{Next, Role, Slot, shown_id};
 
-/// Conditions that the kubelet owns; the others are left as they are.
+/// Conditions that the kubelet owns. All others are preserved.
 const OWN: [&str; 7] = [
     "PodReadyToStartContainers",
     "Initialized",
@@ -27,13 +27,13 @@ const OWN: [&str; 7] = [
     "PodResizeInProgress",
 ];
 
-/// Why a pod that must never run twice does not run.
+/// Waiting reason of an at-most-once pod that has no run-lease.
 const NO_LEASE: &str = "WaitingForRunLease";
 const NO_LEASE_MESSAGE: &str =
     "the pod must never run twice (skein.dev/partition: hold), and no leader has allowed this node to run it";
 
 impl Worker {
-    /// Shows the pod's status if it is another than before.
+    /// Publishes the pod's status if it has changed.
     pub fn publish(&mut self, cx: &mut Context<'_>) {
         let Some(pod) = self.object.clone() else { return };
         if self.over || self.teardown.is_some_and(|t| t.finished.is_some()) {
@@ -41,7 +41,7 @@ impl Worker {
         }
         let status = self.status(cx, &pod);
         self.over = matches!(status.phase.as_deref(), Some("Succeeded" | "Failed")) && self.teardown.is_none();
-        // What only a pod needs that may still run goes once this is shown.
+        // Run again to remove the sandbox once the terminal phase is published.
         self.dirty |= self.over;
         if !self.has_shown(&status)
             && let Ok(status) = serde_json::to_value(&status)
@@ -71,8 +71,8 @@ impl Worker {
         self.shown = Some(status);
     }
 
-    /// Tells whether a status reads as the last one did. It is asked twice for every probe, so JSON, which has no fractions of
-    /// seconds, is made only of those that differ.
+    /// Returns whether `status` equals the last published one. JSON drops fractional seconds, so it decides equality.
+    /// This runs twice per probe, so only statuses that differ as structs are serialized.
     pub fn has_shown(&self, status: &PodStatus) -> bool {
         let json = |status| serde_json::to_value(status).ok();
         self.shown.as_ref().is_some_and(|shown| shown == status || json(shown) == json(status))
@@ -98,7 +98,7 @@ impl Worker {
         let pod_ip = match (self.host_network(), self.address) {
             (true, _) => Some(cx.config.host_address.to_string()),
             (false, Some(address)) => Some(address.to_string()).filter(|_| seen),
-            // Its sandbox may have ended before the status that said so was kept.
+            // The sandbox may have been removed before the terminal status was persisted.
             (false, None) => self.shown_address.filter(|_| ended).map(|a| a.to_string()),
         };
         let host_ip = cx.config.host_address.to_string();
@@ -120,8 +120,8 @@ impl Worker {
         }
     }
 
-    /// Upstream's `getPhase`. A pod has not ended as long as something of it runs, or may be about to: what a start
-    /// under way comes to is known when it is answered.
+    /// Upstream's `getPhase`. A pod is not terminal while a container is running or starting: the outcome of an
+    /// in-flight start is unknown until the runtime responds.
     fn phase(&self, cx: &Context<'_>) -> &'static str {
         let mains = || self.slots.iter().filter(|s| s.role == Role::Main);
         let ran = mains().any(|s| s.run.is_some());
@@ -258,7 +258,8 @@ impl Worker {
         }
     }
 
-    /// Why the pod is not initialized, or with which reason it is.
+    /// Returns the reason for the `Initialized` condition: `Err` if it is false, `Ok` if it is true with a reason, else
+    /// `None`.
     fn initialized_problem(&self, phase: &str) -> Option<Result<String, (String, Option<String>)>> {
         if phase == "Succeeded" {
             return Some(Ok("PodCompleted".into()));
@@ -275,7 +276,7 @@ impl Worker {
         Some(Err(("ContainersNotInitialized".into(), Some(message))))
     }
 
-    /// Tells whether the pod is about to be stopped, and so is to get no more traffic.
+    /// Returns whether the pod is being stopped and should receive no more traffic.
     fn is_leaving(&self) -> bool {
         self.teardown.is_some() || self.evicted || self.halted
     }
@@ -290,8 +291,8 @@ impl Worker {
     }
 }
 
-/// The status of a pod that the node does not run at all. As upstream it says nothing of containers: there are none, and `kubectl get`
-/// would show them in place of the reason.
+/// Returns the status of a rejected pod. As upstream, it has no container statuses: `kubectl get` would show them in
+/// place of the reason.
 fn refused(pod: &Pod, start_time: Wall, reason: &str, message: &str) -> PodStatus {
     let known = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
     let others = known.filter(|condition| !OWN[..4].contains(&condition.type_.as_str()));
@@ -310,7 +311,7 @@ fn names<'a>(slots: impl Iterator<Item = &'a Slot>) -> String {
     format!("[{}]", slots.map(Slot::name).collect::<Vec<_>>().join(" "))
 }
 
-/// Why a readiness gate keeps the pod from being ready.
+/// Returns the reason and message if a readiness gate is not satisfied.
 fn closed_gate(pod: &Pod) -> Option<(String, Option<String>)> {
     let gates = pod.spec.iter().flat_map(|s| s.readiness_gates.iter().flatten());
     let status = |name: &str| {
@@ -329,8 +330,8 @@ fn closed_gate(pod: &Pod) -> Option<(String, Option<String>)> {
     (!closed.is_empty()).then(|| ("ReadinessGatesNotReady".into(), Some(closed.join(", "))))
 }
 
-/// Returns what keeps a container from its next start, and when that changes by itself. `None` if it runs, has
-/// ended for good, or is about to start again.
+/// Returns a container's waiting state and the time at which it next changes. `None` if the container is running, will
+/// not restart, or is about to restart.
 fn waiting(
     slot: &Slot,
     policy: Policy,
@@ -378,7 +379,7 @@ fn ended(state: ContainerStateTerminated) -> ContainerState {
     ContainerState { terminated: Some(state), ..ContainerState::default() }
 }
 
-/// The image that the run was made from, which is not the manifest's while another one is on its way.
+/// Returns the image of the current run, which differs from the manifest's during an image update.
 fn shown_image(slot: &Slot) -> String {
     let of_run = slot.run.as_ref().map(|run| run.image.clone()).filter(|image| !image.is_empty());
     of_run.or_else(|| slot.container.image.clone()).unwrap_or_default()

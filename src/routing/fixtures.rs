@@ -1,6 +1,6 @@
-//! Small clusters for this room's tests.
+//! Cluster fixtures for the routing tests.
 
-#![allow(clippy::needless_pass_by_value, reason = "so that a test can write json!(...) as an argument")]
+#![allow(clippy::needless_pass_by_value, reason = "lets tests pass json!(...) directly")]
 
 use std::sync::Arc;
 
@@ -14,10 +14,10 @@ use crate::time::Wall;
 use super::duties;
 use super::reader::{Reader, text};
 
-/// When every object of these tests was made.
+/// Creation timestamp of all fixture objects.
 pub(super) const CREATED: &str = "2025-11-23T07:25:30Z";
 
-/// Shows `object` in `view`, as the store would.
+/// Inserts or updates `object` in `view`, as the store would.
 pub(super) fn show(view: &mut Snapshot, mut object: Value) -> Arc<WatchEvent> {
     let key = Key::of(&object).unwrap_or_else(|| {
         let meta = &object["metadata"];
@@ -34,18 +34,18 @@ pub(super) fn show(view: &mut Snapshot, mut object: Value) -> Arc<WatchEvent> {
     view.show(&key, Some(entry), revision).expect("an event")
 }
 
-/// Takes an object out of `view`.
+/// Removes an object from `view`.
 pub(super) fn remove(view: &mut Snapshot, key: &Key) -> Arc<WatchEvent> {
     let revision = next(view);
-    view.show(key, None, revision).expect("it was there")
+    view.show(key, None, revision).expect("object exists")
 }
 
-/// The uid that [`show`] gives.
+/// Returns the uid that [`show`] assigns to `key`.
 pub(super) fn uid(key: &Key) -> Uid {
     Uid::derived(&[key.to_string().as_bytes()])
 }
 
-/// Shows all of them.
+/// Builds a snapshot containing `objects`.
 pub(super) fn view(objects: impl IntoIterator<Item = Value>) -> Snapshot {
     let mut view = Snapshot::starting_at(Revision(1));
     for object in objects {
@@ -89,26 +89,26 @@ pub(super) fn pod(name: &str, address: &str) -> Value {
         "status": {"phase": "Running", "podIP": address, "conditions": [{"type": "Ready", "status": "True"}]}})
 }
 
-/// The same pod, not ready.
+/// Marks `pod` as not ready.
 pub(super) fn unready(mut pod: Value) -> Value {
     pod["status"]["conditions"][0]["status"] = json!("False");
     pod
 }
 
-/// The same pod, being deleted.
+/// Marks `pod` as terminating.
 pub(super) fn terminating(mut pod: Value) -> Value {
     pod["metadata"]["deletionTimestamp"] = json!(CREATED);
     pod
 }
 
-/// A slice that a user made for a Service in namespace `shop`: `endpoints` are JSON, the port is 8080/TCP `http`.
+/// A user-created EndpointSlice for a Service in namespace `shop`, with port `http` 8080/TCP.
 pub(super) fn slice(name: &str, service: &str, endpoints: Value) -> Value {
     json!({"apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": "IPv4",
         "metadata": {"namespace": "shop", "name": name, "labels": {"kubernetes.io/service-name": service}},
         "endpoints": endpoints, "ports": [{"name": "http", "port": 8080, "protocol": "TCP"}]})
 }
 
-/// An object of the namespace `shop`, with its spec in YAML.
+/// An object in namespace `shop`, with its spec given in YAML.
 pub(super) fn thing(kind: &str, name: &str, spec: &str) -> Value {
     let version = match kind {
         "Service" => "v1",
@@ -120,7 +120,7 @@ pub(super) fn thing(kind: &str, name: &str, spec: &str) -> Value {
     json!({"apiVersion": version, "kind": kind, "metadata": {"namespace": "shop", "name": name}, "spec": spec})
 }
 
-/// The node `n<number>` at 192.0.2.`number`, which answers.
+/// The reachable node `n<number>` at 192.0.2.`number`.
 pub(super) fn node(number: u8, mut annotations: Value) -> Value {
     annotations[super::members::DATA_PATH] = "trunks".into();
     json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": format!("n{number}"), "annotations": annotations},
@@ -129,12 +129,12 @@ pub(super) fn node(number: u8, mut annotations: Value) -> Value {
             "conditions": [{"type": "Ready", "status": "True"}]}})
 }
 
-/// Makes a change.
+/// Applies `change` to `view`.
 pub(super) fn make(view: &mut Snapshot, change: Change) {
     let object = match change {
         Change::Create { object, .. } | Change::Update { object, .. } => object,
         Change::Status { key, status, .. } => {
-            let mut object = view.get(&key).expect("it is there").value();
+            let mut object = view.get(&key).expect("object exists").value();
             object["status"] = status;
             object
         }
@@ -143,7 +143,7 @@ pub(super) fn make(view: &mut Snapshot, change: Change) {
     show(view, object);
 }
 
-/// Does a leader's duties, at so many seconds, until none is left. Returns what users are told then.
+/// Applies the leader's status plan at time `seconds` until it converges. Returns the remaining Event messages.
 pub(super) fn settle(view: &mut Snapshot, seconds: i64) -> Vec<String> {
     for _ in 0..5 {
         let (duties, _) = Reader::track(view, |reader| duties::plan(reader, Wall::from_secs(seconds)));
@@ -152,15 +152,15 @@ pub(super) fn settle(view: &mut Snapshot, seconds: i64) -> Vec<String> {
         }
         duties.changes.into_iter().for_each(|change| make(view, change));
     }
-    panic!("it does not settle");
+    panic!("the status plan did not converge");
 }
 
 /// Finds an object by its name alone.
 pub(super) fn named(view: &Snapshot, name: &str) -> Value {
-    view.all().find(|entry| entry.key.name == name).expect("it is there").value()
+    view.all().find(|entry| entry.key.name == name).expect("object exists").value()
 }
 
-/// With the same tag, or the view would not tell what has happened since.
+/// Returns the next revision. It keeps the tag, because the snapshot could not list the changes since otherwise.
 fn next(view: &Snapshot) -> Revision {
     Revision(view.revision().0 + (1 << 16))
 }

@@ -1,4 +1,4 @@
-//! The annotations of ingress-nginx that have a plain equivalent.
+//! Parsing of the ingress-nginx annotations that the gateway supports.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -13,20 +13,20 @@ use super::guards::{self, NGINX as PREFIX};
 use super::matching::Test;
 use super::rule::{Auth, Cors, Filter, NewPath, Place, Roots, Rule, Trust, Upstream, VARIABLES};
 
-/// What an Ingress's annotations say.
+/// The parsed annotations of an Ingress.
 #[derive(Default)]
 pub(super) struct Annotations {
-    /// All but the backends.
+    /// Template for the rule of each path, without backends.
     pub rule: Rule,
     use_regex: bool,
     target: Option<String>,
-    /// An annotation that guards whole hosts and is not applied.
+    /// An annotation that guards whole hosts but cannot be applied.
     pub host_guard: Option<String>,
-    /// Whether clients are sent to HTTPS; `None`: if the host has TLS.
+    /// Whether to redirect clients to HTTPS. `None` redirects if the host has TLS.
     pub secure: Option<bool>,
     pub canary: Option<Canary>,
     pub complaints: Vec<Refusal>,
-    /// Their bytes, which every path has a copy of.
+    /// Total size of the annotation values in bytes. Each path holds a copy.
     pub size: usize,
     h2: bool,
     tls: bool,
@@ -35,7 +35,7 @@ pub(super) struct Annotations {
 pub(super) struct Canary {
     pub weight: u32,
     pub total: u32,
-    /// By which a request gets there always, or never.
+    /// Header matches that force a request to the canary (`true`) or away from it (`false`).
     pub headers: Vec<((String, Test), bool)>,
 }
 
@@ -47,11 +47,11 @@ impl Annotations {
         let size = given.left.values().map(|value| value.len()).sum();
         let mut read = Annotations { size, ..given.all() };
         for (name, value) in &given.wrong {
-            read.complaints.push(("InvalidAnnotation", format!("{PREFIX}{name}: {value:?} is not understood")));
+            read.complaints.push(("InvalidAnnotation", format!("{PREFIX}{name}: {value:?} is invalid")));
         }
         if !given.left.is_empty() {
             let names: Vec<_> = given.left.keys().map(|name| format!("{PREFIX}{name}")).collect();
-            read.complaints.push(("UnsupportedAnnotation", format!("not acted on: {}", names.join(", "))));
+            read.complaints.push(("UnsupportedAnnotation", format!("unsupported annotations: {}", names.join(", "))));
         }
         let is_applied = |key: &str, value: &str| {
             // Charts often repeat a guard under the prefixes of several controllers.
@@ -71,28 +71,29 @@ impl Annotations {
         read
     }
 
-    /// Has all requests answered with 503, and reports why.
+    /// Makes all requests fail with 503 and records `why` as a warning.
     pub fn close(&mut self, why: String) {
         self.complaints.push(("Unguarded", why));
         self.rule.filters = vec![Filter::Fail(503)];
     }
 
-    /// Tells whether any of them restricts access, understood or not.
+    /// Returns whether any annotation restricts access, whether or not it is supported.
     pub fn is_guarded(&self) -> bool {
         self.rule.filters.iter().any(Filter::is_guard)
     }
 
-    /// Tells whether `rewrite-target` applies to a path. ingress-nginx leaves a path alone that equals the target.
+    /// Returns whether `rewrite-target` applies to `path`. ingress-nginx does not rewrite a path that equals the
+    /// target.
     pub fn rewrites(&self, path: Option<&str>) -> bool {
         self.target.is_some() && self.target.as_deref() != path
     }
 
-    /// Tells whether a path is a regular expression.
+    /// Returns whether `path` is treated as a regular expression.
     pub fn is_pattern(&self, path: &str) -> bool {
         self.use_regex || self.rewrites(Some(path))
     }
 
-    /// Applies `backend-protocol`. As with nginx, the backend's certificate is not looked at.
+    /// Applies `backend-protocol`. Like nginx, does not verify the backend's certificate.
     pub fn spoken(&self, upstream: Upstream) -> Upstream {
         let name = if let Place::Named(host, _) = &upstream.place { host.clone() } else { String::new() };
         let tls = self.tls.then(|| Box::new(Trust { name, others: Vec::new(), roots: Roots::Any }));
@@ -101,7 +102,7 @@ impl Annotations {
 }
 
 struct Given<'a> {
-    /// What has not been asked for yet.
+    /// Annotations not yet consumed.
     left: BTreeMap<&'a str, &'a str>,
     wrong: Vec<(&'a str, &'a str)>,
 }
@@ -173,7 +174,7 @@ impl<'a> Given<'a> {
     }
 
     fn auth(&mut self) -> Option<Auth> {
-        // With `$host` in it a client would choose who vouches for it.
+        // With `$host` in the authority, a client could choose its own auth server.
         let is_usable =
             |url: &url::Url| matches!(url.scheme(), "http" | "https") && !url.authority().contains(['$', '@']);
         let url =
@@ -200,7 +201,7 @@ impl<'a> Given<'a> {
         const HEADERS: &str = "DNT,Keep-Alive,User-Agent,X-Requested-With,If-Modified-Since,Cache-Control,Content-Type,Range,Authorization";
         let origins: Vec<_> = list(self.read("cors-allow-origin", Some).unwrap_or("*")).map(str::to_owned).collect();
         Cors {
-            // nginx answers with the star itself, for which browsers send no credentials.
+            // nginx responds with a literal `*`, for which browsers send no credentials.
             credentials: self.parsed("cors-allow-credentials").unwrap_or(true)
                 && origins.iter().all(|origin| origin != "*"),
             origins,
@@ -229,7 +230,8 @@ impl<'a> Given<'a> {
     }
 }
 
-/// Sent as text, an unknown variable would have the login server decide on wrong facts.
+/// Returns whether `url` uses only supported variables. An unknown one would be sent verbatim and mislead the auth
+/// server.
 fn has_known_variables(url: &str) -> bool {
     let mut names =
         url.split('$').skip(1).map(|rest| rest.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').next());

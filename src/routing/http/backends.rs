@@ -1,4 +1,4 @@
-//! What references lead to: Services' ports, ReferenceGrants, BackendTLSPolicies.
+//! Resolution of backend references: Service ports, ReferenceGrants and BackendTLSPolicies.
 
 use std::collections::BTreeMap;
 
@@ -14,24 +14,24 @@ use super::builder::{Condition, Refusal, Relatives};
 use super::guards;
 use super::rule::{Place, Roots, Trust, Upstream};
 
-/// The Gateway API's limit.
+/// Maximum number of ancestors in a policy status, as limited by the Gateway API.
 const MOST_ANCESTORS: usize = 16;
 const NOT_FOUND: &str = "BackendNotFound";
 
 pub(super) struct Backends<'a> {
     reader: &'a Reader<'a>,
-    /// By namespace, as the policies are.
+    /// ReferenceGrants by namespace. `policies` is keyed the same way.
     grants: BTreeMap<String, Vec<Object>>,
     policies: BTreeMap<String, Vec<Policy>>,
-    /// What becomes [`Web::authorities`](super::Web).
+    /// CA bundles collected for [`GatewayConfig::authorities`](super::GatewayConfig).
     pub authorities: BTreeMap<String, String>,
 }
 
 struct Policy {
     object: Object,
-    /// The Gateways whose routes have met it.
+    /// The Gateways whose routes use this policy.
     ancestors: Relatives,
-    /// What it says; read when the first route meets it.
+    /// The parsed policy, computed when the first route uses it.
     trust: Option<Result<Trust, Refusal>>,
 }
 
@@ -52,23 +52,23 @@ impl<'a> Backends<'a> {
         self.policies.into_values().flatten().map(|policy| (policy.object, policy.ancestors)).collect()
     }
 
-    /// Returns the namespace and name of the Service or Secret that `from` refers to, if it may.
+    /// Returns the namespace and name of the Service or Secret that `from` references, if the reference is permitted.
     pub fn permitted<'b>(&self, from: &'b Object, to: &'b Value, kind: &str) -> Result<(&'b str, &'b str), Refusal> {
         let (namespace, name) = (to["namespace"].as_str().unwrap_or(from.namespace()), text(&to["name"]));
         if !text(&to["group"]).is_empty() || to["kind"].as_str().is_some_and(|given| given != kind) {
             return Err((
                 "InvalidKind",
-                format!("{name:?} is a {} of the group {}, not a {kind}", to["kind"], to["group"]),
+                format!("{name:?} is a {} in group {}, not a {kind}", to["kind"], to["group"]),
             ));
         }
         let referrer = (gateway::GROUP, from.entry.key.kind.kind, from.namespace());
         if namespace != from.namespace() && !self.is_granted(referrer, (kind, namespace, name)) {
-            return Err(("RefNotPermitted", format!("no ReferenceGrant allows it to use {kind} {namespace}/{name}")));
+            return Err(("RefNotPermitted", format!("no ReferenceGrant permits a reference to {kind} {namespace}/{name}")));
         }
         Ok((namespace, name))
     }
 
-    /// Tells whether a ReferenceGrant lets the objects of a group, kind and namespace use an object of the core group.
+    /// Returns whether a ReferenceGrant lets `from` (group, kind, namespace) reference an object of the core group.
     pub fn is_granted(&self, from: (&str, &str, &str), (kind, namespace, name): (&str, &str, &str)) -> bool {
         let is_from = |f: &Value| (text(&f["group"]), text(&f["kind"]), text(&f["namespace"])) == from;
         let is_to = |t: &Value| {
@@ -78,7 +78,7 @@ impl<'a> Backends<'a> {
         self.grants.get(namespace).into_iter().flatten().any(grants)
     }
 
-    /// Finds a Service's port by its number or name. Returns that name too.
+    /// Finds a Service port by number or name. Returns the upstream and the port's name.
     pub fn service(
         &self,
         namespace: &str,
@@ -118,17 +118,18 @@ impl<'a> Backends<'a> {
         Ok((Upstream { place, h2, tls: None }, text(&found["name"]).to_owned()))
     }
 
-    /// Follows a `backendRef` of a route that is attached to `gateways`.
+    /// Resolves a `backendRef` of a route that is attached to `gateways`.
     pub fn of_route(&mut self, route: &Object, to: &Value, gateways: &[&Object]) -> Result<Upstream, Refusal> {
         let kind = route.entry.key.kind.kind;
         let (namespace, name) = self.permitted(route, to, "Service")?;
         let protocol = if kind == "UDPRoute" { Protocol::Udp } else { Protocol::Tcp };
         let (mut upstream, port) = self.service(namespace, name, &to["port"], protocol)?;
         if let Place::Named(..) = upstream.place {
-            // Its name could be that of a Service for which there is no grant.
+            // The external name could point to a Service for which there is no grant.
             return Err((
                 "InvalidKind",
-                format!("Service {namespace}/{name} is an ExternalName: give it an EndpointSlice"),
+                format!("Service {namespace}/{name} has type ExternalName, which routes do not support; use an \
+                     EndpointSlice instead"),
             ));
         }
         upstream.h2 |= kind == "GRPCRoute";
@@ -137,7 +138,8 @@ impl<'a> Backends<'a> {
         Ok(upstream)
     }
 
-    /// Returns what the oldest policy for a section of a Service says, and notes how all of them fare.
+    /// Returns the TLS settings of the oldest policy that targets a Service section, and records the status of every
+    /// such policy.
     fn trust(
         &mut self,
         (namespace, name, section): (&str, &str, &str),
@@ -151,7 +153,7 @@ impl<'a> Backends<'a> {
             }
             let trust = known.get_or_insert_with(|| trust(self.reader, object, &mut self.authorities)).clone();
             let accepted = match (&first, &trust) {
-                (Some(_), _) => Err(("Conflicted", format!("an older policy is about Service {namespace}/{name}"))),
+                (Some(_), _) => Err(("Conflicted", format!("an older policy targets Service {namespace}/{name}"))),
                 (None, Err((_, why))) => Err(("NoValidCACertificate", why.clone())),
                 (None, Ok(_)) => Ok(()),
             };
@@ -174,7 +176,7 @@ fn trust(reader: &Reader, policy: &Object, authorities: &mut BTreeMap<String, St
     let validation = &policy.spec()["validation"];
     let authority = |to: &Value| {
         if !text(&to["group"]).is_empty() || to["kind"] != "ConfigMap" {
-            return Err(("InvalidKind", format!("{}: {} is no ConfigMap", policy.title(), to["name"])));
+            return Err(("InvalidKind", format!("{}: {} is not a ConfigMap", policy.title(), to["name"])));
         }
         let map = reader
             .get(&kinds::CONFIG_MAP, policy.namespace(), text(&to["name"]))
@@ -184,7 +186,7 @@ fn trust(reader: &Reader, policy: &Object, authorities: &mut BTreeMap<String, St
         let why = || {
             (
                 "InvalidCACertificateRef",
-                format!("{}: no ConfigMap {} has a certificate in ca.crt", policy.title(), to["name"]),
+                format!("{}: ConfigMap {} is missing or has no certificate in ca.crt", policy.title(), to["name"]),
             )
         };
         CertificateDer::from_pem_slice(pem.as_bytes()).map(|_| format!("{pem}\n")).map_err(|_| why())

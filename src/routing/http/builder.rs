@@ -1,4 +1,4 @@
-//! What Ingresses and Gateways are compiled into, together.
+//! Shared builder state for compiling Ingresses and Gateways into one configuration.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -21,10 +21,10 @@ use super::rule::{Filter, Rule};
 use super::web::{Entrance, Mode, Site, Web};
 use super::{ingresses, routes};
 
-/// Why not: a condition's reason, and a sentence.
+/// The reason and message of a failed condition.
 pub type Refusal = (&'static str, String);
 
-/// For each parent or ancestor its reference, and the conditions.
+/// The reference and conditions for each parent of a route or ancestor of a policy.
 pub type Relatives = Vec<(Value, Vec<Condition>)>;
 
 #[derive(Clone, Debug)]
@@ -42,7 +42,7 @@ impl Condition {
     }
 }
 
-/// How each object has fared.
+/// The compilation result for each object, from which statuses are written.
 #[derive(Default)]
 pub(in crate::routing) struct Report {
     pub classes: Vec<(Object, Condition)>,
@@ -50,10 +50,10 @@ pub(in crate::routing) struct Report {
     pub routes: Vec<(Object, Relatives)>,
     pub policies: Vec<(Object, Relatives)>,
     pub ingresses: Vec<Object>,
-    /// The address of the LAN that they share.
+    /// The LAN address shared by all Ingresses.
     pub ingress_address: Option<Ipv4Addr>,
     pub notes: Vec<Note>,
-    /// Which Secrets are named for which hosts.
+    /// TLS Secrets that are referenced, with their hosts.
     pub needs: Vec<Need>,
 }
 
@@ -65,7 +65,7 @@ pub(super) struct Builder<'a> {
     entrances: BTreeMap<Listen, Entrance>,
     desk: Desk,
     members: Option<Vec<Member>>,
-    /// The Services of the addresses that were looked up so far.
+    /// Cache of the Services found by ClusterIP.
     pub cluster_ips: BTreeMap<Ipv4Addr, Option<Key>>,
 }
 
@@ -97,7 +97,7 @@ pub(in crate::routing) fn compile(reader: &Reader) -> (Web, Report) {
 }
 
 impl Builder<'_> {
-    /// Read only when needed: every change of a Node has all compiled again then.
+    /// Returns the members, loading them lazily: once they are read, every Node change triggers a recompilation.
     pub fn members(&mut self) -> &[Member] {
         self.members.get_or_insert_with(|| members::all(self.reader))
     }
@@ -106,7 +106,7 @@ impl Builder<'_> {
         self.members().iter().any(|member| address.parse() == Ok(member.address))
     }
 
-    /// Reads an address of a status, if it is one of the LAN's pool.
+    /// Parses an address from a status, if it belongs to the LAN pool.
     pub fn lan_address(&mut self, shown: &Value) -> Option<Ipv4Addr> {
         text(shown)
             .parse()
@@ -114,7 +114,7 @@ impl Builder<'_> {
             .filter(|address| !self.is_node(text(shown)) && Pool::of(self.members()).contains(*address))
     }
 
-    /// Tells whether a Gateway that asks for this address, or for none, is served at the nodes' own.
+    /// Returns whether a Gateway that requests this address, or none, is served on the nodes' own addresses.
     pub fn is_on_nodes(&mut self, asked: Option<&str>) -> bool {
         match asked {
             Some(asked) => self.is_node(asked),
@@ -122,13 +122,13 @@ impl Builder<'_> {
         }
     }
 
-    /// Opens a site, or finds the one that another has opened in the same way.
+    /// Creates a site, or returns an existing compatible one.
     pub fn site(&mut self, listen: Listen, tls: bool, mode: Mode, host: &str) -> Result<&mut Site, Refusal> {
         let entrance = self.entrances.entry(listen).or_insert_with(|| Entrance { tls, ..Entrance::default() });
-        // Without TLS nothing tells a stream from a request.
+        // Without TLS there is no SNI to separate TCP streams from HTTP requests.
         let rival = if tls { entrance.sites.get(host) } else { entrance.sites.0.values().next() };
         if entrance.tls != tls || rival.is_some_and(|rival| rival.mode != mode) {
-            return Err(("PortUnavailable", format!("another Gateway has {listen} for another protocol")));
+            return Err(("PortUnavailable", format!("another Gateway uses {listen} with a different protocol")));
         }
         let site = entrance.sites.entry(host);
         site.mode = mode;
@@ -140,21 +140,22 @@ impl Builder<'_> {
         self.web.rules.len() - 1
     }
 
-    /// Adds a choice to a site that is open. Returns the rule of another object that has all its requests.
+    /// Adds a match to an existing site. Returns the rule of another object that shadows it, if any.
     pub fn choice(&mut self, listen: Listen, site: &str, host: &str, choice: Choice) -> Option<usize> {
         let own = &self.web.rules[choice.rule].source;
         let rival = self.entrances.get_mut(&listen)?.sites.entry(site).hosts.entry(host).add(choice)?;
         (self.web.rules[rival].source != *own).then_some(rival)
     }
 
-    /// Says that the rule `rival` goes first.
+    /// Builds the message saying that the rule `rival` takes precedence.
     pub fn rivalry(&self, rival: usize, host: &str) -> String {
         let (rival, host) = (&self.web.rules[rival].source, if host.is_empty() { "*" } else { host });
-        format!("{rival} has the same match for the host {host}, and goes first")
+        format!("{rival} has the same match for host {host} and takes precedence")
     }
 
-    /// Closes the rule `rival` if it takes the requests of `object`'s rule `own` without its guards. A rule of another
-    /// namespace stays: it exposes none of this one's backends, and must not be closed from outside.
+    /// Makes the rule `rival` fail closed if it shadows `object`'s rule `own` but lacks its guards. A rule from another
+    /// namespace is left alone: it exposes none of this namespace's backends, and one tenant must not disable another's
+    /// routes.
     pub fn enforce_guards(&mut self, object: &Object, own: usize, rival: usize) {
         let (own, other) = (&self.web.rules[own], &self.web.rules[rival]);
         let is_lost = own.filters.iter().any(|filter| filter.is_guard() && !other.filters.contains(filter));
@@ -165,7 +166,7 @@ impl Builder<'_> {
         }
     }
 
-    /// Takes in the certificate of a Secret; returns its name for a site.
+    /// Loads the certificate from a Secret and returns the name by which sites refer to it.
     pub fn certificate(&mut self, namespace: &str, name: &str) -> Result<String, String> {
         let whole = format!("{namespace}/{name}");
         if !self.web.certificates.contains_key(&whole) {

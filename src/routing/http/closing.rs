@@ -1,4 +1,5 @@
-//! Closes the requests of guarded Ingress rules that are not served, so that no less specific rule serves them unguarded.
+//! Fails closed for guarded Ingress rules that are not served, so that a less specific rule cannot serve their requests
+//! unguarded.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,13 +12,13 @@ use super::matching::{Choice, Test, intersection};
 use super::rule::{Filter, Rule};
 
 impl Adding<'_, '_> {
-    /// Answers 503 to whatever a rule might have matched, at the rank that the rule would have had.
+    /// Responds with 503 to everything a rule might have matched, at the precedence that the rule would have had.
     pub(super) fn close_way(&mut self, ingress: &Object, annotations: &Annotations, way: &Way, why: &str) {
         let test = way.test(annotations).unwrap_or_else(|_| way.widest_test());
         self.close(ingress, way.host, way.text_prefix(&test).into_iter().chain([test]), why);
     }
 
-    /// Closes what the paths of each host have in common: an Ingress that is too large gets no choice for each path.
+    /// Closes the common path prefix of each host. Used for an Ingress that is too large to get one match per path.
     pub(super) fn close_all(&mut self, ingress: &Object, why: &str, mut wanted: impl FnMut(&str) -> bool) {
         let mut hosts: BTreeMap<&str, (String, usize)> = BTreeMap::new();
         for way in ways(ingress) {
@@ -32,7 +33,8 @@ impl Adding<'_, '_> {
         }
     }
 
-    /// Closes the paths of a guarded Ingress whose class does not exist, where its namespace's other Ingresses would serve them.
+    /// Closes the paths of a guarded Ingress whose class does not exist, if other Ingresses in its namespace would
+    /// serve them.
     pub(super) fn close_classless(&mut self, ingress: &Object, served: &[Object]) {
         let neighbours = || served.iter().filter(|other| other.namespace() == ingress.namespace());
         let has_default = neighbours().any(|other| other.spec()["defaultBackend"].is_object());
@@ -51,7 +53,7 @@ impl Adding<'_, '_> {
     pub(super) fn close(&mut self, ingress: &Object, host: &str, tests: impl IntoIterator<Item = Test>, why: &str) {
         let rule =
             self.builder.rule(Rule { source: ingress.title(), filters: vec![Filter::Fail(503)], ..Rule::default() });
-        // A rule with the very same match is the older one, and stays.
+        // An existing rule with the identical match is older and stays.
         for test in tests {
             self.everywhere(host, &Choice::of(rule, test), None).ok();
         }

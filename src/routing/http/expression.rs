@@ -1,10 +1,10 @@
-//! Reads the structure of a PCRE path expression that the `regex` crate refuses.
+//! Structural analysis of PCRE path expressions that the `regex` crate rejects.
 
 use super::matching::{Pattern, Test};
 use super::path::plain;
 use super::spelling::canonical_expression;
 
-/// Negative look-aheads in one expression; each is compiled once more to count its groups.
+/// Maximum number of negative look-aheads in one expression. Each is compiled once more to count its groups.
 const MAX_LOOKAHEADS: usize = 16;
 
 /// Compiles the path of an Ingress with `use-regex`: anchored at the start and case-insensitive, as in ingress-nginx.
@@ -20,7 +20,7 @@ fn anchored(path: &str) -> Result<Pattern, String> {
     format!("(?i)^(?:{path})").try_into()
 }
 
-/// Returns a text with which every path begins that `path` could match, read as an expression or as a literal.
+/// Returns a prefix shared by every path that `path` could match, whether it is read as an expression or as a literal.
 pub(super) fn literal_prefix(path: &str) -> String {
     let is_single = operators(path).all(|operator| operator.sign != b'|' || operator.depth > 0);
     let Some(path) = plain(path).filter(|_| is_single) else { return String::new() };
@@ -30,7 +30,7 @@ pub(super) fn literal_prefix(path: &str) -> String {
     path[..end.saturating_sub(is_last_optional.into())].to_owned()
 }
 
-/// Tells whether a path was probably meant as an expression or a glob.
+/// Returns whether `path` was probably meant as a regular expression or a glob.
 pub(super) fn looks_like_one(path: &str) -> bool {
     path.contains(['*', '(', '|', '[', '{', '?', '^', '\\']) || path.ends_with('$') || path.contains(".+")
 }
@@ -39,8 +39,8 @@ fn is_literal(c: char) -> bool {
     c.is_ascii_alphanumeric() || "/_-".contains(c)
 }
 
-/// Turns `P(?!X)S` into `PS` and `PX`, which a path must and must not match. That is exact when `P` has a fixed length
-/// and is passed exactly once, and it keeps matching linear in the length of the path.
+/// Splits `P(?!X)S` into `PS`, which a path must match, and `PX`, which it must not. This is exact if `P` has a fixed
+/// length and is matched exactly once, and it keeps matching linear in the path length.
 fn split_lookaheads(path: &str) -> Option<(Pattern, Pattern)> {
     let (head, _) = path.split_once("(?!")?;
     let literal = head.replace("(?:", "").replace('(', "");
@@ -89,7 +89,7 @@ fn operators(text: &str) -> impl Iterator<Item = Operator> {
             match (sign, class) {
                 (b'\\', _) => drop(bytes.next()),
                 (b'[', None) => class = Some(at),
-                // A bracket is a member at the start of a class, and ends only the name in `[[:alpha:]]`.
+                // `]` is a literal at the start of a class, and in `[[:alpha:]]` the first one only ends the name.
                 (b']', Some(start)) => {
                     let inside = &text[start + 1..at];
                     let ends_name = inside.ends_with(':') && inside.rfind("[:") > inside.rfind(":]");

@@ -12,12 +12,12 @@ use super::CONTROLLER;
 use super::builder::{Builder, Condition, Refusal};
 use super::web::Mode;
 
-/// One of ours.
+/// A Gateway whose class names this controller.
 pub(in crate::routing) struct Gateway {
     pub object: Object,
-    /// Its address on the LAN. Without one it shares the nodes' with all others.
+    /// The Gateway's LAN address. Without one, it shares the nodes' addresses with all other Gateways.
     pub address: Option<Ipv4Addr>,
-    /// The address that it asks for; several, which it cannot have, with commas between them.
+    /// The requested address. Multiple addresses, which are unsupported, are joined with commas.
     pub asked: Option<String>,
     pub accepted: Condition,
     pub listeners: Vec<Listener>,
@@ -25,22 +25,22 @@ pub(in crate::routing) struct Gateway {
 
 pub(in crate::routing) struct Listener {
     pub name: String,
-    /// The kinds of routes that it takes.
+    /// The route kinds that the listener accepts.
     pub kinds: Vec<&'static str>,
     pub attached: u32,
     pub accepted: Result<(), Refusal>,
-    /// Whether it has the certificates that it needs.
+    /// Whether the required certificates are available.
     pub secured: Result<(), Refusal>,
-    /// Whether all kinds that it names are known.
+    /// Whether all route kinds in `allowedRoutes` are supported.
     pub resolved: Result<(), Refusal>,
-    /// Where it is open.
+    /// The address and port on which it listens, once opened.
     pub(super) open: Option<Listen>,
-    /// The hosts of its routes.
+    /// The host names of the attached routes.
     pub(super) hosts: Vec<String>,
     pub(super) spec: Value,
 }
 
-/// Reads those of our classes, and opens their listeners.
+/// Reads the Gateways of this controller's classes and opens their listeners.
 pub(super) fn open(builder: &mut Builder) -> Vec<Gateway> {
     let mut classes = builder.reader.by_age(gateway::kind("GatewayClass"));
     classes.retain(|class| class.spec()["controllerName"] == CONTROLLER);
@@ -61,7 +61,7 @@ pub(super) fn open(builder: &mut Builder) -> Vec<Gateway> {
 fn without_parameters(holder: &Value) -> Result<(), Refusal> {
     let name = holder["parametersRef"]["name"].as_str();
     name.map_or(Ok(()), |name| {
-        Err(("InvalidParameters", format!("parametersRef {name:?}: the gateway takes no parameters")))
+        Err(("InvalidParameters", format!("parametersRef {name:?}: parameters are not supported")))
     })
 }
 
@@ -82,14 +82,14 @@ impl Gateway {
         let asked = items(&object.spec()["addresses"]).map(|address| text(&address["value"]));
         let asked =
             asked.filter(|value| !value.is_empty()).map(str::to_owned).reduce(|all, next| format!("{all}, {next}"));
-        // One that waits for an address of its own must not show on the nodes' meanwhile.
+        // A Gateway waiting for its own address must not be exposed on the nodes' addresses in the meantime.
         let has_place = address.is_some() || builder.is_on_nodes(asked.as_deref());
         let mut listeners: Vec<_> =
             items(&object.spec()["listeners"]).map(|spec| Listener::of(spec, &object)).collect();
         for listener in &mut listeners {
             let certificates = listener.certificates(builder, &object);
             if has_place && understood.is_ok() && listener.accepted.is_ok() {
-                // Also without a certificate: an ACME server may come here to see whether it is to give one.
+                // Open the site even without a certificate: an ACME server may connect to validate a challenge.
                 let site = builder.site(listener.at(address), is_tls(&listener.spec), listener.mode(), listener.host());
                 listener.accepted = site.map(|site| {
                     site.isolated = true;
@@ -112,7 +112,7 @@ fn is_tls(listener: &Value) -> bool {
     matches!(text(&listener["protocol"]), "HTTPS" | "TLS")
 }
 
-/// Looks for a listener of the same Gateway from which this one cannot be told.
+/// Checks that no other listener of the same Gateway conflicts with this one.
 fn distinct(spec: &Value, gateway: &Object) -> Result<(), Refusal> {
     let is_beside = |o: &&Value| {
         o["name"] != spec["name"]
@@ -123,11 +123,11 @@ fn distinct(spec: &Value, gateway: &Object) -> Result<(), Refusal> {
         if other["protocol"] != spec["protocol"] && !(is_tls(other) && is_tls(spec)) {
             return Err((
                 "ProtocolConflict",
-                format!("the listener {} has the same port for another protocol", other["name"]),
+                format!("listener {} uses the same port with a different protocol", other["name"]),
             ));
         }
         if other["hostname"] == spec["hostname"] {
-            return Err(("HostnameConflict", format!("the listener {} has the same port and hostname", other["name"])));
+            return Err(("HostnameConflict", format!("listener {} has the same port and hostname", other["name"])));
         }
     }
     Ok(())
@@ -155,26 +155,26 @@ impl Listener {
             accepted: match possible {
                 [] => Err((
                     "UnsupportedProtocol",
-                    format!("{} is none of HTTP, HTTPS, TLS, TCP and UDP", spec["protocol"]),
+                    format!("{} is not one of HTTP, HTTPS, TLS, TCP or UDP", spec["protocol"]),
                 )),
                 _ => distinct(spec, gateway),
             },
             secured: Ok(()),
             resolved: unknown
-                .map_or(Ok(()), |named| Err(("InvalidRouteKinds", format!("it cannot take a {}", named["kind"])))),
+                .map_or(Ok(()), |named| Err(("InvalidRouteKinds", format!("the listener does not support route kind {}", named["kind"])))),
             open: None,
             hosts: Vec::new(),
             spec: spec.clone(),
         }
     }
 
-    /// Returns its place at an address, or on the nodes.
+    /// Returns the listen address on `address`, or on the nodes if that is `None`.
     pub fn at(&self, address: Option<Ipv4Addr>) -> Listen {
         let protocol = if self.spec["protocol"] == "UDP" { Protocol::Udp } else { Protocol::Tcp };
         Listen::outside(protocol, address, number(&self.spec["port"]).unwrap_or_default())
     }
 
-    /// Empty for any, and where clients name none.
+    /// Returns the host name, or an empty string for any host and for TCP and UDP listeners.
     pub(super) fn host(&self) -> &str {
         if matches!(text(&self.spec["protocol"]), "TCP" | "UDP") { "" } else { text(&self.spec["hostname"]) }
     }
@@ -209,7 +209,7 @@ impl Listener {
         found
     }
 
-    /// Tells whether it takes a route; `home` is its Gateway's namespace.
+    /// Returns whether the listener accepts `route`. `gateway_namespace` is the namespace of its Gateway.
     pub(super) fn allows(&self, reader: &Reader, home: &str, route: &Object) -> bool {
         let namespaces = &self.spec["allowedRoutes"]["namespaces"];
         self.kinds.contains(&route.entry.key.kind.kind)

@@ -1,4 +1,4 @@
-//! Guards fail closed, rewrites follow ingress-nginx, and backends stay inside their namespace.
+//! Tests that guards fail closed, rewrites follow ingress-nginx, and backends stay within their namespace.
 
 use std::borrow::Cow;
 
@@ -65,7 +65,8 @@ impl Compiled {
     }
 }
 
-/// An Ingress for `a.test`. Annotations without a slash are ingress-nginx's. Names sort by age.
+/// An Ingress for `a.test`. Annotation names without a slash get the ingress-nginx prefix. Name order stands in for
+/// age.
 fn ingress(name: &str, path: &str, annotations: &[(&str, &str)]) -> Value {
     let mut ingress = thing("Ingress", name, "");
     let backend = json!({"service": {"name": "web", "port": {"number": 80}}});
@@ -83,7 +84,7 @@ fn within(namespace: &str, mut object: Value) -> Value {
     object
 }
 
-/// An open site at `/`, and a younger object beside it.
+/// Compiles an unguarded site at `/` together with a newer `object`.
 fn beside_site(object: Value) -> Compiled {
     Compiled::of([ingress("a", "/", &[]), object])
 }
@@ -285,7 +286,7 @@ fn a_negative_lookahead_after_a_literal_is_matched() {
     assert_eq!(site.1, [""; 0]);
 }
 
-/// The expected values are those of nginx 1.22 with the `location` and `rewrite` that ingress-nginx writes.
+/// Expected values come from nginx 1.22 with the `location` and `rewrite` directives that ingress-nginx generates.
 #[test]
 fn paths_are_rewritten_as_ingress_nginx_does() {
     for (path, target, asked, expected) in [

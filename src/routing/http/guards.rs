@@ -1,7 +1,7 @@
-//! Recognizes annotations that restrict access, so that a route is closed when the gateway cannot apply one.
+//! Detection of *guards*: annotations that restrict access. A route fails closed if the gateway cannot apply its guard.
 //!
-//! The lists err towards closing: a false alarm costs a 503 and an Event that names the annotation, a miss publishes a
-//! private application.
+//! The lists err on the side of closing. A false positive costs a 503 and an Event naming the annotation, whereas a
+//! false negative exposes a private application.
 
 use serde_json::Value;
 
@@ -59,7 +59,7 @@ const GUARD_WORDS: [&str; 25] = [
     "whitelist",
 ];
 
-/// Name prefixes that contain a guard word but never decide who is admitted.
+/// Name prefixes that contain a guard word but never affect access.
 const HARMLESS: [&str; 10] = [
     "auth-always-set-cookie",
     "auth-cache-",
@@ -73,7 +73,7 @@ const HARMLESS: [&str; 10] = [
     "rate-limit-",
 ];
 
-/// Words of nginx and HAProxy directives that refuse requests.
+/// Keywords of nginx and HAProxy directives that reject requests.
 const GUARD_DIRECTIVES: [&str; 12] = [
     "allow",
     "auth",
@@ -93,7 +93,7 @@ const GUARD_DIRECTIVES: [&str; 12] = [
 const IDENTITIES: [&str; 6] =
     ["$remote_", "$cookie_", "$http_cookie", "$http_authorization", "$http_x_", "$ssl_client"];
 
-/// The headers that the gateway sends to an `auth-url` anyway. The guides of login servers set them by `auth-snippet`.
+/// Headers that the gateway always sends to an `auth-url`. Setup guides for auth servers set them with `auth-snippet`.
 const AUTH_HEADERS: [(&str, &str); 8] = [
     ("x-forwarded-for", "$remote_addr"),
     ("x-forwarded-host", "$host"),
@@ -112,12 +112,12 @@ pub(super) fn of(object: &Value) -> impl Iterator<Item = (&str, &str)> {
         .filter(|(key, value)| is_guard(key, value))
 }
 
-/// Tells whether a guard applies to all paths of a host, also those of other Ingresses.
+/// Returns whether a guard applies to all paths of a host, including those of other Ingresses.
 pub(super) fn covers_host(key: &str) -> bool {
     ["auth-tls-", "server-snippet", "tls.options", "client-ca"].iter().any(|word| key.contains(word))
 }
 
-/// Returns the message of the Event `Unguarded` for an annotation that is not applied.
+/// Builds the `Unguarded` Event message for an annotation that cannot be applied.
 pub(super) fn not_applied(key: &str) -> String {
     format!("all requests are answered with 503, since {key} cannot be applied")
 }
@@ -147,7 +147,7 @@ fn sets_known_header(directive: &str) -> bool {
     }
 }
 
-/// Tells whether a configuration snippet has a directive that can refuse a request.
+/// Returns whether a configuration snippet has a directive that can reject a request.
 fn refuses_requests(snippet: &str) -> bool {
     let code = without_strings(snippet);
     code.split([';', '{', '}', '\n']).any(|directive| {
@@ -162,7 +162,7 @@ fn refuses_requests(snippet: &str) -> bool {
     })
 }
 
-/// Removes comments and quoted strings, in which `;` and `#` mean nothing.
+/// Strips comments and quoted strings, in which `;` and `#` are not syntax.
 fn without_strings(snippet: &str) -> String {
     let (mut code, mut chars) = (String::new(), snippet.chars());
     while let Some(next) = chars.next() {

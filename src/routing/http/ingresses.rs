@@ -1,4 +1,4 @@
-//! Ingresses: all of them on ports 80 and 443 of every node, and of one address of the LAN.
+//! Ingress compilation. All Ingresses share ports 80 and 443 on every node and on one LAN address.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,10 +18,10 @@ use super::rule::{Filter, Place, Rule, Share};
 use super::web::Mode;
 use super::{CLASS, CONTROLLER, DEFAULT_CLASS, expression, path};
 
-/// How a class was named before there was a field for it.
+/// Legacy annotation that predates `spec.ingressClassName`.
 const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
 
-/// Gives a new Ingress that names no class the default one.
+/// Sets the default class on a new Ingress that names none.
 pub fn admit(view: &Snapshot, kind: &Kind, object: &mut Value) {
     if *kind == kinds::INGRESS
         && object["spec"].is_object()
@@ -32,7 +32,7 @@ pub fn admit(view: &Snapshot, kind: &Kind, object: &mut Value) {
     }
 }
 
-/// Of several that call themselves the default, the youngest is.
+/// Returns the default IngressClass. If several are marked as default, the newest wins.
 pub(in crate::routing) fn default_class(reader: &Reader) -> Option<String> {
     let all = reader.by_age(&kinds::INGRESS_CLASS);
     all.iter().rfind(|class| class.annotation(DEFAULT_CLASS) == Some("true")).map(|class| class.entry.key.name.clone())
@@ -55,7 +55,7 @@ pub(super) fn add(builder: &mut Builder) {
     all.retain(|(ingress, annotations)| {
         let fits = fits(ingress, annotations);
         if !fits {
-            adding.builder.warn(ingress, "InvalidRule", "it has too many paths and is not served: split it".into());
+            adding.builder.warn(ingress, "InvalidRule", "the Ingress has too many paths and is not served; split it".into());
             if annotations.is_guarded() {
                 adding.close_all(ingress, "it has too many paths", |_| true);
             }
@@ -73,10 +73,11 @@ pub(super) fn add(builder: &mut Builder) {
             }
         }
     }
-    // A default backend also takes the hosts that no rule names. Those of Ingresses without rules were added above, and go first.
+    // A default backend also serves hosts that no rule names. Those of Ingresses without rules were added above and
+    // take precedence.
     for (ingress, annotations) in all.iter().filter(|(_, annotations)| annotations.canary.is_none()) {
         if let Some(backend) = ingress.spec().get("defaultBackend").filter(|_| !ingress.spec()["rules"][0].is_null()) {
-            // That another has them already is no fault of this one.
+            // A conflict with another default backend is not this Ingress's error.
             adding.way(ingress, annotations, &Way { host: "", path: None, backend }, false).ok();
         }
     }
@@ -86,7 +87,7 @@ pub(super) fn add(builder: &mut Builder) {
     (builder.report.ingresses, builder.report.ingress_address) = (ours, address);
 }
 
-/// Returns the Ingresses that are served, and those that have no existing class.
+/// Returns the Ingresses to serve, and those whose class does not exist.
 fn ours(builder: &mut Builder) -> (Vec<Object>, Vec<Object>) {
     let (classes, default) = (builder.reader.by_age(&kinds::INGRESS_CLASS), default_class(builder.reader));
     let (mut ours, mut classless) = (Vec::new(), Vec::new());
@@ -98,7 +99,8 @@ fn ours(builder: &mut Builder) -> (Vec<Object>, Vec<Object>) {
             None => {
                 if let Some(name) = name.filter(|name| *name != CLASS) {
                     let why = format!(
-                        "there is no IngressClass {name:?}: name {CLASS:?}, or make it with the controller {CONTROLLER}"
+                        "there is no IngressClass {name:?}: use {CLASS:?}, or create it with controller \
+                         {CONTROLLER}"
                     );
                     builder.warn(&ingress, "UnknownClass", why);
                 }
@@ -109,7 +111,8 @@ fn ours(builder: &mut Builder) -> (Vec<Object>, Vec<Object>) {
     (ours, classless)
 }
 
-/// Tells whether an Ingress stays within [`OBJECT_SIZE`]. An item of `tls` without hosts is for those of all paths.
+/// Returns whether an Ingress stays within [`MAX_OBJECT_BYTES`]. A `tls` entry without hosts applies to the hosts of
+/// all paths.
 pub(super) fn fits(ingress: &Object, annotations: &Annotations) -> bool {
     let for_all = items(&ingress.spec()["tls"]).filter(|tls| tls["hosts"][0].is_null()).count();
     let size = |way: &Way| {
@@ -122,7 +125,7 @@ pub(super) fn fits(ingress: &Object, annotations: &Annotations) -> bool {
     ways(ingress).iter().map(size).fold(0, usize::saturating_add) <= OBJECT_SIZE
 }
 
-/// One path of one host; without a path, what the others leave.
+/// One path of one host in an Ingress. Without a path, it stands for the default backend.
 pub(super) struct Way<'a> {
     pub host: &'a str,
     path: Option<&'a Value>,
@@ -130,7 +133,7 @@ pub(super) struct Way<'a> {
 }
 
 impl Way<'_> {
-    /// Returns the path as it is written, never empty.
+    /// Returns the path as written in the manifest, or `/` if that is empty.
     pub fn written(&self) -> Option<&str> {
         self.path.map(|path| path["path"].as_str().filter(|path| !path.is_empty()).unwrap_or("/"))
     }
@@ -148,7 +151,8 @@ impl Way<'_> {
         }
     }
 
-    /// Returns what a guard covers beside `test`: in ingress-nginx an `ImplementationSpecific` `/admin` takes `/adminer` too.
+    /// Returns the extra match that a guard covers besides `test`: in ingress-nginx, an `ImplementationSpecific`
+    /// `/admin` also matches `/adminer`.
     pub fn text_prefix(&self, test: &Test) -> Option<Test> {
         let is_open_ended = self.path?["pathType"] != "Prefix" && !self.written()?.ends_with('/');
         match test {
@@ -157,7 +161,7 @@ impl Way<'_> {
         }
     }
 
-    /// Returns a test that passes whatever the path might match under any ingress controller.
+    /// Returns a matcher for everything that the path might match under any ingress controller.
     pub fn widest_test(&self) -> Test {
         self.written().map_or(Test::Rest, |path| Test::Begins(expression::literal_prefix(path), path.len() - 1))
     }
@@ -180,18 +184,18 @@ pub(super) fn ways(ingress: &Object) -> Vec<Way<'_>> {
 
 pub(super) struct Adding<'a, 'b> {
     pub builder: &'a mut Builder<'b>,
-    /// And whether with TLS.
+    /// The addresses on which Ingresses are served, and whether each uses TLS.
     places: BTreeSet<(Listen, bool)>,
-    /// The hosts that have TLS, and whether a Secret gives them a certificate.
+    /// Hosts with TLS, and whether a Secret provides their certificate.
     secured: BTreeMap<String, bool>,
-    /// What a canary may stand beside, by namespace, host and path.
+    /// Matches that a canary can attach to, by namespace, host and path.
     mains: BTreeMap<[String; 3], Choice>,
-    /// By namespace and host: a guard of the whole host that is not applied.
+    /// Host-wide guards that cannot be applied, by namespace and host.
     closed_hosts: BTreeMap<String, BTreeMap<String, String>>,
 }
 
 impl Adding<'_, '_> {
-    /// Reads an Ingress's annotations, and checks where its `auth-url` leads.
+    /// Parses an Ingress's annotations and checks that its `auth-url` is permitted.
     fn annotations(&mut self, ingress: &Object) -> Annotations {
         let (mut annotations, mut refusal) = (Annotations::of(ingress), None);
         for filter in &mut annotations.rule.filters {
@@ -223,7 +227,7 @@ impl Adding<'_, '_> {
                 hosts = ways(ingress).iter().map(|way| way.host.to_owned()).collect();
             }
             self.builder.report.needs.extend(Need::of(ingress, secret, hosts.iter().cloned()));
-            // Without one it is a less specific host's that is shown.
+            // Without a certificate, that of a less specific host is presented.
             let found = (!secret.is_empty()).then(|| self.builder.certificate(ingress.namespace(), secret)).transpose();
             let name = found.map_err(|why| self.builder.warn(ingress, "InvalidCertificate", why)).unwrap_or_default();
             for (host, (listen, _)) in
@@ -238,7 +242,7 @@ impl Adding<'_, '_> {
         }
     }
 
-    /// A Secret that is named but unusable has its own Event.
+    /// Warns about TLS hosts without a Secret. A Secret that is named but unusable gets a separate Event.
     fn report_default_certificates(&mut self, ingress: &Object) {
         for tls in items(&ingress.spec()["tls"]).filter(|tls| text(&tls["secretName"]).is_empty()) {
             let mut hosts = texts(&tls["hosts"]);
@@ -257,7 +261,7 @@ impl Adding<'_, '_> {
         }
     }
 
-    /// Adds one path. `claims`: whether its guards also bind an older rule with the same match.
+    /// Adds one path. If `claims` is set, its guards are also enforced on an older rule with the same match.
     fn way(&mut self, ingress: &Object, annotations: &Annotations, way: &Way, claims: bool) -> Result<(), String> {
         let share = self.share(ingress, annotations, &way.backend["service"]);
         let name = [ingress.namespace(), way.host, way.written().unwrap_or_default()].map(str::to_owned);
@@ -271,7 +275,7 @@ impl Adding<'_, '_> {
             let Some(main) = self.mains.remove(&name) else {
                 return Err(dropped(
                     self,
-                    format!("no Ingress of this namespace has {}{} and no canary yet", name[1], name[2]),
+                    format!("no Ingress in this namespace serves {}{} without already having a canary", name[1], name[2]),
                 ));
             };
             let inherited = &self.builder.web.rules[main.rule].filters;
@@ -317,7 +321,7 @@ impl Adding<'_, '_> {
         let port = service["port"].get("name").filter(|name| *name != "").unwrap_or(&service["port"]["number"]);
         let found = match service["name"].as_str() {
             Some(name) => self.builder.backends.service(ingress.namespace(), name, port, Protocol::Tcp),
-            None => Err(("BackendNotFound", "a backend has to be a Service".into())),
+            None => Err(("BackendNotFound", "the backend must be a Service".into())),
         };
         let found = found.and_then(|(upstream, _)| {
             let mut upstream = annotations.spoken(upstream);
@@ -333,7 +337,7 @@ impl Adding<'_, '_> {
         Share { weight: 1, to: found.or(Err(503)), filters: Vec::new() }
     }
 
-    /// A canary has all guards and rewrites of the Ingress that it stands beside.
+    /// Adds a canary, which inherits all guards and rewrites of its main Ingress.
     fn canary(&mut self, host: &str, main: &Choice, share: Share, canary: &Canary) -> Result<(), String> {
         let never = self.builder.web.rules[main.rule].clone();
         let always = Rule { shares: vec![share.clone()], ..never.clone() };
@@ -350,12 +354,13 @@ impl Adding<'_, '_> {
         })
     }
 
-    /// Adds a choice on all ports. With a `claimant`, an older rule of the same match must have its guards.
+    /// Adds a match on all ports. With a `claimant`, an older rule with the same match fails closed unless it has the
+    /// same guards.
     pub fn everywhere(&mut self, host: &str, choice: &Choice, claimant: Option<&Object>) -> Result<(), String> {
         let (mut trouble, redirects) = (None, self.builder.web.rules[choice.rule].filters.contains(&Filter::Secure));
         for (listen, tls) in &self.places {
             match self.builder.site(*listen, *tls, Mode::Http, host) {
-                // A redirect to HTTPS must not end at a refused handshake.
+                // A redirect to HTTPS must not lead to a failed handshake.
                 Ok(site) => site.default_certificate |= *tls && redirects,
                 Err((_, why)) => {
                     trouble = Some(why);

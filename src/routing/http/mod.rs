@@ -1,14 +1,16 @@
-//! The gateway's routes, from Ingresses and the objects of the Gateway API.
+//! Compiles Ingresses and Gateway API objects into the gateway's routing table.
 //!
-//! [`compile`] reads all of them, the oldest first, and returns a [`Web`] for the data path and a report from which statuses are
-//! written. A request finds its [`Rule`] by look-ups, so the last route is as quick as the first:
+//! [`compile`] reads all objects, oldest first, and returns a [`GatewayConfig`] for the data path and a report from
+//! which statuses are written. Requests find their [`Rule`] through map lookups, so the last route is as fast as the
+//! first:
 //!
 //! ```text
-//!   port ─> Entrance ─ name ─> Site (a listener: certificates) ─ host ─> Paths ─ path ─> Choice ─> Rule ─> Share ─> Upstream
+//!   port ─> GatewayPort ─ name ─> Site (listener, certificates) ─ host ─> Paths ─ path ─> RouteMatch
+//!        ─> Rule ─> WeightedBackend ─> Upstream
 //! ```
 //!
-//! What is wrong with one object takes nothing from the others, and a guard that cannot be applied closes, with 503, every
-//! request that it might cover (`guards`, `closing`).
+//! An invalid object does not affect the others. Access restrictions (*guards*) fail closed: if one cannot be applied,
+//! every request that it might cover gets a 503 (see `guards` and `fail_closed`).
 
 mod annotations;
 mod backends;
@@ -46,11 +48,11 @@ pub(super) use builder::{Condition, Report, compile};
 pub(super) use gateways::Gateway;
 pub(super) use ingresses::default_class;
 
-/// The name of the built-in IngressClass and GatewayClass.
+/// Name of the built-in IngressClass and GatewayClass.
 pub const CLASS: &str = "skein";
-/// Any class that names this controller is served.
+/// Controller name of the gateway. Every class that names it is served.
 pub const CONTROLLER: &str = "skein.dev/gateway";
-/// Where ACME servers look for the answer to a challenge.
+/// Path prefix of ACME HTTP-01 challenges.
 pub const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
 
 pub(super) const DEFAULT_CLASS: &str = "ingressclass.kubernetes.io/is-default-class";

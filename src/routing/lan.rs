@@ -1,12 +1,13 @@
-//! Which node answers for an address of the LAN. The nodes settle that on the LAN itself, so it needs no leader and no agent,
-//! and every LAN of a cluster has a holder of its own.
+//! Virtual IP failover: elects the node that answers ARP for each LAN address, similar to VRRP.
 //!
-//! The holder *beats*. A node that has heard nothing for a while *asks* who has the address, and takes it if nobody says so:
-//! a device that has it keeps it. When two holders meet after a cut, the one with the lower [`Claim`] gives way.
+//! The election runs on the LAN itself, so it needs neither a leader nor an agent, and each LAN of a cluster elects its
+//! own holder. The holder broadcasts heartbeats. A node that misses them probes for the address and takes it if nobody
+//! replies, so a foreign device that uses the address keeps it. When two holders meet after a partition, the one with
+//! the lower [`Claim`] yields.
 //!
-//! One broken link must not split the address, so a node that hears the holder *relays* its claim to a node that asks, and to a
-//! second holder. A node takes the address from a living holder only if it reaches more of the Services there ([`Fitness`]),
-//! so a node that comes back causes no second move.
+//! A single broken link must not produce two holders, so a node that hears the holder relays its claim to any probing
+//! node and to any second holder. A node preempts a live holder only if it reaches more of the address's Services
+//! ([`Fitness`]), so a returning node does not cause a second failover.
 
 use std::time::Duration;
 
@@ -16,24 +17,25 @@ use crate::time::Mono;
 
 use super::fence::Freshness;
 
-/// How often a holder beats.
+/// Interval between a holder's heartbeats.
 pub const BEAT: Duration = Duration::from_millis(300);
-/// After so long without a beat the first node asks; the last one up to 255 ms later.
+/// Time without a heartbeat after which the first node probes. The others follow up to 255 ms later.
 const SILENCE: Duration = Duration::from_millis(1_000);
-/// How long an answer is waited for.
+/// Time to wait for a reply to a probe.
 const ASKING: Duration = Duration::from_millis(200);
-/// How often a new holder tells everybody, since frames get lost.
+/// Number of announcements that a new holder sends, since frames can be lost.
 const ANNOUNCEMENTS: u8 = 3;
-/// Maximum age of a beat that is relayed. Below [`SILENCE`], so that a dead holder is not kept alive.
+/// Maximum age of a relayed heartbeat. Below [`HOLDER_TIMEOUT`], so that relays cannot keep a dead holder alive.
 const RELAY_MAX_AGE: Duration = Duration::from_millis(700);
-/// Time for which a node must serve better than the holder to take over: all nodes notice a dead one within that.
+/// Time for which a node must be fitter than the holder before preempting it. All nodes detect a dead node within this
+/// time.
 const TAKEOVER_DELAY: Duration = Duration::from_secs(2);
-/// Time for which a holder announces itself after losing sight of a node, which may have taken the address too.
+/// Time for which a holder keeps announcing after losing contact with a node, which may have taken the address too.
 const REANNOUNCE_FOR: Duration = Duration::from_secs(3);
 /// [`Claim::missing`] of a node whose routes are outdated.
 const OUTDATED: u16 = u16::MAX;
 
-/// A node's hardware address on the LAN.
+/// A node's MAC address.
 pub type Station = [u8; 6];
 
 /// A measure of how well this node would serve an address.
@@ -41,12 +43,12 @@ pub type Station = [u8; 6];
 pub struct Fitness {
     company: u16,
     missing: u16,
-    /// Whether its agent is there, without which it cannot tell that it serves better.
+    /// Whether the agent is connected. Without it, the node cannot know that it is fitter.
     may_take_over: bool,
 }
 
 impl Fitness {
-    /// Creates it of the values that [`Claim::company`] and [`Claim::missing`] describe.
+    /// Creates a fitness from the values described at [`Claim::visible_nodes`] and [`Claim::missing`].
     pub fn new(company: usize, missing: usize, freshness: Freshness) -> Self {
         if freshness == Freshness::Outdated {
             return Self { company: 0, missing: OUTDATED, may_take_over: false };
@@ -59,59 +61,59 @@ impl Fitness {
     }
 }
 
-/// A frame about the address.
+/// A received frame concerning the address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Heard {
-    /// Another node asks who has it.
+    /// Another node is probing for the address.
     Ask,
-    /// Its holder speaks.
+    /// A heartbeat or announcement from a holder.
     Holder(Claim),
-    /// Another node has just heard a holder.
+    /// A holder's claim, relayed by a node that has just heard it.
     Relayed(Claim),
-    /// A device that is no node has it.
+    /// A device outside the cluster uses the address.
     Device,
 }
 
-/// A holder's right to an address; the greater wins.
+/// A holder's claim to an address. The greater claim wins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Claim {
-    /// How many nodes it hears: one that was cut off has not been serving the clients.
+    /// Number of nodes that the holder can reach. A partitioned holder has not been serving clients.
     pub company: u16,
-    /// One more than that of the holder before it.
+    /// The previous holder's term plus one.
     pub term: u32,
-    /// Its lot.
+    /// Tie-breaker.
     pub lot: u32,
-    /// The weight of the Services at the address whose pods it does not reach. Older builds send 0. It comes last, since
-    /// all builds must order claims alike.
+    /// Weighted count of the address's Services whose pods the holder cannot reach. Older builds send 0. This field is
+    /// last because all builds must order claims identically.
     #[serde(default)]
     pub missing: u16,
 }
 
-/// What to send.
+/// A frame to send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Say {
-    /// Who has it?
+    /// Asks who has the address.
     Ask,
-    /// I still have it; changes nobody's cache.
+    /// Confirms the claim without changing any ARP cache.
     Beat(Claim),
-    /// I have it: all are to send here.
+    /// Announces the claim and redirects all clients to this node.
     Announce(Claim),
 }
 
-/// One node's part in one address.
+/// One node's election state for one address.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Seat {
     claim: Claim,
-    /// How many nodes it heard at the last tick.
+    /// Number of reachable nodes at the last tick.
     company: u16,
     stage: Stage,
     due: Duration,
     #[serde(skip)]
     fitness: Fitness,
-    /// The last claim that a holder itself was heard to make, and when.
+    /// The last claim received directly from a holder, with its sender and time.
     #[serde(skip)]
     last_beat: Option<(Station, Claim, Mono)>,
-    /// Since when this node would serve better than the holder.
+    /// Time since which this node has been fitter than the holder.
     #[serde(skip)]
     better_since: Option<Mono>,
     #[serde(skip)]
@@ -126,7 +128,7 @@ enum Stage {
 }
 
 impl Seat {
-    /// Begins by asking, after a time that differs by `lot`.
+    /// Creates the state. The first probe is due after a delay derived from `priority`.
     pub fn new(now: Mono, lot: u32) -> Self {
         let claim = Claim { lot, ..Claim::default() };
         let (company, fitness, last_beat, better_since, announce_until) = Default::default();
@@ -134,17 +136,17 @@ impl Seat {
         Self { claim, company, stage: Stage::Waiting, due, fitness, last_beat, better_since, announce_until }
     }
 
-    /// Returns its claim, if this node answers for the address.
+    /// Returns this node's claim if it holds the address.
     pub fn holds(&self) -> Option<Claim> {
         matches!(self.stage, Stage::Holding { .. }).then_some(self.claim)
     }
 
-    /// Returns when [`Seat::tick`] has something to do.
+    /// Returns the time at which [`Self::tick`] next has work to do.
     pub fn due(&self) -> Mono {
         Mono(self.due)
     }
 
-    /// Lets time pass.
+    /// Advances the timers and returns the frame to send, if any.
     pub fn tick(&mut self, now: Mono, fitness: Fitness) -> Option<Say> {
         let Fitness { company, missing, .. } = fitness;
         if company < std::mem::replace(&mut self.fitness, fitness).company {
@@ -153,7 +155,8 @@ impl Seat {
         if now.0 < self.due {
             return None;
         }
-        // One that comes back hears the others before it hears the holder, and must still count as who it was meanwhile.
+        // A returning node sees its peers before it hears the holder. Until then it must keep claiming its old, lower
+        // count.
         self.claim.company = company.min(std::mem::replace(&mut self.company, company));
         self.claim.missing = missing;
         let announcements = match self.stage {
@@ -172,7 +175,8 @@ impl Seat {
         Some(if announces { Say::Announce(self.claim) } else { Say::Beat(self.claim) })
     }
 
-    /// Takes in a frame. Returns the claims to relay, each with its receiver. A holder answers questions by [`Seat::holds`].
+    /// Handles a received frame and returns the claims to relay, each with its recipient. The caller answers probes
+    /// using [`Self::holds`].
     pub fn receive(&mut self, now: Mono, from: Station, heard: Heard) -> Vec<(Station, Claim)> {
         let is_fresh = |(station, _, at): &(Station, Claim, Mono)| *station != from && now.since(*at) < RELAY_MAX_AGE;
         let other_holder = self.last_beat.filter(is_fresh).filter(|_| self.holds().is_none());
@@ -194,7 +198,7 @@ impl Seat {
 
     fn consider_takeover(&mut self, now: Mono, holder: Claim) {
         let Fitness { company, missing, may_take_over } = self.fitness;
-        // With less company its claim would lose against the holder's.
+        // With fewer visible nodes, this node's claim would lose to the holder's.
         let is_better = may_take_over && missing < holder.missing && company >= holder.company;
         let was_heard = self.last_beat.is_some_and(|(_, _, at)| now.since(at) < SILENCE);
         let since = self.better_since.filter(|_| was_heard).unwrap_or(now);
@@ -204,7 +208,7 @@ impl Seat {
         }
     }
 
-    /// Another says that it has the address: a node by its claim, or some device.
+    /// Handles a competing claim from a node, or from a foreign device if `other` is `None`.
     fn heard(&mut self, now: Mono, other: Option<Claim>) {
         if self.holds().is_some() && other.is_some_and(|other| other < self.claim) {
             (self.stage, self.due) = (Stage::Holding { announcements: ANNOUNCEMENTS }, now.0);

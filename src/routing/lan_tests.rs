@@ -1,20 +1,20 @@
 use super::*;
 
-/// Seats on one LAN, and a client that reaches them all.
+/// Simulated nodes on one LAN, and a client that can reach them all.
 struct Segment {
     now: Mono,
     seats: Vec<Seat>,
-    /// Company and missing Services of each node.
+    /// Visible nodes and missing Services of each node.
     fitness: Vec<(usize, usize)>,
     freshness: Vec<Freshness>,
     broken: Vec<[usize; 2]>,
-    /// The node that announced itself last, to which the client sends.
+    /// The node that announced last, to which the client sends.
     target: Option<usize>,
     moves: usize,
 }
 
 impl Segment {
-    /// Node 0 holds the address.
+    /// Creates a segment in which node 0 holds the address.
     fn new(nodes: usize) -> Self {
         let now = Mono::default();
         let seats = [10, 130, 255].into_iter().take(nodes).map(|lot| Seat::new(now, lot)).collect();

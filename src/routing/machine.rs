@@ -1,4 +1,4 @@
-//! What this machine opens and answers for beside Services' ports.
+//! Per-node routing state besides Service ports: host ports, LAN addresses and peers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -19,30 +19,30 @@ use super::reader::Reader;
 use super::routes::{Backends, Endpoint, Listen, Protocol, Routes};
 use super::slices::address;
 
-/// This machine among the others.
+/// This node's view of itself and its peers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Machine {
     /// The host's address.
     pub address: Option<Ipv4Addr>,
-    /// Those of all nodes.
+    /// The addresses of all nodes.
     pub addresses: BTreeSet<Ipv4Addr>,
-    /// Its pods' `hostPort`s.
+    /// The `hostPort`s of this node's pods.
     pub ports: Vec<(Listen, Arc<Backends>)>,
-    /// The addresses of the LAN that it may answer for.
+    /// The LAN addresses that this node may hold.
     pub pool: Pool,
-    /// How many nodes it hears, itself among them.
+    /// Number of reachable nodes, including this one.
     pub company: usize,
-    /// The other nodes that take trunks, and whether packets too.
+    /// Other nodes that accept tunnel connections, and whether each also accepts packets.
     pub peers: BTreeMap<String, bool>,
-    /// Those of them that answer fencing queries and accept reverse trunks.
+    /// The peers that answer fencing queries and accept reverse tunnels.
     pub fencing_peers: BTreeSet<String>,
-    /// Whether it cannot write its log, and so learns of no new pod.
+    /// Whether this node cannot write its WAL and therefore learns of no new pods.
     #[serde(default)]
     pub is_log_unwritable: bool,
 }
 
 impl Machine {
-    /// Computes it for a node.
+    /// Computes the state for `node`.
     pub fn of(reader: &Reader, node: &str) -> Self {
         let members = members::all(reader);
         let me = members.iter().find(|member| member.name == node);
@@ -69,7 +69,7 @@ impl Machine {
 }
 
 fn host_ports(entry: &Entry) -> Option<Vec<(Listen, Arc<Backends>)>> {
-    // Few pods have one, and parsing takes a hundred times as long.
+    // Few pods have a host port, and parsing is a hundred times slower than this search.
     str::from_utf8(&entry.json).ok()?.find("\"hostPort\"")?;
     let pod: Pod = entry.typed()?;
     let (at, spec) = (address(&pod)?, pod.spec.filter(|spec| spec.host_network != Some(true))?);
@@ -87,7 +87,7 @@ fn host_ports(entry: &Entry) -> Option<Vec<(Listen, Arc<Backends>)>> {
 }
 
 impl Routes {
-    /// Lists the addresses of the pool that are in use, and for each whether this node can serve all that is there.
+    /// Returns the pool addresses in use, and whether this node can serve everything on each.
     pub fn lan(&self) -> BTreeMap<Ipv4Addr, bool> {
         let is_served = |backends: &Backends| backends.inside.is_none() || !backends.endpoints.is_empty();
         let services = self.listeners.iter().map(|(listen, backends)| (listen, is_served(backends)));
@@ -102,7 +102,7 @@ impl Routes {
         all
     }
 
-    /// Lists, for each address of the pool that is in use, the places that have the cluster-wide endpoints of its Services.
+    /// Returns, for each pool address in use, the listeners that hold the cluster-wide endpoints of its Services.
     pub fn lan_services(&self) -> BTreeMap<Ipv4Addr, BTreeSet<Listen>> {
         let in_pool = |listen: &Listen| match listen {
             Listen::Outer { address, .. } => Some(*address.ip()).filter(|address| self.machine.pool.contains(*address)),
@@ -122,16 +122,17 @@ impl Routes {
         all
     }
 
-    /// Lists the addresses of the pool that this node may hold, and how well it would serve each.
+    /// Returns the pool addresses that this node may hold, with its fitness for each.
     pub fn lan_fitness(&self, freshness: Freshness) -> BTreeMap<Ipv4Addr, Fitness> {
         let (usable, company) = (self.lan(), self.machine.company);
         let is_cut_off = company < 2 && self.machine.addresses.len() > 1;
         let fitness = |(address, services): (Ipv4Addr, BTreeSet<Listen>)| {
             let all = || services.iter().filter_map(|listen| self.listeners.get(listen));
-            // Such a node drops deleted pods, and cannot know whether they were replaced.
+            // A node with an unwritable WAL drops deleted pods but cannot learn of their replacements.
             let is_blind = |backends: &Backends| self.machine.is_log_unwritable && backends.endpoints.is_empty();
             let affected = || all().filter(|backends| backends.node_unreachable || is_blind(backends));
-            // A node that hears nobody cannot learn that another holds the address, and must not draw clients for nothing.
+            // An isolated node cannot learn that another holds the address, so it must not attract clients that it
+            // cannot serve.
             let is_useless = is_cut_off && affected().next().is_some() && all().all(|it| it.endpoints.is_empty());
             if usable.get(&address) != Some(&true) || is_useless || freshness == Freshness::Expired && company > 1 {
                 return None;

@@ -1,4 +1,4 @@
-//! Nodes as traffic knows them. Each agent tells its settings and troubles in annotations of its Node.
+//! The routing view of Nodes. Each agent publishes its settings and problems as annotations on its Node.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -14,17 +14,17 @@ use super::reader::{Reader, items, number, text};
 use super::routes::Listen;
 use super::settings;
 
-/// The capabilities of its data path, with commas between them: `trunks`, `packets`, [`FENCING`]. Older agents have none.
+/// Node annotation: comma-separated data path capabilities (`trunks`, `packets`, [`FENCING`]). Older agents have none.
 pub const DATA_PATH: &str = "skein.dev/data-path";
-/// The capability to answer fencing queries and to accept reverse trunks.
+/// The capability to answer fencing queries and accept reverse tunnels.
 pub const FENCING: &str = "fencing";
-/// Its `--lan-addresses`.
+/// Node annotation: the agent's `--lan-addresses`.
 pub const LAN_ADDRESSES: &str = "skein.dev/lan-addresses";
-/// Its `--acme`.
+/// Node annotation: the agent's `--acme`.
 pub const ACME: &str = "skein.dev/acme";
-/// Its `--cloud-provider`.
+/// Node annotation: the agent's `--cloud-provider`.
 pub const CLOUD_PROVIDER: &str = "skein.dev/cloud-provider";
-/// The places that it cannot open, with commas between them.
+/// Node annotation: comma-separated ports that the node failed to open.
 pub const CLOSED_PORTS: &str = "skein.dev/closed-ports";
 
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
@@ -32,20 +32,20 @@ const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers"
 /// A node that has an address.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Its name.
+    /// The node name.
     pub name: String,
-    /// Its host's address.
+    /// The host address.
     pub address: Ipv4Addr,
-    /// Whether its agent is heard, Ready or not.
+    /// Whether the node's agent is reachable, even if it is not Ready.
     pub answers: bool,
-    /// Where it serves the API.
+    /// The port on which the node serves the API.
     pub api_port: Option<u16>,
     pub(super) pods: Option<Ipv4Net>,
     pub(super) excluded: bool,
     annotations: BTreeMap<String, String>,
 }
 
-/// What is parsed of a Node, whose list of images alone may be longer than all of this.
+/// The subset of a Node that is parsed. Its image list alone can be larger than all of this.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct Lean {
@@ -93,7 +93,7 @@ impl Member {
         self.annotations.extend(value.map(|value| (annotation.to_owned(), value)));
     }
 
-    /// Tells whether clients may be sent to it.
+    /// Returns whether clients may be sent to this node.
     pub(super) fn serves(&self) -> bool {
         self.answers && !self.excluded && self.says(DATA_PATH).is_some()
     }
@@ -114,7 +114,8 @@ pub(super) fn with_own_flags(reader: &Reader) -> Vec<Member> {
     reader.any(&kinds::NODE).list(&kinds::NODE, None).filter_map(|node| Member::of(node)).collect()
 }
 
-/// Returns the change by which a Node has these annotations, and lacks those that are empty.
+/// Returns the change that sets these annotations on a Node and removes those with empty values, or `None` if nothing
+/// differs.
 pub fn tell(node: &Entry, annotations: &[(&str, String)]) -> Option<Change> {
     let mut object = node.value();
     let before = object["metadata"]["annotations"].as_object().cloned().unwrap_or_default();

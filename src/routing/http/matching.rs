@@ -1,4 +1,4 @@
-//! Finds routes by host, path, method, headers and query, in the Gateway API's order of precedence.
+//! Request matching by host, path, method, headers and query, in the Gateway API's order of precedence.
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
@@ -9,25 +9,25 @@ use serde::{Deserialize, Serialize};
 
 use super::spelling;
 
-/// Bytes that one expression may take, compiled.
+/// Maximum compiled size of one regular expression, in bytes.
 pub(super) const PATTERN_SIZE: usize = 64 << 10;
-/// Bytes that a choice is reckoned at, beside its texts and expressions.
+/// Estimated size of a match in bytes, excluding its strings and expressions.
 pub(super) const CHOICE_SIZE: usize = 1 << 10;
-/// Bytes that the choices of one object may be reckoned at. Hosts, listeners and matches multiply, so without a limit one small
-/// object could take all memory of every node.
+/// Maximum estimated size of one object's matches, in bytes. Hosts, listeners and matches multiply, so without a limit
+/// one small object could exhaust every node's memory.
 pub(super) const OBJECT_SIZE: usize = 64 << 20;
 
-/// What is asked of a request beside its host and path.
+/// The parts of a request that matching needs besides host and path.
 pub trait Asked {
-    /// Its method.
+    /// Returns the HTTP method.
     fn method(&self) -> &str;
-    /// What follows the question mark.
+    /// Returns the query string, without the `?`.
     fn query(&self) -> &str;
-    /// A header by its lower-case name; several are joined.
+    /// Returns a header by its lower-case name. Multiple values are joined.
     fn header(&self, name: &str) -> Option<Cow<'_, str>>;
 }
 
-/// Something for each host. A wildcard is kept without its star, and any host as the empty name.
+/// A map keyed by host pattern. Wildcards are stored without the `*`, and the empty key matches any host.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hosts<T>(pub(super) BTreeMap<String, T>);
 
@@ -40,7 +40,8 @@ impl<T: Default> Hosts<T> {
         self.0.get(pattern.trim_start_matches('*'))
     }
 
-    /// Lists what fits a host, the most specific first, each with the number of labels that a star stood for.
+    /// Iterates over the entries matching `host`, most specific first, each with the number of labels that the wildcard
+    /// matched.
     pub(super) fn find<'a>(&'a self, host: &str) -> impl Iterator<Item = (usize, &'a T)> {
         let wild = host.match_indices('.').map(|(at, _)| &host[at..]);
         let names = std::iter::once(host).chain(wild).enumerate().chain([(0, "")]);
@@ -56,14 +57,14 @@ pub(super) fn intersection<'a>(one: &'a str, other: &'a str) -> Option<&'a str> 
     if covers(one, other) { Some(other) } else { covers(other, one).then_some(one) }
 }
 
-/// A regular expression. Matching takes time in proportion to the text, whatever the expression. Its classes are those of ASCII,
-/// as in nginx and Envoy: one `\w` of Unicode would take most of its room.
+/// A regular expression with linear-time matching. Character classes are ASCII, as in nginx and Envoy: a single Unicode
+/// `\w` would use most of the size limit.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Pattern(pub(super) Regex);
 
 impl Pattern {
-    /// Makes one that has to match all of a text.
+    /// Compiles a pattern that must match the entire input.
     pub(super) fn whole(text: &str) -> Result<Self, String> {
         format!("^(?:{text})$").try_into()
     }
@@ -74,7 +75,7 @@ impl TryFrom<String> for Pattern {
 
     fn try_from(text: String) -> Result<Self, String> {
         let why = |error: regex::Error| {
-            format!("the expression {text:?}: {}", error.to_string().lines().last().unwrap_or_default())
+            format!("invalid expression {text:?}: {}", error.to_string().lines().last().unwrap_or_default())
         };
         RegexBuilder::new(&text)
             .unicode(false)
@@ -100,26 +101,26 @@ impl PartialEq for Pattern {
 
 impl Eq for Pattern {}
 
-/// What a text has to be like.
+/// A condition on a path, header value or query parameter.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Test {
     Exact(String),
-    /// Whole segments of a path, without a slash at the end.
+    /// A prefix of whole path segments, without a trailing slash.
     Prefix(String),
-    /// Any path with this beginning, like nginx's prefix location. A [`Test::Prefix`] of the same text goes first.
+    /// A string prefix, like nginx's prefix location. A [`Matcher::Prefix`] with the same text takes precedence.
     TextPrefix(String),
-    /// And the length of the longest prefix that it goes before.
+    /// A regular expression, and its rank: the length of the longest prefix that it takes precedence over.
     Pattern(Pattern, usize),
-    /// The first expression but not the second, ranked like [`Test::Pattern`].
+    /// Matches the first expression but not the second. Ranked like [`Matcher::Pattern`].
     Except(Pattern, Pattern, usize),
-    /// Any text with this beginning, in either case, ranked like [`Test::Pattern`].
+    /// A case-insensitive string prefix. Ranked like [`Matcher::Pattern`].
     Begins(String, usize),
-    /// Whatever nothing else has taken.
+    /// The fallback when nothing else matches.
     Rest,
 }
 
 impl Test {
-    /// Expressions are also tried on the `alternatives`, other spellings of `value`.
+    /// Returns whether `value` matches. Expressions are also tried on `alternatives`, the other encodings of `value`.
     fn passes(&self, value: &str, alternatives: &[Vec<u8>]) -> bool {
         let matches = |pattern: &Pattern| {
             pattern.0.is_match(value.as_bytes()) || alternatives.iter().any(|other| pattern.0.is_match(other))
@@ -146,10 +147,10 @@ impl Test {
     }
 }
 
-/// Which requests go by a rule.
+/// The conditions under which a request is handled by a rule.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Choice {
-    /// Which of [`Web::rules`](super::Web).
+    /// Index into [`GatewayConfig::rules`](super::GatewayConfig).
     pub rule: usize,
     pub(super) path: Test,
     pub(super) method: Option<String>,
@@ -162,7 +163,7 @@ impl Choice {
         Self { rule, path, method: None, headers: Vec::new(), query: Vec::new() }
     }
 
-    /// Returns the bytes that it is reckoned at.
+    /// Returns the estimated memory use in bytes.
     pub(super) fn size(&self) -> usize {
         let size = |test: &Test| if let Test::Pattern(..) = test { PATTERN_SIZE } else { test.length() };
         let others = self.headers.iter().chain(&self.query).map(|(name, test)| name.len() + size(test));
@@ -200,13 +201,13 @@ pub struct Paths {
 }
 
 impl Paths {
-    /// Lists all choices.
+    /// Iterates over all matches.
     pub(super) fn choices(&self) -> impl Iterator<Item = &Choice> {
         let literals = [&self.exact, &self.prefixes, &self.text_prefixes].into_iter().flat_map(BTreeMap::values);
         literals.chain([&self.patterns, &self.rest]).flatten()
     }
 
-    /// Adds a choice behind those of its rank. Returns the rule of one that takes all its requests already.
+    /// Inserts a match after those of equal rank. If an identical one exists, returns its rule instead.
     pub(super) fn add(&mut self, choice: Choice) -> Option<usize> {
         let list = match &choice.path {
             Test::Exact(path) => self.exact.entry(path.clone()).or_default(),

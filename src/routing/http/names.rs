@@ -1,8 +1,8 @@
-//! Decides where a host name in an ExternalName Service or an `auth-url` may lead.
+//! Access control for host names in ExternalName Services and `auth-url` annotations.
 //!
-//! The gateway dials in its own name, which NetworkPolicies and source ranges admit, so a tenant must not choose another
-//! tenant's backend for it. Names of the cluster are resolved here. All others become [`Place::Named`] or
-//! [`Place::Published`], whose addresses the data path checks before it dials.
+//! The gateway connects from its own address, which NetworkPolicies and source ranges admit, so a tenant must not be
+//! able to point it at another tenant's backend. Cluster names are resolved here. All others become
+//! [`BackendAddress::Named`] or [`BackendAddress::Published`], whose addresses the data path checks before dialling.
 
 use std::net::Ipv4Addr;
 
@@ -14,7 +14,7 @@ use crate::routing::reader::{Object, items, text};
 use super::builder::Builder;
 use super::rule::Place;
 
-/// ExternalName Services that are followed in a row.
+/// Maximum length of a chain of ExternalName Services.
 const MAX_ALIASES: usize = 8;
 const DOMAIN: &str = ".cluster.local";
 
@@ -28,10 +28,10 @@ pub(super) enum Purpose {
 }
 
 impl Builder<'_> {
-    /// Resolves a host that an Ingress of `namespace` names.
+    /// Resolves a host named by an Ingress in `namespace`.
     ///
     /// # Errors
-    /// A sentence that says why the host may not be dialled.
+    /// Returns a message explaining why the host may not be dialled.
     pub(super) fn resolve(
         &mut self,
         namespace: &str,
@@ -66,7 +66,7 @@ impl Builder<'_> {
         let short = short.strip_suffix(".svc").unwrap_or(short);
         let is_internal = short != host;
         let labels: Vec<_> = short.split('.').collect();
-        // A name of the LAN can look like a short one of the cluster: `nas.lan`, with a Service `nas` in a namespace `lan`.
+        // A LAN name can look like a short cluster name: `nas.lan` could be Service `nas` in namespace `lan`.
         let is_short_name = |name: &str, namespace: &str| {
             self.reader.get(&kinds::SERVICE, namespace, name).is_some_and(|service| {
                 let spec = service.value()["spec"].take();
@@ -80,7 +80,7 @@ impl Builder<'_> {
             {
                 Ok(Some((Key::new(&kinds::SERVICE, namespace, name), format!("{short}.svc{DOMAIN}"))))
             }
-            _ if is_internal => Err(format!("{host} is in the cluster's domain, and names no Service")),
+            _ if is_internal => Err(format!("{host} is in the cluster domain but does not name a Service")),
             _ => Ok(None),
         }
     }
@@ -90,7 +90,7 @@ impl Builder<'_> {
         let find = || {
             let address = address.to_string();
             let mut services = reader.any(&kinds::SERVICE).list(&kinds::SERVICE, None);
-            // Searching the text first spares parsing every Service.
+            // A substring search first avoids parsing every Service.
             let found = services.find(|service| {
                 str::from_utf8(&service.json).is_ok_and(|json| json.contains(&address))
                     && service.value()["spec"]["clusterIP"] == address
@@ -130,7 +130,7 @@ impl Builder<'_> {
         })
     }
 
-    /// Refuses early what the data path would refuse at the first request, as far as an address is written out.
+    /// Rejects IP literals early that the data path would reject on the first request.
     fn outside(&mut self, host: String, port: u16, purpose: Purpose) -> Result<Place, String> {
         if let Ok(address) = host.parse::<Ipv4Addr>() {
             let is_node = self.members().iter().any(|member| member.address == address);

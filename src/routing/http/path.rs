@@ -1,4 +1,4 @@
-//! Paths: how they are normalized before matching, and how they are rewritten.
+//! Path normalization and rewriting.
 
 use std::borrow::Cow;
 
@@ -6,8 +6,8 @@ use super::matching::{Choice, Pattern, Test};
 use super::rule::NewPath;
 use super::spelling::{canonical, decode, encode, is_unescaped};
 
-/// Returns a path as a server behind the gateway may understand it: without needless escapes or doubled slashes, by which a
-/// request would pass the guard of `/admin`. `None` if it has `.` or `..` as a segment, about which servers disagree.
+/// Normalizes a path the way a backend might: decodes unnecessary escapes and collapses repeated slashes, which could
+/// otherwise bypass a guard on `/admin`. Returns `None` for `.` or `..` segments, on which servers disagree.
 pub fn plain(path: &str) -> Option<Cow<'_, str>> {
     if !path.as_bytes().windows(2).any(|pair| matches!(pair, [b'%', _] | [b'/', b'/' | b'.'])) {
         return Some(Cow::Borrowed(path));
@@ -17,7 +17,7 @@ pub fn plain(path: &str) -> Option<Cow<'_, str>> {
     (!climbs).then_some(Cow::Owned(plain))
 }
 
-/// Lists the letters of a path's [`plain`] spelling, each with what follows it as it came.
+/// Iterates over the characters of the [`normalize`]d path, each with the unmodified remainder that follows it.
 fn letters(mut rest: &str) -> impl Iterator<Item = (char, &str)> {
     let all = std::iter::from_fn(move || {
         let next = rest.chars().next()?;
@@ -33,20 +33,20 @@ fn letters(mut rest: &str) -> impl Iterator<Item = (char, &str)> {
     all.filter(move |(letter, _)| last.replace(*letter) != Some('/') || *letter != '/')
 }
 
-/// Makes the test for a path in a manifest.
+/// Builds the matcher for a path from a manifest.
 pub(super) fn test(path: &str, exact: bool) -> Result<Test, String> {
     let plain = plain(path).filter(|path| path.starts_with('/'));
-    let plain = plain.ok_or_else(|| format!("the path {path:?} must begin with / and have no . or .. in it"))?;
+    let plain = plain.ok_or_else(|| format!("the path {path:?} must start with / and contain no . or .. segments"))?;
     let path = canonical(&plain);
     Ok(if exact { Test::Exact(path.into()) } else { Test::Prefix(path.trim_end_matches('/').into()) })
 }
 
 impl Choice {
-    /// Returns what becomes of a path that it has taken, given as the client has spelt it.
+    /// Rewrites a matched `path`, given as the client sent it.
     pub fn rewritten(&self, path: &str, new: &NewPath) -> String {
         let is_url = new.is_url();
         let new = match (new, &self.path) {
-            // What follows the prefix keeps its escapes: to many servers `a%2Fb` is one name, and `a/b` two.
+            // The suffix keeps its escapes: many servers treat `a%2Fb` as one segment and `a/b` as two.
             (NewPath::Prefix(new), Test::Prefix(old)) => {
                 match letters(path).filter(|(letter, _)| *letter == '/').nth(old.matches('/').count()) {
                     Some((_, rest)) => [new.trim_end_matches('/'), "/", rest].concat(),
@@ -64,18 +64,18 @@ impl Choice {
 }
 
 impl NewPath {
-    /// Tells whether it is a `rewrite-target` with a scheme, which nginx answers with a redirect.
+    /// Returns whether this is a `rewrite-target` with a scheme, which nginx turns into a redirect.
     pub fn is_url(&self) -> bool {
         matches!(self, Self::Groups(target) if target.starts_with("http://") || target.starts_with("https://"))
     }
 
-    /// Tells whether it is a `rewrite-target` that ends in `?`, by which nginx drops the client's query.
+    /// Returns whether this is a `rewrite-target` ending in `?`, which makes nginx drop the client's query.
     pub fn drops_query(&self) -> bool {
         matches!(self, Self::Groups(target) if target.ends_with('?'))
     }
 }
 
-/// Returns what the groups of an expression match, in the client's spelling if the expression matches that.
+/// Returns the capture groups, in the client's encoding if the expression matches that.
 fn groups(pattern: &Pattern, path: &str) -> Vec<String> {
     let capture = |text: &[u8], spell: fn(&[u8]) -> String| -> Option<Vec<String>> {
         let all = pattern.0.captures(text)?;
@@ -88,14 +88,14 @@ fn groups(pattern: &Pattern, path: &str) -> Vec<String> {
         .unwrap_or_default()
 }
 
-/// Puts what the groups of an expression have matched in the place of `$1` to `$9`.
+/// Replaces `$1` to `$9` in `template` with the capture groups.
 fn filled(template: &str, groups: &[String]) -> String {
     let mut pieces = template.strip_suffix('?').unwrap_or(template).split('$');
     let group = |n: usize| groups.get(n).map_or("", String::as_str);
     let mut new = pieces.next().unwrap_or_default().to_owned();
     for piece in pieces {
         match piece.get(..1).and_then(|digit| digit.parse().ok()) {
-            // Unescaped, a path could add parameters to the query.
+            // Escape the capture, or a path could inject query parameters.
             Some(n) if new.contains('?') => {
                 new.extend([&group(n).replace('&', "%26").replace('+', "%2B"), &piece[1..]]);
             }

@@ -1,4 +1,4 @@
-//! Attaches routes to the listeners that they name and that take them.
+//! Attachment of routes to the listeners that they reference and that allow them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use super::gateways::{Gateway, Listener};
 use super::matching::intersection;
 use super::rules;
 
-/// Where in their list the Gateways are.
+/// Index of each Gateway in the list of Gateways.
 type Names = BTreeMap<Key, usize>;
 
 pub(super) fn attach(builder: &mut Builder, gateways: &mut [Gateway]) {
@@ -100,10 +100,10 @@ fn listeners(reader: &Reader, gateway: &Gateway, route: &Object, to: &Value) -> 
     keep("NoMatchingParent", "has this name and port", &|l| {
         fits(&to["sectionName"], &l.spec["name"]) && fits(&to["port"], &l.spec["port"])
     })?;
-    keep("NotAllowedByListeners", "takes routes of this kind and namespace", &|l| {
+    keep("NotAllowedByListeners", "allows routes of this kind and namespace", &|l| {
         l.allows(reader, gateway.object.namespace(), route)
     })?;
-    keep("NoMatchingListenerHostname", "is for one of these hostnames", &|l| !hosts(l, route).is_empty())?;
+    keep("NoMatchingListenerHostname", "matches these hostnames", &|l| !hosts(l, route).is_empty())?;
     Ok(left)
 }
 

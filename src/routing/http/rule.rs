@@ -1,4 +1,4 @@
-//! What is done with a request that has found its route.
+//! Compiled rules: the filters, backends and timeouts applied to a matched request.
 
 use std::time::Duration;
 
@@ -7,179 +7,179 @@ use serde::{Deserialize, Serialize};
 
 use crate::routing::routes::Listen;
 
-/// The nginx variables that the gateway fills into URLs.
+/// The nginx variables that the gateway substitutes in URLs.
 pub const VARIABLES: [&str; 6] =
     ["scheme", "host", "http_host", "request_method", "request_uri", "escaped_request_uri"];
 
 /// A rule of a route, or a path of an Ingress.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rule {
-    /// The object that it is of, for the log.
+    /// The object that defines the rule, for logging.
     pub source: String,
-    /// In order.
+    /// Filters, applied in order.
     pub filters: Vec<Filter>,
-    /// Where requests go.
+    /// The backends among which requests are split.
     pub shares: Vec<Share>,
-    /// How long it may take until the answer is whole.
+    /// Timeout for the whole request, until the response is complete.
     pub whole: Option<Duration>,
-    /// The same for one try.
+    /// Timeout for a single attempt.
     pub attempt: Option<Duration>,
-    /// How long a pod may be silent.
+    /// Maximum time for which a backend may send nothing.
     pub silence: Option<Duration>,
-    /// How long it may take to connect to one.
+    /// Timeout for connecting to a backend.
     pub connect: Option<Duration>,
-    /// How often a request is tried again, if the route says.
+    /// Maximum number of retries, if the route sets one.
     pub retries: Option<u32>,
-    /// After which answers it is too.
+    /// Response status codes that also trigger a retry.
     pub retry_codes: Vec<u16>,
-    /// After how long.
+    /// Delay before a retry.
     pub backoff: Option<Duration>,
 }
 
-/// A backend's part of a rule's requests.
+/// A backend of a rule, with its share of the requests.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Share {
-    /// Of the sum of all.
+    /// Weight relative to the sum of all weights in the rule.
     pub weight: u32,
-    /// Whom they go to, or the status that they are answered with.
+    /// The upstream, or the status code to respond with instead.
     pub to: Result<Upstream, u16>,
-    /// After the rule's.
+    /// Filters applied after those of the rule.
     pub filters: Vec<Filter>,
 }
 
-/// Picks a share by its weight and a random number.
+/// Picks a backend by weight, using the random number `random`.
 pub fn draw(shares: &[Share], lot: u64) -> Option<&Share> {
     let mut left = lot.checked_rem(shares.iter().map(|share| u64::from(share.weight)).sum())?;
     shares.iter().find(|share| left.checked_sub(share.weight.into()).map(|rest| left = rest).is_none())
 }
 
-/// A backend, and how it is spoken to.
+/// A backend and the protocol used to reach it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Upstream {
-    /// Where it is.
+    /// The backend's address.
     pub place: Place,
-    /// By HTTP/2.
+    /// Whether to use HTTP/2.
     pub h2: bool,
-    /// By TLS.
+    /// TLS settings, or `None` for plaintext.
     pub tls: Option<Box<Trust>>,
 }
 
-/// Where a backend is.
+/// The address of a backend.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Place {
-    /// At the endpoints that the routes have for this.
+    /// The endpoints that the routes list for this Service port.
     Service(Listen),
-    /// At a host and port outside the cluster. The data path refuses addresses of pods, Services and nodes.
+    /// A host and port outside the cluster. The data path rejects addresses of pods, Services and nodes.
     Named(String, u16),
-    /// As [`Place::Named`], or at one of the gateway's own ports.
+    /// Like [`BackendAddress::Named`], but the gateway's own ports are allowed too.
     Published(String, u16),
-    /// At a full name in the cluster's DNS, which the rule's namespace is allowed to use, and a port.
+    /// A fully qualified cluster DNS name that the rule's namespace may use, and a port.
     Cluster(String, u16),
 }
 
-/// Whom a backend has to prove to be.
+/// Requirements for a backend's TLS certificate.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Trust {
-    /// The name that is asked for.
+    /// The server name sent with SNI.
     pub name: String,
-    /// Hosts and URIs of which its certificate must have one; if empty, the name.
+    /// Subject alternative names (hosts or URIs) of which the certificate must have one. If empty, `name` is required.
     pub others: Vec<String>,
-    /// Who must have signed.
+    /// The trusted CAs.
     pub roots: Roots,
 }
 
-/// Who is believed.
+/// The CAs trusted for a backend's certificate.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Roots {
-    /// Anybody.
+    /// No verification.
     Any,
-    /// Whom the host believes.
+    /// The host's trust store.
     System,
-    /// Which of [`Web::authorities`](super::Web).
+    /// A key into [`GatewayConfig::authorities`](super::GatewayConfig).
     Given(String),
 }
 
-/// One step on a request's way.
+/// A processing step applied to a request or its response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Filter {
-    /// Changes the request's headers.
+    /// Modifies request headers.
     Request(Edit),
-    /// Changes the answer's.
+    /// Modifies response headers.
     Response(Edit),
-    /// Sends the client elsewhere.
+    /// Redirects to a modified request URL.
     Redirect(Redirect),
-    /// Sends the client to a URL, with this status.
+    /// Redirects to a fixed URL with this status code.
     Location(String, u16),
-    /// Sends a client without TLS to HTTPS.
+    /// Redirects plaintext requests to HTTPS.
     Secure,
-    /// Changes the host.
+    /// Rewrites the host.
     Host(String),
-    /// Changes the path.
+    /// Rewrites the path.
     Path(NewPath),
-    /// Sends a copy of so many in so many requests.
+    /// Mirrors a fraction (numerator, denominator) of the requests to an upstream.
     Mirror(Upstream, u32, u32),
-    /// Answers browsers' questions about other origins.
+    /// Handles CORS requests.
     Cors(Cors),
-    /// Refuses all other clients.
+    /// Rejects clients outside these ranges.
     Allow(Vec<Ipv4Net>),
-    /// Refuses these.
+    /// Rejects clients within these ranges.
     Deny(Vec<Ipv4Net>),
-    /// Refuses bodies of more bytes.
+    /// Rejects bodies larger than this many bytes.
     BodyLimit(u64),
-    /// Asks another server first.
+    /// Asks an external auth server first.
     Auth(Auth),
-    /// Answers with this status.
+    /// Responds with this status code.
     Fail(u16),
 }
 
 impl Filter {
-    /// Tells whether it decides who may pass.
+    /// Returns whether the filter restricts access.
     pub(super) fn is_guard(&self) -> bool {
         matches!(self, Self::Allow(_) | Self::Deny(_) | Self::Auth(_) | Self::Fail(_))
     }
 }
 
-/// Changes of headers.
+/// Header modifications.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Edit {
-    /// In the place of any there are.
+    /// Headers that replace any existing values.
     pub set: Vec<(String, String)>,
-    /// Beside them.
+    /// Headers appended to existing values.
     pub add: Vec<(String, String)>,
-    /// Names.
+    /// Names of headers to remove.
     pub remove: Vec<String>,
 }
 
-/// What differs from the URL that was asked for.
+/// A redirect, given as the parts that differ from the request URL.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Redirect {
-    /// `http` or `https`; brings its own port.
+    /// `http` or `https`. Implies that scheme's default port.
     pub scheme: Option<String>,
-    /// The host.
+    /// The new host.
     pub host: Option<String>,
-    /// The port.
+    /// The new port.
     pub port: Option<u16>,
-    /// The path.
+    /// The path rewrite.
     pub path: Option<NewPath>,
-    /// The answer's status.
+    /// The response status code.
     pub status: u16,
 }
 
-/// How a path is changed.
+/// A path rewrite.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NewPath {
-    /// All of it.
+    /// Replaces the whole path.
     Whole(String),
-    /// The prefix that has matched.
+    /// Replaces the matched prefix.
     Prefix(String),
-    /// All of it, with `$1` for what the expression's first group has matched.
+    /// Replaces the whole path with a template in which `$1` to `$9` are capture groups.
     Groups(String),
 }
 
-/// Cross-origin resource sharing. Lists are as in the headers; `*` allows what is asked for.
+/// Cross-origin resource sharing settings. Lists are formatted as in the headers; `*` allows whatever is requested.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cors {
-    /// A star in one stands for any labels.
+    /// Allowed origins. A `*` matches any number of labels.
     pub origins: Vec<String>,
     /// `Access-Control-Allow-Methods`.
     pub methods: String,
@@ -194,7 +194,7 @@ pub struct Cors {
 }
 
 impl Cors {
-    /// Tells whether pages of an origin may ask.
+    /// Returns whether `origin` is allowed.
     pub fn allows(&self, origin: &str) -> bool {
         self.origins.iter().any(|allowed| match allowed.split_once('*') {
             Some((before, after)) => origin.strip_prefix(before).is_some_and(|rest| rest.ends_with(after)),
@@ -203,17 +203,17 @@ impl Cors {
     }
 }
 
-/// Who says whether a request may pass.
+/// External authentication, as configured by `auth-url`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Auth {
-    /// The server.
+    /// The auth server.
     pub to: Upstream,
-    /// The `Host` that it is asked for.
+    /// The `Host` header sent to the auth server.
     pub host: String,
-    /// Path and query, which may name variables of nginx.
+    /// Path and query, which may contain nginx variables.
     pub path: String,
-    /// Where clients are sent whom it answers 401; may name them too.
+    /// Redirect target when the auth server responds with 401. May contain nginx variables.
     pub sign_in: Option<String>,
-    /// Headers of its answer that go to the backend.
+    /// Headers copied from the auth response to the backend request.
     pub headers: Vec<String>,
 }

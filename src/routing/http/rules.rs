@@ -1,4 +1,4 @@
-//! The rules of the Gateway API's routes: matches, filters, backends.
+//! Compilation of Gateway API route rules: matches, filters and backends.
 
 use serde_json::Value;
 
@@ -12,14 +12,14 @@ use super::rule::{Cors, Edit, Filter, NewPath, Redirect, Rule, Share, Upstream};
 use super::spelling::canonical_expression;
 use super::{guards, path};
 
-/// However often a route wants a request repeated.
+/// Upper bound on a route's `retry.attempts`.
 const MOST_RETRIES: u32 = 10;
-/// The filter types that are applied. Any other may be a guard.
+/// The supported filter types. Any other type may be a guard.
 const FILTERS: [&str; 6] =
     ["CORS", "RequestHeaderModifier", "RequestMirror", "RequestRedirect", "ResponseHeaderModifier", "URLRewrite"];
 
-/// Returns a route's choices or what cannot be understood of it, and whether all that it refers to is there. Each choice will be
-/// kept in so many `copies`.
+/// Returns a route's matches or the reason that it is invalid, and whether all its references resolve. Each match will
+/// be stored `copies` times, which counts against the size limit.
 pub(super) fn compile(
     builder: &mut Builder,
     route: &Object,
@@ -36,7 +36,7 @@ pub(super) fn compile(
             let choice = choice(route.entry.key.kind.kind, rule, wanted)?;
             room = room
                 .checked_sub(choice.size())
-                .ok_or("it has too many matches for its hostnames and listeners: split it")?;
+                .ok_or("the route has too many matches for its hostnames and listeners; split it")?;
             choices.push(choice);
         }
         Ok::<_, String>(())
@@ -48,8 +48,8 @@ pub(super) fn compile(
     (read.map(|()| choices), resolved)
 }
 
-/// Returns choices that answer 503 to whatever the guarded rules of a rejected route might have matched. A rule without
-/// backends and filters counts as guarded: that is how a route blocks a path.
+/// Returns matches that respond with 503 to everything that the guarded rules of a rejected route might have matched. A
+/// rule without backends or filters counts as guarded, because that is how a route blocks a path.
 pub(super) fn close_guarded(builder: &mut Builder, route: &Object, copies: usize, why: &str) -> Vec<Choice> {
     let is_unknown = |holder: &Value| items(&holder["filters"]).any(|filter| !FILTERS.contains(&text(&filter["type"])));
     let is_annotated = guards::of(&route.value).next().is_some();
@@ -98,7 +98,7 @@ fn choice(kind: &str, rule: usize, wanted: &Value) -> Result<Choice, String> {
     })
 }
 
-/// A call of gRPC has the path `/service/method`.
+/// Builds the path matcher for a gRPC method. gRPC calls use the path `/service/method`.
 fn procedure(wanted: &Value) -> Result<Test, String> {
     let pattern = |service: Option<&str>, method: Option<&str>| {
         let whole = format!("/(?:{})/(?:{})", service.unwrap_or("[^/]+"), method.unwrap_or("[^/]+"));
@@ -112,7 +112,7 @@ fn procedure(wanted: &Value) -> Result<Test, String> {
     }
 }
 
-/// Of two with the same name the first counts.
+/// Builds header or query matchers. If a name occurs twice, the first entry wins.
 fn tests(list: &Value, spelt: fn(&str) -> String) -> Result<Vec<(String, Test)>, String> {
     let mut tests: Vec<(String, Test)> = Vec::new();
     for item in items(list) {
@@ -133,7 +133,7 @@ struct Reading<'a, 'b> {
     route: &'a Object,
     gateways: &'a [&'a Object],
     resolved: Result<(), Refusal>,
-    /// The message about the last guard that was not applied.
+    /// Message about the last guard that could not be applied.
     unguarded: Option<String>,
 }
 
@@ -161,7 +161,7 @@ impl Reading<'_, '_> {
         Ok(rule)
     }
 
-    /// Returns a backend, or the status that its requests get.
+    /// Returns the upstream, or the status code to respond with if it cannot be resolved.
     fn backend(&mut self, to: &Value) -> Result<Upstream, u16> {
         self.backends.of_route(self.route, to, self.gateways).map_err(|(reason, why)| {
             let is_guard = reason == "Unguarded";
@@ -178,7 +178,7 @@ impl Reading<'_, '_> {
         for spec in items(&holder["filters"]) {
             let kind = text(&spec["type"]);
             let body = spec.as_object().into_iter().flatten().find(|(name, _)| name.eq_ignore_ascii_case(kind));
-            let (_, body) = body.ok_or_else(|| format!("a filter of the type {kind} lacks the field of that name"))?;
+            let (_, body) = body.ok_or_else(|| format!("a filter of type {kind} lacks the corresponding field"))?;
             let word = |name: &str| body[name].as_str().map(str::to_owned);
             match kind {
                 "RequestHeaderModifier" => filters.push(Filter::Request(edit(body)?)),
@@ -200,10 +200,10 @@ impl Reading<'_, '_> {
                 }
                 "CORS" => filters.push(Filter::Cors(cors(body))),
                 _ => {
-                    // It may be what keeps strangers out.
-                    self.resolved = Err(("InvalidKind", format!("filters of the type {kind} are not supported")));
+                    // An unknown filter may be access control, so fail closed.
+                    self.resolved = Err(("InvalidKind", format!("filters of type {kind} are not supported")));
                     self.unguarded =
-                        Some(format!("a rule answers 503, since its filter of the type {kind} cannot be applied"));
+                        Some(format!("a rule answers 503, since its filter of type {kind} cannot be applied"));
                     filters.push(Filter::Fail(503));
                 }
             }
@@ -215,7 +215,7 @@ impl Reading<'_, '_> {
 fn edit(body: &Value) -> Result<Edit, String> {
     let pair = |item: &Value| {
         let (name, value) = (text(&item["name"]).to_ascii_lowercase(), text(&item["value"]));
-        // By those a route could make one request look like two to a pod.
+        // These would allow request smuggling.
         if matches!(&*name, "content-length" | "transfer-encoding") || value.contains(char::is_control) {
             return Err(format!("the header {name} cannot be set to {value:?}"));
         }

@@ -44,7 +44,7 @@ fn route(name: &str, spec: &str) -> Value {
     thing("HTTPRoute", name, &format!("parentRefs: [{{name: door}}], {spec}"))
 }
 
-/// The name of the object that gets a request at port 80, or the status.
+/// Returns the name of the object that serves a request on port 80, or the error status.
 fn taker(view: &Snapshot, greeted: Option<&str>, host: &str, target: &str) -> String {
     let web: Web = serde_json::from_value(json!(Reader::track(view, Web::of).0)).unwrap();
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
@@ -60,7 +60,7 @@ fn taker(view: &Snapshot, greeted: Option<&str>, host: &str, target: &str) -> St
     )
 }
 
-/// The reasons of the conditions that do not hold.
+/// Returns the reasons of all false conditions.
 fn faults(status: &Value) -> String {
     assert!(status["conditions"][0].is_object(), "{status}");
     let failed = items(&status["conditions"]).filter(|c| c["status"] == "False" && c["type"] != "Conflicted");
@@ -191,7 +191,7 @@ fn ingresses_share_hosts_and_the_first_has_a_path() {
     let rest = thing("Ingress", "rest", &format!("defaultBackend: {backend}"));
     let mut view =
         cluster([ingress("a", "a.test", "/x"), ingress("b", "a.test", "/x/"), ingress("wild", "*.example", "/"), rest]);
-    assert_eq!(settle(&mut view, 0), ["b: Ingress shop/a has the same match for the host a.test, and goes first"]);
+    assert_eq!(settle(&mut view, 0), ["b: Ingress shop/a has the same match for host a.test and takes precedence"]);
     let asked = [("a.test", "/x/y"), ("a.test", "/xy"), ("a.example", "/"), ("a.b.example", "/")];
     assert_eq!(asked.map(|(host, path)| taker(&view, None, host, path)), ["a", "rest", "wild", "rest"]);
 }
@@ -225,7 +225,7 @@ fn no_object_takes_all_memory() {
         ingress["metadata"]["annotations"] = json!({format!("nginx.ingress.kubernetes.io/{name}"): value});
         assert_eq!(
             settle(&mut cluster([ingress]), 0),
-            vec!["i: it has too many paths and is not served: split it"; told]
+            vec!["i: the Ingress has too many paths and is not served; split it"; told]
         );
     }
 }

@@ -1,4 +1,4 @@
-//! What the gateway serves where.
+//! The compiled gateway configuration and its lookups.
 
 use std::collections::BTreeMap;
 
@@ -11,70 +11,71 @@ use super::matching::{Asked, Choice, Hosts, Paths};
 use super::pairs::Pair;
 use super::rule::{Place, Rule};
 
-/// The gateway's whole configuration.
+/// The complete configuration of the gateway.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Web {
-    /// Where it listens, sorted.
+    /// The ports on which the gateway listens, sorted by address.
     pub entrances: Vec<(Listen, Entrance)>,
-    /// What [`Choice`]s lead to.
+    /// All rules, indexed by [`RouteMatch::rule`].
     pub rules: Vec<Rule>,
-    /// By `namespace/name` of their Secrets.
+    /// Certificates, by the `namespace/name` of their Secret.
     pub certificates: BTreeMap<String, Pair>,
-    /// Whom backends must be signed by, in PEM, by its hash. Kept once: a bundle is large, and many rules may name it.
+    /// PEM CA bundles for verifying backends, by hash. Deduplicated, because a bundle is large and many rules may use
+    /// it.
     pub authorities: BTreeMap<String, String>,
-    /// What an ACME server is to be told, by host.
+    /// ACME key authorizations, by host.
     pub challenges: BTreeMap<String, String>,
 }
 
-/// One port.
+/// The configuration of one listening port.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entrance {
-    /// Whether clients begin with TLS.
+    /// Whether connections start with a TLS handshake.
     pub tls: bool,
-    /// By the name that clients ask for.
+    /// Sites by host name.
     pub sites: Hosts<Site>,
 }
 
-/// A Gateway's listener, or a host of Ingresses.
+/// A Gateway listener or an Ingress host.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Site {
-    /// What is done with a connection.
+    /// The handling of connections.
     pub mode: Mode,
-    /// A listener keeps its requests to itself. What an Ingress has no rule for goes on to less specific hosts.
+    /// Whether unmatched requests stop here, as for listeners. For Ingresses they fall through to less specific hosts.
     pub isolated: bool,
-    /// Which of [`Web::certificates`] it has.
+    /// Keys into [`GatewayConfig::certificates`].
     pub certificates: Vec<String>,
-    /// Whether it shows a self-signed certificate when neither it nor a less specific site has one.
+    /// Whether to present a self-signed certificate if neither this site nor a less specific one has any.
     #[serde(default)]
     pub default_certificate: bool,
-    /// Its routes. Streams have theirs at the root.
+    /// Routes by host. Stream routes are stored as the fallback match.
     pub hosts: Hosts<Paths>,
 }
 
-/// What is done with a connection.
+/// The handling of a connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Mode {
-    /// Its requests are read.
+    /// Parsed as HTTP.
     #[default]
     Http,
-    /// It is handed on as it is.
+    /// Forwarded unchanged.
     Pass,
-    /// It is handed on without its TLS.
+    /// Forwarded after terminating TLS.
     Terminate,
 }
 
 impl Web {
-    /// Computes it.
+    /// Compiles the configuration from the cluster state.
     pub fn of(reader: &Reader) -> Self {
         super::compile(reader).0
     }
 
-    /// Finds what is served at a place.
+    /// Returns the configuration of the port at `listen`.
     pub fn entrance(&self, listen: Listen) -> Option<&Entrance> {
         self.entrances.binary_search_by_key(&listen, |(at, _)| *at).ok().map(|found| &self.entrances[found].1)
     }
 
-    /// Lists the Services that the rules of an entrance lead to; one may come twice.
+    /// Iterates over the Services that a port's rules lead to, possibly with duplicates.
     pub fn services<'a>(&'a self, entrance: &'a Entrance) -> impl Iterator<Item = Listen> {
         let choices = entrance.sites.0.values().flat_map(|site| site.hosts.0.values()).flat_map(Paths::choices);
         choices.flat_map(|choice| &self.rules[choice.rule].shares).filter_map(|share| {
@@ -82,7 +83,7 @@ impl Web {
         })
     }
 
-    /// Finds the rule for a stream to a place, whose client has asked for `name` or for none.
+    /// Finds the rule for a stream to `listen`. `name` is the SNI name, or empty if there is none.
     pub fn stream(&self, listen: Listen, name: &str) -> Option<&Rule> {
         let site = self.entrance(listen)?.sites(name).next().filter(|site| site.mode != Mode::Http)?;
         site.hosts.find(name).find_map(|(_, paths)| paths.root()).map(|choice| &self.rules[choice.rule])
@@ -90,22 +91,23 @@ impl Web {
 }
 
 impl Entrance {
-    /// Lists the sites for a name, the most specific first. An Ingress's wildcard stands for one label, a listener's for many.
+    /// Iterates over the sites for `name`, most specific first. An Ingress wildcard matches one label, a listener
+    /// wildcard many.
     pub fn sites<'a>(&'a self, name: &str) -> impl Iterator<Item = &'a Site> {
         self.sites.find(name).filter(|(labels, site)| site.isolated || *labels <= 1).map(|(_, site)| site)
     }
 
-    /// Tells whether any of its sites is for requests, and not for streams.
+    /// Returns whether any site serves HTTP rather than streams.
     pub fn speaks_http(&self) -> bool {
         self.sites.0.values().any(|site| site.mode == Mode::Http)
     }
 
-    /// Finds what a request is for. `greeted`: the name that its connection was made for by TLS.
+    /// Finds the match for a request. `sni` is the server name of its TLS connection.
     ///
     /// # Errors
-    /// The status to answer with.
+    /// Returns the status code to respond with.
     pub fn choose(&self, greeted: Option<&str>, host: &str, path: &str, asked: &impl Asked) -> Result<&Choice, u16> {
-        // Browsers use one connection for all names of its certificate, and make another when they are told so.
+        // Browsers reuse a connection for all names in its certificate, and open a new one on a 421.
         if let Some((name, site)) =
             greeted.filter(|name| *name != host).and_then(|name| Some((name, self.sites(host).next()?)))
             && site.isolated

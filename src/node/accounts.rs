@@ -1,4 +1,5 @@
-//! Whose name a new pod acts in, and the credentials it is given for that: what upstream's ServiceAccount admission does.
+//! ServiceAccount admission: assigns a new pod its service account and mounts the credentials, as upstream's admission
+//! plugin does.
 
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -11,22 +12,22 @@ use crate::time::Now;
 
 use super::Node;
 
-/// Where containers find their credentials.
+/// Mount path of the credentials in containers.
 const MOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
-/// How the names of volumes with them begin.
+/// Name prefix of the projected credentials volume.
 const VOLUME: &str = "kube-api-access-";
-/// How long a pod's tokens live, as upstream has it. They are renewed long before.
+/// Lifetime of a pod's token in seconds, the same as upstream. Tokens are renewed well before they expire.
 const LIFE: i64 = 3607;
-/// The account of pods that name none.
+/// The service account of pods that specify none.
 const DEFAULT: &str = "default";
-/// Marks a pod of a kubelet's own files.
+/// Annotation that marks the mirror pod of a static pod.
 const MIRROR: &str = "kubernetes.io/config.mirror";
 
 impl Node {
-    /// Completes a new pod: its account, that account's pull secrets, its credentials.
+    /// Adds the service account, its image pull secrets and its credentials to a new pod.
     ///
     /// # Errors
-    /// [`Rejected::Forbidden`] if it names an account that is not there.
+    /// [`Rejected::Forbidden`] if the pod names a service account that does not exist.
     pub(super) fn with_credentials(&self, now: Now, change: Change) -> Result<Change, Rejected> {
         match change {
             Change::Create { key, object } if *key.kind == kinds::POD && self.may_use(Feature::ServiceAccounts) => {
@@ -46,7 +47,7 @@ fn completed(view: &Snapshot, key: &Key, mut pod: Value, seed: i64) -> Result<Va
     let account = Key::new(&kinds::SERVICE_ACCOUNT, key.namespace.as_str(), name.as_str());
     let account = match view.get(&account) {
         Some(entry) => entry.value(),
-        // The leader makes it for every namespace, soon: the kubelet waits for it.
+        // The leader soon creates it in every namespace, and the kubelet waits for it.
         None if name == DEFAULT => Value::Null,
         None => {
             let home = &key.namespace;
@@ -68,7 +69,7 @@ fn completed(view: &Snapshot, key: &Key, mut pod: Value, seed: i64) -> Result<Va
     Ok(pod)
 }
 
-/// Mounts the credentials in every container that has nothing mounted there.
+/// Mounts the credentials in every container that has no mount at that path.
 fn mount(spec: &mut Value, key: &Key, seed: i64) {
     let known = spec["volumes"].as_array().into_iter().flatten();
     let known = known.filter_map(|volume| volume["name"].as_str()).find(|name| name.starts_with(VOLUME));
@@ -76,7 +77,7 @@ fn mount(spec: &mut Value, key: &Key, seed: i64) {
     let is_new = known.is_none();
     let mut needed = false;
     for list in ["initContainers", "containers"] {
-        // To index what is not there would make it.
+        // Indexing mutably would insert a missing list.
         for container in spec.get_mut(list).and_then(Value::as_array_mut).into_iter().flatten() {
             let mounts = container["volumeMounts"].as_array().cloned().unwrap_or_default();
             if mounts.iter().any(|mount| mount["mountPath"] == MOUNT) {
@@ -144,7 +145,7 @@ mod tests {
     fn every_container_gets_the_credentials_of_the_default_account() {
         let spec = json!({"initContainers": [{"name": "i"}], "containers": [{"name": "a"}, {"name": "b",
             "volumeMounts": [{"name": "own", "mountPath": MOUNT}]}]});
-        // Also where the account is not there yet.
+        // Also when the account does not exist yet.
         let spec = made(&Value::Null, &spec).unwrap();
         let name = spec["volumes"][0]["name"].as_str().unwrap();
         assert!(name.starts_with(VOLUME) && name.len() == VOLUME.len() + write::SUFFIX_LENGTH, "{name}");
@@ -187,7 +188,7 @@ mod tests {
     fn an_account_that_is_not_there_is_named() {
         let Err(Rejected::Forbidden { message, .. }) = made(&Value::Null, &json!({"serviceAccountName": "robot"}))
         else {
-            panic!("nobody acts in a name that is not there");
+            panic!("a pod with a missing service account must be rejected");
         };
         assert_eq!(message, "error looking up service account shop/robot: serviceaccount \"robot\" not found");
     }

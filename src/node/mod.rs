@@ -1,30 +1,30 @@
-//! All pure rooms as one machine: `handle(now, input) -> outputs`. It dispatches, it does not decide.
+//! The node state machine: all sans-IO modules behind one `handle(now, input) -> outputs`. It only dispatches; the
+//! modules make the decisions.
 //!
 //! ```text
-//! input -> store / kubelet -> settle: visible changes wake controllers, scheduler, kubelet, routing, whose wishes
-//!          are committed in turn, until nothing is left to do now -> outputs
+//! input -> store / kubelet -> settle: visible changes wake the controllers, scheduler, kubelet and routing, whose
+//!          changes are committed in turn, until no work is left for now -> outputs
 //! ```
 //!
-//! Who may touch what:
-//! * `ledger`: the store, who waits for it, and what goes out. It is lent to every part for one call.
-//! * `cluster`: this node among the others: members, gossip, the election, what a majority decides.
-//! * `office`: what a leader does, or a caretaker: controllers, scheduler, run-leases, upkeep.
-//! * `guard`: who gets what: removals, keys, certificates, the rights of workers.
-//! * `host`: what this machine does: kubelet, disk, routes.
+//! The state is split into five parts:
+//! * `ledger`: the store, the callers that wait for it, and the pending outputs. Each part borrows it for one call.
+//! * `cluster`: membership, gossip, the election and the quorum registers.
+//! * `leader`: the tasks of a leader or caretaker: controllers, scheduler, run-leases and maintenance.
+//! * `guard`: trust management: member removal, keys, certificates and the authorization of workers.
+//! * `host`: the local machine: kubelet, disk health and routes.
 //!
-//! Each has its state for itself. What concerns several, such as an election that is won, is a method of [`Node`], which
-//! hands it on.
+//! Each part owns its state. An event that concerns several parts, such as a won election, is a method of [`Node`] that
+//! forwards it to them.
 //!
 //! Invariants:
-//! * *Read your writes*: a snapshot that shows a write is published before the write is answered.
-//! * *Acknowledged is durable*: a request is answered only when its records are on disk.
-//! * *No runaway work*: a key is reconciled again only on a view that holds all changes of its last
-//!   reconcile.
-//! * *One decides*: controllers and scheduler run only while this node is the established leader, or the caretaker of a side
-//!   that hears none.
-//! * *Nothing holds up the loop*: records are merged, keys reconciled and pods placed a slice a turn; while [`Node::is_busy`] or
-//!   [`Node::has_work`], turns follow each other.
-//! * *Durable before told*: peers hear of a write only once it is on this node's disk.
+//! * *Read your writes*: a snapshot that contains a write is published before the write is acknowledged.
+//! * *Acknowledged writes are durable*: a request is answered only when its records are on disk.
+//! * *No runaway work*: a key is reconciled again only on a snapshot that contains all changes of its last reconcile.
+//! * *Single decision maker*: the controllers and the scheduler run only while this node is the established leader, or
+//!   the caretaker (acting leader without a quorum) of a partition that has none.
+//! * *The event loop never stalls*: merging, reconciling and scheduling get a bounded time slice per iteration. While
+//!   [`Node::is_busy`] or [`Node::has_work`] holds, iterations follow each other without a pause.
+//! * *Durable before replicated*: a write is sent to peers only once it is on this node's disk.
 
 pub mod io;
 pub mod message;
@@ -71,11 +71,11 @@ pub use office::classify;
 
 pub use crate::controllers::{Answer, Measured, PodUse, Question, Survey};
 
-/// What a node is told at its start.
+/// Startup configuration of a [`Node`].
 pub struct Config {
     /// This node's name in the cluster.
     pub name: String,
-    /// The host's address, at which the API is served.
+    /// The host address that serves the API.
     pub address: Ipv4Addr,
     /// The API's port.
     pub api_port: u16,
@@ -83,43 +83,46 @@ pub struct Config {
     pub api_address: Ipv4Addr,
     /// This node's pod range.
     pub pod_range: Ipv4Net,
-    /// The cluster.
+    /// The cluster's ID.
     pub cluster: ClusterId,
-    /// What is the same for all its members.
+    /// Settings shared by all members.
     pub settings: ClusterSettings,
-    /// Where other members dial this one, on its address.
+    /// The port on `address` that other members dial.
     pub mesh_port: u16,
-    /// The ballot on this node's disk. Its founder's names it alone as voter; a joiner's is empty.
+    /// The hard state on this node's disk. On the node that created the cluster it starts with that node as the only
+    /// voter; on a joining node it starts empty.
     pub ballot: Ballot,
-    /// The registers on this node's disk: the founder's own membership record, or the table that a joiner was given.
+    /// The quorum registers on this node's disk. Initially the first node's own membership record, or the member table
+    /// received in the join handshake.
     pub registers: Registers,
-    /// How long a horizon takes, of which a member may be 30 behind: a day.
+    /// Interval at which the GC watermark advances: one day. A member may lag by 30 intervals.
     pub horizon: std::time::Duration,
-    /// So many tombstones are collected at once where all members are there.
+    /// Number of tombstones that triggers an immediate collection if all members are reachable.
     pub tombstones: usize,
-    /// Until when each pod may run that must never run twice, as an earlier run of this node has told its warden.
+    /// Run-lease deadline of each exactly-one pod, as an earlier run of this agent passed it to the pod fencer.
     pub leases: BTreeMap<crate::ids::Uid, crate::time::Mono>,
-    /// Where members may be whose address is not known yet: those of a joiner's token.
+    /// Addresses to try for members whose own address is not known yet. They come from the join token.
     pub seeds: Vec<SocketAddrV4>,
-    /// The agent's feature level: [`crate::features::LEVEL`], but for tests of mixed clusters.
+    /// The agent's feature level: [`crate::features::LEVEL`], except in tests of mixed-version clusters.
     pub level: u32,
-    /// Whether it runs no pods and is a member for its vote.
+    /// Whether this node is a witness, which votes but runs no pods.
     pub witness: bool,
-    /// What the cluster's default Pod Security Standard is to be at least.
+    /// Lower bound for the cluster's default Pod Security Standard.
     pub pod_security: Option<Level>,
-    /// The agent's data folder, which is no pod's business.
+    /// The agent's data directory, which pods must not access.
     pub folder: PathBuf,
-    /// The certificate of the cluster's authority, PEM, which every namespace shows.
+    /// The cluster's CA certificate in PEM, published in every namespace.
     pub authority: String,
-    /// The store's own.
+    /// Store configuration.
     pub store: store::Config,
-    /// The kubelet's own.
+    /// Kubelet configuration.
     pub kubelet: kubelet::Config,
-    /// The routes' own.
+    /// Routing configuration.
     pub routing: routing::Config,
 }
 
-/// One node: every room that decides, and the state between them. A part is lent the ledger, and what else it needs, for a call.
+/// The sans-IO core of one node: all decision-making modules and their shared state. Each part borrows the ledger, and
+/// whatever else it needs, for the length of a call.
 pub struct Node {
     ledger: Ledger,
     cluster: Cluster,
@@ -127,17 +130,17 @@ pub struct Node {
     guard: Guard,
     host: Host,
     slice: Slice,
-    /// Whether the last turn left something to be decided.
+    /// Whether the last iteration left work undone.
     left: bool,
-    /// Up to where the rooms have seen the store's changes.
+    /// The last store revision that was dispatched to the modules.
     seen: Revision,
 }
 
-/// How often the rooms may wake each other in one turn; what is left waits for the next input.
+/// Maximum number of passes in which modules wake each other in one iteration. The rest waits for the next input.
 const ROUNDS: usize = 16;
 
 impl Node {
-    /// Makes a node of the records on its disk.
+    /// Creates a node from the records on its disk.
     pub fn new(config: Config, records: impl IntoIterator<Item = Vec<u8>>, now: Now) -> (Self, OpenReport) {
         let run = config.store.incarnation;
         let mut cluster = Cluster::new(&config, seed(&config.store.seed, run), now.mono);
@@ -157,17 +160,17 @@ impl Node {
         (node, report)
     }
 
-    /// Returns the cluster as it is shown now.
+    /// Returns the current snapshot of the cluster state.
     pub fn snapshot(&self) -> &Snapshot {
         self.ledger.store.snapshot()
     }
 
-    /// Returns all live records, for the log's compaction.
+    /// Returns all live records, for compacting the write-ahead log.
     pub fn records(&self) -> Vec<Arc<[u8]>> {
         self.ledger.store.live_records()
     }
 
-    /// Begins: wakes every room with what the store holds.
+    /// Starts the node: wakes every module with the contents of the store.
     pub fn start(&mut self, now: Now) -> Vec<Effect> {
         self.show_roll(now);
         self.say_whether_able(now);
@@ -181,7 +184,7 @@ impl Node {
         self.outputs(now)
     }
 
-    /// Takes an input and returns what is to be done, in order.
+    /// Handles one input and returns the effects to execute, in order.
     pub fn handle(&mut self, now: Now, input: Input) -> Vec<Effect> {
         let now = self.agreed_time(now);
         self.slice.begin();
@@ -227,7 +230,7 @@ impl Node {
 
     fn tick(&mut self, now: Now) {
         self.ledger.store.tick(now);
-        // An exchange that brought nothing has no batch whose end would be the moment.
+        // An anti-entropy session that brought no records has no batch whose completion would finish it.
         self.finish_exchanges(now);
         self.elect(now, election::Input::Tick);
         self.watch_peers(now, membership::Input::Tick);
@@ -253,7 +256,7 @@ impl Node {
         self.host.wake(now, &mut self.ledger, kubelet::Input::Tick);
     }
 
-    /// Lets the rooms react to visible changes, and to each other, until all is quiet.
+    /// Lets the modules react to visible changes, and to each other, until nothing changes any more.
     fn settle(&mut self, now: Now) {
         for _ in 0..ROUNDS {
             self.cluster.look_for_returns(now);
@@ -273,7 +276,7 @@ impl Node {
         }
     }
 
-    /// Returns by what right this node may carry out now what it decides, if it may.
+    /// Returns the role in which this node may run the controllers now, or `None` if it may not.
     fn may_act(&mut self, now: Now) -> Option<Office> {
         let office = self.cluster.decides()?;
         let able = !self.cluster.gives_way(now, office)
@@ -283,33 +286,34 @@ impl Node {
         able.then_some(office)
     }
 
-    /// Tells whether this node may lack what its disk has lost and others hold, and so must not decide yet.
+    /// Returns whether this node may have lost records that its peers still hold, and so must not make decisions yet.
     fn must_learn_first(&mut self, now: Now) -> bool {
         self.host.health.must_learn_first(now.mono, self.cluster.peers.members.iter().count())
     }
 
-    /// Returns how many bytes of records are not durable yet.
+    /// Returns the size in bytes of the records that are not durable yet.
     pub fn unsaved_bytes(&self) -> usize {
         self.ledger.store.unsaved().1
     }
 
-    /// Tells whether records wait to be merged: the next turn should come at once, and no more records before it.
+    /// Returns whether received records wait to be merged. If so, the caller should run the next iteration at once and
+    /// deliver no more records before it.
     pub fn is_busy(&self) -> bool {
         self.cluster.is_busy()
     }
 
-    /// Returns how many records of members this run has refused.
+    /// Returns the number of peers' records rejected since the agent started.
     pub fn refused_records(&self) -> u64 {
         self.ledger.store.refusals().values().sum()
     }
 
-    /// Tells whether more is to be decided at once than went into the last turn: the next one should come as soon as there is nothing
-    /// else to do.
+    /// Returns whether more work was due than fit into the last iteration. If so, the caller should run the next one as
+    /// soon as it is idle.
     pub fn has_work(&self) -> bool {
         self.left
     }
 
-    /// Returns what was shown since the last look, oldest first.
+    /// Returns the watch events since the last call, oldest first.
     fn fresh_events(&mut self) -> Vec<Arc<WatchEvent>> {
         let view = self.ledger.store.snapshot();
         if view.revision() == self.seen {
@@ -319,9 +323,9 @@ impl Node {
         for kind in view.kinds() {
             match view.events_since(kind, self.seen) {
                 Ok(fresh) => events.extend(fresh.cloned()),
-                // Nothing is decided on Events.
+                // No controller acts on Events.
                 Err(_) if *kind == kinds::EVENT => {}
-                // More happened at once than the history holds: look at everything of this kind again.
+                // The watch history overflowed: resync everything.
                 Err(_) => self.desk.work.look_again(),
             }
         }
@@ -354,7 +358,7 @@ impl Node {
         self.host.hear(now, &mut self.ledger, events);
     }
 
-    /// Gathers the outputs of this turn: what must be written, what is shown, answers, then the rest.
+    /// Collects this iteration's effects, in order: disk writes, the snapshot, responses, then the rest.
     fn outputs(&mut self, now: Now) -> Vec<Effect> {
         self.answer_leases(now);
         self.cluster.tell_news(now, &mut self.ledger);
@@ -368,7 +372,7 @@ impl Node {
     }
 }
 
-/// Draws the number from which this run's timing comes.
+/// Derives the seed for this run's randomized timers.
 fn seed(seed: &[u8; 32], run: u64) -> u64 {
     let digest = Sha256::new_with_prefix(b"timing").chain_update(seed).chain_update(run.to_be_bytes()).finalize();
     let mut bytes = [0; 8];

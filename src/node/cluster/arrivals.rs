@@ -1,5 +1,7 @@
-//! Records of members on their way into the store: a slice a turn, so that nothing a peer sends holds up the loop;
-//! and what is said of those that are refused.
+//! The merge queue for records received from peers.
+//!
+//! Records are merged into the store one time slice per iteration, so that no peer can stall the event loop. Rejected
+//! records are reported as Events.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -18,54 +20,54 @@ use super::Cluster;
 use super::conduct::{self, Verdict};
 use super::removals;
 
-/// What one turn may take, in microseconds as [`crate::store::Store::cost`] reckons them. A record that takes longer
-/// is a turn of its own.
+/// Merge budget of one iteration, in microseconds as estimated by [`crate::store::Store::cost`]. A more expensive
+/// record gets an iteration of its own.
 const SLICE: u64 = 10_000;
-/// How many refusals of one author are told as Events within [`WINDOW`]; the others are only counted.
+/// Maximum number of rejections per author reported as Events within [`REPORT_WINDOW`]. The rest are only counted.
 const TOLD: u32 = 10;
 const WINDOW: Duration = Duration::from_secs(60);
-/// How many authors that is watched for.
+/// Maximum number of authors that the rate limit tracks.
 const AUTHORS: usize = 256;
-/// The age up to which an unknown object is accepted from a worker. Longer than a relay takes, and than clocks usually differ.
+/// Maximum age of an unknown object that is accepted from a worker. Exceeds the relay delay and typical clock skew.
 const MAX_RELAYED_AGE: Duration = Duration::from_secs(120);
 
-/// What is on its way.
+/// Received records that wait to be merged.
 #[derive(Default)]
 pub(super) struct Arrivals {
     queue: VecDeque<Arrival>,
-    /// Whether a record of the delivery that is being merged was rejected.
+    /// Whether any record of the current delivery was rejected.
     any_rejected: bool,
-    /// When each author's window began, and how many of its refusals were told since.
+    /// Start of each author's rate-limit window, and the number of rejections in it.
     told: BTreeMap<NodeId, (Mono, u32)>,
 }
 
-/// In the order in which the gossip hands them over.
+/// An item of the merge queue, in the order in which gossip delivered it.
 enum Arrival {
     Record {
         from: NodeId,
         record: Box<Verified>,
-        /// Whether it came in an exchange, and so out of the sender's store.
+        /// Whether the record came from an anti-entropy session, and thus from the sender's own store.
         is_held: bool,
     },
-    /// The end of one delivery, with the batch to pass on if none of its records was rejected.
+    /// The end of a delivery, with the batch to relay if none of its records was rejected.
     End(Option<Relay>),
-    /// All that `peer` held when an exchange began has come.
+    /// Everything that `peer` held when an anti-entropy session `began` has been received.
     Exchanged { peer: NodeId, began: Mono },
 }
 
 /// The result of checking and merging one record.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Outcome {
-    /// It is merged, known, or about an object that has ended.
+    /// The record was merged, was already known, or concerns a deleted object.
     Accepted,
-    /// It is valid, and waits for a record that it builds on.
+    /// The record is valid but waits for one that it depends on.
     Waiting,
-    /// It is not taken, now or ever.
+    /// The record is permanently rejected.
     Rejected,
 }
 
 impl Arrivals {
-    /// Tells whether there is anything to merge.
+    /// Returns whether there is anything to merge.
     pub fn are_waiting(&self) -> bool {
         !self.queue.is_empty()
     }
@@ -85,7 +87,7 @@ impl Arrivals {
         *told <= TOLD
     }
 
-    /// Records of members have come.
+    /// Queues records received from a peer.
     pub(super) fn arrived(&mut self, from: NodeId, records: Vec<Verified>, source: Source) {
         let (is_held, relay) = match source {
             Source::Exchange => (true, None),
@@ -95,13 +97,13 @@ impl Arrivals {
         self.queue.extend(arrivals.chain([Arrival::End(relay)]));
     }
 
-    /// All that `peer` held when an exchange began has come, be it merged or not.
+    /// Queues the end of an anti-entropy session with `peer`, whose records may not be merged yet.
     pub(super) fn all_arrived(&mut self, peer: NodeId, began: Mono) {
         self.queue.push_back(Arrival::Exchanged { peer, began });
     }
 }
 
-/// Tells whether a record is shown only when it is durable.
+/// Returns whether a record becomes visible only once it is durable.
 fn waits_for_the_disk(record: &Verified) -> bool {
     !matches!(record.record().body, Body::Event { .. } | Body::Register { slot: Slot::Observation, .. })
 }
@@ -119,15 +121,15 @@ fn may_be_deleted_long_ago(store: &Store, record: &Record, now: Wall) -> bool {
 }
 
 impl Cluster {
-    /// Merges what has come, as much as goes into one turn and as a disk in that `health` can take. Returns whether another
-    /// node's state has taken the place of this one's.
+    /// Merges as many queued records as fit into one iteration and as the disk's `health` allows. Returns whether a
+    /// peer's state has replaced this node's.
     pub fn merge_arrivals(&mut self, now: Now, ledger: &mut Ledger, health: &mut Health) -> bool {
         let (mut spent, mut lacking, mut is_another) = (0, BTreeSet::new(), false);
-        // The end of a delivery costs nothing, and must not wait for another turn.
+        // The end of a delivery is free and must not wait for another iteration.
         while spent < SLICE || matches!(self.arrivals.queue.front(), Some(Arrival::End(_))) {
             match self.arrivals.queue.pop_front() {
                 None => break,
-                // Of what it brought, something was let go.
+                // Some records of this session were dropped, so it does not count as complete.
                 Some(Arrival::Exchanged { .. }) if health.must_let_go(&ledger.store) => {}
                 Some(Arrival::Exchanged { peer, began }) => {
                     is_another |= self.exchange_finished(now, ledger, peer, began);
@@ -166,18 +168,18 @@ impl Cluster {
             self.learn_horizon(now, ledger);
         }
         for from in lacking {
-            // What a record builds on was lost on the way: compare everything.
+            // A dependency was lost in transit: run anti-entropy.
             self.gossip(now, ledger, gossip::Input::Exchange(from));
         }
         is_another
     }
 
-    /// Merges one record whose author may have written it.
+    /// Merges one record whose author has been authorized.
     fn merge_record(&mut self, now: Now, ledger: &mut Ledger, from: NodeId, record: Verified) -> Outcome {
         let (author, id) = (record.record().author, record.id());
         if let Some(shadow) = &mut self.horizons.shadow {
             shadow.take(record.clone());
-            // A manifest is needed to check the others, so it goes into the store as well.
+            // A manifest is needed to check other records, so it also goes into the store.
             if !matches!(record.record().body, Body::Manifest { .. }) {
                 return Outcome::Accepted;
             }
@@ -200,14 +202,14 @@ impl Cluster {
                 }
             }
             Err(error) => {
-                tracing::debug!(from = self.peers.name_of(&from), %author, %error, "a record is refused");
+                tracing::debug!(from = self.peers.name_of(&from), %author, %error, "rejected a record");
                 Outcome::Rejected
             }
         }
     }
 
-    /// Checks that the author of a record may have written it. Returns `None` if it is to be merged, else its outcome.
-    /// `is_held`: whether it came in an exchange.
+    /// Checks that the author was allowed to write `record`. Returns `None` if it should be merged, otherwise its
+    /// outcome. `is_held` is true if it came from an anti-entropy session.
     fn check_author(
         &mut self,
         now: Now,
@@ -218,17 +220,18 @@ impl Cluster {
     ) -> Option<Outcome> {
         let (members, author) = (&self.peers.members, record.author);
         let Some(member) = members.ever(&author) else {
-            tracing::debug!(%author, "a record of no member");
+            tracing::debug!(%author, "rejected a record from a non-member");
             return Some(Outcome::Rejected);
         };
         if let Some(why) = removals::void_because(members, |id| ledger.store.manifest(id), record) {
-            // The manifest of a removal that was tried again is nobody's fault.
+            // A manifest left over from a retried removal is not misbehavior.
             if !matches!(record.body, Body::Manifest { .. }) {
                 ledger.store.refuse(record, why);
             }
             return Some(Outcome::Rejected);
         }
-        // A removed member's key may be in any hands, so only what a trusted member has in its own store is believed.
+        // A removed member's key may be compromised, so its records are accepted only from a trusted member's own
+        // store.
         let (is_removed, is_from_trusted) = (members.get(&author).is_none(), members.is_trusted(&from));
         if is_removed && !(is_held && is_from_trusted) {
             if is_from_trusted {
@@ -239,7 +242,7 @@ impl Cluster {
         if !is_from_trusted && may_be_deleted_long_ago(&ledger.store, record, now.wall) {
             return Some(Outcome::Rejected);
         }
-        // A blank node has nothing to judge by, and takes its state from a trusted member.
+        // A node in a full resync has no state to validate against, and takes its state from a trusted member.
         let is_blank = self.horizons.shadow.is_some() && is_from_trusted && conduct::may_sign(&record.body);
         if member.role != Role::Worker || is_blank {
             return None;
@@ -267,13 +270,13 @@ impl Cluster {
         Some(Outcome::Rejected)
     }
 
-    /// Says on the object, or if it is not known on its author's Node, that a record is refused.
+    /// Records an Event about a rejected record, on the object or, if that is unknown, on the author's Node.
     fn tell_refused(&mut self, now: Now, ledger: &mut Ledger, refused: &Quarantined) {
         if !self.arrivals.may_tell(now.mono, refused.author) {
             return;
         }
         let author = self.peers.name_of(&refused.author);
-        tracing::warn!(author, reason = refused.reason, "a member's record is refused");
+        tracing::warn!(author, reason = refused.reason, "rejected a member's record");
         let node = || {
             let key = Key::cluster(&kinds::NODE, author.clone());
             let uid = ledger.store.snapshot().get(&key)?.uid;

@@ -1,19 +1,22 @@
-//! What a side does that hears no leader: one of its nodes, the *caretaker*, keeps running what needs nobody's leave.
+//! Leaderless failover: in a partition without a leader, one node acts as the *caretaker* (acting leader without a
+//! quorum) and keeps running the controllers that need no consensus.
 //!
-//! *Hearing.* A leader counts beats while it may decide. Every node tells the newest that it knows of with its probes, so
-//! that a leader is heard by any path. Who has not seen the count grow for [`SILENCE`] hears none. Time in which this node
-//! itself stood still does not count: it could not have heard one.
+//! *Detection.* The established leader increments a heartbeat counter. Every node piggybacks the newest heartbeat it
+//! knows on its probes, so a leader is detected over any path. A node that has not seen the counter grow for
+//! [`LEADER_TIMEOUT`] has no leader. Time during which the node itself was stalled does not count, because it could not
+//! have received a heartbeat.
 //!
-//! *Who.* The least of the members that such a node sees, itself counted. Two nodes that do not see the same may both
-//! act: what they decide is merged like anything else, the higher round wins, and what is too much is trimmed.
+//! *Selection.* The caretaker is the trusted member with the lowest ID among those that the node can reach, itself
+//! included. Two nodes with different views may both act. Their decisions merge like any other write: the higher round
+//! wins, and surplus pods are deleted.
 //!
-//! *What.* Controllers and scheduler within `controllers::look_after`. Decisions go to registers of their own, which
-//! give way to a leader's. It binds only pods that a caretaker made or that turned up here since no leader was heard: any
-//! other may have been bound where this side cannot see it.
+//! *Scope.* The caretaker runs the controllers and the scheduler within `controllers::look_after`. Its decisions go to
+//! separate registers, which a leader's override. It binds only pods that a caretaker created or that appeared here
+//! after the leader went silent. Any other pod may already be bound on the other side.
 //!
-//! *When others are lost.* A side that sees at least half of the members takes the others for lost as a leader does;
-//! a smaller one waits [`PATIENCE`] longer, and so does any for a member that was never heard in this run: after a power
-//! cut the others may just be slow to start.
+//! *Lost members.* A side that reaches at least half of the members declares the others lost as a leader would. A
+//! smaller side waits [`MINORITY_GRACE_PERIOD`] longer. So does any side for a member not heard from since this agent
+//! started: after a power failure the others may just be slow to boot.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -34,32 +37,32 @@ use crate::time::{Mono, Now};
 use super::Cluster;
 use super::leading::show_office;
 
-/// For how long no beat has come until a node hears no leader.
+/// Time without a new heartbeat after which a node assumes that it has no leader.
 const SILENCE: Duration = Duration::from_secs(8);
-/// With no look for longer than this, this node itself stood still: it looks with every tick.
+/// A longer gap between two checks means that this node itself was stalled: it checks on every tick.
 const STANDSTILL: Duration = Duration::from_secs(1);
-/// How long others have not answered until a small side takes them for lost.
+/// Time for which a member must be unreachable before a minority side declares it lost.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// A pod that turned up so soon after the last beat may have reached the leader still.
+/// A pod that appeared within this time after the last heartbeat may still have reached the leader.
 const MARGIN: Duration = Duration::from_secs(2);
 
-/// The Lease that shows who is caretaker of the side of a cut that this node is on, while no leader is heard.
+/// Name of the Lease that shows the caretaker of this node's partition while there is no leader.
 pub const CARETAKER: &str = "skein-caretaker";
 
-/// Who says what a caretaker has to say.
+/// Source component of the caretaker's Events.
 const COMPONENT: &str = "caretaker";
 
-/// By what right this node decides.
+/// The role in which this node runs the leader tasks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::node) enum Office {
-    /// It was elected.
+    /// The elected leader.
     Leader,
-    /// Its side hears no leader.
+    /// The caretaker of a partition without a leader.
     Caretaker,
 }
 
 impl Office {
-    /// Returns in whose name it makes changes.
+    /// Returns the author of the changes made in this role.
     pub fn author(self) -> Author {
         match self {
             Self::Leader => Author::Leader,
@@ -68,20 +71,20 @@ impl Office {
     }
 }
 
-/// Whether a leader is heard, and what this node does if not.
+/// Leader liveness as seen by this node, and its caretaker state.
 #[derive(Debug)]
 pub(super) struct Caretaking {
     pub(super) pace: super::pace::Pace,
     newest: Beat,
-    /// When the newest came, later by what this node has missed since.
+    /// Arrival time of the newest heartbeat, moved forward by the time this node was stalled since.
     heard: Mono,
-    /// When it was last looked whether a leader is heard.
+    /// Time of the last leader liveness check.
     looked: Mono,
-    /// Since when this node is caretaker, if it is.
+    /// The time at which this node became the caretaker, if it is one.
     office: Option<Mono>,
-    /// Who is shown as caretaker.
+    /// Name of the caretaker last published in the Lease.
     shown: Option<String>,
-    /// Pods without a node, and when each turned up here.
+    /// Unscheduled pods, and the time at which each appeared on this node.
     unbound: BTreeMap<Uid, Mono>,
 }
 
@@ -98,17 +101,17 @@ impl Caretaking {
         }
     }
 
-    /// Returns the newest beat.
+    /// Returns the newest known leader heartbeat.
     pub fn newest_beat(&self) -> Beat {
         self.newest
     }
 
-    /// This node leads.
+    /// Ends the caretaker role because this node has become the leader.
     pub fn give_up(&mut self) {
         self.office = None;
     }
 
-    /// Notes pods that wait for a node.
+    /// Tracks unscheduled pods.
     pub fn notice(&mut self, event: &WatchEvent, now: Mono) {
         if event.key().kind != &kinds::POD {
             return;
@@ -120,23 +123,23 @@ impl Caretaking {
         }
     }
 
-    /// Tells whether no leader can have bound a pod.
+    /// Returns whether it is certain that no leader has bound `pod`.
     fn may_bind(&self, pod: &Entry) -> bool {
         if hold::holds(&pod.value()) {
-            // Nobody here could allow it to run.
+            // An exactly-one pod needs a run-lease, which only a leader can grant.
             return false;
         }
-        // What is tied to one node no leader has bound to another.
+        // A leader cannot have bound a pinned pod to a different node.
         let is_tied =
             || pod.typed::<Pod>().and_then(|pod| pod.spec).is_some_and(|spec| fit::only_node(&spec).is_some());
         is_made_by_caretaker(pod) || is_tied() || self.unbound.get(&pod.uid).is_some_and(|at| *at > self.heard + MARGIN)
     }
 
-    /// Takes the time in which this node stood still out of the account.
+    /// Excludes the time in which this node was stalled from the leader timeout.
     fn doubt_self(&mut self, now: Mono) {
         let gap = now.since(self.looked);
         self.looked = now;
-        // A second counts each time, or a node that is always this slow would never notice anything.
+        // Up to a second of each gap still counts, or a node that is always this slow would never time out.
         self.heard = self.heard + gap.saturating_sub(STANDSTILL);
     }
 
@@ -152,7 +155,7 @@ impl Caretaking {
     }
 }
 
-/// Marks a pod as made by a caretaker.
+/// Annotates a new pod as created by a caretaker.
 pub(in crate::node) fn signed(change: Change) -> Change {
     match change {
         Change::Create { key, mut object } if *key.kind == kinds::POD => {
@@ -164,7 +167,7 @@ pub(in crate::node) fn signed(change: Change) -> Change {
 }
 
 impl Cluster {
-    /// Returns by what right this node decides, if it does.
+    /// Returns the role in which this node runs the leader tasks, if any.
     pub fn decides(&self) -> Option<Office> {
         if self.leading.is_leader() {
             return Some(Office::Leader);
@@ -172,22 +175,23 @@ impl Cluster {
         self.caretaking.office.map(|_| Office::Caretaker)
     }
 
-    /// Returns since when this node decides, if it does.
+    /// Returns the time at which this node became the leader or the caretaker, if it is either.
     pub(super) fn in_office_since(&self) -> Option<Mono> {
         self.leading.since().or(self.caretaking.office)
     }
 
-    /// A member has told of a leader's beat.
+    /// Records a leader heartbeat relayed by a member.
     pub(super) fn heard_of_a_leader(&mut self, now: Now, beat: Beat) {
         self.caretaking.count(beat, now.mono);
     }
 
-    /// Tells whether this node is a caretaker that has just heard of a leader: it decides nothing until it ceases to be one.
+    /// Returns whether this node is a caretaker that has just learned of a leader. It makes no decisions until it has
+    /// stepped down.
     pub fn gives_way(&self, now: Now, office: Office) -> bool {
         office == Office::Caretaker && self.caretaking.hears_a_leader(now.mono)
     }
 
-    /// Shows who looks after this side, if that is new.
+    /// Publishes the caretaker of this partition if it has changed.
     fn show_caretaker(&mut self, now: Now, ledger: &mut Ledger, caretaker: Option<NodeId>) {
         let name = caretaker.map(|id| self.peers.name_of(&id));
         if name != self.caretaking.shown {
@@ -198,8 +202,8 @@ impl Cluster {
         }
     }
 
-    /// Tells whether a pod that waits for a node can have been bound by nobody else. As leader: what another node made
-    /// may have been bound on its side of a cut; then all that answer are heard out first.
+    /// Returns whether it is certain that no other node has bound an unscheduled pod. A pod created elsewhere may have
+    /// been bound in another partition, so the leader first completes anti-entropy with all reachable members.
     pub fn may_bind(&mut self, now: Now, ledger: &mut Ledger, office: Office, pod: &Entry) -> bool {
         if office == Office::Caretaker {
             return self.caretaking.may_bind(pod);
@@ -216,7 +220,8 @@ impl Cluster {
         unheard.is_empty()
     }
 
-    /// Whether a member that does not answer is not to be taken for lost yet. `many`: whether this node sees at least half.
+    /// Returns whether an unreachable member must not be declared lost yet. `many` is true if this node reaches at
+    /// least half of the members.
     pub(super) fn must_be_patient_with(&self, now: Now, peer: &NodeId, many: bool) -> bool {
         if self.leading.is_leader() {
             return false;
@@ -228,14 +233,14 @@ impl Cluster {
 }
 
 impl Node {
-    /// This node follows a leader from now on: it hears one, and decides nothing more for its side in this very turn. Else it
-    /// would replace what the leader stops.
+    /// Starts following a leader. A caretaker steps down in this same iteration; otherwise it would replace the pods
+    /// that the leader stops.
     pub(super) fn follow(&mut self, now: Now) {
         self.cluster.caretaking.heard = now.mono;
         self.take_care(now);
     }
 
-    /// Counts a beat as leader; becomes the caretaker of a side that hears none, and ceases to be.
+    /// Increments the heartbeat on the leader. On other nodes, takes up or gives up the caretaker role.
     pub(in crate::node) fn take_care(&mut self, now: Now) {
         self.cluster.caretaking.doubt_self(now.mono);
         if let Some(term) = self.leads() {
@@ -252,7 +257,7 @@ impl Node {
         match (acts, self.cluster.caretaking.office) {
             (true, None) => self.become_caretaker(now),
             (false, Some(since)) => self.cease_to_be_caretaker(now, since, hears),
-            // Who is lost depends on the time alone.
+            // Members can become lost through the passage of time alone.
             _ if !hears => self.cluster.refresh_reaches(now, &mut self.ledger),
             _ => {}
         }
@@ -261,12 +266,12 @@ impl Node {
     fn become_caretaker(&mut self, now: Now) {
         let round = self.ledger.store.caretaker_round().saturating_add(1);
         let side = self.cluster.peers.side(&self.ledger.store);
-        tracing::warn!(round, nodes = side, "no leader is heard: this node is caretaker");
+        tracing::warn!(round, nodes = side, "no leader is reachable; this node is caretaker");
         self.cluster.caretaking.office = Some(now.mono);
         self.ledger.round = round;
         self.desk.look_at_everything();
         self.cluster.refresh_reaches(now, &mut self.ledger);
-        let message = format!("No leader is heard; node {} keeps pods running on: {side}", self.ledger.name);
+        let message = format!("No leader is reachable; node {} keeps pods running on: {side}", self.ledger.name);
         self.ledger.note_about_itself(now, NoteType::Warning, COMPONENT, "CaretakerStarted", message);
     }
 
@@ -274,17 +279,17 @@ impl Node {
         self.cluster.caretaking.office = None;
         self.ledger.round = 0;
         self.leave_office(now);
-        let why = if hears { "A leader is heard again" } else { "Another node is caretaker" };
+        let why = if hears { "A leader is reachable again" } else { "Another node is caretaker" };
         let pods = self.ledger.store.snapshot().list(&kinds::POD, None);
         let made = pods.filter(|pod| is_made_by_caretaker(pod)).count();
         let seconds = now.mono.since(since).as_secs();
-        tracing::info!(seconds, made, "caretaker no more: {why}");
+        tracing::info!(seconds, made, "stepped down as caretaker: {why}");
         let message =
-            format!("{why}; node {} was caretaker for {seconds} s, {made} pods are of caretakers", self.ledger.name);
+            format!("{why}; node {} was caretaker for {seconds} s, {made} pods were created by caretakers", self.ledger.name);
         self.ledger.note_about_itself(now, NoteType::Normal, COMPONENT, "CaretakerEnded", message);
     }
 
-    /// Tells whether this node is the caretaker of a side that hears no leader.
+    /// Returns whether this node is the caretaker of a partition without a leader.
     pub fn is_caretaker(&self) -> bool {
         self.cluster.decides() == Some(Office::Caretaker)
     }

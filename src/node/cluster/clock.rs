@@ -1,11 +1,12 @@
-//! What time it is: by this node's wall clock, unless that disagrees with the members' clocks, whose median counts then.
+//! Clock skew detection: a node uses its own wall clock unless that disagrees with the median of the members' clocks,
+//! in which case it uses the median.
 //!
-//! Members tell each other the time with whatever is said about being alive. Of each is kept at what moment of this node's
-//! monotonic clock its wall clock was at zero, so that it is seen at once when this node's own wall clock is set. A
-//! disagreement needs two others at least: of two clocks nobody can say which is wrong.
+//! Members piggyback their wall time on membership messages. Each sample is stored as an offset from this node's
+//! monotonic clock, so a step of the local wall clock is detected at once. Detection needs at least two peers: of two
+//! clocks, either could be the wrong one.
 //!
-//! Nothing safe depends on any of this (see [`crate::time`]): a wrong clock dates objects wrongly, which decides who is the
-//! elder of two pods, and lets deadlines that people gave in wall time pass early or late.
+//! No safety property depends on this (see [`crate::time`]). A wrong clock gives objects wrong timestamps, which decide
+//! which of two pods is older, and makes user-supplied wall-time deadlines pass early or late.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -15,57 +16,58 @@ use crate::node::ledger::Outbox;
 use crate::node::message::Message;
 use crate::time::{Mono, Now, Wall};
 
-/// By how many microseconds a clock must be wrong to be flagged: far more than a message takes.
+/// Skew in microseconds at which the clock is flagged as wrong. Far above any message delay.
 const WRONG: i64 = 10_000_000;
-/// Below this it is right again.
+/// Skew in microseconds below which the flag is cleared.
 const RIGHT: i64 = 5_000_000;
-/// A step of this node's own clock that is looked at, in microseconds.
+/// Smallest step of the local wall clock, in microseconds, that triggers a check.
 const STEP: i64 = 1_000_000;
-/// How many tellings of a member are kept, one a [`SPACE`] at most. The quickest one counts: a node that was held up reads
-/// many late, all at once.
+/// Samples kept per member, at most one per [`SAMPLE_INTERVAL`]. The least delayed one is used, because a stalled node
+/// reads many late samples at once.
 const KEPT: usize = 16;
-/// What comes so soon after another is the same telling, and what was told is not looked at more often.
+/// Samples closer together than this are merged. Also the minimum interval between checks triggered by samples.
 const SPACE: Duration = Duration::from_secs(1);
-/// How many others must have told theirs.
+/// Minimum number of peers with samples.
 const ENOUGH: usize = 2;
-/// What a member told longer ago than this counts no more: its clock, or this one, may have been put right since.
+/// Age at which a member's samples are dropped: either clock may have been corrected since.
 const FORGOTTEN: Duration = Duration::from_secs(3_600);
-/// How often it is looked at even if nobody tells anything.
+/// Interval between checks when no samples arrive.
 const LOOK: Duration = Duration::from_secs(60);
 
-/// The clocks of the members, as far as this node knows.
+/// Estimates of the members' wall clocks.
 #[derive(Default)]
 pub(super) struct Clock {
-    /// At what wall time each clock would say that this node's monotonic clock was at zero, in microseconds.
+    /// Offset samples of each peer. An offset is the wall time, in microseconds, at which this node's monotonic clock
+    /// was zero.
     told: BTreeMap<NodeId, Told>,
-    /// The same of this node's own clock, as last looked at.
+    /// Offset of the local wall clock at the last check.
     own: i64,
-    /// When it was last looked at.
+    /// Time of the last check.
     looked: Mono,
-    /// When it is looked at again, whatever happens.
+    /// Deadline for the next check.
     next_look: Mono,
-    /// How far this node's clock is ahead of the others', if it is wrong; else zero. In microseconds.
+    /// Microseconds by which the local clock is ahead of the median if it is flagged as wrong, otherwise zero.
     ahead: i64,
-    /// As last shown.
+    /// The value of `ahead` that was last reported.
     shown: i64,
 }
 
-/// What one member has told.
+/// Clock samples from one member.
 #[derive(Default)]
 struct Told {
-    /// When it came, and what the clock would have said at zero.
+    /// Arrival time and offset of each sample.
     zeros: VecDeque<(Mono, i64)>,
     last: Mono,
 }
 
 impl Clock {
-    /// Forgets the clocks of those who are no members.
+    /// Drops the samples of former members.
     pub fn retain(&mut self, others: &BTreeSet<NodeId>) {
         self.told.retain(|id, _| others.contains(id));
         self.next_look = Mono::default();
     }
 
-    /// Notes what a member's clock says now.
+    /// Records a member's current wall time.
     pub fn heard(&mut self, from: NodeId, wall: Wall, now: Now) {
         let told = self.told.entry(from).or_default();
         let zero = zero(now, wall);
@@ -80,7 +82,7 @@ impl Clock {
         self.next_look = self.next_look.min(Mono(self.looked.0.saturating_add(SPACE)));
     }
 
-    /// Returns the time that counts. Takes what this node's own clocks say.
+    /// Returns the time to use, given the reading of the local clocks.
     pub fn agreed(&mut self, now: Now) -> Now {
         let own = zero(now, now.wall);
         if now.mono >= self.next_look || own.saturating_sub(self.own).saturating_abs() >= STEP {
@@ -95,7 +97,7 @@ impl Clock {
         Now { wall: Wall(now.wall.0.saturating_sub(self.ahead)), ..now }
     }
 
-    /// How far this node's clock is from the median of all, its own among them.
+    /// Returns the distance of the local clock from the median of all clocks, including itself.
     fn disagreement(&self) -> i64 {
         if self.told.len() < ENOUGH {
             return 0;
@@ -103,12 +105,12 @@ impl Clock {
         let quickest = self.told.values().filter_map(|told| told.zeros.iter().map(|(_, zero)| *zero).max());
         let mut all: Vec<i64> = quickest.chain([self.own]).collect();
         all.sort_unstable();
-        // Between the two in the middle of an even number nobody is wrong.
+        // With an even number of clocks, anything between the middle two counts as correct.
         let (low, high) = (all[(all.len() - 1) / 2], all[all.len() / 2]);
         self.own.saturating_sub(self.own.clamp(low, high))
     }
 
-    /// Returns what is to be shown of this node's clock, if that is new.
+    /// Returns the new skew warning if it has changed; `Some(None)` clears it.
     pub fn news(&mut self) -> Option<Option<String>> {
         let moved = self.ahead.saturating_sub(self.shown).saturating_abs();
         if (self.ahead == 0) == (self.shown == 0) && moved < WRONG {
@@ -118,13 +120,13 @@ impl Clock {
         Some((self.ahead != 0).then(|| complaint(self.ahead)))
     }
 
-    /// Tells a member what this node's own clock says.
+    /// Sends the uncorrected local wall time to a member.
     pub fn tell(&self, now: Now, out: &mut Outbox, to: NodeId) {
         out.say(to, Message::Clock(Wall(now.wall.0.saturating_add(self.ahead))));
     }
 }
 
-/// Returns what a clock said when the monotonic one was at zero.
+/// Returns the offset of `wall`: its reading when the monotonic clock was zero.
 fn zero(now: Now, wall: Wall) -> i64 {
     wall.0.saturating_sub(i64::try_from(now.mono.0.as_micros()).unwrap_or(i64::MAX))
 }
@@ -147,7 +149,7 @@ mod tests {
 
     const HOUR: i64 = 3_600_000_000;
 
-    /// What a clock says `seconds` after the start that is `ahead` microseconds.
+    /// Returns the time `seconds` after the start, on a clock that is `ahead` by that many microseconds.
     fn at(seconds: u64, ahead: i64) -> Now {
         let mono = Mono(Duration::from_secs(seconds));
         Now { mono, wall: Wall(1_800_000_000_000_000 + i64::try_from(seconds).unwrap() * 1_000_000 + ahead) }
@@ -166,10 +168,10 @@ mod tests {
         let mut clock = told(&[0, 2_000_000]);
         assert_eq!(clock.agreed(at(11, 0)), at(11, 0));
         assert_eq!(clock.news(), None);
-        assert_eq!(clock.agreed(at(12, HOUR)), at(12, 2_000_000), "seen at once");
+        assert_eq!(clock.agreed(at(12, HOUR)), at(12, 2_000_000), "a step is detected at once");
         let shown = clock.news().flatten().unwrap();
         assert_eq!(shown, "its clock is 59 min ahead of the other members' clocks, whose median it uses");
-        assert_eq!(clock.news(), None, "said once");
+        assert_eq!(clock.news(), None, "reported only once");
         assert_eq!(clock.agreed(at(13, -3 * 24 * HOUR)), at(13, 0));
         assert!(clock.news().flatten().unwrap().contains("3 days behind"));
         assert_eq!(clock.agreed(at(14, 1_000_000)), at(14, 1_000_000));
@@ -181,14 +183,14 @@ mod tests {
         assert_eq!(told(&[HOUR]).agreed(at(11, 0)), at(11, 0));
         assert_eq!(told(&[0, HOUR, HOUR]).agreed(at(11, 0)), at(11, 0));
         assert_eq!(told(&[HOUR, HOUR, HOUR]).agreed(at(11, 0)), at(11, HOUR));
-        assert_eq!(told(&[0, HOUR]).agreed(at(11, 0)), at(11, 0), "one wrong clock misleads nobody");
+        assert_eq!(told(&[0, HOUR]).agreed(at(11, 0)), at(11, 0), "one wrong clock does not affect the others");
     }
 
     #[test]
     fn a_node_that_was_held_up_blames_no_clock() {
         let mut clock = told(&[0, 0]);
         assert_eq!(clock.agreed(at(11, 0)), at(11, 0));
-        // What was said once a second is all read half a minute late.
+        // Samples sent once a second are all read half a minute late.
         for seconds in 12..26 {
             for number in [2, 3] {
                 clock.heard(NodeId([number; 32]), at(seconds, 0).wall, at(42, 0));

@@ -1,12 +1,12 @@
-//! This node among the others: who the members are and how they are, what is said to them and heard from them, who leads,
-//! and what is decided by a majority of voters.
+//! Cluster coordination: membership, failure detection, messaging between members, leader election and the quorum
+//! registers.
 //!
 //! ```text
-//! probes -> peers ──somebody is silent, lost, back──> partings, returns, caretaking, the election
-//! frames -> telling -> gossip -> arrivals -> store            records of members, a slice a turn
-//! strangers -> joining ─┐
-//! Leases -> leases ─────┼─proposals─> leading (the election) -> registers in effect -> members, levels, horizon
-//! levels, horizon ──────┘
+//! probes -> peers ──unreachable, lost, back──> partition_history, rejoin_barrier, caretaker, the election
+//! frames -> dissemination -> gossip -> merge_queue -> store     peers' records, one time slice per iteration
+//! new nodes -> join ──┐
+//! Leases -> leases ───┼─proposals─> leadership (election) -> committed registers -> members, levels, watermark
+//! levels, watermark ──┘
 //! ```
 
 mod arrivals;
@@ -65,8 +65,8 @@ pub(super) use leading::Leading;
 pub use leading::{LEADER, leads};
 pub(super) use peers::MESH_ADDRESS;
 
-/// What this node knows of the cluster. Others may ask who leads, who the members are, and how far they have come; the rest is
-/// for the parts in this folder.
+/// This node's knowledge of the cluster. The public fields expose the leader, the members and their progress; the rest
+/// is private to this module.
 pub(super) struct Cluster {
     pub leading: Leading,
     pub peers: Peers,
@@ -84,7 +84,7 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    /// `seed`: from which this run's timing comes.
+    /// Creates the cluster state. `seed` seeds this run's randomized timers.
     pub fn new(config: &Config, seed: u64, now: Mono) -> Self {
         let (me, run) = (config.store.node, config.store.incarnation);
         Self {
@@ -104,48 +104,48 @@ impl Cluster {
         }
     }
 
-    /// Tells whether records of members wait to be merged.
+    /// Returns whether peers' records wait to be merged.
     pub fn is_busy(&self) -> bool {
         self.arrivals.are_waiting()
     }
 
-    /// Notes what a visible change says of partitions, and of pods that wait for a node.
+    /// Updates the partition history and the set of unscheduled pods from a watch event.
     pub fn notice(&mut self, now: Now, store: &Store, event: &WatchEvent) {
         self.caretaking.notice(event, now.mono);
         self.partings.notice(event);
         self.returns.notice(store, &self.peers, event);
     }
 
-    /// Tells whether the cluster may use something, as far as this node can know: who has heard no leader yet does not know
-    /// its level.
+    /// Returns whether the cluster may be using `feature`. A node that has not heard from a leader yet does not know
+    /// the cluster's level, and assumes its own.
     pub fn might_use(&self, feature: Feature) -> bool {
         feature.is_in(self.levels.own) && !self.leading.has_heard() || self.leading.may_use(feature)
     }
 
-    /// Tells whether a member may be listened to.
+    /// Returns whether the sender's feature level is high enough to accept its messages.
     fn understands(&mut self, from: NodeId, messages: &[Message]) -> bool {
         self.levels.understands(self.leading.level(), &self.peers, from, messages)
     }
 
-    /// Shows what is new of partitions, and tells of one that is over.
+    /// Publishes changes to the partition history, and reports a partition that has healed.
     pub fn look_at_partings(&mut self, now: Now, ledger: &mut Ledger) {
         self.partings.look(now, ledger, &self.peers);
     }
 
-    /// Tells whether this node, should it lead, has nobody to admit just now.
+    /// Returns whether no join request is queued on this node.
     pub fn nobody_joins(&self) -> bool {
         self.joining.is_idle()
     }
 
-    /// Ends the wait for answers about who joins that have not come.
+    /// Fails the forwarded join requests that have timed out.
     pub fn give_up_on_joining(&mut self, now: Now, out: &mut Outbox) {
         self.joining.give_up(now.mono, out);
     }
 }
 
-/// Who leads and who is here concerns every part: what the election and the watch over members say is handed on from here.
+/// Forwards the outputs of the election and the failure detector, which concern every part of the node.
 impl Node {
-    /// Returns the term in which this node leads and may decide, if it does.
+    /// Returns the term in which this node is the established leader, if it is.
     pub fn leads(&self) -> Option<Term> {
         self.cluster.leading.leads()
     }
@@ -155,12 +155,12 @@ impl Node {
         self.cluster.leading.level()
     }
 
-    /// Tells whether all members, now and later, understand something.
+    /// Returns whether all current and future members support `feature`.
     pub fn may_use(&self, feature: Feature) -> bool {
         self.cluster.leading.may_use(feature)
     }
 
-    /// Returns the time that counts for this node, and shows it if its own clock does not.
+    /// Returns the time that this node should use, and reports it when the local clock is wrong.
     pub(super) fn agreed_time(&mut self, now: Now) -> Now {
         let now = self.cluster.clock.agreed(now);
         if let Some(trouble) = self.cluster.clock.news() {
@@ -173,7 +173,7 @@ impl Node {
         now
     }
 
-    /// Takes what a member says.
+    /// Handles the messages of one frame from a member.
     pub(super) fn received(&mut self, now: Now, from: NodeId, messages: Vec<Message>) {
         let peers = &self.cluster.peers;
         if peers.members.get(&from).is_none()
@@ -217,7 +217,7 @@ impl Node {
                 Message::Order { id, order } => self.ordered(now, from, id, *order),
                 Message::Done { id, done } => self.order_answered(now, id, done),
                 Message::Grant(message) => self.grant_message(now, from, message),
-                // Heard above, before anything else.
+                // Already handled by the compatibility check above.
                 Message::Level(_) => {}
                 Message::Beat(beat) => self.cluster.heard_of_a_leader(now, beat),
                 Message::Clock(wall) => self.cluster.clock.heard(from, wall, now),
@@ -234,7 +234,7 @@ impl Node {
         }
     }
 
-    /// A connection has ended.
+    /// Handles a closed connection.
     pub(super) fn gone(&mut self, now: Now, peer: NodeId, reset: bool) {
         self.cluster.disconnected(now, &mut self.ledger, peer);
         if reset {
@@ -242,7 +242,7 @@ impl Node {
         }
     }
 
-    /// Merges records of members, as many as go into one turn.
+    /// Merges as many received records as fit into one iteration.
     pub(super) fn merge_arrivals(&mut self, now: Now) {
         let is_another = self.cluster.merge_arrivals(now, &mut self.ledger, &mut self.host.health);
         if is_another && self.cluster.leading.is_leader() {
@@ -250,14 +250,14 @@ impl Node {
         }
     }
 
-    /// Counts exchanges of which all is shown.
+    /// Completes the anti-entropy sessions whose records are all visible.
     pub(super) fn finish_exchanges(&mut self, now: Now) {
         if self.cluster.finish_exchanges(now, &mut self.ledger) {
             self.note_exchanges(now);
         }
     }
 
-    /// Hands the watch over who is alive an input.
+    /// Passes an input to the failure detector.
     pub(super) fn watch_peers(&mut self, now: Now, input: membership::Input) {
         if self.cluster.watch(now, &mut self.ledger, input) {
             self.tell_election(now);
@@ -268,7 +268,7 @@ impl Node {
         }
     }
 
-    /// Tells every room who the members are.
+    /// Propagates a changed member list to every module.
     pub(super) fn members_changed(&mut self, now: Now) {
         let others = self.cluster.count_members(now, &mut self.ledger);
         self.watch_peers(now, membership::Input::Members(others));
@@ -280,21 +280,21 @@ impl Node {
         self.roll_changed(now);
     }
 
-    /// Tells the mesh where the others are, if that is new.
+    /// Sends the peers' addresses to the mesh if they have changed.
     pub(super) fn refresh_directory(&mut self) {
         if self.cluster.peers.refresh_directory(&mut self.ledger) {
-            // Somebody new has no lease yet.
+            // A new member has no node Lease yet.
             self.desk.upkeep.soon();
         }
     }
 
-    /// Tells the election who is a member and who answers.
+    /// Passes the member list and the members' reachability to the election.
     pub(super) fn tell_election(&mut self, now: Now) {
         let electorate = self.cluster.electorate(&self.ledger.store);
         self.elect(now, electorate);
     }
 
-    /// Hands the election an input and does what it says.
+    /// Passes an input to the election and executes its outputs.
     pub(super) fn elect(&mut self, now: Now, input: election::Input) {
         for output in self.cluster.leading.handle(now.mono, input) {
             match output {
@@ -304,8 +304,8 @@ impl Node {
                 }
                 Output::Role(role) => self.role_changed(now, role),
                 Output::Unseated => tracing::warn!(
-                    "this node has told other members more than its disk knows: it was given an older copy of its files, \
-                     and is no voter until a leader makes it one"
+                    "this node's disk lacks state that it has acknowledged to other members; its files were \
+                     restored from an older copy, so it will not vote until a leader adds it as a voter again"
                 ),
                 Output::Committed(new) => self.in_effect_now(now, &new),
                 Output::Decided { id, result } => {
@@ -320,11 +320,11 @@ impl Node {
         }
     }
 
-    /// Lets the rooms see what is in effect now.
+    /// Applies newly committed registers to the modules.
     fn in_effect_now(&mut self, now: Now, new: &Registers) {
         self.cluster.show_leases(now, &mut self.ledger, new);
         if new.keys().all(|key| key.starts_with(leases::record::REGISTERS) || key.starts_with(budget::SLOT_REGISTERS)) {
-            // Tenants have these written all the time, and they say nothing about members and horizons.
+            // Tenants write these constantly, and they affect neither the members nor the GC watermark.
             return;
         }
         if self.cluster.read_members() {
@@ -346,13 +346,13 @@ impl Node {
                 self.cluster.caretaking.give_up();
                 self.ledger.round = 0;
                 self.desk.take_office(now, &mut self.ledger, &self.cluster);
-                // Nothing that a member holds is known for sure until an exchange with it under this leader.
+                // A member's records are not known to be complete until an anti-entropy session with it in this term.
                 self.cluster.refresh_reaches(now, &mut self.ledger);
             }
             Role::Follower { term, leader } => {
                 self.ledger.term = self.ledger.term.max(term);
                 if self.cluster.leading.end() {
-                    tracing::info!(term = term.0, "leads no more");
+                    tracing::info!(term = term.0, "stepped down as leader");
                     self.leave_office(now);
                 }
                 if let Some(leader) = leader {
@@ -365,7 +365,7 @@ impl Node {
         self.cluster.show_leader(now, &mut self.ledger);
     }
 
-    /// This node decides no more, or not in the same office.
+    /// Stops the leader tasks when this node ceases to be the leader or the caretaker.
     fn leave_office(&mut self, now: Now) {
         self.desk.leave_office(now, &mut self.ledger);
         self.cluster.refresh_reaches(now, &mut self.ledger);
@@ -373,7 +373,7 @@ impl Node {
         self.no_lease_can_be_decided(now);
     }
 
-    /// Somebody asks to join.
+    /// Handles a join request.
     pub(super) fn asked_to_join(&mut self, now: Now, asker: Asker, request: JoinRequest) {
         if self.cluster.asked_to_join(now, &mut self.ledger, asker, request) {
             self.have_next_join(now);
@@ -402,7 +402,7 @@ impl Node {
         self.have_next_join(now);
     }
 
-    /// Raises the cluster's feature level, if this node leads and all members have a higher one.
+    /// Raises the cluster's feature level if this node is the leader and all members support a higher one.
     pub(super) fn raise_level(&mut self, now: Now) {
         let Cluster { leading, levels, peers, joining, .. } = &mut self.cluster;
         if let Some(rise) = levels.rise(self.ledger.store.node_id(), leading, &peers.members, joining.is_idle()) {

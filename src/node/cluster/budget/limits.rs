@@ -10,13 +10,13 @@ pub const SYSTEM_NAMESPACE: &str = "kube-system";
 /// A kind of register that tenants can cause, with a budget of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Pool {
-    /// Leases, the ledgers of quotas and disruption budgets among them.
+    /// Leases, including those that track quotas and disruption budgets.
     Leases,
     /// Volume bindings, charged to the namespace of their claim.
     Bindings,
     /// Holders of exactly-one slots, charged to the namespace of their pod.
     Slots,
-    /// Users' certificates that were seen, charged to the user.
+    /// User certificates seen in use, charged to the user.
     Certificates,
 }
 
@@ -46,24 +46,24 @@ impl Pool {
     }
 }
 
-/// Returns the bytes that all registers may have, and how many of them are kept for members, removals and keys.
+/// Returns the total capacity of the registers in bytes, and the part reserved for members, removals and keys.
 pub(super) fn capacity_and_reserve(is_large: bool) -> (usize, usize) {
     if is_large { (MAX_STATE, 512 * KIB) } else { (MAX_ALL, 256 * KIB) }
 }
 
-/// A budget whose shares shrink as it fills, so that it takes dozens of namespaces to leave nothing for another.
+/// A budget whose shares shrink as it fills, so that it takes dozens of namespaces to starve another one.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Pairs of a total and the share that holds up to that total, by rising total.
+    /// Pairs of a total and the share that applies up to that total, in ascending order.
     pub tiers: &'static [(usize, usize)],
     /// The amount that [`SYSTEM_NAMESPACE`] may always have.
     pub reserve: usize,
 }
 
 impl Limits {
-    /// Returns the share of `owner` if it had `wanted` and each other owner what `others` lists.
+    /// Returns the share of `owner` if it used `wanted` and the other owners used the amounts in `others`.
     pub fn share(&self, owner: &str, wanted: usize, others: impl Iterator<Item = usize>) -> usize {
-        // A namespace that was over its share before there were shares must not use up those of the others.
+        // A namespace that exceeded its share before shares were enforced must not use up those of the others.
         let total: usize = others.chain([wanted]).map(|used| used.min(self.largest_share())).sum();
         let share = self.tiers.iter().find(|(upto, _)| total <= *upto).map_or(0, |(_, share)| *share);
         if owner == SYSTEM_NAMESPACE { share.max(self.reserve) } else { share }

@@ -1,8 +1,8 @@
-//! Admission control for the quorum registers: budgets for all that tenants can have written there.
+//! Admission control for the quorum registers: budgets for everything that tenants can cause to be written there.
 //!
 //! Each [`Pool`] is divided among namespaces ([`Limits`]), and all pools together leave a reserve for membership
-//! records, removals and keys. Only the leader keeps the account, and rebuilds it from the registers in each term, so
-//! nothing about it is stored or sent.
+//! records, removals and keys. Only the leader tracks usage. It rebuilds the totals from the registers in each term, so
+//! they are never stored or sent.
 
 mod limits;
 mod usage;
@@ -30,12 +30,12 @@ pub use usage::Demand;
 
 /// Prefix of the registers that name the holders of exactly-one slots.
 pub const SLOT_REGISTERS: &str = "slot/";
-/// Minimum time in office before a compaction, which costs an election.
+/// Minimum time as leader before a compaction, which costs an election.
 const COMPACTION_INTERVAL: Duration = Duration::from_secs(300);
-/// The same during a key rotation, whose pass over all Secrets starts again after an election.
+/// [`COMPACTION_INTERVAL`] during a key rotation, whose pass over all Secrets restarts after an election.
 const COMPACTION_INTERVAL_IN_ROTATION: Duration = Duration::from_secs(3_600);
 
-/// The leader's account, and the term that it is of.
+/// The leader's usage totals, and the term for which they were computed.
 #[derive(Debug, Default)]
 pub(super) struct Budget {
     term: Option<Term>,
@@ -77,7 +77,7 @@ impl Node {
         self.ledger.note(now, &Note { regarding: about, uid, field_path, kind, reason, message, component: "agent" });
     }
 
-    /// Starts a new term if tombstones keep a write from fitting: only a take-over drops them.
+    /// Starts a new term if tombstones keep a write from fitting, because only a new term drops them.
     pub(super) fn compact_registers(&mut self, now: Now) {
         let leading = &self.cluster.leading;
         let is_needed = leading.budget.term == leading.leads() && leading.budget.usage.needs_compaction;
@@ -102,7 +102,7 @@ impl Node {
     }
 }
 
-/// Builds the account from the registers. Those whose owner is gone are charged to `kube-system`.
+/// Computes the usage from the registers. Those whose owner is gone are charged to `kube-system`.
 fn count(registers: &Registers, view: &Snapshot) -> Usage {
     let mut usage = Usage::default();
     for (name, register) in registers {
@@ -141,14 +141,15 @@ fn lease_demand(view: &Snapshot, register: &str, value: &[u8]) -> (Demand, Optio
     if !Deed::is_at(&key) {
         return (demand(Pool::Leases, namespace), None);
     }
-    // The view spares a new leader from parsing thousands of records.
+    // Using the snapshot saves a new leader from parsing thousands of records.
     let parsed =
         || Record::read(value).map(|(_, object)| Arc::new(Entry::of(key.clone(), Default::default(), &object)));
     let claim = view.get(&key).cloned().or_else(parsed).and_then(|lease| Deed::claim_key(view, &lease));
     (demand(Pool::Bindings, claim.as_ref().map_or(SYSTEM_NAMESPACE, |claim| claim.namespace.as_str())), claim)
 }
 
-/// Returns the user whose certificate a register lists. Revocations and administrators' certificates are the system's.
+/// Returns the user whose certificate a register lists. Revocations and administrators' certificates are not charged to
+/// a user.
 fn certificate_user(register: &str, value: &[u8]) -> Option<String> {
     register.strip_prefix(credential::REGISTERS)?;
     match serde_json::from_slice(value).ok()? {

@@ -1,4 +1,4 @@
-//! The leader's account of who uses how much of each [`Pool`], writes under way included.
+//! The leader's accounting of each owner's usage of each [`Pool`], including writes in flight.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use super::limits::{Pool, SYSTEM_NAMESPACE, capacity_and_reserve};
 /// Bytes by which a register may grow although its owner is over its share: a Lease gets another holder, a volume moves.
 const HEADROOM: usize = 320;
 
-/// A register that is to be written with a value that is not empty.
+/// A request to write a non-empty value to a register.
 #[derive(Clone, Debug)]
 pub struct Demand {
     /// The budget that it counts toward.
@@ -22,10 +22,10 @@ pub struct Demand {
     pub value_bytes: usize,
 }
 
-/// The state of all registers, as far as it matters to a [`Demand`].
+/// The size of the register state, against which a [`Demand`] is checked.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct StateSize {
-    /// Bytes of all registers, tenants' or not.
+    /// Total bytes of all registers, including the system's.
     pub bytes: usize,
     /// Whether the cluster's feature level allows a large state.
     pub is_large: bool,
@@ -46,7 +46,7 @@ pub(super) struct Charge {
     pool: Pool,
     owner: String,
     bytes: usize,
-    /// The size up to which it may grow without a share; `None` for a tombstone.
+    /// The size to which the register may grow regardless of its owner's share; `None` for a tombstone.
     ceiling: Option<usize>,
 }
 

@@ -16,7 +16,7 @@ fn write(usage: &mut Usage, demand: Demand, is_large: bool) -> Result<(), String
     Ok(())
 }
 
-/// Creates registers until one is refused; returns their number and the refusal.
+/// Creates registers until one is rejected. Returns their number and the error message.
 fn fill(usage: &mut Usage, pool: Pool, owner: &str, value_bytes: usize, is_large: bool) -> (usize, String) {
     let refused = |n| Some((n, write(usage, demand(pool, owner, n, value_bytes), is_large).err()?));
     (0..).find_map(refused).unwrap()

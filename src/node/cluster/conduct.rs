@@ -1,4 +1,5 @@
-//! What is taken from a worker, and what becomes of one that keeps sending more or other than it may.
+//! Validation and rate limiting of what workers send. A worker that keeps sending too much, or forbidden messages, is
+//! banned for a minute.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,19 +19,19 @@ use crate::trust::Member;
 
 use super::Cluster;
 
-/// A message or a record of its own costs a worker one point, and what it may not do [`MISDEED`]. It earns one a millisecond, and can
-/// be so many behind.
+/// Burst allowance of a worker. A message or a record of its own costs one point and a violation costs
+/// [`VIOLATION_COST`]. Points are repaid at one per millisecond.
 const CREDIT: Duration = Duration::from_millis(20_000);
 const MISDEED: u32 = 500;
-/// For how long one is cut off that is further behind.
+/// Duration of the ban for a worker that exceeds [`MAX_DEBT`].
 const SHUNNED: Duration = Duration::from_secs(60);
 
-/// How workers stand.
+/// Leaky-bucket rate limiter for workers.
 #[derive(Default)]
 pub(super) struct Conduct {
-    /// When each will have earned what it has spent.
+    /// The time at which each worker's debt is repaid.
     even: BTreeMap<NodeId, Mono>,
-    /// Who is cut off, and until when.
+    /// Banned workers, and the end of each ban.
     shunned: BTreeMap<NodeId, Mono>,
 }
 
@@ -49,23 +50,23 @@ impl Conduct {
     }
 }
 
-/// What is made of a record that a worker has signed.
+/// The result of validating a record signed by a worker.
 pub(super) enum Verdict {
     Taken,
-    /// It is about something that has ended.
+    /// The record concerns a deleted object.
     Late,
-    /// It is about something that has not come here, or a pod whose binding has not.
+    /// The object, or the pod's binding, has not reached this node yet.
     Early,
-    /// It is about a pod of another node. That may change, so it is only passed over.
+    /// The record concerns a pod on another node. That may change, so it is only skipped.
     Misplaced(String),
-    /// No state of the cluster would allow it, for this reason.
+    /// The record is invalid in any cluster state, for the given reason.
     Forbidden(String),
 }
 
-/// The reason for refusing a record that no worker may sign.
+/// The reason for rejecting a record of a kind that workers may not sign.
 pub(super) const NOT_A_WORKERS: &str = "a worker signs nothing but Events and the status of its Node and pods";
 
-/// Tells whether a record is of a kind that workers sign.
+/// Returns whether workers may sign this kind of record.
 pub(super) fn may_sign(body: &Body) -> bool {
     matches!(body, Body::Event { .. } | Body::Register { slot: Slot::Observation, .. })
 }
@@ -113,31 +114,31 @@ fn judge_types(kind: &Kind, field: Option<&str>, json: &[u8]) -> Verdict {
 }
 
 impl Cluster {
-    /// Returns what counts of something that a worker says.
+    /// Filters a message from a worker. Returns the part that may be processed.
     pub(super) fn sift(&mut self, now: Now, ledger: &mut Ledger, from: NodeId, message: Message) -> Option<Message> {
         self.peers.conduct.charge(now.mono, from, 1);
         let why = match message {
-            // Membership takes a worker's rumours only as a reason to probe, and records are judged one by one.
+            // Membership treats a worker's rumors only as a reason to probe, and records are validated one by one.
             Message::Membership(..) | Message::Level(_) | Message::Gossip(_) | Message::Standing { .. } => {
                 return Some(message);
             }
-            // These are judged where they arrive.
+            // These are authorized by their handlers.
             Message::Held { .. } | Message::LeaseAsk { .. } | Message::Order { .. } | Message::Recovery(_) => {
                 return Some(message);
             }
             Message::Grant(_) => return Some(message),
-            // Every member says these; they are worth what the one is that does.
+            // Every member sends these, but they are only as trustworthy as their sender.
             Message::Beat(_) | Message::Clock(_) | Message::Members(_) => return None,
             Message::Election(said) => return self.sift_election(now, ledger, from, said).map(Message::Election),
             Message::ElectionOf(generation, said) => {
                 return self.sift_election(now, ledger, from, said).map(|said| Message::ElectionOf(generation, said));
             }
-            Message::Ask { .. } => "a worker may not have members admitted",
+            Message::Ask { .. } => "a worker may not forward join requests",
             Message::Answer { .. } | Message::LeaseAnswer { .. } | Message::Done { .. } => {
                 "a worker may not answer for the leader"
             }
             Message::Leased { .. } | Message::Vouch { .. } | Message::Vouched { .. } => {
-                "a worker has no say in run-leases"
+                "a worker may not grant or confirm run-leases"
             }
         };
         self.blame(now, ledger, from, why);
@@ -166,13 +167,14 @@ impl Cluster {
         }
     }
 
-    /// Holds against a member what it has tried, and says so on its Node.
+    /// Charges a member for a violation and records an Event on its Node.
     pub fn blame(&mut self, now: Now, ledger: &mut Ledger, member: NodeId, why: &str) {
         self.peers.conduct.charge_misdeed(now.mono, member);
         self.tell_refusal(now, ledger, member, why);
     }
 
-    /// The same for a call, at the price of a message: an honest worker calls for its volumes until it hears that they have moved.
+    /// Reports a denied call from a worker. It costs only as much as a message, because an honest worker keeps calling
+    /// for its volumes until it learns that they have moved.
     pub fn overstepped(&mut self, now: Now, ledger: &mut Ledger, worker: NodeId, what: &str) {
         self.peers.conduct.charge(now.mono, worker, 1);
         self.tell_refusal(now, ledger, worker, &format!("a worker may not {what}"));
@@ -187,7 +189,7 @@ impl Cluster {
     fn warn_of(&self, now: Now, ledger: &mut Ledger, member: NodeId, reason: &'static str, what: &str) {
         let name = self.peers.name_of(&member);
         let (regarding, message) = (Key::cluster(&kinds::NODE, &name), format!("Node {name} {what}"));
-        tracing::warn!(said = ?message, "a member");
+        tracing::warn!(said = ?message, "member misbehaved");
         if let Some(uid) = ledger.store.snapshot().get(&regarding).map(|node| node.uid) {
             let (kind, field_path) = (NoteType::Warning, String::new());
             ledger.note(now, &Note { regarding, uid, field_path, kind, reason, message, component: "agent" });
@@ -196,14 +198,14 @@ impl Cluster {
 }
 
 impl Node {
-    /// Cuts off who has spent too much, and lets in again who has been cut off long enough.
+    /// Bans workers that exceed their rate limit, and lifts expired bans.
     pub(in crate::node) fn judge_conduct(&mut self, now: Now) {
         let Conduct { even, shunned } = &mut self.cluster.peers.conduct;
         let behind: Vec<_> = even.extract_if(.., |_, even| even.since(now.mono) > CREDIT).map(|(id, _)| id).collect();
         let pardoned = shunned.extract_if(.., |_, until| *until <= now.mono).count();
         shunned.extend(behind.iter().map(|id| (*id, now.mono + SHUNNED)));
         for member in &behind {
-            let what = format!("sends more or other than it may: node {} cuts it off for a minute", self.ledger.name);
+            let what = format!("sends too many or forbidden messages: node {} cuts it off for a minute", self.ledger.name);
             self.cluster.warn_of(now, &mut self.ledger, *member, "MemberCutOff", &what);
         }
         if pardoned + behind.len() > 0 {

@@ -13,7 +13,7 @@ use crate::trust::{Declined, JoinRequest, Member, Members, Presented, Role};
 
 const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
 
-/// Checks the name in `member`, the record that `request` is about to get.
+/// Checks the name in `member`, the membership record that is about to be issued for `request`.
 pub(super) fn check(
     view: &Snapshot,
     members: &Members,
@@ -41,12 +41,12 @@ pub(super) fn check(
     }
 }
 
-/// Names one thing that a node called `name` would be given.
+/// Describes one object that a node called `name` would inherit, if there is any.
 fn inheritance(view: &Snapshot, name: &str) -> Option<String> {
     if let Some(binding) = Deed::of_node(view, name).next() {
         return Some(format!("volume {}", binding.volume));
     }
-    // The text search spares parsing nearly every object.
+    // The substring search avoids parsing nearly every object.
     let mentions = |entry: &Entry| std::str::from_utf8(&entry.json).is_ok_and(|json| json.contains(name));
     let mut candidates = view.all().filter(|entry| mentions(entry) && !is_harmless_pod(view, entry));
     candidates.find(|entry| refers_to(entry, name)).map(|entry| entry.key.to_string())
@@ -68,7 +68,7 @@ fn refers_to(entry: &Entry, name: &str) -> bool {
         words.split(|c: char| c.is_whitespace() || "=,()".contains(c)).any(|word| word == name)
     };
     pins(&object["spec"], name)
-        // The content of a snapshot has only this label.
+        // A volume snapshot's content has only this label.
         || entry.key.namespace.is_empty() && entry.labels.get(HOME).is_some_and(|home| home == name)
         || is_claim && copies::told(&object).iter().any(|replica| replica.node == name)
         || selects(&object["metadata"]["annotations"]["skein.dev/copies-on"])
@@ -118,7 +118,7 @@ mod tests {
         view
     }
 
-    /// Asks for `name` in a cluster from which n2 was removed.
+    /// Requests to join as `name` in a cluster from which n2 was removed.
     fn ask(view: &Snapshot, role: Role, name: &str, is_assigned: bool) -> Result<(), Declined> {
         let removal =
             Removal { at: Wall(1), by: id(1), lost: None, manifest: None }.sign(&signed_member(2, 1), &key(1));

@@ -1,10 +1,14 @@
-//! The horizon: how far every member has come, and whom to listen to (`store::tombstones` says why nothing comes
-//! back). The leader's part is `collecting`.
+//! The GC watermark protocol: tracks each member's progress in tombstone garbage collection and decides whose records
+//! are accepted.
 //!
-//! A node tells its [`HorizonProgress`] on the lane of the records, so that what it sent before is known to be from before. It
-//! listens to a peer's records only while the peer has acked its own floor and forgotten what it has forgotten. A node
-//! that is too old itself is *blank*: it presents, as its holdings, what it has taken since it knew, and nothing of its
-//! own; once it has all that a peer holds, that takes the place of its state ([`Store::rejoin`](crate::store::Store)).
+//! A tombstone can be dropped only if no member can reintroduce the deleted object; `store::tombstones` gives the
+//! argument. The leader advances the watermark in `leader::gc`.
+//!
+//! A node sends its [`WatermarkProgress`] on the same lane as its records, so the receiver knows which records precede
+//! it. It accepts a peer's records only while the peer has acked this node's floor and has collected everything that
+//! this node has collected. A node that has fallen too far behind is *blank* and does a full resync: in anti-entropy it
+//! advertises only the records received since then, and none of its own. Once it has everything that one peer holds,
+//! that replaces its state ([`Store::rejoin`](crate::store::Store)).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -24,84 +28,85 @@ use super::shadow::Shadow;
 
 /// The quorum register's name.
 pub(in crate::node) const REGISTER: &str = "horizon";
-/// How often a standing is told again: it may have been lost.
+/// Interval at which progress is sent again, in case it was lost.
 const AGAIN: Duration = Duration::from_secs(10);
-/// How often a peer is told that it was not listened to.
+/// Minimum interval between progress queries to a peer whose records were ignored.
 const ASKING: Duration = Duration::from_secs(1);
 
-/// How far everybody has come.
+/// The watermark progress of all members.
 #[derive(Default)]
 pub(in crate::node) struct Horizons {
     pub(super) pace: Pace,
     connected: BTreeSet<NodeId>,
     told: BTreeMap<NodeId, Told>,
-    /// What was last told to everybody, and when.
+    /// The progress last broadcast by this node, and when.
     said: (Said, Mono),
     asked: BTreeMap<NodeId, Mono>,
-    /// What is taken in place of what is held, while this node is too old.
+    /// The records that will replace the store's, while this node does a full resync.
     pub(super) shadow: Option<Shadow>,
-    /// Files with what only this node held, to be written before anything else.
+    /// Files with objects that only this node held. They are written before anything else.
     displaced: Vec<Effect>,
-    /// Whether the register may say more than the store knows.
+    /// Whether the register may be ahead of the store.
     pub(super) unlearned: bool,
 }
 
-/// What a member says of itself.
+/// A member's report of its own watermark progress.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Said {
-    /// How far it has come.
+    /// The member's progress.
     pub standing: HorizonProgress,
-    /// Whether it is too old and presents nothing of its own.
+    /// Whether the member is in a full resync and offers no records of its own.
     pub blank: bool,
 }
 
-/// What a member has said.
+/// The last report received from a member.
 #[derive(Clone, Copy, Debug)]
 struct Told {
     said: Said,
-    /// Since when.
+    /// The time at which this report was first received.
     since: Mono,
-    /// What it had acked before.
+    /// The watermark that the member had acked before this report.
     before: u64,
 }
 
 impl Horizons {
     pub fn new() -> Self {
-        // What the disk's registers say is read first of all.
+        // The registers on disk must be read first.
         Self { unlearned: true, ..Self::default() }
     }
 
-    /// Tells whether the register may say more than the store knows.
+    /// Returns whether the register may be ahead of the store.
     pub fn may_be_behind(&self) -> bool {
         self.unlearned
     }
 
-    /// Has something kept in a file before this turn's records are written.
+    /// Queues a displaced file, to be written before this iteration's records.
     pub fn keep(&mut self, displaced: Effect) {
         self.displaced.push(displaced);
     }
 
-    /// Takes what is to be kept in files.
+    /// Takes the queued displaced files.
     pub fn take_displaced(&mut self) -> Vec<Effect> {
         std::mem::take(&mut self.displaced)
     }
 
-    /// Returns how far a member says that it has come.
+    /// Returns the progress that `peer` has reported.
     pub fn standing(&self, peer: &NodeId) -> HorizonProgress {
         self.told.get(peer).map(|told| told.said.standing).unwrap_or_default()
     }
 
-    /// Returns what a peer had acked when an exchange began; `None` if it presented nothing of its own then.
+    /// Returns the watermark that `peer` had acked when an anti-entropy session `began`, or `None` if the peer is
+    /// blank.
     fn acked_at(&self, peer: &NodeId, began: Mono) -> Option<u64> {
         let Some(told) = self.told.get(peer) else { return Some(0) };
         (!told.said.blank).then_some(if told.since <= began { told.said.standing.acked } else { told.before })
     }
 
-    /// A member cannot be sent to any more. What comes next from it may be another run's.
+    /// Handles a lost connection. The member's next message may come from a new run.
     fn not_connected(&mut self, peer: NodeId) {
         self.connected.remove(&peer);
         if let Some(told) = self.told.get_mut(&peer) {
-            // What it acked stays acked, for the leader's count; to be listened to it has to say so again.
+            // Its ack stays valid for the leader's count, but it must report again before its records are accepted.
             told.said.blank = true;
         }
     }
@@ -110,7 +115,7 @@ impl Horizons {
         Said { standing: store.horizon_progress(), blank: self.shadow.is_some() }
     }
 
-    /// Tells everybody how far this node has come, if that is new or long ago.
+    /// Broadcasts this node's progress if it has changed or is due to be sent again.
     pub fn say_standing_to_all(&mut self, now: Now, ledger: &mut Ledger, anyway: bool) {
         let said = self.own_standing(&ledger.store);
         let (before, at) = self.said;
@@ -124,7 +129,7 @@ impl Horizons {
         }
     }
 
-    /// A member says how far it has come.
+    /// Handles a member's progress report.
     pub(super) fn standing_told(&mut self, now: Now, ledger: &mut Ledger, from: NodeId, said: Said, ask: bool) {
         let known = self.told.get(&from).copied();
         let told = match known {
@@ -137,12 +142,13 @@ impl Horizons {
         }
     }
 
-    /// Tells whether what a peer says of records is listened to. If not, the peer is told why, now and then.
+    /// Returns whether a gossip message from a peer is accepted. If not, sends the peer this node's progress, at a
+    /// limited rate.
     pub(super) fn listens(&mut self, now: Now, ledger: &mut Ledger, from: NodeId, message: &gossip::Message) -> bool {
         let own = ledger.store.required_progress();
         if self.shadow.is_none() && !ledger.store.has_acked(self.standing(&from).floor) {
-            // It has dropped tombstones that this node never had: an exchange would not bring them, and yet count as if it
-            // had. The register that says so is on its way.
+            // The peer has dropped tombstones that this node never had. Anti-entropy would not bring them, yet would
+            // count as complete. The register with the new watermark is on its way.
             return false;
         }
         if own == HorizonProgress::default() {
@@ -153,8 +159,8 @@ impl Horizons {
         let exchange = matches!(message, gossip::Message::Exchange { .. });
         let listens = match (self.shadow.is_some(), told.blank) {
             (false, false) => young,
-            // One that is blank gives nothing; it is given. What a peer has sent before it was gone for a while may be
-            // from before this node forgot what it is about.
+            // A blank peer only receives. Records that a peer sent before a disconnect may concern objects that this
+            // node has collected since.
             (false, true) => exchange && !message.has_records(),
             (true, false) => exchange && may_be_taken(told.standing, own),
             (true, true) => false,
@@ -168,22 +174,22 @@ impl Horizons {
     }
 }
 
-/// Tells whether a blank node, which knows the register as `own` says, may take the state of one that stands so. One that has
-/// forgotten more than this node knows of cannot tell it which uids are dead.
+/// Returns whether a blank node that requires `own` may copy the state of a peer with the given progress. A peer that
+/// has collected more than this node knows of cannot say which UIDs are deleted.
 fn may_be_taken(standing: HorizonProgress, own: HorizonProgress) -> bool {
     standing.acked >= own.floor && standing.cleared <= own.cleared
 }
 
 impl Cluster {
-    /// Reads the horizon out of the registers, if it may have changed. Not before everything is merged that this node
-    /// listened to: it was as good then as what the horizon was, and may not be any more.
+    /// Reloads the watermark from the registers if it may have changed. Call it only when the merge queue is empty: the
+    /// queued records were accepted under the old watermark and may be invalid under the new one.
     pub fn learn_horizon(&mut self, now: Now, ledger: &mut Ledger) {
         if !std::mem::take(&mut self.horizons.unlearned) {
             return;
         }
         let moved = self.registered_horizon().is_some_and(|horizon| ledger.store.set_horizon(now, horizon));
         if self.peers.is_too_old(&ledger.store) {
-            // It may have known that in its last run.
+            // This may already have been the case in the previous run.
             self.go_blank(now, ledger);
         } else if moved {
             tracing::info!(
@@ -191,7 +197,7 @@ impl Cluster {
                 tombstones = ledger.store.tombstones(),
                 "tombstones collected"
             );
-            // What is kept to be pulled may hold the births of what is collected.
+            // Batches kept for pulls may contain the creation records of collected objects.
             self.telling.forget_batches();
         }
     }
@@ -200,7 +206,7 @@ impl Cluster {
         if self.horizons.shadow.is_some() {
             return;
         }
-        tracing::warn!(horizon = ledger.store.horizon(), "this node was away too long: it takes the cluster's state");
+        tracing::warn!(horizon = ledger.store.horizon(), "this node was away too long; replacing its state with the cluster's");
         self.horizons.shadow = Some(Shadow::default());
         self.restart_gossip(now, ledger);
     }
@@ -213,7 +219,7 @@ impl Cluster {
         }
     }
 
-    /// A member can be sent to.
+    /// Handles a new connection to a member.
     pub fn connected(&mut self, now: Now, ledger: &mut Ledger, peer: NodeId) {
         self.horizons.connected.insert(peer);
         self.set_connected(now, ledger, peer, Some(now.mono));
@@ -222,27 +228,27 @@ impl Cluster {
         self.gossip(now, ledger, gossip::Input::Connected(peer));
     }
 
-    /// A connection has ended.
+    /// Handles a closed connection.
     pub(super) fn disconnected(&mut self, now: Now, ledger: &mut Ledger, peer: NodeId) {
         self.set_connected(now, ledger, peer, None);
         self.horizons.not_connected(peer);
         self.gossip(now, ledger, gossip::Input::Gone(peer));
     }
 
-    /// All that a peer held is here. Returns whether that has taken the place of this node's state.
+    /// Handles a completed anti-entropy session. Returns whether the peer's state has replaced this node's.
     pub(super) fn exchange_finished(&mut self, now: Now, ledger: &mut Ledger, peer: NodeId, began: Mono) -> bool {
         let nobody_is_too_old = ledger.store.required_progress() == HorizonProgress::default();
         let acked = match self.horizons.acked_at(&peer, began) {
             Some(acked) => acked,
-            // It was gone for a while, or so it looked from here, and does not say again what has not changed.
+            // The peer was disconnected for a while, or appeared to be, and does not repeat an unchanged report.
             None if nobody_is_too_old => 0,
-            // What a blank one holds, nobody knows.
+            // A blank peer's actual state is unknown.
             None => {
                 ledger.out.say(peer, Message::Standing { said: self.horizons.own_standing(&ledger.store), ask: true });
                 return false;
             }
         };
-        // A worker may have left out anything.
+        // A worker may have omitted any record.
         let (is_blank, is_trusted) = (self.horizons.shadow.is_some(), self.peers.members.is_trusted(&peer));
         if is_blank {
             let told = self.horizons.standing(&peer);
@@ -258,24 +264,24 @@ impl Cluster {
         is_blank
     }
 
-    /// Takes what a peer holds in place of what this node does.
+    /// Replaces this node's state with the records received during the full resync.
     fn rejoin(&mut self, now: Now, ledger: &mut Ledger, peer: NodeId) {
         let Some(shadow) = self.horizons.shadow.take() else { return };
-        // Some may have come before the removal or the manifest that voids them.
+        // Some records may have arrived before the removal or the manifest that voids them.
         let (mut records, counts) = (shadow.into_records(), removals::counts(&self.peers.members, &ledger.store));
         records.retain(move |record| counts(record.record()));
         let displaced = ledger.store.rejoin(now, records);
-        tracing::warn!(from = self.peers.name_of(&peer), displaced = displaced.len(), "the cluster's state is taken");
+        tracing::warn!(from = self.peers.name_of(&peer), displaced = displaced.len(), "replaced the local state with the cluster's");
         self.horizons.displace(
             now,
             ledger,
             &displaced,
-            "This node was away for too long. It has taken the cluster's state",
+            "This node was away for too long. Its state was replaced with the cluster's",
         );
         self.restart_gossip(now, ledger);
     }
 
-    /// Returns what the register says; `None` as long as there is none.
+    /// Returns the watermark in the quorum register, or `None` if there is none yet.
     pub fn registered_horizon(&self) -> Option<Horizon> {
         Horizon::of_bytes(&self.leading.registers().get(REGISTER)?.value)
     }

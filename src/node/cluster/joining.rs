@@ -1,5 +1,5 @@
-//! New members join through the leader, one after the other, each a unique decision: two members may not get one name or pod
-//! range. (Admission is something else: what the API does before it takes an object.)
+//! The join protocol. The leader admits new members one at a time, each through a quorum register, so that no two get
+//! the same name or pod range. This is unrelated to admission control in the API.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -17,31 +17,31 @@ use crate::trust::{Admission, ClusterSettings, Declined, JoinRequest, Member, Re
 
 use super::{Cluster, former_names};
 
-/// How long the leader may take to answer.
+/// Timeout for the leader's response to a forwarded join request.
 const PATIENCE: Duration = Duration::from_secs(8);
-/// How many may wait to be admitted.
+/// Maximum number of queued join requests.
 const QUEUE: usize = 64;
 
-/// Who asks for a new member.
+/// The origin of a join request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::node) enum Asker {
-    /// One that is connected to this node.
+    /// A joining node connected to this node.
     Here(RequestId),
-    /// Another member, for one that is connected to it.
+    /// Another member, on behalf of a joining node connected to it.
     There(NodeId, u64),
 }
 
-/// What is said to one that wants to join.
+/// The response to a join request.
 type Answer = Result<Admission, Declined>;
 
-/// New members on their way in.
+/// Join requests in progress.
 pub(super) struct Joining {
     key: SigningKey,
     settings: ClusterSettings,
-    /// The leader's: who waits, and in front whose record is being decided.
+    /// Leader only: the waiting requests. The first one's record is being committed.
     queue: VecDeque<(Asker, JoinRequest)>,
     deciding: Option<ProposalId>,
-    /// What the leader was asked by this node, until when.
+    /// Requests forwarded to the leader, with their deadlines.
     asked: BTreeMap<u64, (RequestId, Mono)>,
     asks: u64,
 }
@@ -51,19 +51,19 @@ impl Joining {
         Self { key, settings, queue: VecDeque::new(), deciding: None, asked: BTreeMap::new(), asks: 0 }
     }
 
-    /// Tells whether a proposal is the one of who joins.
+    /// Returns whether `id` is the proposal of the current join.
     pub fn is_deciding(&self, id: ProposalId) -> bool {
         self.deciding == Some(id)
     }
 
-    /// The leader answers this node.
+    /// Handles the leader's response to a forwarded request.
     pub fn answered(&mut self, out: &mut Outbox, id: u64, result: Answer) {
         if let Some((request, _)) = self.asked.remove(&id) {
             answer(out, Asker::Here(request), result);
         }
     }
 
-    /// Ends the wait for answers that have not come.
+    /// Fails the forwarded requests that have timed out.
     pub fn give_up(&mut self, now: Mono, out: &mut Outbox) {
         let late: Vec<u64> = self.asked.iter().filter(|(_, (_, until))| *until <= now).map(|(id, _)| *id).collect();
         for id in late {
@@ -71,7 +71,7 @@ impl Joining {
         }
     }
 
-    /// This node leads no more: whoever waits has to ask the next leader.
+    /// Fails all queued requests when this node steps down. They must be retried with the next leader.
     pub fn end(&mut self, out: &mut Outbox) {
         self.deciding = None;
         for (asker, _) in std::mem::take(&mut self.queue) {
@@ -79,20 +79,20 @@ impl Joining {
         }
     }
 
-    /// Signs as this node.
+    /// Signs a recovery with this node's key.
     pub fn sign(&self, recovery: &Recovery) -> Vec<u8> {
         recovery.sign(&self.key)
     }
 
-    /// Tells whether this node, should it lead, has nobody to admit just now.
+    /// Returns whether no join request is queued.
     pub fn is_idle(&self) -> bool {
         self.queue.is_empty()
     }
 }
 
 impl Cluster {
-    /// Somebody asks to join: the leader has it decided, any other node asks the leader. Returns whether one more waits for
-    /// [`Cluster::next_to_join`].
+    /// Handles a join request: the leader queues it, and any other node forwards it to the leader. Returns whether it
+    /// was queued for [`Cluster::next_to_join`].
     pub fn asked_to_join(&mut self, now: Now, ledger: &mut Ledger, asker: Asker, request: JoinRequest) -> bool {
         let me = ledger.store.node_id();
         match (asker, self.leading.leader(me)) {
@@ -123,7 +123,7 @@ impl Cluster {
         false
     }
 
-    /// Another member asks this node as the leader. Returns whether one more waits for [`Cluster::next_to_join`].
+    /// Handles a request forwarded by another member. Returns whether it was queued for [`Cluster::next_to_join`].
     pub(super) fn asked_as_leader(&mut self, now: Now, ledger: &mut Ledger, from: NodeId, id: u64, ask: Ask) -> bool {
         let Ask::Join(request) = ask;
         if self.leading.is_leader() {
@@ -133,7 +133,7 @@ impl Cluster {
         false
     }
 
-    /// Proposes the first that waits as a member, if none is being decided. Who cannot join is told so.
+    /// Returns the proposal for the first queued request, unless one is in flight. Invalid requests are declined.
     pub(super) fn next_to_join(&mut self, now: Now, ledger: &mut Ledger) -> Option<election::Input> {
         while self.joining.deciding.is_none() {
             let (asker, request) = self.joining.queue.front().cloned()?;
@@ -154,7 +154,7 @@ impl Cluster {
                 Ok(member) if member.role != Role::Voter && !self.leading.may_use(Feature::Guard) => {
                     self.joining.queue.pop_front();
                     let why = format!(
-                        "a token with a role takes feature level {}: upgrade all members first",
+                        "a token with a role requires feature level {}: upgrade all members first",
                         Feature::Guard.level()
                     );
                     answer(&mut ledger.out, asker, Err(Declined::for_now(why)));
@@ -170,14 +170,14 @@ impl Cluster {
         None
     }
 
-    /// The election says what became of the proposal of who joins. Returns who asked, and what it is to be told.
+    /// Handles the outcome of the join proposal. Returns the requester and its response.
     pub(super) fn join_decided(&mut self, result: Result<(), Undecided>) -> Option<(Asker, Answer)> {
         self.joining.deciding = None;
         let (asker, request) = self.joining.queue.pop_front()?;
         self.read_members();
         let answer = match result {
             Ok(()) => self.admission(&request.id),
-            Err(why) => Err(Declined::for_now(format!("not decided: {why}; try again"))),
+            Err(why) => Err(Declined::for_now(format!("failed to commit the membership record: {why}; try again"))),
         };
         if answer.is_ok() {
             tracing::info!(node = self.peers.name_of(&request.id), "admitted");
@@ -187,7 +187,7 @@ impl Cluster {
 
     fn admission(&self, id: &NodeId) -> Answer {
         let own = self.leading.registers().get(&Member::register(id));
-        let own = own.ok_or_else(|| Declined::for_now("the membership record is not in effect yet: try again"))?;
+        let own = own.ok_or_else(|| Declined::for_now("the membership record is not committed yet: try again"))?;
         Ok(Admission {
             member: own.value.clone(),
             members: self.leading.member_records().cloned().collect(),
@@ -196,7 +196,7 @@ impl Cluster {
     }
 }
 
-/// Tells who asked what became of it.
+/// Sends the response to the requester.
 pub(super) fn answer(out: &mut Outbox, asker: Asker, result: Answer) {
     match asker {
         Asker::Here(id) => out.push(Effect::Admit { id, result }),

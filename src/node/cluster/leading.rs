@@ -1,4 +1,4 @@
-//! Who leads: drives the election, and begins and ends this node's own term of office.
+//! Leadership: drives the election and tracks when this node becomes the leader and steps down.
 
 use std::collections::BTreeSet;
 
@@ -23,23 +23,23 @@ use super::Cluster;
 use super::budget::Budget;
 use super::pace::Pace;
 
-/// The Lease that shows who leads.
+/// Name of the Lease that shows the current leader.
 pub const LEADER: &str = "skein-leader";
 
-/// Tells whether a view shows `node` as the leader.
+/// Returns whether `view` shows `node` as the leader.
 pub fn leads(view: &Snapshot, node: &str) -> bool {
     let lease = view.get(&Key::new(&kinds::LEASE, NODE_LEASES, LEADER));
     lease.is_some_and(|lease| lease.value()["spec"]["holderIdentity"] == node)
 }
 
-/// The election, and since when this node leads.
+/// The election, and this node's leadership state.
 pub(in crate::node) struct Leading {
     pub(super) election: Election,
-    /// Who waits for this node to lead the generation that it has begun, and what it is told then.
+    /// The recovery request that waits for this node to lead its new generation, and the response to send then.
     pub(super) recovering: Option<(RequestId, String)>,
-    /// When this node's term of office began, while it lasts.
+    /// The time at which this node became the leader, while it leads.
     since: Option<Mono>,
-    /// The newest term, and when this node heard of it.
+    /// The newest term, and the time at which this node learned of it.
     noticed: (Term, Wall),
     proposals: u64,
     pub(super) budget: Budget,
@@ -54,22 +54,22 @@ impl Leading {
         Self { election, recovering: None, since: None, noticed: (Term(0), Wall(0)), proposals: 0, budget, pace, clock }
     }
 
-    /// Tells whether this node may decide.
+    /// Returns whether this node is the established leader.
     pub fn is_leader(&self) -> bool {
         self.since.is_some()
     }
 
-    /// Returns when this node's term of office began.
+    /// Returns the time at which this node became the leader.
     pub fn since(&self) -> Option<Mono> {
         self.since
     }
 
-    /// Tells whether nobody else votes.
+    /// Returns whether there is only one voter.
     pub fn is_sole(&self) -> bool {
         self.election.ballot().voters.members.len() == 1
     }
 
-    /// Returns who leads, as far as this node knows.
+    /// Returns the leader, if this node knows one.
     pub fn leader(&self, me: NodeId) -> Option<NodeId> {
         match self.election.role() {
             Role::Leader(_) => Some(me),
@@ -77,7 +77,7 @@ impl Leading {
         }
     }
 
-    /// Notes the newest term. Returns when this node heard of it: for people to read.
+    /// Records the newest term and returns the time at which this node learned of it. For display only.
     pub fn noticed(&mut self, term: Term, now: Wall) -> Wall {
         if self.noticed.0 != term {
             self.noticed = (term, now);
@@ -85,25 +85,25 @@ impl Leading {
         self.noticed.1
     }
 
-    /// Numbers the next proposal. Whoever makes it hears what became of it by that number.
+    /// Allocates the next proposal ID, under which the proposal's outcome is reported.
     pub fn number(&mut self) -> ProposalId {
         self.proposals += 1;
         ProposalId(self.proposals)
     }
 
-    /// Tells whether this node knows what a leader has decided, in this run or an earlier one. Who has just joined has what it
-    /// was admitted with, and who has lost its registers what its identity says.
+    /// Returns whether this node has received registers from a leader, in this run or an earlier one. Until then it has
+    /// only the records from its join handshake or, if it lost its registers, from its identity file.
     pub fn has_heard(&self) -> bool {
         self.registers().values().any(|register| register.stamp != Stamp::default())
     }
 
-    /// Lists the membership records that are in effect.
+    /// Lists the committed membership records.
     pub fn member_records(&self) -> impl Iterator<Item = &SignedMember> {
         let members = self.registers().range(REGISTERS.to_owned()..).take_while(|(key, _)| key.starts_with(REGISTERS));
         members.map(|(_, register)| &register.value)
     }
 
-    /// Returns up to which write all is in effect, as far as this node knows.
+    /// Returns the stamp up to which all writes are known to be committed.
     pub fn in_effect(&self) -> Stamp {
         self.election.in_effect()
     }
@@ -118,17 +118,17 @@ impl Leading {
         &self.election.ballot().voters
     }
 
-    /// Tells whether this node is a voter that has voted in no newer term than this one.
+    /// Returns whether this node is a voter that has not voted in a term newer than `term`.
     pub fn vouches_for(&self, term: Term) -> bool {
         self.term() == term && self.election.is_voter()
     }
 
-    /// Returns the registers that are in effect.
+    /// Returns the committed registers.
     pub fn registers(&self) -> &Registers {
         self.election.committed()
     }
 
-    /// Returns the term in which this node leads and may decide, if it does.
+    /// Returns the term in which this node is the established leader, if it is.
     pub fn leads(&self) -> Option<Term> {
         match self.election.role() {
             Role::Leader(term) => Some(term),
@@ -141,12 +141,12 @@ impl Leading {
         features::of(self.registers().get(features::REGISTER).map(|register| register.value.as_slice()))
     }
 
-    /// Tells whether all members, now and later, understand something.
+    /// Returns whether all current and future members support `feature`.
     pub fn may_use(&self, feature: Feature) -> bool {
         feature.is_in(self.level())
     }
 
-    /// Hands the election an input.
+    /// Passes an input to the election.
     pub(super) fn handle(&mut self, now: Mono, input: Input) -> Vec<Output> {
         if let Input::Propose { key, value, .. } = &input {
             if self.may_use(Feature::VolumeBindings) {
@@ -159,18 +159,18 @@ impl Leading {
         self.election.handle(self.clock.at(now, self.pace.election), input)
     }
 
-    /// This node's term of office begins.
+    /// Records that this node has become the leader.
     pub(super) fn begin(&mut self, now: Mono) {
         self.since = Some(now);
     }
 
-    /// Another leads, or nobody. Returns whether this node's term of office ends with that.
+    /// Records that this node is not the leader. Returns whether it was until now.
     pub(super) fn end(&mut self) -> bool {
         self.since.take().is_some()
     }
 
-    /// Tells a peer who the members are: it may have been away when one joined that leads now, and would not hear of it
-    /// from somebody whom it does not know.
+    /// Sends the membership records to a peer. The peer may have missed the join of the current leader, and would not
+    /// accept messages from a node that it does not know.
     pub(super) fn tell_members(&mut self, out: &mut Outbox, to: NodeId) {
         let records = self.member_records().cloned().collect();
         out.say(to, Message::Members(records));
@@ -178,7 +178,7 @@ impl Leading {
 }
 
 impl Cluster {
-    /// Returns what the election is to know of members: who is one, who answers, and who runs no pods.
+    /// Returns the election's input about the members: all of them, the reachable ones and the witnesses.
     pub(super) fn electorate(&self, store: &Store) -> Input {
         let me = store.node_id();
         let all: BTreeSet<NodeId> = self.peers.members.iter().map(|m| m.id).collect();
@@ -188,14 +188,14 @@ impl Cluster {
         Input::Members { all, reachable, witnesses, most }
     }
 
-    /// Lists the members that run no pods, as far as their Nodes tell.
+    /// Lists the members whose Node is labeled as a witness.
     fn witnesses(&self, view: &Snapshot) -> BTreeSet<NodeId> {
         let nodes = view.list(&kinds::NODE, None);
         let names = nodes.filter(|node| node.labels.contains_key(WITNESS_ROLE)).map(|node| node.key.name.as_str());
         names.filter_map(|name| self.peers.members.named(name)).map(|member| member.id).collect()
     }
 
-    /// Shows who leads, as this node sees it, and since when: a Lease beside those of the nodes.
+    /// Publishes the leader known to this node, and since when it leads, as a Lease next to the node Leases.
     pub fn show_leader(&mut self, now: Now, ledger: &mut Ledger) {
         let leader = self.leading.leader(ledger.store.node_id()).map(|id| self.peers.name_of(&id));
         let acquired = self.leading.noticed(ledger.term, now.wall);
@@ -206,7 +206,7 @@ impl Cluster {
     }
 }
 
-/// Shows who holds an office as a Lease beside those of the nodes; nobody without `spec`.
+/// Projects the Lease `name` next to the node Leases, or removes it if `spec` is `None`.
 pub(super) fn show_office(now: Now, store: &mut Store, name: &str, spec: Option<Value>) {
     let home = store.snapshot().get(&Key::cluster(&kinds::NAMESPACE, NODE_LEASES)).map(|entry| entry.value());
     let lease = spec.zip(home).map(|(spec, home)| {

@@ -1,4 +1,4 @@
-//! Feature levels: tells this node's, hears the others', raises the cluster's while this node leads.
+//! Feature level negotiation: tracks the members' levels and, on the leader, raises the cluster's level.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,15 +11,15 @@ use crate::trust::Members;
 use super::leading::Leading;
 use super::peers::Peers;
 
-/// What is known of members' levels.
+/// The members' feature levels.
 pub(super) struct Levels {
-    /// This node's.
+    /// This node's level.
     pub own: u32,
-    /// As each has told last, in this run of this node.
+    /// The level that each member last reported since this agent started.
     told: BTreeMap<NodeId, u32>,
-    /// Whom this node has complained of.
+    /// Members whose outdated level has already been logged.
     refused: BTreeSet<NodeId>,
-    /// The rise that is being decided.
+    /// The level increase that is being committed.
     deciding: Option<(ProposalId, u32)>,
 }
 
@@ -28,18 +28,18 @@ impl Levels {
         Self { own, told: BTreeMap::new(), refused: BTreeSet::new(), deciding: None }
     }
 
-    /// Returns the least level of a new member: the cluster's, which is `level`, or what that is about to become.
+    /// Returns the minimum level for a new member: the cluster's `level`, or the proposed one if that is higher.
     pub fn least(&self, level: u32) -> u32 {
         self.deciding.map_or(0, |(_, level)| level).max(level)
     }
 
-    /// A proposal has ended; if it was a rise that came to nothing, the next tick tries again.
+    /// Handles the end of a proposal. If a level increase failed, the next tick retries.
     pub fn decided(&mut self, id: ProposalId) {
         self.deciding.take_if(|(deciding, _)| *deciding == id);
     }
 
-    /// Notes the level that a member tells, and whether one that has the level `ours` may listen to it. A level goes with
-    /// whatever is said about being alive, so a build that does so without one is of the first level.
+    /// Records a member's level and returns whether it is at least `ours`. Every membership message comes with a level,
+    /// so a build that sends none has the first level.
     pub fn understands(&mut self, ours: u32, peers: &Peers, from: NodeId, messages: &[Message]) -> bool {
         let told = messages.iter().find_map(|message| match message {
             Message::Level(level) => Some(*level),
@@ -54,7 +54,7 @@ impl Levels {
         match refused {
             Some(theirs) if self.refused.insert(from) => {
                 let (node, sentence) = (peers.name_of(&from), features::too_old(theirs, ours));
-                tracing::error!(node, "a member is not listened to: {sentence}");
+                tracing::error!(node, "ignoring a member: {sentence}");
             }
             Some(_) => {}
             None => drop(self.refused.remove(&from)),
@@ -62,7 +62,8 @@ impl Levels {
         refused.is_none()
     }
 
-    /// Proposes to raise the cluster's level to the lowest of all members, once this node leads and has heard from all of them.
+    /// Proposes raising the cluster's level to the lowest level of any member, once this node leads and all members
+    /// have reported.
     pub fn rise(
         &mut self,
         me: NodeId,
@@ -71,13 +72,13 @@ impl Levels {
         nobody_joins: bool,
     ) -> Option<election::Input> {
         if !leading.is_leader() {
-            // What was being decided may come into effect all the same, and is then seen in the registers.
+            // The proposal may still be committed, and then appears in the registers.
             self.deciding = None;
             return None;
         }
         let level = |id: &NodeId| if *id == me { Some(self.own) } else { self.told.get(id).copied() };
         let lowest: Option<u32> = members.iter().map(|member| level(&member.id)).min().flatten();
-        // One that is being admitted meanwhile was measured by the level as it is.
+        // A node that is joining now was checked against the current level.
         let idle = self.deciding.is_none() && nobody_joins;
         let lowest = lowest.filter(|lowest| idle && *lowest > leading.level())?;
         tracing::info!(level = lowest, "raising the cluster's feature level");

@@ -1,17 +1,18 @@
-//! The slow pace, for links that are paid by the byte: election and probes are told a time that runs slower.
+//! The slow probe rate (`agent pace slow`) for metered links: the election and the failure detector run on a slowed
+//! clock.
 
 use std::time::Duration;
 
 use super::Cluster;
 
-/// A beat every 12 s, and 40 s of patience with a leader.
+/// Slowdown of the election: a heartbeat every 12 s and a leader timeout of 40 s.
 const ELECTION: u32 = 120;
-/// A probe every 12 s; a member is unreachable after a minute.
+/// Slowdown of the failure detector: a probe every 12 s, and a member is unreachable after a minute.
 const MEMBERSHIP: u32 = 30;
-/// What is said in passing, or again in case it was lost, is said so many times less often.
+/// Slowdown of piggybacked and repeated messages.
 const REST: u32 = 10;
 
-/// How many times slower each part is.
+/// The slowdown factor of each protocol.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Pace {
     pub election: u32,

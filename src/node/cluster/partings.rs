@@ -1,13 +1,13 @@
-//! Keeps what is told of partitions: the one that lasts, and the last few that have healed.
+//! Partition history: tracks the current network partition and the last few that have healed.
 //!
 //! ```text
-//! silent ──> open ──one was lost──> told in `agent status` ──one is back──> healing ──all quiet──> past, told in an Event
-//!              └──all answer again before one was lost──> forgotten
+//! unreachable ──> open ──member lost──> shown in `agent status` ──member back──> healing ──settled──> past, Event
+//!                  └──all reachable again before any was lost──> discarded
 //! ```
 //!
-//! What each side did is read off the records: those of members that are away, whoever passes them on, are the other
-//! side's; all others that come before anybody is back are this side's. What the merge displaced, and which pods were
-//! too many, the leader and the authors of lost edits say in Events, and those are counted.
+//! Each side's changes are derived from the authors of the records. Records by absent members belong to the other side,
+//! whichever node relays them. All other records that arrive before any member is back belong to this side. Displaced
+//! objects and surplus pods are counted from the Events that the leader and the authors of lost edits record.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -27,51 +27,51 @@ use crate::time::{Mono, Now, Wall};
 use super::partition::{Deed, Names, Partition, Pods, name};
 use super::peers::Peers;
 
-/// How many partitions that have healed are remembered.
+/// Number of healed partitions that are kept.
 const PAST: usize = 8;
-/// For how long nobody has come back and been heard out until a heal is over: replicas are exact by then.
+/// Time after the last returning member has synced until the heal is complete. Replica counts have converged by then.
 const SETTLED: Duration = Duration::from_secs(10);
-/// How many objects of one partition are told apart.
+/// Maximum number of objects tracked per partition.
 const MOST: usize = 10_000;
-/// How much the clocks of two members may differ for an Event to belong to the right side of a heal.
+/// Clock skew in microseconds tolerated when deciding whether an Event came before or after the heal.
 const SKEW: i64 = 2_000_000;
-/// An Event's message is cut here, as upstream's are.
+/// Length at which an Event's message is truncated, the same as upstream.
 const MESSAGE: usize = 1_024;
 
-/// The partition that lasts, and those before.
+/// The current partition and the recent ones.
 #[derive(Debug, Default)]
 pub(super) struct Partings {
     open: Option<Open>,
     past: VecDeque<Partition>,
-    /// Whether there is something new to show.
+    /// Whether there are unpublished changes.
     changed: bool,
 }
 
-/// A partition that lasts, or heals.
+/// A partition that is ongoing or healing.
 #[derive(Debug, Default)]
 struct Open {
     since: Now,
     away: BTreeMap<NodeId, Away>,
     here: Vec<String>,
-    /// Whether this node tells of it: one on each side does.
+    /// Whether this node reports the partition. One node on each side does.
     speaks: bool,
     caretaker: String,
-    /// By side (`true`: the other one) and object.
+    /// Changes by side (`true` for the other side) and object.
     deeds: BTreeMap<(bool, Uid), Done>,
     more: bool,
-    /// Pods that were made, and whether on the other side.
+    /// Created pods, and whether each was created on the other side.
     pods: BTreeMap<Uid, bool>,
     by_caretakers: BTreeSet<Uid>,
-    /// Events that are counted.
+    /// Events that have been counted.
     told: BTreeSet<Key>,
     displaced: Names,
     dropped: Names,
     moved: Names,
-    /// Pods that a ReplicaSet had too many, by the Event that says so, and when.
+    /// Time and name of each surplus pod that a ReplicaSet deleted, by the Event that reports it.
     stopped: BTreeMap<Key, (String, String)>,
 }
 
-/// A member that is away, or was.
+/// A member that is or was unreachable.
 #[derive(Debug)]
 struct Away {
     name: String,
@@ -80,7 +80,7 @@ struct Away {
     heard: Option<Mono>,
 }
 
-/// What one side did to an object.
+/// The changes that one side made to an object.
 #[derive(Debug)]
 struct Done {
     key: Key,
@@ -88,17 +88,17 @@ struct Done {
     deleted: bool,
 }
 
-/// What one record does to an object.
+/// The effect of one record on an object.
 pub(super) struct Act {
     author: NodeId,
     uid: Uid,
     deed: Deed,
-    /// The object's key, if the record tells.
+    /// The object's key, if the record contains it.
     pub key: Option<Key>,
 }
 
 impl Act {
-    /// Reads what a record does to what is asked for; what nodes see and decide is left out.
+    /// Extracts a record's effect on the desired state. Observations and decisions are ignored.
     fn of(record: &Record) -> Option<Self> {
         let (uid, deed, key) = match &record.body {
             Body::Change { uid, birth: Some(birth), .. } => (*uid, Deed::Made, Some(birth.key.clone())),
@@ -110,21 +110,22 @@ impl Act {
         Some(Self { author: record.author, uid, deed, key })
     }
 
-    /// The object.
+    /// Returns the object's UID.
     pub fn uid(&self) -> Uid {
         self.uid
     }
 }
 
 impl Partings {
-    /// A member does not answer any more.
+    /// Records that a member has become unreachable.
     pub fn silent(&mut self, now: Now, id: NodeId, name: String) {
         let open = self.open.get_or_insert_with(|| Open { since: now, ..Open::default() });
         let away = open.away.entry(id).or_insert_with(|| Away { name, lost: false, back: None, heard: None });
         (away.back, away.heard) = (None, None);
     }
 
-    /// A member is lost: `here` are those that answer, and `speaks` says whether this node tells for them.
+    /// Records that a member is lost. `here` lists the reachable members, and `is_reporter` says whether this node
+    /// reports for them.
     pub fn lost(&mut self, id: &NodeId, here: Vec<String>, speaks: bool) {
         let Some(open) = &mut self.open else { return };
         if let Some(away) = open.away.get_mut(id) {
@@ -134,7 +135,7 @@ impl Partings {
         }
     }
 
-    /// A member answers again.
+    /// Records that a member is reachable again.
     pub fn back(&mut self, now: Now, id: &NodeId) {
         let Some(open) = &mut self.open else { return };
         match open.away.get_mut(id) {
@@ -145,7 +146,7 @@ impl Partings {
         self.forget_if_nothing();
     }
 
-    /// These are the other members.
+    /// Drops absent nodes that are not in `members`.
     pub fn retain(&mut self, members: &BTreeSet<NodeId>) {
         if let Some(open) = &mut self.open {
             open.away.retain(|id, _| members.contains(id));
@@ -158,7 +159,7 @@ impl Partings {
         self.open.take_if(|open| open.away.is_empty());
     }
 
-    /// Somebody is caretaker of this side now, or nobody.
+    /// Records the caretaker of this side, if there is one.
     pub fn cared_for(&mut self, by: Option<&str>) {
         if let (Some(open), Some(by)) = (&mut self.open, by) {
             open.caretaker = by.to_owned();
@@ -166,7 +167,7 @@ impl Partings {
         }
     }
 
-    /// Reads a record, if it counts.
+    /// Returns the effect of a record if it belongs to the current partition.
     pub fn read(&self, record: &Record) -> Option<Act> {
         let open = self.open.as_ref()?;
         let act = Act::of(record)?;
@@ -177,13 +178,13 @@ impl Partings {
         counts.then_some(act)
     }
 
-    /// Counts what was read, of the object at `key`.
+    /// Counts a record's effect on the object at `key`.
     pub fn count(&mut self, act: &Act, key: Key) {
         let Some(open) = &mut self.open else { return };
         let there = open.away.contains_key(&act.author);
         self.changed = true;
         if displaced::is_called_copy(&key) {
-            // Made while things are brought in order.
+            // Created during conflict resolution.
             return;
         }
         if *key.kind == kinds::POD {
@@ -201,7 +202,7 @@ impl Partings {
         done.deleted |= act.deed == Deed::Deleted;
     }
 
-    /// Notes pods of caretakers, and what Events tell of a heal.
+    /// Tracks pods created by caretakers, and Events about the heal.
     pub fn notice(&mut self, event: &WatchEvent) {
         let (Some(open), Some(new)) = (&mut self.open, &event.new) else { return };
         if new.key.kind == &kinds::POD && event.old.is_none() && is_made_by_caretaker(new) {
@@ -212,8 +213,8 @@ impl Partings {
         }
     }
 
-    /// Looks whether a heal is over. `heard` tells whether all is shown that a member held when it came back. Returns
-    /// what is to be told of it.
+    /// Checks whether the heal is complete, and returns the partition if this node should report it. `is_synced` says
+    /// whether everything that a member held on its return is visible here.
     pub fn tick(&mut self, now: Now, heard: impl Fn(&NodeId) -> bool) -> Option<Partition> {
         let open = self.open.as_mut()?;
         for (id, away) in open.away.iter_mut().filter(|(_, away)| away.back.is_some() && away.heard.is_none()) {
@@ -240,7 +241,7 @@ impl Partings {
         speaks.then_some(partition)
     }
 
-    /// Returns what there is to show, if it is new: the newest last.
+    /// Returns the partitions, newest last, if they have changed.
     pub fn take_changed(&mut self) -> Option<Vec<Partition>> {
         if !std::mem::take(&mut self.changed) {
             return None;
@@ -251,7 +252,7 @@ impl Partings {
 }
 
 impl Open {
-    /// Whether a member was away for long enough to speak of it.
+    /// Returns whether any member was away long enough to be declared lost.
     fn is_real(&self) -> bool {
         self.away.values().any(|away| away.lost)
     }
@@ -265,7 +266,7 @@ impl Open {
         back.peek().is_some() && back.all(|away| away.heard.is_some_and(|at| now.since(at) >= SETTLED))
     }
 
-    /// Takes an Event. Returns whether it counts.
+    /// Processes an Event. Returns whether it was counted.
     fn hear(&mut self, key: &Key, event: &Value) -> bool {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let about = &event["involvedObject"];
@@ -310,7 +311,7 @@ impl Open {
         partition.there.sort();
         for ((there, uid), done) in &self.deeds {
             let deed = match (done.made, done.deleted) {
-                // It came and went.
+                // Created and deleted during the partition.
                 (true, true) => continue,
                 (true, false) => Deed::Made,
                 (false, true) => Deed::Deleted,
@@ -337,8 +338,8 @@ impl Open {
 }
 
 impl Open {
-    /// Lists the pods that were stopped since the first member was back: what either side stopped before was not too much.
-    /// The Events may be here before it is known that their author is.
+    /// Lists the pods stopped since the first member returned. Pods stopped earlier, by either side, were not surplus.
+    /// The Events may arrive before their author is known to be back.
     fn surplus(&self) -> Names {
         let mut names = Names::default();
         if let Some(back) = self.away.values().filter_map(|away| Some(away.back?.wall)).min() {
@@ -360,7 +361,7 @@ impl Partings {
         }
     }
 
-    /// Counts what a record did.
+    /// Counts the effect of a record.
     pub(super) fn note_act(&mut self, store: &Store, mut act: Act) {
         let key = act.key.take().or_else(|| store.key_of(act.uid()).cloned());
         if let Some(key) = key {
@@ -368,16 +369,16 @@ impl Partings {
         }
     }
 
-    /// A member is lost.
+    /// Records that a member is lost.
     pub(super) fn note_lost(&mut self, now: Now, me: NodeId, peers: &Peers, peer: NodeId) {
-        // Of one that stood still itself both may come at once.
+        // If this node was stalled, a member can become unreachable and lost at once.
         self.silent(now, peer, peers.name_of(&peer));
         let here: Vec<(NodeId, String)> = peers.here(me).map(|m| (m.id, m.name.clone())).collect();
         let speaks = here.iter().map(|(id, _)| *id).min() == Some(me);
         self.lost(&peer, here.into_iter().map(|(_, name)| name).collect(), speaks);
     }
 
-    /// Shows what is new of partitions, and tells of one that is over.
+    /// Publishes changes to the history, and reports a partition that has healed.
     pub fn look(&mut self, now: Now, ledger: &mut Ledger, peers: &Peers) {
         if let Some(partition) = self.tick(now, |peer| peers.was_heard_out(peer)) {
             tracing::info!("a partition has healed: {}", partition.lines().join("; "));

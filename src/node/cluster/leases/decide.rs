@@ -1,4 +1,5 @@
-//! The leader's part: compares what a node has shown with what is in effect, and has it decided.
+//! The leader's side of a Lease write: compares the expected version with the committed one, then proposes the new
+//! value.
 
 use std::collections::BTreeMap;
 
@@ -11,24 +12,24 @@ use crate::time::Now;
 
 use super::record::{self, LeaseWrite, Refusal, version_of};
 
-/// Number of writes that may wait for others to the same Leases, in all and for each namespace.
+/// Number of writes that may queue behind others to the same Lease, in total and per namespace.
 const QUEUE_LIMITS: Limits = Limits { tiers: &[(512, 128), (960, 8)], reserve: 64 };
-/// How many of a member's asks are remembered.
+/// Number of request IDs remembered per member.
 const REMEMBERED: usize = 1_024;
 
-/// Who asks for a write.
+/// The origin of a Lease write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Asker {
-    /// This node, with that number.
+    /// This node, with the request ID.
     Here(u64),
     /// Another member.
     There(NodeId, u64),
-    /// The leader itself, which moves or tidies; it looks again later.
+    /// The leader's own migration or cleanup, which needs no response because it runs again later.
     Nobody,
 }
 
 impl Node {
-    /// Another member asks for a write.
+    /// Handles a Lease write from another member.
     pub(in crate::node) fn lease_asked(&mut self, now: Now, from: NodeId, id: u64, write: LeaseWrite) {
         let taken = self.cluster.leases.taken.entry(from).or_default();
         if !taken.insert(id) {
@@ -43,7 +44,7 @@ impl Node {
         self.decide_lease(now, Asker::There(from, id), write);
     }
 
-    /// Has a write decided, after those to the same Lease that are under way.
+    /// Proposes a write, or queues it behind those in flight for the same Lease.
     pub(super) fn decide_lease(&mut self, now: Now, asker: Asker, write: LeaseWrite) {
         if !self.cluster.leading.is_leader() {
             return self.answer_lease(now, asker, Err(Refusal::NotLeader));
@@ -64,7 +65,7 @@ impl Node {
     fn propose_lease(&mut self, now: Now, asker: Asker, write: LeaseWrite) {
         let LeaseWrite { register: key, expected, record } = write;
         let registers = self.cluster.leading.registers();
-        // All that was ever decided is in effect here: this node has taken over, and nothing else of it is under way.
+        // The committed value is current: this leader is established, and no other write to this register is in flight.
         let is = registers.get(&key).and_then(|register| version_of(&register.value));
         if is != expected {
             return self.answer_lease(now, asker, Err(Refusal::Stale));
@@ -80,7 +81,7 @@ impl Node {
         self.elect(now, election::Input::Propose { id, key, value });
     }
 
-    /// The election says what became of a proposal.
+    /// Handles the outcome of a proposal.
     pub(in crate::node) fn lease_decided(&mut self, now: Now, id: ProposalId, result: Result<(), Undecided>) {
         let found = self.cluster.leases.deciding.iter().find(|(_, (deciding, _))| *deciding == id);
         let Some((key, asker)) = found.map(|(key, (_, asker))| (key.clone(), *asker)) else { return };
@@ -102,7 +103,7 @@ impl Node {
         }
     }
 
-    /// This node leads no more: what waits was not done.
+    /// Fails the queued writes when this node steps down.
     pub(in crate::node) fn no_lease_can_be_decided(&mut self, now: Now) {
         for (asker, _) in std::mem::take(&mut self.cluster.leases.queue) {
             self.answer_lease(now, asker, Err(Refusal::NotLeader));

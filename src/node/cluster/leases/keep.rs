@@ -1,5 +1,5 @@
-//! Shows what the registers say; and what the leader does of itself: it moves documents, and lets go of what has lost
-//! its namespace.
+//! Publishes the Lease registers in the store. On the leader, also migrates Lease documents to registers and deletes
+//! Leases whose namespace is gone.
 
 use std::time::Duration;
 
@@ -17,17 +17,17 @@ use super::record::{
     LeaseWrite, MAX_LEASE, REGISTERS, Record, Version, key_of, register_of, split_register, uid_of, version_of,
 };
 
-/// How often the leader looks.
+/// Interval between the leader's maintenance passes.
 const LOOK: Duration = Duration::from_secs(5);
 
 impl Cluster {
-    /// Shows all Leases in the registers of its disk.
+    /// Publishes all Leases in the registers loaded from disk.
     pub fn show_all_leases(&mut self, now: Now, ledger: &mut Ledger) {
         let all = self.leading.registers().clone();
         self.show_leases(now, ledger, &all);
     }
 
-    /// Shows what registers say of Leases now.
+    /// Publishes the Leases in `registers` to the store.
     pub(in crate::node::cluster) fn show_leases(&mut self, now: Now, ledger: &mut Ledger, registers: &Registers) {
         let leases = registers.range(REGISTERS.to_owned()..).take_while(|(key, _)| key.starts_with(REGISTERS));
         for (name, register) in leases {
@@ -50,7 +50,7 @@ impl Cluster {
 }
 
 impl Node {
-    /// Does what is due as the leader.
+    /// Leader only: runs the Lease maintenance if it is due.
     pub(in crate::node) fn keep_leases(&mut self, now: Now) {
         if !self.cluster.leading.is_leader()
             || now.mono < self.cluster.leases.next_look
@@ -64,7 +64,7 @@ impl Node {
         self.compact_registers(now);
     }
 
-    /// Makes registers of documents, and removes those of which there is a register.
+    /// Migrates Lease documents to registers, and removes documents that already have one.
     fn move_leases(&mut self, now: Now) {
         let documents = self
             .ledger
@@ -77,10 +77,10 @@ impl Node {
             let key = entry.key.clone();
             let register = register_of(&key);
             if self.cluster.leases.shown.contains_key(&register) {
-                // Of whatever uid the document is: the register has the name.
+                // The register owns the name, whatever the document's UID.
                 let change = Change::Remove { key: key.clone(), when: Precondition::default() };
                 if let Err(rejected) = self.ledger.write(now, Author::Leader, change) {
-                    tracing::debug!(%key, %rejected, "not removed yet");
+                    tracing::debug!(%key, %rejected, "failed to remove a migrated Lease document; will retry");
                 }
                 continue;
             }
@@ -90,7 +90,7 @@ impl Node {
             }
             let record = Record::new(&object, 1, self.ledger.store.home_of(&key));
             if record.object.len() > MAX_LEASE {
-                tracing::warn!(%key, "a Lease of {} bytes stays a document: at most {MAX_LEASE}", record.object.len());
+                tracing::warn!(%key, "failed to migrate a Lease of {} bytes to a register: the limit is {MAX_LEASE}", record.object.len());
                 continue;
             }
             let write = LeaseWrite { register, expected: None, record: Some(record.to_bytes()) };
@@ -98,7 +98,7 @@ impl Node {
         }
     }
 
-    /// Lets go of Leases that were made in a namespace while it went.
+    /// Deletes Leases that were created while their namespace was being deleted.
     fn let_go_of_leases(&mut self, now: Now) {
         let registers = self.cluster.leading.registers().range(REGISTERS.to_owned()..);
         let leases = registers.take_while(|(key, _)| key.starts_with(REGISTERS));

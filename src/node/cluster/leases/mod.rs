@@ -1,16 +1,18 @@
-//! Leases: unique decisions in quorum registers, from any node.
+//! Linearizable Leases: compare-and-swap writes to quorum registers, from any node.
 //!
 //! ```text
-//! client -> this node: what becomes of the object, thought out on what is shown here
-//!        -> leader: is the register as it was shown?  no: Stale     yes: proposed, durable on a majority, in effect
-//!        <- this node: in effect here too, shown, answered
+//! client -> this node: computes the new object from the local snapshot
+//!        -> leader: does the register have the expected version?  no: Stale   yes: proposed, committed by a majority
+//!        <- this node: committed and visible here too, then acknowledged
 //! ```
 //!
-//! What was shown is named by the object's uid and a count of its writes, which its register holds: a register's own
-//! stamp is another after each take-over. All writes are durable on a majority before the answer, pure renewals too:
-//! were they lost when a majority crashes at once, a holder could be sure of its Lease for longer than others wait.
+//! The expected version is the object's UID plus a write counter stored in the register. The register's own stamp would
+//! not do, because it changes with each new leader. Every write is durable on a majority before it is acknowledged,
+//! even a plain renewal. If renewals were lost when a majority crashes at once, a holder could rely on its Lease for
+//! longer than others wait for it.
 //!
-//! Documents from before the cluster's level had [`Feature::Leases`] are moved by the leader, and then removed.
+//! Leases stored as documents before the cluster's level included [`Feature::Leases`] are migrated by the leader, which
+//! then removes the documents.
 
 mod decide;
 mod keep;
@@ -36,64 +38,65 @@ use crate::time::{Mono, Now};
 use decide::Asker;
 use record::{LeaseWrite, MAX_LEASE, Record, Refusal, Version, register_of};
 
-/// How long it may take until a write is decided and shown here.
+/// Timeout for a write to be committed and visible on this node.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// For how long after its start a node takes no Lease as a document: a cluster of new builds gets its level at once.
+/// Time after startup in which a node stores no Lease as a document. A cluster of new builds reaches its feature level
+/// within it.
 const YOUNG: Duration = Duration::from_secs(5);
 
-/// Leases as this node shows them, and writes under way.
+/// The Leases visible on this node, and the writes in flight.
 #[derive(Default)]
 pub(in crate::node) struct Leases {
-    /// What was handed to the store, by register.
+    /// The version last passed to the store, by register.
     shown: BTreeMap<String, (Key, Version)>,
-    /// Writes that this node has asked the leader for.
+    /// Writes that this node has sent to the leader.
     asked: BTreeMap<u64, Asked>,
-    /// The number of the last; those of a later run are higher.
+    /// ID of the last request. IDs of a later run are higher.
     asks: u64,
-    /// The leader's: what is being decided, a write a register.
+    /// Leader only: the proposal in flight for each register.
     deciding: BTreeMap<String, (ProposalId, Asker)>,
-    /// The leader's: what waits for that.
+    /// Leader only: writes that wait for a proposal to the same register.
     queue: VecDeque<(Asker, LeaseWrite)>,
-    /// The leader's: what members have asked lately. A frame may come twice.
+    /// Leader only: each member's recent request IDs, to drop duplicated frames.
     taken: BTreeMap<NodeId, BTreeSet<u64>>,
     next_look: Mono,
-    /// Whether this node has just started, and until when it has.
+    /// Whether the startup grace period is running, and its end.
     is_young: bool,
     young_until: Option<Mono>,
 }
 
-/// A write that this node has asked the leader for.
+/// A write that this node has sent to the leader.
 struct Asked {
     key: Key,
     creates: bool,
     leader: NodeId,
     until: Mono,
     waiter: Waiter,
-    /// What is answered if another write is shown before this one ever was.
+    /// The response to use if another write becomes visible before this one ever did.
     outcome: Committed,
-    /// The state that it makes; `None`: none.
+    /// The resulting version, or `None` for a deletion.
     makes: Option<Version>,
-    /// When it was decided.
+    /// The stamp at which the write was committed.
     decided: Option<Stamp>,
 }
 
 impl Leases {
-    /// `incarnation`: which run of the agent it is.
+    /// Creates the state for the agent run numbered `incarnation`.
     pub fn new(incarnation: u64) -> Self {
         Self { asks: incarnation << 32, is_young: true, ..Self::default() }
     }
 }
 
 impl Cluster {
-    /// Tells whether an object is a Lease that is decided, or will be.
+    /// Returns whether `key` is a Lease that is, or will be, stored in a quorum register.
     pub fn is_decided(&self, key: &Key) -> bool {
         let is_lease = *key.kind == kinds::LEASE && !class::is_projection(key, None);
         let known = self.leading.may_use(Feature::Leases) || self.leases.shown.contains_key(&register_of(key));
         is_lease && (known || self.may_have_missed_leases())
     }
 
-    /// Tells whether the cluster may keep Leases in registers and this node does not know it: it has just started, perhaps
-    /// as a new member, and has not heard yet what is in effect.
+    /// Returns whether the cluster may keep Leases in registers without this node knowing: it has just started, perhaps
+    /// as a new member, and has not received the committed state yet.
     fn may_have_missed_leases(&self) -> bool {
         let heard = self.leading.in_effect() != Stamp::default() && !self.leases.is_young;
         Feature::Leases.is_in(self.levels.own) && !self.leading.may_use(Feature::Leases) && !heard
@@ -115,7 +118,7 @@ impl Cluster {
         let number = expected.map_or(1, |version| version.number + 1);
         let record = record_of(&key, &decision, number)?;
         if record.is_none() && expected.is_none() {
-            // The leader moves a document soon; what is removed meanwhile would come back.
+            // The leader will soon migrate the document, which would undo a deletion made now.
             return Err(no_leader(&key, "it is being moved to the voters' registers: try again"));
         }
         let Some(leader) = self.leading.leader(ledger.store.node_id()) else {
@@ -128,13 +131,13 @@ impl Cluster {
 }
 
 impl Node {
-    /// Has the leader decide a change to a Lease; `waiter` is told when it is shown, or that it is not.
+    /// Sends a Lease change to the leader. `waiter` is notified when the change is visible or has failed.
     pub(in crate::node) fn ask_for_lease(&mut self, now: Now, change: Change, waiter: Waiter) -> Result<(), Rejected> {
         match self.cluster.prepare(now, &mut self.ledger, change)? {
             Prepared::Same(committed) => self.tell(now, waiter, committed),
             Prepared::Ask(ask) => {
                 let Ask { key, creates, leader, outcome, makes, write } = *ask;
-                // Refused at once rather than later, a controller backs off before it tries again.
+                // Rejecting synchronously makes a controller back off before it retries.
                 if let Some(value) = write.record.as_deref().filter(|_| creates && self.cluster.leading.is_leader())
                     && let Err(message) = self.charge_lease(now, &write.register, value, true)
                 {
@@ -155,7 +158,7 @@ impl Node {
         Ok(())
     }
 
-    /// The leader answers.
+    /// Handles the leader's response.
     pub(in crate::node) fn lease_answered(&mut self, now: Now, from: NodeId, id: u64, answer: Result<Stamp, Refusal>) {
         let Some(asked) = self.cluster.leases.asked.get_mut(&id).filter(|asked| asked.leader == from) else { return };
         match answer {
@@ -180,18 +183,18 @@ impl Node {
                 Rejected::NoRoom { key, message }
             }
             Refusal::Unknown => {
-                let message = "the leader was lost before it said whether the Lease is written: read it again".into();
+                let message = "the leader was lost before it confirmed the write: read the Lease again".into();
                 Rejected::Unknown { key, message }
             }
             Refusal::Malformed => {
-                let message = "the leader does not understand what is asked of it".into();
+                let message = "the leader rejected the Lease request as malformed".into();
                 Rejected::Forbidden { key, message }
             }
         };
         self.tell_not_made(now, asked.waiter, rejected);
     }
 
-    /// Answers whoever waits for a write that is in effect and shown here, or was and is no more.
+    /// Acknowledges the writes that are committed and visible here, or already superseded.
     pub(in crate::node) fn answer_leases(&mut self, now: Now) {
         if self.cluster.leases.asked.is_empty() {
             return;
@@ -211,13 +214,13 @@ impl Node {
             let shown = self.cluster.leases.shown.get(&register_of(&asked.key)).map(|(_, version)| *version);
             let entry =
                 self.ledger.store.snapshot().get(&asked.key).filter(|_| asked.makes.is_some() && shown == asked.makes);
-            // Never what somebody else wrote after it: who is answered would take it for its own.
+            // Never return a later write by another client: the caller would mistake it for its own.
             let committed = entry.map(|entry| Committed { entry: Arc::clone(entry), removed: false });
             self.tell(now, asked.waiter, committed.unwrap_or(asked.outcome));
         }
     }
 
-    /// Ends the wait for answers that will not come.
+    /// Fails the writes that have timed out or whose leader has changed.
     pub(in crate::node) fn give_up_on_leases(&mut self, now: Now) {
         let until = *self.cluster.leases.young_until.get_or_insert(now.mono + YOUNG);
         self.cluster.leases.is_young = now.mono < until;
@@ -233,7 +236,7 @@ impl Node {
     }
 }
 
-/// Answers what would become of a Lease.
+/// Returns the result of a Lease change without applying it.
 pub(in crate::node) fn try_on(now: Now, store: &mut Store, change: Change) -> Result<Committed, Rejected> {
     let key = change.key().clone();
     let decision = store.plan_decided(now, change)?;
@@ -241,13 +244,13 @@ pub(in crate::node) fn try_on(now: Now, store: &mut Store, change: Change) -> Re
     Ok(store.preview_decided(&key, &decision))
 }
 
-/// What a change comes to.
+/// A planned Lease change: a no-op, or a write for the leader.
 enum Prepared {
     Same(Committed),
     Ask(Box<Ask>),
 }
 
-/// A write that the leader is to be asked for.
+/// A write that is ready to be sent to the leader.
 struct Ask {
     key: Key,
     creates: bool,
@@ -257,12 +260,12 @@ struct Ask {
     write: LeaseWrite,
 }
 
-/// Makes the record of what an object becomes; `None` if it goes.
+/// Encodes the register value for the changed object, or returns `None` if it is deleted.
 fn record_of(key: &Key, decision: &Decision, version: u64) -> Result<Option<Vec<u8>>, Rejected> {
     let After::Object(object) = &decision.after else { return Ok(None) };
     let size = size_of(object);
     if size > MAX_LEASE {
-        let message = format!("is too large: {size} bytes, at most {MAX_LEASE} can be kept of a Lease");
+        let message = format!("is too large: {size} bytes, at most {MAX_LEASE} are allowed for a Lease");
         let (field, value) = ("metadata".into(), key.name.clone());
         return Err(Rejected::Invalid { key: key.clone(), field, value, message });
     }
@@ -273,9 +276,9 @@ fn size_of(object: &Value) -> usize {
     json::write(object).len()
 }
 
-/// What is said without a leader.
+/// Error message for a write while there is no leader.
 const NOBODY_LEADS: &str =
-    "a Lease is written by a majority of the cluster's voters, and this node hears no leader of one: try again";
+    "a Lease is written by a majority of the cluster's voters, and this node cannot reach a leader: try again";
 
 fn no_leader(key: &Key, message: &str) -> Rejected {
     Rejected::NoLeader { key: key.clone(), message: message.to_owned() }

@@ -1,4 +1,4 @@
-//! What a Lease's quorum register says, and what is asked of the leader about it.
+//! Encoding of a Lease in its quorum register, and of the write requests to the leader.
 
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
@@ -9,82 +9,83 @@ use crate::election::{MAX_KEY, OVERHEAD, Stamp};
 use crate::ids::{Term, Uid};
 use crate::object::{Key, json, kinds};
 
-/// Begins the names of the registers that are Leases.
+/// Name prefix of the Lease registers.
 pub const REGISTERS: &str = "lease/";
-/// How many bytes a Lease may have, as JSON.
+/// Maximum size of a Lease's JSON, in bytes.
 pub const MAX_LEASE: usize = 16 * 1024;
 /// Bytes that all Leases, volume bindings included, may take below [`crate::features::Feature::VolumeBindings`].
 pub const MAX_LEASES: usize = crate::election::MAX_ALL / 2;
-/// What a record may have beside the object.
+/// Maximum bytes of a record in addition to the object.
 const FRAME: usize = 128;
 
-/// One Lease, as its register says it. What changes at a renewal is side by side, for the journal's sake.
+/// The value of a Lease's register. The fields that a renewal changes are adjacent, which keeps the journal's deltas
+/// small.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct Record {
-    /// The object without a resourceVersion: JSON.
+    /// The object as JSON, without a `resourceVersion`.
     #[cbor(n(0), with = "minicbor::bytes")]
     pub object: Vec<u8>,
-    /// Counts this object's writes from 1. With the uid it tells what a node has shown: a register's own stamp would
-    /// be another after each take-over.
+    /// Number of writes to this object, starting at 1. With the UID it identifies the version that a node has seen. The
+    /// register's own stamp would change with each new leader.
     #[n(1)]
     pub version: u64,
-    /// The uid of its namespace.
+    /// The UID of the Lease's namespace.
     #[n(2)]
     pub home: Option<ByteVec>,
 }
 
-/// Names one state of one Lease.
+/// Identifies one version of one Lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Version {
-    /// The object.
+    /// The Lease's UID.
     pub uid: Uid,
-    /// Which of its writes.
+    /// The write counter.
     pub number: u64,
 }
 
-/// What the leader is asked to decide of a Lease.
+/// A compare-and-swap request for a Lease's register.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaseWrite {
     /// The register's name.
     pub register: String,
-    /// What it must say as yet; `None`: nothing.
+    /// The version that the register must hold, or `None` if it must be empty.
     pub expected: Option<Version>,
-    /// What it shall say: a record; `None`: nothing any more.
+    /// The new encoded record, or `None` to delete the Lease.
     pub record: Option<Vec<u8>>,
 }
 
-/// Why the leader has not decided it.
+/// The reason why the leader did not commit a Lease write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// The register says something else.
+    /// The register holds a different version.
     Stale,
-    /// Who was asked does not lead, or has too much to do. Nothing was done.
+    /// The recipient is not the leader, or is overloaded. Nothing was written.
     NotLeader,
-    /// There is no room for it.
+    /// The registers are full.
     NoRoom,
-    /// It exceeds the limit that the message names. An older build reads this as [`Refusal::NoRoom`].
+    /// The write exceeds the limit named in the message. An older build reads this as [`Refusal::NoRoom`].
     OverBudget(String),
-    /// Too many writes of the namespace wait. An older build reads this as [`Refusal::NotLeader`].
+    /// The namespace has too many queued writes. An older build reads this as [`Refusal::NotLeader`].
     QueueFull(String),
-    /// It may have been decided or not.
+    /// The write may or may not have been committed.
     Unknown,
-    /// It makes no sense.
+    /// The request is invalid.
     Malformed,
 }
 
 impl Record {
-    /// Makes the record of an object.
+    /// Creates the record for `object`.
     pub fn new(object: &Value, version: u64, home: Option<Uid>) -> Self {
         Self { object: json::write(object), version, home: home.map(|uid| uid.0.to_vec().into()) }
     }
 
-    /// Writes it.
+    /// Encodes the record as CBOR.
     pub fn to_bytes(&self) -> Vec<u8> {
-        minicbor::to_vec(self).expect("a vector takes any number of bytes")
+        minicbor::to_vec(self).expect("writing to a Vec cannot fail")
     }
 
-    /// Reads a record and the object in it; `None` if it is none.
+    /// Decodes a record and the object in it. Returns `None` if either is invalid.
     pub fn read(bytes: &[u8]) -> Option<(Self, Value)> {
         let record: Self = minicbor::decode(bytes).ok()?;
         let object: Value = serde_json::from_slice(&record.object).ok()?;
@@ -93,7 +94,7 @@ impl Record {
         Some((record, object))
     }
 
-    /// Returns the namespace's uid.
+    /// Returns the UID of the Lease's namespace.
     pub fn home(&self) -> Option<Uid> {
         Some(Uid(self.home.as_ref()?.as_slice().try_into().ok()?))
     }
@@ -104,13 +105,14 @@ pub fn uid_of(object: &Value) -> Option<Uid> {
     object["metadata"]["uid"].as_str()?.parse().ok()
 }
 
-/// Returns where the Lease in a record lives.
+/// Returns the key of a Lease object.
 pub fn key_of(object: &Value) -> Option<Key> {
     let text = |field: &str| object["metadata"][field].as_str().filter(|text| !text.is_empty());
     Some(Key::new(&kinds::LEASE, text("namespace")?, text("name")?))
 }
 
-/// Returns the register of a Lease. A name too long for one is told by its hash: `~` is in no name.
+/// Returns the register name of a Lease. A name that is too long is replaced by `~` and its hash; no valid name
+/// contains `~`.
 pub fn register_of(key: &Key) -> String {
     let plain = format!("{REGISTERS}{}/{}", key.namespace, key.name);
     if plain.len() <= MAX_KEY {
@@ -119,7 +121,7 @@ pub fn register_of(key: &Key) -> String {
     format!("{REGISTERS}{}/~{}", key.namespace, hex::encode(Sha256::digest(&key.name)))
 }
 
-/// Returns which state of which Lease a register's value is; `None` if it says nothing, or nothing that can be read.
+/// Returns the version in a register value, or `None` if the value is empty or invalid.
 pub fn version_of(value: &[u8]) -> Option<Version> {
     let (record, object) = Record::read(value)?;
     Some(Version { uid: uid_of(&object)?, number: record.version })
@@ -130,13 +132,13 @@ pub fn split_register(register: &str) -> (&str, &str) {
     register.strip_prefix(REGISTERS).and_then(|rest| rest.split_once('/')).unwrap_or_default()
 }
 
-/// Returns how many bytes a Lease takes.
+/// Returns the bytes that a Lease occupies in the registers.
 pub fn size(register: &str, record: usize) -> usize {
     OVERHEAD + register.len() + record
 }
 
 impl LeaseWrite {
-    /// Tells whether it is what a node of this kind would ask: it came from a peer.
+    /// Returns whether a request received from a peer is well-formed.
     pub fn is_sound(&self) -> bool {
         let Some(bytes) = &self.record else { return self.expected.is_some() && self.register.starts_with(REGISTERS) };
         if bytes.len() > MAX_LEASE + FRAME {
@@ -152,7 +154,7 @@ impl LeaseWrite {
     }
 }
 
-/// The wire forms; numbers are never used again.
+/// Wire format of a request. Field numbers are never reused.
 #[derive(Encode, Decode)]
 #[cbor(map)]
 struct Asked {
@@ -173,19 +175,19 @@ struct Asked {
 struct Answered {
     #[n(0)]
     id: u64,
-    /// 0: decided; else why not.
+    /// 0 if the write was committed, otherwise the refusal code.
     #[n(1)]
     refusal: u8,
     #[n(2)]
     term: u64,
     #[n(3)]
     seq: u64,
-    /// The limit behind a refusal, in words.
+    /// Description of the limit that caused the refusal.
     #[n(4)]
     message: Option<String>,
 }
 
-/// Writes what is asked of the leader.
+/// Encodes a write request.
 pub fn write_asked(id: u64, write: &LeaseWrite) -> Vec<u8> {
     let asked = Asked {
         id,
@@ -194,13 +196,13 @@ pub fn write_asked(id: u64, write: &LeaseWrite) -> Vec<u8> {
         number: write.expected.map_or(0, |version| version.number),
         record: write.record.clone().map(ByteVec::from),
     };
-    minicbor::to_vec(asked).expect("a vector takes any number of bytes")
+    minicbor::to_vec(asked).expect("writing to a Vec cannot fail")
 }
 
-/// Reads it.
+/// Decodes a write request.
 ///
 /// # Errors
-/// If it is something else.
+/// If `bytes` is not a valid request.
 pub fn read_asked(bytes: &[u8]) -> Result<(u64, LeaseWrite), minicbor::decode::Error> {
     let asked: Asked = minicbor::decode(bytes)?;
     let uid = asked.uid.map(|uid| uid.as_slice().try_into().map(Uid)).transpose();
@@ -209,7 +211,7 @@ pub fn read_asked(bytes: &[u8]) -> Result<(u64, LeaseWrite), minicbor::decode::E
     Ok((asked.id, LeaseWrite { register: asked.register, expected, record: asked.record.map(Vec::from) }))
 }
 
-/// Writes the leader's answer.
+/// Encodes the leader's response.
 pub fn write_answered(id: u64, answer: &Result<Stamp, Refusal>) -> Vec<u8> {
     let refusal = match answer {
         Ok(_) => 0,
@@ -224,13 +226,13 @@ pub fn write_answered(id: u64, answer: &Result<Stamp, Refusal>) -> Vec<u8> {
         _ => None,
     };
     let Stamp { term, seq } = answer.as_ref().copied().unwrap_or_default();
-    minicbor::to_vec(Answered { id, refusal, term: term.0, seq, message }).expect("a vector takes any number of bytes")
+    minicbor::to_vec(Answered { id, refusal, term: term.0, seq, message }).expect("writing to a Vec cannot fail")
 }
 
-/// Reads it.
+/// Decodes the leader's response.
 ///
 /// # Errors
-/// If it is something else.
+/// If `bytes` is not a valid response.
 pub fn read_answered(bytes: &[u8]) -> Result<(u64, Result<Stamp, Refusal>), minicbor::decode::Error> {
     let Answered { id, refusal, term, seq, message } = minicbor::decode(bytes)?;
     let answer = match refusal {
@@ -239,7 +241,7 @@ pub fn read_answered(bytes: &[u8]) -> Result<(u64, Result<Stamp, Refusal>), mini
         2 => Err(message.map_or(Refusal::NotLeader, Refusal::QueueFull)),
         3 => Err(message.map_or(Refusal::NoRoom, Refusal::OverBudget)),
         5 => Err(Refusal::Malformed),
-        // What a newer leader says may mean anything.
+        // An unknown code from a newer leader could mean anything.
         _ => Err(Refusal::Unknown),
     };
     Ok((id, answer))

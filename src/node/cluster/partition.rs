@@ -1,105 +1,105 @@
-//! What is told of a partition: a time in which a node did not see some members, and what came of it.
+//! The report of a network partition: the period in which a node could not reach some members, and its consequences.
 
 use serde::{Deserialize, Serialize};
 
 use crate::object::Key;
 
-/// How many names of a kind are told; the others are only counted.
+/// Maximum number of names listed per category. The rest are only counted.
 const TOLD: usize = 5;
 
-/// A time in which a node did not see some members, as that node saw it.
+/// A network partition as one node observed it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Partition {
-    /// When the first of them ceased to answer, RFC 3339.
+    /// The time at which the first member became unreachable, in RFC 3339.
     pub since: String,
-    /// When the last of those that came back did; `None` while nobody has.
+    /// The time at which the last returning member came back, or `None` if none has.
     pub healed: Option<String>,
-    /// How long it was until then.
+    /// Duration from `since` to `healed`.
     pub seconds: u64,
-    /// Whether nothing more is waited for: what has merged is brought in order.
+    /// Whether the heal is complete and its conflicts are resolved.
     pub settled: bool,
-    /// The members that this node saw, itself counted.
+    /// The members that this node could reach, including itself.
     pub here: Vec<String>,
-    /// The members that it did not see.
+    /// The members that this node could not reach.
     pub there: Vec<String>,
-    /// Who was caretaker of this side last; empty if nobody was.
+    /// The last caretaker of this side, or empty if there was none.
     pub caretaker: String,
-    /// What was done on this side meanwhile, pods not counted.
+    /// Changes made on this side, excluding pods.
     pub done_here: Deeds,
-    /// What was done on the other side and came with the heal, pods not counted.
+    /// Changes made on the other side and received in the heal, excluding pods.
     pub done_there: Deeds,
     /// Objects that both sides have changed.
     pub both: Names,
-    /// Objects that gave way to older ones of their name, or to the end of their namespace.
+    /// Objects displaced by an older object with the same name, or by the deletion of their namespace.
     pub displaced: Names,
-    /// Objects of which an edit was dropped, one for each edit.
+    /// Objects that lost an edit, counted once per edit.
     pub dropped: Names,
     /// Services that were given another address or port.
     pub moved: Names,
-    /// What became of pods.
+    /// Pods created and stopped.
     pub pods: Pods,
 }
 
-/// How many objects were made, changed and deleted on one side.
+/// Numbers of objects created, changed and deleted on one side.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Deeds {
-    /// Made, and there still.
+    /// Objects that were created and still exist.
     pub made: u64,
-    /// Changed only.
+    /// Objects that were only changed.
     pub changed: u64,
-    /// Deleted, made before.
+    /// Objects that existed before and were deleted.
     pub deleted: u64,
-    /// The first of them all.
+    /// Names of the first few objects.
     pub first: Vec<String>,
-    /// Whether there were more than are counted.
+    /// Whether there were more objects than could be tracked.
     pub more: bool,
 }
 
-/// How many things there were of a kind, and the first of them.
+/// A count, with the first few names.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Names {
-    /// How many.
+    /// The total count.
     pub count: u64,
-    /// The first.
+    /// The first few names.
     pub first: Vec<String>,
 }
 
-/// What became of pods.
+/// Pods created and stopped because of a partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Pods {
-    /// Made on this side meanwhile, and how many of them by a caretaker.
+    /// Pods created on this side: the total, and those created by a caretaker.
     pub made_here: [u64; 2],
-    /// Made on the other side, likewise.
+    /// Pods created on the other side: the total, and those created by a caretaker.
     pub made_there: [u64; 2],
-    /// One too many after the heal, and stopped.
+    /// Surplus pods stopped after the heal.
     pub stopped: Names,
 }
 
 impl Names {
-    /// Counts one more.
+    /// Counts one name.
     pub fn add(&mut self, name: String) {
         self.count += 1;
         remember(&mut self.first, name);
     }
 }
 
-/// What became of one object.
+/// The kind of change made to an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Deed {
-    /// It was made.
+    /// The object was created.
     Made,
-    /// It was changed.
+    /// The object was changed.
     Changed,
-    /// It was deleted.
+    /// The object was deleted.
     Deleted,
 }
 
 impl Deeds {
-    /// Counts one more.
+    /// Counts one change.
     pub fn add(&mut self, deed: Deed, name: String) {
         match deed {
             Deed::Made => self.made += 1,
@@ -122,7 +122,7 @@ impl Deeds {
 }
 
 impl Partition {
-    /// Says all of it, a line each.
+    /// Formats the report as lines of text.
     pub fn lines(&self) -> Vec<String> {
         let caretaker = match self.caretaker.as_str() {
             "" => String::new(),
@@ -166,7 +166,7 @@ impl Pods {
     }
 }
 
-/// Writes an object's name as it is told: `configmap shop/settings`.
+/// Formats an object's name for the report, such as `configmap shop/settings`.
 pub fn name(key: &Key) -> String {
     let slash = if key.namespace.is_empty() { "" } else { "/" };
     format!("{} {}{slash}{}", key.kind.singular, key.namespace, key.name)

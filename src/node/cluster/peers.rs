@@ -1,4 +1,4 @@
-//! The other members: who they are, where they are, how they are, and what that means for Nodes and pods.
+//! Peer tracking: the member list, the members' addresses and reachability, and its projection onto Nodes and pods.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddrV4;
@@ -19,47 +19,48 @@ use super::Cluster;
 use super::conduct::Conduct;
 use super::pace::Pace;
 
-/// The annotation that says where a node's mesh can be dialled.
+/// The annotation that holds a node's mesh address.
 pub(in crate::node) const MESH_ADDRESS: &str = "skein.dev/mesh-address";
 
-/// How many membership records are taken from others before a leader has told them.
+/// Maximum number of membership records accepted from peers before they arrive in the registers.
 const MOST_HEARD: usize = 256;
 
-/// How often an exchange that has not come about is asked for again.
+/// Interval at which an anti-entropy session that has not completed is requested again.
 const EXCHANGE_AGAIN: std::time::Duration = std::time::Duration::from_secs(3);
 
-/// What is known of the other members.
+/// This node's knowledge of the other members.
 pub(in crate::node) struct Peers {
     pub cluster: ClusterId,
     seeds: Vec<SocketAddrV4>,
     pub members: Members,
-    /// Records that another member has told and the registers here do not hold yet.
+    /// Membership records received from peers that the local registers do not hold yet.
     heard: BTreeSet<SignedMember>,
     membership: Membership,
     pub(super) pace: Pace,
     clock: Slowed,
     pub(super) conduct: Conduct,
     contacts: BTreeMap<NodeId, Contact>,
-    /// As last told to the mesh.
+    /// The addresses last sent to the mesh.
     directory: BTreeMap<NodeId, (String, Vec<SocketAddrV4>)>,
 }
 
-/// What is known of one member: since when it answers, and how far it has been heard out.
+/// Reachability and anti-entropy progress of one member.
 #[derive(Default)]
 struct Contact {
-    /// When it last began to answer.
+    /// The time at which the member last became reachable.
     answers_since: Mono,
-    /// When it last ceased to answer.
+    /// The time at which the member last became unreachable.
     silent_since: Mono,
-    /// When a connection was made after it ceased to answer, for a while: records may come before it is known to be alive.
+    /// The time of a recent connection to the member while it was unreachable. Its records may arrive before it is
+    /// known to be alive.
     connected: Option<Mono>,
-    /// Whether it has said anything in this run of this node.
+    /// Whether the member has sent a membership message since this agent started.
     heard: bool,
-    /// When the last exchange began of which all is shown.
+    /// Start time of the last anti-entropy session whose records are all visible.
     exchanged: Option<Mono>,
-    /// An exchange that is shown when this batch is durable.
+    /// A session whose records become visible when this batch is durable, with its start time.
     arriving: Option<(PersistId, Mono)>,
-    /// When an exchange was last asked for.
+    /// The time at which a session was last requested.
     asked: Option<Mono>,
 }
 
@@ -79,22 +80,22 @@ impl Peers {
         }
     }
 
-    /// Tells whether a member answers.
+    /// Returns whether the failure detector considers `peer` alive.
     pub fn answers(&self, peer: &NodeId) -> bool {
         self.membership.state(peer) == State::Alive
     }
 
-    /// Lists the members that are here: those that answer, and this node.
+    /// Lists the reachable members, including this node.
     pub fn here(&self, me: NodeId) -> impl Iterator<Item = &Member> {
         self.members.iter().filter(move |member| member.id == me || self.answers(&member.id))
     }
 
-    /// Tells whether all that a member held at one time in this run is shown here.
+    /// Returns whether an anti-entropy session with `peer` has completed since this agent started.
     pub fn has_exchanged(&self, peer: &NodeId) -> bool {
         self.contacts.get(peer).is_some_and(|contact| contact.exchanged.is_some())
     }
 
-    /// Tells whether all is shown that a member held when it last began to answer.
+    /// Returns whether everything that `peer` held when it last became reachable is visible here.
     pub fn was_heard_out(&self, peer: &NodeId) -> bool {
         self.contacts.get(peer).is_some_and(|contact| contact.exchanged >= Some(contact.answers_since))
     }
@@ -104,50 +105,51 @@ impl Peers {
         self.members.ever(id).map_or_else(|| id.to_string(), |member| member.name.clone())
     }
 
-    /// Notes that a member has said that it is alive.
+    /// Records that `peer` has sent a membership message.
     pub fn has_said_something(&mut self, peer: &NodeId) {
         if let Some(contact) = self.contacts.get_mut(peer) {
             contact.heard = true;
         }
     }
 
-    /// Tells whether a member has answered in this run of this node.
+    /// Returns whether `peer` has sent a membership message since this agent started.
     pub fn was_heard(&self, peer: &NodeId) -> bool {
         self.contacts.get(peer).is_some_and(|contact| contact.heard)
     }
 
-    /// Tells whether a member answers, and has since before `then`.
+    /// Returns whether `peer` is reachable and has been since before `then`.
     pub fn answers_since_before(&self, peer: &NodeId, then: Mono) -> bool {
         self.answers(peer) && self.contacts.get(peer).is_some_and(|contact| contact.answers_since < then)
     }
 
-    /// Tells whether any member does not answer.
+    /// Returns whether any member is unreachable.
     pub fn is_anyone_silent(&self) -> bool {
         self.contacts.keys().any(|peer| !self.answers(peer))
     }
 
-    /// Tells since when a member does not answer, if it does not.
+    /// Returns the time at which `peer` became unreachable, if it is.
     pub fn silent_since(&self, peer: &NodeId) -> Option<Mono> {
         self.contacts.get(peer).filter(|_| !self.answers(peer)).map(|contact| contact.silent_since)
     }
 
-    /// Lists the members that answer and with which no exchange was finished that began after `since`.
+    /// Lists the reachable members with no completed anti-entropy session that started after `since`.
     pub fn unheard_since(&self, since: Mono) -> Vec<NodeId> {
         let contacts = self.contacts.iter().filter(|(id, _)| self.answers(id));
         contacts.filter(|(_, contact)| contact.exchanged < Some(since)).map(|(id, _)| *id).collect()
     }
 
-    /// All that `peer` held when the exchange began is merged; it is shown when it is durable. `taken`: the last batch that
-    /// the disk was given.
+    /// Records that everything `peer` held when the session `began` is merged. It becomes visible once it is durable.
+    /// `taken` is the last batch handed to the disk.
     pub(super) fn exchanged(&mut self, taken: PersistId, peer: NodeId, began: Mono) {
-        // What was merged goes with the batch that is taken at the end of this turn, if there is anything.
+        // Any merged records go into the batch that is taken at the end of this iteration.
         let batch = PersistId(taken.0 + 1);
         if let Some(contact) = self.contacts.get_mut(&peer) {
             contact.arriving = Some((batch, began));
         }
     }
 
-    /// Says how a member is for one who decides since `office`, or for a node that does not. With `patience` it is not lost yet.
+    /// Returns the reachability of `peer`. `acting_since` is set if this node is the leader or the caretaker. With
+    /// `in_grace_period`, a lost member is reported as only unreachable.
     fn reach(&self, peer: &NodeId, office: Option<Mono>, patience: bool) -> Reach {
         match self.membership.state(peer) {
             State::Unreachable | State::Lost if self.contacts.get(peer).is_some_and(|s| s.connected.is_some()) => {
@@ -164,27 +166,27 @@ impl Peers {
         }
     }
 
-    /// Returns the least of the trusted members that this node sees, itself counted.
+    /// Returns the lowest ID among the reachable trusted members, including this node.
     pub(super) fn least_seen(&self, store: &Store) -> Option<NodeId> {
         self.here(store.node_id()).map(|member| member.id).find(|id| self.members.is_trusted(id))
     }
 
-    /// Names the members that this node sees, itself counted.
+    /// Returns the names of the reachable members, including this node.
     pub(super) fn side(&self, store: &Store) -> String {
         self.here(store.node_id()).map(|member| member.name.as_str()).collect::<Vec<_>>().join(", ")
     }
 
-    /// Whether this node sees at least half of the members, itself counted.
+    /// Returns whether at least half of the members are reachable, including this node.
     pub(super) fn sees_half(&self, store: &Store) -> bool {
         2 * self.here(store.node_id()).count() >= self.members.iter().count()
     }
 
-    /// Tells whether this node must not be asked and must not decide, since its state is from too long ago.
+    /// Returns whether this node's state is too old to serve requests or make decisions.
     pub fn is_too_old(&self, store: &Store) -> bool {
         store.is_too_old() && self.members.iter().any(|member| member.id != store.node_id())
     }
 
-    /// Tells the mesh where the others are, if that is new. Returns whether it is.
+    /// Sends the peers' addresses to the mesh if they have changed. Returns whether they have.
     pub fn refresh_directory(&mut self, ledger: &mut Ledger) -> bool {
         let mut places: BTreeMap<String, SocketAddrV4> = BTreeMap::new();
         for node in ledger.store.snapshot().list(&kinds::NODE, None) {
@@ -209,12 +211,13 @@ impl Peers {
 }
 
 impl Cluster {
-    /// Reads the table of members out of the registers. Returns whether it has changed.
+    /// Rebuilds the member table from the registers. Returns whether it has changed.
     pub fn read_members(&mut self) -> bool {
         let decided: BTreeSet<&SignedMember> = self.leading.member_records().collect();
         self.peers.heard.retain(|raw| !decided.contains(raw));
         let mut members = Members::of(self.peers.cluster, decided.iter().map(|raw| raw.as_slice()));
-        // Whom a member admitted before it was removed is in the registers that say so. Anything else of it was signed later.
+        // Members admitted by a node before its removal are in the same registers as the removal. Any other record with
+        // its signature was signed later.
         let is_void =
             |raw: &SignedMember| Member::signer_of(raw).is_none_or(|signer| members.removal(&signer).is_some());
         self.peers.heard.retain(|raw| !is_void(raw));
@@ -226,8 +229,8 @@ impl Cluster {
         changed
     }
 
-    /// Takes membership records that another member knows to be in effect. Each proves itself by its chain of signatures.
-    /// Returns whether there are other members now.
+    /// Accepts membership records that a peer knows to be committed. Each is verified by its chain of signatures.
+    /// Returns whether the member table has changed.
     pub(super) fn hear_of_members(&mut self, records: Vec<SignedMember>) -> bool {
         let known: BTreeSet<&SignedMember> = self.leading.member_records().collect();
         let new: Vec<SignedMember> = records.into_iter().filter(|raw| !known.contains(raw)).collect();
@@ -236,7 +239,8 @@ impl Cluster {
         !self.peers.heard.is_empty() && self.read_members()
     }
 
-    /// Keeps account of the members as they are now, and tells them of each other. Returns the others.
+    /// Updates the per-member state to the current member table, and sends the table to the reachable members. Returns
+    /// the IDs of the other members.
     pub(super) fn count_members(&mut self, now: Now, ledger: &mut Ledger) -> BTreeSet<NodeId> {
         let me = ledger.store.node_id();
         let others: BTreeSet<NodeId> = self.peers.members.iter().map(|m| m.id).filter(|id| *id != me).collect();
@@ -254,7 +258,8 @@ impl Cluster {
         others
     }
 
-    /// Hands the watch over who is alive an input and does what it says. Returns whether a member is another way now.
+    /// Passes an input to the failure detector and executes its outputs. Returns whether any member's state has
+    /// changed.
     pub(super) fn watch(&mut self, now: Now, ledger: &mut Ledger, input: membership::Input) -> bool {
         let mut changed = false;
         let slowed = self.peers.clock.at(now.mono, self.peers.pace.membership);
@@ -277,7 +282,7 @@ impl Cluster {
     }
 
     fn peer_changed(&mut self, now: Now, ledger: &mut Ledger, peer: NodeId, state: State) {
-        tracing::info!(node = self.peers.name_of(&peer), ?state, "a member");
+        tracing::info!(node = self.peers.name_of(&peer), ?state, "member state changed");
         if let (State::Alive, Some(contact)) = (state, self.peers.contacts.get_mut(&peer)) {
             contact.answers_since = now.mono;
             contact.asked = None;
@@ -295,7 +300,7 @@ impl Cluster {
         }
     }
 
-    /// Notes that there is a connection, or none any more.
+    /// Records that a connection to `peer` was opened or closed.
     pub(super) fn set_connected(&mut self, now: Now, ledger: &mut Ledger, peer: NodeId, connected: Option<Mono>) {
         if let Some(contact) = self.peers.contacts.get_mut(&peer) {
             contact.connected = connected;
@@ -306,7 +311,7 @@ impl Cluster {
         }
     }
 
-    /// Who is connected and does not answer is as it was.
+    /// Expires the connections of members that connected but did not become reachable.
     pub fn doubt_connections(&mut self, now: Now, ledger: &mut Ledger) {
         let is_old = |at: &mut Mono| now.mono.since(*at) >= EXCHANGE_AGAIN;
         let old = self.peers.contacts.values_mut().filter_map(|s| s.connected.take_if(is_old)).count();
@@ -315,7 +320,8 @@ impl Cluster {
         }
     }
 
-    /// Counts exchanges of which all is shown. One that brought nothing has no batch to wait for. Returns whether there were any.
+    /// Completes the anti-entropy sessions whose records are all visible. A session that brought no records has no
+    /// batch to wait for. Returns whether any completed.
     pub fn finish_exchanges(&mut self, now: Now, ledger: &mut Ledger) -> bool {
         let (taken, durable) = (ledger.taken, ledger.durable);
         let mut finished = false;
@@ -334,7 +340,8 @@ impl Cluster {
         finished
     }
 
-    /// A leader must know what every member holds before it takes anything away.
+    /// Requests anti-entropy with returning members. A leader must know every member's records before it deletes
+    /// anything.
     pub(super) fn ask_for_exchanges(&mut self, now: Now, ledger: &mut Ledger) {
         let office = self.in_office_since();
         let due = |contact: &Contact| contact.asked.is_none_or(|asked| now.mono.since(asked) >= EXCHANGE_AGAIN);
@@ -346,13 +353,13 @@ impl Cluster {
         }
     }
 
-    /// Tells whether a member answers again with which no exchange is done yet.
+    /// Returns whether any member is reachable again but has not completed anti-entropy yet.
     pub fn is_anyone_returning(&self) -> bool {
         let office = self.in_office_since();
         self.peers.contacts.keys().any(|peer| self.peers.reach(peer, office, false) == Reach::Returning)
     }
 
-    /// Begins an exchange with a member, unless one was asked for just now.
+    /// Starts anti-entropy with `peer` unless it was requested recently.
     pub fn exchange_soon(&mut self, now: Now, ledger: &mut Ledger, peer: NodeId) {
         let asked = self.peers.contacts.get(&peer).and_then(|contact| contact.asked);
         if asked.is_none_or(|asked| now.mono.since(asked) >= EXCHANGE_AGAIN) {
@@ -360,7 +367,7 @@ impl Cluster {
         }
     }
 
-    /// Begins an exchange with a member.
+    /// Starts anti-entropy with `peer`.
     pub fn exchange(&mut self, now: Now, ledger: &mut Ledger, peer: NodeId) {
         if let Some(contact) = self.peers.contacts.get_mut(&peer) {
             contact.asked = Some(now.mono);
@@ -368,14 +375,14 @@ impl Cluster {
         self.gossip(now, ledger, gossip::Input::Exchange(peer));
     }
 
-    /// Tells whether this node knows, since it leads, what a majority of the members holds.
+    /// Returns whether this node has synced with a majority of the members since it became the leader.
     pub fn knows_most(&self) -> bool {
         let office = self.leading.since();
         let known = self.peers.contacts.values().filter(|s| s.exchanged.is_some() && s.exchanged >= office).count();
         (known + 1) * 2 > self.peers.contacts.len() + 1
     }
 
-    /// Projects how members are onto their Nodes and pods.
+    /// Projects the members' reachability onto their Nodes and pods.
     pub(super) fn refresh_reaches(&mut self, now: Now, ledger: &mut Ledger) {
         let (office, many) = (self.in_office_since(), self.peers.sees_half(&ledger.store));
         let reaches: Vec<(String, Reach)> = self

@@ -1,8 +1,8 @@
-//! Recovery: most voters are gone for good, and a human makes this node the first voter of a new generation of the
-//! cluster; and how the others hear of it.
+//! Disaster recovery after a permanent loss of quorum: an operator makes this node the first voter of a new cluster
+//! generation, and the other members follow.
 //!
-//! What is said of leading goes with its generation. Who hears something of another says what proves its own, or nothing
-//! if it is of the first: so the one that is behind is shown what it has missed.
+//! Election messages carry their generation. A node that receives one from a different generation replies with the
+//! proof of its own, which is empty for the first generation. The node that is behind thus learns what it has missed.
 
 use crate::election::{self, Generation, RECOVERY};
 use crate::features::Feature;
@@ -17,7 +17,8 @@ use super::leading::Leading;
 use super::peers::Peers;
 
 impl Leading {
-    /// Says what is given up, or why this node should not go on without the other voters.
+    /// Checks whether this node should recover without the other voters. Returns a description of what may be lost, or
+    /// the reason to refuse.
     fn may_recover(&self, ledger: &Ledger, peers: &Peers, force: bool) -> Result<String, String> {
         if !self.may_use(Feature::Generations) {
             let (needed, level) = (Feature::Generations.level(), self.level());
@@ -44,8 +45,8 @@ impl Leading {
         let all = voters.members.len();
         if voters.most(here) && !force {
             return Err(format!(
-                "most of the {all} voters answer ({answering}): they elect a leader without help; with --force what they \
-                 decide meanwhile and this node does not know would be given up"
+                "most of the {all} voters answer ({answering}): they can elect a leader without recovery; --force \
+                 would discard any of their decisions that this node has not received"
             ));
         }
         if !voters.members.contains(&me) && !answering.is_empty() && !force {
@@ -55,22 +56,22 @@ impl Leading {
             ));
         }
         if absent.is_empty() {
-            return Ok(format!("Of {all} voters all answer; what they have decided without this node is given up."));
+            return Ok(format!("All {all} voters answer; decisions that they made without this node are discarded."));
         }
         Ok(format!(
-            "Given up: whatever {absent} may have decided that this node has not heard of, such as members, Leases and \
-             exactly-one slots. If they come back they take part again, but keep nothing of that."
+            "Given up: any decisions by {absent} that this node has not received, such as members, Leases and \
+             exactly-one slots. If those nodes return they take part again, but these decisions stay discarded."
         ))
     }
 
-    /// This node leads: if somebody waits for that, it is done.
+    /// Completes a pending recovery request now that this node is the leader.
     pub(super) fn recovered(&mut self, out: &mut Outbox) {
         if let Some((id, text)) = self.recovering.take() {
             out.push(Effect::Recovered { id, result: Ok(text) });
         }
     }
 
-    /// Says something of leading, and in which generation.
+    /// Sends an election message, tagged with the generation.
     pub(super) fn say(&self, out: &mut Outbox, to: NodeId, message: election::Message) {
         // A voter may hold a large state before it has learnt that the level for it is committed.
         let in_bulk = message.is_large() && (self.may_use(Feature::VolumeBindings) || message.needs_large_state());
@@ -88,7 +89,7 @@ impl Leading {
 }
 
 impl Node {
-    /// Makes this node the first voter of a new generation; answers once it leads it.
+    /// Makes this node the first voter of a new generation. Responds once it has become the leader.
     pub(in crate::node) fn recover(&mut self, now: Now, id: RequestId, force: bool) {
         let given_up = match self.cluster.leading.may_recover(&self.ledger, &self.cluster.peers, force) {
             Ok(given_up) => given_up,
@@ -109,7 +110,7 @@ impl Node {
         let number = count(recovery.generation);
         tracing::warn!(generation = number, "recovering: this node is the only voter from now on. {given_up}");
         let text = format!(
-            "node {} leads generation {number} of the cluster, and votes alone so far. {given_up}",
+            "node {} leads generation {number} of the cluster, and is its only voter so far. {given_up}",
             self.ledger.name
         );
         self.cluster.leading.recovering = Some((id, text));
@@ -122,7 +123,7 @@ impl Node {
         self.elect(now, election::Input::Begin(Generation { number, term, first, proof }));
     }
 
-    /// A member says something of leading in a generation.
+    /// Handles an election message from the given generation.
     pub(super) fn hear_of_leading(&mut self, now: Now, from: NodeId, generation: u64, message: election::Message) {
         if generation == self.cluster.leading.election.generation() {
             self.elect(now, election::Input::Received { from, message });
@@ -131,7 +132,7 @@ impl Node {
         }
     }
 
-    /// A member shows what proves its generation.
+    /// Handles a member's proof of its generation.
     pub(super) fn hear_of_recovery(&mut self, now: Now, from: NodeId, proof: &[u8]) {
         let own = self.cluster.leading.election.generation();
         let read = Recovery::read(proof, self.cluster.peers.cluster);
@@ -150,12 +151,12 @@ impl Node {
                 self.cluster.leading.prove_generation(&mut self.ledger.out, from);
             }
             None if proof.is_empty() && own > 0 => self.cluster.leading.prove_generation(&mut self.ledger.out, from),
-            // What this node cannot judge it does not answer: the other could not judge that either.
+            // Do not answer a proof that cannot be verified: the peer could not verify the reply either.
             _ => {}
         }
     }
 
-    /// Returns which recovery began this node's generation of the cluster; 0 if there was none.
+    /// Returns the number of the recovery that started this node's generation, or 0 if there was none.
     pub fn generation(&self) -> u64 {
         count(self.cluster.leading.election.generation())
     }

@@ -1,13 +1,14 @@
-//! Decides which records of removed members count, and gives up those that do not.
+//! Decides which records of removed members stay valid, and discards the others.
 //!
-//! | removed member | its records that count |
+//! | removed member | records that stay valid |
 //! |---|---|
 //! | trusted, not lost | all: it may have acknowledged writes that the leader had not seen |
-//! | lost | those up to the numbers in the removal, and of those only the ones in its manifest, if it names one |
+//! | lost | those up to the sequence numbers in the removal and, if that names a manifest, listed in it |
 //! | a worker | of those, only statuses |
 //!
-//! The removal and its manifest arrive separately. Until a node holds the manifest it goes by the numbers alone, so that a
-//! manifest that is lost with its leader does not take the member's objects with it. Then it checks what it holds again.
+//! The removal and its manifest arrive separately. Until a node has the manifest it uses the sequence numbers alone, so
+//! that a manifest lost with its leader does not take the member's objects with it. When the manifest arrives, the node
+//! checks its records again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -23,9 +24,9 @@ use crate::trust::{Members, Removal, Role};
 use super::Cluster;
 use super::conduct;
 
-/// The longest wait for an exchange with a trusted member before records are given up without one.
+/// Maximum wait for anti-entropy with a trusted member before records are discarded without it.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The same while a trusted member answers: a long backlog on a slow link takes minutes.
+/// Replaces [`EXCHANGE_TIMEOUT`] while a trusted member is reachable: a long backlog on a slow link takes minutes.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Progress of checking the store against the removals.
@@ -33,11 +34,11 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(300);
 pub(super) struct Review {
     /// The removed members for which the store was searched, and whether their manifest was held then.
     searched: Vec<(NodeId, bool)>,
-    /// When records were found that are to be given up.
+    /// The time at which records to discard were found.
     found: Option<Mono>,
 }
 
-/// Returns why a record does not count because of a removal, if it does not. `manifest` looks up the ids that one lists.
+/// Returns the reason if a removal voids `record`. `manifest` looks up the record IDs that a manifest lists.
 pub(super) fn void_because<'a>(
     members: &Members,
     manifest: impl Fn(RecordId) -> Option<&'a BTreeSet<RecordId>>,
@@ -60,7 +61,8 @@ pub(super) fn void_because<'a>(
     (!counts).then_some("it is from after the machine was lost")
 }
 
-/// Returns a test of whether a record counts, with its own copy of the manifests, so that the store can be changed by it.
+/// Returns a predicate for valid records. It owns a copy of the manifests, so the store can be mutated while it is in
+/// use.
 pub(super) fn counts<'a>(members: &'a Members, store: &Store) -> impl Fn(&Record) -> bool + use<'a> {
     let named = members.removed().filter_map(|(_, removal)| removal.manifest.map(RecordId));
     let manifests: BTreeMap<_, _> = named.filter_map(|id| Some((id, store.manifest(id)?.clone()))).collect();
@@ -68,7 +70,7 @@ pub(super) fn counts<'a>(members: &'a Members, store: &Store) -> impl Fn(&Record
 }
 
 impl Cluster {
-    /// Returns the removal of a member as this node, the leader, signs it. Writes the manifest of one that is lost.
+    /// Builds the removal of `member` for this node to sign as the leader. For a lost member, also writes the manifest.
     pub fn removal_of(&self, now: Now, ledger: &mut Ledger, member: NodeId, is_lost: bool) -> Removal {
         let store = &mut ledger.store;
         let lost = is_lost.then(|| store.last_of(member));
@@ -77,7 +79,8 @@ impl Cluster {
         Removal { at: now.wall, by: store.node_id(), lost, manifest }
     }
 
-    /// Gives up at once what lost members signed under higher numbers than their removals allow.
+    /// Immediately discards the records that lost members signed with higher sequence numbers than their removals
+    /// allow.
     pub fn disown_the_lost(&mut self, now: Now, ledger: &mut Ledger) {
         let members = self.peers.members.clone();
         self.disown(now, ledger, |record| {
@@ -85,10 +88,11 @@ impl Cluster {
         });
     }
 
-    /// Searches the store when a removal or its manifest is new, and gives up the records that do not count.
+    /// Searches the store after a new removal or manifest, and discards the void records.
     ///
-    /// A node that is behind also holds genuine records that the manifest omits, because the leader had replaced them by
-    /// newer ones. Giving those up could hide their objects for a moment, so it first catches up with a trusted member.
+    /// A node that is behind also holds genuine records that the manifest omits, because the leader had replaced them
+    /// with newer ones. Discarding those could briefly hide their objects, so the node first catches up with a trusted
+    /// member.
     pub fn review_removals(&mut self, now: Now, ledger: &mut Ledger) {
         let (members, me) = (&self.peers.members, ledger.store.node_id());
         if self.horizons.shadow.is_some() || members.removal(&me).is_some() {
@@ -121,7 +125,7 @@ impl Cluster {
 
     fn disown(&mut self, now: Now, ledger: &mut Ledger, counts: impl Fn(&Record) -> bool) {
         if let Some(displaced) = ledger.store.disown(now, counts) {
-            let why = "This node has given up what it took from a machine that is lost";
+            let why = "This node has discarded the records that it received from a lost machine";
             self.horizons.displace(now, ledger, &displaced, why);
             self.restart_gossip(now, ledger);
         }

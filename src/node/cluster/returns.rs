@@ -1,17 +1,21 @@
-//! When others come back: nothing is decided on half of what they bring.
+//! The rejoin barrier: pauses the controllers while returning members sync, so that no decision is based on half of
+//! their changes.
 //!
-//! What a member did while it was away comes record by record, over many turns and from whoever is connected first. On
-//! the way there the view shows ReplicaSets whose pods have not come, sizes that were changed again, and pods on nodes that
-//! are about to answer. Who decides on that makes pods that nobody needs, or ends some that are wanted.
+//! The changes that a member made while it was away arrive record by record, over many iterations and from whichever
+//! peer connects first. Meanwhile the snapshot shows ReplicaSets whose pods have not arrived, outdated replica counts,
+//! and pods on nodes that are about to be reachable. A controller acting on that would create unneeded pods or delete
+//! needed ones.
 //!
-//! So from the first *sign* that somebody is back, controllers and scheduler rest until all that answer, or are connected, are
-//! heard out: an exchange with each that began after it answered is shown. A sign is a connection to a member that did not
-//! answer, an answer, or a record of its own that another member passes on. Those that were away with it come within moments, and
-//! what they run would be taken for lost: for [`HOPE`] they are waited for too.
+//! So from the first *sign* of a return, the controllers and the scheduler pause until every reachable or connected
+//! member is synced: an anti-entropy session that started after the member became reachable is visible. A sign is a
+//! connection to an unreachable member, a response from it, or one of its records relayed by a peer. Members that were
+//! away with it usually follow within moments, and their pods would otherwise count as lost, so the barrier waits
+//! [`STRAGGLER_TIMEOUT`] for them too.
 //!
-//! What is new and was made on this side does not wait: nobody who was away can know of it.
+//! New objects created on this side are exempt, because no returning member can know of them.
 //!
-//! *Bounded.* Who never completes an exchange holds up nothing for long: [`MOST`] at a time, and a tenth of the time.
+//! A member that never completes a session cannot block for long: the barrier holds for at most [`MAX_PAUSE`] at once,
+//! and for a tenth of the time overall.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -24,28 +28,28 @@ use crate::time::{Mono, Now};
 use super::Cluster;
 use super::peers::Peers;
 
-/// How long others that are still silent are waited for after a sign of somebody.
+/// Time to wait for members that are still unreachable after a sign of another's return.
 const HOPE: Duration = Duration::from_millis(2_500);
-/// For how long nothing is decided at most.
+/// Maximum duration of one pause.
 const MOST: Duration = Duration::from_secs(6);
-/// How many times as long it takes until as much may be waited again.
+/// The pause budget refills this many times slower than it is spent.
 const RECOVERY: u32 = 10;
-/// How many controllers one above the other are looked at.
+/// Maximum length of the owner chain that is followed.
 const LEVELS: usize = 4;
 
-/// Whether others are waited for, and what goes on all the same.
+/// The state of the rejoin barrier, and the objects exempt from it.
 #[derive(Debug)]
 pub(in crate::node) struct Returns {
-    /// When somebody last gave a sign of being back.
+    /// Time of the last sign of a returning member.
     sign: Option<Mono>,
-    /// Since when it is waited, if it is.
+    /// Start of the current pause, if there is one.
     since: Option<Mono>,
-    /// For how long it may still be waited, as of when.
+    /// The remaining pause budget, and the time at which it was computed.
     left: Duration,
     counted: Mono,
-    /// Whether all was waited that may be, and has not been recovered yet.
+    /// Whether the budget was exhausted and has not fully refilled.
     spent: bool,
-    /// What was made on this side since then.
+    /// Objects created on this side since the pause started.
     fresh: BTreeSet<Uid>,
 }
 
@@ -54,18 +58,18 @@ impl Returns {
         Self { sign: None, since: None, left: MOST, counted: now, spent: false, fresh: BTreeSet::new() }
     }
 
-    /// Somebody who did not answer is back, or about to be.
+    /// Records a sign that an unreachable member is back or about to be.
     pub fn sign(&mut self, now: Mono) {
         self.sign = Some(now);
     }
 
-    /// Tells whether somebody is waited for, or may have to be.
+    /// Returns whether the barrier is up or may have to go up.
     fn is_alert(&self, now: Mono) -> bool {
         self.since.is_some() || self.sign.is_some_and(|at| now.since(at) < HOPE)
     }
 
-    /// Looks whether others are to be waited for. `half`: somebody answers who is not heard out; `missing`: somebody does not
-    /// answer.
+    /// Raises or lowers the barrier. `unsynced` means that a reachable member has not synced, and `missing` that a
+    /// member is unreachable.
     fn look(&mut self, now: Mono, half: bool, missing: bool) {
         let passed = now.since(self.counted);
         self.counted = now;
@@ -83,7 +87,7 @@ impl Returns {
         }
     }
 
-    /// Notes what is made on this side while others are waited for.
+    /// Tracks objects created on this side during a pause.
     pub(super) fn notice(&mut self, store: &Store, peers: &Peers, event: &WatchEvent) {
         let (Some(since), None, Some(new)) = (self.since, &event.old, &event.new) else { return };
         if new.controller.is_some() || *new.key.kind == kinds::EVENT {
@@ -96,12 +100,12 @@ impl Returns {
         }
     }
 
-    /// Tells whether decisions wait for somebody who is back.
+    /// Returns whether decisions are paused for a returning member.
     pub fn waits_for_others(&self) -> bool {
         self.since.is_some()
     }
 
-    /// Tells whether an object may be decided about: nobody is waited for, or nobody who is can know of it.
+    /// Returns whether `key` may be reconciled: there is no pause, or no returning member can know of the object.
     pub fn may_decide_about(&self, view: &Snapshot, key: &Key) -> bool {
         if !self.waits_for_others() {
             return true;
@@ -115,9 +119,9 @@ impl Returns {
 }
 
 impl Cluster {
-    /// Looks whether somebody is back and not heard out, so that decisions wait.
+    /// Pauses decisions while a returning member has not synced.
     pub fn look_for_returns(&mut self, now: Now) {
-        // Nobody begins to return without a sign, but to who has just begun to decide. Members may be many.
+        // Avoid scanning a long member list: a return always starts with a sign, unless this node has just taken over.
         let is_new = self.in_office_since().is_some_and(|since| now.mono.since(since) < HOPE);
         let looks = self.decides().is_some() && (is_new || self.returns.is_alert(now.mono));
         let half = looks && self.is_anyone_returning();
@@ -134,7 +138,7 @@ mod tests {
         Mono(Duration::from_secs(100) + Duration::from_millis(millis))
     }
 
-    /// Looks every 100 ms from one moment to another. Returns for how long it was waited.
+    /// Updates the barrier every 100 ms over `times`. Returns the paused time in milliseconds.
     fn waited(returns: &mut Returns, times: std::ops::Range<u64>, half: bool, missing: bool) -> u64 {
         let mut waited = 0;
         for millis in times.step_by(100) {
@@ -147,13 +151,13 @@ mod tests {
     #[test]
     fn who_is_back_is_heard_out_and_who_was_away_with_it_is_hoped_for() {
         let mut returns = Returns::new(at(0));
-        assert_eq!(waited(&mut returns, 0..10_000, false, true), 0, "nobody is back");
+        assert_eq!(waited(&mut returns, 0..10_000, false, true), 0, "no member has returned");
         returns.sign(at(10_000));
         assert_eq!(waited(&mut returns, 10_000..11_000, true, true), 1_000);
         assert_eq!(waited(&mut returns, 11_000..20_000, false, true), 1_500);
         returns.sign(at(20_000));
         assert_eq!(waited(&mut returns, 20_000..20_300, true, false), 300);
-        assert_eq!(waited(&mut returns, 20_300..30_000, false, false), 0, "all are here");
+        assert_eq!(waited(&mut returns, 20_300..30_000, false, false), 0, "all members are synced");
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! What a node that was away too long takes in place of its state, and what becomes of what it alone held.
+//! Full resync of a node that was away too long: the staged replacement state, and the export of objects that only this
+//! node held.
 
 use serde_json::{Value, json};
 
@@ -10,7 +11,7 @@ use crate::time::Now;
 
 use super::horizon::Horizons;
 
-/// The records that were taken since this node knows that it is too old: what it presents as its holdings.
+/// The records received since the full resync started. Anti-entropy advertises these instead of the store's.
 #[derive(Default)]
 pub(super) struct Shadow {
     index: Index,
@@ -18,7 +19,7 @@ pub(super) struct Shadow {
 }
 
 impl Shadow {
-    /// Takes a record.
+    /// Adds a record unless it is already present.
     pub fn take(&mut self, record: Verified) {
         if self.index.get(&record.id()).is_none() {
             self.index.insert(&record.record().raw);
@@ -26,7 +27,7 @@ impl Shadow {
         }
     }
 
-    /// Returns what was taken.
+    /// Returns the index of the staged records.
     pub fn index(&self) -> &Index {
         &self.index
     }
@@ -37,7 +38,7 @@ impl Shadow {
 }
 
 impl Horizons {
-    /// Has what only this node held kept in a file, and tells its user.
+    /// Saves the objects that only this node held to a file, and records an Event about it.
     pub(super) fn displace(&mut self, now: Now, ledger: &mut Ledger, displaced: &[Displaced], why: &str) {
         if displaced.is_empty() {
             return;
@@ -45,8 +46,8 @@ impl Horizons {
         let name = format!("displaced-{}.json", now.wall.0.div_euclid(1_000_000));
         let text = serde_json::to_vec_pretty(&list(displaced)).expect("a JSON value serialises");
         let message = format!(
-            "{why}; {} objects that it alone had made, \
-             changed or deleted are kept in {name} in its data folder",
+            "{why}; {} objects that only this node had created, changed or deleted are saved in {name} in its data \
+             directory",
             displaced.len()
         );
         self.keep(Effect::Displaced { name, text });
@@ -54,7 +55,7 @@ impl Horizons {
     }
 }
 
-/// Returns a List that a user can look through and apply.
+/// Builds a `List` that a user can review and apply.
 fn list(displaced: &[Displaced]) -> Value {
     let of = |how: How| displaced.iter().filter(move |d| d.how == how);
     let names = |how: How| of(how).map(|d| d.key.to_string()).collect::<Vec<_>>();

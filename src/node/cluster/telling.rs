@@ -1,4 +1,4 @@
-//! What goes to peers and comes from them: frames, records, and what waits for the disk before it may be told.
+//! Record dissemination: drives the gossip protocol, and holds back local records until they are durable.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -14,24 +14,25 @@ use crate::time::{Mono, Now};
 use super::Cluster;
 use super::shadow::Shadow;
 
-/// For how long after a change numbers go with every probe and answer, of which some may be lost, and how often after that.
+/// Time after a change in which the batch numbers go with every probe and ack, since some may be lost. After that they
+/// are sent once per [`RESEND_INTERVAL`].
 const FRESH: Duration = Duration::from_secs(2);
 const AGAIN: Duration = Duration::from_secs(10);
 
-/// The gossip, and what the disk has of it.
+/// The gossip state, and the local records that wait for the disk.
 pub(super) struct Telling {
     gossip: Gossip,
     me: Origin,
     seed: u64,
-    /// News whose batch is not durable yet.
+    /// Local records whose batch is not durable yet.
     held: VecDeque<(PersistId, Vec<Verified>)>,
-    /// The numbers, and since when they are so.
+    /// The batch numbers, and the time of their last change.
     numbers: (Numbers, Mono),
-    /// When each peer was last told them.
+    /// The time at which the numbers were last sent to each peer.
     told: BTreeMap<NodeId, Mono>,
 }
 
-/// What the store holds, for an exchange; or what was taken in its place.
+/// The record set used for anti-entropy: the store's, or the staged one during a full resync.
 struct Held<'a>(&'a Store, Option<&'a Shadow>);
 
 impl Held<'_> {
@@ -62,7 +63,7 @@ impl Holdings for Held<'_> {
     }
 
     fn records(&self, ids: &BTreeSet<RecordId>) -> Vec<Arc<[u8]>> {
-        // Who is too old gives nothing.
+        // A node in a full resync serves no records.
         if self.1.is_some() { Vec::new() } else { self.0.records_of(ids) }
     }
 }
@@ -79,21 +80,20 @@ impl Telling {
         }
     }
 
-    /// Begins the gossip anew, as a later run: nothing of what it kept is given to anybody, and nothing goes out that
-    /// waited.
+    /// Restarts gossip as a later incarnation. Retained batches and held-back records are never sent.
     pub fn restart(&mut self, incarnation: u64) {
         self.me.incarnation = incarnation.max(self.me.incarnation);
         self.gossip = Gossip::new(self.me, self.seed);
         self.held.clear();
     }
 
-    /// Forgets batches that are kept to be pulled, and exchanges under way.
+    /// Drops the batches retained for pulls, and the anti-entropy sessions in progress.
     pub fn forget_batches(&mut self) {
         self.gossip.forget_batches();
     }
 
-    /// Returns what this node has of everybody's batches, unless a peer has been told that often enough: they would be most of
-    /// what an idle cluster says.
+    /// Returns this node's batch numbers for all origins, or none if `peer` has received them often enough. Otherwise
+    /// they would make up most of an idle cluster's traffic.
     pub fn numbers_for(&mut self, now: Mono, peer: NodeId) -> Numbers {
         if *self.gossip.numbers() != self.numbers.0 {
             self.numbers = (self.gossip.numbers().clone(), now);
@@ -105,14 +105,14 @@ impl Telling {
         self.numbers.0.clone()
     }
 
-    /// Forgets all but these peers.
+    /// Drops the state of all peers not in `peers`.
     pub fn retain(&mut self, peers: &BTreeSet<NodeId>) {
         self.told.retain(|peer, _| peers.contains(peer));
     }
 }
 
 impl Cluster {
-    /// Hands the gossip an input and does what it says.
+    /// Passes an input to the gossip protocol and executes its outputs.
     pub fn gossip(&mut self, now: Now, ledger: &mut Ledger, input: Input) {
         let outputs = self.telling.gossip.handle(now.mono, input, &Held(&ledger.store, self.horizons.shadow.as_ref()));
         for output in outputs {
@@ -124,7 +124,7 @@ impl Cluster {
         }
     }
 
-    /// Tells peers what is new here, or holds it until it is durable.
+    /// Publishes new local records, or holds them back until they are durable.
     pub fn tell_news(&mut self, now: Now, ledger: &mut Ledger) {
         let mut at_once = Vec::new();
         for news in ledger.store.take_news() {
@@ -137,7 +137,7 @@ impl Cluster {
         self.publish(now, ledger, at_once);
     }
 
-    /// Tells what waited for a batch that is durable now.
+    /// Publishes the held-back records up to the batch `durable`.
     pub fn tell_what_waited(&mut self, now: Now, ledger: &mut Ledger, durable: PersistId) {
         let mut records = Vec::new();
         while self.telling.held.front().is_some_and(|(batch, _)| *batch <= durable) {

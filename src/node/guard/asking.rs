@@ -1,4 +1,4 @@
-//! Orders on their way to the leader, and answers on their way back.
+//! Forwarding of orders to the leader, and of its responses back.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,26 +13,26 @@ use crate::trust::Declined;
 
 use super::{Done, Order, rights};
 
-/// How long the leader may take to answer.
+/// Timeout for the leader's response.
 const PATIENCE: Duration = Duration::from_secs(8);
 
-/// Who waits for an answer.
+/// The origin of an order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Asker {
-    /// One at this node.
+    /// A client of this node.
     Here(RequestId),
     /// Another member.
     There(NodeId, u64),
 }
 
-/// What the leader was asked by this node.
+/// The orders that this node has forwarded to the leader.
 pub(super) struct Asking {
     last: u64,
     open: BTreeMap<u64, (RequestId, Mono)>,
 }
 
 impl Asking {
-    /// Numbers begin so that an answer to an earlier run is not taken for one to this.
+    /// Seeds the request IDs with `run`, so that a response to an earlier run cannot match a request of this one.
     pub fn new(run: u64) -> Self {
         Self { last: run.rotate_left(20), open: BTreeMap::new() }
     }
@@ -44,7 +44,7 @@ impl Asking {
 }
 
 impl Node {
-    /// Somebody at this node gives an order.
+    /// Handles an order from a local client.
     pub(in crate::node) fn order(&mut self, now: Now, request: RequestId, order: Order) {
         let me = self.ledger.store.node_id();
         match self.cluster.leading.leader(me) {
@@ -58,7 +58,7 @@ impl Node {
         }
     }
 
-    /// A member does.
+    /// Handles an order from another member.
     pub(in crate::node) fn ordered(&mut self, now: Now, from: NodeId, id: u64, order: Order) {
         let Some(member) = self.cluster.peers.members.get(&from).cloned() else { return };
         let asker = Asker::There(from, id);
@@ -71,14 +71,14 @@ impl Node {
             Order::Remove { ref node, lost: None } if *node == member.name => self.take_order(now, asker, order),
             _ if self.cluster.peers.members.is_trusted(&from) => self.take_order(now, asker, order),
             _ => {
-                let why = "a worker has no say about members, keys or certificates";
+                let why = "a worker may not change members, keys or certificates";
                 self.cluster.blame(now, &mut self.ledger, from, why);
                 self.answer_order(asker, Err(Declined::for_good(why)));
             }
         }
     }
 
-    /// Tells whether a member may have a Lease written, and blames it if not.
+    /// Returns whether a member may make this Lease write, and penalizes it if not.
     pub(in crate::node) fn may_ask_for(&mut self, now: Now, from: NodeId, write: &LeaseWrite) -> bool {
         let peers = &self.cluster.peers;
         if peers.members.is_trusted(&from) {
@@ -94,7 +94,7 @@ impl Node {
                 now,
                 &mut self.ledger,
                 from,
-                "a worker may write no Lease but the deed of a volume that moves",
+                "a worker may write no Lease except the binding of a volume that is being moved",
             );
         }
         may
@@ -104,7 +104,7 @@ impl Node {
         if !self.may_use(Feature::Guard) {
             let (needed, level) = (Feature::Guard.level(), self.level());
             let why =
-                format!("that takes feature level {needed} and the cluster's is {level}: upgrade all members first");
+                format!("this requires feature level {needed} and the cluster's is {level}: upgrade all members first");
             return self.answer_order(asker, Err(Declined::for_now(why)));
         }
         match self.guard.deciding.wait(asker, order) {
@@ -120,7 +120,7 @@ impl Node {
         }
     }
 
-    /// The leader answers this node.
+    /// Handles the leader's response to an order from this node.
     pub(in crate::node) fn order_answered(&mut self, now: Now, id: u64, done: Done) {
         match self.guard.asking.open.remove(&id) {
             Some((request, _)) => self.answer_order(Asker::Here(request), done),
@@ -138,6 +138,6 @@ impl Node {
 
 pub(super) fn no_leader() -> Declined {
     Declined::for_now(
-        "this node hears no leader (a majority of the voters does not answer), and only a leader can do that",
+        "this node hears no leader (a majority of the voters does not answer), and this operation requires one",
     )
 }

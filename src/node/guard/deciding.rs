@@ -1,4 +1,4 @@
-//! The leader's part: one order, or one step of the keys, after the other; each a few registers.
+//! Leader only: executes orders and key rotation steps one at a time. Each writes a few registers.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -13,32 +13,32 @@ use super::asking::{Asker, no_leader};
 use super::granting::Granting;
 use super::{Order, PACE, Succession, Writes};
 
-/// How many orders may wait.
+/// Maximum number of queued orders.
 const QUEUE: usize = 64;
-/// How often all is looked at without a reason: certificates expire unannounced.
+/// Interval between full reconciliations, needed because certificates expire without an event.
 const LOOK: Duration = Duration::from_secs(600);
-/// How long nothing is proposed unasked after the registers had no room.
+/// Pause in background proposals after the registers were full.
 const REST: Duration = Duration::from_secs(10);
 
-/// What an order comes to: registers, and what to say once they are in effect.
+/// The plan for an order: the registers to write, and the response to send once they are committed.
 pub(super) type Verdict = Result<(Writes, String), Declined>;
 
-/// What is being decided, and what waits.
+/// The order in progress and the queued ones.
 #[derive(Default)]
 pub(super) struct Deciding {
     queue: VecDeque<(Asker, Order)>,
     open: BTreeSet<ProposalId>,
     /// The open proposals that write workers' registers. Their failure fails nothing else.
     optional: BTreeSet<ProposalId>,
-    /// Who is told what once none is open.
+    /// The requester and the response to send once no proposal is open.
     answer: Option<(Asker, String)>,
     failed: Option<Undecided>,
-    /// When the registers are next compared with what they should be.
+    /// Time of the next reconciliation of the registers.
     look: Mono,
     rest: Mono,
-    /// Whether workers' registers may differ from what they should be.
+    /// Whether the workers' registers may be out of date.
     workers_differ: bool,
-    /// Until when those are left alone after a write of one has failed.
+    /// End of the backoff after a failed write to a worker's register.
     workers_rest: Mono,
 }
 
@@ -55,7 +55,7 @@ impl Deciding {
         // Any client causes `Seen` by connecting, and must not crowd out a removal. Its next connection reports it again.
         let limit = if matches!(order, Order::Seen(_)) { QUEUE / 4 } else { QUEUE };
         if self.queue.len() >= limit {
-            return Err(Declined::for_now("the leader has too much to decide"));
+            return Err(Declined::for_now("the leader has too many pending requests"));
         }
         self.queue.push_back((asker, order));
         Ok(())
@@ -63,8 +63,8 @@ impl Deciding {
 }
 
 impl Node {
-    /// Proposes what is next, if this node leads and nothing is under way. Who is being admitted is not among the members yet,
-    /// and would be left out of it.
+    /// Proposes the next writes if this node is the leader and nothing is in flight. Waits for pending joins, because a
+    /// joining node is not a member yet and would be left out.
     pub(super) fn decide_next(&mut self, now: Now) {
         if !self.cluster.leading.is_leader() {
             self.guard.deciding.look_again();
@@ -81,7 +81,7 @@ impl Node {
         }
         let ring = self.guard.ring.clone().unwrap_or_default();
         if ring.serial < self.guard.roll.summary.serial {
-            // What it handed out in the place of a ring that it cannot open would be the end of all Secrets.
+            // Distributing a replacement for a ring that this node cannot decrypt would make all Secrets unreadable.
             if let Some((asker, _)) = self.guard.deciding.queue.pop_front() {
                 self.answer_order(asker, Err(Declined::for_now("the leader lacks the cluster's keys")));
             }
@@ -106,7 +106,7 @@ impl Node {
         self.guard.deciding.optional.extend(numbered[first_optional..].iter().map(|(id, _)| *id));
         for (id, (key, value)) in numbered {
             if self.guard.deciding.failed.is_some() {
-                // What comes later counts on what came before.
+                // Later writes depend on the earlier ones.
                 self.guard_decided(now, id, Err(Undecided::NotLeader));
             } else {
                 self.elect(now, election::Input::Propose { id, key, value });
@@ -144,7 +144,7 @@ impl Node {
             Order::Revoke(serial) => return self.revoke(now, &serial),
             Order::Bar(user) => return self.bar(now, user),
             Order::Seen(credential) => return Ok((self.seen(now, credential), String::new())),
-            Order::Petition(_) => return Err(Declined::for_good("only a worker petitions")),
+            Order::Petition(_) => return Err(Declined::for_good("only workers forward writes")),
             Order::Pace { slow } => {
                 let (value, text) = if slow { ("slow", "slow") } else { ("", "quick") };
                 return Ok((vec![(PACE.into(), value.into())], format!("the cluster's pace is {text}")));
@@ -157,19 +157,19 @@ impl Node {
             Order::Succeed { succession, overlap } => {
                 succeed(&mut ring, succession, overlap, now)?;
                 format!(
-                    "the cluster has a new authority; certificates of former ones hold until {}",
+                    "the cluster has a new CA; certificates issued by former CAs are valid until {}",
                     now.wall + overlap
                 )
             }
             Order::Turn => {
                 self.guard.turn(&mut ring, now);
-                "Secrets have a new key. The former goes once every member that is no worker has been heard".into()
+                "Secrets have a new key. The previous key is dropped once every trusted member has synced".into()
             }
         };
         Ok((self.hand_out(ring, None), text))
     }
 
-    /// The election says what became of a proposal.
+    /// Handles the outcome of a proposal.
     pub(in crate::node) fn guard_decided(&mut self, now: Now, id: ProposalId, result: Result<(), Undecided>) {
         let deciding = &mut self.guard.deciding;
         if !deciding.open.remove(&id) {
@@ -185,23 +185,23 @@ impl Node {
         }
         let (failed, answer) = (deciding.failed.take(), deciding.answer.take());
         if failed == Some(Undecided::OutOfBounds) {
-            tracing::error!("there is no room for keys among the registers");
+            tracing::error!("failed to store keys: the quorum registers are full");
             deciding.rest = now.mono + REST;
         }
         self.roll_changed(now);
         if let Some((asker, text)) = answer {
-            let done = failed.map_or(Ok(text), |why| Err(Declined::for_now(format!("not decided: {why}"))));
+            let done = failed.map_or(Ok(text), |why| Err(Declined::for_now(format!("failed to commit: {why}"))));
             self.answer_order(asker, done);
         }
     }
 }
 
-/// Puts a new authority into the ring.
+/// Installs a new CA in the key ring.
 pub(super) fn succeed(ring: &mut Ring, succession: Succession, overlap: Duration, now: Now) -> Result<(), Declined> {
     let Succession { after, certificate, key, bridge } = succession;
     let former = match ring.authority.take() {
         Some((former, _)) if former.current != after => {
-            return Err(Declined::for_now("the authority has just changed"));
+            return Err(Declined::for_now("the CA has just changed"));
         }
         Some((former, _)) => former,
         None => Authorities::first(after),

@@ -1,8 +1,8 @@
 //! The grant log: the names of all Secrets whose keys a worker was ever granted.
 //!
-//! It is a grow-only set, stored in ConfigMaps of `kube-system` with the label [`LABEL`]. So it is replicated and
-//! durable like any object, takes no room among the registers, and outlives the worker. Each name is a map entry of its
-//! own, so additions by two leaders merge.
+//! It is a grow-only set (a CRDT), stored in ConfigMaps of `kube-system` with the label [`LABEL`]. So it is replicated
+//! and durable like any object, takes no space in the registers, and outlives the worker. Each name is a separate map
+//! entry, so additions by two leaders merge.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,11 +17,11 @@ use crate::trust::Member;
 use crate::trust::ring::digest;
 
 const NAMESPACE: &str = "kube-system";
-/// The label whose value is the first half of the worker's id: the whole is too long for a label.
+/// The label whose value is the first half of the worker's ID. The full ID is too long for a label.
 const LABEL: &str = "skein.dev/granted-to";
-/// The most names in one ConfigMap.
+/// Maximum number of names in one ConfigMap.
 const MAX_PAGE_NAMES: usize = 1_000;
-/// The most names in a report.
+/// Maximum number of names in a report.
 const MAX_REPORTED_NAMES: usize = 1_000;
 
 /// Returns the `namespace/name` of every Secret that is logged for a worker.
@@ -29,7 +29,7 @@ pub(super) fn read(view: &Snapshot, worker: &NodeId) -> BTreeSet<String> {
     pages(view, worker).into_iter().flat_map(|page| names_in(page)).collect()
 }
 
-/// Returns the changes that add `names` to a worker's log; none if it has them all. They show once they are durable.
+/// Returns the changes that add the missing `names` to a worker's log. They become visible once they are durable.
 pub(super) fn append<'a>(
     view: &Snapshot,
     leader: &NodeId,
@@ -47,7 +47,7 @@ pub(super) fn append<'a>(
             || json!({"metadata": {"labels": {LABEL: id}, "annotations": {"skein.dev/node": worker.name}}}),
             |page| page.value(),
         );
-        // A `namespace/name` is no valid key of a ConfigMap.
+        // A `namespace/name` is not a valid ConfigMap key.
         for name in names {
             object["data"][digest(name)] = name.as_str().into();
         }
@@ -68,7 +68,7 @@ pub fn granted_report(view: &Snapshot, worker: &NodeId) -> String {
     report(&read(view, worker), Some(worker), false)
 }
 
-/// Lists the Secrets that a member held, one a line. For a `worker`, a list that is cut short says where the rest is.
+/// Lists the Secrets that a member held, one per line. For a `worker`, a truncated list says where to find the rest.
 pub(super) fn report(held: &BTreeSet<String>, worker: Option<&NodeId>, is_lost: bool) -> String {
     let heading = match (held.is_empty(), is_lost) {
         (true, _) => "It held no Secrets",

@@ -25,12 +25,12 @@ use crate::trust::{Member, Ring};
 use super::grant_log;
 use super::needs::{Inputs, Needs};
 
-/// The most workers that one poll works on, so that a rotation does not hold up the node's loop.
+/// Maximum number of workers handled per poll, so that a rotation does not stall the event loop.
 const MAX_WORKERS_PER_POLL: usize = 16;
 /// The wait before a grant is sent again. It doubles up to [`MAX_RESEND_INTERVAL`]: the worker's disk may be full.
 const MIN_RESEND_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_RESEND_INTERVAL: Duration = Duration::from_secs(64);
-/// The most Events about objects that one grant has no room for.
+/// Maximum number of Events about objects that do not fit into one grant.
 const MAX_WARNINGS: usize = 16;
 
 /// The leader's state for all workers.
@@ -45,7 +45,7 @@ pub(super) struct Granting {
 pub(super) struct Context<'a> {
     pub view: &'a Snapshot,
     pub registers: &'a Registers,
-    /// The ring that is in effect.
+    /// The committed key ring.
     pub ring: &'a Ring,
     /// The leader's own key.
     pub key: &'a SigningKey,
@@ -86,7 +86,7 @@ impl Granting {
         self.workers.get(worker).into_iter().flat_map(|worker| &worker.secrets)
     }
 
-    /// Does what is due for `workers`, those that have waited longest first.
+    /// Does the due work for `workers`, starting with those that have waited longest.
     pub fn poll(&mut self, now: Mono, cx: &Context<'_>, workers: &[&Member]) -> Vec<Output> {
         let ring: Vec<SealId> = cx.ring.seals.iter().map(Seal::id).collect();
         let mut due = Vec::new();
@@ -128,11 +128,11 @@ impl Granting {
         let worker = self.workers.entry(worker).or_default();
         self.changed |= worker.stored.is_none() && digest.is_some();
         worker.stored = digest;
-        // It is reachable, so the back-off starts over; the minimum keeps it from asking for grants in a loop.
+        // The worker is reachable, so reset the backoff. The minimum keeps it from requesting grants in a loop.
         worker.sent = worker.sent.map(|(at, _)| (at, MIN_RESEND_INTERVAL));
     }
 
-    /// Drops the state of workers that are no members any more.
+    /// Drops the state of workers that are no longer members.
     pub fn retain(&mut self, is_member: impl Fn(&NodeId) -> bool) {
         self.workers.retain(|id, _| is_member(id));
     }
@@ -143,7 +143,7 @@ impl Granting {
         (worker.is_logged && worker.inputs.as_ref()?.1 == ring).then_some(&worker.secrets)
     }
 
-    /// Returns whether a worker has a grant on its disk, and so needs its register no more.
+    /// Returns whether a worker has a grant on its disk, and so no longer needs its register.
     pub fn has_migrated(&self, worker: &NodeId) -> bool {
         self.workers.get(worker).is_some_and(|worker| worker.is_logged && worker.stored.is_some())
     }
@@ -161,7 +161,7 @@ impl Worker {
 
     /// Selects the Secrets again. Returns whether the grant has changed.
     fn select(&mut self, cx: &Context<'_>, member: &Member, ring: &[SealId], outputs: &mut Vec<Output>) -> bool {
-        // Room for a second key is always counted, so that a rotation takes no Secret out of a full grant.
+        // Always reserve space for a second key, so that a rotation removes no Secret from a full grant.
         let selection = self.needs.select(cx.view, &member.name, ring.len().max(2), MAX_GRANT_BYTES);
         let new = selection.left_out.iter().filter(|(_, uid)| !self.left_out.contains(uid)).take(MAX_WARNINGS);
         outputs.extend(new.map(|(key, uid)| {

@@ -171,7 +171,7 @@ fn nothing_is_granted_until_it_is_logged_and_a_grant_is_repeated_until_it_is_sto
     assert!(rig.sent == 5 && rig.granting.has_migrated(&rig.workers[0].id));
     rig.granting.stored(rig.workers[0].id, None);
     rig.run(1);
-    assert_eq!(rig.sent, 6, "it has lost its file");
+    assert_eq!(rig.sent, 6, "the worker has lost its grant file");
 }
 
 #[test]

@@ -1,22 +1,23 @@
-//! Who gets what: removals of members, the cluster's keys, revoked certificates, and what workers may ask for.
+//! Trust management: member removal, the cluster's keys, certificate revocation and the authorization of workers.
 //!
 //! ```text
-//! a command, the API, a worker's change -> Order -> the leader -> registers -> Roll: mesh, API, certificates
-//!                                                      |                   `-> keys: the store
-//!                                                      `-> a worker's petition: rights -> a change of the leader's own
+//! CLI, API, a worker's change -> Order -> the leader -> registers -> TrustState: mesh, API, certificates
+//!                                             |                  `-> keys: the store
+//!                                             `-> a worker's forwarded write: rights -> a change signed by the leader
 //! ```
 //!
-//! `order` says what can be asked and `asking` gets it to the leader, which has one thing decided at a time (`deciding`):
-//! `removing`, `revoking`, or the next step of the keys (`turning`), which `parcels` hands out. `petitions` are a worker's changes
-//! on their way, and `rights` judges them. Workers' keys go their own way: `needs`, `granting`, `grant_log`, `grants`, and
-//! `worker_registers` below feature level 8.
+//! `order` defines the commands and `forward` routes them to the leader, which commits one at a time (`execute`): a
+//! `removal`, a `revocation`, or the next step of a key `rotation`, which `envelopes` distributes. `forwarded_writes`
+//! carries a worker's changes to the leader, and `rights` authorizes them. Workers get their keys separately: see
+//! `needs`, `granting`, `grant_log`, `grants`, and below feature level 8 `worker_registers`.
 //!
 //! Invariants:
-//! - *keys before members*: a trusted member's parcel is written before its record, so whoever can lead has the ring;
-//! - *given before used*: a key seals only once every trusted member has been heard since it was handed out, or at once
-//!   after a member is lost;
-//! - *logged before granted*: the grant log names a Secret durably before a worker gets its key;
-//! - *carried before dropped*: a key goes only when no Secret that any trusted member holds needs it.
+//! - *Keys before members*: a trusted member's key envelope is written before its membership record, so every possible
+//!   leader has the key ring.
+//! - *Distributed before used*: a key is used for encryption only once every trusted member has synced since it was
+//!   distributed, or immediately after a member is lost.
+//! - *Logged before granted*: the grant log durably names a Secret before a worker gets its key.
+//! - *Rewrapped before dropped*: a key is dropped only when no Secret held by any trusted member needs it.
 
 mod asking;
 mod deciding;
@@ -60,21 +61,21 @@ pub use order::{Done, Order, Succession};
 pub use petitions::Petition;
 pub(super) use petitions::Petitions;
 
-/// The register that says `slow` while members are to be sparing with words.
+/// The register that holds `slow` while the slow probe rate (`agent pace slow`) is on.
 const PACE: &str = "pace";
 
-/// Registers that are to be written, in order; an empty value lets go of one.
+/// Register writes, in order. An empty value deletes the register.
 type Writes = Vec<(String, Vec<u8>)>;
 
-/// This node's part in it.
+/// This node's trust management state.
 pub(super) struct Guard {
     key: SigningKey,
-    /// What new keys follow from.
+    /// Secret seed from which new keys are derived.
     chance: Seal,
     roll: Arc<Roll>,
-    /// The ring as this node was given it, or as it has just proposed it.
+    /// The key ring as this node received it, or as it has just proposed it.
     ring: Option<Ring>,
-    /// How many lost members the store has been searched for.
+    /// Number of lost members whose records the store has been searched for.
     searched: usize,
     asking: Asking,
     deciding: Deciding,
@@ -86,7 +87,7 @@ pub(super) struct Guard {
 }
 
 impl Guard {
-    /// `seed`: secret, and another in every run.
+    /// Creates the state. `seed` must be secret and different in every run.
     pub fn new(key: SigningKey, seed: [u8; 32], run: u64) -> Self {
         let chance = Seal(seed).of(&format!("keys of {:?} in {run}", key.verifying_key().as_bytes()));
         let (roll, deciding, turning, granting, too_large, own) = Default::default();
@@ -95,7 +96,8 @@ impl Guard {
     }
 }
 
-/// Opens what registers hold for the member whose key this is: the ring, if it is trusted with that, and the keys of Secrets.
+/// Decrypts the envelope of the member that owns `key`. Returns the key ring, if the member is trusted, and the keys
+/// for Secrets.
 pub fn keys_in(registers: &Registers, key: &SigningKey) -> (Option<Ring>, Keys) {
     let parcel = own_parcel(registers, key).and_then(Parcel::read);
     let Some(parcel) = parcel else { return Default::default() };
@@ -112,19 +114,19 @@ fn own_parcel<'a>(registers: &'a Registers, key: &SigningKey) -> Option<&'a [u8]
     Some(&registers.get(&Parcel::register(&NodeId(key.verifying_key().to_bytes())))?.value)
 }
 
-/// Lists the registers whose names begin so, but those that are let go of.
+/// Lists the registers whose name starts with `prefix`, skipping deleted ones.
 fn beginning<'a>(registers: &'a Registers, prefix: &'a str) -> impl Iterator<Item = (&'a String, &'a [u8])> {
     let found = registers.range(prefix.to_owned()..).take_while(move |(name, _)| name.starts_with(prefix));
     found.map(|(name, register)| (name, register.value.as_slice())).filter(|(_, value)| !value.is_empty())
 }
 
 impl Node {
-    /// Returns who is who, as this node knows it now.
+    /// Returns the current trust state.
     pub fn roll(&self) -> Arc<Roll> {
         Arc::clone(&self.guard.roll)
     }
 
-    /// Reads the roll out of members and registers. Returns whether it has changed.
+    /// Rebuilds the trust state from the members and the registers. Returns whether it has changed.
     pub(super) fn read_roll(&mut self, now: Now) -> bool {
         let (registers, guard) = (self.cluster.leading.registers(), &mut self.guard);
         let summary = registers.get(ring::SUMMARY).and_then(|register| serde_json::from_slice(&register.value).ok());
@@ -159,14 +161,14 @@ impl Node {
         is_new
     }
 
-    /// Members or registers have changed: has all that follows from them done.
+    /// Reloads the trust state after a change of members or registers, and applies the result.
     pub(super) fn roll_changed(&mut self, now: Now) {
         let before = self.roll();
         if !self.read_roll(now) {
             return;
         }
         let (was, is) = (&before.summary.seals, &self.guard.roll.summary.seals);
-        // Secrets that were deleted before there was any key are in the log as they were.
+        // Secrets deleted before the first key existed are still in the write-ahead log in plaintext.
         let is_first = was.is_empty() && !is.is_empty() && self.ledger.store.tombstones() > 0;
         if is_first || was.iter().any(|seal| !is.contains(seal)) {
             self.ledger.out.push(Effect::Scrub);
@@ -174,7 +176,7 @@ impl Node {
         self.show_roll(now);
     }
 
-    /// Lets all rooms see the roll.
+    /// Publishes the trust state to all modules.
     pub(super) fn show_roll(&mut self, now: Now) {
         let roll = self.roll();
         if let Some(authorities) = roll.authorities() {
@@ -189,12 +191,12 @@ impl Node {
         self.ledger.out.push(Effect::Roll(roll));
     }
 
-    /// Tells whether this node is a member no more.
+    /// Returns whether this node has been removed from the cluster.
     pub fn is_removed(&self) -> bool {
         self.guard.roll.members.removal(&self.ledger.store.node_id()).is_some()
     }
 
-    /// Does what is due about orders and keys.
+    /// Runs the periodic work on orders and keys.
     pub(super) fn keep_guard(&mut self, now: Now) {
         self.give_up_on_orders(now);
         self.send_petitions(now);

@@ -1,48 +1,48 @@
-//! Feature levels: what all members of a cluster understand.
+//! Feature levels: version negotiation between the members of a cluster.
 //!
-//! Every build has a level, which grows when it can write or say something that an older one would not understand. A
-//! member tells its own; the leader raises the cluster's, a quorum register, to the lowest of all members, and it is
-//! never lowered. What came with a level may be used only once the cluster's has reached it, and a build whose level
-//! is below the cluster's is refused: it would not understand what is there already.
+//! Every build has a level, which is raised whenever the build can write or send something that older builds would not
+//! understand. Each member advertises its level. The leader raises the cluster's level, stored in a quorum register, to
+//! the minimum over all members, and never lowers it. A feature may be used only once the cluster has reached its
+//! level. A build below the cluster's level is rejected, because it could not read the existing state.
 //!
-//! | level | what came with it |
+//! | level | introduces |
 //! |---|---|
-//! | 1 | all up to clusters of several nodes; such a build tells no level |
-//! | 2 | nothing: such a build knows of levels, and tells its own |
-//! | 3 | [`Feature::Epochs`], [`Feature::Horizon`], [`Feature::Caretakers`] |
+//! | 1 | everything up to multi-node clusters; these builds advertise no level |
+//! | 2 | no feature; these builds know about levels and advertise their own |
+//! | 3 | [`Feature::Epochs`], [`Feature::Watermark`], [`Feature::Caretakers`] |
 //! | 4 | [`Feature::FiveVoters`], [`Feature::Generations`], [`Feature::Leases`], [`Feature::RunLeases`] |
-//! | 5 | [`Feature::ServiceAccounts`]; kinds of objects beyond the first twelve: [`Kind::since`](crate::object::Kind) |
-//! | 6 | the kind APIService |
+//! | 5 | [`Feature::ServiceAccounts`]; kinds beyond the first twelve: [`Kind::since`](crate::object::Kind) |
+//! | 6 | the `APIService` kind |
 //! | 7 | [`Feature::Guard`] |
-//! | 8 | the features from [`Feature::RemovalDigests`] on |
+//! | 8 | [`Feature::RemovalDigests`] and all later features |
 
 /// This build's level.
 pub const LEVEL: u32 = 8;
-/// The level of builds that tell none.
+/// The level assumed for builds that do not advertise one.
 pub const FIRST: u32 = 1;
-/// The quorum register with the cluster's level, as decimal digits.
+/// Key of the quorum register that holds the cluster's level as a decimal string.
 pub const REGISTER: &str = "features/level";
 
-/// Something that not every build understands.
+/// A capability that is gated on the cluster's feature level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Feature {
-    /// Histories that are cut: records of a document's later epochs.
+    /// History compaction: records that belong to a document's later epochs.
     Epochs,
-    /// The horizon, and tombstones that are collected behind it.
+    /// The GC watermark and tombstone garbage collection.
     Horizon,
-    /// What a side without a leader decides, in registers of its own.
+    /// Caretaker decisions: a partition without a leader writes to registers of its own.
     Caretakers,
-    /// Five voters: a leader of an older build would take two of them out again.
+    /// Five voters. A leader running an older build would demote two of them.
     FiveVoters,
-    /// Generations of the cluster, begun by a human when most voters are gone for good.
+    /// Cluster generations, started by an operator after most voters are permanently lost.
     Generations,
-    /// Leases as quorum registers, and letting go of registers.
+    /// Leases stored in quorum registers, and deletion of registers.
     Leases,
-    /// Run-leases, without which nothing runs that must never run twice.
+    /// Run-leases, which pods that must never run twice need in order to start.
     RunLeases,
     /// Pods with service account tokens in their volumes, which an older kubelet does not mount.
     ServiceAccounts,
-    /// Roles and removals of members, sealed Secrets, revoked certificates, another authority, the slow pace.
+    /// Member roles and removals, encrypted Secrets, certificate revocation, CA replacement and the slow probe rate.
     Guard,
     /// Removals that name the accepted records of the removed member by digest.
     RemovalDigests,
@@ -54,12 +54,12 @@ pub enum Feature {
     VolumeBindings,
     /// Cluster-wide settings that are stored in the cluster.
     ClusterSettings,
-    /// Join tokens that are proved by a signature, and that can name the node.
+    /// Join tokens that are proved by a signature and can be bound to a node.
     JoinProofs,
 }
 
 impl Feature {
-    /// Returns the level that it came with.
+    /// Returns the level that introduced this feature.
     pub fn level(self) -> u32 {
         match self {
             Self::Epochs | Self::Horizon | Self::Caretakers => 3,
@@ -75,23 +75,23 @@ impl Feature {
         }
     }
 
-    /// Tells whether it may be used in a cluster of this level.
+    /// Returns whether this feature may be used in a cluster at level `cluster`.
     pub fn is_in(self, cluster: u32) -> bool {
         cluster >= self.level()
     }
 }
 
-/// Reads the cluster's level: the register's value. Without one, or one that is not understood, it is the first.
+/// Decodes the cluster's level from the value of [`REGISTER`]. Returns [`FIRST`] if the value is missing or invalid.
 pub fn of(register: Option<&[u8]>) -> u32 {
     register.and_then(|value| std::str::from_utf8(value).ok()?.parse().ok()).unwrap_or(FIRST)
 }
 
-/// Writes the register.
+/// Encodes a level as the value of [`REGISTER`].
 pub fn write(level: u32) -> Vec<u8> {
     level.to_string().into_bytes()
 }
 
-/// Says why an agent may not be part of a cluster.
+/// Returns the error message for an agent whose level is below the cluster's.
 pub fn too_old(agent: u32, cluster: u32) -> String {
     format!("its feature level is {agent}, below the cluster's {cluster}: use a newer version of the agent")
 }

@@ -1,4 +1,4 @@
-//! Names of things: every identifier is a type of its own, so that one cannot be passed for another.
+//! Identifier newtypes. Each identifier has its own type so that they cannot be mixed up.
 
 use std::fmt;
 use std::str::FromStr;
@@ -6,7 +6,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use sha2::{Digest, Sha256};
 
-/// A node's identity: its Ed25519 public key, never an address, which may change.
+/// A node's identity: its Ed25519 public key. Addresses can change and never identify a node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub [u8; 32]);
 
@@ -22,7 +22,7 @@ impl fmt::Debug for NodeId {
     }
 }
 
-/// In hexadecimal.
+/// Serializes as a hexadecimal string.
 impl Serialize for NodeId {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(self)
@@ -38,18 +38,18 @@ impl<'de> Deserialize<'de> for NodeId {
     }
 }
 
-/// A cluster's id: the SHA-256 hash of its founder's key.
+/// A cluster's id: the SHA-256 hash of the public key of the node that created the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId(pub [u8; 32]);
 
 impl ClusterId {
-    /// Returns the id of the cluster that a node founds.
+    /// Returns the id of a cluster created by `node`.
     pub fn founded_by(node: NodeId) -> Self {
         Self(Sha256::digest(node.0).into())
     }
 }
 
-/// The whole id in hexadecimal; people are shown its first 16 digits.
+/// Formats the full id in hexadecimal. User-facing output shows only the first 16 digits.
 impl fmt::Display for ClusterId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&hex::encode(self.0))
@@ -62,7 +62,7 @@ impl fmt::Debug for ClusterId {
     }
 }
 
-/// An object's uid as Kubernetes shows it: a UUID, eight-four-four-four-twelve hexadecimal digits.
+/// A Kubernetes object uid: a UUID, formatted as 8-4-4-4-12 hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Uid(pub [u8; 16]);
 
@@ -81,7 +81,7 @@ impl Uid {
         Self::stamped(bytes, 8)
     }
 
-    /// Makes a uid of 16 bytes of the caller's randomness (RFC 9562 version 4).
+    /// Creates a uid from 16 random bytes supplied by the caller (RFC 9562 version 4).
     pub fn random(bytes: [u8; 16]) -> Self {
         Self::stamped(bytes, 4)
     }
@@ -106,7 +106,7 @@ impl fmt::Debug for Uid {
     }
 }
 
-/// Why a text is no uid.
+/// Error returned when a string is not a valid [`Uid`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a uid")]
 pub struct BadUid(pub String);
@@ -143,7 +143,7 @@ macro_rules! counter {
         pub struct $name(pub u64);
 
         impl $name {
-            /// The next one.
+            /// Returns the successor of this value.
             #[must_use]
             pub fn next(self) -> Self {
                 Self(self.0 + 1)
@@ -159,27 +159,27 @@ macro_rules! counter {
 }
 
 counter! {
-    /// An election term. Higher is newer; a leader acts in exactly one.
+    /// An election term. Higher terms are newer, and a leader acts in exactly one term.
     Term
 }
 counter! {
-    /// A resourceVersion: grows with every change that this node shows, never repeats, not after a crash either.
+    /// A `resourceVersion`. Increases with every change that this node publishes and never repeats, even after a crash.
     Revision
 }
 
 impl Revision {
-    /// Returns the tag of the node that gave it.
+    /// Returns the tag of the node that issued this revision (the low 16 bits).
     pub fn tag(self) -> u16 {
         (self.0 & 0xffff) as u16
     }
 }
 
 counter! {
-    /// One batch of records handed to the disk. Ids are given in order and become durable in order.
+    /// Identifies a batch of records submitted to the disk. Batches are numbered in order and become durable in order.
     PersistId
 }
 counter! {
-    /// Correlates a request to the node with its answer.
+    /// Correlates a request to the node with its response.
     RequestId
 }
 

@@ -1,8 +1,8 @@
-//! Keys that seal: AES-256-GCM-SIV, with keys derived by BLAKE3 and agreed on by X25519.
+//! Symmetric encryption with AES-256-GCM-SIV, BLAKE3 key derivation and X25519 key agreement.
 //!
-//! The nonce is always the same, which this cipher is made to bear (RFC 8452): all that it gives away is whether two
-//! texts under one key and label are equal. In return nothing depends on a random source, and what has not changed is
-//! sealed to the same bytes.
+//! The nonce is fixed. AES-GCM-SIV is designed to resist nonce reuse (RFC 8452): it leaks only whether two plaintexts
+//! under the same key and label are equal. In exchange, encryption needs no random source, and unchanged data encrypts
+//! to the same bytes.
 
 use aes_gcm_siv::aead::{Aead as _, Payload};
 use aes_gcm_siv::{Aes256GcmSiv, KeyInit as _, Nonce};
@@ -11,39 +11,40 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::NodeId;
 
-/// A secret of 256 bits.
+/// A 256-bit symmetric key.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Seal(pub [u8; 32]);
 
-/// Names a [`Seal`], and gives nothing of it away: 16 hexadecimal digits.
+/// Public identifier of an [`EncryptionKey`]: 16 hexadecimal digits that reveal nothing about the key.
 pub type SealId = String;
 
 impl Seal {
-    /// Returns the key that two members share, and nobody else. `None` if `other` is no key.
+    /// Derives the key shared by two members through X25519. Returns `None` if `other` is an invalid or weak public
+    /// key.
     pub fn between(own: &SigningKey, other: &NodeId) -> Option<Self> {
         let other = VerifyingKey::from_bytes(&other.0).ok().filter(|key| !key.is_weak())?;
         let shared = other.to_montgomery().mul_clamped(own.to_scalar_bytes());
         Some(Self(blake3::derive_key("skein members 1", shared.as_bytes())))
     }
 
-    /// Returns a key for one purpose, from which neither this one nor any other follows.
+    /// Derives a subkey for `purpose`. The subkey reveals neither this key nor any other subkey.
     #[must_use]
     pub fn of(&self, purpose: &str) -> Self {
         Self(*blake3::keyed_hash(&self.0, purpose.as_bytes()).as_bytes())
     }
 
-    /// Returns its name.
+    /// Returns the key's public identifier.
     pub fn id(&self) -> SealId {
         hex::encode(&blake3::derive_key("skein name of a key 1", &self.0)[..8])
     }
 
-    /// Seals a text. It opens under the same `label` only.
+    /// Encrypts `text`, with `label` as associated data. Decryption requires the same `label`.
     pub fn close(&self, label: &str, text: &[u8]) -> Vec<u8> {
         let sealed = self.cipher().encrypt(&Nonce::default(), Payload { msg: text, aad: label.as_bytes() });
-        sealed.expect("nothing here is near the cipher's limit of 64 GiB")
+        sealed.expect("plaintext is below the cipher's 64 GiB limit")
     }
 
-    /// Opens one; `None` if key or label are others, or a bit is.
+    /// Decrypts `ciphertext`. Returns `None` if the key or label is wrong or the data was modified.
     pub fn open(&self, label: &str, sealed: &[u8]) -> Option<Vec<u8>> {
         self.cipher().decrypt(&Nonce::default(), Payload { msg: sealed, aad: label.as_bytes() }).ok()
     }
@@ -55,7 +56,7 @@ impl Seal {
 
 impl std::fmt::Debug for Seal {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Seal({})", self.id())
+        write!(f, "EncryptionKey({})", self.id())
     }
 }
 
@@ -65,7 +66,7 @@ mod tests {
 
     #[test]
     fn it_seals_as_the_standard_says() {
-        // RFC 8452, C.2, has the nonce 03 00 ...; its counter-wrap vectors (C.3) have ours.
+        // The vectors in RFC 8452 C.2 use the nonce 03 00 ...; the counter-wrap vectors in C.3 use our all-zero nonce.
         let text = hex::decode("eb3640277c7ffd1303c7a542d02d3e4c0000000000000000").unwrap();
         let sealed = "18ce4f0b8cb4d0cac65fea8f79257b20888e53e72299e56dffffffff000000000000000000000000";
         assert_eq!(hex::encode(Seal([0; 32]).close("", &text)), sealed);

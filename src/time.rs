@@ -1,4 +1,4 @@
-//! Time as a value: pure rooms never read a clock, they are told.
+//! Time as plain values. Sans-IO code never reads a clock; it receives the time as an argument.
 
 use std::fmt;
 use std::ops::{Add, Sub};
@@ -7,21 +7,21 @@ use std::time::Duration;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, Time};
 use serde::{Deserialize, Serialize};
 
-/// The moment at which an input arrived.
+/// The time at which an input arrived, on both clocks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Now {
-    /// For deadlines and durations; counts through suspend, never steps.
+    /// Monotonic time, for deadlines and durations. Advances during suspend and never jumps.
     pub mono: Mono,
-    /// For what people read; no safety decision depends on it.
+    /// Wall-clock time, for display. No safety decision depends on it.
     pub wall: Wall,
 }
 
-/// Time since boot, suspend included (CLOCK_BOOTTIME).
+/// Monotonic time since boot, including suspend (`CLOCK_BOOTTIME`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Mono(pub Duration);
 
 impl Mono {
-    /// Returns the time that has passed since `earlier`, zero if that lies ahead.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is later than `self`.
     pub fn since(self, earlier: Mono) -> Duration {
         self.0.saturating_sub(earlier.0)
     }
@@ -47,12 +47,12 @@ impl Sub<Duration> for Mono {
 pub struct Wall(pub i64);
 
 impl Wall {
-    /// Returns how much later it is than `earlier`; nothing if it is not.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is later than `self`.
     pub fn since(self, earlier: Wall) -> Duration {
         Duration::from_micros(self.0.saturating_sub(earlier.0).try_into().unwrap_or(0))
     }
 
-    /// Makes a wall time of whole seconds since the Unix epoch.
+    /// Creates a wall time from seconds since the Unix epoch.
     pub fn from_secs(secs: i64) -> Self {
         Self(secs.saturating_mul(1_000_000))
     }
@@ -62,18 +62,18 @@ impl Wall {
         self.0.div_euclid(1_000)
     }
 
-    /// Returns Kubernetes' `Time`: whole seconds.
+    /// Converts to a Kubernetes `Time`, rounded down to whole seconds.
     pub fn time(self) -> Time {
         let secs = self.0.div_euclid(1_000_000);
         Time(k8s_openapi::jiff::Timestamp::from_second(secs).unwrap_or_default())
     }
 
-    /// Returns Kubernetes' `MicroTime`.
+    /// Converts to a Kubernetes `MicroTime`.
     pub fn micro_time(self) -> MicroTime {
         MicroTime(k8s_openapi::jiff::Timestamp::from_microsecond(self.0).unwrap_or_default())
     }
 
-    /// Reads a Kubernetes `Time`.
+    /// Converts from a Kubernetes `Time`.
     pub fn of(time: &Time) -> Self {
         Self(time.0.as_microsecond())
     }
@@ -86,14 +86,14 @@ impl Add<Duration> for Wall {
     }
 }
 
-/// RFC 3339 in UTC, whole seconds, as `metadata.creationTimestamp` has it.
+/// Formats as RFC 3339 in UTC with whole seconds, like `metadata.creationTimestamp`.
 impl fmt::Display for Wall {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.time().0)
     }
 }
 
-/// Exponential back-off: doubles from `base` to `max`, forgotten after `reset` without a failure.
+/// Exponential backoff. The delay doubles from `base` up to `max`, and starts over after `reset` without a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Backoff {
     base: Duration,
@@ -104,12 +104,12 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// Makes a back-off that has seen no failure.
+    /// Creates a backoff with no recorded failures.
     pub const fn new(base: Duration, max: Duration, reset: Duration) -> Self {
         Self { base, max, reset, failures: 0, last: Mono(Duration::ZERO) }
     }
 
-    /// Counts a failure at `now` and returns how long to wait from now on.
+    /// Records a failure at `now` and returns the delay before the next attempt.
     pub fn fail(&mut self, now: Mono) -> Duration {
         if self.failures > 0 && now.since(self.last) > self.reset {
             self.failures = 0;
@@ -120,13 +120,13 @@ impl Backoff {
         wait
     }
 
-    /// Forgets all failures.
+    /// Resets the failure count.
     pub fn succeed(&mut self) {
         self.failures = 0;
     }
 }
 
-/// A clock that can be made to run slower. A machine that is told its time does all that it does less often.
+/// A clock that can be slowed down. A state machine driven by it runs all of its timers less often.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Slowed {
     last: Option<Mono>,
@@ -134,7 +134,8 @@ pub struct Slowed {
 }
 
 impl Slowed {
-    /// Returns what it shows, having run so many times slower since it was last asked.
+    /// Returns the scaled time. The clock is taken to have run `times` times slower than real time since the previous
+    /// call.
     pub fn at(&mut self, now: Mono, times: u32) -> Mono {
         let passed = self.last.map_or(Duration::ZERO, |last| now.since(last));
         self.last = self.last.max(Some(now));

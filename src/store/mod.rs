@@ -1,50 +1,77 @@
-//! The replicated cluster state: intent is merged, decisions are fenced, observations are replaced, projections are
-//! computed.
+//! The replicated cluster state: a CRDT store of Kubernetes objects.
 //!
-//! [`Store`] is one node's copy of all of it. What is asked of an object (intent) is a document, merged field by field;
-//! its status and a pod's node are registers, the highest stamp wins; Events live in memory; what is gone leaves a
-//! tombstone that beats everything. All of it is told by signed records, the same on disk and between nodes, and the
-//! state is a function of the *set* of records, whatever their order.
+//! A CRDT (conflict-free replicated data type) lets every node accept writes without asking the others. Each write
+//! becomes a signed, immutable *record*, in one format for disk and network. Merging a record is commutative,
+//! associative and idempotent, so records may arrive in any order and any number of times: a node's state depends only
+//! on the *set* of records it holds. Nodes that hold the same set have the same state (strong eventual consistency),
+//! which leaves `gossip` with the single job of getting every record to every node.
+//!
+//! # The merge
+//!
+//! [`Store`] is one node's replica. It splits each object into parts and merges each part by its own rule:
+//!
+//! | part | data type | concurrent writes |
+//! |---|---|---|
+//! | *intent*: metadata and spec | Automerge map from field path to value | all kept; one winner per field |
+//! | *decision*: controller status, a pod's node | last-writer-wins (LWW) register | the highest election term wins |
+//! | *observation*: kubelet status | LWW register per node | each node replaces only its own |
+//! | status written by clients | LWW register per field or condition | the latest hybrid timestamp wins |
+//! | deletion mark | monotonic value | earliest time, shortest grace, common finalizers |
+//! | tombstone | remove-wins flag | overrides everything else |
+//!
+//! For example, suppose that one side of a partition scales a Deployment while the other changes its image. The edits
+//! touch different fields, so both survive. If both sides set `spec.replicas`, every node picks the same winner, and
+//! the node whose edit lost emits a `MergeConflict` Event. Two valid edits can merge into an invalid object; every node
+//! then repairs it in the same deterministic way. Conflicts that span objects, such as two objects with one name, are
+//! left to the leader.
+//!
+//! Events are kept in memory only. *Projections*, such as EndpointSlices, are computed by each node and never stored.
+//!
+//! # Data flow
 //!
 //! ```text
-//! Change -> plan -> commit -> outbox -> take_batch -> (disk) -> persisted -> Snapshot, answers
-//! record of a peer -> merge ----^      `-> take_news -> (peers)    ^
-//! observation, Event, projection ----------------------------------' at once
+//! Change -> plan -> commit -> outbox -> take_batch -> (disk) -> persisted -> Snapshot, responses
+//! a peer's record -> merge ----^      `-> take_news -> (peers)     ^
+//! observation, Event, projection ----------------------------------' immediately
 //! ```
 //!
-//! A folder is a group of files with a task of its own; its `mod.rs` says how it goes about it and what it holds to.
-//!
-//! | folder | what it does |
+//! | module | responsibility |
 //! |---|---|
-//! | `change` | what this node is asked to change: thought through, then written down as records |
-//! | `intake` | records of peers: merged, put aside until what they build on has come, or refused |
-//! | `record` | the format of records |
-//! | `document` | what is asked of an object, as a document that merges; the only one that knows Automerge |
-//! | `parts` | all that is held of one object, and how it is put together |
-//! | `epoch` | histories that begin anew before they grow too long |
-//! | `conflicts` | what sides that did not hear of each other have left: made valid, put in order, told |
-//! | `tombstones` | what is gone, and how that is forgotten in the end |
-//! | `peers` | which records other members are given, and how two of them compare what they hold |
-//! | `secrets` | values of Secrets: sealed in records, open in Snapshots |
-//! | `view` | what readers see, and when |
+//! | `change` | plans local writes and turns them into records |
+//! | `intake` | merges records from peers, buffers them until their dependencies arrive, or rejects them |
+//! | `record` | the record format |
+//! | `document` | an object's intent as a CRDT document; the only module that uses Automerge |
+//! | `parts` | the parts of one object, and how they are rendered |
+//! | `epoch` | history compaction |
+//! | `conflicts` | repairs, resolves and reports the results of concurrent writes |
+//! | `tombstones` | tombstones and their garbage collection |
+//! | `peers` | the records offered to other members, and the index used for anti-entropy |
+//! | `secrets` | Secret values: encrypted in records, decrypted in snapshots |
+//! | `view` | snapshots, and when changes are published in them |
+//! | `state`, `open` | the [`Store`] struct, and loading it from the records on disk |
+//! | `class` | classifies data as intent, decision, observation or projection |
+//! | `history` | an object's edit history for users, and undo |
+//! | `restore` | builds a new cluster's initial records from a backup |
 //!
-//! `state` is the [`Store`] itself, made of parts that belong to the groups; `open` makes one of the records on a disk. `class`
-//! is the table of what is intent, decision, observation or projection. `history` reads an object's history to people
-//! and puts a change back, `restore` makes a new cluster's first records of a backup.
+//! # Invariants
 //!
-//! Invariants, each with its tests:
-//! - *durable first*: a Snapshot shows intent, decisions and clients' status only once they are durable;
-//! - *acknowledged survives*: what was answered is there after a crash;
-//! - *convergence*: stores that hold the same records show the same objects, revisions and projections apart, and once
-//!   they have exchanged what they hold they hold the same;
-//! - *every ticket is answered*, whatever becomes of its object meanwhile;
-//! - *tombstones win*: what is gone does not come back; a deletion is never taken back and finalizers then only shrink;
-//! - *revisions grow* and none is shown twice, crash or not;
-//! - *the index is the holdings*: whatever happened, it is what a recount of all objects would make it;
-//! - *histories are bounded*: a decision takes the place of what it counts, and no late change is lost or taken twice;
-//! - *idle is silent*: nothing asked, nothing written; what changes nothing makes no record and no revision.
+//! Each of these has tests.
+//!
+//! - *Durable before visible*: a snapshot includes intent, decisions and client status only once they are durable.
+//! - *No lost acknowledgements*: an acknowledged write survives a crash.
+//! - *Convergence*: stores with the same records publish the same objects, except for revisions and projections. After
+//!   anti-entropy they have the same records.
+//! - *Every ticket is answered*, whatever happens to its object in the meantime.
+//! - *Tombstones win*: a deleted object never returns. A deletion cannot be undone, and finalizers only shrink after
+//!   it.
+//! - *Revisions increase* and are never reused, even across a crash.
+//! - *The index is exact*: it always equals an index rebuilt from all objects.
+//! - *Histories are bounded*: an epoch decision replaces the changes it covers, and no late change is lost or applied
+//!   twice.
+//! - *No-op writes are free*: an idle store writes nothing, and a write that changes nothing creates no record or
+//!   revision.
 
-// A `Rejected` says all that the API's answer needs, on a path that is rare and ends there.
+// `Rejected` is large because it carries everything the API response needs. It is rare and not propagated far.
 #![allow(clippy::result_large_err)]
 
 mod change;

@@ -1,4 +1,5 @@
-//! Addresses and ports of Services: picked at once by the node that takes the write, kept with the Service.
+//! ClusterIP and NodePort allocation. The node that accepts the write allocates locally and stores the result in the
+//! Service.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -12,7 +13,7 @@ use crate::object::Key;
 
 use super::request::Rejected;
 
-/// What is taken, and from which ranges.
+/// The ClusterIPs and NodePorts in use, and the ranges they come from.
 #[derive(Debug)]
 pub struct Allocations {
     range: Ipv4Net,
@@ -20,19 +21,20 @@ pub struct Allocations {
     reserved: BTreeSet<Ipv4Addr>,
     addresses: BTreeMap<Ipv4Addr, BTreeSet<Uid>>,
     node_ports: BTreeMap<u16, BTreeSet<Uid>>,
-    /// Services that were found to have what another has, or to lack what they need.
+    /// Services that share an address or port with another Service, or lack a required address.
     contested: BTreeSet<Uid>,
 }
 
 impl Allocations {
-    /// Makes one in which nothing is taken. Reserved addresses are given only to who asks for them.
+    /// Creates an empty table. `reserved` addresses are assigned only to Services that request them explicitly.
     pub fn new(range: Ipv4Net, ports: RangeInclusive<u16>, reserved: impl IntoIterator<Item = Ipv4Addr>) -> Self {
         let reserved = reserved.into_iter().collect();
         let (addresses, node_ports, contested) = (BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
         Self { range, ports, reserved, addresses, node_ports, contested }
     }
 
-    /// Notes what a Service has. Returns whether another has it too, or it lacks an address: what only a merge leaves.
+    /// Records a Service's address and ports. Returns whether this reveals a new collision or a missing address, which
+    /// only a merge can cause.
     pub fn claim(&mut self, uid: Uid, intent: &Map<String, Value>) -> bool {
         let before = self.contested.len();
         if lacks_address(intent) {
@@ -55,18 +57,18 @@ impl Allocations {
         self.contested.len() > before
     }
 
-    /// Tells whether any Service has what another has.
+    /// Returns whether any Service is waiting for conflict resolution.
     pub fn is_contested(&self) -> bool {
         !self.contested.is_empty()
     }
 
-    /// Takes the Services that may have what another has.
+    /// Takes the Services that may collide with another Service.
     pub fn take_contested(&mut self) -> BTreeSet<Uid> {
         std::mem::take(&mut self.contested)
     }
 
-    /// Gives a Service others of what an elder has too, and an address if it lacks one. Returns what has changed, in
-    /// words.
+    /// Reallocates any address or port that the Service shares with an older one, and assigns a missing address.
+    /// Returns a description of each change.
     ///
     /// # Errors
     /// [`Rejected::Invalid`] if a range is full.
@@ -107,7 +109,7 @@ impl Allocations {
         Ok(moves)
     }
 
-    /// Forgets what a Service had.
+    /// Releases a Service's address and ports.
     pub fn release(&mut self, uid: Uid, intent: &Map<String, Value>) {
         for address in addresses(intent) {
             if self.addresses.get_mut(&address).is_some_and(|users| users.remove(&uid) && users.is_empty()) {
@@ -121,10 +123,10 @@ impl Allocations {
         }
     }
 
-    /// Completes what is asked of a Service with what it had (`old`) and with what it needs.
+    /// Fills in a Service's address and ports, keeping those of `old` and allocating any that are missing.
     ///
     /// # Errors
-    /// [`Rejected::Invalid`] if it asks for what is taken or out of range, or a range is full.
+    /// [`Rejected::Invalid`] if a requested value is in use or out of range, or a range is full.
     pub fn complete(
         &self,
         key: &Key,
@@ -146,7 +148,7 @@ impl Allocations {
         old: Option<&Map<String, Value>>,
     ) -> Result<(), Rejected> {
         if kind_of(spec) == "ExternalName" {
-            // What it had goes with the type.
+            // Changing the type to ExternalName drops the previous address.
             for field in ["clusterIP", "clusterIPs"] {
                 if old.is_some_and(|old| old.get(field) == spec.get(field)) {
                     spec.remove(field);
@@ -158,7 +160,7 @@ impl Allocations {
         let had = old.filter(|old| kind_of(old) != "ExternalName").and_then(|old| text(old, "clusterIP"));
         let address = match asked.or_else(|| had.clone()) {
             Some(none) if none == "None" => none,
-            // Also while another has it too, which the leader settles.
+            // Keep the address even if it collides: the leader resolves collisions.
             Some(kept) if Some(&kept) == had.as_ref() => kept,
             Some(asked) => self.check_address(key, uid, asked)?,
             None => self.free_address(key, uid)?.to_string(),
@@ -221,9 +223,9 @@ impl Allocations {
             let before = had.get(name).copied();
             let allows = matches!(&*kind, "NodePort" | "LoadBalancer");
             let number = match asked {
-                // What it had goes with the type, unless it is asked for anew.
+                // A type change drops the previous port, unless a different one is requested.
                 Some(n) if !allows && before.map(u64::from) == Some(n) && had_type.as_deref() != Some(&*kind) => None,
-                // Also while another has it too, which the leader settles.
+                // Keep the port even if it collides: the leader resolves collisions.
                 Some(n) if allows && before.map(u64::from) == Some(n) => before,
                 Some(n) => Some(self.check_port(key, uid, &format!("spec.ports[{i}].nodePort"), n)?),
                 None => before.filter(|n| allows && !given.contains(n)),
@@ -271,7 +273,7 @@ impl Allocations {
 
     fn free_port(&self, key: &Key, uid: Uid, i: usize, given: &BTreeSet<u16>) -> Result<u16, Rejected> {
         let size = u32::from(self.ports.end() - self.ports.start()) + 1;
-        // Each port of a Service starts elsewhere.
+        // Start the search at a different offset for each port of the Service.
         let start = hash(uid).wrapping_add(u32::try_from(i).unwrap_or(0).wrapping_mul(7_919)) % size;
         let candidates = (0..size).filter_map(|n| u16::try_from((start + n) % size).ok());
         let free = |port: &u16| !self.node_ports.contains_key(port) && !given.contains(port);
@@ -282,7 +284,7 @@ impl Allocations {
     }
 }
 
-/// Tells whether a Service has no address that should have one: two sides have changed its type.
+/// Returns whether a Service lacks a required ClusterIP. This happens after concurrent changes of its type.
 fn lacks_address(intent: &Map<String, Value>) -> bool {
     let Some(Value::Object(spec)) = intent.get("spec") else { return false };
     kind_of(spec) != "ExternalName" && text(spec, "clusterIP").is_none()

@@ -1,4 +1,4 @@
-//! Changes made by this node: thought through ([`super::plan`]), written down, shown when durable.
+//! Commits local changes: plans them ([`super::plan`]), writes their records, and publishes them once durable.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,18 +20,18 @@ use super::plan::{Plan, Planned, Write};
 use super::request::{Author, Change, Committed, Rejected};
 
 impl Store {
-    /// Makes a change. `term` is the leader's, for decisions.
+    /// Commits a change. `term` is the leader's term, which stamps decisions.
     ///
     /// # Errors
-    /// [`Rejected`] says why not; nothing has changed then.
+    /// Returns [`Rejected`] and leaves the store unchanged if the change is not allowed.
     pub fn commit(&mut self, now: Now, author: Author, term: Term, change: Change) -> Result<Receipt, Rejected> {
         self.commit_for(now, author, None, term, change)
     }
 
-    /// Makes a change that a `user` of the API has asked for, whose name goes into the object's history.
+    /// Commits a change on behalf of the API `user`, whose name is recorded in the object's history.
     ///
     /// # Errors
-    /// As [`Store::commit`].
+    /// Same as [`Store::commit`].
     pub fn commit_for(
         &mut self,
         now: Now,
@@ -58,10 +58,10 @@ impl Store {
         }
     }
 
-    /// Returns what [`Store::commit`] would answer, and leaves no trace.
+    /// Returns the result that [`Store::commit`] would have, without modifying the store.
     ///
     /// # Errors
-    /// As [`Store::commit`].
+    /// Same as [`Store::commit`].
     pub fn dry_run(&self, now: Now, author: Author, term: Term, change: Change) -> Result<Committed, Rejected> {
         if let Some((key, when)) = self.renewal(&change) {
             return self.try_renewal(key, when);
@@ -89,7 +89,7 @@ impl Store {
         let value = self.sights.project(&plan.key, self.opened(&plan.after, value));
         let entry = match old {
             Some(old) => entry_of(&plan.key, old.revision, value),
-            // What is not made has no resourceVersion.
+            // An object that was never created has no resourceVersion.
             None => Arc::new(Entry::of(plan.key, self.snapshot.revision(), &value)),
         };
         Committed { entry, removed: plan.after.gone }
@@ -99,7 +99,7 @@ impl Store {
         let waits = self.steps.has(uid);
         match self.committed(key, uid) {
             Some(committed) if !waits => Receipt::Unchanged(committed),
-            // What it found is not durable yet: the answer has to wait for that.
+            // The matching state is not durable yet, so the response must wait for it.
             _ => self.follow(key, uid),
         }
     }
@@ -118,7 +118,7 @@ impl Store {
         for write in writes {
             self.write(uid, born, &mut after, write);
         }
-        let object = self.objects.get_mut(&uid).expect("a plan is about an object that is there");
+        let object = self.objects.get_mut(&uid).expect("the planned object exists");
         object.working = after.clone();
         object.pending += u32::from(asks);
         if let Some(value) = observed {
@@ -137,18 +137,18 @@ impl Store {
             return self.follow(key, uid);
         }
         self.reveal(key);
-        let committed = self.committed(key, uid).expect("the object is there");
+        let committed = self.committed(key, uid).expect("the object exists");
         Receipt::Shown(committed)
     }
 
-    /// Carries out a plan for whose outcome nobody waits.
+    /// Executes a plan without a waiting caller.
     pub(in crate::store) fn perform_unasked(&mut self, plan: Plan) {
         if let Receipt::Pending(ticket) = self.perform(plan) {
             self.steps.unask(ticket);
         }
     }
 
-    /// Makes a change for whose outcome nobody waits.
+    /// Commits a change without a waiting caller.
     pub(in crate::store) fn commit_unasked(
         &mut self,
         author: Author,
@@ -161,7 +161,7 @@ impl Store {
         Ok(())
     }
 
-    /// Writes a change that says nothing: only a history that has one can be cut.
+    /// Writes an empty change. A history needs at least one change before it can be compacted.
     pub(in crate::store) fn write_nothing(&mut self, uid: Uid) {
         let mut document = self.document(uid);
         let written = document.write_nothing(&self.actor());
@@ -169,7 +169,7 @@ impl Store {
         self.documents.put(uid, document);
     }
 
-    /// Notes name and turn of an object.
+    /// Registers an object's name and incarnation.
     pub(in crate::store) fn register_birth(&mut self, uid: Uid, birth: &Birth) {
         let shared = self.names.add(&birth.key, uid);
         if shared || birth.namespace.is_some_and(|namespace| self.tombstones.has(namespace)) {
@@ -178,7 +178,7 @@ impl Store {
         self.tombstones.note_turn(birth);
     }
 
-    /// Keeps the table of addresses and ports in step with a Service that is about to become `after`.
+    /// Updates the ClusterIP and NodePort table for a Service whose state is about to become `after`.
     pub(in crate::store) fn reallocate(
         &mut self,
         uid: Uid,
@@ -244,25 +244,27 @@ impl Store {
         let mut document = self.document(uid);
         let mut delta = leaves::diff(document.leaves(), leaves);
         if delta.is_empty() && (birth.is_some() || document.is_forked()) {
-            // An object of which nothing is asked but to be there, or which two sides left as it is wanted.
+            // The object is new and has no fields, or a forked document already has the desired state.
             let written = document.write_nothing(&self.actor());
             self.keep_written(uid, birth, spec, written);
         }
-        // A large one goes as several. What a user may write of a new object is always one.
+        // Split a large delta into several changes. A new object within the user limits always fits into one.
         let mut spec = spec;
         while !delta.is_empty() {
             let rest = delta.split_off(document.affordable(&delta).min(delta.len()));
             let Some(written) = document.write(&self.actor(), std::mem::replace(&mut delta, rest)) else { break };
             self.keep_written(uid, birth, std::mem::take(&mut spec), written);
         }
-        // Most objects are never edited: what was just made is not kept alive.
+        // Most objects are never edited, so don't cache the document of a new one.
         if birth.is_none() {
             self.documents.put(uid, document);
         }
     }
 
-    /// Writes a change that says nothing and builds on all others, if an object's history is forked and the object would stay as it
-    /// is. Returns whether it did. Only a history that is joined can be cut, and late changes fork it until somebody writes again.
+    /// Joins a forked history with an empty change that depends on all heads, provided that the object stays the same.
+    /// Returns whether the change was written.
+    ///
+    /// Only a joined history can be compacted, and late changes fork it until the next write.
     pub fn join(&mut self, uid: Uid) -> bool {
         let Some(parts) = self.objects.get(&uid).map(|object| object.working.clone()).filter(|parts| !parts.gone)
         else {
@@ -273,7 +275,7 @@ impl Store {
             return false;
         }
         let written = document.write_nothing(&self.actor());
-        // What a merge has to mend is mended only while it is forked.
+        // Merge repairs apply only while the document is forked, so joining could undo them.
         let stays = to_json(&settle(self.shape(key), key, &document).intent) == parts.intent;
         if stays {
             self.keep_written(uid, None, false, written);
@@ -289,12 +291,14 @@ impl Store {
         let draft = Draft::Change { uid, birth, spec, chunk: &chunk, base, parents: Some(&parents) };
         let record = self.scribe.write(draft);
         let kept = Kept { hash, chunk: value_range(&record), record: Arc::clone(&record), spec, image: None };
-        self.objects.get_mut(&uid).expect("a document belongs to an object").keep_change(kept);
+        self.objects.get_mut(&uid).expect("the document's object exists").keep_change(kept);
         self.tell(record);
     }
 
-    /// Lists the records that a change of our own builds on: where it builds on the beginning of an epoch, what that was
-    /// cut at, if this node held it. A decision may name what nobody ever wrote; what is written now must not wait for that.
+    /// Lists the records that a local change depends on.
+    ///
+    /// A dependency on the start of an epoch is replaced by the epoch's heads, but only by those that this node held. A
+    /// faulty decision can name a record that was never written, and new changes must not wait for it.
     fn parents_of(&self, uid: Uid, chunk: &[u8]) -> Vec<Serial> {
         let (Some(object), Ok(chunk)) = (self.objects.get(&uid), Chunk::read(chunk)) else { return Vec::new() };
         let mut parents = BTreeSet::new();
@@ -310,7 +314,7 @@ impl Store {
         parents.into_iter().collect()
     }
 
-    /// Brings an object's document to life.
+    /// Takes an object's document from the cache, or loads it from its changes.
     pub(in crate::store) fn document(&mut self, uid: Uid) -> Document {
         self.documents.take(uid).unwrap_or_else(|| {
             let Some(object) = self.objects.get(&uid) else { return Document::default() };
@@ -325,10 +329,10 @@ fn serial_of(raw: &Arc<[u8]>) -> Option<Serial> {
     Record::read(Arc::clone(raw)).ok().map(|record| Serial::of(&record))
 }
 
-/// Where in a record of ours the chunk or value is.
+/// Returns the byte range of the chunk or value in a record written by this node.
 fn value_range(record: &Arc<[u8]>) -> std::ops::Range<usize> {
     match Record::read(Arc::clone(record)).map(|record| record.body) {
         Ok(Body::Change { chunk: at, .. } | Body::Register { value: at, .. }) => at,
-        _ => unreachable!("a record that was just written can be read"),
+        _ => unreachable!("a freshly written record parses"),
     }
 }

@@ -1,4 +1,4 @@
-//! What a status or a binding comes to: registers, by who speaks.
+//! Plans status and binding writes. The author determines which register is written.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ impl Store {
     ) -> Result<Planned, Rejected> {
         let (uid, found) = self.find(&key, when)?;
         let Some(class) = class::of_status(key.kind, author) else {
-            let message = format!("a kubelet has no say in the status of {}", key.kind);
+            let message = format!("a kubelet may not write the status of {}", key.kind);
             return Err(Rejected::Forbidden { key, message });
         };
         let given = if let Value::Object(given) = status { given } else { Map::new() };
@@ -52,7 +52,7 @@ impl Store {
             StatusClass::Told => {
                 let given = Value::Object(given);
                 check_size(&plan.key, &given)?;
-                let given = given.as_object().expect("it was made an object just now");
+                let given = given.as_object().expect("the status was just wrapped in an object");
                 let overruled = is_recounted && self.overrule(&mut plan, given)?;
                 self.tell_status(&mut plan, found, given) || overruled
             }
@@ -60,7 +60,7 @@ impl Store {
         if changed { Ok(plan.planned()) } else { Ok(Planned::Same(plan.key, uid)) }
     }
 
-    /// Takes from a status that somebody read and writes back what is projected onto it.
+    /// Removes projected values from a status that a caller has read and is writing back.
     fn unprojected(&self, key: &Key, uid: Uid, found: &Object, given: Map<String, Value>) -> Map<String, Value> {
         let own = render(uid, &found.working, observation(found));
         let shown = self.sights.project(key, own.clone());
@@ -108,29 +108,30 @@ impl Store {
         Ok(true)
     }
 
-    /// Plans a status that stands until an elected leader decides another.
+    /// Plans a provisional status, which holds until an elected leader writes a new one.
     pub(super) fn decide_for_now(&self, plan: &mut Plan, round: Term, status: &Value) -> Result<(), Rejected> {
         let said = sized_json(&plan.key, &json!({"over": plan.after.elected_stamp(), "status": status}))?;
         self.decide(plan, Slot::CaretakerStatus, round, said)
     }
 
-    /// Returns a node's id, as its Node says.
+    /// Returns a node's id from the annotation on its Node.
     fn id_of(&self, node: &str) -> Option<String> {
         let entry = self.snapshot.get(&Key::cluster(&kinds::NODE, node))?;
         entry.value()["metadata"]["annotations"][NODE_ID].as_str().map(str::to_owned)
     }
 
-    /// Returns where an object lives that is held here.
+    /// Returns the key of the object with this uid, if the store has it.
     pub fn key_of(&self, uid: Uid) -> Option<&Key> {
         self.objects.get(&uid).map(|object| &object.working.birth.key)
     }
 
-    /// Tells whether this node made an object and nobody else did.
+    /// Returns whether this node is the only creator of an object.
     pub fn is_made_here(&self, uid: Uid) -> bool {
         self.is_made_by(uid, |author| *author == self.scribe.node)
     }
 
-    /// Tells whether all who have made an object are such members. Of one whose history was cut nobody can tell.
+    /// Returns whether every creator of an object satisfies `accepts`. Returns `false` once the history has been
+    /// compacted, because the creators are no longer known.
     pub fn is_made_by(&self, uid: Uid, such: impl Fn(&NodeId) -> bool) -> bool {
         let Some(object) = self.objects.get(&uid).filter(|object| object.epoch.is_none()) else { return false };
         let records = object.changes.iter().filter_map(|change| Record::read(Arc::clone(&change.record)).ok());
@@ -138,7 +139,7 @@ impl Store {
         births.all(|birth| such(&birth.author))
     }
 
-    /// Returns the highest round of caretakers that this node knows of, 0 if there was none.
+    /// Returns the highest caretaker round known to this node, or 0 if there was none.
     pub fn caretaker_round(&self) -> u64 {
         let rounds = self.objects.values().flat_map(|object| {
             let slots = [Slot::CaretakerBinding, Slot::CaretakerStatus];
@@ -150,7 +151,7 @@ impl Store {
     pub(super) fn decide(&self, plan: &mut Plan, slot: Slot, term: Term, value: Vec<u8>) -> Result<(), Rejected> {
         let old = plan.after.registers.get(&slot).map(|register| register.stamp);
         if old.is_some_and(|old| old.major > term.0) {
-            // A later leader has decided: the caller's view is old.
+            // A leader of a later term has written this register, so the caller's view is stale.
             return Err(Rejected::Stale { key: plan.key.clone() });
         }
         let after_old = old.filter(|old| old.major == term.0).map_or(0, |old| old.minor.saturating_add(1));
@@ -174,13 +175,13 @@ impl Store {
         self.tell_parts(plan, fields)
     }
 
-    /// Plans that parts of a status are said, or with `None` taken back. Returns whether there are any.
+    /// Plans writes to client status fields; `None` clears a field. Returns whether `fields` is non-empty.
     pub(in crate::store) fn tell_parts(&self, plan: &mut Plan, fields: BTreeMap<String, Option<Arc<[u8]>>>) -> bool {
         if fields.is_empty() {
             return false;
         }
         let old = &plan.after.told;
-        // What is answered is shown, also if somebody's clock was ahead.
+        // Outrank the existing stamps, so that an acknowledged write is visible even if another node's clock is ahead.
         let known = fields.keys().filter_map(|part| old.get(part)).map(|told| told.stamp.major).max().unwrap_or(0);
         let major = self.clock.time(self.now.wall).max(known.saturating_add(1));
         let stamp = Stamp { major, minor: 0, author: self.scribe.node };

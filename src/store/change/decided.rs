@@ -1,7 +1,7 @@
-//! Objects that are unique decisions: Leases, which the voters' quorum registers hold.
+//! Objects stored in quorum registers (Leases).
 //!
-//! The store thinks a change to one through, as it would be on what is shown here, and shows what was decided. Deciding is
-//! the node's: it has the leader compare what was shown with what is in effect.
+//! The store plans a change against the published object, and publishes the value that the quorum committed. The node
+//! drives the commit: it has the leader compare-and-swap the published value with the new one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,51 +20,52 @@ use super::delete::with_propagation;
 use super::plan::{check_finalizers, check_size};
 use super::request::{Change, Committed, DeleteOptions, Precondition, Rejected};
 
-/// What quorum registers say of objects, as JSON. Only [`Store::show_decided`] changes it.
+/// The objects held in quorum registers, as JSON. Only [`Store::publish_decided`] modifies them.
 #[derive(Debug, Default)]
 pub(in crate::store) struct Decided(BTreeMap<Key, Arc<[u8]>>);
 
 impl Decided {
-    /// Finds an object.
+    /// Returns the JSON of the object at `key`.
     pub fn get(&self, key: &Key) -> Option<&[u8]> {
         self.0.get(key).map(|json| &**json)
     }
 
-    /// Tells whether there is one.
+    /// Returns whether there is an object at `key`.
     pub fn has(&self, key: &Key) -> bool {
         self.0.contains_key(key)
     }
 }
 
-/// What a change to such an object comes to.
+/// A planned change to an object stored in a quorum register.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Decision {
     /// The object's uid.
     pub uid: Uid,
-    /// The namespace it lives in.
+    /// The uid of the object's namespace.
     pub home: Option<Uid>,
-    /// The object as it is shown; `None` if it is new.
+    /// The published object, or `None` if it is being created.
     pub before: Option<Arc<Entry>>,
-    /// What is to become of it.
+    /// The object's state after the change.
     pub after: After,
 }
 
-/// What is to become of an object.
+/// The effect of a [`QuorumWrite`] on its object.
 #[derive(Clone, Debug, PartialEq)]
 pub enum After {
-    /// It is as it was asked for already.
+    /// The object already has the requested state.
     Same,
-    /// It becomes this; without a resourceVersion.
+    /// The object is set to this value, which has no `resourceVersion`.
     Object(Value),
-    /// It goes.
+    /// The object is deleted.
     Gone,
 }
 
 impl Store {
-    /// Thinks a change to an object that is a unique decision through. Leaves no trace.
+    /// Plans a change to an object stored in a quorum register, without applying it.
     ///
     /// # Errors
-    /// [`Rejected`] says why it cannot be; [`Rejected::Stale`] also while what is in effect is not shown yet.
+    /// [`Rejected`] if the change is not allowed. Also returns [`Rejected::Stale`] while the committed value is not yet
+    /// published.
     pub fn plan_decided(&mut self, now: Now, change: Change) -> Result<Decision, Rejected> {
         self.advance(now);
         match change {
@@ -79,19 +80,19 @@ impl Store {
         }
     }
 
-    /// Returns what would be answered to a change that was thought through, were it made and shown now.
+    /// Returns the response that a planned change would get if it were committed and published now.
     pub fn preview_decided(&self, key: &Key, decision: &Decision) -> Committed {
         let shown = decision.before.as_ref();
         let revision = shown.map_or(self.snapshot.revision(), |entry| entry.revision);
         match (&decision.after, shown) {
             (After::Object(object), _) => Committed { entry: entry_of(key, revision, object.clone()), removed: false },
             (after, Some(entry)) => Committed { entry: Arc::clone(entry), removed: *after == After::Gone },
-            (_, None) => unreachable!("only what is made was not there before"),
+            (_, None) => unreachable!("only a create has no previous object"),
         }
     }
 
-    /// Sets what is decided of an object, `None` if it is no more. Shown at once, if it differs; before a document
-    /// of its name.
+    /// Sets the committed value of an object, or `None` if it was deleted. A changed value is published immediately and
+    /// takes precedence over a document with the same key.
     pub fn show_decided(&mut self, now: Now, key: &Key, object: Option<&Value>) {
         self.advance(now);
         match object.filter(|object| uid_of(object).is_some()) {
@@ -101,7 +102,7 @@ impl Store {
         self.reveal_or_follow(key);
     }
 
-    /// Tells whether what is shown at a key is what is decided, and not older.
+    /// Returns whether the object published at `key` matches the latest committed value.
     pub fn shows_decided(&self, key: &Key) -> bool {
         let shown = self.snapshot.get(key);
         let Some(decided) = self.decided.get(key) else { return shown.is_none() || self.holder(key).is_some() };
@@ -112,12 +113,12 @@ impl Store {
         json::write(&value) == *shown.json
     }
 
-    /// Tells whether there is a document of that name.
+    /// Returns whether a document exists at `key`.
     pub fn has_document(&self, key: &Key) -> bool {
         self.holder(key).is_some()
     }
 
-    /// Returns the uid of the namespace that an object lives in, if that is there and stays.
+    /// Returns the uid of an object's namespace, if the namespace exists and is not terminating.
     pub fn home_of(&self, key: &Key) -> Option<Uid> {
         self.home(key).ok().flatten()
     }
@@ -175,7 +176,7 @@ impl Store {
         let before = finalizers(&object);
         let wanted = with_propagation(before.clone(), options.propagation);
         let left: Vec<String> = if object["metadata"]["deletionTimestamp"].is_string() {
-            // A change of mind may take a finalizer away, and add none.
+            // A repeated delete may remove a propagation finalizer but never adds one.
             before.iter().filter(|name| wanted.contains(name)).cloned().collect()
         } else {
             let at = self.now.wall.0.div_euclid(1_000_000);
@@ -199,7 +200,7 @@ impl Store {
     fn shown_decided(&self, key: &Key, when: &Precondition) -> Result<&Arc<Entry>, Rejected> {
         let Some(entry) = self.snapshot.get(key) else {
             if self.decided.has(key) {
-                // It is there; after a start it is shown only once the disk has taken a new version for it.
+                // The object exists, but after a restart it is published only once a new revision ceiling is durable.
                 return Err(Rejected::Stale { key: key.clone() });
             }
             let projected = class::of_object(key, None) == Class::Projection;
@@ -208,7 +209,7 @@ impl Store {
         };
         let pending = self.holder(key).is_some_and(|(_, object)| object.pending > 0);
         self.check(key, entry.uid, pending, when)?;
-        // What is to be done to it is thought out on what is shown.
+        // Changes are planned against the published object, so that must be current.
         if pending || !self.shows_decided(key) { Err(Rejected::Stale { key: key.clone() }) } else { Ok(entry) }
     }
 }
@@ -217,7 +218,7 @@ fn uid_of(object: &Value) -> Option<Uid> {
     object["metadata"]["uid"].as_str()?.parse().ok()
 }
 
-/// Names an object as its key does, and takes away what only the store says.
+/// Sets an object's type and name from `key`, and removes the fields that the store manages.
 fn give(key: &Key, object: &mut Value) {
     object["apiVersion"] = key.kind.api_version().into();
     object["kind"] = key.kind.kind.into();

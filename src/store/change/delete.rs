@@ -1,4 +1,4 @@
-//! Deletion as Kubernetes has it: grace, finalizers, propagation. A tombstone is what remains.
+//! Kubernetes deletion semantics: grace periods, finalizers and propagation. A completed deletion leaves a tombstone.
 
 use std::sync::Arc;
 
@@ -12,11 +12,11 @@ use crate::store::state::Store;
 use super::plan::{Plan, Planned, Write, is_finished};
 use super::request::{DeleteOptions, Propagation, Rejected};
 
-/// The finalizer that keeps an owner until what it owns is gone.
+/// The finalizer that keeps an owner until its dependents are deleted.
 const FOREGROUND: &str = "foregroundDeletion";
-/// The finalizer that keeps an owner until what it owned is let go.
+/// The finalizer that keeps an owner until its dependents are orphaned.
 const ORPHAN: &str = "orphan";
-/// Namespaces that every cluster has.
+/// System namespaces, which cannot be deleted.
 const IMMORTAL: &[&str] = &["default", "kube-system", "kube-public"];
 
 impl Store {
@@ -34,7 +34,7 @@ impl Store {
         Ok(if plan.writes.is_empty() { Planned::Same(plan.key, uid) } else { plan.planned() })
     }
 
-    /// The first deletion.
+    /// Plans the first deletion of an object.
     fn mark(
         &self,
         plan: &mut Plan,
@@ -53,7 +53,7 @@ impl Store {
         let seconds = self.now.wall.0.div_euclid(1_000_000);
         plan.after.mark = Some(Arc::new(Mark {
             at: seconds.saturating_add(grace),
-            // A namespace's end takes as long as it takes.
+            // Namespace deletion has no grace period.
             grace: (!class::has_builtin_finalizer(plan.key.kind)).then_some(grace),
             finalizers: finalizers.iter().cloned().collect(),
         }));
@@ -64,7 +64,7 @@ impl Store {
         Ok(())
     }
 
-    /// A further deletion: it may only make it quicker.
+    /// Plans a repeated deletion, which can only speed up the first one.
     fn hasten(
         &self,
         plan: &mut Plan,
@@ -79,7 +79,7 @@ impl Store {
                 plan.writes.push(Write::Mark);
             }
             (Some(0), _) => {
-                // Nothing to wait for but finalizers, of which a change of mind may take one away.
+                // Only finalizers remain. A different propagation policy may remove one of them.
                 let before = plan.after.finalizers(&intent);
                 let wanted = with_propagation(before.clone(), options.propagation);
                 let left: Vec<String> = before.iter().filter(|name| wanted.contains(name)).cloned().collect();
@@ -128,18 +128,18 @@ impl Store {
         Ok(())
     }
 
-    /// Tells whether an object that is to go has nothing left to wait for.
+    /// Returns whether an object is marked for deletion and nothing blocks its removal.
     pub(in crate::store) fn is_finished(&self, parts: &Parts) -> bool {
         parts.mark.is_some() && is_finished(parts, &parts.intent())
     }
 }
 
-/// Negative grace is one second.
+/// Maps a negative grace period to one second.
 fn at_least_one(grace: i64) -> i64 {
     if grace < 0 { 1 } else { grace }
 }
 
-/// How long a pod may take: none if it is on no node, or has ended.
+/// Returns a pod's grace period in seconds: zero if the pod is unbound or has terminated.
 fn pod_grace(found: &Object, intent: &Map<String, Value>, options: &DeleteOptions) -> i64 {
     let bound = found.working.binding(intent).is_some();
     let ended = matches!(phase(&found.working, observation(found)).as_deref(), Some("Succeeded" | "Failed"));
@@ -150,7 +150,7 @@ fn pod_grace(found: &Object, intent: &Map<String, Value>, options: &DeleteOption
     at_least_one(options.grace_seconds.or_else(own).unwrap_or(0))
 }
 
-/// Returns an object's finalizers as a deletion with that propagation leaves them.
+/// Returns `finalizers` adjusted for a deletion with the given propagation policy.
 pub(super) fn with_propagation(mut finalizers: Vec<String>, propagation: Option<Propagation>) -> Vec<String> {
     let Some(propagation) = propagation else { return finalizers };
     let wanted = match propagation {

@@ -1,20 +1,19 @@
-//! What this node changes: asked, thought through, written down.
+//! The local write path: plans a change, then commits it as records.
 //!
 //! ```text
 //! Change -> plan -> Same: nothing to do
-//!                -> Plan: what the object becomes, and the records that say so -> commit -> records, a step to show
+//!                -> Plan: the new object state and the writes for it -> commit -> records, a queued publication
 //! ```
 //!
-//! `request` has the words in which others ask and are answered. `plan` says what a change comes to, without making it,
-//! so that a dry run and a commit never disagree; `decide` does so for a status and a binding, `delete` for a deletion,
-//! `decided` for objects that quorum registers hold; `shared_status` has the rules of a status that a controller and clients
-//! both write. `uid` says where uids come from, `allocate` gives Services their addresses and ports. `commit` carries a
-//! plan out.
+//! `request` defines the request and response types. `plan` computes the effect of a change without applying it, so a
+//! dry run and a commit always agree. `decide` does the same for status and bindings, `delete` for deletions, and
+//! `quorum` for objects stored in quorum registers. `shared_status` handles status that both a controller and clients
+//! write. `uid` derives uids, and `allocate` assigns ClusterIPs and NodePorts. `commit` executes a plan.
 //!
 //! Invariants:
-//! - *rejected is untouched*: a change that is refused has changed nothing;
-//! - *idle is silent*: what is as it was asked for makes no record and no revision;
-//! - *what two sides may make at once has one uid*, so that it is one object when they meet.
+//! - A rejected change has no effect.
+//! - A no-op change creates no record and no revision.
+//! - An object that both sides of a partition may create automatically has a derived uid, so the two merge into one.
 
 mod allocate;
 mod commit;

@@ -1,4 +1,4 @@
-//! What a change would do, without doing it: the half that a dry run shares with a commit.
+//! Computes the effect of a change without applying it. Shared by dry runs and commits.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,57 +16,57 @@ use crate::store::state::Store;
 use super::request::{Author, Change, Precondition, Rejected};
 use super::uid;
 
-/// The most bytes of an object as compact JSON.
+/// Maximum size of an object as compact JSON, in bytes.
 pub const MAX_OBJECT_BYTES: usize = 1_500_000;
 
-/// What a change comes to.
+/// The result of planning a change.
 #[derive(Debug)]
 pub(super) enum Planned {
-    /// Nothing: all is so already.
+    /// The object already has the requested state.
     Same(Key, Uid),
-    /// This.
+    /// The change requires this plan to be executed.
     Do(Box<Plan>),
 }
 
-/// A change thought through.
+/// A validated change, ready to be committed.
 #[derive(Debug)]
 pub(in crate::store) struct Plan {
     pub key: Key,
     pub uid: Uid,
     /// Whether the object is new.
     pub born: bool,
-    /// The object after.
+    /// The object's state after the change.
     pub after: Parts,
-    /// What its kubelet saw: JSON.
+    /// The status observed by the kubelet, as JSON.
     pub observed: Option<Vec<u8>>,
-    /// What has to be written for it.
+    /// The records to write.
     pub(super) writes: Vec<Write>,
 }
 
 /// One record to write.
 #[derive(Debug)]
 pub(super) enum Write {
-    /// The document, so that it has these leaves.
+    /// A document change that results in these leaves.
     Intent { leaves: Leaves, spec: bool },
-    /// A decision.
+    /// A decision register.
     Decide(Slot, Stamp, Vec<u8>),
-    /// What a client says of a status.
+    /// Status fields written by a client.
     Tell(Stamp, Vec<(String, Option<Arc<[u8]>>)>),
-    /// The mark in `after`.
+    /// The deletion mark in `Plan::after`.
     Mark,
-    /// The tombstone; of one that an older one of its name displaced, or of any other.
+    /// A tombstone. `displaced` is set if the object lost its name to an older one.
     Tombstone { displaced: bool },
 }
 
 impl Planned {
-    /// Adds what another plan for the same object does to its status.
+    /// Adds the status writes of another plan for the same object.
     fn with_status(self, other: Self) -> Self {
         match (self, other) {
             (Self::Do(mut plan), Self::Do(other)) => {
                 plan.after.told = other.after.told;
                 plan.after.registers = other.after.registers;
                 plan.observed = other.observed;
-                // Of an object that is let go of, the tombstone is the last that is written.
+                // Status writes go first, so that a tombstone is always the object's last record.
                 drop(plan.writes.splice(0..0, other.writes));
                 Self::Do(plan)
             }
@@ -87,7 +87,7 @@ impl Plan {
 }
 
 impl Store {
-    /// Thinks a change through. `fresh` is the uid of a new object whose uid is random.
+    /// Plans a change. `fresh` is the uid to use for a new object that has no derived uid.
     pub(super) fn plan(&self, author: Author, term: Term, fresh: Uid, change: Change) -> Result<Planned, Rejected> {
         match change {
             Change::Create { key, object } => self.plan_create(author, term, fresh, key, object),
@@ -203,7 +203,8 @@ impl Store {
         Ok(plan.done())
     }
 
-    /// Does to what is not shown yet what a caller did to what is: nobody's change is lost.
+    /// Rebases the caller's edit of the published state onto the unpublished working state, so that neither change is
+    /// lost.
     fn onto_pending(&self, key: &Key, seen: &Parts, working: &Parts, wish: &Value) -> Value {
         let shape = self.shape(key);
         let flat = |parts: &Parts| flatten(shape, &Value::Object(parts.intent()));
@@ -243,7 +244,7 @@ impl Store {
 
     pub(in crate::store) fn leaves_of(&self, key: &Key, intent: &Value) -> Result<Leaves, Rejected> {
         let leaves = flatten(self.shape(key), intent);
-        // Half of it leaves room for columns and envelope.
+        // Reserve half of the record for Automerge's columns and the envelope.
         let (size, most) = (leaves::size(&leaves), MAX_RECORD_BYTES / 2);
         if size > most {
             return Err(too_large(key, size, most));
@@ -283,21 +284,21 @@ impl Plan {
     }
 }
 
-/// Tells whether nothing holds an object that is to go any more.
+/// Returns whether an object is marked for deletion and nothing blocks its removal.
 pub(in crate::store) fn is_finished(parts: &Parts, intent: &Map<String, Value>) -> bool {
     let Some(mark) = &parts.mark else { return false };
     let kind = parts.birth.key.kind;
-    // A pod with grace left is ended by its kubelet, once its containers are.
+    // A pod with a remaining grace period is removed by its kubelet once its containers have stopped.
     let may_go = *kind != kinds::POD || mark.grace == Some(0);
     may_go && !class::has_builtin_finalizer(kind) && parts.finalizers(intent).is_empty()
 }
 
-/// Refuses what is too large or too deep to be stored.
+/// Rejects an object that is too large or too deeply nested to store.
 pub(in crate::store) fn check_size(key: &Key, object: &Value) -> Result<(), Rejected> {
     sized_json(key, object).map(|_| ())
 }
 
-/// Serialises what is not too large or too deep to be stored.
+/// Serializes an object, rejecting it if it is too large or too deeply nested to store.
 pub(super) fn sized_json(key: &Key, object: &Value) -> Result<Vec<u8>, Rejected> {
     let json = serde_json::to_vec(object).expect("a JSON value serialises");
     if json.len() > MAX_OBJECT_BYTES {
@@ -310,7 +311,7 @@ pub(super) fn sized_json(key: &Key, object: &Value) -> Result<Vec<u8>, Rejected>
     Ok(json)
 }
 
-/// Refuses more finalizers than a mark may name.
+/// Rejects an object with more finalizers than a deletion mark can hold.
 pub(super) fn check_finalizers(key: &Key, intent: &Value) -> Result<(), Rejected> {
     let count = intent["metadata"]["finalizers"].as_array().map_or(0, Vec::len);
     if count <= MAX_FINALIZERS {
@@ -325,8 +326,10 @@ fn too_large(key: &Key, size: usize, most: usize) -> Rejected {
     Rejected::Invalid { key: key.clone(), field: "metadata".into(), value: key.name.clone(), message }
 }
 
-/// Keeps the status within the intent of an object of a user's kind, if it is there. Where the status is apart, an update
-/// says nothing of it, or repeats what is shown; where it is not, it may say another, and a null takes it away.
+/// Preserves the status stored in a custom resource's intent across an update.
+///
+/// With a status subresource, an update omits the status or repeats the published one. Without one, an update may
+/// replace the status, and `null` removes it.
 fn keep_status(old: &Map<String, Value>, shown: Option<&Value>, new: &mut Map<String, Value>) {
     match new.remove("status").filter(|given| Some(given) != shown) {
         None => new.extend(old.get("status").map(|status| ("status".to_owned(), status.clone()))),
@@ -335,14 +338,16 @@ fn keep_status(old: &Map<String, Value>, shown: Option<&Value>, new: &mut Map<St
     }
 }
 
-/// Tells whether two states of an object of a user's kind differ beyond their metadata, which is what its generation counts.
+/// Returns whether two states of a custom resource differ outside `metadata`. Only such changes increment the
+/// generation.
 fn is_more_than_metadata(old: &Map<String, Value>, new: &Value) -> bool {
     let rest = |(name, _): &(&String, &Value)| *name != "metadata";
     let new = new.as_object().into_iter().flatten().filter(rest);
     !old.iter().filter(rest).eq(new)
 }
 
-/// A pod's node is the scheduler's to say, or its creator's; what follows from the birth stays.
+/// Preserves the pod fields that an update cannot change: `spec.nodeName`, which is set by the creator or the
+/// scheduler, and the status derived at creation.
 fn keep_what_only_birth_gives(key: &Key, old: &Map<String, Value>, new: &mut Map<String, Value>) {
     if *key.kind != kinds::POD {
         return;

@@ -1,20 +1,20 @@
-//! The one table of classes: what a fact is by its kind, field and owner.
+//! Classifies data by kind, field and writer. The class determines how the data is stored and merged.
 //!
-//! | what | class | held as |
+//! | data | class | stored as |
 //! |---|---|---|
-//! | everything but status | intent | a document an object, one leaf a scalar, except the [`Atom`]s below |
-//! | `spec.nodeName` of a Pod by Bind | decision | elected register, or a caretaker's |
-//! | status by the leader | decision | elected register |
-//! | status by a caretaker | decision | a caretaker's register, while the elected one is as it was |
-//! | a Lease | unique decision | quorum register (`node::leases`), shown by `change::decided` |
-//! | spec of a Lease, below feature level 4 | decision | elected register |
-//! | status of a Pod or Node by its kubelet | observation | register (uid, node) |
-//! | status by a client; of quotas, claims and volumes by anybody | told | register a field, conditions by type |
-//! | status by a client against a workload's controller | decision | the caretaker's register (`change::shared_status`) |
+//! | everything but status | intent | one document per object, one leaf per scalar, except for [`Atom`]s |
+//! | a Pod's `spec.nodeName` set by Bind | decision | the leader's or the caretaker's register |
+//! | status written by the leader | decision | the leader's register |
+//! | status written by a caretaker | decision | the caretaker's register, valid until the leader's changes |
+//! | a Lease | quorum decision | a quorum register (`node::leases`), published by `change::quorum` |
+//! | a Lease's spec, below feature level 4 | decision | the leader's register |
+//! | Pod or Node status written by its kubelet | observation | one register per (uid, node) |
+//! | status written by a client; any status of quotas, claims and volumes | client status | one register per field or condition type |
+//! | a client's override of a workload controller's status | decision | the caretaker's register (`change::shared_status`) |
 //! | Events | ephemeral | memory |
-//! | our EndpointSlices and Endpoints, Leases in kube-node-lease, ConfigMaps `kube-root-ca.crt` | projection | memory |
+//! | computed EndpointSlices and Endpoints, Leases in `kube-node-lease`, `kube-root-ca.crt` | projection | memory |
 //!
-//! A node name that a pod is *created* with is intent: its user asked for it, and it must not arrive after the pod.
+//! A node name set when a pod is *created* is intent: the user requested it, and it must not arrive later than the pod.
 
 use serde_json::{Value, json};
 
@@ -22,56 +22,57 @@ use crate::object::{Key, Kind, defaults, kinds};
 
 use super::change::Author;
 
-/// The label that tells who keeps an EndpointSlice, or Endpoints.
+/// The label that names the manager of an EndpointSlice or Endpoints object.
 pub const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
-/// Its value on computed slices: upstream's, by which tools select them.
+/// The value of [`MANAGED_BY`] on computed slices. It matches upstream, because tools select slices by it.
 pub const SLICE_MANAGER: &str = "endpointslice-controller.k8s.io";
-/// The same for those that are made of Endpoints.
+/// The value of [`MANAGED_BY`] on slices mirrored from Endpoints.
 pub const MIRROR_MANAGER: &str = "endpointslicemirroring-controller.k8s.io";
-/// The label of slices that are projections. Upstream's value does not tell: a slice restored from elsewhere has it too.
+/// The label that marks a slice as a projection. [`MANAGED_BY`] is not enough, because a slice restored from another
+/// cluster has the same value.
 pub const COMPUTED_BY: &str = "skein.dev/computed-by";
-/// The value of that label, and of [`MANAGED_BY`] on computed Endpoints.
+/// The value of [`COMPUTED_BY`], and of [`MANAGED_BY`] on computed Endpoints.
 pub const MANAGER: &str = "skein.dev";
-/// The condition of a Service that the built-in load balancer looks after.
+/// The Service condition maintained by the built-in load balancer.
 pub const BALANCED: &str = "skein.dev/LoadBalancer";
 
-/// The ConfigMap with the authority's certificate that every namespace has.
+/// The ConfigMap that holds the CA certificate in every namespace.
 pub const ROOT_CA: &str = "kube-root-ca.crt";
 /// The namespace whose Leases are projections.
 pub const NODE_LEASES: &str = "kube-node-lease";
 
-/// What an object is as a whole.
+/// The storage class of a whole object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Class {
-    /// Asked for by somebody: replicated and durable.
+    /// Desired state: replicated and durable.
     Intent,
-    /// Of passing interest: in memory only.
+    /// Short-lived: kept in memory only.
     Ephemeral,
-    /// Computed by every node for itself: cannot be written.
+    /// Computed locally by each node: read-only.
     Projection,
 }
 
-/// What a status is, by who writes it.
+/// The storage class of a status, which depends on its writer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StatusClass {
-    /// Its own node saw it: shown at once, kept lazily.
+    /// Observed by the object's node: published immediately and persisted lazily.
     Observation,
-    /// The leader decided it, or a caretaker.
+    /// Written by the leader or a caretaker.
     Decision,
-    /// An API client said so: laid under what the built-in writers decide or see.
+    /// Written by an API client: layered below decisions and observations.
     Told,
 }
 
-/// A part of an object that is one register, because it is immutable or has one writer by nature.
+/// A subtree of an object that merges as a single value, because it is immutable or has only one writer.
 #[derive(Debug)]
 pub struct Atom {
-    /// Where it is.
+    /// The path of the subtree.
     pub path: &'static [&'static str],
-    /// What below it is kept apart all the same; `*` is every element of a keyed list.
+    /// Paths within the subtree that still merge separately. `*` matches every element of a keyed list.
     pub except: &'static [&'static [&'static str]],
 }
 
-/// Returns the class of the object at `key`, which looks like `object`.
+/// Returns the class of the object at `key`. If given, `object` supplies its labels.
 pub fn of_object(key: &Key, object: Option<&Value>) -> Class {
     let managed_by = object.and_then(|o| keeper(|label| o["metadata"]["labels"][label].as_str()));
     if *key.kind == kinds::EVENT {
@@ -83,33 +84,33 @@ pub fn of_object(key: &Key, object: Option<&Value>) -> Class {
     }
 }
 
-/// Reads from an object's labels who keeps it.
+/// Returns an object's manager, as named by its labels.
 pub fn keeper<'a>(label: impl Fn(&str) -> Option<&'a str>) -> Option<&'a str> {
     label(COMPUTED_BY).or_else(|| label(MANAGED_BY))
 }
 
-/// Tells whether every node computes the object for itself. `managed_by`: its [`keeper`].
+/// Returns whether an object is a projection. `managed_by` is its [`manager`].
 pub fn is_projection(key: &Key, managed_by: Option<&str>) -> bool {
     *key.kind == kinds::LEASE && key.namespace == NODE_LEASES
         || (*key.kind == kinds::ENDPOINT_SLICE || *key.kind == kinds::ENDPOINTS) && managed_by == Some(MANAGER)
         || *key.kind == kinds::CONFIG_MAP && key.name == ROOT_CA
 }
 
-/// Returns the class of a status, `None` if `author` has no say in it.
+/// Returns the class of a status write, or `None` if `author` may not write it.
 pub fn of_status(kind: &Kind, author: Author) -> Option<StatusClass> {
     match author {
         Author::Client => Some(StatusClass::Told),
-        // As upstream, what a client says of it is shown until it is counted anew.
+        // As upstream, a client's write is visible until the usage is recomputed.
         Author::Leader | Author::Caretaker if *kind == kinds::RESOURCE_QUOTA => Some(StatusClass::Told),
-        // Nodes and storage drivers say their parts beside the leader's.
+        // Nodes and storage drivers write their own fields next to the leader's.
         Author::Leader | Author::Caretaker if is_kept_whole(kind) => Some(StatusClass::Told),
         Author::Leader | Author::Caretaker => Some(StatusClass::Decision),
         Author::Kubelet => has_kubelet_status(kind).then_some(StatusClass::Observation),
     }
 }
 
-/// Tells whether a controller computes a kind's status anew from what there is, so that whatever a client writes there is put right.
-/// A Job's is not: it is the only record of the pods that have ended.
+/// Returns whether a controller recomputes this kind's status from scratch, which corrects any client write. This is
+/// not so for a Job, whose status is the only record of its finished pods.
 pub fn is_recounted(kind: &Kind) -> bool {
     const RECOUNTED: [&Kind; 7] = [
         &kinds::DEPLOYMENT,
@@ -123,19 +124,19 @@ pub fn is_recounted(kind: &Kind) -> bool {
     RECOUNTED.contains(&kind)
 }
 
-/// Tells whether a kind's status is seen by a kubelet.
+/// Returns whether a kubelet reports this kind's status.
 pub fn has_kubelet_status(kind: &Kind) -> bool {
     *kind == kinds::POD || *kind == kinds::NODE
 }
 
-/// Tells whether the status within a new object is kept.
+/// Returns whether the status in a create request is kept.
 pub fn keeps_status_at_birth(kind: &Kind, author: Author) -> bool {
     author == Author::Kubelet && has_kubelet_status(kind)
 }
 
-/// Returns the parts of a kind's objects that are one register each.
+/// Returns the subtrees of this kind that merge as single values.
 pub fn atoms(kind: &Kind) -> &'static [Atom] {
-    // What Kubernetes lets change in a running pod.
+    // The exceptions are the fields that Kubernetes allows to change in a running pod.
     const POD: &[Atom] = &[Atom {
         path: &["spec"],
         except: &[
@@ -167,14 +168,14 @@ pub fn atoms(kind: &Kind) -> &'static [Atom] {
     }
 }
 
-/// Tells whether the list of scalars at `path` is a set, each element a fact of its own.
+/// Returns whether the scalar list at `path` is a set, whose elements merge independently.
 pub fn is_set(path: &[&str]) -> bool {
     path == ["metadata", "finalizers"]
 }
 
-/// Tells whether objects of a kind show `metadata.generation`.
+/// Returns whether objects of this kind have `metadata.generation`.
 pub fn has_generation(kind: &Kind) -> bool {
-    // Upstream's strategies number the changes of these; of some, all but the metadata is their spec.
+    // The kinds whose upstream strategy increments the generation. For some, everything but metadata counts as spec.
     const COUNTED: [&Kind; 17] = [
         &kinds::POD,
         &kinds::REPLICATION_CONTROLLER,
@@ -197,19 +198,19 @@ pub fn has_generation(kind: &Kind) -> bool {
     kind.is_custom() || COUNTED.contains(&kind)
 }
 
-/// Tells whether an object stands for data that is elsewhere. One that gives its name to an older one is kept whole,
-/// hidden, and never let go of by the cluster itself: deleting it could delete the data.
+/// Returns whether objects of this kind represent external data. If such an object loses its name to an older one, it
+/// is kept intact but hidden. The cluster never deletes it, since that could delete the data.
 pub fn is_kept_whole(kind: &Kind) -> bool {
     kind.group.is_empty() && ["persistentvolumes", "persistentvolumeclaims"].contains(&kind.plural)
 }
 
-/// Tells whether the spec is a decision, replaced as a whole: of a Lease, which is renewed every few seconds and must
-/// not gather history.
+/// Returns whether the spec is a decision register that is replaced as a whole. This applies to Leases, which are
+/// renewed every few seconds and must not accumulate history.
 pub fn has_decided_spec(kind: &Kind) -> bool {
     *kind == kinds::LEASE
 }
 
-/// Returns the status of an object about which nobody has said anything, `None` for a kind without.
+/// Returns the status of an object before any status write, or `None` if the kind has no status.
 pub fn first_status(kind: &Kind) -> Option<Value> {
     if *kind == kinds::POD {
         Some(json!({"phase": "Pending"}))
@@ -223,7 +224,7 @@ pub fn first_status(kind: &Kind) -> Option<Value> {
     }
 }
 
-/// Tells whether a kind's objects are ended by the leader alone, once all in them is gone.
+/// Returns whether only the leader removes objects of this kind, after their contents are gone.
 pub fn has_builtin_finalizer(kind: &Kind) -> bool {
     *kind == kinds::NAMESPACE
 }

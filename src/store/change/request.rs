@@ -1,4 +1,4 @@
-//! What others ask of the store, and what it answers.
+//! Request and response types of the store.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use crate::ids::{Revision, Uid};
 use crate::object::Key;
 use crate::store::view::Entry;
 
-/// Who asks; with the table of classes it decides into which document or register a change goes.
+/// The originator of a change. Together with the rules in `class`, it selects the document or register to write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Author {
     /// An API client.
@@ -17,78 +17,78 @@ pub enum Author {
     Leader,
     /// This node's kubelet.
     Kubelet,
-    /// The scheduler and controllers of a caretaker, who decides for a side that hears no leader.
+    /// The scheduler and controllers of a caretaker (an acting leader without a quorum).
     Caretaker,
 }
 
-/// A wish to change one object. Objects in it are defaulted and validated already (`object::write`).
+/// A request to change one object. Its payload has already been defaulted and validated by `object::write`.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Change {
-    /// Make an object. Uid, creation time and the like are the store's to give; `status` is kept only for kinds
-    /// whose status the author may write.
+    /// Creates an object. The store assigns the uid, creation time and similar fields. `status` is kept only if the
+    /// author may write it for this kind.
     Create {
-        /// Where.
+        /// The object's key.
         key: Key,
         /// The whole object.
         object: Value,
     },
-    /// Replace all that is asked of an object (metadata and spec, not status).
+    /// Replaces an object's intent (metadata and spec, but not status).
     Update {
-        /// Where.
+        /// The object's key.
         key: Key,
-        /// The object after.
+        /// The new object.
         object: Value,
-        /// What must be true for it.
+        /// The precondition.
         when: Precondition,
     },
-    /// Replace an object's status.
+    /// Replaces an object's status.
     Status {
-        /// Where.
+        /// The object's key.
         key: Key,
-        /// The value of `.status` after.
+        /// The new value of `.status`.
         status: Value,
-        /// What must be true for it.
+        /// The precondition.
         when: Precondition,
     },
-    /// Replace all that is asked of an object and its status in one step.
+    /// Replaces an object's intent and status in one step.
     Whole {
-        /// Where.
+        /// The object's key.
         key: Key,
-        /// The object after; a status in it does not count.
+        /// The new object. Its `status` field is ignored.
         object: Value,
-        /// The value of `.status` after.
+        /// The new value of `.status`.
         status: Value,
-        /// What must be true for it.
+        /// The precondition.
         when: Precondition,
     },
-    /// Bind a pod to a node, which the leader alone may do.
+    /// Binds a pod to a node. Only the leader or a caretaker may do this.
     Bind {
         /// The pod.
         key: Key,
-        /// What must be true for it.
+        /// The precondition.
         when: Precondition,
         /// The node's name.
         node: String,
     },
-    /// Delete an object as Kubernetes does. With a grace period or finalizers it is marked first; the kubelet, or
-    /// whoever takes the last finalizer away, ends it.
+    /// Deletes an object with Kubernetes semantics. An object with a grace period or finalizers is marked first, and is
+    /// removed by the kubelet or when its last finalizer is cleared.
     Delete {
-        /// Where.
+        /// The object's key.
         key: Key,
-        /// How.
+        /// The deletion options.
         options: DeleteOptions,
     },
-    /// Let go of an object for good, whatever its grace and finalizers: its tombstone is written.
+    /// Writes an object's tombstone immediately, ignoring its grace period and finalizers.
     Remove {
-        /// Where.
+        /// The object's key.
         key: Key,
-        /// What must be true for it.
+        /// The precondition.
         when: Precondition,
     },
 }
 
 impl Change {
-    /// Returns the key of the object it is about.
+    /// Returns the key of the target object.
     pub fn key(&self) -> &Key {
         match self {
             Self::Create { key, .. }
@@ -102,59 +102,59 @@ impl Change {
     }
 }
 
-/// What a change expects to find. An empty one accepts whatever is there.
+/// The state that a change expects to find. An empty precondition matches any state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Precondition {
-    /// The object has this uid.
+    /// The required uid.
     pub uid: Option<Uid>,
-    /// The object was last shown at this revision, and nothing has been asked of it since.
+    /// The required revision. The object must also have no unpublished changes to its intent.
     pub revision: Option<Revision>,
 }
 
 impl Precondition {
-    /// The object is exactly as `entry` shows it.
+    /// Requires the object to have the uid and revision of `entry`.
     pub fn unchanged(entry: &Entry) -> Self {
         Self { uid: Some(entry.uid), revision: Some(entry.revision) }
     }
 
-    /// The object is the one that `entry` shows, whatever its state.
+    /// Requires the object to have the uid of `entry`, at any revision.
     pub fn same(entry: &Entry) -> Self {
         Self { uid: Some(entry.uid), revision: None }
     }
 }
 
-/// The part of Kubernetes' DeleteOptions that has a meaning here.
+/// The supported subset of Kubernetes' `DeleteOptions`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DeleteOptions {
-    /// What must be true for it.
+    /// The precondition.
     pub when: Precondition,
-    /// Seconds the object may take to go; `None` for the kind's default.
+    /// The grace period in seconds, or `None` for the kind's default.
     pub grace_seconds: Option<i64>,
-    /// What becomes of dependants; `None` for the kind's default.
+    /// The propagation policy, or `None` for the kind's default.
     pub propagation: Option<Propagation>,
 }
 
-/// What becomes of the objects that the deleted one owns.
+/// The policy for the dependents of a deleted object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Propagation {
-    /// They stay, without an owner.
+    /// Dependents are kept and lose their owner.
     Orphan,
-    /// They go after it.
+    /// Dependents are deleted after the owner.
     Background,
-    /// They go before it.
+    /// Dependents are deleted before the owner.
     Foreground,
 }
 
-/// A change that was made, as it is shown.
+/// The published result of a change.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Committed {
-    /// The object after; the object as it was last if it is gone now.
+    /// The object after the change, or its last state if it was removed.
     pub entry: Arc<Entry>,
-    /// Whether it is gone.
+    /// Whether the object was removed.
     pub removed: bool,
 }
 
-/// Why a change was not made.
+/// The reason a change was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Rejected {
     /// There is no such object.
@@ -169,29 +169,29 @@ pub enum Rejected {
         /// The object.
         key: Key,
     },
-    /// The object was changed meanwhile: read it again and retry.
+    /// The object was modified concurrently. The caller should read it again and retry.
     #[error("{key} has been modified")]
     Stale {
         /// The object.
         key: Key,
     },
-    /// The uid in the precondition is another object's.
+    /// The object's uid does not match the precondition.
     #[error("{key} has uid {found}, not {given}")]
     UidMismatch {
         /// The object.
         key: Key,
-        /// The uid that was expected.
+        /// The expected uid.
         given: Uid,
-        /// The uid it has.
+        /// The actual uid.
         found: Uid,
     },
-    /// The object is computed by every node for itself and cannot be written.
+    /// The object is a projection, which each node computes locally. It cannot be written.
     #[error("{key} is computed by the cluster and cannot be written")]
     Projection {
         /// The object.
         key: Key,
     },
-    /// The namespace it would live in is not there.
+    /// The object's namespace does not exist.
     #[error("namespaces {namespace:?} not found")]
     NoNamespace {
         /// The object.
@@ -199,7 +199,7 @@ pub enum Rejected {
         /// The namespace's name.
         namespace: String,
     },
-    /// The namespace it would live in is being deleted.
+    /// The object's namespace is being deleted.
     #[error("{key} cannot be created in namespace {namespace:?} because it is being terminated")]
     NamespaceTerminating {
         /// The object.
@@ -207,62 +207,62 @@ pub enum Rejected {
         /// The namespace's name.
         namespace: String,
     },
-    /// A value that only the cluster can judge does not do: an address that is taken, a full range.
+    /// A value failed a check that needs cluster state, such as an address already in use or an exhausted range.
     #[error("{key}: {field}: {message}")]
     Invalid {
         /// The object.
         key: Key,
-        /// The field, as `spec.ports[0].nodePort`.
+        /// The field path, such as `spec.ports[0].nodePort`.
         field: String,
         /// The offending value.
         value: String,
-        /// What is wrong with it.
+        /// The reason the value is invalid.
         message: String,
     },
-    /// Not all members can read the object yet: the cluster's feature level is too low.
+    /// The cluster's feature level is too low: some members could not read the object.
     #[error("{message}")]
     NotYet {
         /// The object.
         key: Key,
-        /// Which level it takes.
+        /// A message naming the required level.
         message: String,
     },
-    /// The request is understood and refused.
+    /// The request is not permitted.
     #[error("{key}: {message}")]
     Forbidden {
         /// The object.
         key: Key,
-        /// Why.
+        /// The reason.
         message: String,
     },
-    /// It takes a leader and a majority of the voters to decide it, and there is none just now. Nothing was done.
+    /// The change needs a leader and a quorum of voters, which are currently unavailable. Nothing was written.
     #[error("{key}: {message}")]
     NoLeader {
         /// The object.
         key: Key,
-        /// Why.
+        /// The reason.
         message: String,
     },
-    /// It was asked to be decided, and whether it is, is not known: read it again.
+    /// The change was proposed to the quorum, but its outcome is unknown. The caller should read the object again.
     #[error("{key}: {message}")]
     Unknown {
         /// The object.
         key: Key,
-        /// Why.
+        /// The reason.
         message: String,
     },
-    /// There is no room for it where unique decisions are kept.
+    /// The quorum registers have no space left for the object.
     #[error("{key}: {message}")]
     NoRoom {
         /// The object.
         key: Key,
-        /// Why.
+        /// The reason.
         message: String,
     },
-    /// The node cannot take writes just now.
+    /// The node is temporarily unable to accept writes.
     #[error("{message}")]
     Unavailable {
-        /// Why.
+        /// The reason.
         message: String,
     },
 }

@@ -1,12 +1,13 @@
-//! A status that a controller and clients both write.
+//! Status that is written by both a controller and clients.
 //!
-//! Upstream has one status, and the last to write it wins. Here a controller's is a register, with what clients say laid under it,
-//! so that two nodes that write at once lose nothing. Two rules make that look like upstream's:
+//! Upstream has a single status, and the last writer wins. Here the controller's status is a register that is layered
+//! over the client-written fields, so that concurrent writes on two nodes lose nothing. Two rules make this behave like
+//! upstream:
 //!
-//! - *Counts are the last writer's.* What a client says against the leader's status goes into the register that a caretaker writes,
-//!   which stands until the leader decides again. Then the fields that clients have added go too.
-//! - *A client's condition stays the client's.* Controllers write back what they have read. If their register kept the copy, it would
-//!   hide what the client says next.
+//! - *The last writer sets the counts.* A client write that contradicts the leader's status goes into the caretaker
+//!   register, which holds until the leader writes again. Fields added by clients are cleared at that point too.
+//! - *A client's condition stays owned by the client.* Controllers write back what they read. If their register kept
+//!   that copy, it would hide the client's next update.
 
 use serde_json::{Map, Value};
 
@@ -21,7 +22,7 @@ use super::request::Rejected;
 type Fields = Map<String, Value>;
 
 impl Store {
-    /// Plans that what a client has `given` is shown in place of what was decided. Returns whether that differs.
+    /// Plans to override the controller's status with the client's `given` status. Returns whether the two differ.
     pub(super) fn overrule(&self, plan: &mut Plan, given: &Fields) -> Result<bool, Rejected> {
         let decided = plan.after.decided_status().and_then(|json| serde_json::from_slice::<Fields>(&json).ok());
         let Some(decided) = decided else { return Ok(false) };
@@ -32,13 +33,13 @@ impl Store {
         if said == decided {
             return Ok(false);
         }
-        // A client begins no round: the next caretaker's word must stand over its own.
+        // A client does not start a new round, so that the next caretaker's write wins over it.
         let round = plan.after.registers.get(&Slot::CaretakerStatus).map_or(0, |register| register.stamp.major);
         self.decide_for_now(plan, Term(round), &Value::Object(said))?;
         Ok(true)
     }
 
-    /// Plans that the fields which clients have added are taken back. Returns whether there are any.
+    /// Plans to clear the status fields added by clients. Returns whether there are any.
     pub(super) fn take_back_fields(&self, plan: &mut Plan) -> bool {
         let told = plan.after.told.iter().filter(|(part, told)| told.value.is_some() && is_field(part));
         let fields = told.map(|(part, _)| (part.clone(), None)).collect();
@@ -46,8 +47,8 @@ impl Store {
     }
 }
 
-/// Takes out of a controller's status the conditions that only repeat a client. The controller has read what is shown, which may be
-/// behind what this node holds.
+/// Removes the conditions that merely repeat a client's from a controller's status. The controller read the published
+/// state, which may lag behind the working state, so both are checked.
 pub(super) fn without_clients_conditions(found: &Object, mut given: Fields) -> Fields {
     let is_told = |condition: &Value| {
         let part = part_of_condition(condition["type"].as_str().unwrap_or_default());

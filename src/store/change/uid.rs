@@ -1,4 +1,5 @@
-//! Where uids come from: those of things that two sides may make at once are derived, so that they make one thing.
+//! Derived uids. Objects that both sides of a partition may create get a deterministic uid, so they merge into one
+//! object.
 
 use serde_json::{Map, Value};
 
@@ -7,17 +8,17 @@ use crate::object::cron::SCHEDULED;
 use crate::object::{Key, Kind, kinds};
 use crate::store::conflicts::displaced;
 
-/// The annotation by which a Node names its member's key.
+/// The Node annotation that holds the member's public key.
 pub(super) const NODE_ID: &str = "skein.dev/node-id";
-/// The label by which a ReplicaSet names its template.
+/// The ReplicaSet label that holds the hash of its pod template.
 const TEMPLATE_HASH: &str = "pod-template-hash";
 /// The ServiceAccount that every namespace has.
 const DEFAULT_ACCOUNT: &str = "default";
 
-/// The Service that leads to the API: namespace and name. Every node makes it if it is not there.
+/// Namespace and name of the API server's Service. Any node creates it if it is missing.
 const API_SERVICE: (&str, &str) = ("default", "kubernetes");
 
-/// Returns what the uid of an object derives from, `None` for an object whose uid is random.
+/// Returns the *origin* from which an object's uid is derived, or `None` if the uid is random.
 pub fn origin(key: &Key, intent: &Map<String, Value>, namespace: Option<Uid>) -> Option<Uid> {
     let meta = intent.get("metadata").unwrap_or(&Value::Null);
     let home: &[u8] = namespace.as_ref().map_or(&[], |uid| &uid.0);
@@ -42,7 +43,7 @@ pub fn origin(key: &Key, intent: &Map<String, Value>, namespace: Option<Uid>) ->
         return Some(Uid::derived(&[b"replicaset", &controller(meta)?.0, hash.as_bytes()]));
     }
     if *key.kind == kinds::JOB {
-        // A run of a CronJob, whose name says when.
+        // A Job created by a CronJob. Its name encodes the scheduled time.
         meta["annotations"][SCHEDULED].as_str()?;
         return Some(Uid::derived(&[b"cronjob", &controller(meta)?.0, key.name.as_bytes()]));
     }
@@ -54,18 +55,18 @@ fn controller(meta: &Value) -> Option<Uid> {
     owners.iter().find(|o| o["controller"] == true)?["uid"].as_str()?.parse().ok()
 }
 
-/// Tells whether a new object gets a random uid, which whoever makes it may draw.
+/// Returns whether a new object gets a random uid, in which case its creator may generate it.
 pub fn has_random_uid(key: &Key, object: &Value) -> bool {
     object.as_object().is_none_or(|intent| origin(key, intent, None).is_none())
 }
 
-/// Tells whether the origin of a kind's objects is their name, so that their highest turn is remembered for ever; else
-/// it is their owner, whose uid is never given again.
+/// Returns whether a kind's origin is derived from the object's name, so that its highest incarnation must be
+/// remembered forever. Otherwise the origin is derived from the owner, whose uid is never reused.
 pub fn is_by_name(kind: &Kind) -> bool {
     *kind != kinds::REPLICA_SET && *kind != kinds::JOB
 }
 
-/// Returns the uid of the `turn`th object of an origin.
+/// Returns the uid of the given `incarnation` of `origin`.
 pub fn of_turn(origin: Uid, turn: u64) -> Uid {
     Uid::derived(&[b"turn", &origin.0, &turn.to_be_bytes()])
 }

@@ -1,46 +1,46 @@
-//! The copy that is kept of an object which gave its name to an older one.
+//! Copies of displaced objects, which lost their name to an older object.
 //!
-//! Two sides made the same name and only one can have it. What the other one was asked to be stays readable: a
-//! ConfigMap (of a Secret, a Secret) in the same namespace, labelled [`LABEL`]. Its name and uid follow from the
-//! object's uid, so that two leaders make one copy.
+//! When two sides of a partition create the same name, only one object can keep it. The other one's intent is saved in
+//! a ConfigMap (or a Secret, for a Secret) in the same namespace, labelled [`LABEL`]. The copy's name and uid are
+//! derived from the original's uid, so two leaders create the same copy.
 
 use serde_json::{Map, Value, json};
 
 use crate::ids::Uid;
 use crate::object::{Key, kinds};
 
-/// The label of a copy: the kind of what it is a copy of, in small letters.
+/// The label that marks a copy. Its value is the original's kind in lowercase.
 pub const LABEL: &str = "skein.dev/displaced";
-/// The annotation with the uid of what it is a copy of.
+/// The annotation that holds the original's uid.
 pub const UID: &str = "skein.dev/displaced-uid";
-/// The annotation with its name.
+/// The annotation that holds the original's name.
 const NAME: &str = "skein.dev/displaced-name";
-/// The annotation with its namespace.
+/// The annotation that holds the original's namespace.
 const NAMESPACE: &str = "skein.dev/displaced-namespace";
-/// The annotation with labels and annotations of a ConfigMap or Secret, as JSON.
+/// The annotation that holds the labels and annotations of a displaced ConfigMap or Secret, as JSON.
 const METADATA: &str = "skein.dev/displaced-metadata";
-/// The key under which the manifest of anything else is.
+/// The data key that holds the manifest of a displaced object of any other kind.
 const MANIFEST: &str = "manifest.json";
-/// The most bytes of the original's labels and annotations.
+/// Maximum size of the original's labels and annotations, in bytes. Larger ones are omitted.
 const MOST_METADATA: usize = 64 << 10;
-/// The most characters of the original's name in the copy's.
+/// Maximum number of characters of the original's name that appear in the copy's name.
 const MOST_NAME: usize = 200;
 
-/// Tells whether an object is called as copies are.
+/// Returns whether `key` follows the naming scheme of copies.
 pub fn is_called_copy(key: &Key) -> bool {
     (*key.kind == kinds::CONFIG_MAP || *key.kind == kinds::SECRET) && key.name.starts_with("displaced-")
 }
 
-/// Returns where the copy of the object `uid` at `key` is, in `namespace`.
+/// Returns the key in `namespace` for the copy of the object with this `key` and `uid`.
 pub fn copy_key(key: &Key, uid: Uid, namespace: &str) -> Key {
     let kind = if *key.kind == kinds::SECRET { &kinds::SECRET } else { &kinds::CONFIG_MAP };
     let stem: String = key.name.chars().take(MOST_NAME).collect();
-    // A name may end in a letter or digit only; so does the uid's beginning.
+    // A name must end in a letter or digit, which the uid prefix does.
     let name = format!("displaced-{}-{stem}-{}", key.kind.singular, &uid.to_string()[..8]);
     Key::new(kind, namespace, name)
 }
 
-/// Makes the copy of an object, for `copy`.
+/// Builds the copy of `original`, to be stored at the key `copy`.
 pub fn copy(key: &Key, uid: Uid, original: Value, copy: &Key) -> Value {
     let mut original = bare(original);
     let mut annotations = json!({UID: uid.to_string(), NAME: key.name});
@@ -71,7 +71,7 @@ pub fn copy(key: &Key, uid: Uid, original: Value, copy: &Key) -> Value {
     object
 }
 
-/// Takes from an object what only the cluster says of it, so that it can be applied again.
+/// Strips the server-managed fields from an object so that it can be applied again.
 fn bare(mut object: Value) -> Value {
     const GIVEN: [&str; 8] = [
         "uid",
@@ -90,7 +90,7 @@ fn bare(mut object: Value) -> Value {
     };
     strip("metadata", &GIVEN);
     if object["kind"] == "Service" && object["spec"]["clusterIP"] != "None" {
-        // Another has it by now.
+        // Another Service may be using the address by now.
         if let Some(Value::Object(spec)) = object.get_mut("spec") {
             spec.retain(|field, _| !["clusterIP", "clusterIPs"].contains(&&**field));
         }
@@ -101,7 +101,7 @@ fn bare(mut object: Value) -> Value {
     object
 }
 
-/// Reads of which object something is the copy, from its intent.
+/// Returns the uid of the original if `intent` belongs to a copy.
 pub fn of_intent(intent: &Map<String, Value>) -> Option<Uid> {
     let meta = intent.get("metadata")?;
     meta["labels"].get(LABEL)?;

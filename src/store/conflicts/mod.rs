@@ -1,13 +1,14 @@
-//! What two sides that did not hear of each other leave behind, once they have merged.
+//! Conflict resolution after concurrent writes, such as those from two sides of a partition.
 //!
-//! `repair` makes one object valid again, as a function of its document: every node does it alike, at once. What needs
-//! a decision is the leader's, who calls `order` once it has heard everybody: two objects of one name, objects whose
-//! namespace is gone, Services with one address. An object that has to give up its name is kept as a copy
-//! (`displaced`). `notices` tells users what was lost.
+//! `repair` makes a merged object valid again. It is a pure function of the document, so every node applies it
+//! immediately and gets the same result. Conflicts between objects need a single decision, so the leader runs `resolve`
+//! after it has synced with all reachable members. That covers duplicate names, objects in a deleted namespace, and
+//! Services with the same address. An object that loses its name is saved as a copy (`displaced`). `notices` reports
+//! lost edits to users.
 //!
 //! Invariants:
-//! - *nothing is lost in silence*: each edit that gave way is told once, by the node that made it;
-//! - *nothing is deleted because its owner lost its name*: dependants are let go of first.
+//! - No edit is lost silently: each losing edit is reported once, by the node that wrote it.
+//! - Nothing is deleted because its owner lost its name: dependents are orphaned first.
 
 pub mod displaced;
 mod notices;

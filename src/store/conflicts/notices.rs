@@ -1,7 +1,7 @@
-//! What users are to be told of merges: which edit gave way to another, and what found no place.
+//! Events that report the outcome of merges: edits that lost a conflict, and fields that a repair dropped.
 //!
-//! Every node merges alike, but each thing is told once: by the node whose own edit was lost, when the edit comes to
-//! which it was lost.
+//! Every node computes the same merge, but each loss is reported only once: by the node that wrote the losing edit,
+//! when it receives the winning one.
 
 use crate::object::{Key, Note, NoteType, kinds};
 
@@ -11,19 +11,19 @@ use crate::store::document::{Actor, Chunk, Document, Leaf, Rival, Segment, Shape
 use crate::store::record::Record;
 use crate::store::state::Store;
 
-/// Who says so.
+/// The reporting component of these Events.
 pub(super) const COMPONENT: &str = "skein-merge";
-/// How much of a value is told, in characters.
+/// Maximum number of characters of a value quoted in a message.
 const SHOWN: usize = 60;
-/// How many things of one merge are told.
+/// Maximum number of lost fields reported for one merge.
 const MOST: usize = 10;
 
-/// What users are still to be told.
+/// Merge warnings that have not been reported yet.
 #[derive(Debug, Default)]
 pub(in crate::store) struct Notices(Vec<Note>);
 
 impl Notices {
-    /// Adds a warning about an object, unless the same one waits already.
+    /// Queues a warning about an object, unless an identical one is already queued.
     pub fn add(&mut self, key: &Key, uid: Uid, field_path: String, reason: &'static str, message: String) {
         let (regarding, kind) = (key.clone(), NoteType::Warning);
         let note = Note { regarding, uid, field_path, kind, reason, message, component: COMPONENT };
@@ -34,12 +34,12 @@ impl Notices {
 }
 
 impl Store {
-    /// Takes what users are to be told of merges since the last call.
+    /// Takes the merge warnings queued since the last call.
     pub fn take_notes(&mut self) -> Vec<Note> {
         std::mem::take(&mut self.notices.0)
     }
 
-    /// Notes what `after` has lost of this node's edits that `before` had not.
+    /// Queues a warning for each edit by this node that is lost in `after` but was not lost in `before`.
     pub(in crate::store) fn note_losses(
         &mut self,
         key: &Key,
@@ -61,8 +61,8 @@ impl Store {
         let mut losses: Vec<_> = gave_way.filter(|(path, ..)| !is_order(path)).chain(homeless).take(MOST).collect();
         if after.1.alone.is_some() && before.1.alone.is_none() && self.lost_alone(uid, after.1) {
             let message = format!(
-                "what two sides of a cut made of it together is no valid {}: the side that wrote last stands, this \
-                 node's changes are dropped",
+                "concurrent changes merge into an invalid {}: the last writer's version is kept, and this node's \
+                 changes are dropped",
                 key.kind.kind
             );
             losses.push((String::new(), "MergeRefused", message));
@@ -72,7 +72,7 @@ impl Store {
         }
     }
 
-    /// Lists the actors under which this node has written to an object, in this run and earlier ones.
+    /// Lists the actors that this node has used for an object, in this and earlier runs.
     fn own_actors(&self, uid: Uid) -> Vec<Actor> {
         let mut actors = vec![self.actor()];
         for kept in self.objects.get(&uid).map(|object| &*object.changes).unwrap_or_default() {
@@ -84,7 +84,7 @@ impl Store {
         actors
     }
 
-    /// Tells whether this node wrote to an object of which another side stands alone, but not that side's last word.
+    /// Returns whether the merge fell back to a single branch whose head is not this node's last change to the object.
     fn lost_alone(&self, uid: Uid, settled: &Settled) -> bool {
         let Some(object) = self.objects.get(&uid) else { return false };
         let last = object.changes.iter().rfind(|kept| {
@@ -97,18 +97,18 @@ impl Store {
 fn conflict(key: &Key, rival: &Rival) -> String {
     let path = shown_path(&rival.path);
     if *key.kind == kinds::SECRET {
-        // Never a Secret's value, wherever in it.
-        return format!("two sides of a cut changed {path}: the other side's value stays, this one's is dropped");
+        // Never quote any value from a Secret.
+        return format!("concurrent changes to {path}: the other node's value is kept, this node's is dropped");
     }
     let (kept, lost) = (shown(&rival.kept), shown(&rival.lost));
-    format!("two sides of a cut changed {path}: {kept} stays, {lost} is dropped")
+    format!("concurrent changes to {path}: {kept} is kept, {lost} is dropped")
 }
 
 fn stray(shape: Shape, path: &str, document: &Document) -> String {
     let shown_path = shown_path(path);
     match document.leaves().get(path).filter(|_| *shape.kind != kinds::SECRET) {
-        Some(leaf) => format!("{shown_path} has no place after a merge: {} is dropped", shown(leaf)),
-        None => format!("{shown_path} has no place after a merge and is dropped"),
+        Some(leaf) => format!("{shown_path} is invalid after a merge: {} is dropped", shown(leaf)),
+        None => format!("{shown_path} is invalid after a merge and is dropped"),
     }
 }
 
@@ -116,7 +116,7 @@ fn is_order(path: &str) -> bool {
     path.ends_with('#')
 }
 
-/// Writes a value, shortened.
+/// Formats a value for a message, truncating it if necessary.
 fn shown(leaf: &Leaf) -> String {
     let text = match leaf {
         Leaf::Null => "null".to_owned(),
@@ -134,7 +134,7 @@ fn shown(leaf: &Leaf) -> String {
     format!("{start}...")
 }
 
-/// Writes a leaf's path as users do: `spec.template.spec.containers[web].image`.
+/// Formats a leaf path as a field path, such as `spec.template.spec.containers[web].image`.
 fn shown_path(path: &str) -> String {
     let mut shown = String::new();
     for segment in parse(path).into_iter().flatten() {

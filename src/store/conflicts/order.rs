@@ -1,10 +1,11 @@
-//! Brings in order what a merge has left: two objects of one name, objects of a namespace that is gone, Services that
-//! have one address.
+//! Resolves conflicts between objects: duplicate names, objects in a deleted namespace, and Services with the same
+//! address.
 //!
-//! The leader alone calls this, once it knows what every member that answers holds: whoever acts on half of the records
-//! takes for a second object what is only a later one. It makes a copy of what has to go, has its dependants let go of
-//! (`controllers::garbage` does, and the survivor adopts those that it selects), and only then ends it. So nothing is
-//! ever deleted because its owner lost its name, and what was asked for can be read and applied again.
+//! Only the leader runs this, and only after it has synced with every reachable member. With a partial set of records
+//! it could mistake a re-created object for a duplicate. The leader saves a copy of the losing object, has its
+//! dependents orphaned, and only then deletes it. `controllers::garbage` does the orphaning, and the surviving object
+//! adopts the dependents that it selects. So nothing is deleted because its owner lost its name, and the lost intent
+//! can be read and applied again.
 
 use std::collections::BTreeSet;
 
@@ -21,38 +22,38 @@ use crate::time::{Mono, Now};
 use super::displaced::{copy, copy_key, of_intent};
 use super::notices::COMPONENT;
 
-/// How many names are looked at in one go.
+/// Maximum number of names processed per call.
 const AT_ONCE: usize = 200;
-/// Where copies are of what has no namespace any more: nobody but administrators looks there.
+/// The namespace for copies whose own namespace is gone. Only administrators normally have access to it.
 const LAST_RESORT: &str = "kube-system";
 /// The ServiceAccount that every namespace is given.
 const DEFAULT_ACCOUNT: &str = "default";
 
-/// What is to be done besides what the store has done itself.
+/// Follow-up work for the caller after a conflict resolution pass.
 #[derive(Debug, Default)]
 pub struct Orders {
-    /// What to tell users.
+    /// Events to emit.
     pub notes: Vec<Note>,
-    /// Objects whose owner is gone or has lost its name: `controllers::garbage` sees to them.
+    /// Objects whose owner is gone or was displaced, to be handled by `controllers::garbage`.
     pub release: Vec<Key>,
 }
 
-/// What became of one object.
+/// The state of conflict resolution for one object or name.
 enum Step {
-    /// Something has to be shown first.
+    /// Another change must be published first.
     Wait,
-    /// There is nothing (more) to do.
+    /// Nothing is left to do.
     Done,
 }
 
-/// What merges have left to bring in order.
+/// Conflicts that are waiting for the leader to resolve them.
 #[derive(Debug)]
 pub(in crate::store) struct Disorder {
-    /// Names at which there may be something.
+    /// Keys that may have a conflict.
     unsettled: BTreeSet<Key>,
-    /// What was owned by objects that went unseen.
+    /// Dependents of owners that were deleted without ever being published here.
     bereaved: BTreeSet<Key>,
-    /// When the last of it came.
+    /// The time at which the latest conflict was recorded.
     last: Mono,
 }
 
@@ -61,12 +62,12 @@ impl Disorder {
         Self { unsettled: BTreeSet::new(), bereaved: BTreeSet::new(), last: now }
     }
 
-    /// Notes that more has come.
+    /// Records that a new conflict appeared at `now`.
     pub(in crate::store) fn grows(&mut self, now: Mono) {
         self.last = now;
     }
 
-    /// There is nothing at a name any more.
+    /// Discards the entries for a key that no longer has an object.
     fn forget(&mut self, key: &Key) {
         self.unsettled.remove(key);
         self.bereaved.remove(key);
@@ -74,21 +75,22 @@ impl Disorder {
 }
 
 impl Store {
-    /// Tells since when there is something to bring in order; `None` if there is nothing.
+    /// Returns the time of the latest unresolved conflict, or `None` if there is none.
     pub fn in_disorder_since(&self) -> Option<Mono> {
         let Disorder { unsettled, bereaved, last } = &self.disorder;
         let any = !(unsettled.is_empty() && bereaved.is_empty()) || self.allocations.is_contested();
         any.then_some(*last)
     }
 
-    /// Notes a name at which something may have to be brought in order.
+    /// Marks a key as possibly having a conflict.
     pub(in crate::store) fn unsettle(&mut self, key: &Key) {
         if self.disorder.unsettled.insert(key.clone()) {
             self.disorder.grows(self.now.mono);
         }
     }
 
-    /// Notes what an object owned that nobody saw go: no event tells of it, so nobody else would look after that.
+    /// Queues the dependents of an owner that was deleted without being published. No watch event announces that
+    /// deletion, so the garbage collector would otherwise miss them.
     pub(in crate::store) fn bereave(&mut self, uid: Uid) {
         for owned in self.snapshot.owned_by(uid) {
             if self.disorder.bereaved.insert(owned.key.clone()) {
@@ -97,14 +99,14 @@ impl Store {
         }
     }
 
-    /// Takes its name from an object. Where no other has it, nothing is left to bring in order.
+    /// Removes an object from the name index. If no other object has the name, its pending conflicts are discarded.
     pub(in crate::store) fn take_name(&mut self, key: &Key, uid: Uid) {
         if self.names.remove(key, uid) {
             self.disorder.forget(key);
         }
     }
 
-    /// Notes what the end of a namespace leaves.
+    /// Marks the objects that remain in a deleted namespace as conflicts.
     pub(in crate::store) fn unsettle_namespace(&mut self, namespace: &Key, uid: Uid) {
         if *namespace.kind != kinds::NAMESPACE {
             return;
@@ -115,7 +117,7 @@ impl Store {
         left.iter().for_each(|key| self.unsettle(key));
     }
 
-    /// Goes one step further in bringing things in order.
+    /// Runs one conflict resolution pass.
     pub fn put_in_order(&mut self, now: Now, term: Term) -> Orders {
         self.advance(now);
         let release = std::mem::take(&mut self.disorder.bereaved).into_iter().collect();
@@ -156,7 +158,7 @@ impl Store {
         if done { Step::Done } else { Step::Wait }
     }
 
-    /// Takes an object out of the way of `by`; of nobody, if its namespace is gone.
+    /// Removes an object in favor of the survivor `by`. `by` is `None` if the object's namespace was deleted.
     fn displace(&mut self, term: Term, key: &Key, uid: Uid, by: Option<Uid>, orders: &mut Orders) -> Step {
         let Some(parts) = self.objects.get(&uid).map(|object| object.working.clone()) else { return Step::Done };
         let mut say = |about: &Key, uid: Uid, reason: &'static str, message: String| {
@@ -167,8 +169,8 @@ impl Store {
         let (kind, name, made) = (key.kind.singular, &key.name, parts.birth.created);
         if let (true, Some(by)) = (class::is_kept_whole(key.kind), by) {
             let message = format!(
-                "another {kind} {name:?} was made at {made} by a side that was cut off: this one is older and has the \
-                 name; the other and its data are kept, and shown once this one is deleted"
+                "another {kind} {name:?} was created at {made} during a partition: this one is older and keeps the \
+                 name; the other one and its data are kept, and become visible once this one is deleted"
             );
             say(key, by, "NameTaken", message);
             return Step::Done;
@@ -184,7 +186,7 @@ impl Store {
                         key,
                         about,
                         "NameTaken",
-                        format!("another {kind} {name:?} stays hidden, no copy of it can be made: {why}"),
+                        format!("another {kind} {name:?} stays hidden: failed to copy it: {why}"),
                     );
                     return Step::Done;
                 }
@@ -200,20 +202,22 @@ impl Store {
         }
         if let Some((copy, copy_uid)) = kept {
             let kept =
-                format!("what was asked of it is kept in {} {}/{}", copy.kind.singular, copy.namespace, copy.name);
+                format!("a copy is kept in {} {}/{}", copy.kind.singular, copy.namespace, copy.name);
             let (about, about_uid, message) = match by {
                 Some(by) => (
                     key,
                     by,
                     format!(
-                        "another {kind} {name:?} was made at {made} by a side that was cut off: this one is older and stays; {kept}"
+                        "another {kind} {name:?} was created at {made} during a partition: this one is older and \
+                         stays; {kept}"
                     ),
                 ),
                 None => (
                     &copy,
                     copy_uid,
                     format!(
-                        "{kind} {name:?} was made in namespace {:?} while another side of a cut deleted that; {kept}",
+                        "{kind} {name:?} was created in namespace {:?}, which the other side of a partition \
+                         deleted; {kept}",
                         key.namespace
                     ),
                 ),
@@ -224,14 +228,14 @@ impl Store {
         Step::Done
     }
 
-    /// Makes the copy of an object, or finds it: its key and uid, once it is shown.
+    /// Creates or finds the copy of an object. Returns the copy's key and uid once it is published.
     fn copy_out(&mut self, term: Term, key: &Key, uid: Uid, parts: &Parts) -> Result<Option<(Key, Uid)>, String> {
         let own = copy_key(key, uid, &key.namespace);
         let at = if key.kind.namespaced && self.home(&own).is_ok() { own } else { copy_key(key, uid, LAST_RESORT) };
         if let Some((copy_uid, found)) = self.holder(&at) {
             return match of_intent(&found.working.intent()) {
                 Some(of) if of == uid => Ok(found.shown.is_some().then_some((at, copy_uid))),
-                _ => Err(format!("{at} is something else")),
+                _ => Err(format!("{at} already exists and is not its copy")),
             };
         }
         let Some(original) = self.try_open(parts, crate::store::parts::render(uid, parts, None)) else {
@@ -242,12 +246,12 @@ impl Store {
         let change = Change::Create { key: at, object: written.object };
         match self.commit(self.now, Author::Leader, term, change) {
             Err(rejected @ Rejected::Invalid { .. }) => Err(rejected.to_string()),
-            // Its namespace may be just going: then there will be another place.
+            // The namespace may be terminating. In that case the next pass uses the fallback namespace.
             _ => Ok(None),
         }
     }
 
-    /// Lets go of an object for good. `displaced`: those that it owned are not deleted for it.
+    /// Writes an object's tombstone. If `displaced` is set, its dependents are not garbage collected.
     fn end_displaced(&mut self, uid: Uid, displaced: bool) {
         let Some(object) = self.objects.get(&uid) else { return };
         let mut plan = self.plan_for(object.working.birth.key.clone(), uid, object);
@@ -255,7 +259,7 @@ impl Store {
         self.perform_unasked(plan);
     }
 
-    /// Moves the younger of Services that have the same address or port.
+    /// Reallocates the address or port of the younger Service in each collision.
     fn settle_allocations(&mut self, orders: &mut Orders) {
         for uid in self.allocations.take_contested() {
             let Some(object) = self.objects.get(&uid).filter(|object| !object.working.gone) else { continue };
@@ -268,7 +272,7 @@ impl Store {
                 })
             };
             if self.holder(&key).is_none_or(|(holder, _)| holder != uid) {
-                // It is on its way out.
+                // This Service is about to be displaced.
                 continue;
             }
             let mut intent = object.working.intent();
@@ -282,14 +286,14 @@ impl Store {
             plan.set_intent(to_json(&intent), leaves, true);
             self.perform_unasked(plan);
             let (kind, reason, field_path) = (NoteType::Warning, "AllocationMoved", String::new());
-            let message = format!("an older Service of another side of a cut has the same: {}", moves.join(", "));
+            let message = format!("reallocated after a conflict with an older Service from the other side of a partition: {}", moves.join(", "));
             orders.notes.push(Note { regarding: key, uid, field_path, kind, reason, message, component: COMPONENT });
         }
     }
 }
 
-/// Tells whether anybody would miss what was asked of an object: not if a controller makes it again, or it was on its
-/// way out.
+/// Returns whether a displaced object is worth copying. It is not if it is re-created automatically or was already
+/// being deleted.
 fn wants_copy(key: &Key, parts: &Parts) -> bool {
     let intent = parts.intent();
     let owners = intent.get("metadata").and_then(|meta| meta["ownerReferences"].as_array());

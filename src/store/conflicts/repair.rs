@@ -1,9 +1,11 @@
-//! What sides made of an object together, made valid again: a function of its document, the same on every node.
+//! Deterministic repair of merged objects. The result is a pure function of the document, so it is the same on every
+//! node.
 //!
-//! Each side wrote what was valid by itself. Together it need not be: two sources of one volume, a container of which
-//! only an edit is left. What validation refuses is taken out, a field or a list's element at a time, in the order in
-//! which it is found; holes get their defaults. If that leads nowhere, the side that wrote last stands as it was: the
-//! last valid state. A document that is not forked is what one author saw and found valid, so it is left alone.
+//! Edits that are each valid can merge into an invalid object, such as a volume with two sources, or a deleted
+//! container of which only one edited field remains. Repair removes what validation rejects, one field or list element
+//! at a time in the order of the errors, and fills the gaps with defaults. If that fails, it falls back to the last
+//! valid state: the branch that was written last. A document that is not forked was validated by its author and is left
+//! alone.
 
 use std::collections::BTreeSet;
 
@@ -16,24 +18,24 @@ use crate::store::document::{Document, Hash, Leaf, Leaves, Segment, Shape, flatt
 use crate::store::parts::intent_of;
 use crate::store::secrets::MARK;
 
-/// How much is taken out of one object before its repair is given up.
+/// Maximum number of repair rounds before falling back to a single branch.
 const ROUNDS: usize = 32;
 
-/// What is asked of an object, after a merge.
+/// An object's intent after merge and repair.
 #[derive(Clone, Debug)]
 pub struct Settled {
-    /// The object, without what the store gives.
+    /// The object without its server-managed fields.
     pub intent: Value,
-    /// Leaves of the document that have no place in it.
+    /// Paths of the document's leaves that are not part of the repaired object.
     pub strays: BTreeSet<String>,
-    /// The last change of the side that stands alone; `None` if the merged object stands.
+    /// The head of the branch that was used as a fallback, or `None` if the merged object is used.
     pub alone: Option<Hash>,
 }
 
-/// Makes the object of a document.
+/// Builds an object's intent from its document, repairing it if necessary.
 pub fn settle(shape: Shape, key: &Key, document: &Document) -> Settled {
     let merged = inflate(shape, document.leaves());
-    // Not every node can read what is sealed, and all must come to the same.
+    // Skip encrypted Secrets: not every node can decrypt them, and all nodes must get the same result.
     let is_sealed = || *key.kind == kinds::SECRET && merged.get(MARK).is_some();
     if !document.is_forked() || class::has_decided_spec(key.kind) || is_sealed() {
         return Settled { intent: merged, strays: BTreeSet::new(), alone: None };
@@ -45,12 +47,12 @@ pub fn settle(shape: Shape, key: &Key, document: &Document) -> Settled {
     let valid = |side: crate::store::document::Side| Some((side.head, repaired(key, inflate(shape, &side.leaves))?));
     match document.sides().into_iter().find_map(valid) {
         Some((head, intent)) => Settled { intent, strays: BTreeSet::new(), alone: Some(head) },
-        // No side was ever valid: then nothing is better than what there is.
+        // No branch is valid either, so keep the merged object.
         None => Settled { intent: merged, strays: BTreeSet::new(), alone: None },
     }
 }
 
-/// Takes out what validation refuses, until it refuses nothing.
+/// Removes invalid fields until the object passes validation. Returns `None` if it never does.
 fn repaired(key: &Key, intent: Value) -> Option<Value> {
     let mut intent = intent;
     for _ in 0..ROUNDS {
@@ -68,7 +70,7 @@ fn repaired(key: &Key, intent: Value) -> Option<Value> {
     None
 }
 
-/// Gives an object the name by which validation judges it.
+/// Adds the type and name fields that validation needs.
 fn dressed(key: &Key, intent: Value) -> Value {
     let mut object = intent;
     if !object["metadata"].is_object() {
@@ -83,7 +85,7 @@ fn dressed(key: &Key, intent: Value) -> Value {
     object
 }
 
-/// Takes out what a cause names. Of something that lacks a field, or is there twice, the element goes.
+/// Removes the field named by `cause`. For a missing, dangling or duplicate value, removes the enclosing list element.
 fn take_out(object: &mut Value, cause: &Cause) -> bool {
     let steps = steps(&cause.field);
     let whole = matches!(
@@ -95,7 +97,7 @@ fn take_out(object: &mut Value, cause: &Cause) -> bool {
         || (cause.reason == CauseReason::FieldValueNotFound && remove(object, &steps))
 }
 
-/// Splits `spec.containers[0].image`, or `data[a.b]`.
+/// Splits a field path such as `spec.containers[0].image` or `data[a.b]` into segments.
 fn steps(field: &str) -> Vec<&str> {
     let mut steps = Vec::new();
     let mut rest = field;
@@ -110,7 +112,7 @@ fn steps(field: &str) -> Vec<&str> {
     steps
 }
 
-/// Finds the way to the list element that a field is in.
+/// Returns the path of the innermost list element that contains a field.
 fn innermost_element<'a>(object: &Value, steps: &'a [&'a str]) -> Option<&'a [&'a str]> {
     let mut here = object;
     let mut found = None;
@@ -151,8 +153,8 @@ fn remove(value: &mut Value, steps: &[&str]) -> bool {
     }
 }
 
-/// Lists the leaves that say something and are not in the object: what is left of an element that is gone, or stands
-/// under a list that is one register.
+/// Lists the leaves with content that are missing from `intent`, such as the remains of a deleted element or leaves
+/// below an atomic list.
 fn strays(shape: Shape, leaves: &Leaves, intent: &Value) -> BTreeSet<String> {
     let kept = flatten(shape, intent);
     let says = |path: &str, leaf: &Leaf| {

@@ -1,4 +1,4 @@
-//! Documents that are kept alive, since whoever changes an object once mostly does so again.
+//! LRU cache of loaded documents. An object that was changed once is likely to be changed again.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -8,34 +8,35 @@ use crate::time::Mono;
 
 use super::live::Document;
 
-/// How many documents are kept alive, and how many bytes their changes have together; the one used last always is.
+/// Limits on the number of cached documents and the total size of their changes. The most recent document is always
+/// kept.
 const ALIVE: usize = 128;
 const ALIVE_BYTES: usize = 4 << 20;
-/// A document that nobody has used for so long, or twice as long at most, is let go of: alive it takes several times what its
-/// changes take.
+/// An unused document is evicted after one to two times this duration. A loaded document takes several times the memory
+/// of its changes.
 const IDLE: Duration = Duration::from_secs(30);
 
-/// The documents used last.
+/// The most recently used documents.
 #[derive(Debug, Default)]
 pub struct Cache {
-    /// Oldest first.
+    /// The cached documents, least recently used first.
     alive: VecDeque<(Uid, Document)>,
-    /// Of the changes of all of them.
+    /// The total size of their changes, in bytes.
     bytes: usize,
-    /// When idle ones were last let go of.
+    /// The time of the last idle sweep.
     swept: Mono,
-    /// How many of the oldest were not used since.
+    /// The number of leading entries that have not been used since the last sweep.
     idle: usize,
 }
 
 impl Cache {
-    /// Takes a document out, if it is alive.
+    /// Removes and returns a document if it is cached.
     pub fn take(&mut self, uid: Uid) -> Option<Document> {
         let at = self.alive.iter().rposition(|(u, _)| *u == uid)?;
         self.remove(at)
     }
 
-    /// Puts a document (back) in.
+    /// Inserts a document as the most recently used one.
     pub fn put(&mut self, uid: Uid, document: Document) {
         self.bytes += document.bytes;
         self.alive.push_back((uid, document));
@@ -44,12 +45,12 @@ impl Cache {
         }
     }
 
-    /// Tells whether a document is alive.
+    /// Returns whether a document is cached.
     pub fn has(&self, uid: Uid) -> bool {
         self.alive.iter().any(|(alive, _)| *alive == uid)
     }
 
-    /// Lets go of those that nobody uses.
+    /// Evicts idle documents.
     pub fn tick(&mut self, now: Mono) {
         if now.since(self.swept) < IDLE {
             return;

@@ -1,4 +1,4 @@
-//! One change of a document, as it is in a record.
+//! An encoded Automerge change, as stored in a record.
 
 use std::collections::BTreeMap;
 
@@ -13,27 +13,27 @@ use super::leaves::{Delta, Leaf, Leaves};
 use super::leb::Reader;
 use super::scan::{self, Put, Scanned};
 
-/// What a peer's change may cost to apply: one for each operation, and five more for each operation that it replaces.
-/// That much takes some 50 ms at most; ours write no more at once (`Document::affordable`).
+/// Maximum cost of applying a peer's change: one per operation, plus five per operation that it overwrites. This takes
+/// at most about 50 ms. Local writes are split to stay within it (`Document::affordable`).
 pub(super) const MAX_COST: usize = 12_288;
 /// The hash of a change.
 pub type Hash = [u8; 32];
 
-/// Why a change cannot be taken.
+/// The reason a change was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DocumentError {
     /// The chunk is not an uncompressed change within bounds.
-    #[error("no change: {0}")]
+    #[error("invalid change: {0}")]
     Unreadable(String),
-    /// The change does not go with the document.
+    /// The change does not apply to the document.
     #[error("change does not apply: {0}")]
     Refused(String),
-    /// Its author has told others something else under the same number: the change of that hash.
-    #[error("its author says two things under one number")]
+    /// The author used the same sequence number for a different change, which has this hash.
+    #[error("its author reused a sequence number")]
     Twice(Hash),
 }
 
-/// Who writes: unique to a node and one run of it, since a number used twice is refused by all for ever.
+/// An Automerge actor id. Unique to one run of one node, because a reused sequence number is rejected permanently.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Actor(pub(super) ActorId);
 
@@ -45,7 +45,7 @@ impl Actor {
         Self(ActorId::from(&digest.finalize()[..16]))
     }
 
-    /// Derives the actor of the change with which an epoch begins.
+    /// Derives the actor of an epoch's base change.
     pub fn of_birth(uid: Uid, number: u64, heads: &[Serial]) -> Self {
         let mut digest = Sha256::new_with_prefix(b"skein epoch").chain_update(uid.0).chain_update(number.to_be_bytes());
         for head in heads {
@@ -56,7 +56,7 @@ impl Actor {
         Self(ActorId::from(&digest.finalize()[..16]))
     }
 
-    /// Derives the actor of a late change's image in a later epoch, by the change's record: it writes nothing else.
+    /// Derives the actor for the image of a late change from the change's record. This actor writes nothing else.
     pub fn of_image(uid: Uid, epoch: Name, record: &[u8]) -> Self {
         let digest =
             Sha256::new_with_prefix(b"skein image").chain_update(uid.0).chain_update(epoch.number.to_be_bytes());
@@ -65,59 +65,59 @@ impl Actor {
     }
 }
 
-/// A change that was read, not yet applied.
+/// A parsed change that has not been applied yet.
 #[derive(Clone, Debug)]
 pub struct Chunk {
     pub(super) change: Change,
 }
 
 impl Chunk {
-    /// Reads a peer's change chunk, which must not be too dear to apply.
+    /// Parses a peer's change chunk and checks that it is not too expensive to apply.
     ///
     /// # Errors
-    /// As [`Chunk::read`].
+    /// Same as [`Chunk::read`].
     pub fn of_peer(bytes: &[u8]) -> Result<Self, DocumentError> {
         let scanned = scanned(bytes)?;
         let cost: usize = scanned.ops.iter().map(|op| 1 + 5 * op.preds.len()).sum();
         if cost > MAX_COST {
-            return Err(DocumentError::Unreadable(format!("a change of cost {cost}, at most {MAX_COST} will do")));
+            return Err(DocumentError::Unreadable(format!("cost {cost} exceeds the limit of {MAX_COST}")));
         }
         Self::read(bytes)
     }
 
-    /// Reads an uncompressed change chunk.
+    /// Parses an uncompressed change chunk.
     ///
     /// # Errors
-    /// [`DocumentError::Unreadable`] if it is anything else, or says what no writer of ours does.
+    /// [`DocumentError::Unreadable`] if the bytes are anything else, or use features that Skein never writes.
     pub fn read(bytes: &[u8]) -> Result<Self, DocumentError> {
         let unreadable = |e: String| DocumentError::Unreadable(e);
         scanned(bytes)?;
         let change = guarded(|| Change::try_from(bytes)).map_err(unreadable)?;
         let chunk = Self { change: change.map_err(|e| unreadable(e.to_string()))? };
-        // The checksum is the hash's beginning; Automerge leaves it to its callers.
+        // The checksum is a prefix of the hash. Automerge leaves checking it to the caller.
         if bytes[4..8] != chunk.hash()[..4] {
             return Err(unreadable("wrong checksum".into()));
         }
         Ok(chunk)
     }
 
-    /// Returns its hash.
+    /// Returns the change's hash.
     pub fn hash(&self) -> Hash {
         self.change.hash().0
     }
 
-    /// Returns who wrote it.
+    /// Returns the change's actor.
     pub fn actor(&self) -> Actor {
         Actor(self.change.actor_id().clone())
     }
 
-    /// Returns its author, and its number among that one's changes.
+    /// Returns the change's actor id and sequence number.
     pub fn number(&self) -> (&[u8], u64) {
         (self.change.actor_id().to_bytes(), self.change.seq())
     }
 
-    /// Reads the leaves of a document that has no other change, without bringing it to life: most objects are never
-    /// edited. `None` if it builds on others.
+    /// Returns the leaves of a document that consists of only this change, without loading it into Automerge. This is
+    /// the common case, since most objects are never edited. Returns `None` if the change has parents.
     pub fn sole_leaves(&self) -> Option<Leaves> {
         if !self.change.deps().is_empty() {
             return None;
@@ -126,15 +126,15 @@ impl Chunk {
         delta.into_iter().map(|(path, leaf)| Some((path, leaf?))).collect()
     }
 
-    /// Returns the hashes of the changes that it builds on.
+    /// Returns the hashes of the change's direct dependencies.
     pub fn parents(&self) -> impl Iterator<Item = Hash> {
         self.change.deps().iter().map(|hash| hash.0)
     }
 
-    /// Returns what it puts and deletes, the last of each leaf.
+    /// Returns the change's puts and deletes, keeping the last operation for each leaf.
     ///
     /// # Errors
-    /// [`DocumentError::Unreadable`] if its operations cannot be read.
+    /// [`DocumentError::Unreadable`] if the operations cannot be parsed.
     pub fn delta(&self) -> Result<Delta, DocumentError> {
         let mut delta = BTreeMap::new();
         for op in scanned(self.change.raw_bytes())?.ops {
@@ -146,14 +146,14 @@ impl Chunk {
         Ok(delta.into_iter().collect())
     }
 
-    /// Returns its bytes.
+    /// Returns the encoded change.
     pub fn bytes(&self) -> &[u8] {
         self.change.raw_bytes()
     }
 }
 
-/// Reads a leaf by the number of its scalar's type in a change's columns. Nothing of ours writes those that are none; a
-/// peer's are as if they were not there.
+/// Decodes a leaf from its Automerge scalar type code and bytes. Returns `None` for types that Skein never writes, so
+/// such values from a peer are ignored.
 fn leaf_in((kind, bytes): Put<'_>) -> Option<Leaf> {
     let mut input = Reader(bytes);
     Some(match kind {

@@ -1,6 +1,7 @@
-//! What sides that did not know of each other have left in a document: the second half of what knows Automerge.
+//! Inspects the concurrent branches of a document.
 //!
-//! A document is *forked* while its changes have no last one that builds on all others. The next write joins it.
+//! A document is *forked* while it has more than one head, that is, no change depends on all the others. The next write
+//! joins the branches.
 
 use automerge::{ROOT, ReadDoc, Value};
 
@@ -9,38 +10,38 @@ use super::guard::guarded;
 use super::leaves::{Leaf, Leaves};
 use super::live::{Document, leaf_of, leaves_in};
 
-/// How many sides are looked at; more come only of a cluster in as many pieces.
+/// Maximum number of branches examined. Only a cluster split into more partitions than this produces more.
 const SIDES: usize = 16;
 
-/// One side of a fork.
+/// One branch of a forked document.
 #[derive(Clone, Debug)]
 pub struct Side {
-    /// Its last change.
+    /// The branch's last change.
     pub head: Hash,
-    /// The document as it was for whoever wrote that.
+    /// The document's contents at `head`.
     pub leaves: Leaves,
 }
 
-/// A value that gave way to another, written without knowing of it.
+/// A value that lost to a concurrent write of the same leaf.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Rival {
-    /// Where.
+    /// The leaf's path.
     pub path: String,
-    /// What stays.
+    /// The winning value.
     pub kept: Leaf,
-    /// What gave way.
+    /// The losing value.
     pub lost: Leaf,
-    /// Who wrote what gave way.
+    /// The actor that wrote the losing value.
     pub loser: Actor,
 }
 
 impl Document {
-    /// Tells whether sides wrote to it that did not know of each other, and nobody since who knew of all.
+    /// Returns whether the document has concurrent changes that no later change has joined.
     pub fn is_forked(&self) -> bool {
         self.doc.get_heads().len() > 1
     }
 
-    /// Lists the sides of a fork, the one that wrote last first, as every node does.
+    /// Lists the branches, last writer (highest operation counter) first. The order is the same on every node.
     pub fn sides(&self) -> Vec<Side> {
         let written =
             |head: &automerge::ChangeHash| self.doc.get_change_by_hash(head).map_or(0, |change| change.max_op());
@@ -53,7 +54,7 @@ impl Document {
         heads.iter().take(SIDES).filter_map(side).collect()
     }
 
-    /// Lists the values that gave way to others.
+    /// Lists the values that lost to concurrent writes.
     pub fn rivals(&self) -> Vec<Rival> {
         let contested = self.doc.map_range(ROOT, ..).filter(|item| item.conflict);
         let paths: Vec<String> = contested.map(|item| item.key.into_owned()).collect();
@@ -69,7 +70,7 @@ impl Document {
         guarded(|| paths.into_iter().filter_map(all).flatten().collect()).unwrap_or_default()
     }
 
-    /// Returns who wrote a leaf.
+    /// Returns the actor that wrote a leaf's current value.
     pub fn author(&self, path: &str) -> Option<Actor> {
         let (_, id) = guarded(|| self.doc.get(ROOT, path)).ok()?.ok()??;
         actor_of(&id)
@@ -115,6 +116,6 @@ mod tests {
         let seen: Vec<_> = a.sides().into_iter().map(|side| side.leaves["/x"].clone()).collect();
         assert_eq!((seen.len(), seen.contains(&rivals[0].lost)), (2, true));
         write(&mut b, 2, "/y", "both");
-        assert!(!b.is_forked(), "whoever writes next joins the sides");
+        assert!(!b.is_forked(), "the next write joins the branches");
     }
 }

@@ -1,22 +1,22 @@
-//! Runs what may panic on a peer's bytes, in silence.
+//! Catches and silences panics caused by a peer's input.
 //!
-//! Automerge panics on some changes that it ought to refuse. Such a panic is caught, and the change refused by name;
-//! but before that the process's panic hook would write it out, with a backtrace where one is asked for: 50 ms and 35 MB
-//! for the first, and as many lines in the log as a hostile member likes.
+//! Automerge panics on some changes that it should reject. The panic is caught and the change is rejected, but the
+//! process's panic hook would print it first, with a backtrace if enabled. That costs 50 ms and 35 MB the first time,
+//! and lets a hostile member flood the log.
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind, set_hook, take_hook};
 use std::sync::Once;
 
 thread_local! {
-    /// How many guards this thread is in.
+    /// The number of nested [`guarded`] calls on this thread.
     static DEPTH: Cell<u32> = const { Cell::new(0) };
 }
 
-/// Runs what may panic on a peer's bytes. Nobody is told of the panic but the caller.
+/// Runs `work`, which may panic on a peer's input. A panic is reported only to the caller.
 ///
 /// # Errors
-/// That it panicked.
+/// Returns an error message if `work` panicked.
 pub fn guarded<T>(work: impl FnOnce() -> T) -> Result<T, String> {
     hush();
     DEPTH.set(DEPTH.get() + 1);
@@ -25,7 +25,7 @@ pub fn guarded<T>(work: impl FnOnce() -> T) -> Result<T, String> {
     done.map_err(|_| "automerge panicked".into())
 }
 
-/// Has panics inside of a guard pass in silence; all others are told as before.
+/// Installs a panic hook that ignores panics inside [`guarded`] and passes all others to the previous hook.
 fn hush() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {

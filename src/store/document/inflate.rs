@@ -1,11 +1,11 @@
-//! Leaves put together again, whatever a merge has left of them.
+//! Rebuilds an object from its leaves, including inconsistent sets of leaves produced by a merge.
 //!
-//! Two sides may have left leaves that no object has: an image without its container, a list that is both one
-//! register and keyed. The rules that make an object of any leaves, the same on every node:
-//! - a register or scalar wins over what is below its path, an empty map or list gives way to it;
-//! - an element lives only while its key fields say what its path says;
-//! - elements that the order does not name follow, sorted; an order over nothing is an empty list;
-//! - what cannot be read, or is too deep, is not there.
+//! A merge can leave leaves that match no object, such as an image without its container, or a list that is both atomic
+//! and keyed. These rules turn any set of leaves into the same object on every node:
+//! - An atomic value or scalar wins over the leaves below its path. An empty map or list loses to them.
+//! - A list element exists only while its key fields match its path.
+//! - Elements missing from the list's order leaf come last, sorted. An order leaf without elements is an empty list.
+//! - Leaves that are unreadable or nested too deeply are ignored.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use crate::store::class;
 use super::leaves::{Leaf, Leaves, MAX_DEPTH, Shape, depth, element_id, set_id};
 use super::path::{self, Segment};
 
-/// Makes the object of `leaves`.
+/// Builds the object that `leaves` describe.
 pub fn inflate(shape: Shape, leaves: &Leaves) -> Value {
     let mut root = Node::default();
     for (path, leaf) in leaves {
@@ -134,7 +134,8 @@ impl Build {
         value
     }
 
-    /// Lays over an atom what is kept apart from it. What has no place in it any more is not there.
+    /// Overlays an atom with its separately stored fields. Fields whose parent no longer exists in the atom are
+    /// dropped.
     fn overlaid(&mut self, mut base: Map<String, Value>, node: &Node<'_>) -> Map<String, Value> {
         for (key, below) in &node.keys {
             match base.get_mut(key) {

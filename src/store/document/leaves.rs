@@ -1,8 +1,8 @@
-//! An object taken apart into leaves: path -> scalar, so that edits of different fields merge.
+//! Flattens an object into *leaves* (path -> scalar), so that edits to different fields merge.
 //!
-//! Maps are walked into; lists whose elements the schema tells apart by keys are walked into by those keys, with an
-//! order of their own; any other list is one leaf, and so is a very large map. An empty map or list is a *weak* leaf: it says that something is
-//! there, and gives way to what is in it.
+//! Maps are traversed by key. Lists with merge keys in the schema are traversed by those keys and get a separate leaf
+//! for their order. Any other list, and any very large map, is a single leaf. An empty map or list is a *weak* leaf: it
+//! records that the container exists, and is overridden by any contents.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,17 +13,17 @@ use crate::store::class::{self, Atom};
 
 use super::path::{push_element, push_key};
 
-/// How deep an object may be. Below the 128 levels at which the JSON parser stops.
+/// Maximum nesting depth of an object. Stays below the JSON parser's limit of 128.
 pub const MAX_DEPTH: usize = 100;
 
-/// A map of more keys than this is one register.
+/// Maximum number of keys in a map that merges by key. A larger map is a single leaf.
 pub const MAX_KEYS: usize = 2_048;
 
-/// Tells which fields tell apart the elements of the list at a path, which goes through lists and maps without
-/// naming the elements. `None` if it has no such keys: `object::schema::list_map_keys`.
+/// Looks up the merge keys of the list at a path, or returns `None` if it has none. The path consists of field names
+/// only, without list elements. Implemented by `object::schema::list_map_keys`.
 pub type ListKeys = fn(&Kind, &[&str]) -> Option<&'static [String]>;
 
-/// What a leaf holds.
+/// The value of a leaf.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Leaf {
     /// `null`.
@@ -32,32 +32,32 @@ pub enum Leaf {
     Bool(bool),
     /// An integer.
     Int(i64),
-    /// An integer above the others.
+    /// An integer above `i64::MAX`.
     Uint(u64),
     /// Any other number.
     Float(f64),
     /// A string.
     Text(String),
-    /// A list or map as one register: compact JSON, keys sorted.
+    /// A list or map that merges as a single value: compact JSON with sorted keys.
     Json(Vec<u8>),
 }
 
-/// An object as leaves.
+/// A flattened object: leaves by path.
 pub type Leaves = BTreeMap<String, Leaf>;
 
-/// What to put (or, with `None`, delete) where.
+/// A list of leaves to set, or to delete if the value is `None`.
 pub type Delta = Vec<(String, Option<Leaf>)>;
 
-/// What is known of an object's shape.
+/// The schema information needed to flatten an object.
 #[derive(Clone, Copy, Debug)]
 pub struct Shape {
-    /// Its kind.
+    /// The object's kind.
     pub kind: &'static Kind,
     /// The schema's list keys.
     pub list_keys: ListKeys,
 }
 
-/// Takes `object` apart.
+/// Flattens `object` into leaves.
 pub fn flatten(shape: Shape, object: &Value) -> Leaves {
     let mut walk = Walk { shape, at: String::new(), path: Vec::new(), leaves: Leaves::new() };
     if let Value::Object(map) = object {
@@ -66,14 +66,14 @@ pub fn flatten(shape: Shape, object: &Value) -> Leaves {
     walk.leaves
 }
 
-/// Returns what turns `from` into `to`; empty if they are equal.
+/// Returns the delta that turns `from` into `to`. It is empty if they are equal.
 pub fn diff(from: &Leaves, to: &Leaves) -> Delta {
     let gone = from.keys().filter(|path| !to.contains_key(*path)).map(|path| (path.clone(), None));
     let put = to.iter().filter(|(path, leaf)| from.get(*path) != Some(leaf));
     gone.chain(put.map(|(path, leaf)| (path.clone(), Some(leaf.clone())))).collect()
 }
 
-/// Does to `leaves` what `delta` says.
+/// Applies `delta` to `leaves`.
 pub fn apply(leaves: &mut Leaves, delta: Delta) {
     for (path, leaf) in delta {
         match leaf {
@@ -87,7 +87,7 @@ pub fn apply(leaves: &mut Leaves, delta: Delta) {
     }
 }
 
-/// Returns about how many bytes `leaves` take.
+/// Returns the approximate size of `leaves` in bytes.
 pub fn size(leaves: &Leaves) -> usize {
     let value = |leaf: &Leaf| match leaf {
         Leaf::Text(text) => text.len(),
@@ -97,7 +97,7 @@ pub fn size(leaves: &Leaves) -> usize {
     leaves.iter().map(|(path, leaf)| path.len() + value(leaf) + 8).sum()
 }
 
-/// Returns how deep `value` is, 0 for a scalar.
+/// Returns the nesting depth of `value`, which is 0 for a scalar.
 pub fn depth(value: &Value) -> usize {
     match value {
         Value::Array(items) => 1 + items.iter().map(depth).max().unwrap_or(0),
@@ -106,8 +106,8 @@ pub fn depth(value: &Value) -> usize {
     }
 }
 
-/// Returns the identity of each element of the list at `path`, `None` if the list has no keys there, or holds
-/// what they do not tell apart.
+/// Returns the id of each element of the list at `path`, or `None` if the list has no merge keys or they do not
+/// identify its elements uniquely.
 pub fn element_ids(shape: Shape, path: &[&str], items: &[Value]) -> Option<Vec<String>> {
     let ids: Vec<String> = if class::is_set(path) {
         items.iter().map(set_id).collect::<Option<_>>()?
@@ -119,13 +119,13 @@ pub fn element_ids(shape: Shape, path: &[&str], items: &[Value]) -> Option<Vec<S
     (distinct.len() == ids.len()).then_some(ids)
 }
 
-/// Returns the identity of a set's element, `None` if it is no string.
+/// Returns the id of a set element, or `None` if it is not a string.
 pub fn set_id(item: &Value) -> Option<String> {
     item.is_string().then(|| item.to_string())
 }
 
-/// Returns the identity of a keyed list's element: the values of its key fields. `None` if it has none of them, or
-/// one that is no scalar.
+/// Returns the id of a keyed list element: the values of its key fields. Returns `None` if it has no key field, or if
+/// one of them is not a scalar.
 pub fn element_id(keys: &[String], item: &Value) -> Option<String> {
     let map = item.as_object()?;
     if !keys.iter().any(|key| map.contains_key(key)) {
@@ -137,7 +137,7 @@ pub fn element_id(keys: &[String], item: &Value) -> Option<String> {
             id.push(',');
         }
         match map.get(key) {
-            // An absent key and a null one differ, so that the element comes back as it was.
+            // Encode an absent key differently from a null one, so that the element round-trips.
             None => {}
             Some(Value::Array(_) | Value::Object(_)) => return None,
             Some(scalar) => id.push_str(&scalar.to_string()),
@@ -160,7 +160,7 @@ impl<'a> Walk<'a> {
         match value {
             Value::Object(map) => match class::atoms(self.shape.kind).iter().find(|atom| atom.path == self.path) {
                 Some(atom) => self.atom(atom, map),
-                // So many would be dear to apply one by one; then the last to write any of them writes all.
+                // Merging this many keys individually would be expensive, so the last writer replaces the whole map.
                 None if map.is_empty() || map.len() > MAX_KEYS => self.leaf(json_leaf(value)),
                 None => self.map(map),
             },

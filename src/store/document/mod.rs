@@ -1,22 +1,24 @@
-//! What is asked of an object, as a document whose edits merge field by field. Nothing outside of this folder knows
-//! Automerge.
+//! An object's intent as a CRDT document whose edits merge field by field. Only this module uses Automerge.
+//!
+//! The document is a flat Automerge map from field path to value. Each edit is a *change* that lists the hashes of the
+//! changes it depends on, so the history forms a DAG, like Git commits. Concurrent changes to different paths both
+//! apply. For concurrent changes to one path, Automerge picks the same winner on every node.
 //!
 //! ```text
-//! object -> leaves (with path) -> live: a change of the leaves that differ -> chunk
-//! chunk -> scan (with leb) -> live: merged, as lineage allows -> leaves -> inflate -> object
+//! object -> leaves (with path) -> live: a change with the leaves that differ -> chunk
+//! chunk -> scan (with leb) -> live: merge, checked by lineage -> leaves -> inflate -> object
 //! ```
 //!
-//! `leaves` takes an object apart into scalars, each under the name that `path` gives it, and `inflate` makes an object
-//! of any leaves again. A `chunk` is one change as records have it. `live` is a document brought to life, which writes
-//! and merges changes; `cache` keeps those used last. `fork` tells what sides that did not know of each other have left
-//! in one.
+//! `leaves` flattens an object into scalars keyed by `path`, and `inflate` rebuilds an object from any set of leaves. A
+//! `chunk` is one encoded change. `live` is a loaded document, which writes and merges changes, and `cache` keeps the
+//! recently used ones. `fork` inspects concurrent branches.
 //!
 //! Invariants:
-//! - *a peer's bytes are never trusted*: `scan` reads a change before Automerge does and refuses what is too dear or
-//!   what no writer of ours makes, and `guard` turns a panic of Automerge's into an error;
-//! - *verdicts are functions of the past*: whether a change can be taken follows from the change and from what it
-//!   builds on (`lineage`), never from what else a node holds, so all nodes take the same ones;
-//! - *a number is used once*: each run of a node writes as an actor of its own.
+//! - Input from peers is untrusted. `scan` parses a change before Automerge does, and rejects it if it is too expensive
+//!   or if Skein would never write it. `guard` turns an Automerge panic into an error.
+//! - Whether a change is accepted depends only on the change and its ancestors (`lineage`), never on what else a node
+//!   holds, so all nodes accept the same changes.
+//! - A sequence number is used only once: each run of a node writes as a new actor.
 
 mod cache;
 mod chunk;

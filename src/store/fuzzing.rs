@@ -1,4 +1,4 @@
-//! Doors to what the store reads of peers, for the fuzz targets and the corpora that replay as tests.
+//! Entry points into the store's parsers of peer input, for the fuzz targets and the corpus replay tests.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,13 +14,13 @@ use crate::ids::NodeId;
 use crate::object::kinds;
 use crate::time::{Mono, Now, Wall};
 
-/// Signs a record's envelope, whatever it says, as the member would whose key it is.
+/// Signs arbitrary bytes as a record envelope with a member's `key`.
 pub fn sign(envelope: &[u8], key: &SigningKey) -> Vec<u8> {
     let signature = key.sign(&[CONTEXT, envelope].concat());
     [envelope, &signature.to_bytes()].concat()
 }
 
-/// Makes a change chunk of its body: with mark, checksum and length.
+/// Wraps `body` in a change chunk header: magic bytes, checksum, type and length.
 pub fn chunk_of(body: &[u8]) -> Vec<u8> {
     let mut rest = vec![1];
     let mut length = body.len();
@@ -40,13 +40,13 @@ pub fn body_of(chunk: &[u8]) -> &[u8] {
     chunk.get(9 + length..).unwrap_or_default()
 }
 
-/// The node that [`base`] and [`store`] are of, and its key.
+/// Returns the id and signing key of the node used by [`base`] and [`store`].
 pub fn writer() -> (NodeId, SigningKey) {
     let key = SigningKey::from_bytes(&[1; 32]);
     (NodeId(key.verifying_key().to_bytes()), key)
 }
 
-/// Makes a small document, and its changes.
+/// Builds a small document and returns it with its encoded changes.
 pub fn base() -> (Document, Vec<Vec<u8>>) {
     let actor = Actor::new(writer().0, 1);
     let mut document = Document::default();
@@ -62,7 +62,7 @@ pub fn base() -> (Document, Vec<Vec<u8>>) {
     (document, chunks)
 }
 
-/// Takes a change's body as a peer's: alone, and on top of a small document.
+/// Merges a change body as peer input, into both an empty and a small document.
 pub fn change(body: &[u8]) {
     let Ok(chunk) = Chunk::of_peer(&chunk_of(body)) else { return };
     for document in [Document::default(), base().0] {
@@ -90,13 +90,13 @@ fn config(incarnation: u64) -> Config {
     }
 }
 
-/// The moment at which all happens.
+/// Returns the fixed time used for all operations.
 pub fn now() -> Now {
     Now { mono: Mono(Duration::from_secs(100)), wall: Wall::from_secs(1_763_900_000) }
 }
 
-/// Merges records of which only the envelopes are given, each behind its length in two bytes, makes them durable, and
-/// opens the store again from its disk.
+/// Signs and merges a sequence of envelopes, each prefixed with a two-byte length. Then persists them, reopens the
+/// store, and checks that it has the same number of objects.
 pub fn merge(envelopes: &[u8]) {
     let (key, mut store, mut disk) = (writer().1, store(), Vec::new());
     let mut rest = envelopes;
@@ -113,10 +113,10 @@ pub fn merge(envelopes: &[u8]) {
     }
     let (again, _) = Store::open(config(2), disk, now());
     let lasting = |store: &Store| store.snapshot().all().filter(|entry| *entry.key.kind != kinds::EVENT).count();
-    assert_eq!(lasting(&again), lasting(&store), "the disk says what was shown");
+    assert_eq!(lasting(&again), lasting(&store), "the reopened store has the published objects");
 }
 
-/// Tells whether a change chunk is good enough to be applied.
+/// Returns whether a change chunk passes the checks for peer input.
 pub fn is_readable(chunk: &[u8]) -> bool {
     Chunk::of_peer(chunk).is_ok()
 }

@@ -1,8 +1,8 @@
-//! An object's history, for people: which change touched which field; and one change put back.
+//! An object's edit history for users, and undo of a single change.
 //!
-//! It is read out of the document's own changes, so it goes back as far as those are kept: to where its epoch began.
-//! What a change did is told as its author saw it: against the state that it builds on, not against what others wrote
-//! meanwhile. Status and the binding of a pod are registers, of which only the last is kept: they have no history.
+//! The history is read from the document's changes, so it goes back to the start of the current epoch. Each change is
+//! described as its author saw it: relative to its parents, not to concurrent writes. Status and pod bindings are
+//! registers that keep only their latest value, so they have no history.
 
 use std::collections::BTreeSet;
 
@@ -15,25 +15,25 @@ use super::document::{Chunk, Delta, Hash, Leaf, Leaves, ListKeys, Segment, Shape
 use super::record::{Credit, Record};
 use super::state::Store;
 
-/// How many hexadecimal digits of a change's hash name it.
+/// The number of hexadecimal digits in a change's short name.
 const NAME_DIGITS: usize = 8;
 
 /// One change of an object.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Edit {
-    /// Its hash.
+    /// The change's hash.
     pub hash: Hash,
-    /// The node that signed it.
+    /// The node that signed the change.
     pub node: NodeId,
-    /// Whose it is.
+    /// The change's attribution.
     pub credit: Credit,
-    /// Whether it made the object.
+    /// Whether the change created the object.
     pub birth: bool,
-    /// What it touched, by path.
+    /// The modified fields, sorted by path.
     pub fields: Vec<FieldEdit>,
 }
 
-/// What a change did to one field.
+/// The effect of a change on one field.
 #[derive(Clone, Debug, PartialEq)]
 pub struct FieldEdit {
     path: String,
@@ -41,36 +41,36 @@ pub struct FieldEdit {
     after: Option<Leaf>,
 }
 
-/// Why a change cannot be put back.
+/// The reason a change cannot be undone.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CannotUndo {
     /// No change has this name.
     #[error("the object has no change {0}: see its history")]
     Unknown(String),
-    /// The name is too short.
+    /// The name is a prefix of several changes.
     #[error("several changes of the object begin with {0}: give more digits")]
     Ambiguous(String),
-    /// It made the object.
-    #[error("change {0} made the object: delete the object instead")]
+    /// The change created the object.
+    #[error("change {0} created the object: delete the object instead")]
     Birth(String),
     /// A later change touched the same field.
-    #[error("change {later} has touched {field} since: put that back first, or use --force")]
+    #[error("change {later} has modified {field} since: undo that change first, or use --force")]
     Touched {
         /// The field.
         field: String,
-        /// The later change; `-` if it is not known.
+        /// The name of the later change, or `-` if it is unknown.
         later: String,
     },
-    /// All is as it was before already.
-    #[error("nothing is left of change {0}: its fields are as they were before it")]
+    /// The fields already have their earlier values.
+    #[error("nothing to undo for change {0}: its fields already have their earlier values")]
     Nothing(String),
 }
 
-/// The owners of fields, as people write it.
+/// The field that records field ownership.
 const OWNERS: &str = "metadata.managedFields";
 
 impl Edit {
-    /// Returns the name by which people call it.
+    /// Returns the change's short name: a prefix of its hash.
     pub fn name(&self) -> String {
         let mut name = hex::encode(self.hash);
         name.truncate(NAME_DIGITS);
@@ -79,29 +79,29 @@ impl Edit {
 }
 
 impl FieldEdit {
-    /// Returns the field as people write it: `spec.template.spec.containers[web].image`.
+    /// Returns the field path, such as `spec.template.spec.containers[web].image`.
     pub fn field(&self) -> String {
         spoken(&self.path)
     }
 
-    /// Returns its value before, `None` if it was not there.
+    /// Returns the value before the change, or `None` if the field was absent.
     pub fn was(&self) -> Option<Value> {
         self.before.as_ref().map(value)
     }
 
-    /// Returns its value after, `None` if it was taken away.
+    /// Returns the value after the change, or `None` if the field was removed.
     pub fn became(&self) -> Option<Value> {
         self.after.as_ref().map(value)
     }
 
-    /// Tells whether it is only the order of a list's elements.
+    /// Returns whether this edit only concerns the order of a list's elements.
     pub fn is_order(&self) -> bool {
         self.path.ends_with('#')
     }
 }
 
 impl Store {
-    /// Returns the changes of the object that has a name, oldest first; `None` if there is none.
+    /// Returns the changes of the object at `key`, oldest first, or `None` if there is no such object.
     pub fn history(&mut self, key: &Key) -> Option<Vec<Edit>> {
         let (uid, object) = self.holder(key)?;
         let (kept, parts) = (object.changes.clone(), object.working.clone());
@@ -124,7 +124,7 @@ impl Store {
         Some(edits)
     }
 
-    /// A value whose key has turned since it was replaced stays sealed.
+    /// Decrypts the leaves of a Secret. A value that was replaced before its key was rotated stays encrypted.
     fn open_leaves(&self, parts: &crate::store::parts::Parts, leaves: Leaves) -> Leaves {
         let shape = self.shape(&parts.birth.key);
         if *shape.kind != crate::object::kinds::SECRET || leaves.is_empty() {
@@ -137,15 +137,15 @@ impl Store {
 fn fields(before: &Leaves, after: &Leaves) -> Vec<FieldEdit> {
     let paths: BTreeSet<String> = leaves::diff(before, after).into_iter().map(|(path, _)| path).collect();
     let field = |path: String| FieldEdit { before: before.get(&path).cloned(), after: after.get(&path).cloned(), path };
-    // Who owns which field is written along with every edit, and is no edit of its own.
+    // `managedFields` changes with every edit and is not an edit of its own.
     paths.into_iter().filter(|path| spoken(path) != OWNERS).map(field).collect()
 }
 
-/// Puts back what the change called `name` did to `shown`, an object as the API shows it; `edits` is its history.
-/// With `force` also where a later change has touched the same field.
+/// Reverts the change called `name` in `shown`, the object as the API serves it. `edits` is the object's history. With
+/// `force`, also reverts fields that a later change has modified.
 ///
 /// # Errors
-/// [`CannotUndo`].
+/// [`UndoError`] if the change is unknown or cannot be reverted.
 pub fn undo(
     key: &Key,
     list_keys: ListKeys,
@@ -165,7 +165,8 @@ pub fn undo(
     for field in &edit.fields {
         let current = now.get(&field.path);
         if current == field.before.as_ref() || field.is_order() && current != field.after.as_ref() {
-            // As it was, or an order of elements that has changed since: those put back then come last.
+            // Skip a field that has its old value, and a list order that has changed since. Restored elements then come
+            // last.
             continue;
         }
         if current != field.after.as_ref() && !force {
@@ -208,7 +209,7 @@ fn value(leaf: &Leaf) -> Value {
     }
 }
 
-/// Writes a leaf's path as people write fields.
+/// Formats a leaf path as a field path.
 fn spoken(path: &str) -> String {
     let Some(segments) = path::parse(path) else { return path.to_owned() };
     let mut field = String::new();

@@ -1,8 +1,8 @@
-//! The numbers and run-length coded columns of a change chunk, read without ever unfolding more than a bound.
+//! Bounded decoding of the LEB128 numbers and run-length encoded columns in a change chunk.
 
 use super::scan::Refused;
 
-/// What is left to be read.
+/// A cursor over the remaining input.
 pub struct Reader<'a>(pub &'a [u8]);
 
 impl<'a> Reader<'a> {
@@ -12,7 +12,7 @@ impl<'a> Reader<'a> {
         Ok(*first)
     }
 
-    /// Reads LEB128.
+    /// Reads an unsigned LEB128 number.
     pub fn unsigned(&mut self) -> Result<u64, Refused> {
         let mut value = 0_u64;
         for shift in (0..70).step_by(7) {
@@ -28,7 +28,7 @@ impl<'a> Reader<'a> {
         Err(Refused::Malformed)
     }
 
-    /// Reads LEB128, two's complement.
+    /// Reads a signed (two's complement) LEB128 number.
     pub fn signed(&mut self) -> Result<i64, Refused> {
         let mut value = 0_i64;
         for shift in (0..70).step_by(7) {
@@ -49,7 +49,7 @@ impl<'a> Reader<'a> {
         Err(Refused::Malformed)
     }
 
-    /// Takes so many bytes.
+    /// Reads `length` bytes.
     pub fn take(&mut self, length: u64) -> Result<&'a [u8], Refused> {
         let length = usize::try_from(length).map_err(|_| Refused::Malformed)?;
         let (taken, rest) = self.0.split_at_checked(length).ok_or(Refused::Malformed)?;
@@ -57,7 +57,7 @@ impl<'a> Reader<'a> {
         Ok(taken)
     }
 
-    /// Takes bytes that their length goes before.
+    /// Reads a length-prefixed byte string.
     pub fn prefixed(&mut self) -> Result<&'a [u8], Refused> {
         let length = self.unsigned()?;
         self.take(length)
@@ -68,8 +68,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Unfolds a column of runs and literals to `most` rows at most. A row without a value, which no column of ours has, is
-/// malformed.
+/// Decodes a run-length encoded column of at most `max` rows. Null rows, which Skein never writes, are malformed.
 fn rle<'a, T: Clone>(
     column: &'a [u8],
     most: usize,
@@ -99,17 +98,17 @@ fn rle<'a, T: Clone>(
     Ok(rows)
 }
 
-/// Unfolds a column of numbers.
+/// Decodes a column of unsigned numbers.
 pub fn numbers(column: &[u8], most: usize) -> Result<Vec<u64>, Refused> {
     rle(column, most, Reader::unsigned)
 }
 
-/// Unfolds a column of strings.
+/// Decodes a column of strings.
 pub fn texts(column: &[u8], most: usize) -> Result<Vec<&str>, Refused> {
     rle(column, most, Reader::text)
 }
 
-/// Unfolds a column of numbers that each say by how much they differ from the one before.
+/// Decodes a delta-encoded column into absolute numbers.
 pub fn deltas(column: &[u8], most: usize) -> Result<Vec<u64>, Refused> {
     let mut last = 0_i64;
     let absolute = |delta| {
@@ -119,7 +118,7 @@ pub fn deltas(column: &[u8], most: usize) -> Result<Vec<u64>, Refused> {
     rle(column, most, Reader::signed)?.into_iter().map(absolute).collect()
 }
 
-/// Counts the rows of a column of truth values of which none is true.
+/// Counts the rows of a boolean column in which every value must be false.
 pub fn falses(column: &[u8]) -> Result<u64, Refused> {
     let mut column = Reader(column);
     let rows = if column.0.is_empty() { 0 } else { column.unsigned()? };

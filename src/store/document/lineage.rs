@@ -1,7 +1,7 @@
-//! Where a document's changes stand among each other, and whether a peer's change can stand where it says.
+//! The dependency graph of a document's changes, and the check that a peer's change fits into it.
 //!
-//! Each verdict is a function of the change and of what it builds on, never of what else a node holds: so all nodes
-//! take the same changes, in whatever order they come.
+//! Each verdict depends only on the change and its ancestors, never on what else a node holds. So all nodes accept the
+//! same changes, in whatever order they arrive.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -11,16 +11,16 @@ use imbl::OrdMap;
 
 use super::chunk::Hash;
 
-/// Why a change cannot stand where it says.
+/// The reason a change does not fit into the graph.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Misfit {
-    /// Its author has told others something else under the same number: that change.
+    /// The author used the same sequence number for a different change, which has this hash.
     Twice(Hash),
-    /// It is wrong in itself.
+    /// The change is invalid in itself.
     Wrong(&'static str),
 }
 
-/// The changes of a document. Cheap to clone.
+/// The dependency graph of a document's changes. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct Lineage {
     places: OrdMap<Hash, Arc<Place>>,
@@ -36,7 +36,7 @@ struct Place {
 }
 
 impl Lineage {
-    /// Adds changes that were applied, in any order; those whose parents are missing are left out.
+    /// Adds applied changes, given in any order. Changes with missing parents are skipped.
     pub fn add<'a>(&mut self, changes: impl IntoIterator<Item = &'a Change>) {
         let mut left: Vec<&Change> = changes.into_iter().collect();
         loop {
@@ -62,18 +62,20 @@ impl Lineage {
         self.places.insert(hash, Arc::new(place));
     }
 
-    /// Tells whether a change can be added whose parents are all here. Our writers build on all they hold, number
-    /// their changes without a gap and their operations from one above the highest; so nothing else is taken, and no
-    /// peer can bring the numbers near where they overflow.
+    /// Checks that a change whose parents are all present can be added.
+    ///
+    /// Skein's writers depend on everything they hold, number their changes without gaps, and number their operations
+    /// from one above the highest so far. Anything else is rejected, so a peer cannot push the counters toward
+    /// overflow.
     ///
     /// # Errors
-    /// [`Misfit`].
+    /// [`LineageError`] if the change breaks one of these rules.
     pub fn check(&self, change: &Change) -> Result<(), Misfit> {
         let parents: Vec<Hash> = change.deps().iter().map(|parent| parent.0).collect();
         if parents.iter().collect::<BTreeSet<_>>().len() != parents.len() {
             return Err(Misfit::Wrong("a parent is named twice"));
         }
-        // A parent's last operation is above all of its own parents'.
+        // A parent's last operation number is higher than those of all its ancestors.
         let mut last = 0;
         for parent in &parents {
             let place = self.places.get(parent).ok_or(Misfit::Wrong("a parent is missing"))?;
@@ -84,7 +86,7 @@ impl Lineage {
         }
         let former = change.seq().saturating_sub(1);
         if former != self.last_of(change.actor_id(), parents, former) {
-            return Err(Misfit::Wrong("it does not build on its author's former change"));
+            return Err(Misfit::Wrong("it does not build on its author's previous change"));
         }
         match self.by_number.get(&(change.actor_id().clone(), change.seq())) {
             Some(other) if *other != change.hash().0 => Err(Misfit::Twice(*other)),
@@ -92,8 +94,8 @@ impl Lineage {
         }
     }
 
-    /// Returns the highest number of an actor's changes among `from` and what these build on, 0 without any. Looks no
-    /// further than the first that is `expected`.
+    /// Returns the highest sequence number of `actor` among `from` and their ancestors, or 0 if there is none. Stops at
+    /// the first number that reaches `expected`.
     fn last_of(&self, actor: &ActorId, from: Vec<Hash>, expected: u64) -> u64 {
         let mut seen: BTreeSet<Hash> = from.iter().copied().collect();
         let mut queue = VecDeque::from(from);
@@ -110,7 +112,7 @@ impl Lineage {
         last
     }
 
-    /// Returns a change and all that build on it.
+    /// Returns a change and all of its descendants.
     pub fn descendants(&self, hash: Hash) -> BTreeSet<Hash> {
         let mut found = BTreeSet::from([hash]);
         loop {

@@ -1,8 +1,8 @@
-//! An object's intent as a document of leaves.
+//! A loaded Automerge document that holds an object's intent as leaves.
 //!
-//! Always an actor of our own before a write, never a random one; no time in changes; only uncompressed change
-//! chunks go in and out, never documents or sync messages. A live document costs some 20 KB, so documents are held
-//! as their change chunks and brought to life (and then kept for a while, by `cache`) only to be changed or merged.
+//! Writes always use a derived actor, never a random one, and changes carry no timestamp. Only uncompressed change
+//! chunks are read and written, never saved documents or sync messages. A loaded document takes about 20 KB, so the
+//! store keeps only the chunks and loads a document when it is changed or merged. `cache` then keeps it for a while.
 
 use std::collections::BTreeSet;
 
@@ -15,31 +15,31 @@ use super::leaves::{self, Delta, Leaf, Leaves};
 use super::lineage::{Lineage, Misfit};
 use super::scan::Scanned;
 
-/// The most leaves of an object that a user writes, and what a document has at most once those of several authors are
-/// merged, in leaves and in bytes.
+/// Maximum number of leaves in an object written by a user. The next two constants limit the leaves and bytes of a
+/// document after merging several authors' changes.
 pub const MAX_LEAVES: usize = 10_000;
 const MAX_MERGED_LEAVES: usize = 3 * MAX_LEAVES;
 const MAX_MERGED_BYTES: usize = 8 << 20;
-/// A document of more bytes or changes than this is not saved and loaded for every change that is merged.
+/// Documents with more bytes or changes than this skip the save-and-load check after each merge.
 const RELOADED_BYTES: usize = 4 << 20;
 const RELOADED_CHANGES: usize = 2_048;
 
-/// A change of our own.
+/// A change written by this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Written {
-    /// Its bytes.
+    /// The encoded change.
     pub chunk: Vec<u8>,
-    /// Its hash.
+    /// The change's hash.
     pub hash: Hash,
 }
 
-/// A document brought to life.
+/// A loaded document.
 #[derive(Clone, Debug)]
 pub struct Document {
     pub(super) doc: Automerge,
     leaves: Leaves,
     lineage: Lineage,
-    /// Of all changes together.
+    /// The total size of all changes, in bytes.
     pub(super) bytes: usize,
     changes: usize,
 }
@@ -51,23 +51,24 @@ impl Default for Document {
 }
 
 impl Document {
-    /// Makes a document of its changes, in any order. Those that do not apply, or whose parents are not among them,
-    /// are left out: ask [`Document::has`].
+    /// Loads a document from its changes, given in any order. Changes that do not apply or whose parents are missing
+    /// are skipped; check with [`Document::has`].
     pub fn of(chunks: &[Chunk]) -> Self {
         let mut document = Self::default();
         if document.take(chunks.iter().cloned()).is_ok() {
             return document;
         }
-        // Not all at once: then as many as go one by one.
+        // The batch failed. Apply the changes one at a time and skip those that fail.
         let one_more = |document: Self, chunk: &Chunk| document.merged(chunk.clone()).unwrap_or(document);
         chunks.iter().fold(Self::default(), one_more)
     }
 
-    /// Applies a peer's change to a copy, which must survive being saved and loaded. The document itself stays as
-    /// it is, whatever is in the change.
+    /// Returns a copy of the document with a peer's change applied. The copy must survive a save and load. `self` is
+    /// never modified, whatever the change contains.
     ///
     /// # Errors
-    /// [`DocumentError::Refused`] if it does not apply, [`DocumentError::Twice`] if another one stands in its place.
+    /// [`DocumentError::Refused`] if the change does not apply, or [`DocumentError::Equivocation`] if another change
+    /// has the same actor and sequence number.
     pub fn merged(&self, chunk: Chunk) -> Result<Self, DocumentError> {
         let refused = |reason: &str| DocumentError::Refused(reason.to_owned());
         self.lineage.check(&chunk.change).map_err(|misfit| match misfit {
@@ -92,7 +93,7 @@ impl Document {
         }
     }
 
-    /// Checks that a change replaces only what stood under the same key in what it builds on.
+    /// Checks that a change overwrites only values that existed under the same key at its parents.
     fn check_preds(&self, change: &Change) -> Result<(), DocumentError> {
         let Scanned { actors, ops } = scanned(change.raw_bytes())?;
         let (heads, doc) = (change.deps(), &self.doc);
@@ -106,7 +107,7 @@ impl Document {
                     .any(|(_, id)| matches!(id, ObjId::Id(n, a, _) if n == number && a.to_bytes() == actors[*actor]))
             };
             if !op.preds.iter().all(stood) {
-                return Err(DocumentError::Refused("it replaces what is not there".into()));
+                return Err(DocumentError::Refused("it overwrites a value that does not exist".into()));
             }
         }
         Ok(())
@@ -127,7 +128,7 @@ impl Document {
         self.bytes += changes.iter().map(|change| change.raw_bytes().len()).sum::<usize>();
     }
 
-    /// Returns a change and all that build on it.
+    /// Returns a change and all of its descendants.
     pub fn descendants(&self, hash: Hash) -> BTreeSet<Hash> {
         self.lineage.descendants(hash)
     }
@@ -137,18 +138,19 @@ impl Document {
         &self.leaves
     }
 
-    /// Returns the leaves as they were with these changes and all that they build on.
+    /// Returns the leaves as of `heads`.
     pub fn leaves_at(&self, heads: &[Hash]) -> Leaves {
         let heads: Vec<ChangeHash> = heads.iter().map(|hash| ChangeHash(*hash)).collect();
         if heads.is_empty() { Leaves::new() } else { leaves_in(self.doc.map_range_at(ROOT, .., &heads)) }
     }
 
-    /// Tells whether a change is in the document.
+    /// Returns whether the document contains a change.
     pub fn has(&self, hash: Hash) -> bool {
         self.doc.get_change_meta_by_hash(&ChangeHash(hash)).is_some()
     }
 
-    /// Returns how many of the first of `delta` one change may write, at least one: peers take none that is dear.
+    /// Returns how many leading entries of `delta` fit into one change without exceeding the cost that peers accept.
+    /// The result is at least one.
     pub fn affordable(&self, delta: &Delta) -> usize {
         let mut cost = 0;
         let within = |(path, _): &&(String, Option<Leaf>)| {
@@ -159,7 +161,7 @@ impl Document {
         delta.iter().take_while(within).count().max(1)
     }
 
-    /// Makes one change of our own. `None` if there is nothing to change.
+    /// Writes `delta` as one local change. Returns `None` if `delta` is empty.
     pub fn write(&mut self, actor: &Actor, delta: Delta) -> Option<Written> {
         if delta.is_empty() {
             return None;
@@ -168,8 +170,8 @@ impl Document {
         let mut tx = self.doc.transaction();
         for (path, leaf) in &delta {
             match leaf {
-                Some(leaf) => tx.put(ROOT, path.as_str(), scalar(leaf)).expect("the root takes any scalar"),
-                None => tx.delete(ROOT, path.as_str()).expect("a leaf that is there can be deleted"),
+                Some(leaf) => tx.put(ROOT, path.as_str(), scalar(leaf)).expect("the root map accepts any scalar"),
+                None => tx.delete(ROOT, path.as_str()).expect("an existing leaf can be deleted"),
             }
         }
         tx.commit();
@@ -177,13 +179,13 @@ impl Document {
         Some(self.last_written())
     }
 
-    /// Makes exactly one change of `delta`, if need be one that changes nothing.
+    /// Writes exactly one change for `delta`, which is empty if nothing differs.
     pub fn write_once(&mut self, actor: &Actor, mut delta: Delta) -> Written {
         delta.retain(|(path, leaf)| self.leaves.get(path) != leaf.as_ref());
         self.write(actor, delta).unwrap_or_else(|| self.write_nothing(actor))
     }
 
-    /// Makes a change that says only that something is there.
+    /// Writes a change without operations.
     pub fn write_nothing(&mut self, actor: &Actor) -> Written {
         self.doc.set_actor(actor.0.clone());
         self.doc.empty_commit(CommitOptions::default());
@@ -191,7 +193,7 @@ impl Document {
     }
 
     fn last_written(&mut self) -> Written {
-        let change = self.doc.get_last_local_change().expect("a change was just made");
+        let change = self.doc.get_last_local_change().expect("a change was just committed");
         self.count(std::slice::from_ref(&change));
         Written { chunk: change.raw_bytes().to_vec(), hash: change.hash().0 }
     }
@@ -213,7 +215,7 @@ fn leaves_of(doc: &Automerge) -> Leaves {
     leaves_in(doc.map_range(ROOT, ..))
 }
 
-/// Reads the leaves of a moment.
+/// Collects the leaves from a range over the document's root map.
 pub(super) fn leaves_in(items: automerge::iter::MapRange<'_>) -> Leaves {
     let leaf = |item: automerge::iter::MapRangeItem<'_>| {
         Some((item.key.into_owned(), leaf_of(item.value.into_value().into_scalar().ok()?)?))
@@ -221,7 +223,7 @@ pub(super) fn leaves_in(items: automerge::iter::MapRange<'_>) -> Leaves {
     items.filter_map(leaf).collect()
 }
 
-/// Reads a leaf of a live document, as [`leaf_in`] does from a change.
+/// Converts a scalar of a loaded document to a leaf, as `chunk::leaf_in` does for an encoded change.
 pub(super) fn leaf_of(value: ScalarValue) -> Option<Leaf> {
     Some(match value {
         ScalarValue::Null => Leaf::Null,
@@ -305,7 +307,7 @@ mod tests {
         assert_eq!(alive.leaves().len(), 13);
         assert_eq!(chunk.sole_leaves().as_ref(), Some(alive.leaves()));
         let next = Chunk::read(&document.write(&actor(1), put("/x", "1")).unwrap().chunk).unwrap();
-        assert_eq!(next.sole_leaves(), None, "it builds on another");
+        assert_eq!(next.sole_leaves(), None, "the change has a parent");
         let nothing = Chunk::read(&Document::default().write_nothing(&actor(1)).chunk).unwrap();
         assert_eq!(nothing.sole_leaves(), Some(Leaves::new()));
     }

@@ -1,12 +1,12 @@
-//! Names of leaves: where in an object a scalar is, as one string.
+//! Leaf paths: the location of a scalar in an object, encoded as one string.
 //!
-//! A path is a row of segments: `/` and the key of a map, or `#` and the identity of a keyed list's element, which
-//! is its key fields' values as JSON, joined by commas. A `#` with nothing behind it names the list's order. `~`,
-//! `/` and `#` within a segment are written `~0`, `~1` and `~2`.
+//! A path is a sequence of segments. A segment is either `/` followed by a map key, or `#` followed by the id of a
+//! keyed list element. That id is the JSON values of the element's key fields, joined by commas. A bare `#` denotes the
+//! list's order. Within a segment, `~`, `/` and `#` are escaped as `~0`, `~1` and `~2`.
 
 use super::leaves::MAX_DEPTH;
 
-/// One step into an object.
+/// One segment of a leaf path.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Segment {
     /// A map's key.
@@ -38,7 +38,7 @@ fn push_escaped(path: &mut String, text: &str) {
     }
 }
 
-/// Reads a path. `None` if it is no path or deeper than any object may be, which only a peer's can be.
+/// Parses a path. Returns `None` if it is malformed or exceeds the maximum depth, which only a peer's path can.
 pub fn parse(path: &str) -> Option<Vec<Segment>> {
     let mut segments = Vec::new();
     let mut rest = path;

@@ -1,77 +1,75 @@
-//! Looks at a change chunk before Automerge does.
+//! Validates a change chunk before Automerge parses it.
 //!
-//! A chunk's columns are run-length coded: 69 valid bytes can say "two thousand million times the same" and take
-//! seconds and gigabytes. And Automerge takes changes that make a document which cannot be loaded again. So this
-//! reads the whole chunk by itself, never unfolding more than a bound, and takes only what a writer of ours can make:
-//! scalars put to or deleted from keys of the root. The format:
-//! <https://automerge.org/automerge-binary-format-spec/>.
+//! A chunk's columns are run-length encoded, so 69 valid bytes can expand to two billion rows and cost seconds and
+//! gigabytes. Automerge also accepts changes that produce a document it cannot load again. This module therefore parses
+//! the whole chunk itself, with bounded expansion, and accepts only what Skein writes: puts and deletes of scalars in
+//! the root map. The format is specified at <https://automerge.org/automerge-binary-format-spec/>.
 
 use std::collections::BTreeSet;
 
 use super::leb::{Reader, deltas, falses, numbers, texts};
 
-/// The most operations of one change, and the most predecessors they have together, wherever it comes from.
+/// Maximum number of operations in a change, and of their predecessors in total. Applies to local changes too.
 pub const MAX_ROWS: usize = 1 << 18;
-/// The most changes that one change builds on directly.
+/// Maximum number of direct dependencies of a change.
 pub const MAX_PARENTS: usize = 256;
-/// The most actors that one change names besides its own.
+/// Maximum number of actors that a change references besides its own.
 pub const MAX_ACTORS: usize = 256;
-/// The most bytes of an actor's name, of a change's message and of a key each.
+/// Maximum length of an actor id, a change message or a key, in bytes.
 const MAX_NAME: usize = 4 << 10;
-/// The highest number of a change or an operation: far above what counting reaches, far below where it overflows.
+/// Maximum sequence or operation number: far above any real count, and far below overflow.
 const MAX_NUMBER: u64 = 1 << 31;
 
 const MAGIC: [u8; 4] = [0x85, 0x6f, 0x4a, 0x83];
 const CHANGE: u8 = 1;
 
-/// Why a chunk is refused.
+/// The reason a chunk was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
-    /// It is no change chunk.
+    /// The bytes are not an uncompressed change chunk.
     #[error("not an uncompressed change chunk")]
     NotAChange,
-    /// It ends too early, or its lengths do not add up.
+    /// The chunk is truncated or its lengths are inconsistent.
     #[error("malformed change chunk")]
     Malformed,
-    /// It is in order, and says what no document here holds.
-    #[error("change chunk with {0}, which no document here has")]
+    /// The chunk is well-formed but uses a feature that Skein never writes.
+    #[error("unsupported change chunk with {0}")]
     NotOurs(&'static str),
-    /// Its columns unfold to too much.
-    #[error("change unfolds to more than {most} rows")]
+    /// A column expands to too many rows.
+    #[error("change expands to more than {most} rows")]
     TooMuch {
-        /// How many would do.
+        /// The row limit.
         most: usize,
     },
-    /// It names too many, or too long ones.
+    /// A list or string in the chunk exceeds its limit.
     #[error("change chunk with too many or too long {0}")]
     TooLong(&'static str),
 }
 
-/// What a chunk says.
+/// The parsed contents of a chunk.
 #[derive(Debug, Default)]
 pub struct Scanned<'a> {
-    /// Who writes: first the author, then those whose operations are replaced.
+    /// The actors: the author first, then those whose operations are overwritten.
     pub actors: Vec<&'a [u8]>,
-    /// Its operations, in order.
+    /// The operations, in order.
     pub ops: Vec<Op<'a>>,
 }
 
-/// A value that is written: its type, and its bytes.
+/// A written value: its type code and its bytes.
 pub type Put<'a> = (u64, &'a [u8]);
 
 /// One operation.
 #[derive(Debug)]
 pub struct Op<'a> {
-    /// The key of the root that it puts or deletes.
+    /// The key in the root map that is put or deleted.
     pub key: &'a str,
-    /// The scalar that it puts: its type, as the format numbers it, and its bytes; `None` if it
-    /// deletes.
+    /// The scalar that is put, or `None` for a delete.
     pub put: Option<Put<'a>>,
-    /// The operations that it replaces: number, and place of the actor in [`Scanned::actors`].
+    /// The overwritten operations, each as its counter and an index into [`Scanned::actors`].
     pub preds: Vec<(u64, usize)>,
 }
 
-/// The columns of a chunk, each as it is; an absent one is empty.
+/// The raw columns of a chunk. An absent column is empty.
 #[derive(Default)]
 struct Columns<'a> {
     key: &'a [u8],
@@ -84,10 +82,10 @@ struct Columns<'a> {
     pred_number: &'a [u8],
 }
 
-/// Reads one uncompressed change chunk.
+/// Parses one uncompressed change chunk.
 ///
 /// # Errors
-/// [`Refused`] says what is wrong.
+/// [`ScanError`] if the chunk is malformed, unsupported or too large.
 pub fn scan(bytes: &[u8]) -> Result<Scanned<'_>, Refused> {
     if bytes.len() < 9 || bytes[..4] != MAGIC || bytes[8] != CHANGE {
         return Err(Refused::NotAChange);
@@ -174,7 +172,7 @@ impl<'a> Columns<'a> {
         Ok(keys.into_iter().zip(values).zip(preds).map(|((key, put), preds)| Op { key, put, preds }).collect())
     }
 
-    /// Reads one value for each key, of a type that leaves have.
+    /// Reads one value per key and checks that its type is valid for a leaf.
     fn values(&self, rows: usize) -> Result<Vec<Option<Put<'a>>>, Refused> {
         const PUT: u64 = 1;
         const DELETE: u64 = 3;
@@ -234,7 +232,7 @@ fn check_value(kind: u64, value: &[u8]) -> Result<(), Refused> {
 mod tests {
     use super::*;
 
-    /// A chunk with these columns: no parents, actor 01, seq 1, operation 1, time 0, no message, no other actors.
+    /// Builds a chunk with these columns: no parents, actor 01, seq 1, start op 1, time 0, no message, no other actors.
     fn chunk(columns: &[(u8, &[u8])]) -> Vec<u8> {
         let mut body = vec![0, 1, 1, 1, 1, 0, 0, 0, u8::try_from(columns.len()).unwrap()];
         columns.iter().for_each(|(spec, column)| body.extend([*spec, u8::try_from(column.len()).unwrap()]));
@@ -267,11 +265,11 @@ mod tests {
         assert_eq!(columns(0, 0), Some(Refused::NotOurs("an action")), "a map");
         assert_eq!(columns(5, 0), Some(Refused::NotOurs("an action")), "an increment");
         assert_eq!(columns(1, 8), Some(Refused::NotOurs("a value")), "a counter");
-        assert_eq!(columns(1, 0x16), Some(Refused::Malformed), "a text that is not there");
-        assert_eq!(refusal(&[(0x01, &[1, 0])]), Some(Refused::NotOurs("a column")), "in an object of its own");
+        assert_eq!(columns(1, 0x16), Some(Refused::Malformed), "missing string bytes");
+        assert_eq!(refusal(&[(0x01, &[1, 0])]), Some(Refused::NotOurs("a column")), "a nested object");
         assert_eq!(refusal(&[(0x15 | 8, &[])]), Some(Refused::NotAChange), "compressed");
         assert_eq!(refusal(&[(0x15, &[2, 1, b'a'])]), Some(Refused::NotOurs("a key twice")));
         assert_eq!(refusal(&[(0x34, &[1]), (0x15, &[])]), Some(Refused::Malformed), "columns out of order");
-        assert_eq!(refusal(&[]), None, "a change that says nothing");
+        assert_eq!(refusal(&[]), None, "an empty change");
     }
 }

@@ -1,4 +1,4 @@
-//! Makes an object's document of its records, whatever their epochs.
+//! Builds an object's document from its records, which may belong to different epochs.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,28 +11,28 @@ use crate::store::parts::{Birth, Kept, spec_changes};
 use super::decision::{Epoch, Judged};
 use super::images::{Found, Images, NoImage};
 
-/// An object's history, made of its records.
+/// An object's history, assembled from its records.
 #[derive(Debug)]
 pub struct Assembled {
-    /// The epoch that stands.
+    /// The winning epoch.
     pub epoch: Option<Arc<Epoch>>,
-    /// How the object came to be, as far as the epoch and its changes say.
+    /// The object's creation metadata, if the epoch or a change carries it.
     pub birth: Option<Birth>,
     /// The document.
     pub document: Document,
-    /// The leaves of one that has but one change, which is most of them: it is not brought to life.
+    /// The leaves of a document with a single change. This is the common case, and `document` is not loaded for it.
     pub sole: Option<Leaves>,
-    /// What is in it.
+    /// The changes in the document.
     pub changes: Vec<Kept>,
-    /// What of the former epoch is kept.
+    /// The retained records of the previous epoch.
     pub former: Vec<Arc<[u8]>>,
-    /// How many changes touched the spec.
+    /// The number of changes that touched the spec.
     pub spec_changes: u64,
-    /// What has no place, by its number in what was given.
+    /// The changes that could not be placed, by index in the input.
     pub left: Vec<(usize, NoImage)>,
 }
 
-/// Makes the document of `found`, in any order, in the highest of `epochs`.
+/// Builds the document from the changes in `found`, given in any order, in the highest of `epochs`.
 pub fn assemble(uid: Uid, epochs: Vec<Epoch>, found: &[Found]) -> Assembled {
     let misnamed = misnamed(uid, &epochs, found);
     let stands = |epoch: &Epoch| !misnamed.contains(&epoch.name.hash);
@@ -70,7 +70,7 @@ pub fn assemble(uid: Uid, epochs: Vec<Epoch>, found: &[Found]) -> Assembled {
     out
 }
 
-/// Lists what gives the object another name than it has: changes, and epochs by what they begin with.
+/// Lists the changes and epochs (by base change hash) that give the object a different name than the winning one.
 fn misnamed(uid: Uid, epochs: &[Epoch], found: &[Found]) -> BTreeSet<Hash> {
     let births = |first: bool| {
         let of_found = found.iter().filter(move |found| found.base.is_none() == first);
@@ -85,7 +85,8 @@ fn misnamed(uid: Uid, epochs: &[Epoch], found: &[Found]) -> BTreeSet<Hash> {
 }
 
 impl Assembled {
-    /// Leaves out what the birth change has in it; of that it keeps what the epoch before had not.
+    /// Removes from `todo` the changes that the base change covers. Those that the previous epoch did not cover are
+    /// retained in `former`.
     fn put_aside(&mut self, epoch: &Epoch, before: Option<&Epoch>, found: &[Found], todo: &mut Vec<usize>) {
         todo.retain(|at| {
             let change = &found[*at];
@@ -106,7 +107,7 @@ impl Assembled {
         });
     }
 
-    /// Makes images of changes of other epochs, as long as one more has one.
+    /// Computes images for changes from other epochs, repeating until no more can be placed.
     fn take_over(
         &mut self,
         uid: Uid,
@@ -144,7 +145,7 @@ impl Assembled {
         }
     }
 
-    /// Makes the document of late changes and the epoch's own, those that have a place.
+    /// Builds the document from the images and the epoch's own changes, skipping those that cannot be placed.
     fn fill(&mut self, late: &[(usize, Chunk)], found: &[Found], own: &[usize], misnamed: BTreeSet<Hash>) {
         let begins: Vec<Chunk> = self.epoch.iter().flat_map(|epoch| epoch.chunks()).collect();
         let fixed = begins.iter().chain(late.iter().map(|(_, image)| image)).map(|chunk| (chunk, evict::FIXED));
@@ -159,7 +160,7 @@ impl Assembled {
         for (at, image) in late.iter().map(|(at, image)| (at, Some(image))).chain(own.iter().map(|at| (at, None))) {
             let hash = image.map_or_else(|| found[*at].chunk.hash(), Chunk::hash);
             if gone.contains(&hash) {
-                // The log may still hold what gave way.
+                // The WAL may still contain evicted changes.
             } else if self.document.has(hash) {
                 self.keep(&found[*at], image);
             } else {

@@ -1,4 +1,4 @@
-//! How an epoch begins: computed from what is held, the same bytes on every node that holds the same.
+//! Computes an epoch's base change. Nodes that hold the same changes compute the same bytes.
 
 use std::collections::BTreeSet;
 
@@ -8,22 +8,24 @@ use crate::store::parts::{Kept, spec_changes};
 
 use super::decision::{Epoch, Serial};
 
-/// The most bytes of a birth change: a record has at most 4 MiB, and says more than that.
+/// Maximum size of a base change, in bytes. A record is limited to 4 MiB and has other fields too.
 const MOST_BYTES: usize = 3 << 20;
 
-/// How an epoch begins.
+/// The starting state of an epoch.
 pub(super) struct Begun {
-    /// The change at which the former document is cut, by one of its records.
+    /// The change at which the previous document was compacted, identified by one of its records.
     pub heads: Vec<Serial>,
-    /// How many changes touched the spec.
+    /// The number of changes that touched the spec.
     pub generation: u64,
-    /// The birth change.
+    /// The encoded base change.
     pub chunk: Vec<u8>,
 }
 
-/// Computes how an epoch begins in which `decided` counts, on top of `former`. `None` if something in it has no place,
-/// if it is too large, or if it is forked: an epoch begins with what one author saw and found valid, leaf by leaf, so
-/// that builds with other schemas come to the same.
+/// Computes the base of an epoch that covers the `decided` changes on top of `former`.
+///
+/// Returns `None` if a change does not apply, the result is too large, or the history is forked. An epoch must start
+/// from exactly the leaves that one author saw and validated, so that builds with different schemas get the same
+/// result.
 pub(in crate::store) fn begin(uid: Uid, number: u64, former: Option<&Epoch>, decided: &[Kept]) -> Option<Begun> {
     let mut chunks: Vec<Chunk> = former.iter().flat_map(|former| former.chunks()).collect();
     let mut seen = BTreeSet::new();
@@ -48,7 +50,7 @@ pub(in crate::store) fn begin(uid: Uid, number: u64, former: Option<&Epoch>, dec
     taken.then_some(Begun { heads, generation, chunk })
 }
 
-/// Returns what nothing builds on among changes of an epoch; `None` if one of them cannot be read.
+/// Returns the heads among an epoch's changes, or `None` if a change cannot be parsed.
 fn tips(epoch: Option<&Epoch>, changes: &[Kept]) -> Option<BTreeSet<Hash>> {
     let mut tips: BTreeSet<Hash> = epoch.iter().map(|epoch| epoch.mark.hash()).collect();
     tips.extend(changes.iter().map(|kept| kept.hash));
@@ -60,7 +62,7 @@ fn tips(epoch: Option<&Epoch>, changes: &[Kept]) -> Option<BTreeSet<Hash>> {
     Some(tips)
 }
 
-/// Returns up to where changes can be cut: the last at which one builds on all others.
+/// Returns the length of the longest prefix of `changes` that has a single head and can therefore be compacted.
 pub(in crate::store) fn joined(epoch: Option<&Epoch>, changes: &[Kept]) -> usize {
     let mut tips: BTreeSet<Hash> = epoch.iter().map(|epoch| epoch.mark.hash()).collect();
     let mut joined = 0;

@@ -1,4 +1,4 @@
-//! Which histories are long enough to begin anew, and the decision to do so.
+//! Selects the histories that are due for compaction and writes their epoch decisions.
 
 use crate::ids::Uid;
 use crate::store::parts::{Kept, Object};
@@ -10,31 +10,31 @@ use crate::time::Now;
 use super::begin::{begin, joined};
 use super::decision::{Clock, Decision, Epoch, MOST_EPOCHS, MOST_RUNS};
 
-/// A history of more changes is cut.
+/// A history with more changes than this is compacted.
 pub const MOST_CHANGES: usize = 256;
-/// So is one that takes this many times what its object takes afresh ...
+/// A history is also compacted when it is this many times larger than a fresh copy of its object.
 const TIMES_FRESH: usize = 4;
-/// ... and more bytes than this, so that small objects are not cut all the time.
+/// Minimum history size for size-based compaction, in bytes, so that small objects are not compacted constantly.
 const LEAST_BYTES: usize = 8 << 10;
-/// What is kept of the former epoch counts too where all together has more bytes than this: writes of a large object would stay in
-/// memory until somebody writes it again.
+/// Above this total size in bytes, the retained records of the previous epoch count too. Otherwise old versions of a
+/// large object would stay in memory until its next write.
 const LEAST_FORMER_BYTES: usize = 1 << 20;
-/// What a change's record takes beside what is asked of the object: signature, envelope, columns.
+/// Approximate overhead of a change record for its signature, envelope and columns, in bytes.
 const OVERHEAD: usize = 512;
 
-/// How an object's history stands.
+/// An object whose history should be compacted, and the state of that history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Overgrown {
     /// The object.
     pub uid: Uid,
-    /// The number of its epoch.
+    /// The object's current epoch number.
     pub epoch: u64,
-    /// How many changes it has in it.
+    /// The number of changes in that epoch.
     pub changes: usize,
 }
 
 impl Overgrown {
-    /// Notes how the history of an object stands that is there and shown.
+    /// Captures the state of an object's history. Returns `None` if the object is deleted or not yet published.
     pub(in crate::store) fn of(uid: Uid, object: &Object) -> Option<Self> {
         let stands = !object.working.gone && object.shown.is_some();
         stands.then(|| Self { uid, epoch: number(object), changes: object.changes.len() })
@@ -42,23 +42,23 @@ impl Overgrown {
 }
 
 impl Store {
-    /// Lists objects whose history should be cut, up to `most`.
+    /// Lists up to `max` objects whose history should be compacted.
     pub fn overgrown(&self, most: usize) -> Vec<Overgrown> {
         let long = self.objects.iter().filter(|(_, object)| is_overgrown(object));
         long.filter_map(|(uid, object)| Overgrown::of(*uid, object)).take(most).collect()
     }
 
-    /// Lists objects about which a wrong decision came in: every node that noticed may cut their history, for those
-    /// that could not notice.
+    /// Lists the objects for which an invalid decision was received. Any node that detected one may compact the
+    /// history, which corrects the nodes that could not detect it.
     pub fn misled(&self) -> Vec<Overgrown> {
         self.epochs.misled().filter_map(|uid| Overgrown::of(uid, self.objects.get(&uid)?)).collect()
     }
 
-    /// Decides to cut an object's history as it was when [`Store::overgrown`] said so. Returns whether it was cut: not
-    /// if another epoch has begun since, or as long as it is forked.
+    /// Compacts an object's history up to the state returned by [`Store::compaction_candidates`]. Returns `false` if it
+    /// cannot, for example because another epoch has started since or the history is forked.
     ///
-    /// The caller sees to it that the members that are there hold what counts. Only an elected leader should decide;
-    /// that two do is no harm.
+    /// The caller must ensure that the reachable members hold the covered changes. Only an elected leader should call
+    /// this, but concurrent decisions are safe.
     pub fn cut(&mut self, now: Now, at: Overgrown) -> bool {
         self.advance(now);
         let Some(object) = self.objects.get(&at.uid).filter(|object| !object.working.gone) else {
@@ -72,7 +72,7 @@ impl Store {
         }
         let count = joined(object.epoch.as_deref(), &object.changes[..at.changes]);
         if 2 * count < at.changes && refused == 0 {
-            // Sides that did not know of each other: whoever writes next joins them.
+            // The history has concurrent branches. The next write joins them.
             return false;
         }
         let decided: &[Kept] = &object.changes[..count];
@@ -90,7 +90,7 @@ impl Store {
         let decision =
             Decision { number: next, former, heads: begun.heads, clock, generation: begun.generation, chunk: 0..0 };
         let raw = self.scribe.write(Draft::Epoch(at.uid, &birth, &decision, &begun.chunk));
-        let record = Record::read(raw.clone()).expect("a record that was just written can be read");
+        let record = Record::read(raw.clone()).expect("a freshly written record parses");
         let Some((uid, Ok(epoch))) = Epoch::of(&record) else { return false };
         self.epochs.put_right(uid);
         self.announce(raw);
@@ -98,7 +98,7 @@ impl Store {
         true
     }
 
-    /// Lets go of former documents whose horizon has passed.
+    /// Drops the retained records of previous epochs once the GC watermark has moved far enough past them.
     pub fn forget_former_documents(&mut self) {
         let horizon = self.horizon();
         for object in self.objects.values_mut().filter(|object| !object.former.is_empty()) {
@@ -124,7 +124,8 @@ fn is_overgrown(object: &Object) -> bool {
     let most = TIMES_FRESH * (object.working.intent.len() + OVERHEAD);
     let size = |kept: &Kept| kept.record.len() + kept.image.as_ref().map_or(0, |image| image.chunk.len());
     let bytes: usize = object.changes.iter().map(size).sum();
-    // Every cut leaves the decision before it. Many short leaves under long paths make that far larger than the object's JSON.
+    // Each compaction retains the previous decision, which is far larger than the JSON if many short leaves have long
+    // paths.
     let left = object.epoch.as_ref().map_or(0, |epoch| 2 * epoch.record.len());
     let former: usize = object.former.iter().map(|record| record.len()).sum();
     bytes > LEAST_BYTES.max(most) || bytes + former > LEAST_FORMER_BYTES.max(most).max(left)

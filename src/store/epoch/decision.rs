@@ -1,12 +1,11 @@
-//! Epochs: an object's history begins anew, so that it does not grow for ever.
+//! Epoch decisions: the records that compact an object's history.
 //!
-//! A decision to begin the next epoch says up to where the former history counts and carries the *birth change*, one
-//! change that makes the document as it was there. What it counts is told by a [`Clock`]: of each run of a node, the
-//! number of its last record. A node's own changes of an object build on each other, so that is exact however many
-//! there were, and the history itself need not be kept to know what is in it. A change that is not counted is *late*
-//! (`images` says how it is taken over).
+//! A decision states how much of the previous history is covered, and carries the *base change*, a single change that
+//! recreates the document at that point. Coverage is a [`VectorClock`] with the last covered sequence number of each
+//! run of each node. A node's changes to an object depend on each other in order, so the clock is exact for any number
+//! of changes, and the history itself is not needed to test coverage. An uncovered change is *late*; see `images`.
 //!
-//! The highest name wins everywhere. Clocks only grow along a line of epochs.
+//! The epoch with the highest name wins on every node. Clocks only grow from one epoch to the next.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -18,60 +17,60 @@ use crate::store::parts::Birth;
 use crate::store::record::{Body, Record};
 use crate::store::tombstones::KEPT;
 
-/// The highest number of an epoch. What is above was made to be the last word, so it is no decision.
+/// Maximum epoch number. A higher one can only be an attempt to outrank all future decisions, and is rejected.
 pub const MOST_EPOCHS: u64 = 1 << 40;
-/// The most runs that a clock names, and the most nodes of which it has forgotten some.
+/// Maximum number of entries in each of a clock's two maps, `runs` and `ended`.
 pub const MOST_RUNS: usize = 4_096;
 
-/// Which record: a number within a node's run.
+/// Identifies a record by its author, the author's run, and its sequence number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Serial {
-    /// The node.
+    /// The node that wrote the record.
     pub author: NodeId,
-    /// Its run.
+    /// The node's run.
     pub incarnation: u64,
-    /// The number.
+    /// The sequence number within the run.
     pub seq: u64,
 }
 
 impl Serial {
-    /// Returns that of a record.
+    /// Returns the serial of `record`.
     pub fn of(record: &Record) -> Self {
         Self { author: record.author, incarnation: record.incarnation, seq: record.seq }
     }
 }
 
-/// An epoch's name. The first epoch of an object, in which it was made, has none.
+/// Identifies an epoch. An object's first epoch, in which it was created, has no name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Name {
-    /// From 2.
+    /// The epoch number, starting at 2.
     pub number: u64,
-    /// The hash of the birth change, which follows from object, number, decided heads and content.
+    /// The hash of the base change, which depends on the object, the number, the heads and the contents.
     pub hash: Hash,
 }
 
-/// How a change stands to an epoch.
+/// The relation of a change to an epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Judged {
-    /// The birth change has it in it.
+    /// The base change includes the change.
     Decided,
-    /// It has not.
+    /// The base change does not include the change.
     Late,
-    /// Nobody knows any more.
+    /// The change's run has been pruned from the clock, so its coverage is unknown.
     TooLate,
 }
 
-/// Up to where records count: an exact summary of a history.
+/// A vector clock that exactly summarizes the records in a history.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Clock {
-    /// Of each run the last number, and the horizon when it was last raised.
+    /// For each run, the last covered sequence number and the GC watermark at the time it was last raised.
     pub runs: BTreeMap<(NodeId, u64), (u64, u64)>,
-    /// Of each node the last run of which nothing is known any more.
+    /// For each node, the latest run that has been pruned from `runs`.
     pub ended: BTreeMap<NodeId, u64>,
 }
 
 impl Clock {
-    /// Tells how a record stands to it.
+    /// Returns whether the clock covers a record.
     pub fn judge(&self, serial: Serial) -> Judged {
         match self.runs.get(&(serial.author, serial.incarnation)) {
             Some((seq, _)) if serial.seq <= *seq => Judged::Decided,
@@ -81,7 +80,7 @@ impl Clock {
         }
     }
 
-    /// Counts a record.
+    /// Advances the clock to cover a record.
     pub fn raise(&mut self, serial: Serial, horizon: u64) {
         let reached = self.runs.entry((serial.author, serial.incarnation)).or_default();
         if serial.seq > reached.0 {
@@ -89,12 +88,12 @@ impl Clock {
         }
     }
 
-    /// Forgets runs that were ended by a later one and not heard of for [`KEPT`] horizons, whose late changes are refused then, so that the clock is bounded
-    /// however often nodes are started.
+    /// Prunes the runs that a later run has superseded and that were last raised more than [`RETAINED_WATERMARKS`]
+    /// watermarks ago. This bounds the clock however often nodes restart. Late changes from a pruned run are rejected.
     pub fn forget(&mut self, horizon: u64) {
         let mut last: BTreeMap<NodeId, u64> = BTreeMap::new();
         for (author, run) in self.runs.keys() {
-            // Keys are in order: the last one stays.
+            // Keys are sorted, so each node's latest run is inserted last.
             last.insert(*author, *run);
         }
         let ended = &mut self.ended;
@@ -109,46 +108,47 @@ impl Clock {
     }
 }
 
-/// What a decision says.
+/// The contents of an epoch decision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Decision {
-    /// The number of the epoch that begins.
+    /// The number of the new epoch.
     pub number: u64,
-    /// The hash that names the epoch that ends, `None` for the first.
+    /// The hash in the previous epoch's name, or `None` if that was the first epoch.
     pub former: Option<Hash>,
-    /// The change at which the former document was cut: exactly one, which builds on all others that count.
+    /// The change at which the previous document was compacted. There is exactly one, and it depends on all other
+    /// covered changes.
     pub heads: Vec<Serial>,
-    /// All that counts.
+    /// The covered changes.
     pub clock: Clock,
-    /// How many changes touched the spec.
+    /// The number of changes that touched the spec.
     pub generation: u64,
-    /// Where in the record the birth change is.
+    /// The byte range of the base change in the record.
     pub chunk: Range<usize>,
 }
 
-/// An epoch, as decided.
+/// A parsed and validated epoch decision.
 #[derive(Clone, Debug)]
 pub struct Epoch {
-    /// Its name.
+    /// The epoch's name.
     pub name: Name,
-    /// How the object came to be.
+    /// The object's creation metadata.
     pub birth: Birth,
-    /// What was decided.
+    /// The decision.
     pub decision: Decision,
-    /// The birth change.
+    /// The base change.
     pub chunk: Chunk,
-    /// A change on top of it that says nothing. Who knows of the epoch builds on this one, late changes build on the
-    /// birth change itself: so the document is forked until somebody has seen them.
+    /// An empty change on top of the base change. Writers that know the epoch depend on this marker, while images of
+    /// late changes depend on the base change. So the document stays forked until a writer has seen the late changes.
     pub mark: Chunk,
     /// The signed record.
     pub record: Arc<[u8]>,
 }
 
 impl Epoch {
-    /// Reads a decision; `None` if the record is none.
+    /// Parses an epoch decision. Returns `None` if the record is of another kind.
     ///
     /// # Errors
-    /// [`DocumentError`] if it cannot be one.
+    /// [`DocumentError`] if the decision is invalid.
     pub fn of(record: &Record) -> Option<(Uid, Result<Self, DocumentError>)> {
         let Body::Epoch { uid, birth, decision } = &record.body else { return None };
         Some((*uid, Self::read(*uid, birth, decision, &record.raw)))
@@ -157,18 +157,18 @@ impl Epoch {
     fn read(uid: Uid, birth: &Birth, decision: &Decision, raw: &Arc<[u8]>) -> Result<Self, DocumentError> {
         let refused = |why: &str| Err(DocumentError::Refused(why.into()));
         if !(2..=MOST_EPOCHS).contains(&decision.number) {
-            return refused("no number of an epoch");
+            return refused("invalid epoch number");
         }
         let chunk = Chunk::of_peer(&raw[decision.chunk.clone()])?;
         if chunk.parents().next().is_some() {
-            return refused("a birth change builds on nothing");
+            return refused("a base change must not have parents");
         }
         let actor = Actor::of_birth(uid, decision.number, &decision.heads);
         if chunk.actor() != actor {
-            return refused("not the actor of a birth change");
+            return refused("wrong actor for a base change");
         }
         if decision.heads.iter().map(|head| decision.clock.judge(*head)).ne([Judged::Decided]) {
-            return refused("not cut at one change that counts");
+            return refused("a decision must have exactly one covered head");
         }
         let name = Name { number: decision.number, hash: chunk.hash() };
         let mark = Document::default().merged(chunk.clone())?.write_nothing(&actor);
@@ -177,23 +177,23 @@ impl Epoch {
         Ok(Self { name, birth, decision, chunk, mark, record })
     }
 
-    /// Tells whether this one stands against `other`: the higher name, and of two decisions of one name the same on
-    /// every node.
+    /// Returns whether this epoch wins over `other`. The higher name wins; for equal names the record bytes break the
+    /// tie.
     pub fn beats(&self, other: &Self) -> bool {
         self.name > other.name || self.name == other.name && self.record < other.record
     }
 
-    /// Returns what its document begins with.
+    /// Returns the changes that the epoch's document starts with: the base change and the marker.
     pub fn chunks(&self) -> [Chunk; 2] {
         [self.chunk.clone(), self.mark.clone()]
     }
 
-    /// Tells whether a change is one that its document begins with.
+    /// Returns whether `hash` is the base change or the marker.
     pub fn begins_with(&self, hash: Hash) -> bool {
         hash == self.name.hash || hash == self.mark.hash()
     }
 
-    /// Tells how a change stands to it.
+    /// Returns whether this epoch covers a change.
     pub fn judge(&self, serial: Serial) -> Judged {
         self.decision.clock.judge(serial)
     }
@@ -230,6 +230,6 @@ mod tests {
         assert_eq!(clock.judge(serial(1, 70, 9)), Judged::Decided);
         clock.forget(10_000);
         assert_eq!(clock.runs.len(), 1);
-        assert_eq!(clock.judge(serial(1, 100, 10)), Judged::Late, "the run goes on");
+        assert_eq!(clock.judge(serial(1, 100, 10)), Judged::Late, "the latest run is still tracked");
     }
 }

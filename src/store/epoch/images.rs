@@ -1,8 +1,8 @@
-//! Late changes: a change of a former epoch becomes exactly one change of the current one, its *image*.
+//! Rebases late changes. A change from an earlier epoch becomes exactly one change in the current epoch, its *image*.
 //!
-//! The image is a function of the signed record, the epoch's decision and birth change, and the images of those it
-//! builds on that do not count yet: never of what else is in the live document. So every node makes the same bytes of
-//! it, in whatever order things come, and only the signed original travels. Its actor writes nothing else.
+//! An image depends only on the signed record, the epoch's decision and base change, and the images of its uncovered
+//! ancestors. It never depends on the rest of the loaded document. So every node computes the same bytes in any
+//! delivery order, and only the signed original is replicated. Each image has its own actor.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -15,34 +15,34 @@ use crate::store::record::{Body, Record};
 
 use super::decision::{Epoch, Judged, Name, Serial};
 
-/// A change record that was read.
+/// A parsed change record.
 #[derive(Clone, Debug)]
 pub struct Found {
-    /// Which record.
+    /// The record's serial.
     pub serial: Serial,
-    /// If it is the first of the object.
+    /// The object's creation metadata, if this is its first change.
     pub birth: Option<Birth>,
-    /// The epoch it was written in.
+    /// The epoch that the change was written in.
     pub base: Option<Name>,
-    /// What it builds on, if it says so.
+    /// The records that the change depends on, if the record lists them.
     pub parents: Option<Vec<Serial>>,
-    /// Whether it touches the spec.
+    /// Whether the change touches the spec.
     pub spec: bool,
     /// The change.
     pub chunk: Chunk,
     /// The record.
     pub record: Arc<[u8]>,
-    /// Where in it the chunk is.
+    /// The byte range of the chunk in the record.
     pub at: Range<usize>,
 }
 
 impl Found {
-    /// Reads the change of a record that this node has taken; `None` if it is about something else.
+    /// Parses a record that this node has already accepted. Returns `None` if it is not a change record.
     pub fn of(record: &Record) -> Option<Result<Self, DocumentError>> {
         Self::read(record, Chunk::read)
     }
 
-    /// Reads the change of a peer's record; `None` if it is about something else.
+    /// Parses a peer's record, enforcing the cost limit. Returns `None` if it is not a change record.
     pub fn of_peer(record: &Record) -> Option<Result<Self, DocumentError>> {
         Self::read(record, Chunk::of_peer)
     }
@@ -64,7 +64,7 @@ impl Found {
         }))
     }
 
-    /// Returns how it is kept, as it is or by its image.
+    /// Converts the change to its stored form, with `image` if it is a late change.
     pub fn kept(&self, image: Option<&Chunk>) -> Kept {
         let (record, chunk, spec) = (Arc::clone(&self.record), self.at.clone(), self.spec);
         let written = self.chunk.hash();
@@ -74,33 +74,33 @@ impl Found {
     }
 }
 
-/// Why a change has no image.
+/// The reason a change has no image.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NoImage {
-    /// What it builds on has not come yet.
+    /// A dependency has not arrived yet.
     Missing,
-    /// What it builds on is not known any more.
+    /// The coverage of a dependency is no longer known.
     TooLate,
-    /// An operation of it cannot be read.
+    /// An operation cannot be parsed.
     Unreadable,
 }
 
-/// What images of one object are made from.
+/// The state needed to compute the images for one object.
 #[derive(Debug)]
 pub struct Images {
     /// The object.
     pub uid: Uid,
-    /// The epoch they are made for.
+    /// The target epoch.
     pub epoch: Arc<Epoch>,
     by_serial: BTreeMap<Serial, Hash>,
     chunks: BTreeMap<Hash, Chunk>,
-    /// The document that the last image was made in, and what is in it: mostly the next one goes on there.
+    /// The document in which the last image was computed, and its changes. The next image usually builds on it.
     last: Option<(BTreeSet<Hash>, Document)>,
 }
 
 impl Images {
-    /// Begins with the images that are in the document. What was written in the epoch itself is none, and no late
-    /// change can build on it.
+    /// Starts from the images among `changes`. Changes written in the epoch itself are skipped, because no late change
+    /// can depend on them.
     pub fn new(uid: Uid, epoch: Arc<Epoch>, changes: &[Kept]) -> Self {
         let chunks = BTreeMap::from([(epoch.name.hash, epoch.chunk.clone())]);
         let mut images = Self { uid, epoch, by_serial: BTreeMap::new(), chunks, last: None };
@@ -112,22 +112,22 @@ impl Images {
         images
     }
 
-    /// Tells whether it knows all images among an object's changes.
+    /// Returns whether this builder is for the given object and epoch, and knows all the images among `changes`.
     pub fn fits(&self, uid: Uid, epoch: &Epoch, changes: &[Kept]) -> bool {
         let images = changes.iter().filter(|kept| kept.image.is_some()).count();
         self.uid == uid && Arc::ptr_eq(&self.epoch.record, &epoch.record) && self.chunks.len() == images + 1
     }
 
-    /// Adds an image that is in the document now.
+    /// Adds an image that has been applied to the document.
     pub fn add(&mut self, serial: Serial, chunk: Chunk) {
         self.by_serial.insert(serial, chunk.hash());
         self.chunks.insert(chunk.hash(), chunk);
     }
 
-    /// Makes the image of a late change.
+    /// Computes the image of a late change.
     ///
     /// # Errors
-    /// [`NoImage`] says why there is none.
+    /// [`ImageError`] if the change cannot be rebased.
     pub fn image(&mut self, found: &Found) -> Result<Chunk, NoImage> {
         let delta = found.chunk.delta().map_err(|_| NoImage::Unreadable)?;
         let closure = self.closure(self.parents(found)?);
@@ -141,10 +141,10 @@ impl Images {
         Ok(chunk)
     }
 
-    /// Finds what the image builds on: the images of what does not count yet, besides the birth change.
+    /// Returns the image's parents besides the base change: the images of the change's uncovered parents.
     fn parents(&self, found: &Found) -> Result<Vec<Hash>, NoImage> {
         let Some(parents) = &found.parents else {
-            // An older version wrote it and says only hashes: whether those count, nobody knows.
+            // Older versions list only parent hashes, whose coverage cannot be determined.
             let first = found.chunk.parents().next().is_none();
             return if first { Ok(Vec::new()) } else { Err(NoImage::TooLate) };
         };
@@ -160,7 +160,7 @@ impl Images {
         Ok(hashes)
     }
 
-    /// Returns all that the document at `heads` is made of.
+    /// Returns the hashes of `heads`, all their ancestors, and the base change.
     fn closure(&self, heads: Vec<Hash>) -> BTreeSet<Hash> {
         let mut closure = BTreeSet::from([self.epoch.name.hash]);
         let mut todo = heads;

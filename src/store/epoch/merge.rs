@@ -1,4 +1,4 @@
-//! Takes decisions to begin an epoch in, and changes of other epochs.
+//! Merges epoch decisions, and changes written in other epochs.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,32 +18,32 @@ use super::begin::begin;
 use super::decision::{Epoch, Judged, MOST_EPOCHS, Serial};
 use super::images::{Found, NoImage};
 
-/// Where a change goes.
+/// The way an incoming change fits into an object's history.
 pub(in crate::store) enum Place {
-    /// It counts already.
+    /// The current epoch already covers the change.
     Known,
-    /// What it builds on has not come.
+    /// A dependency has not arrived yet.
     Waits,
-    /// The change is here already, in another's record: that one is kept too.
+    /// The document already has this change from a different record. Both records are stored.
     Again,
-    /// Into the document, as it is.
+    /// The change belongs to the current epoch and applies as it is.
     Own,
-    /// Into the document, by this image.
+    /// The change is late and applies as this image.
     Late(Box<Chunk>),
 }
 
 impl Store {
-    /// Tells whether a record is among an object's changes.
+    /// Returns whether a record is among an object's stored changes.
     pub(in crate::store) fn has_change(&self, uid: Uid, found: &Found) -> bool {
         let written = found.chunk.hash();
         let is = |kept: &Kept| kept.written() == written && kept.record == found.record;
         self.objects.get(&uid).is_some_and(|object| object.changes.iter().any(is))
     }
 
-    /// Finds where a change goes that is not here.
+    /// Determines the placement of a change that is not stored yet.
     pub(in crate::store) fn place(&mut self, uid: Uid, found: &Found) -> Result<Place, MergeError> {
         let Some(object) = self.objects.get(&uid) else {
-            // It begins here: either with nothing before it, or not yet.
+            // The object is unknown, so only its first change can be applied.
             let first = found.base.is_none() && found.chunk.parents().next().is_none();
             return Ok(if first { Place::Own } else { Place::Waits });
         };
@@ -62,25 +62,25 @@ impl Store {
             Err(NoImage::Missing) => Ok(Place::Waits),
             Err(NoImage::TooLate) => Err(self.too_late(uid, found.serial.author)),
             Err(NoImage::Unreadable) => {
-                let source = DocumentError::Unreadable("an operation that cannot be read".into());
+                let source = DocumentError::Unreadable("unreadable operation".into());
                 Err(MergeError::Document { uid, source })
             }
         }
     }
 
-    /// Refuses a change of which nobody knows any more what it builds on, and tells its user so.
+    /// Rejects a change whose dependencies can no longer be determined, and queues a warning Event for the user.
     fn too_late(&mut self, uid: Uid, author: NodeId) -> MergeError {
         if let Some(object) = self.objects.get(&uid) {
             let message = format!(
-                "a change by node {author} came long after others had replaced what it builds on: it is dropped, \
-                 make it again if it is still wanted"
+                "a change by node {author} was dropped because it arrived long after its history was compacted; \
+                 apply it again if it is still needed"
             );
             self.notices.add(&object.working.birth.key, uid, String::new(), "ChangeTooLate", message);
         }
         MergeError::TooLate { uid, author }
     }
 
-    /// Takes a decision in.
+    /// Merges an epoch decision.
     pub(in crate::store) fn merge_epoch(&mut self, record: &Record) -> Result<Merged, MergeError> {
         let Some((uid, epoch)) = Epoch::of(record) else { return Ok(Merged::Known) };
         let epoch = epoch.map_err(|source| MergeError::Document { uid, source })?;
@@ -97,9 +97,10 @@ impl Store {
         }
         let number = epoch.name.number;
         let refused = number <= self.epochs.refused(uid);
-        // There must be room for one that puts it right: the last word stands, whatever it says.
+        // The highest epoch number leaves no room for a correction, so such a decision is always accepted.
         if number < MOST_EPOCHS && (refused || self.contradicts(uid, &epoch)) {
-            // Those who cannot check it follow it. One more epoch, from what is true here, brings them back.
+            // Nodes that cannot verify the decision adopt it. A further epoch, computed from this node's state,
+            // corrects them.
             self.epochs.refuse(uid, number);
             return Err(MergeError::Epoch { uid, number });
         }
@@ -107,7 +108,8 @@ impl Store {
         Ok(Merged::New)
     }
 
-    /// Tells whether a decision differs from what follows from what is held here. Who lacks some of it cannot tell.
+    /// Returns whether a decision contradicts the changes held here. Returns `false` if some covered changes are
+    /// missing, because the decision cannot be verified then.
     fn contradicts(&self, uid: Uid, epoch: &Epoch) -> bool {
         let Some(object) = self.objects.get(&uid) else { return false };
         if self.is_misquoted(epoch) {
@@ -135,8 +137,8 @@ impl Store {
             || begun.generation != epoch.decision.generation
     }
 
-    /// Tells whether a decision counts what this node, in this run, has not written: all it writes from now on would
-    /// count as known.
+    /// Returns whether a decision covers records that this node has not written yet. If it were adopted, this node's
+    /// future changes would be ignored as already covered.
     fn is_misquoted(&self, epoch: &Epoch) -> bool {
         let (node, run, next) = (self.scribe.node, self.scribe.incarnation, self.scribe.peek_seq());
         let clock = &epoch.decision.clock;
@@ -144,14 +146,14 @@ impl Store {
         runs.any(|((_, of), (seq, _))| *of > run || *seq >= next) || clock.ended.get(&node).is_some_and(|at| *at >= run)
     }
 
-    /// Makes a decision that stands the object's epoch. What it does not count is taken over.
+    /// Makes a winning decision the object's epoch, and rebases the changes that it does not cover.
     pub(super) fn adopt(&mut self, uid: Uid, epoch: Epoch) {
         if let std::collections::btree_map::Entry::Vacant(free) = self.objects.entry(uid) {
             let parts = Parts::new(epoch.birth.clone(), &Value::Object(Map::new()));
             free.insert(Object::new(parts));
             self.register_birth(uid, &epoch.birth);
         }
-        // What was wrong in one epoch need not be in the next.
+        // A record rejected in one epoch may be valid in the next.
         self.quarantine.forget_object(uid);
         let raw = Arc::clone(&epoch.record);
         self.rebuild(uid, vec![epoch], Vec::new());
@@ -159,7 +161,7 @@ impl Store {
         self.show_rebuilt(uid);
     }
 
-    /// Keeps a record of a change that is in the document already.
+    /// Stores an additional record for a change that the document already contains.
     pub(in crate::store) fn keep_again(&mut self, uid: Uid, record: Record) {
         let raw = Arc::clone(&record.raw);
         self.rebuild(uid, Vec::new(), vec![record]);
@@ -167,7 +169,7 @@ impl Store {
         self.show_rebuilt(uid);
     }
 
-    /// Makes an object anew of its records and some more.
+    /// Rebuilds an object from its stored records plus `epochs` and `more`.
     fn rebuild(&mut self, uid: Uid, mut epochs: Vec<Epoch>, more: Vec<Record>) {
         let Some(object) = self.objects.get(&uid) else { return };
         epochs.extend(object.epoch.as_deref().cloned());
@@ -181,11 +183,12 @@ impl Store {
         for (at, why) in made.left {
             match why {
                 NoImage::Missing | NoImage::Unreadable => {
-                    // It goes on waiting here, also after a restart.
+                    // Retain the record so that it keeps waiting after a restart.
                     made.former.push(Arc::clone(&records[at].raw));
                     self.waiting.push(uid, records[at].clone());
                     if records[at].author == self.scribe.node {
-                        // What comes next does not build on it, and a clock counts a run's changes in their order.
+                        // Later changes won't depend on this one, but a vector clock needs each run's changes to form a
+                        // chain.
                         self.begin_another_run(records[at].incarnation);
                     }
                 }
@@ -211,7 +214,7 @@ impl Store {
         }
     }
 
-    /// Has shown what an object has become.
+    /// Queues the rebuilt object for publication.
     fn show_rebuilt(&mut self, uid: Uid) {
         let document = self.document(uid);
         let Some(object) = self.objects.get(&uid) else { return };
@@ -226,8 +229,8 @@ impl Store {
     }
 }
 
-/// Finds where a change of the current epoch goes. What it says of what it builds on must be so: a late change is taken
-/// over by that.
+/// Determines the placement of a change from the current epoch. The record's list of parents must be accurate, because
+/// rebasing relies on it if the change turns out to be late.
 fn place_of_own(object: &Object, found: &Found) -> Place {
     let written = found.chunk.hash();
     if object.changes.iter().any(|kept| kept.hash == written) {

@@ -1,20 +1,24 @@
-//! Epochs: an object's history begins anew, so that it does not grow for ever.
+//! History compaction. An object's history is periodically replaced by a snapshot, so that it does not grow forever.
+//!
+//! A CRDT document keeps every change, because a concurrent change may depend on any of them. To bound that, the leader
+//! starts a new *epoch*. It signs a *decision* with a *base change*, which recreates the document's current contents,
+//! and a vector clock of the changes that the base change covers. A change that the clock does not cover is *late*: its
+//! author had not seen the decision. Every node rewrites a late change into the same *image*, an equivalent change in
+//! the new epoch.
 //!
 //! ```text
-//! too long -> cut: begin computes the birth change -> decision, signed -> every node: merge -> assemble
-//! a change that the decision does not count -> images: one change of the new epoch
+//! too long -> compact: base computes the base change -> signed decision -> every node: merge -> assemble
+//! a change that the decision does not cover -> images: one change in the new epoch
 //! ```
 //!
-//! `decision` says what a decision to begin an epoch holds, and which of two stands. `cut` finds histories that are due
-//! and decides, `begin` computes what the new one begins with. `merge` takes decisions in, and finds the place of
-//! changes that were written in other epochs; `images` makes those over; `assemble` makes a document of records
-//! whatever their epochs.
+//! `decision` defines decisions and which of two wins. `compact` finds long histories and writes the decision, and
+//! `base` computes the base change. `merge` accepts decisions and places changes from other epochs, `images` rewrites
+//! late changes, and `assemble` builds a document from records of any epochs.
 //!
 //! Invariants:
-//! - *histories are bounded*: a decision takes the place of all that it counts;
-//! - *no late change is lost or taken twice*: a decision's clock says exactly what counts;
-//! - *everything is computed alike*: birth changes and images are functions of signed records, the same bytes
-//!   everywhere.
+//! - Histories are bounded: a decision replaces all the changes that it covers.
+//! - No late change is lost or applied twice: a decision's clock states exactly which changes are covered.
+//! - Base changes and images are functions of signed records, so every node computes the same bytes.
 
 mod assemble;
 mod begin;

@@ -1,5 +1,4 @@
-//! What is kept of epochs between two records: the images that the next late change may build on, and wrong decisions that are
-//! still to be put right.
+//! Epoch state that is kept between merges: cached images, and invalid decisions that await correction.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,55 +10,55 @@ use crate::store::parts::Kept;
 use super::decision::{Epoch, Serial};
 use super::images::Images;
 
-/// What is under way with epochs.
+/// In-progress epoch state.
 #[derive(Debug, Default)]
 pub(in crate::store) struct Pending {
-    /// What late changes of one object were taken over with last.
+    /// The image builder of the object that most recently received a late change.
     images: Option<Images>,
-    /// Objects about which a decision came that is wrong, and the highest number of such an epoch.
+    /// The highest rejected epoch number for each object that received an invalid decision.
     refused: BTreeMap<Uid, u64>,
 }
 
 impl Pending {
-    /// Returns what images of an object with these changes are made from.
+    /// Returns an image builder for an object with these changes, reusing the cached one if it matches.
     pub(super) fn images(&mut self, uid: Uid, epoch: Arc<Epoch>, changes: &[Kept]) -> &mut Images {
         self.images.take_if(|images| !images.fits(uid, &epoch, changes));
         self.images.get_or_insert_with(|| Images::new(uid, epoch, changes))
     }
 
-    /// The image that was made last is in its document now.
+    /// Records that the most recently computed image was applied to its document.
     pub fn add_image(&mut self, serial: Serial, image: Chunk) {
         if let Some(images) = &mut self.images {
             images.add(serial, image);
         }
     }
 
-    /// A document was made anew: what its images were made from may be no part of it any more.
+    /// Drops the cached images. Call this after rebuilding a document, which may no longer contain them.
     pub fn forget_images(&mut self) {
         self.images = None;
     }
 
-    /// Lets go of the images of an object that is not written any more.
+    /// Drops the cached images unless `is_written` returns `true` for their object.
     pub fn keep_images_if(&mut self, is_written: impl FnOnce(Uid) -> bool) {
         self.images.take_if(|images| !is_written(images.uid));
     }
 
-    /// Notes a decision that is wrong.
+    /// Records an invalid decision.
     pub(super) fn refuse(&mut self, uid: Uid, number: u64) {
         self.refused.insert(uid, number.max(self.refused(uid)));
     }
 
-    /// Returns the highest number of a wrong decision about an object, 0 if there was none.
+    /// Returns the highest rejected epoch number for an object, or 0 if there is none.
     pub(super) fn refused(&self, uid: Uid) -> u64 {
         self.refused.get(&uid).copied().unwrap_or(0)
     }
 
-    /// Lists the objects about which there was one.
+    /// Lists the objects that received an invalid decision.
     pub(super) fn misled(&self) -> impl Iterator<Item = Uid> {
         self.refused.keys().copied()
     }
 
-    /// It is put right, or its object is gone.
+    /// Clears an object's invalid decision after it was corrected or the object was deleted.
     pub(super) fn put_right(&mut self, uid: Uid) {
         self.refused.remove(&uid);
     }

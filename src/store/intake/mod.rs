@@ -1,19 +1,20 @@
-//! Takes records of peers in, in any order and any number of times, with the same outcome on every node.
+//! Merges records from peers. They may arrive in any order and any number of times, with the same result on every node.
 //!
 //! ```text
-//! record -> refused before? within bounds? -> merge -> new: to disk, then shown
-//!                                                   -> waiting: for what it builds on
-//!                                                   -> quarantine: nobody can take it
+//! record -> not rejected before? within bounds? -> merge -> new: persisted, then published
+//!                                                        -> waiting: a dependency is missing
+//!                                                        -> quarantine: invalid on every node
 //! ```
 //!
-//! Members are trusted to be who they are, not to be right: one may run a build with an error, or from a disk that was
-//! set back. Where two records contradict each other, `evict` (two changes under one number) and `rename` (two names
-//! for one uid) say which of them stands, by what they say and not by which came first.
+//! Members are authenticated but may be faulty: one may run a buggy build or from a rolled-back disk. When two records
+//! contradict each other, `evict` (two changes with one sequence number) and `rename` (two names for one uid) pick the
+//! winner by content, not by arrival order.
 //!
 //! Invariants:
-//! - *convergence*: what is held is a function of the set of records;
-//! - *a refused record changes nothing*, and is never asked for again;
-//! - *memory is bounded*, whatever is sent: the oldest that waits or is refused is forgotten, and exchanged anew.
+//! - The state is a function of the set of records.
+//! - A rejected record changes nothing and is not requested again.
+//! - Memory is bounded for any input: the oldest waiting or rejected record is dropped, and anti-entropy fetches it
+//!   again.
 
 pub(super) mod evict;
 mod merge;

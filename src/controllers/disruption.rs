@@ -1,7 +1,7 @@
-//! Counts what a PodDisruptionBudget is about, and says how many pods may be evicted.
+//! Disruption controller: counts the pods of a PodDisruptionBudget and reports how many may be evicted.
 //!
-//! Evictions that the ledger (`object::disruption`) holds count as done, and the status names them, so that whoever reads it
-//! knows which are in its numbers.
+//! Evictions recorded in the ledger (`object::disruption`) count as done. The status lists them in `disruptedPods`, so
+//! readers know which ones its numbers include.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use super::{Plan, pod};
 
 const ALLOWED: &str = "DisruptionAllowed";
 
-/// Brings the status of the budget at `key` up to date.
+/// Updates the status of the budget at `key`.
 pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
     let Some(entry) = view.get(key) else { return Plan::default() };
     let Some(budget) = entry.typed::<PodDisruptionBudget>() else { return Plan::default() };
@@ -33,7 +33,7 @@ pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
     for left in ledger.values().filter_map(|at| disruption::left(at, now.wall)) {
         plan.look_again(Duration::from_micros(left));
     }
-    // No selector selects nothing, an empty one everything.
+    // A missing selector selects nothing; an empty one selects everything.
     let selector = spec.selector.as_ref().and_then(|selector| Selector::of_typed(selector).ok());
     let selector = selector.unwrap_or_else(Selector::nothing);
     let pods = view.selected(&kinds::POD, Some(&key.namespace), &selector);
@@ -70,12 +70,12 @@ pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
     plan
 }
 
-/// Names the budgets that count a pod, or did.
+/// Returns the budgets that select the pod, before or after the event.
 pub fn budgets_of_pod(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     event.old.iter().chain(&event.new).flat_map(|pod| counting(view, pod)).collect()
 }
 
-/// Names the budget whose ledger has changed.
+/// Returns the budget whose ledger changed.
 pub fn budgets_of_ledger(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     let key = event.key();
     if !disruption::is_ledger(key) {
@@ -85,7 +85,7 @@ pub fn budgets_of_ledger(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     budgets.filter(|budget| disruption::key(budget) == *key).cloned().collect()
 }
 
-/// Names the budgets that are shares of what has been scaled.
+/// Returns the budgets that select the pods of a workload whose scale changed.
 pub fn budgets_of_scaled(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     let Some(scaled) = event.new.as_ref().or(event.old.as_ref()) else { return Vec::new() };
     let size = |side: &Option<Arc<Entry>>| side.as_ref().map(|scaled| replicas(scaled));
@@ -106,7 +106,7 @@ fn counting(view: &Snapshot, pod: &Entry) -> Vec<Key> {
     budgets.filter(selects).map(|budget| budget.key.clone()).collect()
 }
 
-/// How many pods are asked for.
+/// Returns `spec.replicas`.
 fn replicas(scaled: &Entry) -> Option<i64> {
     #[derive(Deserialize)]
     struct Scaled {
@@ -119,7 +119,7 @@ fn replicas(scaled: &Entry) -> Option<i64> {
     scaled.typed::<Scaled>()?.spec.replicas
 }
 
-/// How many pods there should be, and how many of them healthy.
+/// Returns the budget's `expectedPods` and `desiredHealthy`.
 fn wanted(view: &Snapshot, spec: &PodDisruptionBudgetSpec, pods: &[&Arc<Entry>]) -> Result<(i32, i32), String> {
     match (&spec.max_unavailable, &spec.min_available) {
         (Some(most), _) => {
@@ -135,7 +135,7 @@ fn wanted(view: &Snapshot, spec: &PodDisruptionBudgetSpec, pods: &[&Arc<Entry>])
     }
 }
 
-/// How many pods the controllers of `pods` ask for together.
+/// Returns the sum of `spec.replicas` over the controllers of `pods`.
 fn scale(view: &Snapshot, pods: &[&Arc<Entry>]) -> Result<i32, String> {
     let mut scales: BTreeMap<Uid, i32> = BTreeMap::new();
     for owner in pods.iter().filter_map(|pod| view.by_uid(pod.controller?)) {
@@ -154,7 +154,7 @@ fn scale(view: &Snapshot, pods: &[&Arc<Entry>]) -> Result<i32, String> {
     Ok(scales.values().fold(0, |sum, scale| sum.saturating_add(*scale)))
 }
 
-/// A number, or a percentage of `total` rounded up.
+/// Resolves a number or a percentage of `total`, rounded up.
 fn share(amount: &IntOrString, total: i32) -> i32 {
     match amount {
         IntOrString::Int(number) => *number,
@@ -165,7 +165,7 @@ fn share(amount: &IntOrString, total: i32) -> i32 {
     }
 }
 
-/// The condition, with the time of the one before if that says the same.
+/// Builds the `DisruptionAllowed` condition, keeping the transition time if its status is unchanged.
 fn condition(budget: &Value, value: &str, reason: &str, message: &str, now: Now) -> Value {
     let before = budget["status"]["conditions"].as_array().into_iter().flatten().find(|c| c["type"] == ALLOWED);
     let since = before.filter(|c| c["status"] == value).map(|c| c["lastTransitionTime"].clone());

@@ -1,5 +1,5 @@
-//! Small edits of raw objects. Controllers read typed objects but write raw JSON, so that no field they do not know
-//! is lost.
+//! Helpers for editing raw objects. Controllers read typed objects but write raw JSON, so that unknown fields are
+//! preserved.
 
 use serde_json::{Map, Value, json};
 
@@ -14,7 +14,7 @@ pub fn annotation<'a>(object: &'a Value, name: &str) -> Option<&'a str> {
     object["metadata"]["annotations"].get(name)?.as_str()
 }
 
-/// Sets an annotation and tells whether that changed anything.
+/// Sets an annotation. Returns whether it changed.
 pub fn annotate(object: &mut Value, name: &str, value: &str) -> bool {
     if annotation(object, name) == Some(value) {
         return false;
@@ -27,13 +27,13 @@ pub fn annotate(object: &mut Value, name: &str, value: &str) -> bool {
     true
 }
 
-/// Takes an annotation away and tells whether it was there.
+/// Removes an annotation. Returns whether it was present.
 pub fn unannotate(object: &mut Value, name: &str) -> bool {
     let annotations = object["metadata"]["annotations"].as_object_mut();
     annotations.is_some_and(|a| a.remove(name).is_some())
 }
 
-/// Takes a finalizer away.
+/// Removes a finalizer.
 pub fn unfinalize(object: &mut Value, name: &str) {
     if let Some(finalizers) = object["metadata"]["finalizers"].as_array_mut() {
         finalizers.retain(|f| f != name);
@@ -41,7 +41,7 @@ pub fn unfinalize(object: &mut Value, name: &str) {
     drop_if_empty(object, "finalizers");
 }
 
-/// Tells whether `object` carries a finalizer.
+/// Returns whether `object` has the finalizer `name`.
 pub fn has_finalizer(object: &Value, name: &str) -> bool {
     object["metadata"]["finalizers"].as_array().is_some_and(|f| f.iter().any(|f| f == name))
 }
@@ -63,13 +63,13 @@ fn drop_if_empty(object: &mut Value, field: &str) {
     }
 }
 
-/// The change that tells a pod why it has to go, if it does not know.
+/// Returns the change that sets the pod's `DisruptionTarget` condition, unless it is already set.
 pub fn disrupted(pod: &Entry, why: Disruption, now: Wall) -> Option<Change> {
     let status = why.told(&pod.value(), now)?;
     Some(Change::Status { key: pod.key.clone(), status, when: Precondition::same(pod) })
 }
 
-/// Copies a map of texts out of `object`; empty if there is none.
+/// Clones `object` as a map. Returns an empty map if it is not a JSON object.
 pub fn map(object: &Value) -> Map<String, Value> {
     object.as_object().cloned().unwrap_or_default()
 }
@@ -79,8 +79,8 @@ pub fn finalizers(object: &Value) -> Vec<&str> {
     object["metadata"]["finalizers"].as_array().into_iter().flatten().filter_map(Value::as_str).collect()
 }
 
-/// Takes out what makes no difference to anybody who reads `value`: nulls and empty lists. Empty objects stay, since a selector
-/// without terms selects everything.
+/// Removes nulls and empty lists, which carry no meaning. Empty objects are kept, because an empty selector selects
+/// everything.
 pub fn prune(value: &mut Value) {
     match value {
         Value::Object(map) => {

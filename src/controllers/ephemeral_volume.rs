@@ -1,4 +1,5 @@
-//! Makes the claims of a pod's `ephemeral` volumes. The pod owns them, so they go with it.
+//! Ephemeral volume controller: creates the claims for a pod's `ephemeral` volumes. The pod owns them, so they are
+//! deleted with it.
 
 use serde_json::json;
 
@@ -10,7 +11,7 @@ use crate::time::Now;
 use super::volumes::doing;
 use super::{Plan, note, pod};
 
-/// Makes those that the pod at `key` lacks.
+/// Creates the missing claims of the pod at `key`.
 pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {
     let Some(entry) = view.get(key).filter(|entry| may_lack(entry)) else { return Plan::default() };
     let object = entry.value();
@@ -23,12 +24,12 @@ pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {
     }))
 }
 
-/// Tells whether an object is a pod that may lack a claim.
+/// Returns whether `entry` is an active pod that may be missing a claim.
 pub fn may_lack(entry: &Entry) -> bool {
     *entry.key.kind == kinds::POD && !entry.ties.is_empty() && pod::active(entry)
 }
 
-/// Names a pod that is new, or the pods of a claim that is gone.
+/// Returns a newly created pod, or the pods of a deleted claim.
 pub fn lacking(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     match (&event.old, &event.new) {
         (None, Some(new)) if may_lack(new) => vec![new.key.clone()],
@@ -39,7 +40,7 @@ pub fn lacking(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     }
 }
 
-/// Words why a claim could not be made.
+/// Builds the Event for a claim that could not be created.
 pub fn refused(pod: &Entry, change: &Change, why: &str) -> Option<Note> {
     let message = format!("ephemeral volume: create PVC {}: {why}", change.key().name);
     Some(note(pod, NoteType::Warning, "ephemeral_volume", "FailedBinding", message))

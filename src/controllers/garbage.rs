@@ -1,10 +1,9 @@
-//! What becomes of dependants when their owner goes, and of owners that wait for dependants: Kubernetes' cascading
-//! deletion by owner references.
+//! Garbage collector: Kubernetes' cascading deletion by owner references.
 //!
-//! - *Background*: the owner is gone, so what it alone owned is deleted.
-//! - *Foreground*: the owner stays, terminating, with the finalizer `foregroundDeletion` until all dependants are
-//!   gone that block it (`blockOwnerDeletion`).
-//! - *Orphan*: the owner stays, terminating, with the finalizer `orphan` until no dependant names it any more.
+//! - *Background*: the owner is deleted first, then every dependent that has no other owner.
+//! - *Foreground*: the owner stays terminating, with the finalizer `foregroundDeletion`, until all dependents with
+//!   `blockOwnerDeletion` are gone.
+//! - *Orphan*: the owner stays terminating, with the finalizer `orphan`, until no dependent references it.
 
 use std::sync::Arc;
 
@@ -17,12 +16,12 @@ use crate::time::Now;
 
 use super::{BURST, Plan, computed, edit};
 
-/// Held by an owner that goes after its dependants.
+/// Finalizer of an owner that is deleted after its dependents.
 const FOREGROUND: &str = "foregroundDeletion";
-/// Held by an owner that leaves its dependants behind.
+/// Finalizer of an owner that orphans its dependents.
 const ORPHAN: &str = "orphan";
 
-/// Looks after the object at `key`, as an owner if it is on its way out and as a dependant else.
+/// Reconciles the object at `key`: as an owner if it is terminating, otherwise as a dependent.
 pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {
     let Some(entry) = view.get(key) else { return Plan::default() };
     if computed(entry) {
@@ -38,8 +37,8 @@ pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {
     Plan { changes, ..Plan::default() }
 }
 
-/// Tells whether a caretaker may make a change: it deletes an object all of whose owners are known to be deleted, and lets
-/// go of nothing that a finalizer holds.
+/// Returns whether a caretaker may make `change`. It may only delete objects whose owners are all known to be deleted,
+/// and it removes no finalizers.
 pub fn may_without_leader(view: &Snapshot, change: &Change) -> bool {
     let Change::Delete { key, .. } = change else { return false };
     let Some(entry) = view.get(key) else { return false };
@@ -50,12 +49,12 @@ pub fn may_without_leader(view: &Snapshot, change: &Change) -> bool {
     owners.is_some_and(|owners| owners.iter().all(is_gone))
 }
 
-/// Tells whether there may be something to do for an object, whatever happened to it.
+/// Returns whether the garbage collector may have work for `entry`: it has owners or is terminating.
 pub fn concerns(entry: &Entry) -> bool {
     !entry.owners.is_empty() || entry.terminating
 }
 
-/// Names whom a change concerns: the object itself, what it owns, and those that wait for it.
+/// Returns the keys that a change affects: the object itself, its dependents, and owners that wait for it.
 pub fn relatives(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     let (old, new) = (event.old.as_deref(), event.new.as_deref());
     let before = old.map_or(&[][..], |e| &e.owners);
@@ -69,7 +68,7 @@ pub fn relatives(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     }
     let owners = before.iter().chain(after).filter_map(|uid| view.by_uid(*uid));
     keys.extend(owners.filter(|owner| owner.terminating).map(|owner| owner.key.clone()));
-    // What it owns goes after it, or with it if it waits for that.
+    // Dependents are deleted once the owner is gone, or as soon as it starts foreground deletion.
     let waits = |e: Option<&Entry>| e.is_some_and(waits);
     if let Some(entry) = new.or(old)
         && (new.is_none() || waits(old) != waits(new))
@@ -79,19 +78,22 @@ pub fn relatives(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     keys
 }
 
-/// Tells whether the object waits for its dependants.
+/// Returns whether the object is in foreground deletion.
 fn waits(entry: &Entry) -> bool {
     entry.terminating && edit::has_finalizer(&entry.value(), FOREGROUND)
 }
 
-/// Tells whether the owner that `reference` names is gone for good, as seen from an object in `namespace`.
+/// Returns whether the owner in `reference` is permanently gone, for a dependent in `namespace`.
 ///
-/// The one place that concludes an absence. It holds of an owner whose tombstone is known, and of one whose name nobody
-/// has; that is sound as long as the view is complete: on a node that is the whole cluster and has lost no records, and on
-/// a leader that has led for an hour and knows what a majority holds; else the owner may be what was lost, or not come yet. If another has its name, it may be an older one, made on another side of a cut, or what is missing may
-/// be still on its way: then its tombstone alone counts. An owner of a kind that is not served, or in a namespace while
-/// its dependant is in none, cannot be looked for and so is never gone. One of a user's kind of which nothing was seen is
-/// gone once its tombstone is known.
+/// This is the only place that infers deletion from absence. An owner is gone if its tombstone is known, or if no
+/// object has its name and the snapshot is complete. A snapshot is complete on a single-node cluster that has lost no
+/// records, and on a leader that has led for an hour and knows what a majority holds. Otherwise the owner may have been
+/// lost or may not have replicated yet.
+///
+/// If another object has the name, only the tombstone counts: that object may be an older one from the other side of a
+/// partition, or the owner may still be on its way. An owner of an unknown kind, such as a custom kind that this node
+/// has not seen, is also gone only once its tombstone is known. A namespaced owner of a cluster-scoped dependent cannot
+/// be looked up and is never gone.
 fn gone(view: &Snapshot, namespace: &str, reference: &Value) -> bool {
     let text = |field: &str| reference[field].as_str().unwrap_or_default();
     let uid: Option<Uid> = text("uid").parse().ok();
@@ -108,18 +110,18 @@ fn gone(view: &Snapshot, namespace: &str, reference: &Value) -> bool {
     }
 }
 
-/// Tells whether the owner that `reference` names has given its name to an older one.
+/// Returns whether the owner in `reference` was displaced by an older object of the same name.
 fn displaced(view: &Snapshot, reference: &Value) -> bool {
     reference["uid"].as_str().and_then(|uid| uid.parse().ok()).is_some_and(|uid| view.is_displaced(uid))
 }
 
-/// How an owner reference stands.
+/// The state of the owner that a reference points to.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Owner {
     Gone,
-    /// It goes as soon as this dependant has gone.
+    /// In foreground deletion, and blocked by this dependent.
     Waits,
-    /// It has given its name to an older one: what it owned lives on, and whoever selects it takes it over.
+    /// Displaced by an older object of the same name. Its dependents are kept and can be adopted.
     Displaced,
     Solid,
 }
@@ -136,8 +138,8 @@ fn owner(view: &Snapshot, namespace: &str, reference: &Value) -> Owner {
     if blocks && owner.is_some_and(|o| waits(o)) { Owner::Waits } else { Owner::Solid }
 }
 
-/// Deletes an object that no owner holds any more. One that is held loses its references to the other owners, which
-/// would else wait for it for ever.
+/// Deletes an object that has no live owner. If it has one, removes its references to the other owners instead, which
+/// would otherwise wait for it forever.
 fn as_dependant(view: &Snapshot, entry: &Arc<Entry>, mut object: Value) -> Vec<Change> {
     let references = object["metadata"]["ownerReferences"].as_array();
     let owners: Vec<Owner> = references.into_iter().flatten().map(|r| owner(view, &entry.key.namespace, r)).collect();
@@ -167,7 +169,7 @@ fn as_dependant(view: &Snapshot, entry: &Arc<Entry>, mut object: Value) -> Vec<C
     vec![delete(entry, propagation)]
 }
 
-/// Deletes an object in the foreground. In a circle of owners everybody would wait for everybody: it stops blocking.
+/// Deletes an object in the foreground. In an ownership cycle it also clears `blockOwnerDeletion`, to avoid a deadlock.
 fn foreground(entry: &Entry, mut object: Value, circle: bool) -> Vec<Change> {
     let mut changes = Vec::new();
     if circle {
@@ -187,7 +189,7 @@ fn delete(entry: &Entry, propagation: Propagation) -> Change {
     Change::Delete { key: entry.key.clone(), options }
 }
 
-/// Drops the finalizer once no dependant blocks any more. The dependants' own keys see to their deletion.
+/// Removes the finalizer once no dependent blocks the deletion. The dependents are deleted by their own reconciles.
 fn wait_for_dependants(view: &Snapshot, entry: &Entry, mut object: Value) -> Vec<Change> {
     let uid = entry.uid.to_string();
     let blocks = |dependant: &Value| {
@@ -201,7 +203,7 @@ fn wait_for_dependants(view: &Snapshot, entry: &Entry, mut object: Value) -> Vec
     vec![edit::update(entry, object)]
 }
 
-/// Takes the owner's name off its dependants, and drops the finalizer once the view shows none that has it.
+/// Removes the owner's reference from its dependents, then the finalizer once the snapshot shows none left.
 fn let_go_of_dependants(view: &Snapshot, entry: &Entry, mut object: Value) -> Vec<Change> {
     let uid = entry.uid.to_string();
     let dependants = view.owned_by(entry.uid).filter(|d| !computed(d)).take(BURST);

@@ -4,25 +4,25 @@ use k8s_openapi::api::apps::v1::{DeploymentCondition, DeploymentStatus};
 
 use crate::time::Now;
 
-/// Whether as many pods are available as must be.
+/// Condition type: the minimum number of pods is available.
 pub const AVAILABLE: &str = "Available";
-/// Whether the rollout goes on, is done, or is stuck.
+/// Condition type: the rollout is progressing, complete or timed out.
 pub const PROGRESSING: &str = "Progressing";
-/// Set while a ReplicaSet cannot make its pods.
+/// Condition type: a ReplicaSet cannot create its pods.
 pub const REPLICA_FAILURE: &str = "ReplicaFailure";
 
-/// Finds a condition.
+/// Returns the condition of type `name`.
 pub fn condition<'a>(status: &'a DeploymentStatus, name: &str) -> Option<&'a DeploymentCondition> {
     status.conditions.iter().flatten().find(|c| c.type_ == name)
 }
 
-/// Tells whether a condition is there for this reason.
+/// Returns whether the condition of type `name` exists and has this `reason`.
 pub fn has_reason(status: &DeploymentStatus, name: &str, reason: &str) -> bool {
     condition(status, name).is_some_and(|c| c.reason.as_deref() == Some(reason))
 }
 
-/// Sets a condition. One of the same status and reason stays as it is; one of the same status keeps its transition
-/// time.
+/// Sets a condition, unless one with the same status and reason exists. The transition time is kept if the status is
+/// unchanged.
 pub fn set_condition(
     status: &mut DeploymentStatus,
     name: &str,
@@ -37,7 +37,7 @@ pub fn set_condition(
     }
 }
 
-/// Sets a condition even if one of the same status and reason is there: it shows that there was news.
+/// Sets a condition even if its status and reason are unchanged, so that `lastUpdateTime` records the progress.
 pub fn renew_condition(
     status: &mut DeploymentStatus,
     name: &str,
@@ -49,7 +49,7 @@ pub fn renew_condition(
     put(status, new(name, value, reason, message.into(), now));
 }
 
-/// Replaces or adds a condition as it is, except that the transition time stays if the status does.
+/// Adds or replaces a condition. The transition time is kept if the status is unchanged.
 pub fn put(status: &mut DeploymentStatus, mut new: DeploymentCondition) {
     if let Some(old) = condition(status, &new.type_).filter(|c| c.status == new.status) {
         new.last_transition_time.clone_from(&old.last_transition_time);
@@ -58,7 +58,7 @@ pub fn put(status: &mut DeploymentStatus, mut new: DeploymentCondition) {
     status.conditions.get_or_insert_default().push(new);
 }
 
-/// Takes a condition away.
+/// Removes the condition of type `name`.
 pub fn remove(status: &mut DeploymentStatus, name: &str) {
     if let Some(conditions) = &mut status.conditions {
         conditions.retain(|c| c.type_ != name);

@@ -1,4 +1,4 @@
-//! A Deployment's status: counts, and whether the rollout gets on (`kubectl rollout status` reads nothing else).
+//! Deployment status: replica counts and rollout progress, which is all that `kubectl rollout status` reads.
 
 use std::time::Duration;
 
@@ -17,8 +17,8 @@ const TIMED_OUT: &str = "ProgressDeadlineExceeded";
 const PAUSED: &str = "DeploymentPaused";
 
 impl Step<'_> {
-    /// Enters a pause, or its end, into the conditions, so that time spent paused is not taken for a lack of
-    /// progress. A rollout that was given up already stays so.
+    /// Records a pause or resume in the conditions, so that paused time does not count against the progress deadline. A
+    /// rollout that has already timed out stays timed out.
     pub fn note_pause(&mut self) {
         if self.wanted.deadline.is_none() || has_reason(&self.status, PROGRESSING, TIMED_OUT) {
             return;
@@ -32,7 +32,7 @@ impl Step<'_> {
         set_condition(&mut self.status, PROGRESSING, "Unknown", reason, message, self.now);
     }
 
-    /// Returns the status with counts as the view shows them.
+    /// Returns the status with current replica counts and the `Available` condition.
     pub fn counted(&self) -> DeploymentStatus {
         let available = sum(&self.sets, |s| s.reported_available);
         let mut status = DeploymentStatus {
@@ -53,12 +53,12 @@ impl Step<'_> {
         status
     }
 
-    /// The same, and how the rollout gets on. Plans another look for when the deadline passes.
+    /// Like `calculate_status`, but also updates the rollout conditions and requeues for the progress deadline.
     pub fn progressed(&mut self) -> DeploymentStatus {
         let mut status = self.counted();
         match self.wanted.deadline {
             None => remove(&mut status, PROGRESSING),
-            // A finished rollout stays finished, whatever its pods do later.
+            // A complete rollout stays complete, whatever happens to its pods later.
             Some(_) if status.replicas == status.updated_replicas && has_reason(&status, PROGRESSING, DONE) => {}
             Some(deadline) => self.judge(&mut status, deadline),
         }
@@ -87,12 +87,12 @@ impl Step<'_> {
         }
         if let Some(due) = due(status, deadline) {
             let left = u64::try_from(due.0.saturating_sub(self.now.wall.0)).unwrap_or(0);
-            // A second more: conditions keep whole seconds.
+            // Add a second, because condition timestamps have one-second resolution.
             self.plan.look_again(Duration::from_micros(left) + Duration::from_secs(1));
         }
     }
 
-    /// Tells whether the status that the view shows is that of a finished rollout.
+    /// Returns whether the stored status describes a complete rollout.
     pub fn was_complete(&self) -> bool {
         self.complete(&self.before)
     }
@@ -104,7 +104,7 @@ impl Step<'_> {
             && status.observed_generation >= self.object["metadata"]["generation"].as_i64()
     }
 
-    /// What keeps a set from making pods, the newest one's first.
+    /// Returns the `ReplicaFailure` condition of a set, preferring the newest set's.
     fn failure(&self) -> Option<DeploymentCondition> {
         let newest = self.newest.and_then(|i| self.sets[i].failure.as_ref());
         let failure = newest.or_else(|| self.sets.iter().find_map(|s: &Set| s.failure.as_ref()))?;
@@ -119,7 +119,7 @@ impl Step<'_> {
     }
 }
 
-/// Tells whether there are more new pods, fewer old ones, or more that work than before.
+/// Returns whether there are more updated pods, fewer old pods, or more ready or available pods than `before`.
 fn progressing(before: &DeploymentStatus, after: &DeploymentStatus) -> bool {
     let n = |count: Option<i32>| count.unwrap_or(0);
     let old = |s: &DeploymentStatus| n(s.replicas) - n(s.updated_replicas);
@@ -129,7 +129,7 @@ fn progressing(before: &DeploymentStatus, after: &DeploymentStatus) -> bool {
         || n(after.available_replicas) > n(before.available_replicas)
 }
 
-/// When the rollout is given up; `None` if it is finished or given up already.
+/// Returns the time at which the rollout times out, or `None` if it is complete or has already timed out.
 fn due(status: &DeploymentStatus, deadline: Duration) -> Option<Wall> {
     let progress = condition(status, PROGRESSING)?;
     match progress.reason.as_deref() {
@@ -138,7 +138,7 @@ fn due(status: &DeploymentStatus, deadline: Duration) -> Option<Wall> {
     }
 }
 
-/// Kubernetes leaves zeros out.
+/// Maps 0 to `None`, as Kubernetes omits zero counts.
 fn some(count: i32) -> Option<i32> {
     Some(count).filter(|n| *n != 0)
 }

@@ -1,4 +1,4 @@
-//! The strategy Recreate: nothing new before all that is old is gone.
+//! The Recreate strategy: new pods are created only after all old pods are gone.
 
 use crate::object::kinds;
 
@@ -6,7 +6,8 @@ use super::super::pod;
 use super::Step;
 
 impl Step<'_> {
-    /// Takes one step: the older sets to zero, then wait for their pods to end, then the newest set to its size.
+    /// Advances by one step: scales the older sets to zero, waits for their pods to stop, then scales up the newest
+    /// set.
     pub fn recreate(&mut self) {
         let older = self.active_older();
         for index in &older {
@@ -24,7 +25,7 @@ impl Step<'_> {
         }
     }
 
-    /// Tells whether any pod of an older set may still run, terminating ones included.
+    /// Returns whether any pod of an older set may still be running, including terminating pods.
     fn old_pods_run(&self) -> bool {
         let sets = self.older().map(|i| &self.sets[i]);
         let mut entries = sets.filter_map(|s| s.entry.as_ref());

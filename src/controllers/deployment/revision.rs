@@ -1,5 +1,5 @@
-//! Which ReplicaSet is the newest template's, and the numbering of revisions that `kubectl rollout history` and
-//! `undo` read.
+//! Deployment revisions: finds the current template's ReplicaSet and assigns the numbers that `kubectl rollout history`
+//! and `undo` read.
 
 use serde_json::{Value, json};
 
@@ -9,15 +9,15 @@ use super::super::{edit, names, owner};
 use super::set::{DESIRED, MAX, Set};
 use super::wanted::Wanted;
 
-/// The number of a rollout, on ReplicaSets and on the Deployment.
+/// Annotation with the revision number, on ReplicaSets and on the Deployment.
 pub const REVISION: &str = "deployment.kubernetes.io/revision";
-/// Former numbers of a ReplicaSet that was rolled back to, oldest first, separated by commas.
+/// Annotation with the former revisions of a ReplicaSet that was rolled back to, comma-separated and oldest first.
 const HISTORY: &str = "deployment.kubernetes.io/revision-history";
-/// Longest history in characters; the oldest numbers go first.
+/// Maximum length of the history annotation in characters. The oldest revisions are dropped first.
 const HISTORY_LIMIT: usize = 2_000;
-/// The label by which ReplicaSets of one Deployment tell their pods apart.
+/// Label that distinguishes the pods of a Deployment's ReplicaSets.
 pub const HASH: &str = "pod-template-hash";
-/// Annotations of the Deployment that its ReplicaSets do not take over.
+/// Deployment annotations that are not copied to its ReplicaSets.
 const NOT_COPIED: [&str; 6] = [
     "kubectl.kubernetes.io/last-applied-configuration",
     REVISION,
@@ -26,15 +26,15 @@ const NOT_COPIED: [&str; 6] = [
     MAX,
     "deprecated.deployment.rollback.to",
 ];
-/// Longest name of a ReplicaSet.
+/// Maximum length of a ReplicaSet name.
 const LONGEST: usize = 253;
 
-/// Hashes a pod template. `collisions` counts the names that turned out to be taken.
+/// Hashes a pod template together with the Deployment's `collisionCount`.
 pub fn hash(template: &Value, collisions: i32) -> String {
     names::of_template(&plain(template), collisions)
 }
 
-/// A template without what makes no difference: its hash label, nulls, empty lists.
+/// Returns the template without its hash label, nulls and empty lists.
 fn plain(template: &Value) -> Value {
     let mut plain = template.clone();
     if let Some(labels) = plain["metadata"]["labels"].as_object_mut() {
@@ -44,15 +44,15 @@ fn plain(template: &Value) -> Value {
     plain
 }
 
-/// Finds the set of the Deployment's current template: the oldest that has the same one, else the one that was made
-/// for it (its name says so) and edited by hand since.
+/// Finds the ReplicaSet of the current template: the oldest with an equal template, else the one called `name`, which
+/// was created for it and has been edited by hand since.
 pub fn newest(sets: &[Set], template: &Value, name: &str) -> Option<usize> {
     let template = plain(template);
     let same = (0..sets.len()).filter(|i| plain(&sets[*i].object["spec"]["template"]) == template);
     same.min_by_key(|i| (sets[*i].created, &sets[*i].name)).or_else(|| sets.iter().position(|s| s.name == name))
 }
 
-/// The name of the set of a template with this hash.
+/// Returns the name of the ReplicaSet for a template hash.
 pub fn set_name(deployment: &str, hash: &str) -> String {
     let kept: String = deployment.chars().take(LONGEST - 1 - hash.len()).collect();
     format!("{kept}-{hash}")
@@ -82,9 +82,9 @@ pub fn new_set(entry: &Entry, deployment: &Value, wanted: &Wanted, name: &str, h
     Set::planned(name.to_owned(), object)
 }
 
-/// Brings the newest set's annotations up to date: those of the Deployment (`kubernetes.io/change-cause` among
-/// them), and a revision above all `older` ones. A set that had one below is being rolled back to, and keeps it in
-/// its history.
+/// Copies the Deployment's annotations (including `kubernetes.io/change-cause`) to the newest set, and gives it a
+/// revision above `older`. If the set had a lower revision, this is a rollback, and that revision is added to its
+/// history.
 pub fn annotate(set: &mut Set, deployment: &Value, older: i64) {
     for (name, value) in edit::map(&deployment["metadata"]["annotations"]) {
         if let Some(value) = value.as_str()

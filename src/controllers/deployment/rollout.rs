@@ -1,10 +1,10 @@
-//! The strategy RollingUpdate.
+//! The RollingUpdate strategy.
 
 use super::Step;
 use super::set::sum;
 
 impl Step<'_> {
-    /// Takes one step: the newest set up, or else the older ones down, or else the leftovers away.
+    /// Advances by one step: scales up the newest set, or else scales down the older sets, or else cleans up old sets.
     pub fn roll(&mut self) {
         let Some(newest) = self.ensure_newest() else { return };
         if !self.grow_newest(newest) && !self.shrink_older(newest) && self.was_complete() {
@@ -12,7 +12,7 @@ impl Step<'_> {
         }
     }
 
-    /// Scales the newest set to what the Deployment asks for, as far as there is room.
+    /// Scales the newest set toward `spec.replicas`, within `maxSurge`. Returns whether its size changed.
     fn grow_newest(&mut self, newest: usize) -> bool {
         let size = self.newest_size(newest);
         let moved = size != self.sets[newest].replicas;
@@ -22,7 +22,8 @@ impl Step<'_> {
         moved
     }
 
-    /// How large the newest set may be now. Pods that an older set has yet to give up take room too.
+    /// Returns the largest size allowed for the newest set. Pods that an older set has yet to delete count against
+    /// `maxSurge`.
     pub fn newest_size(&self, newest: usize) -> i32 {
         let (set, wanted) = (&self.sets[newest], &self.wanted);
         if !wanted.rolling || set.replicas >= wanted.replicas {
@@ -32,13 +33,13 @@ impl Step<'_> {
         set.replicas + room.clamp(0, wanted.replicas - set.replicas)
     }
 
-    /// Scales older sets down: first by pods that do not work anyway, then by as many as can be spared.
+    /// Scales down the older sets: first their unavailable pods, then as many as `maxUnavailable` allows.
     fn shrink_older(&mut self, newest: usize) -> bool {
         let older = self.active_older();
         if older.is_empty() {
             return false;
         }
-        // Pods of the newest set that are not available yet must not make the older ones go: they may never be.
+        // Unavailable pods of the newest set may never become available, so they must not replace old pods.
         let awaited = self.sets[newest].replicas - self.sets[newest].available();
         let spare = sum(&self.sets, |s| s.replicas) - self.wanted.fewest_available() - awaited;
         if spare <= 0 {
@@ -63,7 +64,7 @@ impl Step<'_> {
         dropped
     }
 
-    /// Scales older sets down by what is available beyond the minimum.
+    /// Scales down the older sets by the number of available pods above the minimum.
     fn drop_spare(&mut self, older: &[usize]) -> i32 {
         let spare = sum(&self.sets, |s| s.available()) - self.wanted.fewest_available();
         let mut dropped = 0;

@@ -1,4 +1,4 @@
-//! Changes of `spec.replicas`: told from rollouts, and shared out among the sets while a rollout is under way.
+//! Scaling: detects changes of `spec.replicas`, and distributes them proportionally during a rollout.
 
 use std::cmp::Reverse;
 
@@ -7,15 +7,15 @@ use super::set::{DESIRED, MAX, Set, sum};
 use super::wanted::Wanted;
 
 impl Step<'_> {
-    /// Tells whether the Deployment was resized since a set was last scaled. Under Recreate several active sets are
-    /// no proportions to keep but leftovers, which the strategy deals with.
+    /// Returns whether `spec.replicas` changed since an active set was last scaled. Under Recreate, multiple active
+    /// sets are leftovers for the strategy to remove, so they are not scaled proportionally.
     pub fn resized(&self) -> bool {
         let active = || self.sets.iter().filter(|s| s.active());
         let differs = |s: &Set| s.count(DESIRED).is_some_and(|n| n != self.wanted.replicas);
         (self.wanted.rolling || active().count() <= 1) && active().any(differs)
     }
 
-    /// Scales without rolling out: the only set there is, or all in proportion.
+    /// Scales without rolling out: the only active set, or all sets proportionally.
     pub fn scale(&mut self) {
         if let Some(only) = self.only_active() {
             return self.resize(only, self.wanted.replicas);
@@ -29,7 +29,7 @@ impl Step<'_> {
         }
     }
 
-    /// The one active set; if there is none, the newest one.
+    /// Returns the only active set, the newest set if none is active, or `None` if several are.
     fn only_active(&self) -> Option<usize> {
         let mut active = (0..self.sets.len()).filter(|i| self.sets[*i].active());
         match (active.next(), active.next()) {
@@ -42,8 +42,8 @@ impl Step<'_> {
         }
     }
 
-    /// Shares out what the Deployment may have more (or must have less) in proportion to the sets' sizes, so that a
-    /// rollout that is half done stays half done; what rounding leaves goes to the largest.
+    /// Distributes added or removed replicas in proportion to the sets' sizes, which preserves the progress of a
+    /// rollout. The rounding remainder goes to the largest set.
     fn scale_in_proportion(&mut self) {
         if !self.wanted.rolling {
             return;
@@ -53,7 +53,7 @@ impl Step<'_> {
         let to_add = allowed - sum(&self.sets, |s| s.replicas);
         order.sort_by_key(|i| {
             let Set { replicas, created, name, .. } = &self.sets[*i];
-            // Of two sets of one size the newer grows first and the older shrinks first.
+            // Among sets of equal size, the newer grows first and the older shrinks first.
             let age = if to_add > 0 { -created.0 } else { created.0 };
             (Reverse(*replicas), age, name.clone())
         });
@@ -74,12 +74,12 @@ impl Step<'_> {
     }
 }
 
-/// Tells whether a set is all that the Deployment asks for, and works.
+/// Returns whether `set` has all the desired replicas and they are available.
 fn saturated(set: &Set, wanted: &Wanted) -> bool {
     set.replicas == wanted.replicas && set.count(DESIRED) == Some(wanted.replicas) && set.available() == wanted.replicas
 }
 
-/// How much of `to_add` goes to `set`, of which `left` are not given yet.
+/// Returns the part of `to_add` that goes to `set`, limited by `left`, the part not yet distributed.
 fn share(set: &Set, wanted: &Wanted, actual: i32, left: i32, to_add: i32) -> i32 {
     if to_add == 0 || left == 0 {
         return 0;
@@ -88,8 +88,8 @@ fn share(set: &Set, wanted: &Wanted, actual: i32, left: i32, to_add: i32) -> i32
     if to_add > 0 { fraction.min(left) } else { fraction.max(left) }
 }
 
-/// By how much the set would grow were it alone: its part in the former maximum, applied to the new one, rounded
-/// half up.
+/// Returns the proportional change in the size of `set`: its share of the former maximum, applied to the new maximum
+/// and rounded half up.
 fn fraction(set: &Set, wanted: &Wanted, actual: i32) -> i32 {
     if wanted.replicas == 0 {
         return -set.replicas;

@@ -1,4 +1,4 @@
-//! One ReplicaSet of a Deployment, as the view shows it and as the plan wants it.
+//! A ReplicaSet of a Deployment, with its observed state and planned edits.
 
 use std::sync::Arc;
 
@@ -13,17 +13,19 @@ use super::super::{edit, node::Nodes, pod};
 use super::revision;
 use super::wanted::Wanted;
 
-/// The number of replicas the Deployment asked for when this set was last scaled: tells a scaling from a rollout.
+/// Annotation with the Deployment's `spec.replicas` when this set was last scaled. Distinguishes scaling from a
+/// rollout.
 pub const DESIRED: &str = "deployment.kubernetes.io/desired-replicas";
-/// The most replicas the Deployment could have then: the base of proportions.
+/// Annotation with the Deployment's `replicas + maxSurge` when this set was last scaled. The base for proportional
+/// scaling.
 pub const MAX: &str = "deployment.kubernetes.io/max-replicas";
 
-/// A ReplicaSet under consideration.
+/// A ReplicaSet during one Deployment reconcile.
 #[derive(Debug)]
 pub struct Set {
-    /// Its name.
+    /// `metadata.name`.
     pub name: String,
-    /// `spec.replicas`, as it shall be.
+    /// `spec.replicas`, including planned edits.
     pub replicas: i32,
     /// `status.replicas`.
     pub actual: i32,
@@ -31,23 +33,23 @@ pub struct Set {
     pub ready: i32,
     /// `status.availableReplicas`.
     pub reported_available: i32,
-    /// Pods in the view that count: neither finished nor terminating nor lost.
+    /// Number of pods in the snapshot that are not finished, terminating or lost.
     pub live: i32,
-    /// Its creation; the end of time for one that is only planned.
+    /// Creation time, or the maximum time if the set is only planned.
     pub created: Wall,
-    /// Whether the ReplicaSet controller has seen its newest spec.
+    /// Whether the ReplicaSet controller has observed the latest spec.
     pub observed: bool,
-    /// The condition that says that pods cannot be made.
+    /// The `ReplicaFailure` condition, if any.
     pub failure: Option<ReplicaSetCondition>,
-    /// The object, as it shall be.
+    /// The object, including planned edits.
     pub object: Value,
-    /// The object as it is; `None` for one that is only planned.
+    /// The stored object, or `None` if the set is only planned.
     pub entry: Option<Arc<Entry>>,
     edited: bool,
 }
 
 impl Set {
-    /// Reads the set that `entry` shows. `None` if its shape does not fit.
+    /// Reads a ReplicaSet from `entry`. Returns `None` if it does not deserialize.
     pub fn of(view: &Snapshot, nodes: &mut Nodes<'_>, entry: &Arc<Entry>) -> Option<Self> {
         let set: ReplicaSet = entry.typed()?;
         let status = set.status.unwrap_or_default();
@@ -69,7 +71,7 @@ impl Set {
         })
     }
 
-    /// Makes a set that does not exist yet.
+    /// Returns the state of a set that has yet to be created.
     pub fn planned(name: String, object: Value) -> Self {
         Self {
             name,
@@ -87,33 +89,33 @@ impl Set {
         }
     }
 
-    /// How many available pods it may be relied on to keep. A status lags behind: it cannot have more than it is
-    /// asked for or than there are.
+    /// Returns the number of available pods that can be relied on. The status lags, so it is capped by `replicas` and
+    /// `live`.
     pub fn available(&self) -> i32 {
         self.reported_available.min(self.replicas).min(self.live)
     }
 
-    /// How many pods it has or will have, whichever is more.
+    /// Returns the current or desired number of pods, whichever is larger.
     pub fn pods(&self) -> i32 {
         self.replicas.max(self.live)
     }
 
-    /// Whether it has pods or shall have some.
+    /// Returns whether `spec.replicas` is positive.
     pub fn active(&self) -> bool {
         self.replicas > 0
     }
 
-    /// Whether it is being deleted.
+    /// Returns whether the set is being deleted.
     pub fn terminating(&self) -> bool {
         self.entry.as_ref().is_some_and(|e| e.terminating)
     }
 
-    /// Its revision; `None` if the annotation is no number, 0 if there is none.
+    /// Returns the revision: 0 if the annotation is missing, `None` if it is not a number.
     pub fn revision(&self) -> Option<i64> {
         edit::annotation(&self.object, revision::REVISION).map_or(Some(0), |r| r.parse().ok())
     }
 
-    /// Reads one of the two counts kept in annotations.
+    /// Parses the [`DESIRED`] or [`MAX`] annotation.
     pub fn count(&self, annotation: &str) -> Option<i32> {
         edit::annotation(&self.object, annotation)?.parse().ok()
     }
@@ -123,7 +125,7 @@ impl Set {
         self.edited |= edit::annotate(&mut self.object, name, value);
     }
 
-    /// Asks for `replicas` pods and remembers for what size of the Deployment.
+    /// Sets `spec.replicas` and records the Deployment's current size in the annotations.
     pub fn resize(&mut self, replicas: i32, wanted: &Wanted) {
         self.annotate(DESIRED, &wanted.replicas.to_string());
         self.annotate(MAX, &wanted.most().to_string());
@@ -134,7 +136,7 @@ impl Set {
         self.object["spec"]["replicas"] = replicas.into();
     }
 
-    /// Takes over the Deployment's `minReadySeconds`.
+    /// Copies the Deployment's `minReadySeconds`.
     pub fn set_min_ready(&mut self, seconds: i32) {
         let spec = &mut self.object["spec"];
         if spec["minReadySeconds"].as_i64().unwrap_or(0) != i64::from(seconds) {
@@ -143,7 +145,7 @@ impl Set {
         }
     }
 
-    /// The change that makes it so, if any.
+    /// Returns the change that creates or updates the set, if needed.
     pub fn change(self) -> Option<Change> {
         match self.entry {
             Some(entry) if self.edited => Some(edit::update(&entry, self.object)),
@@ -156,7 +158,7 @@ impl Set {
     }
 }
 
-/// Adds up one count of several sets.
+/// Sums `count` over `sets`, saturating.
 pub fn sum<'a>(sets: impl IntoIterator<Item = &'a Set>, count: impl Fn(&Set) -> i32) -> i32 {
     sets.into_iter().fold(0, |n, set| n.saturating_add(count(set)))
 }

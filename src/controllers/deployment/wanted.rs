@@ -1,36 +1,36 @@
-//! What a Deployment asks for, in plain numbers.
+//! A Deployment's spec, with defaults and percentages resolved.
 
 use std::time::Duration;
 
 use k8s_openapi::api::apps::v1::{DeploymentSpec, RollingUpdateDeployment};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
-/// A value of `progressDeadlineSeconds` or `revisionHistoryLimit` that means "none" (upstream: MaxInt32).
+/// The value of `progressDeadlineSeconds` or `revisionHistoryLimit` that means "no limit" (`MaxInt32` upstream).
 const NONE: i32 = i32::MAX;
 
-/// The numbers of a Deployment's spec.
+/// The resolved parameters of a Deployment's spec.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Wanted {
     /// `spec.replicas`.
     pub replicas: i32,
-    /// Whether the strategy is RollingUpdate; else it is Recreate.
+    /// Whether the strategy is RollingUpdate rather than Recreate.
     pub rolling: bool,
-    /// How many pods there may be above `replicas`; 0 for Recreate.
+    /// `maxSurge` in pods; 0 for Recreate.
     pub surge: i32,
-    /// How many of `replicas` may be unavailable; 0 for Recreate, at most `replicas`.
+    /// `maxUnavailable` in pods, at most `replicas`; 0 for Recreate.
     pub unavailable: i32,
     /// `spec.minReadySeconds`.
     pub min_ready_seconds: i32,
     /// `spec.paused`.
     pub paused: bool,
-    /// For how long a rollout may make no progress.
+    /// `spec.progressDeadlineSeconds`.
     pub deadline: Option<Duration>,
-    /// How many old ReplicaSets are kept for rollbacks.
+    /// `spec.revisionHistoryLimit`.
     pub history: Option<usize>,
 }
 
 impl Wanted {
-    /// Reads `spec`; what it leaves out has upstream's default.
+    /// Reads `spec`, using upstream's defaults for missing fields.
     pub fn of(spec: &DeploymentSpec) -> Self {
         let replicas = spec.replicas.unwrap_or(1).max(0);
         let strategy = spec.strategy.as_ref();
@@ -49,8 +49,8 @@ impl Wanted {
         }
     }
 
-    /// Takes no pod beyond `replicas`, and gives one up where none may be unavailable: of pods that must never run twice the
-    /// new one starts only where an old one has ended.
+    /// Disables surge and allows at least one unavailable pod. For pods that must never run twice, a new pod can start
+    /// only after an old one has stopped.
     pub fn never_twice(&mut self) {
         if self.rolling {
             self.surge = 0;
@@ -58,12 +58,12 @@ impl Wanted {
         }
     }
 
-    /// The most pods there may be at a time.
+    /// Returns the maximum number of pods at any time.
     pub fn most(&self) -> i32 {
         self.replicas.saturating_add(self.surge)
     }
 
-    /// The fewest pods that must be available.
+    /// Returns the minimum number of available pods.
     pub fn fewest_available(&self) -> i32 {
         self.replicas - self.unavailable
     }
@@ -77,8 +77,8 @@ fn limit(value: Option<i32>, default: u32) -> Option<u32> {
     }
 }
 
-/// Resolves maxSurge and maxUnavailable as upstream does: a percentage of surge is rounded up, one of unavailable
-/// down, and should both come to 0 then one may be unavailable, for else nothing could ever move.
+/// Resolves `maxSurge` and `maxUnavailable` as upstream does: surge percentages round up and unavailable percentages
+/// round down. If both are 0, `maxUnavailable` becomes 1 so that the rollout can progress.
 fn fenceposts(rolling: Option<&RollingUpdateDeployment>, replicas: i32) -> (i32, i32) {
     let quarter = IntOrString::String("25%".to_owned());
     let surge = rolling.and_then(|r| r.max_surge.as_ref()).unwrap_or(&quarter);
@@ -87,8 +87,8 @@ fn fenceposts(rolling: Option<&RollingUpdateDeployment>, replicas: i32) -> (i32,
     if surge == 0 && unavailable == 0 { (0, 1) } else { (surge, unavailable) }
 }
 
-/// A number, or a percentage of `replicas` to which `round` hundredths are added. What validation should have
-/// refused counts as 0.
+/// Resolves a number or a percentage of `replicas`. `round` is added in hundredths before truncating: 0 rounds down and
+/// 99 rounds up. Invalid values count as 0.
 pub fn share(value: &IntOrString, replicas: i32, round: i64) -> i32 {
     match value {
         IntOrString::Int(n) => (*n).max(0),

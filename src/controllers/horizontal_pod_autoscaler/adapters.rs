@@ -1,4 +1,4 @@
-//! Metrics that adapters serve: what they are asked, and how many replicas their answer asks for.
+//! Custom and external metrics: builds adapter queries and computes replica counts from the responses.
 
 use std::collections::BTreeMap;
 
@@ -13,19 +13,19 @@ use crate::store::Snapshot;
 use super::target::{Target, kind_of};
 use super::usage::{Found, Pods, Unknown, Wanted, amount, is_near, shown, up};
 
-/// What is escaped of names in a path.
+/// Characters that are percent-encoded in a name.
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
 
-/// What an adapter is asked.
+/// A query to a metrics adapter.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Question {
-    /// The group that it serves.
+    /// The API group that the adapter serves.
     pub group: &'static str,
     /// Path and query, after the version.
     pub path: String,
 }
 
-/// The values that it gives, each with the name of the object that it is about, if of any; or why there are none.
+/// An adapter's values, each with the name of the object it describes (if any), or an error message.
 pub type Answer = Result<Vec<(String, Quantity)>, String>;
 
 /// A metric that an adapter serves.
@@ -33,13 +33,13 @@ pub(super) struct Metric<'a> {
     spec: &'a MetricSpec,
     id: &'a MetricIdentifier,
     goal: &'a MetricTarget,
-    /// Its member in spec and status.
+    /// The metric's field name in spec and status: `pods`, `object` or `external`.
     part: &'static str,
     reason: &'static str,
 }
 
 impl<'a> Metric<'a> {
-    /// `None` of one that nodes measure.
+    /// Returns `None` for resource metrics, which nodes measure.
     pub fn of(spec: &'a MetricSpec) -> Option<Self> {
         let ((id, goal), part, reason) = match spec.type_.as_str() {
             "Pods" => (spec.pods.as_ref().map(|m| (&m.metric, &m.target))?, "pods", "FailedGetPodsMetric"),
@@ -52,7 +52,7 @@ impl<'a> Metric<'a> {
         Some(Self { spec, id, goal, part, reason })
     }
 
-    /// Returns what is to be asked, as upstream's clients ask it.
+    /// Builds the same query as upstream's metrics clients.
     pub fn question(&self, view: &Snapshot, target: &Target) -> Result<Question, String> {
         let series = self.id.selector.as_ref().map(Selector::of_typed).transpose().map_err(|e| e.to_string())?;
         let query = |selector: &Selector| utf8_percent_encode(&selector.to_string(), RESERVED).to_string();
@@ -74,7 +74,7 @@ impl<'a> Metric<'a> {
         Ok(Question { group, path: format!("namespaces/{}/{rest}", target.namespace()) })
     }
 
-    /// Returns what the answer to that asks for.
+    /// Computes the replica count that this metric proposes, from the response to its query.
     pub fn wanted(
         &self,
         view: &Snapshot,
@@ -84,7 +84,7 @@ impl<'a> Metric<'a> {
     ) -> Result<Wanted, Unknown> {
         let name = format!("{} metric {}", self.part, self.id.name);
         let found = self.question(view, target).and_then(|question| {
-            let values = answers.get(&question).ok_or("not asked yet")?.as_ref()?;
+            let values = answers.get(&question).ok_or("not fetched yet")?.as_ref()?;
             if values.is_empty() {
                 return Err(format!("no metrics returned from {}", question.group));
             }
@@ -110,7 +110,8 @@ impl<'a> Metric<'a> {
     }
 }
 
-/// Escapes a user's name for a path. An adapter may undo that before it looks for slashes, and then read another namespace.
+/// Validates and escapes a user-supplied name as a path segment. Escaping alone is not enough: an adapter may decode
+/// before splitting at slashes, and then read another namespace.
 fn segment(name: &str) -> Result<String, String> {
     match crate::object::validation::names::path_segment(name).pop() {
         Some(fault) => Err(format!("{name:?} {fault}")),
@@ -118,7 +119,7 @@ fn segment(name: &str) -> Result<String, String> {
     }
 }
 
-/// What one value for the whole workload asks for, where so many replicas are wanted, there, and ready.
+/// Computes replicas from one value for the whole workload, given its desired, existing and ready replica counts.
 fn of_sum(sum: f64, goal: &MetricTarget, [wanted, there, ready]: [i32; 3]) -> Result<Found, String> {
     if let Some(each) = amount(goal.average_value.as_ref()) {
         let average = sum / f64::from(there.max(1));
@@ -127,7 +128,7 @@ fn of_sum(sum: f64, goal: &MetricTarget, [wanted, there, ready]: [i32; 3]) -> Re
     }
     let ratio =
         sum / amount(goal.value.as_ref()).ok_or("neither a value target nor an average value target was set")?;
-    // While the first pod starts none is ready, which is no reason to have none.
+    // No pod is ready while the first one starts, which must not scale the workload to zero.
     let replicas = if wanted > 0 && is_near(ratio) { wanted } else { up(ratio * f64::from(ready.max(1))) };
     Ok(Found { replicas, current: json!({"value": shown(sum)}) })
 }

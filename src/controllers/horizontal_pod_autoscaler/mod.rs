@@ -1,7 +1,7 @@
-//! Gives a workload as many replicas as its load asks for.
+//! HorizontalPodAutoscaler controller: scales a workload according to its metrics.
 //!
-//! What pods use is in no view: the office has nodes and adapters asked now and then (`node::office::scaling`) and hands it in. How
-//! many replicas follow from that (`usage`, `adapters`), and how fast their number may change (`pace`), are upstream's rules.
+//! Metrics are not part of the snapshot. The leader polls nodes and adapters periodically and passes the results to
+//! [`plan`]. The replica calculation (`usage`, `adapters`) and the scaling behavior (`behavior`) follow upstream.
 
 mod adapters;
 mod pace;
@@ -29,43 +29,43 @@ use adapters::Metric;
 use status::Told;
 use target::Target;
 
-/// Who says it.
+/// Source component of this controller's Events.
 const COMPONENT: &str = "horizontal-pod-autoscaler";
 
-/// What the containers of a pod used, on average over a window.
+/// Resource usage of a pod's containers, averaged over a window.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PodUse {
-    /// When the window ended.
+    /// End of the window.
     pub at: Wall,
-    /// How long it was.
+    /// Length of the window.
     pub window: Duration,
-    /// Processors and memory, by container.
+    /// CPU and memory usage by container name.
     pub containers: BTreeMap<String, Resources>,
 }
 
-/// What autoscalers want to know.
+/// The metrics to collect for all autoscalers.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Survey {
-    /// The nodes that have to measure what runs on them.
+    /// Nodes that must report the usage of their pods.
     pub nodes: BTreeSet<String>,
-    /// What adapters are to be asked.
+    /// Queries for metrics adapters.
     pub questions: BTreeSet<Question>,
-    /// Autoscalers that have pods in common with another, and the name of that. Handed back with what was measured.
+    /// Autoscalers that share pods with another, mapped to the other's name. Passed back with the metrics.
     pub rivals: BTreeMap<Key, String>,
 }
 
-/// What came of a [`Survey`].
+/// The results of a [`MetricsRequest`].
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Measured {
-    /// Pods by namespace and name.
+    /// Pod usage by namespace and name.
     pub pods: BTreeMap<(String, String), PodUse>,
-    /// What adapters have said.
+    /// Responses of the metrics adapters.
     pub answers: BTreeMap<Question, Answer>,
-    /// As it was in the survey.
+    /// Copied from the request.
     pub rivals: BTreeMap<Key, String>,
 }
 
-/// Returns what all autoscalers want to know.
+/// Returns the metrics that the autoscalers in `view` need.
 pub fn survey(view: &Snapshot) -> Survey {
     let (mut survey, mut scalers) = (Survey::default(), BTreeMap::new());
     for entry in view.list(&HORIZONTAL_POD_AUTOSCALER, None).filter(|entry| !entry.terminating) {
@@ -85,12 +85,12 @@ pub fn survey(view: &Snapshot) -> Survey {
     survey
 }
 
-/// Without a measurement nothing is planned. What comes of one says [`plan`].
+/// Returns an empty plan. Scaling needs metrics and is done by [`plan`].
 pub fn reconcile(_: &Snapshot, _: &Key, _: Now) -> Plan {
     Plan::default()
 }
 
-/// Compares what was measured of the pods behind the autoscaler at `key` with what it wants.
+/// Scales the target of the autoscaler at `key` according to the collected metrics, and updates its status.
 pub fn plan(view: &Snapshot, key: &Key, measured: &Measured, memory: &mut Memory, now: Now) -> Plan {
     let Some(entry) = view.get(key).filter(|entry| !entry.terminating) else { return Plan::default() };
     let Some(scaler) = entry.typed::<HorizontalPodAutoscaler>() else { return Plan::default() };
@@ -131,7 +131,7 @@ pub fn plan(view: &Snapshot, key: &Key, measured: &Measured, memory: &mut Memory
     plan
 }
 
-/// Returns how many replicas there shall be, and why if that is another number.
+/// Returns the desired replica count and the reason to report if it differs from the current one.
 fn decide(
     view: &Snapshot,
     spec: &HorizontalPodAutoscalerSpec,
@@ -170,7 +170,7 @@ fn decide(
         .iter()
         .filter_map(|wanted| wanted.as_ref().ok())
         .reduce(|a, b| if b.replicas > a.replicas { b } else { a });
-    // What is not known may ask for more: so nothing goes for it.
+    // A failed metric might require more replicas, so never scale down without it.
     let known = most_wanted.filter(|wanted| failed.is_none() || wanted.replicas >= current);
     let Some(known) = known else {
         if let Some((reason, why)) = failed {

@@ -1,4 +1,4 @@
-//! How fast the number of replicas may change: by what was wanted of late, by the policies, and within the bounds.
+//! Scaling behavior: stabilization windows, scaling policies and replica bounds.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -9,12 +9,13 @@ use crate::time::Mono;
 
 use super::status::Told;
 
-/// For how long the highest count that was wanted stands, if nobody says (upstream's default).
+/// Default scale-down stabilization window, as upstream.
 const DOWN_WINDOW: Duration = Duration::from_secs(300);
-/// The longest window and period that validation lets in.
+/// The longest window or period that validation accepts.
 const LONGEST: Duration = Duration::from_secs(3600);
 
-/// What is remembered of an autoscaler. It is gone with the leader: the next one begins with what there is.
+/// Recent recommendations and scale events of one autoscaler. Kept only in the leader's memory; a new leader starts
+/// from the current replica count.
 #[derive(Debug, Default)]
 pub struct Memory {
     wanted: VecDeque<(Mono, i32)>,
@@ -28,12 +29,12 @@ enum Way {
 }
 
 impl Memory {
-    /// Notes that the number of replicas is changed by so many.
+    /// Records a change of the replica count by `by`.
     pub fn note_change(&mut self, now: Mono, by: i64) {
         self.changes.push_back((now, by));
     }
 
-    /// Returns to how many replicas it goes from `current` if `wanted` would do.
+    /// Applies stabilization, policies and `bounds` to the recommendation `wanted`, and returns the new replica count.
     pub(super) fn pace(
         &mut self,
         now: Mono,
@@ -47,7 +48,7 @@ impl Memory {
         while self.wanted.pop_front_if(|(at, _)| old(*at)).is_some() {}
         while self.changes.pop_front_if(|(at, _)| old(*at)).is_some() {}
         if self.wanted.is_empty() {
-            // What was wanted before this leader's time nobody knows: for a while nothing goes.
+            // The previous leader's recommendations are unknown, so hold off scaling down for one window.
             self.wanted.push_back((now, current));
         }
         let (up, down) = behavior.map_or((None, None), |b| (b.scale_up.as_ref(), b.scale_down.as_ref()));
@@ -65,7 +66,8 @@ impl Memory {
         self.limited(now, [up, down], current, steady, bounds, told)
     }
 
-    /// Nothing is added that was not wanted all through the window for more, and nothing taken away that was wanted in that for less.
+    /// Scales up only to the lowest recommendation in the scale-up window, and down only to the highest in the
+    /// scale-down window.
     fn steady(&self, now: Mono, [up, down]: [Option<&HPAScalingRules>; 2], current: i32, wanted: i32) -> i32 {
         let window = |rules: Option<&HPAScalingRules>, default| {
             let seconds = rules.and_then(|rules| rules.stabilization_window_seconds);
@@ -122,7 +124,7 @@ impl Memory {
         wanted
     }
 
-    /// Returns how far the policies let it go from `current`.
+    /// Returns the furthest replica count from `current` that the policies allow.
     fn limit(&self, now: Mono, way: Way, rules: Option<&HPAScalingRules>, current: i32) -> i32 {
         let choice = rules.and_then(|rules| rules.select_policy.as_deref()).unwrap_or("Max");
         if choice == "Disabled" {
@@ -140,7 +142,7 @@ impl Memory {
             let before = i64::from(current) - changed;
             match (way, sort) {
                 (Way::Up, "Pods") => before + value,
-                // Rounded as upstream does: what there may be up, what must be left down.
+                // Round as upstream does: up for the upper limit, down for the lower limit.
                 (Way::Up, _) => (before * (100 + value) + 99).div_euclid(100),
                 (Way::Down, "Pods") => before - value,
                 (Way::Down, _) => (before * (100 - value)).div_euclid(100),

@@ -1,4 +1,4 @@
-//! What an autoscaler says of itself.
+//! Builds an autoscaler's status.
 
 use serde_json::{Value, json};
 
@@ -8,7 +8,7 @@ use crate::time::Now;
 
 use super::{COMPONENT, Plan, note};
 
-/// A status that is being put together.
+/// An autoscaler status under construction.
 pub(super) struct Told<'a> {
     entry: &'a Entry,
     old: Value,
@@ -33,7 +33,7 @@ impl<'a> Told<'a> {
         let status = if so { "True" } else { "False" };
         let mut all = self.new["conditions"].as_array().cloned().unwrap_or_default();
         let known = all.iter().position(|condition| condition["type"] == what);
-        // When it came to be so is what was so before this look.
+        // Take the transition time from the stored status, not from earlier in this reconcile.
         let before =
             self.old["conditions"].as_array().into_iter().flatten().find(|condition| condition["type"] == what);
         let since =
@@ -48,7 +48,7 @@ impl<'a> Told<'a> {
         self.new["conditions"] = all.into();
     }
 
-    /// Says that something is not so, and has the user told, once for each reason.
+    /// Sets a condition to `False` and records a warning Event, once per reason.
     pub fn warn(&mut self, plan: &mut Plan, what: &str, reason: &'static str, message: String) {
         let known = self.old["conditions"].as_array().into_iter().flatten();
         if !known.clone().any(|condition| condition["type"] == what && condition["reason"] == reason) {
@@ -70,8 +70,8 @@ impl<'a> Told<'a> {
         self.new["lastScaleTime"] = self.now.wall.to_string().into();
     }
 
-    /// Returns the change that shows it, if there is news. What was measured is none as long as it is about the same: every write
-    /// goes to every disk.
+    /// Returns the status update, if anything changed. Small changes in metrics are ignored, because every write goes
+    /// to every node's disk.
     pub fn change(mut self, entry: &Entry) -> Option<Change> {
         if self.new["currentMetrics"].as_array().is_none_or(Vec::is_empty) {
             self.new["currentMetrics"] = self.old["currentMetrics"].clone();
@@ -88,7 +88,7 @@ impl<'a> Told<'a> {
     }
 }
 
-/// Tells whether two documents differ in nothing but numbers, and in those by no more than a tenth.
+/// Returns whether two statuses are equal, allowing metric values to differ by up to 10%.
 fn is_about(old: &Value, new: &Value) -> bool {
     const SHARE: f64 = 0.1;
     let near = |old: f64, new: f64| (old - new).abs() <= SHARE * old.abs().max(new.abs());
@@ -103,7 +103,7 @@ fn is_about(old: &Value, new: &Value) -> bool {
                         .is_some_and(|(old, new)| near(old, new) || (old - new).abs() <= 2.0),
                     ("averageValue" | "value", Some(new)) => {
                         let amount = |value: &Value| Quantity::of(value).ok().map(Quantity::as_f64);
-                        // A thousandth of a core, or what idle memory changes by.
+                        // Also ignore a few millicores, or the jitter of idle memory.
                         amount(old)
                             .zip(amount(new))
                             .is_some_and(|(old, new)| near(old, new) || (old - new).abs() <= 0.005)

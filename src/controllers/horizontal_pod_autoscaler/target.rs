@@ -1,4 +1,4 @@
-//! What an autoscaler scales: whatever has a `/scale`.
+//! The scale target of an autoscaler: any object with a `/scale` subresource.
 
 use std::sync::Arc;
 
@@ -10,26 +10,26 @@ use crate::object::kinds::{CUSTOM_RESOURCE_DEFINITION, POD, Subresource};
 use crate::object::{Key, Kind, Selector, write};
 use crate::store::{Change, Entry, Precondition, Snapshot};
 
-/// An object that has replicas.
+/// A scalable object.
 pub(super) struct Target {
     entry: Arc<Entry>,
-    /// Where it says how many it is to have.
+    /// JSON path of the desired replica count.
     path: String,
-    /// How many that is, and how many it has.
+    /// `spec.replicas` and `status.replicas` of the Scale.
     pub wanted: i32,
     pub there: i32,
-    /// Selects nothing if it does not say which pods are its own.
+    /// The pod selector. Selects nothing if the Scale has none.
     pub selector: Selector,
 }
 
 impl Target {
-    /// Finds it, or says why there is none.
+    /// Resolves the reference `named`, or returns an error message.
     pub fn of(view: &Snapshot, namespace: &str, named: &CrossVersionObjectReference) -> Result<Self, String> {
         let kind = kind_of(view, named)?;
         let entry = view.get(&Key::new(kind, namespace, named.name.as_str()));
         let entry = entry.ok_or_else(|| format!("{kind} {:?} not found", named.name))?;
         let (scale, path) =
-            scale_of(view, entry).ok_or_else(|| format!("{kind} {:?} has no subresource scale", named.name))?;
+            scale_of(view, entry).ok_or_else(|| format!("{kind} {:?} has no scale subresource", named.name))?;
         let count =
             |part: &str| i32::try_from(scale[part]["replicas"].as_i64().unwrap_or_default()).unwrap_or(i32::MAX);
         let selector =
@@ -46,7 +46,7 @@ impl Target {
         view.selected(&POD, Some(self.namespace()), &self.selector)
     }
 
-    /// Gives it so many replicas.
+    /// Returns the change that sets the desired replica count.
     pub fn scaled(&self, replicas: i32) -> Change {
         let mut object = self.entry.value();
         custom::put(&mut object, &self.path, replicas.into());
@@ -62,7 +62,7 @@ pub(super) fn kind_of(view: &Snapshot, named: &CrossVersionObjectReference) -> R
     view.kind_of(version, &named.kind).ok_or_else(|| format!("no matches for kind {:?} in group {group:?}", named.kind))
 }
 
-/// Returns an object's Scale, and where the object says how many replicas it is to have.
+/// Returns an object's Scale and the JSON path of its desired replica count.
 fn scale_of(view: &Snapshot, entry: &Entry) -> Option<(Value, String)> {
     let kind = entry.key.kind;
     if !kind.is_custom() {

@@ -1,4 +1,4 @@
-//! What use asks for, in cases whose outcome is upstream's, and how fast it comes about.
+//! Tests of the replica calculation, against upstream's expected results, and of scaling behavior.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ fn at(seconds: u64) -> Now {
     Now { mono: Mono(Duration::from_secs(seconds)), wall }
 }
 
-/// A pod that asks for a core and for 1 Gi. `begun`: how many seconds ago.
+/// Builds a pod that requests one core and 1Gi and started `age` seconds ago.
 fn pod(n: usize, phase: &str, ready: bool, begun: u64) -> Arc<Entry> {
     let start = at(10_000 - begun).wall;
     let since = (start + Duration::from_secs(5)).to_string();
@@ -54,7 +54,7 @@ fn metric(name: &str, target: &Value) -> MetricSpec {
     serde_json::from_value(json!({"type": "Resource", "resource": {"name": name, "target": target}})).unwrap()
 }
 
-/// Letters stand for pods: `r`eady, `u`nready, `f`ailed, `p`ending, `h`ot: ready, but only since a moment.
+/// Computes replicas for `pods`, one letter each: `r`eady, `u`nready, `f`ailed, `p`ending, `h`ot (only just ready).
 fn ask(pods: &str, used: &[i64], metric: &MetricSpec, current: i32) -> Result<(i32, Value), String> {
     let pods = pods.chars().enumerate().map(|(n, letter)| match letter {
         'r' => pod(n, "Running", true, 3_600),
@@ -68,19 +68,19 @@ fn ask(pods: &str, used: &[i64], metric: &MetricSpec, current: i32) -> Result<(i
     Ok((found.replicas, found.status["resource"]["current"].clone()))
 }
 
-/// Pods, what they use, target and current count, expected count and share, and why.
+/// Pods, their usage, `[target, current replicas, expected replicas, expected utilization]`, and a description.
 type Case = (&'static str, &'static [i64], [i32; 4], &'static str);
 
 #[test]
 fn as_many_are_wanted_as_upstream_wants() {
     const TABLE: &[Case] = &[
-        ("rrr", &[300, 500, 700], [30, 3, 5, 50], "more"),
+        ("rrr", &[300, 500, 700], [30, 3, 5, 50], "scale up"),
         ("urr", &[300, 500, 700], [30, 3, 4, 60], "an unready one counts as idle"),
-        ("hrr", &[300, 500, 700], [30, 3, 4, 60], "so does one whose start is still measured"),
-        ("ruu", &[400, 500, 700], [30, 3, 3, 40], "with them it is enough"),
-        ("rrff", &[500, 700], [30, 2, 4, 60], "failed ones are none"),
+        ("hrr", &[300, 500, 700], [30, 3, 4, 60], "so does one measured during startup"),
+        ("ruu", &[400, 500, 700], [30, 3, 3, 40], "no scaling once unready pods are counted"),
+        ("rrff", &[500, 700], [30, 2, 4, 60], "failed pods are ignored"),
         ("rrrrr", &[100, 300, 500, 250, 250], [50, 5, 3, 28], "fewer"),
-        ("rr", &[1_000], [100, 2, 2, 100], "as it should be"),
+        ("rr", &[1_000], [100, 2, 2, 100], "on target"),
         ("rr", &[1_900], [100, 2, 2, 190], "the other may be idle"),
         ("rr", &[600], [100, 2, 2, 60], "the other may be busy"),
         ("rrr", &[320, 300, 310], [30, 3, 3, 31], "within a tenth"),
@@ -97,7 +97,7 @@ fn an_amount_a_pod_may_be_wanted() {
     let amount = metric("memory", &json!({"type": "AverageValue", "averageValue": "100Mi"}));
     let (replicas, shown) = ask("rr", &[200, 300], &amount, 2).unwrap();
     assert_eq!((replicas, &shown), (5, &json!({"averageValue": "262144k"})));
-    assert_eq!(ask("hh", &[200, 300], &amount, 2).unwrap().0, 5, "memory that a start takes is taken");
+    assert_eq!(ask("hh", &[200, 300], &amount, 2).unwrap().0, 5, "memory used during startup counts");
 }
 
 #[test]
@@ -130,7 +130,7 @@ fn scaler() -> Entry {
     Entry::of(Key::new(&HORIZONTAL_POD_AUTOSCALER, "shop", "web"), Revision(1), &object)
 }
 
-/// Wants counts at moments, and returns to how many it goes each time.
+/// Feeds in recommendations at the given seconds and returns the replica count after each.
 fn paced(behavior: &Value, mut current: i32, bounds: (i32, i32), wanted: &[(u64, i32)]) -> Vec<i32> {
     let behavior: Option<HorizontalPodAutoscalerBehavior> = serde_json::from_value(behavior.clone()).unwrap();
     let (mut memory, entry, mut all) = (Memory::default(), scaler(), Vec::new());

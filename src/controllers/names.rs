@@ -1,4 +1,4 @@
-//! The derived part of a name: short, and no word in any language.
+//! Generated name suffixes: short, and unable to spell words.
 
 use std::collections::BTreeSet;
 
@@ -8,14 +8,15 @@ use sha2::{Digest, Sha256};
 use crate::object::{Key, kinds};
 use crate::store::{Entry, Snapshot};
 
-/// Longest name a pod gets from `generateName` (its host name has to fit a DNS label), and the part that is drawn.
+/// Maximum length of a pod name from `generateName`, since its hostname must fit in a DNS label. `SUFFIX_LEN` of that
+/// is the generated suffix.
 const LONGEST: usize = 63;
 const DRAWN: usize = 5;
 
-/// Upstream's alphabet (`rand.SafeEncodeString`): no vowels, nothing that looks like another letter.
+/// Upstream's alphabet (`rand.SafeEncodeString`), without vowels or confusable characters.
 const LETTERS: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
 
-/// Spells `count` letters of a digest's first 16 bytes, each as likely as the next.
+/// Encodes the first 16 bytes of `digest` as `count` uniformly distributed letters.
 pub fn letters(digest: &[u8], count: usize) -> String {
     let mut rest = digest.iter().take(16).fold(0_u128, |n, byte| (n << 8) | u128::from(*byte));
     let mut spelt = String::with_capacity(count);
@@ -26,19 +27,19 @@ pub fn letters(digest: &[u8], count: usize) -> String {
     spelt
 }
 
-/// Names a pod template without what makes no difference. `collisions` counts the names that turned out to be taken.
+/// Hashes a normalized pod template together with the owner's `collisionCount`.
 ///
-/// Ten letters of 27: that two templates of one owner share them is out of the question.
+/// With ten letters from an alphabet of 27, a collision between one owner's templates is practically impossible.
 pub fn of_template(plain: &Value, collisions: i32) -> String {
     let digest = Sha256::new().chain_update(plain.to_string()).chain_update(collisions.to_be_bytes());
     letters(&digest.finalize(), 10)
 }
 
-/// Finds a name for a pod of `owner` that nothing in the view has, nor another pod of this plan. `place` tells it from others that
-/// are made of the same view.
+/// Returns a key for a pod of `owner` that is unused in the snapshot and in `named`. `salt` distinguishes pods created
+/// from the same snapshot.
 ///
-/// The view's revision is part of what the letters are drawn from: it never comes again, not even on another node,
-/// so neither does the name of a pod that is long gone, nor can two sides of a cut cluster make up the same one.
+/// The hash includes the snapshot's revision, which never repeats, even across nodes. So the name of a deleted pod is
+/// not reused, and the two sides of a partition cannot generate the same name.
 pub fn free_pod(view: &Snapshot, owner: &Entry, place: &[u8], named: &BTreeSet<Key>) -> Key {
     let base: String = format!("{}-", owner.key.name).chars().take(LONGEST - DRAWN).collect();
     let draw = |attempt: u64| {

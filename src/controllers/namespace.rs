@@ -1,4 +1,4 @@
-//! Empties a namespace that is being deleted, and lets go of it when nothing is left.
+//! Namespace controller: deletes the contents of a terminating namespace, then removes it.
 
 use std::sync::Arc;
 
@@ -12,8 +12,8 @@ use crate::time::Now;
 
 use super::{BURST, Plan, computed, edit};
 
-/// Brings a terminating namespace closer to its end: what is in it is deleted as a user would (pods with their
-/// grace, finalizers respected), and once it is empty, and nobody holds it by a finalizer, it is removed.
+/// Reconciles the namespace at `key`. If it is terminating, its contents are deleted as by a user, respecting grace
+/// periods and finalizers. It is removed once it is empty and has no finalizers.
 pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {
     let Some(entry) = view.get(key) else { return Plan::default() };
     let mut plan = Plan::default();
@@ -21,7 +21,8 @@ pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {
     if !entry.terminating {
         return plan;
     }
-    // Who has said so does not wait for finalizers that nobody takes away; what is left goes with its namespace.
+    // A namespace that the user has finalized does not wait for stuck finalizers. Remaining objects are removed with
+    // it.
     let waits = entry.value()["metadata"]["annotations"][FINALIZED].is_null();
     let mut empty = true;
     for object in contents(view, &key.name) {
@@ -43,12 +44,13 @@ pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {
     plan
 }
 
-/// Tells whether a caretaker may make a change: what is in a namespace may still be on other sides, so it does not end one.
+/// Returns whether a caretaker may make `change`. It may not remove a namespace, which may still have objects on the
+/// other side of a partition.
 pub fn may_without_leader(_: &Snapshot, change: &Change) -> bool {
     !matches!(change, Change::Remove { .. })
 }
 
-/// `status.phase` is what kubectl shows as the namespace's status.
+/// Updates `status.phase`, which kubectl shows as the namespace's status.
 fn show_phase(plan: &mut Plan, entry: &Entry) {
     let phase = if entry.terminating { "Terminating" } else { "Active" };
     if entry.phase.as_deref() != Some(phase) {
@@ -58,7 +60,7 @@ fn show_phase(plan: &mut Plan, entry: &Entry) {
     }
 }
 
-/// Names the namespace of what has changed, if it is being deleted: it has to end what is there, and goes with the last of it.
+/// Returns the changed object's namespace if it is terminating and must now delete that object, or has become empty.
 pub fn home_of(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     let home = Key::cluster(&NAMESPACE, &event.key().namespace);
     let is_ending = view.get(&home).is_some_and(|namespace| namespace.terminating);
@@ -69,12 +71,12 @@ pub fn home_of(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     if is_ending && has_to_act() { vec![home] } else { Vec::new() }
 }
 
-/// Tells whether nothing keeps a namespace from going.
+/// Returns whether nothing blocks the removal of `namespace`.
 fn is_empty(view: &Snapshot, namespace: &str) -> bool {
     contents(view, namespace).next().is_none()
 }
 
-/// Lists what keeps a namespace from going. Events do not, or a worker could keep it for ever.
+/// Lists the objects that block the removal of `namespace`. Events are excluded, or a worker could block it forever.
 fn contents<'a>(view: &'a Snapshot, namespace: &'a str) -> impl Iterator<Item = &'a Arc<Entry>> {
     let namespaced = view.kinds().filter(|k| k.namespaced && **k != EVENT);
     namespaced.flat_map(move |kind| view.list(kind, Some(namespace))).filter(|e| !computed(e))

@@ -1,8 +1,8 @@
-//! What controllers ask of a node: which taints it has, and what they mean for the pods there.
+//! Node helpers for controllers: a node's taints and their effect on its pods.
 //!
-//! A node that does not answer shows in two taints that nobody wrote (`store::view`): first it gets no new pods, then
-//! its pods count as *lost*, each as soon as its own toleration has run out. A lost pod stays bound and is not deleted
-//! for it; it is no replica any more, so that its substitute is made.
+//! An unreachable node gets two projected taints (`store::view`). The first keeps new pods away. After the second, each
+//! of its pods is *lost* once its own toleration expires. A lost pod stays bound and is not deleted, but it no longer
+//! counts as a replica, so a replacement is created.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,13 +14,13 @@ use crate::object::{Key, fit, kinds};
 use crate::store::{Entry, RETURNING, Snapshot, UNREACHABLE};
 use crate::time::Wall;
 
-/// The effect of taints that end pods.
+/// The taint effect that evicts pods.
 pub const NO_EXECUTE: &str = "NoExecute";
 
-/// The taint by which a user says that a node's machine is down (upstream's non-graceful node shutdown).
+/// The taint by which a user declares a node's machine down (upstream's non-graceful node shutdown).
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
-/// The nodes of some pods, each read once.
+/// A cache of node states, so that each node is parsed only once per reconcile.
 #[derive(Debug)]
 pub struct Nodes<'a> {
     view: &'a Snapshot,
@@ -28,14 +28,14 @@ pub struct Nodes<'a> {
     known: BTreeMap<String, Known>,
 }
 
-/// How a node's pods stand.
+/// The reliability of what is known about a node's pods.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Standing {
-    /// The node answers, or its pods are known to be lost: what is known of them is all there is to know.
+    /// The node is reachable or its pods are known to be lost, so no further information is expected.
     Settled,
-    /// It does not answer, and may be back any moment; or its object is gone.
+    /// The node is unreachable but may return at any moment, or its Node object is gone.
     Doubtful,
-    /// It answers again, and may hold what the view does not show yet.
+    /// The node is reachable again and may hold state that the snapshot does not show yet.
     Returning,
 }
 
@@ -47,12 +47,12 @@ struct Known {
 }
 
 impl<'a> Nodes<'a> {
-    /// Looks at the nodes of `view` as of `now`.
+    /// Creates an empty cache for the nodes of `view` at time `now`.
     pub fn new(view: &'a Snapshot, now: Wall) -> Self {
         Self { view, now, known: BTreeMap::new() }
     }
 
-    /// Tells how long until the pod is lost: zero if it is, `None` if nothing says that it will be.
+    /// Returns the time until the pod is lost: zero if it already is, `None` if it is not on course to be.
     pub fn until_lost(&mut self, pod: &Entry) -> Option<Duration> {
         let now = self.now;
         let taint = self.known(pod)?.lost.as_ref()?;
@@ -60,17 +60,17 @@ impl<'a> Nodes<'a> {
         time_left(&spec, taint, now)
     }
 
-    /// Tells whether the pod is lost.
+    /// Returns whether the pod is lost.
     pub fn is_lost(&mut self, pod: &Entry) -> bool {
         self.until_lost(pod) == Some(Duration::ZERO)
     }
 
-    /// Tells how the pod's node stands. A pod without a node has nothing to be in doubt about.
+    /// Returns the state of the pod's node. An unscheduled pod is `Settled`.
     pub fn standing(&mut self, pod: &Entry) -> Standing {
         self.known(pod).map_or(Standing::Settled, |known| known.standing)
     }
 
-    /// Tells whether any node of the cluster answers again and may hold what the view does not show yet.
+    /// Returns whether any node is rejoining and may hold state that the snapshot does not show yet.
     pub fn is_any_returning(&self) -> bool {
         let is_returning = |node: &std::sync::Arc<Entry>| taints(node).iter().any(|taint| taint.key == RETURNING);
         self.view.list(&kinds::NODE, None).any(is_returning)
@@ -100,24 +100,24 @@ impl Known {
     }
 }
 
-/// Lists the taints of a node. Those that are projected are among them.
+/// Lists a node's taints, including projected ones.
 pub fn taints(node: &Entry) -> Vec<Taint> {
     node.typed::<Tainted>().unwrap_or_default().spec.taints
 }
 
-/// Tells whether a user says that the node's machine is down, and the node does not answer either: nothing runs there.
+/// Returns whether the node is both tainted `out-of-service` and unreachable, so that nothing runs on it.
 pub fn is_down(node: &Entry) -> bool {
     let taints = taints(node);
     [OUT_OF_SERVICE, UNREACHABLE].iter().all(|key| taints.iter().any(|taint| taint.key == *key))
 }
 
-/// Tells whether a taint says how this node sees the other, which nobody asked for.
+/// Returns whether `taint` is projected from this node's view of reachability rather than set by a user.
 pub fn is_projected(taint: &Taint) -> bool {
     [UNREACHABLE, RETURNING].contains(&taint.key.as_str())
 }
 
-/// Tells how long a pod may stay beside a `NoExecute` taint: zero if its time is up, `None` if for ever. As upstream,
-/// the first toleration that covers the taint counts.
+/// Returns how long a pod still tolerates a `NoExecute` taint: zero if its time is up, `None` if forever. As upstream,
+/// the first matching toleration counts.
 pub fn time_left(spec: &PodSpec, taint: &Taint, now: Wall) -> Option<Duration> {
     let Some(toleration) = spec.tolerations.iter().flatten().find(|t| fit::tolerates(t, taint)) else {
         return Some(Duration::ZERO);
@@ -127,14 +127,14 @@ pub fn time_left(spec: &PodSpec, taint: &Taint, now: Wall) -> Option<Duration> {
     Some(Duration::from_micros(u64::try_from(end.0.saturating_sub(now.0)).unwrap_or(0)))
 }
 
-/// The part of a pod that tolerates.
+/// Partial pod for deserializing only `spec`.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Specified {
     spec: PodSpec,
 }
 
-/// The part of a node that is tainted.
+/// Partial node for deserializing only `spec.taints`.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Tainted {

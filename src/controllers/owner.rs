@@ -1,4 +1,4 @@
-//! Whose an object is: owner references, adoption and release (upstream's `ControllerRefManager`).
+//! Owner references, adoption and release (upstream's `ControllerRefManager`).
 
 use std::sync::Arc;
 
@@ -10,13 +10,13 @@ use crate::store::{Change, Entry, Snapshot};
 
 use super::{BURST, edit};
 
-/// Reads a controller's selector. `None` for one that selects everything, or cannot be read: validation refuses both,
-/// and a controller that deletes surplus must not act on a mistake.
+/// Parses a controller's selector. Returns `None` if it is invalid or selects everything: validation rejects both, and
+/// a controller that deletes surplus objects must not act on such a mistake.
 pub fn selector(selector: &LabelSelector) -> Option<Selector> {
     Selector::of_typed(selector).ok().filter(|s| !s.is_everything())
 }
 
-/// Returns the owner reference of the controller that `owner` shows.
+/// Builds a controller owner reference to `owner`.
 pub fn reference(owner: &Entry) -> Value {
     json!({
         "apiVersion": owner.key.kind.api_version(),
@@ -28,12 +28,12 @@ pub fn reference(owner: &Entry) -> Value {
     })
 }
 
-/// The objects of a kind that an owner controls, and what it takes to make it so.
+/// The objects of one kind that an owner controls, and the changes needed to claim them.
 #[derive(Debug, Default)]
 pub struct Claimed {
-    /// The objects it controls, adopted ones included.
+    /// The controlled objects, including those being adopted.
     pub objects: Vec<Arc<Entry>>,
-    /// Adoptions and releases, at most [`BURST`]: an object whose adoption has to wait is counted already.
+    /// Adoptions and releases, at most [`BURST`]. An object whose adoption is deferred is already in `objects`.
     pub changes: Vec<Change>,
 }
 
@@ -45,9 +45,9 @@ impl Claimed {
     }
 }
 
-/// Claims the objects of `kind` in the owner's namespace: those it controls and selects stay, those it controls but
-/// does not select any more are released, orphans that it selects are adopted. A terminating owner adopts and
-/// releases nothing; a terminating orphan is left alone.
+/// Claims the objects of `kind` in the owner's namespace. Controlled objects that no longer match `selector` are
+/// released, and matching orphans are adopted. A terminating owner adopts and releases nothing, and a terminating
+/// orphan is not adopted.
 pub fn claim(
     view: &Snapshot,
     owner: &Entry,
@@ -66,7 +66,7 @@ pub fn claim(
     if owner.terminating {
         return claimed;
     }
-    // Nobody controls them, or one that has given its name to an older one.
+    // An orphan has no controller, or one that was displaced by an older object of the same name.
     let is_orphan = |e: &Entry| e.controller.is_none_or(|uid| view.is_displaced(uid));
     for object in view.selected(kind, Some(&owner.key.namespace), selector) {
         if is_orphan(object) && !object.terminating && wanted(object) {

@@ -1,4 +1,4 @@
-//! What controllers ask of a pod, and what they say when they may not make or delete one.
+//! Pod helpers shared by controllers, and the Events for pods that could not be created or deleted.
 
 use std::time::Duration;
 
@@ -12,41 +12,41 @@ use crate::time::Wall;
 
 use super::{edit, note, owner};
 
-/// The reason of what is said when a pod could not be made, and how that begins.
+/// Event reason for a pod that could not be created. The message starts with [`ERROR_CREATING`].
 pub const FAILED_CREATE: &str = "FailedCreate";
 pub const ERROR_CREATING: &str = "Error creating: ";
 
-/// Tells whether the pod has run its course: Succeeded or Failed.
+/// Returns whether the pod's phase is Succeeded or Failed.
 pub fn finished(entry: &Entry) -> bool {
     matches!(entry.phase.as_deref(), Some("Succeeded" | "Failed"))
 }
 
-/// Tells whether the pod counts as a replica: neither finished nor on its way out.
+/// Returns whether the pod counts as a replica: neither finished nor terminating.
 pub fn active(entry: &Entry) -> bool {
     !entry.terminating && !finished(entry)
 }
 
-/// Tells when a pod's node refused to run it, if it did: it has failed without a container.
+/// Returns the time at which the kubelet rejected the pod, if it failed that way without starting a container.
 pub fn refused_at(pod: &Pod) -> Option<Wall> {
     let status = pod.status.as_ref().filter(|status| status.phase.as_deref() == Some("Failed"))?;
     let refused = status.message.as_ref().is_some_and(|message| message.starts_with("Pod was rejected: "));
     status.start_time.as_ref().filter(|_| refused).map(Wall::of)
 }
 
-/// Returns since when the pod is ready; the epoch if it does not say.
+/// Returns the time at which the pod became ready, or the Unix epoch if the condition has no timestamp.
 pub fn ready_since(pod: &Pod) -> Option<Wall> {
     let condition = condition(pod, "Ready").filter(|c| c.status == "True")?;
     Some(condition.last_transition_time.as_ref().map_or(Wall(0), Wall::of))
 }
 
-/// Tells how long until the pod has been ready for `min_ready`: zero if it is available, `None` if it is not ready.
+/// Returns the time until the pod has been ready for `min_ready`: zero if it is available, `None` if it is not ready.
 pub fn until_available(pod: &Pod, min_ready: Duration, now: Wall) -> Option<Duration> {
     let at = ready_since(pod)? + min_ready;
     let micros = u64::try_from(at.0.saturating_sub(now.0)).unwrap_or(0);
     Some(if min_ready.is_zero() { Duration::ZERO } else { Duration::from_micros(micros) })
 }
 
-/// Begins the metadata of a pod of `owner` that is made at `key` from a template.
+/// Builds the base metadata for a pod of `owner` at `key` from a template.
 pub fn metadata(template: &Value, owner: &Entry, key: &Key) -> Value {
     let mut metadata = json!({
         "name": key.name,
@@ -61,7 +61,7 @@ pub fn metadata(template: &Value, owner: &Entry, key: &Key) -> Value {
     metadata
 }
 
-/// Words for the `owner` of a pod why that could not be made or deleted.
+/// Builds the Event on `owner` for a pod that could not be created or deleted.
 pub fn refused(owner: &Entry, component: &'static str, change: &Change, why: &str) -> Option<Note> {
     let (reason, message) = match change {
         Change::Create { .. } => (FAILED_CREATE, format!("{ERROR_CREATING}{why}")),

@@ -1,5 +1,5 @@
-//! Pods that no kubelet will ever end: unbound ones that are being deleted, those of a node that is no more or whose
-//! machine is down, and finished ones beyond what anybody will read.
+//! Pod garbage collector: deletes pods that no kubelet will. These are terminating unscheduled pods, pods of a deleted
+//! or out-of-service node, and finished pods beyond the threshold.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,15 +13,16 @@ use crate::time::{Now, Wall};
 
 use super::{BURST, Plan, edit, job, node, pod};
 
-/// How many finished pods are kept (upstream's `--terminated-pod-gc-threshold`).
+/// Maximum number of finished pods to keep (upstream's `--terminated-pod-gc-threshold`).
 pub const FINISHED_KEPT: usize = 12_500;
-/// How long a node may be missing before its pods are deleted: it may be about to register again (upstream's
+/// Time for which a Node may be missing before its pods are deleted, in case it registers again (upstream's
 /// quarantine).
 pub const QUARANTINE: Duration = Duration::from_secs(40);
-/// Since when the node of a pod is missing. Kept on the pod, so that neither a restart nor a new leader forgets it.
+/// Annotation with the time since which the pod's Node is missing. Stored on the pod to survive restarts and leader
+/// changes.
 const MISSING_SINCE: &str = "skein.dev/node-missing-since";
 
-/// Looks after the pod at `key`.
+/// Reconciles the pod at `key`.
 pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
     let Some(entry) = view.get(key) else { return Plan::default() };
     if job::is_forgotten(view, entry) {
@@ -43,7 +44,7 @@ pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
     }
 }
 
-/// Names the pods of a node that has come or gone, or whose machine is down or up again.
+/// Returns the pods of a node that was added or removed, or whose `is_down` or `cannot_write` state changed.
 pub fn pods_of_node(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     if let (Some(old), Some(new)) = (&event.old, &event.new)
         && node::is_down(old) == node::is_down(new)
@@ -54,19 +55,20 @@ pub fn pods_of_node(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     view.on_node(&event.key().name).map(|pod| pod.key.clone()).collect()
 }
 
-/// Returns whether a node cannot write its log. Its kubelet still reports the status of pods, but cannot delete them.
+/// Returns whether a node cannot write its WAL. Its kubelet still reports pod status, but cannot delete pods.
 fn cannot_write(node: &Arc<Entry>) -> bool {
     Disk::read(node).is_some_and(|disk| disk.log_failure().is_some())
 }
 
-/// Returns whether the status of a pod shows that it has ended, or has not begun.
+/// Returns whether the pod's status shows that it has stopped or never started.
 fn has_stopped(pod: &Entry) -> bool {
     let status = pod.value()["status"].take();
     let mut containers = items(&status["initContainerStatuses"]).chain(items(&status["containerStatuses"]));
     pod.phase.as_deref() != Some("Running") && containers.all(|container| container["state"]["running"].is_null())
 }
 
-/// Deletes without grace, since nobody is there to grant it. Empty if that was done and only finalizers are left.
+/// Deletes a pod with no grace period, since no kubelet will complete the deletion. Returns no change if that was
+/// already done and only finalizers remain.
 fn end(entry: &Entry) -> Vec<Change> {
     if entry.terminating && entry.value()["metadata"]["deletionGracePeriodSeconds"] == 0 {
         return Vec::new();
@@ -75,12 +77,12 @@ fn end(entry: &Entry) -> Vec<Change> {
     vec![Change::Delete { key: entry.key.clone(), options }]
 }
 
-/// Writes down when the node was first missed; deletes the pod once that is long enough ago.
+/// Records when the pod's Node was first found missing, and deletes the pod after the quarantine.
 fn lost_node(entry: &Arc<Entry>, now: Now) -> Plan {
     let mut plan = Plan::default();
     let mut object = entry.value();
     let since = edit::annotation(&object, MISSING_SINCE).and_then(|t| t.parse::<i64>().ok());
-    // What lies ahead was written by a clock that was wrong, and may lie ahead for days.
+    // Ignore a timestamp in the future: it came from a wrong clock and may be days ahead.
     let Some(since) = since.map(Wall::from_secs).filter(|since| *since <= now.wall) else {
         edit::annotate(&mut object, MISSING_SINCE, &now.wall.0.div_euclid(1_000_000).to_string());
         plan.changes.push(edit::update(entry, object));
@@ -99,7 +101,7 @@ fn lost_node(entry: &Arc<Entry>, now: Now) -> Plan {
     plan
 }
 
-/// Forgets that the node was missing.
+/// Removes the `MISSING_SINCE` annotation.
 fn found_node(entry: &Entry) -> Plan {
     let mut plan = Plan::default();
     let mut object = entry.value();
@@ -109,7 +111,7 @@ fn found_node(entry: &Entry) -> Plan {
     plan
 }
 
-/// Deletes the finished pods that changed longest ago, if there are too many.
+/// Deletes the least recently changed finished pods beyond the threshold.
 fn trim(view: &Snapshot) -> Vec<Change> {
     let surplus = view.finished_pods().saturating_sub(FINISHED_KEPT);
     view.longest_finished().take(surplus.min(BURST)).flat_map(|e| end(e)).collect()

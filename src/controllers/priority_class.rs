@@ -1,4 +1,4 @@
-//! The PriorityClasses that every cluster has: one that is missing is made. Pods may name them before, and all the same.
+//! Creates the built-in PriorityClasses if they are missing. Pods may reference them even before they exist.
 
 use crate::object::Key;
 use crate::object::classes;
@@ -8,14 +8,14 @@ use crate::time::Now;
 
 use super::Plan;
 
-/// Makes the class at `key` if every cluster has it and it is missing.
+/// Creates the class at `key` if it is built in and missing.
 pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {
     let missing = classes::built_in(&key.name).filter(|_| view.get(key).is_none());
     let changes = missing.map(|object| Change::Create { key: key.clone(), object });
     Plan { changes: changes.into_iter().collect(), ..Plan::default() }
 }
 
-/// Names the classes that every cluster has.
+/// Returns the keys of the built-in classes.
 pub fn wanted() -> Vec<Key> {
     classes::BUILT_IN.iter().map(|(name, ..)| Key::cluster(&PRIORITY_CLASS, *name)).collect()
 }

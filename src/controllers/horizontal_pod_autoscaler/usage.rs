@@ -1,6 +1,6 @@
-//! How many replicas the use of processors and memory asks for.
+//! Replica calculation for resource metrics (CPU and memory).
 //!
-//! Pods of which nothing is known yet dampen: they count as idle where more are wanted, and as fully used where fewer are.
+//! Pods without metrics dampen scaling: they count as idle when scaling up, and as fully utilized when scaling down.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,43 +19,43 @@ use crate::time::{Now, Wall};
 
 use super::{Measured, PodUse};
 
-/// How far from the target nothing is done.
+/// Relative deviation from the target within which no scaling happens.
 const TOLERANCE: f64 = 0.1;
-/// For how long after its start the processors of a pod say little: it is starting up.
+/// Period after a pod's start during which its CPU usage may reflect startup rather than load.
 const STARTING: Duration = Duration::from_secs(300);
-/// For how long after its start it may become ready for the first time.
+/// Period after a pod's start during which readiness changes count as initial readiness.
 const FIRST_READY: Duration = Duration::from_secs(30);
 
-/// The pods of a workload, and what was measured of them.
+/// The pods of a workload and their measured usage.
 pub(super) struct Pods<'a> {
     all: Vec<(Pod, Option<&'a PodUse>)>,
     now: Now,
 }
 
-/// What a metric asks for.
+/// The replica count that one metric proposes.
 #[derive(Debug)]
 pub(super) struct Wanted {
     pub replicas: i32,
-    /// What it is called in sentences.
+    /// The metric's name in messages.
     pub name: String,
-    /// As the status shows it.
+    /// The metric's entry in `status.currentMetrics`.
     pub status: Value,
 }
 
-/// Why a metric asks for nothing: a reason for machines, and a sentence.
+/// A failed metric: the condition reason and a message.
 pub(super) type Unknown = (&'static str, String);
 
-/// What is looked at: a resource, of one container or of all.
+/// A resource of one container, or of all containers.
 struct Source<'a> {
     resource: &'a str,
     container: Option<&'a str>,
 }
 
-/// How a pod counts.
+/// The state of a pod for the replica calculation.
 #[derive(Clone, Copy, PartialEq)]
 enum Standing {
     Ready,
-    /// It is starting.
+    /// The pod is still starting.
     Unready,
     Unmeasured,
 }
@@ -67,12 +67,12 @@ impl<'a> Pods<'a> {
         Self { all: all.filter_map(|entry| Some((entry.typed()?, used(entry)))).collect(), now }
     }
 
-    /// Counts those that are ready.
+    /// Counts the ready pods.
     pub fn ready(&self) -> i32 {
         self.all.iter().map(|(pod, _)| i32::from(ready_since(pod).is_some())).sum()
     }
 
-    /// Returns what a value for each pod, by its name, asks for.
+    /// Computes replicas from per-pod values, keyed by pod name.
     pub fn ask_by_name(
         &self,
         values: &BTreeMap<&str, f64>,
@@ -93,7 +93,7 @@ impl<'a> Pods<'a> {
     }
 }
 
-/// Returns what a metric asks for where `current` replicas are wanted.
+/// Computes the replica count that a resource metric proposes, given `current` replicas.
 pub(super) fn wanted(metric: &MetricSpec, pods: &Pods<'_>, current: i32) -> Result<Wanted, Unknown> {
     let (source, target, reason, part) = match (metric.resource.as_ref(), metric.container_resource.as_ref()) {
         (Some(of), _) => {
@@ -120,20 +120,21 @@ pub(super) fn wanted(metric: &MetricSpec, pods: &Pods<'_>, current: i32) -> Resu
     Ok(Wanted { replicas: found.replicas, name, status })
 }
 
-/// How many replicas, and the value as a status shows it.
+/// A replica count and the metric's current value as shown in the status.
 pub(super) struct Found {
     pub replicas: i32,
     pub current: Value,
 }
 
-/// What a pod uses, and should.
+/// The actual and target usage of one pod.
 struct Row {
     standing: Standing,
     used: f64,
     fair: Result<f64, String>,
 }
 
-/// Returns what pods ask for together. `share`: which percentage of their requests is fair, if it goes by those.
+/// Computes replicas from the samples of all pods. `share` is the target utilization in percent of requests, if the
+/// target is a utilization.
 fn of_rows(rows: &[Row], share: Option<f64>, current: i32) -> Result<Found, String> {
     if rows.is_empty() {
         return Err("no pods returned by selector while calculating replica count".into());
@@ -154,7 +155,7 @@ fn of_rows(rows: &[Row], share: Option<f64>, current: i32) -> Result<Found, Stri
         value["averageUtilization"] = whole(first * share + 1e-9).into();
     }
     counted.extend(rows.filter_map(|(row, fair)| match row.standing {
-        // At least all that it asks for.
+        // Assume at least 100% of the request.
         Standing::Unmeasured if first < 1.0 => Some((fair * share.map_or(1.0, |share| share.max(100.0) / share), fair)),
         Standing::Unmeasured | Standing::Unready if first > 1.0 => Some((0.0, fair)),
         _ => None,
@@ -181,7 +182,7 @@ impl Source<'_> {
         of_rows(&rows.collect::<Vec<_>>(), share, current)
     }
 
-    /// What was used of it, in units.
+    /// Returns the usage in base units (cores or bytes).
     fn used(&self, measured: &PodUse) -> Option<f64> {
         let of = |container: &str| Some(measured.containers.get(container)?.get(self.resource)?.as_f64());
         match self.container {
@@ -190,7 +191,7 @@ impl Source<'_> {
         }
     }
 
-    /// What a pod asks for of it. All that count must say so.
+    /// Returns the pod's request for the resource. Fails unless every relevant container has one.
     fn requested(&self, pod: &Pod) -> Result<f64, String> {
         let spec = pod.spec.as_ref();
         let sidecars = spec.and_then(|spec| spec.init_containers.as_ref()).into_iter().flatten();
@@ -225,7 +226,7 @@ impl Source<'_> {
         let since = ready.last_transition_time.as_ref().map_or(Wall(0), Wall::of);
         let is_ready = ready.status == "True";
         let unready = if start + STARTING > now {
-            // Its start is no load, and was measured too.
+            // A window that overlaps startup does not measure load.
             !is_ready || measured.at < since + measured.window
         } else {
             !is_ready && start + FIRST_READY > since
@@ -234,17 +235,17 @@ impl Source<'_> {
     }
 }
 
-/// Tells whether use is so near to its target that nothing is done.
+/// Returns whether the usage `ratio` is within the tolerance of its target.
 pub(super) fn is_near(ratio: f64) -> bool {
     (ratio - 1.0).abs() <= TOLERANCE
 }
 
-/// Reads a target. Nothing can be divided by one of zero.
+/// Parses a target value. Returns `None` unless it is positive, since it is used as a divisor.
 pub(super) fn amount(target: Option<&resource::Quantity>) -> Option<f64> {
     Some(Quantity::try_from(target?).ok()?.as_f64()).filter(|amount| *amount > 0.0)
 }
 
-/// Writes an amount as a status has it.
+/// Formats an amount as a quantity for the status.
 pub(super) fn shown(amount: f64) -> String {
     Quantity::millis(whole(amount * 1_000.0)).to_string()
 }
@@ -253,12 +254,12 @@ fn count(of: usize) -> f64 {
     f64::from(u32::try_from(of).unwrap_or(u32::MAX))
 }
 
-/// Rounds up, but for what is no more than an error of counting.
+/// Rounds up, ignoring floating-point error.
 pub(super) fn up(replicas: f64) -> i32 {
     i32::try_from(whole((replicas - 1e-9).ceil())).unwrap_or(i32::MAX)
 }
 
-#[allow(clippy::cast_possible_truncation, reason = "it is cut off at the ends, as is right")]
+#[allow(clippy::cast_possible_truncation, reason = "saturation is intended")]
 fn whole(number: f64) -> i64 {
     number as i64
 }

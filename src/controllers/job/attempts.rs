@@ -1,4 +1,4 @@
-//! The pods of a Job, each an attempt to do its work.
+//! The pods of a Job. Each pod is one attempt.
 
 use std::sync::Arc;
 
@@ -15,14 +15,14 @@ use super::TRACKING;
 /// The annotation and label with an indexed pod's index.
 pub const INDEX: &str = "batch.kubernetes.io/job-completion-index";
 
-/// How an attempt stands.
+/// The state of an attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
-    /// It runs, or will.
+    /// Pending or running.
     Active,
-    /// Its node is lost: nothing is known of it.
+    /// On a lost node, so the outcome is unknown.
     Lost,
-    /// It is being ended, and is replaced when that is done.
+    /// Terminating, and replaced only once it has stopped.
     Ending,
     Succeeded,
     Failed,
@@ -34,14 +34,14 @@ pub struct Attempt {
     pub entry: Arc<Entry>,
     pub pod: Pod,
     pub state: State,
-    /// Whether it carries the finalizer.
+    /// Whether the pod has the tracking finalizer.
     pub tracked: bool,
-    /// Whether its node is lost.
+    /// Whether the pod's node is lost.
     lost: bool,
 }
 
 impl Attempt {
-    /// Looks at a pod, and asks `plan` for another look when its node will be lost.
+    /// Classifies a pod, and requeues `plan` for when the pod will be lost.
     pub fn of(entry: Arc<Entry>, spec: &JobSpec, nodes: &mut Nodes<'_>, plan: &mut Plan) -> Self {
         let left = if pod::finished(&entry) { None } else { nodes.until_lost(&entry) };
         if let Some(left) = left.filter(|left| !left.is_zero()) {
@@ -55,7 +55,7 @@ impl Attempt {
             Some("Succeeded") => State::Succeeded,
             Some("Failed") => State::Failed,
             _ if entry.terminating && waits && !is_ended => State::Ending,
-            // Whoever is deleted fails: there may never be a word on how it ended.
+            // A deleted pod counts as failed, since its outcome may never be reported.
             _ if entry.terminating => State::Failed,
             _ if lost => State::Lost,
             _ => State::Active,
@@ -73,34 +73,34 @@ impl Attempt {
         pod::ready_since(&self.pod).is_some()
     }
 
-    /// Tells whether it has neither ended nor been told to.
+    /// Returns whether the pod is neither finished nor terminating.
     pub fn is_running(&self) -> bool {
         matches!(self.state, State::Active | State::Lost)
     }
 
-    /// Tells whether it is about to end, on a node that can say so.
+    /// Returns whether the pod is terminating on a node that can still report the outcome.
     pub fn is_ending(&self) -> bool {
         self.entry.terminating && !pod::finished(&self.entry) && !self.lost
     }
 
-    /// Returns its index, if it is one of the Job's.
+    /// Returns the pod's completion index, if it is valid for the Job.
     pub fn index_of(&self, spec: &JobSpec) -> Option<i32> {
         let index: i32 = self.pod.metadata.annotations.as_ref()?.get(INDEX)?.parse().ok()?;
         (0..spec.completions.unwrap_or_default()).contains(&index).then_some(index)
     }
 
-    /// Returns the statuses of its containers, those that prepare first.
+    /// Returns the container statuses, init containers first.
     pub fn containers(&self) -> impl Iterator<Item = &ContainerStatus> {
         let status = self.pod.status.as_ref();
         let lists = status.map(|s| [&s.init_container_statuses, &s.container_statuses]);
         lists.into_iter().flatten().flatten().flatten()
     }
 
-    /// Returns when it ended, as well as that is known.
+    /// Returns the best estimate of when the pod finished.
     pub fn ended(&self) -> Wall {
         let terminated = self.containers().filter_map(|c| c.state.as_ref()?.terminated.as_ref()?.finished_at.as_ref());
         let metadata = &self.pod.metadata;
-        // The timestamp of a deletion is when its grace is over.
+        // `deletionTimestamp` is the end of the grace period.
         let grace = metadata.deletion_grace_period_seconds.unwrap_or(0);
         let deleted = metadata.deletion_timestamp.as_ref().map(|at| Wall(Wall::of(at).0 - Wall::from_secs(grace).0));
         let created = metadata.creation_timestamp.as_ref().map(Wall::of);

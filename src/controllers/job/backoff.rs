@@ -1,4 +1,4 @@
-//! How long a Job waits before it tries again: 10 s after the first failure, twice as long after each more, 6 minutes at most.
+//! Job retry backoff: 10 s after the first failure, doubling with each further failure, up to 6 minutes.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use super::left;
 const FIRST: Duration = Duration::from_secs(10);
 const MOST: Duration = Duration::from_secs(6 * 60);
 
-/// Returns how long to wait still; `None` if a new attempt may be made. Failures count since the last success.
+/// Returns the remaining backoff, or `None` if a new pod may be created. Only failures since the last success count.
 pub fn remaining(attempts: &[Attempt], now: Wall) -> Option<Duration> {
     let of = |state: State| attempts.iter().filter(move |a| a.state == state).map(Attempt::ended);
     let success = of(State::Succeeded).max();
@@ -18,7 +18,7 @@ pub fn remaining(attempts: &[Attempt], now: Wall) -> Option<Duration> {
     left_after(u32::try_from(failures.len()).unwrap_or(u32::MAX), *failures.iter().max()?, now)
 }
 
-/// Returns how long to wait still after so many failures, the last of them at `last`; `None` if it is over.
+/// Returns the remaining backoff after `failures` failures, the latest at `last`, or `None` if it has elapsed.
 pub fn left_after(failures: u32, last: Wall, now: Wall) -> Option<Duration> {
     let doublings = failures.saturating_sub(1).min(16);
     left(last + FIRST.saturating_mul(1 << doublings).min(MOST), now)

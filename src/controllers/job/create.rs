@@ -1,4 +1,4 @@
-//! How many attempts there should be, which are too many, and what new ones look like.
+//! Creates missing Job pods and selects surplus ones.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,13 +14,14 @@ use super::attempts::{Attempt, INDEX, State};
 use super::limits::{self, Failures};
 use super::{Sync, TRACKING, backoff, number};
 
-/// Longest name a pod gets (its host name has to fit a DNS label), and the part that is drawn.
+/// Maximum length of a pod name, since its hostname must fit in a DNS label. `SUFFIX_LEN` of that is the generated
+/// suffix.
 const LONGEST: usize = 63;
 const DRAWN: usize = 5;
-/// The variable that tells an indexed pod its index.
+/// Environment variable with an indexed pod's completion index.
 const VARIABLE: &str = "JOB_COMPLETION_INDEX";
 
-/// Makes what is missing and stops what is too much.
+/// Deletes surplus pods or creates missing ones.
 pub fn manage(sync: &mut Sync<'_>) {
     let surplus = surplus(sync);
     if !surplus.is_empty() {
@@ -28,7 +29,7 @@ pub fn manage(sync: &mut Sync<'_>) {
         return;
     }
     let active = sync.attempts.iter().filter(|a| a.state == State::Active).count();
-    // With the policy `Failed` what is being ended keeps its place until it has.
+    // With `podReplacementPolicy: Failed`, a terminating pod is replaced only once it has stopped.
     let ending = sync.attempts.iter().filter(|a| a.state == State::Ending).count();
     let missing = wanted(sync, active).saturating_sub(active + ending).min(BURST);
     if missing == 0 || !open(sync.view, &sync.entry.key.namespace) {
@@ -57,7 +58,7 @@ pub fn manage(sync: &mut Sync<'_>) {
     }
 }
 
-/// How many attempts should be active.
+/// Returns the desired number of active pods.
 fn wanted(sync: &Sync<'_>, active: usize) -> usize {
     let parallelism = usize::try_from(sync.spec.parallelism.unwrap_or(1)).unwrap_or(0);
     let succeeded = sync.succeeded();
@@ -66,13 +67,13 @@ fn wanted(sync: &Sync<'_>, active: usize) -> usize {
             let given_up = number(sync.given_up.len());
             usize::try_from(completions - succeeded - given_up).unwrap_or(0).min(parallelism)
         }
-        // Once one of a work queue has succeeded no new ones are made.
+        // A work queue Job creates no more pods once one has succeeded.
         None if succeeded > 0 => active.min(parallelism),
         None => parallelism,
     }
 }
 
-/// The active attempts that are too many: those whose index is done or another's, then the least advanced.
+/// Returns the surplus active pods: those with a finished or duplicate index, and the least advanced ones.
 fn surplus(sync: &Sync<'_>) -> Vec<Arc<Entry>> {
     let mut order: Vec<&Attempt> = sync.attempts.iter().filter(|a| a.state == State::Active).collect();
     let age = |a: &Attempt| (a.pod.metadata.creation_timestamp.clone().map(|t| t.0), a.entry.uid);
@@ -91,7 +92,7 @@ fn surplus(sync: &Sync<'_>) -> Vec<Arc<Entry>> {
     surplus
 }
 
-/// The indexes that are not done and that nobody works on, smallest first.
+/// Returns the unfinished indexes that have no pod, in ascending order.
 pub fn free_indexes<'a>(sync: &'a Sync<'_>) -> impl Iterator<Item = i32> + 'a {
     let works = |a: &&Attempt| matches!(a.state, State::Active | State::Ending);
     let held: BTreeSet<i32> = sync.attempts.iter().filter(works).filter_map(|a| a.index_of(sync.spec)).collect();
@@ -104,7 +105,7 @@ fn pod(template: &Value, job: &Entry, key: &Key, index: Option<i32>) -> Value {
     metadata["generateName"] = prefix(job, index).into();
     metadata["finalizers"] = json!([TRACKING]);
     for finalizer in template["metadata"]["finalizers"].as_array().into_iter().flatten() {
-        metadata["finalizers"].as_array_mut().expect("it was made a list").push(finalizer.clone());
+        metadata["finalizers"].as_array_mut().expect("finalizers was set to an array").push(finalizer.clone());
     }
     let mut spec = template["spec"].clone();
     if let Some(index) = index {
@@ -120,7 +121,7 @@ fn pod(template: &Value, job: &Entry, key: &Key, index: Option<i32>) -> Value {
     json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec})
 }
 
-/// Gives a container the variable with the index, unless it has one of that name.
+/// Adds `JOB_COMPLETION_INDEX` to a container, unless it defines that variable.
 fn tell_index(container: &mut Value) {
     let source = json!({"fieldRef": {"apiVersion": "v1", "fieldPath": format!("metadata.labels['{INDEX}']")}});
     let variable = json!({"name": VARIABLE, "valueFrom": source});
@@ -136,7 +137,8 @@ fn prefix(job: &Entry, index: Option<i32>) -> String {
     index.map_or_else(|| format!("{name}-"), |index| format!("{name}-{index}-"))
 }
 
-/// Finds a name that nothing in the view has, nor another pod of this plan. See the ReplicaSets' on what it is drawn from.
+/// Returns a pod key that is unused in the snapshot and in this plan. See `names::free_pod` for the choice of hash
+/// inputs.
 fn free_key(sync: &Sync<'_>, index: Option<i32>, named: &BTreeSet<Key>) -> Key {
     let base: String = prefix(sync.entry, index).chars().take(LONGEST - DRAWN).collect();
     let draw = |attempt: u64| {

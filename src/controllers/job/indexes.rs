@@ -1,11 +1,11 @@
-//! Sets of indexes as a status has them: `0-2,4`.
+//! The text format of index sets in a Job's status, such as `0-2,4`.
 
 use std::collections::BTreeSet;
 
-/// Most indexes a Job may have (upstream's bound).
+/// Maximum number of indexes in a Job, as upstream.
 const MOST: i32 = 100_000;
 
-/// Reads a set. What is none of ours is passed over.
+/// Parses an index set, skipping malformed parts.
 pub fn read(text: &str) -> BTreeSet<i32> {
     let range = |part: &str| {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
@@ -15,7 +15,7 @@ pub fn read(text: &str) -> BTreeSet<i32> {
     text.split(',').filter_map(range).flatten().collect()
 }
 
-/// Writes a set. Three numbers in a row and more are a range; two are not.
+/// Formats an index set. Three or more consecutive numbers become a range.
 pub fn write(indexes: &BTreeSet<i32>) -> String {
     let mut runs: Vec<(i32, i32)> = Vec::new();
     for index in indexes {
@@ -46,6 +46,6 @@ mod tests {
             assert_eq!(read(text), set);
         }
         assert_eq!(read("x,2,-,9-"), BTreeSet::from([2]));
-        assert!(read("0-2000000000").len() < 200_000, "nobody makes it hold more than there may be");
+        assert!(read("0-2000000000").len() < 200_000, "a huge range must be clamped");
     }
 }

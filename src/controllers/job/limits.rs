@@ -1,7 +1,7 @@
-//! Limits for each index of an indexed Job (`backoffLimitPerIndex`): one that fails too often is given up, and the others go on.
+//! `backoffLimitPerIndex` for indexed Jobs: an index that fails too often is marked failed, and the others continue.
 //!
-//! How often an index has failed stands on its newest pod. So the last failed pod of an index is neither let go of nor
-//! counted until the next one carries the number on.
+//! The failure count of an index is stored on its newest pod. The last failed pod of an index therefore keeps its
+//! finalizer and stays uncounted until its replacement carries the count.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,12 +13,12 @@ use crate::ids::Uid;
 use super::attempts::{Attempt, State};
 use super::{Sync, backoff, create, policy, verdict};
 
-/// The annotation with the failures of an index that count, before this pod.
+/// Annotation with the number of counted failures of the index before this pod.
 const FAILURES: &str = "batch.kubernetes.io/job-index-failure-count";
-/// The annotation with those that a rule ignores.
+/// Annotation with the number of failures that a `podFailurePolicy` rule ignored.
 const IGNORED: &str = "batch.kubernetes.io/job-index-ignored-failure-count";
 
-/// How often an index has failed.
+/// The failure counts of one index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Failures {
     counted: u32,
@@ -36,7 +36,7 @@ impl Failures {
         self.counted.saturating_add(self.ignored)
     }
 
-    /// Writes them on the next pod of the index.
+    /// Writes the counts into the annotations of the index's next pod.
     pub fn annotate(self, annotations: &mut Value) {
         annotations[FAILURES] = self.counted.to_string().into();
         if self.ignored > 0 {
@@ -45,12 +45,12 @@ impl Failures {
     }
 }
 
-/// Tells whether each index has a limit of its own.
+/// Returns whether the Job uses `backoffLimitPerIndex`.
 pub fn are_set(sync: &Sync<'_>) -> bool {
     sync.is_indexed() && sync.spec.backoff_limit_per_index.is_some()
 }
 
-/// Gives up the indexes that have failed too often, or as a rule says.
+/// Marks indexes as failed if they exceeded the limit or matched a `FailIndex` rule.
 pub fn give_up(sync: &mut Sync<'_>) {
     let Some(limit) = sync.spec.backoff_limit_per_index.filter(|_| sync.is_indexed()) else { return };
     let limit = u32::try_from(limit).unwrap_or(0);
@@ -64,7 +64,7 @@ pub fn give_up(sync: &mut Sync<'_>) {
     sync.given_up.extend(failed);
 }
 
-/// Lists the failed pods whose numbers the next one of their index has yet to carry on.
+/// Returns the failed pods whose counts have not yet been carried over to a replacement.
 pub fn kept(sync: &Sync<'_>) -> BTreeSet<Uid> {
     if !are_set(sync) || verdict::is_decided(&sync.status) {
         return BTreeSet::new();
@@ -73,8 +73,7 @@ pub fn kept(sync: &Sync<'_>) -> BTreeSet<Uid> {
     newest.map(|(_, attempt)| attempt.entry.uid).collect()
 }
 
-/// Lists the indexes of which a new attempt is due, each after the time that its own failures give it, and how often each has
-/// failed. Asks for another look when the next one is.
+/// Returns the indexes whose backoff has elapsed, with their failure counts. Requeues for the next backoff to elapse.
 pub fn ripe(sync: &mut Sync<'_>) -> Vec<(i32, Failures)> {
     let newest = newest(sync);
     let next = |index| newest.get(&index).map_or_else(Default::default, |last| after(sync, last));
@@ -85,7 +84,7 @@ pub fn ripe(sync: &mut Sync<'_>) -> Vec<(i32, Failures)> {
     free.into_iter().filter(|(_, (_, wait))| wait.is_none()).map(|(index, (failures, _))| (index, failures)).collect()
 }
 
-/// Returns how often an index has failed with its newest attempt, and how long the next one has to wait still.
+/// Returns an index's failure counts including its newest attempt `last`, and the remaining backoff.
 fn after(sync: &Sync<'_>, last: &Attempt) -> (Failures, Option<Duration>) {
     let mut failures = Failures::before(last);
     if last.state != State::Failed {
@@ -96,7 +95,7 @@ fn after(sync: &Sync<'_>, last: &Attempt) -> (Failures, Option<Duration>) {
     (failures, backoff::left_after(failures.all(), last.ended(), sync.now.wall))
 }
 
-/// Returns for each index the attempt that all others came before.
+/// Returns the newest attempt of each index.
 fn newest<'a>(sync: &'a Sync<'_>) -> BTreeMap<i32, &'a Attempt> {
     let rank = |a: &Attempt| (Failures::before(a).all(), a.state != State::Failed, a.ended(), a.entry.uid);
     let mut newest: BTreeMap<i32, &Attempt> = BTreeMap::new();

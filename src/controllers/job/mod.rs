@@ -1,14 +1,15 @@
-//! Runs a Job's pods to completion: as many at once as asked for, until enough have succeeded or too many have failed.
+//! Job controller: runs up to `parallelism` pods until enough have succeeded or too many have failed.
 //!
-//! What has ended must be counted once, and its pod may be deleted at any time. So every pod carries the finalizer
-//! [`TRACKING`], as upstream's do, and is counted in three steps, each on a view that shows the one before:
+//! A finished pod must be counted exactly once, although it can be deleted at any time. As upstream, every pod
+//! therefore has the finalizer [`TRACKING`] and is counted in three steps, each on a snapshot that shows the previous
+//! one:
 //!
-//! 1. the status names the pod's uid among those that are not counted yet;
-//! 2. the pod loses its finalizer;
-//! 3. the status counts it, and names it no more.
+//! 1. the pod's uid is added to `status.uncountedTerminatedPods`;
+//! 2. the finalizer is removed;
+//! 3. the status counter is incremented and the uid is removed.
 //!
-//! A pod of a lost node is no attempt of which anything is known: it is replaced, and counted if its node is back and says
-//! how it ended. A pod that outlives its Job is let go of by `pod_garbage`.
+//! The outcome of a pod on a lost node is unknown. It is replaced, and counted if its node returns and reports the
+//! outcome. `pod_garbage` removes the finalizer from pods that outlive their Job.
 
 mod attempts;
 mod backoff;
@@ -35,7 +36,7 @@ use super::{BURST, Plan, edit, note, owner, pod};
 use attempts::{Attempt, State};
 use verdict::Verdict;
 
-/// Who says what this controller has to say.
+/// Source component of this controller's Events.
 const COMPONENT: &str = "job-controller";
 /// The finalizer of a pod that is not counted yet.
 pub const TRACKING: &str = "batch.kubernetes.io/job-tracking";
@@ -49,16 +50,16 @@ struct Sync<'a> {
     spec: &'a JobSpec,
     now: Now,
     attempts: Vec<Attempt>,
-    /// As it is to become.
+    /// The new status.
     status: JobStatus,
     /// Indexes that have succeeded; empty unless the Job is indexed.
     completed: BTreeSet<i32>,
-    /// Indexes that have failed too often; empty unless each has a limit.
+    /// Indexes that exceeded `backoffLimitPerIndex`; empty unless that is set.
     given_up: BTreeSet<i32>,
     plan: Plan,
 }
 
-/// Brings the pods of the Job at `key` closer to what it asks for.
+/// Reconciles the pods of the Job at `key`.
 pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
     let Some(entry) = view.get(key) else { return Plan::default() };
     let Some(job) = entry.typed::<Job>() else { return Plan::default() };
@@ -86,12 +87,12 @@ pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
     sync.plan
 }
 
-/// Reads which pods a Job adopts.
+/// Returns the selector by which a Job adopts pods.
 pub fn selector(job: &Entry) -> Option<Selector> {
     owner::selector(&job.typed::<Job>()?.spec?.selector?)
 }
 
-/// Words why a pod could not be made or deleted.
+/// Builds the Event for a pod that could not be created or deleted.
 pub fn refused(job: &Entry, change: &Change, why: &str) -> Option<Note> {
     pod::refused(job, COMPONENT, change, why)
 }
@@ -105,7 +106,7 @@ impl Sync<'_> {
         self.spec.suspend == Some(true)
     }
 
-    /// Tells whether nothing more is to be done for an index.
+    /// Returns whether `index` has succeeded or failed permanently.
     fn is_done(&self, index: i32) -> bool {
         self.completed.contains(&index) || self.given_up.contains(&index)
     }
@@ -129,7 +130,7 @@ impl Sync<'_> {
         verdict::conclude(self, &verdict);
     }
 
-    /// Counts what has ended. Returns how many attempts have failed, those included that are not in the status yet.
+    /// Counts finished pods. Returns the number of failures, including those not yet in `status.failed`.
     fn count(&mut self) -> i32 {
         let known = self.status.uncounted_terminated_pods.take().unwrap_or_default();
         let tracked: BTreeSet<String> =
@@ -173,7 +174,7 @@ impl Sync<'_> {
         failures
     }
 
-    /// How many have succeeded, those included that are not in the status yet.
+    /// Returns the number of successes, including those not yet in `status.succeeded`.
     fn succeeded(&self) -> i32 {
         if self.is_indexed() {
             return number(self.completed.len());
@@ -188,7 +189,7 @@ impl Sync<'_> {
             && !self.attempts.iter().any(|a| a.tracked && matches!(a.state, State::Succeeded | State::Failed))
     }
 
-    /// Takes the finalizer of a pod that is counted, or is none of ours to count.
+    /// Removes the finalizer from a pod that is counted or need not be counted.
     fn release(&mut self, pod: &Entry) {
         if self.plan.changes.len() < BURST {
             self.plan.changes.push(released(pod));
@@ -200,19 +201,19 @@ impl Sync<'_> {
         tracked.iter().for_each(|pod| self.release(pod));
     }
 
-    /// Deletes what runs when the Job is decided. It counts as failed, unless it succeeds after all.
+    /// Deletes the running pods once the outcome is decided. They count as failed unless they still succeed.
     fn delete_running(&mut self) {
         let running: Vec<_> = self.attempts.iter().filter(|a| a.is_running()).map(|a| Arc::clone(&a.entry)).collect();
         running.iter().take(BURST).for_each(|pod| self.delete(pod));
     }
 
-    /// Deletes what runs while the Job is suspended. It does not count.
+    /// Deletes the running pods of a suspended Job without counting them.
     fn stop_all(&mut self) {
         let running: Vec<_> = self.attempts.iter().filter(|a| a.is_running()).map(|a| Arc::clone(&a.entry)).collect();
         running.iter().take(BURST).for_each(|pod| self.stop(pod));
     }
 
-    /// Deletes a pod that does not count, because it is our wish and no failure of its own.
+    /// Deletes a pod without counting it, because the controller stopped it and it did not fail.
     fn stop(&mut self, pod: &Entry) {
         if edit::has_finalizer(&pod.value(), TRACKING) {
             self.plan.changes.push(released(pod));
@@ -230,7 +231,7 @@ impl Sync<'_> {
         self.plan.notes.push(note(self.entry, kind, COMPONENT, reason, message));
     }
 
-    /// The clock of a Job stands while it is suspended, and starts anew.
+    /// Handles suspend and resume. `startTime` is cleared on suspend and reset on resume.
     fn follow_suspension(&mut self) {
         let was = verdict::is_true(&self.status, verdict::SUSPENDED);
         match (self.is_suspended(), was) {
@@ -280,7 +281,7 @@ impl Sync<'_> {
         }
     }
 
-    /// Lets go of the pods of a Job that is over, and of the Job when its time is up.
+    /// Removes the finalizers from a finished Job's pods, and deletes the Job after `ttlSecondsAfterFinished`.
     fn clean_up(&mut self) {
         self.release_all();
         let Some(ttl) = self.spec.ttl_seconds_after_finished.and_then(|s| u64::try_from(s).ok()) else { return };
@@ -300,27 +301,27 @@ impl Sync<'_> {
     }
 }
 
-/// The change that lets a pod go.
+/// Returns the change that removes the tracking finalizer from `pod`.
 pub fn released(pod: &Entry) -> Change {
     let mut object = pod.value();
     edit::unfinalize(&mut object, TRACKING);
     edit::update(pod, object)
 }
 
-/// Tells whether a pod waits to be counted by a Job that is gone for good.
+/// Returns whether `pod` still has the tracking finalizer although its Job is permanently gone.
 pub fn is_forgotten(view: &Snapshot, pod: &Entry) -> bool {
-    // Every pod of a Job has the label; most pods have not, and are not parsed.
+    // Every Job pod has this label. Checking it first avoids parsing most pods.
     pod.labels.contains_key(crate::object::defaults::JOB_NAME)
         && pod.controller.is_none_or(|uid| view.by_uid(uid).is_none() && (view.is_gone(uid) || view.is_complete()))
         && edit::has_finalizer(&pod.value(), TRACKING)
 }
 
-/// How long until `then`; `None` if it has come.
+/// Returns the time until `then`, or `None` if it has passed.
 fn left(then: Wall, now: Wall) -> Option<Duration> {
     u64::try_from(then.0.saturating_sub(now.0)).ok().filter(|left| *left > 0).map(Duration::from_micros)
 }
 
-/// Tells the uids of pods that still carry their finalizer from the number of the others.
+/// Splits `uids` into those whose pods still have the finalizer and the number of the others.
 fn apart(uids: Option<Vec<String>>, tracked: &BTreeSet<String>) -> (Vec<String>, usize) {
     let uids = uids.unwrap_or_default();
     let all = uids.len();

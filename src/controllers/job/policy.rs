@@ -1,20 +1,20 @@
-//! What a pod's failure means to its Job, if that says more than that it counts.
+//! Evaluates a Job's `podFailurePolicy`.
 
 use k8s_openapi::api::batch::v1::{JobSpec, PodFailurePolicyRule};
 
 use super::attempts::{Attempt, State};
 
-/// Tells whether a failure does not count.
+/// Returns whether an `Ignore` rule matches the failed attempt.
 pub fn is_ignored(spec: &JobSpec, attempt: &Attempt) -> bool {
     rule(spec, attempt).is_some_and(|(_, rule)| rule.action == "Ignore")
 }
 
-/// Tells whether a rule gives up the index of this attempt.
+/// Returns whether a `FailIndex` rule matches the failed attempt.
 pub fn fails_index(spec: &JobSpec, attempt: &Attempt) -> bool {
     rule(spec, attempt).is_some_and(|(_, rule)| rule.action == "FailIndex")
 }
 
-/// Says why the Job fails with this attempt, if a rule wants that.
+/// Returns the failure message if a `FailJob` rule matches the failed attempt.
 pub fn fails_job(spec: &JobSpec, attempt: &Attempt) -> Option<String> {
     let (at, rule) = rule(spec, attempt).filter(|(_, rule)| rule.action == "FailJob")?;
     let pod = format!("{}/{}", attempt.entry.key.namespace, attempt.entry.key.name);
@@ -28,7 +28,7 @@ pub fn fails_job(spec: &JobSpec, attempt: &Attempt) -> Option<String> {
     })
 }
 
-/// Finds the first rule that fits.
+/// Returns the first matching rule and its position.
 fn rule<'a>(spec: &'a JobSpec, attempt: &Attempt) -> Option<(usize, &'a PodFailurePolicyRule)> {
     let rules = &spec.pod_failure_policy.as_ref().filter(|_| attempt.state == State::Failed)?.rules;
     rules.iter().enumerate().find(|(_, rule)| exit_code(attempt, rule).is_some() || condition(attempt, rule).is_some())

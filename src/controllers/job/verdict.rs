@@ -1,7 +1,7 @@
-//! Whether a Job is over, how it ended, and the conditions that say so.
+//! Decides a Job's outcome and maintains its conditions.
 //!
-//! A Job that is decided first says so (`SuccessCriteriaMet`, `FailureTarget`), then ends what still runs and counts it, and
-//! then is `Complete` or `Failed`.
+//! A decided Job first gets `SuccessCriteriaMet` or `FailureTarget`. Its remaining pods are then stopped and counted,
+//! after which it becomes `Complete` or `Failed`.
 
 use std::time::Duration;
 
@@ -13,17 +13,17 @@ use crate::time::{Now, Wall};
 use super::attempts::{Attempt, State};
 use super::{Sync, left, number, policy, success};
 
-/// Whether the Job waits to be let run.
+/// Condition type: the Job is suspended.
 pub const SUSPENDED: &str = "Suspended";
 const SUCCESS: &str = "SuccessCriteriaMet";
 const FAILURE: &str = "FailureTarget";
 const COMPLETE: &str = "Complete";
 const FAILED: &str = "Failed";
 
-/// What is to become of a Job.
+/// The outcome of a Job.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// It goes on.
+    /// Not decided yet.
     Going,
     Succeeded {
         reason: String,
@@ -35,7 +35,7 @@ pub enum Verdict {
     },
 }
 
-/// Returns the verdict of a Job that has done its work.
+/// Returns a successful verdict.
 pub fn succeeded(reason: &str, message: &str) -> Verdict {
     Verdict::Succeeded { reason: reason.into(), message: message.into() }
 }
@@ -44,7 +44,7 @@ fn failed(reason: &str, message: &str) -> Verdict {
     Verdict::Failed { reason: reason.into(), message: message.into() }
 }
 
-/// Judges the Job; `failures` attempts have failed. What was decided stays.
+/// Decides the outcome of a Job with `failures` failed attempts. An earlier decision is final.
 pub fn of(sync: &mut Sync<'_>, failures: i32) -> Verdict {
     if let Some(decided) = decided(&sync.status) {
         return decided;
@@ -77,7 +77,7 @@ pub fn of(sync: &mut Sync<'_>, failures: i32) -> Verdict {
     Verdict::Going
 }
 
-/// Returns what was decided before.
+/// Returns the outcome already recorded in the conditions.
 fn decided(status: &JobStatus) -> Option<Verdict> {
     let holds = |name| find(status, name).filter(|c| c.status == "True");
     let text = |text: &Option<String>| text.clone().unwrap_or_default();
@@ -85,12 +85,12 @@ fn decided(status: &JobStatus) -> Option<Verdict> {
     success.or_else(|| holds(FAILURE).map(|c| failed(&text(&c.reason), &text(&c.message))))
 }
 
-/// Tells whether it is decided how a Job ends, though it may not be over.
+/// Returns whether the outcome is decided, even if the Job has not finished yet.
 pub fn is_decided(status: &JobStatus) -> bool {
     decided(status).is_some()
 }
 
-/// Fails a Job of which more indexes are given up than may be, or all that are left.
+/// Fails the Job if it exceeded `maxFailedIndexes`, or if all indexes are finished and some have failed.
 fn too_many_indexes(sync: &Sync<'_>) -> Option<Verdict> {
     let (given_up, completed) = (number(sync.given_up.len()), number(sync.completed.len()));
     if sync.spec.max_failed_indexes.is_some_and(|most| given_up > most) {
@@ -101,7 +101,7 @@ fn too_many_indexes(sync: &Sync<'_>) -> Option<Verdict> {
     all.then(|| failed("FailedIndexes", "Job has failed indexes"))
 }
 
-/// Containers that are started again in their pods count as attempts too.
+/// Returns whether container restarts under `restartPolicy: OnFailure` have reached the backoff limit.
 fn too_many_restarts(sync: &Sync<'_>, limit: i32) -> bool {
     let template = sync.spec.template.spec.as_ref();
     if template.and_then(|pod| pod.restart_policy.as_deref()) != Some("OnFailure") {
@@ -125,7 +125,7 @@ fn is_late(sync: &mut Sync<'_>) -> bool {
     }
 }
 
-/// Writes the verdict down, and once nothing runs and all is counted, the end.
+/// Records the verdict, and the final condition once all pods have stopped and are counted.
 pub fn conclude(sync: &mut Sync<'_>, verdict: &Verdict) {
     let now = sync.now;
     let (target, end, reason, message) = match verdict {
@@ -148,18 +148,18 @@ pub fn conclude(sync: &mut Sync<'_>, verdict: &Verdict) {
     }
 }
 
-/// Tells whether a Job is over.
+/// Returns whether the Job is `Complete` or `Failed`.
 pub fn is_over(status: &JobStatus) -> bool {
     is_true(status, COMPLETE) || is_true(status, FAILED)
 }
 
-/// Returns when it was.
+/// Returns the time at which the Job finished.
 pub fn ended(status: &JobStatus) -> Option<Wall> {
     let end = [COMPLETE, FAILED].into_iter().find_map(|name| find(status, name).filter(|c| c.status == "True"))?;
     end.last_transition_time.as_ref().map(Wall::of)
 }
 
-/// Tells whether a condition holds.
+/// Returns whether the condition `name` is `True`.
 pub fn is_true(status: &JobStatus, name: &str) -> bool {
     find(status, name).is_some_and(|c| c.status == "True")
 }
@@ -168,7 +168,7 @@ fn find<'a>(status: &'a JobStatus, name: &str) -> Option<&'a JobCondition> {
     status.conditions.iter().flatten().find(|c| c.type_ == name)
 }
 
-/// Sets a condition; one that says the same stays as it is.
+/// Sets a condition, unless one with the same status and reason exists.
 pub fn set(status: &mut JobStatus, name: &str, value: &str, reason: &str, message: &str, now: Now) {
     if find(status, name).is_some_and(|c| c.status == value && c.reason.as_deref() == Some(reason)) {
         return;

@@ -1,13 +1,15 @@
-//! Every controller there is, a row each. All else in this room, and the node's queue of keys, goes by the rows.
+//! The controller registry: one row per controller. The rest of this module and the node's work queue are driven by the
+//! rows.
 //!
-//! A new controller is a file with its `reconcile` and a row in [`ROWS`], under a name that it gets in [`Controller`]. Its row
-//! says which objects are its keys, and what wakes them:
+//! To add a controller, write a module with a `reconcile` function, add a variant to [`Controller`] and a row to
+//! [`ROWS`]. The row says which objects are the controller's keys and what triggers them:
 //!
-//! - a key's own object always does ([`Keys`]);
-//! - so does what that object owns, and what it may adopt ([`Owns`]);
-//! - for all else that the reconcile reads there is a [`Watch`]: a function from a change to the keys that it concerns.
+//! - a change of the key's own object ([`Keys`]);
+//! - a change of an object that it owns or may adopt ([`Owns`]);
+//! - a [`Watch`] for everything else that the reconcile reads, which maps an event to the affected keys.
 //!
-//! What is read and not watched is missed: a key that nothing wakes is not looked at before the next leader takes office.
+//! Changes to objects that are read but not watched are missed: an untriggered key is not reconciled until the next
+//! leader takes over.
 
 use crate::object::{Key, Kind, Note, Selector, kinds};
 use crate::storage::snapshots;
@@ -22,81 +24,79 @@ use super::{
     taint_eviction, volume, volume_snapshot, volumes,
 };
 
-/// Which controller a key belongs to. Of keys that are due at the same moment, those of the first controller here have the
-/// first turn.
+/// Identifies a controller. Keys that are due at the same time are processed in the order of these variants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Controller {
     /// Rolls out pod templates by scaling ReplicaSets. Keys are Deployments.
     Deployment,
-    /// Keeps as many pods as asked for. Keys are ReplicaSets.
+    /// Maintains the desired number of pods. Keys are ReplicaSets.
     ReplicaSet,
-    /// Gives pods names that they keep. Keys are StatefulSets.
+    /// Runs pods with stable identities. Keys are StatefulSets.
     StatefulSet,
-    /// Empties and removes what is being deleted. Keys are Namespaces.
+    /// Empties and removes terminating namespaces. Keys are Namespaces.
     Namespace,
-    /// Deletes dependants without an owner, and holds owners back for dependants. Keys are objects of any kind.
+    /// Performs cascading deletion by owner references. Keys are objects of any kind.
     Garbage,
-    /// Tells whose names are taken, and empties what is being deleted. Keys are CustomResourceDefinitions.
+    /// Reports name conflicts and finalizes terminating CRDs. Keys are CustomResourceDefinitions.
     CustomResources,
     /// Gives every namespace its ServiceAccount `default`. Keys are Namespaces.
     ServiceAccount,
-    /// Deletes pods that no kubelet will ever end. Keys are Pods.
+    /// Deletes pods that no kubelet will. Keys are Pods.
     PodGarbage,
-    /// Deletes pods that do not tolerate what their node was tainted with. Keys are Nodes.
+    /// Evicts pods that do not tolerate their node's taints. Keys are Nodes.
     TaintEviction,
-    /// Makes Jobs when their time has come. Keys are CronJobs.
+    /// Creates Jobs on schedule. Keys are CronJobs.
     CronJob,
     /// Runs pods to completion. Keys are Jobs.
     Job,
-    /// Keeps as many pods as asked for. Keys are ReplicationControllers.
+    /// Maintains the desired number of pods. Keys are ReplicationControllers.
     ReplicationController,
-    /// Runs a pod on every node that it fits on. Keys are DaemonSets.
+    /// Runs a pod on every eligible node. Keys are DaemonSets.
     DaemonSet,
-    /// Says how many pods may be evicted. Keys are PodDisruptionBudgets.
+    /// Reports how many pods may be evicted. Keys are PodDisruptionBudgets.
     Disruption,
-    /// Makes the roles and bindings that every cluster has, and puts roles together. Keys are ClusterRoles and
-    /// ClusterRoleBindings.
+    /// Creates the default roles and bindings, and aggregates roles. Keys are ClusterRoles and ClusterRoleBindings.
     ClusterRole,
-    /// Has tokens of ServiceAccounts signed. Keys are Secrets that wait for one.
+    /// Requests ServiceAccount tokens. Keys are Secrets that need one.
     ServiceAccountToken,
-    /// Makes the two that every cluster has. Keys are PriorityClasses.
+    /// Creates the two built-in classes. Keys are PriorityClasses.
     PriorityClass,
-    /// Says how much there is of what is limited. Keys are ResourceQuotas.
+    /// Reports quota usage. Keys are ResourceQuotas.
     ResourceQuota,
     /// Scales workloads by their load. Keys are HorizontalPodAutoscalers.
     HorizontalPodAutoscaler,
-    /// Says whether adapters of metrics are there. Keys are APIServices.
+    /// Reports the availability of metrics adapters. Keys are APIServices.
     ApiService,
     /// Binds and protects claims. Keys are PersistentVolumeClaims.
     Claim,
-    /// Releases, moves and attaches volumes. Keys are PersistentVolumes, and their deeds.
+    /// Releases, moves and attaches volumes. Keys are PersistentVolumes and their volume bindings.
     Volume,
-    /// Makes the claims that are a pod's own. Keys are Pods.
+    /// Creates the claims for ephemeral volumes. Keys are Pods.
     EphemeralVolume,
-    /// Makes what storage comes with. Keys are the built-in StorageClass and the definitions of snapshots.
+    /// Creates the default storage objects. Keys are the built-in StorageClass and the snapshot CRDs.
     StorageDefaults,
-    /// Says why no node takes a snapshot. Keys are VolumeSnapshots.
+    /// Reports why no node can take a snapshot. Keys are VolumeSnapshots.
     VolumeSnapshot,
 }
 
 impl Controller {
-    /// Returns what there is to know of it.
+    /// Returns the controller's registry row.
     pub(super) fn row(self) -> &'static Row {
         ROWS.iter().find(|row| row.controller == self).expect("every controller has a row")
     }
 }
 
-/// Compares what is asked of the object at a key with what the view shows.
+/// A reconcile function: compares the desired state of the object at a key with the snapshot.
 pub type Reconcile = fn(&Snapshot, &Key, Now) -> Plan;
 
-/// Which objects are the keys of a controller. Each is looked at whenever everything is.
+/// The objects that a controller reconciles. All of them are queued on a full resync.
 #[derive(Debug)]
 pub enum Keys {
-    /// Those of these kinds. A change of one wakes it.
+    /// All objects of these kinds. Any change of one triggers it.
     Of(&'static [&'static Kind]),
-    /// The same, and some that are looked after even while they are not there: what is not there wakes nobody.
+    /// Like `Of`, plus fixed keys that are reconciled even while their objects are missing and so produce no events.
     Always(&'static [&'static Kind], fn() -> Vec<Key>),
-    /// Those of any kind for which this is true. What the controller watches says which changes wake one.
+    /// Objects of any kind that match the predicate. Only the controller's watches trigger them.
     Any(fn(&Entry) -> bool),
 }
 
@@ -110,50 +110,50 @@ impl Keys {
     }
 }
 
-/// What the objects at a controller's keys own, by owner references with `controller: true`. It wakes its owner whenever it comes,
-/// changes or goes.
+/// The dependents that a controller's objects own through references with `controller: true`. Any change of a dependent
+/// triggers its owner.
 ///
-/// Pods do more, since whoever owns them counts those that run: when they come, end or go, and when their node does or gets other
-/// taints, they wake the owner of their owner as well. So a Deployment need not watch the pods of its ReplicaSets.
+/// Pods also trigger their owner's owner when they are created, terminate or are deleted, and when their node is added,
+/// removed or tainted. A Deployment therefore need not watch the pods of its ReplicaSets.
 #[derive(Debug)]
 pub struct Owns {
-    /// Of which kinds it is.
+    /// The kinds of the dependents.
     pub kinds: &'static [&'static Kind],
-    /// Reads which objects the one at a key adopts if nobody controls them.
+    /// Returns the selector by which an owner adopts orphans.
     pub selector: fn(&Entry) -> Option<Selector>,
 }
 
-/// Something else that a reconcile reads: which of a controller's keys it wakes.
+/// Maps changes of other objects that a reconcile reads to the controller's keys.
 #[derive(Debug)]
 pub struct Watch {
-    /// Of which kind it is; `None`: of any.
+    /// The watched kind, or `None` for all kinds.
     pub kind: Option<&'static Kind>,
-    /// Names the keys whose plan may differ after an event, which the view shows already.
+    /// Returns the keys whose plan may change after an event. The snapshot already reflects the event.
     pub wakes: fn(&WatchEvent, &Snapshot) -> Vec<Key>,
 }
 
-/// Words what the user is told at an object, for which a change was wanted that was refused, and why. `None` where upstream
-/// says nothing either.
+/// Builds the Event for an object whose planned change was rejected with the given message. Returns `None` where
+/// upstream records none either.
 pub type Refused = fn(&Entry, &Change, &str) -> Option<Note>;
 
-/// One controller.
+/// The registry entry of one controller.
 #[derive(Debug)]
 pub struct Row {
-    /// Its name.
+    /// The controller that this row describes.
     pub controller: Controller,
-    /// The ServiceAccount of `kube-system` in whose name it acts, for whoever is asked about what it does.
+    /// Name of the ServiceAccount in `kube-system` that the controller acts as, for admission of its changes.
     pub account: &'static str,
-    /// What it looks after.
+    /// The objects to reconcile.
     pub keys: Keys,
-    /// What that owns.
+    /// The dependents of those objects.
     pub owns: Option<Owns>,
-    /// What else it reads.
+    /// Other objects that the reconcile reads.
     pub watches: &'static [Watch],
-    /// What it does.
+    /// The reconcile function.
     pub reconcile: Reconcile,
-    /// What it says when it may not; `None`: nothing.
+    /// Builds the Event for a rejected change. `None` records no Events.
     pub refused: Option<Refused>,
-    /// What is done of it where no leader is heard.
+    /// The work done by a caretaker, when there is no leader.
     pub caretaker: Care,
 }
 
@@ -190,7 +190,7 @@ pub const ROWS: &[Row] = &[
         ],
         reconcile: stateful_set::reconcile,
         refused: Some(stateful_set::refused),
-        // Another side may have a pod of any name.
+        // The other side of a partition may have a pod with any ordinal.
         caretaker: Care::Other(stateful_set::look_after),
     },
     Row {
@@ -244,7 +244,7 @@ pub const ROWS: &[Row] = &[
         watches: &[Watch { kind: Some(&kinds::NODE), wakes: pod_garbage::pods_of_node }],
         reconcile: pod_garbage::reconcile,
         refused: None,
-        // Their node may be on another side.
+        // The pod's node may be on the other side of a partition.
         caretaker: Care::Nothing,
     },
     Row {
@@ -261,12 +261,12 @@ pub const ROWS: &[Row] = &[
         controller: Controller::CronJob,
         account: "cronjob-controller",
         keys: Keys::Of(&[&kinds::CRON_JOB]),
-        // Pods would wake it if it owned Jobs.
+        // Not `Owns`, or every pod change would trigger the CronJob.
         owns: None,
         watches: &[Watch { kind: Some(&kinds::JOB), wakes: cron_job::owner_of_run }],
         reconcile: cron_job::reconcile,
         refused: Some(cron_job::refused),
-        // Another side may have made the same run.
+        // The other side of a partition may have started the same run.
         caretaker: Care::Nothing,
     },
     Row {
@@ -277,7 +277,7 @@ pub const ROWS: &[Row] = &[
         watches: &[],
         reconcile: job::reconcile,
         refused: Some(job::refused),
-        // What has been tried elsewhere it cannot know.
+        // Attempts on the other side of a partition are unknown.
         caretaker: Care::Nothing,
     },
     Row {
@@ -316,7 +316,7 @@ pub const ROWS: &[Row] = &[
         ],
         reconcile: disruption::reconcile,
         refused: None,
-        // Evictions that it allows need a leader.
+        // Evictions need a leader anyway.
         caretaker: Care::Nothing,
     },
     Row {
@@ -327,7 +327,7 @@ pub const ROWS: &[Row] = &[
         watches: &[Watch { kind: Some(&kinds::CLUSTER_ROLE), wakes: cluster_role::aggregates }],
         reconcile: cluster_role::reconcile,
         refused: None,
-        // They are there.
+        // The defaults already exist.
         caretaker: Care::Nothing,
     },
     Row {
@@ -341,7 +341,7 @@ pub const ROWS: &[Row] = &[
         ],
         reconcile: service_account_token::reconcile,
         refused: None,
-        // Another side's would fill the same Secret with another token.
+        // The other side of a partition would write a different token to the same Secret.
         caretaker: Care::Nothing,
     },
     Row {
@@ -352,7 +352,7 @@ pub const ROWS: &[Row] = &[
         watches: &[],
         reconcile: priority_class::reconcile,
         refused: None,
-        // Pods may name them before they are there.
+        // Pods may reference the built-in classes before they exist.
         caretaker: Care::Nothing,
     },
     Row {
@@ -363,7 +363,7 @@ pub const ROWS: &[Row] = &[
         watches: &[Watch { kind: None, wakes: resource_quota::quotas_near }],
         reconcile: resource_quota::reconcile,
         refused: None,
-        // It tells what its side sees. A leader counts anew.
+        // Reports the usage on this side of a partition. A leader recounts later.
         caretaker: Care::All,
     },
     Row {
@@ -374,7 +374,7 @@ pub const ROWS: &[Row] = &[
         watches: &[],
         reconcile: horizontal_pod_autoscaler::reconcile,
         refused: None,
-        // Half of the load may be on another side.
+        // Part of the load may be on the other side of a partition.
         caretaker: Care::Nothing,
     },
     Row {
@@ -385,7 +385,7 @@ pub const ROWS: &[Row] = &[
         watches: &[Watch { kind: None, wakes: api_service::concerned }],
         reconcile: api_service::reconcile,
         refused: None,
-        // Only a leader asks adapters.
+        // Only a leader queries adapters.
         caretaker: Care::Nothing,
     },
     Row {
@@ -396,7 +396,7 @@ pub const ROWS: &[Row] = &[
         watches: &[Watch { kind: None, wakes: volumes::wakes::claims }],
         reconcile: claim::reconcile,
         refused: None,
-        // A deed takes a majority.
+        // Writing a volume binding requires a quorum.
         caretaker: Care::Nothing,
     },
     Row {
@@ -407,7 +407,7 @@ pub const ROWS: &[Row] = &[
         watches: &[Watch { kind: None, wakes: volumes::wakes::volumes }],
         reconcile: volume::reconcile,
         refused: None,
-        // Its pods may run on another side.
+        // The volume's pods may be running on the other side of a partition.
         caretaker: Care::Nothing,
     },
     Row {
@@ -418,7 +418,7 @@ pub const ROWS: &[Row] = &[
         watches: &[Watch { kind: None, wakes: ephemeral_volume::lacking }],
         reconcile: ephemeral_volume::reconcile,
         refused: Some(ephemeral_volume::refused),
-        // Nobody would bind them.
+        // The claims could not be bound without a leader.
         caretaker: Care::Nothing,
     },
     Row {
@@ -429,7 +429,7 @@ pub const ROWS: &[Row] = &[
         watches: &[Watch { kind: None, wakes: storage_defaults::missed }],
         reconcile: storage_defaults::reconcile,
         refused: None,
-        // Another side would make them too.
+        // The other side of a partition would create them too.
         caretaker: Care::Nothing,
     },
     Row {
@@ -440,7 +440,7 @@ pub const ROWS: &[Row] = &[
         watches: &[Watch { kind: None, wakes: volume_snapshot::itself }],
         reconcile: volume_snapshot::reconcile,
         refused: None,
-        // Its claim may be on another side.
+        // The claim may be on the other side of a partition.
         caretaker: Care::Nothing,
     },
 ];

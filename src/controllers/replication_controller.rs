@@ -1,4 +1,4 @@
-//! ReplicationControllers, which came before ReplicaSets and do the same: it is done by the same code.
+//! ReplicationController controller. Delegates to the ReplicaSet controller, which behaves the same.
 
 use crate::object::Key;
 use crate::store::Snapshot;
@@ -8,12 +8,12 @@ use super::{Plan, replica_set};
 
 pub use replica_set::{refused, selector};
 
-/// Brings the pods of the ReplicationController at `key` closer to what it asks for.
+/// Reconciles the pods of the ReplicationController at `key`.
 pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
     replica_set::reconcile(view, key, now)
 }
 
-/// As [`reconcile`], on a side that hears no leader.
+/// Like [`reconcile`], but without a leader.
 pub fn look_after(view: &Snapshot, key: &Key, now: Now) -> Plan {
     replica_set::look_after(view, key, now)
 }

@@ -1,5 +1,5 @@
-//! Says what each ResourceQuota limits and how much of that there is. The sum is the view's (`store::view::tallies`); whether
-//! something may be made is asked where it is made (`api::quota`).
+//! ResourceQuota controller: writes `status.hard` and `status.used`. The snapshot maintains the totals
+//! (`store::view::tallies`), and quotas are enforced on creation (`api::quota`).
 
 use std::time::Duration;
 
@@ -14,10 +14,10 @@ use crate::time::Now;
 
 use super::Plan;
 
-/// So that what is over then is over.
+/// Margin added to a requeue so that it fires after the expiry.
 const MOMENT: Duration = Duration::from_millis(1);
 
-/// Brings the status of the quota at `key` up to date.
+/// Updates the status of the quota at `key`.
 pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
     let Some(entry) = view.get(key).filter(|entry| !entry.terminating) else { return Plan::default() };
     let (Some(quota), Some(tally)) = (entry.typed::<ResourceQuota>(), view.tally(&key.namespace)) else {
@@ -41,7 +41,7 @@ pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
     plan
 }
 
-/// Names the quotas of a namespace in which something has come or gone, or takes another amount.
+/// Returns the quotas of a namespace in which an object was created or deleted, or may have changed its usage.
 pub fn quotas_near(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     let key = event.key();
     let counts = event.old.is_some() != event.new.is_some() || may_grow(key.kind);

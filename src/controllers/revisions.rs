@@ -1,10 +1,10 @@
-//! ControllerRevisions: the pod templates that an object has had, for controllers that replace pods without a ReplicaSet between.
+//! ControllerRevisions: the pod template history of controllers that replace pods without a ReplicaSet.
 //!
-//! Each holds a template as the patch that makes its owner have it again, which is what `kubectl rollout history` and `undo`
-//! read. The one with the highest number is the current template's. A template that comes back gets its old revision back,
-//! under a new number.
+//! Each revision stores a template as the patch that restores it, which is what `kubectl rollout history` and `undo`
+//! read. The highest number belongs to the current template. A restored template reuses its old revision under a new
+//! number.
 //!
-//! A name is a function of the template, so that two sides of a cut cluster that roll out the same make the same revision.
+//! The name is derived from the template, so both sides of a partition create the same revision for the same rollout.
 
 use std::sync::Arc;
 
@@ -17,44 +17,44 @@ use crate::time::Wall;
 
 use super::{BURST, edit, names, owner};
 
-/// The label by which pods name the template that they were made from.
+/// Label on a pod that identifies the revision it was created from.
 pub const POD_LABEL: &str = "controller-revision-hash";
 
-/// An annotation of the owner that says nothing about a template, and is as long as all of it.
+/// An owner annotation that is not copied to revisions: it is irrelevant there and as large as the whole object.
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
-/// Longest name of a revision.
+/// Maximum length of a revision name.
 const LONGEST: usize = 253;
 
-/// A template that the owner has or had.
+/// A current or former pod template of an owner.
 #[derive(Clone, Debug)]
 pub struct Revision {
-    /// The name of its object.
+    /// Name of the ControllerRevision.
     pub name: String,
-    /// What tells it from others of its owner.
+    /// Template hash, unique within the owner.
     pub hash: String,
-    /// Its place in the history.
+    /// Revision number.
     pub number: i64,
     /// The pod template.
     pub template: Value,
     created: Wall,
-    /// Its object; `None` for one that is only planned.
+    /// The stored object, or `None` if the revision is only planned.
     entry: Option<Arc<Entry>>,
 }
 
-/// All revisions of one owner, and what it takes to make it so.
+/// All revisions of one owner, and the changes needed to bring them up to date.
 #[derive(Debug)]
 pub struct Revisions {
-    /// Adoptions, and the current template's revision if that is new or has a new number.
+    /// Adoptions, and the creation or renumbering of the current revision.
     pub changes: Vec<Change>,
-    /// How many names turned out to be taken, for the owner's `status.collisionCount`.
+    /// Number of name collisions, for the owner's `status.collisionCount`.
     pub collisions: i32,
-    /// In the order of their numbers; the last is the current template's.
+    /// Sorted by number. The last is the current revision.
     all: Vec<Revision>,
 }
 
 impl Revisions {
-    /// Reads the revisions that `owner` controls or adopts, and plans the one of its current template. `label` is the one that tells
-    /// their hash, `collisions` the count in the owner's status.
+    /// Claims the revisions of `owner` and plans the one for its current template. `label` is the label that holds the
+    /// hash, and `collisions` is the owner's `status.collisionCount`.
     pub fn of(view: &Snapshot, owner: &Entry, selector: &Selector, label: &str, collisions: i32) -> Self {
         let claimed = owner::claim(view, owner, selector, &kinds::CONTROLLER_REVISION, |_| true);
         let all = claimed.objects.iter().map(|entry| Revision::of(entry, label)).collect();
@@ -64,17 +64,17 @@ impl Revisions {
         revisions
     }
 
-    /// The revision of the current template.
+    /// Returns the revision of the current template.
     pub fn current(&self) -> &Revision {
         self.all.last().expect("the current template has a revision")
     }
 
-    /// Finds a revision by the name of its object.
+    /// Finds a revision by name.
     pub fn named(&self, name: &str) -> Option<&Revision> {
         self.all.iter().find(|revision| revision.name == name)
     }
 
-    /// Plans the end of the oldest revisions beyond `limit`. The current template's does not count, nor do those that are `live`.
+    /// Plans the deletion of the oldest revisions beyond `limit`. The current revision and `live` ones do not count.
     pub fn surplus(&self, limit: usize, live: impl Fn(&Revision) -> bool) -> Vec<Change> {
         let (_, older) = self.all.split_last().expect("the current template has a revision");
         let idle: Vec<&Arc<Entry>> = older.iter().filter(|r| !live(r)).filter_map(|r| r.entry.as_ref()).collect();
@@ -86,7 +86,7 @@ impl Revisions {
         idle.iter().take(surplus).map(delete).collect()
     }
 
-    /// Gives the current template's revision the highest number. Of several that are equal it is the newest.
+    /// Gives the current template's revision the highest number. If several revisions match, the newest is used.
     fn put_current_last(&mut self, view: &Snapshot, owner: &Entry, label: &str) {
         let object = owner.value();
         let template = plain(&object["spec"]["template"]);
@@ -103,8 +103,8 @@ impl Revisions {
 
     fn renumber(&mut self, mut revision: Revision, number: i64) -> Revision {
         revision.number = number;
-        // One that is being adopted gets its number when the view shows it as adopted: two edits of one object cannot both be
-        // made on condition that it is unchanged.
+        // Renumber an adopted revision only once the snapshot shows the adoption: two updates of one object cannot both
+        // pass the `unchanged` precondition.
         if let Some(entry) = &revision.entry
             && !self.changes.iter().any(|change| *change.key() == entry.key)
         {
@@ -132,7 +132,8 @@ impl Revisions {
         labels.insert(label.to_owned(), hash.clone().into());
         let mut patch = template.clone();
         patch["$patch"] = "replace".into();
-        // Clients find the current revision by comparing bytes with the template as Go writes it, which in 1.33 has this.
+        // Clients find the current revision by comparing bytes with Go's serialization of the template, which includes
+        // this null in Kubernetes 1.33.
         patch["metadata"]["creationTimestamp"] = Value::Null;
         let revision = json!({
             "apiVersion": "apps/v1",
@@ -183,7 +184,7 @@ fn hash(template: &Value, collisions: i32) -> String {
     names::of_template(&plain(template), collisions)
 }
 
-/// A template without what makes no difference.
+/// Returns the template without nulls and empty lists.
 fn plain(template: &Value) -> Value {
     let mut plain = template.clone();
     edit::prune(&mut plain);

@@ -1,4 +1,4 @@
-//! Gives every namespace the ServiceAccount `default`, which pods use that name none.
+//! ServiceAccount controller: creates the account `default` in every namespace, for pods that name none.
 
 use serde_json::json;
 
@@ -8,10 +8,10 @@ use crate::time::Now;
 
 use super::{Plan, open};
 
-/// The name every namespace has a ServiceAccount of.
+/// Name of the default ServiceAccount.
 pub const DEFAULT: &str = "default";
 
-/// Makes the ServiceAccount of the namespace at `key` if it is missing.
+/// Creates the default ServiceAccount of the namespace at `key` if it is missing.
 pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {
     let mut plan = Plan::default();
     let account = Key::new(&kinds::SERVICE_ACCOUNT, key.name.clone(), DEFAULT);
@@ -23,7 +23,7 @@ pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {
     plan
 }
 
-/// Names the namespace that has lost an account.
+/// Returns the namespace of a deleted ServiceAccount.
 pub fn home_of(event: &WatchEvent, _: &Snapshot) -> Vec<Key> {
     if event.new.is_some() { Vec::new() } else { vec![Key::cluster(&kinds::NAMESPACE, &event.key().namespace)] }
 }

@@ -1,8 +1,8 @@
-//! Has Secrets of type `kubernetes.io/service-account-token` filled: with tokens that do not expire, for what runs outside of pods.
-//! Each dies with its Secret and with its ServiceAccount.
+//! Token controller: populates Secrets of type `kubernetes.io/service-account-token` with non-expiring tokens for
+//! clients outside pods. A token is invalidated when its Secret or ServiceAccount is deleted.
 //!
-//! No controller can sign. So the plan says for which Secret a token is wanted and whose it is ([`Unsigned`]), and who has the
-//! node's key signs it and writes it down.
+//! Controllers cannot sign. The plan therefore names the Secret and the account ([`Unsigned`]), and the I/O code that
+//! holds the node's key signs and stores the token.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,24 +19,24 @@ use super::{Plan, edit};
 
 /// The Secret's type.
 const TYPE: &str = "kubernetes.io/service-account-token";
-/// The annotations with the account's name, which the user gives, and its uid.
+/// Annotation with the account's name, set by the user. `UID` holds the account's uid.
 const NAME: &str = "kubernetes.io/service-account.name";
 const UID: &str = "kubernetes.io/service-account.uid";
-/// When to ask again for a token that has not come: whoever signs may be refused by the disk, which wakes nobody.
+/// Retry interval for a token that has not arrived. The signer's write can fail on disk, which produces no watch event.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// A Secret that waits for its token.
+/// A Secret that needs a token.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Unsigned {
     /// The Secret, to which the token is bound.
     pub secret: Arc<Entry>,
-    /// The ServiceAccount that the token proves.
+    /// The ServiceAccount that the token authenticates.
     pub account: Arc<Entry>,
 }
 
 impl Unsigned {
-    /// Puts the token into the Secret, and the authority's certificate, in PEM. It fails if the Secret has changed meanwhile: so of two
-    /// tokens that were asked for one is kept.
+    /// Returns the change that stores `token` and the PEM CA certificate in the Secret. It fails if the Secret has
+    /// changed, so only one of two concurrent tokens is kept.
     pub fn filled(&self, token: &str, authority: &str) -> Change {
         let Self { secret: entry, account } = self;
         let mut secret = entry.value();
@@ -51,7 +51,7 @@ impl Unsigned {
     }
 }
 
-/// Asks for the token of the Secret at `key` if it waits for one. Nothing while the account is not there.
+/// Requests a token for the Secret at `key` if it needs one and its account exists.
 pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {
     let unsigned = view.get(key).filter(|secret| waits(secret)).and_then(|secret| {
         let account = view.get(&account_of(secret)?)?;
@@ -60,23 +60,24 @@ pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {
     Plan { again: unsigned.as_ref().map(|_| PATIENCE), unsigned, ..Plan::default() }
 }
 
-/// Tells whether an object is a Secret for a token. Most are of another type, which is the last that an object's JSON says.
+/// Returns whether `entry` is a token Secret. Avoids parsing, since `type` is the last field in the JSON and most
+/// Secrets have another type.
 pub fn holds_token(entry: &Entry) -> bool {
     *entry.key.kind == kinds::SECRET
         && entry.json.strip_suffix(b"\"}").is_some_and(|json| json.ends_with(TYPE.as_bytes()))
 }
 
-/// Tells whether it is one that waits for its token.
+/// Returns whether `entry` is a token Secret without a token.
 pub fn waits(entry: &Entry) -> bool {
     holds_token(entry) && !entry.terminating && entry.value()["data"]["token"].as_str().is_none_or(str::is_empty)
 }
 
-/// Names a Secret that waits, after it has changed.
+/// Returns the changed Secret if it needs a token.
 pub fn itself(event: &WatchEvent, _: &Snapshot) -> Vec<Key> {
     event.new.iter().filter(|secret| waits(secret)).map(|secret| secret.key.clone()).collect()
 }
 
-/// Names the Secrets that have waited for an account that is there now.
+/// Returns the Secrets that were waiting for a newly created ServiceAccount.
 pub fn secrets_of_account(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     if event.old.is_some() {
         return Vec::new();

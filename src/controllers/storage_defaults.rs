@@ -1,5 +1,5 @@
-//! What storage needs nobody to install: the class `local`, and from the first local volume on the definitions of snapshots. A cluster
-//! without such volumes has none that could be in the way of upstream's.
+//! Default storage objects: the StorageClass `local`, and the snapshot CRDs. The CRDs are created only once a local
+//! volume exists, so that they do not conflict with upstream's in a cluster that has none.
 
 use crate::object::{Key, kinds};
 use crate::storage::{self, HOME, class, snapshots};
@@ -9,7 +9,7 @@ use crate::time::Now;
 use super::Plan;
 use super::volumes::doing;
 
-/// Makes what is missing at `key`.
+/// Creates the default object at `key` if it is missing.
 pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {
     let object = if view.get(key).is_some() {
         None
@@ -22,13 +22,13 @@ pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {
     doing(object.map(|object| storage::create(key.clone(), object)))
 }
 
-/// Names all of it.
+/// Returns the keys of all default storage objects.
 pub fn wanted() -> Vec<Key> {
     let definitions = snapshots::PLURALS.map(snapshots::definition_key);
     definitions.into_iter().chain([Key::cluster(&kinds::STORAGE_CLASS, class::BUILT_IN)]).collect()
 }
 
-/// Names it when a local volume comes, or something goes that may be part of it.
+/// Returns all default keys when a local volume changes, or a StorageClass or CRD is deleted.
 pub fn missed(event: &WatchEvent, _: &Snapshot) -> Vec<Key> {
     let may_miss = match &event.new {
         Some(new) => *new.key.kind == kinds::PERSISTENT_VOLUME && new.labels.contains_key(HOME),

@@ -1,7 +1,7 @@
-//! Ends pods that do not tolerate a `NoExecute` taint that somebody gave their node.
+//! Taint eviction controller: evicts pods that do not tolerate a `NoExecute` taint that a user put on their node.
 //!
-//! Taints that are projected (`store::view`) end no pod: what a node that does not answer runs is lost at most, and
-//! its ReplicaSet sees to that.
+//! Projected taints (`store::view`) evict nothing. Pods on an unreachable node only become lost, and their own
+//! controller replaces them.
 
 use k8s_openapi::api::core::v1::{Pod, PodSpec, Taint};
 use serde_json::Value;
@@ -14,10 +14,10 @@ use crate::time::{Now, Wall};
 use super::node::{self, NO_EXECUTE};
 use super::{BURST, Plan, edit, note};
 
-/// Who says what this controller has to say.
+/// Source component of this controller's Events.
 const COMPONENT: &str = "taint-eviction-controller";
 
-/// Looks after the pods of the node at `key`.
+/// Reconciles the pods of the node at `key`.
 pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
     let Some(entry) = view.get(key) else { return Plan::default() };
     let taints: Vec<Taint> = node::taints(entry).into_iter().filter(ends_pods).collect();
@@ -39,7 +39,7 @@ pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
     plan
 }
 
-/// Names the node of a pod, which may have a taint that the pod does not tolerate.
+/// Returns the node of a changed pod, which may have a taint that the pod does not tolerate.
 pub fn node_of_pod(event: &WatchEvent, _: &Snapshot) -> Vec<Key> {
     let node = event.new.as_ref().and_then(|pod| pod.node.clone());
     node.map(|node| Key::cluster(&kinds::NODE, node)).into_iter().collect()
@@ -49,7 +49,7 @@ fn ends_pods(taint: &Taint) -> bool {
     taint.effect == NO_EXECUTE && !node::is_projected(taint)
 }
 
-/// Writes down since when the taints are there: a pod's patience counts from then, whoever leads by then.
+/// Sets `timeAdded` on evicting taints, so that `tolerationSeconds` counts from the same time under any leader.
 fn timed(mut node: Value, now: Wall) -> Value {
     for taint in node["spec"]["taints"].as_array_mut().into_iter().flatten() {
         let ends = serde_json::from_value(taint.clone()).is_ok_and(|t| ends_pods(&t));
@@ -60,7 +60,7 @@ fn timed(mut node: Value, now: Wall) -> Value {
     node
 }
 
-/// How long the pod may stay beside all of them.
+/// Returns how long the pod still tolerates all `taints`, or `None` if forever.
 fn time_left(spec: &PodSpec, taints: &[Taint], now: Wall) -> Option<std::time::Duration> {
     taints.iter().filter_map(|taint| node::time_left(spec, taint, now)).min()
 }

@@ -1,8 +1,9 @@
-//! How long new pods wait if nodes refuse them.
+//! Backoff for pods that the kubelet rejects.
 //!
-//! A template may name a node that cannot run its pods. The node refuses each at once, and without a pause hundreds would fail in a
-//! minute. So the next ones wait 10 s, then twice as long as the last ones did, 5 minutes at most, as a container does that ends over
-//! and over. What was refused because the scheduler did not know all is replaced at once, as long as it is no more than all replicas.
+//! A template may name a node that cannot run its pods. The node rejects each pod immediately, so without a backoff
+//! hundreds would fail per minute. Replacements wait 10 s, then twice as long as the previous ones, up to 5 minutes,
+//! like `CrashLoopBackOff`. Pods rejected because the scheduler had incomplete information are replaced immediately, up
+//! to `spec.replicas` of them.
 
 use std::time::Duration;
 
@@ -16,12 +17,12 @@ use crate::time::{Now, Wall};
 
 const LEAST: Duration = Duration::from_secs(10);
 const MOST: Duration = Duration::from_secs(300);
-/// After so long without a refusal all is forgotten.
+/// Age after which a rejection no longer counts.
 const RESET: Duration = Duration::from_secs(900);
-/// Pods that were refused within so long were made together.
+/// Pods rejected within this interval count as one batch.
 const TOGETHER: Duration = Duration::from_secs(5);
 
-/// Tells how long it is until `set` may make pods again.
+/// Returns the time until `set` may create pods again.
 pub fn left(view: &Snapshot, set: &Entry, spec: &ReplicaSetSpec, now: Now) -> Duration {
     let ended = view.controlled_by(set.uid, &kinds::POD).filter(|pod| pod::finished(pod));
     let mut refused: Vec<Wall> = ended.filter_map(|pod| pod::refused_at(&pod.typed::<Pod>()?)).collect();

@@ -1,4 +1,4 @@
-//! New pods: their slots, their names, and what goes into them.
+//! Builds ReplicaSet pods and assigns their slots and names.
 
 use std::collections::BTreeSet;
 
@@ -13,8 +13,8 @@ use crate::store::{Change, Entry, Snapshot};
 use super::{Plan, Replica, component};
 use crate::controllers::{edit, names, note, pod as pods};
 
-/// Plans `count` new pods for the ReplicaSet that `set` shows. They get the slots of `lost` pods first, then the smallest
-/// that are free. `holder`: whose slots they hold, if they must never run twice.
+/// Plans `count` new pods for `set`. They take the slots of `lost` pods first, then the lowest free slots. `holder` is
+/// the owner of the slots if the pods must never run twice.
 pub fn missing(
     plan: &mut Plan,
     view: &Snapshot,
@@ -49,32 +49,33 @@ pub fn missing(
     }
 }
 
-/// Returns whose slots a set's pods hold, if they must never run twice: its Deployment's, or its own.
+/// Returns the owner of the slots (the Deployment, or else the set itself) if the set's pods must never run twice.
 pub fn holder(entry: &Entry, set: &ReplicaSet) -> Option<Uid> {
     let template = set.spec.as_ref().and_then(|spec| spec.template.as_ref()?.metadata.as_ref());
     let asks = [Some(&set.metadata), template].into_iter().flatten().any(|meta| is_hold(meta.annotations.as_ref()));
     asks.then(|| entry.controller.unwrap_or(entry.uid))
 }
 
-/// Counts the slots that replicas have; one that was adopted has one of its own.
+/// Counts the distinct slots of `replicas`. An adopted pod counts as a slot of its own.
 pub fn slots(replicas: &[Replica]) -> usize {
     let numbered: BTreeSet<usize> = replicas.iter().filter_map(slot).collect();
     numbered.len() + replicas.iter().filter(|replica| slot(replica).is_none()).count()
 }
 
-/// Reads a pod's slot. `None` for one that was adopted.
+/// Returns a pod's slot, or `None` for an adopted pod.
 pub fn slot(replica: &Replica) -> Option<usize> {
     replica.pod.metadata.annotations.as_ref()?.get(SLOT)?.parse().ok()
 }
 
-/// The slots that pods of a Deployment's other sets have: during a rollout the new pods take those that old ones give up.
+/// Returns the slots used by the Deployment's other sets. During a rollout, new pods take the slots that old pods
+/// release.
 fn taken_by_siblings(view: &Snapshot, deployment: Uid, set: Uid) -> impl Iterator<Item = usize> {
     let sets = view.controlled_by(deployment, &kinds::REPLICA_SET).filter(move |sibling| sibling.uid != set);
     let pods = sets.flat_map(|set| view.controlled_by(set.uid, &kinds::POD)).filter(|pod| pods::active(pod));
     pods.filter_map(|pod| edit::annotation(&pod.value(), SLOT)?.parse().ok())
 }
 
-/// Builds the pod at `key` from the template. `holder`: whose slot it holds, if it must never run twice.
+/// Builds the pod at `key` from the template. `holder` is the owner of the slot if the pod must never run twice.
 fn pod(template: &Value, set: &Entry, key: &Key, slot: usize, holder: Option<Uid>) -> Value {
     let mut metadata = pods::metadata(template, set, key);
     metadata["generateName"] = format!("{}-", set.key.name).into();

@@ -1,12 +1,12 @@
-//! Keeps as many pods as a ReplicaSet, or a ReplicationController, asks for: claims those that are its own, makes what is
-//! missing, deletes what is too much, and counts.
+//! ReplicaSet controller, also used for ReplicationControllers: claims pods, creates missing ones, deletes surplus ones
+//! and writes the status.
 //!
-//! Finished, terminating and lost pods do not count, in the status neither, and are replaced at once. Every pod holds a
-//! *slot*, an index that no other replica holds, so that pods that were made for one another can be told: a substitute
-//! takes the slot of a pod that is lost, and when that comes back one of the two is too many (`surplus`).
+//! Finished, terminating and lost pods do not count, even in the status, and are replaced immediately. Every pod has a
+//! *slot*, an index that no other replica has, which pairs a pod with its replacement: the replacement takes the slot
+//! of the lost pod, and if that pod returns, one of the two is deleted (`surplus`).
 //!
-//! A lost pod is not deleted, unless the ReplicaSet asks for no pods at all: then it will not be wanted when it comes
-//! back either. It is marked, and its node ends it.
+//! A lost pod is deleted only if the ReplicaSet is scaled to zero, since then it will not be needed when it returns
+//! either. It is marked for deletion, and its node stops it.
 
 mod backoff;
 mod create;
@@ -28,7 +28,7 @@ use crate::time::Now;
 use super::node::{Nodes, Standing};
 use super::{BURST, Plan, open, owner, pod};
 
-/// How soon it is looked again whether what is too much may go.
+/// Retry interval while the deletion of surplus pods is on hold.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// A pod that counts as a replica.
@@ -38,27 +38,28 @@ struct Replica {
     pod: Pod,
 }
 
-/// Brings the pods of the ReplicaSet at `key` closer to what it asks for.
+/// Reconciles the pods of the ReplicaSet at `key`.
 pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
     reconcile_with(view, key, now, false)
 }
 
-/// As [`reconcile`], on a side that hears no leader: of what is too much, what a caretaker made goes first, and only where this
-/// side sees the node. What must never run twice is not made.
+/// Like [`reconcile`], but without a leader. Surplus pods created by a caretaker are deleted first, and only pods on
+/// reachable nodes are deleted. Pods that must never run twice are not created.
 pub fn look_after(view: &Snapshot, key: &Key, now: Now) -> Plan {
     let mut nodes = Nodes::new(view, now.wall);
     let plan = reconcile_with(view, key, now, true);
     plan.only(|change| may_delete(view, &mut nodes, change) && !makes_what_holds(change))
 }
 
-/// Whether a change deletes nothing, or a pod that no other side can have.
+/// Returns `false` if `change` deletes a pod that may be running on the other side of a partition.
 fn may_delete(view: &Snapshot, nodes: &mut Nodes<'_>, change: &Change) -> bool {
     let Change::Delete { key, .. } = change else { return true };
     let Some(pod) = view.get(key).filter(|_| *key.kind == kinds::POD) else { return true };
     !nodes.is_lost(pod) && nodes.standing(pod) == Standing::Settled
 }
 
-/// Whether a change makes a pod that must never run twice: another side may have it.
+/// Returns whether `change` creates a pod that must never run twice, which the other side of a partition may be
+/// running.
 fn makes_what_holds(change: &Change) -> bool {
     matches!(change, Change::Create { object, .. } if hold::holds(object))
 }
@@ -74,11 +75,11 @@ fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Pla
     let mut nodes = Nodes::new(view, now.wall);
     let (replicas, lost) = tell_lost(&mut plan, &mut nodes, claimed.objects);
     let wanted = usize::try_from(spec.replicas.unwrap_or(1)).unwrap_or(0);
-    // Of two that hold one slot only one may run, so the other is none that anybody can count on.
+    // Only one pod per exclusive slot may run, so count slots rather than pods.
     let holder = create::holder(entry, &set);
     let counted = if holder.is_some() { create::slots(&replicas) } else { replicas.len() };
     if entry.terminating {
-        // Its dependants are the garbage collector's now.
+        // The garbage collector handles the dependents.
     } else if counted < wanted && open(view, &key.namespace) {
         match backoff::left(view, entry, spec, now) {
             Duration::ZERO => {
@@ -87,7 +88,7 @@ fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Pla
             left => plan.look_again(left),
         }
     } else if replicas.len() + lost.len() <= wanted {
-        // Nothing is too much.
+        // No surplus.
     } else if !surplus::may_go(&mut nodes, &replicas, wanted) {
         plan.look_again(PATIENCE);
     } else {
@@ -98,12 +99,12 @@ fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Pla
     plan
 }
 
-/// Reads which pods a ReplicaSet adopts.
+/// Returns the selector by which a ReplicaSet adopts pods.
 pub fn selector(set: &Entry) -> Option<Selector> {
     owner::selector(&read(set)?.spec?.selector)
 }
 
-/// Reads a ReplicaSet. A ReplicationController is one whose selector is a plain map of labels.
+/// Parses a ReplicaSet, or converts a ReplicationController, whose selector is a plain label map.
 fn read(entry: &Entry) -> Option<ReplicaSet> {
     if *entry.key.kind == kinds::REPLICA_SET {
         return entry.typed();
@@ -116,17 +117,17 @@ fn read(entry: &Entry) -> Option<ReplicaSet> {
     ReplicaSet::deserialize(&object).ok()
 }
 
-/// Who says what there is to say of a set.
+/// Returns the source component for Events about `set`.
 fn component(set: &Entry) -> &'static str {
     if *set.key.kind == kinds::REPLICA_SET { "replicaset-controller" } else { "replication-controller" }
 }
 
-/// Words why a pod could not be made or deleted.
+/// Builds the Event for a pod that could not be created or deleted.
 pub fn refused(set: &Entry, change: &Change, why: &str) -> Option<Note> {
     pod::refused(set, component(set), change, why)
 }
 
-/// Tells the pods that count from those that are lost, and plans another look for when the next one will be.
+/// Splits `pods` into live and lost, and requeues for when the next pod will be lost.
 fn tell_lost(plan: &mut Plan, nodes: &mut Nodes<'_>, pods: Vec<Arc<Entry>>) -> (Vec<Replica>, Vec<Replica>) {
     let (mut live, mut lost) = (Vec::new(), Vec::new());
     for entry in pods {

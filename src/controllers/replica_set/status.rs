@@ -1,4 +1,4 @@
-//! A ReplicaSet's status: counts of the pods that the view shows.
+//! ReplicaSet status: pod counts and the `ReplicaFailure` condition.
 
 use std::time::Duration;
 
@@ -10,13 +10,13 @@ use crate::time::{Now, Wall};
 
 use super::{Plan, Replica, pod};
 
-/// Set while pods are missing that could not be made.
+/// Condition type: missing pods could not be created.
 const FAILURE: &str = "ReplicaFailure";
-/// For how long a refusal counts. Who is refused tries again sooner.
+/// Maximum age of a `FailedCreate` Event that still counts. A rejected create is retried sooner than this.
 const RECENT: Duration = Duration::from_secs(60);
 
-/// Plans the new status if it differs, and another look when the next pod becomes available by mere waiting. `short`: whether pods
-/// are missing.
+/// Plans a status update if it changed, and a requeue for when the next pod passes `minReadySeconds`. `short` is
+/// whether pods are missing.
 pub fn count(
     plan: &mut Plan,
     view: &Snapshot,
@@ -53,7 +53,8 @@ pub fn count(
     }
 }
 
-/// Says of a set that is short of pods why the last one was refused. As upstream, the first reason stays until nothing is missing.
+/// Sets `ReplicaFailure` if pods are missing and a create was rejected. As upstream, the first message stays until no
+/// pods are missing.
 fn conditions(
     view: &Snapshot,
     entry: &Entry,
@@ -78,7 +79,8 @@ fn conditions(
     Some(conditions).filter(|all| !all.is_empty())
 }
 
-/// Reads why a pod of the set was refused of late, from what its user was told: a plan does not learn what becomes of it.
+/// Returns the error of a recently rejected pod create. It is read from the set's Events, because a reconcile does not
+/// learn the outcome of its plan.
 fn refusal(view: &Snapshot, set: &Entry, now: Now) -> Option<String> {
     let told = view.events_about(set.uid).filter_map(|event| event.typed::<Event>());
     let recent = told.filter(|event| event.reason.as_deref() == Some(pod::FAILED_CREATE)).filter_map(|event| {
@@ -93,7 +95,7 @@ fn number(count: usize) -> i32 {
     i32::try_from(count).unwrap_or(i32::MAX)
 }
 
-/// Kubernetes leaves zeros out.
+/// Maps 0 to `None`, as Kubernetes omits zero counts.
 fn some(count: usize) -> Option<i32> {
     Some(number(count)).filter(|n| *n != 0)
 }

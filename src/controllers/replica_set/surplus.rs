@@ -1,9 +1,8 @@
-//! Which pods go when there are too many, and when: a function of the state, so that every leader that
-//! sees the same comes to the same.
+//! Chooses the surplus pods to delete, and when. The choice is deterministic, so all leaders agree on the same state.
 //!
-//! First those that share a slot, which were made for one another while a node was cut off: the oldest that is ready
-//! stays. Then upstream's order (`ActivePodsWithRanks`), by which the younger goes of two that are alike. Never more
-//! than there are too many.
+//! Duplicates in a slot go first. They arise when a pod is replaced during a partition, and the oldest ready one is
+//! kept. After that, upstream's order (`ActivePodsWithRanks`) applies, which deletes the younger of two equal pods. No
+//! more than the surplus is ever deleted.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,22 +18,22 @@ use super::{Plan, Replica, component, create, pod};
 use crate::controllers::node::{Nodes, Standing};
 use crate::controllers::{is_made_by_caretaker, note};
 
-/// Says how dear a pod is: cheaper ones are deleted first.
+/// Annotation with a pod's deletion cost. Pods with a lower cost are deleted first.
 const COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 
-/// Tells whether what is known of the nodes of all `replicas` is enough to choose among them.
+/// Returns whether enough is known about the nodes to choose which of `replicas` to delete.
 ///
-/// It is not while any node is returning, whether it holds one of them or not: it may hold pods, and a size of the set, that
-/// the view does not show yet, or shows as it was once on the way to what it is.
-/// Nor while one does not answer and is not lost yet: then the pods there look worse than they may be. The latter does
-/// not matter if all are to go.
+/// This is false while any node is rejoining, even one without a replica: it may hold pods or a replica count that the
+/// snapshot does not show yet, or shows only in an intermediate state. It is also false while a replica's node is
+/// unreachable but not yet lost, because its pods look less healthy than they may be. The latter does not matter when
+/// scaling to zero.
 pub fn may_go(nodes: &mut Nodes<'_>, replicas: &[Replica], wanted: usize) -> bool {
     let doubtful = replicas.iter().any(|r| nodes.standing(&r.entry) == Standing::Doubtful);
     (wanted == 0 || !doubtful) && !nodes.is_any_returning()
 }
 
-/// Chooses the pods that are missed least when so many are `wanted`; the lost ones go too when none is. `leaderless`: for a
-/// caretaker nothing that is lost goes, and what caretakers made goes first.
+/// Chooses the pods to delete so that `wanted` remain. Lost pods are included only if `wanted` is zero. With
+/// `leaderless`, lost pods are never chosen, and pods created by a caretaker go first.
 pub fn choose<'a>(
     view: &Snapshot,
     set: &Entry,
@@ -58,7 +57,7 @@ pub fn choose<'a>(
     order
 }
 
-/// The pods whose slot another one is to keep.
+/// Returns the pods whose slot is kept by another pod.
 fn doubles(replicas: &[Replica]) -> BTreeSet<Uid> {
     let mut slots: BTreeMap<usize, Vec<&Replica>> = BTreeMap::new();
     for replica in replicas {
@@ -88,7 +87,7 @@ pub fn delete<'a>(plan: &mut Plan, set: &Entry, doomed: impl Iterator<Item = &'a
     }
 }
 
-/// What a pod is compared by; the least goes first.
+/// Sort key for deletion. The smallest is deleted first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Worth {
     scheduled: bool,
@@ -101,7 +100,7 @@ struct Worth {
     restarts: Reverse<i32>,
     sidecar_restarts: Reverse<i32>,
     created: (bool, Reverse<Wall>),
-    /// Upstream leaves ties to chance.
+    /// Tie-breaker. Upstream breaks ties randomly.
     uid: Uid,
 }
 
@@ -138,8 +137,8 @@ fn cost(pod: &Pod) -> i32 {
     annotations.and_then(|a| a.get(COST)?.parse().ok()).unwrap_or(0)
 }
 
-/// Counts active pods by node: those of all ReplicaSets that share this one's controller, so that a rollout thins
-/// out the node where old and new pods crowd.
+/// Counts active pods per node across all ReplicaSets with the same controller, so that a rollout deletes first where
+/// old and new pods are concentrated.
 fn crowd(view: &Snapshot, set: &Entry) -> BTreeMap<String, usize> {
     let siblings: Vec<Uid> = match set.controller {
         Some(owner) => view.controlled_by(owner, set.key.kind).map(|e| e.uid).collect(),
@@ -153,7 +152,8 @@ fn crowd(view: &Snapshot, set: &Entry) -> BTreeMap<String, usize> {
     crowd
 }
 
-/// The highest restart count among containers, and among sidecars (init containers that are restarted always).
+/// Returns the highest restart count among containers, and among sidecars (init containers with
+/// `restartPolicy: Always`).
 fn restarts(pod: &Pod) -> (i32, i32) {
     let Some(status) = &pod.status else { return (0, 0) };
     let most = |it: &mut dyn Iterator<Item = i32>| it.max().unwrap_or(0);

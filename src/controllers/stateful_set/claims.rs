@@ -1,4 +1,5 @@
-//! The claims of a StatefulSet's pods. They outlive pod and set unless the retention policy makes one of them their owner.
+//! The PersistentVolumeClaims of a StatefulSet's pods. They outlive both pod and set, unless the retention policy makes
+//! one of those their owner.
 
 use std::ops::Range;
 
@@ -22,7 +23,7 @@ impl<'a> Claims<'a> {
         Self { view, set, spec: set.value()["spec"].take() }
     }
 
-    /// Lists the templates, each with the key of an ordinal's claim.
+    /// Lists the claim templates, each with the key of its claim for `ordinal`.
     fn each(&self, ordinal: u64) -> impl Iterator<Item = (&Value, Key)> {
         items(&self.spec["volumeClaimTemplates"]).map(move |template| {
             let name = format!("{}-{}-{ordinal}", text(&template["metadata"]["name"]), self.set.key.name);
@@ -34,7 +35,7 @@ impl<'a> Claims<'a> {
         self.spec["persistentVolumeClaimRetentionPolicy"][when] == "Delete"
     }
 
-    /// Returns the changes that make those of an ordinal that are not there.
+    /// Returns the changes that create the missing claims of `ordinal`.
     pub fn missing(&self, ordinal: u64) -> Vec<Change> {
         let missing = self.each(ordinal).filter(|(_, key)| self.view.get(key).is_none()).map(|(template, key)| {
             let mut labels = edit::map(&template["metadata"]["labels"]);
@@ -49,13 +50,14 @@ impl<'a> Claims<'a> {
         missing.collect()
     }
 
-    /// Tells whether a new pod may have those of an ordinal: they are there, and not about to go.
+    /// Returns whether all claims of `ordinal` exist and are not about to be deleted.
     pub fn are_ready(&self, ordinal: u64) -> bool {
         let stays = |claim: &Entry| !claim.terminating && claim.controller.is_none_or(|uid| !self.view.is_gone(uid));
         self.each(ordinal).all(|(_, key)| self.view.get(&key).is_some_and(|claim| stays(claim)))
     }
 
-    /// Returns the changes that give a pod's claims the owner with which they are to go, if any. What another controls is left alone.
+    /// Returns the changes that set the owner of a pod's claims according to the retention policy. Claims with another
+    /// controller are skipped.
     pub fn owned(&self, wanted: &Range<u64>, ordinal: u64, pod: &Entry) -> Vec<Change> {
         let by_pod = (!wanted.contains(&ordinal) && self.deletes("whenScaled")).then_some(pod);
         let heir = by_pod.or(self.deletes("whenDeleted").then_some(self.set));
@@ -73,7 +75,7 @@ impl<'a> Claims<'a> {
     }
 }
 
-/// Names the StatefulSets whose claim it may be by its name, `TEMPLATE-SET-ORDINAL`.
+/// Returns the StatefulSets that may own a claim, judging by its name `TEMPLATE-SET-ORDINAL`.
 pub fn sets_of_claim(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     let Key { namespace, name, .. } = event.key();
     let stem = name.rsplit_once('-').map_or("", |(stem, _)| stem);

@@ -1,4 +1,4 @@
-//! A new pod: its name, and what goes into it.
+//! Builds StatefulSet pods.
 
 use serde_json::{Map, Value, json};
 
@@ -9,20 +9,20 @@ use crate::store::Entry;
 use super::super::revisions::{POD_LABEL, Revision};
 use super::super::{edit, pod};
 
-/// The label of a pod that is its name, so that a Service can select one.
+/// Label with the pod's name, so that a Service can select a single pod.
 pub const POD_NAME: &str = "statefulset.kubernetes.io/pod-name";
-/// The label of a pod that is its ordinal.
+/// Label with the pod's ordinal.
 const POD_INDEX: &str = "apps.kubernetes.io/pod-index";
 
-/// Returns where the pod of an ordinal lives.
+/// Returns the key of the pod for `ordinal`.
 pub fn key(set: &Entry, ordinal: u64) -> Key {
     Key::new(&kinds::POD, set.key.namespace.clone(), format!("{}-{ordinal}", set.key.name))
 }
 
-/// Builds the pod of an ordinal from a revision's template.
+/// Builds the pod for `ordinal` from a revision's template.
 ///
-/// Its host name and subdomain are what its name in DNS is made of; they never change. One that must never run twice holds the slot of
-/// its name, which the next one of that name waits for.
+/// Its hostname and subdomain form its DNS name and never change. A pod that must never run twice holds the slot for
+/// its name, which its replacement waits for.
 pub fn pod(set: &Entry, ordinal: u64, revision: &Revision) -> Value {
     let (object, template, key) = (set.value(), &revision.template, key(set, ordinal));
     let mut metadata = pod::metadata(template, set, &key);
@@ -41,13 +41,13 @@ pub fn pod(set: &Entry, ordinal: u64, revision: &Revision) -> Value {
     json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec})
 }
 
-/// Writes down which pod it is.
+/// Sets the pod name and index labels.
 pub fn identify(labels: &mut Value, name: &str, ordinal: u64) {
     labels[POD_NAME] = name.into();
     labels[POD_INDEX] = ordinal.to_string().into();
 }
 
-/// Makes each claim a volume of the pod, in place of one of that name. The claim is the pod's own, and so is called after it.
+/// Adds a volume for each claim template, replacing any volume of the same name. Each claim is named after the pod.
 fn claim(spec: &mut Map<String, Value>, templates: &Value, pod: &str) {
     let names = templates.as_array().into_iter().flatten().filter_map(|claim| claim["metadata"]["name"].as_str());
     let mut volumes: Vec<Value> = names

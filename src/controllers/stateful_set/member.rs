@@ -1,4 +1,4 @@
-//! The pods that a StatefulSet has, by their ordinals.
+//! The pods of a StatefulSet, by ordinal.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,50 +14,50 @@ use super::super::node::Nodes;
 use super::super::revisions::POD_LABEL;
 use super::super::{Plan, pod};
 
-/// Reads the ordinal of a StatefulSet's pod from its name. `None` if it is not called as one of its pods.
+/// Parses the ordinal from a pod name. Returns `None` if the name does not belong to `set`.
 pub fn ordinal(set: &str, pod: &str) -> Option<u64> {
     let digits = pod.strip_prefix(set)?.strip_prefix('-')?;
     digits.parse().ok().filter(|ordinal: &u64| ordinal.to_string() == digits)
 }
 
-/// For how long a pod is let lie that its node refused. The next one of its name would be refused at once as well, over and over.
+/// Delay before replacing a pod that its node rejected. Without it, replacements would be rejected in a tight loop.
 const REST: Duration = Duration::from_secs(10);
 
-/// One pod.
+/// A pod of a StatefulSet.
 #[derive(Debug)]
 pub struct Member {
-    /// What the view shows of it.
+    /// The pod in the snapshot.
     pub entry: Arc<Entry>,
-    /// How long until it is available: zero if it is, `None` if it is not ready.
+    /// Time until the pod is available: zero if it is, `None` if it is not ready.
     until_available: Option<Duration>,
-    /// Whether its node has refused it just now.
+    /// Whether the pod was rejected by its node less than `REJECTION_BACKOFF` ago.
     pub is_resting: bool,
-    /// Whether its node is lost and its run-lease sees to it that it does not run beside another of its name.
+    /// Whether the pod is lost and its run-lease prevents it from running alongside a replacement.
     pub is_replaceable: bool,
 }
 
 impl Member {
-    /// Whether it has run its course.
+    /// Returns whether the pod has succeeded or failed.
     pub fn is_finished(&self) -> bool {
         pod::finished(&self.entry)
     }
 
-    /// Whether it is ready, on its way out or not.
+    /// Returns whether the pod is ready, even if it is terminating.
     pub fn is_ready(&self) -> bool {
         self.until_available.is_some()
     }
 
-    /// Whether it has been ready for long enough, on its way out or not.
+    /// Returns whether the pod has been ready for `minReadySeconds`, even if it is terminating.
     pub fn was_ready_for_long(&self) -> bool {
         self.until_available == Some(Duration::ZERO)
     }
 
-    /// Whether it can be relied on.
+    /// Returns whether the pod is available and not terminating.
     pub fn is_available(&self) -> bool {
         self.was_ready_for_long() && !self.entry.terminating
     }
 
-    /// The name of the revision that it was made from.
+    /// Returns the name of the revision that the pod was created from.
     pub fn revision(&self) -> &str {
         self.entry.labels.get(POD_LABEL).map_or("", String::as_str)
     }
@@ -68,7 +68,7 @@ impl Member {
 pub struct Members(BTreeMap<u64, Member>);
 
 impl Members {
-    /// Reads them, and plans another look for when the next one will be available, lost, or have rested.
+    /// Reads the pods, and requeues for when the next one becomes available, is lost, or leaves its backoff.
     pub fn of(
         plan: &mut Plan,
         nodes: &mut Nodes<'_>,
@@ -89,7 +89,7 @@ impl Members {
             for wait in [until_available, until_lost, rest].into_iter().flatten().filter(|wait| !wait.is_zero()) {
                 plan.look_again(wait);
             }
-            // What only a finalizer holds was deleted here already.
+            // A pod held only by a finalizer has already been force-deleted.
             let is_held = entry.terminating && pod.metadata.deletion_grace_period_seconds == Some(0);
             let is_replaceable = until_lost == Some(Duration::ZERO) && !is_held;
             let is_resting = rest.is_some_and(|left| !left.is_zero());
@@ -103,18 +103,19 @@ impl Members {
         self.0.get(&ordinal)
     }
 
-    /// All pods, in the order of their ordinals.
+    /// Returns all pods in ordinal order.
     pub fn all(&self) -> impl DoubleEndedIterator<Item = &Member> {
         self.0.values()
     }
 
-    /// The same, each with its ordinal.
+    /// Returns all pods with their ordinals, in order.
     pub fn numbered(&self) -> impl DoubleEndedIterator<Item = (u64, &Member)> {
         self.0.iter().map(|(ordinal, member)| (*ordinal, member))
     }
 }
 
-/// How much longer a pod is let lie that was refused then. What lies ahead was written by a clock that was wrong.
+/// Returns the remaining backoff of a pod rejected at `refused`. A time in the future came from a wrong clock and is
+/// ignored.
 fn rest(refused: Wall, now: Wall) -> Duration {
     let left = u64::try_from((refused + REST).0.saturating_sub(now.0)).unwrap_or(0);
     Some(Duration::from_micros(left)).filter(|left| *left <= REST).unwrap_or_default()

@@ -1,12 +1,14 @@
-//! Gives each of a StatefulSet's pods a name that it keeps: an ordinal's pod is made anew only when the object of the one before is gone.
+//! StatefulSet controller: runs pods with stable names. An ordinal's pod is recreated only after the previous pod
+//! object is gone.
 //!
-//! Upstream's algorithm, one step a reconcile (`step`): first each ordinal gets its pod, then those beyond the last go, then pods
-//! of an older template are replaced from the top. With `OrderedReady` a pod that is not available holds up all that comes after it.
-//! So does one that a broken template made, even once the template is mended: somebody has to delete it, as upstream.
+//! This is upstream's algorithm, one step per reconcile (`step`): create a pod for each ordinal, delete pods outside
+//! the range, then replace outdated pods from the highest ordinal down. With `OrderedReady`, an unavailable pod blocks
+//! all later ones. As upstream, a pod from a broken template keeps blocking after the template is fixed, until a user
+//! deletes it.
 //!
-//! A pod whose node does not answer may still run, and so keeps its name. It ends that wait if its node comes back, if the Node or
-//! the pod is deleted by a user, or if the pod holds a run-lease (`object::hold`): then nothing of it can run when the next one of its
-//! name starts, and it is deleted here.
+//! A pod on an unreachable node may still be running, so it keeps its name. The wait ends if the node returns or a user
+//! deletes the Node or the pod. If the pod holds a run-lease (`object::hold`), it cannot still be running when its
+//! replacement starts, so this controller deletes it.
 
 mod claims;
 mod create;
@@ -30,18 +32,19 @@ use member::{Members, ordinal};
 use step::Step;
 use wanted::Wanted;
 
-/// Who says what this controller has to say.
+/// Source component of this controller's Events.
 const COMPONENT: &str = "statefulset-controller";
-/// The label by which revisions tell their hash. Pods name theirs in full.
+/// Label with a revision's hash. Pods carry the full revision name instead.
 const HASH: &str = "controller.kubernetes.io/hash";
 
-/// Brings the pods of the StatefulSet at `key` one step closer to what it asks for.
+/// Reconciles the pods of the StatefulSet at `key` by one step.
 pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
     reconcile_with(view, key, now, false)
 }
 
-/// As [`reconcile`], on a side that hears no leader: it counts, and ends what is too much on nodes of this side. It makes no pod, since
-/// another side may have one of that name, and so ends none that needs a successor.
+/// Like [`reconcile`], but without a leader. Updates the status and deletes surplus pods on reachable nodes. It creates
+/// no pods, since the other side of a partition may have one of the same name, and so deletes none that need a
+/// replacement.
 pub fn look_after(view: &Snapshot, key: &Key, now: Now) -> Plan {
     reconcile_with(view, key, now, true)
 }
@@ -91,12 +94,12 @@ fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Pla
     plan
 }
 
-/// Reads which pods and revisions a StatefulSet adopts.
+/// Returns the selector by which a StatefulSet adopts pods and revisions.
 pub fn selector(set: &Entry) -> Option<Selector> {
     owner::selector(&set.typed::<StatefulSet>()?.spec?.selector)
 }
 
-/// Names the StatefulSet that may have waited for the name of a pod that is gone, whoever that belonged to.
+/// Returns the StatefulSet that may have been waiting for the name of a deleted pod, whichever owner that pod had.
 pub fn heir_of_name(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     let pod = event.key();
     let Some((set, _)) = pod.name.rsplit_once('-').filter(|_| event.new.is_none()) else { return Vec::new() };
@@ -104,7 +107,7 @@ pub fn heir_of_name(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     view.get(&set).map(|_| set).into_iter().collect()
 }
 
-/// Words why a pod could not be made or deleted.
+/// Builds the Event for a pod or claim that could not be created or deleted.
 pub fn refused(set: &Entry, change: &Change, why: &str) -> Option<Note> {
     let (reason, verb) = match change {
         Change::Create { .. } => ("FailedCreate", "create"),

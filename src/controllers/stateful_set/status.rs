@@ -1,4 +1,4 @@
-//! A StatefulSet's status: counts of the pods that the view shows, and how far a rollout is.
+//! StatefulSet status: pod counts and rollout progress.
 
 use k8s_openapi::api::apps::v1::StatefulSetStatus;
 
@@ -9,7 +9,7 @@ use super::super::revisions::{Revision, Revisions};
 use super::member::{Member, Members};
 use super::wanted::Wanted;
 
-/// Plans the new status if it differs from the one before. `current`: the revision that a rollout comes from.
+/// Plans a status update if it changed. `current` is the revision that the rollout started from.
 pub fn count(
     plan: &mut Plan,
     set: &Entry,
@@ -25,8 +25,8 @@ pub fn count(
     let made_from = |revision: &Revision| count(&|m| !m.entry.terminating && m.revision() == revision.name);
     let update = revisions.current();
     let (replicas, ready, updated) = (count(&|_| true), count(&Member::is_ready), made_from(update));
-    // A rollout is over when all that are asked for are there, updated and ready. If those that are there were enough, pods below
-    // the partition would lose their template when they are deleted.
+    // A rollout is complete only when all desired pods exist and are updated and ready. If the existing pods sufficed,
+    // pods below the partition would lose their template when deleted.
     let is_over = wanted.rolling && [replicas, ready, updated].iter().all(|count| *count == wanted.replicas);
     let current = if is_over { update } else { current };
     let status = StatefulSetStatus {
@@ -47,7 +47,7 @@ pub fn count(
     }
 }
 
-/// Kubernetes leaves zeros out.
+/// Maps 0 to `None`, as Kubernetes omits zero counts.
 fn some(count: i32) -> Option<i32> {
     Some(count).filter(|n| *n != 0)
 }

@@ -1,4 +1,4 @@
-//! One step of a StatefulSet: which pods are made, and which go.
+//! One StatefulSet reconcile step: decides which pods to create and delete.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -14,19 +14,19 @@ use super::member::{Member, Members};
 use super::wanted::Wanted;
 use super::{COMPONENT, create};
 
-/// How soon it is looked again whether all nodes have told what they hold.
+/// Poll interval while waiting for rejoining nodes to sync.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// What was read, and what the plan has come to so far.
+/// State of one StatefulSet reconcile: the inputs and the plan so far.
 pub struct Step<'a, 'p> {
     pub view: &'a Snapshot,
     pub entry: &'a Entry,
     pub claims: Claims<'a>,
     pub wanted: &'a Wanted,
     pub members: &'a Members,
-    /// The revision that a rollout comes from.
+    /// The revision that the rollout started from.
     pub current: &'a Revision,
-    /// The revision that it goes to.
+    /// The revision being rolled out.
     pub update: &'a Revision,
     pub leaderless: bool,
     pub nodes: Nodes<'a>,
@@ -37,10 +37,10 @@ impl Step<'_, '_> {
     /// Plans the step.
     pub fn run(mut self) {
         if self.nodes.is_any_returning() {
-            // It may hold a pod of a name that the view does not show yet, and a size of the set.
+            // The node may hold a pod or a replica count that the snapshot does not show yet.
             return self.plan.look_again(PATIENCE);
         }
-        // Before any pod goes, its claims know whether they go with it.
+        // Set the owners of the claims before any pod is deleted.
         let pods = self.members.numbered();
         let owned = pods.flat_map(|(ordinal, pod)| self.claims.owned(&self.wanted.ordinals, ordinal, &pod.entry));
         let owned: Vec<Change> = owned.take(BURST).collect();
@@ -57,7 +57,7 @@ impl Step<'_, '_> {
         }
     }
 
-    /// Gives each ordinal its pod. Returns whether anything else may be done in this step.
+    /// Ensures that each ordinal has a pod. Returns whether the step may continue.
     fn fill(&mut self) -> bool {
         let (members, wanted) = (self.members, self.wanted);
         let is_open = open(self.view, &self.entry.key.namespace);
@@ -83,12 +83,13 @@ impl Step<'_, '_> {
         true
     }
 
-    /// Replaces a pod that has ended, or is lost and cannot run. Returns whether it is as it should be.
+    /// Replaces a pod that has finished, or is lost and cannot be running. Returns whether the pod needs no further
+    /// waiting.
     fn keep(&mut self, ordinal: u64, member: &Member) -> bool {
         if member.is_replaceable {
             self.delete(member, Some(0));
         } else if member.entry.terminating {
-            // Its name is free when it is gone.
+            // The name becomes free once the pod is gone.
         } else if member.is_finished() {
             if !member.is_resting {
                 self.delete(member, None);
@@ -100,7 +101,7 @@ impl Step<'_, '_> {
         false
     }
 
-    /// Ends the pods beyond the last ordinal and before the first, from the top. Returns whether a rollout may go on.
+    /// Deletes the pods outside the ordinal range, highest first. Returns whether a rollout may proceed.
     fn scale_down(&mut self) -> bool {
         let (members, wanted) = (self.members, self.wanted);
         let is_surplus = |(ordinal, _): &(u64, &Member)| !wanted.ordinals.contains(ordinal);
@@ -110,7 +111,7 @@ impl Step<'_, '_> {
             if member.is_replaceable && !self.leaderless {
                 self.delete(member, Some(0));
             } else if !member.entry.terminating {
-                // Of several that are not available the lowest is the one to be mended, or to go, first.
+                // Among unavailable pods, the lowest ordinal must recover or be deleted first.
                 let may_go = member.is_available() || first_unavailable == Some(ordinal) || !wanted.ordered;
                 if may_go && (!self.leaderless || self.is_here(member)) {
                     self.delete(member, None);
@@ -123,8 +124,8 @@ impl Step<'_, '_> {
         true
     }
 
-    /// Replaces pods of an older template, from the top. One after another, whatever is wrong further down, unless it is said how many
-    /// may be unavailable.
+    /// Replaces outdated pods, highest ordinal first. Without `maxUnavailable` they are replaced one at a time,
+    /// regardless of the state of lower ordinals.
     fn update(&mut self) {
         let (members, wanted) = (self.members, self.wanted);
         let ordinals = wanted.partition.max(wanted.ordinals.start)..wanted.ordinals.end;
@@ -153,7 +154,7 @@ impl Step<'_, '_> {
             if !self.is_outdated(member) {
                 continue;
             }
-            // One that is not available is not missed.
+            // Deleting an unavailable pod does not reduce availability.
             if !member.is_available() {
                 self.delete(member, None);
             } else if spare > 0 {
@@ -163,18 +164,18 @@ impl Step<'_, '_> {
         }
     }
 
-    /// Whether the rest has to wait for the next plan.
+    /// Returns whether the plan has reached the burst limit.
     fn is_full(&self) -> bool {
         self.plan.changes.len() > BURST
     }
 
-    /// Whether a pod is to make way for one of the newest template, and does not yet.
+    /// Returns whether a pod has an old revision and is not already being replaced.
     fn is_outdated(&self, member: &Member) -> bool {
         let is_going = member.entry.terminating || member.is_finished() || member.is_replaceable;
         member.revision() != self.update.name && !is_going
     }
 
-    /// Plans the pod of an ordinal, unless its name is taken. Those below the partition have the older template.
+    /// Plans the pod for `ordinal`, unless its name is taken. Ordinals below the partition get the older template.
     fn make(&mut self, ordinal: u64) {
         let key = create::key(self.entry, ordinal);
         if self.view.get(&key).is_some() || !self.claims.are_ready(ordinal) {
@@ -186,7 +187,7 @@ impl Step<'_, '_> {
         self.plan.changes.push(Change::Create { key, object });
     }
 
-    /// Plans the claims that an ordinal lacks.
+    /// Plans the missing claims of `ordinal`.
     fn claim(&mut self, ordinal: u64) {
         for change in self.claims.missing(ordinal) {
             let (claim, set) = (&change.key().name, &self.entry.key.name);
@@ -196,7 +197,7 @@ impl Step<'_, '_> {
         }
     }
 
-    /// Gives a pod that was adopted the label that names it.
+    /// Adds the identity labels to an adopted pod.
     fn identify(&mut self, ordinal: u64, member: &Member) {
         let entry = &member.entry;
         let is_changing = self.plan.changes.iter().any(|change| *change.key() == entry.key);
@@ -221,7 +222,7 @@ impl Step<'_, '_> {
         self.plan.notes.push(note(self.entry, NoteType::Normal, COMPONENT, reason, message));
     }
 
-    /// Whether this side sees the node of a pod.
+    /// Returns whether the pod's node is reachable from this side of a partition.
     fn is_here(&mut self, member: &Member) -> bool {
         !self.nodes.is_lost(&member.entry) && self.nodes.standing(&member.entry) == Standing::Settled
     }

@@ -1,4 +1,4 @@
-//! What a StatefulSet asks for, in plain numbers.
+//! A StatefulSet's spec, with defaults and percentages resolved.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -6,31 +6,31 @@ use std::time::Duration;
 use k8s_openapi::api::apps::v1::StatefulSetSpec;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
-/// The numbers of a StatefulSet's spec.
+/// The resolved parameters of a StatefulSet's spec.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Wanted {
-    /// Which version of the spec says so.
+    /// `metadata.generation`.
     pub generation: Option<i64>,
-    /// How many pods there are to be.
+    /// `spec.replicas`.
     pub replicas: i32,
-    /// The ordinals that have a pod.
+    /// The ordinals that should have a pod.
     pub ordinals: Range<u64>,
-    /// Whether each pod waits until the one before is available; else the policy is Parallel.
+    /// Whether the pod management policy is OrderedReady rather than Parallel.
     pub ordered: bool,
-    /// How long a pod has to be ready to be available.
+    /// `spec.minReadySeconds`.
     pub min_ready: Duration,
-    /// Whether pods of an older template are replaced; else the strategy is OnDelete.
+    /// Whether the update strategy is RollingUpdate rather than OnDelete.
     pub rolling: bool,
     /// The ordinal below which pods keep the older template.
     pub partition: u64,
-    /// How many pods may be unavailable for a rollout; `None` if that is not said.
+    /// `maxUnavailable` in pods, if set.
     pub unavailable: Option<usize>,
-    /// How many old revisions are kept.
+    /// `spec.revisionHistoryLimit`.
     pub history: Option<usize>,
 }
 
 impl Wanted {
-    /// Reads `spec`; what it leaves out has upstream's default.
+    /// Reads `spec`, using upstream's defaults for missing fields.
     pub fn of(generation: Option<i64>, spec: &StatefulSetSpec) -> Self {
         let count = |n: Option<i32>| n.and_then(|n| u64::try_from(n).ok());
         let replicas = count(spec.replicas.or(Some(1))).unwrap_or(0);
@@ -52,7 +52,8 @@ impl Wanted {
     }
 }
 
-/// A number, or a percentage of `replicas`, rounded down: 1 at least, for else nothing could ever move.
+/// Resolves a number or a percentage of `replicas`, rounded down. The result is at least 1 so that a rollout can
+/// progress.
 fn share(value: &IntOrString, replicas: u64) -> usize {
     let share = match value {
         IntOrString::Int(n) => u64::try_from(*n).unwrap_or(0),

@@ -31,7 +31,7 @@ pub struct Names<'a> {
     pub kind: &'a str,
     /// Whether objects live in a namespace.
     pub namespaced: bool,
-    /// Which of `/status` and `/scale` are served.
+    /// Served subresources, out of `/status` and `/scale`.
     pub subresources: &'static [Subresource],
 }
 

@@ -1,8 +1,8 @@
-//! Reads what clients send, as strictly as they ask, and says what is wrong in upstream's words.
+//! Decoding of request bodies, at the strictness that the client requests and with upstream's error messages.
 //!
-//! What comes out has the schema's types everywhere: unknown fields, nulls and empty optional lists and maps are
-//! gone, times, quantities and bytes are in their canonical form. So an object means the same however it was
-//! written, and typed readers can rely on its shape.
+//! A decoded object conforms to the schema: unknown fields, nulls and empty optional lists and maps are removed, and
+//! times, quantities and bytes are in canonical form. Equivalent inputs therefore give the same object, and typed
+//! readers can rely on its structure.
 
 mod scalar;
 #[cfg(test)]
@@ -17,43 +17,43 @@ use super::raw::{self, Raw, media_type};
 use super::schema::{self, Field, Shape, Struct};
 use super::{Kind, kinds};
 
-/// What becomes of fields that are unknown or come twice (`fieldValidation`).
+/// The handling of unknown and duplicate fields (`fieldValidation`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum FieldValidation {
-    /// The request is refused.
+    /// The request is rejected.
     #[default]
     Strict,
-    /// They are dropped, and the client is warned.
+    /// The fields are dropped and the client gets a warning.
     Warn,
-    /// They are dropped.
+    /// The fields are dropped silently.
     Ignore,
 }
 
-/// What is said of a body in another format than these.
+/// Error message for a body with an unsupported media type.
 pub const UNKNOWN_FORMAT: &str = "the body of the request was in an unknown format - accepted media types include: \
     application/json, application/yaml, application/vnd.kubernetes.protobuf";
 
-/// A body that was understood.
+/// A successfully decoded request body.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Decoded {
-    /// The object; its apiVersion and kind are those that were asked for.
+    /// The object, with the expected `apiVersion` and `kind`.
     pub object: Value,
-    /// What the client is to be warned of: `unknown field "spec.x"`.
+    /// Warnings for the client, such as `unknown field "spec.x"`.
     pub warnings: Vec<String>,
 }
 
-/// A body that was not understood.
+/// An error from decoding a request body.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadBody {
-    /// Its contents are wrong.
+    /// The content is invalid.
     #[error("{0}")]
     Content(String),
-    /// It is in a format that is not read.
+    /// The media type is not supported.
     #[error("{0}")]
     MediaType(String),
 }
 
-/// What a body is expected to be.
+/// The type that a request body is expected to have.
 #[derive(Clone, Copy, Debug)]
 pub struct Target {
     /// API group; empty for core.
@@ -62,12 +62,12 @@ pub struct Target {
     pub version: &'static str,
     /// Kind.
     pub kind: &'static str,
-    /// Its fields.
+    /// Schema of the kind.
     pub shape: &'static Struct,
 }
 
 impl Target {
-    /// The target that is an object of `kind`.
+    /// Creates the target for an object of `kind`.
     pub fn of(kind: &Kind) -> Self {
         Self { group: kind.group, version: kind.version, kind: kind.kind, shape: schema::of(kind) }
     }
@@ -82,10 +82,11 @@ impl Target {
     }
 }
 
-/// Reads an object. A body without apiVersion or kind is taken for what is expected.
+/// Decodes an object. A missing `apiVersion` or `kind` defaults to that of `target`.
 ///
 /// # Errors
-/// [`BadBody::MediaType`] for anything but JSON, YAML and protobuf, [`BadBody::Content`] with upstream's message for the rest.
+/// [`DecodeError::MediaType`] for anything but JSON, YAML and protobuf, and otherwise [`DecodeError::Content`] with
+/// upstream's message.
 pub fn decode(
     target: &Target,
     body: &[u8],
@@ -95,10 +96,10 @@ pub fn decode(
     decode_by(target, body, content_type, validation, |raw| typed(target, raw))
 }
 
-/// As [`decode`], but `typed` says what the fields are: of a kind that users define, its definition.
+/// Like [`decode`], but uses `typed` to convert and prune the fields. For a custom kind, `typed` applies its CRD.
 ///
 /// # Errors
-/// As [`decode`].
+/// See [`decode`].
 pub fn decode_by(
     target: &Target,
     body: &[u8],
@@ -114,10 +115,10 @@ pub fn decode_by(
     Ok(Decoded { object, warnings })
 }
 
-/// Decides about `faults` (unknown and duplicate fields): which to warn of.
+/// Applies `validation` to the unknown and duplicate fields in `faults`, and returns the warnings.
 ///
 /// # Errors
-/// All of them in one text if validation is strict.
+/// All of `faults` in one message, if validation is strict.
 pub fn judged(faults: Vec<String>, validation: FieldValidation) -> Result<Vec<String>, String> {
     match validation {
         FieldValidation::Strict if !faults.is_empty() => Err(format!("strict decoding error: {}", faults.join(", "))),
@@ -126,10 +127,10 @@ pub fn judged(faults: Vec<String>, validation: FieldValidation) -> Result<Vec<St
     }
 }
 
-/// Reads a body of any structure.
+/// Parses a body into an untyped object.
 ///
 /// # Errors
-/// As [`decode`].
+/// See [`decode`].
 fn read(target: &Target, body: &[u8], content_type: &str) -> Result<Raw, BadBody> {
     let unrecognized = |why: String| {
         let summary = summary(body);
@@ -157,7 +158,7 @@ fn read(target: &Target, body: &[u8], content_type: &str) -> Result<Raw, BadBody
     }
 }
 
-/// Reads a body of protobuf. One of another kind is not read further than that.
+/// Parses a protobuf body. If it has another kind than `target`, only its `apiVersion` and `kind` are returned.
 fn message(target: &Target, body: &[u8]) -> Result<Raw, String> {
     let envelope = Envelope::open(body)?;
     if !envelope.kind.is_empty() && envelope.kind != target.kind {
@@ -166,7 +167,7 @@ fn message(target: &Target, body: &[u8]) -> Result<Raw, String> {
     envelope.read(&target.shape.name)
 }
 
-/// The start of a body, as upstream shows it in messages: as text if it looks like JSON, else in hexadecimal.
+/// Returns the start of a body as upstream shows it in errors: as text if it looks like JSON, otherwise in hexadecimal.
 fn summary(body: &[u8]) -> String {
     const SHOWN: usize = 30;
     let start = &body[..body.len().min(SHOWN)];
@@ -178,11 +179,11 @@ fn summary(body: &[u8]) -> String {
     if body.len() > SHOWN { format!("{text} ...") } else { text }
 }
 
-/// Gives `raw` the types of `target`, whose apiVersion and kind it takes on; also returns the faults (unknown and
-/// duplicate fields) that were found on the way.
+/// Converts `raw` to the schema of `target` and sets its `apiVersion` and `kind`. Also returns messages for the unknown
+/// and duplicate fields found.
 ///
 /// # Errors
-/// Go's message, if a value has a wrong type.
+/// Go's message, if a value has the wrong type.
 pub fn typed(target: &Target, raw: Raw) -> Result<(Value, Vec<String>), String> {
     let mut walk = Walk::default();
     let mut object = walk.structure(raw, target.shape)?;
@@ -191,10 +192,10 @@ pub fn typed(target: &Target, raw: Raw) -> Result<(Value, Vec<String>), String> 
     Ok((Value::Object(object), walk.faults))
 }
 
-/// Checks that `raw` is of the kind that is expected, or does not say.
+/// Checks that the `apiVersion` and `kind` of `raw` match `target` or are absent.
 ///
 /// # Errors
-/// Upstream's message.
+/// Upstream's message for the mismatch.
 pub fn check_kind(target: &Target, raw: &Raw) -> Result<(), String> {
     let text = |name| raw.member(name).and_then(Raw::as_str).filter(|text| !text.is_empty());
     let expected = target.api_version();
@@ -220,19 +221,19 @@ pub fn check_kind(target: &Target, raw: &Raw) -> Result<(), String> {
     Ok(())
 }
 
-/// The Go package of a group's internal types.
+/// Returns the Go package of a group's internal types.
 fn internal_package(group: &str) -> &str {
     if group.is_empty() { "core" } else { group.split('.').next().unwrap_or(group) }
 }
 
-/// A walk through a document along its schema.
+/// The state of a schema-guided traversal of a document.
 #[derive(Default)]
 struct Walk {
-    /// Where it is, as `spec.containers[0].image`.
+    /// Current path, such as `spec.containers[0].image`.
     path: String,
-    /// The same as Go's JSON decoder has it: fields only.
+    /// Current path as Go's JSON decoder reports it, with field names only.
     fields: Vec<String>,
-    /// The struct whose field it is in.
+    /// Name of the struct that contains the current field.
     context: &'static str,
     faults: Vec<String>,
 }
@@ -270,13 +271,13 @@ impl Walk {
         Ok(out)
     }
 
-    /// Reads a field's value; `None` if it is as good as absent.
+    /// Decodes a field's value. Returns `None` if it is equivalent to an absent field.
     fn field(&mut self, raw: Raw, field: &'static Field, name: &str) -> Result<Option<Value>, String> {
         if raw == Raw::Null {
             return Ok(None);
         }
         let value = self.value(raw, &field.shape)?;
-        // Upstream leaves out optional fields that are empty. An empty managedFields is a client's wish.
+        // Upstream omits empty optional fields. An empty `managedFields` is kept, because clients set it on purpose.
         let empty = match &value {
             Value::Array(items) => items.is_empty(),
             Value::Object(members) => members.is_empty() && matches!(field.shape, Shape::Map(_)),
@@ -331,12 +332,12 @@ impl Walk {
         Ok(Value::Object(out))
     }
 
-    /// Reads an element of a list or map: a null there is the type's zero value, as in Go.
+    /// Decodes an element of a list or map. As in Go, null becomes the type's zero value.
     fn element(&mut self, raw: Raw, shape: &'static Shape) -> Result<Value, String> {
         if raw == Raw::Null { Ok(scalar::zero(shape)) } else { self.value(raw, shape) }
     }
 
-    /// Words a wrong type as Go's JSON decoder does.
+    /// Formats a type mismatch as Go's JSON decoder does.
     fn mismatch(&self, found: &str, expected: &str) -> String {
         if self.fields.is_empty() {
             return format!("json: cannot unmarshal {found} into Go value of type {expected}");

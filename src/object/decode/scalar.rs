@@ -1,4 +1,4 @@
-//! Values that are no objects or lists: checks and canonical forms.
+//! Validation and canonical forms of scalar values.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -9,15 +9,15 @@ use crate::object::quantity::Quantity;
 use crate::object::raw::Raw;
 use crate::object::schema::Shape;
 
-/// Why a value does not do.
+/// An error from decoding a scalar.
 pub enum Bad {
-    /// It has another type; what Go's JSON decoder calls it.
+    /// The value has the wrong type. Holds the name that Go's JSON decoder uses for it.
     Type(String),
-    /// Its text has a wrong form; the whole message.
+    /// The value is malformed. Holds the complete message.
     Value(String),
 }
 
-/// Reads a scalar of `shape` into its canonical form.
+/// Decodes a scalar of `shape` into its canonical form.
 pub fn read(raw: Raw, shape: &Shape) -> Result<Value, Bad> {
     match (shape, raw) {
         (Shape::String, Raw::String(s)) => Ok(s.into()),
@@ -34,7 +34,7 @@ pub fn read(raw: Raw, shape: &Shape) -> Result<Value, Bad> {
     }
 }
 
-/// Returns Go's zero value, which stands for a null in a list or map.
+/// Returns Go's zero value, which replaces a null in a list or map.
 pub fn zero(shape: &Shape) -> Value {
     match shape {
         Shape::String | Shape::Bytes => "".into(),
@@ -47,7 +47,7 @@ pub fn zero(shape: &Shape) -> Value {
     }
 }
 
-/// What Go's JSON decoder calls a value in its messages.
+/// Returns the name that Go's JSON decoder uses for the type of `raw` in errors.
 pub fn go_value(raw: &Raw) -> String {
     let name = match raw {
         Raw::Null => "null",
@@ -68,7 +68,7 @@ fn integer(n: &Number, min: i64, max: i64) -> Result<Value, Bad> {
 }
 
 fn bytes(text: &str) -> Result<Value, Bad> {
-    // Go skips line breaks, which `base64` without -w0 leaves in.
+    // Go ignores line breaks, which `base64` emits without `-w0`.
     let packed: String = text.chars().filter(|c| !matches!(c, '\r' | '\n')).collect();
     match STANDARD.decode(&packed) {
         Ok(decoded) => Ok(STANDARD.encode(decoded).into()),
@@ -87,7 +87,7 @@ fn quantity(raw: &Raw) -> Result<Value, Bad> {
     let text = match raw {
         Raw::String(text) => text.trim().to_owned(),
         Raw::Number(n) => n.to_string(),
-        // Upstream reads the JSON text itself, and an object's text is as little a quantity as any.
+        // Upstream parses the raw JSON text, which for any other type is an invalid quantity.
         _ => String::from("-"),
     };
     let quantity: Quantity =
@@ -117,7 +117,7 @@ fn time(raw: &Raw, layout: &str) -> Result<Timestamp, Bad> {
     })
 }
 
-/// Tells whether `text` has the form of RFC 3339; the parser takes much more.
+/// Returns whether `text` has strict RFC 3339 syntax. The timestamp parser accepts much more.
 fn is_rfc3339(text: &str) -> bool {
     let form = |text: &str, form: &str| {
         text.len() == form.len()

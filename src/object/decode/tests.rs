@@ -280,7 +280,7 @@ fn many_faults_and_many_members_cost_little() {
 }
 
 proptest::proptest! {
-    /// Whatever comes, the answer is an object or an error.
+    /// Any input yields an object or an error.
     #[test]
     fn nothing_that_is_sent_panics(
         bytes in proptest::collection::vec(proptest::prelude::any::<u8>(), 0..64),
@@ -296,7 +296,7 @@ proptest::proptest! {
     }
 }
 
-/// What every typed reader relies on: whatever is decoded fits the generated types.
+/// Typed readers rely on every decoded object deserializing into the generated `k8s_openapi` types.
 #[test]
 fn what_is_decoded_fits_the_typed_form() {
     let body = r#"{"metadata":{"name":"web","labels":{"a":null}},"spec":{"replicas":2,"selector":{"matchLabels":{"a":"b"}},
@@ -308,7 +308,7 @@ fn what_is_decoded_fits_the_typed_form() {
     let again = serde_json::to_value(typed).unwrap();
     let target = Target::of(&kinds::DEPLOYMENT);
     assert_eq!(typed_of(&target, again), object);
-    assert_eq!(typed_of(&target, object.clone()), object, "decoding what was decoded changes nothing");
+    assert_eq!(typed_of(&target, object.clone()), object, "decoding is idempotent");
 }
 
 fn typed_of(target: &Target, value: Value) -> Value {

@@ -6,7 +6,7 @@ use super::batch::{take_labels, template_labels};
 use super::fill::{Members, each, fill, fill_text, open, open_or_make, text_of};
 use super::{pod, storage};
 
-/// Fills in a Deployment.
+/// Sets the defaults of a Deployment.
 pub(super) fn deployment(object: &mut Value) {
     let Some(spec) = object.as_object_mut().and_then(|o| open_or_make(o, "spec")) else { return };
     fill(spec, "replicas", 1);
@@ -29,14 +29,14 @@ fn rolling_update(strategy: &mut Members) {
     }
 }
 
-/// Fills in a ReplicaSet. (Labels are not taken from the template: apps/v1 gave that up.)
+/// Sets the defaults of a ReplicaSet. Labels are not copied from the template, because apps/v1 does not do so.
 pub(super) fn replica_set(object: &mut Value) {
     let Some(spec) = object.as_object_mut().and_then(|o| open_or_make(o, "spec")) else { return };
     fill(spec, "replicas", 1);
     pod::template(spec);
 }
 
-/// Fills in a DaemonSet.
+/// Sets the defaults of a DaemonSet.
 pub(super) fn daemon_set(object: &mut Value) {
     let Some(spec) = object.as_object_mut().and_then(|o| open_or_make(o, "spec")) else { return };
     if let Some(strategy) = open_or_make(spec, "updateStrategy") {
@@ -52,7 +52,7 @@ pub(super) fn daemon_set(object: &mut Value) {
     pod::template(spec);
 }
 
-/// Fills in a StatefulSet.
+/// Sets the defaults of a StatefulSet.
 pub(super) fn stateful_set(object: &mut Value) {
     let Some(spec) = object.as_object_mut().and_then(|o| open_or_make(o, "spec")) else { return };
     fill_text(spec, "podManagementPolicy", "OrderedReady");
@@ -81,7 +81,7 @@ pub(super) fn stateful_set(object: &mut Value) {
     pod::template(spec);
 }
 
-/// Fills in a ReplicationController: labels and selector are the template's where it has none.
+/// Sets the defaults of a ReplicationController. Its labels and selector default to the template's labels.
 pub(super) fn replication_controller(object: &mut Value) {
     let Some(controller) = object.as_object_mut() else { return };
     let Some(spec) = open_or_make(controller, "spec") else { return };
@@ -96,7 +96,7 @@ pub(super) fn replication_controller(object: &mut Value) {
     take_labels(controller, labels);
 }
 
-/// Fills in a PodTemplate.
+/// Sets the defaults of a PodTemplate.
 pub(super) fn pod_template(object: &mut Value) {
     if let Some(object) = object.as_object_mut() {
         pod::template(object);

@@ -1,4 +1,4 @@
-//! Defaults of Jobs and CronJobs (`pkg/apis/batch/v1/defaults.go`), and the labels by which a Job knows its pods.
+//! Defaults of Jobs and CronJobs (`pkg/apis/batch/v1/defaults.go`), and the labels by which a Job selects its pods.
 
 use serde_json::{Map, Value};
 
@@ -6,14 +6,14 @@ use super::fill::{Members, each, fill, fill_text, open, open_or_make};
 use super::pod;
 use crate::ids::Uid;
 
-/// The labels of a Job's pods: the Job's uid and name. The short forms are older.
+/// Label that holds the Job's uid on its pods. Pods also get the legacy unprefixed label.
 pub const CONTROLLER_UID: &str = "batch.kubernetes.io/controller-uid";
-/// See [`CONTROLLER_UID`].
+/// Label that holds the Job's name on its pods. Pods also get the legacy unprefixed label.
 pub const JOB_NAME: &str = "batch.kubernetes.io/job-name";
 const OLD_CONTROLLER_UID: &str = "controller-uid";
 const OLD_JOB_NAME: &str = "job-name";
 
-/// Fills in a Job.
+/// Sets the defaults of a Job.
 pub(super) fn job(object: &mut Value) {
     let Some(job) = object.as_object_mut() else { return };
     let Some(spec) = open_or_make(job, "spec") else { return };
@@ -34,7 +34,7 @@ pub(super) fn job(object: &mut Value) {
     take_labels(job, labels);
 }
 
-/// Fills in a CronJob; its Jobs are filled in when they are made.
+/// Sets the defaults of a CronJob. Its Jobs get the remaining Job defaults when they are created.
 pub(super) fn cron_job(object: &mut Value) {
     let Some(spec) = object.as_object_mut().and_then(|o| open_or_make(o, "spec")) else { return };
     fill_text(spec, "concurrencyPolicy", "Allow");
@@ -47,8 +47,8 @@ pub(super) fn cron_job(object: &mut Value) {
     }
 }
 
-/// Gives a new Job, whose uid is known now, the selector and labels that are its own. What the user said stays; with a
-/// manual selector nothing is done.
+/// Generates the selector and pod labels of a new Job once its uid is known. Values set by the user are kept. Does
+/// nothing if `manualSelector` is true.
 pub fn name_pods(job: &mut Map<String, Value>, name: &str, uid: Uid) {
     let Some(spec) = open(job, "spec") else { return };
     if spec.get("manualSelector") == Some(&Value::Bool(true)) {
@@ -71,7 +71,7 @@ pub fn name_pods(job: &mut Map<String, Value>, name: &str, uid: Uid) {
     take_labels(job, labels);
 }
 
-/// A Job, or what else has a template, that has no labels takes those of the template.
+/// Copies the pod template's `labels` to a Job or other workload that has no labels of its own.
 pub(super) fn take_labels(object: &mut Members, labels: Option<Value>) {
     if let Some(labels) = labels
         && let Some(meta) = open_or_make(object, "metadata")

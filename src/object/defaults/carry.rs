@@ -1,4 +1,4 @@
-//! What an update need not repeat: values that the cluster allocated once and a client's manifest does not know.
+//! Preserves cluster-allocated values across updates, since a client's manifest does not contain them.
 
 use serde_json::{Value, json};
 
@@ -6,9 +6,9 @@ use super::core::spec_of;
 use super::fill::{Members, each, fill, fill_text, open_or_make, text_of};
 use crate::object::{Kind, kinds};
 
-/// Copies from `old` into `new` what the cluster has given the object and `new` leaves open (upstream's
-/// `patchAllocatedValues` and the like): a Service's addresses and node ports, a pod's priority and service account,
-/// a namespace's finalizers. For whole-object updates, before [`super::apply`].
+/// Copies cluster-assigned values that `new` omits from `old`, like upstream's `patchAllocatedValues`: a Service's IPs
+/// and node ports, a pod's priority and service account, and a namespace's finalizers. Call it for whole-object
+/// updates, before [`super::apply`].
 pub fn carry_over(kind: &'static Kind, new: &mut Value, old: &Value) {
     match kind {
         k if *k == kinds::SERVICE => service(new, &old["spec"]),
@@ -18,7 +18,7 @@ pub fn carry_over(kind: &'static Kind, new: &mut Value, old: &Value) {
     }
 }
 
-/// Only the end of a namespace takes its finalizers away.
+/// Keeps a namespace's finalizers, which only namespace deletion removes.
 fn namespace(new: &mut Value, old: &Value) {
     let Some(spec) = new.as_object_mut().and_then(|o| open_or_make(o, "spec")) else { return };
     match old.get("finalizers") {
@@ -57,7 +57,7 @@ fn addresses(spec: &mut Members, old: &Value) {
     let said = text_of(spec, "clusterIP").to_owned();
     let list_is_repeated = spec.get("clusterIPs") == Some(&old["clusterIPs"]);
     if !said.is_empty() && list_is_repeated && old["clusterIPs"][0] != *said {
-        // The one address was changed and the list forgotten: upstream lets the list follow.
+        // `clusterIP` changed but `clusterIPs` did not. As upstream, update the list to match.
         spec.insert("clusterIPs".into(), json!([said]));
     }
     fill_text(spec, "clusterIP", old["clusterIP"].as_str().unwrap_or_default());
@@ -68,8 +68,8 @@ fn addresses(spec: &mut Members, old: &Value) {
     }
 }
 
-/// Takes away what only the former type had a use for, unless it was changed too (upstream's
-/// `dropTypeDependentFields`): a patch of the type alone must do.
+/// Removes fields that only the previous Service type used, unless the update also changed them (upstream's
+/// `dropTypeDependentFields`), so that patching only `type` works.
 fn drop_of_former_type(spec: &mut Members, kind: &str, old: &Value, was: &str) {
     if with_node_ports(was)
         && !with_node_ports(kind)
@@ -102,7 +102,7 @@ fn node_ports_of(ports: Option<&Value>) -> Vec<i64> {
     ports.filter_map(|p| p["nodePort"].as_i64()).collect()
 }
 
-/// A port keeps its node port as long as protocol and port are the same.
+/// Keeps each port's node port while its protocol and port number are unchanged.
 fn node_ports(spec: &mut Members, old: &Value) {
     let protocol = |v: Option<&Value>| v.and_then(Value::as_str).filter(|p| !p.is_empty()).unwrap_or("TCP").to_owned();
     for port in each(spec, "ports") {

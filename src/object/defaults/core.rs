@@ -1,4 +1,4 @@
-//! Defaults of the small kinds, and the status that objects begin with.
+//! Defaults of the simpler core kinds, and the initial status of new objects.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::fill::{Members, each, fill, fill_text, open, open_or_make, resources, text_of};
 use crate::object::{Kind, Quantity, kinds};
 
-/// The type, and `stringData` folded into `data`, where it wins.
+/// Defaults a Secret's type and merges `stringData` into `data`. `stringData` wins on conflict.
 pub(super) fn secret(object: &mut Value) {
     let Some(secret) = object.as_object_mut() else { return };
     fill_text(secret, "type", "Opaque");
@@ -28,7 +28,7 @@ fn encoded(text: &Value) -> Value {
     BASE64.encode(text.as_str().unwrap_or_default()).into()
 }
 
-/// The label that repeats the name, and the finalizer that empties a namespace before it goes.
+/// Adds a Namespace's name label, and the finalizer that empties it before deletion.
 pub(super) fn namespace(object: &mut Value) {
     let Some(namespace) = object.as_object_mut() else { return };
     let Some(meta) = open(namespace, "metadata") else { return };
@@ -39,7 +39,7 @@ pub(super) fn namespace(object: &mut Value) {
     {
         labels.insert("kubernetes.io/metadata.name".into(), name.into());
     }
-    // A namespace on its way out has lost its finalizer for good.
+    // Do not restore the finalizer of a terminating namespace.
     if !terminating
         && let Some(spec) = open_or_make(namespace, "spec")
         && spec.get("finalizers").and_then(Value::as_array).is_none_or(Vec::is_empty)
@@ -48,7 +48,7 @@ pub(super) fn namespace(object: &mut Value) {
     }
 }
 
-/// What can be given away is all there is, unless said otherwise.
+/// Sets the defaults of a Node: `allocatable` defaults to `capacity`.
 pub(super) fn node(object: &mut Value) {
     let Some(node) = object.as_object_mut() else { return };
     open_or_make(node, "spec");
@@ -60,7 +60,7 @@ pub(super) fn node(object: &mut Value) {
     }
 }
 
-/// Ports have a name, be it empty, and a protocol.
+/// Gives each port of an EndpointSlice a protocol and a name, which may be empty.
 pub(super) fn endpoint_slice(object: &mut Value) {
     let Some(slice) = object.as_object_mut() else { return };
     for port in each(slice, "ports") {
@@ -69,7 +69,7 @@ pub(super) fn endpoint_slice(object: &mut Value) {
     }
 }
 
-/// Returns the status that a new object of the kind begins with (upstream's `PrepareForCreate`), if it has one.
+/// Returns the initial status of a new object (upstream's `PrepareForCreate`), if its kind has one.
 pub fn initial_status(kind: &'static Kind, object: &Value) -> Option<Value> {
     match kind {
         k if *k == kinds::POD => Some(json!({"phase": "Pending", "qosClass": qos_class(object)})),
@@ -81,8 +81,8 @@ pub fn initial_status(kind: &'static Kind, object: &Value) -> Option<Value> {
     }
 }
 
-/// Returns the status of an object about which nobody has said anything, for kinds that feature level 5 brought. What the
-/// schema requires is there: strict clients refuse to read an object without.
+/// Returns the empty status for the kinds introduced at feature level 5. It includes the fields that the schema
+/// requires, because strict clients reject objects without them.
 pub fn empty_status(kind: &Kind) -> Option<Value> {
     match (kind.group, kind.plural) {
         ("", "persistentvolumes" | "persistentvolumeclaims") => Some(json!({"phase": "Pending"})),
@@ -105,8 +105,8 @@ pub fn empty_status(kind: &Kind) -> Option<Value> {
     }
 }
 
-/// Computes a pod's quality of service: `Guaranteed` if every container's processor and memory requests equal its
-/// limits, `BestEffort` if none states any, else `Burstable`.
+/// Returns a pod's QoS class: `Guaranteed` if every container's CPU and memory requests equal its limits, `BestEffort`
+/// if no container sets any, and otherwise `Burstable`.
 pub fn qos_class(pod: &Value) -> &'static str {
     let lists = ["containers", "initContainers"].map(|list| pod["spec"][list].as_array());
     let (mut any, mut guaranteed) = (false, true);
@@ -128,7 +128,7 @@ fn compute(list: &Value) -> BTreeMap<&'static str, Quantity> {
     ["cpu", "memory"].into_iter().filter_map(amount).collect()
 }
 
-/// The members of an object, for `carry_over`.
+/// Returns the `spec` of `object` for modification, for `carry_over`.
 pub(super) fn spec_of(object: &mut Value) -> Option<&mut Members> {
     object.as_object_mut().and_then(|o| open(o, "spec"))
 }

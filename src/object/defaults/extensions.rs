@@ -5,7 +5,8 @@ use serde_json::{Value, json};
 use super::fill::{fill, fill_text, open, open_or_make, text_of};
 use crate::object::custom::CLEANUP;
 
-/// The names that follow from others, no conversion, and the finalizer by which its objects go before it.
+/// Sets the defaults of a CRD: derived names, the `None` conversion strategy, and the finalizer that deletes its
+/// objects first.
 pub(super) fn custom_resource_definition(object: &mut Value) {
     let Some(crd) = object.as_object_mut() else { return };
     if let Some(spec) = open(crd, "spec") {
@@ -19,7 +20,7 @@ pub(super) fn custom_resource_definition(object: &mut Value) {
         }
     }
     let Some(meta) = open_or_make(crd, "metadata") else { return };
-    // One on its way out has lost it for good.
+    // Do not restore the finalizer of a terminating CRD.
     if !meta.contains_key("deletionTimestamp") {
         fill(meta, "finalizers", json!([]));
         if let Some(finalizers) = meta.get_mut("finalizers").and_then(Value::as_array_mut)

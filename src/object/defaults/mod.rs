@@ -1,5 +1,5 @@
-//! Defaults: what the API server adds to an object before it judges and keeps it, so that clients see every field
-//! that has a meaning and a second `kubectl apply` finds nothing to change. Applying twice is applying once.
+//! Defaulting: the values that the API server adds to an object before validating and storing it, so that clients see
+//! every meaningful field and a second `kubectl apply` finds nothing to change. Defaulting is idempotent.
 
 mod apps;
 mod batch;
@@ -20,8 +20,8 @@ pub use batch::{CONTROLLER_UID, JOB_NAME, name_pods};
 pub use carry::carry_over;
 pub use core::{empty_status, initial_status, qos_class};
 
-/// Adds to `object` every default of its kind (upstream's `SetDefaults_*`, and what its admission adds for
-/// everybody). Unknown fields are kept; parts that have not the right shape are left for validation to name.
+/// Applies all defaults of `kind` to `object`: upstream's `SetDefaults_*`, plus those of its standard admission
+/// plugins. Unknown fields are kept, and values of the wrong type are left for validation to report.
 pub fn apply(kind: &'static Kind, object: &mut Value) {
     match kind {
         k if *k == kinds::POD => pod::pod(object),
@@ -38,7 +38,7 @@ pub fn apply(kind: &'static Kind, object: &mut Value) {
     }
 }
 
-/// Adds the defaults of the kinds that feature level 5 brought.
+/// Applies the defaults of the kinds introduced at feature level 5.
 fn of_level_5(kind: &Kind, object: &mut Value) {
     match (kind.group, kind.plural) {
         ("", "endpoints") => storage::endpoints(object),

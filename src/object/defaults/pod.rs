@@ -1,13 +1,13 @@
-//! Defaults of pods and pod templates (`SetDefaults_Pod`, `SetDefaults_PodSpec` and what they lead to).
+//! Defaults of pods and pod templates (`SetDefaults_Pod`, `SetDefaults_PodSpec` and the functions they call).
 
 use serde_json::{Map, Value, json};
 
 use super::fill::{Members, each, fill, fill_number, fill_text, open, open_or_make, quantity, resources, text_of};
 
-/// Fills in a Pod: its spec, and what upstream gives to pods but not to templates.
+/// Sets the defaults of a Pod, including those that upstream applies to pods but not to templates.
 pub(super) fn pod(object: &mut Value) {
     let Some(spec) = object.as_object_mut().and_then(|o| open_or_make(o, "spec")) else { return };
-    // The ServiceAccount admission's; the template's name wins over the deprecated one.
+    // From the ServiceAccount admission plugin. `serviceAccountName` wins over the deprecated `serviceAccount`.
     let deprecated = text_of(spec, "serviceAccount").to_owned();
     fill_text(spec, "serviceAccountName", if deprecated.is_empty() { "default" } else { &deprecated });
     pod_spec(spec);
@@ -23,7 +23,7 @@ pub(super) fn pod(object: &mut Value) {
     fill(spec, "enableServiceLinks", true);
 }
 
-/// Fills in the pod template of a workload.
+/// Sets the defaults of a workload's pod template.
 pub(super) fn template(owner_spec: &mut Members) {
     if let Some(spec) = open_or_make(owner_spec, "template").and_then(|t| open_or_make(t, "spec")) {
         pod_spec(spec);
@@ -44,7 +44,7 @@ fn pod_spec(spec: &mut Members) {
     }
 }
 
-/// `serviceAccount` is the old word for `serviceAccountName`; both are shown.
+/// Keeps `serviceAccountName` and its deprecated alias `serviceAccount` equal.
 fn same_service_account(spec: &mut Members) {
     let deprecated = text_of(spec, "serviceAccount").to_owned();
     if !deprecated.is_empty() {
@@ -77,7 +77,7 @@ fn container(container: &mut Members) {
     }
 }
 
-/// `Always` for an image whose tag is `latest` or not named at all, unless a digest pins it.
+/// Returns `Always` for an image tagged `latest` or with neither tag nor digest, and otherwise `IfNotPresent`.
 fn pull_policy(image: &str) -> &'static str {
     let (name, digest) = image.split_once('@').map_or((image, None), |(name, digest)| (name, Some(digest)));
     let last = name.rsplit('/').next().unwrap_or(name);
@@ -105,7 +105,7 @@ fn http_get(action: &mut Members) {
     fill_text(action, "scheme", "HTTP");
 }
 
-/// `fieldRef` and `resourceFieldRef`, of the environment and of downward volumes.
+/// Sets the defaults of `fieldRef` and `resourceFieldRef`, in environment variables and downward API volumes.
 fn references(source: &mut Members) {
     if let Some(field) = open(source, "fieldRef") {
         fill_text(field, "apiVersion", "v1");
@@ -134,7 +134,7 @@ fn host_port(port: &mut Members) {
     }
 }
 
-/// Defaults of volume sources that are plain values.
+/// String defaults of volume sources: source, field and value.
 const VOLUMES: &[(&str, &str, &str)] = &[
     ("hostPath", "type", ""),
     ("iscsi", "iscsiInterface", "default"),

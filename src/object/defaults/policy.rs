@@ -1,4 +1,4 @@
-//! Defaults of what says who may and what is admitted: RBAC, webhooks, admission policies, autoscalers, limits.
+//! Defaults of RBAC, webhook, admission policy, autoscaler, limit and quota kinds.
 
 use serde_json::{Map, Value, json};
 
@@ -6,7 +6,7 @@ use super::fill::{Members, each, fill, fill_text, open, open_or_make, resources,
 
 const RBAC: &str = "rbac.authorization.k8s.io";
 
-/// A RoleBinding or ClusterRoleBinding: groups of the API that everybody means.
+/// Sets the default API groups in a RoleBinding or ClusterRoleBinding.
 pub(super) fn binding(object: &mut Value) {
     let Some(binding) = object.as_object_mut() else { return };
     if let Some(role) = open(binding, "roleRef") {
@@ -19,7 +19,7 @@ pub(super) fn binding(object: &mut Value) {
     }
 }
 
-/// A Mutating- or ValidatingWebhookConfiguration.
+/// Sets the defaults of a MutatingWebhookConfiguration or ValidatingWebhookConfiguration.
 pub(super) fn webhooks(object: &mut Value, mutating: bool) {
     for hook in object.as_object_mut().into_iter().flat_map(|o| each(o, "webhooks")) {
         fill_text(hook, "failurePolicy", "Fail");
@@ -35,7 +35,7 @@ pub(super) fn webhooks(object: &mut Value, mutating: bool) {
     }
 }
 
-/// A ValidatingAdmissionPolicy, or its binding.
+/// Sets the matching defaults of a ValidatingAdmissionPolicy or its binding.
 pub(super) fn admission(object: &mut Value) {
     let Some(spec) = object.as_object_mut().and_then(|o| open(o, "spec")) else { return };
     for name in ["matchConstraints", "matchResources"] {
@@ -48,7 +48,7 @@ pub(super) fn admission(object: &mut Value) {
     }
 }
 
-/// Only the policy, not its binding, says what a failure means.
+/// Sets the defaults of a ValidatingAdmissionPolicy, which unlike its binding has a `failurePolicy`.
 pub(super) fn admission_policy(object: &mut Value) {
     if let Some(spec) = object.as_object_mut().and_then(|o| open_or_make(o, "spec")) {
         fill_text(spec, "failurePolicy", "Fail");
@@ -62,7 +62,7 @@ fn matching(of: &mut Members) {
     fill(of, "objectSelector", Map::new());
 }
 
-/// A HorizontalPodAutoscaler, in the version that is stored.
+/// Sets the defaults of a HorizontalPodAutoscaler in its storage version.
 pub(super) fn autoscaler(object: &mut Value) {
     let Some(spec) = object.as_object_mut().and_then(|o| open_or_make(o, "spec")) else { return };
     fill(spec, "minReplicas", 1);
@@ -85,7 +85,8 @@ pub(super) fn autoscaler(object: &mut Value) {
     }
 }
 
-/// A LimitRange: what is not said of containers follows from what is.
+/// Sets the defaults of a LimitRange. For containers, `default` falls back to `max`, and `defaultRequest` to `default`
+/// and then `min`.
 pub(super) fn limit_range(object: &mut Value) {
     let Some(spec) = object.as_object_mut().and_then(|o| open_or_make(o, "spec")) else { return };
     for item in each(spec, "limits") {
@@ -107,14 +108,14 @@ pub(super) fn limit_range(object: &mut Value) {
     }
 }
 
-/// A PriorityClass.
+/// Sets the defaults of a PriorityClass.
 pub(super) fn priority_class(object: &mut Value) {
     if let Some(class) = object.as_object_mut() {
         fill_text(class, "preemptionPolicy", "PreemptLowerPriority");
     }
 }
 
-/// A ResourceQuota: its amounts in their canonical form.
+/// Canonicalizes the quantities of a ResourceQuota.
 pub(super) fn quota(object: &mut Value) {
     for part in ["spec", "status"] {
         if let Some(part) = object.as_object_mut().and_then(|o| open(o, part)) {

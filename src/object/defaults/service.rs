@@ -4,10 +4,10 @@ use serde_json::{Map, Value, json};
 
 use super::fill::{Members, each, fill, fill_text, open, open_or_make, text_of};
 
-/// How long a client sticks to an endpoint: three hours.
+/// Default `ClientIP` session affinity timeout: three hours.
 const AFFINITY_SECONDS: i64 = 10_800;
 
-/// Fills in a Service. Addresses and node ports are the store's to give.
+/// Sets the defaults of a Service. The store allocates its IPs and node ports.
 pub(super) fn service(object: &mut Value) {
     let Some(object) = object.as_object_mut() else { return };
     let Some(spec) = open_or_make(object, "spec") else { return };
@@ -64,7 +64,7 @@ fn port(port: &mut Members) {
     }
 }
 
-/// The cluster has IPv4 addresses only. The list of addresses repeats the one that is named.
+/// Defaults the IP families to single-stack IPv4, the only family supported, and `clusterIPs` to `clusterIP`.
 fn addresses(spec: &mut Members) {
     if spec.get("ipFamilies").and_then(Value::as_array).is_none_or(Vec::is_empty) {
         spec.insert("ipFamilies".into(), json!(["IPv4"]));

@@ -1,10 +1,10 @@
-//! Defaults of storage and of what is about the network (`pkg/apis/{core,storage,networking}/v1/defaults.go`).
+//! Defaults of storage and networking kinds (`pkg/apis/{core,storage,networking}/v1/defaults.go`).
 
 use serde_json::{Value, json};
 
 use super::fill::{Members, each, fill, fill_text, open, open_or_make, resources};
 
-/// A PersistentVolume.
+/// Sets the defaults of a PersistentVolume.
 pub(super) fn volume(object: &mut Value) {
     let Some(spec) = object.as_object_mut().and_then(|o| open_or_make(o, "spec")) else { return };
     fill_text(spec, "persistentVolumeReclaimPolicy", "Retain");
@@ -15,14 +15,14 @@ pub(super) fn volume(object: &mut Value) {
     }
 }
 
-/// A PersistentVolumeClaim.
+/// Sets the defaults of a PersistentVolumeClaim.
 pub(super) fn claim(object: &mut Value) {
     if let Some(claim) = object.as_object_mut() {
         claim_of(claim);
     }
 }
 
-/// A claim, perhaps as a template of a StatefulSet.
+/// Sets the defaults of a claim or of a StatefulSet's volume claim template.
 pub(super) fn claim_of(claim: &mut Members) {
     let Some(spec) = open_or_make(claim, "spec") else { return };
     fill_text(spec, "volumeMode", "Filesystem");
@@ -32,14 +32,14 @@ pub(super) fn claim_of(claim: &mut Members) {
     }
 }
 
-/// A StorageClass.
+/// Sets the defaults of a StorageClass.
 pub(super) fn class(object: &mut Value) {
     let Some(class) = object.as_object_mut() else { return };
     fill_text(class, "reclaimPolicy", "Delete");
     fill_text(class, "volumeBindingMode", "Immediate");
 }
 
-/// A CSIDriver.
+/// Sets the defaults of a CSIDriver.
 pub(super) fn driver(object: &mut Value) {
     let Some(spec) = object.as_object_mut().and_then(|o| open_or_make(o, "spec")) else { return };
     fill(spec, "attachRequired", true);
@@ -52,7 +52,7 @@ pub(super) fn driver(object: &mut Value) {
     }
 }
 
-/// An IngressClass.
+/// Sets the defaults of an IngressClass.
 pub(super) fn ingress_class(object: &mut Value) {
     let spec = object.as_object_mut().and_then(|o| open(o, "spec"));
     if let Some(parameters) = spec.and_then(|spec| open(spec, "parameters")) {
@@ -60,7 +60,7 @@ pub(super) fn ingress_class(object: &mut Value) {
     }
 }
 
-/// A NetworkPolicy: it is about what comes in, and about what goes out if it says anything of that.
+/// Sets the defaults of a NetworkPolicy. `policyTypes` defaults to `Ingress`, plus `Egress` if there are egress rules.
 pub(super) fn network_policy(object: &mut Value) {
     let Some(spec) = object.as_object_mut().and_then(|o| open_or_make(o, "spec")) else { return };
     for rule in ["ingress", "egress"] {
@@ -75,7 +75,7 @@ pub(super) fn network_policy(object: &mut Value) {
     }
 }
 
-/// Endpoints: the protocol of their ports.
+/// Sets the default port protocol of an Endpoints object.
 pub(super) fn endpoints(object: &mut Value) {
     for subset in object.as_object_mut().into_iter().flat_map(|o| each(o, "subsets")) {
         each(subset, "ports").for_each(|port| fill_text(port, "protocol", "TCP"));

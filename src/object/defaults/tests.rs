@@ -1,6 +1,6 @@
-//! Tables of manifests and what becomes of them.
+//! Table-driven tests of defaulting.
 
-#![allow(clippy::needless_pass_by_value, reason = "tables hand over JSON literals")]
+#![allow(clippy::needless_pass_by_value, reason = "test tables pass JSON literals")]
 
 use serde_json::{Value, json};
 
@@ -287,7 +287,7 @@ fn a_job_gets_all_its_defaults_and_its_own_labels() {
     let spec = &job["spec"];
     assert_eq!((&spec["completions"], &spec["parallelism"], &spec["backoffLimit"]), (&json!(1), &json!(1), &json!(6)));
     assert_eq!((&spec["completionMode"], &spec["suspend"]), (&json!("NonIndexed"), &json!(false)));
-    assert_eq!(job["metadata"]["labels"], json!({"app": "x"}), "the template's");
+    assert_eq!(job["metadata"]["labels"], json!({"app": "x"}), "labels come from the template");
     let work_queue = defaulted(&kinds::JOB, json!({"spec": {"parallelism": 3, "podFailurePolicy": {"rules": []}}}));
     assert_eq!(
         (work_queue["spec"].get("completions"), &work_queue["spec"]["podReplacementPolicy"]),
@@ -310,7 +310,7 @@ fn a_job_gets_all_its_defaults_and_its_own_labels() {
         (&labels[JOB_NAME], &labels["job-name"], &labels["controller-uid"]),
         (&json!("pi"), &json!("pi"), &json!(uid.to_string()))
     );
-    assert_eq!(&made["metadata"]["labels"], labels, "a Job without labels has its pods'");
+    assert_eq!(&made["metadata"]["labels"], labels, "a Job without labels inherits the pod labels");
     let manual = json!({"spec": {"manualSelector": true, "selector": {"matchLabels": {"a": "b"}}}});
     assert_eq!(named(manual.clone()), manual);
 }

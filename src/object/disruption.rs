@@ -1,9 +1,10 @@
-//! What tells a pod why it has to go, and the ledger of evictions: which pods of a disruption budget were evicted of late.
+//! The `DisruptionTarget` pod condition, and the eviction ledger, which records recent evictions per
+//! PodDisruptionBudget.
 //!
-//! Two nodes must not both spend the last disruption that a budget allows. So whoever evicts first writes the pod down in a
-//! Lease beside the budget, and Leases are decided by a majority, one after the other: the second finds the first one's entry.
-//! The budget's status, which the leader computes, names the entries that it has taken into account; those that it does not
-//! name yet are taken off what it allows.
+//! Two nodes must not both spend the last disruption that a budget allows. A node therefore records the pod in a Lease
+//! next to the budget before it evicts. Lease writes are serialized by a quorum, so the second node sees the first
+//! one's entry. The budget's status, which the leader computes, lists the entries that it already accounts for; the
+//! other entries are subtracted from the allowed disruptions.
 
 use std::collections::BTreeMap;
 
@@ -12,53 +13,53 @@ use serde_json::{Map, Value, json};
 use super::{Key, kinds};
 use crate::time::Wall;
 
-/// For how long an eviction is held against a budget if its pod does not go (upstream's bound), in seconds.
+/// Seconds for which an eviction counts against a budget if its pod is not deleted (upstream's limit).
 pub const HELD_FOR: i64 = 120;
-/// Most evictions that are in the ledger at once.
+/// Maximum number of evictions in a ledger.
 pub const MOST: usize = 100;
 
-/// The annotation of the Lease with the entries, as JSON: pod to time.
+/// Lease annotation that holds the entries, as a JSON map from pod name to eviction time.
 const ENTRIES: &str = "skein.dev/disrupted-pods";
-/// What a ledger's name begins with.
+/// Name prefix of ledger Leases.
 const PREFIX: &str = "disruptions-";
-/// As long as a name may be.
+/// Maximum length of an object name.
 const LONGEST: usize = 253;
 
-/// Pods that were evicted, and when.
+/// Eviction times by pod name.
 pub type Ledger = BTreeMap<String, String>;
 
-/// Returns where the ledger of the budget at `budget` is. A name that is too long is cut; budgets that share a ledger are
-/// held more strictly than they ask for, never less.
+/// Returns the key of the ledger Lease for `budget`. Long names are truncated. Budgets that then share a ledger are
+/// enforced more strictly than requested, never less.
 pub fn key(budget: &Key) -> Key {
     let name: String = format!("{PREFIX}{}", budget.name).chars().take(LONGEST).collect();
     Key::new(&kinds::LEASE, budget.namespace.clone(), name.trim_end_matches(['-', '.']))
 }
 
-/// Tells whether an object may be a budget's ledger, by its name.
+/// Returns whether `key` is named like a ledger Lease.
 pub fn is_ledger(key: &Key) -> bool {
     *key.kind == kinds::LEASE && key.name.starts_with(PREFIX)
 }
 
-/// Reads the entries that still count.
+/// Returns the unexpired entries of a ledger Lease.
 pub fn entries(lease: &Value, now: Wall) -> Ledger {
     let text = lease["metadata"]["annotations"][ENTRIES].as_str().unwrap_or_default();
     let all: Ledger = serde_json::from_str(text).unwrap_or_default();
     all.into_iter().filter(|(_, at)| left(at, now).is_some()).collect()
 }
 
-/// Tells for how many microseconds an entry still counts; `None` if it does not.
+/// Returns the microseconds until an entry with time `at` expires, or `None` if it has expired.
 pub fn left(at: &str, now: Wall) -> Option<u64> {
     let at: jiff::Timestamp = at.parse().ok()?;
     let end = Wall::from_secs(at.as_second().saturating_add(HELD_FOR));
     u64::try_from(end.0.saturating_sub(now.0)).ok().filter(|left| *left > 0)
 }
 
-/// Returns how many of `ledger` a budget's status does not know of yet.
+/// Returns the number of `ledger` entries that a budget's `status` does not list yet.
 pub fn unknown_to(status: &Value, ledger: &Ledger) -> usize {
     ledger.iter().filter(|(pod, at)| status["disruptedPods"][pod.as_str()] != at.as_str()).count()
 }
 
-/// Makes the Lease that holds `ledger` for the budget that `budget` shows; `lease` is as it is now, if it is.
+/// Returns the Lease that stores `ledger` for `budget`. `lease` is the current Lease, if there is one.
 pub fn written(budget: &Value, at: &Key, lease: Option<Value>, ledger: &Ledger) -> Value {
     let mut lease = lease.unwrap_or_else(|| {
         json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "spec": {},
@@ -74,20 +75,21 @@ pub fn written(budget: &Value, at: &Key, lease: Option<Value>, ledger: &Ledger) 
     lease
 }
 
-/// Who has a pod go, as its condition `DisruptionTarget` says it: upstream's reasons and messages.
+/// The cause of a pod's disruption, as reported in its `DisruptionTarget` condition with upstream's reasons and
+/// messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Disruption {
-    /// Somebody asked for its eviction.
+    /// A client used the Eviction API.
     Eviction,
-    /// The scheduler needs its room.
+    /// The scheduler preempts the pod.
     Preemption,
-    /// Its node has a taint that it does not tolerate.
+    /// The node has a taint that the pod does not tolerate.
     Taint,
-    /// Its node is no more.
+    /// The pod's node no longer exists.
     Orphaned,
 }
 
-/// The type of the condition.
+/// Type of the pod condition that reports a disruption.
 pub const TARGET: &str = "DisruptionTarget";
 
 impl Disruption {
@@ -102,7 +104,7 @@ impl Disruption {
         }
     }
 
-    /// Returns the status of a pod that is told why it has to go. `None` if it says so already.
+    /// Returns the pod's status with the `DisruptionTarget` condition set, or `None` if it already has this reason.
     pub fn told(self, pod: &Value, now: Wall) -> Option<Value> {
         let (reason, message) = self.words();
         let mut status = pod.get("status").cloned().unwrap_or_else(|| json!({}));
@@ -121,7 +123,7 @@ impl Disruption {
     }
 }
 
-/// Tells whether a pod has to go because the scheduler needs its room.
+/// Returns whether the scheduler has marked `pod` for preemption.
 pub fn is_preempted(pod: &Value) -> bool {
     let reason = Disruption::Preemption.words().0;
     pod["status"]["conditions"].as_array().into_iter().flatten().any(|c| c["type"] == TARGET && c["reason"] == reason)

@@ -1,7 +1,8 @@
-//! Pods that must never run twice: who asks for it, and what two pods may not hold at once.
+//! Slots for pods that must never run twice: the annotations that opt in, and the slot names.
 //!
-//! A pod whose annotation [`PARTITION`] is `hold` holds a *slot*: its ReplicaSet's place in a Deployment, or its own name.
-//! Of all pods of one slot at most one runs at a time, in the whole cluster, whatever is cut off from what.
+//! A pod whose [`PARTITION`] annotation is `hold` occupies a *slot*, identified by its replica index within a
+//! Deployment or by its own name. At most one pod per slot runs at a time in the whole cluster, under any network
+//! partition.
 
 use serde_json::Value;
 use sha2::{Digest, Sha256};
@@ -9,22 +10,22 @@ use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// The annotation that says what a workload wants when the cluster is in two: `hold` or `run`.
+/// Annotation that selects a workload's behavior during a network partition: `hold` or `run`.
 pub const PARTITION: &str = "skein.dev/partition";
-/// Its value for what must never run twice.
+/// Value of [`PARTITION`] for pods that must never run twice.
 pub const HOLD: &str = "hold";
-/// Its value for what may go on, and roll out, on both sides.
+/// Value of [`PARTITION`] for workloads that may keep running, and roll out, on both sides.
 pub const RUN: &str = "run";
-/// The annotation that holds a replica's index. It never changes.
+/// Immutable annotation that holds a replica's index.
 pub const SLOT: &str = "skein.dev/slot";
-/// The annotation of a replica that holds its slot: the uid of the Deployment, or of the ReplicaSet that has none, that the
-/// index is one of. It never changes.
+/// Immutable annotation that holds the uid of the workload to which a replica's index belongs: its Deployment, or its
+/// ReplicaSet if that has no Deployment.
 pub const SLOT_OF: &str = "skein.dev/slot-of";
 
-/// The most bytes of a slot's name.
+/// Maximum length of a slot name, in bytes.
 pub const MAX_SLOT: usize = 160;
 
-/// What at most one running pod may hold.
+/// The name of a slot, which at most one running pod may hold.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Slot(pub String);
 
@@ -34,19 +35,19 @@ impl fmt::Display for Slot {
     }
 }
 
-/// Tells whether an object asks that its pods never run twice.
+/// Returns whether `object` requires that its pods never run twice.
 pub fn holds(object: &Value) -> bool {
     annotation(object, PARTITION) == Some(HOLD)
 }
 
-/// As [`holds`], of typed annotations.
+/// Like [`holds`], for typed annotations.
 pub fn is_hold(annotations: Option<&BTreeMap<String, String>>) -> bool {
     annotations.and_then(|all| all.get(PARTITION)).is_some_and(|wish| wish == HOLD)
 }
 
-/// Returns the slot of a pod that must never run twice; `None` for any other.
+/// Returns the slot of a pod that must never run twice, or `None` for other pods.
 ///
-/// A pod of its own has its name: one that is made again under it waits for the end of the one before.
+/// A standalone pod's slot is its name, so a pod recreated under that name waits until its predecessor has stopped.
 pub fn slot(pod: &Value) -> Option<Slot> {
     if !holds(pod) {
         return None;
@@ -62,7 +63,7 @@ fn annotation<'a>(object: &'a Value, name: &str) -> Option<&'a str> {
     object["metadata"]["annotations"].get(name)?.as_str()
 }
 
-/// Keeps names that users make up within [`MAX_SLOT`].
+/// Shortens a user-chosen name to at most [`MAX_SLOT_BYTES`], using a hash to keep it unique.
 fn short(name: String) -> String {
     if name.len() <= MAX_SLOT {
         return name;

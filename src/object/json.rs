@@ -1,17 +1,18 @@
-//! JSON as Kubernetes writes it: compact, `kind`, `apiVersion` and `metadata` first, then the other members by name.
+//! JSON serialization in Kubernetes' field order: compact, with `kind`, `apiVersion` and `metadata` first and the other
+//! fields sorted by name.
 //!
-//! Clients compare whole documents as text, so the order matters. Objects are kept in it, so that to answer with one is
-//! to copy it, and a list is a concatenation.
+//! Clients compare whole documents as text, so the order matters. Objects are kept in this form, so that serving one is
+//! a copy and serving a list is a concatenation.
 
 use serde::Serialize;
 use serde_json::{Map, Value};
 
 use super::Kind;
 
-/// The members that come first, in this order.
+/// The fields that come first, in this order.
 const FIRST: [&str; 3] = ["kind", "apiVersion", "metadata"];
 
-/// Writes a document.
+/// Serializes a document.
 pub fn write(document: &Value) -> Vec<u8> {
     let mut out = Vec::with_capacity(2_048);
     match document {
@@ -37,20 +38,20 @@ fn append<T: Serialize + ?Sized>(out: &mut Vec<u8>, value: &T) {
     serde_json::to_writer(out, value).expect("a JSON value serialises");
 }
 
-/// Returns what every object of a kind begins with.
+/// Returns the `kind` and `apiVersion` prefix of every serialized object of `kind`.
 pub fn head(kind: &Kind) -> String {
     format!(r#"{{"kind":"{}","apiVersion":"{}","#, kind.kind, kind.api_version())
 }
 
-/// Appends an object of a kind, as it was written, as an item of a list, which names neither kind nor apiVersion. `head`
-/// is the kind's.
+/// Appends a serialized object as a list item, which omits `kind` and `apiVersion`. `head` is the prefix that [`head`]
+/// returns for its kind.
 pub fn write_item(out: &mut Vec<u8>, head: &str, json: &[u8]) {
     out.push(b'{');
     out.extend_from_slice(json.strip_prefix(head.as_bytes()).unwrap_or(json.get(1..).unwrap_or_default()));
 }
 
-/// Appends an object, as it was written of any version of a kind, as one of the version whose `head` it is. What is kept
-/// says the version through which it was made, and that need not be the one through which it was changed last.
+/// Appends a serialized object with its `kind` and `apiVersion` replaced by `head`. A stored object names the version
+/// through which it was created, which may differ from that of its last update.
 pub fn write_as(out: &mut Vec<u8>, head: &str, json: &[u8]) {
     const METADATA: &[u8] = br#""metadata":"#;
     let at = json.windows(METADATA.len()).position(|text| text == METADATA).expect("every object has metadata");

@@ -1,4 +1,4 @@
-//! Where an object lives: kind, namespace, name.
+//! Object keys: kind, namespace and name.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -7,10 +7,10 @@ use serde_json::Value;
 
 use super::kinds::{self, Kind};
 
-/// The address of one object. Ordered by group, plural, namespace and name, so that a list is a range.
+/// The identity of an object. Ordered by group, plural, namespace and name, so that a list is a range scan.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct Key {
-    /// The kind, from the one table of kinds.
+    /// The object's kind.
     pub kind: &'static Kind,
     /// The namespace; empty for a cluster-scoped object.
     pub namespace: String,
@@ -19,17 +19,17 @@ pub struct Key {
 }
 
 impl Key {
-    /// Makes the key of a namespaced object.
+    /// Creates the key of a namespaced object.
     pub fn new(kind: &'static Kind, namespace: impl Into<String>, name: impl Into<String>) -> Self {
         Self { kind, namespace: namespace.into(), name: name.into() }
     }
 
-    /// Makes the key of a cluster-scoped object.
+    /// Creates the key of a cluster-scoped object.
     pub fn cluster(kind: &'static Kind, name: impl Into<String>) -> Self {
         Self::new(kind, String::new(), name)
     }
 
-    /// Returns the key under which the object is stored, if this is that of a view.
+    /// Returns the key under which the object is stored, which differs if the kind is a view.
     #[must_use]
     pub fn stored(&self) -> Self {
         Self { kind: self.kind.stored(), ..self.clone() }
@@ -56,7 +56,7 @@ impl PartialOrd for Key {
     }
 }
 
-/// `deployments.apps/shop/web`, `nodes/n1`.
+/// Formats as `deployments.apps/shop/web` or `nodes/n1`.
 impl fmt::Display for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/", self.kind)?;

@@ -1,8 +1,8 @@
-//! The table of kinds: adding a kind to Skein starts, and mostly ends, in `kinds/table.rs`.
+//! The registry of built-in kinds. Adding a kind is mostly a matter of editing `kinds/table.rs`.
 //!
-//! A kind may be served in several forms, as HorizontalPodAutoscalers of two versions and Events of two groups are. One is
-//! the *stored* kind, which keys, the store and controllers know; the others are *views* of it (`object::view`), which only
-//! the API's edge knows.
+//! A kind may be served in several forms, such as the two versions of HorizontalPodAutoscaler and the two groups of
+//! Event. One is the *stored* kind, which keys, the store and controllers use. The others are *views* of it
+//! (`object::view`), which only the API layer sees.
 
 mod table;
 
@@ -11,76 +11,75 @@ use std::fmt;
 
 pub use table::*;
 
-/// One served kind, as discovery describes it.
+/// A served kind, as API discovery describes it.
 #[derive(Debug)]
 pub struct Kind {
     /// API group; empty for core.
     pub group: &'static str,
-    /// The version.
+    /// API version, without the group.
     pub version: &'static str,
     /// CamelCase singular, as in manifests.
     pub kind: &'static str,
     /// The resource's name in URLs.
     pub plural: &'static str,
-    /// The name kubectl prints for one.
+    /// Singular name, as kubectl prints it.
     pub singular: &'static str,
-    /// What kubectl accepts for short.
+    /// Short names that kubectl accepts.
     pub short_names: &'static [&'static str],
-    /// Groups such as `all`.
+    /// Categories, such as `all`.
     pub categories: &'static [&'static str],
     /// Whether objects live in a namespace.
     pub namespaced: bool,
-    /// Which subresources are served.
+    /// Served subresources.
     pub subresources: &'static [Subresource],
-    /// The key of its definition in the upstream schema.
+    /// Name of the kind's definition in the upstream OpenAPI schema.
     pub definition: &'static str,
-    /// The kind as which its objects are stored, if that is another.
+    /// The stored kind, if this kind is a view.
     pub view_of: Option<&'static Kind>,
-    /// Whether DELETE answers with the object that is gone, and not with a Status.
+    /// Whether DELETE returns the deleted object instead of a Status.
     pub is_shown_when_deleted: bool,
-    /// Whether its objects are meant to make something happen and nothing of ours acts on them yet: who creates one is
-    /// warned.
+    /// Whether objects are meant to have an effect but no controller implements it yet. Creating one returns a warning.
     pub is_inert: bool,
-    /// The feature level with which it came: older builds cannot read its records.
+    /// The feature level that introduced the kind. Older builds cannot read its records.
     pub since: u32,
 }
 
-/// A part of an object, or a thing done to it, with a URL of its own.
+/// A subresource: a part of an object, or an action on it, with its own URL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Subresource {
-    /// `/status`: written apart from the spec.
+    /// `/status`: updated separately from the spec.
     Status,
     /// `/scale`: the replica count in autoscaling/v1 form.
     Scale,
-    /// `/approval` of a CertificateSigningRequest: the conditions that decide about it.
+    /// `/approval` of a CertificateSigningRequest: the conditions that approve or deny it.
     Approval,
-    /// `/finalize` of a Namespace: it goes, whatever is in it still.
+    /// `/finalize` of a Namespace: lets it be deleted regardless of remaining contents.
     Finalize,
     /// `/log` of a Pod.
     Log,
-    /// `/exec` of a Pod: a command in a container.
+    /// `/exec` of a Pod: runs a command in a container.
     Exec,
-    /// `/attach` of a Pod: a container's first process.
+    /// `/attach` of a Pod: attaches to a container's main process.
     Attach,
     /// `/portforward` of a Pod: connections to its ports.
     PortForward,
-    /// `/ephemeralcontainers` of a Pod: containers that are added to look at it.
+    /// `/ephemeralcontainers` of a Pod: adds debugging containers.
     EphemeralContainers,
-    /// `/resize` of a Pod: processors and memory of its containers.
+    /// `/resize` of a Pod: changes the CPU and memory of its containers.
     Resize,
-    /// `/eviction` of a Pod: its deletion, if its disruption budget allows that.
+    /// `/eviction` of a Pod: deletes it if its disruption budget allows.
     Eviction,
-    /// `/proxy/...` of a Pod, Service or Node: HTTP requests that are passed on to it.
+    /// `/proxy/...` of a Pod, Service or Node: proxies HTTP requests to it.
     Proxy,
-    /// `/token` of a ServiceAccount: a token is made.
+    /// `/token` of a ServiceAccount: issues a token.
     Token,
 }
 
-/// What stands for the definition of a kind that users define: of its schema, this house knows the metadata.
+/// Placeholder definition name for custom kinds. Its built-in schema covers only the metadata.
 pub const CUSTOM: &str = "dev.skein.CustomObject";
 
 impl Kind {
-    /// Tells whether users defined it (`object::custom`), and it is not in the table.
+    /// Returns whether the kind is defined by a CRD (`object::custom`) rather than built in.
     pub fn is_custom(&self) -> bool {
         self.definition == CUSTOM
     }
@@ -90,22 +89,22 @@ impl Kind {
         if self.group.is_empty() { self.version.to_owned() } else { format!("{}/{}", self.group, self.version) }
     }
 
-    /// Returns the kind as which its objects are stored.
+    /// Returns the kind under which objects of this kind are stored.
     pub fn stored(&'static self) -> &'static Kind {
         self.view_of.unwrap_or(self)
     }
 
-    /// Tells whether it is the form of another kind.
+    /// Returns whether this kind is a view of another.
     pub fn is_view(&self) -> bool {
         self.view_of.is_some()
     }
 
-    /// Says what a client is to know that creates an object on which nothing acts.
+    /// Returns the warning for clients that create an object of an inert kind.
     pub fn warning(&self) -> Option<String> {
         self.is_inert.then(|| format!("{} is stored, but nothing acts on it yet", self.kind))
     }
 
-    /// Tells whether `subresource` is served for this kind.
+    /// Returns whether `subresource` is served for this kind.
     pub fn has(&self, subresource: Subresource) -> bool {
         self.subresources.contains(&subresource)
     }
@@ -113,7 +112,7 @@ impl Kind {
 
 impl PartialEq for Kind {
     fn eq(&self, other: &Self) -> bool {
-        // The table is static, so this nearly always says it; keys are compared at every look-up.
+        // Fast path: kinds are static, so pointer equality usually decides. Every lookup compares keys.
         std::ptr::eq(self, other) || (self.group, self.plural) == (other.group, other.plural)
     }
 }
@@ -141,7 +140,7 @@ impl PartialOrd for Kind {
     }
 }
 
-/// `pods`, `deployments.apps`.
+/// Formats as `pods` or `deployments.apps`.
 impl fmt::Display for Kind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.plural)?;
@@ -161,12 +160,12 @@ pub fn group_versions() -> Vec<(&'static str, &'static str)> {
     found
 }
 
-/// Finds a served kind, perhaps a view, by its place in a URL.
+/// Finds a served kind or view by the group, version and resource in a URL.
 pub fn by_plural(group: &str, version: &str, plural: &str) -> Option<&'static Kind> {
     SERVED.iter().copied().find(|k| k.group == group && k.version == version && k.plural == plural)
 }
 
-/// Finds a served kind, perhaps a view, by a manifest's `apiVersion` and `kind`.
+/// Finds a served kind or view by a manifest's `apiVersion` and `kind`.
 pub fn by_api_version(api_version: &str, kind: &str) -> Option<&'static Kind> {
     let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
     SERVED.iter().copied().find(|k| k.group == group && k.version == version && k.kind == kind)

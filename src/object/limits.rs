@@ -1,5 +1,5 @@
-//! LimitRanges: how much each container, pod and claim of a namespace may and must ask for, and what those are given that do not
-//! say. As upstream's admission plugin LimitRanger does it, and in its words.
+//! The `LimitRanger` admission plugin, with upstream's rules and messages. It applies a namespace's default requests
+//! and limits, and enforces its minimums and maximums on containers, pods and claims.
 
 use std::collections::BTreeSet;
 
@@ -10,15 +10,15 @@ use serde_json::{Value, json};
 use super::fit::{Resources, amounts, without_overhead};
 use super::{Kind, Quantity, kinds};
 
-/// The annotation that says what a pod was given.
+/// Annotation that lists the defaults applied to a pod.
 const GIVEN: &str = "kubernetes.io/limit-ranger";
 
-/// Tells whether LimitRanges have a say in objects of a kind.
+/// Returns whether LimitRanges apply to objects of `kind`.
 pub fn concern(kind: &Kind) -> bool {
     *kind == kinds::POD || *kind == kinds::PERSISTENT_VOLUME_CLAIM
 }
 
-/// Gives a new pod what it does not say for itself. Returns whether that was anything.
+/// Applies the default requests and limits of `range` to a new pod. Returns whether the pod changed.
 pub fn complete(range: &LimitRange, pod: &mut Value) -> bool {
     let (mut requests, mut limits) = (Resources::new(), Resources::new());
     for item in items(range, "Container") {
@@ -27,7 +27,7 @@ pub fn complete(range: &LimitRange, pod: &mut Value) -> bool {
     }
     let mut told = Vec::new();
     for (list, what) in [("containers", "container"), ("initContainers", "init container")] {
-        // To index what is not there would make it.
+        // Use `get_mut`, because mutable indexing would insert the missing list.
         for container in pod["spec"].get_mut(list).and_then(Value::as_array_mut).into_iter().flatten() {
             for (part, defaults) in [("requests", &requests), ("limits", &limits)] {
                 let given = fill(container, part, defaults);
@@ -58,8 +58,8 @@ fn fill(container: &mut Value, part: &str, defaults: &Resources) -> Vec<String> 
     missing
 }
 
-/// Says why an object does not keep to a LimitRange. `old` is what it was, null if it is new: what it asked for then it may go on
-/// asking for.
+/// Returns the error message if `new` violates `range`. `old` is the previous object, or null on creation; unchanged
+/// requests stay allowed.
 pub fn breach(range: &LimitRange, kind: &Kind, new: &Value, old: &Value) -> Option<String> {
     let mut faults = Vec::new();
     if *kind == kinds::POD && old.is_null() {
@@ -119,7 +119,7 @@ fn judge(item: &LimitRangeItem, [requests, limits]: &[Resources; 2], faults: &mu
     }
 }
 
-/// Of claims only requests count.
+/// Checks a claim against `item`. Only its requests count.
 fn of_claim(item: &LimitRangeItem, requests: &Resources, faults: &mut Vec<String>) {
     for (name, least) in amounts(item.min.as_ref()) {
         faults.extend(too_little(item, &name, least, requests.get(&name), None));
@@ -204,7 +204,7 @@ mod tests {
         );
         assert!(some["spec"].get("initContainers").is_none());
         let before = some.clone();
-        assert!(!complete(&range, &mut some) && some == before, "twice is once");
+        assert!(!complete(&range, &mut some) && some == before, "defaulting is idempotent");
     }
 
     #[test]

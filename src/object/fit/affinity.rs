@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::{
     Node, NodeAffinity, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, PodSpec,
 };
 
-/// Tells whether the node is one that the pod's `nodeSelector` and required affinity ask for.
+/// Returns whether `node` matches the pod's `nodeSelector` and required node affinity.
 pub fn matches_node(spec: &PodSpec, node: &Node) -> bool {
     let labels = labels_of(node);
     let selected = spec.node_selector.iter().flatten().all(|(key, value)| labels.get(key) == Some(value));
@@ -14,12 +14,12 @@ pub fn matches_node(spec: &PodSpec, node: &Node) -> bool {
     selected && required.is_none_or(|required| selects(required, node))
 }
 
-/// Tells whether a node is selected. Terms are alternatives, and one that says nothing matches nothing.
+/// Returns whether `selector` matches `node`. Terms are ORed, and an empty term matches nothing.
 pub fn selects(selector: &NodeSelector, node: &Node) -> bool {
     selector.node_selector_terms.iter().any(|term| !is_empty(term) && matches(term, node))
 }
 
-/// Returns the one node on which a pod can go that names it in its affinity, as upstream ties daemon pods to theirs.
+/// Returns the single node to which the pod's affinity pins it by name, as upstream does for DaemonSet pods.
 pub fn only_node(spec: &PodSpec) -> Option<&str> {
     let required = node_affinity(spec)?.required_during_scheduling_ignored_during_execution.as_ref()?;
     let [term] = required.node_selector_terms.as_slice() else { return None };
@@ -31,7 +31,7 @@ pub fn only_node(spec: &PodSpec) -> Option<&str> {
     }
 }
 
-/// Returns the sum of the weights of the preferences that the node meets.
+/// Returns the summed weights of the preferred node affinity terms that `node` matches.
 pub fn preference(spec: &PodSpec, node: &Node) -> i64 {
     let preferred = node_affinity(spec).and_then(|a| a.preferred_during_scheduling_ignored_during_execution.as_ref());
     let met = preferred.into_iter().flatten().filter(|p| !is_empty(&p.preference) && matches(&p.preference, node));
@@ -42,7 +42,7 @@ fn node_affinity(spec: &PodSpec) -> Option<&NodeAffinity> {
     spec.affinity.as_ref()?.node_affinity.as_ref()
 }
 
-/// Lists the alternatives of the required node affinity.
+/// Iterates over the terms of the required node affinity.
 pub(super) fn required_terms(spec: &PodSpec) -> impl Iterator<Item = &NodeSelectorTerm> {
     let required = node_affinity(spec).and_then(|a| a.required_during_scheduling_ignored_during_execution.as_ref());
     required.into_iter().flat_map(|required| &required.node_selector_terms)

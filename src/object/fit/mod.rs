@@ -1,5 +1,5 @@
-//! Whether a pod fits a node: the predicates that the scheduler filters with and a kubelet can check again. The
-//! order and the words are upstream's (`pkg/scheduler/framework/plugins`).
+//! Scheduling predicates that decide whether a pod fits a node. The scheduler filters with them and a kubelet can
+//! recheck them. Their order and messages are upstream's (`pkg/scheduler/framework/plugins`).
 
 mod affinity;
 mod resources;
@@ -18,26 +18,26 @@ pub use resources::{Resources, amounts, limits, requests, requests_while_resized
 pub use taints::{tolerates, untolerated};
 pub use workers::{MEMBER_ROLE, WORKER_ROLE, WORKER_TOLERATION, asks_for_worker, is_worker};
 
-/// What is taken on a node.
+/// The resources and ports in use on a node.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Usage {
-    /// How many pods there are.
+    /// Number of pods.
     pub pods: usize,
-    /// The sum of what they request.
+    /// Sum of the pods' requests.
     pub requested: Resources,
-    /// The host's ports they hold.
+    /// Host ports that the pods use.
     pub host_ports: BTreeSet<HostPort>,
 }
 
 impl Usage {
-    /// Counts a pod in.
+    /// Adds a pod's requests and host ports.
     pub fn add(&mut self, requests: &Resources, ports: &BTreeSet<HostPort>) {
         self.pods += 1;
         resources::add(&mut self.requested, requests);
         self.host_ports.extend(ports.iter().cloned());
     }
 
-    /// Takes a pod out again, but for its ports: another may hold the same.
+    /// Removes a pod's requests. Its host ports stay, because another pod may use the same ones.
     pub fn remove(&mut self, requests: &Resources) {
         self.pods -= 1;
         for (name, amount) in requests {
@@ -46,19 +46,19 @@ impl Usage {
     }
 }
 
-/// A port of the host that a container holds.
+/// A host port that a container binds.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HostPort {
-    /// Its number.
+    /// Port number.
     pub port: i32,
     /// `TCP`, `UDP` or `SCTP`.
     pub protocol: String,
-    /// The address it is held at; `0.0.0.0` for all.
+    /// Host IP to bind; `0.0.0.0` for all.
     pub ip: String,
 }
 
 impl HostPort {
-    /// Tells whether the two cannot be held at once.
+    /// Returns whether the two ports cannot be bound at the same time.
     fn clashes(&self, other: &Self) -> bool {
         const ALL: &str = "0.0.0.0";
         (self.port, &self.protocol) == (other.port, &other.protocol)
@@ -66,7 +66,7 @@ impl HostPort {
     }
 }
 
-/// Returns the host's ports that a pod's containers ask for.
+/// Returns the host ports that a pod's containers and sidecars request.
 pub fn host_ports(spec: &PodSpec) -> BTreeSet<HostPort> {
     let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten().filter(|c| is_sidecar(c)));
     let ports = containers.flat_map(|c| c.ports.iter().flatten());
@@ -80,34 +80,34 @@ pub fn host_ports(spec: &PodSpec) -> BTreeSet<HostPort> {
     held.collect()
 }
 
-/// An init container that stays beside the others.
+/// Returns whether an init container is a sidecar, which keeps running alongside the main containers.
 fn is_sidecar(container: &k8s_openapi::api::core::v1::Container) -> bool {
     container.restart_policy.as_deref() == Some("Always")
 }
 
-/// Why a pod does not fit a node.
+/// A reason why a pod does not fit a node.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Misfit {
     /// The node is cordoned.
     Unschedulable,
     /// A taint that the pod does not tolerate.
     Taint {
-        /// Its key.
+        /// Key of the taint.
         key: String,
-        /// Its value.
+        /// Value of the taint.
         value: String,
     },
-    /// The pod's node selector or affinity asks for another.
+    /// The node does not match the pod's node selector or affinity.
     Affinity,
-    /// A port of the host is held already.
+    /// A requested host port is already in use.
     HostPorts,
-    /// The node has as many pods as it takes.
+    /// The node has reached its pod limit.
     TooManyPods,
-    /// There is not enough left of a resource.
+    /// The node has too little of this resource left.
     Insufficient(String),
 }
 
-/// The reason as upstream counts it: `Insufficient cpu`, `node(s) had untolerated taint {key: value}`.
+/// Formats the reason as upstream does: `Insufficient cpu`, `node(s) had untolerated taint {key: value}`.
 impl fmt::Display for Misfit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -121,18 +121,18 @@ impl fmt::Display for Misfit {
     }
 }
 
-/// Tells why `pod` does not fit `node`, of which `usage` is taken. Empty if it fits. As upstream, only the first
-/// predicate that fails is told, which may have several reasons.
+/// Returns the reasons why `pod` does not fit `node` given its `usage`; empty if it fits. As upstream, only the first
+/// failing predicate is reported, but it may give several reasons.
 pub fn misfits(pod: &Pod, node: &Node, usage: &Usage) -> Vec<Misfit> {
     Wish::of(pod).misfits(node, &allocatable(node), usage)
 }
 
-/// Returns what a node has for pods.
+/// Returns the node's allocatable resources.
 pub fn allocatable(node: &Node) -> Resources {
     amounts(node.status.as_ref().and_then(|status| status.allocatable.as_ref()))
 }
 
-/// What a pod asks of nodes, read once for all that are looked at.
+/// A pod's scheduling requirements, computed once and checked against many nodes.
 #[derive(Debug)]
 pub struct Wish<'a> {
     spec: Option<&'a PodSpec>,
@@ -141,13 +141,13 @@ pub struct Wish<'a> {
 }
 
 impl<'a> Wish<'a> {
-    /// Reads it from a pod.
+    /// Computes the requirements of `pod`.
     pub fn of(pod: &'a Pod) -> Self {
         let spec = pod.spec.as_ref();
         Self { spec, requests: spec.map(requests).unwrap_or_default(), ports: spec.map(host_ports).unwrap_or_default() }
     }
 
-    /// As [`misfits`], of a node that has `allocatable`.
+    /// Like [`misfits`], with the node's `allocatable` resources precomputed.
     pub fn misfits(&self, node: &Node, allocatable: &Resources, usage: &Usage) -> Vec<Misfit> {
         let Some(spec) = self.spec else { return Vec::new() };
         if is_unschedulable(spec, node) {
@@ -159,7 +159,7 @@ impl<'a> Wish<'a> {
         self.misfits_if_open(node, allocatable, usage)
     }
 
-    /// As [`Wish::misfits`], of a node that [`is_open`].
+    /// Like [`Self::misfits`], but skips the cordon and taint checks. For nodes for which [`is_open`] is true.
     pub fn misfits_if_open(&self, node: &Node, allocatable: &Resources, usage: &Usage) -> Vec<Misfit> {
         let Some(spec) = self.spec else { return Vec::new() };
         if !matches_node(spec, node) {
@@ -172,7 +172,7 @@ impl<'a> Wish<'a> {
     }
 }
 
-/// Tells whether a node asks no pod for a toleration.
+/// Returns whether pods need no toleration to be scheduled on `node`.
 pub fn is_open(node: &Node) -> bool {
     let plain = PodSpec::default();
     !is_unschedulable(&plain, node) && untolerated(&plain, node, &["NoSchedule", "NoExecute"]).is_none()

@@ -1,4 +1,4 @@
-//! What a pod requests.
+//! Effective resource requests and limits of a pod.
 
 use std::collections::BTreeMap;
 
@@ -8,10 +8,10 @@ use k8s_openapi::apimachinery::pkg::api::resource;
 use super::is_sidecar;
 use crate::object::Quantity;
 
-/// Amounts by resource name.
+/// Quantities by resource name.
 pub type Resources = BTreeMap<String, Quantity>;
 
-/// Reads amounts of a Kubernetes resource list. What is no quantity, which validation prevents, counts as nothing.
+/// Parses a Kubernetes resource list. Invalid quantities, which validation prevents, are skipped.
 pub fn amounts(list: Option<&BTreeMap<String, resource::Quantity>>) -> Resources {
     let list = list.into_iter().flatten();
     list.filter_map(|(name, q)| Some((name.clone(), Quantity::try_from(q).ok()?))).collect()
@@ -30,14 +30,14 @@ fn raise(most: &mut Resources, other: &Resources) {
     }
 }
 
-/// Returns what the pod requests of each resource: the sum of its containers and sidecars, or what an init container
-/// needs beside the sidecars started before it, whichever is more; plus the overhead.
+/// Returns the pod's effective requests: the larger of the sum over containers and sidecars, and any init container
+/// plus the sidecars started before it. Pod overhead is added.
 pub fn requests(spec: &PodSpec) -> Resources {
     requests_with(spec, &|container| stated(container))
 }
 
-/// Returns what a pod takes that is being resized: of what it asks for and what it has the larger, since it may have either. What its
-/// node can never give does not count.
+/// Returns the effective requests of a pod during an in-place resize: the larger of its desired and allocated
+/// resources, since it may have either. The desired resources of an infeasible resize are ignored.
 pub fn requests_while_resized(spec: &PodSpec, status: &PodStatus) -> Resources {
     let mut conditions = status.conditions.iter().flatten();
     let never = conditions.any(|c| c.type_ == "PodResizePending" && c.reason.as_deref() == Some("Infeasible"));
@@ -55,7 +55,8 @@ fn stated(container: &Container) -> Resources {
     amounts(container.resources.as_ref().and_then(|r| r.requests.as_ref()))
 }
 
-/// Returns what the pod is limited to of each resource, by the same rule. Where nothing is limited, the overhead is not either.
+/// Returns the pod's effective limits, computed like [`requests`]. Overhead is added only to resources that have a
+/// limit.
 pub fn limits(spec: &PodSpec) -> Resources {
     let mut sum = of_containers(spec, &limited);
     let mut overhead = amounts(spec.overhead.as_ref());
@@ -64,7 +65,7 @@ pub fn limits(spec: &PodSpec) -> Resources {
     sum
 }
 
-/// Returns what the containers of a pod request and are limited to, without the overhead.
+/// Returns the pod's effective requests and limits, without the overhead.
 pub fn without_overhead(spec: &PodSpec) -> [Resources; 2] {
     [of_containers(spec, &stated), of_containers(spec, &limited)]
 }
@@ -100,12 +101,12 @@ fn of_containers(spec: &PodSpec, of: &dyn Fn(&Container) -> Resources) -> Resour
     sum
 }
 
-/// What a container counts for in scoring if it states no request: thousandths of a core, and bytes.
+/// Requests assumed in scoring for a container that sets none, in millicores and bytes.
 const DEFAULT_MILLI_CPU: i64 = 100;
 const DEFAULT_MEMORY: i64 = 200 << 20;
 
-/// Returns the thousandths of a core and the bytes of memory that the pod counts for in scoring: containers that
-/// state no request count for a little, so that many of them do not crowd one node.
+/// Returns the pod's CPU (millicores) and memory (bytes) for scoring. Containers without requests count with small
+/// defaults, so that they do not pile up on one node.
 pub fn scored_requests(spec: &PodSpec) -> (i64, i64) {
     let of = |container: &Container| {
         let mut own = stated(container);

@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::core::v1::{Node, PodSpec, Taint, Toleration};
 
-/// Tells whether a toleration covers a taint.
+/// Returns whether `toleration` tolerates `taint`.
 pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
     let said = |text: &Option<String>| text.as_deref().filter(|t| !t.is_empty()).map(str::to_owned);
     if said(&toleration.effect).is_some_and(|effect| effect != taint.effect)
@@ -17,8 +17,8 @@ pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
     }
 }
 
-/// Returns the first taint of one of `effects` that the pod does not tolerate. A node that is not Ready, or lacks something that the pod
-/// needs, counts as tainted so, whether or not somebody has written the taint.
+/// Returns the first taint with one of `effects` that the pod does not tolerate. A node that is not Ready, or has a
+/// pressure or network condition that affects the pod, counts as tainted even if the taint is not set.
 pub fn untolerated(spec: &PodSpec, node: &Node, effects: &[&str]) -> Option<Taint> {
     let written = node.spec.as_ref().and_then(|s| s.taints.as_ref()).into_iter().flatten();
     let lacks = |name: &str, key: &str| (condition(node, name) == Some("True")).then(|| unschedulable(key));
@@ -36,7 +36,7 @@ pub fn untolerated(spec: &PodSpec, node: &Node, effects: &[&str]) -> Option<Tain
     written.chain(own.iter().flatten()).find(bad).cloned()
 }
 
-/// The taint that upstream's node lifecycle controller gives a node that is not Ready.
+/// Returns the taint that upstream's node lifecycle controller adds to a node that is not Ready.
 fn readiness_taint(node: &Node) -> Option<Taint> {
     let key = match condition(node, "Ready") {
         Some("True") => return None,

@@ -1,6 +1,6 @@
-//! Tables of pods and nodes.
+//! Table-driven tests of the scheduling predicates.
 
-#![allow(clippy::needless_pass_by_value, reason = "tables hand over JSON literals")]
+#![allow(clippy::needless_pass_by_value, reason = "test tables pass JSON literals")]
 
 use serde_json::{Value, json};
 
@@ -18,7 +18,7 @@ fn requesting(cpu: &str, memory: &str) -> Value {
     json!({"containers": [{"name": "a", "resources": {"requests": {"cpu": cpu, "memory": memory}}}]})
 }
 
-/// A ready node of two cores, 1 GiB and ten pods.
+/// Returns a Ready node with two cores, 1 GiB of memory and capacity for ten pods.
 fn node(spec: Value) -> Node {
     serde_json::from_value(json!({
         "metadata": {"name": "n1", "labels": {"zone": "a", "cores": "2", "kubernetes.io/hostname": "n1"}},
@@ -49,7 +49,7 @@ fn requests_are_summed_as_upstream_does() {
             json!({"initContainers": [container("50m", none.clone())], "containers": [container("100m", none.clone())]}),
             "100m",
         ),
-        // A sidecar counts beside the containers, and beside the init containers after it.
+        // A sidecar adds to the containers and to the init containers after it.
         (
             json!({"initContainers": [container("1", always.clone())], "containers": [container("100m", none.clone())]}),
             "1100m",
@@ -91,7 +91,7 @@ fn what_is_taken_is_not_left() {
     usage.add(&half, &BTreeSet::new());
     assert_eq!(reasons(&pod(requesting("1", "1Gi")), &node, &usage), [""; 0]);
     assert_eq!(reasons(&pod(requesting("1001m", "0")), &node, &usage), ["Insufficient cpu"]);
-    // Even on an overcommitted node there is room for who asks for nothing.
+    // A pod without requests fits even on an overcommitted node.
     usage.add(&requests(pod(requesting("5", "0")).spec.as_ref().unwrap()), &BTreeSet::new());
     assert_eq!(reasons(&pod(json!({})), &node, &usage), [""; 0]);
     usage.pods = 10;

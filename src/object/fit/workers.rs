@@ -1,7 +1,7 @@
-//! Worker nodes, and how a pod asks to run on one.
+//! Worker nodes, and how a pod opts in to running on one.
 //!
-//! A worker learns the Secrets and tokens of its pods, so a privileged pod goes there only on request. The worker chooses some of
-//! its labels (architecture, storage topology), so only labels that the leader sets count as a request.
+//! A worker sees the Secrets and tokens of its pods, so a privileged pod goes there only on request. The worker chooses
+//! some of its labels (architecture, storage topology), so only labels that the leader sets count as a request.
 
 use k8s_openapi::api::core::v1::{Node, NodeSelectorRequirement, PodSpec};
 

@@ -1,5 +1,5 @@
-//! The kinds of the Gateway API. They are served by definitions that are stored nowhere, so that upstream's can be installed over
-//! them at any time: objects stay as they are.
+//! The Gateway API kinds. They are served from built-in CRDs that are not stored, so upstream's CRDs can be installed
+//! over them at any time without affecting existing objects.
 
 use serde_json::{Value, json};
 
@@ -7,10 +7,10 @@ use super::Kind;
 use super::custom::{self, Names};
 use super::kinds::Subresource;
 
-/// Their API group.
+/// API group of the Gateway API.
 pub const GROUP: &str = "gateway.networking.k8s.io";
 
-/// Each kind, its resource, and the version that is served beside `v1`.
+/// Each kind with its resource name and the older version served alongside `v1`.
 const KINDS: [(&str, &str, Option<&str>); 9] = [
     ("BackendTLSPolicy", "backendtlspolicies", Some("v1alpha3")),
     ("GRPCRoute", "grpcroutes", None),
@@ -23,20 +23,20 @@ const KINDS: [(&str, &str, Option<&str>); 9] = [
     ("UDPRoute", "udproutes", Some("v1alpha2")),
 ];
 
-/// Returns one of them by its name.
+/// Returns the Gateway API kind called `name`.
 ///
 /// # Panics
-/// It is none of them.
+/// If `name` is not a Gateway API kind.
 pub fn kind(name: &str) -> &'static Kind {
-    let (kind, plural, _) = KINDS.iter().find(|(kind, ..)| *kind == name).expect("callers name a kind of the table");
+    let (kind, plural, _) = KINDS.iter().find(|(kind, ..)| *kind == name).expect("the name is a Gateway API kind");
     let subresources: &[Subresource] = if name == "ReferenceGrant" { &[] } else { &[Subresource::Status] };
     let names = Names { group: GROUP, version: "v1", plural, kind, namespaced: name != "GatewayClass", subresources };
-    custom::kind(names).expect("they are asked for at the start, when there is room")
+    custom::kind(names).expect("Gateway API kinds are interned at startup, before the kind table can fill up")
 }
 
-/// Returns their CustomResourceDefinitions, one at a time.
+/// Iterates over the built-in CRDs of the Gateway API, building each on demand.
 pub fn definitions() -> impl Iterator<Item = Value> {
-    let all: Value = serde_yaml_ng::from_str(include_str!("schemas.yaml")).expect("it is YAML");
+    let all: Value = serde_yaml_ng::from_str(include_str!("schemas.yaml")).expect("schemas.yaml is valid YAML");
     KINDS.into_iter().map(move |(name, plural, older)| {
         let (given, kind) = (&all[name], kind(name));
         let mut status = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
@@ -51,7 +51,7 @@ pub fn definitions() -> impl Iterator<Item = Value> {
         let version = |name| json!({"name": name, "served": true, "storage": name == "v1", "subresources": subresources,
             "additionalPrinterColumns": columns, "schema": {"openAPIV3Schema": schema}});
         json!({
-            // Younger than any that is stored, which so keeps its names.
+            // Newer than any stored CRD, so that a stored CRD wins the name conflict.
             "metadata": {"name": format!("{plural}.{GROUP}"), "creationTimestamp": "9999-01-01T00:00:00Z"},
             "spec": {
                 "group": GROUP, "scope": if kind.namespaced { "Namespaced" } else { "Cluster" },
@@ -62,13 +62,13 @@ pub fn definitions() -> impl Iterator<Item = Value> {
     })
 }
 
-/// A condition that no controller has written yet.
+/// Returns the initial value of a condition that no controller has set yet.
 fn pending(name: &Value) -> Value {
     json!({"type": name, "status": "Unknown", "reason": "Pending", "message": "Waiting for controller",
         "lastTransitionTime": "1970-01-01T00:00:00Z"})
 }
 
-/// Makes a schema of the short form that the head of `schemas.yaml` explains.
+/// Expands the shorthand described at the top of `schemas.yaml` into an OpenAPI schema.
 fn expand(short: &Value) -> Value {
     let mut schema = match short {
         Value::String(name) => return json!({"type": name}),
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
     use crate::object::custom::Definition;
 
-    /// What is said of an object whose spec is given in YAML, and the object with its defaults.
+    /// Returns the validation errors and the defaulted object for a `spec` given in YAML.
     fn judged(kind: &str, spec: &str) -> (String, Value) {
         let definition = definitions().find(|definition| definition["spec"]["names"]["kind"] == kind).unwrap();
         let definition = Definition::of(&definition).unwrap();

@@ -1,4 +1,4 @@
-//! Every served kind, by groups in the order in which upstream lists them, and in each by plural.
+//! The table of built-in kinds, ordered by group as upstream lists them and then by plural.
 
 use super::Kind;
 use super::Subresource::{
@@ -9,15 +9,15 @@ use super::Subresource::{
 macro_rules! kinds {
     (stored { $($name:ident = $kind:expr;)* } views { $($view:ident = $form:expr;)* }) => {
         $(#[doc = concat!("The kind `", stringify!($name), "`.")] pub static $name: Kind = $kind;)*
-        /// Every kind of which objects are stored, in the order in which discovery lists them.
+        /// All stored kinds, in discovery order.
         pub static KINDS: &[&Kind] = &[$(&$name),*];
         $(#[doc = concat!("The kind `", stringify!($view), "`.")] pub static $view: Kind = $form;)*
-        /// Every served kind: those that are stored, then views of them.
+        /// All served kinds: the stored kinds, then their views.
         pub static SERVED: &[&Kind] = &[$(&$name,)* $(&$view),*];
     };
 }
 
-/// What most kinds have in common.
+/// Default field values for the entries of the table.
 pub(crate) const KIND: Kind = Kind {
     group: "",
     version: "",

@@ -1,39 +1,39 @@
-//! What is worth telling the user: the seed of a Kubernetes Event.
+//! Notes: the inputs from which Kubernetes Events are recorded.
 
 use crate::ids::Uid;
 
 use super::Key;
 
-/// Something that happened to an object. The node folds equal notes into one Event with a count.
+/// An occurrence to report on an object. The node aggregates equal notes into one Event with a count.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Note {
-    /// The object it happened to.
+    /// The object that the Event is about.
     pub regarding: Key,
-    /// That object's uid.
+    /// The uid of that object.
     pub uid: Uid,
-    /// The part of it, such as `spec.containers{web}`; empty for the whole.
+    /// The affected part, such as `spec.containers{web}`; empty for the whole object.
     pub field_path: String,
     /// Normal or Warning.
     pub kind: NoteType,
-    /// CamelCase, as Kubernetes words it (`Scheduled`, `FailedScheduling`, `BackOff`).
+    /// The Event reason, in CamelCase as in Kubernetes (`Scheduled`, `FailedScheduling`, `BackOff`).
     pub reason: &'static str,
-    /// One sentence for people.
+    /// Human-readable description.
     pub message: String,
-    /// Who says so, as Kubernetes names it (`default-scheduler`, `kubelet`, `deployment-controller`).
+    /// The reporting component, as Kubernetes names it (`default-scheduler`, `kubelet`, `deployment-controller`).
     pub component: &'static str,
 }
 
-/// How an Event is marked.
+/// The `type` of an Event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NoteType {
-    /// All is as it should be.
+    /// Normal operation.
     Normal,
-    /// Somebody may want to look.
+    /// A possible problem.
     Warning,
 }
 
 impl NoteType {
-    /// Returns the word of the API.
+    /// Returns the type as spelled in the API.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Normal => "Normal",

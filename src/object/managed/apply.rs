@@ -12,46 +12,47 @@ use super::{By, ownable};
 use crate::object::Kind;
 use crate::object::custom::Schema;
 
-/// Who owns what was there before anybody applied anything.
+/// Manager that owns the fields that existed before the first apply.
 const BEFORE: &str = "before-first-apply";
-/// Who may take over what `kubectl apply` without `--server-side` wrote.
+/// The manager that may take over fields written by client-side `kubectl apply`.
 pub const KUBECTL: &str = "kubectl";
-/// Where that keeps what it applied.
+/// Annotation in which client-side `kubectl apply` stores the applied configuration.
 pub const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
-/// An object after an apply.
+/// The result of a server-side apply.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Applied {
     /// The object, neither defaulted nor validated.
     pub object: Value,
-    /// Its `managedFields`.
+    /// The object's new `managedFields`.
     pub managed: Option<Value>,
 }
 
 /// A field that another manager owns and that would change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FieldConflict {
-    /// Who owns it, as messages show it: `"kubectl-edit" using apps/v1`.
+    /// The owning manager, as shown in messages: `"kubectl-edit" using apps/v1`.
     pub manager: String,
-    /// Which: `.spec.replicas`.
+    /// Path of the field, such as `.spec.replicas`.
     pub field: String,
 }
 
-/// Why an object is not applied.
+/// An error from a server-side apply.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ApplyError {
-    /// What is applied cannot be merged.
+    /// The applied configuration cannot be merged.
     #[error("{0}")]
     Malformed(String),
-    /// Others own fields that would change; at least one.
+    /// The apply would change fields that other managers own. Never empty.
     #[error("{}", message(.0))]
     Conflicts(Vec<FieldConflict>),
 }
 
-/// Applies `config`, which has the schema's types, to `live`. `schema` is that of a kind that users define. `is_new` says that `live` is only a name so far.
+/// Applies `config`, which must conform to the schema's types, to `live`. `schema` is set for custom kinds. `is_new`
+/// means that `live` is only a placeholder with a name.
 ///
 /// # Errors
-/// [`ApplyError`], in upstream's words.
+/// [`ApplyError`], with upstream's messages.
 pub fn apply(
     kind: &'static Kind,
     schema: Option<&Schema>,
@@ -85,7 +86,7 @@ pub fn apply(
     }
 }
 
-/// What others own of what would change.
+/// The fields that would change, by the other managers that own them.
 type Conflicts = Vec<(Manager, FieldSet)>;
 
 #[derive(Clone)]
@@ -107,7 +108,7 @@ impl Work<'_> {
         let mine = ownable(self.kind, self.by.subresource, &said);
         let merged = merge(self.root, self.live, self.config);
         let others = self.managers.others(&me).fold(FieldSet::default(), |all, (_, owned)| all.union(&owned.fields));
-        // The name is nobody's, but said; without it nothing would hold the metadata together.
+        // Keep all specified fields, including the unowned name. Otherwise `metadata` could be pruned.
         let object = self.prune(merged, &others.union(&said), &last);
 
         let changes = Comparison::of(self.root, self.live, &object);
@@ -126,8 +127,8 @@ impl Work<'_> {
         Ok(Applied { object, managed: self.managers.into_json() })
     }
 
-    /// Takes away what the manager applied last, does not apply now, and nobody else owns. What it made and did not
-    /// name, such as the defaults in a list's element, goes with that.
+    /// Removes the fields that the manager applied last time, omits now, and no other manager owns. Fields nested in
+    /// them, such as the defaults in a list element, are removed too.
     fn prune(&self, merged: Value, owned: &FieldSet, last: &FieldSet) -> Value {
         if last.is_empty() {
             return merged;
@@ -142,8 +143,8 @@ impl Work<'_> {
         remove(root, &merged, &all.difference(&kept).intersection(&last))
     }
 
-    /// What `kubectl apply` without `--server-side` wrote and is still as it was: who goes over to server-side apply
-    /// means to own that.
+    /// Returns the fields that client-side `kubectl apply` wrote and that are unchanged since. A user who switches to
+    /// server-side apply takes them over without conflict.
     fn client_side(&self, live: &Value) -> FieldSet {
         let Some(text) = live["metadata"]["annotations"][LAST_APPLIED].as_str() else { return FieldSet::default() };
         let Ok(last) = serde_json::from_str::<Value>(text) else { return FieldSet::default() };
@@ -152,12 +153,13 @@ impl Work<'_> {
     }
 }
 
-/// Adds the known fields that paths of a set begin with: who owns all that is in a struct owns the struct.
+/// Adds the struct fields that are prefixes of paths in `set`, so that owning a struct's contents counts as owning the
+/// struct.
 fn named(root: Place<'_>, set: &FieldSet) -> FieldSet {
     set.with_beginnings(root, Place::step, |place, element| place.names(element))
 }
 
-/// Looks whether the elements of applied lists can be told apart.
+/// Checks that the elements of applied associative lists have complete and unique keys.
 fn check(place: Place<'_>, value: &Value, path: &mut Vec<Element>) -> Result<(), ApplyError> {
     match value {
         Value::Object(members) if place.branches(value) => {

@@ -1,19 +1,19 @@
-//! One step of a path through an object, and how `fieldsV1` writes it.
+//! Field path elements and their `fieldsV1` encoding.
 
 use std::fmt;
 
 use serde_json::Value;
 
-/// A step: into a member of an object, or to an element of a list.
+/// One element of a field path, which selects an object field or a list item.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Element {
-    /// `f:NAME`: a member.
+    /// `f:NAME`: an object field.
     Field(String),
-    /// `k:{...}`: the element whose key fields have these values; compact JSON, sorted by name.
+    /// `k:{...}`: the list item whose key fields have these values, as compact JSON sorted by name.
     Key(String),
-    /// `v:VALUE`: the element of a set that is this scalar, as JSON.
+    /// `v:VALUE`: the set item with this scalar value, as JSON.
     Value(String),
-    /// `i:N`: the element at this place, where nothing else tells elements apart.
+    /// `i:N`: the list item at this index, for items with no other identity.
     Index(u64),
 }
 
@@ -21,12 +21,12 @@ pub enum Element {
 pub type Path = Vec<Element>;
 
 impl Element {
-    /// Reads what `fieldsV1` writes.
+    /// Parses a `fieldsV1` key.
     ///
     /// # Errors
-    /// The text, if it is no element.
+    /// A message that quotes `text`, if it is not a valid path element.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let bad = || format!("no element of a field path: {text:?}");
+        let bad = || format!("invalid field path element: {text:?}");
         let json = |json: &str| serde_json::from_str::<Value>(json).map_err(|_| bad());
         let (kind, rest) = text.split_once(':').ok_or_else(bad)?;
         match kind {
@@ -41,7 +41,7 @@ impl Element {
         }
     }
 
-    /// Writes it as `fieldsV1` has it.
+    /// Encodes the element as a `fieldsV1` key.
     pub fn text(&self) -> String {
         match self {
             Self::Field(name) => format!("f:{name}"),
@@ -52,7 +52,7 @@ impl Element {
     }
 }
 
-/// As messages show it: `.spec`, `[containerPort=80,protocol="TCP"]`, `[="a"]`.
+/// Formats the element as in error messages: `.spec`, `[containerPort=80,protocol="TCP"]`, `[="a"]`.
 impl fmt::Display for Element {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -68,7 +68,7 @@ impl fmt::Display for Element {
     }
 }
 
-/// Writes a path as messages show it: `.spec.containers[name="web"].image`.
+/// Formats a path as in error messages: `.spec.containers[name="web"].image`.
 pub fn show(path: &[Element]) -> String {
     path.iter().map(Element::to_string).collect()
 }

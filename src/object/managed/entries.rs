@@ -1,4 +1,4 @@
-//! `metadata.managedFields`: who owns what, as objects carry it.
+//! Parsing and serialization of `metadata.managedFields` entries.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,55 +8,55 @@ use serde_json::{Value, json};
 
 use super::set::FieldSet;
 
-/// How a manager came to own its fields.
+/// The operation through which a manager acquired its fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Operation {
-    /// By server-side apply.
+    /// A server-side apply.
     Apply,
-    /// By any other write.
+    /// Any other write.
     Update,
 }
 
-/// Who owns fields.
+/// The identity of a `managedFields` entry.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Manager {
-    /// How.
+    /// The operation of the entry.
     pub operation: Operation,
-    /// Its name.
+    /// Name of the field manager.
     pub name: String,
-    /// The version of the API by which the fields are named. Who applies has one entry for all.
+    /// API version in which the fields are named. Empty for `Apply`, which has one entry for all versions.
     pub api_version: String,
-    /// The subresource it wrote; empty for the object itself.
+    /// The subresource written; empty for the object itself.
     pub subresource: String,
 }
 
-/// What a manager owns.
+/// The fields that a manager owns.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Owned {
     /// The fields.
     pub fields: FieldSet,
-    /// When it wrote last; may be missing.
+    /// Time of the manager's last write, if recorded.
     pub time: Option<Timestamp>,
-    /// As in the entry.
+    /// The entry's `apiVersion`.
     api_version: String,
 }
 
-/// Every manager of an object.
+/// All `managedFields` entries of an object.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Managers(BTreeMap<Manager, Owned>);
 
-/// How many managers that update an object are told apart; the oldest beyond that become one.
+/// Maximum number of `Update` entries. The oldest ones beyond that are merged.
 const MAX_UPDATERS: usize = 10;
-/// What those are called together.
+/// Manager name of the merged entry.
 const ANCIENT: &str = "ancient-changes";
-/// An entry's time is not renewed within this, if only values changed: each renewal is kept in the object's history.
+/// Minimum interval between timestamp updates when only values change. Every update adds to the object's history.
 const FRESH: Duration = Duration::from_secs(60);
 
 impl Managers {
-    /// Reads an object's; one without any has none.
+    /// Parses an object's `managedFields`, which may be absent.
     ///
     /// # Errors
-    /// What is wrong with them.
+    /// A description of the first invalid entry.
     pub fn of(object: &Value) -> Result<Self, String> {
         let mut all = Self::default();
         for entry in object["metadata"]["managedFields"].as_array().into_iter().flatten() {
@@ -64,10 +64,10 @@ impl Managers {
             let operation = match entry["operation"].as_str() {
                 Some("Apply") => Operation::Apply,
                 Some("Update") => Operation::Update,
-                other => return Err(format!("no operation of a manager: {other:?}")),
+                other => return Err(format!("invalid managedFields operation: {other:?}")),
             };
             if !matches!(&*text("fieldsType"), "" | "FieldsV1") {
-                return Err(format!("no type of managed fields: {:?}", text("fieldsType")));
+                return Err(format!("invalid managedFields fieldsType: {:?}", text("fieldsType")));
             }
             let fields = match &entry["fieldsV1"] {
                 Value::Null => FieldSet::default(),
@@ -80,7 +80,7 @@ impl Managers {
         Ok(all)
     }
 
-    /// Puts an entry beside what the manager owns already.
+    /// Adds an entry, merging it with any existing entry of `manager`.
     fn add(&mut self, manager: Manager, owned: Owned) {
         match self.0.get_mut(&manager) {
             Some(before) => {
@@ -91,31 +91,32 @@ impl Managers {
         }
     }
 
-    /// Tells whether nobody owns anything.
+    /// Returns whether there are no entries.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Returns what a manager owns.
+    /// Returns the entry of `manager`.
     pub fn get(&self, manager: &Manager) -> Option<&Owned> {
         self.0.get(manager)
     }
 
-    /// Returns every manager but one.
+    /// Iterates over the entries of all managers except `manager`.
     pub fn others<'a>(&'a self, manager: &'a Manager) -> impl Iterator<Item = (&'a Manager, &'a Owned)> + 'a {
         self.0.iter().filter(move |(other, _)| *other != manager)
     }
 
-    /// Takes fields away from every manager but one.
+    /// Removes `fields` from all managers except `manager`.
     pub fn take(&mut self, manager: &Manager, fields: &FieldSet) {
         for (_, owned) in self.0.iter_mut().filter(|(other, _)| *other != manager) {
             owned.fields = owned.fields.difference(fields);
         }
     }
 
-    /// Sets what a manager owns. Its time is `now` if it `wrote` something or owns other fields than before.
+    /// Sets the fields that `manager` owns. The timestamp becomes `now` if the field set changed, or if the manager
+    /// `wrote` new values and the timestamp is at least `TIMESTAMP_REFRESH_INTERVAL` old.
     pub fn set(&mut self, manager: &Manager, api_version: &str, fields: FieldSet, wrote: bool, now: Timestamp) {
-        let now = Timestamp::from_second(now.as_second()).expect("the second of a time is a time");
+        let now = Timestamp::from_second(now.as_second()).expect("a timestamp truncated to seconds is valid");
         let before = self.0.remove(manager);
         let fresh = |t: &Timestamp| now.duration_since(*t).unsigned_abs() < FRESH;
         let time = match before {
@@ -126,7 +127,7 @@ impl Managers {
         self.0.insert(manager.clone(), owned);
     }
 
-    /// Writes them as objects carry them; `None` if nobody owns anything.
+    /// Serializes the entries as `managedFields`. Returns `None` if no field has an owner.
     pub fn into_json(mut self) -> Option<Value> {
         self.0.retain(|_, owned| !owned.fields.is_empty());
         self.cap();
@@ -136,7 +137,7 @@ impl Managers {
         (!entries.is_empty()).then(|| entries.into())
     }
 
-    /// Makes one of the oldest updaters if there are too many.
+    /// Merges the oldest `Update` entries if there are more than `MAX_UPDATERS`.
     fn cap(&mut self) {
         let mut updaters: Vec<(Option<Timestamp>, Manager)> = self
             .0
@@ -157,7 +158,7 @@ impl Managers {
 }
 
 impl Manager {
-    /// Makes one; who applies is the same in every version of the API.
+    /// Creates a manager identity. For `Apply`, the API version is not part of it.
     pub fn new(operation: Operation, name: &str, api_version: &str, subresource: &str) -> Self {
         let api_version = if operation == Operation::Apply { "" } else { api_version };
         Self { operation, name: name.into(), api_version: api_version.into(), subresource: subresource.into() }

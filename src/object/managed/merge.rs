@@ -1,4 +1,4 @@
-//! Lays an applied object over the one that is there, and takes paths away.
+//! Structured merge of an applied configuration into the live object, and removal of field paths.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use super::element::Element;
 use super::place::Place;
 use super::set::FieldSet;
 
-/// Returns `live` with what `applied` says.
+/// Returns `live` with `applied` merged into it.
 pub fn merge(place: Place<'_>, live: &Value, applied: &Value) -> Value {
     if !(place.branches(live) && place.branches(applied)) {
         return applied.clone();
@@ -28,7 +28,7 @@ pub fn merge(place: Place<'_>, live: &Value, applied: &Value) -> Value {
     }
 }
 
-/// Elements that are applied come in the order in which they are, the others stay behind the one they were behind.
+/// Merges two associative lists. Applied items keep their applied order, and other items stay after their predecessor.
 fn list(place: Place<'_>, live: &[Value], applied: &[Value]) -> Vec<Value> {
     let (live_elements, elements) = (place.elements(live), place.elements(applied));
     let at: BTreeMap<&Element, usize> = live_elements.iter().enumerate().rev().map(|(at, e)| (e, at)).collect();
@@ -55,8 +55,8 @@ fn list(place: Place<'_>, live: &[Value], applied: &[Value]) -> Vec<Value> {
     out
 }
 
-/// Returns `value` without the paths of `gone` and all that is in them. What is left empty by that goes too: the
-/// schema's types do not tell it from what was never there.
+/// Returns `value` without the paths in `gone` and their contents. Containers left empty are removed too, because the
+/// schema's types do not distinguish empty from absent.
 pub fn remove(place: Place<'_>, value: &Value, gone: &FieldSet) -> Value {
     match value {
         Value::Object(members) if place.branches(value) => {

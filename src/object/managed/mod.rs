@@ -1,11 +1,12 @@
-//! Who owns which field of an object (`metadata.managedFields`), and server-side apply, which asks for it.
+//! Server-side apply and field ownership (`metadata.managedFields`), following upstream's model.
 //!
-//! Every write by a client is noted: whoever changes a field owns it. Who applies an object says all that it wants: it
-//! owns what it names, and what it named before and no longer names goes, unless somebody else owns that too. To change
-//! what another owns is a conflict, unless the other wants the same or it is forced. The model is upstream's.
+//! Every client write is tracked: the field manager that changes a field owns it. An apply request states a manager's
+//! full intent. The manager owns the fields that it lists, and fields that it listed before but now omits are removed
+//! unless another manager also owns them. Changing a field that another manager owns is a conflict, unless the value is
+//! the same or the apply is forced.
 //!
-//! The writes of the cluster's own controllers and kubelets are not noted, which keeps pods small; so nobody conflicts
-//! with them.
+//! Writes by the cluster's own controllers and kubelets are not tracked. This keeps pods small, and means that clients
+//! never conflict with them.
 
 mod apply;
 mod element;
@@ -31,25 +32,25 @@ use walk::Comparison;
 
 pub use apply::{Applied, ApplyError, FieldConflict, KUBECTL, LAST_APPLIED, apply};
 
-/// Who writes, and when.
+/// The field manager and time of a write.
 #[derive(Clone, Copy, Debug)]
 pub struct By<'a> {
-    /// The manager's name; may be empty.
+    /// Name of the field manager; may be empty.
     pub manager: &'a str,
-    /// The subresource that is written; empty for the object itself.
+    /// The subresource being written; empty for the object itself.
     pub subresource: &'a str,
-    /// When.
+    /// Time of the write.
     pub now: Timestamp,
 }
 
-/// Notes in `new`, which is to take the place of `live`, who changed it. `None` is no object: `new` is made. `schema` is that
-/// of a kind that users define.
+/// Updates the managed fields of `new`, which replaces `live`, for a non-apply write. `live` is `None` on creation.
+/// `schema` is set for custom kinds.
 ///
-/// An object in which nobody is noted yet stays so until somebody applies it, as upstream has it: else it would seem
-/// that who changes the first field owns that one and nobody the others.
+/// As upstream, an existing object without managed fields stays untracked until its first apply. Otherwise the first
+/// updater would appear to own the field it changed, and the other fields would have no owner.
 pub fn note(kind: &'static Kind, schema: Option<&Schema>, live: Option<&Value>, new: &mut Value, by: &By<'_>) {
-    // Thousands of these come and go, and hardly anybody applies them: what would be noted of a pod is half as long as
-    // the pod. One that is applied has a note from then on.
+    // Events and pods are numerous, short-lived and rarely applied, and managed fields would grow a pod by half. A pod
+    // is tracked from its first apply.
     if *kind == kinds::EVENT || (*kind == kinds::POD && live.is_none()) {
         return;
     }
@@ -71,7 +72,7 @@ pub fn note(kind: &'static Kind, schema: Option<&Schema>, live: Option<&Value>, 
     put(new, managers.into_json());
 }
 
-/// Sets an object's managed fields, or takes them away.
+/// Sets or removes an object's `managedFields`.
 fn put(object: &mut Value, managed: Option<Value>) {
     let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) else { return };
     match managed {
@@ -80,8 +81,8 @@ fn put(object: &mut Value, managed: Option<Value>) {
     };
 }
 
-/// Returns of `fields` what a write of that subresource can own: not what names the object, not what is the cluster's to
-/// give, and nothing of the part that it does not write.
+/// Returns the subset of `fields` that a write to `subresource` can own. It excludes the object's identity, server-set
+/// metadata, and the parts that the subresource does not write.
 fn ownable(kind: &Kind, subresource: &str, fields: &FieldSet) -> FieldSet {
     const GIVEN: [&str; 9] = [
         "name",
@@ -112,7 +113,7 @@ fn ownable(kind: &Kind, subresource: &str, fields: &FieldSet) -> FieldSet {
     fields.without(&other).difference(&given)
 }
 
-/// Names an object as errors of an apply do: `shop/web; apps/v1, Kind=Deployment`.
+/// Formats an object as apply errors do: `shop/web; apps/v1, Kind=Deployment`.
 pub fn named(key: &Key) -> String {
     let place = if key.namespace.is_empty() { String::new() } else { format!("{}/", key.namespace) };
     format!("{place}{}; {}, Kind={}", key.name, key.kind.api_version(), key.kind.kind)

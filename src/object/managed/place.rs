@@ -1,4 +1,4 @@
-//! What the schema says of a place in an object: whether there is one value, or several that each may have an owner.
+//! The schema as server-side apply sees it: whether a value is atomic or has parts that can be owned separately.
 
 use serde_json::{Map, Value};
 
@@ -8,29 +8,29 @@ use crate::object::custom::{Schema, Type};
 use crate::object::kinds::CUSTOM;
 use crate::object::schema::{self, Field, ListType, Shape, Struct};
 
-/// A place, by what it may hold.
+/// The merge topology of a value in an object.
 #[derive(Clone, Copy, Debug)]
 pub enum Place<'a> {
-    /// One value: a scalar, or a list or map that is atomic.
+    /// A value owned as a whole: a scalar, or an atomic list or map.
     Leaf,
     /// An object with known fields.
     Struct(&'static Struct),
-    /// An object with free keys, and what is in each.
+    /// A map, with the shape of its values.
     Map(&'static Shape),
-    /// A list whose elements are told apart, and what each is.
+    /// An associative list or set, with the shape of its items and its list type.
     List(&'static Shape, &'static ListType),
-    /// The whole of an object of a user's kind: its metadata is known, the rest is as the schema says.
+    /// The root of a custom object: built-in metadata, and the CRD's schema for the rest.
     Root(&'a Schema),
-    /// An object of a user's kind, or a list whose elements are told apart.
+    /// An object or non-atomic list within a custom object.
     Custom(&'a Schema),
-    /// What a schema says nothing of: maps are taken apart.
+    /// A schemaless value, whose maps are treated as granular.
     Any,
 }
 
 static ATOMIC: ListType = ListType::Atomic;
 
 impl<'a> Place<'a> {
-    /// The whole of an object; of a kind that users define, by its schema.
+    /// Returns the topology of a whole object. `schema` is set for custom kinds.
     pub fn root(kind: &Kind, schema: Option<&'a Schema>) -> Self {
         schema.map_or_else(|| Self::Struct(schema::of(kind)), Self::Root)
     }
@@ -61,7 +61,7 @@ impl<'a> Place<'a> {
         }
     }
 
-    /// Returns the place of a member, or of an element.
+    /// Returns the topology of the child at `element`, if the schema defines it.
     pub fn step(self, element: &Element) -> Option<Self> {
         match (self, element) {
             (Self::Struct(shape), Element::Field(name)) => shape.field(name).map(Self::of_field),
@@ -80,12 +80,12 @@ impl<'a> Place<'a> {
         }
     }
 
-    /// Returns the place of a member; a leaf if none is known.
+    /// Like [`Self::step`], but treats an unknown child as a leaf.
     pub fn member(self, element: &Element) -> Self {
         self.step(element).unwrap_or(Self::Leaf)
     }
 
-    /// Tells whether `element` is a known field.
+    /// Returns whether `element` is a field declared in the schema.
     pub fn names(self, element: &Element) -> bool {
         match (self, element) {
             (Self::Struct(shape), Element::Field(name)) => shape.field(name).is_some(),
@@ -95,7 +95,8 @@ impl<'a> Place<'a> {
         }
     }
 
-    /// Tells whether an object's keys are free: then who makes a member owns it, and not only what is in it.
+    /// Returns whether this is a map with arbitrary keys. A manager that adds an entry then owns the entry itself, not
+    /// just its contents.
     pub fn is_free(self) -> bool {
         match self {
             Self::Map(_) | Self::Any => true,
@@ -104,7 +105,7 @@ impl<'a> Place<'a> {
         }
     }
 
-    /// Tells whether `value` is something to look into.
+    /// Returns whether `value` has parts that can be owned separately.
     pub fn branches(self, value: &Value) -> bool {
         match self {
             Self::Leaf => false,
@@ -115,16 +116,16 @@ impl<'a> Place<'a> {
         }
     }
 
-    /// Returns what tells each element of a list apart. One that lacks a key field is told apart by where it is.
+    /// Returns the path element of each list item. An item that lacks a key field is identified by its index.
     pub fn elements(self, items: &[Value]) -> Vec<Element> {
-        let index = |at: usize| Element::Index(u64::try_from(at).expect("a list in memory"));
+        let index = |at: usize| Element::Index(u64::try_from(at).expect("a list index fits in u64"));
         items.iter().enumerate().map(|(at, item)| self.element(item).unwrap_or_else(|_| index(at))).collect()
     }
 
-    /// Returns what tells an element of the list that is here apart.
+    /// Returns the path element that identifies `item` in this list.
     ///
     /// # Errors
-    /// The key field that it lacks.
+    /// The name of the missing key field.
     pub fn element(self, item: &Value) -> Result<Element, String> {
         let keys: &[String] = match self {
             Self::List(_, ListType::Map(keys)) => keys,
@@ -145,8 +146,8 @@ impl<'a> Place<'a> {
     }
 }
 
-/// The key fields that upstream's schema gives a default. Without it, who applies a port without its protocol would not
-/// be seen to mean the port that is there.
+/// Returns the default that upstream's schema defines for a list key field. Without it, a port applied without its
+/// protocol would not match the existing port.
 fn default_of(item: &'static Shape, field: &str) -> Option<Value> {
     match (item.inner_struct()?.short_name(), field) {
         ("ContainerPort" | "ServicePort", "protocol") => Some("TCP".into()),

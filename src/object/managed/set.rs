@@ -1,7 +1,7 @@
-//! Sets of paths, and their form in `fieldsV1`.
+//! Sets of field paths and their `fieldsV1` encoding.
 //!
-//! A path may be in a set while longer ones that begin with it are too: who made a list's element owns the element as
-//! well as fields of it.
+//! A set may contain both a path and longer paths that start with it: the manager that created a list item owns the
+//! item as well as its fields.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use serde_json::{Map, Value};
 
 use super::element::{Element, Path};
 
-/// A set of paths, as a tree.
+/// A set of field paths, stored as a trie.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FieldSet(BTreeMap<Element, Node>);
 
@@ -20,26 +20,26 @@ struct Node {
     inside: FieldSet,
 }
 
-/// What a path's own place is called among what is in it.
+/// The `fieldsV1` key that marks a path as a member when it also has children.
 const SELF: &str = ".";
 
 impl FieldSet {
-    /// Tells whether nothing is in it.
+    /// Returns whether the set is empty.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Tells whether the path of this one element is in it.
+    /// Returns whether the set contains the one-element path `element`.
     pub fn has(&self, element: &Element) -> bool {
         self.0.get(element).is_some_and(|node| node.member)
     }
 
-    /// Returns the set of what follows `element`, if there is any.
+    /// Returns the paths below `element`, if there are any.
     pub fn inside(&self, element: &Element) -> Option<&Self> {
         self.0.get(element).map(|node| &node.inside).filter(|set| !set.is_empty())
     }
 
-    /// Adds a path; the empty one, which is the whole object, belongs to nobody.
+    /// Adds a path. The empty path, which is the whole object, cannot be owned and is ignored.
     pub fn insert(&mut self, path: &[Element]) {
         let Some((first, rest)) = path.split_first() else { return };
         let node = self.0.entry(first.clone()).or_default();
@@ -50,14 +50,14 @@ impl FieldSet {
         }
     }
 
-    /// Adds `element`, if it is a `member`, and what is inside of it.
+    /// Sets the paths below `element`, and includes `element` itself if `member` is true.
     pub fn put(&mut self, element: Element, member: bool, inside: Self) {
         if member || !inside.is_empty() {
             self.0.insert(element, Node { member, inside });
         }
     }
 
-    /// Returns what is in either.
+    /// Returns the paths in either set.
     #[must_use]
     pub fn union(mut self, other: &Self) -> Self {
         for (element, theirs) in &other.0 {
@@ -68,7 +68,7 @@ impl FieldSet {
         self
     }
 
-    /// Returns what is in this one and not in the other.
+    /// Returns the paths in `self` that are not in `other`.
     #[must_use]
     pub fn difference(&self, other: &Self) -> Self {
         self.combine(|element, node| match other.0.get(element) {
@@ -77,7 +77,7 @@ impl FieldSet {
         })
     }
 
-    /// As [`FieldSet::difference`], but also without what begins with a path that is in the other.
+    /// Like [`FieldSet::difference`], but also removes the descendants of paths in `other`.
     #[must_use]
     pub fn without(&self, other: &Self) -> Self {
         self.combine(|element, node| match other.0.get(element) {
@@ -87,7 +87,7 @@ impl FieldSet {
         })
     }
 
-    /// Returns what is in both.
+    /// Returns the paths in both sets.
     #[must_use]
     pub fn intersection(&self, other: &Self) -> Self {
         self.combine(|element, node| match other.0.get(element) {
@@ -105,8 +105,8 @@ impl FieldSet {
         out
     }
 
-    /// Returns the set with each path that `also` is true of, of those that paths in it begin with. It is given the
-    /// elements before, and the element.
+    /// Returns the set plus those prefixes of its paths for which `also` is true. `also` gets the parent's state, which
+    /// `step` derives from `place`, and the last element of the prefix.
     #[must_use]
     pub fn with_beginnings<P: Copy>(
         &self,
@@ -126,7 +126,7 @@ impl FieldSet {
         out
     }
 
-    /// Lists every path.
+    /// Returns all paths in the set.
     pub fn paths(&self) -> Vec<Path> {
         let mut found = Vec::new();
         self.collect(&mut Vec::new(), &mut found);
@@ -144,7 +144,7 @@ impl FieldSet {
         }
     }
 
-    /// Writes the set as `fieldsV1`.
+    /// Encodes the set as `fieldsV1`.
     pub fn to_json(&self) -> Value {
         let mut members = Map::new();
         for (element, node) in &self.0 {
@@ -160,12 +160,12 @@ impl FieldSet {
         members.into()
     }
 
-    /// Reads `fieldsV1`, of which something read a body before, so that its depth is bounded.
+    /// Parses `fieldsV1`. Recursion is bounded because body decoding has already limited the depth.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// A description of the invalid part.
     pub fn of_json(json: &Value) -> Result<Self, String> {
-        let members = json.as_object().ok_or("fieldsV1 is no object")?;
+        let members = json.as_object().ok_or("fieldsV1 must be an object")?;
         let mut out = Self::default();
         for (name, value) in members.iter().filter(|(name, _)| *name != SELF) {
             let inside = Self::of_json(value)?;

@@ -33,7 +33,7 @@ fn map(data: &Value) -> Value {
     json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "web"}, "data": data})
 }
 
-/// What a manager owns, as `fieldsV1` has it.
+/// Returns the `fieldsV1` of `manager`.
 fn owned(object: &Value, manager: &str) -> Value {
     let entries = object["metadata"]["managedFields"].as_array().into_iter().flatten();
     entries.filter(|e| e["manager"] == manager).map(|e| e["fieldsV1"].clone()).next().unwrap_or_default()
@@ -108,13 +108,13 @@ fn who_creates_owns_what_it_said_and_the_defaults() {
         (&json!("Update"), &json!("apps/v1"), &json!("FieldsV1"), &json!("2023-11-14T22:13:20Z"), None)
     );
     let fields = &entry["fieldsV1"];
-    assert_eq!(fields["f:metadata"], json!({"f:labels": {".": {}, "f:app": {}}}), "not the name");
+    assert_eq!(fields["f:metadata"], json!({"f:labels": {".": {}, "f:app": {}}}), "the name has no owner");
     let spec = &fields["f:spec"];
-    assert_eq!(spec["f:selector"], json!({}), "a selector is one value");
+    assert_eq!(spec["f:selector"], json!({}), "a selector is atomic");
     assert_eq!(spec["f:strategy"]["f:rollingUpdate"], json!({".": {}, "f:maxSurge": {}, "f:maxUnavailable": {}}));
     let container = &spec["f:template"]["f:spec"]["f:containers"]["k:{\"name\":\"web\"}"];
     assert_eq!(container["."], json!({}));
-    assert_eq!(container["f:args"], json!({}), "an atomic list is one value");
+    assert_eq!(container["f:args"], json!({}), "an atomic list is owned as a whole");
     assert_eq!(container["f:imagePullPolicy"], json!({}));
     let port = json!({".": {}, "f:containerPort": {}, "f:protocol": {}});
     assert_eq!(container["f:ports"], json!({".": {}, "k:{\"containerPort\":80,\"protocol\":\"TCP\"}": port}));
@@ -130,7 +130,7 @@ fn who_changes_a_field_owns_it_and_who_removes_it_leaves_it_to_nobody() {
     let changed = put(&DEPLOYMENT, &made, &body, &by("b", 100));
     assert_eq!(owned(&changed, "b"), json!({"f:metadata": {"f:labels": {"f:tier": {}}}, "f:spec": {"f:replicas": {}}}));
     assert_eq!(owned(&changed, "a")["f:spec"].get("f:replicas"), None);
-    assert_eq!(owned(&changed, "a")["f:metadata"], json!({"f:labels": {}}), "the removed label is nobody's");
+    assert_eq!(owned(&changed, "a")["f:metadata"], json!({"f:labels": {}}), "the removed label has no owner");
     let times: Vec<_> =
         changed["metadata"]["managedFields"].as_array().unwrap().iter().map(|e| e["time"].clone()).collect();
     assert_eq!(times, ["2023-11-14T22:13:20Z", "2023-11-14T22:15:00Z"]);
@@ -159,7 +159,7 @@ fn an_entrys_time_is_renewed_by_other_fields_at_once_and_by_other_values_after_a
 fn an_apply_makes_what_is_not_there_and_owns_what_it_names() {
     let made = applied(&DEPLOYMENT, None, &deployment(), how("me", false, 0)).unwrap();
     assert_eq!(made["metadata"]["namespace"], "shop");
-    assert_eq!(made["spec"]["revisionHistoryLimit"], 10, "it has its defaults");
+    assert_eq!(made["spec"]["revisionHistoryLimit"], 10, "defaults are applied");
     let entry = &made["metadata"]["managedFields"][0];
     assert_eq!(
         (&entry["operation"], made["metadata"]["managedFields"].as_array().unwrap().len()),
@@ -167,14 +167,14 @@ fn an_apply_makes_what_is_not_there_and_owns_what_it_names() {
     );
     let fields = &entry["fieldsV1"];
     assert_eq!(fields["f:metadata"], json!({"f:labels": {"f:app": {}}}));
-    assert_eq!(fields["f:spec"].get("f:revisionHistoryLimit"), None, "and does not own them");
+    assert_eq!(fields["f:spec"].get("f:revisionHistoryLimit"), None, "the applier does not own defaults");
     let container = &fields["f:spec"]["f:template"]["f:spec"]["f:containers"]["k:{\"name\":\"web\"}"];
     let names: Vec<_> = container.as_object().unwrap().keys().map(String::as_str).collect();
     assert_eq!(names, [".", "f:args", "f:env", "f:image", "f:name", "f:ports"]);
     assert_eq!(
         container["f:ports"],
         json!({"k:{\"containerPort\":80,\"protocol\":\"TCP\"}": {".": {}, "f:containerPort": {}}}),
-        "a key that is not said has its default"
+        "an omitted key field uses its default"
     );
 }
 
@@ -197,8 +197,8 @@ fn what_is_no_longer_applied_goes_with_the_defaults_it_brought() {
     let container = &after["spec"]["template"]["spec"]["containers"][0];
     assert_eq!(container["env"], json!([{"name": "B", "value": "2"}]));
     assert_eq!((container.get("ports"), container.get("args")), (None, None));
-    assert_eq!(after["spec"]["replicas"], 1, "the default again");
-    assert_eq!(container["imagePullPolicy"], "IfNotPresent", "what it never named stays");
+    assert_eq!(after["spec"]["replicas"], 1, "reset to the default");
+    assert_eq!(container["imagePullPolicy"], "IfNotPresent", "fields that were never applied are kept");
 }
 
 #[test]
@@ -207,7 +207,7 @@ fn what_another_owns_too_stays() {
     let shared = apply_as("b", Some(&made), &map(&json!({"x": "1"}))).unwrap();
     assert_eq!(owned(&shared, "b"), json!({"f:data": {"f:x": {}}}), "the same value is no conflict");
     let less = apply_as("a", Some(&shared), &map(&json!({}))).unwrap();
-    assert_eq!(less["data"], json!({"x": "1"}), "y was a's alone");
+    assert_eq!(less["data"], json!({"x": "1"}), "only a owned y");
     assert_eq!(owned(&less, "a"), Value::Null);
     let none = apply_as("b", Some(&less), &map(&json!({}))).unwrap();
     assert_eq!(none.get("data"), None);
@@ -261,7 +261,7 @@ fn elements_of_lists_and_sets_have_owners_of_their_own() {
         let env = o["spec"]["template"]["spec"]["containers"][0]["env"].as_array().cloned().unwrap_or_default();
         env.iter().map(|e| e["name"].as_str().unwrap().to_owned()).collect::<String>()
     };
-    assert_eq!(names(&both), "CBA", "what is applied comes in its order");
+    assert_eq!(names(&both), "CBA", "applied items keep their order");
     assert_eq!(both["metadata"]["finalizers"], json!(["x/b", "x/a"]));
     let less = applied(&DEPLOYMENT, Some(&both), &with(&json!([]), &json!([])), how("a", false, 0)).unwrap();
     assert_eq!(names(&less), "CA");
@@ -273,7 +273,7 @@ fn what_was_there_before_anybody_applied_belongs_to_a_manager_of_its_own() {
     let mut old = post(&CONFIG_MAP, &map(&json!({"x": "1", "y": "1"})), &by("a", 0));
     old["metadata"].as_object_mut().unwrap().remove("managedFields");
     let put = put(&CONFIG_MAP, &old, &map(&json!({"x": "9", "y": "1"})), &by("a", 0));
-    assert_eq!(put["metadata"].get("managedFields"), None, "nobody is noted before the first apply");
+    assert_eq!(put["metadata"].get("managedFields"), None, "no manager is tracked before the first apply");
     let after = apply_as("me", Some(&old), &map(&json!({"x": "1"}))).unwrap();
     assert_eq!(after["data"], json!({"x": "1", "y": "1"}));
     assert_eq!(owned(&after, "before-first-apply"), json!({"f:data": {".": {}, "f:x": {}, "f:y": {}}}));
@@ -297,7 +297,7 @@ fn a_pod_is_noted_from_its_first_apply_on() {
     let labelled = put(&POD, &made, &labelled, &by("kubectl-label", 0));
     assert_eq!(labelled["metadata"].get("managedFields"), None);
     let after = applied(&POD, Some(&labelled), &pod("nginx:1"), how("me", false, 0)).unwrap();
-    assert_eq!(after["metadata"]["managedFields"].as_array().unwrap().len(), 2, "me, and who was before");
+    assert_eq!(after["metadata"]["managedFields"].as_array().unwrap().len(), 2, "the applier and before-first-apply");
     assert!(applied(&POD, Some(&labelled), &pod("nginx:2"), how("me", false, 0)).is_err());
 }
 
@@ -315,10 +315,10 @@ fn kubectl_may_take_over_what_it_applied_on_the_clients_side() {
     assert_eq!(apply_as("kubectl", Some(&made), &config).unwrap()["data"], json!({"x": "2", "y": "1"}));
     let after = apply_as("kubectl", Some(&made), &config).unwrap();
     let said = after["metadata"]["annotations"]["kubectl.kubernetes.io/last-applied-configuration"].as_str().unwrap();
-    assert_eq!(serde_json::from_str::<Value>(said).unwrap()["data"], json!({"x": "2"}), "it follows");
+    assert_eq!(serde_json::from_str::<Value>(said).unwrap()["data"], json!({"x": "2"}), "the annotation is updated");
     assert_eq!(apply_as("kubectl", Some(&after), &config).unwrap(), after);
     let edited = put(&CONFIG_MAP, &made, &annotated(&json!({"x": "7", "y": "1"})), &by("edit", 0));
-    assert!(apply_as("kubectl", Some(&edited), &config).is_err(), "somebody else changed it meanwhile");
+    assert!(apply_as("kubectl", Some(&edited), &config).is_err(), "another manager changed the field");
 }
 
 #[test]
@@ -383,7 +383,7 @@ fn what_cannot_be_applied_is_refused() {
     assert!(bad(&with("", "kind", json!("")), None).contains("'kind' is missing"));
     assert!(bad(&with("", "kind", json!("Secret")), None).contains("Secret"));
     let nameless = json!({"apiVersion": "v1", "kind": "ConfigMap", "data": {"x": "1"}});
-    assert_eq!(apply_as("me", None, &nameless).unwrap()["metadata"]["name"], "web", "the URL says it");
+    assert_eq!(apply_as("me", None, &nameless).unwrap()["metadata"]["name"], "web", "the name comes from the URL");
 
     let service = |ports: &Value| {
         let config =
@@ -429,7 +429,8 @@ fn of_many_updaters_the_oldest_become_one() {
     assert_eq!(ancient["f:data"].as_object().unwrap().len(), 7, "k0 to k5 and the map: {ancient}");
 }
 
-/// What one applier says: labels (a map), environment (a list of objects) and finalizers (a set) by name.
+/// Builds a configuration that has each entry as a label (map), an environment variable (associative list) and a
+/// finalizer (set).
 fn config(says: &BTreeMap<String, u8>) -> Value {
     let mut config = deployment();
     let env: Vec<_> = says.iter().map(|(name, value)| json!({"name": name, "value": value.to_string()})).collect();
@@ -440,7 +441,7 @@ fn config(says: &BTreeMap<String, u8>) -> Value {
     config
 }
 
-/// What an object has of all that appliers say.
+/// Extracts the applied entries from `object`, and checks that labels, environment and finalizers agree.
 fn state(object: &Value) -> BTreeMap<String, u8> {
     let env = object["spec"]["template"]["spec"]["containers"][0]["env"].as_array().cloned().unwrap_or_default();
     let number = |v: &Value| v.as_str().unwrap().parse::<u8>().unwrap();
@@ -471,7 +472,7 @@ proptest! {
         prop_assert_eq!(&run(Some(&once), "a", &second, 900), &once);
     }
 
-    /// What goes is what the applier said, says no longer, and nobody else says.
+    /// A field is removed if the applier listed it before, omits it now, and no other manager lists it.
     #[test]
     fn a_subset_removes_what_was_this_managers_alone(all in says(), keep in proptest::collection::btree_set("[a-e]", 0..5), other in says()) {
         let live = applied(&DEPLOYMENT, None, &config(&all), how("a", false, 0)).unwrap();

@@ -1,4 +1,4 @@
-//! Which paths an object has, and in which paths two objects differ.
+//! Extraction of an object's field paths, and comparison of two objects by path.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,11 +8,11 @@ use super::element::{Element, Path};
 use super::place::Place;
 use super::set::FieldSet;
 
-/// Structs that are always there in upstream's types, so that nobody is said to have made them.
+/// Structs that are always present in upstream's Go types, so no manager is recorded as adding them.
 const ALWAYS_THERE: [&str; 8] =
     ["metadata", "spec", "status", "template", "strategy", "updateStrategy", "jobTemplate", "resources"];
 
-/// Returns what an applied object says something of: its leaves, the elements of its lists and maps, and what is empty.
+/// Returns the paths that an applied configuration specifies: its leaves, list items, map entries and empty objects.
 pub fn fields(place: Place<'_>, value: &Value) -> FieldSet {
     let mut out = FieldSet::default();
     let mut put = |element: Element, item: &Value, always: bool| {
@@ -34,14 +34,14 @@ pub fn fields(place: Place<'_>, value: &Value) -> FieldSet {
     out
 }
 
-/// In what an object differs from what it was.
+/// The paths at which two versions of an object differ.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Comparison {
-    /// What is there now and was not.
+    /// Paths present only in the new object.
     pub added: FieldSet,
-    /// What is another value now.
+    /// Paths whose value changed.
     pub modified: FieldSet,
-    /// What is gone.
+    /// Paths present only in the old object.
     pub removed: FieldSet,
 }
 
@@ -53,12 +53,12 @@ impl Comparison {
         found
     }
 
-    /// Tells whether nothing differs.
+    /// Returns whether the objects are equal.
     pub fn is_same(&self) -> bool {
         self.added.is_empty() && self.modified.is_empty() && self.removed.is_empty()
     }
 
-    /// Returns what there is to own of what differs.
+    /// Returns the added and modified paths, which the writer comes to own.
     pub fn written(&self) -> FieldSet {
         self.added.clone().union(&self.modified)
     }
@@ -102,7 +102,7 @@ fn is_empty(value: &Value) -> bool {
     value.as_object().is_some_and(serde_json::Map::is_empty) || value.as_array().is_some_and(Vec::is_empty)
 }
 
-/// Returns what is in a value by its element; of equal ones the first.
+/// Returns the children of `value` by path element. Of items with the same key, the first wins.
 pub fn children<'a>(place: Place<'_>, value: Option<&'a Value>) -> BTreeMap<Element, &'a Value> {
     let mut found = BTreeMap::new();
     match value {

@@ -1,4 +1,4 @@
-//! The document of a group version of users' kinds.
+//! OpenAPI documents for custom resources.
 
 use serde_json::{Map, Value, json};
 
@@ -7,7 +7,8 @@ use crate::object::{Kind, schema};
 
 const META: &str = "#/components/schemas/io.k8s.apimachinery.pkg.apis.meta.v1";
 
-/// Makes the document of kinds of one group version: each with the kind of its lists and its schema, as its definition has it.
+/// Builds the document for the custom kinds of one group version. Each kind comes with its list kind and its CRD's
+/// schema.
 pub fn custom_document(kinds: &[(&'static Kind, &str, Value)]) -> String {
     let all = kinds.iter().flat_map(|(kind, _, _)| paths::of(kind, &name(kind)));
     let paths = Value::Object(all.collect::<Map<_, _>>()).to_string();
@@ -21,7 +22,7 @@ pub fn custom_document(kinds: &[(&'static Kind, &str, Value)]) -> String {
     let schemas = Value::Object(schemas).to_string();
     let info = json!({"title": "Kubernetes", "version": schema::VERSION});
     let mut document = format!(r#"{{"openapi":"3.0.0","info":{info},"paths":{paths},"components":{{"schemas":{{"#);
-    // What is written is an object without its braces, and before it stands what it refers to.
+    // Write the referenced built-in schemas first, then the custom schemas without their enclosing braces.
     let before = document.len();
     write_schemas(&mut document, &[&*paths, &*schemas].concat());
     if document.len() > before {
@@ -32,7 +33,7 @@ pub fn custom_document(kinds: &[(&'static Kind, &str, Value)]) -> String {
     document
 }
 
-/// `com.example.stable.v1.CronTab`.
+/// Returns the schema name of a kind, such as `com.example.stable.v1.CronTab`.
 fn name(kind: &Kind) -> String {
     let domain: Vec<&str> = kind.group.rsplit('.').collect();
     format!("{}.{}.{}", domain.join("."), kind.version, kind.kind)

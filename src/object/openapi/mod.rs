@@ -1,9 +1,9 @@
-//! OpenAPI v3: a document for each group version, which kubectl needs before it sends anything (to see that
-//! `fieldValidation` is understood) and for `explain`.
+//! OpenAPI v3 documents, one per group version. kubectl needs them before it sends anything (to see that
+//! `fieldValidation` is supported) and for `explain`.
 //!
-//! The schemas are upstream's text, copied as it is; the paths are made from the table of kinds. Documents are made
-//! when they are asked for and not kept: the largest has 0.5 MB and takes about 10 ms. Who serves them caches them,
-//! packed.
+//! The schemas are copied verbatim from upstream, and the paths are generated from the table of kinds. Documents are
+//! built on demand and not kept here: the largest is 0.5 MB and takes about 10 ms. The API server caches them
+//! compressed.
 
 mod custom;
 mod parameters;
@@ -27,10 +27,10 @@ pub fn group_versions() -> BTreeSet<(&'static str, &'static str)> {
     kinds::group_versions().into_iter().collect()
 }
 
-/// Makes the index of `/openapi/v3`: where each group version's document is. The hash in its URL is that of its
-/// text, so that clients may keep it for ever.
+/// Builds the `/openapi/v3` index, which lists the URL of each group version's document. Each URL includes a hash of
+/// the document, so clients may cache it indefinitely.
 ///
-/// `document` returns the text of each; it is asked once for every group version.
+/// `document` returns the text of a document and is called once per group version.
 pub fn index<T: AsRef<[u8]>>(mut document: impl FnMut(&'static str, &'static str) -> T) -> Value {
     let mut paths = Map::new();
     for (group, version) in group_versions() {
@@ -41,7 +41,7 @@ pub fn index<T: AsRef<[u8]>>(mut document: impl FnMut(&'static str, &'static str
     json!({"paths": paths})
 }
 
-/// Makes the document of a group version, as compact JSON; `None` if it is not served.
+/// Builds the document of a group version as compact JSON. Returns `None` if the group version is not served.
 pub fn document(group: &str, version: &str) -> Option<String> {
     if !group_versions().contains(&(group, version)) {
         return None;
@@ -56,12 +56,12 @@ pub fn document(group: &str, version: &str) -> Option<String> {
     Some(document)
 }
 
-/// `api/v1`, `apis/apps/v1`.
+/// Returns the URL prefix of a group version: `api/v1`, `apis/apps/v1`.
 fn root(group: &str, version: &str) -> String {
     if group.is_empty() { format!("api/{version}") } else { format!("apis/{group}/{version}") }
 }
 
-/// Writes every schema that `paths` refers to, and those that they refer to, as members of an object.
+/// Writes all schemas that `paths` references, directly or transitively, as the members of a JSON object.
 fn write_schemas(document: &mut String, paths: &str) {
     let text = schema::text();
     let definitions = text.definitions();
@@ -76,6 +76,6 @@ fn write_schemas(document: &mut String, paths: &str) {
     }
     for (i, name) in found.iter().enumerate() {
         let comma = if i == 0 { "" } else { "," };
-        write!(document, "{comma}\"{name}\":{}", definitions[name]).expect("a String takes all");
+        write!(document, "{comma}\"{name}\":{}", definitions[name]).expect("writing to a String cannot fail");
     }
 }

@@ -1,8 +1,8 @@
-//! The parameters of requests. kubectl looks for some of them on PATCH before it sends anything.
+//! OpenAPI request parameters. kubectl checks the PATCH operation for some of them before it sends anything.
 
 use serde_json::{Value, json};
 
-/// A parameter: name, type, meaning.
+/// A parameter's name, type and description.
 type Parameter = (&'static str, &'static str, &'static str);
 
 const PRETTY: Parameter = ("pretty", "string", "If 'true', then the output is pretty printed.");
@@ -90,11 +90,11 @@ const PROPAGATION: Parameter = (
      policy that deletes all dependents in the foreground.",
 );
 
-/// Of POST and PUT.
+/// Query parameters of POST and PUT.
 pub(super) const WRITE: &[Parameter] = &[DRY_RUN, FIELD_MANAGER, FIELD_VALIDATION];
-/// Of PATCH.
+/// Query parameters of PATCH.
 pub(super) const PATCH: &[Parameter] = &[DRY_RUN, FIELD_MANAGER, FIELD_VALIDATION, FORCE];
-/// Of lists and watches.
+/// Query parameters of list and watch requests.
 pub(super) const LIST: &[Parameter] = &[
     BOOKMARKS,
     CONTINUE,
@@ -107,9 +107,9 @@ pub(super) const LIST: &[Parameter] = &[
     TIMEOUT,
     WATCH,
 ];
-/// Of DELETE.
+/// Query parameters of DELETE.
 pub(super) const DELETE: &[Parameter] = &[DRY_RUN, GRACE, ORPHAN, PROPAGATION];
-/// Of the deletion of all that a list would show.
+/// Query parameters of `deletecollection` requests.
 pub(super) const DELETE_COLLECTION: &[Parameter] = &[
     CONTINUE,
     DRY_RUN,
@@ -123,7 +123,7 @@ pub(super) const DELETE_COLLECTION: &[Parameter] = &[
     RESOURCE_VERSION_MATCH,
     TIMEOUT,
 ];
-/// Of a pod's log.
+/// Query parameters of a pod's `log` subresource.
 pub(super) const LOG: &[Parameter] = &[
     ("container", "string", "The container for which to stream logs. Defaults to only container if there is one."),
     ("follow", "boolean", "Follow the log stream of the pod. Defaults to false."),
@@ -134,7 +134,7 @@ pub(super) const LOG: &[Parameter] = &[
     ("timestamps", "boolean", "If true, add an RFC3339 timestamp at the beginning of every line of log output."),
 ];
 
-/// Of a session in a container.
+/// Query parameters of exec and attach sessions.
 pub(super) const SESSION: &[Parameter] = &[
     ("command", "string", "Command is the remote command to execute. argv array. Not executed within a shell."),
     ("container", "string", "Container in which to execute. Defaults to the only container if there is one."),
@@ -144,12 +144,12 @@ pub(super) const SESSION: &[Parameter] = &[
     ("tty", "boolean", "TTY if true indicates that a tty will be allocated for the exec call. Defaults to false."),
 ];
 
-/// Returns `parameters` as an operation has them.
+/// Returns `parameters` as the query parameters of an OpenAPI operation.
 pub(super) fn query(parameters: &[Parameter]) -> Value {
     parameters.iter().map(|(name, kind, text)| parameter("query", name, kind, text)).collect()
 }
 
-/// Returns the parameters that all operations at a path share: the names in it, and how answers look.
+/// Returns the parameters shared by all operations on `path`: its path variables and `pretty`.
 pub(super) fn shared(path: &str) -> Value {
     let mut all = Vec::new();
     if path.contains("{name}") {

@@ -1,4 +1,4 @@
-//! The paths of a kind: every URL it is served at, and what can be done there.
+//! The OpenAPI paths of a kind: the URLs at which it is served and their operations.
 
 use serde_json::{Map, Value, json};
 
@@ -64,36 +64,36 @@ pub(super) fn of(kind: &'static Kind, shape: &str) -> Vec<(String, Value)> {
     paths
 }
 
-/// What can be passed on.
+/// HTTP methods supported by the `proxy` subresource.
 const METHODS: [&str; 7] = ["get", "put", "post", "delete", "options", "head", "patch"];
 
-/// What an operation works on.
+/// The resource or subresource that an operation acts on.
 #[derive(Clone, Copy)]
 struct Place<'a> {
     kind: &'static Kind,
-    /// `Namespaced` or nothing: part of the operation's id.
+    /// `Namespaced` or empty; part of the operation ID.
     scope: &'static str,
-    /// The subresource: part of the operation's id.
+    /// The subresource; part of the operation ID.
     part: &'static str,
-    /// The definition of what is read and written.
+    /// Schema name of the request and response bodies.
     shape: &'a str,
 }
 
 impl Place<'_> {
-    /// Makes an operation's id, as `readAppsV1NamespacedDeploymentStatus`.
+    /// Builds an operation ID, such as `readAppsV1NamespacedDeploymentStatus`.
     fn id(&self, verb: &str, what: &str) -> String {
         let group: String = self.group_words().map(capital).collect();
         let version = capital(self.kind.version);
         format!("{verb}{group}{version}{what}{}{}{}", self.scope, self.kind.kind, self.part)
     }
 
-    /// The words of the group's name: of `rbac.authorization.k8s.io` the first two.
+    /// Returns the labels of the group name without `.k8s.io`, such as `rbac` and `authorization`.
     fn group_words(&self) -> impl Iterator<Item = &'static str> {
         let group = if self.kind.group.is_empty() { "core" } else { self.kind.group };
         group.strip_suffix(".k8s.io").unwrap_or(group).split('.')
     }
 
-    /// Starts an operation; the caller adds what is special.
+    /// Returns the fields common to all operations. The caller adds the rest.
     fn operation(&self, action: &str, id: &str, description: &str) -> Map<String, Value> {
         let words = self.group_words().enumerate();
         let group: String = words.map(|(at, word)| if at == 0 { word.to_owned() } else { capital(word) }).collect();
@@ -223,7 +223,7 @@ fn log(place: &Place<'_>) -> Value {
     get.into()
 }
 
-/// A connection that is more than request and answer.
+/// Builds a `connect` operation, for streaming and proxy subresources.
 fn connect(method: &str, place: &Place<'_>) -> Value {
     let id = place.id(&format!("connect{method}"), "");
     let mut operation = place.operation("connect", &id, &format!("connect {method} requests to {}", place.text("")));

@@ -1,4 +1,4 @@
-//! EndpointSlices of a Service without a selector, made of the Endpoints that somebody has written for it.
+//! EndpointSlice mirroring: derives the slices of a selectorless Service from its client-written Endpoints.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -15,15 +15,15 @@ use super::endpoints::MAX_ADDRESSES;
 use super::reader::items;
 use super::slices::{SERVICE_NAME, suffix};
 
-/// The label of Endpoints whose author writes the slices too.
+/// Label on Endpoints whose author also writes the slices.
 const SKIP: &str = "endpointslice.kubernetes.io/skip-mirror";
 
-/// Tells whether Endpoints are somebody's, and not computed.
+/// Returns whether an Endpoints object was written by a client rather than projected.
 pub(super) fn is_written(entry: &Entry) -> bool {
     !is_projection(&entry.key, entry.labels.get(MANAGED_BY).map(String::as_str))
 }
 
-/// Computes a slice for each subset and family of addresses.
+/// Computes one slice per subset and address family.
 pub(super) fn slices(view: &Snapshot, service: &Key) -> Vec<Value> {
     let found = view.get(&Key::new(&kinds::ENDPOINTS, &*service.namespace, &*service.name));
     let is_mirrored = |entry: &Entry| is_written(entry) && entry.labels.get(SKIP).is_none_or(|skip| skip != "true");
@@ -58,7 +58,7 @@ fn endpoints(subset: &Value) -> BTreeMap<&'static str, Vec<Value>> {
         lists.into_iter().flat_map(|(list, ready)| items(&subset[list]).map(move |address| (address, ready)));
     let mut families: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for (address, ready) in addresses.take(MAX_ADDRESSES) {
-        // Older agents have stored any.
+        // Older agents stored addresses without validating them.
         let Some(ip) = address["ip"].as_str().and_then(|ip| ip.parse::<IpAddr>().ok()) else { continue };
         if special_address(ip).is_some() {
             continue;
@@ -86,7 +86,7 @@ mod tests {
                 "ports": [{"port": 8080}]}]});
         let event = show(&mut view, written.clone());
         assert_eq!(affected(&view, &event), std::slice::from_ref(&key));
-        let [slice] = &endpoint_slices(&view, &key)[..] else { panic!("there is one") };
+        let [slice] = &endpoint_slices(&view, &key)[..] else { panic!("expected exactly one slice") };
         let endpoint = |ip: &str, ready: bool| json!({"addresses": [ip], "conditions": {"ready": ready}});
         assert_eq!(slice["endpoints"], json!([endpoint("192.0.2.7", true), endpoint("192.0.2.8", false)]));
         assert_eq!(slice["ports"], json!([{"name": "", "port": 8080}]));

@@ -1,7 +1,7 @@
-//! Checks the address in a pod's status against the range of its node.
+//! Validation of a pod's status address against its node's pod CIDR.
 //!
-//! A worker writes the status of its own pods. Unchecked, it could give one the address of another node's pod, and so
-//! publish that pod through a Service or let it pass a NetworkPolicy.
+//! A worker writes the status of its own pods. Without this check it could give a pod the address of another node's
+//! pod, and so expose that pod through a Service or let it pass a NetworkPolicy.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -12,12 +12,13 @@ use serde::Deserialize;
 
 use crate::store::Entry;
 
-/// The pod ranges of the Nodes that were looked up so far.
+/// A cache of pod CIDRs by node name.
 #[derive(Default)]
 pub(super) struct PodRanges(BTreeMap<String, Option<Ipv4Net>>);
 
 impl PodRanges {
-    /// Tells whether a pod on `node` can have `address`. Any address passes while the Node or its range is unknown.
+    /// Returns whether a pod on `node` may have `address`. Any address is allowed while the Node or its CIDR is
+    /// unknown.
     pub fn allow(&mut self, node: Option<&Arc<Entry>>, address: Ipv4Addr) -> bool {
         let range = node.and_then(|node| *self.0.entry(node.key.name.clone()).or_insert_with(|| range_of(node)));
         range.is_none_or(|range| range.contains(&address))

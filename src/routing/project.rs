@@ -1,4 +1,4 @@
-//! What one Service contributes to the routes: its listeners and its names.
+//! Projects one Service into its listeners and DNS names.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
@@ -14,20 +14,20 @@ use super::router::Config;
 use super::routes::{Backends, Endpoint, Listen, Name, Protocol};
 use super::{addresses, sleep};
 
-/// Kubernetes' default of `sessionAffinityConfig.clientIP.timeoutSeconds`: three hours.
+/// Kubernetes' default for `sessionAffinityConfig.clientIP.timeoutSeconds`: three hours.
 const AFFINITY_SECONDS: u32 = 10_800;
 
-/// The annotation by which a Service's pods are told their clients' addresses.
+/// Service annotation that passes client addresses to its pods with the PROXY protocol.
 const PROXY_PROTOCOL: &str = "skein.dev/proxy-protocol";
 
-/// What one Service contributes.
+/// One Service's contribution to the routes.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Part {
     pub(super) listeners: Vec<(Listen, Arc<Backends>)>,
     pub(super) names: Vec<(String, Arc<Name>)>,
 }
 
-/// Projects a Service and its slices for a node of `zone`.
+/// Projects a Service and its slices for a node in `zone`.
 pub(super) fn part(
     config: &Config,
     zone: Option<&str>,
@@ -50,7 +50,7 @@ pub(super) fn part(
     }
 }
 
-/// Returns the key under which an address has its name.
+/// Returns the `in-addr.arpa` name of `address`.
 pub(super) fn reverse(address: Ipv4Addr) -> String {
     let [a, b, c, d] = address.octets();
     format!("{d}.{c}.{b}.{a}.in-addr.arpa")
@@ -74,7 +74,7 @@ impl View<'_> {
     fn listeners(&self, cluster_ip: Ipv4Addr) -> Vec<(Listen, Arc<Backends>)> {
         let stays = is_local(self.spec.internal_traffic_policy.as_ref());
         let mut listeners = if stays { self.for_gateway() } else { Vec::new() };
-        // Every node serves the API, also in a cut.
+        // Every node serves the API itself, even during a partition.
         let stays = stays || (self.key.namespace == "default" && self.key.name == "kubernetes");
         for (port, protocol) in self.ports() {
             let Ok(number) = u16::try_from(port.port) else { continue };
@@ -86,7 +86,7 @@ impl View<'_> {
         listeners
     }
 
-    /// Where clients outside of the cluster reach a port whose virtual address is `inside`.
+    /// Returns the external listeners of the port whose virtual address is `inside`.
     fn outside(&self, port: &ServicePort, inside: Listen) -> Vec<(Listen, Arc<Backends>)> {
         let (protocol, at) = inside.parts();
         let local = is_local(self.spec.external_traffic_policy.as_ref());
@@ -113,7 +113,8 @@ impl View<'_> {
         places
     }
 
-    /// A load balancer is to send nothing new to a node whose pods all terminate, so only those count that are ready.
+    /// Returns the `healthCheckNodePort` listener. Only ready pods count, so that a load balancer avoids a node whose
+    /// pods are all terminating.
     fn health(&self) -> Option<(Listen, Arc<Backends>)> {
         let port = port_number(self.spec.health_check_node_port)?;
         let all = self.slices.iter().flat_map(|slice| &slice.endpoints);
@@ -149,7 +150,7 @@ impl View<'_> {
         }
     }
 
-    /// Tells whether an endpoint's hints name this node; `None` if they name no nodes.
+    /// Returns whether an endpoint's hints name this node, or `None` if it has no node hints.
     fn is_for_node(&self, endpoint: &SliceEndpoint) -> Option<bool> {
         Some(endpoint.hints.as_ref()?.for_nodes.as_ref()?.iter().any(|node| node.name == self.config.node))
     }
@@ -164,8 +165,8 @@ impl View<'_> {
         seconds.and_then(|s| u32::try_from(s).ok()).unwrap_or(AFFINITY_SECONDS)
     }
 
-    /// The ready endpoints of a port; where none is ready, those that still serve while they terminate (as
-    /// kube-proxy does). With `local`, only those of this node.
+    /// Returns the ready endpoints of a port or, if there are none, those that are terminating but still serving (as
+    /// kube-proxy does). With `local`, only this node's are considered.
     fn endpoints(&self, port: &str, protocol: Protocol, local: bool) -> Vec<Endpoint> {
         let node = Some(self.config.node.as_str()).filter(|_| local);
         let all = || {
@@ -187,7 +188,7 @@ impl View<'_> {
             endpoints.dedup_by_key(|e| e.address);
             endpoints
         };
-        // Hints count if all ready endpoints have them and some are for here.
+        // Hints apply only if all ready endpoints have them and some match this node.
         for hint in [Self::is_for_node, Self::is_for_zone] {
             if !local && all().all(|(e, _)| !is_ready(e) || hint(self, e).is_some()) {
                 let near = collect(&|e| is_ready(e) && hint(self, e) == Some(true));
@@ -200,9 +201,9 @@ impl View<'_> {
         if ready.is_empty() { collect(&serves_terminating) } else { ready }
     }
 
-    /// Only the first address counts, as upstream: the others are not guaranteed to be fungible. What validation
-    /// forbids is left out here too (dialled from the host, it would be the host's own), and so are virtual
-    /// addresses: a Service whose endpoint is itself would connect to itself for ever.
+    /// Returns the endpoint's first address, as upstream does: the others are not guaranteed to be fungible. Skips
+    /// addresses that validation forbids (dialled from the host, they would reach the host itself) and virtual
+    /// addresses (a Service that is its own endpoint would loop forever).
     fn address(&self, endpoint: &SliceEndpoint) -> Option<Ipv4Addr> {
         self.foreign(endpoint.addresses.first()?)
     }
@@ -239,8 +240,8 @@ impl View<'_> {
         names
     }
 
-    /// A headless Service is its ready endpoints; each has a name of its own: its host name, or its address with
-    /// dashes.
+    /// Returns the names of a headless Service, which resolves to its ready endpoints. Each also gets its own name: its
+    /// host name, or its address with dashes.
     fn headless(&self) -> Vec<(String, Arc<Name>)> {
         let name = self.name();
         let mut hosts: Vec<(String, Ipv4Addr)> = Vec::new();
@@ -281,7 +282,7 @@ impl View<'_> {
     }
 }
 
-/// `_http._tcp`, for a port that has a name.
+/// Returns the SRV label of a named port, such as `_http._tcp`.
 fn service_label(port: &ServicePort, protocol: Protocol) -> Option<String> {
     let name = port.name.as_deref().filter(|n| !n.is_empty())?;
     let protocol = match protocol {
@@ -304,7 +305,7 @@ fn is_local(policy: Option<&String>) -> bool {
     policy.is_some_and(|policy| policy == "Local")
 }
 
-/// The number that a slice gives to a Service's port, found by name and protocol.
+/// Returns the slice's port number for a Service port, matched by name and protocol.
 fn slice_port(slice: &EndpointSlice, name: &str, wanted: Protocol) -> Option<u16> {
     if slice.address_type != "IPv4" {
         return None;
@@ -316,7 +317,7 @@ fn slice_port(slice: &EndpointSlice, name: &str, wanted: Protocol) -> Option<u16
     u16::try_from(port).ok().filter(|p| *p != 0)
 }
 
-/// Unknown is to be read as ready (EndpointConditions).
+/// Returns whether an endpoint is ready. Unset counts as ready, per `EndpointConditions`.
 fn is_ready(endpoint: &SliceEndpoint) -> bool {
     endpoint.conditions.as_ref().and_then(|c| c.ready).unwrap_or(true)
 }

@@ -1,4 +1,4 @@
-//! Listeners and names of one Service.
+//! Tests for the listeners and names of one Service.
 
 use serde_json::{Value, json};
 
@@ -16,7 +16,7 @@ fn routed(objects: impl IntoIterator<Item = Value>) -> Routes {
     routes(&view, &Config::of("n1"), &Routes::default())
 }
 
-/// `tcp 10.96.7.7:80` or `udp *:30053` -> `address@node` of each endpoint.
+/// Formats each listener (`Tcp 10.96.7.7:80` or `Udp *:30053`) with its endpoints as `address@node`.
 fn listeners(routes: &Routes) -> Vec<(String, String)> {
     let place = |listen: &Listen| match listen {
         Listen::Virtual { protocol, address } | Listen::Outer { protocol, address } => {
@@ -88,7 +88,7 @@ fn pods_of_a_node_that_does_not_answer_get_no_traffic_even_if_nobody_else_is_the
     let (a, b) = (pod("a", "10.240.2.5"), pod("b", "10.240.2.6"));
     let lone = routed([web(), gone(a.clone()), gone(terminating(b.clone()))]);
     assert_eq!(listeners(&lone), owned(&[("Tcp 10.96.7.7:80", "")]));
-    // One that terminates where it can be reached is better than none.
+    // A reachable terminating pod is better than none.
     let here = pod("c", "10.240.1.5");
     let some = routed([web(), gone(a), gone(terminating(b)), terminating(here)]);
     assert_eq!(listeners(&some), owned(&[("Tcp 10.96.7.7:80", "10.240.1.5:8080@n1")]));

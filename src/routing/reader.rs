@@ -1,4 +1,4 @@
-//! Reads a view and remembers what it has read, so that a computation is repeated only when its outcome may differ.
+//! Dependency tracking for snapshot reads, so that a computation reruns only when its inputs have changed.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,13 +10,13 @@ use crate::ids::Revision;
 use crate::object::{Key, Kind};
 use crate::store::{Entry, Snapshot};
 
-/// A view that is being read.
+/// A snapshot wrapper that records what is read.
 pub struct Reader<'a> {
     view: &'a Snapshot,
     read: RefCell<Read>,
 }
 
-/// What was read of a view.
+/// The objects that a computation has read.
 #[derive(Debug)]
 pub struct Read {
     at: Revision,
@@ -43,7 +43,7 @@ impl Wanted {
 }
 
 impl<'a> Reader<'a> {
-    /// Runs `compute` on a view, and returns what it has read too.
+    /// Runs `compute` on a snapshot and returns its result with its read set.
     pub fn track<T>(view: &'a Snapshot, compute: impl FnOnce(&Self) -> T) -> (T, Read) {
         let reader = Self { view, read: RefCell::new(Read { at: view.revision(), kinds: BTreeMap::new() }) };
         (compute(&reader), reader.read.into_inner())
@@ -59,12 +59,12 @@ impl<'a> Reader<'a> {
         self.want(kind, |wanted| wanted.keys.extend([key.clone()])).get(&key)
     }
 
-    /// Lends the view for any question about one kind.
+    /// Returns the snapshot and records a dependency on all objects of `kind`.
     pub(super) fn any(&self, kind: &'static Kind) -> &'a Snapshot {
         self.want(kind, |wanted| wanted.all = true)
     }
 
-    /// Lists a kind, the oldest first: of two that want the same, that one has it.
+    /// Lists the objects of `kind`, oldest first, because the older object wins a conflict.
     pub(super) fn by_age(&self, kind: &'static Kind) -> Vec<Object> {
         by_age(self.any(kind).list(kind, None))
     }
@@ -87,7 +87,7 @@ impl<'a> Reader<'a> {
 }
 
 impl Read {
-    /// Tells whether `view` differs in what was read. Each event is looked at once.
+    /// Returns whether anything that was read has changed in `view`. Each event is examined once.
     pub fn is_stale(&mut self, view: &Snapshot) -> bool {
         let stale = self.kinds.iter().any(|(kind, wanted)| {
             let Ok(mut events) = view.events_since(kind, self.at) else { return true };
@@ -100,7 +100,7 @@ impl Read {
     }
 }
 
-/// An object, parsed.
+/// An entry with its parsed JSON.
 pub(super) struct Object {
     pub entry: Arc<Entry>,
     pub value: Value,
@@ -123,7 +123,7 @@ impl Object {
         self.value["metadata"]["annotations"][name].as_str()
     }
 
-    /// `Ingress shop/web`.
+    /// Returns the kind and name, as in `Ingress shop/web`.
     pub fn title(&self) -> String {
         let Key { kind, namespace, name } = &self.entry.key;
         format!("{} {namespace}/{name}", kind.kind)
@@ -133,7 +133,7 @@ impl Object {
 fn by_age<'a>(entries: impl Iterator<Item = &'a Arc<Entry>>) -> Vec<Object> {
     let parsed = entries.map(|entry| {
         let mut value = entry.value();
-        // Parsed, it takes more memory than all the rest.
+        // Parsed `managedFields` take more memory than the rest of the object.
         value["metadata"]["managedFields"].take();
         Object { entry: Arc::clone(entry), value }
     });
@@ -142,7 +142,7 @@ fn by_age<'a>(entries: impl Iterator<Item = &'a Arc<Entry>>) -> Vec<Object> {
     all
 }
 
-/// Returns whether an object's JSON contains `text`: a cheap test that spares most objects the parser.
+/// Returns whether an object's JSON contains `text`. A cheap filter that avoids parsing most objects.
 pub(super) fn mentions(entry: &Entry, text: &str) -> bool {
     str::from_utf8(&entry.json).is_ok_and(|json| json.contains(text))
 }
@@ -163,7 +163,7 @@ pub(super) fn number<T: TryFrom<u64>>(value: &Value) -> Option<T> {
     value.as_u64()?.try_into().ok()
 }
 
-/// Reads `1h30m` or `500ms`; `None` for nought too.
+/// Parses a duration such as `1h30m` or `500ms`. Returns `None` unless it is valid and positive.
 pub(super) fn duration(text: &str) -> Option<std::time::Duration> {
     text.parse::<jiff::SignedDuration>().ok().filter(jiff::SignedDuration::is_positive)?.try_into().ok()
 }

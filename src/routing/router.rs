@@ -1,4 +1,4 @@
-//! All Services together: the routes, and a cache that recomputes only what changed.
+//! Computes the routes of all Services, with a cache that recomputes only what changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -18,28 +18,28 @@ use super::project::{Part, part};
 use super::routes::{Backends, Listen, Name, Routes};
 use super::slices::{SERVICE_NAME, zone_of};
 
-/// What routing has to know beside the cluster's objects.
+/// Routing settings that do not come from cluster objects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
     /// This node's name, for `internalTrafficPolicy: Local` and `externalTrafficPolicy: Local`.
     pub node: String,
-    /// The cluster's DNS domain, lower-case and without the last dot.
+    /// The cluster's DNS domain, in lower case and without the trailing dot.
     pub cluster_domain: String,
-    /// The range of virtual addresses, to which no endpoint may belong.
+    /// The ClusterIP range. No endpoint may lie within it.
     pub service_range: Ipv4Net,
 }
 
 impl Config {
-    /// Makes the configuration of `node` with the defaults: `cluster.local` and 10.96.0.0/16.
+    /// Creates the configuration for `node` with the defaults `cluster.local` and 10.96.0.0/16.
     pub fn of(node: impl Into<String>) -> Self {
         let service_range = Ipv4Net::new_assert(Ipv4Addr::new(10, 96, 0, 0), 16);
         Self { node: node.into(), cluster_domain: "cluster.local".into(), service_range }
     }
 }
 
-/// Projects the whole view. What equals its counterpart in `previous` is the same `Arc`.
+/// Computes the routes for the whole snapshot, reusing the `Arc`s of unchanged parts from `previous`.
 ///
-/// Reads every Service and EndpointSlice; a caller that does it often keeps a [`Router`].
+/// This reads every Service and EndpointSlice. Frequent callers should keep a [`Router`].
 pub fn routes(view: &Snapshot, config: &Config, previous: &Routes) -> Routes {
     let mut router = Router::new(config.clone());
     router.update(view);
@@ -57,21 +57,21 @@ pub fn routes(view: &Snapshot, config: &Config, previous: &Routes) -> Routes {
     routes
 }
 
-/// Routes that are kept up to date: a Service is projected again only when it or one of its slices has changed.
+/// Incrementally maintained routes. A Service is projected again only when it or one of its slices changes.
 #[derive(Debug)]
 pub struct Router {
     config: Config,
     listeners: Claims<Listen, Backends>,
     names: Claims<String, Name>,
     routes: Arc<Routes>,
-    /// Up to where changes were looked at; `None` before the first time.
+    /// The last revision processed, or `None` before the first update.
     seen: Option<Revision>,
-    /// This node's.
+    /// This node's zone.
     zone: Option<String>,
 }
 
 impl Router {
-    /// Makes a router that has seen nothing yet.
+    /// Creates a router with empty routes.
     pub fn new(config: Config) -> Self {
         Self {
             config,
@@ -83,13 +83,13 @@ impl Router {
         }
     }
 
-    /// Returns the routes as last projected.
+    /// Returns the most recently computed routes.
     pub fn routes(&self) -> Arc<Routes> {
         Arc::clone(&self.routes)
     }
 
-    /// Takes in a view and returns the new routes, or `None` if they are the same as before. To be called when
-    /// Services, EndpointSlices, Namespaces or Nodes changed.
+    /// Updates the routes from `view` and returns them, or `None` if they are unchanged. Call this when Services,
+    /// EndpointSlices, Namespaces or Nodes change.
     pub fn update(&mut self, view: &Snapshot) -> Option<Arc<Routes>> {
         let zone = zone_of(view, &self.config.node);
         if zone != self.zone {
@@ -97,7 +97,7 @@ impl Router {
         }
         let stale = self.seen.and_then(|seen| changed(view, seen)).unwrap_or_else(|| self.all(view));
         self.seen = Some(view.revision());
-        // Clones share what does not change.
+        // Clones share their unchanged parts.
         let mut routes = Routes::clone(&self.routes);
         let mut is_new = false;
         for key in stale.iter().filter(|key| *key.kind != kinds::NODE) {
@@ -117,7 +117,7 @@ impl Router {
         })
     }
 
-    /// Lists all that contributes, and all that did.
+    /// Lists all objects that contribute to the routes now or did before.
     fn all(&self, view: &Snapshot) -> BTreeSet<Key> {
         let known = self.listeners.places.keys().chain(self.names.places.keys()).map(|key| Key::clone(key));
         let there =
@@ -125,7 +125,7 @@ impl Router {
         known.chain(there.map(|entry| entry.key.clone())).collect()
     }
 
-    /// What a Service or Namespace contributes; nothing if it is gone.
+    /// Returns the contribution of a Service or Namespace, which is empty if it was deleted.
     fn part(&self, view: &Snapshot, key: &Key) -> Part {
         let Some(entry) = view.get(key) else { return Part::default() };
         if *key.kind == kinds::NAMESPACE {
@@ -142,7 +142,7 @@ impl Router {
     }
 }
 
-/// Names the Services, Namespaces and Nodes to look at again; `None` if that is not known any more.
+/// Returns the Services, Namespaces and Nodes changed since `seen`, or `None` if that history has been compacted.
 fn changed(view: &Snapshot, seen: Revision) -> Option<BTreeSet<Key>> {
     let mut changed = BTreeSet::new();
     for kind in [&kinds::SERVICE, &kinds::NAMESPACE, &kinds::NODE] {
@@ -158,11 +158,11 @@ fn changed(view: &Snapshot, seen: Revision) -> Option<BTreeSet<Key>> {
     Some(changed)
 }
 
-/// Who claims which place or name. Where two do, the first in key order has it.
+/// Tracks which objects claim each listener or name. On conflict, the first in key order wins.
 #[derive(Debug)]
 struct Claims<P, V> {
     claims: BTreeMap<(P, Arc<Key>), Arc<V>>,
-    /// What each claims.
+    /// The claims of each object.
     places: BTreeMap<Arc<Key>, Vec<P>>,
 }
 
@@ -173,7 +173,7 @@ impl<P, V> Default for Claims<P, V> {
 }
 
 impl<P: Ord + Clone, V: PartialEq> Claims<P, V> {
-    /// Replaces what `by` claims, and shows in `held` who has what then. Returns whether anything there is new.
+    /// Replaces the claims of `by` and updates the winners in `held`. Returns whether `held` changed.
     fn replace(&mut self, by: &Arc<Key>, new: Vec<(P, Arc<V>)>, held: &mut OrdMap<P, Arc<V>>) -> bool {
         let mut wanted: BTreeMap<P, Arc<V>> = BTreeMap::new();
         for (place, value) in new {

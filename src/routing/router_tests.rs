@@ -1,4 +1,4 @@
-//! The router is only a cache: whatever happened before, it shows what [`routes`] shows.
+//! Tests that the router is only a cache: after any history it agrees with [`routes`].
 
 use proptest::prelude::*;
 use serde_json::{Value, json};
@@ -12,7 +12,7 @@ fn backends<'a>(routes: &'a Routes, service: &str) -> &'a Arc<Backends> {
     routes.listeners.values().find(|b| b.service == service).expect("the service is routed")
 }
 
-/// Shows an object and computes the slices that it affects, as the store does.
+/// Inserts an object and recomputes the affected slices, as the store does.
 fn show_all(view: &mut Snapshot, object: Value) {
     let event = show(view, object);
     project_slices(view, &affected(view, &event));
@@ -61,7 +61,7 @@ fn what_did_not_change_is_shared() {
         assert!(Arc::ptr_eq(backends(&before, "shop/api:81"), backends(after, "shop/api:81")));
         assert!(!Arc::ptr_eq(backends(&before, "shop/web:http"), backends(after, "shop/web:http")));
         let name = "web.shop.svc.cluster.local";
-        assert!(Arc::ptr_eq(&before.names[name], &after.names[name]), "the address is as it was");
+        assert!(Arc::ptr_eq(&before.names[name], &after.names[name]), "the address is unchanged");
     }
     assert_eq!(*after, again);
 }
@@ -77,7 +77,7 @@ fn nothing_new_is_no_update() {
     let mut labelled = web();
     labelled["metadata"]["labels"]["team"] = json!("ducks");
     show_all(&mut view, labelled);
-    assert!(router.update(&view).is_none(), "a label is no traffic");
+    assert!(router.update(&view).is_none(), "labels do not affect routes");
     remove_all(&mut view, &service_key("web"));
     let gone = router.update(&view).expect("the service is gone");
     assert_eq!(*gone, Routes::default());
@@ -132,7 +132,7 @@ fn the_same_name_in_two_namespaces_is_two_services() {
     assert_eq!(at.len(), 2);
 }
 
-/// What may happen to a small cluster: pods 0-3 and Services 0-2, of which each pod and Service has one label of two.
+/// Generates changes to a small cluster of pods 0-3 and Services 0-2, each with one of two labels.
 fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         (0..4u8, 0..2u8, 0..3u8).prop_map(|(pod, app, state)| Step::Pod { pod, app, state }),
@@ -196,7 +196,7 @@ proptest! {
                 prop_assert_eq!(&*router.routes(), &routes(&view, &config, &Routes::default()));
             }
         }
-        // `affected` missed nothing: computing every slice anew changes no route.
+        // `affected` missed nothing: recomputing every slice changes no route.
         let services: Vec<_> = view.list(&kinds::SERVICE, None).map(|e| e.key.clone()).collect();
         let kept = routes(&view, &config, &Routes::default());
         project_slices(&mut view, &services);

@@ -1,4 +1,4 @@
-//! What the proxy and the DNS server know of the cluster: nothing but this.
+//! The routing table: everything that the proxy and the DNS server know about the cluster.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,19 +16,19 @@ use super::machine::Machine;
 use super::policy::Policy;
 use super::writers::{Generations, Writers};
 
-/// The data path's whole configuration at one moment. Clones share what does not change.
+/// The complete configuration of the data path at one point in time. Clones share their unchanged parts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Routes {
-    /// Where to listen, and whom to connect a client to.
+    /// The backends of each listen address.
     pub listeners: OrdMap<Listen, Arc<Backends>>,
-    /// What names mean. Keys are lower-case and fully qualified, without the last dot
+    /// DNS data by name. Keys are lower-case and fully qualified, without the trailing dot
     /// (`web.shop.svc.cluster.local`).
     pub names: OrdMap<String, Arc<Name>>,
-    /// Whose pods are where: each node's range, and its name.
+    /// The node name for each pod CIDR.
     pub pod_ranges: BTreeMap<Ipv4Net, String>,
-    /// What Ingresses and Gateways say.
+    /// The compiled Ingresses and Gateways.
     pub web: Arc<Web>,
-    /// What NetworkPolicies say of this node's pods.
+    /// The NetworkPolicies that apply to this node's pods.
     pub policy: Arc<Policy>,
     /// This machine's host ports and addresses.
     pub machine: Arc<Machine>,
@@ -39,13 +39,14 @@ pub struct Routes {
 }
 
 impl Routes {
-    /// Returns whom a place leads to. A pod's `hostPort` goes before a Service's port, and both before the gateway's.
+    /// Returns the backends of `listen`. A pod's `hostPort` takes precedence over a Service port, and both over the
+    /// gateway.
     pub fn backends(&self, listen: Listen) -> Option<&Arc<Backends>> {
         self.host_port(listen).or_else(|| self.listeners.get(&listen))
     }
 
-    /// Returns the pod whose `hostPort` has a place. A `hostIP` other than the node's address takes nothing from a Service or
-    /// the gateway, since any pod could name theirs.
+    /// Returns the pod whose `hostPort` is `listen`. A `hostIP` other than the node's address never overrides a Service
+    /// or the gateway, since any pod could name their addresses.
     pub fn host_port(&self, listen: Listen) -> Option<&Arc<Backends>> {
         let (_, backends) = self.machine.ports.iter().find(|(place, _)| *place == listen)?;
         let is_elsewhere =
@@ -54,7 +55,7 @@ impl Routes {
         (!is_taken).then_some(backends)
     }
 
-    /// Lists the places that have to be open; one may come twice.
+    /// Iterates over the addresses that must be listened on, possibly with duplicates.
     pub fn places(&self) -> impl Iterator<Item = Listen> {
         let services = self.listeners.iter().filter(|(_, backends)| backends.is_open()).map(|(listen, _)| *listen);
         let pods = self.machine.ports.iter().map(|(listen, _)| *listen);
@@ -62,18 +63,18 @@ impl Routes {
         services.chain(pods).chain(web).filter(|listen| !matches!(listen, Listen::Nowhere { .. }))
     }
 
-    /// Returns the node to whose range `address` belongs.
+    /// Returns the node whose pod CIDR contains `address`.
     pub fn node_of(&self, address: Ipv4Addr) -> Option<&str> {
-        // Ranges do not overlap, so only the last that begins at or before it can hold it.
+        // Ranges do not overlap, so only the last one starting at or before the address can contain it.
         let (range, node) = self.pod_ranges.range(..=Ipv4Net::from(address)).next_back()?;
         range.contains(&address).then_some(node)
     }
 }
 
-/// A place to listen at.
+/// An address to listen on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Listen {
-    /// A Service's virtual address and port, in the agent's own namespace.
+    /// A Service's ClusterIP and port, in the proxy's network namespace.
     Virtual {
         /// TCP or UDP.
         protocol: Protocol,
@@ -87,26 +88,27 @@ pub enum Listen {
         /// The port.
         port: u16,
     },
-    /// A port of one address outside of the cluster's ranges, which need not be the host's.
+    /// A port on one address outside the cluster's ranges, which need not be the host's.
     Outer {
         /// TCP or UDP.
         protocol: Protocol,
         /// A load balancer's address, one of `externalIPs`, or a `hostIP`.
         address: SocketAddrV4,
     },
-    /// No place: how the gateway finds all endpoints of a Service whose virtual address is missing or leads to some only.
+    /// Not listened on. Lets the gateway find all endpoints of a Service whose ClusterIP is missing or covers only
+    /// some.
     Nowhere {
         /// TCP or UDP.
         protocol: Protocol,
-        /// The Service.
+        /// The Service's uid.
         service: Uid,
-        /// Its port.
+        /// The Service port.
         port: u16,
     },
 }
 
 impl Listen {
-    /// Returns a port of one address, or without one of all that the host has.
+    /// Returns `port` on `address`, or on all of the host's addresses if that is `None` or unspecified.
     pub fn outside(protocol: Protocol, address: Option<Ipv4Addr>, port: u16) -> Self {
         match address.filter(|address| !address.is_unspecified()) {
             Some(address) => Self::Outer { protocol, address: SocketAddrV4::new(address, port) },
@@ -114,7 +116,7 @@ impl Listen {
         }
     }
 
-    /// Returns its protocol and its address, which is 0.0.0.0 where it has no certain one.
+    /// Returns the protocol and the socket address, which is 0.0.0.0 if there is no specific one.
     pub fn parts(self) -> (Protocol, SocketAddrV4) {
         match self {
             Self::Virtual { protocol, address } | Self::Outer { protocol, address } => (protocol, address),
@@ -146,12 +148,12 @@ pub enum Protocol {
 }
 
 impl Protocol {
-    /// Reads the field `protocol`; `None` for one that is not carried.
+    /// Parses a `protocol` field. Returns `None` for unsupported protocols.
     pub fn of(text: Option<&str>) -> Option<Self> {
         [Self::Tcp, Self::Udp].into_iter().find(|protocol| protocol.name() == text.unwrap_or("TCP"))
     }
 
-    /// Returns its name in manifests.
+    /// Returns the name used in manifests.
     pub fn name(self) -> &'static str {
         match self {
             Self::Tcp => "TCP",
@@ -159,7 +161,7 @@ impl Protocol {
         }
     }
 
-    /// Returns its number in packets.
+    /// Returns the IP protocol number.
     pub fn number(self) -> u8 {
         match self {
             Self::Tcp => 6,
@@ -168,26 +170,27 @@ impl Protocol {
     }
 }
 
-/// Whom a listener may connect to.
+/// The endpoints and options of a listener.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backends {
     /// `namespace/name:port` of the Service, for logs and metrics.
     pub service: String,
-    /// Ready endpoints, sorted. Empty: connections are refused at once.
+    /// Ready endpoints, sorted. If empty, connections are refused immediately.
     pub endpoints: Vec<Endpoint>,
-    /// `sessionAffinity: ClientIP`: for how many seconds a client keeps its endpoint.
+    /// With `sessionAffinity: ClientIP`, the affinity timeout in seconds.
     pub affinity_seconds: Option<u32>,
-    /// `externalTrafficPolicy: Local`: where clients within the cluster go, for whom it does not hold.
+    /// With `externalTrafficPolicy: Local`, the listener for in-cluster clients, to which the policy does not apply.
     pub inside: Option<Listen>,
-    /// `loadBalancerSourceRanges`: who may connect. `None`: all.
+    /// Allowed clients from `loadBalancerSourceRanges`. `None` allows all.
     pub sources: Option<Vec<Ipv4Net>>,
-    /// Pods are told the client's address by the PROXY protocol.
+    /// Whether to pass the client's address to pods with the PROXY protocol.
     pub proxy_protocol: bool,
-    /// Its pods are stopped while nobody asks: clients wait for them.
+    /// Whether the Service scales to zero, in which case clients wait for its pods to start.
     pub on_demand: bool,
-    /// A `healthCheckNodePort`: clients are told how many endpoints there are, and not connected.
+    /// Whether this is a `healthCheckNodePort`, which reports the endpoint count instead of forwarding.
     pub health: bool,
-    /// Its only ready pods are on nodes whose agent does not answer. Its endpoints, if any, are [standby](super::standby) ones.
+    /// Whether the only ready pods are on nodes with an unreachable agent. Any endpoints are then
+    /// [standby](super::standby) ones.
     pub node_unreachable: bool,
 }
 
@@ -202,9 +205,9 @@ impl Backends {
         whole.split_once('/').unwrap_or(("", whole))
     }
 
-    /// Tells whether the kernel can do all that is asked, given the range of this node's pods. It cannot encrypt for another
-    /// node, wait, or speak. It keeps a client with one pod only while the pods stay the same, which is worth it where the
-    /// client's address has to be kept.
+    /// Returns whether the kernel can forward this listener, given the local pod CIDR. The kernel cannot encrypt for
+    /// another node, wait for pods or speak a protocol. Its session affinity only lasts while the pods stay the same,
+    /// which is acceptable where the client's address must be preserved.
     pub fn suits_kernel(&self, own_pods: Ipv4Net) -> bool {
         let is_plain = !(self.proxy_protocol || self.on_demand || self.health);
         let is_here = !self.endpoints.is_empty() && self.endpoints.iter().all(|e| own_pods.contains(e.address.ip()));
@@ -217,20 +220,20 @@ impl Backends {
 pub struct Endpoint {
     /// Address and port of the pod.
     pub address: SocketAddrV4,
-    /// The node it is on; `None` for one outside the cluster.
+    /// The endpoint's node, or `None` if it is outside the cluster.
     pub node: Option<String>,
 }
 
-/// What a name means.
+/// The DNS data of a name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Name {
-    /// Addresses (A records): a ClusterIP, or a headless Service's ready endpoints. Empty: the name exists and has
-    /// no address just now.
+    /// A records: a ClusterIP, or a headless Service's ready endpoints. If empty, the name exists but currently has no
+    /// address.
     Addresses(Vec<Ipv4Addr>),
     /// An ExternalName Service (CNAME record).
     Alias(String),
     /// A named port (SRV records): target name and port.
     Service(Vec<(String, u16)>),
-    /// The name of an address (PTR records); its key ends in `in-addr.arpa`.
+    /// A PTR record. Its key ends in `in-addr.arpa`.
     Pointer(String),
 }

@@ -1,8 +1,9 @@
-//! Cluster-wide settings, stored as annotations of the namespace `kube-system`.
+//! Cluster-wide settings, stored as annotations on the `kube-system` namespace.
 //!
-//! Each agent shows its flags in annotations of its Node. The leader copies a flag into the stored setting when it is new or has
-//! changed, and records what it has copied. So a setting outlives the node, and a restart with the same flag does not undo what
-//! an administrator has set since. Until a setting is stored, the nodes' flags count directly, as in older builds.
+//! Each agent publishes its flags as annotations on its Node. The leader copies a new or changed flag into the stored
+//! setting and records what it copied. A setting therefore outlives the node, and a restart with the same flag does not
+//! undo an administrator's later change. Until a setting is stored, the nodes' flags apply directly, as in older
+//! builds.
 
 use std::collections::BTreeMap;
 
@@ -20,12 +21,12 @@ use super::reader::{Reader, text};
 /// The namespace whose annotations hold the settings.
 pub const NAMESPACE: &str = "kube-system";
 
-/// A setting of the whole cluster.
+/// A cluster-wide setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Setting {
     /// The ranges from which load balancers get addresses.
     LanAddresses,
-    /// The directory of the ACME server.
+    /// The directory URL of the ACME server.
     Acme,
     /// Whether load balancers are left to a cloud controller manager.
     CloudProvider,
@@ -35,7 +36,7 @@ impl Setting {
     /// All settings.
     pub const ALL: [Self; 3] = [Self::LanAddresses, Self::Acme, Self::CloudProvider];
 
-    /// Returns the annotation that holds it, on the namespace and on Nodes.
+    /// Returns the annotation that holds the setting, on the namespace and on Nodes.
     pub fn annotation(self) -> &'static str {
         match self {
             Self::LanAddresses => LAN_ADDRESSES,
@@ -44,28 +45,28 @@ impl Setting {
         }
     }
 
-    /// Returns its name, which is also its flag's.
+    /// Returns the setting's name, which is also the name of its flag.
     pub fn name(self) -> &'static str {
         self.annotation().trim_start_matches("skein.dev/")
     }
 
-    /// Checks a value and returns it in the form that is used.
+    /// Validates a value and returns it in canonical form.
     ///
     /// # Errors
-    /// A sentence that names the setting and the value.
+    /// Returns a message that names the setting and the invalid value.
     pub fn parse(self, value: &str) -> Result<String, String> {
         let checked = match self {
             Self::LanAddresses => value.parse::<Pool>().map(|_| value),
             Self::Acme if value == "letsencrypt" => Ok(LETS_ENCRYPT),
             Self::Acme if url::Url::parse(value).is_ok_and(|url| url.scheme() == "https") => Ok(value),
-            Self::Acme => Err("it takes letsencrypt, or a URL that begins with https://"),
+            Self::Acme => Err("expected letsencrypt or an https:// URL"),
             Self::CloudProvider if value == "external" => Ok(value),
-            Self::CloudProvider => Err("only external is known"),
+            Self::CloudProvider => Err("the only supported value is external"),
         };
         checked.map(str::to_owned).map_err(|why| format!("{} {value:?}: {why}", self.name()))
     }
 
-    /// Returns its stored value, empty if it is unset; `None` if it was never stored.
+    /// Returns the stored value: empty if it was unset, `None` if it was never stored.
     pub fn stored(self, namespace: &Value) -> Option<&str> {
         let annotations = &namespace["metadata"]["annotations"];
         annotations[self.annotation()].as_str().or(annotations.get(self.record()).map(|_| ""))
@@ -76,7 +77,7 @@ impl Setting {
         format!("{}-flags", self.annotation())
     }
 
-    /// Returns the value after a node's flag has gone from `old` to `new`. The ranges of several nodes add up.
+    /// Returns the value after a node's flag changes from `old` to `new`. The ranges of several nodes are combined.
     fn merge(self, value: &str, old: &str, new: &str) -> String {
         if self != Self::LanAddresses {
             return new.to_owned();
@@ -95,7 +96,7 @@ fn ranges(list: &str) -> impl Iterator<Item = &str> {
     list.split(',').map(str::trim).filter(|range| !range.is_empty())
 }
 
-/// Replaces the members' flags by the stored settings. An invalid value counts as unset.
+/// Replaces the members' flags with the stored settings. An invalid value counts as unset.
 pub(super) fn apply(reader: &Reader, members: &mut [Member]) {
     let Some(namespace) = reader.get(&kinds::NAMESPACE, "", NAMESPACE).map(|entry| entry.value()) else { return };
     for setting in Setting::ALL {
@@ -111,10 +112,10 @@ pub(super) fn warnings(reader: &Reader) -> Vec<Note> {
     let namespace = entry.value();
     let error = |setting: Setting| setting.parse(setting.stored(&namespace).filter(|value| !value.is_empty())?).err();
     let errors = Setting::ALL.into_iter().filter_map(error);
-    errors.map(|error| warning(entry, "InvalidSetting", format!("{error}; it counts as unset"))).collect()
+    errors.map(|error| warning(entry, "InvalidSetting", format!("{error}; treating it as unset"))).collect()
 }
 
-/// Leader only: returns the change that stores the flags which are new or have changed.
+/// Leader only: returns the change that stores new or changed flags.
 pub fn store_flags(reader: &Reader) -> Option<Change> {
     let entry = reader.get(&kinds::NAMESPACE, "", NAMESPACE)?;
     let (members, before) = (members::with_own_flags(reader), entry.value());
@@ -123,8 +124,8 @@ pub fn store_flags(reader: &Reader) -> Option<Change> {
         let recorded = text(&before["metadata"]["annotations"][setting.record()]);
         let recorded: BTreeMap<String, String> = serde_json::from_str(recorded).unwrap_or_default();
         let (mut copied, mut value) = (recorded.clone(), setting.stored(&before).unwrap_or_default().to_owned());
-        // Of several single values the first node's wins, as it does before they are stored. A Node that was just created
-        // again shows neither its flags nor its data path yet.
+        // For single-valued settings the first node wins, as it does before they are stored. Skip a Node that was just
+        // recreated and has not yet published its flags or data path.
         for member in members.iter().rev().filter(|member| member.says(DATA_PATH).is_some()) {
             let old = copied.remove(&member.name).unwrap_or_default();
             let Some(flag) = member.says(setting.annotation()) else { continue };
@@ -164,7 +165,7 @@ mod tests {
         if let (Some(change), _) = Reader::track(view, store_flags) {
             make(view, change);
         }
-        assert!(Reader::track(view, store_flags).0.is_none(), "it settles at once");
+        assert!(Reader::track(view, store_flags).0.is_none(), "one write should be enough");
     }
 
     fn in_force(view: &Snapshot, setting: Setting) -> String {
@@ -218,6 +219,6 @@ mod tests {
         let mut view = cluster([json!({}), json!({})]);
         annotate(&mut view, Setting::Acme, Some("http://acme.test"));
         assert_eq!(in_force(&view, Setting::Acme), "");
-        assert!(settle(&mut view, 0)[0].starts_with("kube-system: acme \"http://acme.test\": it takes"));
+        assert!(settle(&mut view, 0)[0].starts_with("kube-system: acme \"http://acme.test\": expected"));
     }
 }

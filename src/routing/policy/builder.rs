@@ -1,4 +1,4 @@
-//! Turns the selectors of policies into addresses.
+//! Resolves the selectors of NetworkPolicies to addresses.
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeMap;
@@ -23,7 +23,7 @@ use super::{Far, GATEWAY, Gap, Policy, Span, Walls, contains};
 const SCTP: u8 = 132;
 
 impl Policy {
-    /// Computes it for the node with the pods `own`, whose pods ask `dns` for names.
+    /// Computes the policy for `node`, which has the pod CIDR `own` and the cluster DNS address `dns`.
     pub fn of(reader: &Reader, node: &str, own: Ipv4Net, dns: Ipv4Addr) -> Self {
         let policies = reader.by_age(&kinds::NETWORK_POLICY);
         if policies.is_empty() {
@@ -52,14 +52,14 @@ impl Policy {
     }
 }
 
-/// A pod, or without an entry what counts as one.
+/// A pod or, without an entry, DNS or the gateway.
 struct Peer<'a> {
     address: Ipv4Addr,
     entry: Option<&'a Entry>,
 }
 
 impl<'a> Peer<'a> {
-    /// `None` without an address of its own: one that has ended has given it back.
+    /// Returns `None` if the pod has no address of its own. A finished pod has released its address.
     fn of(entry: &'a Entry) -> Option<Self> {
         #[derive(Deserialize)]
         struct Lean {
@@ -93,11 +93,12 @@ struct Builder<'a> {
     reader: &'a Reader<'a>,
     dns: Ipv4Addr,
     peers: Vec<Vec<Span>>,
-    /// The addresses that matter as peers.
+    /// The range of addresses that are relevant as peers.
     within: Ipv4Net,
-    /// Which of `peers` a `from` or `to` stands for. Most namespaces have the same few, and some of those mean all pods.
+    /// Cache from a `from` or `to` list to its index in `peers`. Most namespaces use the same few lists, some of which
+    /// select all pods.
     known: BTreeMap<(String, String), usize>,
-    /// Each pod is parsed once, however many rules select it.
+    /// Cache of pod addresses, so that each pod is parsed once however many rules select it.
     addresses: RefCell<BTreeMap<Uid, Option<Ipv4Addr>>>,
     ranges: RefCell<PodRanges>,
     members: OnceCell<Vec<Member>>,
@@ -109,7 +110,7 @@ impl<'a> Builder<'a> {
         Self { reader, dns, peers, within, known, addresses, ranges, members }
     }
 
-    /// Returns which of the pods `own` the pods of other nodes let in.
+    /// Computes which pods in `own` the pods of other nodes admit.
     fn far(mut self, policies: &[Object], own: Ipv4Net) -> Far {
         (self.within, self.known) = (own, BTreeMap::new());
         let mut pods: BTreeMap<_, Vec<_>> = BTreeMap::new();
@@ -127,7 +128,7 @@ impl<'a> Builder<'a> {
         Far { pods, peers: self.peers }
     }
 
-    /// Returns for each of the pods that a policy means what it lets `out`, or in.
+    /// Returns a policy's rules for each selected pod: egress rules if `out` is set, otherwise ingress rules.
     fn gaps(&mut self, policy: &Object, out: bool, meant: &[&Peer]) -> Vec<Vec<Gap>> {
         let (rules, ends) = if out { ("egress", "to") } else { ("ingress", "from") };
         let (mut each, mut all) = (vec![Vec::new(); meant.len()], Vec::new());
@@ -162,7 +163,7 @@ impl<'a> Builder<'a> {
         each
     }
 
-    /// Sorts the pods among some peers by the number that they give a port's name.
+    /// Groups the pods in a peer set by the number to which they map a named port.
     fn with_port(&self, peers: usize, name: &str, protocol: &str) -> BTreeMap<u16, Vec<Span>> {
         let mut found: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for pod in
@@ -228,7 +229,7 @@ impl<'a> Builder<'a> {
     }
 
     fn block(&self, block: &Value) -> Vec<Span> {
-        // Older agents have stored any text there. Whom it was to keep out is not known, so nobody is let in.
+        // Older agents stored `except` unvalidated. If it cannot be parsed, admit nobody.
         if items(&block["except"]).any(|cidr| text(cidr).parse::<IpNet>().is_err()) {
             return Vec::new();
         }
@@ -241,7 +242,7 @@ impl<'a> Builder<'a> {
             };
             spans = spans.into_iter().flat_map(sides).flatten().collect();
         }
-        // What a host sends through the mesh comes from the lowest address of its pods' range.
+        // Host traffic sent through the mesh has the lowest address of the node's pod CIDR as its source.
         let hosts = self
             .members
             .get_or_init(|| members::all(self.reader))
@@ -270,7 +271,7 @@ impl<'a> Builder<'a> {
     }
 }
 
-/// One that is left out selects all.
+/// Parses a selector. An omitted one selects everything, an invalid one nothing.
 fn selector(value: &Value) -> Selector {
     if value.is_null() {
         Selector::everything()

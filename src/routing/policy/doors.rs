@@ -1,7 +1,7 @@
-//! Which Services are shut to which of this node's pods.
+//! Computes which Services are unreachable for which local pods because of NetworkPolicies.
 //!
-//! The proxy has accepted a connection before it knows that policies keep the client from every endpoint, so to `nc -z` the port
-//! would look open. The firewall drops those clients' first packets instead.
+//! The proxy accepts a connection before it knows that policies deny the client every endpoint, so the port would look
+//! open to `nc -z`. The firewall drops the first packets of such clients instead.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -11,10 +11,10 @@ use crate::routing::routes::{Backends, Listen, Protocol, Routes};
 
 use super::{Gap, Policy};
 
-/// Some pods, and the virtual addresses of TCP that are shut to just those.
+/// Maps a set of pods to the virtual TCP addresses that are blocked for exactly those pods.
 pub type Shut = BTreeMap<Arc<[Ipv4Addr]>, Vec<SocketAddrV4>>;
 
-/// Remembers who is kept out of each Service, so that a change of one has only that one looked at.
+/// Caches the blocked pods of each Service, so that a change to one Service recomputes only that one.
 #[derive(Default)]
 pub struct Doors {
     policy: Arc<Policy>,
@@ -22,7 +22,7 @@ pub struct Doors {
 }
 
 impl Doors {
-    /// Returns what is shut by these routes.
+    /// Returns the blocked Services for `routes`.
     pub fn follow(&mut self, routes: &Routes) -> Shut {
         let (mut before, mut shut) = (std::mem::take(&mut self.known), Shut::new());
         if self.policy != routes.policy {
@@ -44,7 +44,8 @@ impl Doors {
     }
 }
 
-/// Nobody is kept out of a Service without endpoints: it refuses at once, or wakes its pods.
+/// Returns the pods that may reach no endpoint. A Service without endpoints blocks nobody: it refuses at once or scales
+/// up.
 fn kept_out(policy: &Policy, Backends { endpoints, .. }: &Backends) -> Arc<[Ipv4Addr]> {
     let reaches = |pod: Ipv4Addr, to: SocketAddrV4| {
         let fits = |gap: &Gap| gap.fits(&policy.far.peers, Protocol::Tcp, pod, to.port());

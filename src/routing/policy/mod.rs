@@ -1,10 +1,11 @@
-//! NetworkPolicy: who may reach this node's pods and whom they may reach, as addresses and ports.
+//! NetworkPolicy evaluation: compiles policies into allowed addresses and ports for this node's pods.
 //!
-//! The firewall is written from it, and the proxy asks it about what it carries. While there is any policy, an address of
-//! this node that is not known as a pod's is shut: so no pod is open before its policies are in force.
+//! The result drives the firewall rules, and the proxy checks the connections that it carries against it. While any
+//! policy exists, a local address that belongs to no known pod is blocked, so a pod is never exposed before its
+//! policies are enforced.
 //!
-//! DNS and the gateway are no pods, but policies written for other clusters name them as such. Each counts as a pod of
-//! `kube-system`.
+//! DNS and the gateway are not pods, but policies written for other clusters select them as pods. Each is therefore
+//! treated as a pod in `kube-system`.
 
 mod builder;
 mod doors;
@@ -19,54 +20,55 @@ use super::routes::Protocol;
 
 pub use doors::{Doors, Shut};
 
-/// Stands for the gateway of any node. No packet comes from it.
+/// Pseudo address that represents any node's gateway. No packet has it as its source.
 pub const GATEWAY: Ipv4Addr = Ipv4Addr::new(0, 0, 0, 1);
 
-/// The first and the last of some addresses.
+/// An inclusive range of IPv4 addresses.
 pub type Span = (u32, u32);
 
-/// What all policies say of one node's pods.
+/// The combined effect of all NetworkPolicies on one node's pods.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Policy {
-    /// The node's range of pods; `None` while the cluster has no policy.
+    /// The node's pod CIDR, or `None` while the cluster has no policy.
     pub guarded: Option<Ipv4Net>,
-    /// Its pods.
+    /// The rules of each local pod.
     pub pods: BTreeMap<Ipv4Addr, Walls>,
-    /// Sets of addresses, each sorted and without overlaps.
+    /// Address sets, each sorted and non-overlapping.
     pub peers: Vec<Vec<Span>>,
-    /// Whom of its pods those of other nodes let in.
+    /// The ingress rules of other nodes' pods, as they apply to local pods.
     pub far: Far,
 }
 
-/// What other nodes will say to this one's pods. They are the judges; this only lets [`Doors`] say it sooner.
+/// Other nodes' ingress rules as they apply to local pods. Those nodes enforce them; this copy only lets
+/// [`ServiceBlocker`] reject earlier.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Far {
-    /// Their pods that a policy guards, and what each lets in.
+    /// The ingress rules of each remote pod that a policy selects.
     pods: BTreeMap<Ipv4Addr, Vec<Gap>>,
-    /// For those gaps: as [`Policy::peers`], but true only of this node's pods.
+    /// Address sets for those rules, like [`Policy::peers`] but accurate only for local pods.
     peers: Vec<Vec<Span>>,
 }
 
-/// What is let in and out. `None`: all, for no policy selects the pod.
+/// A pod's allowed traffic. `None` allows everything, because no policy selects the pod in that direction.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Walls {
-    /// In.
+    /// Allowed incoming traffic.
     pub ingress: Option<Vec<Gap>>,
-    /// Out.
+    /// Allowed outgoing traffic.
     pub egress: Option<Vec<Gap>>,
 }
 
-/// Something that is let through.
+/// A rule that allows traffic with a set of peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gap {
-    /// Which of [`Policy::peers`] is at the other end.
+    /// Index into [`Policy::peers`].
     pub peers: usize,
-    /// The protocol's number, the first port and the last. `None`: anything.
+    /// Protocol number, first port and last port. `None` allows all.
     pub ports: Option<(u8, u16, u16)>,
 }
 
 impl Gap {
-    /// Tells whether it lets a connection to `port` through whose other end is `other`.
+    /// Returns whether the rule allows a connection to `port` whose peer is `other`.
     fn fits(&self, peers: &[Vec<Span>], protocol: Protocol, other: Ipv4Addr, port: u16) -> bool {
         self.ports.is_none_or(|(number, first, last)| number == protocol.number() && (first..=last).contains(&port))
             && contains(&peers[self.peers], other)
@@ -74,12 +76,12 @@ impl Gap {
 }
 
 impl Policy {
-    /// Returns what is about this node's pods alone.
+    /// Returns a copy without the rules of remote pods.
     pub fn near(&self) -> Self {
         Self { guarded: self.guarded, pods: self.pods.clone(), peers: self.peers.clone(), far: Far::default() }
     }
 
-    /// Tells whether `from` may open a connection, as far as either end is a pod of this node.
+    /// Returns whether `from` may connect to `to`. Only ends that are local pods are checked.
     pub fn allows(&self, protocol: Protocol, from: Ipv4Addr, to: SocketAddrV4) -> bool {
         let Some(own) = self.guarded.filter(|_| from != *to.ip()) else { return true };
         let passes = |pod: Ipv4Addr, other: Ipv4Addr, wall: fn(&Walls) -> &Option<Vec<Gap>>| {
@@ -87,7 +89,7 @@ impl Policy {
             let is_open = |walls| wall(walls).as_ref().is_none_or(|gaps| gaps.iter().any(fits));
             !own.contains(&pod) || self.pods.get(&pod).is_some_and(is_open)
         };
-        // A node always reaches its own pods; it goes by the lowest address of their range.
+        // A node can always reach its own pods. It is identified by the lowest address of its pod CIDR.
         from == own.network() || passes(from, *to.ip(), |w| &w.egress) && passes(*to.ip(), from, |w| &w.ingress)
     }
 }

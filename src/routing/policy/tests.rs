@@ -8,7 +8,7 @@ use crate::routing::routes::{Backends, Endpoint, Listen, Routes};
 
 use super::*;
 
-/// `web` and `db` are on n1, `far` is on n2, and `other` too, in another namespace.
+/// Builds the policy of n1. `web` and `db` run on n1; `far` and `other` run on n2, `other` in another namespace.
 fn policy(specs: &[&str]) -> Policy {
     policy_of(1, specs)
 }
@@ -39,7 +39,7 @@ fn policy_of(number: u8, specs: &[&str]) -> Policy {
     Reader::track(&view, |reader| Policy::of(reader, &node, own, [10, 96, 0, 10].into())).0
 }
 
-/// The pods to which a Service with these endpoints is shut.
+/// Returns the pods for which a Service with these endpoints is blocked.
 fn kept_out(doors: &mut Doors, policy: Policy, endpoints: &[&str]) -> Vec<String> {
     let endpoints = endpoints.iter().map(|to| Endpoint { address: to.parse().unwrap(), node: None }).collect();
     let mut routes = Routes { policy: Arc::new(policy), ..Routes::default() };
@@ -83,7 +83,7 @@ fn who_is_let_in() {
     ] {
         let spec = format!("policyTypes: [Ingress], ingress: [{rules}]");
         let specs = [spec.as_str(), "policyTypes: [Ingress]"];
-        // The node of `far` and `other` has to foresee what that of `db` says.
+        // The node of `far` and `other` must predict the verdict of `db`'s node.
         let refused: Vec<_> = clients[1..3].iter().filter(|(name, _)| !expected.contains(name)).map(|c| c.1).collect();
         assert_eq!(kept_out(&mut doors, policy_of(2, &specs), &["10.240.1.3:8080"]), refused, "{rules}");
         let policy = policy(&specs);

@@ -1,4 +1,4 @@
-//! In whose name the proxy dials: asks the policy, and lets pods see the pod that has called.
+//! Client identity for outgoing dials: enforces NetworkPolicies and preserves the calling pod's source address.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
@@ -14,25 +14,25 @@ use crate::firewall::stand_in;
 use crate::routing::Routes;
 use crate::routing::routes::Protocol;
 
-/// Who has come to the proxy.
+/// A client of the proxy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Client {
     pub from: SocketAddrV4,
-    /// What it has dialled.
+    /// The address that the client dialled.
     pub to: SocketAddrV4,
-    /// Who it is to policies.
+    /// The address by which policies identify the client.
     pub who: Ipv4Addr,
 }
 
 #[derive(Debug)]
 pub(super) struct Access {
     pub watched: watch::Receiver<Arc<Routes>>,
-    /// Whether the firewall turns stand-ins into pods' addresses.
+    /// Whether the firewall translates stand-in addresses to pod addresses.
     pub stands_in: AtomicBool,
     pods: Ipv4Net,
     own_pods: Ipv4Net,
     services: Option<Ipv4Net>,
-    /// The host's address towards the proxy's namespace.
+    /// The host's address on the link to the proxy's namespace.
     link: Option<Ipv4Addr>,
 }
 
@@ -59,8 +59,8 @@ impl Access {
         self.services.is_some_and(|services| services.contains(&address))
     }
 
-    /// Returns the client that policies see when the node `caller` names `claimed`. A node speaks for its own pods, its
-    /// gateway and clients outside the cluster. Any other client is anonymous, like those of older agents.
+    /// Returns the identity that policies see when the node `caller` claims to act for `claimed`. A node may speak for
+    /// its own pods, its gateway and external clients. Any other claim becomes anonymous, like calls from older agents.
     pub fn verified_client(&self, caller: Option<&str>, claimed: Ipv4Addr) -> Ipv4Addr {
         let is_callers = caller.is_some() && self.watched.borrow().node_of(claimed) == caller;
         let is_foreign = self.is_pod(claimed) && !is_callers || self.is_cluster_ip(claimed);
@@ -71,7 +71,7 @@ impl Access {
         Arc::clone(&self.watched.borrow())
     }
 
-    /// Tells who a client is.
+    /// Identifies the client of a connection from `from` to `to`.
     pub fn client(&self, from: SocketAddrV4, to: SocketAddrV4) -> Client {
         let address = *from.ip();
         let is_host = address.is_loopback()
@@ -85,7 +85,7 @@ impl Access {
         if allowed {
             Ok(())
         } else {
-            Err(io::Error::new(io::ErrorKind::PermissionDenied, "a NetworkPolicy forbids it"))
+            Err(io::Error::new(io::ErrorKind::PermissionDenied, "denied by a NetworkPolicy"))
         }
     }
 
@@ -98,14 +98,14 @@ impl Access {
         self.check(Protocol::Tcp, who, to)?;
         let socket = TcpSocket::new_v4()?;
         if let Some(source) = self.source(who, to) {
-            // A port that is chosen when connecting may be used again for another pod.
+            // Deferring the port choice to connect time lets the same port be reused for other pods.
             setsockopt(&socket, sockopt::IpBindAddressNoPort, &true)?;
             socket.bind((source, 0).into())?;
         }
         socket.connect(to.into()).await
     }
 
-    /// Makes a socket that sends to `to` and hears nobody else.
+    /// Creates a UDP socket connected to `to`.
     pub async fn udp(&self, who: Ipv4Addr, to: SocketAddrV4) -> io::Result<UdpSocket> {
         self.check(Protocol::Udp, who, to)?;
         let socket = UdpSocket::bind((self.source(who, to).unwrap_or(Ipv4Addr::UNSPECIFIED), 0)).await?;
@@ -114,7 +114,7 @@ impl Access {
     }
 }
 
-/// All of the proxy's sockets are IPv4's.
+/// Converts to an IPv4 socket address. All of the proxy's sockets are IPv4.
 pub(super) fn v4(address: SocketAddr) -> SocketAddrV4 {
     match address {
         SocketAddr::V4(address) => address,

@@ -1,7 +1,7 @@
-//! Answers ARP for the addresses of load balancers; `routing::lan` says for which.
+//! ARP responder for load balancer addresses. `routing::lan` elects the node that holds each address.
 //!
-//! No link is given such an address, so nothing that listens on the host is reached by it, and none is left behind by a crash.
-//! Nodes tell their claims in the padding that every frame of ARP has.
+//! The addresses are not assigned to any interface, so they expose no host listener and a crash leaves none behind.
+//! Nodes exchange their claims in the padding of ARP frames.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -28,19 +28,20 @@ use super::shared::{Complaints, lock};
 use super::sockets::watched;
 use super::target::now;
 
-/// How often the host's links are looked at.
+/// Interval at which the host's interfaces are rescanned.
 const LOOK: Duration = Duration::from_secs(1);
 const ETHER_TYPE: u16 = 0x0806;
-/// That type; Ethernet, IPv4 and their addresses' lengths; the first byte of the operation.
+/// The fixed part of an ARP frame: EtherType, hardware type (Ethernet), protocol type (IPv4), both address lengths, and
+/// the first byte of the operation.
 const HEAD: [u8; 9] = [8, 6, 0, 1, 8, 0, 6, 4, 0];
 const REQUEST: u8 = 1;
 const REPLY: u8 = 2;
-/// Before a claim, with the version of its form.
+/// Magic prefix of a claim, including the format version.
 const MARK: &[u8] = b"skn1";
-/// The byte after a claim that is not the sender's own. Older builds pad with zeros.
+/// Byte after a claim that marks it as relayed. Older builds pad with zeros.
 const RELAYED: u8 = 1;
 
-/// This node's part in the addresses of the LAN.
+/// This node's election state for all LAN addresses.
 #[derive(Default)]
 pub struct Lan {
     seats: Mutex<BTreeMap<Ipv4Addr, Seat>>,
@@ -48,20 +49,20 @@ pub struct Lan {
 }
 
 impl Lan {
-    /// Goes on where a predecessor was.
+    /// Resumes from the state of a predecessor process.
     pub fn of(seats: BTreeMap<Ipv4Addr, Seat>) -> Self {
         Self { seats: Mutex::new(seats), ..Self::default() }
     }
 
-    /// Returns what a successor needs.
+    /// Returns the state to hand over to a successor process.
     pub fn seats(&self) -> BTreeMap<Ipv4Addr, Seat> {
         lock(&self.seats).clone()
     }
 
-    /// Works as long as there are routes. Their `freshness` decides whether the addresses are left to other nodes.
+    /// Runs until the routes channel closes. `freshness` decides whether the addresses are left to other nodes.
     ///
     /// # Errors
-    /// The kernel has no sockets for frames.
+    /// Fails if the kernel does not support packet sockets.
     pub async fn run(
         &self,
         mut routes: watch::Receiver<Arc<Routes>>,
@@ -104,7 +105,7 @@ impl Lan {
         }
     }
 
-    /// Returns how long nothing is to be said.
+    /// Sends all due frames and returns the time until the next one.
     fn tick(&self, wire: &Wire) -> Duration {
         let (mut seats, now) = (lock(&self.seats), now());
         for &address in wire.places.keys() {
@@ -117,7 +118,7 @@ impl Lan {
                 Some(Say::Announce(claim)) => wire.send(address, address, None, Some(claim)),
             }
             if !held && seat.holds().is_some() {
-                tracing::info!(%address, "this node answers for an address of the LAN");
+                tracing::info!(%address, "now announcing LAN address");
             }
         }
         seats.values().map(|seat| seat.due().since(now)).min().unwrap_or(LOOK)
@@ -133,7 +134,7 @@ impl Lan {
             let by_node = if frame.is_relayed { Heard::Relayed } else { Heard::Holder };
             wire.relay(claimed, &seat.receive(now(), frame.mac, frame.claim.map_or(Heard::Device, by_node)));
             if frame.claim.is_none() {
-                let say = || tracing::warn!(address = %claimed, device = hex::encode(frame.mac), "another device has the address");
+                let say = || tracing::warn!(address = %claimed, device = hex::encode(frame.mac), "LAN address is in use by another device");
                 self.complaints.say("device", say);
             }
         } else if let Some(seat) = seats.get_mut(&frame.target).filter(|_| frame.asks && is_here(frame.target)) {
@@ -148,13 +149,13 @@ impl Lan {
 
 struct Wire<'a> {
     socket: &'a AsyncFd<File>,
-    /// The link of each address that this node may answer for.
+    /// The interface of each address that this node may hold.
     places: BTreeMap<Ipv4Addr, LinkAddr>,
     fitness: BTreeMap<Ipv4Addr, Fitness>,
 }
 
 impl Wire<'_> {
-    /// Answers a `question`, or without one asks everybody about `address`.
+    /// Replies to `request` or, without one, broadcasts a request for `address`.
     fn send(&self, address: Ipv4Addr, sender: Ipv4Addr, question: Option<&Frame>, claim: Option<Claim>) {
         let own = self.places[&address].addr().unwrap_or_default();
         let (to, operation, known, target) =
@@ -164,7 +165,7 @@ impl Wire<'_> {
         self.transmit(address, frame);
     }
 
-    /// Sends other nodes' claims, each to one node. They have the form of a beat, which changes no ARP cache.
+    /// Relays other nodes' claims by unicast. They are formatted like heartbeats, which change no ARP cache.
     fn relay(&self, address: Ipv4Addr, claims: &[(Mac, Claim)]) {
         let own = self.places[&address].addr().unwrap_or_default();
         for (to, claim) in claims {
@@ -175,7 +176,7 @@ impl Wire<'_> {
 
     fn transmit(&self, address: Ipv4Addr, mut frame: Vec<u8>) {
         frame.resize(60, 0);
-        // A link that is down is noticed at the next look.
+        // An interface that is down is noticed at the next rescan.
         sendto(self.socket.as_raw_fd(), &frame, &self.places[&address], MsgFlags::empty()).ok();
     }
 }
@@ -214,7 +215,7 @@ impl Frame {
     }
 }
 
-/// Lists the networks that the host has a cable in.
+/// Lists the networks of the host's running broadcast interfaces.
 fn links() -> Vec<(Ipv4Net, LinkAddr)> {
     let all = nix::ifaddrs::getifaddrs().into_iter().flatten();
     let all: Vec<_> =

@@ -1,4 +1,4 @@
-//! Datagrams: the sockets they leave by, and how they travel through a stream: each with its length before it.
+//! UDP helpers: socket I/O, and length-prefixed framing of datagrams on a stream.
 
 use std::cell::RefCell;
 use std::io;
@@ -16,15 +16,15 @@ use tokio::time::sleep;
 use super::access::Client;
 use super::target::now;
 
-/// The largest datagram, and more.
+/// Buffer size, larger than any UDP datagram.
 const DATAGRAM: usize = 65_536;
 
 thread_local! {
-    /// One buffer a thread serves all flows, because nothing waits while it is in use.
+    /// One buffer per thread serves all flows, because it is never held across an await.
     static BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; DATAGRAM]);
 }
 
-/// Takes a datagram that has come to a listener: who has sent it to which of the host's addresses.
+/// Receives a datagram on a listener. Returns the sender, the local address that it was sent to, and the payload.
 pub(super) fn accept(listener: &UdpSocket) -> io::Result<(SocketAddrV4, Ipv4Addr, Vec<u8>)> {
     BUFFER.with_borrow_mut(|buffer| {
         let (mut space, mut control) = ([io::IoSliceMut::new(buffer)], nix::cmsg_space!(in_pktinfo));
@@ -38,7 +38,7 @@ pub(super) fn accept(listener: &UdpSocket) -> io::Result<(SocketAddrV4, Ipv4Addr
     })
 }
 
-/// Answers a client from the address that it has asked: it listens to no other.
+/// Replies to a client from the address that it sent to, since it accepts no other source.
 pub(super) async fn answer(listener: &UdpSocket, client: Client, datagram: &[u8]) {
     let ipi_spec_dst = in_addr { s_addr: client.to.ip().to_bits().to_be() };
     let (info, to) =
@@ -51,7 +51,7 @@ pub(super) async fn answer(listener: &UdpSocket, client: Client, datagram: &[u8]
     listener.async_io(Interest::WRITABLE, send).await.ok();
 }
 
-/// Takes one datagram that has come; `None` if none has.
+/// Receives one datagram without blocking. Returns `None` if none is pending.
 pub(super) fn receive(socket: &UdpSocket) -> io::Result<Option<Vec<u8>>> {
     BUFFER.with_borrow_mut(|buffer| match socket.try_recv(buffer) {
         Ok(length) => Ok(Some(buffer[..length].to_vec())),
@@ -74,10 +74,10 @@ pub(super) async fn write(stream: &mut (impl AsyncWrite + Unpin), datagram: &[u8
     stream.flush().await
 }
 
-/// Tells how long a flow has been silent.
+/// Tracks the idle time of a flow.
 #[derive(Debug)]
 pub(super) struct Silence {
-    /// When somebody was last heard, in milliseconds since boot.
+    /// Time of the last activity, in milliseconds since boot.
     heard: AtomicU64,
     idle: Duration,
 }
@@ -87,17 +87,17 @@ impl Silence {
         Self { heard: AtomicU64::new(millis()), idle }
     }
 
-    /// Takes note that somebody was heard.
+    /// Records activity.
     pub(super) fn broken(&self) {
         self.heard.store(millis(), Ordering::Relaxed);
     }
 
-    /// When somebody was last heard, in milliseconds since boot.
+    /// Returns the time of the last activity, in milliseconds since boot.
     pub(super) fn since(&self) -> u64 {
         self.heard.load(Ordering::Relaxed)
     }
 
-    /// Returns when the flow has been silent for as long as it may.
+    /// Completes once the flow has reached its idle timeout.
     pub(super) async fn lasts(&self) {
         loop {
             let silent = Duration::from_millis(millis().saturating_sub(self.since()));

@@ -1,4 +1,4 @@
-//! Dialling endpoints: those of this node over TCP, those of others through the mesh.
+//! Dials endpoints: local ones over TCP, remote ones through the mesh.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -23,23 +23,23 @@ use super::target::{Pick, Target};
 use super::tcp::prepare;
 use super::tunnel::tunnel;
 
-/// What the far agent sends when its dial succeeded.
+/// Status byte from the remote node: its dial succeeded.
 pub(super) const DIALLED: u8 = 1;
-/// And when a policy keeps the client out.
+/// Status byte from the remote node: a NetworkPolicy denies the client.
 pub(super) const FORBIDDEN: u8 = 2;
-/// How often a workload is tried that is waking up.
+/// Interval between dials to a workload that is scaling up from zero.
 const WAKING: Duration = Duration::from_millis(100);
 
 /// A connection to an endpoint.
 pub(super) enum Server {
-    /// To a pod of this node, or to something outside of the cluster.
+    /// A local pod or an address outside the cluster.
     Near(TcpStream),
-    /// To a pod of another node, by its agent.
+    /// A pod on another node, reached through that node.
     Far(Stream),
 }
 
 impl Server {
-    /// Copies both ways until both have finished.
+    /// Copies in both directions until both sides have finished.
     pub async fn carry(self, client: &mut TcpStream) -> io::Result<()> {
         match self {
             Self::Near(mut server) => relay(client, &mut server).await,
@@ -47,7 +47,7 @@ impl Server {
         }
     }
 
-    /// Sends something before that.
+    /// Sends `bytes` before forwarding starts.
     pub async fn say(&mut self, bytes: &[u8]) -> io::Result<()> {
         match self {
             Self::Near(server) => server.write_all(bytes).await,
@@ -67,7 +67,7 @@ impl Server {
     }
 }
 
-/// Connects a client to an endpoint, beginning with `first` if one was chosen already.
+/// Connects a client to an endpoint, starting with `first` if one was already picked.
 pub(super) async fn dial(
     target: &Arc<Target>,
     client: Client,
@@ -84,7 +84,7 @@ pub(super) async fn dial(
                 return Ok((pick, server));
             }
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return Err(error),
-            // Without a probe a pod is ready before it listens.
+            // A pod without a readiness probe is ready before it listens.
             Err(_)
                 if Instant::now() < give_up
                     && shared.target(target.listen).is_some()
@@ -95,22 +95,23 @@ pub(super) async fn dial(
             Err(error) => {
                 shared
                     .complaints
-                    .say("endpoints", || tracing::warn!(service = target.backends().service, "no endpoint answers"));
+                    .say("endpoints", || tracing::warn!(service = target.backends().service, "failed to connect to any endpoint"));
                 return Err(error);
             }
         }
     }
 }
 
-/// Version 2 of HAProxy's PROXY protocol: its signature, the command PROXY, TCP over IPv4, twelve bytes of addresses.
+/// Builds a header for version 2 of HAProxy's PROXY protocol: signature, PROXY command, TCP over IPv4, and twelve
+/// address bytes.
 fn proxy_header(Client { from, to, .. }: Client) -> Vec<u8> {
     const HEAD: &[u8] = b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c";
     [HEAD, &from.ip().octets(), &to.ip().octets(), &from.port().to_be_bytes(), &to.port().to_be_bytes()].concat()
 }
 
-/// Dials endpoints until one answers. The next is tried as soon as one refuses or its node is not connected; one
-/// that is silent for `config.patience` gets a rival. Fails when all have refused or `config.give_up` has passed, and with
-/// `NotFound` if there are none.
+/// Dials endpoints until one accepts. The next is tried as soon as one refuses or its node is disconnected, and in
+/// parallel if one is silent for `config.hedge_delay`. Fails when all have refused or `config.dial_timeout` has passed,
+/// and with `NotFound` if there are none.
 async fn race(
     target: &Arc<Target>,
     client: Client,
@@ -118,7 +119,7 @@ async fn race(
     mut first: Option<Pick>,
 ) -> io::Result<(Pick, Server)> {
     let give_up = Instant::now() + shared.config.give_up;
-    // A client's session is worth waiting for a packet that has to be sent again.
+    // With session affinity, it is worth waiting for a retransmission.
     let patience = target.backends().affinity_seconds.map_or(shared.config.patience, |_| shared.config.give_up / 2);
     let mut tried: Vec<SocketAddrV4> = Vec::new();
     let (mut attempts, mut last) = (FuturesUnordered::new(), io::Error::from(io::ErrorKind::NotFound));
@@ -159,7 +160,7 @@ async fn attempt(pick: Pick, who: Ipv4Addr, shared: &Shared) -> (Pick, io::Resul
     (pick, server)
 }
 
-/// Calls another node's agent and waits until it says that its dial succeeded.
+/// Opens a stream to another node and waits for it to confirm its dial.
 pub(super) async fn call(
     shared: &Shared,
     node: &str,
@@ -177,9 +178,9 @@ pub(super) async fn call(
     match stream.read_u8().await {
         Ok(DIALLED) => Ok(stream),
         Ok(FORBIDDEN) => Err(io::ErrorKind::PermissionDenied.into()),
-        Ok(_) => Err(io::Error::new(io::ErrorKind::InvalidData, "the other node's agent speaks another language")),
+        Ok(_) => Err(io::Error::new(io::ErrorKind::InvalidData, "unexpected reply from the remote node's agent")),
         Err(e) if e.kind() == io::ErrorKind::UnexpectedEof => {
-            Err(io::Error::new(io::ErrorKind::ConnectionRefused, "the other node's agent did not reach the pod"))
+            Err(io::Error::new(io::ErrorKind::ConnectionRefused, "the remote node's agent failed to reach the pod"))
         }
         Err(e) => Err(e),
     }
@@ -187,14 +188,14 @@ pub(super) async fn call(
 
 pub(super) fn refused(pick: &Pick, error: &io::Error) {
     tracing::debug!(endpoint = %pick.address, node = pick.node, %error, "dial failed");
-    // A shortage of our own says nothing about the endpoint, nor does a client that is kept out.
+    // Local resource exhaustion and policy denials say nothing about the endpoint's health.
     if !is_shortage(error) && !matches!(error.kind(), io::ErrorKind::AddrNotAvailable | io::ErrorKind::PermissionDenied)
     {
         pick.failed();
     }
 }
 
-/// Whether the process or the machine is out of files or memory.
+/// Returns whether `error` means that the process or machine is out of file descriptors or memory.
 pub(super) fn is_shortage(error: &io::Error) -> bool {
     let errno = error.raw_os_error().map(Errno::from_raw);
     matches!(errno, Some(Errno::EMFILE | Errno::ENFILE | Errno::ENOBUFS | Errno::ENOMEM))

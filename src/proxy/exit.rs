@@ -1,4 +1,4 @@
-//! The far end: serves other nodes' calls for pods of this one.
+//! The receiving end of cross-node connections: connects other nodes' calls to local pods.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -34,13 +34,13 @@ struct Inner {
     access: Arc<Access>,
     room: Arc<Semaphore>,
     tasks: TaskTracker,
-    /// Cancelled when what is open has to end.
+    /// Cancelled to abort all open connections.
     cut: CancellationToken,
     complaints: Complaints,
 }
 
 impl Exit {
-    /// Makes an exit to the pods of `config.own_pods`, which no policy guards.
+    /// Creates an exit to the pods of `config.own_pods`, without NetworkPolicy enforcement.
     pub fn new(config: Config) -> Self {
         let access = Access::new(config.pods, config.own_pods, None, watch::channel(Arc::default()).1);
         Self::by(config, Arc::new(access))
@@ -58,24 +58,24 @@ impl Exit {
         }))
     }
 
-    /// Serves a call of an unknown node; see [`Exit::serve_from`].
+    /// Serves a call from an unknown node; see [`Exit::serve_from`].
     pub fn serve(&self, call: &Call, stream: Stream) {
         self.serve_from(None, call, stream);
     }
 
-    /// Serves a call of the node `caller` in a task of its own. What cannot be served is dropped, by which the
-    /// caller knows. Calls that are not for traffic are none of its business and dropped too.
+    /// Serves a call from the node `caller` in its own task. If the call cannot be served, or is not a traffic call,
+    /// the stream is dropped, which signals the failure to the caller.
     pub fn serve_from(&self, caller: Option<&str>, call: &Call, stream: Stream) {
         let inner = Arc::clone(&self.0);
         let (protocol, client, address) = match *call {
-            // Older agents do not say for whom they call.
+            // Older agents do not identify the client.
             Call::Tcp(address) => (Protocol::Tcp, Ipv4Addr::UNSPECIFIED, address),
             Call::Udp(address) => (Protocol::Udp, Ipv4Addr::UNSPECIFIED, address),
             Call::For { client, protocol, to } => (protocol, inner.access.verified_client(caller, client), to),
             _ => return,
         };
         if !inner.config.own_pods.contains(address.ip()) {
-            tracing::debug!(%address, "a call for a pod that is not of this node");
+            tracing::debug!(%address, "dropping call for a pod that is not on this node");
             return;
         }
         if inner.tasks.is_closed() {
@@ -100,7 +100,7 @@ impl Exit {
         });
     }
 
-    /// Waits for `shutdown`, lets connections finish for a while, and cuts off the rest.
+    /// Waits for `shutdown`, drains connections for a while, and aborts the rest.
     pub async fn run(self, shutdown: CancellationToken) {
         shutdown.cancelled().await;
         let Inner { tasks, cut, config, .. } = &*self.0;
@@ -117,7 +117,7 @@ impl Inner {
         let mut pod = self.in_time(self.access.tcp(client, address)).await?;
         prepare(&pod);
         self.in_time(say_dialled(&mut stream)).await?;
-        // A gateway would go on sending new clients' requests by a connection that it has.
+        // Recheck the policy on route changes: a gateway would keep sending new requests over its pooled connection.
         let mut routes = self.access.watched.clone();
         let forbidden =
             async { routes.wait_for(|routes| !routes.policy.allows(Protocol::Tcp, client, address)).await.is_ok() };
@@ -154,7 +154,7 @@ async fn say_dialled(stream: &mut Stream) -> io::Result<()> {
     stream.flush().await
 }
 
-/// Carries datagrams both ways until both sides have been silent for `idle`.
+/// Forwards datagrams in both directions until the flow has been idle for `idle`.
 async fn carry(pod: &UdpSocket, stream: Stream, idle: Duration) -> io::Result<()> {
     let (mut reader, mut writer) = tokio::io::split(stream);
     let silence = Silence::new(idle);
@@ -191,7 +191,8 @@ mod tests {
     use crate::routing::Routes;
     use crate::routing::policy::{Gap, Policy, Walls};
 
-    /// Calls a pod of n1 from n2, in the name of `client`. The pod admits `admitted` only. Loopback stands in for the pod range.
+    /// Calls a pod on n1 from n2 on behalf of `client`. The pod only admits `admitted`. Loopback stands in for the pod
+    /// range.
     async fn call(client: [u8; 4], admitted: [u8; 4]) -> u8 {
         let range = |text: &str| text.parse::<ipnet::Ipv4Net>().unwrap();
         let (pods, own_pods) = (range("127.240.0.0/16"), range("127.240.1.0/24"));

@@ -1,4 +1,4 @@
-//! One client's flow of datagrams, to a pod of this node or of another.
+//! One client's UDP flow to a local or remote pod.
 
 use std::io;
 use std::sync::Arc;
@@ -16,16 +16,16 @@ use super::dial::{call, refused};
 use super::shared::Shared;
 use super::target::Pick;
 
-/// Where a client's datagrams go.
+/// The destination of a client's datagrams.
 pub(super) enum Way {
-    /// To the endpoint itself.
+    /// A socket connected to the endpoint.
     Near(Arc<UdpSocket>),
-    /// To the task that has the stream to the endpoint's node.
+    /// A channel to the task that owns the stream to the endpoint's node.
     Far(mpsc::Sender<Vec<u8>>),
 }
 
 impl Way {
-    /// Sends a datagram; `false` if the endpoint is not there any more. A full queue loses it, as UDP may.
+    /// Sends a datagram and returns `false` if the endpoint is gone. A full queue drops the datagram, as UDP allows.
     pub(super) fn send(&self, datagram: &[u8]) -> bool {
         match self {
             Self::Near(server) => is_sent(&server.try_send(datagram)),
@@ -34,7 +34,8 @@ impl Way {
     }
 }
 
-/// A full queue loses the datagram, as UDP may; any other error means that the endpoint is not there.
+/// Returns whether a send counts as successful. A full queue only drops the datagram; any other error means that the
+/// endpoint is gone.
 pub(super) fn is_sent(sent: &io::Result<usize>) -> bool {
     match sent {
         Ok(_) => true,
@@ -42,7 +43,7 @@ pub(super) fn is_sent(sent: &io::Result<usize>) -> bool {
     }
 }
 
-/// To whom an endpoint's answers go.
+/// The return path for an endpoint's replies.
 pub(super) struct Answers {
     pub(super) client: Client,
     pub(super) listener: Arc<UdpSocket>,
@@ -50,7 +51,7 @@ pub(super) struct Answers {
     pub(super) pick: Pick,
 }
 
-/// Carries answers of an endpoint that is dialled directly.
+/// Forwards the replies of a directly dialled endpoint.
 pub(super) struct Near {
     pub(super) server: Arc<UdpSocket>,
     pub(super) answers: Answers,
@@ -78,7 +79,7 @@ impl Near {
     }
 }
 
-/// Carries datagrams to an endpoint of another node and its answers back.
+/// Forwards datagrams to a remote endpoint, and its replies back.
 pub(super) struct Far {
     pub(super) shared: Arc<Shared>,
     pub(super) inbox: mpsc::Receiver<Vec<u8>>,
@@ -86,7 +87,7 @@ pub(super) struct Far {
 }
 
 impl Far {
-    /// Works until the flow ends. Returns what has not been sent if the endpoint cannot be reached.
+    /// Runs until the flow ends. If the endpoint is unreachable, returns the unsent datagrams.
     pub(super) async fn carry(mut self) -> Vec<Vec<u8>> {
         let pick = &self.answers.pick;
         let node = pick.node.as_deref().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! What a client wants that has come to a place.
+//! Decides how to handle a client that has connected to a listener.
 
 use std::sync::Arc;
 
@@ -11,15 +11,15 @@ use super::shared::Shared;
 use super::target::Target;
 
 pub(super) enum Want {
-    /// An endpoint, in this client's name.
+    /// Forward to an endpoint on behalf of this client.
     Service(Arc<Target>, Client),
-    /// To know how many endpoints are here.
+    /// Report the number of local endpoints.
     Health(Arc<Backends>),
-    /// The gateway, which finds out more; with TLS or not.
+    /// Hand over to the gateway. The flag indicates TLS.
     Web(bool),
 }
 
-/// `None`: it gets nothing.
+/// Returns the handling of `client` on `listen`, or `None` to reject it.
 pub(super) fn want(shared: &Shared, listen: Listen, client: Client) -> Option<Want> {
     let (routes, own) = (shared.access.routes(), shared.config.own_pods);
     if let Some(backends) = routes.backends(listen) {
@@ -46,7 +46,7 @@ pub(super) fn want(shared: &Shared, listen: Listen, client: Client) -> Option<Wa
     Some(Want::Service(by_rule(shared, routes.web.stream(listen, "")?)?.0, Client { who: GATEWAY, ..client }))
 }
 
-/// Draws the Service that a stream goes to.
+/// Picks the Service for a stream from the rule's weighted backends.
 pub(super) fn by_rule<'a>(shared: &Shared, rule: &'a Rule) -> Option<(Arc<Target>, &'a Upstream)> {
     let upstream = draw(&rule.shares, rand::random())?.to.as_ref().ok()?;
     let Place::Service(listen) = upstream.place else { return None };

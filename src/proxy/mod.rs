@@ -1,22 +1,26 @@
-//! The data path: accepts on virtual addresses and NodePorts, connects to endpoints. Knows nothing but Routes.
+//! The service proxy: accepts connections on ClusterIPs and NodePorts and forwards them to endpoints. Its only input is
+//! `Routes`.
 //!
 //! ```text
-//!   a Service whose pods are all here ─────────> the kernel, by the firewall's table ──────────> pod
+//!   a Service whose pods are all local ────────> the kernel, by the firewall's table ───────────> pod
 //!   any other Service, a hostPort on loopback ─> listener ─> Balancer ─┬─ dialled from the host ─> pod
 //!   an Ingress or Gateway ─────────────────────> listener ─> `http` ───┴─ stream ~~> Exit ──────> pod of another node
 //!   the address of another node's pod ─────────> Tunnel ~~> Tunnel ─────────────────────────────> that pod
 //! ```
 //!
-//! - [`Namespace`]: a network namespace without a name, in which the whole service range is local. Nothing that
-//!   listens on the host gets in the way of a virtual address, and no virtual address reaches what the host listens on.
-//! - [`Proxy`]: keeps listeners as [`crate::routing::Routes`] has them. A port without a ready endpoint has no listener,
-//!   so that connections to it are refused at once.
-//! - [`Exit`]: what other nodes' proxies call to reach the pods of this one.
-//! - [`Lan`]: draws the clients of load balancers to this node.
+//! - [`Namespace`]: an anonymous network namespace in which the whole service range is local. Host listeners do not
+//!   conflict with virtual addresses and cannot be reached through them.
+//! - [`Proxy`]: keeps the listeners in sync with [`crate::routing::Routes`]. A port without ready endpoints has no
+//!   listener, so connections to it are refused immediately.
+//! - [`Exit`]: serves other nodes' proxies when they connect to local pods.
+//! - [`Lan`]: announces load balancer addresses with ARP.
 //!
-//! Invariants: connections outlive changes of the routes; a dial that fails is repeated elsewhere before the client
-//! hears of it; an idle connection costs two sockets (to another node: one, and a stream) and no buffer; nobody takes a
-//! connection that was cut off for one that ended.
+//! Invariants:
+//!
+//! - Connections survive route changes.
+//! - A failed dial is retried on another endpoint before the client notices.
+//! - An idle connection costs two sockets (to another node: one socket and a stream) and no buffer.
+//! - An aborted connection is never presented as cleanly closed.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 

@@ -1,7 +1,7 @@
-//! Scale to zero: the workloads behind a labelled Service are stopped while nobody asks, and started by the first who does.
+//! Scale to zero: stops the workloads behind a labelled Service while it is idle, and starts them for the first client.
 //!
-//! A workload says in an annotation until when it stays awake. Any node that carries its traffic moves that on, a quarter
-//! further than needed, so that it is written four times in the idle time at most.
+//! An annotation on each workload holds the time until which it stays up. Any node that carries its traffic extends
+//! that time by a quarter more than needed, so it is written at most four times per idle period.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,16 +17,16 @@ use crate::time::Wall;
 use super::duties::Duties;
 use super::reader::{Reader, duration, text};
 
-/// The label of such a Service: after how long without a client, as in `10m`.
+/// Service label that enables scale to zero. Its value is the idle time, such as `10m`.
 pub const LABEL: &str = "skein.dev/scale-to-zero";
 const UNTIL: &str = "skein.dev/awake-until";
-/// How many replicas one had that sleeps.
+/// Annotation holding the replica count of a workload before it was scaled to zero.
 const REPLICAS: &str = "skein.dev/replicas-awake";
-/// Nodes tell of their traffic once a second.
+/// Minimum idle time. Nodes report their traffic only once per second.
 const SHORTEST: Duration = Duration::from_secs(5);
 const LONGEST: Duration = Duration::from_secs(365 * 86_400);
 
-/// Returns what follows from a Service's having clients.
+/// Returns the changes that wake a Service's workloads, or keep them awake, because it has clients.
 pub fn used(reader: &Reader, namespace: &str, name: &str, now: Wall) -> Vec<Change> {
     let service = reader.get(&kinds::SERVICE, namespace, name);
     let Some((service, idle)) = service.and_then(|service| Some((service, idle(service)?))) else { return Vec::new() };
@@ -35,13 +35,13 @@ pub fn used(reader: &Reader, namespace: &str, name: &str, now: Wall) -> Vec<Chan
     due.map(|(entry, object)| keep_awake(&entry, object, now, idle)).collect()
 }
 
-/// Stops the workloads whose time is over.
+/// Scales down the workloads whose idle time has expired.
 pub(super) fn plan(reader: &Reader, duties: &mut Duties) {
     let mut namespaces = BTreeMap::new();
     for service in reader.labelled(&kinds::SERVICE, LABEL) {
         let Some(idle) = idle(&service.entry) else {
             let why = format!(
-                "the label {LABEL} is {:?}: it takes a time from 5s to a year, such as 10m",
+                "the label {LABEL} is {:?}: expected a duration between 5s and one year, such as 10m",
                 service.entry.labels[LABEL]
             );
             duties.warn(&service.entry, "InvalidIdleTime", why);
@@ -94,7 +94,7 @@ fn until(workload: &Value) -> Option<Wall> {
 /// A Deployment or StatefulSet, and the labels of its pods.
 type Workload = (Arc<Entry>, BTreeMap<String, String>);
 
-/// Lists those of a namespace. Of each only the labels are parsed, since few of them sleep.
+/// Lists the workloads of a namespace. Only their labels are parsed, since few of them scale to zero.
 fn workloads(reader: &Reader, namespace: &str) -> Vec<Workload> {
     #[derive(Deserialize)]
     struct Lean {
@@ -117,7 +117,7 @@ fn workloads(reader: &Reader, namespace: &str) -> Vec<Workload> {
     all.filter_map(|entry| Some((Arc::clone(entry), entry.typed::<Lean>()?.spec.template.metadata.labels))).collect()
 }
 
-/// Lists those whose pods a Service selects.
+/// Returns the workloads whose pods `service` selects.
 fn selected(service: &Entry, all: &[Workload]) -> Vec<(Arc<Entry>, Value)> {
     let wanted = serde_json::from_value::<BTreeMap<String, String>>(service.value()["spec"]["selector"].take());
     let Some(selector) = wanted.ok().filter(|all| !all.is_empty()).map(Selector::of_labels) else { return Vec::new() };

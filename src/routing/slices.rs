@@ -1,4 +1,4 @@
-//! EndpointSlices: which pods are behind a Service that has a selector.
+//! Computes the EndpointSlices of Services that have a selector.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -23,18 +23,18 @@ use super::pod_address::{PodRanges, range_of};
 
 /// The label that names a slice's Service.
 pub const SERVICE_NAME: &str = "kubernetes.io/service-name";
-/// The most endpoints in one slice, as upstream's default.
+/// Maximum number of endpoints in one slice, matching upstream's default.
 pub const MAX_ENDPOINTS: usize = 100;
 
 const ZONE: &str = "topology.kubernetes.io/zone";
 const TOPOLOGY_MODE: &str = "service.kubernetes.io/topology-mode";
 const HEADLESS: &str = "service.kubernetes.io/headless";
 
-/// Computes the EndpointSlices of a Service: none if it is gone; those of its Endpoints if it selects no pods; else at
-/// least one, which is empty if no pod matches.
+/// Computes the EndpointSlices of a Service. A deleted Service has none, and one without a selector mirrors its
+/// Endpoints. Any other has at least one slice, which is empty if no pod matches.
 ///
-/// All but the resourceVersion is set. Names, uids and times derive from the Service, so that every node computes
-/// the same objects.
+/// Everything but `resourceVersion` is set. Names, uids and timestamps derive from the Service, so every node computes
+/// identical objects.
 pub fn endpoint_slices(view: &Snapshot, service: &Key) -> Vec<Value> {
     let Some(entry) = view.get(service) else { return Vec::new() };
     let Some(subject) = Subject::of(entry) else { return mirror::slices(view, service) };
@@ -55,7 +55,7 @@ pub fn endpoint_slices(view: &Snapshot, service: &Key) -> Vec<Value> {
     }
     let mut slices = Vec::new();
     for (ports, endpoints) in groups {
-        // `chunks` of nothing is nothing, and a Service without pods still has one slice.
+        // `chunks` yields nothing for an empty list, but a Service without pods still has one slice.
         let mut rest = endpoints.as_slice();
         loop {
             let (chunk, after) = rest.split_at(rest.len().min(MAX_ENDPOINTS));
@@ -69,8 +69,8 @@ pub fn endpoint_slices(view: &Snapshot, service: &Key) -> Vec<Value> {
     slices
 }
 
-/// Returns the Services whose slices may differ after `event`. Empty for what changes no slice, such as a pod's
-/// status that keeps its address and readiness.
+/// Returns the Services whose slices may differ after `event`. Empty for irrelevant changes, such as a pod status
+/// update that keeps the address and readiness.
 pub fn affected(view: &Snapshot, event: &WatchEvent) -> Vec<Key> {
     let key = event.key();
     if key.kind == &kinds::SERVICE {
@@ -106,7 +106,7 @@ pub(super) fn zone_of(view: &Snapshot, node: &str) -> Option<String> {
     view.get(&Key::cluster(&kinds::NODE, node))?.labels.get(ZONE).cloned()
 }
 
-/// What of a pod its slices show; a pod's ports and host name never change.
+/// The pod fields that affect its slices. A pod's ports and host name never change.
 #[derive(PartialEq)]
 struct Trace {
     uid: Uid,
@@ -163,7 +163,7 @@ impl<'a> Subject<'a> {
         view.selected(&kinds::POD, Some(&self.entry.key.namespace), &self.selector)
     }
 
-    /// The pod as an endpoint, with its ports; `None` if it has no address yet or runs no more.
+    /// Returns the pod's endpoint and ports, or `None` if it has no address yet or has finished.
     fn endpoint(&self, view: &Snapshot, pod: &Pod) -> Option<(Vec<Port>, Endpoint)> {
         let address = address(pod)?;
         let spec = pod.spec.as_ref()?;
@@ -195,7 +195,7 @@ impl<'a> Subject<'a> {
         Some((ports, endpoint))
     }
 
-    /// For whom an endpoint of this node and zone is meant first.
+    /// Returns the topology hints for an endpoint on `node` in `zone`.
     fn hints(&self, node: Option<&String>, zone: Option<&String>) -> Option<EndpointHints> {
         let wish = self.service.spec.as_ref()?.traffic_distribution.as_deref();
         let mode = self.service.metadata.annotations.as_ref().and_then(|all| all.get(TOPOLOGY_MODE));
@@ -254,7 +254,7 @@ impl<'a> Subject<'a> {
         }
     }
 
-    /// The Service's own labels and those that mark the slice as its.
+    /// Returns the Service's labels plus those that tie the slice to it.
     fn labels(&self) -> BTreeMap<String, String> {
         let mut labels = BTreeMap::clone(&self.entry.labels);
         labels.remove(HEADLESS);
@@ -268,14 +268,14 @@ impl<'a> Subject<'a> {
     }
 }
 
-/// Five characters of the alphabet of Kubernetes' generated names.
+/// Returns a deterministic five-character suffix from the alphabet of Kubernetes' generated names.
 pub(super) fn suffix(service: Uid, index: usize) -> String {
     const ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
     let digest = Sha256::new().chain_update(service.0).chain_update((index as u64).to_be_bytes()).finalize();
     digest.iter().take(5).map(|byte| char::from(ALPHABET[usize::from(*byte) % ALPHABET.len()])).collect()
 }
 
-/// The pod's address, while it has one and has not run to its end.
+/// Returns the pod's address, unless it has none or has finished.
 pub(super) fn address(pod: &Pod) -> Option<Ipv4Addr> {
     let status = pod.status.as_ref()?;
     if matches!(status.phase.as_deref(), Some("Failed" | "Succeeded")) {
@@ -289,7 +289,7 @@ fn is_ready(pod: &Pod) -> bool {
     conditions.iter().any(|c| c.type_ == "Ready" && c.status == "True")
 }
 
-/// The port of `pod` that a Service's port means; `None` for a name that no container gives to a port.
+/// Resolves a Service port against `pod`. Returns `None` if no container has the named target port.
 fn resolve(port: &ServicePort, pod: &Pod) -> Option<Port> {
     let protocol = port.protocol.as_deref().unwrap_or("TCP");
     let number = match &port.target_port {
@@ -300,7 +300,7 @@ fn resolve(port: &ServicePort, pod: &Pod) -> Option<Port> {
     Some((port.name.clone().unwrap_or_default(), protocol.to_owned(), number, port.app_protocol.clone()))
 }
 
-/// Containers first, then sidecars, as upstream looks.
+/// Looks up a named port in the containers, then in the sidecars, as upstream does.
 pub(super) fn named_port(pod: &Pod, name: &str, protocol: &str) -> Option<i32> {
     let spec = pod.spec.as_ref()?;
     let sidecars = spec.init_containers.iter().flatten().filter(|c| c.restart_policy.as_deref() == Some("Always"));

@@ -1,4 +1,4 @@
-//! Which pods become endpoints, and how.
+//! Tests for EndpointSlice computation.
 
 use serde_json::json;
 

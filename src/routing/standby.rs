@@ -1,7 +1,8 @@
-//! Standby endpoints: a Service without a ready pod falls back to pods that were ready when their node's agent fell silent.
+//! Standby endpoints: a Service without ready pods falls back to pods that were ready when their node's agent became
+//! unreachable.
 //!
-//! Such a pod is used only while this node's data path has a connection to the data path of the pod's node, which shows that
-//! the machine is up. A ready endpoint always goes first, so failover is no slower for it.
+//! Such a pod is used only while the local data path is connected to the data path on the pod's node, which proves that
+//! the machine is up. Ready endpoints always take precedence, so failover is not delayed.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,7 +27,7 @@ pub struct Standby {
 }
 
 impl Standby {
-    /// Creates it for the node that `config` names.
+    /// Creates the state for the node named in `config`.
     pub fn new(config: Config) -> Self {
         Self { config, is_active: false }
     }
@@ -36,10 +37,11 @@ impl Standby {
         self.is_active
     }
 
-    /// Fills in the Services of `routes` that have no endpoint. `connected`: the nodes whose data path this one's can call.
+    /// Adds standby endpoints to the Services in `routes` that have none. `connected` lists the nodes whose data path
+    /// is reachable.
     pub fn apply(&mut self, routes: &mut Routes, view: &Snapshot, connected: &BTreeSet<String>) {
         let is_any_silent = view.list(&kinds::NODE, None).any(|node| mentions(node, UNREACHABLE));
-        // The view may be ahead of the routes. Without one more pass a Service would be empty between the two.
+        // The snapshot may be ahead of the routes. Run one extra pass so that a Service is not empty in between.
         let is_needed = is_any_silent || self.is_active;
         self.is_active = is_any_silent;
         if is_needed {
@@ -58,7 +60,7 @@ impl Standby {
         ports.chain(headless).map(|(namespace, name)| Key::new(&kinds::SERVICE, namespace, name)).collect()
     }
 
-    /// Returns whether the Service has got an endpoint.
+    /// Fills in one Service and returns whether it gained an endpoint.
     fn fill(&self, routes: &mut Routes, view: &Snapshot, key: &Key, connected: &BTreeSet<String>) -> bool {
         let own = Selector::of_labels([(SERVICE_NAME, &key.name)]);
         let slices = view.selected(&kinds::ENDPOINT_SLICE, Some(&key.namespace), &own);
@@ -94,7 +96,7 @@ impl Standby {
     }
 }
 
-/// Leaves out ports that lead to this node's pods only.
+/// Returns whether a listener has no endpoints, excluding ports that only lead to local pods.
 fn is_empty(backends: &Backends) -> bool {
     backends.endpoints.is_empty() && !backends.health && backends.inside.is_none()
 }
@@ -107,7 +109,7 @@ fn means_nothing(name: &Name) -> bool {
     }
 }
 
-/// Returns the node of an endpoint whose pod is unready only because that node's agent does not answer.
+/// Returns the node of an endpoint whose pod is unready only because that node's agent is unreachable.
 fn standby_node(view: &Snapshot, namespace: &str, endpoint: &Endpoint) -> Option<String> {
     let entry = view.get(&Key::new(&kinds::POD, namespace, endpoint.target_ref.as_ref()?.name.as_deref()?))?;
     if entry.terminating || entry.node != endpoint.node_name || !mentions(entry, NODE_UNREACHABLE) {
@@ -132,7 +134,7 @@ mod tests {
         pod
     }
 
-    /// Returns the routes of n2 while the agent of n1 is silent.
+    /// Returns the routes of n2 while the agent of n1 is unreachable.
     fn routed(service: Value, pods: Vec<Value>, connected: &[&str]) -> Routes {
         let mut silent = node(1, json!({}));
         silent["spec"]["taints"] = json!([{"key": UNREACHABLE, "effect": "NoSchedule"}]);

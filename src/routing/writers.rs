@@ -1,4 +1,9 @@
-//! The inputs of [fencing](super::fence): this node's pods on replicated volumes, and the generations of volumes that have moved.
+//! Inputs of [fencing](super::fence): the local pods that write to replicated volumes, and the generations of moved
+//! volumes.
+//!
+//! A volume's generation is its fencing token. This module tags each local pod with the generations that it has mounted
+//! ([`Writers`]), and lists the current generations ([`generations`]) for answering other nodes. A pod whose tag is
+//! lower than the current generation writes to a stale replica and must be fenced.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -13,30 +18,30 @@ use crate::store::Entry;
 
 use super::reader::{Reader, items, mentions, text};
 
-/// Volume generations by the volume's name. A generation goes up by one whenever the volume gets another primary node.
+/// Volume generations by volume name. A generation increases by one whenever the volume gets a new primary node.
 pub type Generations = BTreeMap<String, u32>;
 
-/// The pods of this node, as far as fencing needs them.
+/// The state of the local pods that fencing needs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Writers {
-    /// Those that have a claim.
+    /// The pods that have a PersistentVolumeClaim.
     pub pods: Vec<Writer>,
-    /// The addresses of all.
+    /// The addresses of all local pods.
     pub addresses: BTreeSet<Ipv4Addr>,
 }
 
-/// A pod that has a claim.
+/// A pod that has a PersistentVolumeClaim.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Writer {
     /// The pod's uid.
     pub uid: Uid,
-    /// Its address; `None` if it uses the host's network.
+    /// The pod's address, or `None` if it uses the host network.
     pub address: Option<Ipv4Addr>,
-    /// The ids of its containers.
+    /// The ids of the pod's containers.
     pub containers: Vec<String>,
-    /// Whether it is being deleted.
+    /// Whether the pod is being deleted.
     pub terminating: bool,
-    /// Its volumes that have a replica, each with the generation that it has mounted.
+    /// The pod's replicated volumes, each with the generation that it has mounted.
     pub volumes: Generations,
 }
 
@@ -55,7 +60,7 @@ struct StatusAddress {
 }
 
 impl Writers {
-    /// Computes them for a node.
+    /// Collects the pods of `node`.
     pub fn of(reader: &Reader, node: &str) -> Self {
         let mut writers = Self::default();
         for pod in reader.pods_on(node) {
@@ -86,19 +91,19 @@ impl Writer {
     }
 }
 
-/// Returns the volume behind a pod's claim and the generation that the pod uses, if a promotion could supersede that.
+/// Returns the volume behind a pod's claim and the generation that the pod uses, if a failover could supersede it.
 fn mounted(reader: &Reader, pod: &Entry, claim: &str) -> Option<(String, u32)> {
     let claim = reader.get(&kinds::PERSISTENT_VOLUME_CLAIM, &pod.key.namespace, claim)?.value();
     let volume = claim["spec"]["volumeName"].as_str()?;
     let Key { kind, namespace, name } = Deed::key(volume);
     let decided = reader.get(kind, &namespace, &name).and_then(Deed::read);
     let shown = reader.get(&kinds::PERSISTENT_VOLUME, "", volume).and_then(|volume| Volume::read(volume).shown_deed());
-    // Either may lag: after a start the binding comes late, and the PersistentVolume only follows it.
+    // Either may lag: the binding arrives late after a restart, and the PersistentVolume is derived from it.
     let binding = shown.into_iter().chain(decided).max_by_key(|binding| binding.tenure)?;
     let generation = if pod.node.as_ref() == Some(&binding.home) {
         Some(binding.tenure).filter(|_| !copies::told(&claim).is_empty())
     } else {
-        // A pod that waits for the volume to come here has mounted nothing.
+        // A pod that is waiting for the volume to move here has not mounted it.
         let has_mounted = pod.phase.as_deref() == Some("Running") && binding.to != pod.node;
         binding.tenure.checked_sub(1).filter(|_| has_mounted && binding.given_by != pod.node)
     };
@@ -108,7 +113,7 @@ fn mounted(reader: &Reader, pod: &Entry, claim: &str) -> Option<(String, u32)> {
 /// Lists the generations of the local volumes that have ever moved.
 pub fn generations(reader: &Reader) -> Generations {
     let volumes = reader.any(&kinds::PERSISTENT_VOLUME).list(&kinds::PERSISTENT_VOLUME, None);
-    // Few have moved, and parsing takes a hundred times as long.
+    // Few volumes have moved, and parsing is a hundred times slower than this search.
     let moved = volumes.filter(|volume| !mentions(volume, r#""skein.dev/tenure":"0""#));
     moved.filter_map(|volume| Volume::read(volume).shown_deed()).map(|shown| (shown.volume, shown.tenure)).collect()
 }
@@ -163,7 +168,7 @@ mod tests {
         make(&mut view, binding("n2", 1).write());
         assert_eq!(generation(&view), Some(2));
         make(&mut view, binding("n2", 3).write());
-        assert_eq!(generation(&view), Some(2), "the pod runs on the generation before");
+        assert_eq!(generation(&view), Some(2), "the pod runs on the previous generation");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! One client's connection.
+//! Serving of one client connection.
 
 use std::convert::Infallible;
 use std::io;
@@ -28,26 +28,26 @@ use crate::routing::routes::{Backends, Listen};
 use super::exchange;
 use super::tls::{self, Greeted};
 
-/// How long a client may take for its handshake, and for the head of its first request.
+/// Timeout for the TLS handshake, and for the head of the first request.
 const FIRST: Duration = Duration::from_secs(10);
-/// A connection is closed on which no request was under way between two looks.
+/// Interval between idle checks. A connection with no request in flight between two checks is closed.
 const LOOK: Duration = Duration::from_secs(60);
-/// The longest head of a request or an answer, and what is read of a body at once.
+/// Maximum size of a request or response head, and the read size for bodies, in bytes.
 pub(super) const BUFFER: usize = 64 * 1024;
 
 pub(super) struct Connection {
     pub shared: Arc<Shared>,
     pub listen: Listen,
-    /// As pods are dialled for it.
+    /// The identity with which pods are dialled.
     pub client: Client,
-    /// Its address and the port that it has dialled, for headers.
+    /// The client's address and the port that it dialled, as header values.
     pub address: HeaderValue,
     pub port: HeaderValue,
-    /// With TLS: the name that it has asked for, or an empty one.
+    /// The SNI name (possibly empty) if the connection uses TLS.
     pub greeted: Option<String>,
-    /// What it goes on with after an upgrade.
+    /// The future that takes over the connection after a protocol upgrade.
     pub upgraded: Mutex<Option<BoxFuture<'static, io::Result<()>>>>,
-    /// Requests that have begun, and that have ended.
+    /// Counts of started and finished requests.
     pub begun: AtomicU64,
     pub ended: AtomicU64,
 }
@@ -57,7 +57,7 @@ impl Connection {
         if self.greeted.is_some() { "https" } else { "http" }
     }
 
-    /// Returns when it has been without a request for long enough, which is also what becomes of a head that trickles.
+    /// Completes once the connection has been idle for too long. This also limits slowly sent request heads.
     async fn idle(&self) {
         sleep(FIRST).await;
         let mut ended = 0;
@@ -85,7 +85,7 @@ pub(in crate::proxy) async fn serve(
     }
 }
 
-/// Carries a connection by a TLSRoute.
+/// Forwards a connection according to a TLSRoute.
 async fn hand_on(greeted: Greeted, name: &str, client: Client, listen: Listen, shared: &Shared) -> io::Result<()> {
     let found = shared
         .access
@@ -134,7 +134,7 @@ async fn requests(
     let mut serving = std::pin::pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
     let stopping = async {
         shared.stopping.cancelled().await;
-        // Who was just accepted, or is just asking, is answered and told to come again.
+        // Grace period: clients that just connected or are mid-request get a response that asks them to reconnect.
         sleep(Duration::from_secs(1)).await;
     };
     let served = tokio::select! {
@@ -154,7 +154,7 @@ async fn requests(
     if let Some(upgraded) = upgraded { upgraded.await } else { Ok(()) }
 }
 
-/// Answers at a `healthCheckNodePort` as kube-proxy does.
+/// Serves a `healthCheckNodePort` as kube-proxy does.
 pub(in crate::proxy) async fn health(stream: TcpStream, backends: &Backends) -> io::Result<()> {
     let ((namespace, name), count) = (backends.owner(), backends.endpoints.len());
     let body = serde_json::json!({"service": {"namespace": namespace, "name": name}, "localEndpoints": count, "serviceProxyHealthy": true});

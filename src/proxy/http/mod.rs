@@ -1,6 +1,7 @@
-//! The gateway: HTTP/1.1 and HTTP/2, with TLS or without, as `routing::http` says.
+//! The gateway: an HTTP/1.1 and HTTP/2 reverse proxy with optional TLS, configured by `routing::http`.
 //!
-//! Every request is parsed and written anew, so no pod sees a length that the gateway has read otherwise. Bodies are streamed.
+//! Every request is parsed and re-serialized, so a pod and the gateway cannot disagree about its length. Bodies are
+//! streamed.
 
 mod bodies;
 mod connection;
@@ -21,7 +22,7 @@ use crate::routing::http::Web;
 pub(super) use connection::{health, serve};
 pub use trust::system_roots;
 
-/// What is kept between requests.
+/// Gateway state shared between requests.
 pub(super) struct Gateway {
     pub refusals: resolve::Refusals,
     lines: lines::Pool,
@@ -36,7 +37,7 @@ impl Gateway {
         Self { refusals, lines, certificates, connectors, log: access_log.map(log::Log::new) }
     }
 
-    /// Lets go of what is not used any more.
+    /// Drops idle connections and cached TLS state that is no longer used.
     pub fn tidy(&self, web: &Web) {
         self.lines.tidy();
         self.certificates.tidy(web);

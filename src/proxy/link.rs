@@ -1,4 +1,4 @@
-//! Links, addresses and routes, through the kernel's netlink interface.
+//! Manages links, addresses and routes through netlink.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
@@ -11,9 +11,9 @@ use rtnetlink::packet_route::link::{InfoData, InfoVeth};
 use rtnetlink::packet_route::route::{RouteScope, RouteType};
 use rtnetlink::{Handle, LinkMessageBuilder, LinkUnspec, LinkVeth, RouteMessageBuilder};
 
-/// How long the kernel may take to let go of a deleted link.
+/// Timeout for the kernel to remove a deleted link.
 const GONE: Duration = Duration::from_secs(2);
-/// The routing table of a machine's own addresses (RT_TABLE_LOCAL).
+/// The routing table for the machine's own addresses (RT_TABLE_LOCAL).
 const LOCAL_TABLE: u32 = 255;
 
 /// A netlink connection to one network namespace.
@@ -29,7 +29,7 @@ impl Links {
         Ok(Self { handle })
     }
 
-    /// Finds a link's index; `None` if there is no such link.
+    /// Returns a link's index, or `None` if it does not exist.
     pub(super) async fn index(&self, name: &str) -> io::Result<Option<u32>> {
         let found = self.handle.link().get().match_name(name).execute().try_next().await;
         match found.map_err(error) {
@@ -39,14 +39,14 @@ impl Links {
         }
     }
 
-    /// Deletes a link, and with it its addresses, routes and peer; returns when it is gone.
+    /// Deletes a link with its addresses, routes and peer, and waits until it is gone.
     pub(super) async fn delete(&self, name: &str) -> io::Result<()> {
         let deadline = tokio::time::Instant::now() + GONE;
         while let Some(index) = self.index(name).await? {
             match self.handle.link().del(index).execute().await.map_err(error) {
                 Err(e) if e.raw_os_error() != Some(nix::libc::ENODEV) => return Err(e),
                 _ if tokio::time::Instant::now() > deadline => {
-                    return Err(io::Error::new(io::ErrorKind::TimedOut, format!("link {name} does not go away")));
+                    return Err(io::Error::new(io::ErrorKind::TimedOut, format!("timed out deleting link {name}")));
                 }
                 _ => tokio::time::sleep(Duration::from_millis(5)).await,
             }
@@ -54,7 +54,7 @@ impl Links {
         Ok(())
     }
 
-    /// Makes a pair of links: `name` here, `peer` in the namespace that `elsewhere` is a file of.
+    /// Creates a veth pair: `name` in this namespace, and `peer` in the namespace that `elsewhere` refers to.
     pub(super) async fn add_pair(&self, name: &str, peer: &str, elsewhere: BorrowedFd<'_>) -> io::Result<()> {
         let peer_message =
             LinkMessageBuilder::<LinkUnspec>::new().name(peer).setns_by_fd(elsewhere.as_raw_fd()).build();
@@ -70,12 +70,12 @@ impl Links {
         Ok(index)
     }
 
-    /// Gives a link an address.
+    /// Adds an address to a link.
     pub(super) async fn add_address(&self, index: u32, address: Ipv4Addr, prefix: u8) -> io::Result<()> {
         self.handle.address().add(index, IpAddr::V4(address), prefix).execute().await.map_err(error)
     }
 
-    /// Sends `range` to `gateway`.
+    /// Routes `range` via `gateway`.
     pub(super) async fn route_via(&self, range: Ipv4Net, gateway: Ipv4Addr, index: u32) -> io::Result<()> {
         let route = RouteMessageBuilder::<Ipv4Addr>::new()
             .destination_prefix(range.network(), range.prefix_len())
@@ -84,7 +84,7 @@ impl Links {
         self.handle.route().add(route.build()).execute().await.map_err(error)
     }
 
-    /// Refuses what goes to `range`, in words (`prohibit`) that a UDP socket hears, as it does not hear `unreachable`.
+    /// Rejects traffic to `range`. Uses a `prohibit` route because UDP sockets are not notified of `unreachable`.
     pub(super) async fn route_nowhere(&self, range: Ipv4Net) -> io::Result<()> {
         let route = RouteMessageBuilder::<Ipv4Addr>::new()
             .destination_prefix(range.network(), range.prefix_len())
@@ -92,7 +92,7 @@ impl Links {
         self.handle.route().add(route.build()).execute().await.map_err(error)
     }
 
-    /// Takes all of `range` for addresses of this machine.
+    /// Treats all of `range` as local addresses.
     pub(super) async fn route_local(&self, range: Ipv4Net, index: u32) -> io::Result<()> {
         let route = RouteMessageBuilder::<Ipv4Addr>::new()
             .destination_prefix(range.network(), range.prefix_len())
@@ -103,7 +103,7 @@ impl Links {
         self.handle.route().add(route.build()).replace().execute().await.map_err(error)
     }
 
-    /// Sends `range` into a link, or stops doing so. A route of the host's owner goes first.
+    /// Adds or removes a route for `range` into a link. It has low priority, so the administrator's routes win.
     pub(super) async fn route_into(&self, range: Ipv4Net, index: u32, wanted: bool) -> io::Result<()> {
         const LATE: u32 = 10_000;
         let route = RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(range.network(), range.prefix_len());

@@ -1,7 +1,7 @@
-//! A network namespace of the proxy's own in which every virtual address is local.
+//! The proxy's network namespace, in which every virtual address is local.
 //!
-//! It has no name: it is the namespace of one thread, and goes when that thread and the last socket in it have gone,
-//! so that a killed process leaves nothing behind for long. Sockets made in it work from any thread.
+//! The namespace is anonymous. It belongs to one thread and disappears with that thread and its last socket, so a
+//! killed process leaves nothing behind for long. Sockets created in it work from any thread.
 
 use std::fs::File;
 use std::io;
@@ -18,25 +18,25 @@ use crate::firewall::{self, FirewallError, redirect};
 
 use super::link::Links;
 
-/// How many requests may wait for the namespace's thread.
+/// Maximum number of jobs queued for the namespace's thread.
 const MAILBOX: usize = 64;
-/// How many connections may wait to be accepted at one listener.
+/// Accept backlog of each listener.
 const BACKLOG: i32 = 1_024;
-/// The name of the link within the namespace, where nothing else has one.
+/// Name of the link inside the namespace, where it cannot conflict.
 const INSIDE: &str = "services";
 
-/// What the namespace is to be like. Several agents on one machine must differ in all three.
+/// Settings of the namespace. Agents that share a machine need different links, networks and service ranges.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NamespaceConfig {
-    /// The name of the link on the host that leads to it: at most 15 bytes.
+    /// Name of the host side of the veth pair, at most 15 bytes.
     pub link: String,
-    /// A /30 of which the host has the first address, and the namespace the second.
+    /// A /30 in which the host has the first address and the namespace the second.
     pub network: Ipv4Net,
     /// The range of virtual addresses.
     pub service_range: Ipv4Net,
-    /// The pods of all nodes. What goes to those of other nodes is led here.
+    /// The cluster's pod CIDR. Traffic to other nodes' pods is routed into the namespace.
     pub pods: Ipv4Net,
-    /// The pods of this node, which the host reaches itself.
+    /// This node's pod CIDR, which the host reaches directly.
     pub own_pods: Ipv4Net,
 }
 
@@ -55,31 +55,31 @@ fn nth(network: Ipv4Net, n: u32) -> Ipv4Addr {
     Ipv4Addr::from(u32::from(network.network()).saturating_add(n))
 }
 
-/// The namespace could not be set up.
+/// An error setting up the namespace.
 #[derive(Debug, thiserror::Error)]
 pub enum NamespaceError {
-    /// The kernel refuses a new namespace: it takes root.
-    #[error("no network namespace for services: {0}")]
+    /// The kernel refused to create a namespace, which requires root.
+    #[error("failed to create the network namespace for services: {0}")]
     Unshare(#[source] io::Error),
-    /// The range is routed to another place already.
+    /// The service range is already routed elsewhere.
     #[error("the service range {0} is routed elsewhere on this machine")]
     RangeTaken(Ipv4Net),
-    /// A link, an address or a route could not be made.
+    /// A link, address or route could not be created.
     #[error("{what}: {source}")]
     Network {
-        /// What was being done.
+        /// The operation that failed.
         what: String,
-        /// What the kernel said.
+        /// The kernel's error.
         source: io::Error,
     },
-    /// The host's firewall could not be opened.
+    /// The host's firewall could not be configured.
     #[error(transparent)]
     Firewall(#[from] FirewallError),
 }
 
 type Job = Box<dyn FnOnce() + Send>;
 
-/// A door to the namespace. Clones lead to the same one.
+/// A handle to the namespace. Clones refer to the same one.
 #[derive(Clone, Debug)]
 pub struct Namespace {
     pub(super) config: NamespaceConfig,
@@ -87,39 +87,40 @@ pub struct Namespace {
 }
 
 impl Namespace {
-    /// Makes the namespace, routes the service range and other nodes' pods into it and lets traffic to and from it pass the host's
-    /// firewall. What an earlier agent left under the same names is removed first.
+    /// Creates the namespace, routes the service range and other nodes' pods into it, and allows its traffic through
+    /// the host's firewall. Leftovers of an earlier agent with the same names are removed first.
     ///
     /// # Errors
-    /// [`NamespaceError`] says in a sentence what the machine does not permit. A machine without iptables is no
-    /// error: then nothing there drops forwarded packets.
+    /// Returns a [`NamespaceError`] describing what the machine does not permit. Missing iptables is not an error,
+    /// since nothing then drops forwarded packets.
     pub async fn open(config: NamespaceConfig) -> Result<Self, NamespaceError> {
         let host = Links::connect().map_err(|e| network("netlink", e))?;
         host.delete(&config.link).await.map_err(|e| network(format!("removing link {}", config.link), e))?;
         let namespace = Self { jobs: start_thread(None).await?, config };
         namespace.plug(&host).await?;
         if let Err(error) = namespace.lead_pods_here(&host).await {
-            tracing::warn!("pods of nodes with older agents are reached by Services only: {error}");
+            tracing::warn!("failed to route other nodes' pods into the namespace; pods of older agents are reachable only \
+                 through Services: {error}");
         }
         forward_packets().map_err(|e| network("net.ipv4.ip_forward", e))?;
         match namespace.permit().await {
             Err(FirewallError::Missing(error)) => {
-                tracing::warn!(%error, "without iptables it is left to the host that pods reach virtual addresses");
+                tracing::warn!(%error, "iptables is missing; the host must let pods reach virtual addresses");
             }
             other => other?,
         }
         Ok(namespace)
     }
 
-    /// Enters one that another process has opened; `file` is its [`Namespace::file`].
+    /// Enters a namespace that another process opened. `file` is its [`Namespace::file`].
     ///
     /// # Errors
-    /// [`NamespaceError::Unshare`].
+    /// Returns [`NamespaceError::Unshare`] if the namespace cannot be entered.
     pub async fn enter(config: NamespaceConfig, file: OwnedFd) -> Result<Self, NamespaceError> {
         Ok(Self { jobs: start_thread(Some(file)).await?, config })
     }
 
-    /// Opens the file that stands for it.
+    /// Opens a file descriptor that refers to the namespace.
     ///
     /// # Errors
     /// As open(2).
@@ -127,12 +128,12 @@ impl Namespace {
         Ok(self.within(|| File::open("/proc/thread-self/ns/net")).await??.into())
     }
 
-    /// Tells whether the link to the host is still there.
+    /// Returns whether the link to the host still exists.
     pub async fn is_plugged(&self) -> bool {
         self.within(|| nix::net::if_::if_nametoindex(INSIDE) != Err(nix::errno::Errno::ENODEV)).await.unwrap_or(false)
     }
 
-    /// Has the host take the [stand-ins](firewall::stand_in) of pods for its own addresses, as long as the link is there.
+    /// Makes the host treat the pods' [stand-in addresses](firewall::stand_in) as local for as long as the link exists.
     pub(super) async fn lend_stand_ins(&self) -> io::Result<()> {
         let (pods, host) = (self.config.pods, Links::connect()?);
         let range =
@@ -154,7 +155,7 @@ impl Namespace {
         TcpListener::from_std(self.within(move || listen(address)).await??)
     }
 
-    /// Returns where those connections to other nodes' pods arrive for which there is no tunnel.
+    /// Returns the address to which connections to other nodes' pods are redirected if there is no packet tunnel.
     pub(super) fn redirected(&self) -> SocketAddrV4 {
         SocketAddrV4::new(self.config.inside_address(), redirect::PORT)
     }
@@ -169,19 +170,19 @@ impl Namespace {
         UdpSocket::from_std(socket)
     }
 
-    /// Lets traffic to and from the namespace pass the host's firewall. Repeated now and then, because others set
-    /// the firewall up anew: Docker drops what is forwarded.
+    /// Allows the namespace's traffic through the host's firewall. Called periodically, because other programs reset
+    /// the firewall: Docker drops forwarded packets.
     ///
     /// # Errors
-    /// [`FirewallError`] if iptables is missing or refuses.
+    /// Returns a [`FirewallError`] if iptables is missing or fails.
     pub async fn permit(&self) -> Result<(), FirewallError> {
         firewall::let_through(&self.config.link).await
     }
 
-    /// Takes away what is on the host: firewall rules, the link, and with it the route.
+    /// Removes the host-side resources: the firewall rules, the link and its route.
     ///
     /// # Errors
-    /// [`NamespaceError`] if the kernel or iptables refuses.
+    /// Returns a [`NamespaceError`] if the kernel or iptables refuses.
     pub async fn close(self) -> Result<(), NamespaceError> {
         firewall::shut_out(&self.config.link).await?;
         let host = Links::connect().map_err(|e| network("netlink", e))?;
@@ -190,9 +191,9 @@ impl Namespace {
 
     /// Runs `job` on the namespace's thread.
     pub(super) async fn within<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
-        let ended = || io::Error::other("the thread of the service namespace has ended");
+        let ended = || io::Error::other("the thread of the service namespace has exited");
         let (answer_in, answer) = oneshot::channel();
-        // Nobody listens any more: then the answer, a socket, is closed.
+        // If the caller is gone, the result (a socket) is dropped and so closed.
         let job: Job = Box::new(move || drop(answer_in.send(job())));
         self.jobs.send(job).await.map_err(|_| ended())?;
         answer.await.map_err(|_| ended())
@@ -203,7 +204,7 @@ impl Namespace {
         let file = self.file().await.map_err(NamespaceError::Unshare)?;
         let inside = self.within(Links::connect).await.and_then(|c| c).map_err(|e| network("netlink", e))?;
 
-        host.add_pair(link, INSIDE, file.as_fd()).await.map_err(|e| network(format!("making link {link}"), e))?;
+        host.add_pair(link, INSIDE, file.as_fd()).await.map_err(|e| network(format!("creating link {link}"), e))?;
         let (here, there) = (self.config.host_address(), self.config.inside_address());
         let addressing = |e| network(format!("addressing link {link} with {net}"), e);
         let outer = host.up(link).await.map_err(addressing)?;
@@ -224,14 +225,15 @@ impl Namespace {
 }
 
 impl Namespace {
-    /// Leads what goes to pods of other nodes here: TCP to one listener, and all else is refused.
+    /// Routes traffic for other nodes' pods into the namespace. TCP is redirected to one listener, and everything else
+    /// is rejected.
     async fn lead_pods_here(&self, host: &Links) -> io::Result<()> {
         let NamespaceConfig { pods, own_pods, service_range, .. } = self.config;
         let inside = self.within(Links::connect).await??;
         let (here, there) = (self.config.host_address(), self.config.inside_address());
         self.within(move || redirect::set_up(pods)).await??;
         if let Err(error) = self.within(move || redirect::spare(service_range)).await? {
-            tracing::debug!(%error, "Services' connections are tracked, which costs some time");
+            tracing::debug!(%error, "failed to exempt Service traffic from conntrack; connections will be slightly slower");
         }
         let inner = inside.up(INSIDE).await?;
         inside.route_via(own_pods, here, inner).await?;
@@ -252,11 +254,11 @@ fn network(what: impl Into<String>, source: io::Error) -> NamespaceError {
     NamespaceError::Network { what: what.into(), source }
 }
 
-/// Starts a thread that leaves for a new namespace, or the given one, and works there until the last door is dropped.
+/// Starts a thread that enters a new namespace, or the given one, and runs jobs there until the last handle is dropped.
 async fn start_thread(given: Option<OwnedFd>) -> Result<mpsc::Sender<Job>, NamespaceError> {
     let (jobs_in, mut jobs) = mpsc::channel::<Job>(MAILBOX);
     let (ready_in, ready) = oneshot::channel();
-    // Netlink sockets made on the thread are served by the runtime.
+    // Netlink sockets created on the thread are driven by the runtime.
     let runtime = tokio::runtime::Handle::current();
     let body = move || {
         let _runtime = runtime.enter();
@@ -279,7 +281,7 @@ async fn start_thread(given: Option<OwnedFd>) -> Result<mpsc::Sender<Job>, Names
 pub(super) fn listen(address: SocketAddrV4) -> io::Result<std::net::TcpListener> {
     use socket2::{Domain, Socket, Type};
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
-    // A port that was closed and is opened again may still have connections.
+    // A reopened port may still have old connections.
     socket.set_reuse_address(true)?;
     socket.set_nonblocking(true)?;
     socket.bind(&std::net::SocketAddr::V4(address).into())?;
@@ -287,7 +289,7 @@ pub(super) fn listen(address: SocketAddrV4) -> io::Result<std::net::TcpListener>
     Ok(socket.into())
 }
 
-/// Makes the host pass packets on from pods to the namespace and back.
+/// Enables IP forwarding, which traffic between pods and the namespace needs.
 fn forward_packets() -> io::Result<()> {
     const SWITCH: &str = "/proc/sys/net/ipv4/ip_forward";
     if std::fs::read_to_string(SWITCH)?.trim() == "1" { Ok(()) } else { std::fs::write(SWITCH, "1") }

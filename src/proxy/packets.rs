@@ -1,8 +1,8 @@
-//! The tunnel: what is sent to the address of another node's pod travels as packets, so that it is that pod which answers or
-//! refuses, by any protocol, and sees who asks.
+//! The packet tunnel: carries IP packets addressed to another node's pod. The pod itself accepts or refuses, any
+//! protocol works, and the source address is preserved.
 //!
-//! The kernel hands over up to 64 KiB of a connection as one packet, with a header that says how to cut it. That is passed on as it
-//! is, so nothing is ever cut.
+//! With segmentation offload, the kernel delivers up to 64 KiB of a connection as one packet, with a header that
+//! describes how to segment it. Both are forwarded unchanged, so nothing is ever segmented.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -29,14 +29,14 @@ use super::sockets::watched;
 /// The size of a `virtio_net_hdr`.
 const HEADER: usize = 10;
 const LARGEST: usize = HEADER + 65_536;
-/// Packets that may wait for one node; more are dropped, by which senders know to slow down.
+/// Maximum packets queued per node. Further packets are dropped, which makes senders slow down.
 const WAITING: usize = 128;
-/// A stream that nothing was sent by for so long is ended.
+/// Idle time after which a stream is closed.
 const IDLE: Duration = Duration::from_secs(30);
-/// How long a node that was not reached is left alone.
+/// Delay before calling an unreachable node again.
 const REST: Duration = Duration::from_millis(100);
 
-/// This node's end.
+/// The local end of the packet tunnel: a TUN device.
 pub struct Tunnel {
     device: AsyncFd<File>,
     index: u32,
@@ -44,10 +44,11 @@ pub struct Tunnel {
 }
 
 impl Tunnel {
-    /// Makes the link `name`, which goes with the last process that has it, or takes a predecessor's.
+    /// Creates the TUN device `name`, or adopts a predecessor's. The device disappears with the last process that has
+    /// it open.
     ///
     /// # Errors
-    /// The kernel has no such devices.
+    /// Fails if the kernel does not support TUN devices.
     pub async fn open(name: &str, own_pods: Ipv4Net, inherited: Option<OwnedFd>) -> io::Result<Self> {
         let links = Links::connect()?;
         let device = match inherited {
@@ -63,10 +64,10 @@ impl Tunnel {
         Ok(Self { device: watched(device)?, index: links.up(name).await?, own_pods })
     }
 
-    /// Has the host send here what is for the nodes that take packets.
+    /// Keeps host routes into the device for the pod CIDRs of all nodes that accept packets.
     ///
     /// # Errors
-    /// The kernel refuses.
+    /// Fails if netlink is unavailable or the routes channel closes.
     pub async fn route(&self, mut routes: watch::Receiver<Arc<Routes>>) -> io::Result<()> {
         let (links, mut routed) = (Links::connect()?, BTreeSet::new());
         loop {
@@ -75,7 +76,7 @@ impl Tunnel {
             let wanted: BTreeSet<_> = ranges.map(|(range, _)| *range).collect();
             for range in wanted.symmetric_difference(&routed) {
                 if let Err(error) = links.route_into(*range, self.index, wanted.contains(range)).await {
-                    tracing::warn!(%range, %error, "the route to a node's pods cannot be changed");
+                    tracing::warn!(%range, %error, "failed to update the route to a node's pods");
                 }
             }
             routed = wanted;
@@ -83,10 +84,10 @@ impl Tunnel {
         }
     }
 
-    /// Sends on what the host sends here.
+    /// Forwards packets from the device to their nodes.
     ///
     /// # Errors
-    /// The link is gone.
+    /// Fails if the device is gone.
     pub async fn send(&self, routes: watch::Receiver<Arc<Routes>>, calls: Arc<dyn Calls>) -> io::Result<()> {
         let (mut buffer, mut queues) = (vec![0; LARGEST], BTreeMap::<String, mpsc::Sender<Vec<u8>>>::new());
         loop {
@@ -105,14 +106,15 @@ impl Tunnel {
         }
     }
 
-    /// Hands the host what `node` sends, as far as it is from that node's pods and for this one's: policies go by addresses.
+    /// Writes packets from `node` to the device. Only packets from that node's pods to local pods pass, because
+    /// policies rely on addresses.
     pub async fn receive(&self, node: &str, routes: &watch::Receiver<Arc<Routes>>, stream: Stream) {
         let mut packets = LengthDelimitedCodec::builder().max_frame_length(LARGEST).new_read(stream);
         while let Some(Ok(packet)) = packets.next().await {
             if ends(&packet)
                 .is_some_and(|(from, to)| self.own_pods.contains(&to) && routes.borrow().node_of(from) == Some(node))
             {
-                // What the kernel does not take is lost, as on any link.
+                // Packets that the kernel rejects are lost, as on any link.
                 self.device.get_ref().write_all(&packet).ok();
             }
             tokio::task::consume_budget().await;
@@ -126,7 +128,7 @@ impl AsFd for Tunnel {
     }
 }
 
-/// The source and the destination, if it is IPv4.
+/// Returns the source and destination of an IPv4 packet.
 fn ends(packet: &[u8]) -> Option<(Ipv4Addr, Ipv4Addr)> {
     let head = packet.get(HEADER..HEADER + 20).filter(|head| head[0] >> 4 == 4)?;
     let at = |at: usize| Ipv4Addr::new(head[at], head[at + 1], head[at + 2], head[at + 3]);
@@ -135,7 +137,7 @@ fn ends(packet: &[u8]) -> Option<(Ipv4Addr, Ipv4Addr)> {
 
 async fn pass_on(calls: Arc<dyn Calls>, node: String, mut packets: mpsc::Receiver<Vec<u8>>) {
     let mut next = packets.recv().await;
-    // A stream ends when the far process is replaced, which is no reason to lose a packet.
+    // A stream ends when the remote process is replaced. Reconnect and resend the pending packet.
     while let Ok(mut stream) = calls.call(&node, Call::Packets).await {
         let mut has_worked = false;
         while let Some(packet) = &mut next {

@@ -1,4 +1,5 @@
-//! A stream to another node as plain bytes, for who speaks to the pod itself. `tunnel` says what its pieces are for.
+//! A byte stream adapter over the chunked framing used between nodes, for callers that talk to the pod themselves. See
+//! `tunnel` for the format.
 
 use std::io;
 use std::pin::Pin;
@@ -11,7 +12,7 @@ use super::tunnel::Pieces;
 pub(super) struct Pieced<S> {
     far: S,
     pieces: Pieces,
-    /// What the stream has not taken yet of the last piece.
+    /// The part of the last chunk that has not been written yet.
     unsent: Vec<u8>,
     finished: bool,
 }

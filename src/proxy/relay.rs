@@ -1,4 +1,4 @@
-//! Copies between two connections until both sides have finished.
+//! Bidirectional copying between two TCP connections.
 
 use std::cell::RefCell;
 use std::io;
@@ -12,11 +12,11 @@ use tokio::io::{AsyncRead, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 
-/// How much is read at once.
+/// Read size in bytes.
 const CHUNK: usize = 64 * 1024;
 
-/// Copies both ways. A side that has finished sending is told on to the other, which may go on (half-close); a
-/// connection that is reset resets the other.
+/// Copies in both directions. End of stream is propagated as a half-close, so the other direction can continue. A reset
+/// on one connection resets the other.
 pub(super) async fn relay(client: &mut TcpStream, server: &mut TcpStream) -> io::Result<()> {
     let ((mut from_client, to_client), (mut from_server, to_server)) = (client.split(), server.split());
     let copied = tokio::try_join!(one_way(&mut from_client, &to_server), one_way(&mut from_server, &to_client));
@@ -27,30 +27,30 @@ pub(super) async fn relay(client: &mut TcpStream, server: &mut TcpStream) -> io:
     copied.map(|_| ())
 }
 
-/// Makes closing `stream` a reset, by which the peer knows that it did not end well.
+/// Makes closing `stream` send a reset, so that the peer sees an abort.
 pub(super) fn reset(stream: &TcpStream) {
-    // Fails only on a connection that is gone already.
+    // Fails only if the connection is already gone.
     let _ = stream.set_zero_linger();
 }
 
 thread_local! {
-    /// One buffer a thread serves all connections, because nothing waits while it is in use.
+    /// One buffer per thread serves all connections, because it is never held across an await.
     static BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; CHUNK]);
 }
 
-/// What became of one try to copy.
+/// The result of one copy attempt.
 enum Copied {
-    /// All that was read has been written.
+    /// Everything read was written.
     Whole,
     /// The sender has finished.
     End,
-    /// This is left, and the receiver takes no more just now.
+    /// The receiver would block; these bytes remain to be written.
     Rest(Vec<u8>),
 }
 
 async fn one_way(from: &mut ReadHalf<'_>, to: &WriteHalf<'_>) -> io::Result<()> {
     loop {
-        // Reading takes of the task's budget, so that two fast ends do not starve the others of this thread.
+        // Reading consumes the task's coop budget, so two fast peers cannot starve other tasks on this thread.
         match poll_fn(|cx| copy_some(cx, from, to)).await? {
             Copied::Whole => {}
             Copied::End => return finish(to.as_ref()),
@@ -61,7 +61,7 @@ async fn one_way(from: &mut ReadHalf<'_>, to: &WriteHalf<'_>) -> io::Result<()> 
 
 fn copy_some(cx: &mut Context<'_>, from: &mut ReadHalf<'_>, to: &WriteHalf<'_>) -> Poll<io::Result<Copied>> {
     BUFFER.with_borrow_mut(|buffer| {
-        // Unlike `try_read`, this knows by a short read that nothing is left, and does not ask the kernel again.
+        // Unlike `try_read`, this infers from a short read that the socket is drained, which saves a system call.
         let mut space = ReadBuf::new(buffer);
         ready!(Pin::new(from).poll_read(cx, &mut space))?;
         let read = space.filled();
@@ -72,7 +72,7 @@ fn copy_some(cx: &mut Context<'_>, from: &mut ReadHalf<'_>, to: &WriteHalf<'_>) 
     })
 }
 
-/// Writes what the receiver takes at once.
+/// Writes as much as the receiver accepts without blocking.
 fn write_some(to: &TcpStream, mut rest: &[u8]) -> io::Result<Copied> {
     while !rest.is_empty() {
         match to.try_write(rest) {
@@ -95,10 +95,10 @@ pub(super) async fn write_all(to: &TcpStream, mut rest: &[u8]) -> io::Result<()>
     Ok(())
 }
 
-/// Tells the receiver that no more will come.
+/// Shuts down the write half of `to`.
 pub(super) fn finish(to: &TcpStream) -> io::Result<()> {
     match SockRef::from(to).shutdown(Shutdown::Write) {
-        // It has closed meanwhile: there is nobody to tell.
+        // The peer has already closed.
         Err(e) if e.kind() == io::ErrorKind::NotConnected => Ok(()),
         other => other,
     }

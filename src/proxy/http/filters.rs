@@ -20,15 +20,15 @@ use super::bodies::{Answer, Question};
 use super::log::Visit;
 use super::{headers, upstream};
 
-/// How long a mirror or an authorizing server may take.
+/// Timeout for mirror and auth subrequests.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Copies under way; a slow mirror gets fewer.
+/// Limits mirror requests in flight, so a slow mirror receives fewer.
 static MIRRORS: Semaphore = Semaphore::const_new(256);
 
-/// An answer of the gateway's own, none if the request goes on, or the status of a refusal.
+/// A response from the gateway itself, `None` to continue with the request, or an error status.
 type Outcome = Result<Option<Response<Answer>>, u16>;
 
-/// A request on its way through them.
+/// A request passing through its filters.
 pub(super) struct Passage<'a> {
     pub visit: &'a Visit,
     pub choice: &'a Choice,
@@ -36,7 +36,7 @@ pub(super) struct Passage<'a> {
     pub path: &'a str,
     pub head: Parts,
     pub body: Question,
-    /// The origin that may read the answer.
+    /// The CORS origin that may read the response.
     pub origin: Option<HeaderValue>,
 }
 
@@ -91,7 +91,7 @@ impl Passage<'_> {
 
     fn rewrite(&mut self, new: &NewPath) -> Result<(), u16> {
         self.head.uri = self.target(Some(new)).parse().or(Err(500_u16))?;
-        // Putting parts together may have made a `..` of `/files..`.
+        // Joining the parts may have turned `/files..` into a `..` segment.
         plain(self.head.uri.path()).map(drop).ok_or(400)
     }
 
@@ -119,7 +119,7 @@ impl Passage<'_> {
         )
     }
 
-    /// Puts in the variables of nginx that URLs commonly have. What is put in is not looked at again.
+    /// Substitutes the common nginx variables. Substituted values are not expanded again.
     fn expand(&self, template: &str) -> String {
         let target = self.target(None);
         let escaped = utf8_percent_encode(&target, NON_ALPHANUMERIC).to_string();
@@ -143,7 +143,7 @@ impl Passage<'_> {
         first.into_iter().chain(pieces.flat_map(filled)).collect()
     }
 
-    /// Answers a browser that asks whether it may ask.
+    /// Records the allowed origin, and responds if this is a CORS preflight request.
     fn cors(&mut self, cors: &Cors) -> Option<Response<Answer>> {
         let asked = &self.head.headers;
         self.origin = Some(asked.get(header::ORIGIN)?.clone())
@@ -168,7 +168,7 @@ impl Passage<'_> {
 
     async fn authorize(&mut self, auth: &Auth) -> Outcome {
         let (rule, head) = (Rule { whole: Some(PATIENCE), ..Rule::default() }, self.question(auth).ok_or(500_u16)?);
-        // Many servers take an underscore for a dash.
+        // Many servers treat underscores in header names as dashes.
         let is_vouched = |name: &HeaderName| {
             auth.headers
                 .iter()
@@ -198,7 +198,7 @@ impl Passage<'_> {
         Ok(Some(answer))
     }
 
-    /// The request without its body, and with what it was for in headers.
+    /// Builds the auth subrequest: the request without its body, with the original URL and method in headers.
     fn question(&self, auth: &Auth) -> Option<Parts> {
         let mut head = self.head.clone();
         (head.method, head.uri) = (Method::GET, self.expand(&auth.path).parse().ok()?);
@@ -237,7 +237,7 @@ impl Passage<'_> {
     }
 }
 
-/// Applies what is about the answer.
+/// Applies the response filters.
 pub(super) fn back(steps: [&[Filter]; 2], origin: Option<&HeaderValue>, answer: &mut HeaderMap) {
     for filter in steps.into_iter().flatten() {
         match filter {

@@ -1,4 +1,4 @@
-//! Headers that are about one connection, and those by which pods learn of the client.
+//! Hop-by-hop headers, and the forwarding headers that identify the client to pods.
 
 use std::borrow::Cow;
 
@@ -12,7 +12,8 @@ use crate::routing::http::{Asked, Edit};
 
 use super::connection::Connection;
 
-/// How often a request has been sent to something that is no pod, and so may be a gateway of this cluster.
+/// Header counting how often a request was sent to a non-pod address, which may be a gateway of this cluster. Detects
+/// loops.
 pub(super) const HOPS: HeaderName = HeaderName::from_static("x-skein-hops");
 const MOST_HOPS: usize = 8;
 
@@ -31,10 +32,10 @@ impl Asked for Parts {
     }
 }
 
-/// Makes a client's head one that can be sent on, and returns its `Host`.
+/// Validates and normalizes a request head for forwarding, and returns its `Host`.
 ///
 /// # Errors
-/// The status for one that servers may read in different ways.
+/// Returns a status code if servers could interpret the head in different ways, or if the request is looping.
 pub(super) fn receive(head: &mut Parts, connection: &Connection) -> Result<HeaderValue, u16> {
     let headers = &mut head.headers;
     let count = |name| headers.get_all(name).iter().count();
@@ -53,7 +54,7 @@ pub(super) fn receive(head: &mut Parts, connection: &Connection) -> Result<Heade
         None => headers.get(HOST).cloned(),
     };
     let host = host.filter(|host| is_host(host.as_bytes())).ok_or(400_u16)?;
-    // After an upgrade to h2c a client would reach all paths of a pod, whatever the routes say.
+    // After an upgrade to h2c, a client could reach every path of the pod regardless of the routes.
     let is_passed =
         |to: &&HeaderValue| head.version == Version::HTTP_11 && !tokens(to).any(|to| to.eq_ignore_ascii_case("h2c"));
     let upgrade = headers.get(UPGRADE).filter(is_passed).cloned();
@@ -81,15 +82,15 @@ fn is_host(host: &[u8]) -> bool {
         && port.iter().all(u8::is_ascii_digit)
 }
 
-/// Returns a `Host` as routes name it.
+/// Normalizes a `Host` value to the form that routes use.
 pub(super) fn host_name(authority: &str) -> Cow<'_, str> {
     let name = authority.split(':').next().unwrap_or_default().trim_end_matches('.');
     if name.bytes().any(|b| b.is_ascii_uppercase()) { name.to_ascii_lowercase().into() } else { name.into() }
 }
 
-/// Says who the client is, in the place of what it says itself.
+/// Sets the forwarding headers, replacing any that the client sent.
 fn introduce(headers: &mut HeaderMap, host: &HeaderValue, connection: &Connection) {
-    // Many servers take an underscore for a dash, so a client could say the same by `X_Real_IP`.
+    // Many servers treat underscores as dashes, so a client could spoof these as `X_Real_IP`.
     let is_disguised = |name: &&HeaderName| {
         name.as_str().contains('_') && {
             let name = name.as_str().replace('_', "-");
@@ -110,7 +111,7 @@ fn introduce(headers: &mut HeaderMap, host: &HeaderValue, connection: &Connectio
         .insert(const { HeaderName::from_static("x-forwarded-proto") }, HeaderValue::from_static(connection.scheme()));
 }
 
-/// Takes out what is about one connection only (RFC 9110, 7.6.1).
+/// Removes hop-by-hop headers (RFC 9110, 7.6.1).
 pub(super) fn strip(headers: &mut HeaderMap) {
     let is_own = |name: &&HeaderName| {
         matches!(
@@ -121,7 +122,7 @@ pub(super) fn strip(headers: &mut HeaderMap) {
     while let Some(name) = headers.keys().find(is_own).cloned() {
         match headers.remove(&name) {
             Some(named) if name == CONNECTION => {
-                // The coding goes by itself, and takes the length with it.
+                // `Transfer-Encoding` is removed by its own branch, together with `Content-Length`.
                 tokens(&named)
                     .filter(|name| !name.eq_ignore_ascii_case("transfer-encoding"))
                     .for_each(|name| drop(headers.remove(name)));

@@ -1,7 +1,7 @@
-//! Connections to backends, kept for the next request.
+//! Connection pool for backends.
 //!
-//! One of HTTP/1.1 has no task: the request that has it drives it. That spares each request two changes of task, and an idle one
-//! costs no wake-up.
+//! An HTTP/1.1 connection has no task of its own: the request that holds it drives it. This saves two task switches per
+//! request, and an idle connection causes no wake-ups.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -26,18 +26,19 @@ use crate::routing::http::Upstream;
 use super::bodies::Question;
 use super::connection::BUFFER;
 
-/// How many are kept in all.
+/// Maximum number of pooled connections in total.
 const MOST: usize = 1_024;
-/// For how long, at least.
+/// Minimum time for which an idle connection is kept.
 const KEPT: Duration = Duration::from_secs(30);
-/// Servers close idle connections after as little as two seconds. A request that cannot be repeated does not risk meeting that.
+/// Maximum idle time of a connection used for a non-retryable request. Servers close idle connections after as little
+/// as two seconds.
 const FRESH: Duration = Duration::from_secs(1);
-/// Requests at once on one of HTTP/2: what every server is asked to allow.
+/// Maximum concurrent requests per HTTP/2 connection: the minimum that servers are advised to allow.
 const STREAMS: usize = 100;
 
 pub(super) enum Line {
     One(http1::SendRequest<Question>, Option<BoxFuture<'static, ()>>),
-    /// With what counts those who have it.
+    /// The `Arc` counts the connection's users.
     Two(http2::SendRequest<Question>, Arc<()>),
 }
 
@@ -45,7 +46,7 @@ impl Line {
     pub async fn open(stream: Stream, h2: bool) -> hyper::Result<Self> {
         if h2 {
             let mut builder = http2::Builder::new(TokioExecutor::new());
-            // With room for all streams one client that does not read holds up no other.
+            // The connection window covers all streams, so a client that stops reading does not block the others.
             builder
                 .initial_stream_window_size(256 << 10)
                 .initial_connection_window_size((256 << 10) * (STREAMS as u32 + 1));
@@ -56,7 +57,7 @@ impl Line {
         }
         let (sender, connection) =
             http1::Builder::new().title_case_headers(true).max_buf_size(BUFFER).handshake(TokioIo::new(stream)).await?;
-        // What goes wrong the request hears.
+        // Connection errors are reported through the request.
         Ok(Self::One(sender, Some(connection.with_upgrades().map(drop).boxed())))
     }
 
@@ -66,7 +67,7 @@ impl Line {
         }
     }
 
-    /// Tells whether it would take a request now; notices that the backend has closed it.
+    /// Returns whether the connection can take a request now. Detects a close by the backend.
     fn is_ready(&mut self) -> bool {
         let ready = poll_fn(|cx| {
             self.drive(cx);
@@ -75,7 +76,7 @@ impl Line {
                 Self::Two(sender, _) => sender.is_ready(),
             })
         });
-        // A task that has used up its turn would be told that there is nothing to read.
+        // A task that has exhausted its coop budget would see no data to read.
         tokio::task::unconstrained(ready).now_or_never() == Some(true)
     }
 
@@ -92,7 +93,7 @@ pub(super) struct Pool(Mutex<Idle>);
 
 #[derive(Default)]
 struct Idle {
-    /// The one that was used last is last.
+    /// Idle connections, most recently used last.
     lines: BTreeMap<Key, Vec<(Instant, Line)>>,
     count: usize,
 }
@@ -129,7 +130,7 @@ impl Pool {
     }
 }
 
-/// A line that a request has. It goes back when dropped, if request and answer are whole.
+/// A connection checked out for a request. Returns to the pool on drop if the request and response are complete.
 pub(super) struct Lent {
     pub address: SocketAddrV4,
     pub pick: Option<Pick>,
@@ -139,7 +140,7 @@ pub(super) struct Lent {
 }
 
 impl Lent {
-    /// Without a `pool` it is this request's alone.
+    /// Wraps a connection. Without a `pool`, it is used for this request only.
     pub fn new(
         line: Line,
         (address, upstream): Key,
@@ -154,7 +155,8 @@ impl Lent {
         Self { address, pick, is_new, line: Some(line), home }
     }
 
-    /// Polls something that comes by this line. One of HTTP/1.1 moves only here, so it need not wake anybody but through its socket.
+    /// Polls something that depends on this connection. An HTTP/1.1 connection only makes progress here, so only its
+    /// socket needs to wake the task.
     pub fn with<T>(&mut self, cx: &mut Context<'_>, mut poll: impl FnMut(&mut Context<'_>) -> Poll<T>) -> Poll<T> {
         let Some(line @ Line::One(..)) = &mut self.line else { return poll(cx) };
         let mut quiet = || {
@@ -169,7 +171,7 @@ impl Lent {
     }
 
     pub fn send(&mut self, request: Request<Question>) -> impl Future<Output = io::Result<Response<Incoming>>> + Unpin {
-        let mut answer = match self.line.as_mut().expect("it is there until it is dropped") {
+        let mut answer = match self.line.as_mut().expect("connection is present until drop") {
             Line::One(sender, _) => sender.send_request(request).boxed(),
             Line::Two(sender, _) => sender.send_request(request).boxed(),
         };

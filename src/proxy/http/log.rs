@@ -1,4 +1,4 @@
-//! The access log: one object of JSON a line, in a file and its predecessor.
+//! The access log: one JSON object per line, with one rotated file.
 
 use std::fs::OpenOptions;
 use std::io::{self, Write};
@@ -16,14 +16,14 @@ use crate::proxy::shared::{Complaints, lock};
 
 use super::connection::Connection;
 
-/// A file of so many bytes becomes the predecessor; as many may wait for a slow disk.
+/// File size in bytes at which the log is rotated. Also the limit on bytes buffered for a slow disk.
 const MOST: usize = 4 << 20;
-/// Lines are gathered for so long.
+/// Interval at which buffered lines are written.
 const GATHER: Duration = Duration::from_millis(100);
 
 pub(super) struct Log {
     path: PathBuf,
-    /// `Some` while a task is there that writes them.
+    /// Buffered lines. `Some` while a writer task is running.
     lines: Mutex<Option<Vec<u8>>>,
     complaints: Complaints,
 }
@@ -55,7 +55,7 @@ impl Log {
             }
             if let Err(error) = self.write(&spare) {
                 self.complaints
-                    .say("log", || tracing::warn!(file = ?self.path, %error, "the access log cannot be written"));
+                    .say("log", || tracing::warn!(file = ?self.path, %error, "failed to write the access log"));
             }
             spare.clear();
         }
@@ -69,7 +69,7 @@ impl Log {
     }
 }
 
-/// The query is left out: it often holds tokens.
+/// One log entry. The query is omitted because it often contains tokens.
 #[derive(serde::Serialize)]
 struct Line<'a> {
     time: jiff::Timestamp,
@@ -86,7 +86,7 @@ struct Line<'a> {
     error: Option<&'a str>,
 }
 
-/// A request that is under way; it is noted when this is dropped.
+/// A request in flight. It is logged on drop.
 pub(super) struct Visit {
     pub connection: Arc<Connection>,
     pub host: HeaderValue,
@@ -102,7 +102,7 @@ pub(super) struct Visit {
 
 impl Visit {
     pub fn begin<B>(connection: Arc<Connection>, request: &Request<B>) -> Box<Self> {
-        /// nginx's for a client that has left without its answer.
+        /// nginx's status for a client that closed the connection before the response.
         const LEFT: u16 = 499;
         connection.begun.fetch_add(1, Ordering::Relaxed);
         let (method, uri, host) = (request.method().clone(), request.uri().clone(), HeaderValue::from_static(""));
@@ -120,7 +120,7 @@ impl Visit {
         })
     }
 
-    /// The `Host` that the client has asked for.
+    /// Returns the request's `Host`.
     pub fn authority(&self) -> &str {
         self.host.to_str().unwrap_or_default()
     }

@@ -1,6 +1,6 @@
-//! Resolves the host names of backends, and refuses outside names that lead back into the cluster.
+//! Resolves backend host names, and rejects external names that point back into the cluster.
 //!
-//! The address that is checked is the one that is dialled, so a DNS answer that changes later gains nothing.
+//! The checked address is the one that is dialled, which defeats DNS rebinding.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -15,10 +15,10 @@ use crate::proxy::shared::lock;
 use crate::routing::Routes;
 use crate::routing::routes::{Listen, Name, Protocol};
 
-/// A refusal is reported again after this time, if requests still meet it.
+/// Interval after which a rejection is reported again if requests still hit it.
 const REPORT_INTERVAL: Duration = Duration::from_secs(600);
 
-/// An outside name has resolved to an address that the gateway does not dial for a tenant.
+/// An external name resolved to an address that the gateway does not dial for tenants.
 #[derive(Debug, thiserror::Error)]
 #[error("{host} resolves to {address}, which is the address of {owner}; requests are answered with 503")]
 pub(super) struct NotPermitted {
@@ -27,7 +27,7 @@ pub(super) struct NotPermitted {
     owner: &'static str,
 }
 
-/// Looks up a full name in the cluster's DNS.
+/// Looks up a fully qualified name in the cluster's DNS.
 pub(super) fn in_cluster(routes: &Routes, name: &str, port: u16) -> io::Result<SocketAddrV4> {
     let found = match routes.names.get(name).map(|name| &**name) {
         Some(Name::Addresses(addresses)) => addresses.first(),
@@ -37,7 +37,7 @@ pub(super) fn in_cluster(routes: &Routes, name: &str, port: u16) -> io::Result<S
     found.map(|address| SocketAddrV4::new(*address, port)).ok_or_else(missing)
 }
 
-/// Looks up a name by the host's resolver. `or_gateway`: the gateway's own ports are permitted too.
+/// Looks up a name with the host's resolver. With `or_gateway`, the gateway's own ports are permitted too.
 pub(super) async fn outside(access: &Access, host: &str, port: u16, or_gateway: bool) -> io::Result<SocketAddrV4> {
     let mut all = tokio::net::lookup_host((host, port)).await?;
     let found = all.find_map(|at| if let SocketAddr::V4(at) = at { Some(at) } else { None });
@@ -51,7 +51,7 @@ pub(super) async fn outside(access: &Access, host: &str, port: u16, or_gateway: 
     }
 }
 
-/// Names the part of the cluster that an address belongs to; `None` if it may be dialled.
+/// Names the part of the cluster that owns an address, or returns `None` if it may be dialled.
 fn owner(access: &Access, to: SocketAddrV4, is_local: bool, or_gateway: bool) -> Option<&'static str> {
     let (routes, address, protocol) = (access.routes(), *to.ip(), Protocol::Tcp);
     if address.is_loopback() || address.is_link_local() || address.octets()[0] == 0 {
@@ -73,23 +73,23 @@ fn owner(access: &Access, to: SocketAddrV4, is_local: bool, or_gateway: bool) ->
     }
 }
 
-/// Tells whether an address is one of this host's, on any interface: the kernel then picks it as the source too.
-/// Connecting a UDP socket sends nothing.
+/// Returns whether an address belongs to any of this host's interfaces, in which case the kernel also picks it as the
+/// source. Connecting a UDP socket sends nothing.
 fn is_local(to: SocketAddrV4) -> io::Result<bool> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
     Ok(socket.connect(to).is_ok() && socket.local_addr()?.ip() == *to.ip())
 }
 
-/// Recent [`NotPermitted`] errors, one for each Ingress, which the agent turns into Events.
+/// Recent [`NotPermitted`] errors, one per Ingress, which the agent turns into Events.
 #[derive(Default)]
 pub(in crate::proxy) struct Refusals {
     by_source: Mutex<BTreeMap<String, (String, Instant)>>,
-    /// Notified when one is added.
+    /// Notified when an error is added.
     pub added: Notify,
 }
 
 impl Refusals {
-    /// Records an error if it is a refusal, and returns whether it is.
+    /// Records `error` if it is a [`NotPermitted`], and returns whether it is.
     pub(super) fn record(&self, source: &str, error: &io::Error) -> bool {
         let Some(refusal) = error.get_ref().and_then(|inner| inner.downcast_ref::<NotPermitted>()) else {
             return false;
@@ -102,7 +102,7 @@ impl Refusals {
         true
     }
 
-    /// Lists the messages by the source of their rule, and drops old ones.
+    /// Drops expired entries and returns the remaining messages, keyed by the source of their rule.
     pub fn current(&self) -> BTreeMap<String, String> {
         let mut all = lock(&self.by_source);
         all.retain(|_, (_, since)| since.elapsed() < REPORT_INTERVAL);

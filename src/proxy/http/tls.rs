@@ -1,4 +1,4 @@
-//! TLS towards clients: the name in their first message says which certificate is shown, or who gets the connection as it is.
+//! Client-side TLS: the SNI name in the ClientHello selects the certificate or the passthrough backend.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -21,7 +21,7 @@ use crate::routing::routes::Listen;
 
 use super::connection::BUFFER;
 
-/// The protocol by which an ACME server asks (RFC 8737).
+/// ALPN protocol of the ACME TLS-ALPN-01 challenge (RFC 8737).
 const ACME: &[u8] = b"acme-tls/1";
 /// The fatal alert `unrecognized_name`.
 const UNKNOWN_NAME: [u8; 7] = [21, 3, 3, 0, 2, 2, 112];
@@ -29,11 +29,11 @@ const UNKNOWN_NAME: [u8; 7] = [21, 3, 3, 0, 2, 2, 112];
 pub(super) enum Greeted {
     Http(Stream),
     Opened(Stream),
-    /// And what was read of it.
+    /// The raw stream and the bytes already read from it.
     Untouched(TcpStream, Vec<u8>),
 }
 
-/// Returns the name that a client asks for, and its connection.
+/// Reads the ClientHello and returns the SNI name with the terminated or passthrough connection.
 pub(super) async fn greet(mut stream: TcpStream, listen: Listen, shared: &Shared) -> io::Result<(String, Greeted)> {
     let (accepted, read) = hello(&mut stream).await?;
     let web = Arc::clone(&shared.access.routes().web);
@@ -42,7 +42,7 @@ pub(super) async fn greet(mut stream: TcpStream, listen: Listen, shared: &Shared
     if let Some(answer) = web.challenges.get(&name).filter(|_| is_acme) {
         let config = config(proof(&name, answer).map_err(io::Error::other)?, &[ACME])?;
         StartHandshake::from_parts(accepted, stream).into_stream(config).await?.shutdown().await?;
-        return Err(io::Error::other("a challenge is answered"));
+        return Err(io::Error::other("connection closed after answering an ACME challenge"));
     }
     let sites = || web.entrance(listen).into_iter().flat_map(|entrance| entrance.sites(&name));
     let mode = sites().next().map(|site| site.mode).unwrap_or_default();
@@ -52,11 +52,12 @@ pub(super) async fn greet(mut stream: TcpStream, listen: Listen, shared: &Shared
     let certificates = &shared.gateway.certificates;
     let default = || sites().any(|site| site.default_certificate).then(default_certificate).flatten();
     let Some(loaded) = sites().find_map(|site| certificates.of(&web, site, &name)).or_else(default) else {
-        // The alert tells a browser what is wrong. Where there are only streams the Gateway API wants the connection closed.
+        // The alert tells a browser what is wrong. On stream-only ports, the Gateway API requires just closing the
+        // connection.
         if web.entrance(listen).is_some_and(Entrance::speaks_http) {
             stream.write_all(&UNKNOWN_NAME).await?;
         }
-        return Err(io::Error::other(format!("there is no certificate for {name:?}")));
+        return Err(io::Error::other(format!("no certificate for {name:?}")));
     };
     let config = Arc::clone(if mode == Mode::Http { &loaded.http } else { &loaded.other });
     let stream = Box::new(StartHandshake::from_parts(accepted, stream).into_stream(config).await?);
@@ -65,7 +66,7 @@ pub(super) async fn greet(mut stream: TcpStream, listen: Listen, shared: &Shared
 
 async fn hello(stream: &mut TcpStream) -> io::Result<(Accepted, Vec<u8>)> {
     let (mut acceptor, mut read) = (Acceptor::default(), Vec::new());
-    // No more at once than the acceptor takes in one step, so that nothing is left over when it has enough.
+    // Read no more than the acceptor consumes in one call, so that nothing is left over once it has enough.
     let mut piece = [0; 2_048];
     while read.len() < BUFFER
         && let length @ 1.. = stream.read(&mut piece).await?
@@ -79,7 +80,7 @@ async fn hello(stream: &mut TcpStream) -> io::Result<(Accepted, Vec<u8>)> {
     Err(io::ErrorKind::UnexpectedEof.into())
 }
 
-/// Those that were asked for, ready for use.
+/// A cache of the certificates that clients have requested, parsed and ready for use.
 #[derive(Default)]
 pub(super) struct Certificates(Mutex<BTreeMap<String, Arc<Loaded>>>);
 
@@ -98,7 +99,7 @@ impl Loaded {
     }
 }
 
-/// Returns this process's self-signed certificate. It names no real host, so trusting it opens nothing.
+/// Returns this process's self-signed certificate. It names no real host, so trusting it is harmless.
 fn default_certificate() -> Option<Arc<Loaded>> {
     static DEFAULT: LazyLock<Option<Arc<Loaded>>> = LazyLock::new(|| {
         let mut params = rcgen::CertificateParams::new(["gateway.skein.invalid".to_owned()]).ok()?;
@@ -110,7 +111,7 @@ fn default_certificate() -> Option<Arc<Loaded>> {
 }
 
 impl Certificates {
-    /// Returns the first of a site's that is for `name`, or else its first.
+    /// Returns the site's first certificate that is valid for `name`, or else its first one.
     fn of(&self, web: &Web, site: &Site, name: &str) -> Option<Arc<Loaded>> {
         let all = || site.certificates.iter().filter_map(|secret| self.load(secret, web.certificates.get(secret)?));
         all().find(|loaded| site.certificates.len() == 1 || is_for(&loaded.leaf, name)).or_else(|| all().next())
@@ -142,14 +143,14 @@ fn config(key: CertifiedKey, protocols: &[&[u8]]) -> io::Result<Arc<ServerConfig
         .with_no_client_auth()
         .with_cert_resolver(Arc::new(SingleCertAndKey::from(key)));
     config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
-    // Clients keep what resuming takes. One ticket does, since it can be used again.
+    // Session resumption is stateless. One ticket is enough, since it can be reused.
     config.send_tls13_tickets = 1;
     (config.ticketer, config.session_storage) =
         (ring::Ticketer::new().map_err(io::Error::other)?, Arc::new(NoServerSessionStorage {}));
     Ok(Arc::new(config))
 }
 
-/// Makes the certificate that answers a challenge.
+/// Creates the certificate that answers a TLS-ALPN-01 challenge.
 fn proof(name: &str, answer: &str) -> Result<CertifiedKey, Box<dyn std::error::Error + Send + Sync>> {
     let (key, mut params) = (rcgen::KeyPair::generate()?, rcgen::CertificateParams::new([name.to_owned()])?);
     params.custom_extensions.push(rcgen::CustomExtension::new_acme_identifier(&Sha256::digest(answer)));

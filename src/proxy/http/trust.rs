@@ -1,4 +1,4 @@
-//! TLS towards backends.
+//! TLS connections to backends.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -24,7 +24,7 @@ use super::tls::is_for;
 
 const HANDSHAKE: Duration = Duration::from_secs(10);
 
-/// Reads whom the host believes; `SSL_CERT_FILE` says otherwise.
+/// Loads the host's trusted CAs. `SSL_CERT_FILE` overrides them.
 pub fn system_roots() -> RootCertStore {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
@@ -35,14 +35,14 @@ pub fn system_roots() -> RootCertStore {
 pub(super) struct Connectors(Mutex<BTreeMap<Upstream, Arc<ClientConfig>>>);
 
 impl Connectors {
-    /// Begins TLS on a stream, if the backend wants it.
+    /// Starts TLS on `stream` if the upstream requires it.
     pub async fn secure(&self, stream: Stream, upstream: &Upstream, web: &Web) -> io::Result<Stream> {
         let Some(trust) = &upstream.tls else { return Ok(stream) };
         let config = match lock(&self.0).entry(upstream.clone()) {
             Entry::Occupied(known) => Arc::clone(known.get()),
             Entry::Vacant(place) => Arc::clone(place.insert(config(Judge::of(trust, web)?, upstream.h2))),
         };
-        // An address is not sent as a name.
+        // rustls sends no SNI for an IP address.
         let name = ServerName::try_from(trust.name.clone()).unwrap_or_else(|_| Ipv4Addr::UNSPECIFIED.into());
         Ok(Box::new(tokio::time::timeout(HANDSHAKE, TlsConnector::from(config).connect(name, stream)).await??))
     }
@@ -56,23 +56,23 @@ fn config(judge: Judge, h2: bool) -> Arc<ClientConfig> {
     let (provider, judge) = (Arc::new(ring::default_provider()), Arc::new(judge));
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let mut config =
-        builder.expect("ring has both").dangerous().with_custom_certificate_verifier(judge).with_no_client_auth();
+        builder.expect("ring supports TLS 1.2 and 1.3").dangerous().with_custom_certificate_verifier(judge).with_no_client_auth();
     config.alpn_protocols.extend(h2.then(|| b"h2".to_vec()));
     Arc::new(config)
 }
 
-/// rustls's own wants the name that was asked for; a policy may want others.
+/// A certificate verifier that accepts a policy's alternative names. The rustls default only accepts the SNI name.
 #[derive(Debug)]
 struct Judge {
     roots: Option<RootCertStore>,
-    /// Those that a policy has named. A backend may show one of them itself.
+    /// The certificates named by the policy. A backend may present one of them directly.
     given: Vec<CertificateDer<'static>>,
     names: Vec<String>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl Judge {
-    /// Fails if the routes have changed since the request found its rule.
+    /// Creates a verifier. Fails if the CA bundle has left the routes since the request matched its rule.
     fn of(trust: &Trust, web: &Web) -> io::Result<Self> {
         let mut given = Vec::new();
         let roots = match &trust.roots {
@@ -90,8 +90,8 @@ impl Judge {
         Ok(Self { roots, given, names, algorithms: ring::default_provider().signature_verification_algorithms })
     }
 
-    /// Tells whether the policy names this very certificate, and it has not run out. `openssl req -x509` marks what it makes as an
-    /// authority, which rustls would not take for a server's.
+    /// Returns whether the policy names this exact certificate and it is currently valid. `openssl req -x509` marks its
+    /// output as a CA, which rustls would reject as a server certificate.
     fn is_given(&self, leaf: &CertificateDer, now: UnixTime) -> bool {
         let is_valid = |(_, parsed): (_, X509Certificate)| {
             let life = parsed.validity().not_before.timestamp()..=parsed.validity().not_after.timestamp();

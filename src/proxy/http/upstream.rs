@@ -1,4 +1,4 @@
-//! Asks a backend: finds a line, minds the time, and tries again where that does no harm.
+//! Sends requests to backends: acquires a connection, enforces timeouts and retries where that is safe.
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
@@ -26,19 +26,19 @@ use super::headers::HOPS;
 use super::lines::{Key, Lent, Line};
 use super::resolve;
 
-/// How often a request is repeated if its route does not say.
+/// Number of retries for idempotent requests if the route sets none.
 const RETRIES: u32 = 2;
-/// How long a body may take that is kept for that.
+/// Timeout for reading a request body that is buffered for retries.
 const BODY: Duration = Duration::from_secs(60);
 
-/// Returns the status that tells a client of an error.
+/// Maps an error to the status code for the client.
 pub(super) fn status(error: &io::Error, rule: &Rule) -> u16 {
     match error.kind() {
         ErrorKind::InvalidInput => 400,
         ErrorKind::FileTooLarge => 413,
         ErrorKind::NotFound => 503,
         ErrorKind::TimedOut => 504,
-        // What the Gateway API expects when a route's own retries are used up.
+        // The Gateway API expects 503 once a route's own retries are exhausted.
         _ if rule.retries.is_some() => 503,
         _ => 502,
     }
@@ -65,7 +65,7 @@ pub(super) async fn ask(
             if let (1.., Question::Whole(bytes)) = (left, &body) { Some((head.clone(), bytes.clone())) } else { None };
         let until = deadline.into_iter().chain(rule.attempt.map(|attempt| Instant::now() + attempt)).min();
         let connected = until.into_iter().chain(rule.connect.map(|connect| Instant::now() + connect)).min();
-        // Dialling has tried all endpoints already.
+        // Dial errors are not retried: the dial has already tried all endpoints.
         let line = match kept(connection, to, again.is_some()) {
             Ok(line) => line,
             Err(first) => Box::pin(within(connected, connect(connection, to, first, again.is_some()))).await?,
@@ -94,7 +94,7 @@ async fn within<T>(until: Option<Instant>, work: impl Future<Output = io::Result
     }
 }
 
-/// Writes the target as the backend's version of HTTP wants it.
+/// Formats the request target for the backend's HTTP version.
 fn address(head: &mut Parts, to: &Upstream, body: &Question) -> hyper::http::Result<()> {
     head.extensions.clear();
     head.version = if to.h2 { Version::HTTP_2 } else { Version::HTTP_11 };
@@ -105,7 +105,7 @@ fn address(head: &mut Parts, to: &Upstream, body: &Question) -> hyper::http::Res
         head.uri = path().build()?;
     }
     if !to.h2 && body.size_hint().exact().is_none() {
-        // Else hyper takes a GET to have none.
+        // Otherwise hyper assumes that a GET has no body.
         head.headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
     }
     Ok(())
@@ -127,7 +127,7 @@ async fn attempt(
         let quiet =
             silence.map(|silence| Instant::now() + silence).filter(|quiet| until.is_none_or(|until| *quiet < until));
         match within(quiet.or(until), &mut answer).await {
-            // A backend that is still being sent to is not silent.
+            // A backend that is still receiving the body is not idle.
             Err(error) if error.kind() == ErrorKind::TimedOut && quiet.is_some() && is(|p| &p.moved) => {}
             outcome => break outcome,
         }
@@ -138,14 +138,15 @@ async fn attempt(
         Err(_) if is(|p| &p.too_long) => Err(ErrorKind::FileTooLarge.into()),
         Err(_) if is(|p| &p.broken) => Err(ErrorKind::InvalidInput.into()),
         Err(error) => {
-            // So that the next try goes to another. That a kept line has ended says nothing.
+            // Eject the endpoint so that the retry goes elsewhere. A closed pooled connection says nothing about its
+            // health.
             line.pick.iter().filter(|_| line.is_new).for_each(Pick::failed);
             Err(error)
         }
     }
 }
 
-/// Chooses an endpoint, and returns a line that is kept to it or else the choice.
+/// Picks an endpoint and returns a pooled connection to it, or else the pick for dialling.
 fn kept(connection: &Connection, to: &Upstream, repeatable: bool) -> Result<Lent, Option<Pick>> {
     let (Connection { shared, client, .. }, Place::Service(listen)) = (connection, &to.place) else { return Err(None) };
     let pick = shared.target(*listen).and_then(|target| target.pick(*client.from.ip(), &[])).ok_or(None)?;
@@ -195,7 +196,7 @@ async fn connect(
     let target = shared.target(listen).ok_or(ErrorKind::NotFound)?;
     let (pick, server) = dial(&target, *client, shared, first).await?;
     let line = open(shared, server.into_stream(), &to).await?;
-    // The PROXY protocol names one client for the whole connection.
+    // The PROXY protocol names one client for the whole connection, so it cannot be pooled.
     Ok(Lent::new(
         line,
         (pick.address, to),

@@ -1,4 +1,5 @@
-//! Speaks for VolumeSnapshots that no node will take. All others are for their volume's home, or for its driver.
+//! Reports VolumeSnapshots that no node can take. All others are handled by the volume's primary node or its CSI
+//! driver.
 
 use crate::object::Key;
 use crate::object::NoteType::Warning;
@@ -9,22 +10,22 @@ use crate::time::Now;
 use super::Plan;
 use super::volumes::telling;
 
-/// Tells the VolumeSnapshot at `key` why no node takes it.
+/// Records an Event if no node can take the VolumeSnapshot at `key`.
 pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {
     let Some(entry) = view.get(key).filter(|entry| snapshots::is_wanted(entry)) else { return Plan::default() };
     let Some(name) = entry.ties.first().filter(|name| !name.is_empty()) else { return Plan::default() };
     let why = match Claim::named(view, &key.namespace, name).map(|claim| claim.volume(view)) {
-        None => "is not there",
+        None => "not found",
         Some(None) => "is not bound yet",
         Some(Some(volume)) if volume.object["spec"]["csi"].is_null() => {
-            "has a volume of which no snapshot can be taken"
+            "is bound to a volume that does not support snapshots"
         }
         Some(Some(_)) => return Plan::default(),
     };
     telling(entry, Warning, "SnapshotContentCreationFailed", format!("persistentvolumeclaim {name:?} {why}"))
 }
 
-/// Names a VolumeSnapshot that is still to be taken.
+/// Returns the changed VolumeSnapshot if it has not been taken yet.
 pub fn itself(event: &WatchEvent, _: &Snapshot) -> Vec<Key> {
     event.new.iter().filter(|new| snapshots::is_wanted(new)).map(|new| new.key.clone()).collect()
 }

@@ -1,8 +1,8 @@
-//! A cluster in memory: a store, kubelets that start and stop pods at once, a queue of keys, and a seed that decides
-//! who moves next.
+//! An in-memory test cluster: a store, kubelets that start and stop pods instantly, a work queue, and a seeded RNG that
+//! picks the next step.
 //!
-//! The queue keeps the node's rule: a key is reconciled again only on a view that contains all changes of its last
-//! reconcile, rejected ones counted.
+//! The queue follows the node's rule: a key is reconciled again only on a snapshot that reflects every change of its
+//! previous plan, including rejected ones.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -20,26 +20,26 @@ use crate::object::{Key, Kind, Note, fit, kinds};
 use crate::store::{Change, DeleteOptions, Entry, Precondition, Propagation, Snapshot};
 use crate::time::{Mono, Now, Wall};
 
-/// How many moves a cluster may need to come to rest.
+/// Maximum number of steps that a cluster may take to converge.
 const PATIENCE: usize = 20_000;
 
 pub struct Cluster {
-    /// What controllers see.
+    /// The snapshot that controllers see.
     pub view: Snapshot,
-    /// Whether the view lags behind the store, by as much as the seed likes.
+    /// Whether `view` lags behind the store by a random amount.
     pub lags: bool,
-    /// What is stored.
+    /// The stored state.
     pub(super) truth: Snapshot,
     pub(super) pending: VecDeque<(Key, Option<Arc<Entry>>, Revision)>,
     /// The revision that a key has to wait for.
     blocked: BTreeMap<(Controller, Key), Revision>,
     pub now: Now,
     pub notes: Vec<Note>,
-    /// Every change that was made, in order.
+    /// Every change that a controller planned, in order.
     pub trace: Vec<Change>,
-    /// How often the store said no to a controller.
+    /// Number of controller changes that the store rejected.
     pub refusals: usize,
-    /// Whether pods start, get ready and end.
+    /// Whether the fake kubelets start and stop pods.
     pub kubelets: bool,
     pub nodes: Vec<&'static str>,
     rng: StdRng,
@@ -57,7 +57,7 @@ enum Move {
 }
 
 impl Cluster {
-    /// Makes a cluster of two nodes with the namespace `shop`, at rest.
+    /// Creates a converged cluster with two nodes and the namespace `shop`.
     pub fn new(seed: u64) -> Self {
         let start = Now { mono: Mono(Duration::from_secs(100)), wall: Wall::from_secs(1_763_900_000) };
         let mut cluster = Self {
@@ -82,7 +82,7 @@ impl Cluster {
             cluster.create(json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": node}}));
         }
         cluster.create(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop"}}));
-        // Who takes office looks at everything, also at what is not there yet.
+        // A new leader queues every key, including those of missing objects.
         cluster.queue.extend(all(&cluster.view));
         cluster.settle();
         cluster.trace.clear();
@@ -95,14 +95,14 @@ impl Cluster {
         key
     }
 
-    /// Changes what is asked of an object, as a client would.
+    /// Updates an object as a client would.
     pub fn edit(&mut self, key: &Key, edit: impl FnOnce(&mut Value)) {
         let mut object = self.value(key);
         edit(&mut object);
         self.apply(Change::Update { key: key.clone(), object, when: Precondition::default() }).unwrap();
     }
 
-    /// Shows an object of another uid in the place of one, as the store does when an older one of its name comes.
+    /// Replaces an object with one of another uid, as the store does when an older object of the same name arrives.
     pub fn replace(&mut self, key: &Key, object: Value) {
         self.show(key, None);
         self.show(key, Some(object));
@@ -129,7 +129,7 @@ impl Cluster {
         self.truth.list(kind, Some("shop")).cloned().collect()
     }
 
-    /// Pods that count as replicas.
+    /// Returns the pods that count as replicas.
     pub fn active_pods(&self) -> Vec<Arc<Entry>> {
         self.entries(&kinds::POD).into_iter().filter(|e| pod::active(e)).collect()
     }
@@ -138,12 +138,12 @@ impl Cluster {
         self.entries(&kinds::POD).iter().map(|e| e.key.name.clone()).collect()
     }
 
-    /// Active pods that are ready.
+    /// Counts the active pods that are ready.
     pub fn ready(&self) -> usize {
         self.active_pods().iter().filter(|e| ready(&e.value())).count()
     }
 
-    /// ReplicaSets that ask for pods: name and count.
+    /// Returns the name and size of each ReplicaSet with `replicas > 0`.
     pub fn sizes(&self) -> BTreeMap<String, i64> {
         let sets = self.entries(&kinds::REPLICA_SET).into_iter();
         sets.map(|e| (e.key.name.clone(), e.value()["spec"]["replicas"].as_i64().unwrap()))
@@ -155,7 +155,7 @@ impl Cluster {
         self.notes.iter().filter(|n| n.reason == reason).map(|n| n.message.as_str()).collect()
     }
 
-    /// Random number below `n`.
+    /// Returns a random number below `n`.
     pub fn draw(&mut self, n: usize) -> usize {
         self.rng.random_range(0..n)
     }
@@ -164,8 +164,8 @@ impl Cluster {
         self.settle_and(|_| {});
     }
 
-    /// Lets everybody move, in random order, until nobody wants to; looks at every state on the way. At rest no
-    /// controller may want anything, woken or not.
+    /// Runs random steps until none are left, calling `check` on every intermediate state. Then asserts that no
+    /// controller has work left, triggered or not.
     pub fn settle_and(&mut self, look: impl Fn(&Self)) {
         for _ in 0..PATIENCE {
             look(self);
@@ -173,10 +173,10 @@ impl Cluster {
                 return self.assert_rest();
             }
         }
-        panic!("no rest after {PATIENCE} moves: {:#?}", self.trace.iter().rev().take(6).collect::<Vec<_>>());
+        panic!("not converged after {PATIENCE} moves: {:#?}", self.trace.iter().rev().take(6).collect::<Vec<_>>());
     }
 
-    /// Makes one random move. False if nobody wants to move.
+    /// Runs one random step. Returns `false` if there is none.
     pub fn step(&mut self) -> bool {
         let moves = self.moves();
         if moves.is_empty() {
@@ -194,7 +194,7 @@ impl Cluster {
         true
     }
 
-    /// Lets time pass, second by second, settling after each.
+    /// Advances time second by second, settling after each.
     pub fn wait(&mut self, seconds: u64) {
         self.wait_and(seconds, |_| {});
     }
@@ -216,11 +216,11 @@ impl Cluster {
     pub fn assert_rest(&self) {
         for (controller, key) in all(&self.view) {
             let plan = reconcile(controller, &self.view, &key, self.now);
-            assert!(plan.changes.is_empty(), "{controller:?} {key} was not woken for {:#?}", plan.changes);
-            // Why nothing is started of a CronJob, and why a claim waits, is said whenever it is looked at, as upstream does.
+            assert!(plan.changes.is_empty(), "{controller:?} {key} was not triggered for {:#?}", plan.changes);
+            // As upstream, these controllers repeat their Events on every reconcile.
             let may_talk = matches!(controller, Controller::CronJob | Controller::Claim | Controller::Volume);
-            assert!(may_talk || plan.notes.is_empty(), "{controller:?} {key} talks at rest: {:#?}", plan.notes);
-            assert!(plan.unsigned.is_none(), "{key} was not woken for its token");
+            assert!(may_talk || plan.notes.is_empty(), "{controller:?} {key} emits Events after converging: {:#?}", plan.notes);
+            assert!(plan.unsigned.is_none(), "{key} was not triggered for its token");
         }
     }
 
@@ -237,7 +237,7 @@ impl Cluster {
             }
         }
         if let Some(unsigned) = plan.unsigned {
-            // One that is refused has changed, and that wakes it.
+            // A rejection means that the Secret changed, which triggers it again.
             self.apply(unsigned.filled("signed", "authority")).ok();
         }
         self.blocked.insert((controller, key.clone()), self.truth.revision());
@@ -267,13 +267,13 @@ impl Cluster {
         }
     }
 
-    /// Tells whether the node that a pod is tied to, if it is to any, answers.
+    /// Returns whether the node that the pod is pinned to, if any, is reachable.
     fn has_node_for(&self, pod: &Entry) -> bool {
         let spec = pod.typed::<Pod>().and_then(|pod| pod.spec).unwrap_or_default();
         fit::only_node(&spec).is_none_or(|name| self.nodes.contains(&name))
     }
 
-    /// Moves a pod one step along: bound, running, ready; or, if it is terminating, gone.
+    /// Advances a pod by one step: bound, running, ready, or deleted if it is terminating.
     fn move_pod(&mut self, key: &Key) {
         let entry = Arc::clone(self.truth.get(key).unwrap());
         let when = Precondition::same(&entry);
@@ -293,7 +293,7 @@ impl Cluster {
         self.status(key, json!({"phase": "Running", "conditions": [ready]}));
     }
 
-    /// Shows the controllers one more change.
+    /// Makes one more change visible to the controllers.
     pub(super) fn catch_up(&mut self) {
         let Some((key, entry, revision)) = self.pending.pop_front() else { return };
         if let (None, Some(old)) = (&entry, self.view.get(&key).map(|old| old.uid)) {
@@ -305,7 +305,7 @@ impl Cluster {
     }
 }
 
-/// Names every key that a controller looks after.
+/// Returns every key that any controller reconciles.
 fn all(view: &Snapshot) -> impl Iterator<Item = (Controller, Key)> {
     always().into_iter().chain(view.all().flat_map(|entry| concerned(entry, view)))
 }

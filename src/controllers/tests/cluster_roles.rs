@@ -1,4 +1,4 @@
-//! The roles that every cluster has, and those that are put together.
+//! Tests of the default roles and of ClusterRole aggregation.
 
 use serde_json::{Value, json};
 
@@ -41,7 +41,7 @@ fn view_edit_and_admin_are_put_together_of_each_other() {
     assert!(may(&c, "edit", "pods", "get") && may(&c, "edit", "pods", "create") && may(&c, "edit", "secrets", "get"));
     assert!(!may(&c, "edit", "rolebindings", "create"));
     assert!(may(&c, "admin", "rolebindings", "create") && may(&c, "admin", "pods/log", "get"));
-    // A role that somebody adds is in those above it as well.
+    // An added role is also aggregated into the higher roles.
     let more = c.create(json!({
         "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole",
         "metadata": {"name": "crontabs", "labels": {"rbac.authorization.k8s.io/aggregate-to-view": "true"}},
@@ -80,7 +80,7 @@ fn what_is_written_into_an_aggregate_is_replaced_and_what_a_default_lacks_is_put
     c.edit(&role("system:basic-user"), |basic| basic["rules"] = json!([rule]));
     c.settle();
     assert!(!may(&c, "view", "nodes", "delete") && may(&c, "view", "pods", "get"));
-    assert!(may(&c, "system:basic-user", "nodes", "delete"), "what was added stays");
+    assert!(may(&c, "system:basic-user", "nodes", "delete"), "added rules are kept");
     assert!(may(&c, "system:basic-user", "selfsubjectaccessreviews", "create"));
     c.edit(&role("system:basic-user"), |basic| {
         basic["rules"] = json!([rule]);

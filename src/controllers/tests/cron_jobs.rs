@@ -1,4 +1,4 @@
-//! CronJobs: runs made once, in their time, and what becomes of them.
+//! Tests of the CronJob controller.
 
 use serde_json::{Value, json};
 
@@ -8,7 +8,7 @@ use crate::object::{Key, kinds};
 use crate::store::{Change, Propagation};
 use crate::time::Wall;
 
-/// The minute in which the cluster begins, as runs are named after it. It is 12:13:20.
+/// The minute since the Unix epoch at which the test cluster starts (12:13:20), as used in Job names.
 const FIRST: u64 = 1_763_900_000 / 60;
 
 fn cron(c: &mut Cluster, spec: &Value) -> Key {
@@ -22,7 +22,7 @@ fn cron(c: &mut Cluster, spec: &Value) -> Key {
     key
 }
 
-/// The Jobs' names without the CronJob's: the minutes since the start.
+/// Returns each Job's scheduled time in minutes since the start.
 fn runs(c: &Cluster) -> Vec<u64> {
     let minute = |name: &str| name.strip_prefix("tidy-").and_then(|n| n.parse::<u64>().ok());
     c.entries(&kinds::JOB).iter().filter_map(|job| Some(minute(&job.key.name)? - FIRST)).collect()
@@ -32,12 +32,12 @@ fn run(minute: u64) -> Key {
     Key::new(&kinds::JOB, "shop", format!("tidy-{}", FIRST + minute))
 }
 
-/// The Jobs in the status, as [`runs`] has them.
+/// Returns the Jobs in `status.active`, in the format of [`runs`].
 fn active(c: &Cluster, cron: &Key) -> Vec<u64> {
     let active = c.value(cron)["status"]["active"].clone();
     let all = c.entries(&kinds::JOB);
     let found = active.as_array().into_iter().flatten().map(|job| {
-        let entry = all.iter().find(|e| job["uid"] == e.uid.to_string().as_str()).expect("it is there");
+        let entry = all.iter().find(|e| job["uid"] == e.uid.to_string().as_str()).expect("the Job exists");
         assert_eq!((&job["kind"], &job["apiVersion"]), (&json!("Job"), &json!("batch/v1")));
         entry.key.name["tidy-".len()..].parse::<u64>().unwrap() - FIRST
     });
@@ -102,7 +102,7 @@ fn what_runs_still_is_joined_waited_for_or_replaced() {
         if policy != "Replace" {
             end(&mut c, &run(1), "Complete");
         }
-        assert_eq!(active(&c, &key), later, "{policy}: what had to wait is made up for");
+        assert_eq!(active(&c, &key), later, "{policy}: the delayed run is started");
     }
 }
 
@@ -126,7 +126,7 @@ fn a_clock_that_jumps_starts_one_run() {
     c.now.wall = Wall::from_secs(5);
     let key = cron(&mut c, &json!({}));
     c.wait(60);
-    assert_eq!(c.entries(&kinds::JOB).len(), 1, "it does its work in 1970 too");
+    assert_eq!(c.entries(&kinds::JOB).len(), 1, "runs are created in 1970 too");
     c.now.wall = today;
     c.edit(&key, |cron| cron["metadata"]["labels"] = json!({"it": "is woken"}));
     c.settle();
@@ -134,7 +134,7 @@ fn a_clock_that_jumps_starts_one_run() {
     assert_eq!((made(&c), c.messages("TooManyMissedTimes").len()), (2, 1));
     c.now.wall = Wall::from_secs(500);
     c.wait(200);
-    assert_eq!(made(&c), 2, "what was made is not made again");
+    assert_eq!(made(&c), 2, "past runs are not repeated");
 }
 
 #[test]
@@ -142,7 +142,7 @@ fn a_run_that_is_there_is_never_made_again() {
     let mut c = Cluster::new(4);
     let key = cron(&mut c, &json!({}));
     c.wait(41);
-    // Who led before has made the run, and did not come to say so.
+    // The previous leader created the Job but did not write the status.
     c.status(&key, json!({}));
     let now = c.now;
     let plan = reconcile(Controller::CronJob, &c.view, &key, now);
@@ -150,7 +150,7 @@ fn a_run_that_is_there_is_never_made_again() {
     assert_eq!(plan.notes, []);
     assert_eq!(look_after(Controller::CronJob, &c.view, &key, now).changes, [], "a caretaker does nothing");
     c.settle();
-    // Its user deletes it: then it was that one's wish.
+    // A Job that the user deletes is not recreated.
     c.delete(&run(1), Propagation::Background);
     c.settle();
     assert_eq!((runs(&c), active(&c, &key)), (vec![], vec![]));
@@ -164,7 +164,7 @@ fn a_schedule_of_every_second_makes_a_run_a_minute_and_says_so() {
     c.wait(130);
     assert_eq!((runs(&c), c.messages("TooFrequent").len()), (vec![0, 1, 2], 3));
     let own = c.trace.iter().filter(|change| *change.key().kind == kinds::CRON_JOB).count();
-    assert_eq!(own, 3, "nothing is written for the runs that are left out");
+    assert_eq!(own, 3, "nothing is written for the runs that are skipped");
 }
 
 #[test]
@@ -179,7 +179,7 @@ fn what_a_user_starts_is_no_run_and_goes_with_the_others() {
     c.settle();
     assert_eq!((active(&c, &key), c.messages("UnexpectedJob").is_empty()), (vec![], false));
     c.wait(41);
-    assert_eq!(runs(&c), [1], "it stands in nobody's way");
+    assert_eq!(runs(&c), [1], "the manual Job does not block the run");
     end(&mut c, &by_hand, "Complete");
     assert_eq!(c.value(&key)["status"]["lastSuccessfulTime"], c.now.wall.to_string());
     c.wait(1);

@@ -1,4 +1,4 @@
-//! DaemonSets: on which nodes, one pod each, and how a new template comes to all of them.
+//! Tests of the DaemonSet controller: node eligibility, one pod per node, and rollouts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,7 +27,7 @@ fn daemon_set(name: &str) -> Value {
     })
 }
 
-/// A cluster of so many nodes, all of them ready.
+/// Creates a cluster of `nodes` ready nodes.
 fn cluster(seed: u64, nodes: usize) -> Cluster {
     const NAMES: [&str; 9] = ["n1", "n2", "n3", "n4", "n5", "n6", "n7", "n8", "n9"];
     let mut c = Cluster::new(seed);
@@ -54,7 +54,7 @@ fn taint(c: &mut Cluster, name: &str, taints: Value) {
     c.edit(&node(name), |node| node["spec"]["taints"] = taints);
 }
 
-/// The active pods by the node that they are tied to: image and whether they are ready.
+/// Returns the image and readiness of the active pods, by the node they are pinned to.
 fn by_node(c: &Cluster) -> BTreeMap<String, Vec<(String, bool)>> {
     let mut all: BTreeMap<String, Vec<(String, bool)>> = BTreeMap::new();
     for pod in c.active_pods() {
@@ -161,11 +161,11 @@ fn it_runs_where_its_template_may() {
         ("a label it asks for", gpu.clone(), json!({}), Value::Null, ["n1"].as_slice(), 0),
         ("an affinity", named, json!({}), Value::Null, &["n1"], 0),
         ("a cordon", json!({}), json!({"unschedulable": true}), Value::Null, &["n1", "n2"], 0),
-        // What runs there may go on: it is misplaced, and not ended.
+        // The existing pod keeps running and counts as misscheduled.
         ("a taint for new pods", json!({}), json!({}), taints("NoSchedule"), &["n1", "n2"], 1),
         ("a taint for all", json!({}), json!({}), taints("NoExecute"), &["n1"], 0),
         ("a taint it tolerates", tolerant, json!({}), taints("NoExecute"), &["n1", "n2"], 0),
-        ("a taint that asks nicely", json!({}), json!({}), taints("PreferNoSchedule"), &["n1", "n2"], 0),
+        ("a soft taint", json!({}), json!({}), taints("PreferNoSchedule"), &["n1", "n2"], 0),
     ];
     for (what, template, spec, taints, expected, misplaced) in table {
         let mut c = cluster(3, 2);
@@ -188,7 +188,7 @@ fn it_runs_where_its_template_may() {
     }
 }
 
-/// Rolls a new image out and back, and looks at every state on the way.
+/// Rolls a new image out and back, checking the bounds in every intermediate state.
 fn roll(seed: u64, strategy: &Value, fewest: usize, most: usize) {
     let mut c = cluster(seed, 5);
     c.lags = seed.is_multiple_of(2);
@@ -210,7 +210,7 @@ fn roll(seed: u64, strategy: &Value, fewest: usize, most: usize) {
     }
     let revisions = c.entries(&kinds::CONTROLLER_REVISION);
     let numbers: BTreeSet<i64> = revisions.iter().map(|r| r.value()["revision"].as_i64().unwrap()).collect();
-    assert_eq!(numbers, BTreeSet::from([2, 3]), "the first template's came back under a new number");
+    assert_eq!(numbers, BTreeSet::from([2, 3]), "the first revision is reused under a new number");
 }
 
 #[test]
@@ -278,7 +278,7 @@ fn a_pod_that_failed_is_replaced_later_each_time() {
     }
     assert_eq!(waits, [0, 1, 2, 4, 8]);
     assert_eq!(c.messages("FailedDaemonPod").len(), 5);
-    // What lasted is not held against the next.
+    // A long-lived pod resets the backoff.
     c.wait(31 * 60);
     let pod = c.active_pods()[0].key.clone();
     c.status(&pod, json!({"phase": "Succeeded"}));
@@ -325,7 +325,7 @@ fn what_waits_for_a_node_that_is_no_more_goes() {
 fn a_node_that_does_not_answer_keeps_its_pod_and_others_roll_on() {
     let mut c = cluster(9, 3);
     let mut set = daemon_set("web");
-    // Even what tolerates everything.
+    // This holds even for pods that tolerate everything.
     set["spec"]["template"]["spec"]["tolerations"] = json!([{"operator": "Exists"}]);
     let key = c.create(set);
     c.settle();
@@ -345,7 +345,7 @@ fn a_node_that_does_not_answer_keeps_its_pod_and_others_roll_on() {
     assert_eq!((&*image(&c, "n1"), &*image(&c, "n2"), &*image(&c, "n3")), ("nginx:2", "nginx:2", "nginx:1"));
     assert!(!c.truth.get(&kept).unwrap().terminating);
 
-    // While it returns nothing is ended anywhere.
+    // No pod is deleted anywhere while the node rejoins.
     taint(&mut c, "n3", json!([{"key": RETURNING, "effect": "NoSchedule"}]));
     c.nodes.push("n3");
     c.edit(&key, |set| set_image(set, "nginx:3"));
@@ -363,7 +363,7 @@ fn of_two_pods_on_a_node_the_older_one_that_is_ready_stays() {
     c.settle();
     let first = c.truth.on_node("n1").next().unwrap().clone();
     c.wait(3);
-    // Another side has made one of its own.
+    // The other side of a partition created its own pod.
     let mut twin = first.value();
     twin["metadata"]["name"] = "web-twin".into();
     twin["metadata"]["creationTimestamp"] = Value::Null;
@@ -396,8 +396,8 @@ fn a_caretaker_fills_gaps_and_rolls_nothing_out() {
     c.show(&one, None);
     assert_eq!(kinds_of(&c), [true]);
     c.edit(&key, |set| set["metadata"]["annotations"]["skein.dev/partition"] = "run".into());
-    assert_eq!(kinds_of(&c), [true], "a node is without already");
-    // What must never run twice may run elsewhere.
+    assert_eq!(kinds_of(&c), [true], "one node is already unavailable");
+    // A pod that must never run twice may be running on the other side.
     c.edit(&key, |set| set["spec"]["template"]["metadata"]["annotations"]["skein.dev/partition"] = "hold".into());
     assert_eq!(kinds_of(&c), [false; 0]);
 }

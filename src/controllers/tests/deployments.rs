@@ -1,4 +1,4 @@
-//! Deployments: what a user of kubectl sees of them.
+//! Tests of the Deployment controller, as observed through kubectl.
 
 use serde_json::json;
 
@@ -170,7 +170,7 @@ fn a_paused_deployment_scales_but_does_not_roll() {
     c.edit(&key, |d| d["spec"]["replicas"] = 5.into());
     c.settle();
     assert_eq!(c.sizes().get(&first.name), Some(&5));
-    // A pause as long as the deadline is no lack of progress.
+    // Paused time does not count against the deadline.
     c.wait(700);
     c.edit(&key, |d| d["spec"]["paused"] = false.into());
     c.settle();
@@ -180,7 +180,7 @@ fn a_paused_deployment_scales_but_does_not_roll() {
 
 #[test]
 fn a_resize_during_a_rollout_is_shared_out() {
-    // The example of Kubernetes' own documentation of Deployments.
+    // The example from the Kubernetes documentation on Deployments.
     let mut c = Cluster::new(6);
     let mut web = deployment("web", 10, "nginx:1");
     web["spec"]["strategy"]["rollingUpdate"] = json!({"maxSurge": 3, "maxUnavailable": 2});
@@ -265,7 +265,7 @@ fn scaling_up_and_down_keeps_the_set() {
 
 #[test]
 fn both_ends_resized_at_once_come_to_rest() {
-    // Upstream takes such a Deployment for one that is being scaled for ever.
+    // Upstream treats such a Deployment as scaling forever.
     let mut c = Cluster::new(7);
     let key = c.create(deployment("web", 3, "nginx:1"));
     c.settle();
@@ -335,7 +335,7 @@ fn a_deployment_made_again_adopts_what_the_orphaning_left() {
     assert_eq!(rollout_status(&c.value(&key)), Ok(true));
 }
 
-/// A ReplicaSet without an owner that a Deployment `web` selects.
+/// Builds a ReplicaSet without an owner that the Deployment `web` selects.
 fn stray_set(replicas: i32) -> serde_json::Value {
     let labels = json!({"app": "web", "pod-template-hash": "stray"});
     json!({"apiVersion": "apps/v1", "kind": "ReplicaSet",

@@ -1,4 +1,4 @@
-//! Disruption budgets: what they count and what they allow.
+//! Tests of the disruption controller.
 
 use serde_json::{Value, json};
 
@@ -14,7 +14,7 @@ fn budget(c: &mut Cluster, spec: &Value) -> Key {
     c.create(budget)
 }
 
-/// Healthy pods, how many there must be, how many there should be, and how many may go.
+/// Returns `currentHealthy`, `desiredHealthy`, `expectedPods` and `disruptionsAllowed`.
 fn numbers(c: &Cluster, key: &Key) -> [i64; 4] {
     let status = c.value(key)["status"].clone();
     ["currentHealthy", "desiredHealthy", "expectedPods", "disruptionsAllowed"].map(|n| status[n].as_i64().unwrap())
@@ -54,7 +54,7 @@ fn a_pod_in_the_ledger_is_no_healthy_one_until_its_time_is_over() {
     c.create(lease);
     c.settle();
     assert_eq!(numbers(&c, &key), [1, 1, 2, 0]);
-    assert_eq!(c.value(&key)["status"]["disruptedPods"], json!(ledger), "who reads the status knows what it counts");
+    assert_eq!(c.value(&key)["status"]["disruptedPods"], json!(ledger), "the status lists the counted evictions");
     c.wait(u64::try_from(disruption::HELD_FOR).unwrap());
     assert_eq!((numbers(&c, &key), c.value(&key)["status"].get("disruptedPods")), ([2, 1, 2, 1], None));
 }

@@ -1,4 +1,4 @@
-//! The controllers together, on a small cluster in memory.
+//! Tests of all controllers together, on a small in-memory cluster.
 
 mod cluster;
 mod cluster_roles;

@@ -1,4 +1,5 @@
-//! Keeps a VolumeAttachment for each node on which a pod has a volume of a CSI driver that attaches.
+//! Attach/detach controller: maintains a VolumeAttachment for each node where a pod uses a CSI volume that requires
+//! attachment.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +11,8 @@ use crate::store::Snapshot;
 
 use super::super::{Plan, note};
 
-/// Makes those that are missing and deletes those that nobody needs. One for a single node waits until the last is gone.
+/// Creates missing VolumeAttachments and deletes unneeded ones. A single-node volume is attached only after its
+/// previous attachment is gone.
 pub fn next(view: &Snapshot, volume: &Volume, claim: Option<&Claim>) -> Plan {
     let (mut plan, spec) = (Plan::default(), &volume.object["spec"]);
     let is_shared = items(&spec["accessModes"]).any(|mode| mode == "ReadWriteMany" || mode == "ReadOnlyMany");

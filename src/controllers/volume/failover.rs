@@ -1,4 +1,8 @@
-//! Failover of a local volume: detects that its primary node cannot serve it, and asks a replica to take its place.
+//! Failover of a local volume: detects that its primary node cannot serve it, and promotes a replica.
+//!
+//! Replication is asynchronous, so a promotion loses the writes since the replica's last sync. It therefore happens
+//! only on the user's request or after the claim's `promote-after` delay. The leader names the best replica in the
+//! volume binding, and that node then takes over. Until then, an Event on the claim explains the options.
 
 use std::time::Duration;
 
@@ -16,22 +20,22 @@ use super::super::{Plan, edit};
 /// A state in which the primary node cannot serve a volume.
 #[derive(Default)]
 pub struct Outage {
-    /// The end of "The volume is on node N, which"; `None` while it is too early to warn.
+    /// Completes the message "The volume is on node N, which". `None` while it is too early to warn.
     state: Option<&'static str>,
-    /// When `promote-after` acts.
+    /// The time at which `promote-after` takes effect.
     due: Option<Wall>,
-    /// When the outage changes without an event.
+    /// The time at which the outage changes without a watch event.
     changes_at: Option<Wall>,
-    /// Whether the node can still send a last sync, so that a drain loses nothing.
+    /// Whether the node can still send a final sync, so that a drain loses nothing.
     pub can_hand_over: bool,
 }
 
 impl Outage {
-    /// Returns the outage of a volume whose primary node is `home`, if there is one.
+    /// Returns the outage of a volume's primary node, if there is one.
     pub fn of(view: &Snapshot, deed: &Deed, claim: &Claim, home: Option<&Disk>, now: Wall) -> Option<Self> {
         let after = |since: Option<Wall>| Some(since? + claim.wish(view).promote_after?);
         let Some(home) = home else {
-            // A live machine creates its Node again. Once it is gone as well, there is nothing to wait for.
+            // A live machine recreates its Node. Once it is presumed dead, there is nothing to wait for.
             let gone = disk::presumed_alive_until(view, &deed.home);
             let (state, due) = ((gone <= now).then_some("is lost"), claim.wish(view).promote_after.map(|_| gone));
             return Some(Self { state, due, changes_at: Some(gone), can_hand_over: false });
@@ -43,7 +47,8 @@ impl Outage {
         let damage = damage::of(claim, home, &deed.volume);
         // A node that has just returned may hold the record that clears the condition.
         let settled = damage.filter(|_| !home.is_returning());
-        // Without Docker the pod usually runs on and nothing is synced, so only the user may give up those writes.
+        // Without Docker the pod usually keeps running and nothing is synced, so only the user may decide to discard
+        // those writes.
         let due = after(settled.filter(|damage| damage.cause != Cause::Runtime).map(|damage| damage.since));
         let state = match damage.map(|damage| damage.cause) {
             Some(Cause::Runtime) => Some("has no container runtime"),
@@ -57,7 +62,7 @@ impl Outage {
     }
 }
 
-/// Plans the promotion of a replica, if the user has asked for it or `promote-after` is over.
+/// Plans the promotion of a replica, if the user requested it or `promote-after` has elapsed.
 pub fn promote(view: &Snapshot, deed: &Deed, claim: &Claim, outage: &Outage, now: Wall) -> Option<Plan> {
     let is_wanted = request(claim).is_some() || outage.due.is_some_and(|due| due <= now);
     let to = is_wanted.then(|| best_replica(view, deed, claim)).flatten().map(|(node, _)| node);
@@ -66,20 +71,20 @@ pub fn promote(view: &Snapshot, deed: &Deed, claim: &Claim, outage: &Outage, now
         .then(|| doing((!is_asked).then(|| Deed { forced: to.is_some(), to, ..deed.clone() }.write())))
 }
 
-/// Plans an Event that says what the user can do, and the next look at the outage.
+/// Plans an Event that lists the user's options, and a requeue for the next change of the outage.
 pub fn warn(view: &Snapshot, deed: &Deed, claim: &Claim, outage: &Outage, now: Wall) -> Plan {
     let mut plan = outage.state.map_or_else(Plan::default, |state| {
         let key = &claim.entry.key;
         let remedy = match (best_replica(view, deed, claim), request(claim).filter(|node| *node != "true")) {
             (Some((node, of)), _) => format!(
-                "Node {node} has a copy of {of}. To go on with that and give up what was written since: \
-                 kubectl annotate -n {} pvc {} {PROMOTE}=true",
+                "Node {node} has a copy of {of}. To promote it and discard later writes: kubectl annotate -n {} \
+                 pvc {} {PROMOTE}=true",
                 key.namespace, key.name
             ),
-            (None, Some(node)) => format!("Node {node:?} does not answer or has no copy"),
-            (None, None) => "No node that answers has a copy".into(),
+            (None, Some(node)) => format!("Node {node:?} is unreachable or has no copy"),
+            (None, None) => "No reachable node has a copy".into(),
         };
-        let drain = if outage.can_hand_over { ". Draining the node gives up nothing" } else { "" };
+        let drain = if outage.can_hand_over { ". Draining the node loses no data" } else { "" };
         let message = format!("The volume is on node {}, which {state}. {remedy}{drain}", deed.home);
         telling(&claim.entry, Warning, "VolumeUnavailable", message)
     });
@@ -89,7 +94,7 @@ pub fn warn(view: &Snapshot, deed: &Deed, claim: &Claim, outage: &Outage, now: W
     plan
 }
 
-/// Returns the user's request for a promotion: `true`, or a node.
+/// Returns the user's promotion request: `true` or a node name.
 fn request(claim: &Claim) -> Option<&str> {
     edit::annotation(&claim.object, PROMOTE).filter(|request| *request != "false")
 }

@@ -1,4 +1,5 @@
-//! Moves a local volume to the node of its pod, gives up a move that fails, and deletes the pods that are where the volume is not.
+//! Volume migration: moves a local volume to its pod's node, aborts a failing move, and deletes pods on nodes that do
+//! not have the volume.
 
 use std::time::Duration;
 
@@ -13,10 +14,10 @@ use super::super::volumes::{doing, telling};
 use super::super::{Plan, edit};
 use super::failover::{self, Outage};
 
-/// The age at which a pod that waits for a failing move is scheduled again, if another node may do better. The scheduler may choose
-/// the same node, so this also limits how often that is tried.
+/// The age at which a pod that waits for a failing move is rescheduled, if another node may do better. The scheduler
+/// may choose the same node again, so this also limits the retry rate.
 const REDIRECT_AFTER: Duration = Duration::from_secs(15);
-/// The same if the syncs to all other nodes have failed too.
+/// Used instead of `REDIRECT_AFTER` if the syncs to all other nodes have failed too.
 const RETRY_OTHERS_AFTER: Duration = Duration::from_secs(120);
 
 /// Takes the next step for a local volume that is bound.
@@ -39,9 +40,9 @@ pub fn next(view: &Snapshot, deed: &Deed, claim: &Claim, now: Wall) -> Plan {
     }
     let mut object = claim.object.clone();
     if edit::annotation(&object, PROMOTE).is_some() {
-        // Left there, it would be taken for the word when this home is next away for a moment.
+        // If left in place, the annotation would trigger a promotion the next time the primary is briefly unreachable.
         edit::unannotate(&mut object, PROMOTE);
-        let message = format!("The volume is on node {}, which answers: {PROMOTE} is taken off", deed.home);
+        let message = format!("The volume is on node {}, which is reachable: removed the annotation {PROMOTE}", deed.home);
         return Plan {
             changes: vec![edit::update(&claim.entry, object)],
             ..telling(&claim.entry, Normal, "AtHome", message)
@@ -50,7 +51,7 @@ pub fn next(view: &Snapshot, deed: &Deed, claim: &Claim, now: Wall) -> Plan {
     follow_pods(view, deed, claim, now)
 }
 
-/// Asks for a move to the node where a pod waits, and deletes pods on other nodes.
+/// Requests a move to the node where a pod is waiting, and deletes pods on other nodes.
 fn follow_pods(view: &Snapshot, deed: &Deed, claim: &Claim, now: Wall) -> Plan {
     let to = destination(view, deed, claim);
     if to != deed.to.as_deref() || deed.forced {
@@ -62,7 +63,7 @@ fn follow_pods(view: &Snapshot, deed: &Deed, claim: &Claim, now: Wall) -> Plan {
     plan
 }
 
-/// Names the node on which a pod waits for the volume, if that may move.
+/// Returns the node on which a pod is waiting for the volume, if the volume may move there.
 fn destination<'a>(view: &'a Snapshot, deed: &Deed, claim: &'a Claim) -> Option<&'a str> {
     if claim.users(view).any(|(_, node)| node == deed.home) || claim.wish(view).copies == 0 {
         return None;
@@ -72,7 +73,8 @@ fn destination<'a>(view: &'a Snapshot, deed: &Deed, claim: &'a Claim) -> Option<
     able.min_by_key(|node| Some(*node) != deed.to.as_deref())
 }
 
-/// Deletes the pods that wait on node `to` if that cannot take the last sync, so that their replacements go back or elsewhere.
+/// Deletes the pods waiting on node `to` if the final sync to it is failing, so that their replacements are scheduled
+/// to the primary or elsewhere.
 fn give_up_move(view: &Snapshot, deed: &Deed, claim: &Claim, to: &str, now: Wall) -> Option<Plan> {
     let known = copies::known(claim);
     let is_failing = |node: &str| known.iter().any(|copy| copy.node == node && copy.is_failing);
@@ -103,13 +105,13 @@ fn give_up_move(view: &Snapshot, deed: &Deed, claim: &Claim, to: &str, now: Wall
     Some(plan)
 }
 
-/// Tells whether a container of a pod has run.
+/// Returns whether any container of the pod has started.
 fn has_begun(pod: &Entry) -> bool {
     pod.phase.as_deref() != Some("Pending")
         || pod.value()["status"]["initContainerStatuses"][0]["containerID"].is_string()
 }
 
-/// Returns whether a pod's controller would replace it by one that the scheduler places.
+/// Returns whether the pod's controller would replace it with a pod that the scheduler places.
 fn is_rescheduled(view: &Snapshot, pod: &Entry) -> bool {
     pod.controller.and_then(|uid| view.by_uid(uid)).is_some_and(|owner| {
         [&kinds::REPLICA_SET, &kinds::STATEFUL_SET].contains(&owner.key.kind)
@@ -117,9 +119,10 @@ fn is_rescheduled(view: &Snapshot, pod: &Entry) -> bool {
     })
 }
 
-/// Deletes a pod that is on a former home, or whose substitute would get the right node. Others are told by their nodes why they wait.
+/// Deletes a pod that ran on a former primary, or whose replacement would be scheduled to the right node. For other
+/// pods, their node reports why they are waiting.
 fn end_stray(view: &Snapshot, pod: &Entry, node: &str) -> Option<Change> {
-    // A pod that has begun writes to a superseded volume. A node that is not sound would never report that a pod has stopped.
+    // A started pod is writing to a superseded volume, and an unhealthy node would never report that the pod stopped.
     let is_sound = Disk::of(view, node).is_some_and(|disk| disk.can_take_volumes() && disk.runtime_failure().is_none());
     let grace_seconds = (has_begun(pod) || !is_sound).then_some(0);
     let is_done =

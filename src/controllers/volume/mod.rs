@@ -1,5 +1,5 @@
-//! Looks after a volume and its deed: keeps both in step with the claim, tells its phase, and lets it go. Either may be there without the
-//! other.
+//! PersistentVolume controller: keeps a volume and its volume binding consistent with the claim, writes the phase, and
+//! releases the volume. Either object may exist without the other.
 
 mod attach;
 mod failover;
@@ -17,7 +17,7 @@ use crate::time::{Now, Wall};
 use super::volumes::{doing, telling};
 use super::{Plan, edit};
 
-/// Takes the next step for the volume at `key`, or for the deed there.
+/// Reconciles the volume or volume binding at `key`, one step at a time.
 pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
     if Deed::is_at(key) {
         let alone = view.get(key).and_then(Deed::read).filter(|deed| Volume::named(view, &deed.volume).is_none());
@@ -41,7 +41,8 @@ pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
     }
 }
 
-/// Reports why the data of a released volume is not deleted yet, and deletes the volume if its node has left the cluster.
+/// Reports why the data of a released volume is not deleted yet, and deletes the volume if its node has left the
+/// cluster.
 fn await_erasure(view: &Snapshot, volume: &Volume, deed: &Deed, now: Wall) -> Plan {
     let node = &deed.home;
     if let Some(home) = Disk::of(view, node) {
@@ -60,14 +61,15 @@ fn await_erasure(view: &Snapshot, volume: &Volume, deed: &Deed, now: Wall) -> Pl
     Plan { changes, ..telling(&volume.entry, Warning, "VolumeAbandoned", message) }
 }
 
-/// Ends the deed of a volume that is no more, or will never be.
+/// Deletes a volume binding whose volume no longer exists or will never be created.
 fn end_alone(view: &Snapshot, deed: &Deed) -> Option<Change> {
-    // A leader to which the Node has not come may lack the volume too. The claim would get a second, empty home.
+    // A leader that has not received the Node may be missing the volume too. The claim would then get a second, empty
+    // volume.
     let is_homeless = view.is_complete() && deed.sort != Sort::Foreign && Disk::of(view, &deed.home).is_none();
     deed.end().filter(|_| deed.claim.is_none() || is_left(view, deed) || is_homeless)
 }
 
-/// Tells whether the claim that a deed names is gone, or has chosen another volume.
+/// Returns whether the claim in a volume binding is deleted or bound to another volume.
 fn is_left(view: &Snapshot, deed: &Deed) -> bool {
     let has_another = |claim: Claim| claim.volume_name().is_some_and(|name| name != deed.volume);
     deed.claim.is_some_and(|uid| view.is_gone(uid) || Claim::with(view, uid).is_some_and(has_another))
@@ -100,7 +102,7 @@ fn tell_phase(view: &Snapshot, volume: &Volume, claim: Option<&Claim>, now: Wall
         None if !volume.is_released(view) => return None,
         None if volume.policy() == "Recycle" => ("Failed", Some("the reclaim policy Recycle is not supported")),
         None if volume.policy() == "Delete" && volume.made_as().is_none() => {
-            ("Failed", Some("no provisioner has made this volume, so none deletes it"))
+            ("Failed", Some("the volume was not dynamically provisioned, so no provisioner can delete it"))
         }
         Some(claim) if claim.volume_name().is_none_or(|name| name == volume.name()) => ("Bound", None),
         _ => ("Released", None),

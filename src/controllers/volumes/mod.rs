@@ -1,4 +1,4 @@
-//! What the controllers of claims and volumes share. What those mean, and what nodes do for them, says `storage`.
+//! Helpers shared by the claim and volume controllers. The data model and the per-node actions are in `storage`.
 
 pub mod wakes;
 
@@ -9,17 +9,17 @@ use crate::store::{Change, Entry};
 
 use super::{Plan, note};
 
-/// Who says what these controllers have to say.
+/// Source component of these controllers' Events.
 const COMPONENT: &str = "persistentvolume-controller";
-/// How often what waits is told why, since Events do not last.
+/// Interval at which an Event is repeated while its cause persists, since Events expire.
 const REMINDER: Duration = Duration::from_secs(300);
 
-/// Plans changes.
+/// Returns a plan with only these changes.
 pub fn doing(changes: impl IntoIterator<Item = Change>) -> Plan {
     Plan { changes: changes.into_iter().collect(), ..Plan::default() }
 }
 
-/// Plans to say something, and to say it again while it holds.
+/// Returns a plan that records an Event and requeues, so that it repeats while its cause persists.
 pub fn telling(about: &Entry, kind: NoteType, reason: &'static str, message: impl Into<String>) -> Plan {
     Plan { notes: vec![note(about, kind, COMPONENT, reason, message.into())], again: Some(REMINDER), ..Plan::default() }
 }

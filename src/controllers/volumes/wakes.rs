@@ -1,4 +1,4 @@
-//! Which claims and volumes a change concerns.
+//! Maps watch events to the affected claims and volumes.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use crate::storage::disk::{self, Disk};
 use crate::storage::{Deed, snapshots, text};
 use crate::store::{Entry, Snapshot, WatchEvent};
 
-/// Names the claims.
+/// Returns the claims that `event` affects.
 pub fn claims(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     let claim = |namespace: &str, name: &str| Key::new(&PERSISTENT_VOLUME_CLAIM, namespace, name);
     let naming =
@@ -25,7 +25,7 @@ pub fn claims(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
             let named = &entry.value()["spec"]["claimRef"];
             keys.push(claim(text(&named["namespace"]), text(&named["name"])));
             keys.extend(naming(&entry.key.name));
-            // It may be had, or be what another is to be filled with.
+            // The volume may be available for binding, or be the data source of another claim.
             offers |= named.is_null() || event.old.is_none();
         } else if let Some(deed) = Deed::read(entry) {
             keys.extend(deed.claim.and_then(|uid| view.by_uid(uid)).map(|claim| claim.key.clone()));
@@ -39,12 +39,12 @@ pub fn claims(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     keys
 }
 
-/// Tells whether an object is a volume or a deed.
+/// Returns whether `entry` is a PersistentVolume or a volume binding.
 pub fn is_volume(entry: &Entry) -> bool {
     *entry.key.kind == PERSISTENT_VOLUME || Deed::is_at(&entry.key)
 }
 
-/// Names the volumes.
+/// Returns the volumes that `event` affects.
 pub fn volumes(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     let (kind, mut names) = (event.key().kind, Vec::new());
     for entry in sides(event) {
@@ -69,7 +69,7 @@ pub fn volumes(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     let any_is_there = || {
         view.list(&PERSISTENT_VOLUME, None).next().is_some() || Deed::of_node(view, &event.key().name).next().is_some()
     };
-    // Any volume may have a copy or a pod on that node, and no index finds those by their copies.
+    // Any volume may have a replica or a pod on that node, and replicas are not indexed.
     if *kind == CSI_DRIVER || *kind == STORAGE_CLASS || *kind == NODE && any_is_there() && is_other_disk(event) {
         names.extend(view.list(&PERSISTENT_VOLUME, None).map(|volume| volume.key.name.clone()));
         names.extend(Deed::of_node(view, &event.key().name).map(|deed| deed.volume));
@@ -81,7 +81,8 @@ fn sides(event: &WatchEvent) -> impl Iterator<Item = &Arc<Entry>> {
     event.old.iter().chain(&event.new)
 }
 
-/// Tells whether a node has come, gone or changed in what matters for volumes. It parses the Node twice: ask it last.
+/// Returns whether a node was added, removed or changed in a way that affects volumes. This parses the Node twice, so
+/// check it last.
 fn is_other_disk(event: &WatchEvent) -> bool {
     let state = |side: &Option<Arc<Entry>>| {
         let disk = Disk::read(side.as_ref()?)?;

@@ -1,4 +1,4 @@
-//! Garbage collection: the three ways of cascading, and owners that are more than one.
+//! Tests of garbage collection: the three propagation policies, and multiple owners.
 
 use std::sync::Arc;
 
@@ -131,7 +131,7 @@ fn an_owner_that_cannot_be_looked_for_is_not_gone() {
     c.edit(&node, |n| n["metadata"]["ownerReferences"] = strange("ConfigMap"));
     c.settle();
     assert!(c.exists(&child), "of a kind that is not served");
-    assert!(c.exists(&node), "in no namespace, while its owner would be in one");
+    assert!(c.exists(&node), "cluster-scoped with a namespaced owner");
 }
 
 #[test]
@@ -192,14 +192,14 @@ fn nothing_is_concluded_from_an_absence_after_records_were_lost() {
     let plan = |view: &Snapshot| reconcile(Controller::Garbage, view, &set.key, Now::default());
     assert!(!plan(&view).changes.is_empty(), "its owner is gone");
     view.set_complete(false);
-    assert!(plan(&view).changes.is_empty(), "its owner may be what was lost");
+    assert!(plan(&view).changes.is_empty(), "its owner may be among the lost records");
 }
 
 #[test]
 fn what_a_displaced_owner_had_lives_on_and_is_taken_over_by_whoever_selects_it() {
     let (mut c, key) = running(1);
     let (set, pods) = (c.entries(&kinds::REPLICA_SET)[0].clone(), c.pod_names());
-    // An older Deployment of the same name comes from the other side of a cut.
+    // An older Deployment of the same name arrives from the other side of a partition.
     let mut older = c.value(&key);
     let displaced = set.owners[0];
     older["metadata"]["uid"] = crate::ids::Uid([9; 16]).to_string().into();
@@ -220,8 +220,8 @@ fn an_owner_that_is_not_known_to_be_gone_is_not_gone_because_another_has_its_nam
     child["metadata"]["ownerReferences"][0]["uid"] = crate::ids::Uid([9; 16]).to_string().into();
     let child = c.create(child);
     c.settle();
-    assert!(c.exists(&child), "its owner may be still on its way");
+    assert!(c.exists(&child), "its owner may not have replicated yet");
     c.view.set_gone(crate::ids::Uid([9; 16]), false);
     let plan = reconcile(Controller::Garbage, &c.view, &child, c.now);
-    assert_eq!(plan.changes.len(), 1, "the tombstone has come");
+    assert_eq!(plan.changes.len(), 1, "the tombstone has arrived");
 }

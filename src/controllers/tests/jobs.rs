@@ -1,4 +1,4 @@
-//! Jobs: attempts made, counted once, tried again, given up.
+//! Tests of the Job controller: pod creation, exactly-once counting, retries and failure.
 
 use std::collections::BTreeSet;
 
@@ -29,7 +29,7 @@ fn names(c: &Cluster) -> Vec<String> {
     c.active_pods().iter().map(|e| e.key.name.clone()).collect()
 }
 
-/// Lets the first active pod end.
+/// Finishes the first active pod with `phase`.
 fn end(c: &mut Cluster, phase: &str) -> Key {
     let pod = c.active_pods().first().expect("one is active").key.clone();
     end_at(c, &pod, phase, 1);
@@ -52,7 +52,7 @@ fn is(c: &Cluster, key: &Key, name: &str) -> bool {
     condition(&c.value(key), name)["status"] == "True"
 }
 
-/// Pods that wait to be counted.
+/// Counts the pods that have the tracking finalizer.
 fn tracked(c: &Cluster) -> usize {
     let has = |pod: &Value| pod["metadata"]["finalizers"].as_array().is_some_and(|f| f.iter().any(|f| f == TRACKING));
     c.entries(&kinds::POD).iter().filter(|e| has(&e.value())).count()
@@ -89,7 +89,7 @@ fn an_attempt_is_counted_once_even_if_its_pod_is_deleted_at_once() {
             let options = DeleteOptions { grace_seconds: Some(0), ..DeleteOptions::default() };
             c.apply(Change::Delete { key: pod.clone(), options }).unwrap();
             c.settle();
-            assert!(!c.exists(&pod), "seed {seed}: it is let go of once it is counted");
+            assert!(!c.exists(&pod), "seed {seed}: the finalizer is removed once the pod is counted");
         }
         assert_eq!((counts(&c, &key), is(&c, &key, "Complete")), ([0, 4, 0], true), "seed {seed}");
     }
@@ -143,7 +143,7 @@ fn a_suspended_job_has_no_pods_and_its_clock_stands() {
     assert_eq!(c.value(&key)["status"]["startTime"], c.now.wall.to_string());
     c.edit(&key, |job| job["spec"]["suspend"] = json!(true));
     c.settle();
-    assert_eq!((counts(&c, &key), c.entries(&kinds::POD).len()), ([0, 0, 0], 0), "what we stop is no failure");
+    assert_eq!((counts(&c, &key), c.entries(&kinds::POD).len()), ([0, 0, 0], 0), "pods stopped by the controller are not failures");
     assert_eq!((c.messages("Suspended").len(), c.messages("Resumed").len()), (2, 1));
 }
 
@@ -242,7 +242,7 @@ fn of_index(c: &Cluster, index: &str) -> Option<Key> {
 }
 
 fn end_index(c: &mut Cluster, index: &str, phase: &str, code: i32) {
-    let pod = of_index(c, index).expect("it is worked on");
+    let pod = of_index(c, index).expect("the index has an active pod");
     end_at(c, &pod, phase, code);
 }
 
@@ -255,8 +255,8 @@ fn an_index_that_fails_too_often_is_given_up_and_the_others_go_on() {
             "backoffLimit": 1_000});
         let key = start(&mut c, &spec);
         end_index(&mut c, "1", "Failed", 1);
-        assert_eq!((of_index(&c, "1"), tracked(&c)), (None, 3), "its number is still to be carried on");
-        // The others wait for nobody.
+        assert_eq!((of_index(&c, "1"), tracked(&c)), (None, 3), "the failed pod is kept until its count is carried over");
+        // Other indexes are not delayed.
         end_index(&mut c, "0", "Succeeded", 0);
         c.wait(10);
         let again = c.value(&of_index(&c, "1").expect("tried again"));
@@ -284,7 +284,7 @@ fn a_job_fails_when_more_indexes_are_given_up_than_may_be() {
     let key = start(&mut c, &spec);
     end_index(&mut c, "3", "Failed", 7);
     c.wait(10);
-    let again = c.value(&of_index(&c, "3").expect("what is ignored is tried again"));
+    let again = c.value(&of_index(&c, "3").expect("an ignored failure is retried"));
     let annotations = &again["metadata"]["annotations"];
     assert_eq!(annotations["batch.kubernetes.io/job-index-failure-count"], "0");
     assert_eq!(annotations["batch.kubernetes.io/job-index-ignored-failure-count"], "1");

@@ -1,4 +1,4 @@
-//! Nodes that do not answer, and come back: what counts, what is made, what is trimmed.
+//! Tests of nodes that become unreachable and return: which pods are counted, replaced and deleted.
 
 use std::time::Duration;
 
@@ -10,14 +10,14 @@ use crate::controllers::{Controller, reconcile};
 use crate::object::{Key, kinds};
 use crate::store::{Change, Precondition, Propagation, RETURNING, UNREACHABLE};
 
-/// A node that does not answer, and what its kubelet said of its pods.
+/// An unreachable node, and the pod statuses that its kubelet last reported.
 pub struct Away {
     node: &'static str,
     said: Vec<(Key, Value)>,
 }
 
 impl Away {
-    /// Cuts a node off: it does not answer.
+    /// Makes `node` unreachable.
     pub fn unreachable(c: &mut Cluster, node: &'static str) -> Self {
         c.nodes.retain(|n| *n != node);
         let pods: Vec<Key> = c.truth.on_node(node).map(|e| e.key.clone()).collect();
@@ -34,13 +34,13 @@ impl Away {
         Self { node, said }
     }
 
-    /// It has not answered for long.
+    /// Marks the node as lost.
     pub fn lost(&self, c: &mut Cluster) {
         let no_execute = json!({"key": UNREACHABLE, "effect": "NoExecute", "timeAdded": c.now.wall.to_string()});
         taint(c, self.node, json!([{"key": UNREACHABLE, "effect": "NoSchedule"}, no_execute]));
     }
 
-    /// It answers again.
+    /// Makes the node reachable again, but not yet synced.
     pub fn returning(&self, c: &mut Cluster) {
         for (key, status) in self.said.iter().filter(|(key, _)| c.exists(key)).cloned().collect::<Vec<_>>() {
             c.status(&key, status);
@@ -49,7 +49,7 @@ impl Away {
         c.nodes.push(self.node);
     }
 
-    /// All that it holds is known.
+    /// Marks the node as fully synced.
     pub fn back(&self, c: &mut Cluster) {
         taint(c, self.node, Value::Null);
     }
@@ -59,7 +59,8 @@ pub fn taint(c: &mut Cluster, node: &str, taints: Value) {
     c.edit(&Key::cluster(&kinds::NODE, node), |n| n["spec"]["taints"] = taints);
 }
 
-/// A Deployment that runs, with a pod on `n2` at least, and its ReplicaSet.
+/// Returns a cluster with a running Deployment that has pods on both nodes, and the keys of the Deployment and its
+/// ReplicaSet.
 fn running(seed: u64, mut web: Value) -> (Cluster, Key, Key) {
     web["metadata"]["name"] = "web".into();
     for seed in seed * 100.. {
@@ -161,7 +162,7 @@ fn a_node_that_flaps_loses_no_pod() {
     away.lost(&mut c);
     c.wait(5);
     let before = c.pod_names();
-    // It is seen for a moment, and is away again before an exchange is done.
+    // The node reappears briefly and is unreachable again before anti-entropy completes.
     away.returning(&mut c);
     c.settle();
     let away = Away::unreachable(&mut c, "n2");
@@ -169,7 +170,7 @@ fn a_node_that_flaps_loses_no_pod() {
     assert_eq!(c.pod_names(), before);
     away.lost(&mut c);
     c.settle();
-    assert_eq!(c.pod_names(), before, "nor is a second substitute made");
+    assert_eq!(c.pod_names(), before, "no second replacement is created");
     away.returning(&mut c);
     c.settle();
     away.back(&mut c);
@@ -188,7 +189,7 @@ fn of_two_in_a_slot_the_one_that_works_stays() {
     for (_, status) in &mut away.said {
         status["conditions"][0]["status"] = "False".into();
     }
-    // Its kubelet says that the originals do not work, and goes on saying so.
+    // Its kubelet keeps reporting that the original pods are not ready.
     c.kubelets = false;
     away.returning(&mut c);
     away.back(&mut c);
@@ -205,7 +206,7 @@ fn a_slot_is_trimmed_before_any_other_pod_goes() {
     let mut away = Away::unreachable(&mut c, "n2");
     away.lost(&mut c);
     c.wait(5);
-    // By upstream's order these would go: the youngest, by when they became ready.
+    // Upstream's order would delete these, because they became ready most recently.
     let late = |status: &mut Value, c: &Cluster| {
         status["conditions"][0]["lastTransitionTime"] = c.now.wall.to_string().into();
     };
@@ -252,7 +253,7 @@ fn a_pod_that_tolerates_for_ever_is_never_lost() {
     away.lost(&mut c);
     c.wait(400);
     assert_eq!(c.pod_names(), all);
-    // But it is the first to go when there are to be fewer: it is not ready.
+    // It is still the first to be deleted on scale-down, because it is not ready.
     let rest = all.len() - away_pods.len();
     c.edit(&key, |d| d["spec"]["replicas"] = rest.into());
     c.settle();
@@ -318,7 +319,7 @@ fn a_rollout_goes_on_without_a_node_that_is_lost_on_the_way() {
         let old = c.value(&set)["metadata"]["uid"].clone();
         let of_old = |v: &Value| v["metadata"]["ownerReferences"][0]["uid"] == old;
         let left: Vec<_> = c.entries(&kinds::POD).into_iter().filter(|e| of_old(&e.value())).collect();
-        assert!(left.iter().all(|e| e.terminating), "seed {seed}: they are to go when they come back");
+        assert!(left.iter().all(|e| e.terminating), "seed {seed}: old pods are marked for deletion");
         away.returning(&mut c);
         c.settle();
         away.back(&mut c);

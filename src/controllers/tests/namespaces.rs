@@ -1,4 +1,4 @@
-//! Namespaces: what each has from the start, and how one ends.
+//! Tests of namespace defaults and namespace deletion.
 
 use serde_json::json;
 
@@ -23,7 +23,7 @@ fn every_namespace_is_active_and_has_its_default_account() {
     assert!(c.exists(&account()));
     c.delete(&account(), Propagation::Background);
     c.settle();
-    assert!(c.exists(&account()), "made again");
+    assert!(c.exists(&account()), "recreated");
 }
 
 #[test]
@@ -38,7 +38,7 @@ fn a_terminating_namespace_is_emptied_and_goes() {
             if c.exists(&shop()) {
                 return;
             }
-            assert!(c.view.all().all(|e| e.key.namespace != "shop"), "it goes last");
+            assert!(c.view.all().all(|e| e.key.namespace != "shop"), "the namespace is removed last");
         });
         assert!(!c.exists(&shop()) && !c.exists(&web) && !c.exists(&account()));
     }
@@ -53,7 +53,7 @@ fn it_shows_as_terminating_while_a_finalizer_holds_something() {
     c.delete(&shop(), Propagation::Background);
     c.settle();
     assert_eq!(c.value(&shop())["status"]["phase"], "Terminating");
-    assert!(!c.exists(&account()), "all else is gone, and not made again");
+    assert!(!c.exists(&account()), "all else is gone, and not recreated");
     c.edit(&held, |h| h["metadata"]["finalizers"] = json!([]));
     c.settle();
     assert!(!c.exists(&shop()));

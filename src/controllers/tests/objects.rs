@@ -1,4 +1,4 @@
-//! Objects that tests make, and what they read out of them.
+//! Builders and accessors for test objects.
 
 use serde_json::{Value, json};
 
@@ -32,7 +32,8 @@ pub fn set_image(deployment: &mut Value, image: &str) {
     deployment["spec"]["template"]["spec"]["containers"][0]["image"] = image.into();
 }
 
-/// What `kubectl rollout status` makes of a Deployment: done, to be waited for, or given up.
+/// Evaluates a Deployment like `kubectl rollout status`: `Ok(true)` if done, `Ok(false)` if in progress, `Err` if timed
+/// out.
 pub fn rollout_status(d: &Value) -> Result<bool, String> {
     let status = |field: &str| d["status"][field].as_i64().unwrap_or(0);
     if d["metadata"]["generation"].as_i64().unwrap() > status("observedGeneration") {

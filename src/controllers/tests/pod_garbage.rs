@@ -1,4 +1,4 @@
-//! Pods that nobody else ends.
+//! Tests of the pod garbage collector.
 
 use serde_json::{Value, json};
 
@@ -45,7 +45,7 @@ fn a_clock_that_was_ahead_keeps_no_pod_of_a_removed_node() {
     let stray = c.create(stray);
     let plan = reconcile(Controller::PodGarbage, &c.view, &stray, c.now);
     let [Change::Update { object, .. }] = &plan.changes[..] else { panic!("{:?}", plan.changes) };
-    assert_eq!(object["metadata"]["annotations"][SINCE], now.to_string(), "it begins to count anew");
+    assert_eq!(object["metadata"]["annotations"][SINCE], now.to_string(), "the quarantine restarts");
 }
 
 #[test]
@@ -70,7 +70,7 @@ fn pods_of_a_node_that_registers_again_stay() {
 fn a_terminating_pod_without_a_node_goes_at_once() {
     let mut c = Cluster::new(3);
     c.kubelets = false;
-    // The store lets unbound pods go at once itself; this one was marked when it was bound elsewhere.
+    // The store removes unscheduled pods immediately, so simulate one that was marked while bound elsewhere.
     let mut odd = pod("odd", None, "Pending");
     odd["metadata"]["deletionTimestamp"] = c.now.wall.to_string().into();
     odd["metadata"]["deletionGracePeriodSeconds"] = 30.into();
@@ -116,7 +116,7 @@ fn running_pods_on_a_live_node_are_none_of_its_business() {
     let key = c.create(pod("p", Some("n1"), "Running"));
     assert!(reconcile(Controller::PodGarbage, &c.view, &key, c.now).changes.is_empty());
     c.apply(Change::Delete { key: key.clone(), options: DeleteOptions::default() }).unwrap();
-    assert!(reconcile(Controller::PodGarbage, &c.view, &key, c.now).changes.is_empty(), "its kubelet ends it");
+    assert!(reconcile(Controller::PodGarbage, &c.view, &key, c.now).changes.is_empty(), "its kubelet deletes it");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The PriorityClasses that every cluster has.
+//! Tests of the built-in PriorityClasses.
 
 use super::cluster::Cluster;
 use crate::object::Key;

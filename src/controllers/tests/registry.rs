@@ -1,5 +1,5 @@
-//! What the registry promises of every controller, whether it has tests of its own or not. Those go further: once a cluster is
-//! at rest, no key may have anything to do that it was not woken for (`Cluster::assert_rest`).
+//! Invariants of the registry that hold for every controller. Each controller's own tests check more: once a cluster
+//! has converged, no key may have work that it was not triggered for (`Cluster::assert_converged`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -26,37 +26,37 @@ fn whoever_reconciles_has_a_row() {
 #[test]
 fn controllers_are_woken_by_every_kind_that_they_name() {
     let sources = sources();
-    // It looks at all that it reads whenever load was measured.
+    // The autoscaler rereads all its inputs whenever metrics are collected.
     let waits_for_load = |row: &&Row| row.controller == Controller::HorizontalPodAutoscaler;
     for row in ROWS.iter().filter(|row| !waits_for_load(row)) {
         let code = &sources[&name(row)];
         let words = code.split(|c: char| !c.is_alphanumeric() && c != '_');
         let words: BTreeSet<_> = words.map(|word| word.replace('_', "")).collect();
         for kind in kinds::SERVED.iter().filter(|kind| words.contains(&kind.kind.to_uppercase())) {
-            assert!(is_woken_by(row, kind), "{:?} reads {kind} and does not hear of it", row.controller);
+            assert!(is_woken_by(row, kind), "{:?} reads {kind} but does not watch it", row.controller);
         }
     }
 }
 
-/// Tells whether a change of an object of `kind` may wake a key.
+/// Returns whether a change of an object of `kind` can trigger a key of `row`.
 fn is_woken_by(row: &Row, kind: &Kind) -> bool {
     let watches = row.watches.iter().any(|watch| watch.kind.is_none_or(|watched| watched == kind));
     watches || row.keys.kinds().contains(&kind) || owns(row, kind)
 }
 
-/// Tells whether objects of `kind` wake their owner at a key, or pods the owner of their owner.
+/// Returns whether objects of `kind` trigger `row` as their owner or, for pods, as their owner's owner.
 fn owns(row: &Row, kind: &Kind) -> bool {
     let owned = row.owns.as_ref().map_or(&[][..], |owns| owns.kinds);
     let owns_pods = |below: &Kind| ROWS.iter().any(|row| row.keys.kinds().contains(&below) && owns(row, kind));
     owned.iter().any(|owned| *owned == kind || *kind == kinds::POD && owns_pods(owned))
 }
 
-/// What a controller's file or folder is called, without what parts its words.
+/// Returns the controller's module name without underscores.
 fn name(row: &Row) -> String {
     format!("{:?}", row.controller).to_lowercase()
 }
 
-/// The code of each file and folder of this room, without comments and tests.
+/// Returns the source of each module under `controllers`, without comments and tests.
 fn sources() -> BTreeMap<String, String> {
     let room = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/controllers");
     let parts = fs::read_dir(room).unwrap().map(|part| part.unwrap().path()).filter(|part| !part.ends_with("tests"));

@@ -1,4 +1,4 @@
-//! ReplicaSets: how many pods, which, and what they are called.
+//! Tests of the ReplicaSet controller: pod counts, deletion order and pod names.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -150,7 +150,7 @@ fn orphans_are_adopted_and_strays_released() {
     assert_eq!(c.value(&key)["status"]["replicas"], 2);
     assert_eq!(c.pod_names().len(), 4);
 
-    // It comes back to a set that is full: one of the three has to go.
+    // The pod matches again and the set is full, so one of the three is deleted.
     c.edit(&pod("mine"), |p| p["metadata"]["labels"]["app"] = "web".into());
     c.settle();
     assert_eq!(c.value(&key)["status"]["replicas"], 2);
@@ -235,7 +235,7 @@ fn becoming_available_needs_no_event() {
     assert_eq!(reconcile(Controller::ReplicaSet, &c.view, &key, c.now).again, None);
 }
 
-/// A pod for the table of deletion orders.
+/// A pod in the deletion order table.
 #[derive(Clone, Copy)]
 struct P {
     node: Option<&'static str>,
@@ -248,7 +248,7 @@ struct P {
 
 const GOOD: P = P { node: Some("n1"), phase: "Running", ready: Some(10), cost: 0, restarts: 0, created: 10 };
 
-/// Of two pods, scaling down deletes the first.
+/// Returns whether scaling down deletes `first` rather than `second`, in either creation order.
 fn deleted_first(first: P, second: P) -> bool {
     let mut ways = BTreeSet::new();
     for (one, other, expected) in [(first, second, "p0"), (second, first, "p1")] {
@@ -272,7 +272,7 @@ fn deleted_first(first: P, second: P) -> bool {
                 "containerStatuses": [{"name": "web", "restartCount": p.restarts, "image": "", "imageID": "", "ready": true}]});
             c.create(object);
         }
-        // A third pod of the set shares node n2, and is too dear to go.
+        // A third pod shares node n2. Its deletion cost is too high for it to be chosen.
         let mut third = bare_pod("third", "web");
         third["metadata"]["annotations"] = json!({"controller.kubernetes.io/pod-deletion-cost": "1000"});
         third["metadata"]["ownerReferences"] = owners;
@@ -296,13 +296,13 @@ fn surplus_goes_in_upstreams_order() {
         ("pending before unknown", P { phase: "Pending", ..GOOD }, P { phase: "Unknown", ..GOOD }),
         ("unknown before running", P { phase: "Unknown", ..GOOD }, GOOD),
         ("not ready before ready", P { ready: None, ..GOOD }, GOOD),
-        ("cheap before dear", P { cost: -5, ..GOOD }, P { cost: 5, ..GOOD }),
+        ("low cost before high cost", P { cost: -5, ..GOOD }, P { cost: 5, ..GOOD }),
         ("doubled up before alone", P { node: Some("n2"), ..GOOD }, GOOD),
         ("newly ready before long ready", P { ready: Some(20), ..GOOD }, GOOD),
         ("often restarted before never", P { restarts: 3, ..GOOD }, GOOD),
         ("new before old", P { created: 20, ..GOOD }, GOOD),
         ("readiness beats cost", P { ready: None, cost: 9, ..GOOD }, GOOD),
-        ("cost beats company", P { cost: -1, ..GOOD }, P { node: Some("n2"), ..GOOD }),
+        ("cost beats co-location", P { cost: -1, ..GOOD }, P { node: Some("n2"), ..GOOD }),
     ];
     for (what, first, second) in cases {
         assert!(deleted_first(first, second), "{what}");
@@ -341,7 +341,7 @@ fn a_set_says_why_it_is_short_of_pods_until_it_is_not() {
     };
     c.edit(&key, |set| set["spec"]["replicas"] = 2.into());
     tell(&mut c, "early", "2020-01-01T00:00:00Z");
-    assert_eq!(condition(&c), Value::Null, "what was long ago says nothing");
+    assert_eq!(condition(&c), Value::Null, "old Events are ignored");
     let now = c.now.wall.to_string();
     tell(&mut c, "late", &now);
     let found = condition(&c);

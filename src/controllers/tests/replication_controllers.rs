@@ -1,4 +1,4 @@
-//! ReplicationControllers do what ReplicaSets do, with a selector of their own form.
+//! Tests that a ReplicationController behaves like a ReplicaSet, with its own selector format.
 
 use serde_json::json;
 

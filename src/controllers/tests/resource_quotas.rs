@@ -1,4 +1,4 @@
-//! Quotas: their status is what there is, however late the view.
+//! Tests that a quota's status matches the actual usage, even with a lagging snapshot.
 
 use serde_json::{Value, json};
 
@@ -26,7 +26,7 @@ fn a_quota_says_what_it_limits_and_how_much_of_that_there_is() {
         assert_eq!(c.value(&key)["status"], status("3"), "seed {seed}");
         c.edit(&web, |web| web["spec"]["replicas"] = 7.into());
         c.settle();
-        assert_eq!(c.value(&key)["status"], status("7"), "it tells, and deletes nothing");
+        assert_eq!(c.value(&key)["status"], status("7"), "the controller reports usage and deletes nothing");
         c.edit(&web, |web| web["spec"]["replicas"] = 1.into());
         c.settle();
         assert_eq!(c.value(&key)["status"], status("1"));

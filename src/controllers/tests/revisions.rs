@@ -1,4 +1,4 @@
-//! The history of templates, on a cluster where nobody moves.
+//! Tests of ControllerRevisions, with no controller running.
 
 use serde_json::{Value, json};
 
@@ -9,7 +9,7 @@ use crate::object::{Key, Selector, kinds};
 
 const OWNER: &str = "history-owner";
 
-/// A cluster, and an owner in it that nobody acts on as long as the cluster is not settled.
+/// A cluster and an owner in it. No controller acts on the owner, because the cluster is never settled.
 struct History {
     cluster: Cluster,
     owner: Key,
@@ -35,7 +35,7 @@ impl History {
         Revisions::of(&self.cluster.view, owner, &Selector::of_labels([("app", "db")]), POD_LABEL, 0)
     }
 
-    /// Does what is planned, after which nothing more may be.
+    /// Applies the planned changes and asserts that no more are planned.
     fn keep(&mut self) -> Revision {
         for change in self.read().changes {
             self.cluster.apply(change).unwrap();

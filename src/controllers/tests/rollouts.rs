@@ -1,4 +1,4 @@
-//! Rollouts: bounds that hold at every moment, in whatever order everybody moves.
+//! Tests that rollout bounds hold at all times, under any interleaving.
 
 use std::collections::BTreeSet;
 
@@ -9,9 +9,9 @@ use super::objects::{BROKEN, deployment, ready, rollout_status, set_image};
 use crate::object::{Key, kinds};
 use crate::store::Propagation;
 
-/// Rolls from one image to the next under one strategy and checks the bounds in every state on the way. With every
-/// fourth seed the view lags: a ReplicaSet may then still make pods for a size it lost meanwhile, but those that work
-/// are never too few.
+/// Rolls from one image to the next and checks the bounds in every intermediate state. With every fourth seed the
+/// snapshot lags. A ReplicaSet may then still create pods for an outdated size, but the number of ready pods never
+/// drops too low.
 fn roll(seed: u64, replicas: i32, surge: &Value, unavailable: &Value, bounds: (usize, usize)) {
     let mut c = Cluster::new(seed);
     let mut web = deployment("web", replicas, "nginx:1");
@@ -32,7 +32,7 @@ fn roll(seed: u64, replicas: i32, surge: &Value, unavailable: &Value, bounds: (u
     assert_eq!(c.ready(), replicas, "{what}");
     assert_eq!(c.sizes().len(), replicas.min(1), "{what}");
 
-    // A rollout to something broken, rolled over to something sound half-way.
+    // Start a rollout to a broken image, then replace it midway with a working one.
     c.edit(&key, |d| set_image(d, BROKEN));
     c.settle_and(look);
     if replicas > 0 {
@@ -129,7 +129,7 @@ fn the_same_seed_makes_the_same_cluster() {
     assert_ne!(run(7).0, run(8).0, "the seed decides the order");
 }
 
-/// Whatever users do, and in whatever order everybody moves, the cluster ends with what was asked for last.
+/// Under any user actions and any interleaving, the cluster converges to the last desired state.
 #[test]
 fn any_mess_comes_to_rest_as_asked() {
     let mut refusals = 0;
@@ -154,7 +154,7 @@ fn any_mess_comes_to_rest_as_asked() {
         c.settle();
         let web = c.value(&key);
         assert_eq!(rollout_status(&web), Ok(true), "seed {seed}");
-        // Pods that an orphaning left behind are nobody's.
+        // Ignore pods left behind by an orphaning delete.
         let owned = c.active_pods().into_iter().filter(|e| e.controller.is_some());
         let ready: Vec<bool> = owned.map(|e| ready(&e.value())).collect();
         assert_eq!(ready.len(), usize::try_from(web["spec"]["replicas"].as_i64().unwrap()).unwrap(), "seed {seed}");
@@ -162,7 +162,7 @@ fn any_mess_comes_to_rest_as_asked() {
         assert!(c.sizes().len() <= 1, "seed {seed}");
         refusals += c.refusals;
     }
-    assert!(refusals > 0, "views that lag make for refused changes");
+    assert!(refusals > 0, "lagging snapshots should cause rejected changes");
 }
 
 fn meddle(c: &mut Cluster, key: &Key) {

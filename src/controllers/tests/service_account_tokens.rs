@@ -1,4 +1,4 @@
-//! Secrets that wait for a ServiceAccount's token.
+//! Tests of the ServiceAccount token controller.
 
 use serde_json::json;
 
@@ -24,7 +24,7 @@ fn a_secret_is_filled_once_its_account_is_there() {
         c.lags = seed % 2 == 1;
         let (robot, other) = (secret(&mut c, "robot", "robot"), secret(&mut c, "other", "other"));
         c.settle();
-        assert!(c.value(&robot)["data"].is_null(), "nobody is there whom it could prove");
+        assert!(c.value(&robot)["data"].is_null(), "the account does not exist yet");
         let account = account(&mut c, "robot");
         c.settle();
         let filled = c.value(&robot);

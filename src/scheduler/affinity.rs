@@ -1,4 +1,4 @@
-//! Affinity between pods: beside which a pod must, must not, would rather or rather not run.
+//! Inter-pod affinity and anti-affinity, both required and preferred.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,10 +8,10 @@ use super::view::{Facts, NodeView, View};
 use crate::object::Selector;
 use crate::store::Entry;
 
-/// No pod that goes makes this any better.
+/// Filter reason for unmet pod affinity. Preemption cannot resolve it.
 pub(super) const NOT_BESIDE: &str = "node(s) didn't match pod affinity rules";
 
-/// The domains of a topology: the values of each label key.
+/// A set of topology domains: label values by topology key.
 #[derive(Default)]
 struct Domains<'a>(BTreeMap<String, BTreeSet<&'a str>>);
 
@@ -25,19 +25,19 @@ impl<'a> Domains<'a> {
     }
 }
 
-/// What required affinity asks of a node, found once for all nodes.
+/// A pod's required affinity constraints, precomputed for all nodes.
 pub(super) struct Affinity<'a> {
-    /// Keys that the node must have, each with the domains that hold a pod to be beside; `None` if the pod is the
-    /// first of its kind and may be anywhere.
+    /// Required topology keys, each with the domains that contain a matching pod. `None` if the pod is the first of its
+    /// group and may go anywhere.
     beside: Vec<(String, Option<BTreeSet<String>>)>,
-    /// Domains that hold a pod not to be beside.
+    /// Domains that contain a pod matching this pod's anti-affinity.
     apart: Domains<'a>,
-    /// Domains in which a pod that is there refuses this one.
+    /// Domains that contain a pod whose anti-affinity matches this pod.
     refused: Domains<'a>,
 }
 
 impl<'a> Affinity<'a> {
-    /// Finds what the affinity of `pod`, and that of the pods that are there, asks.
+    /// Computes the constraints from the affinity of `pod` and the anti-affinity of existing pods.
     pub(super) fn required(view: &'a View, pod: &Pod) -> Self {
         let own = Facts::of(pod);
         let affinity = pod.spec.as_ref().and_then(|s| s.affinity.as_ref());
@@ -50,7 +50,7 @@ impl<'a> Affinity<'a> {
         }
     }
 
-    /// Tells why the pod may not go on `node`, if so.
+    /// Returns the reason why the pod cannot run on `node`, if any.
     pub(super) fn misfit(&self, node: &NodeView) -> Option<&'static str> {
         let is_beside = |(key, domains): &(String, Option<BTreeSet<String>>)| {
             node.label(key).is_some_and(|domain| domains.as_ref().is_none_or(|d| d.contains(domain)))
@@ -67,8 +67,8 @@ impl<'a> Affinity<'a> {
     }
 }
 
-/// As upstream, only a pod that all terms match is one to be beside; and if there is none yet, a pod that its own
-/// terms match may be the first.
+/// Returns the domains that satisfy the affinity `terms`. As upstream, only pods that match all terms count. If there
+/// are none, a pod that matches its own terms may be the first.
 fn beside_whom(view: &View, own: &Facts, terms: &[PodAffinityTerm]) -> Vec<(String, Option<BTreeSet<String>>)> {
     let matchers: Vec<_> = terms.iter().map(|term| Matcher::of(term, &own.namespace)).collect();
     let all = |namespace: &str, labels: &BTreeMap<String, String>| {
@@ -88,7 +88,7 @@ fn beside_whom(view: &View, own: &Facts, terms: &[PodAffinityTerm]) -> Vec<(Stri
     terms.iter().map(|term| (term.topology_key.clone(), found(&term.topology_key))).collect()
 }
 
-/// The domains in which one of the terms matches a pod.
+/// Returns the domains in which one of `terms` matches a pod.
 fn holding<'a>(view: &'a View, own: &Facts, terms: &[PodAffinityTerm]) -> Domains<'a> {
     let mut domains = Domains::default();
     for term in terms {
@@ -97,10 +97,10 @@ fn holding<'a>(view: &'a View, own: &Facts, terms: &[PodAffinityTerm]) -> Domain
     domains
 }
 
-/// The domains in which a pod that is there wants none like this one.
+/// Returns the domains in which an existing pod's anti-affinity matches this pod.
 fn refusing<'a>(view: &'a View, own: &Facts) -> Domains<'a> {
     let mut domains = Domains::default();
-    // Replicas say the same.
+    // Replicas have identical terms, so cache the last result.
     let mut last = None;
     for (node, namespace, terms) in view.shy(Some(&own.labels)) {
         for term in terms {
@@ -116,7 +116,8 @@ fn refusing<'a>(view: &'a View, own: &Facts) -> Domains<'a> {
     domains
 }
 
-/// Returns the sum of the weights of the pod's preferences that each node meets, those against it taken off.
+/// Scores each node by the weights of the preferred affinity terms that it meets, minus those of the anti-affinity
+/// terms.
 pub(super) fn preferences(view: &View, pod: &Pod, nodes: &[&NodeView]) -> Vec<i64> {
     let own = Facts::of(pod);
     let affinity = pod.spec.as_ref().and_then(|s| s.affinity.as_ref());
@@ -141,16 +142,16 @@ pub(super) fn preferences(view: &View, pod: &Pod, nodes: &[&NodeView]) -> Vec<i6
     sums
 }
 
-/// A term as a test of pods.
+/// A compiled `PodAffinityTerm`.
 struct Matcher<'a> {
     selector: Selector,
-    /// Selects namespaces by their labels; `None` for the listed ones only.
+    /// Selects namespaces by label. If `None`, only `namespaces` match.
     namespace_selector: Option<Selector>,
     namespaces: Vec<&'a str>,
 }
 
 impl<'a> Matcher<'a> {
-    /// Makes the matcher of a term of a pod in the namespace `home`.
+    /// Compiles a term of a pod in `own_namespace`.
     fn of(term: &'a PodAffinityTerm, home: &'a str) -> Self {
         let selector = term.label_selector.as_ref().and_then(|s| Selector::of_typed(s).ok());
         let namespace_selector = term.namespace_selector.as_ref().and_then(|s| Selector::of_typed(s).ok());
@@ -163,7 +164,7 @@ impl<'a> Matcher<'a> {
         Self { selector: selector.unwrap_or_else(Selector::nothing), namespace_selector, namespaces }
     }
 
-    /// Tells whether it matches a pod with these labels in `namespace`.
+    /// Returns whether the term matches a pod with `labels` in `namespace`.
     fn matches(&self, view: &View, namespace: &str, labels: &BTreeMap<String, String>) -> bool {
         self.selector.matches(labels) && self.is_about(view, namespace)
     }
@@ -174,7 +175,7 @@ impl<'a> Matcher<'a> {
         self.namespaces.contains(&namespace) || self.namespace_selector.as_ref().is_some_and(selected)
     }
 
-    /// The pods on nodes that it matches, each with its node.
+    /// Returns the scheduled pods that match, each with its node.
     fn found<'s, 'v: 's>(&'s self, view: &'v View) -> impl Iterator<Item = (&'v NodeView, &'s Entry)> {
         let only = match (self.namespaces.as_slice(), &self.namespace_selector) {
             ([only], None) => Some(*only),

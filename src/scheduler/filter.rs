@@ -1,4 +1,4 @@
-//! Whether a pod may go on a node, or why not.
+//! The filter phase: decides whether a pod fits a node, and if not, why.
 
 use k8s_openapi::api::core::v1::Pod;
 
@@ -10,7 +10,7 @@ use super::view::{Kept, NodeView, View};
 use super::volumes::Volumes;
 use super::workers;
 
-/// What a pod asks of nodes, found once for all of them.
+/// A pod's constraints, precomputed for all nodes.
 pub(super) struct Filter<'a> {
     view: &'a View,
     pod: &'a Pod,
@@ -37,7 +37,7 @@ impl<'a> Filter<'a> {
         }
     }
 
-    /// Tells whether the pod may go on `node`. What is cheap and turns most nodes away is asked first.
+    /// Returns whether the pod fits `node`. Cheap and selective checks run first.
     pub fn fits(&self, node: &NodeView) -> bool {
         self.trust_misfit(node).is_none()
             && self.spread.misfit(node).is_none()
@@ -47,7 +47,7 @@ impl<'a> Filter<'a> {
             && self.volumes.misfit(self.view, node).is_none()
     }
 
-    /// Tells why the pod may not go on `node`; empty if it may.
+    /// Returns the reasons why the pod does not fit `node`; empty if it fits.
     pub fn misfits(&self, node: &NodeView) -> Vec<String> {
         let misfits = self.shortages(node);
         if !misfits.is_empty() {
@@ -66,7 +66,7 @@ impl<'a> Filter<'a> {
             .then_some(workers::NOT_REQUESTED)
     }
 
-    /// Compares the pod with the node and what is taken there, the room among it that is kept for others.
+    /// Checks the pod against the node and its usage, including resources reserved for nominated pods.
     fn shortages(&self, node: &NodeView) -> Vec<Misfit> {
         let mut kept = self.kept.iter().filter(|kept| kept.node == node.name).peekable();
         let misfits = if node.is_open { Wish::misfits_if_open } else { Wish::misfits };
@@ -79,7 +79,7 @@ impl<'a> Filter<'a> {
     }
 }
 
-/// Tells whether a pod could not go on the node if that was empty either.
+/// Returns whether the pod would not fit even if the node were empty.
 pub(super) fn is_hopeless(node: &NodeView, wish: &Wish<'_>) -> bool {
     !wish.misfits(&node.node, &node.allocatable, &Usage::default()).is_empty()
 }

@@ -1,4 +1,4 @@
-//! Nodes that have a pod's images already are better for it.
+//! Image locality scoring: prefers nodes that already have a pod's images.
 
 use std::collections::BTreeMap;
 
@@ -7,18 +7,20 @@ use k8s_openapi::api::core::v1::{Node, PodSpec};
 use super::score::BEST;
 use super::view::NodeView;
 
-/// Upstream's bounds: fewer bytes are not worth a thought, and more of one container make no node better still.
+/// Upstream's thresholds: a total below `MIN_IMAGE_BYTES` scores nothing, and the score is capped at `MAX_IMAGE_BYTES`
+/// per container.
 const LEAST: i64 = 23 << 20;
 const MOST: i64 = 1_000 << 20;
 
-/// Returns the sizes of a node's images, by their names.
+/// Returns the sizes of a node's images in bytes, by name.
 pub(super) fn of_node(node: &Node) -> BTreeMap<String, i64> {
     let images = node.status.iter().flat_map(|status| status.images.iter().flatten());
     let sized = images.map(|image| (&image.names, image.size_bytes.unwrap_or_default().clamp(0, 1 << 40)));
     sized.flat_map(|(names, size)| names.iter().flatten().map(move |name| (short(name).to_owned(), size))).collect()
 }
 
-/// Scores nodes. An image counts by the share of them that have it, lest the first node to pull it get all its pods.
+/// Scores `nodes`. Each image is weighted by the fraction of nodes that have it, so that the first node to pull it does
+/// not attract all its pods.
 pub(super) fn scores(spec: &PodSpec, nodes: &[&NodeView]) -> Vec<i64> {
     let (mut sums, mut most) = (vec![0; nodes.len()], 0);
     for container in spec.init_containers.iter().flatten().chain(&spec.containers) {
@@ -31,7 +33,7 @@ pub(super) fn scores(spec: &PodSpec, nodes: &[&NodeView]) -> Vec<i64> {
     sums.into_iter().map(|sum| BEST * (sum.min(most) - LEAST).max(0) / (most - LEAST)).collect()
 }
 
-/// Leaves out of a name what goes without saying.
+/// Strips the default registry, namespace and tag from an image name.
 fn short(name: &str) -> &str {
     name.trim_start_matches("docker.io/").trim_start_matches("library/").trim_end_matches(":latest")
 }

@@ -1,10 +1,10 @@
-//! What keeps a placement from going through all nodes, or through all pods that mind their neighbours.
+//! Label indexes that spare a placement from scanning all nodes, or all pods with anti-affinity.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::PodAffinityTerm;
 
-/// Things by the name and value of a label.
+/// An index of items by label name and value.
 #[derive(Clone, Debug)]
 pub(super) struct ByLabel<T>(BTreeMap<String, BTreeMap<String, BTreeSet<T>>>);
 
@@ -29,21 +29,21 @@ impl<T: Ord> ByLabel<T> {
         }
     }
 
-    /// Lists what has a label.
+    /// Lists the items that have the given label.
     pub fn with<'a>(&'a self, (name, value): (&str, &str)) -> impl Iterator<Item = &'a T> + use<'a, T> {
         self.0.get(name).and_then(|values| values.get(value)).into_iter().flatten()
     }
 
-    /// Lists the values of a label, each with what has it.
+    /// Lists the values of the label `name`, each with its items.
     pub fn values<'a>(&'a self, name: &str) -> impl Iterator<Item = (&'a String, &'a BTreeSet<T>)> + use<'a, T> {
         self.0.get(name).into_iter().flatten()
     }
 }
 
-/// Stands for a label that every pod has.
+/// A pseudo-label that every pod has.
 pub(super) const ANY: (&str, &str) = ("", "");
 
-/// Returns labels of which a pod has one if the term matches it.
+/// Returns the labels under which to index `term`: every pod that it matches has at least one of them.
 pub(super) fn hooks(term: &PodAffinityTerm) -> Vec<(&str, &str)> {
     let Some(selector) = &term.label_selector else { return Vec::new() };
     if let Some(label) = pairs(selector.match_labels.as_ref()).last() {
@@ -55,7 +55,7 @@ pub(super) fn hooks(term: &PodAffinityTerm) -> Vec<(&str, &str)> {
     }
 }
 
-/// Lists names and values.
+/// Iterates over `labels` as `(name, value)` pairs.
 pub(super) fn pairs(labels: Option<&BTreeMap<String, String>>) -> impl Iterator<Item = (&str, &str)> {
     labels.into_iter().flatten().map(|(name, value)| (&**name, &**value))
 }

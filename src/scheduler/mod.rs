@@ -1,8 +1,8 @@
-//! Which node a pod goes on: filter -> score -> pick.
+//! The scheduler: filters the nodes, scores the feasible ones, and picks the best.
 //!
-//! The room decides from a [`View`] of the cluster and nothing else: the same view and pod give the same node
-//! everywhere. It says who has to make room for a more important pod (`preempt`), and it never looks at a pod that names
-//! another scheduler or waits behind a scheduling gate. Order and words of the filters are upstream's.
+//! Decisions depend only on a [`View`] of the cluster, so the same view and pod give the same node everywhere. The
+//! module also chooses preemption victims (`preempt`). It ignores pods that name another scheduler or have scheduling
+//! gates. The order and messages of the filters are upstream's.
 
 mod affinity;
 mod filter;
@@ -34,18 +34,19 @@ pub use view::View;
 use filter::Filter;
 use view::NodeView;
 
-/// The one scheduler that there is.
+/// The name of the only built-in scheduler.
 pub const NAME: &str = "default-scheduler";
-/// How many nodes that would do are compared. Upstream compares as many up to 200 nodes, and 500 of 5,000.
+/// Maximum number of feasible nodes to score. Upstream scores this many in clusters of up to 200 nodes, and 500 of
+/// 5,000.
 const ENOUGH: usize = 100;
 
-/// Chooses a node for `pod`. To place several pods in one pass, tell the view of each choice with [`View::assume`].
+/// Chooses a node for `pod`. To place several pods in one pass, record each choice with [`View::assume`].
 ///
 /// # Errors
-/// [`Unschedulable`] says how many nodes there are and why each will not do.
+/// Returns [`Unschedulable`] with the node count and the reasons why no node fits.
 pub fn schedule(view: &View, pod: &Pod) -> Result<String, Unschedulable> {
     let filter = Filter::of(view, pod);
-    // Others have made room for it there.
+    // Try the node where preemption made room for the pod first.
     let nominated = pod.status.as_ref().and_then(|status| status.nominated_node_name.as_ref());
     if let Some(node) = nominated.and_then(|name| view.node(name)).filter(|node| filter.fits(node)) {
         return Ok(node.name.clone());
@@ -59,7 +60,7 @@ pub fn schedule(view: &View, pod: &Pod) -> Result<String, Unschedulable> {
     Ok(best.max_by_key(|name| tie_break(uid, name)).expect("there is a feasible node").clone())
 }
 
-/// The nodes that would do; at least one. In a large cluster they are not all, but [`ENOUGH`], and each pod begins elsewhere.
+/// Returns between one and [`MAX_FEASIBLE_NODES`] feasible nodes. Each pod starts its search at a different node.
 fn feasible<'a>(view: &'a View, pod: &Pod, filter: &Filter<'_>) -> Result<Vec<&'a NodeView>, Unschedulable> {
     let all = view.nodes().len();
     if let Some(why) = &filter.volumes.obstacle {
@@ -78,13 +79,13 @@ fn feasible<'a>(view: &'a View, pod: &Pod, filter: &Filter<'_>) -> Result<Vec<&'
     Err(Unschedulable { nodes: all, reasons, preemption: None })
 }
 
-/// Where a pod begins to look, of so many nodes.
+/// Returns the index at which `pod` starts searching among `nodes` nodes.
 fn first_of(nodes: usize, pod: &Pod) -> usize {
     let number = view::uid(pod).map_or(0, |uid| usize::from(u16::from_be_bytes([uid.0[14], uid.0[15]])));
     number.checked_rem(nodes).unwrap_or_default()
 }
 
-/// Among equals, each pod has its own favourite, the same everywhere.
+/// Breaks ties between equal nodes, deterministically but differently for each pod.
 fn tie_break(uid: &str, node: &str) -> [u8; 32] {
     Sha256::new().chain_update(uid).chain_update([0]).chain_update(node).finalize().into()
 }

@@ -1,4 +1,4 @@
-//! Which pods need the same of a node, so that one answer does for all.
+//! Equivalence classes: pods with the same node requirements can share one scheduling result.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -8,8 +8,8 @@ use crate::object::fit;
 
 use super::view::View;
 
-/// Returns a number that pods share which fit on the same nodes, and for which the same pods would make room, whatever else they are.
-/// `None` if that depends on which other pods are where.
+/// Returns a hash shared by pods that fit the same nodes and would preempt the same victims. Returns `None` if the
+/// result depends on the placement of other pods.
 pub fn needs(view: &View, pod: &Pod) -> Option<u64> {
     let spec = pod.spec.as_ref()?;
     let affinity = spec.affinity.as_ref();

@@ -1,15 +1,17 @@
-//! Which pods make room for a more important one that fits nowhere: upstream's rules.
+//! Preemption: evicts lower-priority pods for a pod that fits nowhere, following upstream's rules.
 //!
-//! On each node all less important pods are thought away. If the pod fits then, as many of them stay as can: first those whose
-//! disruption budget would be broken, then the others, in either group the most important first. Of the nodes that one is taken where
-//! the fewest budgets are broken, then where the most important victim matters least, then all of them together, then where they are
-//! fewest, then where they started last.
+//! On each node, all lower-priority pods are removed in a dry run. If the pod then fits, as many as possible are
+//! reprieved: first those whose eviction would violate a disruption budget, then the rest, each group in order of
+//! descending priority. The chosen node has the fewest budget violations, then the lowest highest victim priority, then
+//! the lowest sum of victim priorities, then the fewest victims, then the latest start time.
 //!
-//! *Nobody goes in vain.* Where pods that are on their way out already leave enough room, that is waited for. Else the room is kept for
-//! the pod that asked ([`View::nominate`]), so that no other makes it its own, or has others go for it. While a node
-//! does not answer and is not lost yet, nobody has to go: it may be back in a moment, with its room.
+//! *No pod is evicted needlessly.* If terminating pods will free enough resources, the pod waits for them. Otherwise
+//! the freed resources are reserved for the preemptor ([`View::nominate`]), so that no other pod takes them or preempts
+//! for them. No pod is preempted while a node is unreachable but not yet lost, since it may return with its capacity at
+//! any moment.
 //!
-//! In a large cluster the first nodes that would do are enough, each pod beginning elsewhere, as upstream has it.
+//! As upstream, a large cluster is searched only until enough candidates are found, and each pod starts at a different
+//! node.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -32,49 +34,50 @@ use super::{Unschedulable, first_of};
 const NO_VICTIMS: &str = "No preemption victims found for incoming pod";
 const NO_HELP: &str = "Preemption is not helpful for scheduling";
 
-/// How many nodes where others could make room are compared: a tenth of all, and at least so many.
+/// Minimum number of candidate nodes to compare. The search stops at a tenth of all nodes or this many, whichever is
+/// more.
 const ENOUGH: usize = 100;
 
-/// Who makes room for a pod, and where.
+/// The node and victims chosen for a preemption.
 #[derive(Clone, Debug)]
 pub struct Preemption {
     /// The node's name.
     pub node: String,
-    /// The pods that have to go, at least one.
+    /// The pods to evict; at least one.
     pub victims: Vec<Arc<Entry>>,
 }
 
-/// Why nobody makes room for a pod, in upstream's words.
+/// The reason why no pod is preempted. Messages follow upstream.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// It does not want that.
+    /// The pod has `preemptionPolicy: Never`.
     #[error("not eligible due to preemptionPolicy=Never.")]
     Never,
-    /// Those that have to go for it are still there.
+    /// The pod's earlier victims are still terminating.
     #[error("not eligible due to a terminating pod on the nominated node.")]
     Awaited,
-    /// Pods that go anyway leave enough room.
+    /// Pods that are already terminating will free enough resources.
     #[error("not eligible due to terminating pods that leave enough room.")]
     Leaving,
-    /// A node does not answer, and may be back in a moment.
+    /// A node is unreachable and may return at any moment.
     #[error("not eligible while it is not known whether a node is lost.")]
     InDoubt,
-    /// It would not help on any node.
+    /// Preemption would not help on any node.
     #[error("{0}")]
     Useless(Unschedulable),
 }
 
 impl Refusal {
-    /// Tells whether room that is kept for the pod stays so.
+    /// Returns whether the pod keeps its nomination.
     pub fn is_temporary(&self) -> bool {
         matches!(self, Self::Awaited | Self::Leaving | Self::InDoubt)
     }
 }
 
-/// Chooses who makes room for `pod`, which fits on no node. The view is as before afterwards.
+/// Chooses victims for `pod`, which fits no node. `view` is unchanged on return.
 ///
 /// # Errors
-/// Why nobody does.
+/// Returns the reason why no pod is preempted.
 pub fn preempt(view: &mut View, pod: &Pod) -> Result<Preemption, Refusal> {
     if pod.spec.as_ref().and_then(|spec| spec.preemption_policy.as_deref()) == Some("Never") {
         return Err(Refusal::Never);
@@ -107,10 +110,10 @@ pub fn preempt(view: &mut View, pod: &Pod) -> Result<Preemption, Refusal> {
     if victims.is_empty() { Err(Refusal::Leaving) } else { Ok(Preemption { node, victims }) }
 }
 
-/// Finds the nodes where others may make room, and why the rest will not do.
+/// Returns the candidate nodes for preemption, and the counted reasons for excluding the others.
 fn candidates(view: &View, pod: &Pod) -> (Vec<String>, BTreeMap<String, usize>) {
     let (wish, priority) = (Wish::of(pod), priority(pod));
-    // Else pods that go anyway would be thought away in vain, at each rollout.
+    // Without this check, every rollout would trigger useless dry runs for its terminating pods.
     let helps = view.nodes().any(|node| node.has_victims(priority));
     let (mut nodes, mut hopeless, mut spared) = (Vec::new(), 0, 0);
     for node in view.nodes() {
@@ -128,7 +131,7 @@ fn candidates(view: &View, pod: &Pod) -> (Vec<String>, BTreeMap<String, usize>) 
     (nodes, reasons.map(|(reason, count)| (reason.to_owned(), count)).collect())
 }
 
-/// Tells whether pods that had to go for this one are still there.
+/// Returns whether pods preempted for `pod` are still terminating.
 fn is_awaited(view: &View, pod: &Pod) -> bool {
     let nominated = pod.status.as_ref().and_then(|status| status.nominated_node_name.as_deref());
     let Some(node) = nominated.and_then(|name| view.node(name)).filter(|node| !is_hopeless(node, &Wish::of(pod)))
@@ -139,25 +142,25 @@ fn is_awaited(view: &View, pod: &Pod) -> bool {
         .any(|other| other.terminating && disruption::is_preempted(&other.value()))
 }
 
-/// Who would have to go from a node.
+/// A candidate node and its victims.
 struct Room {
     node: String,
     victims: Vec<Arc<Entry>>,
     cost: Cost,
 }
 
-/// What a choice is compared by; the least is taken.
+/// Sort key for candidates. The smallest wins.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Cost {
     broken_budgets: usize,
     highest: Option<i32>,
     sum: i64,
     count: usize,
-    /// When the first of the most important ones started.
+    /// Earliest start time among the highest-priority victims.
     started: Reverse<Wall>,
 }
 
-/// A pod that is thought away.
+/// A pod removed from the view during a dry run.
 struct Absent {
     entry: Arc<Entry>,
     lifted: Lifted,
@@ -165,18 +168,18 @@ struct Absent {
 }
 
 impl Absent {
-    /// Whether it is on its way out, whatever is decided here.
+    /// Returns whether the pod is already terminating, regardless of this preemption.
     fn leaves(&self) -> bool {
         self.lifted.1.leaves
     }
 
-    /// The most important pods come first.
+    /// Sort key that puts the most important pods first.
     fn importance(&self) -> impl Ord + use<> {
         (Reverse(self.lifted.1.priority), self.lifted.1.started, self.entry.uid)
     }
 }
 
-/// Finds the fewest pods that have to go from a node. Returns the reasons if that would not help.
+/// Selects a minimal set of victims on `node`. Returns the filter reasons if preemption would not help.
 fn make_room(view: &mut View, pod: &Pod, node: &str) -> Result<Room, Vec<String>> {
     let others: Vec<Arc<Entry>> = view.makes_room(node, priority(pod)).cloned().collect();
     let absent = others.into_iter().filter_map(|entry| {
@@ -212,12 +215,12 @@ fn misfits(view: &View, pod: &Pod, node: &str) -> Vec<String> {
     view.node(node).map(|node| Filter::of(view, pod).misfits(node)).unwrap_or_default()
 }
 
-/// What no pod's going can mend has one name.
+/// Maps reasons that preemption cannot resolve to `NO_HELP`.
 fn helpless(reason: String) -> String {
     if [NOT_BESIDE, NO_DOMAIN].contains(&&*reason) { NO_HELP.into() } else { reason }
 }
 
-/// Marks the pods for which a disruption budget has nothing left, once those before them are gone.
+/// Marks the pods whose eviction would violate a disruption budget, assuming that the preceding pods are evicted too.
 fn charge_budgets(view: &View, absent: &mut [Absent]) {
     let mut left: BTreeMap<Key, i32> = BTreeMap::new();
     for pod in absent.iter_mut().filter(|pod| !pod.leaves()) {
@@ -236,10 +239,10 @@ fn charge_budgets(view: &View, absent: &mut [Absent]) {
     }
 }
 
-/// `victims`: the most important first.
+/// Computes the cost of `victims`, which must be sorted most important first.
 fn cost(victims: &[Absent]) -> Cost {
     let highest = victims.first().map(|victim| victim.lifted.1.priority);
-    // Priorities may be negative: raised, more victims always cost more.
+    // Priorities can be negative. The offset ensures that more victims always cost more.
     let sum = victims.iter().map(|victim| i64::from(victim.lifted.1.priority) + (1 << 31)).sum();
     Cost {
         broken_budgets: victims.iter().filter(|victim| victim.breaks_budget).count(),

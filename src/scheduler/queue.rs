@@ -1,4 +1,4 @@
-//! Which pods wait for a node, and in which order.
+//! The scheduling queue: which pods are pending, and in what order.
 
 use std::cmp::Reverse;
 
@@ -9,7 +9,7 @@ use serde::Deserialize;
 use crate::store::Entry;
 use crate::time::Wall;
 
-/// Tells whether this scheduler is to find a node for `pod` now.
+/// Returns whether this scheduler should schedule `pod` now.
 pub fn is_waiting(pod: &Pod) -> bool {
     let Some(spec) = &pod.spec else { return false };
     let phase = pod.status.as_ref().and_then(|s| s.phase.as_deref());
@@ -20,7 +20,7 @@ pub fn is_waiting(pod: &Pod) -> bool {
         && !matches!(phase, Some("Succeeded" | "Failed"))
 }
 
-/// When a pod has its turn among those that wait: the most important first, then the oldest.
+/// A pod's position in the queue: highest priority first, then oldest.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Rank {
     priority: Reverse<i32>,
@@ -36,7 +36,7 @@ impl Rank {
     }
 }
 
-/// The part of a pod that its rank is read from.
+/// Partial pod for deserializing only the fields of a [`Rank`].
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Ranked {

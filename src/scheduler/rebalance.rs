@@ -1,4 +1,5 @@
-//! Which pod of a ReplicaSet would better run on a node that has come back. Only what nobody will miss is ever named.
+//! Rebalancing: picks a ReplicaSet pod to move to a node that has returned. Only pods that are safe to evict are
+//! chosen.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,11 +11,12 @@ use crate::store::{Entry, Snapshot};
 
 use super::view::View;
 
-/// With the value `false` on a pod, its Deployment or its namespace: it stays. On a Node: nothing is moved there.
+/// Opt-out annotation. With the value `false` on a pod, its Deployment or its namespace, the pod is not moved. On a
+/// Node, no pods are moved to it.
 const REBALANCE: &str = "skein.dev/rebalance";
 
-/// Returns a pod from the node that has most of the set's, and the one of the nodes that are `back` which its substitute would get: if
-/// that has at least two fewer.
+/// Returns a pod from the node with the most pods of `set`, and the node that its replacement would be scheduled to.
+/// That node must be in `back` and have at least two pods fewer.
 pub fn misplaced(
     view: &View,
     cluster: &Snapshot,
@@ -35,7 +37,8 @@ pub fn misplaced(
     (super::is_waiting(&substitute) && has + 2 <= most && agree).then(|| (Arc::clone(entry), to))
 }
 
-/// Tells whether all its replicas are of today's template and available, and it can do without one for a moment.
+/// Returns whether `entry` is a Deployment whose replicas are all updated and available, and which tolerates one
+/// unavailable pod.
 fn is_whole_deployment(entry: &Entry) -> bool {
     let object = entry.value();
     let (spec, status) = (&object["spec"], &object["status"]);

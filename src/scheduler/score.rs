@@ -1,4 +1,4 @@
-//! How good each feasible node is. Every aspect gives 0 to 100 and has a weight, as upstream's plugins have.
+//! The scoring phase. Like upstream's plugins, each scorer gives 0 to 100 and has a weight.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ const POD_PREFERENCE: i64 = 2;
 const SPREAD: i64 = 2;
 const TAINTS: i64 = 3;
 
-/// Scores the nodes, in their order.
+/// Returns the total score of each of `nodes`, in order.
 pub(super) fn scores(view: &View, pod: &Pod, nodes: &[&NodeView]) -> Vec<i64> {
     let Some(spec) = &pod.spec else { return vec![0; nodes.len()] };
     let each = |score: &dyn Fn(&NodeView) -> i64| nodes.iter().map(|node| score(node)).collect::<Vec<_>>();
@@ -39,13 +39,13 @@ pub(super) fn scores(view: &View, pod: &Pod, nodes: &[&NodeView]) -> Vec<i64> {
     (0..nodes.len()).map(|i| aspects.iter().map(|(weight, scores)| weight * scores[i]).sum()).collect()
 }
 
-/// Scales from the least to the most; all the same is nothing.
+/// Normalizes from the minimum (0) to the maximum (100). All scores are 0 if the counts are equal.
 fn more_is_better(counts: &[i64]) -> Vec<i64> {
     let (least, most) = bounds(counts);
     counts.iter().map(|n| if most == least { 0 } else { (n - least) * BEST / (most - least) }).collect()
 }
 
-/// Scales so that none is best.
+/// Normalizes so that a count of zero gets the best score.
 fn less_is_better(counts: &[i64]) -> Vec<i64> {
     let (_, most) = bounds(counts);
     counts.iter().map(|n| if most == 0 { BEST } else { (most - n) * BEST / most }).collect()
@@ -55,7 +55,7 @@ fn bounds(counts: &[i64]) -> (i64, i64) {
     (counts.iter().copied().min().unwrap_or_default(), counts.iter().copied().max().unwrap_or_default())
 }
 
-/// How much would be left free, processor and memory alike.
+/// Scores the fraction of CPU and memory that would remain free, weighted equally.
 fn least_allocated(node: &NodeView, size: (i64, i64), (cpu, memory): (i64, i64)) -> i64 {
     let free = |all: i64, taken: i64| {
         if all <= 0 || taken >= all {
@@ -68,7 +68,7 @@ fn least_allocated(node: &NodeView, size: (i64, i64), (cpu, memory): (i64, i64))
     i64::midpoint(cpu, memory)
 }
 
-/// How many taints the pod does not tolerate that only ask to be avoided.
+/// Counts the `PreferNoSchedule` taints that the pod does not tolerate.
 fn avoided_taints(spec: &PodSpec, node: &NodeView) -> i64 {
     let soft = |t: &&Taint| {
         t.effect == "PreferNoSchedule" && !spec.tolerations.iter().flatten().any(|own| fit::tolerates(own, t))
@@ -77,9 +77,9 @@ fn avoided_taints(spec: &PodSpec, node: &NodeView) -> i64 {
     i64::try_from(taints.filter(soft).count()).unwrap_or(i64::MAX)
 }
 
-/// The pod's own constraints if it has any, else away from its siblings: pods of the same controller, or of the same
-/// Service if it has none. As upstream, a Service's other pods do not count for one that has a controller: in a rollout
-/// the old pods would else push the new ones together.
+/// Scores by the pod's own spread constraints if it has any. Otherwise spreads it from its siblings: pods of the same
+/// controller or, if it has none, of the same Service. As upstream, Services are ignored for a pod with a controller,
+/// or else the old pods of a rollout would push the new ones together.
 fn spread_out(view: &View, pod: &Pod, nodes: &[&NodeView]) -> Vec<i64> {
     match spread::preferred(view, pod, nodes) {
         Some(counts) => less_is_better(&counts),
@@ -87,7 +87,7 @@ fn spread_out(view: &View, pod: &Pod, nodes: &[&NodeView]) -> Vec<i64> {
     }
 }
 
-/// Zones count twice as much as nodes, as in upstream's SelectorSpread.
+/// Spreads a pod from its siblings. Zones weigh twice as much as nodes, as in upstream's SelectorSpread.
 fn apart_from_siblings(view: &View, pod: &Pod, nodes: &[&NodeView]) -> Vec<i64> {
     let own = Facts::of(pod);
     let mut by_name: BTreeMap<&str, i64> = BTreeMap::new();
@@ -116,7 +116,7 @@ fn apart_from_siblings(view: &View, pod: &Pod, nodes: &[&NodeView]) -> Vec<i64> 
     scored.collect()
 }
 
-/// The pods that are not on their way out, and the names of their nodes.
+/// Returns the uid and node name of each pod that is not terminating.
 fn alive<'a>(pods: impl Iterator<Item = (&'a NodeView, &'a Entry)>) -> impl Iterator<Item = (Uid, &'a str)> {
     pods.filter(|(_, pod)| !pod.terminating).map(|(node, pod)| (pod.uid, &*node.name))
 }

@@ -1,4 +1,4 @@
-//! Topology spread constraints: how evenly pods like this one lie over nodes or zones.
+//! Pod topology spread constraints.
 
 use std::collections::BTreeMap;
 
@@ -8,31 +8,31 @@ use super::view::{Facts, NodeView, View};
 use crate::object::Selector;
 use crate::object::fit;
 
-/// Why a node will not do that lies outside of the topology.
+/// Filter reason for a node that lacks the topology key.
 pub(super) const NO_DOMAIN: &str = "node(s) didn't match pod topology spread constraints (missing required label)";
 
-/// The constraints that a node must meet (`DoNotSchedule`), counted.
+/// A pod's `DoNotSchedule` constraints, with precomputed counts.
 pub(super) struct Spread<'a>(Vec<Counted<'a>>);
 
-/// One constraint and how many pods like this one each domain has.
+/// One constraint and the number of matching pods in each domain.
 struct Counted<'a> {
     key: String,
     max_skew: i64,
     counts: BTreeMap<&'a str, i64>,
-    /// The least that any domain has.
+    /// The minimum count over all domains.
     least: i64,
-    /// Whether the pod to be placed counts itself.
+    /// 1 if the incoming pod matches the selector, else 0.
     own: i64,
 }
 
 impl<'a> Spread<'a> {
-    /// Counts for the constraints of `pod` that must be met.
+    /// Computes the counts for the `DoNotSchedule` constraints of `pod`.
     pub(super) fn required(view: &'a View, pod: &Pod) -> Self {
         let counted = constraints(pod, "DoNotSchedule").map(|(spec, c)| Counted::of(view, pod, spec, c));
         Self(counted.collect())
     }
 
-    /// Tells why the pod may not go on `node`, if so.
+    /// Returns the reason why the pod cannot run on `node`, if any.
     pub(super) fn misfit(&self, node: &NodeView) -> Option<&'static str> {
         for constraint in &self.0 {
             let Some(domain) = node.label(&constraint.key) else {
@@ -47,8 +47,8 @@ impl<'a> Spread<'a> {
     }
 }
 
-/// Returns, for each node, how many pods like this one its domains have, summed over the constraints that should be
-/// met (`ScheduleAnyway`). `None` if the pod has no such constraint.
+/// Returns, for each node, the number of matching pods in its domains, summed over the `ScheduleAnyway` constraints.
+/// Returns `None` if the pod has no such constraint.
 pub(super) fn preferred(view: &View, pod: &Pod, nodes: &[&NodeView]) -> Option<Vec<i64>> {
     let counted: Vec<_> = constraints(pod, "ScheduleAnyway").map(|(spec, c)| Counted::of(view, pod, spec, c)).collect();
     if counted.is_empty() {
@@ -98,7 +98,7 @@ impl<'a> Counted<'a> {
     }
 }
 
-/// Whether a node's domain counts at all: by default if the pod could go there but for taints.
+/// Returns whether `node` counts for the constraint. By default, node affinity is honored and taints are ignored.
 fn counts_in(constraint: &TopologySpreadConstraint, spec: &PodSpec, node: &NodeView) -> bool {
     let honors = |policy: &Option<String>, default: bool| policy.as_deref().map_or(default, |p| p == "Honor");
     let fits = !honors(&constraint.node_affinity_policy, true) || fit::matches_node(spec, &node.node);

@@ -1,4 +1,4 @@
-//! StatefulSets: names, order, rollouts, and what happens to them on nodes that do not answer.
+//! Tests of the StatefulSet controller: identity, ordering, rollouts and unreachable nodes.
 
 use serde_json::{Value, json};
 
@@ -44,7 +44,7 @@ fn images(c: &Cluster) -> Vec<String> {
     c.entries(&kinds::POD).iter().map(|e| image(e.value())).collect()
 }
 
-/// What was made and deleted, in order.
+/// Returns the pod creations (`+`) and deletions (`-`), in order.
 fn moves(c: &Cluster) -> Vec<String> {
     let moves = c.trace.iter().filter(|change| *change.key().kind == kinds::POD).filter_map(|change| match change {
         Change::Create { key, .. } => Some(format!("+{}", key.name)),
@@ -114,7 +114,7 @@ fn pods_come_one_by_one_and_go_from_the_top() {
         let mut set = stateful_set("db", 3);
         set["spec"]["ordinals"] = json!({"start": 5});
         let key = c.create(set);
-        // Whoever is there has all before it ready.
+        // Every pod's predecessors are ready.
         c.settle_and(|c| {
             let pods = c.entries(&kinds::POD);
             assert!(pods.iter().rev().skip(1).all(|e| ready(&e.value())), "seed {seed}");
@@ -372,7 +372,7 @@ fn no_plan_is_larger_than_a_burst() {
     assert_eq!(plan.changes.iter().filter(|change| *change.key().kind == kinds::POD).count(), BURST);
     c.delete(&Key::cluster(&kinds::NAMESPACE, "shop"), Propagation::Background);
     let plan = reconcile(Controller::StatefulSet, &c.view, &key, c.now);
-    assert!(!plan.changes.iter().any(|change| *change.key().kind == kinds::POD), "into a closed namespace");
+    assert!(!plan.changes.iter().any(|change| *change.key().kind == kinds::POD), "no pods in a terminating namespace");
 }
 
 #[test]
@@ -385,7 +385,7 @@ fn nor_is_one_that_replaces_what_has_ended() {
         c.status(&pod(&name), json!({"phase": "Failed"}));
     }
     let plan = reconcile(Controller::StatefulSet, &c.view, &key, c.now);
-    // The status, and a pod more than that at most.
+    // The limit may be exceeded by the status and at most one more pod.
     assert!((BURST..=BURST + 2).contains(&plan.changes.len()), "{}", plan.changes.len());
 }
 
@@ -399,7 +399,7 @@ fn who_may_not_make_a_pod_says_why() {
     assert_eq!(note.message, "create Pod db-0 in StatefulSet db failed error: quota is used up");
 }
 
-/// A cluster with a StatefulSet that has a pod on `n2`, which is lost; that pod, and its uid.
+/// Creates a StatefulSet with one pod on `n2` and marks that node lost. Also returns that pod's key and uid.
 fn with_a_lost_pod(mut set: Value) -> (Cluster, Key, Away, Key, Value) {
     set["metadata"]["name"] = "db".into();
     for seed in 1.. {
@@ -491,10 +491,10 @@ fn a_caretaker_makes_no_pod_and_ends_only_what_is_too_much() {
     }
     Away::unreachable(&mut c, "n1");
     Away::unreachable(&mut c, "n2");
-    assert_eq!(cared(&c), [""; 0], "it may be a leader's");
+    assert_eq!(cared(&c), [""; 0], "the pod may be on the leader's side");
 }
 
-/// Whatever is asked for in whatever order, it comes to what was asked for last, and then to rest.
+/// Any sequence of spec changes converges to the last one.
 #[test]
 fn random_wishes_end_where_they_should() {
     for seed in 1..25 {

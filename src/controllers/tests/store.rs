@@ -1,4 +1,4 @@
-//! The store of the cluster in memory: it keeps Kubernetes' rules on writes.
+//! The test cluster's in-memory store, which follows Kubernetes' write semantics.
 
 use std::sync::Arc;
 
@@ -10,8 +10,8 @@ use crate::object::{Key, kinds};
 use crate::store::{Change, DeleteOptions, Entry, Propagation, Rejected};
 
 impl Cluster {
-    /// Makes a change as the store would.
-    #[allow(clippy::result_large_err, reason = "the seam's error, in a test")]
+    /// Applies a change as the real store would.
+    #[allow(clippy::result_large_err, reason = "same error type as the real store, in a test")]
     pub fn apply(&mut self, change: Change) -> Result<(), Rejected> {
         let key = change.key().clone();
         let found = self.truth.get(&key).cloned();
@@ -101,7 +101,8 @@ impl Cluster {
         self.show_or_remove(entry, object);
     }
 
-    /// Shows an object, or that it is gone if nothing holds it any more. A namespace is held by what is in it.
+    /// Stores an object, or removes it if its grace period is over and it has no finalizers. Namespaces are removed
+    /// only by their controller.
     pub(super) fn show_or_remove(&mut self, entry: &Entry, object: Value) {
         let metadata = &object["metadata"];
         let held = metadata["finalizers"].as_array().is_some_and(|f| !f.is_empty());
@@ -111,7 +112,7 @@ impl Cluster {
 
     pub(super) fn show(&mut self, key: &Key, object: Option<Value>) {
         self.revision += 1;
-        // As of one node: its tag is in the lowest bits.
+        // The low bits of a revision hold the node's tag.
         let revision = Revision(self.revision << 16);
         let entry = object.map(|mut object| {
             object["metadata"]["resourceVersion"] = revision.to_string().into();

@@ -1,4 +1,4 @@
-//! Taints that users give to nodes.
+//! Tests of the taint eviction controller.
 
 use serde_json::{Value, json};
 
@@ -14,7 +14,7 @@ fn taint(c: &mut Cluster, taints: Value) {
     c.edit(&node("n2"), |n| n["spec"]["taints"] = taints);
 }
 
-/// A pod on n2 that tolerates the taint `drain` so.
+/// Creates a pod on n2 with these `tolerations`.
 fn pod(c: &mut Cluster, name: &str, tolerations: &Value) -> Key {
     c.create(json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "namespace": "shop"},
         "spec": {"nodeName": "n2", "containers": [], "tolerations": tolerations}}))
@@ -35,7 +35,7 @@ fn a_pod_that_does_not_tolerate_it_is_deleted_and_told() {
         let reason = |pod: &Key| c.exists(pod).then(|| c.value(pod)["status"]["conditions"].to_string());
         told.set(told.get() || reason(&plain).is_some_and(|text| text.contains("DeletionByTaintManager")));
     });
-    assert!(told.get(), "why it has to go");
+    assert!(told.get(), "the pod gets a disruption condition");
     assert!(!c.exists(&plain) && c.exists(&tough));
     let notes: Vec<_> = c.notes.iter().filter(|n| n.reason == "TaintManagerEviction").collect();
     assert_eq!(notes.len(), 1);
@@ -43,7 +43,7 @@ fn a_pod_that_does_not_tolerate_it_is_deleted_and_told() {
     assert_eq!((&notes[0].regarding, notes[0].component), (&plain, "taint-eviction-controller"));
     let late = pod(&mut c, "late", &json!([]));
     c.settle();
-    assert!(!c.exists(&late), "nor may one come later");
+    assert!(!c.exists(&late), "a later pod is evicted too");
 }
 
 #[test]
@@ -62,7 +62,7 @@ fn patience_counts_from_when_the_taint_came() {
     assert!(!c.exists(&brief) && c.exists(&long));
     taint(&mut c, Value::Null);
     c.wait(100);
-    assert!(c.exists(&long), "it was taken away in time");
+    assert!(c.exists(&long), "the taint was removed in time");
 }
 
 #[test]
@@ -74,6 +74,6 @@ fn projected_taints_end_no_pod() {
         taint(&mut c, json!([{"key": key, "effect": "NoExecute"}]));
         c.wait(10);
         assert!(c.exists(&plain), "{key}");
-        assert!(c.value(&node("n2"))["spec"]["taints"][0]["timeAdded"].is_null(), "{key} is nobody's to write");
+        assert!(c.value(&node("n2"))["spec"]["taints"][0]["timeAdded"].is_null(), "{key} must not get timeAdded");
     }
 }

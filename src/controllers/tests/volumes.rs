@@ -1,6 +1,7 @@
-//! Claims and volumes. The cluster checks at each rest that nobody was left unwoken, and that a second run plans nothing.
+//! Tests of the claim and volume controllers. After each convergence, the cluster checks that no trigger was missed and
+//! that a second reconcile plans nothing.
 
-#![allow(clippy::needless_pass_by_value, reason = "tables hand over JSON literals")]
+#![allow(clippy::needless_pass_by_value, reason = "test tables pass JSON literals")]
 
 use serde_json::{Value, json};
 
@@ -21,7 +22,7 @@ fn asking(size: &str) -> Value {
     json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": size}}, "volumeMode": "Filesystem"})
 }
 
-/// A claim as builds stored it that did nothing for claims: without protection, and without a class unless it named one.
+/// Builds a claim as stored by builds without a claim controller: no protection finalizer and no default class.
 fn stored(name: &str, size: &str, more: Value) -> Value {
     json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name, "namespace": "shop"},
         "spec": over(asking(size), more), "status": {"phase": "Pending"}})
@@ -59,7 +60,7 @@ fn phase(c: &Cluster, key: &Key) -> Value {
     c.value(key)["status"]["phase"].take()
 }
 
-/// Two nodes of 10 GiB.
+/// Creates a cluster of two nodes with 10 GiB each.
 fn with_disks() -> Cluster {
     let mut c = Cluster::new(1);
     for node in ["n1", "n2"] {
@@ -70,7 +71,7 @@ fn with_disks() -> Cluster {
     c
 }
 
-/// The claim `data`, whose volume n1 has made for the pod `db`.
+/// Creates the claim `data`, with a local volume on n1 for the pod `db`.
 fn with_local() -> (Cluster, Key, String) {
     with_made(with_disks(), "local")
 }
@@ -80,7 +81,7 @@ fn with_made(mut c: Cluster, class: &str) -> (Cluster, Key, String) {
     pod(&mut c, "db", "n1");
     let name = Deed::of_node(&c.view, "n1").next().unwrap().volume;
     let Some(Chore::Make(deed, claim)) = chores::next(&c.view, "n1", &name, &Held::default()) else {
-        panic!("n1 makes it")
+        panic!("n1 should provision the volume")
     };
     c.apply(Volume::made(&deed, &claim, &claim.class(&c.view).unwrap())).unwrap();
     c.settle();
@@ -329,7 +330,7 @@ fn claims_that_an_earlier_build_has_stored_get_the_volumes_that_were_written_for
         }
         c.delete(&claims[1], Background);
         c.settle();
-        assert_eq!(phase(&c, &volumes[1]), "Failed", "nobody deletes a folder of the host");
+        assert_eq!(phase(&c, &volumes[1]), "Failed", "a hostPath directory is never deleted");
     }
 }
 
@@ -399,7 +400,7 @@ fn a_claim_of_an_nfs_class_gets_a_folder_that_any_node_reaches_and_one_deletes()
     );
     let chore = |c: &Cluster, node: &str| chores::next(&c.view, node, &name, &Held::default());
     assert!(chore(&c, "n1").is_none());
-    // The node that has made the folder is not needed to delete it.
+    // Deleting the directory does not need the node that created it.
     c.delete(&Key::new(&kinds::POD, "shop", "db"), Background);
     c.settle();
     c.delete(&Key::cluster(&kinds::NODE, "n1"), Background);

@@ -1,7 +1,7 @@
-//! Asks adapters for metrics: for autoscalers, and for whoever wants to see what those see.
+//! Client for metrics adapters, used by autoscalers and by users who query the same metrics.
 //!
-//! It asks with a token of the autoscaler's ServiceAccount, which adapters have reviewed as any other. So there is no certificate with
-//! which somebody could speak in any user's name, as that of upstream's front proxy.
+//! Requests carry a token of the autoscaler's ServiceAccount, which adapters verify by TokenReview like any other. So
+//! unlike with upstream's front proxy, there is no certificate that could impersonate any user.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -29,12 +29,12 @@ use super::state::{Api, Call};
 use super::status::Status;
 use super::{answer, outbound};
 
-/// How long all questions of a round may take together: the next one comes after 10 s.
+/// Timeout for all queries of one collection together. The next collection starts after 10 s.
 const PATIENCE: Duration = Duration::from_secs(8);
 const AT_ONCE: usize = 8;
 const TOKEN_LIFE: Duration = Duration::from_secs(600);
 
-/// Asks all that autoscalers want to know.
+/// Runs all metric queries of the autoscalers.
 pub async fn ask_all(api: &Api, questions: BTreeSet<Question>) -> BTreeMap<Question, Answer> {
     let until = Instant::now() + PATIENCE;
     let asked = stream::iter(questions).map(|question| async move {
@@ -49,25 +49,25 @@ async fn ask(api: &Api, Question { group, path }: &Question) -> Answer {
         ["v1beta2", "v1beta1"].into_iter().find_map(|version| Some((version, registered(api, group, version)?)));
     let (version, adapter) = found.ok_or_else(|| format!("no APIService for {group} is registered"))?;
     let body = outbound::successful(get(api, &adapter, &format!("/apis/{group}/{version}/{path}")).await?)?;
-    let list: Value = serde_json::from_slice(&body).map_err(|e| format!("the adapter's answer is no JSON: {e}"))?;
+    let list: Value = serde_json::from_slice(&body).map_err(|e| format!("failed to parse the adapter's response as JSON: {e}"))?;
     let read = |item: &Value| {
-        let value = Quantity::of(&item["value"]).map_err(|e| format!("a value of the adapter: {e}"))?;
+        let value = Quantity::of(&item["value"]).map_err(|e| format!("failed to parse a metric value from the adapter: {e}"))?;
         Ok((item["describedObject"]["name"].as_str().unwrap_or_default().to_owned(), value))
     };
     list["items"].as_array().into_iter().flatten().map(read).collect()
 }
 
-/// Answers a request for a path that the agent does not serve itself.
+/// Proxies a request for a path that the agent does not serve itself to a metrics adapter.
 ///
 /// # Errors
-/// 404 unless an adapter serves it; 403 unless the user may read all of its group, as the autoscaler may.
+/// 404 unless an adapter serves the path; 403 unless the user may read the whole API group, as the autoscaler may.
 pub async fn pass(api: &Api, call: Call) -> Result<Response<Body>, Status> {
     let path = call.head.uri.path_and_query().map_or("", |path| path.as_str());
     let found = [CUSTOM, EXTERNAL].into_iter().find_map(|group| {
         let version = path.strip_prefix(&format!("/apis/{group}/"))?.split(['/', '?']).next()?;
         Some((group, registered(api, group, version)?))
     });
-    // The adapter would resolve it to a path outside the group, and answer that as to the autoscaler.
+    // The adapter would resolve `..` to a path outside the group and serve it with the autoscaler's permissions.
     let climbs = percent_decode_str(call.head.uri.path()).decode_utf8_lossy().split('/').any(|step| step == "..");
     let found = found.filter(|_| call.head.method == Method::GET && !climbs);
     let (group, adapter) = found.ok_or_else(Status::no_such_path)?;
@@ -76,7 +76,7 @@ pub async fn pass(api: &Api, call: Call) -> Result<Response<Body>, Status> {
     Ok(answer::with_type(status, "application/json", body))
 }
 
-/// Finds an adapter: its Service, and the spec of its APIService.
+/// Returns an adapter's Service and the spec of its APIService.
 fn registered(api: &Api, group: &str, version: &str) -> Option<(Key, Value)> {
     let mut object = api.handle.snapshot().get(&Key::cluster(&API_SERVICE, format!("{version}.{group}")))?.value();
     let Server::Adapter(service) = adapter::server(&object) else { return None };
@@ -93,7 +93,7 @@ async fn get(api: &Api, (service, spec): &(Key, Value), path: &str) -> Result<(S
         let authorities = STANDARD.decode(spec["caBundle"].as_str().unwrap_or_default()).unwrap_or_default();
         outbound::verified(stream, &host, &authorities).await?
     };
-    let token = token(api).ok_or_else(|| format!("{} is not there yet", adapter::account()))?;
+    let token = token(api).ok_or_else(|| format!("{} does not exist yet", adapter::account()))?;
     let request = Request::get(path)
         .header(HOST, host)
         .header(ACCEPT, "application/json")

@@ -93,7 +93,7 @@ pub use state::{Api, REQUEST_TIMEOUT};
 pub use tls::{ApiError, Certificate, Tls};
 pub use version::git_version;
 
-/// What the server needs to begin.
+/// Configuration of the API server.
 #[derive(Debug)]
 pub struct Config {
     /// The bound socket.
@@ -102,10 +102,10 @@ pub struct Config {
     pub tls: Tls,
 }
 
-/// Serves the API until `shutdown`; returns when requests under way have ended.
+/// Serves the API until `shutdown` is cancelled, then returns once in-flight requests have finished.
 ///
 /// # Errors
-/// [`ApiError`] if it cannot begin.
+/// Returns [`ApiError`] if the server cannot start.
 pub async fn serve(
     config: Config,
     handle: Handle,

@@ -1,6 +1,6 @@
-//! Clusters, pods, and where they go.
+//! Tests of scheduler filtering and scoring.
 
-#![allow(clippy::needless_pass_by_value, reason = "tables hand over JSON literals")]
+#![allow(clippy::needless_pass_by_value, reason = "test tables pass JSON literals")]
 
 mod preemption;
 mod volumes;
@@ -16,7 +16,7 @@ use crate::ids::{Revision, Uid};
 use crate::object::{Key, defaults, kinds};
 use crate::store::{Entry, Snapshot};
 
-/// A cluster made of objects, each shown at a revision of its own.
+/// A test cluster. Each added object gets its own revision.
 #[derive(Default)]
 struct Cluster {
     snapshot: Snapshot,
@@ -24,7 +24,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Nodes n1 ... of four cores and 8 GiB, ready, in zones a, b, a ...
+    /// Creates ready nodes n1, n2, ... with four cores and 8 GiB, alternating between zones a and b.
     fn of(nodes: usize) -> Self {
         let mut cluster = Self::default();
         for i in 1..=nodes {
@@ -53,7 +53,7 @@ impl Cluster {
         self.snapshot.show(&key, Some(Arc::new(entry)), Revision(self.revision));
     }
 
-    /// Shows a pod that is bound.
+    /// Adds a pod that is bound to `node`.
     fn bound(&mut self, name: &str, node: &str, mut pod: Value) {
         pod["spec"]["nodeName"] = json!(node);
         self.show(manifest(name, pod));
@@ -64,7 +64,7 @@ impl Cluster {
     }
 }
 
-/// A pod called `name` in namespace `shop`, with the metadata, spec and status of `pod`.
+/// Builds a pod called `name` in namespace `shop`, with the metadata, spec and status of `pod`.
 fn manifest(name: &str, mut pod: Value) -> Value {
     pod["apiVersion"] = json!("v1");
     pod["kind"] = json!("Pod");
@@ -84,7 +84,7 @@ fn typed(name: &str, pod: Value) -> Pod {
     serde_json::from_value(manifest(name, pod)).unwrap()
 }
 
-/// A pod as a snapshot has it.
+/// Converts a pod to a snapshot entry.
 fn shown(pod: &Pod) -> Entry {
     let object = serde_json::to_value(pod).unwrap();
     Entry::of(Key::of(&object).unwrap(), Revision(1), &object)
@@ -149,7 +149,7 @@ fn the_least_allocated_node_is_taken() {
     cluster.bound("a", "n1", asking("2"));
     cluster.bound("b", "n3", asking("1"));
     assert_eq!(cluster.place(asking("1")), Ok("n2".into()));
-    // Pods that state no request count too, else all of them would crowd one node.
+    // Pods without requests count too, or they would all land on one node.
     let mut cluster = Cluster::of(2);
     cluster.bound("a", "n1", json!({}));
     assert_eq!(cluster.place(json!({})), Ok("n2".into()));
@@ -164,10 +164,10 @@ fn in_a_large_cluster_not_all_nodes_are_compared() {
     for n in (1..=250).filter(|n| *n != 77) {
         cluster.node(&format!("n{n}"), json!({"unschedulable": true}));
     }
-    assert_eq!(cluster.place(asking("1")), Ok("n77".into()), "wherever it is");
+    assert_eq!(cluster.place(asking("1")), Ok("n77".into()), "the only feasible node is found");
 }
 
-/// A pod of the ReplicaSet `set`, behind the Service `web` if there is one.
+/// Builds a pod of the ReplicaSet `set`, with the label that the Service `web` selects.
 fn owned_by(set: &str) -> Value {
     let uid = Uid::derived(&[set.as_bytes()]).to_string();
     json!({"metadata": {"labels": {"app": "web"}, "ownerReferences": [
@@ -201,7 +201,7 @@ fn replicas_lie_one_on_each_of_three_equal_nodes() {
             let node = schedule(&View::of(&cluster.snapshot), &pod).unwrap();
             cluster.bound(&format!("old-{i}"), &node, owned_by("web"));
         }
-        // A rollout: the new ones are spread among themselves, wherever the old ones are that one Service selects.
+        // In a rollout, the new pods spread among themselves, regardless of old pods behind the same Service.
         cluster.show(json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web", "namespace": "shop"},
             "spec": {"selector": {"app": "web"}}}));
         let mut view = View::of(&cluster.snapshot);
@@ -211,7 +211,7 @@ fn replicas_lie_one_on_each_of_three_equal_nodes() {
     }
 }
 
-/// Taints n3 as the store does for a node in this state.
+/// Gives n3 the taints that the store would project.
 fn away(cluster: &mut Cluster, taints: Value) {
     cluster.node("n3", json!({ "taints": taints }));
 }
@@ -222,7 +222,7 @@ fn substitutes_are_spread_over_the_nodes_that_are_left() {
         json!([{"key": "node.kubernetes.io/unreachable", "effect": "NoSchedule"},
             {"key": "node.kubernetes.io/unreachable", "effect": "NoExecute", "timeAdded": "2025-01-01T00:00:00Z"}])
     };
-    // Which of the nodes had two of the four.
+    // `doubled` is the node that had two of the four pods.
     for doubled in ["n1", "n2", "n3"] {
         let mut cluster = Cluster::of(3);
         for (i, node) in ["n1", "n2", "n3", doubled].into_iter().enumerate() {
@@ -260,7 +260,7 @@ fn replicas_are_spread() {
     cluster.bound("b", "n2", asking("1"));
     assert_eq!(cluster.place(owned()), Ok("n2".into()));
     assert_eq!(cluster.place(json!({})), Ok("n1".into()));
-    // The same for pods behind one Service.
+    // Pods behind one Service are spread too.
     let mut cluster = Cluster::of(2);
     cluster.bound("a", "n1", labelled("web"));
     cluster.bound("b", "n2", asking("1"));
@@ -291,7 +291,7 @@ fn ties_are_broken_by_pod_and_always_alike() {
     let first: Vec<_> = (0..50).map(place).collect();
     assert_eq!(first, (0..50).map(place).collect::<Vec<_>>());
     for node in ["n1", "n2", "n3"] {
-        assert!(first.iter().filter(|n| *n == node).count() > 5, "{node} is somebody's favourite: {first:?}");
+        assert!(first.iter().filter(|n| *n == node).count() > 5, "{node} should win some ties: {first:?}");
     }
 }
 
@@ -332,7 +332,7 @@ fn affinity_between_pods_is_kept() {
                 "labelSelector": {"matchLabels": {"app": app}}}]}}}})
     };
     let mut cluster = Cluster::of(2);
-    // The first that wants its own kind may be anywhere; who wants others has to wait for them.
+    // The first pod with affinity to its own group may go anywhere. A pod with affinity to others has to wait for them.
     assert!(cluster.place(with("podAffinity", "web")).is_ok());
     assert_eq!(
         cluster.place(with("podAffinity", "db")),
@@ -345,7 +345,7 @@ fn affinity_between_pods_is_kept() {
     elsewhere["metadata"]["namespace"] = json!("other");
     elsewhere["spec"]["nodeSelector"] = json!({"kubernetes.io/hostname": "n1"});
     assert_eq!(cluster.place(elsewhere), Ok("n1".into()));
-    // One that is there refuses newcomers.
+    // An existing pod's anti-affinity excludes new pods.
     cluster.bound("hermit", "n2", with("podAntiAffinity", "web"));
     assert_eq!(cluster.place(labelled("web")), Ok("n1".into()));
     cluster.node("n1", json!({"unschedulable": true}));

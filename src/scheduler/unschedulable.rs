@@ -1,20 +1,20 @@
-//! Why no node will do, in one sentence.
+//! The error for a pod that fits no node.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// No node will do for a pod.
+/// The reasons why a pod fits no node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unschedulable {
-    /// How many nodes there are.
+    /// Total number of nodes.
     pub nodes: usize,
-    /// How many of them each reason holds for; 0 for one that lies with the pod.
+    /// Number of nodes per reason; 0 for a reason that concerns the pod itself.
     pub reasons: BTreeMap<String, usize>,
-    /// Why nobody makes room for it, if that was asked.
+    /// The reason why preemption did not help, if it was tried.
     pub preemption: Option<String>,
 }
 
-/// Upstream's sentence: `0/3 nodes are available: 1 Insufficient cpu, 2 node(s) were unschedulable. preemption: ...`
+/// Upstream's format: `0/3 nodes are available: 1 Insufficient cpu, 2 node(s) were unschedulable. preemption: ...`
 impl fmt::Display for Unschedulable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.nodes == 0 {

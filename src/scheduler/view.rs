@@ -1,8 +1,8 @@
-//! What the scheduler sees: nodes, what the pods bound to them take, and the cluster for all else.
+//! The scheduler cache: nodes, the resources used by their pods, and a snapshot for everything else.
 //!
-//! A view is kept and told of what happens, so that a placement adds up no pods: what changed is looked at again, once,
-//! when it is asked next. Questions about other pods (siblings, affinity, spread) go to a copy of the Snapshot in which pods that were
-//! just placed are bound already.
+//! The view is updated incrementally, so a placement never sums over pods. Changed objects are marked stale and reread
+//! once, at the next refresh. Queries about other pods (siblings, affinity, spread) use a copy of the snapshot in which
+//! assumed pods are already bound.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,80 +21,80 @@ use super::images;
 use super::indexes::{ANY, ByLabel, hooks, pairs};
 use super::workers::Workers;
 
-/// How many seconds a pod may take to go, for another to wait for its room and have nobody else go.
+/// Longest grace period, in seconds, for which a pod waits for a terminating pod instead of preempting others.
 const SHORT: i64 = 60;
 const ZONE: &str = "topology.kubernetes.io/zone";
 
-/// The part of the cluster that matters for placing pods.
+/// The cluster state needed for scheduling.
 #[derive(Clone, Debug, Default)]
 pub struct View {
     cluster: Snapshot,
     nodes: BTreeMap<String, NodeView>,
-    /// Where each pod counts that takes room, and what it takes.
+    /// The node and resource usage of each bound pod.
     taken: BTreeMap<Uid, (String, Taken)>,
-    /// The names of nodes, by their labels.
+    /// Node names by label.
     domains: ByLabel<String>,
-    /// Pods that refuse to run beside others, by labels of those.
+    /// Pods with required anti-affinity, indexed by the labels that their terms select.
     shy: ByLabel<Uid>,
-    /// How many pods of a controller each node has, but for those on their way out.
+    /// Number of non-terminating pods per controller and node.
     siblings: BTreeMap<Uid, BTreeMap<String, i64>>,
-    /// Pods for which others make room: where, and what they will take.
+    /// The nominated node and the requests of each preemptor.
     nominated: BTreeMap<Uid, Lifted>,
-    /// Pods that are thought away.
+    /// Pods removed during a preemption dry run.
     away: BTreeSet<Uid>,
-    /// Nodes and pods to be looked at again.
+    /// Nodes and pods to reread at the next refresh.
     stale: (BTreeSet<String>, BTreeSet<Uid>),
-    /// Whether pods that state no request count for a little all the same.
+    /// Whether pods without requests are filtered by their default scoring requests.
     cautious: bool,
     pub(super) workers: Workers,
 }
 
-/// A node and what is taken on it.
+/// A node and its current usage.
 #[derive(Clone, Debug)]
 pub(super) struct NodeView {
     pub(super) name: String,
     pub(super) node: Arc<Node>,
     pub(super) allocatable: Resources,
-    /// Of that, thousandths of a core and bytes of memory.
+    /// Allocatable millicores and bytes of memory.
     pub(super) size: (i64, i64),
     pub(super) zone: Option<String>,
-    /// Whether it asks no pod for a toleration.
+    /// Whether pods need no toleration to run on the node.
     pub(super) is_open: bool,
-    /// Whether it is a worker, whose size and images may be lies.
+    /// Whether the node is a worker, whose reported size and images are not trusted.
     pub(super) is_worker: bool,
-    /// The sizes of its images.
+    /// Image sizes in bytes, by name.
     pub(super) images: BTreeMap<String, i64>,
     pub(super) usage: Usage,
-    /// How many pods of each priority are there to stay.
+    /// Number of pods per priority, excluding those in `leaving`.
     staying: BTreeMap<i32, usize>,
-    /// How many are on their way out.
+    /// Number of pods that will terminate soon.
     leaving: usize,
-    /// Thousandths of a core and bytes of memory that its pods count for in scoring.
+    /// Millicores and bytes of memory that the node's pods count for in scoring.
     pub(super) scored: (i64, i64),
 }
 
-/// What a pod takes, and where: taken out of the account.
+/// A pod's node name and resource usage.
 pub(super) type Lifted = (String, Taken);
 
-/// What a pod that is bound takes.
+/// The scheduling-relevant data of a bound pod.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Taken {
     namespace: String,
     requests: Resources,
     ports: BTreeSet<HostPort>,
     scored: (i64, i64),
-    /// The controller among whose pods it counts.
+    /// The pod's controller, or `None` if it has none or the pod is terminating.
     controller: Option<Uid>,
-    /// The pods beside which it refuses to run.
+    /// The pod's required anti-affinity terms.
     anti_affinity: Vec<PodAffinityTerm>,
     pub(super) priority: i32,
-    /// When it started; the end of time if it has not.
+    /// Start time, or the maximum time if the pod has not started.
     pub(super) started: Wall,
-    /// Whether it is on its way out, and not for long.
+    /// Whether the pod is terminating with a short grace period.
     pub(super) leaves: bool,
 }
 
-/// Room that is kept for a pod.
+/// Resources reserved for a nominated pod.
 pub(super) struct Kept<'a> {
     pub(super) node: &'a str,
     taken: &'a Taken,
@@ -106,7 +106,7 @@ impl Kept<'_> {
     }
 }
 
-/// What matters about a pod that is to be placed beside others.
+/// The attributes of an incoming pod that affinity and spreading depend on.
 pub(super) struct Facts {
     pub(super) namespace: String,
     pub(super) labels: BTreeMap<String, String>,
@@ -115,7 +115,7 @@ pub(super) struct Facts {
 }
 
 impl View {
-    /// Makes the view of a snapshot.
+    /// Builds the view of a snapshot.
     pub fn of(snapshot: &Snapshot) -> Self {
         let mut view = Self::default();
         view.stale.0 = snapshot.list(&kinds::NODE, None).map(|node| node.key.name.clone()).collect();
@@ -123,7 +123,7 @@ impl View {
         view
     }
 
-    /// Notes what has to be looked at again after a change.
+    /// Marks the object in `event` as stale.
     pub fn notice(&mut self, event: &WatchEvent) {
         let kind = event.key().kind;
         if *kind == kinds::NODE {
@@ -138,8 +138,8 @@ impl View {
         }
     }
 
-    /// Looks at a newer snapshot, all changes up to which were noticed. Assumptions are forgotten: it must show the bindings that
-    /// were made of them.
+    /// Updates the view to a newer snapshot. Every change up to it must have been passed to [`Self::notice`]. Assumed
+    /// pods are forgotten, so the snapshot must already show their bindings.
     pub fn refresh(&mut self, snapshot: &Snapshot) {
         self.cluster = snapshot.clone();
         let changed = std::mem::take(&mut self.stale.0);
@@ -153,7 +153,7 @@ impl View {
         }
     }
 
-    /// Lets go of the snapshot until the next one is looked at: what has changed by then need not be kept as it was.
+    /// Drops the snapshot until the next refresh, so that old object versions can be freed.
     pub fn rest(&mut self) {
         self.cluster = Snapshot::default();
     }
@@ -161,7 +161,7 @@ impl View {
     /// Counts `pod` as bound to `node`, before the snapshot shows it.
     pub fn assume(&mut self, pod: &Entry, node: &str) {
         let next = Revision(self.cluster.revision().0 + 1);
-        // Nobody reads the node's name in its JSON, so that need not be written anew.
+        // The node name in the JSON is never read, so skip re-encoding it.
         let mut bound = pod.clone();
         (bound.node, bound.revision) = (Some(node.to_owned()), next);
         self.cluster.show(&pod.key, Some(Arc::new(bound)), next);
@@ -209,14 +209,14 @@ impl View {
         }
     }
 
-    /// Thinks a pod away. Returns what [`View::put`] is to have back.
+    /// Removes a pod for a preemption dry run. Pass the result to [`View::restore`] to undo that.
     pub(super) fn lift(&mut self, uid: Uid) -> Option<Lifted> {
         let lifted = self.count_out(uid)?;
         self.away.insert(uid);
         Some(lifted)
     }
 
-    /// Ends that a pod is thought away.
+    /// Restores a pod removed by [`View::remove_pod`].
     pub(super) fn put(&mut self, uid: Uid, lifted: Lifted) {
         self.away.remove(&uid);
         self.count_in(uid, lifted);
@@ -266,21 +266,21 @@ impl View {
         }
     }
 
-    /// Keeps room for a pod on a node where others have to go for it: no pod that is less important, or as important, gets that.
+    /// Reserves resources on `node` for a preemptor. Pods of lower or equal priority cannot use them.
     pub fn nominate(&mut self, pod: &Pod, node: &str) {
         let Some((uid, spec)) = uid(pod).zip(pod.spec.as_ref()) else { return };
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
         self.nominated.insert(uid, (node.to_owned(), Taken::new(namespace, spec, None)));
     }
 
-    /// Keeps no room for a pod any more.
+    /// Cancels the nomination of `pod`.
     pub fn withdraw(&mut self, pod: &Pod) {
         if let Some(uid) = uid(pod) {
             self.nominated.remove(&uid);
         }
     }
 
-    /// Notes that a pod has to go, before the snapshot shows it.
+    /// Marks a preemption victim as terminating, before the snapshot shows it.
     pub fn doom(&mut self, pod: Uid) {
         if let Some((node, taken)) = self.count_out(pod) {
             self.count_in(pod, (node, Taken { leaves: true, ..taken }));
@@ -288,25 +288,26 @@ impl View {
         }
     }
 
-    /// The room that `pod` may not have.
+    /// Returns the reservations that `pod` must respect.
     pub(super) fn kept_from(&self, pod: &Pod) -> Vec<Kept<'_>> {
         let (own, priority) = (uid(pod), priority(pod));
         let others = self.nominated.iter().filter(|(uid, (_, taken))| Some(**uid) != own && taken.priority >= priority);
         others.map(|(_, (node, taken))| Kept { node, taken }).collect()
     }
 
-    /// The pods on a node that make room for one of this priority: those that matter less, and whoever is on its way out.
+    /// Returns the pods on `node` that a pod of this `priority` could displace: those of lower priority and those
+    /// already terminating.
     pub(super) fn makes_room<'a>(&'a self, node: &'a str, priority: i32) -> impl Iterator<Item = &'a Arc<Entry>> {
         let goes = move |(_, taken): &Lifted| taken.priority < priority || taken.leaves;
         self.cluster.on_node(node).filter(move |pod| self.taken.get(&pod.uid).is_some_and(goes))
     }
 
-    /// The disruption budgets that may cover a pod.
+    /// Returns the disruption budgets that may cover `pod`.
     pub(super) fn budgets_of<'a>(&'a self, pod: &'a Entry) -> Vec<&'a Arc<Entry>> {
         self.cluster.selecting(&kinds::POD_DISRUPTION_BUDGET, &pod.key.namespace, &pod.labels)
     }
 
-    /// Tells whether a node does not answer and is not lost yet.
+    /// Returns whether any node is unreachable but not yet lost.
     pub(super) fn is_in_doubt(&self) -> bool {
         self.nodes.values().any(|node| {
             let taints = || node.node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
@@ -315,23 +316,23 @@ impl View {
         })
     }
 
-    /// Makes the scheduler leave room for pods that state no request, as much as scoring counts them for: a caretaker puts the
-    /// pods of many nodes on few.
+    /// Makes the filter count pods without requests at their default scoring requests. A caretaker needs this, because
+    /// it packs the pods of many nodes onto a few.
     pub fn set_cautious(&mut self, cautious: bool) {
         self.cautious = cautious;
     }
 
-    /// Tells whether a caretaker asks, who can neither bind nor move a volume.
+    /// Returns whether a caretaker is scheduling. It can neither bind nor move a volume.
     pub(super) fn is_cautious(&self) -> bool {
         self.cautious
     }
 
-    /// The cluster, in which pods that were just placed are bound.
+    /// Returns the snapshot, with assumed pods bound.
     pub(super) fn cluster(&self) -> &Snapshot {
         &self.cluster
     }
 
-    /// Names what a node would have too little of, if that is to be cared about.
+    /// In cautious mode, returns a reason for each resource that the node would run short of.
     pub(super) fn crowding(&self, node: &NodeView, pod: &Pod) -> Vec<String> {
         let Some(spec) = pod.spec.as_ref().filter(|_| self.cautious) else { return Vec::new() };
         let (cpu, memory) = fit::scored_requests(spec);
@@ -342,24 +343,24 @@ impl View {
         wanted.iter().filter(|(_, taken, all)| taken > all).map(|(name, ..)| format!("Insufficient {name}")).collect()
     }
 
-    /// One node.
+    /// Returns the node called `name`.
     pub(super) fn node(&self, name: &str) -> Option<&NodeView> {
         self.nodes.get(name)
     }
 
-    /// All nodes, by name.
+    /// Returns all nodes in name order.
     pub(super) fn nodes(&self) -> impl ExactSizeIterator<Item = &NodeView> {
         self.nodes.values()
     }
 
-    /// The domains of a topology, each with its nodes.
+    /// Returns the domains of the topology `key`, each with its nodes.
     pub(super) fn domains(&self, key: &str) -> impl Iterator<Item = (&str, impl Iterator<Item = &NodeView>)> {
         self.domains
             .values(key)
             .map(|(domain, names)| (&**domain, names.iter().filter_map(|name| self.nodes.get(name))))
     }
 
-    /// The pods on nodes that a selector selects, in one namespace or in all, each with its node.
+    /// Returns the scheduled pods that match `selector`, in one namespace or in all, each with its node.
     pub(super) fn pods<'n, 'a: 'n>(
         &'a self,
         namespace: Option<&'n str>,
@@ -368,7 +369,7 @@ impl View {
         self.cluster.selected(&kinds::POD, namespace, selector).into_iter().filter_map(|entry| self.placed(entry))
     }
 
-    /// How many pods a controller has on each node, but for those on their way out.
+    /// Returns the number of non-terminating pods of `controller` on each node.
     pub(super) fn siblings(&self, controller: Uid) -> impl Iterator<Item = (&str, i64)> {
         self.siblings.get(&controller).into_iter().flatten().map(|(node, count)| (&**node, *count))
     }
@@ -378,7 +379,7 @@ impl View {
         Some((node, entry)).filter(|_| !is_finished(entry) && !self.away.contains(&entry.uid))
     }
 
-    /// The pods that may refuse to run beside one with these labels: node, namespace, and which.
+    /// Returns the node, namespace and terms of each pod whose anti-affinity may match `labels`.
     pub(super) fn shy(
         &self,
         labels: Option<&BTreeMap<String, String>>,
@@ -389,7 +390,7 @@ impl View {
         })
     }
 
-    /// The selectors of the Services that select a pod with these labels.
+    /// Returns the selectors of the Services that select a pod with `labels`.
     pub(super) fn services_of(&self, namespace: &str, labels: &BTreeMap<String, String>) -> Vec<Selector> {
         let near = self.cluster.selecting(&kinds::SERVICE, namespace, labels).into_iter();
         let selectors = near.filter_map(|entry| {
@@ -400,13 +401,13 @@ impl View {
         selectors.filter(|selector| !selector.is_everything() && selector.matches(labels)).collect()
     }
 
-    /// The labels of a namespace.
+    /// Returns the labels of a namespace.
     pub(super) fn namespace_labels(&self, namespace: &str) -> Option<&BTreeMap<String, String>> {
         self.cluster.get(&Key::cluster(&kinds::NAMESPACE, namespace)).map(|entry| &*entry.labels)
     }
 }
 
-/// Tells whether a pod has run to its end and takes nothing any more.
+/// Returns whether a pod has finished and no longer uses resources.
 fn is_finished(pod: &Entry) -> bool {
     matches!(pod.phase.as_deref(), Some("Succeeded" | "Failed"))
 }
@@ -431,7 +432,7 @@ impl NodeView {
         }
     }
 
-    /// Counts whether a pod that comes, or one that is no more, stays.
+    /// Updates `staying` or `leaving` for an added or removed pod.
     fn count_stay(&mut self, pod: &Taken, comes: bool) {
         let count = if pod.leaves { &mut self.leaving } else { self.staying.entry(pod.priority).or_default() };
         *count = if comes { *count + 1 } else { *count - 1 };
@@ -440,17 +441,17 @@ impl NodeView {
         }
     }
 
-    /// Tells whether a pod of this priority may have another go from here.
+    /// Returns whether the node has a pod that one of this `priority` could preempt.
     pub(super) fn has_victims(&self, priority: i32) -> bool {
         self.staying.first_key_value().is_some_and(|(least, _)| *least < priority)
     }
 
-    /// Tells whether somebody goes from here anyway.
+    /// Returns whether any pod on the node will terminate soon.
     pub(super) fn has_leaving(&self) -> bool {
         self.leaving > 0
     }
 
-    /// The value of one of the node's labels: its domain in a topology.
+    /// Returns the value of the node's label `key`, which is its domain in that topology.
     pub(super) fn label(&self, key: &str) -> Option<&str> {
         self.node.metadata.labels.as_ref()?.get(key).map(String::as_str)
     }
@@ -498,7 +499,7 @@ impl Taken {
     }
 }
 
-/// How important a pod is.
+/// Returns the pod's priority.
 pub(super) fn priority(pod: &Pod) -> i32 {
     pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or_default()
 }

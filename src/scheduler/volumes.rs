@@ -1,5 +1,7 @@
-//! Where a pod's claims let it run. A claim that waits for its first pod is bound after that has its node, so what such pods will take
-//! there is counted first.
+//! The volume filter: restricts a pod to the nodes where its claims can be satisfied.
+//!
+//! A `WaitForFirstConsumer` claim is bound only after its pod is scheduled, so the pending claims of pods already on a
+//! node are counted first.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,24 +20,24 @@ const NO_ROOM: &str = "node(s) did not have enough free storage";
 const IN_USE: &str = "node has pod using PersistentVolumeClaim with the same name and ReadWriteOncePod access mode";
 const UNBOUND: &str = "pod has unbound immediate PersistentVolumeClaims";
 
-/// What a pod's claims ask of nodes.
+/// The node constraints from a pod's claims.
 #[derive(Default)]
 pub(super) struct Volumes {
-    /// Why no node will do, whichever it is.
+    /// A reason that rules out every node.
     pub obstacle: Option<String>,
     /// The replicas of the volumes that have to move.
     replicas: Vec<copies::Copy>,
     is_in_use: bool,
-    /// The node must be each of these.
+    /// Node names that the chosen node must all equal.
     homes: Vec<String>,
-    /// These must reach it.
+    /// Bound volumes, which must be accessible from the node.
     bound: Vec<Volume>,
     unbound: Vec<Unbound>,
-    /// Bytes of volumes that would have to move there.
+    /// Total bytes of the volumes that would have to move to the node.
     moving: i64,
 }
 
-/// A claim that waits for a pod's node.
+/// An unbound `WaitForFirstConsumer` claim.
 struct Unbound {
     claim: Claim,
     class: Class,
@@ -87,7 +89,8 @@ impl Volumes {
         Ok(())
     }
 
-    /// A pod follows its volume. Only one that has copies follows its pod, when its node is being drained.
+    /// Pins the pod to the primary node of its volume. A replicated volume follows the pod instead if that node is
+    /// being drained.
     fn add_local(&mut self, view: &View, claim: &Claim, deed: Deed) {
         let cluster = view.cluster();
         let is_drained = Disk::of(cluster, &deed.home).is_some_and(|home| home.is_cordoned() && home.answers());
@@ -100,13 +103,13 @@ impl Volumes {
         }
     }
 
-    /// Keeps the nodes that suit the moving volumes best: first those to which no sync fails, then those with the most replicas,
-    /// since only the last changes have to travel there.
+    /// Keeps the best nodes for the moving volumes: those with no failing sync and, among them, those with the most
+    /// replicas, since only recent changes have to be transferred there.
     pub fn keep_best_for_move(&self, nodes: &mut Vec<&NodeView>) {
         let rank = |node: &NodeView| {
             let there = || self.replicas.iter().filter(|copy| copy.node == node.name);
             if there().any(|copy| copy.is_failing) {
-                // All failing nodes rank the same, so that each gets its turn when the pod is scheduled again.
+                // All failing nodes rank the same, so that each gets a chance when the pod is rescheduled.
                 return None;
             }
             Some(there().filter(|copy| copy.of.is_some() && !copy.is_missing).count())
@@ -115,7 +118,7 @@ impl Volumes {
         nodes.retain(|node| Some(rank(node)) == best);
     }
 
-    /// Tells why the pod may not go on `node`, if so.
+    /// Returns the reason why the pod cannot run on `node`, if any.
     pub fn misfit(&self, view: &View, node: &NodeView) -> Option<&str> {
         if self.obstacle.is_some() {
             self.obstacle.as_deref()
@@ -131,7 +134,7 @@ impl Volumes {
         }
     }
 
-    /// Hands out the node's volumes and room, first to the claims of pods that are there.
+    /// Simulates allocating the node's volumes and free space, serving the claims of pods already on the node first.
     fn shortage(&self, cluster: &Snapshot, node: &NodeView) -> Option<&'static str> {
         let pods = cluster.on_node(&node.name).filter(|pod| pod.phase.as_deref() == Some("Pending"));
         let claims =

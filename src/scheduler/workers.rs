@@ -1,7 +1,7 @@
-//! Limits what a worker gains by its own reports, and keeps privileged pods off workers.
+//! Limits the effect of a worker's self-reported data, and keeps privileged pods off workers.
 //!
-//! Nobody can check the capacity and the images that a worker reports. They decide whether a pod fits there, but never make the
-//! worker score better than a trusted node.
+//! The capacity and images that a worker reports cannot be verified. They decide whether a pod fits there, but never
+//! make the worker score better than a trusted node.
 
 use k8s_openapi::api::core::v1::Pod;
 
@@ -17,7 +17,7 @@ pub(super) const NOT_REQUESTED: &str =
 /// The scheduler's state about workers. It stays empty in a cluster without any.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Workers {
-    /// The most millicores and bytes of memory that a worker counts for in scoring; `None` without workers.
+    /// Maximum millicores and bytes of memory that a worker counts for in scoring; `None` without workers.
     size_cap: Option<(i64, i64)>,
     privileged: PrivilegedAccounts,
 }
@@ -42,7 +42,7 @@ impl Workers {
         }
     }
 
-    /// Returns whether there are workers and `pod` must ask to run on one.
+    /// Returns whether the cluster has workers and `pod` must opt in to run on one.
     pub fn is_privileged(&self, pod: &Pod) -> bool {
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
         self.size_cap.is_some() && pod.spec.as_ref().is_some_and(|spec| self.privileged.includes(namespace, spec))

@@ -1,4 +1,4 @@
-//! One question to one webhook: HTTPS to a Service, through any of its ready pods wherever they run, or to a URL.
+//! Calls one webhook over HTTPS, either at a URL or through any ready pod of a Service on any node.
 
 use std::fmt::Display;
 
@@ -12,19 +12,19 @@ use crate::api::state::Api;
 use crate::handle::Stream;
 use crate::object::admission::{Hook, Place};
 
-/// Where a question goes.
+/// The address of a webhook.
 struct Target {
-    /// The host, as its certificate has it.
+    /// The host name that the certificate must match.
     host: String,
     port: u16,
     /// Path and query.
     path: String,
 }
 
-/// Asks a webhook and returns what it answers.
+/// Sends `review` to a webhook and returns the response body.
 ///
 /// # Errors
-/// One sentence, as upstream has it after `failed calling webhook "name": `.
+/// The message that upstream puts after `failed calling webhook "name": `.
 pub async fn call(api: &Api, hook: &Hook, review: &Value) -> Result<Vec<u8>, String> {
     let target = target(hook)?;
     let url = format!("https://{}:{}{}", target.host, target.port, target.path);
@@ -44,7 +44,7 @@ fn target(hook: &Hook) -> Result<Target, String> {
         }
         Place::Url(url) => {
             let uri: Uri = url.parse().map_err(|e| format!("failed to call webhook: {e}"))?;
-            let host = uri.host().ok_or("failed to call webhook: the URL names no host")?;
+            let host = uri.host().ok_or("failed to call webhook: the URL has no host")?;
             let join = if uri.query().is_some() { "&" } else { "?" };
             let path = uri.path_and_query().map_or("/", |path| path.as_str());
             Ok(Target {

@@ -1,9 +1,9 @@
-//! Admission webhooks: servers of users' that are asked about a write before it is made, and may change it or say no.
+//! Dynamic admission control: webhooks and policies that may mutate or deny a write.
 //!
-//! Those that change are asked one after another, by the names of their configurations; then the object is judged as if the
-//! client had sent it so; then those that only judge are asked, all at once. Where nobody asks for a kind this costs a look
-//! at a list. What the cluster's own controllers make comes by here if somebody wants to see it (`verbs::reviewed`), what
-//! kubelets write does not.
+//! Mutating webhooks are called in sequence, ordered by configuration name. The object is then validated as if the
+//! client had sent it that way. Finally, validating webhooks are called in parallel. If nothing matches a kind,
+//! admission costs one list scan. Writes by built-in controllers pass through here if a webhook or policy matches
+//! (`verbs::reviewed`); writes by kubelets do not.
 
 mod action;
 mod call;
@@ -29,13 +29,13 @@ use review::Review;
 pub use proposed::{Action, Mutated, Objects, Proposed};
 
 impl Api {
-    /// Tells whether somebody who changes objects wants to hear of such writes, whatever the object says.
+    /// Returns whether the rules of any mutating webhook match the request, ignoring the object's content.
     pub(super) fn is_mutated(&self, asked: &Proposed<'_>) -> bool {
         let hooks = self.hooks.now(&self.handle);
         !asked.is_exempt() && hooks.mutating.iter().any(|hook| self.form(&hook.reach, asked).is_some())
     }
 
-    /// Tells whether somebody who only judges wants to hear of such writes, whatever the object says.
+    /// Returns whether the rules of any validating webhook or policy match the request, ignoring the object's content.
     pub(super) fn is_judged(&self, asked: &Proposed<'_>) -> bool {
         let hooks = self.hooks.now(&self.handle);
         let policies = hooks.policies.iter().map(|(policy, _)| &policy.reach);
@@ -43,14 +43,15 @@ impl Api {
         !asked.is_exempt() && all.any(|reach| self.form(reach, asked).is_some())
     }
 
-    /// Asks those who change objects.
+    /// Calls the mutating webhooks.
     ///
     /// # Errors
-    /// What one of them says, or 500 if one that must be asked does not answer.
+    /// A webhook's denial, or 500 if a webhook with `failurePolicy: Fail` cannot be called.
     pub(super) async fn mutate(&self, asked: &Proposed<'_>, objects: Objects<'_>) -> Result<Mutated, Status> {
         let hooks = self.hooks.now(&self.handle);
         let mut mutated = Mutated { object: objects.new.clone(), warnings: Vec::new() };
-        // What an object was when each was asked: who wants so is asked again if others have changed it since.
+        // The object after each webhook's call. With `reinvocationPolicy: IfNeeded`, a webhook is called again if
+        // others changed it since.
         let mut shown: BTreeMap<usize, Value> = BTreeMap::new();
         for again in [false, true] {
             for (at, hook) in hooks.mutating.iter().enumerate() {
@@ -71,10 +72,11 @@ impl Api {
         Ok(mutated)
     }
 
-    /// Asks those who only judge, policies first, then webhooks all at once; returns what the client is to be warned of.
+    /// Evaluates the validating policies, then calls the validating webhooks in parallel. Returns the warnings for the
+    /// client.
     ///
     /// # Errors
-    /// What the first of them that refuses says, or 500 if one that must be asked does not answer.
+    /// The first denial, or 500 if a webhook with `failurePolicy: Fail` cannot be called.
     pub(super) async fn judge(&self, asked: &Proposed<'_>, objects: Objects<'_>) -> Result<Vec<String>, Status> {
         let hooks = self.hooks.now(&self.handle);
         let mut warnings = self.judge_by_policies(&hooks.policies, asked, objects)?;
@@ -90,7 +92,8 @@ impl Api {
         Ok(warnings)
     }
 
-    /// Returns the form in which a webhook is sent a request, or `None` if its rules or selectors leave the request out.
+    /// Returns the kind and version in which a webhook receives the request, or `None` if its rules or selectors do not
+    /// match.
     fn concerned(
         &self,
         hook: &Hook,
@@ -108,7 +111,8 @@ impl Api {
         }
     }
 
-    /// Asks one; `None` if its conditions do not hold, or if it does not answer and need not.
+    /// Calls one webhook. Returns `None` if its `matchConditions` are false, or if it fails and has
+    /// `failurePolicy: Ignore`.
     async fn ask(
         &self,
         hook: &Hook,
@@ -124,7 +128,7 @@ impl Api {
             Ok(true) => {}
             Ok(false) => return Ok(None),
             Err(why) if hook.ignores_failure => {
-                tracing::warn!(webhook = hook.name, why, "the conditions of an admission webhook cannot be computed");
+                tracing::warn!(webhook = hook.name, why, "failed to evaluate the matchConditions of an admission webhook; skipping it");
                 return Ok(None);
             }
             Err(why) => return Err(Status::forbidden(asked.key, &why)),
@@ -137,7 +141,7 @@ impl Api {
         match called.and_then(|answer| review.read(hook, &answer)) {
             Ok(answer) => answer.map(Some),
             Err(why) if hook.ignores_failure => {
-                tracing::warn!(webhook = hook.name, why, "an admission webhook is passed over");
+                tracing::warn!(webhook = hook.name, why, "failed to call an admission webhook; ignoring it");
                 Ok(None)
             }
             Err(why) => {
@@ -148,7 +152,7 @@ impl Api {
     }
 }
 
-/// A random uid.
+/// Generates a random version 4 UUID.
 fn uid() -> Result<String, String> {
     let mut bytes = [0; 16];
     SysRng.try_fill_bytes(&mut bytes).map_err(|e| e.to_string())?;

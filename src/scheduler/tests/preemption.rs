@@ -1,4 +1,4 @@
-//! Who makes room for a more important pod.
+//! Tests of preemption.
 
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -6,7 +6,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use super::*;
 use crate::store::visits;
 
-/// A pod of some priority that asks for processors.
+/// Builds a pod with this priority and CPU request.
 fn ranked(priority: i32, cpu: &str) -> Value {
     let mut pod = asking(cpu);
     pod["spec"]["priority"] = json!(priority);
@@ -22,7 +22,7 @@ fn labels(app: &str, pod: Value) -> Value {
     with(pod, ["metadata", "labels"], json!({ "app": app }))
 }
 
-/// The node and the victims, by their names.
+/// Returns the names of the chosen node and victims.
 fn chosen(cluster: &Cluster, pod: Value) -> Result<(String, Vec<String>), String> {
     let found = preempt(&mut View::of(&cluster.snapshot), &typed("new", pod)).map_err(|refusal| refusal.to_string())?;
     Ok((found.node, found.victims.iter().map(|victim| victim.key.name.clone()).collect()))
@@ -41,7 +41,7 @@ fn as_few_go_as_will_do_and_the_least_important_first() {
     assert_eq!(chosen(&cluster, ranked(9, "1")), on("n1", &["b"]));
     assert_eq!(chosen(&cluster, ranked(9, "2")), on("n1", &["c", "b"]));
     let none = "0/1 nodes are available: 1 Insufficient cpu.";
-    assert_eq!(chosen(&cluster, ranked(9, "4")), Err(none.into()), "its equal stays");
+    assert_eq!(chosen(&cluster, ranked(9, "4")), Err(none.into()), "a pod of equal priority is not preempted");
     let none = "0/1 nodes are available: 1 No preemption victims found for incoming pod.";
     assert_eq!(chosen(&cluster, ranked(1, "1")), Err(none.into()));
 }
@@ -60,7 +60,7 @@ fn the_node_is_taken_where_it_matters_least() {
     let mut cluster = Cluster::of(2);
     cluster.bound("a", "n1", with(ranked(0, "4"), ["status", "startTime"], started("01")));
     cluster.bound("b", "n2", with(ranked(0, "4"), ["status", "startTime"], started("02")));
-    assert_eq!(chosen(&cluster, ranked(1, "1")), on("n2", &["b"]), "it has done the least");
+    assert_eq!(chosen(&cluster, ranked(1, "1")), on("n2", &["b"]), "it started last");
 }
 
 #[test]
@@ -74,12 +74,12 @@ fn budgets_are_kept_as_far_as_can_be() {
     cluster.bound("web1", "n2", labels("web", ranked(7, "2")));
     cluster.bound("web2", "n2", labels("web", ranked(7, "2")));
     assert_eq!(chosen(&cluster, ranked(9, "2")).map(|(node, victims)| (node, victims.len())), Ok(("n1".into(), 1)));
-    assert_eq!(chosen(&cluster, ranked(9, "4")), on("n2", &sorted(&cluster, "web")), "one of two may go");
+    assert_eq!(chosen(&cluster, ranked(9, "4")), on("n2", &sorted(&cluster, "web")), "the budget allows only one of two");
     cluster.node("n2", json!({"unschedulable": true}));
-    assert_eq!(chosen(&cluster, ranked(9, "4")), on("n1", &sorted(&cluster, "db")), "if it must be");
+    assert_eq!(chosen(&cluster, ranked(9, "4")), on("n1", &sorted(&cluster, "db")), "the budget is violated as a last resort");
 }
 
-/// Pods of an app that are alike, in the order in which they are told.
+/// Returns the equivalent pods of `app` in victim order.
 fn sorted<'a>(cluster: &'a Cluster, app: &str) -> Vec<&'a str> {
     let pods = cluster.snapshot.list(&kinds::POD, None).filter(|pod| pod.labels.get("app").is_some_and(|a| a == app));
     let mut pods: Vec<_> = pods.map(|pod| (pod.uid, &*pod.key.name)).collect();
@@ -121,7 +121,7 @@ fn the_room_of_who_goes_anyway_is_waited_for() {
     assert_eq!(chosen(&cluster, ranked(9, "2")), Err(patience.into()));
     assert_eq!(chosen(&cluster, ranked(9, "3")), on("n1", &["a"]));
     let waiting = with(ranked(9, "3"), ["status", "nominatedNodeName"], json!("n1"));
-    assert_eq!(chosen(&cluster, waiting.clone()), on("n1", &["a"]), "nobody has gone for it yet");
+    assert_eq!(chosen(&cluster, waiting.clone()), on("n1", &["a"]), "nothing has been preempted for it yet");
     cluster.bound("b", "n1", going("PreemptionByScheduler", 30));
     let patience = "not eligible due to a terminating pod on the nominated node.";
     assert_eq!(chosen(&cluster, waiting), Err(patience.into()));
@@ -142,7 +142,7 @@ fn room_that_is_kept_is_nobody_elses() {
     assert_eq!(schedule(&view, &typed("equal", ranked(5, "1"))), Ok("n1".into()));
 }
 
-/// Most pods that fit nowhere are as important as the others.
+/// Most unschedulable pods have the same priority as the running ones, so this case must be cheap.
 #[test]
 fn pods_that_are_no_less_important_are_not_gone_through() {
     let visited = |pods: usize| {
@@ -156,7 +156,7 @@ fn pods_that_are_no_less_important_are_not_gone_through() {
     assert_eq!(visited(10), visited(100));
 }
 
-/// Whoever has to go, the pod fits then, and would not if one of them stayed. Nobody goes twice, or for two pods.
+/// The pod fits once all victims are gone, and would not if any one stayed. No pod is a victim twice.
 #[test]
 fn nobody_goes_in_vain() {
     let mut rounds = 0;
@@ -189,7 +189,7 @@ fn nobody_goes_in_vain() {
             rounds += 1;
             let mut lifted: Vec<_> = gone.iter().filter_map(|uid| Some((*uid, view.lift(*uid)?))).collect();
             for victim in &found.victims {
-                assert!(gone.insert(victim.uid), "seed {seed}: {} has to go already", victim.key);
+                assert!(gone.insert(victim.uid), "seed {seed}: {} is already a victim", victim.key);
                 let taken = view.lift(victim.uid).unwrap();
                 assert!(taken.1.priority < new.spec.as_ref().unwrap().priority.unwrap());
                 lifted.push((victim.uid, taken));

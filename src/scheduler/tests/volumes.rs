@@ -1,9 +1,9 @@
-//! Where claims let pods go.
+//! Tests of the volume filter.
 
 use super::*;
 use crate::storage::{class, disk};
 
-/// Two nodes of which n1 has 10 GiB for volumes, and the claims `a` and `b` of 6 GiB.
+/// Creates two nodes, of which n1 has 10 GiB for volumes, and the 6 GiB claims `a` and `b`.
 fn cluster(class: &str, mode: &str) -> Cluster {
     let mut cluster = Cluster::of(2);
     let mut node = cluster.snapshot.get(&Key::cluster(&kinds::NODE, "n1")).unwrap().value();

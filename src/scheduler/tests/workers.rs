@@ -96,12 +96,12 @@ fn a_pod_with_cluster_wide_rights_stays_off_workers() {
         ("RoleBinding", Some("kube-system"), account.clone(), true),
         ("RoleBinding", Some("shop"), account, false),
         ("ClusterRoleBinding", None, json!({"kind": "ServiceAccount", "namespace": "shop", "name": "other"}), false),
-        // Every pod has what these groups have.
+        // Every pod is in these groups.
         ("ClusterRoleBinding", None, group("system:authenticated"), false),
         ("ClusterRoleBinding", None, group("system:serviceaccounts"), false),
     ] {
         let mut cluster = only_a_worker();
-        // A view that is kept must notice the binding.
+        // An existing view must pick up the binding.
         let mut view = View::of(&cluster.snapshot);
         bind(&mut cluster, kind, namespace, subject.clone());
         view.refresh(&cluster.snapshot);

@@ -12,7 +12,7 @@ fn documents() -> BTreeMap<(&'static str, &'static str), Value> {
     group_versions().into_iter().map(parsed).collect()
 }
 
-/// Calls `visit` with every `$ref` of a document, but not with a property of that name.
+/// Calls `visit` with the target of every `$ref` in a document, skipping properties that are merely named `$ref`.
 fn visit_references(value: &Value, visit: &mut impl FnMut(&str)) {
     match value {
         Value::Object(members) => {
@@ -41,12 +41,12 @@ fn every_document_parses_and_every_reference_resolves() {
     }
 }
 
-/// kubectl explain's templates and strict OpenAPI readers fail on these.
+/// Invalid constructs break the templates of `kubectl explain` and strict OpenAPI parsers.
 #[test]
 fn schemas_hold_nothing_that_openapi_v3_does_not_know() {
     fn check(schema: &Value, at: &str) {
         assert!(schema["type"].is_string() || schema["type"].is_null(), "{at}: {}", schema["type"]);
-        assert!(schema["$ref"].is_null() || schema.as_object().unwrap().len() == 1, "{at}: beside a $ref");
+        assert!(schema["$ref"].is_null() || schema.as_object().unwrap().len() == 1, "{at}: a $ref must have no siblings");
         for (name, inner) in schema["properties"].as_object().into_iter().flatten() {
             check(inner, &format!("{at}.{name}"));
         }
@@ -63,7 +63,7 @@ fn schemas_hold_nothing_that_openapi_v3_does_not_know() {
     }
 }
 
-/// What kubectl 1.33 looks for before `apply`: the PATCH operation with the kind, and its query parameters.
+/// Before `apply`, kubectl 1.33 looks for the kind's PATCH operation and its query parameters.
 #[test]
 fn kubectl_finds_its_parameters_on_the_patch_of_every_kind() {
     let documents = documents();
@@ -81,7 +81,7 @@ fn kubectl_finds_its_parameters_on_the_patch_of_every_kind() {
             assert!(parameters.iter().any(|p| p["name"] == name && p["in"] == "query"), "{kind} {name}");
         }
         let gvks = &document["components"]["schemas"][kind.definition]["x-kubernetes-group-version-kind"];
-        assert!(gvks.as_array().unwrap().contains(&wanted), "{kind}: explain looks for it");
+        assert!(gvks.as_array().unwrap().contains(&wanted), "{kind}: kubectl explain needs the group version kind");
     }
 }
 
@@ -159,5 +159,5 @@ fn the_index_names_each_document_by_its_hash() {
     assert_ne!(url("api/v1").split('=').nth(1), url("apis/apps/v1").split('=').nth(1));
     assert_eq!(index["paths"].as_object().unwrap().len(), group_versions().len());
     assert_eq!(document("apps", "v2"), None);
-    assert_eq!(document("", "v1"), document("", "v1"), "the same text each time");
+    assert_eq!(document("", "v1"), document("", "v1"), "documents are deterministic");
 }

@@ -1,4 +1,4 @@
-//! JSON patch (RFC 6902), with upstream's bounds.
+//! JSON patch (RFC 6902), with upstream's limits.
 
 use std::collections::BTreeSet;
 
@@ -9,10 +9,11 @@ use serde_json::Value;
 use super::{BadPatch, Patched};
 use crate::object::raw::{MAX_DEPTH, Raw, report};
 
-/// Upstream's bound.
+/// Maximum number of operations in a patch, as upstream.
 const MAX_OPERATIONS: usize = 10_000;
 
-/// How many bytes `copy` may add in all. Without a bound, thirty copies of an object into itself fill the memory.
+/// Maximum total bytes that `copy` operations may add. Without a limit, copying an object into itself 30 times exhausts
+/// memory.
 const MAX_COPIED: usize = 3 << 20;
 
 pub(super) fn apply(current: &Value, patch: &[u8]) -> Result<Patched, BadPatch> {
@@ -45,21 +46,21 @@ pub(super) fn apply(current: &Value, patch: &[u8]) -> Result<Patched, BadPatch> 
     Ok(Patched { shown: value.to_string(), value, faults, resource_version })
 }
 
-/// Tells whether an operation tests that a member is null which is not there: upstream's library takes both for the same, and
-/// clients test so that nobody has added it yet.
+/// Returns whether `operation` tests an absent field for null. Upstream's library treats absent as null, and clients
+/// rely on that to check that a field has not been added yet.
 fn tests_for_nothing(value: &Value, operation: &PatchOperation) -> bool {
     let PatchOperation::Test(test) = operation else { return false };
     let holder = test.path.parent().and_then(|parent| value.pointer(parent.as_str()));
     test.value.is_null() && holder.is_some_and(Value::is_object) && value.pointer(test.path.as_str()).is_none()
 }
 
-/// Keeps an operation from making the object larger or deeper than any body could be.
+/// Rejects an operation that would make the object larger or deeper than a request body may be.
 fn check(value: &Value, operation: &PatchOperation, copied: &mut usize) -> Result<(), BadPatch> {
     let (path, moved) = match operation {
         PatchOperation::Add(op) => (&op.path, Some(&op.value)),
         PatchOperation::Replace(op) => (&op.path, Some(&op.value)),
         PatchOperation::Copy(op) => (&op.path, charged(value, &op.from, copied)?),
-        // Measuring costs as much as copying; what moves no deeper needs none.
+        // Measuring depth costs as much as copying, so do it only for moves to a deeper path.
         PatchOperation::Move(op) if op.path.count() > op.from.count() => (&op.path, charged(value, &op.from, copied)?),
         PatchOperation::Move(_) | PatchOperation::Remove(_) | PatchOperation::Test(_) => return Ok(()),
     };
@@ -69,7 +70,7 @@ fn check(value: &Value, operation: &PatchOperation, copied: &mut usize) -> Resul
     Ok(())
 }
 
-/// Finds what is to be copied and counts its bytes.
+/// Returns the source value of a copy and adds its size to `copied`.
 fn charged<'a>(value: &'a Value, from: &Pointer, copied: &mut usize) -> Result<Option<&'a Value>, BadPatch> {
     let source = value.pointer(from.as_str());
     *copied += source.map_or(0, |source| source.to_string().len());
@@ -109,7 +110,7 @@ fn name(operation: &PatchOperation) -> &'static str {
     }
 }
 
-/// Finds what strict validation reports: members that no operation has, and those that come twice.
+/// Returns the field validation errors of a patch: unknown and duplicate members of its operations.
 fn faults(patch: &Raw) -> Vec<String> {
     let mut found = Vec::new();
     let Raw::List(operations) = patch else { return found };
@@ -128,7 +129,7 @@ fn faults(patch: &Raw) -> Vec<String> {
     found
 }
 
-/// The resourceVersion that an operation sets or tests: either means that the object must be at it.
+/// Returns the `resourceVersion` that an operation sets or tests. Either acts as a precondition.
 fn set_version(operation: &PatchOperation) -> Option<String> {
     let (path, value) = match operation {
         PatchOperation::Add(op) => (&op.path, &op.value),

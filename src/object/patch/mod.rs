@@ -1,7 +1,7 @@
-//! The three ways to change an object by saying only what is different.
+//! Patching of objects: JSON patch, JSON merge patch and strategic merge patch.
 //!
-//! A patch is read with the same care as a body (bounded depth, duplicate fields reported) and gives raw JSON; that
-//! it still is an object of its kind is for [`super::decode::typed`] to say.
+//! A patch is parsed with the same safeguards as a body (bounded depth, duplicate fields reported) and yields raw JSON.
+//! [`super::decode::typed`] then checks that the result still conforms to its kind.
 
 mod json;
 mod merge;
@@ -15,19 +15,19 @@ use serde_json::Value;
 use super::raw::{Raw, media_type};
 use super::schema::Struct;
 
-/// The form of a patch.
+/// The format of a patch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PatchType {
     /// RFC 6902: a list of operations.
     Json,
-    /// RFC 7386: members are set, null removes, lists are replaced.
+    /// RFC 7386: fields are set, null removes a field, and lists are replaced.
     Merge,
-    /// Kubernetes' own: as a merge patch, but lists are merged as the schema says.
+    /// Kubernetes' strategic merge patch: like a merge patch, but lists are merged according to the schema.
     Strategic,
 }
 
 impl PatchType {
-    /// Finds the form that a `Content-Type` names.
+    /// Returns the patch type for a `Content-Type`.
     pub fn of(content_type: &str) -> Option<Self> {
         match &*media_type(content_type) {
             "application/json-patch+json" => Some(Self::Json),
@@ -41,34 +41,35 @@ impl PatchType {
 /// A patched object.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Patched {
-    /// The object after, not yet checked against its schema.
+    /// The patched object, not yet checked against its schema.
     pub value: Value,
-    /// Faults of the patch itself, for strict validation: `duplicate field "spec.replicas"`.
+    /// Field validation errors in the patch itself, such as `duplicate field "spec.replicas"`.
     pub faults: Vec<String>,
-    /// The resourceVersion that the patch itself sets, if it does: the client wants the object to be at it.
+    /// The `resourceVersion` that the patch sets, if any, which acts as a precondition.
     pub resource_version: Option<String>,
-    /// The patch (JSON patch and merge patch: the object after) as upstream shows it in messages.
+    /// The text that upstream quotes in errors: the patch itself for a strategic merge patch, otherwise the patched
+    /// object.
     pub shown: String,
 }
 
-/// Why a patch cannot be applied.
+/// An error from applying a patch.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadPatch {
-    /// It is no patch of its form.
+    /// The patch is not valid for its format.
     #[error("{0}")]
     Malformed(String),
-    /// It does not fit the object: a test fails, a path is not there.
+    /// The patch does not apply to the object, for example because a test fails or a path is missing.
     #[error("{0}")]
     Unfit(String),
-    /// It has too many operations, or would make the object too large.
+    /// The patch has too many operations or would make the object too large.
     #[error("{0}")]
     TooLarge(String),
 }
 
-/// Applies `patch` to `current`, an object of the shape `shape`.
+/// Applies `patch` to `current`, an object with the schema `shape`.
 ///
 /// # Errors
-/// [`BadPatch`], in upstream's words.
+/// [`PatchError`], with upstream's messages.
 pub fn apply(current: &Value, patch: &[u8], form: PatchType, shape: &'static Struct) -> Result<Patched, BadPatch> {
     match form {
         PatchType::Json => json::apply(current, patch),
@@ -89,10 +90,10 @@ pub fn apply(current: &Value, patch: &[u8], form: PatchType, shape: &'static Str
     }
 }
 
-/// Applies a JSON patch (RFC 6902) to a value of any shape, within the same bounds as a client's.
+/// Applies a JSON patch (RFC 6902) to an arbitrary value, with the same limits as for client patches.
 ///
 /// # Errors
-/// As [`apply`].
+/// See [`apply`].
 pub fn apply_json(current: &Value, patch: &[u8]) -> Result<Value, BadPatch> {
     json::apply(current, patch).map(|patched| patched.value)
 }
@@ -108,7 +109,7 @@ fn set_version(patch: &Value) -> Option<String> {
     patch["metadata"]["resourceVersion"].as_str().map(str::to_owned)
 }
 
-/// Writes a value as Go's `%+v` does, which is how upstream shows a strategic merge patch: `map[spec:map[replicas:3]]`.
+/// Formats a value like Go's `%+v`, which is how upstream shows a strategic merge patch: `map[spec:map[replicas:3]]`.
 fn go_value(value: &Value) -> String {
     match value {
         Value::Null => "<nil>".into(),

@@ -1,15 +1,16 @@
-//! The order of a merged list: what the patch names comes in the patch's order, what only the server has stays where
-//! it was as far as that goes. Upstream's rule: `$setElementOrder` before the patch list before the live list.
+//! Ordering of merged lists in a strategic merge patch. Elements named by the patch follow the patch's order, and
+//! server-only elements keep their position where possible. As upstream, `$setElementOrder` takes precedence over the
+//! patch list, and that over the live list.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-/// By what the elements of a list are told apart: a member of objects, or (`None`) the scalars themselves.
+/// The merge key of a list of objects, or `None` for a list of scalars.
 pub(super) type Key<'a> = Option<&'a str>;
 
-/// Returns what tells `item` apart.
+/// Returns the value of `item`'s merge key, or `item` itself for a list of scalars.
 pub(super) fn identity<'a>(item: &'a Value, key: Key<'_>) -> Option<&'a Value> {
     match key {
         None => Some(item),
@@ -17,8 +18,8 @@ pub(super) fn identity<'a>(item: &'a Value, key: Key<'_>) -> Option<&'a Value> {
     }
 }
 
-/// Where the elements of a list are, by what tells them apart; of equal ones the first. A patch may hold a hundred
-/// thousand elements, so nothing may look for each of them from one end.
+/// An index from element identity to the first position in a list. A patch may have 100,000 elements, which rules out
+/// linear searches.
 pub(super) struct Places<'a> {
     key: Key<'a>,
     places: BTreeMap<String, usize>,
@@ -35,13 +36,13 @@ impl<'a> Places<'a> {
         Self { key, places }
     }
 
-    /// Finds the place of the element that is told apart as `item` is.
+    /// Returns the position of the element with the same identity as `item`.
     pub(super) fn find(&self, item: &Value) -> Option<usize> {
         self.places.get(&identity(item, self.key)?.to_string()).copied()
     }
 }
 
-/// Puts `merged` in order: elements of `wanted` as they are there, the others interleaved as `live` had them.
+/// Orders `merged`: elements in `wanted` follow that order, and the others are interleaved as in `live`.
 pub(super) fn arrange(merged: Vec<Value>, wanted: &[Value], live: &[Value], key: Key<'_>) -> Vec<Value> {
     let (wanted, live) = (Places::of(wanted, key), Places::of(live, key));
     let (mut named, mut others): (Vec<_>, Vec<_>) = merged.into_iter().partition(|item| wanted.find(item).is_some());
@@ -51,7 +52,7 @@ pub(super) fn arrange(merged: Vec<Value>, wanted: &[Value], live: &[Value], key:
 }
 
 fn sort(items: &mut [Value], order: &Places<'_>) {
-    // What is new goes last.
+    // New elements go last.
     items.sort_by_cached_key(|item| order.find(item).unwrap_or(usize::MAX));
 }
 

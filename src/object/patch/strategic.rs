@@ -1,5 +1,5 @@
-//! Strategic merge patch: a merge patch that knows from the schema which lists to merge and by which key, and takes
-//! directives (`$patch`, `$retainKeys`, `$setElementOrder/x`, `$deleteFromPrimitiveList/x`) for the rest.
+//! Strategic merge patch: a merge patch that uses the schema to decide which lists to merge and by which key, and
+//! supports the directives `$patch`, `$retainKeys`, `$setElementOrder/x` and `$deleteFromPrimitiveList/x`.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ const DELETE: &str = "$deleteFromPrimitiveList/";
 
 type Members = Map<String, Value>;
 
-/// Applies `patch` to `original`, both of the shape `shape`.
+/// Applies `patch` to `original`, both with the schema `shape`.
 pub(super) fn apply(original: Value, patch: Value, shape: &'static Struct) -> Result<Value, BadPatch> {
     match (original, patch) {
         (Value::Object(original), Value::Object(patch)) => Ok(Value::Object(merge(original, patch, Some(shape))?)),
@@ -61,7 +61,7 @@ fn merge(mut original: Members, mut patch: Members, shape: Option<&'static Struc
     Ok(original)
 }
 
-/// `$retainKeys`: what it does not name goes, and the patch may set nothing else.
+/// Applies `$retainKeys`: removes the unlisted fields, and rejects a patch that sets an unlisted field.
 fn retain(original: &mut Members, patch: &Members, keys: &Value) -> Result<(), BadPatch> {
     let invalid = || bad("invalid patch format of retainKeys");
     let keys = keys.as_array().ok_or_else(invalid)?;
@@ -74,7 +74,7 @@ fn retain(original: &mut Members, patch: &Members, keys: &Value) -> Result<(), B
     Ok(())
 }
 
-/// `$setElementOrder/x`: merges the list `x` and puts it in the order given.
+/// Applies `$setElementOrder/x`: merges the list `x` and puts it in the given order.
 fn ordered_lists(original: &mut Members, patch: &mut Members, shape: Option<&'static Struct>) -> Result<(), BadPatch> {
     let directives: Vec<String> = patch.keys().filter(|name| name.starts_with(SET_ORDER)).cloned().collect();
     for directive in directives {
@@ -114,7 +114,7 @@ fn ordered_lists(original: &mut Members, patch: &mut Members, shape: Option<&'st
     Ok(())
 }
 
-/// Returns the order of the live list: what the patch adds takes the places that its deletions free. So it is upstream,
+/// Returns the live list's order, with added elements filling the slots freed by deletions. This matches upstream,
 /// which deletes and appends in place.
 fn live_order(before: &[Value], change: &[Value], key: Key<'_>) -> Vec<Value> {
     let (gone, new): (Vec<_>, Vec<_>) = change.iter().cloned().partition(|item| item.get(PATCH).is_some());
@@ -133,7 +133,7 @@ fn list(value: Option<Value>) -> Option<Vec<Value>> {
     }
 }
 
-/// Elements that the patch sets must be in the order that it asks for.
+/// Checks that the elements in the patch list follow the `$setElementOrder` order.
 fn check_order(change: &[Value], wanted: &[Value], key: Key<'_>) -> Result<(), BadPatch> {
     if wanted.is_empty() {
         return Ok(());
@@ -152,7 +152,7 @@ fn check_order(change: &[Value], wanted: &[Value], key: Key<'_>) -> Result<(), B
     Ok(())
 }
 
-/// Merges the list `name`. Without a strategy in the schema, the patch's list takes its place.
+/// Merges the list `name`. If the schema has no merge strategy for it, the patch's list replaces it.
 fn merge_list(
     original: &[Value],
     patch: Vec<Value>,
@@ -223,7 +223,7 @@ fn merge_objects(
     Ok(arrange(merged, &changes, &live, key))
 }
 
-/// `$deleteFromPrimitiveList/x`: takes scalars out of the list `x`.
+/// Applies `$deleteFromPrimitiveList/x`: removes scalars from the list `x`.
 fn delete_scalars(original: &mut Members, name: &str, gone: &Value) -> Result<(), BadPatch> {
     let gone = gone.as_array().ok_or_else(|| bad("invalid patch format of primitive list"))?;
     let gone = Places::of(gone, None);
@@ -240,8 +240,8 @@ fn require_key<'a>(item: &'a Value, key: Key<'_>) -> Result<&'a Value, BadPatch>
     })
 }
 
-/// Returns what a patch says where there is nothing to merge with: no directives, no nulls. `None` for what is to be
-/// deleted. Upstream leaves some directives in, or loses what one of them stands beside.
+/// Strips directives and nulls from a patch value that has nothing to merge into. Returns `None` if the value is to be
+/// deleted. Upstream differs here: it leaves some directives in, or drops their sibling fields.
 fn plain(value: Value) -> Option<Value> {
     match value {
         Value::Null => None,
@@ -260,7 +260,7 @@ fn plain(value: Value) -> Option<Value> {
     }
 }
 
-/// In a list, an element that holds a directive stands for the directive alone.
+/// Strips directives from a list. An element with a `$patch` directive other than `merge` is dropped entirely.
 fn plain_items(items: Vec<Value>) -> Vec<Value> {
     let is_item = |item: &Value| item.get(PATCH).is_none_or(|directive| directive == "merge");
     items.into_iter().filter(is_item).filter_map(plain).collect()

@@ -1,4 +1,4 @@
-#![allow(clippy::needless_pass_by_value, reason = "tables read better")]
+#![allow(clippy::needless_pass_by_value, reason = "keeps the test tables readable")]
 
 use proptest::prelude::*;
 use serde_json::{Map, json};
@@ -105,7 +105,7 @@ fn a_json_patch_cannot_fill_the_memory() {
     assert!(matches!(patched(PatchType::Json, &json!({}), &many.into()), Err(BadPatch::TooLarge(_))));
     let deep = format!("[{{\"op\":\"add\",\"path\":\"/a\",\"value\":{}1{}}}]", "[".repeat(200), "]".repeat(200));
     let result = apply(&json!({}), deep.as_bytes(), PatchType::Json, schema::of(&kinds::POD));
-    assert!(matches!(result, Err(BadPatch::Malformed(_))), "{MAX_DEPTH} is the bound: {result:?}");
+    assert!(matches!(result, Err(BadPatch::Malformed(_))), "{MAX_DEPTH} is the depth limit: {result:?}");
 }
 
 #[test]
@@ -149,7 +149,7 @@ fn strategic_merge_follows_the_schema() {
             containers(json!([{"name": "a", "image": "1"}, {"name": "b", "image": "2"}])),
         ),
         (
-            "a new container goes after what is there",
+            "a new container goes before existing ones",
             containers(json!([{"name": "a"}])),
             containers(json!([{"name": "c"}])),
             containers(json!([{"name": "c"}, {"name": "a"}])),
@@ -173,7 +173,7 @@ fn strategic_merge_follows_the_schema() {
             pod(json!({"tolerations": [{"key": "b"}]})),
         ),
         (
-            "$patch: delete takes an element",
+            "$patch: delete removes an element",
             containers(json!([{"name": "a"}, {"name": "b"}])),
             containers(json!([{"name": "a", "$patch": "delete"}])),
             containers(json!([{"name": "b"}])),
@@ -197,7 +197,7 @@ fn strategic_merge_follows_the_schema() {
             pod(json!({"securityContext": {}})),
         ),
         (
-            "$patch: merge is what happens anyhow",
+            "$patch: merge is the default",
             pod(json!({"securityContext": {"runAsUser": 1}})),
             pod(json!({"securityContext": {"$patch": "merge", "runAsGroup": 2}})),
             pod(json!({"securityContext": {"runAsUser": 1, "runAsGroup": 2}})),
@@ -209,13 +209,13 @@ fn strategic_merge_follows_the_schema() {
             pod(json!({"hostname": "h"})),
         ),
         (
-            "nulls in what is new are dropped",
+            "nulls in new values are dropped",
             pod(json!({})),
             pod(json!({"securityContext": {"runAsUser": null, "runAsGroup": 1}})),
             pod(json!({"securityContext": {"runAsGroup": 1}})),
         ),
         (
-            "directives in what is new are dropped",
+            "directives in new values are dropped",
             pod(json!({})),
             containers(
                 json!([{"name": "gone", "$patch": "delete"}, {"name": "a", "$setElementOrder/env": [{"name": "X"}], "env": [{"name": "X"}]}]),
@@ -235,7 +235,7 @@ fn strategic_merge_follows_the_schema() {
             json!({"metadata": {"finalizers": ["c", "a", "b"]}}),
         ),
         (
-            "$deleteFromPrimitiveList takes scalars",
+            "$deleteFromPrimitiveList removes scalars",
             json!({"metadata": {"finalizers": ["a", "b", "c"]}}),
             json!({"metadata": {"$deleteFromPrimitiveList/finalizers": ["a", "c", "x"]}}),
             json!({"metadata": {"finalizers": ["b"]}}),
@@ -247,7 +247,7 @@ fn strategic_merge_follows_the_schema() {
             pod(json!({"volumes": [{"name": "v", "configMap": {"name": "c"}}]})),
         ),
         (
-            "$setElementOrder orders, and keeps what only the server has",
+            "$setElementOrder orders, and keeps server-only elements",
             containers(json!([{"name": "a"}, {"name": "sidecar"}, {"name": "b"}])),
             pod(
                 json!({"$setElementOrder/containers": [{"name": "b"}, {"name": "c"}, {"name": "a"}], "containers": [{"name": "c"}]}),
@@ -261,14 +261,14 @@ fn strategic_merge_follows_the_schema() {
             containers(json!([{"name": "b"}, {"name": "a"}])),
         ),
         (
-            "what replaces an element takes its place",
+            "an added element takes the slot of a deleted one",
             containers(json!([{"name": "a"}, {"name": "b"}])),
             pod(json!({"$setElementOrder/containers": [{"name": "e"}],
                 "containers": [{"name": "b", "$patch": "delete"}, {"name": "e"}]})),
             containers(json!([{"name": "a"}, {"name": "e"}])),
         ),
         (
-            "what only the server has stays in front",
+            "a server-only element stays in front",
             containers(json!([{"name": "istio"}, {"name": "a"}])),
             pod(json!({"$setElementOrder/containers": [{"name": "a"}], "containers": [{"name": "a", "image": "2"}]})),
             containers(json!([{"name": "istio"}, {"name": "a", "image": "2"}])),
@@ -320,7 +320,7 @@ fn bad_strategic_patches_are_told_from_unfit_ones() {
     assert!(patched(PatchType::Strategic, &current, &json!([])).is_err());
 }
 
-/// DNS serves 53/UDP and 53/TCP; the merge key is the number alone, and neither may get lost.
+/// DNS uses 53/UDP and 53/TCP. The merge key is only the port number, yet both ports must survive.
 #[test]
 fn ports_that_differ_in_protocol_only_are_kept() {
     let port = |protocol: &str| json!({"containerPort": 53, "protocol": protocol});
@@ -342,7 +342,8 @@ fn long_lists_are_merged_in_no_time() {
     assert_eq!(strategic(&meta(&names), &meta(&names)), meta(&names));
 }
 
-/// Makes the strategic merge patch from `a` to `b`, as `kubectl apply` would with `a` applied last.
+/// Computes the strategic merge patch from `a` to `b`, as `kubectl apply` would with `a` as the last applied
+/// configuration.
 fn diff(a: &Map<String, Value>, b: &Map<String, Value>, shape: Option<&'static Struct>) -> Map<String, Value> {
     let mut patch = Map::new();
     for name in a.keys().filter(|name| !b.contains_key(*name)) {
@@ -403,7 +404,7 @@ fn named(prefix: &'static str, inner: impl Strategy<Value = Value>) -> impl Stra
 }
 
 trait Shuffled: Strategy<Value = std::collections::BTreeMap<u8, Value>> + Sized {
-    /// Makes a list of objects with distinct names in any order.
+    /// Generates a list of objects with distinct names in random order.
     fn prop_shuffle_values(self, prefix: &'static str) -> impl Strategy<Value = Value> {
         self.prop_map(move |map| {
             let named = |(i, mut v): (u8, Value)| {
@@ -453,7 +454,7 @@ proptest! {
         prop_assert_eq!(patched(PatchType::Json, &a, &json!([])).unwrap(), a);
     }
 
-    /// Whatever a client sends, the answer is an object or an error.
+    /// Any patch yields an object or an error.
     #[test]
     fn nothing_panics(a in some_pod(), text in r#"\{("(\$patch|\$retainKeys|\$setElementOrder/containers|spec|metadata|containers)":(1|null|"delete"|"replace"|\[\{"name":"c1"\}\]|\[1\]|\{"\$patch":"delete"\}),?){0,4}\}"#) {
         for form in [PatchType::Json, PatchType::Merge, PatchType::Strategic] {

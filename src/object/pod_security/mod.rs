@@ -1,8 +1,8 @@
-//! Pod Security Standards: what the pods of a namespace may ask for, by the namespace's labels.
+//! Pod Security admission: enforces the Pod Security Standards selected by a namespace's labels.
 //!
-//! This decides as upstream's pod-security-admission does and says it in the same words. Pods are refused; of templates of pods, as
-//! Deployments have them, one is only told what will become of their pods. Whoever makes a pod asks here: the API for its
-//! clients, the node for its controllers.
+//! Decisions and messages match upstream's pod-security-admission. Violating pods are rejected, whereas pod templates,
+//! as in Deployments, only cause warnings. Every path that creates a pod goes through this module: the API for clients,
+//! and the node for its controllers.
 
 mod checks;
 mod data;
@@ -25,36 +25,36 @@ pub use survey::{MAX_PODS, Survey};
 
 use checks::{Breach, Pod};
 
-/// The namespace whose label [`DEFAULT`] counts for all others.
+/// The namespace whose [`DEFAULT`] label applies to all other namespaces.
 pub const SYSTEM: &str = "kube-system";
-/// The label with the level that counts in namespaces that name none.
+/// Label that sets the level for namespaces that do not enforce one themselves.
 pub const DEFAULT: &str = "skein.dev/default-pod-security";
 
-/// Labels of an object, as a snapshot has them.
+/// An object's labels, as held in a snapshot.
 type Labels = Arc<BTreeMap<String, String>>;
 
-/// What counts in one namespace.
+/// The effective pod security configuration of a namespace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rules {
     policy: Policy,
     bad: Vec<BadLabel>,
-    /// Whether the agent's own data folder may be mounted.
+    /// Whether pods may mount the agent's data directory.
     sees_data: bool,
 }
 
-/// What there is to say of a pod, or of a template.
+/// The result of evaluating a pod or pod template.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Verdict {
-    /// Why it is refused.
+    /// The reason for rejection, if the pod is rejected.
     pub refused: Option<String>,
-    /// What the client is to be warned of.
+    /// Warnings for the client.
     pub warnings: Vec<String>,
     /// Annotations for the audit log.
     pub notes: Vec<(&'static str, String)>,
 }
 
 impl Rules {
-    /// Returns what counts in a namespace. `labels` tells those of any.
+    /// Returns the configuration of `namespace`. `labels` looks up the labels of any namespace.
     pub fn of(namespace: &str, labels: impl Fn(&str) -> Option<Labels>) -> Self {
         let own = labels(namespace);
         let system = labels(SYSTEM);
@@ -63,12 +63,13 @@ impl Rules {
         Self::read(namespace, own, default)
     }
 
-    /// Reads the labels of a namespace. `default`: the value of [`DEFAULT`].
+    /// Parses the labels of a namespace. `default` is the value of [`DEFAULT`].
     pub fn read<'a>(namespace: &str, label: impl Fn(&str) -> Option<&'a str>, default: Option<&str>) -> Self {
-        // The cluster's own pods may need more than others, and who has enforced a level has decided.
+        // The default applies neither to system pods, which may need more privileges, nor to a namespace with its own
+        // `enforce` label.
         let counts = namespace != SYSTEM && label(ENFORCE).is_none();
         let default = default.filter(|_| counts).map_or(Level::Privileged, |level| {
-            // The API lets in no other; one that came another way must not open the cluster.
+            // The API rejects invalid values. Fail closed if one arrives by another route.
             level.parse().unwrap_or(Level::Restricted)
         });
         let sees_data = sees_data(label(ENFORCE));
@@ -76,20 +77,20 @@ impl Rules {
         Self { policy, bad, sees_data }
     }
 
-    /// Returns the labels that say nothing.
+    /// Returns the labels with invalid values.
     pub fn bad(&self) -> &[BadLabel] {
         &self.bad
     }
 
-    /// Returns what pods must keep to.
+    /// Returns the enforced standard.
     pub fn enforced(&self) -> Standard {
         self.policy.enforce
     }
 
-    /// Judges a pod that is to be made, or to become another than `old`. `folder`: the agent's data folder.
+    /// Evaluates a pod on creation (`old` is null) or update. `dir` is the agent's data directory.
     pub fn on_pod(&self, pod: &Value, old: &Value, folder: &Path) -> Verdict {
         let mut verdict = self.on_standards(pod, old);
-        // What is mounted never changes.
+        // Volumes are immutable, so check them only on creation.
         if verdict.refused.is_none() && old.is_null() && !self.sees_data {
             verdict.refused = data::shown(&pod["spec"], folder);
         }
@@ -108,7 +109,7 @@ impl Rules {
         self.judge(pod, true)
     }
 
-    /// Judges a template of pods.
+    /// Evaluates a pod template.
     pub fn on_template(&self, template: &Value, folder: &Path) -> Verdict {
         let mut verdict = self.standards_of_template(template);
         if !self.sees_data {
@@ -144,7 +145,7 @@ impl Rules {
         if let Some(what) = broken(audit) {
             verdict.notes.push((VIOLATIONS_NOTE, format!("would violate {what}")));
         }
-        // Who is refused need not be warned.
+        // A rejected request needs no warning.
         if verdict.refused.is_none() {
             verdict.warnings.extend(broken(warn).map(|what| format!("would violate {what}")));
         }
@@ -162,13 +163,13 @@ const ENFORCED_NOTE: &str = "pod-security.kubernetes.io/enforce-policy";
 const VIOLATIONS_NOTE: &str = "pod-security.kubernetes.io/audit-violations";
 const ERROR_NOTE: &str = "pod-security.kubernetes.io/error";
 
-/// Says what is wrong with the value of [`DEFAULT`], if anything is.
+/// Returns the error for an invalid value of [`DEFAULT`].
 pub fn bad_default(value: Option<&str>) -> Option<BadLabel> {
     let why = value?.parse::<Level>().err()?;
     Some(BadLabel { label: DEFAULT, value: value?.to_owned(), why })
 }
 
-/// Returns the template of pods that an object of a kind, as it is stored, holds.
+/// Returns the pod template of a stored object, if its kind has one.
 pub fn template<'a>(kind: &Kind, object: &'a Value) -> Option<&'a Value> {
     let template = match (kind.group, kind.plural) {
         ("", "podtemplates") => &object["template"],
@@ -181,8 +182,8 @@ pub fn template<'a>(kind: &Kind, object: &'a Value) -> Option<&'a Value> {
     template.is_object().then_some(template)
 }
 
-/// Tells whether a change of a pod can make it ask for more: it has other containers or images. Nothing else of it that is looked at can
-/// change.
+/// Returns whether a pod update needs re-evaluation because its containers or images changed. All other checked fields
+/// are immutable.
 fn is_significant(new: &Value, old: &Value) -> bool {
     let fixed = ["containers", "initContainers"].into_iter().any(|name| {
         let (new, old) = (list(new, name), list(old, name));

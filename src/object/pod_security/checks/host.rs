@@ -1,4 +1,4 @@
-//! What a pod may share with its host.
+//! Checks on host namespaces, ports, probes and processes.
 
 use std::collections::BTreeSet;
 
@@ -28,7 +28,8 @@ pub(super) fn ports(pod: &Pod<'_>, _: u64) -> Option<Breach> {
     })
 }
 
-/// The node itself asks: by a probe of another host a pod reaches what only the node may.
+/// Checks for probes and hooks with a `host`. The node makes these requests, so a pod could use them to reach hosts
+/// that only the node may reach.
 pub(super) fn probes(pod: &Pod<'_>, _: u64) -> Option<Breach> {
     let mut hosts = BTreeSet::<&str>::new();
     let bad = pod.containers_that(|container| {

@@ -1,6 +1,6 @@
-//! The checks, in the order in which upstream tells of them. Fields, versions and words are those of
-//! pod-security-admission, but for two things that a pod may say there to be spared a check. A pod of Windows, and one in a user
-//! namespace of its own (`hostUsers: false`), runs here like any other, so what it says spares it nothing.
+//! The Pod Security checks, in the order in which upstream reports them. Fields, versions and messages follow
+//! pod-security-admission, except for two exemptions: Windows pods and pods with their own user namespace
+//! (`hostUsers: false`) run like any other pod here, so they are not exempt from any check.
 
 mod host;
 mod privileges;
@@ -13,29 +13,29 @@ use serde_json::Value;
 
 use super::{Level, Standard, Version};
 
-/// What is looked at of a pod, or of the template of one.
+/// The parts of a pod or pod template that the checks inspect.
 #[derive(Clone, Copy)]
 pub(super) struct Pod<'a> {
     pub annotations: &'a Value,
     pub spec: &'a Value,
 }
 
-/// What a pod asks for and must not.
+/// A failed check.
 #[derive(Debug)]
 pub(super) struct Breach {
-    /// In a word, as for a list of pods.
+    /// Short reason, as used in summaries of many pods.
     pub reason: &'static str,
-    /// Where, and what would do.
+    /// The offending fields and how to fix them.
     pub detail: String,
 }
 
 struct Check {
     id: &'static str,
-    /// The first minor version that has it.
+    /// The Kubernetes minor version that introduced the check.
     since: u64,
-    /// The check of [`BASELINE`] that this one stands for.
+    /// ID of the [`BASELINE`] check that this check overrides.
     instead_of: &'static str,
-    /// Looks at a pod as the given minor version does.
+    /// Evaluates a pod by the rules of the given minor version.
     find: fn(&Pod<'_>, u64) -> Option<Breach>,
 }
 
@@ -71,7 +71,7 @@ static RESTRICTED: [Check; 7] = [
     Check { instead_of: "seccompProfile_baseline", ..check("seccompProfile_restricted", 19, profiles::seccomp_given) },
 ];
 
-/// Lists what a pod asks for that a standard does not let it have.
+/// Returns the violations of `standard` by `pod`.
 pub(super) fn breaches(standard: Standard, pod: &Pod<'_>) -> Vec<Breach> {
     let minor = match standard.version {
         Version::Minor(minor) => minor,
@@ -86,14 +86,14 @@ pub(super) fn breaches(standard: Standard, pod: &Pod<'_>) -> Vec<Breach> {
 }
 
 impl<'a> Pod<'a> {
-    /// Lists its containers of all kinds.
+    /// Iterates over the init, regular and ephemeral containers.
     fn containers(&self) -> impl Iterator<Item = &'a Value> + use<'a> {
         let spec = self.spec;
         let lists = ["initContainers", "containers", "ephemeralContainers"];
         lists.into_iter().flat_map(move |list| spec[list].as_array().into_iter().flatten())
     }
 
-    /// Names the containers of which something holds.
+    /// Returns the names of the containers that match a predicate.
     fn containers_that(&self, holds: impl FnMut(&&'a Value) -> bool) -> Vec<&'a str> {
         self.containers().filter(holds).map(|container| text(&container["name"])).collect()
     }
@@ -103,7 +103,7 @@ fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
-/// Lists names as upstream does: `"a", "b"`.
+/// Formats names as upstream does: `"a", "b"`.
 fn quoted<'a, T: AsRef<str> + 'a>(names: impl IntoIterator<Item = &'a T>) -> String {
     let names: Vec<_> = names.into_iter().map(|name| format!("\"{}\"", name.as_ref())).collect();
     names.join(", ")
@@ -113,12 +113,12 @@ fn plural(one: &'static str, many: &'static str, count: usize) -> &'static str {
     if count == 1 { one } else { many }
 }
 
-/// Names containers with the word for them.
+/// Formats `container "a"` or `containers "a", "b"`.
 fn containers(names: &[&str]) -> String {
     format!("{} {}", plural("container", "containers", names.len()), quoted(names))
 }
 
-/// Names who sets something: the pod as a whole, containers, or both. Empty for nobody.
+/// Describes where a field is set: on the pod, on containers, or both. Empty if it is set nowhere.
 fn setters(pod: bool, of: &[&str]) -> Vec<String> {
     let pod = pod.then(|| "pod".to_owned());
     pod.into_iter().chain((!of.is_empty()).then(|| containers(of))).collect()

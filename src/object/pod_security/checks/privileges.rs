@@ -1,4 +1,4 @@
-//! What the processes of a pod may do: as whom they run, with which capabilities.
+//! Checks on process privileges: user IDs, capabilities and privilege escalation.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::{Breach, Pod, containers, setters, text};
 
-/// The capabilities that a container may add: those that it has anyway.
+/// Capabilities that the baseline level allows adding, because containers have them by default.
 const COMMON: [&str; 13] = [
     "AUDIT_WRITE",
     "CHOWN",
@@ -31,7 +31,7 @@ pub(super) fn privileged(pod: &Pod<'_>, _: u64) -> Option<Breach> {
     })
 }
 
-/// Names the containers that add capabilities beyond these, and the capabilities.
+/// Returns the containers that add capabilities other than `allowed`, and those capabilities.
 fn added<'a>(pod: &Pod<'a>, allowed: &[&str]) -> (Vec<&'a str>, BTreeSet<&'a str>) {
     let mut all = BTreeSet::<&str>::new();
     let bad = pod.containers_that(|container| {

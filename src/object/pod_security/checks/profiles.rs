@@ -1,4 +1,4 @@
-//! What the kernel is told to keep from a pod: profiles of its security modules, sysctls, and what is masked of `/proc`.
+//! Checks on kernel confinement: AppArmor, SELinux and seccomp profiles, sysctls, and `/proc` masking.
 
 use std::collections::BTreeSet;
 
@@ -8,11 +8,11 @@ use crate::object::sysctl;
 
 use super::{Breach, Pod, containers, plural, quoted, setters, text};
 
-/// The types of SELinux that a pod may name, and the first version that lets it.
+/// Allowed SELinux types, each with the minor version that first allows it.
 const SE_LINUX_TYPES: [(&str, u64); 5] =
     [("", 0), ("container_t", 0), ("container_init_t", 0), ("container_kvm_t", 0), ("container_engine_t", 31)];
 
-/// From here on seccomp profiles are fields; before, they were annotations.
+/// The minor version in which seccomp profiles moved from annotations to fields.
 const SECCOMP_FIELDS: u64 = 19;
 
 const APP_ARMOR_ANNOTATION: &str = "container.apparmor.security.beta.kubernetes.io/";
@@ -23,13 +23,13 @@ fn lets(table: &[(&str, u64)], name: &str, minor: u64) -> bool {
     table.iter().any(|(known, since)| *known == name && *since <= minor)
 }
 
-/// The profile type that a pod or container names, if it names one that is not allowed.
+/// Returns the profile type that a pod or container sets, if it is forbidden.
 fn bad_type<'a>(of: &'a Value, field: &str) -> Option<&'a str> {
     let profile = &of["securityContext"][field];
     profile.is_object().then(|| text(&profile["type"])).filter(|name| !["RuntimeDefault", "Localhost"].contains(name))
 }
 
-/// Names who sets a profile type that is not allowed, and the types.
+/// Returns where a forbidden profile type is set, and the forbidden types.
 fn bad_types<'a>(pod: &Pod<'a>, field: &str) -> (Vec<String>, BTreeSet<&'a str>) {
     let of_pod = bad_type(pod.spec, field);
     let mut types = BTreeSet::from_iter(of_pod);

@@ -1,10 +1,10 @@
-//! Each check with what it lets pass and what it says, version by version.
+//! Tests of each check's decisions and messages across versions.
 
 use serde_json::{Value, json};
 
 use super::*;
 
-/// A pod that asks for nothing that `restricted` refuses: containers `i` (first), `c` and `d`.
+/// Returns a pod that satisfies `restricted`, with init container `i` and containers `c` and `d`.
 fn good() -> Value {
     let container = |name: &str| {
         json!({"name": name, "image": "i", "securityContext":
@@ -16,7 +16,8 @@ fn good() -> Value {
     }})
 }
 
-/// Says what a standard has against the good pod with these changes, each a JSON pointer and what is there then.
+/// Returns the violations of `standard` by the `good` pod after applying `changes`, each a JSON pointer and its new
+/// value.
 fn said(standard: &str, changes: &[(&str, Value)]) -> String {
     let mut pod = good();
     for (pointer, value) in changes {
@@ -42,7 +43,7 @@ fn check(standard: &str, changes: &[(&str, Value)], expected: &str) {
     assert_eq!(said(standard, changes), expected, "{standard} {changes:?}");
 }
 
-/// With one member of the security context of container `c`.
+/// Returns the JSON pointer to a field of container `c`'s security context.
 fn of_c(member: &str) -> String {
     format!("{C}/{member}")
 }

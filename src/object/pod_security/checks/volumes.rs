@@ -1,4 +1,4 @@
-//! What a pod may mount.
+//! Checks on volume types.
 
 use std::collections::BTreeSet;
 
@@ -31,7 +31,7 @@ pub(super) fn host_paths(pod: &Pod<'_>, _: u64) -> Option<Breach> {
     })
 }
 
-/// Names what a volume is, if that is not allowed.
+/// Returns the type of a volume, if it is forbidden.
 fn bad_kind(volume: &Value) -> Option<&str> {
     let mut kinds = volume.as_object().into_iter().flatten().filter(|(_, value)| value.is_object()).peekable();
     let is_none = kinds.peek().is_none();

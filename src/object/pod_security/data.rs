@@ -1,7 +1,9 @@
-//! The agent's own data folder: whoever can write there, or read the keys in it, has the whole cluster. So it is no pod's to mount,
-//! nor is a folder that it is in, unless the namespace is labelled `privileged` in so many words.
+//! Protection of the agent's data directory from `hostPath` mounts. Writing to it, or reading the keys in it, gives
+//! control of the whole cluster. Pods may therefore mount neither it nor a parent directory, unless their namespace is
+//! explicitly labelled `privileged`.
 //!
-//! This goes by the path as it is written, of the node that is asked. What a path truly leads to is looked at where it is mounted.
+//! This check compares the path as written with the data directory of the node that handles the request. Where the path
+//! really leads is checked at mount time.
 
 use std::path::{Component, Path, PathBuf};
 
@@ -9,19 +11,20 @@ use serde_json::Value;
 
 use super::ENFORCE;
 
-/// Tells whether pods of a namespace may mount the folder. `enforce`: the value of its label [`ENFORCE`].
+/// Returns whether pods in a namespace may mount the data directory. `enforce` is the value of its [`ENFORCE`] label.
 pub fn sees_data(enforce: Option<&str>) -> bool {
     enforce == Some("privileged")
 }
 
-/// Says that a hostPath shows the folder.
+/// Returns the error message for a `hostPath` that exposes the data directory.
 pub fn shows_data(path: &str) -> String {
     format!(
-        "hostPath {path:?} shows the agent's data folder, which takes a namespace with the label {ENFORCE}=privileged"
+        "hostPath {path:?} exposes the agent's data directory, which requires a namespace with the label \
+         {ENFORCE}=privileged"
     )
 }
 
-/// Says which volume of a pod shows the folder, if one does.
+/// Returns the error for the first volume of a pod that exposes the data directory, if any.
 pub(super) fn shown(spec: &Value, folder: &Path) -> Option<String> {
     let volumes = spec["volumes"].as_array().into_iter().flatten();
     let mut paths = volumes.filter_map(|volume| volume["hostPath"]["path"].as_str());
@@ -29,12 +32,12 @@ pub(super) fn shown(spec: &Value, folder: &Path) -> Option<String> {
     paths.find(|path| meet(&plain(Path::new(path)), &folder)).map(shows_data)
 }
 
-/// Tells whether one folder is the other, or in it.
+/// Returns whether one path equals or contains the other.
 pub fn meet(one: &Path, other: &Path) -> bool {
     one.starts_with(other) || other.starts_with(one)
 }
 
-/// Returns a path without detours, as if no part of it were a link. All begin at the root, as where they are mounted.
+/// Normalizes a path lexically, ignoring symlinks. Relative paths start at the root, as they do when mounted.
 fn plain(path: &Path) -> PathBuf {
     let mut plain = PathBuf::from("/");
     for part in path.components() {
@@ -70,8 +73,8 @@ mod tests {
         }
         let said =
             shown(&json!({"volumes": [{"name": "a", "hostPath": {"path": "/var"}}]}), Path::new("/var/lib/skein"));
-        let text = "hostPath \"/var\" shows the agent's data folder, which takes a namespace with the label \
-            pod-security.kubernetes.io/enforce=privileged";
+        let text = "hostPath \"/var\" exposes the agent's data directory, which requires a namespace with the label \
+             pod-security.kubernetes.io/enforce=privileged";
         assert_eq!(said.as_deref(), Some(text));
         assert!(sees_data(Some("privileged")) && !sees_data(Some("baseline")) && !sees_data(None));
     }

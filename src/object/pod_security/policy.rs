@@ -1,8 +1,8 @@
-//! What the labels of a namespace say.
+//! Parsing of a namespace's Pod Security labels.
 
 use super::{Level, Standard, Version};
 
-/// The label with the level that pods must keep to.
+/// Label that sets the enforced level.
 pub const ENFORCE: &str = "pod-security.kubernetes.io/enforce";
 const ENFORCE_VERSION: &str = "pod-security.kubernetes.io/enforce-version";
 const AUDIT: &str = "pod-security.kubernetes.io/audit";
@@ -10,49 +10,49 @@ const AUDIT_VERSION: &str = "pod-security.kubernetes.io/audit-version";
 const WARN: &str = "pod-security.kubernetes.io/warn";
 const WARN_VERSION: &str = "pod-security.kubernetes.io/warn-version";
 
-/// Which standards count in a namespace.
+/// The standards that apply in a namespace, by mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Policy {
-    /// What does not keep to it is refused.
+    /// Violations of this standard are rejected.
     pub enforce: Standard,
-    /// What does not keep to it is noted in the audit log.
+    /// Violations of this standard are recorded in the audit log.
     pub audit: Standard,
-    /// Who writes what does not keep to it is warned.
+    /// Violations of this standard return a warning to the client.
     pub warn: Standard,
 }
 
-/// A label with a value that says nothing.
+/// A Pod Security label with an invalid value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BadLabel {
-    /// The label.
+    /// The label key.
     pub label: &'static str,
-    /// Its value.
+    /// The invalid value.
     pub value: String,
-    /// What it should be.
+    /// Description of the valid values.
     pub why: &'static str,
 }
 
 impl BadLabel {
-    /// Returns the field that holds it.
+    /// Returns the field path of the label.
     pub fn field(&self) -> String {
         format!("metadata.labels[{}]", self.label)
     }
 
-    /// Says what is wrong with it.
+    /// Returns the error message.
     pub fn message(&self) -> String {
         format!("Invalid value: {:?}: {}", self.value, self.why)
     }
 }
 
 impl Policy {
-    /// Returns the policy that has one level for all.
+    /// Returns the policy that uses `level` for all modes.
     pub const fn of_level(level: Level) -> Self {
         let standard = Standard::latest(level);
         Self { enforce: standard, audit: standard, warn: standard }
     }
 
-    /// Reads the labels of a namespace; for what they leave out `default` counts. There is always a policy: a level that cannot be read
-    /// is the strictest where it is enforced, and none where it is not.
+    /// Parses the labels of a namespace, using `default` for missing ones. Always returns a policy: an invalid level
+    /// becomes `restricted` for `enforce`, and `privileged` for the other modes.
     pub fn of<'a>(label: impl Fn(&str) -> Option<&'a str>, default: Self) -> (Self, Vec<BadLabel>) {
         let mut bad = Vec::new();
         let mut level = |name: &'static str, default: Level, instead: Level| match label(name) {
@@ -81,7 +81,8 @@ impl Policy {
         ];
         let at = |mode: usize| Standard { level: levels[mode], version: versions[mode] };
         let mut policy = Self { enforce: at(0), audit: at(1), warn: at(2) };
-        // Who enforces a level is warned by it too: a Deployment is let in, and its pods would be missed in silence.
+        // `warn` defaults to the enforced level. Otherwise a Deployment would be admitted and its pods rejected
+        // silently.
         let enforces = label(ENFORCE).is_some_and(|value| value.parse::<Level>().is_ok());
         if label(WARN).is_none() && enforces && policy.enforce.level > policy.warn.level {
             policy.warn.level = policy.enforce.level;
@@ -89,7 +90,7 @@ impl Policy {
                 policy.warn.version = policy.enforce.version;
             }
         }
-        // In the order of upstream's words.
+        // Report errors in upstream's order.
         bad.sort_by_key(|bad| {
             [ENFORCE, ENFORCE_VERSION, AUDIT, AUDIT_VERSION, WARN].iter().position(|l| *l == bad.label).unwrap_or(5)
         });

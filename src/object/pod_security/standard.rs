@@ -1,32 +1,32 @@
-//! Levels of the standards, and their versions.
+//! Pod Security Standard levels and versions.
 
 use std::fmt;
 use std::str::FromStr;
 
 use serde::Deserialize;
 
-/// How much a pod may ask for; the later, the less.
+/// A Pod Security level, ordered from least to most restrictive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Level {
-    /// Anything.
+    /// Unrestricted.
     Privileged,
-    /// Nothing by which a container is known to get hold of its host.
+    /// Prevents known privilege escalations to the host.
     Baseline,
-    /// Only what a careful program needs: it is not root and gets no further rights.
+    /// Hardened: pods run as non-root and cannot gain privileges.
     Restricted,
 }
 
-/// As of which version of Kubernetes a standard is meant.
+/// The Kubernetes version whose definition of a level applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Version {
     /// `v1.N`.
     Minor(u64),
-    /// With all that is known.
+    /// The latest definition, with all known checks.
     Latest,
 }
 
-/// A level of a version, as `restricted:latest`.
+/// A level at a version, such as `restricted:latest`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Standard {
     /// The level.
@@ -36,7 +36,7 @@ pub struct Standard {
 }
 
 impl Standard {
-    /// Returns the newest version of a level.
+    /// Returns the latest version of `level`.
     pub const fn latest(level: Level) -> Self {
         Self { level, version: Version::Latest }
     }

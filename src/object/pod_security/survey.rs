@@ -1,4 +1,5 @@
-//! What a new level means for the pods that are there: they stay, and whoever sets it is told.
+//! Checks existing pods against a namespace's new `enforce` level. The pods keep running, and the client that sets the
+//! level gets warnings.
 
 use std::collections::BTreeMap;
 
@@ -7,19 +8,19 @@ use serde_json::Value;
 use super::checks::{self, Pod};
 use super::{Level, Rules, Standard};
 
-/// The most pods that are looked at.
+/// Maximum number of pods to check.
 pub const MAX_PODS: usize = 3_000;
 
-/// A look at the pods of a namespace whose labels change.
+/// A check of the existing pods in a namespace whose labels change.
 pub struct Survey {
     standard: Standard,
-    /// Reasons, each with the first pod by name and how many others have the same.
+    /// For each set of reasons, the first pod by name and the number of other pods.
     found: BTreeMap<String, (String, usize)>,
     seen: usize,
 }
 
 impl Survey {
-    /// Begins one, unless the new rules refuse no more than the old.
+    /// Starts a check. Returns `None` if the new rules are no stricter than the old.
     pub fn of(old: &Rules, new: &Rules) -> Option<Self> {
         let (old, standard) = (old.enforced(), new.enforced());
         let is_laxer = old.version == standard.version && standard.level <= old.level;
@@ -27,7 +28,7 @@ impl Survey {
         begins.then(|| Self { standard, found: BTreeMap::new(), seen: 0 })
     }
 
-    /// Looks at a pod.
+    /// Checks one pod.
     pub fn look(&mut self, name: &str, pod: &Value) {
         self.seen += 1;
         let pod = Pod { annotations: &pod["metadata"]["annotations"], spec: &pod["spec"] };
@@ -44,7 +45,7 @@ impl Survey {
         }
     }
 
-    /// Returns what is to be told, of so many pods in all.
+    /// Returns the warnings for the client. `pods` is the total number of pods in the namespace.
     pub fn warnings(self, namespace: &str, pods: usize) -> Vec<String> {
         let mut warnings = Vec::new();
         if self.seen < pods {

@@ -1,4 +1,4 @@
-//! What is said of pods, templates and namespaces.
+//! Tests of Pod Security verdicts for pods, templates and namespaces.
 
 use serde_json::{Value, json};
 
@@ -17,7 +17,7 @@ fn pod(spec: &Value) -> Value {
     json!({"metadata": {"name": "web"}, "spec": spec})
 }
 
-/// A data folder that is in nobody's way.
+/// Returns a data directory that no test pod mounts.
 fn nowhere() -> &'static Path {
     Path::new("/var/lib/skein")
 }
@@ -31,7 +31,7 @@ fn a_pod_is_refused_noted_and_warned_of() {
     let why = "PodSecurity \"baseline:latest\": host namespaces (hostNetwork=true)";
     let refused = rules(&[("enforce", "baseline")], None).on_pod(&with_host_network(), &Value::Null, nowhere());
     assert_eq!(refused.refused, Some(format!("violates {why}")));
-    assert_eq!(refused.warnings, Vec::<String>::new(), "who is refused is not warned as well");
+    assert_eq!(refused.warnings, Vec::<String>::new(), "a rejected pod gets no warning");
     assert_eq!(refused.notes, [(ENFORCED_NOTE, "baseline:latest".to_owned())]);
 
     let warned = rules(&[("warn", "baseline"), ("audit", "baseline")], None).on_pod(

@@ -1,4 +1,4 @@
-//! From a message to the object that its client would have sent as JSON.
+//! Conversion of a protobuf message to the equivalent JSON object.
 
 use std::collections::BTreeMap;
 
@@ -11,34 +11,35 @@ use super::values;
 use super::wire::{Fields, Wire};
 use crate::object::raw::{MAX_DEPTH, Raw};
 
-/// What a message may become at most, if it is not larger itself: members, elements and bytes of text together.
+/// Maximum decoded size of a message, as the sum of fields, elements and string bytes. A larger message may decode to
+/// its own size.
 const MAX_EXPANSION: usize = 4 << 20;
 
-/// What is in an object, by name; a field that comes again replaces the one before.
+/// An object's fields by name. A later occurrence of a field replaces the earlier one.
 type Members = BTreeMap<&'static str, Raw>;
 
-/// Reads messages, as much as it may.
+/// A message decoder with size and depth limits.
 pub struct Reader {
-    /// How many members, elements and bytes may still come.
+    /// Remaining budget of fields, elements and bytes.
     left: usize,
     depth: usize,
 }
 
 impl Reader {
-    /// Makes one for a message of so many bytes.
+    /// Creates a decoder for a message of `length` bytes.
     pub fn new(length: usize) -> Self {
         Self { left: MAX_EXPANSION.max(length), depth: 0 }
     }
 
-    /// Reads a message as an object.
+    /// Decodes a message as an object.
     ///
     /// # Errors
-    /// The reason in one sentence.
+    /// A message if the input is malformed or exceeds a limit.
     pub fn object(&mut self, definition: &str, message: &[u8]) -> Result<Raw, String> {
         let fields = numbers::fields(definition).ok_or_else(|| format!("proto: no message {definition} is known"))?;
         let mut members = Members::new();
         self.members(fields, message, &mut members)?;
-        // A wrapper is its one field.
+        // A wrapper message is represented by its only field.
         if fields.len() == 1 && &*fields[0].name == WRAPPED {
             return Ok(members.remove(WRAPPED).unwrap_or_else(|| Raw::List(Vec::new())));
         }
@@ -52,7 +53,7 @@ impl Reader {
         self.depth += 1;
         for read in Fields::of(message) {
             let (number, wire) = read?;
-            // What a later version has is passed over, as by upstream.
+            // As upstream, skip unknown fields from later versions.
             if let Some(field) = numbers::field(fields, number) {
                 self.member(field, wire, out)?;
             }
@@ -93,7 +94,7 @@ impl Reader {
         Ok(())
     }
 
-    /// Numbers may come packed.
+    /// Decodes the items of a repeated field. Integers and booleans may be packed.
     fn items(&mut self, kind: &Kind, wire: Wire<'_>) -> Result<Vec<Raw>, String> {
         match (kind, wire) {
             (Kind::Int | Kind::Bool, Wire::Bytes(mut packed)) => {
@@ -108,7 +109,7 @@ impl Reader {
         }
     }
 
-    /// An entry of a map is a message of a key and a value; what is missing is empty.
+    /// Decodes a map entry, which is a message with a key and a value. Missing parts get their zero value.
     fn entry(&mut self, kind: &Kind, entry: &[u8]) -> Result<(String, Raw), String> {
         let (mut key, mut value) = ("", None);
         for field in Fields::of(entry) {
@@ -154,17 +155,17 @@ impl Reader {
         })
     }
 
-    /// Accounts for what is made.
+    /// Charges `cost` to the size budget.
     ///
     /// # Errors
-    /// If that is too much.
+    /// If the budget is exhausted.
     pub fn spend(&mut self, cost: usize) -> Result<(), String> {
-        self.left = self.left.checked_sub(cost).ok_or("the message makes too large an object")?;
+        self.left = self.left.checked_sub(cost).ok_or("the message decodes to an object that is too large")?;
         Ok(())
     }
 }
 
-/// Tells whether Go leaves a value out of the JSON that it writes.
+/// Returns whether Go omits `value` from its JSON output (`omitempty`).
 fn is_zero(value: &Raw) -> bool {
     match value {
         Raw::Null | Raw::Bool(false) => true,

@@ -1,9 +1,9 @@
-//! Reads protobuf bodies (`application/vnd.kubernetes.protobuf`), which typed clients send: kubectl's generators, helm's
-//! secrets.
+//! Decoding of protobuf bodies (`application/vnd.kubernetes.protobuf`), which typed clients such as kubectl's
+//! generators and Helm's Secret storage send.
 //!
-//! What comes out is [`Raw`], as if the client had sent JSON, so that all else is as with JSON. Nothing here knows a
-//! kind: the fields' numbers are a table that `generate.py` makes of upstream's messages. Reading is bounded in depth
-//! and in what it makes of little bytes.
+//! The result is a [`Raw`] document, as if the client had sent JSON, so all later processing is shared. The decoder has
+//! no per-kind code: field numbers come from a table that `generate.py` builds from upstream's messages. Nesting depth
+//! and output size are limited.
 
 mod message;
 mod numbers;
@@ -20,25 +20,25 @@ use wire::Fields;
 /// The media type.
 pub const MEDIA_TYPE: &str = "application/vnd.kubernetes.protobuf";
 
-/// What a body begins with.
+/// Magic prefix of a protobuf body.
 const MAGIC: &[u8] = b"k8s\0";
 
-/// A body's message, and what it says it is.
+/// The `runtime.Unknown` envelope of a body: an encoded object and its declared type.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Envelope<'a> {
     /// `group/version`, or the version alone for core; may be empty.
     pub api_version: &'a str,
     /// The kind; may be empty.
     pub kind: &'a str,
-    /// The object's bytes.
+    /// The encoded object.
     message: &'a [u8],
 }
 
 impl<'a> Envelope<'a> {
-    /// Opens a body: upstream's `runtime.Unknown` behind four bytes.
+    /// Parses a body: the four-byte magic prefix followed by upstream's `runtime.Unknown`.
     ///
     /// # Errors
-    /// The reason in one sentence.
+    /// A message if the body is malformed.
     pub fn open(body: &'a [u8]) -> Result<Self, String> {
         let rest = body.strip_prefix(MAGIC).ok_or("provided data does not appear to be a protobuf message")?;
         let mut envelope = Envelope { api_version: "", kind: "", message: &[] };
@@ -46,7 +46,7 @@ impl<'a> Envelope<'a> {
             match field? {
                 (1, value) => envelope.tell(value.bytes()?)?,
                 (2, value) => envelope.message = value.bytes()?,
-                // Upstream knows no encoding, and nobody sends one.
+                // Upstream supports no content encoding, and no client sends one.
                 (3, value) if !value.bytes()?.is_empty() => return Err("unknown content encoding".into()),
                 _ => {}
             }
@@ -65,11 +65,11 @@ impl<'a> Envelope<'a> {
         Ok(())
     }
 
-    /// Reads the message as the definition of that name, as `io.k8s.api.core.v1.Pod`; apiVersion and kind are the
-    /// envelope's.
+    /// Decodes the message as `definition`, such as `io.k8s.api.core.v1.Pod`. `apiVersion` and `kind` come from the
+    /// envelope.
     ///
     /// # Errors
-    /// The reason in one sentence: it is broken, too deep, or makes too much of too little.
+    /// A message if the body is malformed, nested too deeply, or expands to too large an object.
     pub fn read(&self, definition: &str) -> Result<Raw, String> {
         let mut members = vec![("kind".to_owned(), Raw::String(self.kind.to_owned()))];
         members.push(("apiVersion".to_owned(), Raw::String(self.api_version.to_owned())));
@@ -77,11 +77,11 @@ impl<'a> Envelope<'a> {
             members.extend(read);
         }
         let object = Raw::Object(members);
-        // Lists and JSON within messages nest too.
+        // Lists and embedded JSON also count toward the depth.
         if nesting(&object) > MAX_DEPTH { Err("exceeded max depth".into()) } else { Ok(object) }
     }
 
-    /// Returns what the envelope alone says: an object of apiVersion and kind.
+    /// Returns an object with only the envelope's `apiVersion` and `kind`.
     pub fn type_meta(&self) -> Raw {
         let text = |text: &str| Raw::String(text.to_owned());
         Raw::Object(vec![("kind".into(), text(self.kind)), ("apiVersion".into(), text(self.api_version))])

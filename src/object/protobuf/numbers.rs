@@ -1,4 +1,4 @@
-//! The table of field numbers: `numbers-1.33.json.gz`, which `generate.py` writes and describes.
+//! The table of protobuf field numbers, `numbers-1.33.json.gz`. `generate.py` writes it and documents its format.
 
 use std::collections::BTreeMap;
 use std::io::Read as _;
@@ -11,44 +11,44 @@ static PACKED: &[u8] = include_bytes!("numbers-1.33.json.gz");
 /// A field of a message.
 #[derive(Debug)]
 pub struct Field {
-    /// Its number.
+    /// The field number.
     number: u32,
-    /// What it is called in JSON; see [`INLINE`] and [`WRAPPED`].
+    /// The JSON name; see [`INLINE`] and [`WRAPPED`].
     pub name: Box<str>,
-    /// How often it comes.
+    /// Whether the field is singular, repeated or a map.
     pub often: Often,
-    /// What it holds.
+    /// The type of the field's values.
     pub kind: Kind,
-    /// Whether it is written even when it is zero.
+    /// Whether a zero value is kept in the JSON.
     pub keep_zero: bool,
 }
 
-/// The name of a field whose own fields belong to the message around it.
+/// Special name of a field whose own fields are inlined into the enclosing message.
 pub const INLINE: &str = "";
-/// The name of a field that its message is nothing but.
+/// Special name of the only field of a wrapper message.
 pub const WRAPPED: &str = "*";
 
-/// How often a field comes.
+/// The cardinality of a protobuf field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Often {
-    /// At most once.
+    /// A singular field.
     Once,
-    /// Any number of times: a list.
+    /// A repeated field.
     List,
-    /// Any number of times, each with a text for a key.
+    /// A map with string keys.
     Map,
 }
 
-/// What a field holds.
+/// The value type of a protobuf field.
 #[derive(Debug)]
 pub enum Kind {
-    /// Text.
+    /// A string.
     Text,
     /// Bytes, base64 in JSON.
     Bytes,
-    /// A truth value.
+    /// A boolean.
     Bool,
-    /// A whole number.
+    /// An integer.
     Int,
     /// A floating-point number.
     Double,
@@ -56,7 +56,7 @@ pub enum Kind {
     Message(Box<str>),
 }
 
-/// Number, name and type, as the table has them.
+/// A table row: field number, name and type.
 type Row = (u32, Box<str>, String);
 type Table = BTreeMap<Box<str>, Box<[Field]>>;
 
@@ -70,7 +70,7 @@ pub fn fields(definition: &str) -> Option<&'static [Field]> {
     table().get(definition).map(|fields| &**fields)
 }
 
-/// Returns every message, for the tests that look at all.
+/// Iterates over all messages, for exhaustive tests.
 #[cfg(test)]
 pub fn all() -> impl Iterator<Item = (&'static str, &'static [Field])> {
     table().iter().map(|(name, fields)| (&**name, &**fields))
@@ -81,7 +81,7 @@ pub fn field(fields: &'static [Field], number: u32) -> Option<&'static Field> {
     fields.binary_search_by_key(&number, |f| f.number).ok().map(|at| &fields[at])
 }
 
-/// Unpacks the table: 0.1 MB of text, about 2 ms, at the first body of protobuf.
+/// Decompresses the table (0.1 MB of text, about 2 ms) when the first protobuf body arrives.
 fn load() -> Table {
     let mut text = String::new();
     GzDecoder::new(PACKED).read_to_string(&mut text).expect("the committed table is gzipped text");

@@ -16,7 +16,7 @@ fn varint(mut number: u64, out: &mut Vec<u8>) {
     out.push(number as u8);
 }
 
-/// A field of a text, of bytes or of a message.
+/// Encodes a length-delimited field: a string, bytes or a message.
 fn bytes(number: u64, value: impl AsRef<[u8]>) -> Vec<u8> {
     let mut out = Vec::new();
     varint(number << 3 | 2, &mut out);
@@ -25,7 +25,7 @@ fn bytes(number: u64, value: impl AsRef<[u8]>) -> Vec<u8> {
     out
 }
 
-/// A field of a number.
+/// Encodes a varint field.
 fn int(number: u64, value: i64) -> Vec<u8> {
     let mut out = Vec::new();
     varint(number << 3, &mut out);
@@ -144,8 +144,8 @@ fn maps_times_amounts_and_wrappers_have_their_form_in_json() {
 fn the_last_of_a_field_that_comes_twice_counts_and_what_is_not_known_is_passed_over() {
     let meta = message(&[bytes(1, "a"), bytes(1, "b"), bytes(4_000, "new"), int(4_001, 7)]);
     assert_eq!(read(META, &meta).unwrap(), json!({"name": "b"}));
-    assert!(read(META, &int(1, 7)).is_err(), "a name is no number");
-    assert!(read(META, &bytes(1, [255])).is_err(), "a name is UTF-8");
+    assert!(read(META, &int(1, 7)).is_err(), "a name cannot be a number");
+    assert!(read(META, &bytes(1, [255])).is_err(), "a name must be UTF-8");
 }
 
 #[test]
@@ -155,22 +155,22 @@ fn depth_is_bounded() {
         (0..depth).fold(bytes(5, "object"), |inner, _| bytes(29, message(&[bytes(1, "a"), bytes(2, inner)])))
     };
     assert!(read(schema, &nested(40)).is_ok());
-    assert_eq!(read(schema, &nested(60)).unwrap_err(), "exceeded max depth", "a map and a schema are two");
+    assert_eq!(read(schema, &nested(60)).unwrap_err(), "exceeded max depth", "a map and its schema count as two levels");
     assert_eq!(read(schema, &nested(3_000)).unwrap_err(), "exceeded max depth");
     let list = format!("{}{}", "[".repeat(95), "]".repeat(95));
     let inner =
         (0..10).fold(bytes(8, bytes(1, list)), |inner, _| bytes(29, message(&[bytes(1, "a"), bytes(2, inner)])));
-    assert_eq!(read(schema, &inner).unwrap_err(), "exceeded max depth", "JSON within counts too");
+    assert_eq!(read(schema, &inner).unwrap_err(), "exceeded max depth", "embedded JSON counts toward the depth");
 }
 
 #[test]
 fn little_bytes_do_not_become_much() {
     let many = bytes(2, "").repeat(1 << 20);
     let error = read(&format!("{CORE}.PodSpec"), &many).unwrap_err();
-    assert_eq!(error, "the message makes too large an object");
+    assert_eq!(error, "the message decodes to an object that is too large");
 }
 
-/// The crate that the numbers are from and the package that the schema is from may be of different versions.
+/// The field numbers and the schema come from different packages, whose versions may differ.
 #[test]
 fn every_number_leads_to_a_field_of_the_schema_that_holds_the_same() {
     let mut looked_at = 0;
@@ -229,7 +229,7 @@ proptest! {
         drop(Envelope::open(&[MAGIC, &bytes].concat()));
     }
 
-    /// Bytes that are mostly fields of known numbers, nested.
+    /// Generates nested messages that mostly use known field numbers.
     #[test]
     fn no_fields_panic(fields in proptest::collection::vec((1..40_u64, any::<i64>(), "[a-z]{0,3}"), 0..20), kind in 0..487_usize) {
         let (name, _) = numbers::all().nth(kind).unwrap();

@@ -1,4 +1,4 @@
-//! Messages that are values of their own in JSON: times, amounts, numbers or texts, JSON within.
+//! Messages with a special JSON form: times, quantities, `IntOrString` and embedded JSON.
 
 use jiff::Timestamp;
 
@@ -6,10 +6,10 @@ use super::message::Reader;
 use super::wire::Fields;
 use crate::object::raw::Raw;
 
-/// The package of the schemas of custom kinds.
+/// Definition name of a CRD's schema.
 const EXTENSIONS: &str = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaProps";
 
-/// Reads such a message; `None` if the message is an object with fields.
+/// Decodes a message that has a special JSON form. Returns `None` for an ordinary message.
 pub fn read(reader: &mut Reader, definition: &str, message: &[u8]) -> Option<Result<Raw, String>> {
     match definition.rsplit('.').next()? {
         "Time" => Some(time(message, 0)),
@@ -24,7 +24,7 @@ pub fn read(reader: &mut Reader, definition: &str, message: &[u8]) -> Option<Res
     }
 }
 
-/// Seconds and nanoseconds; none of them is no time at all.
+/// Decodes a time from seconds and nanoseconds. An empty message is null.
 fn time(message: &[u8], digits: u8) -> Result<Raw, String> {
     if message.is_empty() {
         return Ok(Raw::Null);
@@ -37,7 +37,7 @@ fn time(message: &[u8], digits: u8) -> Result<Raw, String> {
             _ => {}
         }
     }
-    let time = Timestamp::new(seconds, nanos).map_err(|e| format!("proto: no time: {e}"))?;
+    let time = Timestamp::new(seconds, nanos).map_err(|e| format!("proto: invalid time: {e}"))?;
     let precision = usize::from(digits);
     Ok(Raw::String(format!("{time:.precision$}")))
 }
@@ -67,7 +67,7 @@ fn int_or_string(reader: &mut Reader, message: &[u8]) -> Result<Raw, String> {
     Ok(if is_text { Raw::String(text.to_owned()) } else { Raw::Number(number.into()) })
 }
 
-/// JSON as text, within the message.
+/// Decodes JSON that is embedded in a message as text.
 fn inner_json(reader: &mut Reader, message: &[u8]) -> Result<Raw, String> {
     let mut text: &[u8] = b"null";
     for field in Fields::of(message) {
@@ -79,7 +79,7 @@ fn inner_json(reader: &mut Reader, message: &[u8]) -> Result<Raw, String> {
     if text.is_empty() { Ok(Raw::Null) } else { Raw::json(text) }
 }
 
-/// A schema or something simpler: the one that is there.
+/// Decodes a `JSONSchemaPropsOr*` union into whichever alternative is set.
 fn either(reader: &mut Reader, message: &[u8], definition: &str) -> Result<Raw, String> {
     let (mut schema, mut flag, mut list) = (None, true, Vec::new());
     for field in Fields::of(message) {

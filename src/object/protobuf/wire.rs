@@ -1,27 +1,27 @@
-//! The wire format: a message is a sequence of numbered values.
+//! The protobuf wire format, in which a message is a sequence of numbered values.
 
 use prost::encoding::{WireType, decode_key, decode_varint};
 
-/// The fields of a message, as they come.
+/// An iterator over the fields of a message, in wire order.
 pub struct Fields<'a> {
     rest: &'a [u8],
 }
 
-/// A value, not yet of a type.
+/// A field value by wire type, not yet interpreted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wire<'a> {
-    /// A number of variable length.
+    /// A variable-length integer.
     Varint(u64),
     /// Eight bytes.
     Fixed64([u8; 8]),
     /// Four bytes.
     Fixed32([u8; 4]),
-    /// A text, bytes, a message, or a packed list of numbers.
+    /// A length-delimited value: a string, bytes, a message or a packed list of numbers.
     Bytes(&'a [u8]),
 }
 
 impl<'a> Fields<'a> {
-    /// Makes an iterator over a message; after an error it ends.
+    /// Creates an iterator over `message`. It ends after the first error.
     pub fn of(message: &'a [u8]) -> Self {
         Self { rest: message }
     }
@@ -33,7 +33,7 @@ impl<'a> Fields<'a> {
     }
 
     fn array<const N: usize>(&mut self) -> Result<[u8; N], String> {
-        Ok(self.take(N)?.try_into().expect("as many bytes as were taken"))
+        Ok(self.take(N)?.try_into().expect("take returns exactly N bytes"))
     }
 
     fn field(&mut self) -> Result<(u32, Wire<'a>), String> {
@@ -47,7 +47,7 @@ impl<'a> Fields<'a> {
                 let length = decode_varint(&mut self.rest).map_err(broken)?;
                 Wire::Bytes(self.take(usize::try_from(length).map_err(|e| e.to_string())?)?)
             }
-            WireType::StartGroup | WireType::EndGroup => return Err("proto: groups are not read".into()),
+            WireType::StartGroup | WireType::EndGroup => return Err("proto: groups are not supported".into()),
         };
         Ok((number, value))
     }
@@ -69,45 +69,45 @@ impl<'a> Iterator for Fields<'a> {
 }
 
 impl<'a> Wire<'a> {
-    /// Returns the bytes of a text, of bytes or of a message.
+    /// Returns the contents of a length-delimited value.
     ///
     /// # Errors
-    /// If it is a number.
+    /// If the value has another wire type.
     pub fn bytes(self) -> Result<&'a [u8], String> {
         match self {
             Self::Bytes(bytes) => Ok(bytes),
-            other => Err(format!("proto: wrong wire type: {other:?} is no text and no message")),
+            other => Err(format!("proto: wrong wire type: {other:?} is not length-delimited")),
         }
     }
 
-    /// Returns a text.
+    /// Returns the value as a string.
     ///
     /// # Errors
-    /// If it is a number, or no UTF-8.
+    /// If the value is not length-delimited or not valid UTF-8.
     pub fn text(self) -> Result<&'a str, String> {
-        std::str::from_utf8(self.bytes()?).map_err(|e| format!("proto: a text is no UTF-8: {e}"))
+        std::str::from_utf8(self.bytes()?).map_err(|e| format!("proto: string is not valid UTF-8: {e}"))
     }
 
-    /// Returns a number of variable length as protobuf has negative ones: in two's complement.
+    /// Returns a varint as a signed integer. Protobuf encodes negative numbers in two's complement.
     ///
     /// # Errors
-    /// If it is anything else.
+    /// If the value has another wire type.
     pub fn int(self) -> Result<i64, String> {
         match self {
             Self::Varint(n) => Ok(n.cast_signed()),
-            other => Err(format!("proto: wrong wire type: {other:?} is no integer")),
+            other => Err(format!("proto: wrong wire type: {other:?} is not an integer")),
         }
     }
 
-    /// Returns a floating-point number.
+    /// Returns the value as a floating-point number.
     ///
     /// # Errors
-    /// If it is anything else.
+    /// If the value has another wire type.
     pub fn double(self) -> Result<f64, String> {
         match self {
             Self::Fixed64(bytes) => Ok(f64::from_le_bytes(bytes)),
             Self::Fixed32(bytes) => Ok(f32::from_le_bytes(bytes).into()),
-            other => Err(format!("proto: wrong wire type: {other:?} is no floating-point number")),
+            other => Err(format!("proto: wrong wire type: {other:?} is not a floating-point number")),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Kubernetes quantities: `500m`, `1.5Gi`, `2e3`. Exact to a billionth, as upstream's `resource.Quantity`.
+//! Kubernetes quantities, such as `500m`, `1.5Gi` and `2e3`. Exact to 10^-9, like upstream's `resource.Quantity`.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -10,19 +10,19 @@ use serde_json::Value;
 use k8s_openapi::apimachinery::pkg::api::resource;
 
 const NANO: i128 = 1_000_000_000;
-/// Upstream caps what does not fit 64 bits (`resource.maxAllowed`).
+/// The value at which upstream caps quantities that exceed 64 bits (`resource.maxAllowed`).
 const CAP: i128 = i64::MAX as i128 * NANO;
-/// More digits than these do not fit upstream's quick path, which is the one that never caps.
+/// Maximum number of digits in upstream's fast path, which never caps.
 const UNCAPPED_DIGITS: usize = 18;
 
-/// An amount of a resource. Compares by amount alone: `1` equals `1000m`.
+/// A resource quantity. Comparison ignores the format: `1` equals `1000m`.
 #[derive(Clone, Copy, Debug)]
 pub struct Quantity {
     nanos: i128,
     format: Format,
 }
 
-/// How a quantity was written, and is written again.
+/// The notation that a quantity was parsed from, which is also used to format it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Format {
     /// `500m`, `3k`.
@@ -33,48 +33,48 @@ enum Format {
     DecimalExponent,
 }
 
-/// Why a text is no quantity, in upstream's words.
+/// An error from parsing a quantity, with upstream's messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadQuantity {
-    /// It has not the form of one.
+    /// The text does not have the syntax of a quantity.
     #[error("quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'")]
     Format,
-    /// There is no number in it.
+    /// The numeric part is missing.
     #[error("unable to parse numeric part of quantity")]
     Number,
-    /// Its suffix is unknown.
+    /// The suffix is unknown.
     #[error("unable to parse quantity's suffix")]
     Suffix,
 }
 
 impl Quantity {
-    /// Nothing.
+    /// The zero quantity.
     pub const ZERO: Self = Self { nanos: 0, format: Format::DecimalSi };
 
-    /// Makes a quantity of whole units, written in powers of 1,000.
+    /// Creates a quantity from whole units, formatted with decimal suffixes.
     pub fn units(units: i64) -> Self {
         Self { nanos: i128::from(units) * NANO, format: Format::DecimalSi }
     }
 
-    /// Makes a quantity of thousandths, written in powers of 1,000.
+    /// Creates a quantity from thousandths, formatted with decimal suffixes.
     pub fn millis(millis: i64) -> Self {
         Self { nanos: i128::from(millis) * (NANO / 1_000), format: Format::DecimalSi }
     }
 
-    /// Makes a quantity of billionths, written in powers of 1,000.
+    /// Creates a quantity from billionths, formatted with decimal suffixes.
     pub fn nanos(nanos: i64) -> Self {
         Self { nanos: nanos.into(), format: Format::DecimalSi }
     }
 
-    /// Makes a quantity of whole units, written in powers of 1,024.
+    /// Creates a quantity from whole units, formatted with binary suffixes.
     pub fn binary(units: i64) -> Self {
         Self { nanos: i128::from(units) * NANO, format: Format::BinarySi }
     }
 
-    /// Reads a quantity from JSON: a string or, as YAML without quotes has it, a number.
+    /// Parses a quantity from a JSON string, or from a number as unquoted YAML produces.
     ///
     /// # Errors
-    /// [`BadQuantity`] for anything else.
+    /// [`BadQuantity`] if `value` is not a valid quantity.
     pub fn of(value: &Value) -> Result<Self, BadQuantity> {
         match value {
             Value::String(text) => text.parse(),
@@ -93,28 +93,28 @@ impl Quantity {
         clamp(round_up(self.nanos, NANO / 1_000))
     }
 
-    /// Returns about how many units it is.
-    #[allow(clippy::cast_precision_loss, reason = "it is a matter of about")]
+    /// Returns the approximate value in units.
+    #[allow(clippy::cast_precision_loss, reason = "the result is approximate")]
     pub fn as_f64(self) -> f64 {
         self.nanos as f64 / NANO as f64
     }
 
-    /// Tells whether it is nothing.
+    /// Returns whether the quantity is zero.
     pub fn is_zero(self) -> bool {
         self.nanos == 0
     }
 
-    /// Tells whether it is less than nothing.
+    /// Returns whether the quantity is negative.
     pub fn is_negative(self) -> bool {
         self.nanos < 0
     }
 
-    /// Tells whether it is whole units.
+    /// Returns whether the quantity is an integer.
     pub fn is_whole(self) -> bool {
         self.nanos % NANO == 0
     }
 
-    /// Returns it rounded up (away from zero) to thousandths.
+    /// Returns the quantity rounded up (away from zero) to thousandths.
     #[must_use]
     pub fn rounded_to_millis(self) -> Self {
         Self { nanos: round_up(self.nanos, NANO / 1_000) * (NANO / 1_000), ..self }
@@ -157,14 +157,14 @@ fn digits(text: &str) -> (&str, &str) {
     text.split_at(text.bytes().position(|b| !b.is_ascii_digit()).unwrap_or(text.len()))
 }
 
-/// `[eEinumkKMGTP]*[-+]?[0-9]*`.
+/// Returns whether `suffix` matches `[eEinumkKMGTP]*[-+]?[0-9]*`.
 fn suffix_has_form(suffix: &str) -> bool {
     let rest = suffix.trim_start_matches(|c| "eEinumkKMGTP".contains(c));
     let rest = rest.strip_prefix(['-', '+']).unwrap_or(rest);
     rest.bytes().all(|b| b.is_ascii_digit())
 }
 
-/// What a suffix says: a power of ten or of two.
+/// A parsed suffix: a power of ten or of two.
 struct Suffix {
     base: u32,
     exponent: i32,
@@ -213,13 +213,14 @@ impl Suffix {
     }
 }
 
-/// Multiplies by a power of ten, rounding up; `None` if that does not fit.
+/// Multiplies by a power of ten, rounding up. Returns `None` on overflow.
 fn scaled(mantissa: i128, scale: i64) -> Option<i128> {
     let power = u32::try_from(scale.unsigned_abs()).ok().and_then(|p| 10_i128.checked_pow(p));
     if scale >= 0 { mantissa.checked_mul(power?) } else { Some(power.map_or(1, |p| round_up(mantissa, p))) }
 }
 
-/// More digits than 128 bits hold: what lies beyond a billionth only rounds up, a large whole part is capped.
+/// Handles numbers with more digits than fit in 128 bits. Excess fraction digits only round up, and a large integer
+/// part is capped.
 fn long_nanos(whole: &str, fraction: &str, suffix: &Suffix) -> i128 {
     const KEPT: usize = 12;
     let (kept, lost) = fraction.split_at(fraction.len().min(KEPT));
@@ -230,7 +231,7 @@ fn long_nanos(whole: &str, fraction: &str, suffix: &Suffix) -> i128 {
     suffix.nanos(whole, &kept).min(CAP)
 }
 
-/// Writes the canonical form: no fraction, the largest suffix that keeps it exact.
+/// Formats the canonical form: no fraction, and the largest suffix that keeps the value exact.
 impl fmt::Display for Quantity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.nanos == 0 {

@@ -1,4 +1,4 @@
-//! Tables of quantities: how they are written, what is refused, how they add up.
+//! Table-driven tests of quantity parsing, formatting and arithmetic.
 
 use super::*;
 use proptest::prelude::*;
@@ -119,7 +119,7 @@ proptest! {
         let amount = q(&text);
         let canonical = amount.to_string();
         prop_assert_eq!(q(&canonical), amount);
-        // As upstream: `687.5Ki` becomes `704000`, which without its suffix becomes `704k`. Then it stays.
+        // As upstream, `687.5Ki` becomes `704000`, which reparses as `704k`. After that the form is stable.
         let again = q(&canonical).to_string();
         prop_assert_eq!(q(&again).to_string(), again);
     }

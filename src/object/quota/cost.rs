@@ -1,4 +1,4 @@
-//! What one object takes of what quotas limit.
+//! The quota usage of a single object.
 
 use std::time::Duration;
 
@@ -12,29 +12,29 @@ use crate::object::fit::{self, Resources, amounts};
 use crate::object::{Kind, Quantity, kinds};
 use crate::time::Wall;
 
-/// What ends the part of a resource's name that is a storage class.
+/// Separator that follows the storage class in a per-class resource name.
 const BY_CLASS: &str = ".storageclass.storage.k8s.io/";
-/// The annotation that named a claim's class before there was a field.
+/// The legacy annotation for a claim's storage class.
 const OLD_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
-/// Kinds that are limited by their bare names too, as they were at first.
+/// Kinds that quotas also accept under their legacy names, without `count/`.
 const BARE: [&str; 4] = ["configmaps", "resourcequotas", "replicationcontrollers", "secrets"];
 
-/// What tells pods apart: scopes, and until when they count.
+/// The attributes of a pod that quota scopes select on, and the time until which it counts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Class {
-    /// It has a deadline (`Terminating`).
+    /// Whether the pod has an `activeDeadlineSeconds` (scope `Terminating`).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     ends: bool,
-    /// It asks for neither CPU nor memory.
+    /// Whether the pod has no CPU or memory requests or limits.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     best_effort: bool,
-    /// It is to be near, or far from, pods of other namespaces.
+    /// Whether the pod has affinity or anti-affinity to pods in other namespaces.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     crosses: bool,
-    /// The name of its priority.
+    /// The pod's `priorityClassName`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     priority: String,
-    /// Until when it counts, if it is being deleted.
+    /// The time until which the pod counts, if it is being deleted.
     #[serde(skip)]
     pub(super) until: Option<Wall>,
 }
@@ -50,12 +50,12 @@ impl Class {
         }
     }
 
-    /// Tells whether the node had its time to end such pods, and counts as lost if it has not.
+    /// Returns whether the time for stopping these pods has passed, in which case their node is presumed lost.
     pub(super) fn is_over(&self, now: Wall) -> bool {
         self.until.is_some_and(|until| until < now)
     }
 
-    /// Tells whether pods of it are in a scope.
+    /// Returns whether pods of this class match `scope`.
     pub(super) fn is_in(&self, scope: &ScopedResourceSelectorRequirement) -> bool {
         let named = || scope.values.iter().flatten().any(|value| *value == self.priority);
         match (scope.scope_name.as_str(), scope.operator.as_str()) {
@@ -73,23 +73,23 @@ impl Class {
     }
 }
 
-/// What an object takes.
+/// The quota usage of an object.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Cost {
-    /// What kind of pod it is, if it is one.
+    /// The pod's class, if the object is a pod.
     pub class: Option<Class>,
-    /// How much it takes, by the names that quotas have for it.
+    /// Usage by quota resource name.
     pub takes: Resources,
 }
 
 impl Cost {
-    /// Computes it from an object's JSON.
+    /// Computes the cost from an object's serialized JSON.
     pub fn read(kind: &Kind, json: &[u8]) -> Self {
         Self::of(kind, &mut serde_json::Deserializer::from_slice(json))
     }
 
-    /// Computes it from an object, in whatever form that is: a `&Value`, or JSON that is read. One that has not the shape of its
-    /// kind, which validation prevents, counts as one and no more.
+    /// Computes the cost from any deserializer, such as a `&Value`. An object that does not fit its kind's schema,
+    /// which validation prevents, adds only to the object count.
     pub fn of<'de>(kind: &Kind, object: impl Deserializer<'de>) -> Self {
         let mut takes = Resources::new();
         if !is_counted(kind) {
@@ -114,7 +114,7 @@ impl Cost {
         Self { class, takes }
     }
 
-    /// Returns by how much it takes more than before. What it takes less counts as nothing.
+    /// Returns the increase in usage over `before`. Decreases are ignored.
     pub fn beyond(&self, before: &Self) -> Resources {
         let more = self.takes.iter().map(|(name, amount)| {
             let mut more = *amount;
@@ -125,12 +125,13 @@ impl Cost {
     }
 }
 
-/// Tells whether quotas can limit objects of a kind. Of Events there are as many as there are.
+/// Returns whether quotas can limit objects of `kind`. Events are never limited.
 pub fn is_counted(kind: &Kind) -> bool {
     kind.namespaced && *kind != kinds::EVENT
 }
 
-/// Tells whether an object of a kind may take another amount than it did. All others count as one, as long as they are there.
+/// Returns whether an update can change the cost of an object of `kind`. All other objects count as one while they
+/// exist.
 pub fn may_grow(kind: &Kind) -> bool {
     [&kinds::POD, &kinds::SERVICE, &kinds::PERSISTENT_VOLUME_CLAIM].contains(&kind)
 }
@@ -139,13 +140,13 @@ fn count(takes: &mut Resources, name: &str, number: usize) {
     takes.insert(name.to_owned(), Quantity::units(i64::try_from(number).unwrap_or(i64::MAX)));
 }
 
-/// A pod that has ended takes nothing but a place in `count/pods`.
+/// Adds the usage of a pod. A finished pod counts only toward `count/pods`.
 fn of_pod(takes: &mut Resources, pod: &Pod) {
     let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
     let Some(spec) = pod.spec.as_ref().filter(|_| !matches!(phase, Some("Succeeded" | "Failed"))) else { return };
     count(takes, "pods", 1);
     for (name, amount) in fit::requests(spec) {
-        // Of what is a vendor's, and cannot be overcommitted, only requests can be limited.
+        // Extended resources cannot be overcommitted, so only their requests can be limited.
         if !name.contains('/') {
             takes.insert(name.clone(), amount);
         }
@@ -179,7 +180,7 @@ fn of_claim(takes: &mut Resources, claim: &PersistentVolumeClaim) {
     let class = claim.metadata.annotations.as_ref().and_then(|annotations| annotations.get(OLD_CLASS));
     let class = class.or_else(|| spec?.storage_class_name.as_ref()).filter(|class| !class.is_empty());
     let asked = amounts(spec.and_then(|spec| spec.resources.as_ref()?.requests.as_ref()));
-    // While a volume grows, and if that fails, more may be taken than is asked for.
+    // During a volume expansion, or after a failed one, more storage may be allocated than requested.
     let given = amounts(claim.status.as_ref().and_then(|status| status.allocated_resources.as_ref()));
     let storage = asked.get("storage").map(|asked| given.get("storage").copied().unwrap_or_default().max(*asked));
     let storage = storage.map(|size| if size.is_whole() { size } else { Quantity::units(size.value()) });
@@ -195,8 +196,8 @@ fn of_claim(takes: &mut Resources, claim: &PersistentVolumeClaim) {
     }
 }
 
-/// A pod on a node that does not answer must not keep its replacement out for ever. So it counts for its grace period after its end
-/// was due, as upstream.
+/// Returns the time until which a deleted pod counts: as upstream, one grace period after its deletion deadline. A pod
+/// on an unresponsive node must not block its replacement forever.
 fn until(meta: &ObjectMeta) -> Option<Wall> {
     let due = Wall::of(meta.deletion_timestamp.as_ref()?);
     let grace = u64::try_from(meta.deletion_grace_period_seconds?).ok()?;

@@ -1,8 +1,8 @@
-//! What is being made in a namespace with quotas, and what other nodes may not have heard of yet.
+//! The quota ledger: reservations for objects that are being created and that other nodes may not have seen yet.
 //!
-//! It is an annotation of a Lease, so a majority decides on it, one write after the other: of two nodes that make something at once
-//! the second finds the first one's charge. A charge counts while the object that it is for is not shown where somebody looks, and
-//! for [`HELD_FOR`] at most: then it is shown everywhere, or was never made.
+//! The ledger is an annotation on a Lease, so a quorum serializes its updates: if two nodes create objects at once, the
+//! second sees the first one's charge. A charge counts on a node until that node sees the object, and for at most
+//! [`CHARGE_TTL`]. By then the object is visible everywhere or was never created.
 
 use std::time::Duration;
 
@@ -21,35 +21,36 @@ use crate::time::Wall;
 
 use super::{Class, Cost};
 
-/// For how long a charge counts for something that is not shown, by the clock of whoever sees it. Members that hear each other
-/// have what one of them wrote within a fraction of a second.
+/// Time for which a charge counts while its object is not visible, measured on the observer's clock. Connected members
+/// replicate writes within a fraction of a second.
 pub const HELD_FOR: Duration = Duration::from_secs(10);
-/// For how many seconds it may count for whoever sees it for the first time. Clocks may differ by less.
+/// Maximum age in seconds of a charge that counts when a node first sees it. Clock skew must be less than this.
 const OLDEST: i64 = 300;
-/// Most characters of it. A Lease has room for 16 KiB.
+/// Maximum size of the annotation in bytes. A Lease can hold 16 KiB.
 const ROOM: usize = 12 << 10;
-/// The annotation.
+/// Lease annotation that holds the charges.
 const CHARGES: &str = "skein.dev/charges";
-/// How many characters a uid is written in.
+/// Length of a base64-encoded uid.
 const UID: usize = 22;
 
-/// What something takes that is being made, or grows.
+/// A quota reservation for an object that is being created or is growing.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Charge {
-    /// The uid of the object, also of one that is not there yet.
+    /// The uid of the object, which may not exist yet.
     pub uid: Uid,
-    /// Where the object is to be, if its uid is the store's to give: then `uid` is that of the charge.
+    /// The object's key, if the store assigns its uid. `uid` then identifies the charge.
     pub key: Option<Key>,
-    /// When it was written down.
+    /// Time at which the charge was recorded.
     pub at: Wall,
-    /// What it takes; of something that grows, all that it takes then.
+    /// The object's cost; for a growing object, its total cost after the update.
     pub cost: Cost,
-    /// Whether the object was there before.
+    /// Whether the object already exists.
     pub grows: bool,
 }
 
 impl Charge {
-    /// Returns what is to be counted for it where the object looks so, or is not shown.
+    /// Returns the usage that this charge still reserves, given the object's visible cost, or `None` in `shown` if it
+    /// is not visible.
     pub fn open(&self, shown: Option<&Cost>) -> Option<Resources> {
         match (self.grows, shown) {
             (false, None) => Some(self.cost.takes.clone()),
@@ -59,7 +60,7 @@ impl Charge {
     }
 }
 
-/// Charges that are alike.
+/// The serialized form of a group of charges that differ only in their uids.
 #[derive(Serialize, Deserialize)]
 struct Alike {
     at: i64,
@@ -68,7 +69,7 @@ struct Alike {
     takes: BTreeMap<String, resource::Quantity>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     grows: bool,
-    /// Version, kind and name.
+    /// The `apiVersion`, kind and name of the object.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     named: Option<[String; 3]>,
     of: String,
@@ -78,13 +79,13 @@ struct Alike {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Ledger(pub Vec<Charge>);
 
-/// Returns where the ledger of a namespace is.
+/// Returns the key of a namespace's ledger Lease.
 pub fn ledger_of(namespace: &str) -> Key {
     Key::new(&kinds::LEASE, namespace, "skein-resource-quotas")
 }
 
 impl Ledger {
-    /// Reads the charges that may still count.
+    /// Parses the charges in `lease` that may still count.
     pub fn of(lease: &Value, now: Wall) -> Self {
         let text = lease["metadata"]["annotations"][CHARGES].as_str().unwrap_or_default();
         let all: Vec<Alike> = serde_json::from_str(text).unwrap_or_default();
@@ -93,7 +94,7 @@ impl Ledger {
         Self(all.into_iter().filter(|alike| counts(alike.at)).flat_map(|alike| charges(&alike, home)).collect())
     }
 
-    /// Writes them down; `None` if they are too many.
+    /// Serializes the charges. Returns `None` if they exceed `MAX_LEDGER_BYTES`.
     fn text(&self) -> Option<String> {
         let mut all: Vec<Alike> = Vec::new();
         for charge in &self.0 {
@@ -116,8 +117,8 @@ impl Ledger {
         serde_json::to_string(&all).ok().filter(|text| text.len() <= ROOM)
     }
 
-    /// Makes the Lease that holds them; `lease` is as it is now, if it is, and `quotas` are what it is there for. `None` if they are
-    /// too many for one.
+    /// Returns the Lease that stores the charges, or `None` if they do not fit. `lease` is the current Lease, if there
+    /// is one, and `quotas` become its owners.
     pub fn written(&self, at: &Key, lease: Option<Value>, quotas: &[(String, Uid)]) -> Option<Value> {
         let mut lease = lease.unwrap_or_else(|| {
             json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "spec": {},
@@ -128,7 +129,7 @@ impl Ledger {
         }
         lease["metadata"]["annotations"][CHARGES] = self.text()?.into();
         let owner = |(name, uid): &(String, Uid)| json!({"apiVersion": "v1", "kind": "ResourceQuota", "name": name, "uid": uid});
-        // One is enough to keep it, and the rest may be many.
+        // One owner is enough to keep the Lease, and there may be many quotas.
         lease["metadata"]["ownerReferences"] = quotas.iter().take(8).map(owner).collect();
         Some(lease)
     }

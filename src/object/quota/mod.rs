@@ -1,11 +1,11 @@
-//! ResourceQuotas: how much there may be in a namespace, and how much there is.
+//! ResourceQuota admission: the limits of a namespace and the accounting of its usage.
 //!
-//! What an object takes is its [`Cost`], a function of the object alone. The [`Tally`] of a namespace is the sum of them all, kept
-//! by the Snapshot, so that nobody counts a namespace to make one pod. Quotas with scopes count some pods only; so the tally keeps
-//! pods of different [`Class`]es apart, and a quota adds up those that are its own.
+//! An object's [`Cost`] depends only on the object. A namespace's [`Tally`] is the sum of these costs, maintained by
+//! the `Snapshot` so that creating a pod never scans the namespace. Scoped quotas count only some pods, so the tally
+//! keeps a separate sum per [`Class`] of pod, and a quota adds up the classes that it matches.
 //!
-//! Two nodes must not both spend what is left. Who makes something writes it down in a [`Ledger`] first, which a majority decides
-//! on; there it counts until other nodes have heard of the object itself.
+//! Two nodes must not both spend the remaining quota. A node therefore reserves quota in a [`Ledger`], which a quorum
+//! decides, before it creates an object. The reservation counts until other nodes see the object itself.
 
 mod cost;
 mod ledger;
@@ -26,24 +26,24 @@ pub use cost::{Class, Cost, is_counted, may_grow};
 pub use ledger::{Charge, HELD_FOR, Ledger, ledger_of};
 pub use tally::Tally;
 
-/// Of what each container of a pod must say how much it takes, if a quota limits it. Of other resources none need say.
+/// Resources that every container must specify if a quota limits them. Other resources are optional.
 const STATED: [&str; 6] = ["cpu", "memory", "requests.cpu", "requests.memory", "limits.cpu", "limits.memory"];
 
-/// All pods that there are, those that take nothing any more among them.
+/// The resource that counts all pods, including those that no longer use any other resource.
 const PODS: &str = "count/pods";
 
-/// What a ResourceQuota asks for.
+/// The parsed spec of a ResourceQuota.
 #[derive(Clone, Debug, Default)]
 pub struct Quota {
-    /// Its name.
+    /// Name of the ResourceQuota.
     pub name: String,
-    /// How much there may be of each resource.
+    /// Hard limits by resource name.
     pub hard: Resources,
     scopes: Vec<ScopedResourceSelectorRequirement>,
 }
 
 impl Quota {
-    /// Reads a ResourceQuota.
+    /// Parses a ResourceQuota.
     pub fn of(quota: ResourceQuota) -> Self {
         let spec = quota.spec.unwrap_or_default();
         let exists =
@@ -56,12 +56,12 @@ impl Quota {
         }
     }
 
-    /// Tells whether objects of a class are among those that it counts; `None` is all that are no pods.
+    /// Returns whether the quota's scopes match `class`. `None` stands for all objects other than pods.
     pub fn counts(&self, class: Option<&Class>) -> bool {
         self.scopes.iter().all(|scope| class.is_some_and(|class| class.is_in(scope)))
     }
 
-    /// Returns how much of what it limits there is, by a tally.
+    /// Returns the usage of each limited resource according to `tally`.
     pub fn used(&self, tally: &Tally, now: Wall) -> Resources {
         let mut used: Resources = self.hard.keys().map(|name| (name.clone(), super::Quantity::ZERO)).collect();
         for (class, sum) in tally.classes().filter(|(class, _)| self.counts(*class)) {
@@ -71,14 +71,14 @@ impl Quota {
         used
     }
 
-    /// Adds what an object takes of what is limited.
+    /// Adds the resources in `more` that this quota limits to `used`.
     pub fn add<'a>(&self, used: &mut Resources, more: impl IntoIterator<Item = (&'a String, &'a super::Quantity)>) {
         for (name, amount) in more.into_iter().filter(|(name, _)| self.hard.contains_key(*name)) {
             *used.entry(name.clone()).or_default() += *amount;
         }
     }
 
-    /// Says why an object that takes so much more than before would be too much, where so much is used.
+    /// Returns the error message if adding `more` to `used` would exceed the quota.
     pub fn exceeded(&self, more: &Resources, used: &Resources) -> Option<String> {
         let most = |name: &String| self.hard.get(name).copied();
         let sum = |name: &String, amount: super::Quantity| {
@@ -101,7 +101,7 @@ impl Quota {
         (!names.is_empty()).then(text)
     }
 
-    /// Says what a pod leaves open that this quota has to know.
+    /// Returns the error message if `pod` omits requests or limits that this quota requires.
     pub fn unstated(&self, pod: &Value) -> Option<String> {
         let spec = Pod::deserialize(pod).ok()?.spec?;
         let all = || spec.containers.iter().chain(spec.init_containers.iter().flatten());
@@ -116,7 +116,7 @@ impl Quota {
     }
 }
 
-/// Tells whether a container says how much it takes of what a quota calls `name`.
+/// Returns whether `container` specifies the quota resource `name`.
 fn states(container: &Container, name: &str) -> bool {
     let Some(resources) = &container.resources else { return false };
     let (list, name) = match name.strip_prefix("limits.") {

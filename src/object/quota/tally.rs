@@ -1,4 +1,4 @@
-//! How much there is in a namespace, kept as a sum.
+//! The running total of a namespace's quota usage.
 
 use std::collections::BTreeMap;
 
@@ -7,12 +7,12 @@ use crate::time::Wall;
 
 use super::{Class, Cost};
 
-/// The sum of what all objects of a namespace take, pods of different classes apart.
+/// The summed cost of all objects in a namespace, with a separate sum per pod class.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Tally(BTreeMap<Option<Class>, Resources>);
 
 impl Tally {
-    /// Counts an object in.
+    /// Adds an object's cost.
     pub fn add(&mut self, cost: Cost) {
         let sum = self.0.entry(cost.class).or_default();
         for (name, amount) in cost.takes.into_iter().filter(|(_, amount)| !amount.is_zero()) {
@@ -20,7 +20,7 @@ impl Tally {
         }
     }
 
-    /// Takes an object out that was counted in.
+    /// Subtracts a cost that was added before.
     pub fn remove(&mut self, cost: &Cost) {
         let Some(sum) = self.0.get_mut(&cost.class) else { return };
         for (name, amount) in &cost.takes {
@@ -34,12 +34,12 @@ impl Tally {
         }
     }
 
-    /// Returns the sums; that of all that are no pods is `None`'s.
+    /// Iterates over the sums by class. Objects other than pods are under `None`.
     pub fn classes(&self) -> impl Iterator<Item = (Option<&Class>, &Resources)> {
         self.0.iter().map(|(class, sum)| (class.as_ref(), sum))
     }
 
-    /// Returns when some pod counts no more, though nothing changes it.
+    /// Returns the next time at which a deleted pod stops counting without any update to it.
     pub fn next_over(&self, now: Wall) -> Option<Wall> {
         self.0.keys().filter_map(|class| class.as_ref()?.until).filter(|until| *until >= now).min()
     }

@@ -15,7 +15,7 @@ fn pod(resources: &Value) -> Value {
     json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "a", "resources": resources}]}})
 }
 
-/// What an object takes, as text.
+/// Returns an object's quota usage as text.
 fn takes(kind: &Kind, object: &Value) -> String {
     let cost = Cost::of(kind, object);
     assert_eq!(cost, Cost::of(kind, &mut serde_json::Deserializer::from_slice(object.to_string().as_bytes())));
@@ -156,11 +156,11 @@ fn charges_are_kept_in_a_lease_until_their_objects_are_shown() {
     ledger.0[9].key = Some(crate::object::Key::new(&kinds::JOB, "shop", "tidy-1"));
     let key = ledger_of("shop");
     let lease = ledger.written(&key, None, &[("q".into(), Uid([1; 16]))]).unwrap();
-    assert!(lease.to_string().len() < 6_000, "those that are alike share what is said of them");
+    assert!(lease.to_string().len() < 6_000, "similar charges are grouped");
     let mut read = Ledger::of(&lease, Wall::from_secs(1_100));
     read.0.sort_by_key(|charge| charge.uid);
     assert_eq!(read, ledger);
-    assert_eq!(Ledger::of(&lease, Wall::from_secs(2_000)), Ledger::default(), "nobody was there to take them out");
+    assert_eq!(Ledger::of(&lease, Wall::from_secs(2_000)), Ledger::default(), "stale charges expire");
     assert_eq!(Ledger::of(&json!({"metadata": {"annotations": {"skein.dev/charges": "{"}}}), at), Ledger::default());
     let many = Ledger((0..=255).cycle().take(1_000).map(|n| charge(n, false)).collect());
     assert_eq!(many.written(&key, Some(lease), &[]), None);

@@ -1,7 +1,7 @@
-//! A document as its client wrote it: members in their order, duplicates and nulls kept.
+//! A JSON or YAML document exactly as the client wrote it, with field order, duplicates and nulls preserved.
 //!
-//! serde_json's `Value` forgets what strict validation has to report, so bodies are read into [`Raw`] first.
-//! Reading is bounded in depth and, where a format lets a little text stand for much, in size.
+//! serde_json's `Value` discards information that strict validation must report, so bodies are parsed into [`Raw`]
+//! first. Parsing limits the depth and, for formats in which little text can expand to a lot, the size.
 
 use std::borrow::Cow;
 use std::cell::Cell;
@@ -11,22 +11,21 @@ use std::fmt;
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Number, Value};
 
-/// How deep objects and lists may nest. Less than serde_json's own limit of 128, so that what is stored can be read
-/// again, also inside a watch event or a table.
+/// Maximum nesting depth of objects and lists. It is below serde_json's limit of 128, so that a stored object can be
+/// parsed again even inside a watch event or a table.
 pub const MAX_DEPTH: usize = 100;
 
-/// What the aliases of a YAML document may make of it at most: members, elements and bytes of text together.
+/// Maximum size of a YAML document after alias expansion, as the sum of fields, elements and string bytes.
 const MAX_EXPANSION: usize = 4 << 20;
 
-/// How many brackets a YAML text may leave open. The parser's time grows with the square of their depth: a hundred
-/// thousand cost it ten seconds.
+/// Maximum number of unclosed brackets in YAML. Parse time is quadratic in their depth: 100,000 take ten seconds.
 const MAX_OPEN: usize = 5_000;
 
-/// Refuses a YAML text that would keep the parser busy by its brackets alone. Those in strings count too: only the
-/// parser could tell them apart.
+/// Rejects YAML whose bracket nesting alone would stall the parser. Brackets in strings count too, since only the
+/// parser could distinguish them.
 ///
 /// # Errors
-/// The reason in one sentence.
+/// A message if more than `MAX_OPEN_BRACKETS` brackets are open at once.
 fn check_yaml(body: &[u8]) -> Result<(), String> {
     let mut open = 0_usize;
     for byte in body {
@@ -51,19 +50,19 @@ pub enum Raw {
     Bool(bool),
     /// A number.
     Number(Number),
-    /// A text.
+    /// A string.
     String(String),
     /// A list.
     List(Vec<Raw>),
-    /// An object; a name may come twice.
+    /// An object, whose keys may repeat.
     Object(Vec<(String, Raw)>),
 }
 
 impl Raw {
-    /// Reads JSON.
+    /// Parses JSON.
     ///
     /// # Errors
-    /// The reason in one sentence: a syntax error, or too deep.
+    /// A message for a syntax error or excessive nesting.
     pub fn json(body: &[u8]) -> Result<Self, String> {
         let left = Cell::new(usize::MAX);
         let mut deserializer = serde_json::Deserializer::from_slice(body);
@@ -73,12 +72,12 @@ impl Raw {
         Ok(raw)
     }
 
-    /// Reads YAML, one document.
+    /// Parses a single YAML document.
     ///
     /// # Errors
-    /// The reason in one sentence: a syntax error, too deep, or too large once its aliases are resolved.
+    /// A message for a syntax error, excessive nesting or excessive alias expansion.
     pub fn yaml(body: &[u8]) -> Result<Self, String> {
-        // The reader takes a byte order mark for a column, and the lines below it for another document.
+        // The parser counts a byte order mark as a column, and would treat the following lines as another document.
         let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
         check_yaml(body)?;
         let left = Cell::new(MAX_EXPANSION.max(body.len()));
@@ -86,7 +85,7 @@ impl Raw {
         seed.deserialize(serde_yaml_ng::Deserializer::from_slice(body)).map_err(|e| e.to_string())
     }
 
-    /// Finds a member of an object; of duplicates the last, as JSON readers do.
+    /// Returns the field `name` of an object. As in JSON parsers, the last duplicate wins.
     pub fn member(&self, name: &str) -> Option<&Self> {
         match self {
             Self::Object(members) => members.iter().rev().find(|(n, _)| n == name).map(|(_, value)| value),
@@ -94,7 +93,7 @@ impl Raw {
         }
     }
 
-    /// Returns the text, if it is one.
+    /// Returns the string, if the value is one.
     pub fn as_str(&self) -> Option<&str> {
         match self {
             Self::String(text) => Some(text),
@@ -102,7 +101,7 @@ impl Raw {
         }
     }
 
-    /// Forgets order and duplicates; the last one wins.
+    /// Converts to a `Value`, discarding field order. The last duplicate wins.
     pub fn into_value(self) -> Value {
         match self {
             Self::Null => Value::Null,
@@ -116,7 +115,7 @@ impl Raw {
         }
     }
 
-    /// Reports the names that come twice in one object, as upstream words it: `duplicate field "spec.replicas"`.
+    /// Returns a message for each duplicate field, in upstream's wording: `duplicate field "spec.replicas"`.
     pub fn duplicates(&self) -> Vec<String> {
         let mut found = Vec::new();
         self.collect_duplicates(&mut String::new(), &mut found);
@@ -149,10 +148,10 @@ impl Raw {
     }
 }
 
-/// How many faults of one document are reported; upstream's bound.
+/// Maximum number of field errors reported for one document, as upstream.
 const MAX_REPORTED: usize = 100;
 
-/// Adds `unknown field "spec.x"` and the like to `found`, each once.
+/// Adds a message such as `unknown field "spec.x"` to `found`, unless it is already there or the limit is reached.
 pub(in crate::object) fn report(found: &mut Vec<String>, what: &str, path: &str) {
     let text = format!("{what} {path:?}");
     if found.len() < MAX_REPORTED && !found.contains(&text) {
@@ -160,7 +159,7 @@ pub(in crate::object) fn report(found: &mut Vec<String>, what: &str, path: &str)
     }
 }
 
-/// Appends a member's name to a path.
+/// Appends a field name to a path.
 pub(in crate::object) fn push_name(path: &mut String, name: &str) {
     if !path.is_empty() {
         path.push('.');
@@ -168,7 +167,7 @@ pub(in crate::object) fn push_name(path: &mut String, name: &str) {
     path.push_str(name);
 }
 
-/// Appends an element's place to a path.
+/// Appends a list index to a path.
 pub(in crate::object) fn push_index(path: &mut String, index: usize) {
     path.push_str(&format!("[{index}]"));
 }
@@ -186,11 +185,11 @@ impl From<Value> for Raw {
     }
 }
 
-/// Reads one value at a depth.
+/// Deserializes one value while tracking depth and size.
 #[derive(Clone, Copy)]
 struct Seed<'a> {
     depth: usize,
-    /// How many members, elements and bytes of text may still come.
+    /// Remaining budget of fields, elements and string bytes.
     left: &'a Cell<usize>,
 }
 
@@ -271,7 +270,7 @@ impl<'de> Visitor<'de> for Seed<'_> {
     }
 }
 
-/// Reads a member's name; YAML lets it be a number or a truth value.
+/// Deserializes a field name, which in YAML may be a number or a boolean.
 struct NameSeed;
 
 impl<'de> DeserializeSeed<'de> for NameSeed {

@@ -1,6 +1,6 @@
-//! Settings of the kernel that a pod has for itself: their names, whose they are, and which harm no other pod.
+//! Pod sysctls: name normalization, the kernel namespace of each, and the safe set that cannot affect other pods.
 
-/// The sysctls that any pod may set, and the first minor version of Kubernetes that lets it.
+/// The safe sysctls, which any pod may set, each with the Kubernetes minor version that first allows it.
 pub const SAFE: [(&str, u64); 14] = [
     ("kernel.shm_rmid_forced", 0),
     ("net.ipv4.ip_local_port_range", 0),
@@ -18,7 +18,7 @@ pub const SAFE: [(&str, u64); 14] = [
     ("net.ipv4.tcp_notsent_lowat", 37),
 ];
 
-/// A namespace of the kernel that has settings of its own.
+/// A kernel namespace that has its own sysctls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Namespace {
     /// The network.
@@ -27,7 +27,8 @@ pub enum Namespace {
     Ipc,
 }
 
-/// Returns a name with dots between its parts. It may be written as a path: then a dot is part of a name, as of `eth0.100`.
+/// Normalizes a sysctl name to its dot-separated form. In the slash-separated form, a dot is part of a component, as in
+/// `eth0.100`.
 pub fn dotted(name: &str) -> String {
     let is_path = name.chars().find(|c| ['.', '/'].contains(c)) == Some('/');
     if is_path {
@@ -37,14 +38,15 @@ pub fn dotted(name: &str) -> String {
     }
 }
 
-/// Returns which namespace has a setting; `None` if it is the whole machine's.
+/// Returns the kernel namespace of a sysctl, or `None` if it affects the whole host.
 pub fn namespace(name: &str) -> Option<Namespace> {
     let name = dotted(name);
     let is_ipc = name == "kernel.sem" || ["kernel.shm", "kernel.msg", "fs.mqueue."].iter().any(|p| name.starts_with(p));
     if is_ipc { Some(Namespace::Ipc) } else { name.starts_with("net.").then_some(Namespace::Net) }
 }
 
-/// Tells whether a pod may set it on a node that allows `more`: names, or their beginnings followed by `*`.
+/// Returns whether a pod may set the sysctl `name`. `more` lists the extra sysctls that the node allows, as names or as
+/// prefixes ending in `*`.
 pub fn is_allowed(name: &str, more: &[String]) -> bool {
     let name = dotted(name);
     let covers = |pattern: String| pattern.strip_suffix('*').map_or(pattern == name, |head| name.starts_with(head));

@@ -1,7 +1,7 @@
-//! Reads the committed schema: `kubernetes-1.33.json.gz`, which `generate.py` writes.
+//! Loads the embedded schema, `kubernetes-1.33.json.gz`, which `generate.py` writes.
 //!
-//! Unpacked it is 0.8 MB of text, most of it descriptions. Nothing of that stays in memory: the compact form leaves
-//! out the descriptions, and who wants those unpacks the text again.
+//! Decompressed, it is 0.8 MB of text, mostly descriptions. The text is not kept in memory: the compact form omits the
+//! descriptions, and callers that need them decompress it again.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -20,7 +20,7 @@ const REFERENCE: &str = "#/components/schemas/";
 /// The whole schema as OpenAPI v3 text.
 pub struct Text(String);
 
-/// Unpacks the schema's text: 0.8 MB, about 5 ms.
+/// Decompresses the schema text (0.8 MB, about 5 ms).
 pub fn text() -> Text {
     let mut text = String::new();
     GzDecoder::new(PACKED).read_to_string(&mut text).expect("the committed schema is gzipped text");
@@ -28,23 +28,23 @@ pub fn text() -> Text {
 }
 
 impl Text {
-    /// Returns every definition's JSON by its name. `generate.py` writes one a line: `"name":{...},`.
+    /// Returns each definition's JSON by name. `generate.py` writes one per line: `"name":{...},`.
     pub fn definitions(&self) -> BTreeMap<&str, &str> {
         let lines = self.0.lines().filter_map(|line| line.strip_prefix('"')?.split_once("\":"));
         lines.map(|(name, json)| (name, json.trim_end_matches(','))).collect()
     }
 }
 
-/// Returns the names of the definitions that `definition`, a JSON text, refers to.
+/// Returns the names of the definitions that the JSON text `definition` references.
 ///
-/// Looking at the text is exact: within a JSON string the quotes would be escaped, and a property that is named
-/// `$ref` has no string for its value.
+/// A text search is exact: inside a JSON string the quotes would be escaped, and a property named `$ref` does not have
+/// a string value.
 pub fn references(definition: &str) -> impl Iterator<Item = &str> {
     const MARK: &str = r##""$ref":"#/components/schemas/"##;
     definition.split(MARK).skip(1).filter_map(|rest| rest.split('"').next())
 }
 
-/// A definition, or a part of one, as OpenAPI has it; what is not needed is not read.
+/// An OpenAPI schema object, reduced to the fields that are needed.
 #[derive(Deserialize)]
 struct Definition {
     #[serde(default, rename = "type")]
@@ -78,16 +78,16 @@ struct Reference {
     to: String,
 }
 
-/// What is known of an object of any kind.
+/// The schema common to objects of all kinds.
 const ANY_OBJECT: &str = r##"{"type": "object", "properties": {"apiVersion": {"type": "string"}, "kind": {"type": "string"},
     "metadata": {"allOf": [{"$ref": "#/components/schemas/io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta"}]}}}"##;
 
-/// Reads the compact form.
+/// Builds the compact form.
 pub(super) fn schema() -> Schema {
     let text = text();
     let mut definitions: BTreeMap<String, Definition> =
         serde_json::from_str(&text.0).expect("the committed schema is valid; a test reads it");
-    definitions.insert(CUSTOM.to_owned(), serde_json::from_str(ANY_OBJECT).expect("it is valid; a test reads it"));
+    definitions.insert(CUSTOM.to_owned(), serde_json::from_str(ANY_OBJECT).expect("ANY_OBJECT is valid; a test reads it"));
     let names: Vec<&String> = definitions.keys().collect();
     let structs = definitions.iter().map(|(name, d)| structure(name, d, &names)).collect();
     Schema { structs }
@@ -98,7 +98,7 @@ fn structure(name: &str, definition: &Definition, names: &[&String]) -> Struct {
         let required = definition.required.contains(name);
         (name.as_str().into(), field(d, required, names))
     };
-    // A BTreeMap's order: `Struct::field` searches it.
+    // Sorted by the `BTreeMap`, as the binary search in `Struct::field` requires.
     let fields = definition.properties.iter().map(field).collect();
     Struct { name: name.into(), fields, atomic_map: definition.map_type == "atomic" }
 }
@@ -141,7 +141,7 @@ fn shape(d: &Definition, names: &[&String]) -> Shape {
     }
 }
 
-/// The definitions that are values of their own, with a form that the schema does not tell.
+/// Returns the shape of a definition that has a special JSON form which the schema does not describe.
 fn named_shape(name: &str) -> Option<Shape> {
     match name.rsplit('.').next()? {
         "Quantity" => Some(Shape::Quantity),

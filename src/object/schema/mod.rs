@@ -1,8 +1,8 @@
-//! What upstream's schema says of a kind: which fields it has, of what type, and how its lists are merged.
+//! The upstream schema of built-in kinds: their fields, field types and list merge strategies.
 //!
-//! Everything that depends on the shape of an object asks here: strict decoding, strategic merge, the store's
-//! documents, OpenAPI. The schema is upstream's own, made compact by `generate.py`; to serve another version or
-//! group, change that and run it. The compact form is made at its first use, in about 10 ms, and takes about 0.4 MB.
+//! Everything that depends on an object's structure uses this module: strict decoding, strategic merge, the store's
+//! documents and OpenAPI. `generate.py` compacts upstream's schema; to serve another version or group, edit and rerun
+//! it. The in-memory form is built on first use, in about 10 ms, and takes about 0.4 MB.
 
 mod load;
 
@@ -15,7 +15,7 @@ pub use load::{Text, references, text};
 #[cfg(test)]
 mod tests;
 
-/// The version of Kubernetes the schema is from.
+/// The Kubernetes version of the schema.
 pub const VERSION: &str = "v1.33.0";
 
 struct Schema {
@@ -26,54 +26,54 @@ struct Schema {
 /// A definition: an object with known fields.
 #[derive(Debug)]
 pub struct Struct {
-    /// Full name, as `io.k8s.api.apps.v1.DeploymentSpec`.
+    /// Full name, such as `io.k8s.api.apps.v1.DeploymentSpec`.
     pub name: Box<str>,
     /// Sorted by name.
     fields: Box<[(Box<str>, Field)]>,
-    /// Whether it is one value wherever it is used.
+    /// Whether the struct is atomic wherever it is used.
     atomic_map: bool,
 }
 
 /// A field of a [`Struct`].
 #[derive(Debug)]
 pub struct Field {
-    /// What it holds.
+    /// The field's type.
     pub shape: Shape,
-    /// How a list is told apart into elements (`x-kubernetes-list-type`); atomic for all that is no list.
+    /// The `x-kubernetes-list-type`; atomic for fields that are not lists.
     pub list: ListType,
-    /// Whether the map or struct is one value (`x-kubernetes-map-type: atomic`); see [`Field::is_atomic_map`].
+    /// Whether the field has `x-kubernetes-map-type: atomic`; see [`Field::is_atomic_map`].
     atomic_map: bool,
     /// Whether a strategic merge patch merges the list (`x-kubernetes-patch-strategy`).
     pub merge: bool,
     /// Whether a strategic merge patch replaces the map.
     pub replace: bool,
-    /// By what a strategic merge patch tells elements apart (`x-kubernetes-patch-merge-key`); `None` if the
-    /// elements are scalars.
+    /// The key that identifies elements in a strategic merge patch (`x-kubernetes-patch-merge-key`); `None` for scalar
+    /// elements.
     pub merge_key: Option<Box<str>>,
-    /// Whether the schema requires it; upstream writes such a field even when it is empty.
+    /// Whether the field is required. Upstream serializes such a field even when it is empty.
     pub required: bool,
 }
 
-/// How the elements of a list are told apart.
+/// The `x-kubernetes-list-type`, which defines the identity of list elements.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum ListType {
-    /// Not at all: the list is one value. The default.
+    /// The list is a single value. This is the default.
     #[default]
     Atomic,
-    /// Each scalar is there once.
+    /// A set of unique scalars.
     Set,
-    /// Elements are objects, each with other values of these fields.
+    /// A list of objects that are unique by these key fields.
     Map(Box<[String]>),
 }
 
-/// What a place in an object can hold.
+/// The type of a value in an object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Shape {
-    /// Text.
+    /// A string.
     String,
     /// Bytes, in base64.
     Bytes,
-    /// True or false.
+    /// A boolean.
     Bool,
     /// A 32-bit integer.
     Int32,
@@ -85,21 +85,21 @@ pub enum Shape {
     Time,
     /// An RFC 3339 time with microseconds.
     MicroTime,
-    /// An amount, as `500m`.
+    /// A quantity, such as `500m`.
     Quantity,
-    /// A 32-bit integer or a text, as a port or a percentage.
+    /// A 32-bit integer or a string, such as a port or a percentage.
     IntOrString,
-    /// Any JSON, whose inside is not looked at.
+    /// Arbitrary JSON, which is not inspected.
     Opaque,
     /// An object with known fields.
     Struct(StructId),
     /// A list.
     List(Box<Shape>),
-    /// An object with free keys.
+    /// A map with arbitrary keys.
     Map(Box<Shape>),
 }
 
-/// Refers to a [`Struct`]; types may hold themselves.
+/// An indirect reference to a [`Struct`], which allows recursive types.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StructId(usize);
 
@@ -114,16 +114,16 @@ pub fn definition(name: &str) -> Option<&'static Struct> {
     structs.binary_search_by(|s| (*s.name).cmp(name)).ok().map(|i| &structs[i])
 }
 
-/// Returns the definition of a kind.
+/// Returns the definition of `kind`.
 ///
 /// # Panics
-/// If the table of kinds names one that is not in the schema, which a test rules out.
+/// If the schema lacks the kind's definition, which a test rules out.
 pub fn of(kind: &Kind) -> &'static Struct {
-    definition(kind.definition).expect("every kind's definition is in the schema; a test looks")
+    definition(kind.definition).expect("every kind's definition is in the schema; a test checks this")
 }
 
-/// Finds the field at `path`, through lists and the keys of maps: `["spec", "template", "spec", "containers"]`,
-/// without the elements' keys. `None` if there is no such field, or only a free key of a map.
+/// Finds the field at `path`, such as `["spec", "template", "spec", "containers"]`. The path passes through lists and
+/// maps without naming their indexes or keys. Returns `None` if there is no such field or the path ends at a map key.
 pub fn field(kind: &Kind, path: &[&str]) -> Option<&'static Field> {
     let (last, before) = path.split_last()?;
     let mut inside = of(kind);
@@ -133,13 +133,12 @@ pub fn field(kind: &Kind, path: &[&str]) -> Option<&'static Field> {
     inside.field(last)
 }
 
-/// Returns how the elements of the list at `path` are told apart; see [`field`]. `None` if no list is there.
+/// Returns the list type of the field at `path` (see [`field`]), or `None` if it is not a list.
 pub fn list_type(kind: &Kind, path: &[&str]) -> Option<&'static ListType> {
     field(kind, path).filter(|f| matches!(f.shape, Shape::List(_))).map(|f| &f.list)
 }
 
-/// Returns the fields whose values tell apart the elements of the list at `path`; see [`field`]. `None` if it is
-/// no list, or one without keys.
+/// Returns the key fields of the list at `path` (see [`field`]), or `None` if it is not a list of type `map`.
 pub fn list_map_keys(kind: &Kind, path: &[&str]) -> Option<&'static [String]> {
     match list_type(kind, path)? {
         ListType::Map(keys) => Some(keys),
@@ -158,17 +157,17 @@ impl Struct {
         self.fields.iter().map(|(name, field)| (&**name, field))
     }
 
-    /// Tells whether it is one value wherever it is used.
+    /// Returns whether the struct is atomic wherever it is used.
     pub fn is_atomic(&self) -> bool {
         self.atomic_map
     }
 
-    /// Returns the last part of the name, as `DeploymentSpec`.
+    /// Returns the last part of the name, such as `DeploymentSpec`.
     pub fn short_name(&self) -> &str {
         self.name.rsplit('.').next().unwrap_or(&self.name)
     }
 
-    /// Returns the name as Go has it, as `v1.DeploymentSpec`.
+    /// Returns the Go type name, such as `v1.DeploymentSpec`.
     pub fn go_name(&self) -> &str {
         let package = self.name.rmatch_indices('.').nth(1).map_or(0, |(at, _)| at + 1);
         &self.name[package..]
@@ -176,7 +175,8 @@ impl Struct {
 }
 
 impl Field {
-    /// Tells whether the map or struct here is one value, as a selector is: two changes of it are not merged.
+    /// Returns whether the field is an atomic map or struct, such as a selector. Concurrent changes to it are not
+    /// merged.
     pub fn is_atomic_map(&self) -> bool {
         match self.shape {
             Shape::Struct(id) => self.atomic_map || id.get().atomic_map,
@@ -193,7 +193,7 @@ impl StructId {
 }
 
 impl Shape {
-    /// Returns the struct that is here, or in the elements of the list or map that is here.
+    /// Returns the struct that this shape is, or that its list or map elements are.
     pub fn inner_struct(&self) -> Option<&'static Struct> {
         match self {
             Self::Struct(id) => Some(id.get()),
@@ -202,7 +202,7 @@ impl Shape {
         }
     }
 
-    /// Returns the type as Go has it, as `[]v1.Container`: part of upstream's error messages.
+    /// Returns the Go type, such as `[]v1.Container`, for upstream's error messages.
     pub fn go_type(&self) -> String {
         match self {
             Self::String => "string".into(),
@@ -218,7 +218,7 @@ impl Shape {
             Self::Opaque => "interface {}".into(),
             Self::Struct(id) => id.get().go_name().into(),
             Self::List(inner) => format!("[]{}", inner.go_type()),
-            // The one map that Go gives a name.
+            // The only map that has a named Go type.
             Self::Map(inner) if **inner == Self::Quantity => "v1.ResourceList".into(),
             Self::Map(inner) => format!("map[string]{}", inner.go_type()),
         }

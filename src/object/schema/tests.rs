@@ -36,10 +36,10 @@ fn every_definition_is_read_and_every_reference_resolves() {
         "RawExtension",
         "IntOrString",
     ];
-    assert_eq!(empty, known, "a value of its own needs a Shape");
+    assert_eq!(empty, known, "a definition without fields needs a dedicated Shape");
 }
 
-/// A reference to a value must not come out as a struct without fields, which would drop all that is in it.
+/// A special value type must not become a struct without fields, which would drop all its contents.
 #[test]
 fn values_of_their_own_are_no_structs() {
     let value = |shape: &Shape| match shape {
@@ -108,5 +108,5 @@ fn fields_know_their_type_and_how_a_patch_merges_them() {
 fn the_compact_form_is_small() {
     let fields: usize = schema().structs.iter().map(|s| s.fields.len()).sum();
     let size = fields * (size_of::<(Box<str>, Field)>() + 24) + schema().structs.len() * (size_of::<Struct>() + 64);
-    assert!(size < 500_000, "{size} bytes, of the 60 MB that an idle agent may take");
+    assert!(size < 500_000, "{size} bytes, out of an idle agent's 60 MB budget");
 }

@@ -15,50 +15,50 @@ struct Requirement {
     equal: bool,
 }
 
-/// What is looked at.
+/// The field that a requirement tests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Selected {
-    /// A field of the table.
+    /// A selectable field of a built-in kind.
     Known(&'static Field),
-    /// A plain path that a definition names, without its first dot.
+    /// A path from a CRD's `selectableFields`, without the leading dot.
     Path(String),
 }
 
-/// A field that can be selected by.
+/// A selectable field.
 #[derive(Debug, PartialEq, Eq)]
 struct Field {
-    /// What the selector says.
+    /// The field's name in selectors.
     label: &'static str,
-    /// Where the value is; the first that is there counts.
+    /// Paths of the value; the first non-empty one is used.
     paths: &'static [&'static [&'static str]],
-    /// What an absent value equals.
+    /// The value assumed if the field is absent.
     absent: &'static str,
 }
 
-/// Why a field selector is refused.
+/// An error from parsing a field selector.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadFieldSelector {
-    /// It is not of the form `field=value,...`.
+    /// The selector does not have the form `field=value,...`.
     #[error("invalid selector: '{selector}'; can't understand '{term}'")]
     Form {
         /// The whole selector.
         selector: String,
-        /// The part that is wrong.
+        /// The invalid term.
         term: String,
     },
-    /// A backslash in a value protects what needs no protection.
+    /// A value contains an invalid escape sequence.
     #[error("invalid field selector: invalid escape sequence: {sequence}")]
     Escape {
-        /// The backslash and what follows.
+        /// The backslash and the character after it.
         sequence: String,
     },
-    /// A value holds a comma or an equals sign that is not protected by a backslash.
+    /// A value contains an unescaped comma or equals sign.
     #[error("invalid field selector: unescaped character in value: {character}")]
     Unescaped {
         /// The character.
         character: char,
     },
-    /// Objects of this kind cannot be selected by that field.
+    /// The kind does not support selecting by this field.
     #[error("field label not supported: {0}")]
     Unsupported(String),
 }
@@ -126,15 +126,15 @@ impl FieldSelector {
     /// Parses the selector of a list or watch of `kind`.
     ///
     /// # Errors
-    /// [`BadFieldSelector`] if it is not of the form, or names a field by which the kind cannot be selected.
+    /// [`BadFieldSelector`] if the selector is malformed or uses a field that `kind` does not support.
     pub fn parse(kind: &'static Kind, text: &str) -> Result<Self, BadFieldSelector> {
         Self::with(kind, &[], text)
     }
 
-    /// As [`FieldSelector::parse`], for a kind whose definition names plain paths besides: `.spec.color`.
+    /// Like [`FieldSelector::parse`], but also accepts a CRD's selectable `paths`, such as `.spec.color`.
     ///
     /// # Errors
-    /// As [`FieldSelector::parse`].
+    /// See [`FieldSelector::parse`].
     pub fn with(kind: &'static Kind, paths: &[String], text: &str) -> Result<Self, BadFieldSelector> {
         let mut all = Vec::new();
         for term in terms(text).into_iter().filter(|t| !t.is_empty()) {
@@ -150,18 +150,18 @@ impl FieldSelector {
         Ok(Self(all))
     }
 
-    /// Tells whether `object` is selected.
+    /// Returns whether the selector matches `object`.
     pub fn matches(&self, object: &Value) -> bool {
         self.0.iter().all(|r| (r.field.read(object) == r.value) == r.equal)
     }
 
-    /// Tells whether it matches every object.
+    /// Returns whether the selector matches every object.
     pub fn is_everything(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Returns the value that `label` must have, if the selector asks for exactly one: `metadata.name` of a watch of
-    /// one object.
+    /// Returns the exact value that the selector requires for `label`, such as `metadata.name` in a watch of one
+    /// object.
     pub fn required(&self, label: &str) -> Option<&str> {
         self.0.iter().find(|r| r.equal && r.field.is(label)).map(|r| r.value.as_str())
     }
@@ -195,7 +195,7 @@ fn text(value: &Value) -> String {
     }
 }
 
-/// Splits at commas that no backslash protects.
+/// Splits at unescaped commas.
 fn terms(text: &str) -> Vec<&str> {
     let (mut terms, mut start, mut protected) = (Vec::new(), 0, false);
     for (i, c) in text.char_indices() {

@@ -1,4 +1,4 @@
-//! Selectors: by labels (in a URL's text form and in an object's form) and by fields.
+//! Label selectors, in string and `LabelSelector` form, and field selectors.
 
 mod field;
 mod parse;
@@ -21,9 +21,9 @@ pub struct Selector(Terms);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Terms {
-    /// All of these, sorted by key.
+    /// Requirements that must all match, sorted by key.
     All(Vec<Requirement>),
-    /// Matches no object: what an absent selector in an object means.
+    /// Matches no object, like an absent selector in a spec.
     Nothing,
 }
 
@@ -32,7 +32,7 @@ enum Terms {
 struct Requirement {
     key: String,
     operator: Operator,
-    /// Sorted, without repetition.
+    /// Sorted and deduplicated.
     values: Vec<String>,
 }
 
@@ -49,7 +49,7 @@ enum Operator {
     LessThan,
 }
 
-/// Why a label selector is refused, in upstream's words.
+/// An invalid label selector, with upstream's message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct BadSelector(String);
@@ -65,16 +65,17 @@ impl Selector {
         Self(Terms::Nothing)
     }
 
-    /// Makes the selector of labels that must all have these values, as a Service's `spec.selector` has them.
+    /// Creates a selector that requires exactly these label values, like a Service's `spec.selector`.
     pub fn of_labels<K: AsRef<str>, V: AsRef<str>>(labels: impl IntoIterator<Item = (K, V)>) -> Self {
         let equals = |(key, value): (K, V)| Requirement::equals(key.as_ref(), value.as_ref());
         Self::all(labels.into_iter().map(equals).collect())
     }
 
-    /// Reads `matchLabels` and `matchExpressions`. An absent selector (null) matches nothing, an empty one everything.
+    /// Parses `matchLabels` and `matchExpressions`. An absent selector (null) matches nothing, and an empty one
+    /// everything.
     ///
     /// # Errors
-    /// [`BadSelector`] if an operator is unknown or its values do not go with it.
+    /// [`BadSelector`] if an operator is unknown, or a key or the values are invalid.
     pub fn of_object(selector: &Value) -> Result<Self, BadSelector> {
         let Some(selector) = selector.as_object() else { return Ok(Self::nothing()) };
         let mut all = Vec::new();
@@ -89,10 +90,10 @@ impl Selector {
         Ok(Self::all(all))
     }
 
-    /// Reads a typed `LabelSelector`; see [`Selector::of_object`].
+    /// Parses a typed `LabelSelector`; see [`Selector::of_object`].
     ///
     /// # Errors
-    /// [`BadSelector`] if an operator is unknown or its values do not go with it.
+    /// [`BadSelector`] if an operator is unknown, or a key or the values are invalid.
     pub fn of_typed(selector: &v1::LabelSelector) -> Result<Self, BadSelector> {
         let mut all = Vec::new();
         for (key, value) in selector.match_labels.iter().flatten() {
@@ -110,7 +111,7 @@ impl Selector {
         Self(Terms::All(requirements))
     }
 
-    /// Tells whether an object with these labels is selected.
+    /// Returns whether the selector matches `labels`.
     pub fn matches(&self, labels: &BTreeMap<String, String>) -> bool {
         match &self.0 {
             Terms::All(requirements) => requirements.iter().all(|r| r.matches(labels)),
@@ -118,17 +119,17 @@ impl Selector {
         }
     }
 
-    /// Tells whether it matches every object.
+    /// Returns whether the selector matches every object.
     pub fn is_everything(&self) -> bool {
         matches!(&self.0, Terms::All(requirements) if requirements.is_empty())
     }
 
-    /// Tells whether it matches no object, whatever labels that has.
+    /// Returns whether this is [`Selector::nothing`], which matches no object.
     pub fn is_nothing(&self) -> bool {
         self.0 == Terms::Nothing
     }
 
-    /// Lists labels that all selected objects have, as far as it names their values.
+    /// Iterates over the labels for which the selector requires one exact value.
     pub fn needs(&self) -> impl Iterator<Item = (&str, &str)> {
         let requirements = match &self.0 {
             Terms::All(requirements) => requirements.as_slice(),
@@ -210,7 +211,7 @@ fn check_key(path: &str, key: &str) -> Result<(), BadSelector> {
 }
 
 impl Operator {
-    /// Reads the operator of a `matchExpressions` entry.
+    /// Parses the operator of a `matchExpressions` entry.
     fn of_expression(word: &str) -> Result<Self, BadSelector> {
         match word {
             "In" => Ok(Self::In),
@@ -230,7 +231,7 @@ impl FromStr for Selector {
     }
 }
 
-/// The text form, as a Scale's `status.selector` has it: requirements sorted by key, no spaces between.
+/// Formats the string form, as in a Scale's `status.selector`: requirements sorted by key and joined by commas.
 impl fmt::Display for Selector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Terms::All(requirements) = &self.0 else { return Ok(()) };

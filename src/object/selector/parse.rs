@@ -1,4 +1,4 @@
-//! The text form of a label selector: `a in (x,y),!b,c!=d,e`, parsed as upstream's `labels.Parse` does.
+//! Parser for label selector strings such as `a in (x,y),!b,c!=d,e`, matching upstream's `labels.Parse`.
 
 use super::{BadSelector, Operator, Requirement, check_key};
 
@@ -15,7 +15,7 @@ enum Token<'a> {
 }
 
 impl<'a> Token<'a> {
-    /// How the token is quoted in an error.
+    /// Returns the token as errors quote it.
     fn literal(self) -> String {
         match self {
             Self::Word(word) | Self::Binary(_, word) => word.to_owned(),
@@ -28,7 +28,7 @@ impl<'a> Token<'a> {
         }
     }
 
-    /// `in` and `notin` are operators only after a key; elsewhere they are words.
+    /// Returns the token as an identifier. `in` and `notin` are operators only after a key.
     fn as_word(self) -> Option<&'a str> {
         match self {
             Self::Word(word) | Self::Binary(Operator::In | Operator::NotIn, word) => Some(word),
@@ -92,7 +92,7 @@ fn word(text: &str) -> Token<'_> {
     }
 }
 
-/// Takes the longest known symbol that `run` begins with.
+/// Returns the longest known symbol at the start of `run`, and its length.
 fn symbol(run: &str) -> (Token<'_>, usize) {
     match run.as_bytes() {
         [b'=', b'=', ..] => (Token::Binary(Operator::DoubleEquals, &run[..2]), 2),
@@ -134,7 +134,7 @@ impl<'a> Parser<'a> {
         check_key("<nil>", key)?;
         let alone = matches!(self.peek(), Token::End | Token::Comma);
         if alone || negated {
-            // After `!a` an operator is not looked for: in `!a=b` it is what the caller finds instead of a comma.
+            // No operator may follow `!a`. For `!a=b`, the caller reports the `=` where it expects a comma.
             let operator = if negated { Operator::DoesNotExist } else { Operator::Exists };
             return Requirement::checked(key, operator, Vec::new());
         }
@@ -157,7 +157,7 @@ impl<'a> Parser<'a> {
         token.as_word().map_or_else(|| found(token, ", expected: identifier"), |word| Ok(word.to_owned()))
     }
 
-    /// `(x,y)`; nothing between commas or parentheses is the empty value.
+    /// Parses a value list such as `(x,y)`. An empty position between commas or parentheses is the empty value.
     fn values(&mut self) -> Result<Vec<String>, BadSelector> {
         let open = self.next();
         if open != Token::Open {

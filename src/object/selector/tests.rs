@@ -1,4 +1,4 @@
-//! Tables of selectors: what parses, what matches, what is refused and how.
+//! Table-driven tests of selector parsing, matching and errors.
 
 use std::collections::BTreeMap;
 

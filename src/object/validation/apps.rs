@@ -1,4 +1,5 @@
-//! Workloads: Deployments and ReplicaSets (`apis/apps/validation`).
+//! Validation of workloads: Deployments, ReplicaSets, DaemonSets, StatefulSets and ReplicationControllers
+//! (`apis/apps/validation`).
 
 use serde_json::{Value, json};
 
@@ -32,7 +33,7 @@ pub(super) fn replica_set(root: &Field<'_>, causes: &mut Causes) {
     selector_and_template(&spec, &spec.child("template"), "deployment", causes);
 }
 
-/// What a workload selects never changes: its pods would be orphaned.
+/// Checks that a workload's selector is unchanged, since a change would orphan its pods.
 pub(super) fn selector_is_immutable(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
     let (new, old) = (new.child("spec").child("selector"), old.child("spec").child("selector"));
     if !super::field::same(new.value, old.value) {
@@ -53,7 +54,7 @@ fn selector_and_template(spec: &Field<'_>, template: &Field<'_>, kind: &str, cau
     judge_template(template, &field, Selector::of_object(field.value), causes);
     let deadline = template.child("spec").child("activeDeadlineSeconds");
     if deadline.is_set() {
-        // What makes a Deployment's pods is a ReplicaSet.
+        // A Deployment's pods are created by a ReplicaSet.
         let kind = match kind {
             "daemonset" => "DaemonSet",
             "statefulset" => "StatefulSet",
@@ -75,7 +76,7 @@ pub(super) fn daemon_set(root: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-/// Checks how a DaemonSet replaces its pods: of the two ways it has one.
+/// Checks a DaemonSet's rolling update: exactly one of `maxUnavailable` and `maxSurge` must be non-zero.
 pub(super) fn rolling_daemons(root: &Field<'_>, causes: &mut Causes) {
     let strategy = root.child("spec").child("updateStrategy");
     let rolling = strategy.child("rollingUpdate");
@@ -107,13 +108,13 @@ pub(super) fn stateful_set(root: &Field<'_>, causes: &mut Causes) {
     selector_and_template(&spec, &template, "statefulset", causes);
 }
 
-/// Checks the claims that a new StatefulSet makes for its pods.
+/// Checks the `volumeClaimTemplates` of a new StatefulSet.
 pub(super) fn new_stateful_set(root: &Field<'_>, causes: &mut Causes) {
     root.child("spec").child("volumeClaimTemplates").items().for_each(|claim| storage::claim(&claim, causes));
 }
 
-/// Returns a StatefulSet's template as its pods are made from it. Each claim is a volume, in place of one of that name; host
-/// name and subdomain are the pods' own.
+/// Returns a StatefulSet's effective pod template. Each claim template becomes a volume, replacing any volume of the
+/// same name. Hostname and subdomain are removed, because they are set per pod.
 fn template_of_stateful_set(spec: &Field<'_>) -> Value {
     let mut template = spec.child("template").value.clone();
     let Some(pod) = template.get_mut("spec").and_then(Value::as_object_mut) else { return template };
@@ -124,7 +125,7 @@ fn template_of_stateful_set(spec: &Field<'_>) -> Value {
     if claims.is_empty() {
         return template;
     }
-    // Whoever reads a cause finds the volume where it is in the manifest: those of claims come last.
+    // Append the claim volumes, so that indexes in errors match the manifest.
     let Some(volumes) = pod.entry("volumes").or_insert_with(|| json!([])).as_array_mut() else { return template };
     for name in claims.iter().map(Field::text) {
         let volume = json!({"name": name, "persistentVolumeClaim": {"claimName": name}});
@@ -136,7 +137,7 @@ fn template_of_stateful_set(spec: &Field<'_>) -> Value {
     template
 }
 
-/// Of a StatefulSet what its pods are bound to stays.
+/// Checks that a StatefulSet update changes only the mutable fields.
 pub(super) fn stateful_set_update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
     const MAY: [&str; 7] = [
         "replicas",
@@ -181,7 +182,7 @@ pub(super) fn replication_controller(root: &Field<'_>, causes: &mut Causes) {
     pod::template(&template, causes);
 }
 
-/// Checks that the pods of a ReplicationController are there to stay.
+/// Checks that a ReplicationController's pods restart always and have no deadline.
 pub(super) fn lasting_pods(root: &Field<'_>, causes: &mut Causes) {
     let pod = root.child("spec").child("template").child("spec");
     let (policy, deadline) = (pod.child("restartPolicy"), pod.child("activeDeadlineSeconds"));
@@ -193,7 +194,7 @@ pub(super) fn lasting_pods(root: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-/// Checks that a selector that the user brings selects what the template makes.
+/// Checks that a user-supplied selector matches the template's labels.
 pub(super) fn selects_template(spec: &Field<'_>, field: &Field<'_>, causes: &mut Causes) {
     let labels = spec.child("template").child("metadata").child("labels");
     let map = labels.entries().map(|(key, value)| (key.to_owned(), value.text().to_owned())).collect();
@@ -249,7 +250,7 @@ fn rolling_update(rolling: &Field<'_>, causes: &mut Causes) {
     not_above_all(&unavailable, causes);
 }
 
-/// The field must not be more than all there is.
+/// Checks that a percentage is at most 100%.
 pub(super) fn not_above_all(share: &Field<'_>, causes: &mut Causes) {
     if names::percent_value(share.text()).is_some_and(|percent| percent > 100) {
         causes.invalid_as(share, &shown(share), "must not be greater than 100%");
@@ -266,7 +267,7 @@ pub(super) fn number_or_percent(field: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-/// Reads `3` as 3 and `30%` as 30; what is neither is 0, as upstream has it.
+/// Parses `3` as 3 and `30%` as 30. As upstream, anything else is 0.
 pub(super) fn amount(field: &Field<'_>) -> i64 {
     match field.value {
         Value::String(text) => names::percent_value(text).or_else(|| text.parse().ok()).unwrap_or_default(),
@@ -274,7 +275,7 @@ pub(super) fn amount(field: &Field<'_>) -> i64 {
     }
 }
 
-/// Writes a number or percentage as Go's `%#v` of an IntOrString does.
+/// Formats a number or percentage like Go's `%#v` of an `IntOrString`.
 pub(super) fn shown(field: &Field<'_>) -> String {
     let (kind, number, text) = match field.value {
         Value::String(text) => (1, 0, text.as_str()),
@@ -447,7 +448,7 @@ mod tests {
         assert_eq!(database(|_| {}), [""; 0]);
         let both =
             json!([{"name": "tmp", "emptyDir": {}}, {"name": "data", "emptyDir": {}, "hostPath": {"path": "/x"}}]);
-        assert_eq!(database(|s| s["spec"]["template"]["spec"]["volumes"] = both), [""; 0], "the claim is what counts");
+        assert_eq!(database(|s| s["spec"]["template"]["spec"]["volumes"] = both), [""; 0], "the claim overrides the volume");
         assert_eq!(
             database(|s| s["spec"]["volumeClaimTemplates"][0]["metadata"]["name"] = json!("other")),
             ["spec.template.spec.containers[0].volumeMounts[0].name: Not found: \"data\""]

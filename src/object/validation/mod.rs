@@ -1,5 +1,5 @@
-//! Validation: whether an object says something that makes sense, and whether a change of it is allowed. The rules
-//! and their words are upstream's (`pkg/apis/*/validation`). Shapes and types are checked before, by the schema.
+//! Semantic validation of objects and their updates. Rules and messages are upstream's (`pkg/apis/*/validation`).
+//! Structure and types have already been checked against the schema.
 
 mod apps;
 mod batch;
@@ -30,7 +30,7 @@ use super::adapter::{self, Server};
 use super::{Kind, kinds};
 use field::{Causes, Field};
 
-/// Says what an object asks for that is not done, so that its author is warned.
+/// Returns warnings about settings in `object` that are accepted but have no effect.
 pub fn warnings(kind: &Kind, object: &Value) -> Vec<String> {
     match kind {
         k if *k == kinds::CUSTOM_RESOURCE_DEFINITION => extensions::warnings(object),
@@ -41,7 +41,7 @@ pub fn warnings(kind: &Kind, object: &Value) -> Vec<String> {
     }
 }
 
-/// Judges an object that is to be made. It has its defaults and its name already.
+/// Validates a new object, which already has its defaults and its name.
 pub fn on_create(kind: &'static Kind, object: &Value) -> Vec<Cause> {
     let mut causes = Causes::default();
     let root = Field::root(object);
@@ -54,7 +54,7 @@ pub fn on_create(kind: &'static Kind, object: &Value) -> Vec<Cause> {
     causes.distinct()
 }
 
-/// Judges what a client may not say of an object that is to be made, though it holds of one that is there.
+/// Runs the extra checks for a client's create request. Existing objects need not satisfy them.
 pub fn on_birth(kind: &'static Kind, object: &Value) -> Vec<Cause> {
     let mut causes = Causes::default();
     if *kind == kinds::JOB {
@@ -73,7 +73,7 @@ pub fn on_birth(kind: &'static Kind, object: &Value) -> Vec<Cause> {
     causes.distinct()
 }
 
-/// Judges what a client may not say in a change, though it holds of an object that is there.
+/// Runs the extra checks for a client's update request. Errors that `old` already had are tolerated.
 pub fn on_edit(kind: &'static Kind, new: &Value, old: &Value) -> Vec<Cause> {
     let (mut after, mut before) = (Causes::default(), Causes::default());
     of_clients(kind, new, &mut after);
@@ -87,8 +87,8 @@ pub fn on_edit(kind: &'static Kind, new: &Value, old: &Value) -> Vec<Cause> {
     after.distinct()
 }
 
-/// Judges what only clients are held to, such as the expressions in an object. A merge does not judge that: it would have to come to
-/// the same end in every build, and what was stored before there was a rule goes on.
+/// Runs the checks that apply only to client writes, such as compiling CEL expressions. Merges skip them, because a
+/// merge must give the same result in every build and objects stored before a rule existed must stay valid.
 fn of_clients(kind: &'static Kind, object: &Value, causes: &mut Causes) {
     let root = Field::root(object);
     match kind {
@@ -110,7 +110,7 @@ fn of_clients(kind: &'static Kind, object: &Value, causes: &mut Causes) {
     }
 }
 
-/// Judges a change of all but the status. `new` has its defaults already.
+/// Validates an update of everything but the status. `new` already has its defaults.
 pub fn on_update(kind: &'static Kind, new: &Value, old: &Value) -> Vec<Cause> {
     let mut causes = Causes::default();
     let (new, old) = (Field::root(new), Field::root(old));
@@ -152,7 +152,7 @@ pub fn on_update(kind: &'static Kind, new: &Value, old: &Value) -> Vec<Cause> {
     causes.distinct()
 }
 
-/// Judges a change of the status alone.
+/// Validates a status update.
 pub fn on_status(kind: &'static Kind, new: &Value, old: &Value) -> Vec<Cause> {
     let mut causes = Causes::default();
     let (new, old) = (Field::root(new), Field::root(old));
@@ -171,21 +171,21 @@ pub fn on_status(kind: &'static Kind, new: &Value, old: &Value) -> Vec<Cause> {
     causes.distinct()
 }
 
-/// Judges a change of a Pod's ephemeral containers alone.
+/// Validates an update of a Pod's `ephemeralcontainers` subresource.
 pub fn on_ephemeral_containers(new: &Value, old: &Value) -> Vec<Cause> {
     let mut causes = Causes::default();
     pod::on_ephemeral_containers(&Field::root(new), &Field::root(old), &mut causes);
     causes.distinct()
 }
 
-/// Judges a change of the resources of a Pod's containers alone.
+/// Validates an update of a Pod's `resize` subresource.
 pub fn on_resize(new: &Value, old: &Value) -> Vec<Cause> {
     let mut causes = Causes::default();
     pod::on_resize(&Field::root(new), &Field::root(old), &mut causes);
     causes.distinct()
 }
 
-/// The rules that hold for new and changed objects alike, metadata and pods apart.
+/// Runs the rules common to create and update, other than those for metadata and pods.
 fn judge(kind: &'static Kind, root: &Field<'_>, causes: &mut Causes) {
     match kind {
         k if *k == kinds::DEPLOYMENT => apps::deployment(root, causes),

@@ -188,7 +188,7 @@ pub enum VolumeSource {
     },
 }
 
-/// One file of a volume.
+/// A file in a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FileSpec {
     /// Relative to the volume, no `..`.

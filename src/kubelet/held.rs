@@ -30,7 +30,7 @@ pub struct Claim {
 /// The slot claims of all at-most-once pods that this node runs or is waiting to start.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Claims {
-    /// One for each pod.
+    /// The claims, one per pod.
     pub claims: Vec<Claim>,
     /// Whether `claims` is exhaustive. `false` while orphaned pods with unknown slots are being torn down.
     pub complete: bool,

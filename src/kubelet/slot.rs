@@ -36,7 +36,7 @@ pub(super) enum List {
     Ephemeral,
 }
 
-/// One container of a pod.
+/// The state of one container of a pod.
 #[derive(Clone, Debug)]
 pub(super) struct Slot {
     pub container: Container,

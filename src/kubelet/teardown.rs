@@ -1,4 +1,4 @@
-//! The end of a pod: hooks, stop in order, remove all that is left of it, let go of the object.
+//! Pod termination: runs `preStop` hooks, stops containers in order, removes the pod's state and releases its object.
 
 use std::time::Duration;
 
@@ -10,25 +10,27 @@ use super::action::Step;
 use super::pod::{Context, Doing, Worker};
 use super::slot::{Hook, Role};
 
-/// What containers get at least: enough to be asked before they are killed.
+/// Minimum grace period, so that a container gets its stop signal before it is killed.
 pub(super) const LEAST: Duration = Duration::from_secs(1);
-/// What is left for containers whose preStop hook took it all (upstream's `minimumGracePeriodInSeconds`).
+/// Minimum grace period after a `preStop` hook, even if the hook used it all (upstream's
+/// `minimumGracePeriodInSeconds`).
 const AFTER_HOOK: Duration = Duration::from_secs(2);
-/// When the end of a pod is told again, should its object stay.
+/// Interval at which `Output::Finished` is repeated while the pod's object still exists.
 const REMIND: Duration = Duration::from_secs(30);
 
-/// How far the end of a pod is.
+/// Progress of a pod's termination.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Teardown {
-    /// When containers that still run are killed.
+    /// The time at which remaining containers are killed.
     pub deadline: Mono,
     told: bool,
-    /// Since when nothing is left.
+    /// The time at which `Output::Finished` was last sent; `None` until cleanup completes.
     pub finished: Option<Mono>,
 }
 
 impl Worker {
-    /// Begins to end the pod, or lets it end sooner. `first`: an earlier agent may have begun.
+    /// Starts terminating the pod, or moves its deadline earlier. `first` is set if the pod was already terminating
+    /// when first seen, so an earlier agent may have started.
     pub fn begin_teardown(&mut self, now: Now, first: bool) {
         let deadline = now.mono + self.time_left(now, first).max(LEAST);
         match &mut self.teardown {
@@ -49,7 +51,7 @@ impl Worker {
         let grace = pod.metadata.deletion_grace_period_seconds.and_then(|s| u64::try_from(s).ok());
         let grace = grace.map_or(self.grace(), Duration::from_secs);
         match &pod.metadata.deletion_timestamp {
-            // Only then does the clock of whoever deleted the pod count.
+            // Only in this case rely on the clock of the node that deleted the pod.
             Some(end) if first => {
                 let left = u64::try_from(Wall::of(end).0.saturating_sub(now.wall.0)).unwrap_or_default();
                 grace.min(Duration::from_micros(left))
@@ -58,7 +60,7 @@ impl Worker {
         }
     }
 
-    /// Takes the next step towards the pod's end.
+    /// Takes the next termination step.
     pub fn take_down(&mut self, cx: &mut Context<'_>) {
         let Some(teardown) = self.teardown else { return };
         if let Some(finished) = teardown.finished {
@@ -75,7 +77,7 @@ impl Worker {
             Some(Doing::RemovePod { deadline }) => *deadline <= teardown.deadline,
             Some(_) => true,
         };
-        // Hooks run beside whatever is under way.
+        // Hooks run concurrently with the in-flight step.
         let hooked = self.slots.iter().any(|s| s.running().is_some_and(|r| r.pre_stop != Hook::Idle));
         let settled = forced || self.pre_stops(cx, teardown.deadline);
         if wait || !settled {
@@ -100,7 +102,7 @@ impl Worker {
         settled
     }
 
-    /// Stops the next container that a sidecar has to outlive.
+    /// Stops the next main container while a sidecar is still running. Returns whether it sent a step.
     fn stop_before_sidecars(&mut self, cx: &mut Context<'_>, deadline: Mono) -> bool {
         let running = |role: Role| self.slots.iter().rposition(move |s| s.role == role && s.running().is_some());
         let (Some(_), Some(main)) = (running(Role::Sidecar), running(Role::Main)) else { return false };
@@ -133,7 +135,7 @@ impl Worker {
         }
     }
 
-    /// Tells the end of the pod again if its object is still there, unless finalizers hold it.
+    /// Resends `Output::Finished` if the object still exists and has no finalizers.
     fn remind(&mut self, cx: &mut Context<'_>, finished: Mono) {
         let held = self.object.as_ref().is_some_and(|p| p.metadata.finalizers.as_ref().is_some_and(|f| !f.is_empty()));
         if held {

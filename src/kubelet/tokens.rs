@@ -1,4 +1,5 @@
-//! The service account tokens of a pod's volumes: made by this node with its own key, and made anew in time.
+//! Service account tokens for projected volumes. The node signs them with its own key and renews them before they
+//! expire.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,10 +12,10 @@ use crate::time::{Mono, Now};
 use crate::trust::Issuer;
 use crate::trust::service_account::{Bound, Claims, Kubernetes, audience_and_lifetime};
 
-/// A token that is at most this old is kept, however long it lives.
+/// Maximum age of a token before renewal, regardless of its lifetime.
 const OLDEST: Duration = Duration::from_secs(24 * 3600);
 
-/// What a token is for, and how long it lives, in seconds: sources that ask for the same share it.
+/// A token's audience and lifetime in seconds. Sources with the same key share a token.
 type Wanted = (String, u64);
 
 /// The tokens of one pod.
@@ -24,19 +25,19 @@ pub(super) struct Tokens(BTreeMap<Wanted, Token>);
 #[derive(Debug)]
 struct Token {
     text: String,
-    /// The uid of the account that it is of.
+    /// The UID of the token's ServiceAccount.
     account: String,
     renew: Mono,
 }
 
 impl Tokens {
-    /// Returns when the first of them is to be made anew.
+    /// Returns the earliest renewal time.
     pub fn due(&self) -> Option<Mono> {
         self.0.values().map(|token| token.renew).min()
     }
 }
 
-/// What makes tokens.
+/// Issues and caches the tokens of one pod.
 pub(super) struct Mint<'a> {
     pub issuer: Option<&'a Issuer>,
     pub node: &'a str,
@@ -45,17 +46,17 @@ pub(super) struct Mint<'a> {
 }
 
 impl Mint<'_> {
-    /// Returns the token that a volume asks for: the one it has, or a new one in time.
+    /// Returns the token for a projection: the cached one, or a new one if renewal is due.
     ///
     /// # Errors
-    /// The pod's ServiceAccount is not there, or this node makes no tokens.
+    /// Fails if the pod's ServiceAccount is missing or this node has no token issuer.
     pub fn token(
         &mut self,
         view: &Snapshot,
         pod: &Pod,
         wanted: &ServiceAccountTokenProjection,
     ) -> Result<String, String> {
-        let issuer = self.issuer.ok_or("this node makes no service account tokens")?;
+        let issuer = self.issuer.ok_or("this node does not issue service account tokens")?;
         let account = account(view, pod)?;
         let uid = account.uid.to_string();
         let (audience, life) = audience_and_lifetime(wanted);

@@ -1,4 +1,5 @@
-//! A pod's volumes: folders, paths of the host, and files that configMaps, secrets and the pod itself provide.
+//! Resolves a pod's non-persistent volumes: `emptyDir`, `hostPath`, ConfigMap, Secret, downward API and projected
+//! volumes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,10 +17,10 @@ use super::tokens::{Mint, account_key};
 
 const DEFAULT_MODE: i32 = 0o644;
 
-/// Resolves the pod's volumes, but for those of `lasting`.
+/// Resolves the pod's volumes, except for persistent ones.
 ///
 /// # Errors
-/// What is missing or not supported, as the FailedMount event has it.
+/// Returns the `FailedMount` message for a missing or unsupported source.
 pub(super) fn volumes(view: &Snapshot, subject: &Subject<'_>, mint: &mut Mint<'_>) -> Result<Vec<VolumeSpec>, String> {
     let spec = subject.pod.spec.as_ref();
     let volumes = spec.and_then(|s| s.volumes.as_ref()).into_iter().flatten();
@@ -38,7 +39,7 @@ pub(super) fn fs_group(pod: &Pod) -> Option<u32> {
     pod.spec.as_ref()?.security_context.as_ref()?.fs_group.and_then(|group| group.try_into().ok())
 }
 
-/// Whether a volume consists of files that the node writes: containers may only read it.
+/// Returns whether the kubelet writes the volume's files. Such a volume is always mounted read-only.
 pub(super) fn is_written_here(volume: &Volume) -> bool {
     volume.config_map.is_some()
         || volume.secret.is_some()
@@ -52,8 +53,8 @@ fn is_secret(volume: &Volume) -> bool {
     volume.secret.is_some() || projected.into_iter().any(|s| s.secret.is_some() || s.service_account_token.is_some())
 }
 
-/// Returns the configMaps and secrets that the pod's containers and volumes name, and the ServiceAccount whose token they
-/// ask for.
+/// Returns the keys of the ConfigMaps and Secrets that the pod references, and of its ServiceAccount if it requests a
+/// token.
 pub(super) fn references(pod: &Pod) -> BTreeSet<Key> {
     let mut out = BTreeSet::new();
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
@@ -84,7 +85,7 @@ pub(super) fn references(pod: &Pod) -> BTreeSet<Key> {
     out
 }
 
-/// Lists the Secrets that a node has to open for a pod.
+/// Lists the Secrets that a node must be able to decrypt to run a pod.
 pub fn secrets_of(view: &Snapshot, entry: &crate::store::Entry) -> BTreeSet<Key> {
     let Some(pod) = entry.typed::<Pod>() else { return BTreeSet::new() };
     let mut found: BTreeSet<Key> = references(&pod).into_iter().filter(|key| *key.kind == kinds::SECRET).collect();
@@ -138,10 +139,10 @@ fn source(
     };
     let mut files = files?;
     if fs_group(subject.pod).is_some() {
-        // Whatever the mode says, the group may read what it owns.
+        // With `fsGroup`, the group can always read the files, regardless of their mode.
         files.iter_mut().for_each(|file| file.mode |= 0o440);
     }
-    // The API refuses such paths; what came another way must not leave its folder either.
+    // The API rejects such paths, but an object that bypassed it must not escape the volume either.
     let leaves = |f: &&FileSpec| f.path.starts_with('/') || f.path.split('/').any(|part| part == "..");
     match files.iter().find(leaves) {
         Some(file) => Err(format!("invalid path: must be relative and not contain '..': {}", file.path)),
@@ -149,7 +150,7 @@ fn source(
     }
 }
 
-/// Names what kind of volume it is, as the manifest has it.
+/// Returns the volume's type as spelled in the manifest.
 fn kind_of(volume: &Volume) -> String {
     let value = serde_json::to_value(volume).unwrap_or_default();
     let mut keys = value.as_object().into_iter().flatten().map(|(key, _)| key.clone());
@@ -230,7 +231,7 @@ fn contents(map: ConfigMap) -> BTreeMap<String, Vec<u8>> {
     text.chain(map.binary_data.into_iter().flatten().map(|(k, ByteString(v))| (k, v))).collect()
 }
 
-/// Picks the files that `items` ask for, or all.
+/// Returns the files that `items` select, or all of them if there are no items.
 fn pick(
     data: &BTreeMap<String, Vec<u8>>,
     items: Option<&[KeyToPath]>,

@@ -1,4 +1,4 @@
-//! A Docker that lies and an agent that dies: whatever happens, no container runs twice, and all is well in the end.
+//! Chaos tests with a faulty runtime and agent crashes: no container runs twice, and all pods converge.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,10 +21,10 @@ fn spec(init: bool) -> serde_json::Value {
     spec
 }
 
-/// Plays a story of `seed`; returns how often each fault was worked.
+/// Runs the random scenario for `seed` and returns how often each fault was injected.
 fn play(seed: u64) -> BTreeMap<&'static str, u64> {
     let mut rng = StdRng::seed_from_u64(seed);
-    // More crashes and repetitions than ever: late news of a dead run must not hit its successor.
+    // Raise the crash and duplicate rates: a late event of a dead run must not affect its successor.
     let late = Latency(Duration::from_millis(100), Duration::from_secs(20));
     let mut drive = Drive::lying(seed, Knobs { crash: 150, vanish: 50, echo: 400, late, ..Knobs::lying() });
     drive.fake.set_image("far:1", Image { local: false, ..Image::default() });
@@ -70,7 +70,7 @@ fn play(seed: u64) -> BTreeMap<&'static str, u64> {
     }
     heal(&mut drive);
     assert_eq!(drive.fake.overlaps(), [""; 0], "seed {seed}");
-    // What was told only in a status that is lost may be done again.
+    // An attempt that was recorded only in a lost status may be repeated.
     assert!(lost || drive.fake.repeats().is_empty(), "seed {seed}: {:?}", drive.fake.repeats());
     all_is_well(&mut drive, &alive, seed);
     drive.fake.faults().clone()
@@ -82,13 +82,13 @@ fn addresses_are_unique(drive: &Drive) {
     let all = addresses.len();
     addresses.sort();
     addresses.dedup();
-    assert_eq!(addresses.len(), all, "an address was given twice: {listed:?}");
+    assert_eq!(addresses.len(), all, "an address was allocated twice: {listed:?}");
 }
 
 fn heal(drive: &mut Drive) {
     drive.fake.start_daemon(drive.now());
     drive.fake.tune(Knobs::default());
-    // Long enough for what dies late, hangs, and the longest pauses.
+    // Long enough for late crashes, hanging calls and the longest backoffs.
     drive.secs(1_500);
 }
 
@@ -114,7 +114,7 @@ fn all_is_well(drive: &mut Drive, alive: &[String], seed: u64) {
     let mut expected = alive.to_vec();
     listed.sort();
     expected.sort();
-    assert_eq!(listed, expected, "seed {seed}: nothing more and nothing less runs than asked for");
+    assert_eq!(listed, expected, "seed {seed}: exactly the desired pods run");
     drive.forget();
     drive.secs(600);
     let steps: Vec<&Step> = drive.steps();

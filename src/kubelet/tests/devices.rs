@@ -1,4 +1,4 @@
-//! Who gets which device.
+//! Device assignment.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use serde_json::json;
 use super::drive::Drive;
 use crate::kubelet::action::Step;
 
-/// Starts a pod whose containers each ask for one; returns what the first that is started got.
+/// Starts a pod whose containers each request one device, and returns the devices of the first container started.
 fn given(drive: &mut Drive, name: &str, lists: &[&str]) -> Vec<String> {
     let container =
         |name: &str| json!([{"name": name, "image": "web:1", "resources": {"limits": {"a.example/d": "1"}}}]);

@@ -1,4 +1,4 @@
-//! Runs a kubelet and a simulated runtime against a view, on virtual time, as the node would.
+//! Test harness that runs a kubelet and the fake runtime against a snapshot on virtual time, as the node does.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use super::world;
 
 const TICK: Duration = Duration::from_millis(100);
 
-/// A node with nothing but a kubelet.
+/// A node that consists of only a kubelet and a fake runtime.
 pub struct Drive {
     pub kubelet: Kubelet,
     pub fake: FakeRuntime,
@@ -26,12 +26,12 @@ pub struct Drive {
     next_tick: Duration,
     pub notes: Vec<(Duration, Note)>,
     pub actions: Vec<(Duration, Action)>,
-    /// Statuses written: pod's name and status.
+    /// Statuses written, each with its pod's name.
     pub statuses: Vec<(String, Value)>,
     pub node: Vec<Value>,
     pub finished: Vec<String>,
     pub chores: Vec<Chore>,
-    /// The agent is dead: nobody listens.
+    /// Whether the agent is dead, so that inputs are dropped.
     pub dead: bool,
     saved: BTreeMap<Key, Value>,
 }
@@ -93,7 +93,7 @@ impl Drive {
         }
     }
 
-    /// Hands the kubelet something the fake did not say.
+    /// Injects an observation that did not come from the fake runtime.
     pub fn say(&mut self, observation: Observation) {
         self.give(Input::Observed(observation));
     }
@@ -113,7 +113,7 @@ impl Drive {
         }
     }
 
-    /// Does what the node would do; returns whether the view is another now.
+    /// Applies an output as the node would. Returns whether the snapshot changed.
     fn take(&mut self, output: Output) -> bool {
         match output {
             Output::Act(action) => {
@@ -143,7 +143,7 @@ impl Drive {
                 true
             }
             Output::Finished { key, uid } => {
-                assert!(self.view.by_uid(uid).is_some(), "{key} is finished and not there");
+                assert!(self.view.by_uid(uid).is_some(), "{key} finished but is not in the snapshot");
                 self.finished.push(key.name.clone());
                 self.take_away(&key);
                 true
@@ -160,13 +160,13 @@ impl Drive {
         self.view.show(key, None, revision);
     }
 
-    /// Shows an object.
+    /// Adds or replaces an object in the snapshot.
     pub fn apply(&mut self, object: Value) {
         world::show(&mut self.view, object);
         self.give(Input::Changed);
     }
 
-    /// Shows a pod of this node with `spec`.
+    /// Adds a pod with `spec`, bound to this node.
     pub fn pod(&mut self, name: &str, mut spec: Value) {
         spec["nodeName"] = json!("n1");
         self.apply(json!({"apiVersion": "v1", "kind": "Pod",
@@ -190,7 +190,7 @@ impl Drive {
         });
     }
 
-    /// Deletes a pod by force.
+    /// Force-deletes a pod.
     pub fn force(&mut self, name: &str) {
         self.take_away(&key(name));
         self.give(Input::Changed);
@@ -216,7 +216,7 @@ impl Drive {
         id.as_str().expect("a container").trim_start_matches("docker://").to_owned()
     }
 
-    /// Reasons and messages of all notes on a pod.
+    /// Returns the reason and message of each Event about a pod.
     pub fn told(&self, name: &str) -> Vec<String> {
         let own = self.notes.iter().filter(|(_, n)| n.regarding.name == name);
         own.map(|(_, n)| format!("{}: {}", n.reason, n.message)).collect()
@@ -226,7 +226,7 @@ impl Drive {
         self.notes.iter().filter(|(_, n)| n.regarding.name == name && n.reason == reason).count()
     }
 
-    /// Actions that change something: all but probes.
+    /// Returns all steps except probes.
     pub fn steps(&self) -> Vec<&Step> {
         self.actions.iter().map(|(_, a)| &a.step).filter(|s| !matches!(s, Step::Probe(_))).collect()
     }
@@ -250,13 +250,13 @@ impl Drive {
         }
     }
 
-    /// Puts the statuses of all pods on the disk.
+    /// Saves the statuses of all pods, as if they were persisted.
     pub fn save(&mut self) {
         let pods = self.view.on_node("n1").map(|e| (e.key.clone(), e.value()["status"].clone()));
         self.saved = pods.collect();
     }
 
-    /// Loses the statuses that were written since the last save, as a crash may.
+    /// Reverts the statuses written since the last save, as a crash may.
     pub fn lose(&mut self) {
         let keys: Vec<Key> = self.view.on_node("n1").map(|e| e.key.clone()).collect();
         for key in keys {
@@ -266,7 +266,7 @@ impl Drive {
         }
     }
 
-    /// Forgets what was done and told so far.
+    /// Clears the recorded actions, Events and statuses.
     pub fn forget(&mut self) {
         self.actions.clear();
         self.notes.clear();
@@ -274,7 +274,7 @@ impl Drive {
         self.node.clear();
     }
 
-    /// When containers of a pod were started, in seconds from the first start.
+    /// Returns the container start times, in seconds since the first start.
     pub fn starts(&self) -> Vec<u64> {
         let starts = self.fake.starts();
         starts.iter().map(|s| s.at.since(starts[0].at).as_secs()).collect()

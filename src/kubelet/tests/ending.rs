@@ -1,4 +1,4 @@
-//! Pods are deleted, by grace or by force, or have had their time.
+//! Pod termination: graceful deletion, force deletion and `activeDeadlineSeconds`.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ fn a_deleted_pod_is_not_ready_at_once_and_gone_after_its_grace() {
     drive.secs(2);
     assert_eq!(drive.finished, ["web"]);
     assert_eq!(drive.fake.listed(), []);
-    assert_eq!(drive.statuses.last().unwrap().1["phase"], "Failed", "137 is no success");
+    assert_eq!(drive.statuses.last().unwrap().1["phase"], "Failed", "exit code 137 is a failure");
     drive.forget();
     drive.secs(60);
     assert_eq!(drive.actions, []);
@@ -48,10 +48,10 @@ fn a_pod_deleted_by_force_is_removed_at_once() {
     drive.force("web");
     drive.secs(2);
     assert_eq!(drive.fake.listed(), []);
-    assert_eq!(drive.finished, [""; 0], "there is no object to let go of");
+    assert_eq!(drive.finished, [""; 0], "the object is already deleted");
     drive.pod("next", web());
     drive.secs(2);
-    assert_eq!(drive.status("next")["podIP"], "10.240.1.3", "the address rests");
+    assert_eq!(drive.status("next")["podIP"], "10.240.1.3", "the freed address is not reused yet");
 }
 
 #[test]
@@ -61,7 +61,7 @@ fn a_pod_that_is_bound_elsewhere_now_is_ended_here_and_its_object_left_alone() {
     drive.pod("web", web());
     drive.secs(2);
     drive.forget();
-    // A later leader did not know of the binding, and made another.
+    // A later leader did not know of the binding and bound the pod again.
     drive.edit("web", |pod| {
         pod["spec"]["nodeName"] = json!("n2");
         pod["status"] = json!({"phase": "Pending"});
@@ -152,7 +152,7 @@ fn the_agent_that_comes_back_goes_on_ending_a_pod() {
     drive.secs(8);
     assert_eq!(drive.finished, [""; 0]);
     drive.secs(4);
-    assert_eq!(drive.finished, ["web"], "the time that passed counts");
+    assert_eq!(drive.finished, ["web"], "time before the restart counts against the grace period");
 }
 
 #[test]
@@ -171,7 +171,7 @@ fn a_pod_past_its_deadline_fails() {
     drive.forget();
     drive.crash(Duration::from_secs(1));
     drive.secs(30);
-    assert_eq!((drive.actions.len(), drive.statuses.len()), (0, 0), "what is over stays over");
+    assert_eq!((drive.actions.len(), drive.statuses.len()), (0, 0), "a terminal pod stays terminal");
 }
 
 #[test]

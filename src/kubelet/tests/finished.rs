@@ -1,4 +1,4 @@
-//! Pods that have run to their end keep their logs, and nothing that another pod could use.
+//! Finished pods keep their logs and release everything else.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ fn work(policy: &str) -> Value {
     json!({"restartPolicy": policy, "containers": [{"name": "work", "image": "work:1"}]})
 }
 
-/// Only the containers are left of a pod, and its status tells where it was.
+/// Asserts that only a pod's containers remain and that its status still has its IP.
 fn only_its_containers_are_left(drive: &Drive, name: &str) {
     let listed = drive.fake.listed();
     let pod = listed.iter().find(|p| p.pod.name == name).expect("the pod is listed");
@@ -46,7 +46,7 @@ fn more_pods_end_on_a_node_than_it_has_addresses() {
     drive.secs(60);
     drive.crash(Duration::from_secs(1));
     drive.secs(60);
-    assert_eq!((drive.steps().len(), drive.statuses.len()), (0, 0), "what is done is not done again");
+    assert_eq!((drive.steps().len(), drive.statuses.len()), (0, 0), "finished pods cause no further work");
     drive.pod("web", web());
     drive.secs(2);
     assert_eq!(drive.status("web")["phase"], "Running");
@@ -145,7 +145,7 @@ fn a_node_without_a_free_address_says_so_while_it_has_none() {
     }
     drive.pod("late", web());
     drive.secs(20);
-    let condition = unavailable(&drive).expect("the node says so");
+    let condition = unavailable(&drive).expect("the node reports NetworkUnavailable");
     assert_eq!((&condition["status"], &condition["reason"]), (&json!("True"), &json!("NoFreeAddress")));
     assert_eq!(condition["message"], "no free address in 10.240.1.0/24: 253 pods have one");
     assert_eq!(drive.status("late")["phase"], "Pending");
@@ -153,7 +153,7 @@ fn a_node_without_a_free_address_says_so_while_it_has_none() {
     assert!(drive.told("late").iter().any(|t| t == why), "{:?}", drive.told("late"));
     drive.delete("web-7", 1);
     drive.secs(2);
-    assert_eq!(drive.status("late")["phase"], "Running", "it does not wait for its next turn");
+    assert_eq!(drive.status("late")["phase"], "Running", "the pod does not wait for its backoff");
     drive.delete("web-8", 1);
     drive.secs(2);
     assert_eq!(unavailable(&drive), None);

@@ -1,4 +1,4 @@
-//! Pods that must never run twice start, run and stop by their lease.
+//! At-most-once pods start, run and stop according to their run-lease.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,7 +20,7 @@ fn pod(drive: &mut Drive, name: &str) {
         "creationTimestamp": drive.now().wall.to_string(), "annotations": {PARTITION: HOLD}}, "spec": spec}));
 }
 
-/// Lets a pod run for so long from now on.
+/// Grants a pod a run-lease of `secs` from now.
 fn lease(drive: &mut Drive, name: &str, secs: u64) {
     let until = drive.now().mono + Duration::from_secs(secs);
     drive.kubelet.set_leases(drive.now(), BTreeMap::from([(world::uid(&key(name)), until)]));
@@ -39,7 +39,7 @@ fn without_a_lease_nothing_starts_and_the_status_says_why() {
     assert_eq!(drive.steps(), [] as [&Step; 0]);
     assert_eq!(drive.container("db")["state"]["waiting"]["reason"], "WaitingForRunLease");
     let slot = Slot("default/db".into());
-    assert_eq!(claims(&drive), [Claim { slot, pod: world::uid(&key("db")), there: false }], "but it is asked for");
+    assert_eq!(claims(&drive), [Claim { slot, pod: world::uid(&key("db")), there: false }], "the slot is still claimed");
     lease(&mut drive, "db", 60);
     drive.secs(3);
     assert_eq!(drive.status("db")["phase"], "Running");
@@ -55,7 +55,7 @@ fn what_runs_is_stopped_when_its_lease_is_over_and_starts_again_with_the_next() 
     assert_eq!(drive.fake.running().count(), 1);
     drive.secs(4);
     assert_eq!(drive.fake.running().count(), 0);
-    assert!(claims(&drive)[0].there, "something of it is there still");
+    assert!(claims(&drive)[0].there, "the pod still has runtime state");
     drive.secs(30);
     assert_eq!(drive.fake.running().count(), 0);
     lease(&mut drive, "db", 60);
@@ -101,7 +101,7 @@ fn deadlines_are_told_of_every_pod_that_holds() {
     drive.pod("web", web());
     pod(&mut drive, "db");
     drive.secs(1);
-    assert_eq!(drive.kubelet.deadlines(), BTreeMap::new(), "nobody asks for leases yet");
+    assert_eq!(drive.kubelet.deadlines(), BTreeMap::new(), "leases are not enforced yet");
     let uid = world::uid(&key("db"));
     drive.kubelet.set_leases(drive.now(), BTreeMap::new());
     assert_eq!(drive.kubelet.deadlines(), BTreeMap::from([(uid, Mono::default())]));

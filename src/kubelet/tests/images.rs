@@ -1,4 +1,4 @@
-//! Images that come, and those that do not.
+//! Image pulls and pull failures.
 
 use std::time::Duration;
 

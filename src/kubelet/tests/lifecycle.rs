@@ -1,4 +1,4 @@
-//! Pods start, crash, change and are refused.
+//! Pod lifecycle: start, crash, update and admission.
 
 use std::time::Duration;
 
@@ -143,7 +143,7 @@ fn init_containers_run_in_order_before_the_others() {
     assert_eq!(drive.status("web")["initContainerStatuses"][0]["ready"], true);
     let starts = drive.fake.starts().len();
     drive.secs(60);
-    assert_eq!(drive.fake.starts().len(), starts, "what is done is not done again");
+    assert_eq!(drive.fake.starts().len(), starts, "init containers do not run again");
 }
 
 #[test]
@@ -251,7 +251,7 @@ fn what_does_not_fit_is_refused() {
     drive.pod("a", asks("1500m"));
     drive.pod("b", asks("1"));
     drive.secs(2);
-    assert_eq!(drive.status("a")["phase"], "Running", "a cordon is no matter of the node's");
+    assert_eq!(drive.status("a")["phase"], "Running", "admission ignores a cordon");
     let b = drive.status("b");
     assert_eq!((&b["phase"], &b["reason"]), (&json!("Failed"), &json!("OutOfcpu")));
     let why = "Node didn't have enough resource: cpu, requested: 1000, used: 1500, capacity: 2000";
@@ -261,7 +261,7 @@ fn what_does_not_fit_is_refused() {
     drive.edit("a", |_| {});
     drive.crash(Duration::from_secs(1));
     drive.secs(2);
-    assert_eq!(drive.status("a")["phase"], "Running", "what runs is not asked again");
+    assert_eq!(drive.status("a")["phase"], "Running", "a running pod is not admitted again");
     for name in ["c", "d", "e"] {
         drive.pod(name, web());
     }
@@ -281,7 +281,7 @@ fn the_room_of_a_pod_that_says_it_has_ended_is_free() {
     let asks = |image: &str| json!({"containers": [{"name": "web", "image": image, "resources": {"requests": {"cpu": "1500m"}}}]});
     drive.pod("a", asks("brief:1"));
     drive.secs(5);
-    assert_eq!(drive.status("a")["phase"], "Running", "it is to start once more");
+    assert_eq!(drive.status("a")["phase"], "Running", "the container will restart");
     drive.delete("a", 5);
     assert_eq!(drive.status("a")["phase"], "Succeeded", "though its sandbox is still there");
     drive.pod("b", asks("web:1"));

@@ -1,4 +1,4 @@
-//! Containers that are added to a running pod to look at it.
+//! Ephemeral containers.
 
 use std::time::Duration;
 
@@ -34,7 +34,7 @@ fn one_that_is_added_runs_beside_and_counts_for_nothing() {
         Step::StartContainer(spec) if spec.name == "look" => spec.processes.clone(),
         _ => None,
     });
-    assert_eq!(processes, Some(web), "it sees the processes of the one that it looks at");
+    assert_eq!(processes, Some(web), "it joins the target's PID namespace");
     assert!(drive.notes.iter().any(|(_, n)| n.field_path == "spec.ephemeralContainers{look}"));
 }
 
@@ -51,7 +51,7 @@ fn one_that_has_ended_stays_ended_whatever_happens_to_the_pod() {
     drive.secs(10);
     assert_eq!(looking(&drive)["state"]["terminated"]["reason"], "Completed");
     let starts = drive.actions.iter().filter(|(_, a)| matches!(&a.step, Step::StartContainer(s) if s.name == "look"));
-    assert_eq!(starts.count(), 0, "not once more");
+    assert_eq!(starts.count(), 0, "it is not started again");
 }
 
 #[test]

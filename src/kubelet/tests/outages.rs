@@ -1,4 +1,4 @@
-//! The agent, the runtime and sandboxes die; what runs goes on.
+//! Outages of the agent, the runtime and sandboxes.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ fn nothing_is_done_before_the_runtime_has_listed() {
     drive.pod("web", web());
     drive.secs(10);
     assert_eq!((drive.actions.len(), drive.statuses.len()), (0, 0));
-    let node = drive.node.last().expect("the node says that it cannot");
+    let node = drive.node.last().expect("the node status is published");
     assert_eq!(node["conditions"][3]["reason"], "KubeletNotReady");
     drive.fake.start_daemon(drive.now());
     drive.secs(2);
@@ -47,7 +47,7 @@ fn a_new_agent_adopts_what_runs_and_does_nothing() {
     assert!(!drive.actions.is_empty(), "probes go on");
     drive.fake.set_healthy("app:1", false);
     drive.secs(20);
-    assert_eq!(drive.container("web")["ready"], false, "and count");
+    assert_eq!(drive.container("web")["ready"], false, "probe results still take effect");
 }
 
 #[test]
@@ -113,7 +113,7 @@ fn restart_counts_survive_runs_that_never_came_to_life() {
     drive.secs(2);
     let web = drive.container("web");
     let count = |c: &serde_json::Value| c["restartCount"].as_i64().unwrap();
-    assert_eq!(count(&web), count(&before) + 1, "the new agent tries at once, and counts on");
+    assert_eq!(count(&web), count(&before) + 1, "the new agent retries immediately and continues the count");
     assert_eq!(web["lastState"]["terminated"]["reason"], "StartError");
 }
 
@@ -187,7 +187,7 @@ fn a_daemon_that_is_away_changes_nothing_if_containers_live() {
     assert_eq!(drive.node.last().unwrap()["conditions"][3]["status"], "True");
 }
 
-/// A pod whose readiness and liveness are asked for by `handler`, every two seconds.
+/// Returns a pod with readiness and liveness probes that run `handler` every two seconds.
 fn probed(handler: serde_json::Value) -> serde_json::Value {
     let mut probe = handler;
     probe["periodSeconds"] = json!(2);
@@ -213,7 +213,7 @@ fn readiness_is_followed_while_the_daemon_is_away_and_nothing_is_restarted() {
         assert_eq!(drive.condition("web", condition)["status"], "False", "{condition}");
     }
     drive.secs(30);
-    assert_eq!(drive.statuses.len(), 1, "told once");
+    assert_eq!(drive.statuses.len(), 1, "the status is published once");
     drive.fake.set_healthy("app:1", true);
     drive.secs(3);
     assert_eq!(drive.condition("web", "Ready")["status"], "True");
@@ -266,7 +266,7 @@ fn a_daemon_that_comes_back_with_everything_dead_gets_it_all_again() {
     let address = drive.status("web")["podIP"].clone();
     drive.fake.stop_daemon(drive.now(), false);
     drive.secs(10);
-    assert_eq!(drive.container("web")["restartCount"], 0, "nobody knows yet");
+    assert_eq!(drive.container("web")["restartCount"], 0, "the exit has not been observed yet");
     drive.fake.start_daemon(drive.now());
     drive.secs(5);
     let web = drive.container("web");

@@ -1,7 +1,8 @@
-//! Runs pods: one worker task a pod carries out actions and reports observations.
+//! Container runtimes: one worker task per pod executes actions and reports observations.
 //!
-//! A runtime does what the kubelet says and tells it what it sees; it decides nothing about what should run. Whatever
-//! a daemon does (stop, hang, lie, come back with everything dead) is normal input and becomes an observation.
+//! A runtime executes the kubelet's actions and reports what it observes; it never decides what should run. Daemon
+//! failures (stopping, hanging, bad responses, restarting with all containers dead) are normal input and become
+//! observations.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -24,47 +25,48 @@ pub use docker::Docker;
 pub use fake::FakeRuntime;
 pub use nothing::Nothing;
 
-/// Returns where the cgroup of a pod is that must never run twice, below the root of a hierarchy: with Docker's cgroupfs
-/// driver, and with its systemd driver (in whose names a dash is a step down).
+/// Returns the parent cgroups of an at-most-once pod, relative to the root of a hierarchy. The first is for Docker's
+/// cgroupfs driver, the second for its systemd driver, where a dash in a name means one level down.
 pub fn cgroup_parents(pod: Uid) -> [String; 2] {
     let plain = pod.to_string();
     [format!("skein/{plain}"), format!("skein.slice/skein-{}.slice", plain.replace('-', "_"))]
 }
 
-/// Something that runs pods. Observations come by the channel given at its construction.
+/// A container runtime. It sends observations on the channel passed to its constructor.
 pub trait Runtime: Send + Sync {
-    /// Queues an action and returns at once. Steps of one pod are carried out in the order given, except probes, which
-    /// run beside.
+    /// Queues an action and returns immediately. A pod's steps run in order, except for probes, which run concurrently.
     fn act(&self, action: Action);
 
-    /// Begins a chore and returns at once. A runtime that reports no gauges gets none.
+    /// Starts a host action and returns immediately. A runtime that reports no gauges receives none.
     fn see_to(&self, _chore: Chore) {}
 }
 
-/// What leads traffic to pods and keeps it from them.
+/// The data path as seen by the runtime: it routes and filters pod traffic.
 pub trait Traffic: Send + Sync {
-    /// Returns when all is in force that the node knows now, or when that takes too long. So a container that starts finds its
-    /// policies in place, and one that is stopped gets no more clients.
+    /// Waits until the node's current routes and policies are in effect, or until a timeout. A starting container then
+    /// has its policies in place, and a stopping one gets no new clients.
     fn settled(&self) -> BoxFuture<'_, ()>;
 }
 
-/// Brings pods the data that outlives them. Errors are one sentence for the user.
+/// Mounts persistent volumes for pods. Errors are one-line messages for the user.
 pub trait Mounts: Send + Sync {
-    /// Mounts it at `place`, or makes that a link to it. May be called again.
+    /// Mounts the volume at the given path, or makes that path a symlink to it. Idempotent.
     fn mount<'a>(&'a self, pod: Uid, data: &'a Lasting, place: &'a Path) -> BoxFuture<'a, Result<(), String>>;
 
-    /// Undoes what was done elsewhere for the places in `folder`.
+    /// Undoes the external mounts (CSI publications) for the volumes in a pod's directory.
     fn unmount<'a>(&'a self, folder: &'a Path) -> BoxFuture<'a, Result<(), String>>;
 }
 
-/// Lets what was frozen go on, when it is awaited or dropped. Tells for how long that stood still, or why it has not all the time.
+/// A freeze guard that thaws when awaited or dropped. Resolves to the duration of the freeze, or to the reason that it
+/// did not hold throughout.
 pub type Frozen = BoxFuture<'static, Result<Duration, String>>;
 
-/// The pods that were given a folder by a link. Errors: the runtime does not answer, so anything may run.
+/// Access to the pods that mount a directory through a symlink. An error means that the runtime is not responding, so
+/// any of them may be running.
 pub trait Writers: Send + Sync {
-    /// Tells whether anything of them runs.
+    /// Returns whether any container of those pods is running.
     fn run_on(&self, folder: PathBuf) -> BoxFuture<'_, Result<bool, String>>;
 
-    /// Stops their processes, for a few seconds at most, and lets no container start meanwhile.
+    /// Freezes the processes of those pods for at most a few seconds, and blocks container starts meanwhile.
     fn freeze(&self, folder: PathBuf) -> BoxFuture<'_, Result<Frozen, String>>;
 }

@@ -1,4 +1,4 @@
-//! A machine runs out of memory or disk.
+//! Eviction and image garbage collection under memory and disk pressure.
 
 use serde_json::{Value, json};
 
@@ -58,7 +58,7 @@ fn who_is_over_its_request_goes_one_at_a_time_the_least_important_first() {
         "The node was low on resource: memory. Threshold quantity: 100Mi, available: 50Mi. The pod was using 600Mi, request is 500Mi."
     );
     drive.say(left(2_000));
-    assert_eq!(condition(&drive, 0), "True", "or the substitutes come right back");
+    assert_eq!(condition(&drive, 0), "True", "the condition holds for the transition period");
     drive.secs(300);
     drive.say(left(2_000));
     assert_eq!(condition(&drive, 0), "False");

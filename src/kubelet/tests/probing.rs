@@ -1,4 +1,4 @@
-//! Probes decide who gets traffic and who is restarted.
+//! Probes control readiness and restarts.
 
 use serde_json::{Value, json};
 

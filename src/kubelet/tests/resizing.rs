@@ -1,4 +1,4 @@
-//! Pods get other resources while they run.
+//! In-place pod resize.
 
 use std::time::Duration;
 

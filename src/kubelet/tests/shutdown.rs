@@ -1,4 +1,4 @@
-//! The machine is shut down, and comes back.
+//! Graceful node shutdown and the restart that follows.
 
 use std::time::Duration;
 

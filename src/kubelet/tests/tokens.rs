@@ -1,4 +1,4 @@
-//! The tokens in pods' volumes: when they are made, and when anew.
+//! Issuing and renewing the service account tokens in pod volumes.
 
 use serde_json::{Value, json};
 
@@ -8,7 +8,7 @@ use crate::kubelet::action::{Step, VolumeSource, VolumeSpec};
 use crate::time::Wall;
 use crate::trust::service_account::{self, Claims};
 
-/// A token's life in these tests, in seconds.
+/// Token lifetime in these tests, in seconds.
 const LIFE: u64 = 1_000;
 
 fn account(uid: u8) -> Value {
@@ -79,7 +79,7 @@ fn a_token_is_made_anew_at_four_fifths_of_its_life_and_not_before() {
     assert!(after[0].expires > before.expires && after[0].id != before.id);
     drive.forget();
     drive.secs(LIFE * 4);
-    assert_eq!(drive.steps().len(), 5, "and so on");
+    assert_eq!(drive.steps().len(), 5, "renewals continue");
     assert_eq!(drive.container("web")["restartCount"], 0);
 }
 

@@ -1,4 +1,4 @@
-//! ConfigMaps and secrets that are late, and those that change.
+//! ConfigMaps and Secrets that appear late or change.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! What the tests of this room stand on: a clock, a configuration, views of made-up objects.
+//! Fixtures for the kubelet tests: a clock, a configuration and snapshots of test objects.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,12 +14,12 @@ use crate::store::{Entry, Snapshot};
 use crate::time::{Mono, Now, Wall};
 use crate::trust::Issuer;
 
-/// The moment `secs` after the test began.
+/// Returns the time `secs` after the start of the test.
 pub fn at(secs: u64) -> Now {
     moment(Duration::from_secs(secs))
 }
 
-/// The moment `after` the test began.
+/// Returns the time `after` the start of the test.
 pub fn moment(after: Duration) -> Now {
     Now { mono: Mono(Duration::from_secs(1_000_000) + after), wall: Wall::from_secs(1_763_882_730) + after }
 }
@@ -41,7 +41,7 @@ pub fn config() -> Config {
     }
 }
 
-/// A view that shows `objects`.
+/// Returns a snapshot that contains `objects`.
 pub fn view(objects: &[Value]) -> Snapshot {
     let mut view = Snapshot::starting_at(Revision(1));
     for object in objects {
@@ -50,7 +50,7 @@ pub fn view(objects: &[Value]) -> Snapshot {
     view
 }
 
-/// Shows `object`, giving it a uid and a revision.
+/// Adds `object` to the snapshot, assigning a UID and a revision.
 pub fn show(view: &mut Snapshot, mut object: Value) {
     let key = Key::of(&object).expect("a test names its objects");
     let revision = view.revision().next();
@@ -63,7 +63,7 @@ pub fn show(view: &mut Snapshot, mut object: Value) {
     view.show(&key, Some(entry), revision);
 }
 
-/// The uid that an object of this key gets.
+/// Returns the UID assigned to the object with this key.
 pub fn uid(key: &Key) -> Uid {
     Uid::derived(&[key.to_string().as_bytes()])
 }

@@ -1,7 +1,7 @@
-//! What every runtime has to do, as scenarios: the Docker runtime and the fake one pass the same suite.
+//! The runtime contract test suite, which both the Docker runtime and the fake runtime must pass.
 //!
-//! A scenario talks to a [`Driver`] only in actions and observations, so it knows nothing of what is behind. Each one
-//! has a pod of its own, and leaves nothing behind.
+//! A scenario talks to a [`Driver`] only through actions and observations, so it is independent of the implementation.
+//! Each scenario uses its own pod and cleans up after itself.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -15,63 +15,63 @@ mod pod;
 
 pub use pod::{Plan, Pod};
 
-/// How long a scenario waits for anything: generous, since real containers start on busy machines.
+/// Timeout for each observation. Generous, because real containers start slowly on busy machines.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A runtime under test, and hands to disturb it with.
+/// A runtime under test, with fault injection.
 pub trait Driver {
-    /// Hands an action to the runtime.
+    /// Sends an action to the runtime.
     fn act(&mut self, action: Action);
 
-    /// Returns the next observation, or `None` if none comes within `patience` (virtual time counts too).
+    /// Returns the next observation, or `None` after `timeout`, which may be virtual time.
     fn next(&mut self, patience: Duration) -> Option<Observation>;
 
-    /// Returns a program that behaves so. Its image is there without a pull.
+    /// Returns a program with the given behaviour. Its image is present without a pull.
     fn program(&mut self, behaviour: &Behaviour) -> Program;
 
-    /// Returns an address of the pod range that no pod has.
+    /// Returns an unused address of the pod range.
     fn address(&mut self) -> Ipv4Addr;
 
-    /// Kills the first process of a container or a sandbox by signal 9, behind the runtime's back.
+    /// Sends SIGKILL to the main process of a container or sandbox, bypassing the runtime.
     fn kill(&mut self, container: &str);
 
-    /// Makes the daemon behind the runtime go away; containers run on.
+    /// Stops the runtime's daemon. Containers keep running.
     fn stop_daemon(&mut self);
 
-    /// Brings the daemon back.
+    /// Restarts the daemon.
     fn start_daemon(&mut self);
 
     /// Replaces the runtime by a new one, as if the agent had been killed and started again.
     fn restart_agent(&mut self);
 }
 
-/// How a container of a scenario behaves.
+/// The behaviour of a scenario's container.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Behaviour {
-    /// It leaves `message` in /dev/termination-log and exits at once.
+    /// Writes `message` to /dev/termination-log and exits immediately.
     Exit {
         /// The exit code.
         code: i32,
         /// The termination message.
         message: String,
     },
-    /// It runs until it is asked to stop, then exits with 0 at once.
+    /// Runs until signalled to stop, then exits with 0 immediately.
     Run,
-    /// It runs, deaf to all but signal 9.
+    /// Runs and ignores every signal except SIGKILL.
     Stubborn,
-    /// It answers HTTP on a port: 200 for `/ok`, 404 for all else. Asked to stop, it exits with 0.
+    /// Serves HTTP on a port: 200 for `/ok`, otherwise 404. Exits with 0 when signalled to stop.
     Serve {
         /// The port.
         port: u16,
     },
-    /// It waits until a file has this content, then exits with 0.
+    /// Waits until a file has the given content, then exits with 0.
     AwaitFile {
         /// The file's path.
         path: String,
-        /// Its whole content.
+        /// The expected content.
         content: String,
     },
-    /// Its command is not in the image.
+    /// Fails to start, because the command is not in the image.
     Missing,
 }
 
@@ -84,7 +84,7 @@ pub struct Program {
     pub command: Vec<String>,
 }
 
-/// A scenario: panics if the runtime does not do what it has to.
+/// A scenario, which panics if the runtime violates the contract.
 pub type Scenario = fn(&mut dyn Driver);
 
 /// All scenarios by name.
@@ -113,7 +113,7 @@ fn a_pod_starts_exits_restarts_stops_and_goes(driver: &mut dyn Driver) {
     let mut pod = Pod::new(driver, "lives");
     let address = pod.plan.address;
     let sandbox = pod.sandbox();
-    assert_eq!(sandbox.address, Some(address), "the sandbox has another address than asked");
+    assert_eq!(sandbox.address, Some(address), "the sandbox does not have the requested address");
 
     let first = Behaviour::Exit { code: 3, message: "no more wool".into() };
     let image = pod.driver.program(&first).image;
@@ -122,7 +122,7 @@ fn a_pod_starts_exits_restarts_stops_and_goes(driver: &mut dyn Driver) {
         PodEvent::ImageReady { image: i, pulled_in: None, size, .. } if *i == image => Some(*size),
         _ => None,
     });
-    assert!(size > 0, "an image of no size");
+    assert!(size > 0, "the image size is 0");
 
     let (id, _) = pod.start("web", 0, &first);
     let exit = pod.exited(&id);
@@ -134,10 +134,10 @@ fn a_pod_starts_exits_restarts_stops_and_goes(driver: &mut dyn Driver) {
     pod.act(Step::RemoveContainer { id: id.clone() });
     pod.expect("ContainerRemoved", |e| (*e == PodEvent::ContainerRemoved { id: id.clone() }).then_some(()));
     pod.act(Step::StopContainer { id: again.clone(), name: "web".into(), grace: Duration::from_secs(30) });
-    assert_eq!(pod.exited(&again).code, 0, "it was asked before it was killed");
+    assert_eq!(pod.exited(&again).code, 0, "the container got its stop signal before SIGKILL");
 
     pod.act(Step::StopContainer { id: again.clone(), name: "web".into(), grace: Duration::from_secs(30) });
-    assert_eq!(pod.exited(&again).code, 0, "stopping what has exited tells how it had exited");
+    assert_eq!(pod.exited(&again).code, 0, "stopping an exited container reports its exit again");
     pod.remove();
 }
 
@@ -148,7 +148,7 @@ fn a_deaf_container_is_killed_after_its_grace(driver: &mut dyn Driver) {
     pod.act(Step::StopContainer { id: id.clone(), name: "deaf".into(), grace: Duration::from_secs(1) });
     let exit = pod.exited(&id);
     assert_eq!(exit.code, 137);
-    assert!(!exit.oom, "a kill is not for memory");
+    assert!(!exit.oom, "the kill is not an OOM kill");
     pod.remove();
 }
 
@@ -176,7 +176,7 @@ fn images_that_are_not_to_be_had_say_why(driver: &mut dyn Driver) {
             _ => None,
         });
         assert_eq!(kind, expected, "{image}: {message}");
-        assert!(!message.is_empty(), "{image} fails without a word");
+        assert!(!message.is_empty(), "{image} failed without a message");
     }
     pod.remove();
 }
@@ -186,10 +186,10 @@ fn a_container_that_cannot_start_says_at_which_step(driver: &mut dyn Driver) {
     pod.sandbox();
     let mut spec = pod.container("web", 0, &Behaviour::Run);
     spec.image = "skein/no-such-image:1".into();
-    assert!(!pod.fails_to_start(spec).0, "it was not even made");
+    assert!(!pod.fails_to_start(spec).0, "creation fails");
     let spec = pod.container("web", 0, &Behaviour::Missing);
-    assert!(pod.fails_to_start(spec).0, "it was made, but not started");
-    // What failed is not in the way of the next try.
+    assert!(pod.fails_to_start(spec).0, "creation succeeds and the start fails");
+    // The failed attempt does not block the next one.
     pod.start("web", 0, &Behaviour::Run);
     pod.remove();
 }
@@ -217,7 +217,7 @@ fn a_dead_sandbox_is_reported_and_replaced(driver: &mut dyn Driver) {
     let (id, _) = pod.start("web", 0, &Behaviour::Run);
     pod.driver.kill(&first.id);
     pod.expect("SandboxDied", |e| (*e == PodEvent::SandboxDied).then_some(()));
-    // What ran in the old one has no network any more and must not go on beside its successor.
+    // Containers of the old sandbox have no network and must not keep running beside their replacements.
     let spec = pod.sandbox_spec();
     pod.act(Step::CreateSandbox(spec));
     let (mut second, mut ended) = (None, false);
@@ -324,7 +324,7 @@ fn probes_say_what_they_met(driver: &mut dyn Driver) {
     const SOON: Duration = Duration::from_secs(5);
     let tcp = |port| ProbeHandler::Tcp { host: host.clone(), port };
 
-    // The server may need a moment until it listens.
+    // The server may need a moment to start listening.
     let answers = (0..100).any(|_| {
         let (ok, _) = pod.probe(&id, http("/ok", 8080), SOON);
         if !ok {
@@ -335,7 +335,7 @@ fn probes_say_what_they_met(driver: &mut dyn Driver) {
     assert!(answers, "the probe never succeeds");
     assert_eq!(pod.probe(&id, http("/", 8080), SOON), (false, "HTTP probe failed with statuscode: 404".into()));
     let hook = pod.probe_as(ProbeKind::PostStart, &id, http("/", 8080), SOON);
-    assert!(hook.0, "a hook was heard, whatever is answered: {}", hook.1);
+    assert!(hook.0, "a hook succeeds on any response: {}", hook.1);
     let refused = format!("dial tcp {host}:8081: connect: connection refused");
     assert_eq!(pod.probe(&id, http("/ok", 8081), SOON), (false, format!("Get \"http://{host}:8081/ok\": {refused}")));
     assert!(pod.probe(&id, tcp(8080), SOON).0);
@@ -378,9 +378,9 @@ fn a_daemon_that_goes_away_is_said_so_and_found_again(driver: &mut dyn Driver) {
         Observation::Down { message } => Some(message.clone()),
         _ => None,
     });
-    assert!(!message.is_empty() && !message.contains('\n'), "one sentence: {message:?}");
+    assert!(!message.is_empty() && !message.contains('\n'), "expected a one-line message: {message:?}");
     let spec = pod.container("other", 0, &Behaviour::Run);
-    assert!(!pod.fails_to_start(spec).0, "nothing can be made without a daemon");
+    assert!(!pod.fails_to_start(spec).0, "creation fails without a daemon");
     pod.driver.start_daemon();
 
     let listed = pod.listed().expect("the pod is listed when the daemon is back");
@@ -389,7 +389,7 @@ fn a_daemon_that_goes_away_is_said_so_and_found_again(driver: &mut dyn Driver) {
     assert_eq!(
         (&listed.containers[0].id, &listed.containers[0].state),
         (&id, &ContainerState::Running { started }),
-        "what ran before runs still"
+        "the container is still running"
     );
     pod.driver.kill(&id);
     assert_eq!(pod.exited(&id).code, 137, "events are followed again");

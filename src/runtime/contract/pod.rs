@@ -1,4 +1,4 @@
-//! A scenario's pod: speaks for it to the driver, and waits for what it is told.
+//! Scenario helper that sends one pod's actions to the driver and waits for its observations.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -12,18 +12,18 @@ use crate::time::Wall;
 
 use super::{Behaviour, Driver, PATIENCE};
 
-/// A pod as a scenario knows it.
+/// The description of a scenario's pod.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// Which.
+    /// The pod's identity.
     pub pod: PodRef,
-    /// Its address.
+    /// The pod's address.
     pub address: Ipv4Addr,
-    /// Its volumes.
+    /// The pod's volumes.
     pub volumes: Vec<VolumeSpec>,
 }
 
-/// A scenario's pod: speaks for it to the driver.
+/// A scenario's handle to one pod on a [`Driver`].
 pub struct Pod<'a, D: Driver + ?Sized> {
     /// The runtime under test.
     pub driver: &'a mut D,
@@ -32,7 +32,7 @@ pub struct Pod<'a, D: Driver + ?Sized> {
 }
 
 impl<'a, D: Driver + ?Sized> Pod<'a, D> {
-    /// Plans a pod; nothing is done yet.
+    /// Describes a pod without creating anything.
     pub fn new(driver: &'a mut D, name: &str) -> Self {
         let uid = Uid::derived(&[b"contract", name.as_bytes()]);
         let pod = PodRef { namespace: "contract".into(), name: name.into(), uid };
@@ -40,20 +40,20 @@ impl<'a, D: Driver + ?Sized> Pod<'a, D> {
         Self { driver, plan: Plan { pod, address, volumes: Vec::new() } }
     }
 
-    /// Goes on with a pod.
+    /// Creates a handle for an existing pod.
     pub fn again(driver: &'a mut D, plan: &Plan) -> Self {
         Self { driver, plan: plan.clone() }
     }
 
-    /// Hands a step to the runtime.
+    /// Sends a step to the runtime.
     pub fn act(&mut self, step: Step) {
         self.driver.act(Action { pod: self.plan.pod.clone(), step });
     }
 
-    /// Waits for an observation that `pick` takes.
+    /// Waits for an observation that `pick` accepts.
     ///
     /// # Panics
-    /// If none comes.
+    /// Panics on timeout.
     pub fn observe<T>(&mut self, what: &str, mut pick: impl FnMut(&Observation) -> Option<T>) -> T {
         let mut passed = Vec::new();
         while let Some(observation) = self.driver.next(PATIENCE) {
@@ -62,13 +62,13 @@ impl<'a, D: Driver + ?Sized> Pod<'a, D> {
             }
             passed.push(observation);
         }
-        panic!("{}: no {what} came, but {passed:#?}", self.plan.pod.name);
+        panic!("{}: timed out waiting for {what}, got {passed:#?}", self.plan.pod.name);
     }
 
-    /// Waits for an event of this pod that `pick` takes.
+    /// Waits for an event of this pod that `pick` accepts.
     ///
     /// # Panics
-    /// If none comes.
+    /// Panics on timeout.
     pub fn expect<T>(&mut self, what: &str, mut pick: impl FnMut(&PodEvent) -> Option<T>) -> T {
         let pod = self.plan.pod.clone();
         self.observe(what, |o| match o {
@@ -77,10 +77,10 @@ impl<'a, D: Driver + ?Sized> Pod<'a, D> {
         })
     }
 
-    /// Waits for the next list, and returns this pod's entry.
+    /// Waits for the next listing and returns this pod's entry.
     ///
     /// # Panics
-    /// If no list comes, or it does not say what the runtime is.
+    /// Panics on timeout, or if the listing has no runtime information.
     pub fn listed(&mut self) -> Option<ListedPod> {
         let uid = self.plan.pod.uid;
         self.observe("Listed", |o| match o {
@@ -92,7 +92,7 @@ impl<'a, D: Driver + ?Sized> Pod<'a, D> {
         })
     }
 
-    /// Describes the pod's sandbox.
+    /// Returns the spec of the pod's sandbox.
     pub fn sandbox_spec(&self) -> SandboxSpec {
         SandboxSpec {
             hostname: self.plan.pod.name.clone(),
@@ -107,19 +107,19 @@ impl<'a, D: Driver + ?Sized> Pod<'a, D> {
         }
     }
 
-    /// Makes the sandbox.
+    /// Creates the sandbox.
     ///
     /// # Panics
-    /// If that fails.
+    /// Panics if creation fails.
     pub fn sandbox(&mut self) -> ListedSandbox {
         let spec = self.sandbox_spec();
         self.sandbox_of(spec)
     }
 
-    /// Makes a sandbox as described.
+    /// Creates a sandbox from `spec`.
     ///
     /// # Panics
-    /// If that fails.
+    /// Panics if creation fails.
     pub fn sandbox_of(&mut self, spec: SandboxSpec) -> ListedSandbox {
         self.act(Step::CreateSandbox(spec));
         let result = self.expect("SandboxReady", |e| match e {
@@ -130,7 +130,7 @@ impl<'a, D: Driver + ?Sized> Pod<'a, D> {
         result.unwrap_or_else(|message| panic!("{}: the sandbox failed: {message}", self.plan.pod.name))
     }
 
-    /// Describes a container.
+    /// Returns a container spec.
     pub fn container(&mut self, name: &str, attempt: u32, behaviour: &Behaviour) -> ContainerSpec {
         let program = self.driver.program(behaviour);
         ContainerSpec {
@@ -144,19 +144,19 @@ impl<'a, D: Driver + ?Sized> Pod<'a, D> {
         }
     }
 
-    /// Starts a container; returns its id and since when it runs.
+    /// Starts a container and returns its ID and start time.
     ///
     /// # Panics
-    /// If that fails.
+    /// Panics if the start fails.
     pub fn start(&mut self, name: &str, attempt: u32, behaviour: &Behaviour) -> (String, Wall) {
         let spec = self.container(name, attempt, behaviour);
         self.start_spec(spec)
     }
 
-    /// Starts a container as described.
+    /// Starts a container from `spec`.
     ///
     /// # Panics
-    /// If that fails.
+    /// Panics if the start fails.
     pub fn start_spec(&mut self, spec: ContainerSpec) -> (String, Wall) {
         let (name, attempt) = (spec.name.clone(), spec.attempt);
         self.act(Step::StartContainer(spec));
@@ -170,10 +170,10 @@ impl<'a, D: Driver + ?Sized> Pod<'a, D> {
         result.unwrap_or_else(|message| panic!("{}/{name}: did not start: {message}", self.plan.pod.name))
     }
 
-    /// Starts a container that cannot start; returns whether it could be made, and the words.
+    /// Starts a container that is expected to fail. Returns whether it was created, and the error message.
     ///
     /// # Panics
-    /// If it starts.
+    /// Panics if the container starts.
     pub fn fails_to_start(&mut self, spec: ContainerSpec) -> (bool, String) {
         let name = spec.name.clone();
         self.act(Step::StartContainer(spec));
@@ -184,14 +184,14 @@ impl<'a, D: Driver + ?Sized> Pod<'a, D> {
             PodEvent::ContainerStarted { name: n, .. } if *n == name => panic!("{n} started"),
             _ => None,
         });
-        assert!(!message.is_empty(), "{name} fails without a word");
+        assert!(!message.is_empty(), "{name} failed without a message");
         (created, message)
     }
 
-    /// Waits until a container has ended.
+    /// Waits for a container to exit.
     ///
     /// # Panics
-    /// If it does not.
+    /// Panics on timeout.
     pub fn exited(&mut self, id: &str) -> Exit {
         self.expect("ContainerExited", |e| match e {
             PodEvent::ContainerExited { id: i, exit, .. } if i == id => Some(exit.clone()),
@@ -199,12 +199,12 @@ impl<'a, D: Driver + ?Sized> Pod<'a, D> {
         })
     }
 
-    /// Probes a container once; returns whether that succeeded, and the words.
+    /// Runs a readiness probe once. Returns whether it succeeded, and its message.
     pub fn probe(&mut self, container: &str, handler: ProbeHandler, timeout: Duration) -> (bool, String) {
         self.probe_as(ProbeKind::Readiness, container, handler, timeout)
     }
 
-    /// Asks a container as this kind of probe or hook does.
+    /// Runs a probe or hook of the given kind once.
     pub fn probe_as(
         &mut self,
         probe: ProbeKind,
@@ -223,7 +223,7 @@ impl<'a, D: Driver + ?Sized> Pod<'a, D> {
     /// Removes the pod.
     ///
     /// # Panics
-    /// If that is not answered.
+    /// Panics on timeout.
     pub fn remove(&mut self) {
         self.act(Step::RemovePod { grace: Duration::from_secs(5) });
         self.expect("PodRemoved", |e| (*e == PodEvent::PodRemoved).then_some(()));

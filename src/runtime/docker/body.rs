@@ -1,4 +1,4 @@
-//! Kubernetes' words turned into Docker's: pure translation, no calls.
+//! Builds Docker API request bodies from sandbox and container specs. Performs no I/O.
 
 use std::collections::{BTreeSet, HashMap};
 use std::path::Path;
@@ -12,14 +12,14 @@ use crate::kubelet::action::{ContainerSpec, PodRef, ResourceSpec, SandboxSpec, l
 use crate::kubelet::devices::{Device, Part};
 use crate::runtime::cgroup_parents;
 
-/// Docker takes no lower limit of memory.
+/// The lowest memory limit that Docker accepts.
 const LEAST_MEMORY: i64 = 6 << 20;
 /// The kubelet's `cpuCFSQuotaPeriod`, in microseconds.
 const CPU_PERIOD: i64 = 100_000;
 
-/// Values of [`labels::TYPE`].
+/// Value of [`labels::TYPE`] for a sandbox.
 pub const SANDBOX: &str = "sandbox";
-/// Values of [`labels::TYPE`].
+/// Value of [`labels::TYPE`] for an application container.
 pub const CONTAINER: &str = "container";
 
 /// The name of a pod's sandbox, as dockershim named it.
@@ -27,7 +27,7 @@ pub fn sandbox_name(pod: &PodRef) -> String {
     format!("k8s_POD_{}_{}_{}_0", pod.name, pod.namespace, pod.uid)
 }
 
-/// The name of a container, as dockershim named it: one attempt can be made once only.
+/// The name of a container, as dockershim named it. It includes the attempt, so each attempt can be created only once.
 pub fn container_name(pod: &PodRef, container: &str, attempt: u32) -> String {
     format!("k8s_{container}_{}_{}_{}_{attempt}", pod.name, pod.namespace, pod.uid)
 }
@@ -42,7 +42,7 @@ pub fn pod_label(pod: &PodRef) -> String {
     format!("{}={}", labels::POD_UID, pod.uid)
 }
 
-/// The sandbox's container: holds the pod's namespaces and does nothing.
+/// Builds the pause container that holds a pod's namespaces.
 pub fn sandbox(node: &str, pod: &PodRef, spec: &SandboxSpec, image: &str) -> ContainerCreateBody {
     let mut labels = pod_labels(node, pod, SANDBOX);
     if let Some(address) = spec.address {
@@ -53,7 +53,7 @@ pub fn sandbox(node: &str, pod: &PodRef, spec: &SandboxSpec, image: &str) -> Con
         ipc_mode: Some("shareable".into()),
         sysctls: Some(spec.sysctls.iter().cloned().collect()),
         cpu_shares: Some(2),
-        // The last to be killed for memory: with it the whole pod goes.
+        // OOM-kill the sandbox last, since its death takes down the whole pod.
         oom_score_adj: Some(-998),
         readonly_rootfs: Some(true),
         cap_drop: Some(vec!["ALL".into()]),
@@ -65,8 +65,8 @@ pub fn sandbox(node: &str, pod: &PodRef, spec: &SandboxSpec, image: &str) -> Con
         image: Some(image.into()),
         entrypoint: Some(vec!["/pause".into()]),
         hostname: Some(spec.hostname.clone()),
-        // It gets a network namespace all the same, of which Docker knows nothing. To set one up, even without a network, Docker
-        // starts its own binary twice, which takes as long as all the rest of a start.
+        // The container still gets a network namespace, but Docker does not manage it. To set one up, even for network
+        // `none`, Docker re-executes its own binary twice, which takes as long as the rest of the start.
         network_disabled: Some(spec.address.is_some()),
         labels: Some(labels),
         host_config: Some(host),
@@ -74,7 +74,7 @@ pub fn sandbox(node: &str, pod: &PodRef, spec: &SandboxSpec, image: &str) -> Con
     }
 }
 
-/// A container of a pod, in the namespaces of its sandbox.
+/// Builds a pod's container, which joins the namespaces of its sandbox.
 pub fn container(
     node: &str,
     pod: &PodRef,
@@ -91,7 +91,7 @@ pub fn container(
     if !spec.devices.is_empty() {
         labels.insert(labels::DEVICES.into(), spec.devices.iter().map(Device::to_string).collect::<Vec<_>>().join(","));
     }
-    // With an entry point given, Docker forgets the image's command, as Kubernetes wants it.
+    // If an entrypoint is set, Docker ignores the image's command, which matches Kubernetes.
     let given = |words: &[String]| (!words.is_empty()).then(|| words.to_vec());
     ContainerCreateBody {
         image: Some(spec.image.clone()),
@@ -158,12 +158,12 @@ fn with_devices(devices: &[Device], mut host: HostConfig) -> HostConfig {
     host
 }
 
-/// The limits of a container, as they can be changed while it runs.
+/// Builds the limits of a container that can be updated while it runs.
 pub fn limits(resources: &ResourceSpec) -> ContainerUpdateBody {
     let memory = resources.memory_limit.map(|bytes| bytes.max(LEAST_MEMORY));
     ContainerUpdateBody {
         memory,
-        // As much as memory alone: no swap.
+        // Equal to the memory limit, which disables swap.
         memory_swap: memory,
         cpu_period: resources.nano_cpus.map(|_| CPU_PERIOD),
         cpu_quota: resources.nano_cpus.map(cpu_quota),
@@ -172,13 +172,13 @@ pub fn limits(resources: &ResourceSpec) -> ContainerUpdateBody {
     }
 }
 
-/// Billionths of a core in microseconds a period. Docker's own `NanoCpus` refuses more cores than there are; as a quota
-/// they limit nothing. The bounds are the kernel's.
+/// Converts billionths of a core to a CFS quota in microseconds per period, clamped to the kernel's bounds. Docker's
+/// `NanoCpus` rejects more cores than the host has, whereas such a quota simply has no effect.
 fn cpu_quota(nano_cpus: i64) -> i64 {
     (nano_cpus / (1_000_000_000 / CPU_PERIOD)).clamp(1_000, 1 << 40)
 }
 
-/// Puts a container of a pod that must never run twice under a cgroup of the pod's own, where the agent's warden finds it.
+/// Places a container of an at-most-once pod under the pod's own cgroup, where the pod fencer finds it.
 pub fn held(body: ContainerCreateBody, pod: &PodRef, systemd: bool) -> ContainerCreateBody {
     let [plain, slice] = cgroup_parents(pod.uid);
     let parent = match slice.rsplit_once('/') {
@@ -189,7 +189,7 @@ pub fn held(body: ContainerCreateBody, pod: &PodRef, systemd: bool) -> Container
     ContainerCreateBody { host_config: Some(host), ..body }
 }
 
-/// A mount of a file or folder of the host.
+/// Builds a bind mount of a host file or directory.
 pub fn bind(source: &Path, target: &str, read_only: bool) -> Mount {
     Mount {
         typ: Some(MountType::BIND),
@@ -200,7 +200,8 @@ pub fn bind(source: &Path, target: &str, read_only: bool) -> Mount {
     }
 }
 
-/// Restarting is the kubelet's business, and the first process is the container's own.
+/// Disables Docker's restarts, which are the kubelet's job, and its init process, so that the container's command is
+/// PID 1.
 fn never_restarted() -> HostConfig {
     let no = RestartPolicy { name: Some(RestartPolicyNameEnum::NO), maximum_retry_count: None };
     HostConfig { restart_policy: Some(no), init: Some(false), ..Default::default() }

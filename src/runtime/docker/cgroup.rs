@@ -1,4 +1,4 @@
-//! The kernel's freezer, in either version of cgroups.
+//! The cgroup freezer, for cgroup v1 and v2.
 
 use std::fs;
 use std::io;
@@ -9,12 +9,12 @@ use std::process::{Child, Command, Stdio};
 const ROOT: &str = "/sys/fs/cgroup";
 const FIRST: &str = "freezer.state";
 
-/// The file by which a container is frozen.
+/// The control file that freezes a container's cgroup.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Switch(pub PathBuf);
 
 impl Switch {
-    /// Finds it by /proc/PID/cgroup of the container's first process, which may have moved to a cgroup further down.
+    /// Finds the file from /proc/PID/cgroup of the container's main process, which may have moved to a child cgroup.
     pub fn of(table: &str, container: &str) -> Option<Self> {
         let place = |controller| super::counts::place(table, controller, container);
         let first = place("freezer").map(|path| Path::new(ROOT).join("freezer").join(path).join(FIRST));
@@ -30,19 +30,20 @@ impl Switch {
         words[usize::from(frozen)]
     }
 
-    /// Tells whether all processes have come to a halt: one that waits for the disk does so only after that.
+    /// Returns whether all processes are frozen. A process blocked on disk I/O freezes only after the I/O completes.
     pub fn is_frozen(&self) -> io::Result<bool> {
         let state = if self.0.ends_with(FIRST) { self.0.clone() } else { self.0.with_file_name("cgroup.events") };
         Ok(fs::read_to_string(state)?.lines().any(|line| line == "FROZEN" || line == "frozen 1"))
     }
 }
 
-/// A shell that thaws containers the moment the agent dies: the kernel then closes the pipe that it waits on. It is ended when dropped.
+/// A shell that thaws containers as soon as the agent dies, when the kernel closes the pipe that it reads. Killed on
+/// drop.
 pub struct Safeguard(Child);
 
 impl Safeguard {
     pub fn start(switches: &[Switch]) -> io::Result<Self> {
-        // systemd and terminals send these signals to all that the agent has started.
+        // systemd and terminals send these signals to all of the agent's child processes.
         const SCRIPT: &str = r#"trap '' HUP INT TERM; read _; while [ $# -gt 0 ]; do echo "$1" >"$2"; shift 2; done"#;
         let mut shell = Command::new("/bin/sh");
         shell.args(["-c", SCRIPT, "skein-thaw"]).process_group(0);
@@ -73,7 +74,7 @@ mod tests {
         })
     }
 
-    /// In each version that this machine has.
+    /// Runs on each cgroup version that this machine has.
     #[test]
     fn a_writer_stands_still_until_whoever_has_frozen_it_dies() {
         let places = [("freezer", FIRST), ("unified", "cgroup.freeze"), ("", "cgroup.freeze")];
@@ -83,7 +84,7 @@ mod tests {
         for (root, file) in places {
             let (group, log) =
                 (root.join(format!("skein-test-{}", std::process::id())), tempfile::NamedTempFile::new().unwrap());
-            // As an init system in a container does, the writer moves further down.
+            // Move the writer to a child cgroup, as an init system in a container does.
             fs::create_dir_all(group.join("below")).unwrap();
             let mut writer = Command::new("/bin/sh");
             let mut writer =

@@ -1,4 +1,4 @@
-//! The daemon's API as far as we need it: every call has a limit and a sorted error.
+//! A client for the parts of the Docker API that Skein uses. Every call has a timeout and a classified error.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -24,11 +24,11 @@ use super::dialect::{DETACH_KEYS, mended, url_safe_login, versioned};
 use super::error::Error;
 use super::hijack::{self, Hijacked};
 
-/// Whatever only looks something up.
+/// Timeout for read-only calls.
 pub const LOOK: Duration = Duration::from_secs(10);
-/// Whatever makes or starts something: tens of starts may be in front of it on a small machine.
+/// Timeout for calls that create, start or remove something. On a small machine, dozens of starts may be queued ahead.
 const MAKE: Duration = Duration::from_secs(120);
-/// An image pull that shows no progress for so long has failed.
+/// An image pull fails after this long without progress.
 const PULL_IDLE: Duration = Duration::from_secs(300);
 
 /// A connection to the daemon. Cheap to clone.
@@ -36,15 +36,15 @@ const PULL_IDLE: Duration = Duration::from_secs(300);
 pub struct Client {
     docker: bollard::Docker,
     socket: String,
-    /// What paths begin with, such as `/v1.41`.
+    /// The path prefix, such as `/v1.41`.
     version: String,
 }
 
 impl Client {
-    /// Connects to the daemon and agrees on the API version.
+    /// Connects to the daemon and negotiates the API version.
     pub async fn connect(socket: &Path) -> Result<Self, Error> {
         let name = socket.display().to_string();
-        // Limits are ours, call by call; the library's own would cut long stops.
+        // Timeouts are set per call. The library's own timeout would abort long stops.
         let day = 24 * 60 * 60;
         let docker = bollard::Docker::connect_with_unix(&name, day, bollard::API_DEFAULT_VERSION)
             .map_err(|e| Error::sort(&name, e))?;
@@ -63,16 +63,16 @@ impl Client {
 
     /// Fails unless the daemon answers.
     pub async fn ping(&self) -> Result<(), Error> {
-        self.call("answer", LOOK, self.docker.ping()).await.map(drop)
+        self.call("respond to a ping", LOOK, self.docker.ping()).await.map(drop)
     }
 
-    /// Says what the daemon is.
+    /// Returns the daemon's system information.
     pub async fn info(&self) -> Result<SystemInfo, Error> {
-        self.call("describe itself", LOOK, self.docker.info()).await
+        self.call("return its system information", LOOK, self.docker.info()).await
     }
 
-    /// Follows `actions` of containers that carry `label`, those since `since` (seconds) included. The stream never
-    /// ends well.
+    /// Streams the `actions` events of containers with `label`, replaying those since `since` (in seconds). The stream
+    /// ends only on failure.
     pub fn events(
         &self,
         label: &str,
@@ -92,21 +92,21 @@ impl Client {
         self.call("list containers", LOOK, self.docker.list_containers(Some(options)).map(mended)).await
     }
 
-    /// Describes a container, by id or name.
+    /// Inspects a container by ID or name.
     pub async fn inspect(&self, container: &str) -> Result<ContainerInspectResponse, Error> {
-        self.call("describe a container", LOOK, self.docker.inspect_container(container, None).map(mended)).await
+        self.call("inspect a container", LOOK, self.docker.inspect_container(container, None).map(mended)).await
     }
 
-    /// The same with how much it has written, for which the daemon looks at all of that.
+    /// Inspects a container including its writable layer's size, for which the daemon walks the whole layer.
     pub async fn inspect_with_size(&self, id: &str) -> Result<ContainerInspectResponse, Error> {
         let options = Some(InspectContainerOptions { size: true });
-        self.call("weigh a container", MAKE, self.docker.inspect_container(id, options).map(mended)).await
+        self.call("measure a container's size", MAKE, self.docker.inspect_container(id, options).map(mended)).await
     }
 
-    /// Makes a container and returns its id.
+    /// Creates a container and returns its ID.
     pub async fn create(&self, name: &str, body: ContainerCreateBody) -> Result<String, Error> {
         let options = CreateContainerOptionsBuilder::default().name(name).build();
-        let made = self.call("make a container", MAKE, self.docker.create_container(Some(options), body)).await?;
+        let made = self.call("create a container", MAKE, self.docker.create_container(Some(options), body)).await?;
         Ok(made.id)
     }
 
@@ -120,19 +120,19 @@ impl Client {
         self.call("change a container's limits", MAKE, self.docker.update_container(id, limits)).await
     }
 
-    /// Asks a container to stop by its image's stop signal and kills it after `grace`. One that does not run is fine.
+    /// Sends the image's stop signal and kills the container after `grace`. Succeeds if it is not running.
     pub async fn stop(&self, id: &str, grace: Duration) -> Result<(), Error> {
         let seconds = i32::try_from(grace.as_millis().div_ceil(1_000)).unwrap_or(i32::MAX);
         let options = StopContainerOptionsBuilder::default().t(seconds).build();
         self.call("stop a container", grace.saturating_add(MAKE), self.docker.stop_container(id, Some(options))).await
     }
 
-    /// Removes a container with its anonymous volumes, running or not. One that is gone is fine.
+    /// Removes a container, running or not, with its anonymous volumes. Succeeds if it is already gone.
     pub async fn remove(&self, id: &str) -> Result<(), Error> {
         let options = RemoveContainerOptionsBuilder::default().force(true).v(true).build();
         match self.call("remove a container", MAKE, self.docker.remove_container(id, Some(options))).await {
             Err(error) if error.is_missing() => Ok(()),
-            // Somebody else is at it: it is gone when it is gone.
+            // Another removal is in progress; wait for it.
             Err(error) if error.is_conflict() => self.await_removal(id, error).await,
             other => other,
         }
@@ -150,9 +150,9 @@ impl Client {
         Err(error)
     }
 
-    /// Describes an image.
+    /// Inspects an image.
     pub async fn image(&self, reference: &str) -> Result<ImageInspect, Error> {
-        self.call("describe an image", LOOK, self.docker.inspect_image(reference)).await
+        self.call("inspect an image", LOOK, self.docker.inspect_image(reference)).await
     }
 
     /// Lists all images.
@@ -160,7 +160,7 @@ impl Client {
         self.call("list images", LOOK, self.docker.list_images(None::<ListImagesOptions>)).await
     }
 
-    /// Removes an image. The daemon refuses if a container is made of it, or if it has names in several repositories.
+    /// Removes an image. The daemon refuses if a container uses it, or if it is tagged in several repositories.
     pub async fn remove_image(&self, id: &str) -> Result<(), Error> {
         self.call("remove an image", MAKE, self.docker.remove_image(id, None::<RemoveImageOptions>, None))
             .await
@@ -178,13 +178,13 @@ impl Client {
         self.drain(self.docker.create_image(Some(options), None, credentials)).await
     }
 
-    /// Makes an image of a root file system in a tar archive. Podman takes its tag only as part of the reference.
+    /// Imports a tar archive of a root file system as an image. Podman accepts the tag only as part of the reference.
     pub async fn import(&self, reference: &str, archive: Vec<u8>) -> Result<(), Error> {
         let options = CreateImageOptionsBuilder::default().from_src("-").repo(reference).build();
         self.drain(self.docker.create_image(Some(options), Some(bollard::body_full(archive.into())), None)).await
     }
 
-    /// Reads progress until there is none: an image is there only when the stream has ended without an error.
+    /// Drains a progress stream. The image is present only if the stream ends without an error.
     async fn drain<T>(&self, stream: impl Stream<Item = Result<T, bollard::errors::Error>>) -> Result<(), Error> {
         let mut stream = std::pin::pin!(stream);
         loop {
@@ -192,7 +192,7 @@ impl Client {
                 Ok(None) => return Ok(()),
                 Ok(Some(Ok(_))) => {}
                 Ok(Some(Err(error))) => return Err(Error::sort(&self.socket, error)),
-                Err(_) => return Err(Error::Late { what: "go on with an image", limit: PULL_IDLE }),
+                Err(_) => return Err(Error::Late { what: "make progress on an image", limit: PULL_IDLE }),
             }
         }
     }
@@ -208,7 +208,7 @@ impl Client {
         pieces.map(move |piece| piece.map_err(|e| Error::sort(&socket, e))).boxed()
     }
 
-    /// Runs a command in a container; returns its exit code and at most `most` bytes of what it wrote.
+    /// Runs a command in a container. Returns its exit code and at most `max_bytes` of its output.
     pub async fn exec(&self, container: &str, command: &[String], most: usize) -> Result<(i64, Vec<u8>), Error> {
         use bollard::exec::{CreateExecOptions, StartExecResults};
         let options = CreateExecOptions {
@@ -227,12 +227,12 @@ impl Client {
                 written.extend_from_slice(&piece[..piece.len().min(room)]);
             }
         }
-        let ended = self.call("tell how a command ended", LOOK, self.docker.inspect_exec(&exec.id)).await?;
-        let code = ended.exit_code.ok_or_else(|| Error::Nonsense("a command ended without an exit code".into()))?;
+        let ended = self.call("return a command's exit code", LOOK, self.docker.inspect_exec(&exec.id)).await?;
+        let code = ended.exit_code.ok_or_else(|| Error::Nonsense("a command exited without an exit code".into()))?;
         Ok((code, written))
     }
 
-    /// Prepares a command in a container, with these streams; returns its id.
+    /// Creates an exec instance with the given streams and returns its ID.
     pub async fn prepare(&self, container: &str, command: Vec<String>, streams: Streams) -> Result<String, Error> {
         let options = bollard::exec::CreateExecOptions {
             cmd: Some(command),
@@ -246,13 +246,13 @@ impl Client {
         Ok(self.call("prepare a command", LOOK, self.docker.create_exec(container, options)).await?.id)
     }
 
-    /// Starts a prepared command; the stream is its input and output.
+    /// Starts an exec instance and returns its stdio stream.
     pub async fn run_prepared(&self, id: &str, tty: bool) -> Result<Hijacked, Error> {
         let body = serde_json::json!({"Detach": false, "Tty": tty}).to_string();
         self.hijack("run a command", &format!("/exec/{id}/start"), body).await
     }
 
-    /// Connects to a container's first process.
+    /// Attaches to a container's main process.
     pub async fn attach(&self, container: &str, streams: Streams) -> Result<Hijacked, Error> {
         let Streams { stdin, stdout, stderr, .. } = streams;
         let keys: String = url::form_urlencoded::byte_serialize(DETACH_KEYS.as_bytes()).collect();
@@ -269,9 +269,9 @@ impl Client {
         }
     }
 
-    /// Tells how a command ended; `None` while it runs.
+    /// Returns an exec instance's exit code; `None` while it is running.
     pub async fn exit_code(&self, id: &str) -> Result<Option<i64>, Error> {
-        let found = self.call("tell how a command ended", LOOK, self.docker.inspect_exec(id)).await?;
+        let found = self.call("return a command's exit code", LOOK, self.docker.inspect_exec(id)).await?;
         Ok(found.exit_code)
     }
 
@@ -281,7 +281,7 @@ impl Client {
         self.call("resize a terminal", LOOK, self.docker.resize_exec(id, size)).await
     }
 
-    /// Sets the size of the terminal of a container's first process, in characters.
+    /// Sets the terminal size of a container's main process, in characters.
     pub async fn resize(&self, container: &str, columns: u16, rows: u16) -> Result<(), Error> {
         let size = ResizeContainerTTYOptionsBuilder::default().h(rows.into()).w(columns.into()).build();
         self.call("resize a terminal", LOOK, self.docker.resize_container_tty(container, size)).await

@@ -1,4 +1,4 @@
-//! What confines a container and depends on this machine: profiles of seccomp and AppArmor, labels of SELinux, and how many processes it may have.
+//! Host-dependent container confinement: seccomp and AppArmor profiles, SELinux labels and the PID limit.
 
 use std::path::Path;
 use std::sync::atomic::Ordering;
@@ -12,7 +12,7 @@ use super::error::Error;
 use super::volumes::{failed, is_plain};
 
 impl Engine {
-    /// Adds it to what a container is made with. Fails if a profile of the host is asked for that cannot be enforced.
+    /// Adds the confinement to a container's host configuration. Fails if a requested host profile cannot be enforced.
     pub(super) async fn confine(&self, security: &SecuritySpec, host: &mut HostConfig) -> Result<(), Error> {
         host.pids_limit = self.config.most_processes.map(i64::from);
         let seccomp = match &security.seccomp {
@@ -24,7 +24,7 @@ impl Engine {
             (Profile::Runtime, _) | (Profile::Unconfined, false) => None,
             (Profile::Unconfined, true) => Some("unconfined"),
             (Profile::Named(name), true) => Some(name.as_str()),
-            // Docker would run it without, and say nothing.
+            // Docker would silently run the container without the profile.
             (Profile::Named(name), false) => {
                 return Err(Error::Files(format!(
                     "cannot enforce profile {name:?}: AppArmor is not enabled on the host"
@@ -37,8 +37,8 @@ impl Engine {
         Ok(())
     }
 
-    /// Under SELinux, takes the pod's own files out of `mounts` and returns them as binds, which alone Docker labels. What is
-    /// the host's is never labelled anew: the host might not start again.
+    /// Under SELinux, moves the pod's own files out of `mounts` and returns them as binds, because Docker relabels only
+    /// binds. Host files are never relabelled, since that could make the host unbootable.
     pub(super) fn labelled(
         &self,
         pod: &PodRef,
@@ -56,20 +56,20 @@ impl Engine {
         (mounts, binds)
     }
 
-    /// Reads a profile: the daemon takes its text, not its path.
+    /// Reads a seccomp profile. The daemon takes its contents, not its path.
     async fn seccomp_profile(&self, name: &str) -> Result<String, Error> {
         if !is_plain(Path::new(name)) {
-            return Err(Error::Files(format!("seccomp profile {name:?} must be a path below the folder of profiles")));
+            return Err(Error::Files(format!("seccomp profile {name:?} must be a relative path inside the seccomp profile directory")));
         }
         let path = self.config.folder.join("seccomp").join(name);
         let text = tokio::fs::read_to_string(&path).await.map_err(failed("load seccomp profile", &path))?;
         let profile: serde_json::Value = serde_json::from_str(text.trim_start_matches('\u{feff}'))
-            .map_err(|error| Error::Files(format!("cannot load seccomp profile {}: {error}", path.display())))?;
+            .map_err(|error| Error::Files(format!("failed to load seccomp profile {}: {error}", path.display())))?;
         Ok(profile.to_string())
     }
 }
 
-/// Writes a mount as a bind that all containers may use; `None` if it cannot be said so.
+/// Formats a mount as a bind with the shared SELinux label (`z`); `None` if it cannot be expressed as one.
 fn shared_bind(mount: &Mount) -> Option<String> {
     let (source, target) = (mount.source.as_ref()?, mount.target.as_ref()?);
     let mode = if mount.read_only == Some(true) { "ro" } else { "rw" };

@@ -1,12 +1,11 @@
-//! Pods on Docker: containers through its API, their network by our own hands.
+//! The Docker runtime. Containers are managed through Docker's API; Skein sets up pod networking itself.
 //!
-//! One worker task a pod carries out its steps in order ([`worker`]); one task for all follows the daemon ([`follow`]):
-//! it lists what is there, reports what happens unasked, and connects again for ever. A container is ours if it carries
-//! our node's label; nothing else is ever touched. Nothing is remembered that a restart could lose: names, labels and
-//! the name of a pod's network port say all, so that what runs is adopted.
+//! One worker task per pod runs its steps in order ([`worker`]). A single task watches the daemon ([`watch`]): it lists
+//! containers, reports unsolicited events and reconnects indefinitely. Only containers with this node's label are ever
+//! touched. No state depends on the agent's memory: container names, labels and the name of each pod's veth are enough
+//! to adopt running pods after a restart.
 //!
-//! Reports keep an order: a list never contradicts what was reported before it, and a container's end never comes
-//! before its start.
+//! Reports are ordered: a listing never contradicts an earlier report, and a container's exit never precedes its start.
 
 mod body;
 mod cgroup;
@@ -73,29 +72,29 @@ use network::Network;
 use volumes::PodFolder;
 use worker::Pod;
 
-/// Starts cost so much processor time that more at once only make each slower.
+/// Maximum concurrent container starts. Starts are CPU-bound, so more would only slow each other down.
 const STARTS: usize = 4;
-/// Removals cost as much: hundreds of pods that go shall not keep others from starting.
+/// Maximum concurrent pod removals. They are as expensive, and removing hundreds of pods must not starve starts.
 const REMOVALS: usize = 2;
 
-/// How long tasks under way may take to end when the agent stops. What is half done is found again by its labels.
+/// Time that running tasks get to finish at agent shutdown. Partial work is found again by its labels.
 const DRAIN: Duration = Duration::from_secs(5);
 
-/// What the Docker runtime needs to know.
+/// Configuration of the Docker runtime.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// The daemon's socket.
     pub socket: PathBuf,
-    /// Where volumes, hosts files and termination messages are kept.
+    /// Directory for volumes, hosts files and termination messages.
     pub folder: PathBuf,
-    /// Which node of which cluster this is: the value of [`labels::NODE`](crate::kubelet::action::labels::NODE). Only
-    /// containers that carry it are ours.
+    /// The cluster and node identity, used as the value of [`labels::NODE`](crate::kubelet::action::labels::NODE). Only
+    /// containers with this label are managed.
     pub node: String,
-    /// The bridge that pods are on: at most 15 characters, made if missing.
+    /// Name of the pod bridge, at most 15 characters. Created if missing.
     pub bridge: String,
-    /// Addresses of this node's pods; the first is the bridge's.
+    /// This node's pod CIDR. The first address is the bridge's.
     pub pod_range: Ipv4Net,
-    /// The most processes and threads of a container; `None` and 0 for no limit.
+    /// Maximum number of processes and threads per container; `None` or 0 for no limit.
     pub most_processes: Option<u32>,
 }
 
@@ -105,11 +104,11 @@ pub struct Docker {
 }
 
 impl Docker {
-    /// Makes a runtime that reports to `observations`. It does nothing before [`run`](Self::run). Must be called within
-    /// a tokio runtime.
+    /// Creates a runtime that reports to `observations`. It does nothing until [`run`](Self::run). Must be called
+    /// within a tokio runtime.
     pub fn new(config: Config, observations: mpsc::Sender<Observation>, shutdown: CancellationToken) -> Self {
         let network = Network::new(config.bridge.clone(), config.pod_range);
-        // As the kernel names what is mounted there: without links.
+        // Resolve symlinks, so that the path matches the kernel's mount table.
         let folder = std::fs::canonicalize(&config.folder).or_else(|_| std::path::absolute(&config.folder));
         let folder = folder.unwrap_or_else(|_| config.folder.clone());
         let waiting = format!("cannot reach Docker at {}: not tried yet", config.socket.display());
@@ -141,22 +140,22 @@ impl Docker {
         Self { engine: Arc::new(engine) }
     }
 
-    /// Says who mounts the volumes that outlive pods. The first word counts.
+    /// Sets the mounter for persistent volumes. Only the first call has an effect.
     pub fn mount_by(&self, mounts: Arc<dyn Mounts>) {
         self.engine.lasting.get_or_init(|| mounts);
     }
 
-    /// Has containers start and stop only when traffic is ready for it.
+    /// Makes container starts and stops wait until `traffic` has settled.
     pub fn wait_for(&self, traffic: Arc<dyn Traffic>) {
         self.engine.traffic.get_or_init(|| traffic);
     }
 
-    /// Reports what the machine has left, every few seconds until the shutdown token is cancelled.
+    /// Reports the host's available resources every few seconds until the shutdown token is cancelled.
     pub async fn gauge(self: Arc<Self>) {
         self.engine.shutdown.run_until_cancelled(gauges::run(&self.engine)).await;
     }
 
-    /// Follows the daemon until the shutdown token is cancelled. Pods run on after that.
+    /// Watches the daemon until the shutdown token is cancelled. Pods keep running afterwards.
     pub async fn run(self: Arc<Self>) {
         self.engine.thaw_leftovers().await;
         follow::run(&self.engine).await;
@@ -195,7 +194,7 @@ impl Meters for Docker {
     }
 }
 
-/// What all tasks share.
+/// State shared by all tasks of the runtime.
 struct Engine {
     config: Config,
     network: Network,
@@ -203,34 +202,34 @@ struct Engine {
     shutdown: CancellationToken,
     tasks: TaskTracker,
     executor: tokio::runtime::Handle,
-    /// The connection, or why there is none.
+    /// The daemon connection, or the reason that there is none.
     client: Mutex<Result<Client, String>>,
     pods: Mutex<BTreeMap<Uid, Pod>>,
     starts: Semaphore,
     removals: Semaphore,
-    /// A call ended without an answer: what is there must be looked at again.
+    /// Set when the daemon's state is uncertain, e.g. after an unanswered call. Triggers a new listing.
     doubtful: AtomicBool,
-    /// Bridge and firewall were seen in place since the last connection.
+    /// Whether the bridge and firewall rules were verified since the last connect.
     network_ready: AtomicBool,
-    /// The daemon has systemd make cgroups.
+    /// Whether the daemon uses the systemd cgroup driver.
     systemd: AtomicBool,
-    /// The daemon has AppArmor confine containers.
+    /// Whether the daemon has AppArmor enabled.
     apparmor: AtomicBool,
-    /// The same of SELinux.
+    /// Whether the daemon has SELinux enabled.
     selinux: AtomicBool,
-    /// The daemon may not lower oom scores (it lacks CAP_SYS_RESOURCE).
+    /// Whether the daemon cannot lower OOM scores, because it lacks `CAP_SYS_RESOURCE`.
     oom_score_floor: AtomicBool,
-    /// Where the daemon keeps images and containers.
+    /// The daemon's data root.
     root: Mutex<PathBuf>,
-    /// Has the images listed again.
+    /// Triggers a new image listing.
     images_changed: Notify,
     lasting: OnceLock<Arc<dyn Mounts>>,
     traffic: OnceLock<Arc<dyn Traffic>>,
-    /// Held to write while containers are frozen, and to read by what must not happen then.
+    /// Write-locked while containers are frozen; read-locked by operations that must not overlap a freeze.
     thawed: Arc<RwLock<()>>,
-    /// How often any were.
+    /// Number of freezes so far.
     freezes: AtomicU32,
-    /// What was measured last.
+    /// The last usage measurement.
     meter: tokio::sync::Mutex<usage::Meter>,
 }
 
@@ -243,17 +242,17 @@ impl Engine {
         PodFolder::new(&self.config.folder, uid)
     }
 
-    /// Has a container put where it can be found without Docker, if it must never run twice.
+    /// Places an at-most-once pod's container in a cgroup where it can be found without Docker.
     fn found(&self, pod: &PodRef, held: bool, body: ContainerCreateBody) -> ContainerCreateBody {
         if held { body::held(body, pod, self.systemd.load(Ordering::Relaxed)) } else { body }
     }
 
-    /// Does something with what is known of a pod.
+    /// Runs a closure on a pod's state, creating the state if needed.
     fn with_pod<T>(&self, uid: Uid, what: impl FnOnce(&mut Pod) -> T) -> T {
         what(lock(&self.pods).entry(uid).or_default())
     }
 
-    /// Notes that a call may have done more than it said.
+    /// Requests a new listing if `error` leaves the call's outcome unknown.
     fn doubt(&self, error: &Error) {
         if error.is_doubtful() {
             self.doubtful.store(true, Ordering::Relaxed);
@@ -274,30 +273,30 @@ impl Engine {
     }
 }
 
-/// Hands observations on, in an order that makes sense.
+/// Sends observations in a consistent order.
 struct Reporter {
-    /// Held while the daemon is listed, so that no later news overtake an older list.
+    /// Held during a listing, so that newer events cannot overtake it.
     turn: tokio::sync::Mutex<()>,
     out: mpsc::Sender<Observation>,
 }
 
 impl Reporter {
     async fn send(&self, observation: Observation) {
-        // Nobody listens any more when the agent stops.
+        // The receiver is gone when the agent stops.
         let _ = self.out.send(observation).await;
     }
 }
 
-/// Locks what no panic leaves half-changed.
+/// Locks a mutex and ignores poisoning. Only for data that a panic cannot leave inconsistent.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Runs work on files off the async threads.
+/// Runs file I/O on the blocking thread pool.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, Error> + Send + 'static) -> Result<T, Error> {
     match tokio::task::spawn_blocking(work).await {
         Ok(result) => result,
-        Err(error) => Err(Error::Files(format!("work on files was lost: {error}"))),
+        Err(error) => Err(Error::Files(format!("a file I/O task failed: {error}"))),
     }
 }
 
@@ -306,7 +305,7 @@ fn now() -> Wall {
     Wall::default() + since
 }
 
-/// Reads Docker's RFC 3339 times; its zero time (the year 1) and nonsense become zero.
+/// Parses Docker's RFC 3339 timestamps. Its zero time (year 1) and invalid input become zero.
 fn wall(text: Option<&str>) -> Wall {
     let time = text.and_then(|t| t.parse::<jiff::Timestamp>().ok());
     Wall(time.map_or(0, |t| t.as_microsecond().max(0)))

@@ -1,4 +1,4 @@
-//! Containers: started, stopped, removed, and how they ended.
+//! Starts, stops and removes containers, and reports their exits.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -11,13 +11,13 @@ use super::client::Client;
 use super::error::Error;
 use super::{Engine, blocking, body, host_paths, logs, mounts, now, wall, worker};
 
-/// A container that did not start: whether it was made, and why.
+/// A failed start: the error, and whether the container was created.
 struct Failed {
     created: bool,
     error: Error,
 }
 
-/// How often a name that an earlier try has left taken is tried again, and how long to wait in between.
+/// Number of retries while an earlier attempt still holds the container name, and the delay between them.
 pub(super) const NAME_TRIES: u32 = 40;
 pub(super) const NAME_PAUSE: std::time::Duration = std::time::Duration::from_millis(250);
 
@@ -28,8 +28,8 @@ impl From<Error> for Failed {
 }
 
 impl Engine {
-    /// Makes and starts a container, or finds it running, and reports that. One that ends at once is reported to have
-    /// started first.
+    /// Creates and starts a container, or finds it already running, and reports the result. If it exits immediately,
+    /// the start is still reported first.
     pub(super) async fn start_container(&self, pod: &PodRef, spec: ContainerSpec) {
         let (name, attempt) = (spec.name.clone(), spec.attempt);
         let started = self.launch(pod, spec).await;
@@ -52,7 +52,7 @@ impl Engine {
         }
     }
 
-    /// From now on the end of what was started is reported when it comes; returns whether it has come already.
+    /// Stops deferring the exit event of the starting container. Returns whether it has already exited.
     fn settle(&self, pod: &PodRef) -> bool {
         self.with_pod(pod.uid, |known| {
             known.starting = None;
@@ -71,7 +71,7 @@ impl Engine {
         body.host_config.get_or_insert_default().binds = Some(binds).filter(|binds| !binds.is_empty());
         self.confine(&spec.security, body.host_config.get_or_insert_default()).await?;
 
-        let _permit = self.starts.acquire().await.expect("nobody closes the semaphore");
+        let _permit = self.starts.acquire().await.expect("the semaphore is never closed");
         let _thawed = if self.folder(pod.uid).lasting().exists() { Some(self.thawed.read().await) } else { None };
         let mut tries = NAME_TRIES;
         let made = loop {
@@ -80,7 +80,7 @@ impl Engine {
                     if let Some(found) = self.adopt_or_clear(&client, pod, &name, &spec, &sandbox).await? {
                         return Ok(found);
                     }
-                    // Docker keeps a name taken before it shows, and after it has removed, the container.
+                    // Docker reserves a name before the container is visible, and for a moment after its removal.
                     tries -= 1;
                     tokio::time::sleep(NAME_PAUSE).await;
                 }
@@ -93,8 +93,8 @@ impl Engine {
         Ok((id, found))
     }
 
-    /// Looks at what has the name of an attempt: the same one, running in this sandbox, is the one that was asked for;
-    /// anything else is half-made or over, and goes.
+    /// Handles a name conflict. Adopts the existing container if it has the same spec and is running in this sandbox;
+    /// otherwise it is partial or finished, and is removed.
     async fn adopt_or_clear(
         &self,
         client: &Client,
@@ -119,13 +119,13 @@ impl Engine {
         Ok(None)
     }
 
-    /// Undoes what was mounted for a container to find it: it has a view of its own now, and a part of the host must not stay where
-    /// whoever deletes the data folder would delete it.
+    /// Unmounts the temporary bind mounts made for a container, which now has its own mount namespace. Host paths must
+    /// not stay mounted under the data directory, where deleting that directory would delete them too.
     async fn let_go_of_parts(&self, pod: &PodRef, container: &str) {
         let parts = self.folder(pod.uid).parts(container);
         let done = blocking(move || if parts.exists() { mounts::unmount_below(&parts) } else { Ok(()) }).await;
         if let Err(error) = done {
-            tracing::warn!(pod = %pod.name, namespace = %pod.namespace, container, %error, "mounts are left until the pod goes");
+            tracing::warn!(pod = %pod.name, namespace = %pod.namespace, container, %error, "failed to unmount temporary mounts; they remain until the pod is removed");
         }
     }
 
@@ -139,7 +139,8 @@ impl Engine {
                 if !spec.sees_data && folder.is_of_host(&mount.volume) {
                     let place = folder.parts(&spec.name).join(format!("{index}.host"));
                     host_paths::pin(&source, &place, &own)?;
-                    // What is pinned passes no mounts back. Who may do that is the machine's master anyway.
+                    // A pinned mount does not propagate mounts back to the host. Bidirectional propagation implies full
+                    // control of the host anyway.
                     if both_ways != Some(true) {
                         source = place;
                     }
@@ -185,15 +186,17 @@ impl Engine {
         Ok(id)
     }
 
-    /// Removes a container for good: that it vanishes is no news.
+    /// Removes a container and untracks it, so that its disappearance does not trigger a listing.
     pub(super) async fn remove(&self, client: &Client, pod: &PodRef, id: &str) -> Result<(), Error> {
         self.with_pod(pod.uid, |known| known.own.remove(id));
         client.remove(id).await
     }
 
-    /// Starts a container that was made from `body`; returns its id. One that does not start is removed. A daemon
-    /// without the right to lower oom scores fails without saying so: then the container is made again with none, and
-    /// that is remembered. From now on until the pod is settled the container's end is held back.
+    /// Starts a container that was created from `body` and returns its ID. A container that fails to start is removed.
+    ///
+    /// A daemon that may not lower OOM scores fails without naming that cause. The container is then recreated without
+    /// the adjustment, and that is remembered for later starts. The container's exit event is deferred until
+    /// `finish_start`.
     pub(super) async fn start(
         &self,
         client: &Client,
@@ -210,7 +213,7 @@ impl Engine {
         let again = self.create(client, pod, name, body).await?;
         let id = self.start_or_remove(client, pod, again).await.map_err(|_| first)?;
         self.oom_score_floor.store(true, Ordering::Relaxed);
-        tracing::warn!("Docker may not lower oom scores here: pods are not preferred when memory runs out");
+        tracing::warn!("Docker cannot lower OOM scores on this host; pods get no protection from the OOM killer");
         Ok(id)
     }
 
@@ -228,7 +231,7 @@ impl Engine {
         }
     }
 
-    /// Stops a container and tells how it ended. Does not return before it has.
+    /// Stops a container and returns its exit event. Retries until it has exited.
     pub(super) async fn stop_container(&self, pod: &PodRef, id: String, name: String, grace: Duration) -> PodEvent {
         worker::persist("stop a container", pod, || async {
             let client = self.client()?;
@@ -242,12 +245,12 @@ impl Engine {
                 other => other?,
             };
             let exited = self.exit_event(pod, &id, &found).await;
-            exited.ok_or_else(|| Error::Nonsense("a container runs after it was stopped".into()))
+            exited.ok_or_else(|| Error::Nonsense("a container is still running after it was stopped".into()))
         })
         .await
     }
 
-    /// Removes a container and what it left. Does not return before it has succeeded.
+    /// Removes a container and its termination message. Retries until it succeeds.
     pub(super) async fn remove_container(&self, pod: &PodRef, id: String) -> PodEvent {
         worker::persist("remove a container", pod, || async {
             let client = self.client()?;
@@ -266,7 +269,7 @@ impl Engine {
         PodEvent::ContainerRemoved { id }
     }
 
-    /// Looks how a container ended, and reports it.
+    /// Inspects an exited container and reports its exit.
     pub(super) async fn report_exit(&self, pod: &PodRef, id: &str) {
         let found = match self.client() {
             Ok(client) => client.inspect(id).await,
@@ -278,12 +281,12 @@ impl Engine {
                     self.report(pod, event).await;
                 }
             }
-            // Removed by somebody, or the daemon is gone: a list will say what is there.
+            // The container was removed externally, or the daemon is down. A listing will resolve it.
             Err(_) => self.doubtful.store(true, Ordering::Relaxed),
         }
     }
 
-    /// Tells how a container ended; `None` while it runs.
+    /// Returns a container's exit event; `None` while it is running.
     pub(super) async fn exit_event(
         &self,
         pod: &PodRef,
@@ -312,20 +315,20 @@ impl Engine {
             code: state.exit_code.and_then(|code| i32::try_from(code).ok()).unwrap_or(-1),
             oom: state.oom_killed.unwrap_or_default(),
             started,
-            // Docker notes the start of a short run after its end.
+            // For a short run, Docker may record a start time later than the exit time.
             finished: wall(state.finished_at.as_deref()).max(started),
             message: if message.is_empty() { state.error.unwrap_or_default() } else { message },
         }
     }
 }
 
-/// Takes a lowered oom score out; returns whether there was one.
+/// Removes a negative OOM score adjustment. Returns whether there was one.
 fn raise_oom_score(body: &mut ContainerCreateBody) -> bool {
     let score = body.host_config.as_mut().map(|host| &mut host.oom_score_adj);
     score.is_some_and(|score| score.take_if(|s| *s < 0).is_some())
 }
 
-/// How a container ended that is not there any more.
+/// Returns the exit status for a container that no longer exists.
 fn lost() -> Exit {
     let message = "The container could not be located when it was stopped".into();
     Exit { code: 137, finished: now(), message, ..Exit::default() }

@@ -1,25 +1,26 @@
-//! What a container has used, read from its cgroups in either version.
+//! Reads a container's CPU and memory counters from cgroup v1 or v2.
 //!
-//! Not from Docker's statistics: those are empty for a container in a sandbox of whose network Docker knows nothing.
+//! Docker's statistics are not used: they are empty for a container whose sandbox network Docker does not manage.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 const ROOT: &str = "/sys/fs/cgroup";
 
-/// Processor time so far, in nanoseconds, and memory now, in bytes.
+/// Cumulative CPU time in nanoseconds and current memory usage in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     pub cpu: u64,
     pub memory: u64,
 }
 
-/// Reads the counts of a container whose first process is `pid`; `None` if it has ended, or the kernel does not count.
+/// Reads the counters of the container whose main process is `pid`; `None` if it has exited or accounting is disabled.
 pub fn of(container: &str, pid: i64) -> Option<Counts> {
     read(Path::new(ROOT), &fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?, container)
 }
 
-/// `table` is /proc/PID/cgroup. A controller that no hierarchy of the first version has belongs to the second.
+/// Reads the counters given `table`, the contents of /proc/PID/cgroup. A controller without a v1 hierarchy belongs to
+/// v2.
 fn read(root: &Path, table: &str, container: &str) -> Option<Counts> {
     let folder = |controller: &str| Some(root.join(controller).join(place(table, controller, container)?));
     let cpu = match folder("cpuacct") {
@@ -30,13 +31,13 @@ fn read(root: &Path, table: &str, container: &str) -> Option<Counts> {
         Some(first) => (first, "memory.usage_in_bytes", "total_inactive_file"),
         None => (folder("")?, "memory.current", "inactive_file"),
     };
-    // Page cache that nobody uses is given up when memory is needed, so Kubernetes does not count it.
+    // Inactive page cache is reclaimable, so Kubernetes excludes it from the working set.
     let idle = field(&folder.join("memory.stat"), idle).unwrap_or_default();
     Some(Counts { cpu, memory: number(&folder.join(used))?.saturating_sub(idle) })
 }
 
-/// Finds a container's own cgroup in the hierarchy of a controller, or with `""` in that of the second version. Its first process
-/// may have moved to one further down.
+/// Returns a container's own cgroup in the hierarchy of `controller`, or in the v2 hierarchy for `""`. The main process
+/// may have moved to a child cgroup.
 pub fn place(table: &str, controller: &str, container: &str) -> Option<PathBuf> {
     let path = table.lines().find_map(|line| {
         let (controllers, path) = line.split_once(':')?.1.split_once(":/")?;
@@ -76,7 +77,7 @@ mod tests {
         for (table, expected) in [
             ("4:memory:/docker/c0ffee\n2:cpu,cpuacct:/docker/c0ffee\n0::/docker/c0ffee\n", Some((5_000, 70))),
             ("0::/system.slice/docker-c0ffee.scope/init.scope\n", Some((7_000, 150))),
-            // The container has ended, and another process has its number.
+            // The container has exited and its PID was reused.
             ("0::/system.slice/ssh.service\n", None),
         ] {
             assert_eq!(

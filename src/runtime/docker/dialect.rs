@@ -1,4 +1,4 @@
-//! Where daemons, and the library that speaks to them, differ from what the API's papers say.
+//! Workarounds for places where daemons or bollard deviate from the Docker API documentation.
 
 use std::path::Path;
 
@@ -7,12 +7,12 @@ use bollard::models::SystemInfo;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-/// A terminal always has keys that end a session, and the first of them is held back until the next is typed. Docker's own begin
-/// with Ctrl-P, which shells need.
+/// An unlikely detach sequence. A terminal always has one, and its first key is buffered until the next is typed.
+/// Docker's default starts with Ctrl-P, which shells need.
 pub const DETACH_KEYS: &str = "ctrl-^,ctrl-@,ctrl-_,ctrl-@,ctrl-],ctrl-@";
 
-/// bollard writes a login in base64's standard alphabet, and the daemon reads the one for URLs: it would pull as nobody for some
-/// passwords with `?`, `>` or `~`.
+/// Converts `X-Registry-Auth` to URL-safe base64. bollard writes the standard alphabet but the daemon reads the
+/// URL-safe one, so some passwords with `?`, `>` or `~` would result in an anonymous pull.
 pub fn url_safe_login<B>(mut request: hyper::Request<B>) -> hyper::Request<B> {
     if let Some(login) = request.headers_mut().get_mut("x-registry-auth")
         && let Ok(safe) = login.to_str().unwrap_or_default().replace('+', "-").replace('/', "_").parse()
@@ -22,7 +22,8 @@ pub fn url_safe_login<B>(mut request: hyper::Request<B>) -> hyper::Request<B> {
     request
 }
 
-/// bollard agrees on a version and then leaves it out of its paths, which Docker has deprecated.
+/// Adds the API version to the path. bollard negotiates a version but omits it, and Docker has deprecated unversioned
+/// paths.
 pub fn versioned<B>(version: &str, mut request: hyper::Request<B>) -> hyper::Request<B> {
     let mut parts = request.uri().clone().into_parts();
     let path = parts.path_and_query.as_ref().filter(|path| !path.path().starts_with(version));
@@ -33,7 +34,7 @@ pub fn versioned<B>(version: &str, mut request: hyper::Request<B>) -> hyper::Req
     request
 }
 
-/// Reads an answer about containers again that has failed for a state that only Podman has.
+/// Reparses a container response that failed to deserialize because of a Podman-only state.
 pub fn mended<T: DeserializeOwned>(answer: Result<T, Error>) -> Result<T, Error> {
     let Err(Error::JsonDataError { contents, .. }) = &answer else { return answer };
     let Ok(mut found) = serde_json::from_str::<Value>(contents) else { return answer };
@@ -50,26 +51,28 @@ pub fn mended<T: DeserializeOwned>(answer: Result<T, Error>) -> Result<T, Error>
         }
         .into();
     }
-    // As bollard reads it: another way would put all of its models into the binary once more.
+    // Deserialize the way bollard does; another deserializer would duplicate all its models in the binary.
     serde_json::from_slice(found.to_string().as_bytes()).or(answer)
 }
 
-/// Tells whether a daemon names a way to confine containers, such as `apparmor`.
+/// Returns whether the daemon lists a security option, such as `apparmor`.
 pub fn has(info: &SystemInfo, option: &str) -> bool {
     info.security_options.iter().flatten().any(|found| found.split(',').next() == Some(&format!("name={option}")))
 }
 
-/// Says why a daemon cannot run pods whose files are in `folder`, if it cannot.
+/// Returns the reason, if any, that the daemon cannot run pods whose files are in the given directory.
 pub fn unfit(info: &SystemInfo, folder: &Path) -> Option<String> {
     if has(info, "rootless") {
         return Some(
-            "this Docker is rootless, and cannot reach pods' files or network: name root's with --docker".into(),
+            "rootless Docker cannot access pod files or networks; pass the socket of a rootful Docker with \
+             --docker".into(),
         );
     }
     let is_snap = info.docker_root_dir.as_ref().is_some_and(|root| root.starts_with("/var/snap/"));
     (is_snap && folder.starts_with("/var/lib")).then(|| {
         format!(
-            "Docker from snap does not see {}: move that to /var/snap/docker/common/skein and give --data",
+            "Docker from snap cannot access {}; move it to /var/snap/docker/common/skein and pass that path with \
+             --data",
             folder.display()
         )
     })

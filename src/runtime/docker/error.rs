@@ -1,4 +1,4 @@
-//! What can go wrong between us and the daemon, told apart by what a caller does about it.
+//! Docker runtime errors, classified by how callers handle them.
 
 use std::error::Error as _;
 use std::io;
@@ -7,46 +7,46 @@ use std::time::Duration;
 /// A call to the daemon failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// It cannot be reached, or the connection broke.
+    /// The daemon is unreachable, or the connection broke.
     #[error("cannot reach Docker at {socket}: {reason}")]
     Unreachable {
-        /// The path of its socket.
+        /// The socket path.
         socket: String,
-        /// What the system said.
+        /// The OS error.
         reason: String,
     },
-    /// There is no connection; the message says why.
+    /// There is no connection; the message gives the reason.
     #[error("{0}")]
     Disconnected(String),
-    /// It did not answer in time; what it did meanwhile is unknown.
+    /// The call timed out, so its outcome is unknown.
     #[error("docker did not {what} within {} s", limit.as_secs())]
     Late {
-        /// What it was asked to do.
+        /// The operation.
         what: &'static str,
-        /// How long it had.
+        /// The timeout.
         limit: Duration,
     },
-    /// It answered with an error.
+    /// The daemon returned an error.
     #[error("{message}")]
     Refused {
         /// The HTTP status.
         status: u16,
-        /// Its own words.
+        /// The daemon's error message.
         message: String,
     },
-    /// It answered something that is no answer.
-    #[error("docker gave an answer that makes no sense: {0}")]
+    /// The daemon's response was invalid.
+    #[error("invalid response from Docker: {0}")]
     Nonsense(String),
-    /// Files or mounts of a pod could not be made.
+    /// Creating a pod's files or mounts failed.
     #[error("{0}")]
     Files(String),
-    /// The pod's network could not be made.
+    /// Setting up the pod's network failed.
     #[error("{0}")]
     Network(#[from] super::network::NetworkError),
 }
 
 impl Error {
-    /// Sorts an error of the client library.
+    /// Classifies a bollard error.
     pub fn sort(socket: &str, error: bollard::errors::Error) -> Self {
         use bollard::errors::Error as E;
         let unreachable = |reason: String| Self::Unreachable { socket: socket.to_owned(), reason };
@@ -59,29 +59,29 @@ impl Error {
             E::RequestTimeoutError => unreachable("no answer".into()),
             E::JsonDataError { message, .. } => Self::Nonsense(message),
             E::JsonSerdeError { err } => Self::Nonsense(err.to_string()),
-            E::APIVersionParseError {} => Self::Nonsense("its API version is no version".into()),
+            E::APIVersionParseError {} => Self::Nonsense("the API version cannot be parsed".into()),
             other => unreachable(innermost(&other)),
         }
     }
 
-    /// Whether the daemon said that there is no such thing.
+    /// Returns whether the daemon responded with 404 Not Found.
     pub fn is_missing(&self) -> bool {
         matches!(self, Self::Refused { status: 404, .. })
     }
 
-    /// Whether the daemon said that something is in the way, such as a name in use.
+    /// Returns whether the daemon responded with 409 Conflict, e.g. for a name in use.
     pub fn is_conflict(&self) -> bool {
         matches!(self, Self::Refused { status: 409, .. })
     }
 
-    /// Whether it is unknown what the daemon did.
+    /// Returns whether the call's outcome is unknown.
     pub fn is_doubtful(&self) -> bool {
         matches!(self, Self::Late { .. } | Self::Unreachable { .. })
     }
 }
 
-/// Returns the words of the innermost cause: of a chain "client error: connection error: permission denied" only the
-/// last part tells the user anything.
+/// Returns the message of the root cause. In a chain such as "client error: connection error: permission denied", only
+/// the last part is useful.
 fn innermost(error: &bollard::errors::Error) -> String {
     let mut cause = error.source();
     let mut text = match error {
@@ -98,7 +98,7 @@ fn innermost(error: &bollard::errors::Error) -> String {
     one_line(&text)
 }
 
-/// Returns what the system says, without its number.
+/// Returns an I/O error's message without the `(os error N)` suffix.
 pub fn reason(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::PermissionDenied => "permission denied".into(),

@@ -1,9 +1,9 @@
-//! Files of a volume, changed as one: a reader sees all of the old ones or all of the new ones.
+//! Atomic updates of a volume's files: a reader sees either all old files or all new ones.
 //!
-//! As the kubelet does it (pkg/volume/util/atomic_writer.go): the files are in a folder of their own, `..data` is a
-//! symbolic link to it that is replaced by renaming, and names in the volume are links through `..data`.
+//! Follows the kubelet (pkg/volume/util/atomic_writer.go). The files live in a subdirectory, `..data` is a symlink to
+//! it that is replaced by a rename, and the visible names are symlinks through `..data`.
 //!
-//! Containers that earlier agents started may write to such a volume too, so what is in it is not trusted.
+//! Containers started by older agents may have write access to the volume, so its contents are untrusted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
@@ -26,7 +26,7 @@ const NEXT: &str = "..data_tmp";
 /// Files by their paths in the volume.
 type Files<'a> = BTreeMap<PathBuf, &'a FileSpec>;
 
-/// Makes the volume at `path`, an existing folder, hold exactly `files`, owned by `group` if one is given.
+/// Updates the existing volume directory `path` to hold exactly `files`, owned by `group` if set.
 pub fn write(path: &Path, files: &[FileSpec], group: Option<u32>) -> Result<(), Error> {
     let files = by_path(files)?;
     let dir = beneath::enter(path).map_err(failed("open", path))?;
@@ -38,26 +38,26 @@ pub fn write(path: &Path, files: &[FileSpec], group: Option<u32>) -> Result<(), 
     volume.sweep(&files).map_err(failed("delete old files of", path))
 }
 
-/// Checks the paths. Of two files with one path the later counts, as upstream has it.
+/// Validates the paths and indexes the files by path. As upstream, the later of two files with the same path wins.
 fn by_path(files: &[FileSpec]) -> Result<Files<'_>, Error> {
     let mut out = Files::new();
     for file in files {
         let is_name = |part: &Component| matches!(part, Component::Normal(_));
         let path: PathBuf = Path::new(&file.path).components().filter(is_name).collect();
         if !is_plain(Path::new(&file.path)) || is_ours(path.as_os_str()) || path.as_os_str().is_empty() {
-            return Err(Error::Files(format!("{:?} is no path in a volume", file.path)));
+            return Err(Error::Files(format!("{:?} is not a valid path in a volume", file.path)));
         }
         out.insert(path, file);
     }
     Ok(out)
 }
 
-/// Whether a name at the top of a volume is one of those that we need for ourselves.
+/// Returns whether a top-level name is reserved for the writer.
 fn is_ours(name: &OsStr) -> bool {
     name.as_encoded_bytes().starts_with(b"..")
 }
 
-/// Returns the names at the top of a volume.
+/// Returns the top-level names of `files`.
 fn tops<'a>(files: &'a Files<'_>) -> BTreeSet<&'a OsStr> {
     files.keys().filter_map(|path| path.iter().next()).collect()
 }
@@ -69,7 +69,8 @@ struct Volume<'a> {
 }
 
 impl Volume<'_> {
-    /// Whether exactly these files are there already: an equal rewrite must not wake those who watch them.
+    /// Returns whether the volume already holds exactly these files. An identical rewrite must not trigger file
+    /// watchers.
     fn holds(&self, files: &Files<'_>) -> bool {
         let mut folders = BTreeMap::from([(PathBuf::from(DATA), BTreeSet::new())]);
         for part in files.keys().flat_map(|path| path.ancestors()) {
@@ -78,7 +79,7 @@ impl Volume<'_> {
             }
         }
         let has = |folder: &Path, names: &BTreeSet<_>| -> io::Result<bool> {
-            // One more than wanted tells enough.
+            // Reading one extra entry is enough to detect a difference.
             let there = self.dir.read_dir(folder)?.take(names.len() + 1);
             Ok(there.map(|entry| Ok(entry?.file_name())).collect::<io::Result<BTreeSet<_>>>()? == *names)
         };
@@ -102,7 +103,7 @@ impl Volume<'_> {
         Ok(bytes == file.bytes)
     }
 
-    /// Writes the files into a new folder and has `..data` lead there.
+    /// Writes the files to a new directory and points `..data` at it.
     fn replace(&self, files: &Files<'_>) -> io::Result<()> {
         let mut number = 0_u64;
         let name = loop {
@@ -126,7 +127,7 @@ impl Volume<'_> {
         self.dir.rename(NEXT, &self.dir, DATA)
     }
 
-    /// Sets owner and mode. What is made in a group's folder is the group's too.
+    /// Sets the group and mode. Directories with a group get the setgid bit.
     fn own(&self, what: &Path, mode: u32) -> io::Result<()> {
         let is_folder = fs::metadata(what)?.is_dir();
         chown(what, None, self.group)?;
@@ -134,7 +135,8 @@ impl Volume<'_> {
         fs::set_permissions(what, Permissions::from_mode(mode | inherit))
     }
 
-    /// Makes a link for each name at the top. Where something else has the name, the sub path of a mount was made there.
+    /// Creates a symlink for each top-level name. An existing non-link entry was created for a `subPath` mount and is
+    /// kept.
     fn link_names(&self, files: &Files<'_>) -> io::Result<()> {
         for name in tops(files) {
             match self.dir.symlink(Path::new(DATA).join(name), name) {
@@ -145,7 +147,7 @@ impl Volume<'_> {
         Ok(())
     }
 
-    /// Deletes links whose files are no more, and all of ours that `..data` does not lead to.
+    /// Deletes the links of removed files, and all reserved entries that `..data` does not point to.
     fn sweep(&self, files: &Files<'_>) -> io::Result<()> {
         let leads = |name: &OsStr| self.dir.read_link_contents(name).unwrap_or_default();
         let (wanted, current) = (tops(files), leads(OsStr::new(DATA)));
@@ -157,7 +159,8 @@ impl Volume<'_> {
                 !wanted.contains(name.as_os_str()) && leads(&name) == Path::new(DATA).join(&name)
             };
             if old {
-                // Not within the volume, where a container may see it. A volume's name has no dot.
+                // The trash directory is outside the volume, hidden from containers. Volume names have no dot, so it
+                // cannot collide.
                 beneath::delete(&self.path.join(&name), &self.path.with_added_extension("old"))?;
             }
         }
@@ -174,7 +177,7 @@ mod tests {
         FileSpec { path: path.into(), bytes: text.as_bytes().to_vec(), mode }
     }
 
-    /// A volume in a folder of its own, and what is in it.
+    /// A volume in a temporary directory.
     struct Place(tempfile::TempDir, PathBuf);
 
     fn place() -> Place {
@@ -213,7 +216,7 @@ mod tests {
         let mode = |path: &str| fs::metadata(place.1.join(path)).unwrap().mode() & 0o7777;
         assert_eq!((mode("sub"), mode("sub/b")), (0o755, 0o400));
 
-        // A reader who holds the old folder open still sees the old files as one.
+        // A reader that holds the old directory open never sees a mix of old and new files.
         place.write(&[file("a", "3", 0o644), file("c", "4", 0o644)]);
         assert_eq!((place.read("a").as_deref(), place.read("c").as_deref()), (Some("3"), Some("4")));
         assert_eq!(place.names(), ["..1", "..data", "a", "c"].map(String::from).into());
@@ -231,7 +234,7 @@ mod tests {
         assert_ne!(place.data(), before, "a mode is a change");
         let before = place.data();
         place.write(&[file("a", "1", 0o600)]);
-        assert_ne!(place.data(), before, "a file less is a change");
+        assert_ne!(place.data(), before, "removing a file is a change");
     }
 
     #[test]
@@ -241,7 +244,7 @@ mod tests {
         symlink("..0", place.1.join(NEXT)).unwrap();
         place.write(&[file("a", "1", 0o644)]);
         assert_eq!(place.read("a").as_deref(), Some("1"));
-        assert_eq!(place.names().len(), 3, "a, ..data and its folder");
+        assert_eq!(place.names().len(), 3, "a, ..data and its directory");
     }
 
     #[test]
@@ -279,12 +282,12 @@ mod tests {
         assert!(place.1.join("later").is_dir(), "a container may have it mounted");
     }
 
-    /// Does harm to a volume, given with a folder of the host.
+    /// Tampers with a volume, given its path and a host directory.
     type Harm = fn(&Path, &Path);
 
     #[test]
     fn links_that_a_pod_made_lead_nowhere() {
-        // What a container can make that may write to the volume; each in the way of one step of the writer.
+        // Changes that a container with write access can make. Each targets one step of the writer.
         let hostile: [(&str, Harm); 6] = [
             ("the data's link", |volume, host| {
                 fs::remove_file(volume.join(DATA)).unwrap();

@@ -1,4 +1,4 @@
-//! Follows the daemon: connects, lists, reports what happens unasked, and begins again when that ends.
+//! Watches the Docker daemon: connects, lists containers, reports events, and reconnects when the connection ends.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -17,16 +17,16 @@ use super::error::Error;
 use super::listing::{Phase, Phases, pod_from};
 use super::{Engine, body, dialect, lock};
 
-/// Events that change what a list would say. Those of exec and health checks would flood us. The last two are Podman's names.
+/// The events that affect a listing. Exec and health check events would be a flood. The last two are Podman's names.
 const ACTIONS: [&str; 6] = ["create", "start", "die", "destroy", "died", "remove"];
 const SHORTEST_WAIT: Duration = Duration::from_millis(250);
 const LONGEST_WAIT: Duration = Duration::from_secs(5);
-/// A daemon that hangs keeps its event stream open: every so many seconds it is asked whether it lives.
+/// Seconds between pings. A hung daemon keeps its event stream open, so only a ping detects it.
 const PING_EVERY: u64 = 5;
-/// Every so many seconds a list is compared with what events told.
+/// Seconds between comparisons of a listing with the state derived from events.
 const COMPARE_EVERY: u64 = 30;
 
-/// Follows the daemon until the shutdown token is cancelled.
+/// Watches the daemon until the shutdown token is cancelled.
 pub async fn run(engine: &Arc<Engine>) {
     let shutdown = engine.shutdown.clone();
     shutdown.run_until_cancelled(follow_for_ever(engine)).await;
@@ -49,7 +49,7 @@ async fn follow_for_ever(engine: &Engine) {
         if began.elapsed() > LONGEST_WAIT {
             wait = SHORTEST_WAIT;
         }
-        // A connection that only broke is tried again before anybody is told.
+        // Reconnect once after a broken connection before reporting `Down`.
         let broke = session.listed && !matches!(error, Error::Late { .. });
         if !broke && outage.goes_on(&message) {
             engine.reporter.send(Observation::Down { message }).await;
@@ -59,15 +59,15 @@ async fn follow_for_ever(engine: &Engine) {
     }
 }
 
-/// How long the daemon is away, as far as anybody was told.
+/// The reported state of a daemon outage.
 #[derive(Debug, Default)]
 struct Outage {
-    /// Why, as it was told last; `None` if the daemon answers.
+    /// The last reported cause; `None` while the daemon is up.
     told: Option<String>,
 }
 
 impl Outage {
-    /// Notes that there is no daemon, which is logged once. Returns whether that, or `why`, is new.
+    /// Records that the daemon is down, and logs it once. Returns whether the outage or its cause is new.
     fn goes_on(&mut self, why: &str) -> bool {
         let before = self.told.replace(why.to_owned());
         if before.is_none() {
@@ -76,7 +76,7 @@ impl Outage {
         before.as_deref() != Some(why)
     }
 
-    /// Notes that the daemon answers.
+    /// Records that the daemon is up.
     fn ends(&mut self, version: &str) {
         if self.told.take().is_some() {
             tracing::info!("container runtime is up again: {version}");
@@ -84,7 +84,7 @@ impl Outage {
     }
 }
 
-/// The event stream ends without an error when the daemon stops.
+/// Returns the error for an event stream that ended cleanly, which happens when the daemon stops.
 fn unreachable_ending(engine: &Engine) -> Error {
     let socket = engine.config.socket.display().to_string();
     Error::Unreachable { socket, reason: "the connection was closed".into() }
@@ -94,7 +94,7 @@ fn unreachable_ending(engine: &Engine) -> Error {
 struct Session<'a> {
     engine: &'a Engine,
     outage: &'a mut Outage,
-    /// What lists and events have told so far.
+    /// Container phases derived from listings and events.
     seen: Phases,
     info: RuntimeInfo,
     listed: bool,
@@ -103,7 +103,7 @@ struct Session<'a> {
 impl Session<'_> {
     async fn run(&mut self) -> Result<(), Error> {
         let engine = self.engine;
-        // The stream replays from before the list on: nothing falls between the two, and told twice is no harm.
+        // Replay events from before the listing, so that none is missed. Duplicates are harmless.
         let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         let since = format!("{}.{:09}", since.as_secs(), since.subsec_nanos());
         let client = Client::connect(&engine.config.socket).await?;
@@ -118,7 +118,7 @@ impl Session<'_> {
         self.info = describe(info);
         *lock(&engine.client) = Ok(client.clone());
         if let Err(error) = engine.ensure_network().await {
-            tracing::warn!(%error, "the pod network is not in place");
+            tracing::warn!(%error, "failed to set up the pod network");
         }
         self.list(&client).await?;
         engine.images_changed.notify_one();
@@ -148,13 +148,13 @@ impl Session<'_> {
             return self.list(client).await;
         }
         if age.is_multiple_of(COMPARE_EVERY) && self.engine.phases(client).await? != self.seen {
-            // It may only be that an event is still on its way: told again, no harm is done.
+            // An event may just be in flight, but a redundant listing is harmless.
             return self.list(client).await;
         }
         Ok(())
     }
 
-    /// Lists all that is there and reports it. Reports of workers wait meanwhile: what they say is newer than the list.
+    /// Lists all pods and reports them. Worker reports are blocked meanwhile, because they are newer than the listing.
     async fn list(&mut self, client: &Client) -> Result<(), Error> {
         let engine = self.engine;
         let _turn = engine.reporter.turn.lock().await;
@@ -187,7 +187,7 @@ impl Session<'_> {
         }
     }
 
-    /// What appears that no worker made is of a call that we gave up on; what starts again was started by somebody else.
+    /// Requests a listing if no worker created the container (a timed-out call did), or if it was restarted externally.
     fn appeared(&mut self, pod: &PodRef, id: String, phase: Phase) {
         let known = lock(&self.engine.pods).get_mut(&pod.uid).is_some_and(|known| {
             known.ended.remove(&id);
@@ -218,7 +218,7 @@ impl Session<'_> {
         }
     }
 
-    /// What is destroyed that no worker removed was removed by somebody else.
+    /// Requests a listing if the container was removed externally.
     fn vanished(&self, pod: &PodRef, id: &str) {
         let robbed = lock(&self.engine.pods).get_mut(&pod.uid).is_some_and(|known| {
             known.ended.remove(id);
@@ -230,7 +230,7 @@ impl Session<'_> {
     }
 }
 
-/// Takes over what a list says about pods that no worker is at.
+/// Updates the tracked state from a listing. A pod whose worker is busy keeps its sandbox ID.
 fn remember(engine: &Engine, pods: &[ListedPod]) {
     let mut known = lock(&engine.pods);
     known.retain(|uid, pod| pod.busy || pods.iter().any(|p| p.pod.uid == *uid));
@@ -264,7 +264,7 @@ mod tests {
     use std::io;
     use std::sync::Mutex;
 
-    /// Keeps what is logged.
+    /// Captures log output.
     #[derive(Clone, Default)]
     struct Log(Arc<Mutex<Vec<u8>>>);
 
@@ -297,7 +297,7 @@ mod tests {
             outage.ends("docker://27.1.0");
             news
         });
-        assert_eq!(news, [true, true, false], "another reason is news, but not worth another line");
+        assert_eq!(news, [true, true, false], "a new cause is reported but not logged");
         let logged = String::from_utf8(log.0.lock().unwrap().clone()).unwrap();
         let lines: Vec<&str> = logged.lines().map(str::trim).collect();
         assert_eq!(

@@ -1,7 +1,7 @@
-//! Holds the containers of a volume still while the last changes are read.
+//! Freezes the containers of a volume while a sync reads the last changes.
 //!
-//! Not by Docker's `pause`: if that meets a command that is just being started, as a probe's is, containerd's shim waits for the frozen
-//! `runc`, and the container can be neither thawed nor described any more.
+//! Docker's `pause` is not used. If it races with a starting exec, such as a probe, containerd's shim waits for the
+//! frozen `runc`, and the container can no longer be thawed or inspected.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -25,9 +25,9 @@ use super::sandbox::{is_sandbox, seems_to_run};
 use super::volumes::failed;
 use super::{Docker, Engine, body, lock, worker};
 
-/// How long a pod stands still at most, whatever the disk does.
+/// Maximum duration of a freeze, however slow the disk is.
 const LONGEST: Duration = Duration::from_secs(5);
-/// How long Docker may take to start a command after it has said that it would.
+/// Time that Docker may take to start an exec after acknowledging it.
 const COMMAND: Duration = Duration::from_millis(300);
 
 impl Writers for Docker {
@@ -37,7 +37,7 @@ impl Writers for Docker {
 
     fn freeze(&self, folder: PathBuf) -> BoxFuture<'_, Result<Frozen, String>> {
         let ((frozen_in, frozen), (release, released)) = (oneshot::channel(), oneshot::channel());
-        // Not cut off when the agent stops: it would leave the pod frozen.
+        // Not cancelled at shutdown, which would leave the pod frozen.
         let held = self.engine.tasks.spawn(hold(Arc::clone(&self.engine), folder, frozen_in, released));
         let thaw: Frozen = Box::pin(async move {
             drop(release);
@@ -59,7 +59,7 @@ async fn hold(
         (engine.frozen_list(), String::from_iter(switches.iter().map(|one| format!("{}\n", one.0.display()))));
     fs::write(&list, lines).map_err(failed("write", &list))?;
     let _safeguard = Safeguard::start(&switches).inspect_err(
-        |error| tracing::warn!(%error, "should the agent die in this freeze, a pod stands until it is back"),
+        |error| tracing::warn!(%error, "failed to start the thaw guard; an agent crash now leaves the pod frozen"),
     );
     engine.freezes.fetch_add(1, Ordering::Relaxed);
     let began = Instant::now();
@@ -67,10 +67,10 @@ async fn hold(
     thaw(&switches, &list);
     match held {
         Ok(Some(done)) => done.map(|()| if switches.is_empty() { Duration::ZERO } else { began.elapsed() }),
-        Ok(None) => Err(Error::Files("the agent stops".into())),
+        Ok(None) => Err(Error::Files("the agent is shutting down".into())),
         Err(_) => Err(Error::Files(format!(
-            "the files that are being written cannot be read within the {LONGEST:?} for which a pod is frozen at most: \
-             the disk is too slow, or they are too large; on XFS or Btrfs their size does not matter"
+            "failed to read the files being written within the freeze limit of {LONGEST:?}: the disk is too slow \
+             or the files are too large; on XFS or Btrfs their size does not matter"
         ))),
     }
 }
@@ -82,23 +82,24 @@ async fn keep_frozen(
 ) -> Result<(), Error> {
     let are_frozen = || switches.iter().all(|switch| switch.is_frozen().unwrap_or(false));
     while !are_frozen() {
-        // With the first version of cgroups it has to be said again to those who were busy.
+        // With cgroup v1, the write must be repeated for tasks that were busy.
         switches.iter().try_for_each(|switch| switch.set(true).map_err(failed("freeze", &switch.0)))?;
         sleep(Duration::from_millis(1)).await;
     }
     frozen.send(()).ok();
     released.await.ok();
-    if are_frozen() { Ok(()) } else { Err(Error::Files("a container was thawed or has ended during the round".into())) }
+    if are_frozen() { Ok(()) } else { Err(Error::Files("a container was thawed or exited during the sync".into())) }
 }
 
 fn thaw(switches: &[Switch], list: &Path) {
-    // One that has ended has no switch any more.
+    // A container that has exited has no freezer file any more.
     switches.iter().for_each(|switch| drop(switch.set(false)));
     fs::remove_file(list).ok();
 }
 
 impl Engine {
-    /// Where it says what is frozen, for the next agent should this one die together with its [`Safeguard`].
+    /// Returns the file that lists the frozen cgroups. The next agent reads it if this one dies together with its
+    /// [`ThawGuard`].
     fn frozen_list(&self) -> PathBuf {
         format!("/run/skein-frozen-{}", self.config.node).into()
     }
@@ -107,16 +108,16 @@ impl Engine {
         let mut switches = Vec::new();
         for id in self.running_on(folder).await?.into_iter().filter(|c| !is_sandbox(c)).filter_map(|c| c.id) {
             let state = state_of(&self.client()?.inspect(&id).await?);
-            // What somebody has paused stays so.
+            // Leave externally paused containers paused.
             let Some(pid) = state.pid.filter(|pid| *pid > 0 && state.paused != Some(true)) else { continue };
             let found =
                 fs::read_to_string(format!("/proc/{pid}/cgroup")).ok().and_then(|table| Switch::of(&table, &id));
-            switches.push(found.ok_or_else(|| Error::Files(format!("the cgroup of container {id} is not found")))?);
+            switches.push(found.ok_or_else(|| Error::Files(format!("failed to find the cgroup of container {id}")))?);
         }
         Ok(switches)
     }
 
-    /// Lists the running containers and sandboxes of pods that have a link to a folder.
+    /// Lists the running containers and sandboxes of the pods that link to a directory.
     async fn running_on(&self, folder: PathBuf) -> Result<Vec<ContainerSummary>, Error> {
         let inside = |folder: PathBuf| fs::read_dir(folder).into_iter().flatten().flatten();
         let pods = inside(self.config.folder.join("pods")).filter_map(|pod| pod.file_name().to_str()?.parse().ok());
@@ -124,7 +125,7 @@ impl Engine {
             inside(self.folder(*pod).lasting()).any(|link| fs::read_link(link.path()).is_ok_and(|to| to == folder))
         };
         let mut running = Vec::new();
-        // Docker need not be asked about those, so their volumes can move while it is down.
+        // Killed pods need no Docker call, so their volumes can move while it is down.
         let is_killed = |pod: &Uid| lock(&self.pods).get(pod).is_some_and(|known| known.is_killed);
         for pod in pods.filter(has).filter(|pod| !is_killed(pod)).collect::<Vec<_>>() {
             let labels = [body::node_label(&self.config.node), format!("{}={pod}", labels::POD_UID)];
@@ -133,14 +134,14 @@ impl Engine {
         Ok(running)
     }
 
-    /// Thaws what an agent has left frozen when it died.
+    /// Thaws the containers that a crashed agent left frozen.
     pub(super) async fn thaw_leftovers(&self) {
         let (_gate, list) = (self.thawed.read().await, self.frozen_list());
         let lines = fs::read_to_string(&list).unwrap_or_default();
         thaw(&Vec::from_iter(lines.lines().map(|path| Switch(path.into()))), &list);
     }
 
-    /// Waits until nothing is frozen, and keeps it so for a moment: Docker starts no command in a frozen container.
+    /// Waits until nothing is frozen and briefly blocks new freezes. Docker cannot start an exec in a frozen container.
     pub(super) async fn make_way_for_command(self: &Arc<Self>) {
         let gate = Arc::clone(&self.thawed).read_owned().await;
         worker::spawn(self, async move {

@@ -1,4 +1,4 @@
-//! Reads what the machine has left, and does the chores that follow from it.
+//! Reports the host's available resources and executes host actions.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -11,12 +11,12 @@ use crate::kubelet::gauges::{Chore, Gauges, Image, Space};
 use super::error::Error;
 use super::{Engine, blocking, lock, usage, weigh};
 
-/// How often memory and disks are looked at.
+/// Interval between memory and disk readings.
 const EVERY: Duration = Duration::from_secs(5);
-/// Every so many times the images are listed too, for what others have done to them.
+/// Number of polls between image listings, which pick up external changes.
 const IMAGES_EVERY: u64 = 12;
 
-/// Reports for ever, while the daemon answers.
+/// Reports gauges forever, skipping polls while the daemon is down.
 pub async fn run(engine: &Engine) {
     let mut images = Vec::new();
     for round in 0_u64.. {
@@ -37,11 +37,11 @@ pub async fn run(engine: &Engine) {
     }
 }
 
-#[allow(clippy::useless_conversion, reason = "the numbers have 32 bits on some machines")]
+#[allow(clippy::useless_conversion, reason = "the fields are 32 bits wide on some targets")]
 fn space(path: &Path) -> Option<Space> {
     let found = nix::sys::statvfs::statvfs(path).ok()?;
     let bytes = |blocks| u64::from(blocks).saturating_mul(found.fragment_size().into());
-    // A file system that has no fixed number of inodes says that it has none.
+    // A file system without a fixed inode count reports zero inodes.
     let out_of_inodes = found.files_available() < (found.files() / 20).min(10_000);
     Some(Space {
         capacity: bytes(found.blocks()),
@@ -66,7 +66,7 @@ async fn list_images(engine: &Engine) -> Result<Vec<Image>, Error> {
     Ok(images.collect())
 }
 
-/// Does a chore.
+/// Executes a host action.
 pub async fn see_to(engine: Arc<Engine>, chore: Chore) {
     let weights = match chore {
         Chore::WeighMemory(pods) => weigh::memory(&engine, pods).await,
@@ -82,9 +82,9 @@ async fn remove_images(engine: &Engine, ids: Vec<String>) {
         match async { engine.client()?.remove_image(&id).await }.await {
             Ok(()) => {
                 engine.pulled().forget(&id);
-                tracing::info!(id, "the disk is filling up: removed an image that no pod uses");
+                tracing::info!(id, "removed an unused image because disk space is low");
             }
-            Err(error) => tracing::info!(id, %error, "an image stays"),
+            Err(error) => tracing::info!(id, %error, "failed to remove an image"),
         }
     }
     engine.images_changed.notify_one();

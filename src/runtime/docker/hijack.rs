@@ -1,7 +1,7 @@
-//! Connections to the daemon that become a process's input and output.
+//! Hijacked daemon connections, which carry a process's stdio.
 //!
-//! The client library makes them too, but tells a terminal's bytes from its own frames by their first byte, and so breaks
-//! on what a terminal may say.
+//! bollard can open them too, but it tells raw terminal output from Docker's frames by the first byte, so some terminal
+//! output breaks it.
 
 use std::io::Cursor;
 
@@ -20,27 +20,27 @@ use tokio_util::codec::Decoder;
 use super::error::{Error, reason};
 use crate::handle::Frame;
 
-/// The most bytes of a frame of the daemon's that are held until it is whole.
+/// Maximum number of payload bytes emitted as one frame.
 const HELD: usize = 1 << 20;
 
-/// A connection that has become a process's input and output.
+/// A connection that was upgraded to a process's stdio.
 #[derive(Debug)]
 pub struct Hijacked {
-    /// What the process said before the daemon's answer was read: the daemon writes both without a pause, so on a busy
-    /// machine they are read together.
+    /// Process output that was read together with the HTTP response. The daemon writes them back to back, so this
+    /// happens on a busy machine.
     early: Bytes,
     stream: UnixStream,
 }
 
 impl Hijacked {
-    /// Returns what the process says, from its first byte on, and where its input goes.
+    /// Splits the connection into the process's complete output and its input.
     pub fn into_split(self) -> (impl AsyncRead + Unpin + Send, OwnedWriteHalf) {
         let (reader, writer) = self.stream.into_split();
         (AsyncReadExt::chain(Cursor::new(self.early), reader), writer)
     }
 }
 
-/// Asks the daemon for a stream; returns the connection once it is one.
+/// Sends an upgrade request and returns the upgraded connection.
 pub async fn open(socket: &str, path: &str, body: String) -> Result<Hijacked, Error> {
     let broken = |why: String| Error::Unreachable { socket: socket.to_owned(), reason: why };
     let stream = UnixStream::connect(socket).await.map_err(|e| broken(reason(&e)))?;
@@ -68,16 +68,16 @@ pub async fn open(socket: &str, path: &str, body: String) -> Result<Hijacked, Er
         });
     }
     let upgraded = hyper::upgrade::on(answer).await.map_err(|e| broken(e.to_string()))?;
-    let parts = upgraded.downcast::<TokioIo<UnixStream>>().map_err(|_| broken("no stream of ours".into()))?;
+    let parts = upgraded.downcast::<TokioIo<UnixStream>>().map_err(|_| broken("the upgraded connection is not a Unix stream".into()))?;
     Ok(Hijacked { early: parts.read_buf, stream: parts.io.into_inner() })
 }
 
-/// Reads what a process says: plain from a terminal, else in frames of eight bytes of head (the stream's number, three
-/// bytes of nothing, the length), as they come in.
+/// Decodes process output as it arrives. Terminal output is raw. Otherwise it is framed with an 8-byte header: the
+/// stream number, three zero bytes and the length.
 pub struct Output {
-    /// It has a terminal.
+    /// Whether the process has a terminal.
     pub tty: bool,
-    /// Of the frame that is being read: its stream's number, and how much of it is left.
+    /// The stream number and remaining length of the current frame.
     pub left: (u8, usize),
 }
 
@@ -107,7 +107,7 @@ impl Decoder for Output {
     }
 
     fn decode_eof(&mut self, bytes: &mut BytesMut) -> Result<Option<Frame>, Self::Error> {
-        // What is left is half a head: the daemon died in the middle.
+        // Any remainder is a partial header from a daemon that died mid-write.
         let frame = self.decode(bytes)?;
         if frame.is_none() {
             bytes.clear();
@@ -157,7 +157,7 @@ mod tests {
             let (opened, mut daemon) = tokio::join!(open(path, "/exec/1/start", "{}".into()), daemon);
             let (mut reader, mut writer) = opened.unwrap().into_split();
             let mut heard = vec![0; early.len()];
-            // The process waits for an answer and says nothing more until then.
+            // The process writes nothing more until it gets input.
             reader.read_exact(&mut heard).await.unwrap();
             assert_eq!(heard, early.as_bytes());
             writer.write_all(b"ls").await.unwrap();

@@ -1,8 +1,8 @@
-//! Paths of the host that pods mount: all but those that show the agent's own data folder.
+//! Mounts `hostPath` volumes, refusing any that expose the agent's data directory.
 //!
-//! A path says little: a link in it may lead elsewhere, and a pod that may write there changes it between a look and the mount. So
-//! what it leads to is opened, the kernel's table of mounts tells where that is and where else the data folder can be seen, and
-//! what was opened is what is mounted.
+//! Checking the path string is not enough: a symlink may point elsewhere, and a pod with write access can swap it
+//! between the check and the mount. So the target is opened, the mount table shows where it is and where else the data
+//! directory is visible, and the opened file descriptor is what gets mounted.
 
 use std::fs::{self, File, OpenOptions};
 use std::os::fd::AsRawFd as _;
@@ -19,28 +19,29 @@ use super::error::Error;
 use super::mounts::{make_place, unescape};
 use super::volumes::failed;
 
-/// One line of the kernel's table.
+/// One line of /proc/self/mountinfo.
 struct Mount {
     id: u64,
-    /// The file system, by its device's numbers.
+    /// The file system's device numbers.
     device: String,
-    /// What of it is mounted.
+    /// The directory of the file system that is mounted.
     root: PathBuf,
-    /// Where.
+    /// The mount point.
     point: PathBuf,
-    /// Whether what is mounted below it is passed on to its peers.
+    /// Whether mounts below it propagate to its peers.
     is_shared: bool,
-    /// Whether it gets what is mounted below another.
+    /// Whether it receives mounts from a master.
     is_slave: bool,
 }
 
-/// Something opened: by which mount, and its path.
+/// The mount ID and path of an open file.
 struct Spot {
     mount: u64,
     path: PathBuf,
 }
 
-/// Mounts what a path of the host leads to at `place`, which is made, unless it shows `own`, the agent's data folder.
+/// Bind-mounts the resolved host `path` at `target`, which is created. Fails if that would expose the agent's
+/// `data_dir`.
 pub fn pin(path: &Path, place: &Path, own: &Path) -> Result<(), Error> {
     let opened = open(path)?;
     if shows(&opened, own)? {
@@ -51,13 +52,14 @@ pub fn pin(path: &Path, place: &Path, own: &Path) -> Result<(), Error> {
     make_place(place, is_folder)?;
     let at = |source: Option<&Path>, flags| mount(source, place, None::<&str>, flags, None::<&str>);
     at(Some(&source), MsFlags::MS_BIND | MsFlags::MS_REC)
-        // Else what is unmounted here would be unmounted there.
+        // Otherwise an unmount here would propagate to the host.
         .and_then(|()| at(None, MsFlags::MS_SLAVE | MsFlags::MS_REC))
         .map_err(|errno| failed("mount", path)(errno.into()))
 }
 
-/// Returns how Docker is to pass on mounts below a path, to the container or `both_ways`. It refuses either where the host's mount is
-/// private, as without systemd: then a container that would only look goes without, and for another the path is made shared.
+/// Returns the Docker propagation mode for a path: host to container, or `both_ways`. Docker rejects both on a private
+/// host mount, as is usual without systemd. In that case a host-to-container mount falls back to no propagation, and
+/// for `both_ways` the path is made shared.
 pub fn propagation(path: &Path, both_ways: bool) -> Result<Propagation, Error> {
     let id = spot(&open(path)?)?.mount;
     let found = table()?.into_iter().find(|mount| mount.id == id);
@@ -74,20 +76,21 @@ pub fn propagation(path: &Path, both_ways: bool) -> Result<Propagation, Error> {
     Ok(Propagation::RSHARED)
 }
 
-/// Refuses to make what is not there if that would be in `own`: the agent would take it for its own.
+/// Fails if `path` is missing and would be created inside `data_dir`, where the agent would mistake it for its own
+/// file.
 pub fn spare(path: &Path, own: &Path) -> Result<(), Error> {
     let there = path.ancestors().find(|above| fs::symlink_metadata(above).is_ok());
     match there {
         Some(above) if above != path && is_within(&open(above)?, own)? => {
-            Err(Error::Files(format!("hostPath {path:?} would be made in the agent's data folder")))
+            Err(Error::Files(format!("hostPath {path:?} would be created in the agent's data directory")))
         }
-        // A link that leads nowhere: what it names would be made.
+        // A dangling symlink, whose target would be created.
         Some(link) if link == path && !path.exists() => open(path).map(drop),
         _ => Ok(()),
     }
 }
 
-/// Opens something only to look at it and to mount it: a device does not notice.
+/// Opens a path with `O_PATH`, only for inspecting and mounting. This has no side effects on a device.
 fn open(path: &Path) -> Result<File, Error> {
     let opened = OpenOptions::new().read(true).custom_flags(OFlag::O_PATH.bits()).open(path);
     opened.map_err(failed("open", path))
@@ -97,10 +100,10 @@ fn itself(opened: &File) -> PathBuf {
     PathBuf::from(format!("/proc/self/fd/{}", opened.as_raw_fd()))
 }
 
-/// Tells whether the data folder is what was opened, or in it, or the other way round.
+/// Returns whether the opened path is the data directory, is inside it, or contains it.
 fn shows(opened: &File, own: &Path) -> Result<bool, Error> {
     let (table, spot) = (table()?, spot(opened)?);
-    // What is mounted elsewhere, as for another container, is not to be judged from here.
+    // A mount in another namespace, such as a container's, cannot be checked from here and is refused.
     let is_known = table.iter().any(|mount| mount.id == spot.mount);
     Ok(!is_known || places(&table, &self::spot(&open(own)?)?).iter().any(|place| meet(&spot.path, place)))
 }
@@ -114,7 +117,7 @@ fn spot(opened: &File) -> Result<Spot, Error> {
     let (link, about) = (itself(opened), PathBuf::from(format!("/proc/self/fdinfo/{}", opened.as_raw_fd())));
     let text = fs::read_to_string(&about).map_err(failed("read", &about))?;
     let mount = text.lines().find_map(|line| line.strip_prefix("mnt_id:")?.trim().parse().ok());
-    let mount = mount.ok_or_else(|| Error::Files("the kernel does not say by which mount a file was opened".into()))?;
+    let mount = mount.ok_or_else(|| Error::Files("the kernel does not report the mount ID of an open file".into()))?;
     Ok(Spot { mount, path: fs::read_link(&link).map_err(failed("read", &link))? })
 }
 
@@ -123,7 +126,7 @@ fn table() -> Result<Vec<Mount>, Error> {
     Ok(read(&fs::read_to_string(path).map_err(failed("read", path))?))
 }
 
-/// Reads the kernel's table (`man 5 proc_pid_mountinfo`).
+/// Parses the mount table (`man 5 proc_pid_mountinfo`).
 fn read(text: &str) -> Vec<Mount> {
     let line = |line: &str| {
         let mut fields = line.split(' ');
@@ -136,7 +139,7 @@ fn read(text: &str) -> Vec<Mount> {
     text.lines().filter_map(line).collect()
 }
 
-/// Lists all paths at which a folder can be seen, or a part of it.
+/// Lists all paths at which a directory, or a part of it, is visible.
 fn places(table: &[Mount], folder: &Spot) -> Vec<PathBuf> {
     let mut places = vec![folder.path.clone()];
     let Some(of) = table.iter().find(|mount| mount.id == folder.mount) else { return places };

@@ -1,4 +1,4 @@
-//! Images: found, pulled, or brought along (the pause image is inside the agent).
+//! Finds and pulls images, and imports the pause image that is embedded in the agent.
 
 use std::time::{Duration, Instant};
 
@@ -20,13 +20,13 @@ pub fn pause() -> String {
     format!("{PAUSE_REPOSITORY}:{PAUSE_TAG}")
 }
 
-/// Hands the pause image to the daemon.
+/// Imports the pause image into the daemon.
 pub async fn import_pause(client: &Client) -> Result<(), Error> {
     client.import(&pause(), pause_archive()?).await
 }
 
 fn pause_archive() -> Result<Vec<u8>, Error> {
-    let failed = |e: std::io::Error| Error::Files(format!("cannot pack the pause image: {e}"));
+    let failed = |e: std::io::Error| Error::Files(format!("failed to pack the pause image: {e}"));
     let mut header = tar::Header::new_gnu();
     header.set_size(PAUSE.len() as u64);
     header.set_mode(0o755);
@@ -35,7 +35,7 @@ fn pause_archive() -> Result<Vec<u8>, Error> {
     archive.into_inner().map_err(failed)
 }
 
-/// Makes sure that `image` is there and says so, or why not.
+/// Ensures that `image` is present. Returns `ImageReady` or `ImageFailed`.
 pub async fn ensure(engine: &Engine, image: &str, always: bool, never: bool, logins: &[Login]) -> PodEvent {
     let failed = |kind, message| PodEvent::ImageFailed { image: image.into(), kind, message };
     let Some(reference) = normal(image) else {
@@ -57,7 +57,7 @@ pub async fn ensure(engine: &Engine, image: &str, always: bool, never: bool, log
     }
 }
 
-/// What the daemon says of an image.
+/// Image metadata from the daemon.
 #[derive(Debug, PartialEq, Eq)]
 struct Found {
     id: String,
@@ -65,7 +65,7 @@ struct Found {
     user: Option<String>,
 }
 
-/// Finds or pulls an image; with it, how long the pull took. `None` if it is not there and may not be pulled.
+/// Finds or pulls an image and returns it with the pull's duration. `None` if it is absent and may not be pulled.
 async fn look_or_pull(
     engine: &Engine,
     reference: &str,
@@ -92,7 +92,8 @@ async fn look_or_pull(
     Ok(Some((found, pulled_in)))
 }
 
-/// Pulls as one user after the other. The error is the first one's, who is the most likely to be meant.
+/// Tries each set of credentials in order. On failure returns the first error, since the first credentials are the best
+/// match.
 async fn pull(client: &Client, reference: &str, logins: &[Login]) -> Result<(), Error> {
     let Err(first) = client.pull(reference, logins.first()).await else { return Ok(()) };
     for login in logins.iter().skip(1) {
@@ -114,8 +115,8 @@ fn found(image: ImageInspect) -> Result<Found, Error> {
     Ok(Found { id, size, user })
 }
 
-/// Checks a reference against the grammar of image references and gives it the tag `latest` if it has neither tag nor
-/// digest (else Docker would pull all tags there are).
+/// Validates an image reference and adds the tag `latest` if it has neither tag nor digest. Otherwise Docker would pull
+/// all tags.
 fn normal(image: &str) -> Option<String> {
     let (named, digest) = match image.split_once('@') {
         Some((named, digest)) => (named, Some(digest)),
@@ -139,8 +140,8 @@ fn is_name(name: &str) -> bool {
     name.len() <= 255 && path.split('/').all(is_component)
 }
 
-/// What is before the first slash is a host if it could not be a part of a path: `localhost`, or it has a dot, a port
-/// or a capital.
+/// Returns whether the part before the first slash is a valid registry host: `localhost`, or a name with a dot, a port
+/// or an uppercase letter.
 fn is_domain(part: &str) -> bool {
     let (host, port) = part.split_once(':').unwrap_or((part, "0"));
     let label = |l: &str| {

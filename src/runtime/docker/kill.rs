@@ -12,7 +12,7 @@ use super::Engine;
 
 /// Poll interval while waiting for killed processes to exit.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How many times `/proc` is searched. A process that waits for a dead disk may never exit.
+/// Maximum number of scans of `/proc`. A process that waits for a dead disk may never exit.
 const MAX_PASSES: usize = 50;
 /// The length of a container id. A shorter text could occur in the name of any cgroup.
 const ID_LENGTH: usize = 64;

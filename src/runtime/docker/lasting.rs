@@ -1,4 +1,4 @@
-//! Has the volumes of a pod mounted that outlive it, before its sandbox is made, and unmounted when that has gone.
+//! Mounts a pod's persistent volumes before its sandbox is created, and unmounts them when the pod is cleaned up.
 
 use crate::beneath;
 use crate::kubelet::action::{PodRef, VolumeSource, VolumeSpec};
@@ -9,7 +9,7 @@ use super::volumes::failed;
 use super::{Engine, blocking};
 
 impl Engine {
-    /// Errors are worded as the FailedMount event has them.
+    /// Mounts the persistent volumes among `volumes`. Errors are `FailedMount` messages.
     pub(super) async fn mount_lasting(&self, pod: &PodRef, volumes: &[VolumeSpec]) -> Result<(), String> {
         for volume in volumes {
             let mounted = self.mount_one(pod, volume).await;
@@ -20,7 +20,7 @@ impl Engine {
 
     async fn mount_one(&self, pod: &PodRef, volume: &VolumeSpec) -> Result<(), Error> {
         let VolumeSource::Lasting { place: data, trusts_root } = volume.source.clone() else { return Ok(()) };
-        let mounts = self.lasting.get().ok_or_else(|| Error::Files("this node keeps no volumes".into()))?;
+        let mounts = self.lasting.get().ok_or_else(|| Error::Files("this node does not host persistent volumes".into()))?;
         let folder = self.folder(pod.uid);
         mounts.mount(pod.uid, &data, &folder.lasting_place(&volume.name)?).await.map_err(Error::Files)?;
         if matches!(data, Lasting::Local { .. }) {
@@ -28,7 +28,7 @@ impl Engine {
         }
         let Some(group) = volume.group else { return Ok(()) };
         let path = folder.volume(&volume.name)?;
-        blocking(move || beneath::give_to_group(&path, group, trusts_root).map_err(failed("give a group", &path))).await
+        blocking(move || beneath::give_to_group(&path, group, trusts_root).map_err(failed("set the group of", &path))).await
     }
 
     pub(super) async fn unmount_lasting(&self, pod: &PodRef) -> Result<(), Error> {

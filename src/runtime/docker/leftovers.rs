@@ -1,4 +1,4 @@
-//! Secrets on the disk: agents kept them there once, and containers that such an agent started see them there still.
+//! Removes Secret volumes that older agents wrote to disk. Containers started by those agents still mount them there.
 
 use std::fs;
 use std::path::PathBuf;
@@ -9,20 +9,20 @@ use super::sandbox::seems_to_run;
 use super::{Engine, blocking, volumes};
 
 impl Engine {
-    /// Deletes a pod's secrets from the disk once no running container sees them.
+    /// Deletes a pod's on-disk Secret volumes once no running container mounts them.
     pub(super) async fn forget_secrets_on_disk(&self, pod: &PodRef) {
         let found = self.folder(pod.uid).secrets_on_disk();
         if found.is_empty() {
             return;
         }
-        // What cannot be looked at is left alone until the pod's next step.
+        // If the daemon is unavailable, retry after the pod's next step.
         let Ok(client) = self.client() else { return };
         let Ok(there) = client.list(&self.labels_of(pod)).await else { return };
         let mounts = there.iter().filter(|c| seems_to_run(c)).flat_map(|c| c.mounts.iter().flatten());
         let seen: Vec<PathBuf> = mounts.filter_map(|m| fs::canonicalize(m.source.as_ref()?).ok()).collect();
         for path in found.into_iter().filter(|path| !seen.contains(path)) {
             if let Err(error) = blocking(move || volumes::delete(&path)).await {
-                tracing::warn!(%error, pod = %pod.name, namespace = %pod.namespace, "secrets stay on the disk");
+                tracing::warn!(%error, pod = %pod.name, namespace = %pod.namespace, "failed to delete a Secret volume from disk");
             }
         }
     }

@@ -1,20 +1,20 @@
-//! Makes a log of the daemon's pieces, which all begin with a time. It cuts a long line into several, and when its file is rotated
-//! it may tell a follower lines again.
+//! Reassembles a container log from the daemon's timestamped chunks. The daemon splits long lines, and may repeat lines
+//! to a follower when it rotates the log file.
 
 use bollard::container::LogOutput;
 use bytes::Bytes;
 
 use crate::time::Wall;
 
-/// The most bytes of a piece.
+/// Maximum size of a chunk.
 const PIECE: usize = 16 << 10;
-/// The longest time, with the blank behind it.
+/// Maximum length of a timestamp, including the trailing space.
 const STAMP: usize = 36;
 
-/// Reads one log.
+/// Decoder for one log.
 pub struct Lines {
     with_times: bool,
-    /// Standard output, and standard error.
+    /// State of stdout and stderr, in that order.
     streams: [Told; 2],
 }
 
@@ -30,10 +30,10 @@ impl Lines {
         Self { with_times, streams: Default::default() }
     }
 
-    /// Returns what of a piece is to be shown.
+    /// Returns the part of a chunk to output.
     pub fn take(&mut self, piece: LogOutput, now: Wall) -> Bytes {
         let told = &mut self.streams[usize::from(matches!(piece, LogOutput::StdErr { .. }))];
-        // A terminal's pieces come without frames, up to the end of a line.
+        // Terminal output is unframed and arrives up to the end of a line.
         let most = if matches!(piece, LogOutput::Console { .. }) { PIECE } else { usize::MAX };
         let (piece, mut shown) = (piece.into_bytes(), Vec::new());
         let mut rest = &piece[..];
@@ -51,7 +51,8 @@ impl Lines {
 }
 
 impl Told {
-    /// Time also goes back in a log when the clock was set back. Then the last line is of the future, or of long ago by now.
+    /// Returns whether a chunk is a repeat. Timestamps also go backwards when the clock is set back; then the previous
+    /// line is in the future or over a minute old.
     fn repeats(&mut self, time: jiff::Timestamp, now: Wall) -> bool {
         let last = self.last.filter(|last| (0..60_000_000).contains(&(now.0 - last.as_microsecond())));
         self.is_repeating = last.is_some_and(|last| time < last || self.is_repeating && time == last);
@@ -62,7 +63,7 @@ impl Told {
     }
 }
 
-/// Reads the time that a piece begins with, and how long it is.
+/// Parses a chunk's leading timestamp and returns it with its length.
 fn stamp(piece: &[u8]) -> Option<(jiff::Timestamp, usize)> {
     let end = piece.iter().take(STAMP).position(|byte| *byte == b' ')?;
     Some((str::from_utf8(&piece[..end]).ok()?.parse().ok()?, end + 1))

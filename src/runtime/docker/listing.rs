@@ -1,4 +1,4 @@
-//! What is there of ours, put together from containers' labels.
+//! Builds the listing of this node's pods from container labels.
 
 use std::collections::BTreeMap;
 
@@ -13,17 +13,17 @@ use super::container::{attempt_of, is_running, label_of, state_of};
 use super::error::Error;
 use super::{Engine, body, wall};
 
-/// How many containers are looked at at once.
+/// Maximum number of concurrent inspect calls.
 const LOOKS: usize = 8;
 
-/// Whether a container runs, as lists and events tell it: enough to see that an event was missed.
+/// Coarse container state from listings and events, enough to detect a missed event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// Made, never started.
+    /// Created but never started.
     Created,
-    /// It runs.
+    /// Running.
     Running,
-    /// It has ended.
+    /// Exited.
     Exited,
 }
 
@@ -98,7 +98,7 @@ impl Engine {
         })
     }
 
-    /// A sandbox whose network was never finished, or is gone, is as good as dead: the kubelet has it made again.
+    /// Treats a sandbox with an incomplete or missing network as dead, so that the kubelet recreates it.
     async fn drop_unplugged(&self, pods: &mut [ListedPod]) {
         let with_address = |pod: &ListedPod| pod.sandbox.as_ref().is_some_and(|s| s.address.is_some());
         let uids: Vec<Uid> = pods.iter().filter(|p| with_address(p)).map(|p| p.pod.uid).collect();
@@ -108,8 +108,8 @@ impl Engine {
         let mended = self.network.mend(&uids).await;
         let ports = match (mended, self.network.ports().await) {
             (Ok(()), Ok(ports)) => ports,
-            // What cannot be looked at is left alone.
-            (Err(error), _) | (_, Err(error)) => return tracing::warn!(%error, "cannot look at the pods' network"),
+            // If the network cannot be inspected, leave the sandboxes as they are.
+            (Err(error), _) | (_, Err(error)) => return tracing::warn!(%error, "failed to inspect the pod network"),
         };
         for pod in pods.iter_mut().filter(|p| with_address(p)) {
             if !ports.has(pod.pod.uid) {

@@ -1,4 +1,4 @@
-//! Containers' logs, as the daemon keeps them.
+//! Reads container logs from the daemon.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use super::client::LOOK;
 use super::container::label_of;
 use super::lines::Lines;
 
-/// Opens the log of a container of ours.
+/// Opens the log of a container managed by this node.
 pub fn open(
     engine: Arc<Engine>,
     container: String,
@@ -35,7 +35,7 @@ pub fn open(
     })
 }
 
-/// Returns the end of a container's log, as much as Kubernetes takes for a termination message: 80 lines, and 2,048 bytes of them.
+/// Returns the log tail for a termination message, with Kubernetes' limits: 80 lines and 2,048 bytes.
 pub async fn last_words(engine: &Engine, container: &str) -> Option<String> {
     let options = LogOptions { tail_lines: Some(80), ..LogOptions::default() };
     let pieces = engine.client().ok()?.logs(container, query(options));
@@ -61,7 +61,7 @@ fn query(options: LogOptions) -> LogsOptions {
         .build()
 }
 
-/// Ends a log after so many bytes.
+/// Truncates a log stream after `limit` bytes.
 fn limited<S>(pieces: S, limit: Option<u64>) -> impl Stream<Item = Result<Bytes, String>> + Send
 where
     S: Stream<Item = Result<Bytes, String>> + Send + Unpin,

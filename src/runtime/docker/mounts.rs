@@ -1,4 +1,4 @@
-//! Mounts below a pod's folder: memory volumes, and sub paths of volumes.
+//! Mounts under a pod's directory: tmpfs volumes and `subPath` bind mounts.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -13,8 +13,8 @@ use crate::beneath;
 use super::error::Error;
 use super::volumes::{failed, is_plain};
 
-/// Mounts memory of at most `limit` bytes at `path`, unless something is mounted there. It is never swapped out to a
-/// disk, where the kernel can promise that.
+/// Mounts a tmpfs of at most `limit` bytes at `path`, unless something is already mounted there. Uses `noswap` if the
+/// kernel supports it.
 pub fn mount_memory(path: &Path, limit: Option<u64>) -> Result<(), Error> {
     if mount_points()?.iter().any(|p| p == path) {
         return Ok(());
@@ -24,16 +24,17 @@ pub fn mount_memory(path: &Path, limit: Option<u64>) -> Result<(), Error> {
     let try_with = |options: &str| mount(Some("tmpfs"), path, Some("tmpfs"), flags, Some(options));
     let kept = size.as_ref().map_or("noswap".to_owned(), |size| format!("noswap,{size}"));
     match try_with(&kept) {
-        // Linux has known `noswap` since 6.4.
+        // `noswap` requires Linux 6.4.
         Err(Errno::EINVAL) => try_with(&size.unwrap_or_default()),
         other => other,
     }
-    .map_err(refused("mount memory at", path))
+    .map_err(refused("mount a tmpfs at", path))
 }
 
-/// Mounts `sub_path` of `volume` at `place`, which is made. What the volume's users put in the way (a link that leads
-/// out, swapped at any moment) cannot make it anything outside the volume: it is resolved beneath, and what was opened is
-/// what is mounted. A folder that is not there is made.
+/// Bind-mounts `sub_path` of `volume` at `target`, which is created. A missing sub path is created as a directory.
+///
+/// Symlinks in the volume, even ones swapped concurrently, cannot escape it: the path is resolved beneath the volume,
+/// and the opened file descriptor is what gets mounted.
 pub fn mount_part(volume: &Path, sub_path: &str, place: &Path) -> Result<(), Error> {
     if !is_plain(Path::new(sub_path)) {
         return Err(Error::Files(format!("subPath {sub_path:?} must be a path below its volume")));
@@ -44,16 +45,16 @@ pub fn mount_part(volume: &Path, sub_path: &str, place: &Path) -> Result<(), Err
     let is_folder = fs::metadata(&source).map_err(failed("read", volume))?.is_dir();
     make_place(place, is_folder)?;
     mount(Some(&source), place, None::<&str>, MsFlags::MS_BIND | MsFlags::MS_REC, None::<&str>)
-        // Else what of the host is mounted below would go there when it goes here.
+        // Otherwise unmounting here would propagate to host mounts below the path.
         .and_then(|()| mount(None::<&str>, place, None::<&str>, MsFlags::MS_SLAVE | MsFlags::MS_REC, None::<&str>))
         .map_err(refused("mount a sub path at", place))
 }
 
-/// Opens a path below `root`, and makes folders that are not there: open to whom `root` is, as upstream does, so that
-/// a container that is not root may write below an emptyDir.
+/// Opens a path beneath `root`, creating missing directories. As upstream, they get the permissions of `root`, so that
+/// a non-root container can write below an `emptyDir`.
 fn find_or_make(root: &Dir, path: &Path) -> Result<File, Error> {
     let fails = |error: io::Error| match (error.kind(), error.raw_os_error()) {
-        // The kernel's word for it has a number; this is how cap-std says that a link led out.
+        // cap-std reports an escaping symlink as `PermissionDenied` without an errno. The kernel's error has one.
         (ErrorKind::PermissionDenied, None) => {
             Error::Files(format!("subPath {:?} leads out of its volume", path.display()))
         }
@@ -68,30 +69,30 @@ fn find_or_make(root: &Dir, path: &Path) -> Result<File, Error> {
     beneath::find(root, path).map_err(fails)
 }
 
-/// Makes an empty folder or file to mount something on; a mount of an earlier try goes.
+/// Creates an empty directory or file as a mount point, after unmounting any earlier attempt.
 pub fn make_place(place: &Path, is_folder: bool) -> Result<(), Error> {
     unmount_below(place)?;
     let _ = fs::remove_file(place);
     let _ = fs::remove_dir(place);
     if is_folder {
-        return fs::create_dir_all(place).map_err(failed("make", place));
+        return fs::create_dir_all(place).map_err(failed("create", place));
     }
     if let Some(parent) = place.parent() {
-        fs::create_dir_all(parent).map_err(failed("make", parent))?;
+        fs::create_dir_all(parent).map_err(failed("create", parent))?;
     }
-    fs::write(place, "").map_err(failed("make", place))
+    fs::write(place, "").map_err(failed("create", place))
 }
 
-/// Unmounts all that is mounted at or below `folder`, the last first.
+/// Unmounts everything at or below a directory, in reverse mount order.
 ///
 /// # Errors
-/// [`Error::Files`] also if something is mounted there afterwards.
+/// Returns [`Error::Files`] if an unmount fails or something is still mounted afterwards.
 pub fn unmount_below(folder: &Path) -> Result<(), Error> {
     let below = || -> Result<Vec<PathBuf>, Error> {
         Ok(mount_points()?.into_iter().filter(|p| p.starts_with(folder)).collect())
     };
     for point in below()?.iter().rev() {
-        // Containers that still see it keep their own view of it.
+        // Containers that still use the mount keep it in their own namespace.
         let flags = MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW;
         umount2(point, flags).map_err(refused("unmount", point))?;
     }
@@ -101,14 +102,14 @@ pub fn unmount_below(folder: &Path) -> Result<(), Error> {
     }
 }
 
-/// Returns where things are mounted, in the order of mounting.
+/// Returns all mount points, in mount order.
 fn mount_points() -> Result<Vec<PathBuf>, Error> {
     let table = Path::new("/proc/self/mountinfo");
     let text = fs::read_to_string(table).map_err(failed("read", table))?;
     Ok(text.lines().filter_map(|line| line.split(' ').nth(4)).map(|field| PathBuf::from(unescape(field))).collect())
 }
 
-/// Undoes the kernel's `\040` for blanks and the like.
+/// Decodes the kernel's octal escapes, such as `\040` for a space.
 pub fn unescape(field: &str) -> String {
     let mut bytes = Vec::with_capacity(field.len());
     let mut rest = field.as_bytes();
@@ -155,7 +156,7 @@ mod tests {
         symlink("in", volume.join("link")).unwrap();
 
         assert_eq!(resolve(&volume, "link"), Ok(volume.join("in")), "a link within is followed");
-        assert_eq!(resolve(&volume, "new/deep"), Ok(volume.join("new/deep")), "what is missing is made");
+        assert_eq!(resolve(&volume, "new/deep"), Ok(volume.join("new/deep")), "missing directories are created");
         symlink("../in", volume.join("new/back")).unwrap();
         assert_eq!(resolve(&volume, "new/back/more"), Ok(volume.join("in/more")), "also behind a link within");
         assert_eq!(resolve(&volume, "up"), Err("subPath \"up\" leads out of its volume".into()));
@@ -174,7 +175,7 @@ mod tests {
         let before = mode("there");
         resolve(keep.path(), "there/new/deep").unwrap();
         assert_eq!((mode("there/new"), mode("there/new/deep")), (0o777, 0o777));
-        assert_eq!(mode("there"), before, "what was there is left as it is");
+        assert_eq!(mode("there"), before, "existing directories keep their mode");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Interfaces, addresses and routes: what we ask of the kernel.
+//! Netlink operations on interfaces, addresses and routes.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -12,7 +12,7 @@ use rtnetlink::{Handle, LinkBridge, LinkBridgePort, LinkMessageBuilder, LinkUnsp
 use super::error::reason;
 use super::network::{NetworkError, refused};
 
-/// Questions and orders to the kernel, in the namespace of the thread that opened it.
+/// A netlink connection in the network namespace of the thread that opened it.
 pub struct Netlink {
     handle: Handle,
     connection: tokio::task::JoinHandle<()>,
@@ -55,30 +55,31 @@ impl Netlink {
         }
     }
 
-    /// Makes a bridge that is up, and returns its index.
+    /// Creates a bridge, brings it up and returns its index.
     pub async fn add_bridge(&self, name: &str, mac: &[u8]) -> Result<u32, NetworkError> {
-        // With an address given, the bridge does not take over those of its ports as they come and go.
+        // With an explicit MAC address, the bridge does not inherit those of its ports as they come and go.
         let bridge = LinkBridge::new(name).address(mac.to_vec()).up().build();
-        self.handle.link().add(bridge).execute().await.map_err(failed(format!("make bridge {name}")))?;
-        self.index(name).await?.ok_or_else(|| refused(format!("make bridge {name}"), "it is not there"))
+        self.handle.link().add(bridge).execute().await.map_err(failed(format!("create bridge {name}")))?;
+        self.index(name).await?.ok_or_else(|| refused(format!("create bridge {name}"), "it is missing after creation"))
     }
 
-    /// Has what stays within a bridge go through the firewall too, whatever the host says of its other bridges.
+    /// Passes the bridge's internal traffic through netfilter, regardless of the host's setting for other bridges.
     pub async fn filter(&self, name: &str) -> Result<(), NetworkError> {
         let bridge = LinkBridge::new(name).nf_call_iptables(true).nf_call_ip6tables(true).build();
-        self.handle.link().change(bridge).execute().await.map_err(failed(format!("have bridge {name} filtered")))
+        self.handle.link().change(bridge).execute().await.map_err(failed(format!("enable netfilter on bridge {name}")))
     }
 
-    /// Makes a pair of interfaces: `name` here, `eth0` with this hardware address in `namespace`.
+    /// Creates a veth pair: `name` in this namespace, and `eth0` with address `mac` in `namespace`.
     pub async fn add_pair(&self, name: &str, namespace: &OwnedFd, mac: &[u8]) -> Result<(), NetworkError> {
         let inside = LinkUnspec::new_with_name("eth0").address(mac.to_vec()).setns_by_fd(namespace.as_raw_fd()).build();
         let pair: LinkMessageBuilder<LinkVeth> =
             LinkVeth::new(name, "eth0").set_info_data(InfoData::Veth(InfoVeth::Peer(inside)));
         let request = self.handle.link().add(pair.build());
-        request.execute().await.map_err(failed(format!("make interface {name}")))
+        request.execute().await.map_err(failed(format!("create interface {name}")))
     }
 
-    /// Puts a port on the bridge. Hairpin: a pod may reach itself by an address that leads back to it.
+    /// Attaches a port to the bridge in hairpin mode, so that a pod can reach itself through an address that routes
+    /// back to it.
     pub async fn attach(&self, index: u32, bridge: u32) -> Result<(), NetworkError> {
         let attach = LinkUnspec::new_with_index(index).controller(bridge).build();
         self.handle.link().change(attach).execute().await.map_err(failed("attach a pod to the bridge"))?;
@@ -86,19 +87,19 @@ impl Netlink {
         self.handle.link().set_port(port).execute().await.map_err(failed("set up a bridge port"))
     }
 
-    /// Gives an interface that is down its name, and raises it.
+    /// Renames an interface that is down and brings it up.
     pub async fn rename_and_raise(&self, index: u32, name: &str) -> Result<(), NetworkError> {
         let rename = LinkUnspec::new_with_index(index).name(name).up().build();
-        self.handle.link().change(rename).execute().await.map_err(failed(format!("raise interface {name}")))
+        self.handle.link().change(rename).execute().await.map_err(failed(format!("bring up interface {name}")))
     }
 
-    /// Raises an interface.
+    /// Brings an interface up.
     pub async fn raise(&self, index: u32) -> Result<(), NetworkError> {
         let up = LinkUnspec::new_with_index(index).up().build();
-        self.handle.link().change(up).execute().await.map_err(failed("raise an interface"))
+        self.handle.link().change(up).execute().await.map_err(failed("bring up an interface"))
     }
 
-    /// Gives an interface this IPv4 address and takes all others away.
+    /// Sets this IPv4 address on an interface and removes all others.
     pub async fn set_only_address(&self, index: u32, address: Ipv4Addr, length: u8) -> Result<(), NetworkError> {
         let addresses = self.handle.address();
         let mut there = addresses.get().set_link_index_filter(index).execute();
@@ -111,7 +112,7 @@ impl Netlink {
                 && message.attributes.contains(&AddressAttribute::Local(IpAddr::V4(address)));
             found |= same;
             if !same {
-                addresses.del(message).execute().await.map_err(failed("take away an address"))?;
+                addresses.del(message).execute().await.map_err(failed("remove an address"))?;
             }
         }
         if found {
@@ -121,10 +122,10 @@ impl Netlink {
         add.execute().await.map_err(failed(format!("set address {address}/{length}")))
     }
 
-    /// Makes `gateway` the way to everywhere.
+    /// Adds a default route via `gateway`.
     pub async fn route_all(&self, gateway: Ipv4Addr) -> Result<(), NetworkError> {
         let route = RouteMessageBuilder::<Ipv4Addr>::new().gateway(gateway).build();
-        self.handle.route().add(route).execute().await.map_err(failed(format!("route by {gateway}")))
+        self.handle.route().add(route).execute().await.map_err(failed(format!("add a default route via {gateway}")))
     }
 }
 
@@ -139,7 +140,7 @@ fn failed(what: impl Into<String>) -> impl FnOnce(rtnetlink::Error) -> NetworkEr
     }
 }
 
-/// ENODEV: there is no such interface.
+/// Returns whether the error is `ENODEV` (no such interface).
 fn is_absent(error: &rtnetlink::Error) -> bool {
     const ENODEV: i32 = 19;
     matches!(error, rtnetlink::Error::NetlinkError(m) if m.to_io().raw_os_error() == Some(ENODEV))

@@ -1,7 +1,7 @@
-//! The node's pod network: a bridge of our own, and a veth pair a pod.
+//! The node's pod network: a dedicated bridge and one veth pair per pod.
 //!
-//! The host end of a pod's veth gets its name last, when all else is in place: a port of that name means that the pod's
-//! network is complete. Bridge and ports survive the agent, so that what runs is adopted untouched.
+//! The host end of a veth gets its final name last, so a port with that name proves that the pod's network is complete.
+//! The bridge and ports outlive the agent, so running pods are adopted without interruption.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -19,21 +19,21 @@ use crate::ids::Uid;
 
 use super::netlink::{Netlink, controller_of, name_of};
 
-/// A pod's network could not be made.
+/// An error while setting up a pod's network.
 #[derive(Debug, thiserror::Error)]
 pub enum NetworkError {
-    /// The kernel refused.
-    #[error("cannot {what}: {reason}")]
+    /// The kernel rejected an operation.
+    #[error("failed to {what}: {reason}")]
     Refused {
-        /// What it was asked to do.
+        /// The operation.
         what: String,
-        /// What it said.
+        /// The kernel's error.
         reason: String,
     },
-    /// The sandbox died before its network was there.
+    /// The sandbox died before its network was set up.
     #[error("the sandbox's process {0} has no network namespace of its own")]
     NoNamespace(u32),
-    /// The firewall could not be opened.
+    /// Adding the firewall rules failed.
     #[error(transparent)]
     Firewall(#[from] FirewallError),
 }
@@ -56,15 +56,15 @@ impl Network {
         self.pods.hosts().next().unwrap_or(self.pods.addr())
     }
 
-    /// Makes sure that the bridge is up with its address, that the host forwards, and that the firewall lets pods
-    /// through. Docker sets the FORWARD policy to DROP whenever it starts, so this is called after each connection.
+    /// Ensures that the bridge is up with its address, that IP forwarding is on, and that the firewall accepts pod
+    /// traffic. Docker sets the FORWARD policy to DROP on every start, so this runs after each connect.
     pub async fn ensure(&self) -> Result<(), NetworkError> {
         forward_packets()?;
         self.ensure_bridge(&Netlink::open()?).await?;
         Ok(let_through(&self.bridge).await?)
     }
 
-    /// Puts ports of `pods` that lost their bridge (somebody deleted it) back on.
+    /// Reattaches the ports of `pods` whose bridge was deleted externally.
     pub async fn mend(&self, pods: &[Uid]) -> Result<(), NetworkError> {
         let netlink = Netlink::open()?;
         let ours: BTreeSet<String> = pods.iter().map(|uid| port_name(*uid)).collect();
@@ -78,7 +78,8 @@ impl Network {
         Ok(())
     }
 
-    /// Gives the pod `uid`, whose namespaces process `pid` holds, its address. What is left of an earlier try goes.
+    /// Connects the pod `uid`, whose namespaces process `pid` holds, and assigns its address. Removes leftovers of an
+    /// earlier attempt first.
     pub async fn plug(&self, uid: Uid, pid: u32, address: Ipv4Addr) -> Result<(), NetworkError> {
         let namespace = namespace_of(pid)?;
         let netlink = Netlink::open()?;
@@ -99,7 +100,7 @@ impl Network {
         netlink.rename_and_raise(index, &port).await
     }
 
-    /// Takes the pod's port away, if it is still there.
+    /// Removes the pod's veth, if it exists.
     pub async fn unplug(&self, uid: Uid) -> Result<(), NetworkError> {
         let netlink = Netlink::open()?;
         netlink.delete(&unfinished_name(uid)).await?;
@@ -124,7 +125,7 @@ impl Network {
     }
 }
 
-/// Which pods have their network.
+/// The names of all complete pod ports.
 #[derive(Clone, Debug, Default)]
 pub struct Ports(BTreeSet<String>);
 
@@ -135,15 +136,15 @@ impl Ports {
     }
 }
 
-/// Takes a node's bridge off the host, with its rules. Its range may be another node's soon.
+/// Removes a node's bridge and its firewall rules. The pod CIDR may soon be reassigned to another node.
 pub async fn remove_bridge(name: &str) {
     crate::firewall::shut_out(name).await.ok();
     if let Err(error) = async { Netlink::open()?.delete(name).await }.await {
-        tracing::warn!(%error, "the pods' bridge stays until the next boot");
+        tracing::warn!(%error, "failed to remove the pod bridge; it remains until the next boot");
     }
 }
 
-/// Names of interfaces have 15 characters at most: 48 bits of the uid tell pods of one host apart.
+/// Returns a pod's port name. Interface names are limited to 15 characters, so it uses 48 bits of the UID.
 fn port_name(uid: Uid) -> String {
     format!("sk{}", hex::encode(&uid.0[..6]))
 }
@@ -156,23 +157,23 @@ fn is_port(name: &str) -> bool {
     name.len() == 14 && name.strip_prefix("sk").is_some_and(|rest| rest.bytes().all(|b| b.is_ascii_hexdigit()))
 }
 
-/// A locally administered address that follows the IP address, so that neighbours' caches stay right when a pod is
-/// given an address that another one had.
+/// Derives a locally administered MAC address from the IP address, so that neighbours' ARP caches stay valid when an IP
+/// is reused.
 fn mac_of(address: Ipv4Addr) -> Vec<u8> {
     [&[0x0a, 0x58], address.octets().as_slice()].concat()
 }
 
 fn forward_packets() -> Result<(), NetworkError> {
     let path = "/proc/sys/net/ipv4/ip_forward";
-    let failed = |e: io::Error| refused("forward packets", super::error::reason(&e));
+    let failed = |e: io::Error| refused("enable IP forwarding", super::error::reason(&e));
     if std::fs::read_to_string(path).map_err(failed)?.trim() != "1" {
         std::fs::write(path, "1").map_err(failed)?;
     }
     Ok(())
 }
 
-/// Opens a process's network namespace. A process that has died may have left its number to one of the host: the
-/// host's own namespace must never be configured as a pod's.
+/// Opens a process's network namespace, refusing the host's. The PID of a dead sandbox may have been reused by a host
+/// process, and the host's namespace must never be configured as a pod's.
 fn namespace_of(pid: u32) -> Result<OwnedFd, NetworkError> {
     let none = |_| NetworkError::NoNamespace(pid);
     let theirs = File::open(format!("/proc/{pid}/ns/net")).map_err(none)?;
@@ -184,15 +185,15 @@ fn namespace_of(pid: u32) -> Result<OwnedFd, NetworkError> {
     Ok(theirs.into())
 }
 
-/// Opens the network namespace in which a process's ports are to be dialled: also the host's own.
+/// Opens a process's network namespace for port forwarding. The host's namespace is allowed here.
 pub fn namespace_to_dial(pid: u32) -> Result<OwnedFd, NetworkError> {
     File::open(format!("/proc/{pid}/ns/net")).map(Into::into).map_err(|_| NetworkError::NoNamespace(pid))
 }
 
-/// Opens a connection from within a network namespace. A socket stays in the namespace in which it was made.
+/// Opens a TCP connection from within a network namespace. A socket stays in the namespace in which it was created.
 ///
 /// # Errors
-/// The kernel's: nobody listens there, or the namespace cannot be entered.
+/// Fails if the connection fails or the namespace cannot be entered.
 pub async fn dial_within(namespace: &OwnedFd, at: SocketAddr) -> io::Result<TcpStream> {
     let namespace = namespace.try_clone()?;
     let (made_in, made) = tokio::sync::oneshot::channel();
@@ -209,7 +210,7 @@ pub async fn dial_within(namespace: &OwnedFd, at: SocketAddr) -> io::Result<TcpS
     socket.connect(at).await
 }
 
-/// Configures a pod's end. A namespace belongs to a thread, so one of its own goes in and ends there.
+/// Configures the pod's end of the veth. Namespaces are per thread, so a short-lived thread enters it.
 async fn configure_inside(
     namespace: OwnedFd,
     address: Ipv4Addr,
@@ -220,15 +221,16 @@ async fn configure_inside(
     let inside = move || -> Result<(), NetworkError> {
         let failed = |e: io::Error| refused("enter the pod's network namespace", super::error::reason(&e));
         setns(&namespace, CloneFlags::CLONE_NEWNET).map_err(|e| failed(e.into()))?;
-        // Pods have no such addresses, and one must not become the others' router. A kernel may have no IPv6 at all.
+        // Pods have no IPv6 addresses, and no pod may become an IPv6 router for the others. The write fails on kernels
+        // without IPv6.
         let _ = std::fs::write("/proc/sys/net/ipv6/conf/eth0/disable_ipv6", "1");
         let local = tokio::runtime::Builder::new_current_thread().enable_io().build().map_err(failed)?;
         local.block_on(async {
             let netlink = Netlink::open()?;
             let missing = |what: &str| refused(what, "no such device");
-            let lo = netlink.index("lo").await?.ok_or_else(|| missing("raise lo"))?;
+            let lo = netlink.index("lo").await?.ok_or_else(|| missing("bring up lo"))?;
             netlink.raise(lo).await?;
-            let eth0 = netlink.index("eth0").await?.ok_or_else(|| missing("raise eth0"))?;
+            let eth0 = netlink.index("eth0").await?.ok_or_else(|| missing("bring up eth0"))?;
             netlink.set_only_address(eth0, address, length).await?;
             netlink.raise(eth0).await?;
             netlink.route_all(gateway).await
@@ -241,7 +243,7 @@ async fn configure_inside(
     done.await.unwrap_or_else(|_| Err(refused("configure the pod's network", "the thread died")))
 }
 
-/// Returns the error for something that the kernel did not do.
+/// Builds a [`NetworkError::Refused`].
 pub fn refused(what: impl Into<String>, reason: impl Into<String>) -> NetworkError {
     NetworkError::Refused { what: what.into(), reason: reason.into() }
 }

@@ -1,4 +1,4 @@
-//! Probes: one try each, in Kubernetes' words (which are Go's).
+//! Runs single probe attempts. Messages match those of Kubernetes, which come from Go's libraries.
 
 use std::io;
 use std::net::SocketAddr;
@@ -14,7 +14,7 @@ use crate::kubelet::action::{Observation, PodEvent, PodRef, ProbeHandler, ProbeK
 use super::error::{Error, reason};
 use super::{Engine, probe_grpc, probe_http};
 
-/// The kubelet keeps so much of what a probe's command says (pkg/probe/exec).
+/// Maximum output kept from an exec probe, as in the kubelet (pkg/probe/exec).
 const OUTPUT_LIMIT: usize = 10 * 1024;
 
 /// Tries a probe once and reports.
@@ -26,29 +26,30 @@ pub async fn run(engine: Arc<Engine>, pod: PodRef, spec: ProbeSpec) {
     }
     let freezes = engine.freezes.load(Ordering::Relaxed);
     let mut tried = try_once(&engine, &spec).await;
-    // A container that was frozen meanwhile is not to blame.
+    // Retry a failure that a concurrent freeze may have caused.
     if tried.is_err() && !hook && engine.freezes.load(Ordering::Relaxed) != freezes && may_freeze() {
         engine.make_way_for_command().await;
         tried = try_once(&engine, &spec).await;
     }
     let (ok, message) = match tried {
         Ok(message) => (true, message),
-        // It says nothing about the container. The daemon's absence, or a list, is on its way and settles it.
+        // A daemon failure says nothing about the container. A `Down` or `Listed` observation follows and resolves the
+        // probe.
         Err(Failure::Daemon(error)) if !hook => return engine.doubt(&error),
         Err(failure) => (false, failure.to_string()),
     };
-    // Beside the order of other reports: a probe says nothing that a list could contradict.
+    // Bypass the report ordering: a listing cannot contradict a probe result.
     let event = PodEvent::Probed { id: spec.id, ok, message };
     engine.reporter.send(Observation::Pod { pod, event }).await;
 }
 
-/// Why a probe did not succeed.
+/// The cause of a failed probe.
 #[derive(Debug, thiserror::Error)]
 enum Failure {
-    /// So said the container, or its silence.
+    /// The container failed the probe or did not respond.
     #[error("{0}")]
     Container(String),
-    /// The daemon went away, or hangs, before it could be asked.
+    /// The daemon was down or hung, so the probe did not run.
     #[error("{0}")]
     Daemon(Error),
 }
@@ -94,7 +95,7 @@ async fn exec(engine: &Engine, container: &str, command: &[String], limit: Durat
     }
 }
 
-/// Opens a connection; fails in Go's words.
+/// Opens a TCP connection. Errors use Go's wording.
 pub async fn dial(host: &str, port: u16) -> Result<TcpStream, String> {
     let to = joined(host, port);
     let bare = host.trim_start_matches('[').trim_end_matches(']');
@@ -173,7 +174,7 @@ mod tests {
         let tcp = ProbeHandler::Tcp { host: "127.0.0.1".into(), port };
         let exec = ProbeHandler::Exec { command: vec!["ok".into()] };
         assert_eq!(try_it(ProbeKind::Readiness, tcp.clone()).await, Some(true));
-        assert_eq!(try_it(ProbeKind::Liveness, exec.clone()).await, None, "nobody could be asked");
+        assert_eq!(try_it(ProbeKind::Liveness, exec.clone()).await, None, "an exec probe needs the daemon");
         assert_eq!(try_it(ProbeKind::PreStop, exec).await, Some(false), "a hook is not tried again");
         drop(listener);
         assert_eq!(try_it(ProbeKind::Readiness, tcp).await, Some(false));

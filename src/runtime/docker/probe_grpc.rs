@@ -1,4 +1,4 @@
-//! gRPC probes: one call of the standard health service, as the kubelet's prober makes it (pkg/probe/grpc).
+//! gRPC probes: one call to the standard health service, as in the kubelet's prober (pkg/probe/grpc).
 
 use std::time::Duration;
 
@@ -15,9 +15,9 @@ use super::probe::{dial, joined};
 use super::probe_http::AGENT;
 
 const METHOD: &str = "/grpc.health.v1.Health/Check";
-/// Go's client tries to connect again after so long.
+/// Delay between connection attempts, as in Go's client.
 const AGAIN: Duration = Duration::from_secs(1);
-/// An answer is a few bytes.
+/// Maximum response size. A real response is a few bytes.
 const ANSWER_LIMIT: usize = 64 * 1024;
 const UNIMPLEMENTED: u16 = 12;
 const DEADLINE_EXCEEDED: u16 = 4;
@@ -42,8 +42,8 @@ const CODES: [&str; 17] = [
     "Unauthenticated",
 ];
 
-/// Asks the server at `host` and `port` how `service` is; succeeds if it is `SERVING`. A server that does not listen yet is
-/// waited for as long as there is time.
+/// Checks the health of `service` at `host` and `port`, and succeeds if it is `SERVING`. Retries connecting until
+/// `limit` expires.
 pub async fn check(host: &str, port: u16, service: &str, limit: Duration) -> Result<String, String> {
     let address = joined(host, port);
     let end = Instant::now() + limit;
@@ -76,9 +76,9 @@ pub async fn check(host: &str, port: u16, service: &str, limit: Duration) -> Res
     }
 }
 
-/// Why there is no status.
+/// The reason that a health check returned no status.
 enum Failure {
-    /// It is no gRPC server, or the connection broke.
+    /// The peer is not a gRPC server, or the connection broke.
     Connection(String),
     /// The call ended with this code and message.
     Call(u16, String),
@@ -90,7 +90,7 @@ impl From<hyper::Error> for Failure {
     }
 }
 
-/// Makes the call; returns the service's status by its number.
+/// Makes the call and returns the numeric serving status.
 async fn call(stream: TcpStream, address: &str, service: &str) -> Result<u64, Failure> {
     let (mut sender, connection) =
         hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await?;
@@ -100,7 +100,7 @@ async fn call(stream: TcpStream, address: &str, service: &str) -> Result<u64, Fa
         .header(USER_AGENT, AGENT)
         .body(Full::new(framed(service)))
         .map_err(|e| Failure::Connection(e.to_string()))?;
-    // Both sides end with this function.
+    // The request and the connection are both dropped on return.
     let answer = async { read(sender.send_request(request).await?).await };
     tokio::pin!(answer, connection);
     tokio::select! {
@@ -119,7 +119,7 @@ async fn read(answer: Response<hyper::body::Incoming>) -> Result<u64, Failure> {
         let why = format!("unexpected HTTP status code received from server: {}", head.status);
         return Err(Failure::Call(code_of(head.status), why));
     }
-    // A call that fails at once ends with its head.
+    // A call that fails immediately sends a trailers-only response.
     outcome(&head.headers)?;
     let body = Limited::new(body, ANSWER_LIMIT).collect().await.map_err(|e| Failure::Call(13, e.to_string()))?;
     match body.trailers() {
@@ -129,7 +129,7 @@ async fn read(answer: Response<hyper::body::Incoming>) -> Result<u64, Failure> {
     status_in(body.to_bytes()).ok_or_else(|| Failure::Call(13, "grpc: failed to unmarshal the received message".into()))
 }
 
-/// Reads how a call ended, if these headers say so.
+/// Returns the error in `grpc-status`, if these headers have one.
 fn outcome(headers: &HeaderMap) -> Result<(), Failure> {
     let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
     let Some(code) = text("grpc-status") else { return Ok(()) };
@@ -143,7 +143,7 @@ fn outcome(headers: &HeaderMap) -> Result<(), Failure> {
     }
 }
 
-/// gRPC's code for a server that answered with an HTTP status of its own.
+/// Maps an HTTP status other than 200 to a gRPC code.
 fn code_of(status: StatusCode) -> u16 {
     match status.as_u16() {
         400 => 13,
@@ -155,7 +155,7 @@ fn code_of(status: StatusCode) -> u16 {
     }
 }
 
-/// A `HealthCheckRequest` behind its length: not compressed, four bytes.
+/// Encodes a `HealthCheckRequest` as an uncompressed gRPC frame with its four-byte length.
 fn framed(service: &str) -> Bytes {
     let mut message = Vec::new();
     if !service.is_empty() {
@@ -212,7 +212,7 @@ mod tests {
         [pair("grpc-status", code), pair("grpc-message", message)].into_iter().collect()
     }
 
-    /// Answers as a gRPC server does whose services `db` and the empty one it knows.
+    /// A mock health service that knows the services `db` and `""`.
     async fn health(request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
         let (head, asked) = request.into_parts();
         assert_eq!((head.uri.path(), head.method.as_str()), (METHOD, "POST"));

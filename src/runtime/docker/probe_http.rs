@@ -1,4 +1,4 @@
-//! HTTP probes: one GET, as the kubelet's prober makes it (pkg/probe/http).
+//! HTTP probes: one GET request, as in the kubelet's prober (pkg/probe/http).
 
 use std::fmt;
 use std::sync::Arc;
@@ -20,16 +20,16 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::probe::{dial, joined};
 
-/// Go's client gives up after so many.
+/// Maximum number of redirects, as in Go's client.
 const REDIRECTS: usize = 10;
-/// The kubelet reads so much of an answer.
+/// Maximum number of body bytes read, as in the kubelet.
 const BODY_LIMIT: usize = 10 * 1024;
 pub const AGENT: &str = "kube-probe/1.33";
 
-/// What to get.
+/// The target of an HTTP probe.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Url {
-    /// Whether by TLS.
+    /// Whether to use TLS.
     pub https: bool,
     /// The host.
     pub host: String,
@@ -47,7 +47,7 @@ impl fmt::Display for Url {
 }
 
 impl Url {
-    /// What the request line asks for: the path as a URL has it, whatever the user wrote, without a fragment.
+    /// Returns the request target: the user's path and query, URL-encoded and without a fragment.
     fn target(&self) -> String {
         let written = self.path.split_once('#').map_or(self.path.as_str(), |(path, _)| path);
         let (path, query) = written.split_once('?').map_or((written, None), |(path, query)| (path, Some(query)));
@@ -57,10 +57,10 @@ impl Url {
         target_of(&url)
     }
 
-    /// Where a redirect leads; `None` if it is to another host.
+    /// Resolves a redirect; `None` if it leads to another host.
     ///
     /// # Errors
-    /// It leads nowhere.
+    /// Fails if `location` is invalid or has an unsupported scheme.
     fn follow(&self, location: &str) -> Result<Option<Self>, String> {
         let broken = |why: &dyn fmt::Display| format!("failed to parse Location header {location:?}: {why}");
         let here = url::Url::parse(&self.to_string()).map_err(|e| broken(&e))?;
@@ -88,7 +88,7 @@ pub async fn get(url: Url, headers: &[(String, String)], limit: Duration) -> Res
     judge(&ask(url, headers, limit).await?)
 }
 
-/// Gets `url` as a lifecycle hook does: whatever the server answers, it was told.
+/// Gets `url` for a lifecycle hook, which succeeds on any response.
 pub async fn tell(url: Url, headers: &[(String, String)], limit: Duration) -> Result<String, String> {
     ask(url, headers, limit).await.map(|_| String::new())
 }
@@ -111,7 +111,7 @@ async fn get_following(mut url: Url, headers: &[(String, String)]) -> Result<Ans
         let Some(location) = &answer.location else { return Ok(answer) };
         let Some(next) = url.follow(location).map_err(failed)? else { return Ok(answer) };
         if url::Url::parse(location).is_ok() {
-            // A whole address says whom to ask for.
+            // An absolute URL overrides the user's `Host` header.
             headers.retain(|(name, _)| !name.eq_ignore_ascii_case("host"));
         }
         url = next;
@@ -119,7 +119,7 @@ async fn get_following(mut url: Url, headers: &[(String, String)]) -> Result<Ans
     Err(format!("Get \"{url}\": stopped after {REDIRECTS} redirects"))
 }
 
-/// Returns what the user should know of a success.
+/// Evaluates a response. A success carries a warning message, which is usually empty.
 fn judge(answer: &Answer) -> Result<String, String> {
     match answer.status.as_u16() {
         200..300 => Ok(String::new()),
@@ -128,12 +128,12 @@ fn judge(answer: &Answer) -> Result<String, String> {
     }
 }
 
-/// What counts of an answer.
+/// The relevant parts of an HTTP response.
 struct Answer {
     status: StatusCode,
-    /// Where it sends the client.
+    /// The redirect target, if any.
     location: Option<String>,
-    /// Its beginning.
+    /// The start of the body.
     body: String,
 }
 
@@ -154,10 +154,10 @@ where
 {
     let said = |error: hyper::Error| if error.is_incomplete_message() { "EOF".into() } else { error.to_string() };
     let mut client = hyper::client::conn::http1::Builder::new();
-    // As Go writes them: little servers look for `Host:` by the letter.
+    // Match Go's header case: some minimal servers match `Host:` case-sensitively.
     client.title_case_headers(true);
     let (mut sender, connection) = client.handshake(TokioIo::new(stream)).await.map_err(said)?;
-    // Both sides end with this function.
+    // The request and the connection are both dropped on return.
     let answer = async {
         let answer = sender.send_request(request).await?;
         let status = answer.status();
@@ -181,7 +181,7 @@ where
     }
 }
 
-/// Reads an answer as far as the kubelet does: a server that does not get through with it is not well.
+/// Reads the body up to the kubelet's limit. A body that breaks off before that fails the probe.
 async fn read(mut body: Incoming) -> Result<String, hyper::Error> {
     let mut read = Vec::new();
     while read.len() < BODY_LIMIT
@@ -201,7 +201,7 @@ fn request(url: &Url, headers: &[(String, String)]) -> Result<Request<Empty<Byte
             HeaderName::from_bytes(name.as_bytes()).map_err(|_| format!("invalid header field name {name:?}"))?;
         let value = HeaderValue::from_bytes(value.trim().as_bytes())
             .map_err(|_| format!("invalid header field value for {name:?}"))?;
-        // How long the request is, which is empty, is no matter of the user's; and it goes to one host.
+        // The request has no body, so ignore user-supplied framing headers. Only one `Host` header is allowed.
         let ours = [CONTENT_LENGTH, TRANSFER_ENCODING, TRAILER].contains(&name);
         let again = name == HOST && map.contains_key(HOST);
         if !ours && !again {
@@ -213,7 +213,7 @@ fn request(url: &Url, headers: &[(String, String)]) -> Result<Request<Empty<Byte
     map.entry(USER_AGENT).or_insert(HeaderValue::from_static(AGENT));
     map.entry(ACCEPT).or_insert(HeaderValue::from_static("*/*"));
     for name in [ACCEPT, USER_AGENT] {
-        // Given empty, it is not wanted.
+        // An empty value removes the header.
         if map.get(&name).is_some_and(HeaderValue::is_empty) {
             map.remove(name);
         }
@@ -233,7 +233,7 @@ fn tls() -> Result<ClientConfig, String> {
     Ok(config)
 }
 
-/// A probe asks whether a server answers, not who it is: Kubernetes checks no certificates here.
+/// A verifier that accepts any certificate. As in Kubernetes, a probe checks that a server responds, not its identity.
 #[derive(Debug)]
 struct Unchecked(Arc<CryptoProvider>);
 
@@ -280,7 +280,7 @@ mod tests {
 
     const SOON: Duration = Duration::from_secs(5);
 
-    /// Serves each answer to one connection, and returns what the clients sent.
+    /// Serves each response on one connection, and returns the requests received.
     async fn serve(answers: Vec<String>) -> (u16, tokio::task::JoinHandle<Vec<String>>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();

@@ -1,7 +1,8 @@
-//! Which images were pulled for pods. Only those are ever removed: the daemon is its owner's too, and what was built or loaded here may
-//! be nowhere else.
+//! Tracks the images that were pulled for pods. Only those are garbage-collected: the daemon is shared with the
+//! administrator, whose built or loaded images may exist nowhere else.
 //!
-//! An empty file stands for each, its time for when a pod last wanted it. If that cannot be written the image stays, which harms nobody.
+//! Each image has an empty marker file whose mtime is the last time a pod needed it. If the marker cannot be written,
+//! the image is simply never removed.
 
 use std::fs::{self, File};
 use std::path::PathBuf;
@@ -11,7 +12,7 @@ use crate::time::Wall;
 
 use super::Engine;
 
-/// The folder of these files.
+/// The directory of marker files.
 pub struct Pulled(PathBuf);
 
 impl Engine {
@@ -21,23 +22,23 @@ impl Engine {
 }
 
 impl Pulled {
-    /// An image was pulled that was not there.
+    /// Records a newly pulled image.
     pub fn add(&self, id: &str) {
         let _ = fs::create_dir_all(&self.0).and_then(|()| File::create(self.file(id)));
     }
 
-    /// A pod wants an image.
+    /// Records that a pod needs an image.
     pub fn wanted(&self, id: &str) {
         let _ = File::open(self.file(id)).and_then(|file| file.set_modified(SystemTime::now()));
     }
 
-    /// Returns when that last was; `None` if it was not pulled for pods.
+    /// Returns the last time a pod needed an image; `None` if it was not pulled for pods.
     pub fn last_wanted(&self, id: &str) -> Option<Wall> {
         let time = fs::metadata(self.file(id)).ok()?.modified().ok()?;
         Some(Wall::default() + time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default())
     }
 
-    /// An image is gone.
+    /// Deletes the marker of a removed image.
     pub fn forget(&self, id: &str) {
         let _ = fs::remove_file(self.file(id));
     }

@@ -1,4 +1,4 @@
-//! Sandboxes: made, found again, removed with all that is in them.
+//! Creates, adopts and removes pod sandboxes.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use super::error::Error;
 use super::{Engine, blocking, body, images, wall, worker};
 
 impl Engine {
-    /// Makes a pod's sandbox, or finds it.
+    /// Creates a pod's sandbox, or returns the existing one.
     pub(super) async fn create_sandbox(&self, pod: &PodRef, spec: SandboxSpec) -> PodEvent {
         if let Err(message) = self.mount_lasting(pod, &spec.volumes).await {
             return PodEvent::MountFailed(message);
@@ -45,20 +45,20 @@ impl Engine {
         let result = self.with_pod(pod.uid, |known| {
             known.starting = None;
             if std::mem::take(&mut known.died_early) {
-                return Err(Error::Nonsense("the sandbox died as soon as it was made".into()));
+                return Err(Error::Nonsense("the sandbox died immediately after it was created".into()));
             }
             known.sandbox = connected.is_ok().then(|| id.clone());
             connected
         });
         if result.is_err() {
-            // A half-made one would be taken away by the next try as well; sooner is tidier.
+            // Best effort: the next attempt would also remove a partial sandbox.
             let _ = self.remove(&client, pod, &id).await;
         }
         result
     }
 
-    /// Returns the pod's sandbox if it is alive and complete; else takes away what is left of it, and stops what still
-    /// runs in it without a network.
+    /// Returns the pod's sandbox if it is running and complete. Otherwise removes its remains and stops the containers
+    /// that are left without a network.
     async fn find_or_clear(
         &self,
         client: &Client,
@@ -71,7 +71,7 @@ impl Engine {
         }
         let (sandboxes, containers): (Vec<_>, Vec<_>) = there.into_iter().partition(is_sandbox);
         for id in sandboxes.into_iter().filter_map(|s| s.id) {
-            // Not by the list's word: Docker's lists lag behind its events.
+            // Inspect instead of trusting the listing, which lags behind Docker's events.
             match client.inspect(&id).await {
                 Ok(found) if self.is_complete(pod, spec, &found).await? => {
                     self.with_pod(pod.uid, |known| known.sandbox = Some(id.clone()));
@@ -81,7 +81,7 @@ impl Engine {
                 Err(error) if !error.is_missing() => return Err(error),
                 _ => {}
             }
-            // What dies now is no news: it is dead to the kubelet already.
+            // Suppress `SandboxDied`: the kubelet already considers the sandbox dead.
             self.with_pod(pod.uid, |known| known.sandbox = None);
             self.remove(client, pod, &id).await?;
         }
@@ -106,7 +106,7 @@ impl Engine {
     async fn launch_sandbox(&self, client: &Client, pod: &PodRef, spec: &SandboxSpec) -> Result<String, Error> {
         let name = body::sandbox_name(pod);
         let body = self.found(pod, spec.held, body::sandbox(&self.config.node, pod, spec, &images::pause()));
-        let _permit = self.starts.acquire().await.expect("nobody closes the semaphore");
+        let _permit = self.starts.acquire().await.expect("the semaphore is never closed");
         let mut tries = NAME_TRIES;
         let made = loop {
             match self.create(client, pod, &name, body.clone()).await {
@@ -114,7 +114,7 @@ impl Engine {
                     images::import_pause(client).await?;
                     tries -= 1;
                 }
-                // Not listed by its labels, so it is nobody's: a create that was cut off.
+                // The container was not listed by its labels, so it is left over from an interrupted create.
                 Err(error) if error.is_conflict() && tries > 0 => {
                     client.remove(&name).await?;
                     tries -= 1;
@@ -142,29 +142,29 @@ impl Engine {
         Ok(ListedSandbox { id: id.to_owned(), address: spec.address, started })
     }
 
-    /// Removes all but the containers of a pod that has run to its end. Does not return before it has succeeded.
+    /// Removes everything but the containers of a finished pod. Retries until it succeeds.
     pub(super) async fn end_sandbox(&self, pod: &PodRef) {
-        worker::persist("end the sandbox of a pod", pod, || self.try_end_sandbox(pod)).await;
+        worker::persist("remove the sandbox of a pod", pod, || self.try_end_sandbox(pod)).await;
     }
 
     async fn try_end_sandbox(&self, pod: &PodRef) -> Result<(), Error> {
         self.unmount_lasting(pod).await?;
         let client = self.client()?;
-        let _permit = self.removals.acquire().await.expect("nobody closes the semaphore");
-        // The sandbox goes last: as long as it is listed, an agent that comes back knows that something is left to do.
+        let _permit = self.removals.acquire().await.expect("the semaphore is never closed");
+        // Remove the sandbox last: while it is listed, a restarted agent knows that cleanup is incomplete.
         let folder = self.folder(pod.uid);
         blocking(move || folder.clear()).await?;
         self.network.unplug(pod.uid).await?;
         let there = client.list(&self.labels_of(pod)).await?;
         for id in there.into_iter().filter(is_sandbox).filter_map(|s| s.id) {
-            // That it dies now is no news.
+            // Suppress `SandboxDied`.
             self.with_pod(pod.uid, |known| known.sandbox = None);
             self.remove(&client, pod, &id).await?;
         }
         Ok(())
     }
 
-    /// Stops and removes all that is left of a pod. Does not return before it has succeeded.
+    /// Stops and removes everything that belongs to a pod. Retries until it succeeds.
     pub(super) async fn remove_pod(&self, pod: &PodRef, grace: Duration) {
         self.with_pod(pod.uid, |known| known.removing = true);
         worker::persist("remove a pod", pod, || self.try_remove_pod(pod, grace)).await;
@@ -177,7 +177,7 @@ impl Engine {
         let running = containers.iter().filter(|c| seems_to_run(c));
         join_all(running.map(|container| self.stop_and_report(&client, pod, container, grace))).await;
         self.unmount_lasting(pod).await?;
-        let _permit = self.removals.acquire().await.expect("nobody closes the semaphore");
+        let _permit = self.removals.acquire().await.expect("the semaphore is never closed");
         for group in [containers, sandboxes] {
             let ids = group.iter().filter_map(|c| c.id.as_deref());
             join_all(ids.map(|id| client.remove(id))).await.into_iter().collect::<Result<Vec<_>, _>>()?;
@@ -187,7 +187,7 @@ impl Engine {
         blocking(move || folder.delete()).await
     }
 
-    /// Stops a container of a pod that goes. If that fails it is killed when it is removed.
+    /// Stops a container of a terminating pod. If that fails, its removal kills it.
     async fn stop_and_report(&self, client: &Client, pod: &PodRef, container: &ContainerSummary, grace: Duration) {
         let Some(id) = container.id.as_deref() else { return };
         if client.stop(id, grace).await.is_ok()

@@ -1,4 +1,4 @@
-//! Sessions: commands in containers, containers' own terminals, and ports of pods.
+//! Exec, attach and port-forward sessions.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddrV4};
@@ -24,13 +24,13 @@ use super::error::{Error, reason};
 use super::hijack::{Hijacked, Output};
 use super::network;
 
-/// How long the daemon may take to know how a command ended whose output has ended.
+/// Time to wait for a command's exit code after its output has ended.
 const ENDING: Duration = Duration::from_secs(5);
 const ASK_AGAIN: Duration = Duration::from_millis(10);
-/// How long a port may take to answer.
+/// Connect timeout for a port forward.
 const DIAL: Duration = Duration::from_secs(10);
 
-/// Begins a session with a container of ours.
+/// Opens a session with a container managed by this node.
 pub fn begin(engine: Arc<Engine>, session: Session) -> BoxFuture<'static, Result<Talk, String>> {
     Box::pin(async move {
         match session {
@@ -42,7 +42,7 @@ pub fn begin(engine: Arc<Engine>, session: Session) -> BoxFuture<'static, Result
     })
 }
 
-/// Finds a running container of ours; returns the number of its first process.
+/// Checks that a container is running and managed by this node, and returns a client and its main PID.
 async fn running(engine: &Engine, container: &str) -> Result<(Client, u32), Error> {
     let client = engine.client()?;
     let found = client.inspect(container).await?;
@@ -57,7 +57,7 @@ async fn running(engine: &Engine, container: &str) -> Result<(Client, u32), Erro
 }
 
 impl Engine {
-    /// Carries a session, as long as the agent runs.
+    /// Runs a session until it ends or the agent shuts down.
     fn spawn(&self, session: impl Future<Output = ()> + Send + 'static) {
         let shutdown = self.shutdown.clone();
         self.tasks.spawn(async move { shutdown.run_until_cancelled(session).await });
@@ -74,11 +74,11 @@ async fn exec(engine: &Arc<Engine>, container: &str, command: Vec<String>, strea
     Ok(here)
 }
 
-/// What runs in a session.
+/// The process behind a session.
 enum Process {
-    /// A command, by its id.
+    /// An exec instance, by ID.
     Command(Client, String),
-    /// A container's first process; `once`: its input may end.
+    /// A container's main process. `once` is `stdinOnce`: its stdin may be closed.
     First { client: Client, container: String, once: bool },
 }
 
@@ -88,13 +88,14 @@ impl Process {
             Self::Command(client, id) => client.resize_command(id, columns, rows).await,
             Self::First { client, container, .. } => client.resize(container, columns, rows).await,
         };
-        // One that has just ended has no terminal any more.
+        // A process that has just exited has no terminal.
         if let Err(error) = done {
-            tracing::debug!(%error, "a terminal is not resized");
+            tracing::debug!(%error, "failed to resize a terminal");
         }
     }
 
-    /// Tells how it ended, once its output has. Who attaches learns from the pod's status how its first process did.
+    /// Returns the exit status once the output has ended. An attached client gets the main process's exit code from the
+    /// pod status instead.
     async fn ended(&self) -> Ended {
         let Self::Command(client, id) = self else { return Ended::Exit(0) };
         let asked = tokio::time::timeout(ENDING, async {
@@ -106,13 +107,13 @@ impl Process {
                 }
             }
         });
-        asked.await.unwrap_or_else(|_| Ended::Failed("the output ended, and the command runs on".into()))
+        asked.await.unwrap_or_else(|_| Ended::Failed("the output ended but the command is still running".into()))
     }
 }
 
 async fn attach(engine: &Arc<Engine>, container: String, mut streams: Streams) -> Result<Talk, Error> {
     let (client, _) = running(engine, &container).await?;
-    // What it has was decided when it was made.
+    // The TTY and stdin settings were fixed when the container was created.
     let made = client.inspect(&container).await?.config.unwrap_or_default();
     streams.tty = made.tty.unwrap_or_default();
     streams.stdin &= made.open_stdin.unwrap_or_default();
@@ -123,7 +124,7 @@ async fn attach(engine: &Arc<Engine>, container: String, mut streams: Streams) -
     Ok(here)
 }
 
-/// Carries what is said between a process and the other side, until the process has said all or the other side has gone.
+/// Relays data between a process and the client until the process's output ends or the client disconnects.
 async fn converse(stream: Hijacked, streams: Streams, talk: Talk, process: Process) {
     let Talk { say, hear } = talk;
     let (reader, writer) = stream.into_split();
@@ -143,19 +144,20 @@ async fn converse(stream: Hijacked, streams: Streams, talk: Talk, process: Proce
     }
 }
 
-/// Hands on what the other side says, until it has gone.
+/// Forwards the client's input and resize requests until it disconnects.
 async fn feed(mut input: Option<OwnedWriteHalf>, mut hear: mpsc::Receiver<Frame>, process: &Process) {
     while let Some(frame) = hear.recv().await {
         match frame {
             Frame::Input(bytes) => {
-                // A process that does not read any more is no error: its output goes on.
+                // A process that has closed its stdin is not an error; its output continues.
                 if let Some(open) = &mut input
                     && open.write_all(&bytes).await.is_err()
                 {
                     input = None;
                 }
             }
-            // Where input goes on after whoever attaches now, the daemon takes its end here for the end of all.
+            // Without `stdinOnce`, stdin stays open for later clients, and the daemon would treat a half-close as the
+            // end of the whole session.
             Frame::InputEnd if matches!(process, Process::First { once: false, .. }) => {}
             Frame::InputEnd => {
                 if let Some(mut open) = input.take() {
@@ -172,14 +174,14 @@ async fn forward(engine: &Arc<Engine>, container: &str, port: u16) -> Result<Tal
     let (client, pid) = running(engine, container).await?;
     let at = SocketAddrV4::new(Ipv4Addr::LOCALHOST, port);
     let namespace = network::namespace_to_dial(pid)?;
-    // The process that was found still is the container's, so the namespace is its own.
+    // The PID still belongs to the container, so the opened namespace is the container's.
     if running(engine, container).await?.1 != pid {
         return Err(Error::Refused { status: 409, message: format!("container {container} is not running") });
     }
     drop(client);
     let dial = async {
         match network::dial_within(&namespace, at.into()).await {
-            // Who listens on `localhost` may have taken the other address of that name.
+            // A server on `localhost` may be listening on IPv6 only.
             Err(error) => network::dial_within(&namespace, (Ipv6Addr::LOCALHOST, port).into()).await.or(Err(error)),
             connected => connected,
         }
@@ -197,14 +199,14 @@ async fn forward(engine: &Arc<Engine>, container: &str, port: u16) -> Result<Tal
     Ok(here)
 }
 
-/// Carries a connection until both sides have finished, or the other side has gone.
+/// Relays a TCP connection until the server closes it or the client disconnects.
 async fn relay(stream: TcpStream, talk: Talk) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let Talk { say, mut hear } = talk;
     let (mut reader, mut writer) = stream.into_split();
     let up = async {
         while let Some(frame) = hear.recv().await {
-            // Who takes no more may still have something to say: an answer to what it did not read to the end.
+            // Ignore write errors: a server that stopped reading may still send a response.
             let _ = match frame {
                 Frame::Input(bytes) => writer.write_all(&bytes).await,
                 Frame::InputEnd => writer.shutdown().await,

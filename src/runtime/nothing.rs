@@ -1,4 +1,4 @@
-//! The runtime of a witness: it is there and runs nothing, so a witness needs no Docker.
+//! The no-op runtime of a witness, which runs no pods and so needs no Docker.
 
 use futures_util::future::BoxFuture;
 use tokio::sync::mpsc;
@@ -8,14 +8,14 @@ use crate::kubelet::action::{Action, Observation, RuntimeInfo, architecture};
 
 use super::Runtime;
 
-/// Runs no pods.
+/// A runtime that runs no pods.
 #[derive(Debug)]
 pub struct Nothing;
 
 impl Nothing {
-    /// Makes one, and tells at once that it is up and that nothing runs. There must be room in `observations`.
+    /// Creates the runtime and immediately reports an empty listing. `observations` must have free capacity.
     pub fn new(observations: &mpsc::Sender<Observation>) -> Self {
-        // Nobody listens any more only when the agent ends.
+        // The receiver is gone only when the agent stops.
         let _ = observations.try_send(Observation::Listed { pods: Vec::new(), info: info() });
         Self
     }
@@ -35,7 +35,7 @@ fn info() -> RuntimeInfo {
 
 impl Runtime for Nothing {
     fn act(&self, action: Action) {
-        tracing::debug!(?action, "a witness runs nothing");
+        tracing::debug!(?action, "ignoring an action: a witness runs no pods");
     }
 }
 

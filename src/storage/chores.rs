@@ -1,4 +1,4 @@
-//! What a node has to do next for one volume: what the view says of it x what the node's disk holds of it.
+//! Decides a node's next action for one volume, from the snapshot and the state of the node's disk.
 
 use std::collections::BTreeSet;
 
@@ -7,58 +7,59 @@ use crate::store::{Change, Snapshot};
 
 use super::{Claim, Deed, Sort, VOLUME_PROTECTION, Volume, delete, items, snapshots, update};
 
-/// What a node's disk holds of a volume.
+/// The on-disk state of a volume on one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Held {
-    /// The tenures of which it has the volume itself.
+    /// The generations for which the node has a primary data directory.
     pub tenures: BTreeSet<u32>,
-    /// Its copy.
+    /// The node's replica, if any.
     pub copy: Option<HeldCopy>,
-    /// Whether it has a directory that was being filled for a new volume.
+    /// Whether there is a partially filled directory for a new volume.
     pub has_draft: bool,
     /// Whether the directories may come from another cluster, as on a machine that joins after a restore.
     pub may_be_foreign: bool,
 }
 
-/// A copy on a node's disk.
+/// A replica on a node's disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HeldCopy {
-    /// The uid of the volume.
+    /// The volume's UID.
     pub of: Option<Uid>,
-    /// Whether a round has ever ended.
+    /// Whether a sync has ever completed.
     pub is_whole: bool,
-    /// Whether it came out of a backup, to be the volume of a new cluster.
+    /// Whether the replica was restored from a backup, to become the volume of a new cluster.
     pub is_restored: bool,
 }
 
-/// What to do.
+/// The next action for a volume on one node.
 #[derive(Clone, Debug)]
 pub enum Chore {
-    /// Make the folder, then say so with [`Volume::made`].
+    /// Create the directory, then create the PersistentVolume with [`Volume::provisioned`].
     Make(Deed, Claim),
-    /// It is here: see to its limit, snapshots and copies.
+    /// The volume is on this node: maintain its quota, snapshots and replicas.
     Tend(Deed, Volume),
-    /// It should be here, and is not.
+    /// This node is the primary, but the data is missing.
     Miss(Deed),
-    /// Once no container has it, send a last round to a node, then [`Deed::give`] it.
+    /// Once no container uses the volume, send a final sync to the given node, then call [`VolumeBinding::hand_over`].
     Give(Deed, String),
-    /// [`Deed::take`] it.
+    /// Become the primary with [`VolumeBinding::take_over`].
     Take(Deed),
-    /// It is to be taken, and there is no whole copy here: say so with [`copies::missing`](super::copies::missing).
+    /// A failover targets this node, but it has no complete replica: report that with
+    /// [`replicas::missing`](super::replicas::missing).
     Decline,
-    /// Make the copy the volume of this tenure.
+    /// Turn the replica into the primary data of this generation.
     Promote(u32),
-    /// All of this tenure was passed on: make it a copy.
+    /// This generation was fully handed over: turn its data into a replica.
     Demote(u32),
-    /// This tenure ended without a last round: once no container has its folder, keep that aside.
+    /// This generation ended without a final sync: once no container uses its directory, set it aside.
     SetAside(u32),
-    /// Once no container has it, delete the data, then the volume: [`erased`].
+    /// Once no container uses the volume, delete its data and then the PersistentVolume, with [`erased`].
     Erase(Deed, Volume),
-    /// Delete the copy, and the draft of a new volume.
+    /// Delete the replica, and the draft of a new volume.
     Discard,
 }
 
-/// Returns what node `me` has to do for a volume, if anything.
+/// Returns the next action of node `me` for a volume, if any.
 pub fn next(view: &Snapshot, me: &str, name: &str, held: &Held) -> Option<Chore> {
     if is_garbage(view, name, held) {
         return Some(Chore::Discard);
@@ -71,7 +72,8 @@ pub fn next(view: &Snapshot, me: &str, name: &str, held: &Held) -> Option<Chore>
         let was_given = old + 1 == deed.tenure && deed.given_by.as_deref() == Some(me);
         return Some(if was_given { Chore::Demote(old) } else { Chore::SetAside(old) });
     }
-    // Data of this cluster is never ahead of the binding, though the view of a node that has just restarted may be.
+    // Data of this cluster is never ahead of the binding, but it may be ahead of the snapshot of a node that has just
+    // restarted.
     let may_be_stale = !held.may_be_foreign || deed.to.as_deref() == Some(me);
     if let Some(&other) = held.tenures.iter().find(|it| !may_be_stale && (deed.home != me || **it != deed.tenure)) {
         return Some(Chore::SetAside(other));
@@ -111,8 +113,8 @@ fn is_garbage(view: &Snapshot, name: &str, held: &Held) -> bool {
         || held.has_draft && held.copy.is_none() && claim.is_some_and(is_deleted)
 }
 
-/// Finds data to delete in a view with unsaved changes, on a node whose log waits for the room that this frees. Such a node may not
-/// learn that the binding was released, so the volume's phase stands in for that.
+/// Finds data to delete in a snapshot with unsaved changes, on a node whose WAL needs the space. Such a node may never
+/// learn that the binding was released, so the volume's phase is used instead.
 fn reclaim_early(view: &Snapshot, me: &str, name: &str, held: &Held) -> Option<Chore> {
     if is_garbage(view, name, held) {
         return Some(Chore::Discard);
@@ -122,7 +124,7 @@ fn reclaim_early(view: &Snapshot, me: &str, name: &str, held: &Held) -> Option<C
     volume.is_doomed(view).then_some(Chore::Erase(deed, volume))
 }
 
-/// Returns the revisions of a volume's own objects. While they stay the same, news of storage are about other volumes.
+/// Returns the revisions of a volume's own objects. While they are unchanged, storage events concern other volumes.
 pub fn grounds(view: &Snapshot, name: &str) -> Vec<Revision> {
     let deed = Deed::of(view, name);
     let claim = deed.as_ref().and_then(|deed| Claim::with(view, deed.claim?));
@@ -131,7 +133,7 @@ pub fn grounds(view: &Snapshot, name: &str) -> Vec<Revision> {
     own.into_iter().flatten().chain(snapshots).map(|entry| entry.revision).collect()
 }
 
-/// Returns the next change that ends a volume whose data is deleted.
+/// Returns the next change that removes a PersistentVolume whose data is deleted.
 pub fn erased(volume: &Volume) -> Option<Change> {
     if !volume.entry.terminating {
         return Some(delete(&volume.entry));
@@ -141,16 +143,16 @@ pub fn erased(volume: &Volume) -> Option<Change> {
     (object != volume.object).then(|| update(&volume.entry, object))
 }
 
-/// Tells whether a node takes a round for its copy from a home of that tenure.
+/// Checks whether a node accepts a sync for its replica from primary `from` in the given generation.
 ///
 /// # Errors
-/// Why not.
+/// Returns the reason for refusing.
 pub fn accepts(view: &Snapshot, name: &str, held: &Held, from: &str, tenure: u32) -> Result<(), &'static str> {
     if Deed::of(view, name).is_none_or(|deed| deed.home != from || deed.tenure != tenure || deed.forced) {
-        return Err("it knows of another home of the volume");
+        return Err("it knows of a different primary for the volume");
     }
     if !held.tenures.is_empty() || held.copy.is_some_and(|copy| copy.is_restored) {
-        return Err("it has not put away yet what it has of the volume");
+        return Err("it has not yet set aside its own data for the volume");
     }
     Ok(())
 }

@@ -1,15 +1,18 @@
-//! Claims and volumes: what a view says of them, for controllers, scheduler and kubelet alike, and what a node has to do on its disk.
+//! The sans-IO storage model: reads claims and volumes from a snapshot for the controllers, scheduler and kubelet, and
+//! decides what a node must do on its disk.
 //!
 //! ```text
-//! claim + pod on a node -> deed (a majority decides) -> that node makes folder and volume -> bound -> mounted
+//! claim + pod on a node -> volume binding (quorum write) -> that node creates directory and volume -> bound -> mounted
 //! ```
 //!
 //! Invariants:
-//! * *One claim a volume, one home at a time*: both stand in its [`Deed`], which two leaders cannot write differently.
-//! * *The disk is the lock*: a node that the deed names as home needs nobody's leave to run the volume's pods.
-//! * *Who has the data writes the deed*: the leader only asks for a move. The home gives the volume away after its last round; in a
-//!   promotion a node takes it, and only if its copy is whole.
-//! * *Nothing is concluded from an absence*: data is deleted on a tombstone, never because an object has not come here.
+//! * *One claim and one primary per volume*: both are recorded in its [`VolumeBinding`], which two leaders cannot write
+//!   differently.
+//! * *The disk is the lock*: the node that the binding names as primary needs no further permission to run the volume's
+//!   pods.
+//! * *The node with the data writes the binding*: the leader only requests a move. The primary hands the volume over
+//!   after its final sync. In a failover, the new primary takes it, and only if its replica is complete.
+//! * *Absence proves nothing*: data is deleted only on a tombstone, never because an object has not arrived yet.
 
 pub mod chores;
 pub mod class;
@@ -34,13 +37,13 @@ pub use claim::{CLAIM_PROTECTION, Claim, PROMOTE, Source};
 pub use deed::{Deed, HOME, Sort};
 pub use volume::{VOLUME_PROTECTION, Volume};
 
-/// Gives a claim or a volume its protection, and a claim that names no class the default one.
+/// Adds the protection finalizer to a claim or volume, and the default class to a claim without one.
 pub fn admit(view: &Snapshot, kind: &Kind, object: &mut Value) {
     if *kind == kinds::PERSISTENT_VOLUME {
         protect(object, VOLUME_PROTECTION);
     } else if *kind == kinds::PERSISTENT_VOLUME_CLAIM {
         protect(object, CLAIM_PROTECTION);
-        // One that names its volume is of that volume's class, which for most that are written by hand is none.
+        // A claim that names its volume takes that volume's class, and most manually created volumes have none.
         if class::named_by(object).is_none()
             && text(&object["spec"]["volumeName"]).is_empty()
             && let Some(default) = class::default(view)
@@ -50,7 +53,7 @@ pub fn admit(view: &Snapshot, kind: &Kind, object: &mut Value) {
     }
 }
 
-/// Gives an object a finalizer.
+/// Adds a finalizer to an object, unless it is present.
 pub fn protect(object: &mut Value, finalizer: &str) {
     match &mut object["metadata"]["finalizers"] {
         Value::Array(all) if all.iter().any(|known| known == finalizer) => {}
@@ -59,7 +62,7 @@ pub fn protect(object: &mut Value, finalizer: &str) {
     }
 }
 
-/// Tells whether a change may alter where a volume is, or whether it can be mounted.
+/// Returns whether an event may affect a volume's location or whether it can be mounted.
 pub fn concerns(event: &WatchEvent) -> bool {
     let kind = event.key().kind;
     *kind == kinds::PERSISTENT_VOLUME
@@ -68,23 +71,24 @@ pub fn concerns(event: &WatchEvent) -> bool {
         || Deed::is_at(event.key())
 }
 
-/// Returns the change that makes `entry` look like `object`, unless somebody changes it first.
+/// Returns a change that replaces `entry` with `object`, on condition that `entry` is unchanged.
 pub fn update(entry: &Entry, object: Value) -> Change {
     Change::Update { key: entry.key.clone(), object, when: Precondition::unchanged(entry) }
 }
 
-/// The same for its status, of which others write parts.
+/// Returns a change that replaces the status of `entry`, on condition that it is unchanged, since others write parts of
+/// it.
 pub fn report(entry: &Entry, status: Value) -> Change {
     Change::Status { key: entry.key.clone(), status, when: Precondition::unchanged(entry) }
 }
 
-/// The same for its deletion.
+/// Returns a change that deletes `entry`, on condition that it is unchanged.
 pub fn delete(entry: &Entry) -> Change {
     let options = DeleteOptions { when: Precondition::unchanged(entry), ..DeleteOptions::default() };
     Change::Delete { key: entry.key.clone(), options }
 }
 
-/// Returns the change that makes an object.
+/// Returns a change that creates an object.
 pub fn create(key: Key, mut object: Value) -> Change {
     object["apiVersion"] = key.kind.api_version().into();
     object["kind"] = key.kind.kind.into();
@@ -95,7 +99,7 @@ pub fn create(key: Key, mut object: Value) -> Change {
     Change::Create { key, object }
 }
 
-/// Reads a text; empty if there is none.
+/// Reads a string; empty if missing.
 pub fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
@@ -114,7 +118,7 @@ fn labelled<'a>(view: &'a Snapshot, kind: &'static Kind, label: &str, value: &st
     view.selected(kind, None, &Selector::of_labels([(label, value)]))
 }
 
-/// Tells whether the object of a uid is known to have been deleted by somebody.
+/// Returns whether the object with this UID is known to be deleted, and not merely displaced.
 fn is_deleted(view: &Snapshot, uid: &Value) -> bool {
     text(uid).parse().is_ok_and(|uid| view.is_gone(uid) && !view.is_displaced(uid))
 }

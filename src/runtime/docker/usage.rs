@@ -1,7 +1,7 @@
-//! What the machine and our containers use: as the kernel counts it.
+//! CPU and memory usage of the host and its containers, from kernel counters.
 //!
-//! Nothing is measured unless somebody asks. What was seen at the last question is the start of the next window, if it is
-//! neither too young nor too old; else one begins now and the answer takes a second.
+//! Usage is measured only on request. The previous request's sample starts the next window if its age is within bounds.
+//! Otherwise a new window starts and the response takes one second.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,15 +19,15 @@ use super::Engine;
 use super::body::{CONTAINER, node_label};
 use super::counts::{self, Counts};
 
-/// A window that begins and ends at questions is between so long and so long.
+/// Bounds on the length of a window between two requests.
 const YOUNGEST: Duration = Duration::from_secs(5);
 const OLDEST: Duration = Duration::from_secs(120);
-/// How long a window is that begins with the question.
+/// Length of a window that starts with the request.
 const SHORT: Duration = Duration::from_secs(1);
-/// How many containers the daemon is asked about at the same time.
+/// Maximum number of concurrent inspect calls.
 const AT_ONCE: usize = 8;
 
-/// What was seen at a moment.
+/// The counters at one point in time.
 #[derive(Clone, Debug)]
 pub struct Seen {
     taken: Instant,
@@ -36,7 +36,7 @@ pub struct Seen {
     containers: BTreeMap<String, (ContainerUsage, Counts)>,
 }
 
-/// What was measured last, and the answer that was given.
+/// The last sample and the cached response.
 #[derive(Debug, Default)]
 pub struct Meter {
     start: Option<Seen>,
@@ -46,7 +46,7 @@ pub struct Meter {
 /// Measures this machine and its containers.
 pub fn usage(engine: Arc<Engine>) -> BoxFuture<'static, Result<Usage, String>> {
     Box::pin(async move {
-        // Whoever asks meanwhile waits, and gets the same answer.
+        // Concurrent requests wait here and share the cached response.
         let mut meter = engine.meter.lock().await;
         if let Some((at, answer)) = &meter.answer
             && at.elapsed() < YOUNGEST
@@ -101,7 +101,7 @@ async fn look(engine: &Engine) -> Result<Seen, String> {
     Ok(Seen {
         taken,
         at,
-        machine: machine().map_err(|e| format!("cannot read /proc: {e}"))?,
+        machine: machine().map_err(|e| format!("failed to read /proc: {e}"))?,
         containers: containers.await,
     })
 }
@@ -115,19 +115,19 @@ fn machine() -> std::io::Result<Counts> {
 fn busy(stat: &str) -> u64 {
     let line = stat.lines().find(|line| line.starts_with("cpu ")).unwrap_or_default();
     let ticks: Vec<u64> = line.split_whitespace().skip(1).map(|n| n.parse().unwrap_or_default()).collect();
-    // user, nice, system, idle, iowait, irq, softirq, steal; guests are counted with the users.
+    // user, nice, system, idle, iowait, irq, softirq, steal. Guest time is included in user time.
     let busy: u64 = ticks.iter().take(8).enumerate().filter(|(i, _)| ![3, 4].contains(i)).map(|(_, n)| n).sum();
-    // A tick is a hundredth of a second for all programs, whatever it is for the kernel.
+    // `USER_HZ` is always 100, regardless of the kernel's tick rate.
     busy.saturating_mul(10_000_000)
 }
 
-/// Reads from `/proc/meminfo` how much memory could not be had for new programs, in bytes.
+/// Returns `MemTotal` minus `MemAvailable` from `/proc/meminfo`, in bytes.
 fn unavailable(meminfo: &str) -> u64 {
     let of = |name| bytes_of(meminfo, name).unwrap_or_default();
     of("MemTotal:").saturating_sub(of("MemAvailable:"))
 }
 
-/// Returns how many bytes of memory could be had for new programs.
+/// Returns `MemAvailable` in bytes.
 pub fn available_memory() -> Option<u64> {
     bytes_of(&std::fs::read_to_string("/proc/meminfo").ok()?, "MemAvailable:")
 }
@@ -144,7 +144,7 @@ fn between(start: &Seen, end: &Seen) -> Usage {
         Amounts { nano_cores: u64::try_from(used).unwrap_or(u64::MAX), bytes: now.memory }
     };
     let containers = end.containers.iter().map(|(id, (whose, now))| {
-        // One that was not there has used all that it has used within the window.
+        // A new container used all of its CPU time within the window.
         let before = start.containers.get(id).map_or(0, |(_, counts)| counts.cpu);
         ContainerUsage { amounts: amounts(before, *now), ..whose.clone() }
     });

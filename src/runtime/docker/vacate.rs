@@ -1,4 +1,4 @@
-//! Takes off a host all that its node has had Docker make.
+//! Removes everything that a node has created through Docker from the host.
 
 use std::path::Path;
 
@@ -6,26 +6,27 @@ use super::client::Client;
 use super::error::Error;
 use super::{Config, body, images, mounts, remove_bridge};
 
-/// Removes the node's containers and their bridge, and then what [`clear_up`] does.
+/// Removes the node's containers and their bridge, then calls [`remove_leftovers`].
 ///
 /// # Errors
-/// One sentence: something is still mounted, or, unless `anyway`, Docker does not do it.
+/// Returns a one-line message if something is still mounted or, unless `force` is set, if Docker fails to remove the
+/// containers.
 pub async fn vacate(config: &Config, anyway: bool) -> Result<(), String> {
     let removed = remove_containers(config).await;
-    removed.or_else(|error| if anyway { Ok(()) } else { Err(format!("pods cannot be removed: {error}")) })?;
+    removed.or_else(|error| if anyway { Ok(()) } else { Err(format!("failed to remove pods: {error}")) })?;
     remove_bridge(&config.bridge).await;
     clear_up(&config.socket, &config.folder).await
 }
 
-/// Removes what outlives a node's pods: the images that were pulled for them, if Docker answers, and their mounts.
+/// Removes what outlives a node's pods: their mounts and, if Docker responds, the images pulled for them.
 ///
 /// # Errors
-/// One sentence: something is still mounted.
+/// Returns a one-line message if something is still mounted.
 pub async fn clear_up(socket: &Path, folder: &Path) -> Result<(), String> {
     if let Ok(client) = Client::connect(socket).await {
         let pulled = std::fs::read_dir(folder.join("pulled")).into_iter().flatten().flatten();
         for image in pulled.filter_map(|file| file.file_name().into_string().ok()).chain([images::pause()]) {
-            // Refused if a container of somebody else is made of it.
+            // Fails if another user's container uses the image.
             client.remove_image(&image).await.ok();
         }
     }

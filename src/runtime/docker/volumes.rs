@@ -1,14 +1,14 @@
-//! A pod's files on the host: its volumes, its /etc/hosts, its termination messages.
+//! A pod's files on the host: volumes, /etc/hosts and termination messages.
 //!
 //! ```text
-//! FOLDER/pods/UID/volumes/NAME             a volume; for a hostPath a symbolic link to it
-//! FOLDER/pods/UID/lasting/NAME             a volume that outlives the pod, mounted here, or a symbolic link to it
-//! FOLDER/pods/UID/secrets                  memory, mounted here when the pod has secrets
-//! FOLDER/pods/UID/secrets/NAME             a volume that holds secrets
-//! FOLDER/pods/UID/etc-hosts                what containers see as /etc/hosts
-//! FOLDER/pods/UID/resolv.conf              and as /etc/resolv.conf
-//! FOLDER/pods/UID/messages/NAME/ATTEMPT    what a container leaves in its termination message path
-//! FOLDER/pods/UID/parts/NAME/N             a sub path of a volume, mounted here so that it cannot be swapped
+//! DIR/pods/UID/volumes/NAME             a volume; for a hostPath, a symlink to it
+//! DIR/pods/UID/lasting/NAME             a persistent volume, mounted here or symlinked
+//! DIR/pods/UID/secrets                  a tmpfs, mounted if the pod has Secret volumes
+//! DIR/pods/UID/secrets/NAME             a volume that holds secrets
+//! DIR/pods/UID/etc-hosts                the containers' /etc/hosts
+//! DIR/pods/UID/resolv.conf              the containers' /etc/resolv.conf
+//! DIR/pods/UID/messages/NAME/ATTEMPT    a container's termination message
+//! DIR/pods/UID/parts/NAME/N             a subPath of a volume, mounted here so that it cannot be swapped
 //! ```
 
 use std::ffi::OsStr;
@@ -24,15 +24,15 @@ use crate::kubelet::action::{DnsSpec, FileSpec, SandboxSpec, VolumeSource, Volum
 use super::error::{Error, reason};
 use super::{files, host_paths, mounts};
 
-/// Kubernetes keeps so much of a termination message, from its end.
+/// Maximum size of a termination message. As in Kubernetes, the end is kept.
 const MESSAGE_LIMIT: u64 = 4_096;
 
-/// The folder of one pod.
+/// The host directory of one pod.
 #[derive(Clone, Debug)]
 pub struct PodFolder(PathBuf);
 
 impl PodFolder {
-    /// Names the folder of pod `uid` below the runtime's `folder`.
+    /// Returns the directory of pod `uid` under the runtime's directory.
     pub fn new(folder: &Path, uid: Uid) -> Self {
         Self(folder.join("pods").join(uid.to_string()))
     }
@@ -42,28 +42,28 @@ impl PodFolder {
         self.0.join("etc-hosts")
     }
 
-    /// The file that containers see as /etc/resolv.conf. Of a sandbox that an older agent made there is none: Docker has written that.
+    /// The containers' /etc/resolv.conf. Missing for a sandbox created by an older agent, where Docker wrote that file.
     pub fn resolver(&self) -> PathBuf {
         self.0.join("resolv.conf")
     }
 
-    /// The folder of the volumes that hold no secrets.
+    /// The directory of the volumes that hold no secrets.
     pub fn volumes(&self) -> PathBuf {
         self.0.join("volumes")
     }
 
-    /// The folder of the volumes that outlive the pod.
+    /// The directory of the persistent volumes.
     pub fn lasting(&self) -> PathBuf {
         self.0.join("lasting")
     }
 
-    /// Makes that folder, and returns the place of one of them.
+    /// Creates the directory of the persistent volumes and returns the path for volume `name`.
     pub fn lasting_place(&self, name: &str) -> Result<PathBuf, Error> {
         folder(&self.lasting(), 0o700, None)?;
         self.place("lasting", name)
     }
 
-    /// Where sub paths of a container's mounts are mounted.
+    /// The directory for a container's `subPath` mounts.
     pub fn parts(&self, container: &str) -> PathBuf {
         self.0.join("parts").join(file_name(container))
     }
@@ -72,9 +72,9 @@ impl PodFolder {
         self.0.join("messages").join(file_name(container)).join(attempt.to_string())
     }
 
-    /// Makes the pod's /etc/hosts, its resolv.conf and all its volumes. What an emptyDir holds is kept.
+    /// Creates the pod's /etc/hosts, resolv.conf and volumes. Keeps the contents of an existing `emptyDir`.
     pub fn prepare(&self, spec: &SandboxSpec) -> Result<(), Error> {
-        fs::create_dir_all(&self.0).map_err(failed("make", &self.0))?;
+        fs::create_dir_all(&self.0).map_err(failed("create", &self.0))?;
         for (path, text) in [(self.hosts(), hosts_file(spec)), (self.resolver(), resolver_file(&spec.dns))] {
             fs::write(&path, text).map_err(failed("write", &path))?;
             mode(&path, 0o644)?;
@@ -82,7 +82,7 @@ impl PodFolder {
         self.write_volumes(&spec.volumes)
     }
 
-    /// Makes volumes, or rewrites their files.
+    /// Creates volumes or rewrites their files.
     pub fn write_volumes(&self, volumes: &[VolumeSpec]) -> Result<(), Error> {
         for volume in volumes {
             let path = self.place("volumes", &volume.name)?;
@@ -94,7 +94,7 @@ impl PodFolder {
                     folder(&memory, 0o755, None)?;
                     mounts::mount_memory(&memory, None)?;
                     write_files(&self.place("secrets", &volume.name)?, files, volume.group)?;
-                    // A container that an earlier agent started sees these.
+                    // A container started by an older agent still mounts the on-disk files.
                     if path.exists() {
                         write_files(&path, files, volume.group)?;
                     }
@@ -110,29 +110,29 @@ impl PodFolder {
         Ok(())
     }
 
-    /// The agent's data folder, in which all of this is.
+    /// Returns the agent's data directory.
     fn agents(&self) -> &Path {
-        self.0.parent().and_then(Path::parent).expect("a pod's folder is two levels below")
+        self.0.parent().and_then(Path::parent).expect("a pod's directory is two levels below the data directory")
     }
 
-    /// Tells whether a volume is a path of the host.
+    /// Returns whether a volume is a `hostPath`.
     pub fn is_of_host(&self, name: &str) -> bool {
         self.place("volumes", name).is_ok_and(|path| path.is_symlink())
     }
 
-    /// Notes that a volume that outlives the pod is one of the agent's making.
+    /// Marks a persistent volume as created by the agent.
     pub fn note_own(&self, name: &str) -> Result<(), Error> {
         let mark = self.place("own", name)?;
-        fs::create_dir_all(&mark).map_err(failed("make", &mark))
+        fs::create_dir_all(&mark).map_err(failed("create", &mark))
     }
 
-    /// Tells whether a volume's files are known to be of the agent's making.
+    /// Returns whether a volume's files are known to be created by the agent.
     pub fn is_own(&self, name: &str) -> bool {
         let is_in = |part| self.place(part, name).is_ok_and(|path| fs::symlink_metadata(path).is_ok());
         !self.is_of_host(name) && (!is_in("lasting") || is_in("own"))
     }
 
-    /// Returns where a volume of the pod is on the host.
+    /// Returns the host path of a volume.
     pub fn volume(&self, name: &str) -> Result<PathBuf, Error> {
         let secret = self.place("secrets", name)?;
         if secret.exists() {
@@ -143,11 +143,11 @@ impl PodFolder {
         match fs::symlink_metadata(&path) {
             Ok(found) if found.is_symlink() => fs::read_link(&path).map_err(failed("read", &path)),
             Ok(_) => Ok(path),
-            Err(_) => Err(Error::Files(format!("volume {name:?} is not there"))),
+            Err(_) => Err(Error::Files(format!("volume {name:?} does not exist"))),
         }
     }
 
-    /// Returns the volumes that hold secrets and are on the disk, where agents kept them once.
+    /// Returns the Secret volumes that an older agent wrote to disk.
     pub fn secrets_on_disk(&self) -> Vec<PathBuf> {
         let secrets = fs::read_dir(self.0.join("secrets")).into_iter().flatten().flatten();
         let on_disk = secrets.map(|entry| self.0.join("volumes").join(entry.file_name()));
@@ -156,19 +156,19 @@ impl PodFolder {
 
     fn place(&self, kind: &str, volume: &str) -> Result<PathBuf, Error> {
         if Path::new(volume).file_name() != Some(volume.as_ref()) {
-            return Err(Error::Files(format!("volume name {volume:?} is no file name")));
+            return Err(Error::Files(format!("volume name {volume:?} is not a valid file name")));
         }
         Ok(self.0.join(kind).join(volume))
     }
 
-    /// Makes the empty file that becomes a container's termination message.
+    /// Creates the empty file for a container's termination message.
     pub fn make_message(&self, container: &str, attempt: u32) -> Result<PathBuf, Error> {
         let path = self.message(container, attempt);
         if let Some(parent) = path.parent() {
-            fs::create_dir_all(parent).map_err(failed("make", parent))?;
+            fs::create_dir_all(parent).map_err(failed("create", parent))?;
         }
         fs::write(&path, "").map_err(failed("write", &path))?;
-        // Containers run as any user.
+        // The container may run as any user.
         mode(&path, 0o666)?;
         Ok(path)
     }
@@ -184,18 +184,18 @@ impl PodFolder {
             Ok(bytes)
         };
         let text = String::from_utf8_lossy(&read().unwrap_or_default()).into_owned();
-        // What is no text has become longer.
+        // Replacing invalid UTF-8 can make the text longer.
         let surplus = text.len().saturating_sub(MESSAGE_LIMIT as usize);
         let start = (surplus..=text.len()).find(|at| text.is_char_boundary(*at)).unwrap_or_default();
         text[start..].to_owned()
     }
 
-    /// Forgets a container's termination message.
+    /// Deletes a container's termination message.
     pub fn forget_message(&self, container: &str, attempt: u32) {
         let _ = fs::remove_file(self.message(container, attempt));
     }
 
-    /// Unmounts and deletes what a pod that has run to its end needs no more: all but how its containers ended.
+    /// Unmounts and deletes the volumes of a finished pod, but keeps its termination messages.
     pub fn clear(&self) -> Result<(), Error> {
         mounts::unmount_below(&self.0)?;
         for part in ["volumes", "lasting", "parts"].map(|part| self.0.join(part)) {
@@ -207,15 +207,15 @@ impl PodFolder {
         Ok(())
     }
 
-    /// Unmounts and deletes all of it. Nothing is deleted while something is still mounted below: it could be a part
-    /// of the host.
+    /// Unmounts and deletes the whole directory. Deletes nothing while anything is still mounted below it, since that
+    /// could be a host path.
     pub fn delete(&self) -> Result<(), Error> {
         mounts::unmount_below(&self.0)?;
         delete(&self.0)
     }
 }
 
-/// Deletes a folder that pods wrote to, if it is there.
+/// Deletes a directory that pods have written to, if it exists.
 pub fn delete(folder: &Path) -> Result<(), Error> {
     match beneath::delete(folder, &folder.with_added_extension("old")) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed("delete", folder)(error)),
@@ -223,29 +223,30 @@ pub fn delete(folder: &Path) -> Result<(), Error> {
     }
 }
 
-/// Container names are file names already; a daemon's word for one need not be.
+/// Reduces a container name to a file name. Pod specs are validated, but names from the daemon are not.
 fn file_name(name: &str) -> &OsStr {
     Path::new(name).file_name().unwrap_or(OsStr::new("-"))
 }
 
-/// Whether a path goes down only: no root, no `..`, not empty.
+/// Returns whether a path is relative, non-empty and free of `..`.
 pub fn is_plain(path: &Path) -> bool {
     let goes_down = |part: Component| matches!(part, Component::Normal(_) | Component::CurDir);
     path.components().next().is_some() && path.components().all(goes_down)
 }
 
-/// Returns what turns an I/O error into ours.
+/// Returns a closure that converts an I/O error into an [`Error`] naming the operation and path.
 pub fn failed<'a>(what: &'a str, path: &'a Path) -> impl Fn(io::Error) -> Error + 'a {
-    move |error| Error::Files(format!("cannot {what} {}: {}", path.display(), reason(&error)))
+    move |error| Error::Files(format!("failed to {what} {}: {}", path.display(), reason(&error)))
 }
 
-/// Makes a folder with these permissions, whatever our umask is. What is made in a group's folder is the group's too.
+/// Creates a directory with exactly these permissions, regardless of the umask. With a group, it also sets the setgid
+/// bit.
 fn folder(path: &Path, bits: u32, group: Option<u32>) -> Result<(), Error> {
-    fs::create_dir_all(path).map_err(failed("make", path))?;
+    fs::create_dir_all(path).map_err(failed("create", path))?;
     if group.is_none() {
         return mode(path, bits);
     }
-    chown(path, None, group).map_err(failed("give a group", path))?;
+    chown(path, None, group).map_err(failed("set the group of", path))?;
     mode(path, bits | 0o2000)
 }
 
@@ -255,7 +256,7 @@ fn mode(path: &Path, bits: u32) -> Result<(), Error> {
 
 fn empty(path: &Path, memory: bool, limit: Option<u64>, group: Option<u32>) -> Result<(), Error> {
     if memory {
-        fs::create_dir_all(path).map_err(failed("make", path))?;
+        fs::create_dir_all(path).map_err(failed("create", path))?;
         mounts::mount_memory(path, limit)?;
     }
     folder(path, 0o777, group)
@@ -272,24 +273,24 @@ fn link(path: &Path, target: &Path) -> Result<(), Error> {
     }
     let _ = fs::remove_file(path);
     if let Some(parent) = path.parent() {
-        fs::create_dir_all(parent).map_err(failed("make", parent))?;
+        fs::create_dir_all(parent).map_err(failed("create", parent))?;
     }
     symlink(target, path).map_err(failed("link", path))
 }
 
-/// Checks a hostPath, or makes it, as its type says; the words are upstream's (pkg/volume/hostpath).
+/// Checks or creates a `hostPath` according to its type. Messages are upstream's (pkg/volume/hostpath).
 fn host_path(path: &Path, kind: &str) -> Result<(), Error> {
     let fails =
         |what: &str| Err(Error::Files(format!("hostPath type check failed: {} is not a {what}", path.display())));
     let found = fs::metadata(path).ok();
     let is = |test: fn(&fs::FileType) -> bool| found.as_ref().is_some_and(|m| test(&m.file_type()));
     match kind {
-        // The runtime makes what is not there, as container runtimes do for a mount's source.
-        "" if found.is_none() => fs::create_dir_all(path).map_err(failed("make", path)),
+        // Create a missing path, as container runtimes do for a mount source.
+        "" if found.is_none() => fs::create_dir_all(path).map_err(failed("create", path)),
         "" => Ok(()),
         "DirectoryOrCreate" if found.is_none() => folder(path, 0o755, None),
         "FileOrCreate" if found.is_none() => {
-            fs::File::create(path).map_err(failed("make", path))?;
+            fs::File::create(path).map_err(failed("create", path))?;
             mode(path, 0o644)
         }
         "Directory" | "DirectoryOrCreate" if !is(fs::FileType::is_dir) => fails("directory"),
@@ -306,15 +307,15 @@ fn resolver_file(dns: &DnsSpec) -> String {
     let servers = dns.servers.iter().map(|server| ("nameserver", server.clone()));
     let lines =
         [("search", dns.searches.join(" "))].into_iter().chain(servers).chain([("options", dns.options.join(" "))]);
-    // Options are users' text, and must not begin a line of their own.
+    // Options are user input and must not inject a new line.
     lines
         .filter(|(_, words)| !words.is_empty())
         .map(|(name, words)| format!("{name} {}\n", words.replace('\n', " ")))
         .collect()
 }
 
-/// The lines of a pod's /etc/hosts, as the kubelet writes them: of its own names the full one is the first, which is
-/// what `hostname -f` answers with.
+/// Builds a pod's /etc/hosts as the kubelet does. The pod's FQDN comes first, because `hostname -f` returns the first
+/// name.
 fn hosts_file(spec: &SandboxSpec) -> String {
     let own = spec.address.map(|address| address.to_string());
     let (names, aliases) = match spec.host_aliases.split_first() {
@@ -395,7 +396,7 @@ mod tests {
         assert_eq!(kind, nix::sys::statfs::TMPFS_MAGIC);
         assert_eq!(pod.secrets_on_disk(), [] as [PathBuf; 0]);
 
-        // Another agent finds it mounted. What an agent of old has left on the disk is kept up to date.
+        // A restarted agent finds the tmpfs mounted. Files that an older agent left on disk are kept up to date.
         let old = pod.0.join("volumes/key");
         write_files(&old, &[], None).unwrap();
         pod.write_volumes(&spec("hush again")).unwrap();
@@ -480,7 +481,7 @@ mod tests {
         assert!(message.ends_with("xthe end"));
         assert_eq!(pod.message("../../x", 0), pod.message("x", 0), "a name cannot lead elsewhere");
         fs::write(&path, [0xff; 4_096]).unwrap();
-        assert!(pod.read_message("web", 0).len() <= 4_096, "what is no text is not longer either");
+        assert!(pod.read_message("web", 0).len() <= 4_096, "invalid UTF-8 also stays within the limit");
     }
 
     #[test]

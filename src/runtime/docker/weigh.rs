@@ -1,4 +1,5 @@
-//! How much memory and disk each pod takes. What cannot be measured counts as nothing, so that nobody is evicted on a guess.
+//! Measures each pod's memory and disk usage. Anything unmeasurable counts as zero, so that no pod is evicted on a
+//! guess.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -14,7 +15,7 @@ use super::container::{is_running, label_of};
 use super::error::Error;
 use super::{Engine, blocking, usage};
 
-/// Weighs the memory of pods.
+/// Measures the memory usage of pods.
 pub async fn memory(engine: &Engine, pods: Vec<PodRef>) -> Weights {
     let used = usage::memory_by_pod(engine).await;
     Weights::Memory(
@@ -22,7 +23,7 @@ pub async fn memory(engine: &Engine, pods: Vec<PodRef>) -> Weights {
     )
 }
 
-/// Weighs the files of pods, one after the other.
+/// Measures the disk usage of pods, one at a time.
 pub async fn files(engine: &Engine, pods: Vec<PodRef>) -> Weights {
     let mut all = BTreeMap::new();
     for pod in pods {
@@ -48,7 +49,8 @@ async fn of_containers(engine: &Engine, pod: &PodRef) -> Result<BTreeMap<String,
     Ok(sizes)
 }
 
-/// Adds up what is in each folder of `folder` on the same disk. Links are not followed, so paths of the host do not count.
+/// Sums the disk usage of each subdirectory, staying on one file system. Symlinks are not followed, so host paths do
+/// not count.
 fn of_volumes(folder: &Path) -> BTreeMap<String, u64> {
     let (mut sizes, mut linked, mut volume) = (BTreeMap::new(), BTreeSet::new(), String::new());
     for entry in WalkDir::new(folder).min_depth(1).same_file_system(true).into_iter().flatten() {

@@ -1,4 +1,4 @@
-//! One worker task a pod: takes the pod's steps in order, and lives as long as there are any.
+//! Per-pod worker tasks. A worker runs its pod's steps in order and exits when the queue is empty.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -12,42 +12,42 @@ use crate::kubelet::action::{Action, ImageError, Login, PodEvent, PodRef, Step};
 use super::error::Error;
 use super::{Engine, blocking, body, images, lock, probe};
 
-/// What is known of a pod between its steps.
+/// The runtime's state for one pod.
 #[derive(Debug, Default)]
 pub struct Pod {
-    /// Steps to come. The kubelet never has more than one under way, so this stays short.
+    /// Queued steps. The kubelet keeps at most one in flight, so the queue stays short.
     queue: VecDeque<Action>,
-    /// A worker is at it.
+    /// Whether a worker task is running.
     pub busy: bool,
-    /// It is on its way out: what dies is no news.
+    /// Whether the pod is being removed, which suppresses exit events.
     pub removing: bool,
-    /// Its processes were killed without the daemon.
+    /// Whether the pod's processes were killed without the daemon.
     pub is_killed: bool,
-    /// Nothing is left of it.
+    /// Whether the pod has been removed completely.
     gone: bool,
-    /// Containers that we know of: made by us, or listed. Others that appear, and any that vanish, are news.
+    /// Containers that were created or listed. A listing is triggered when another appears or one of these vanishes.
     pub own: BTreeSet<String>,
-    /// Containers whose end was reported.
+    /// Containers whose exit was reported.
     pub ended: BTreeSet<String>,
     /// The running sandbox.
     pub sandbox: Option<String>,
-    /// The container or sandbox that is being started: its end is told after its start.
+    /// The container or sandbox being started. Its exit is deferred until its start is reported.
     pub starting: Option<String>,
-    /// What is being started has died meanwhile.
+    /// Whether the starting container has already exited.
     pub died_early: bool,
-    /// Cuts a pull short.
+    /// Cancels the current pull.
     pulling: Option<CancellationToken>,
 }
 
 impl Pod {
-    /// Nothing is left of it, but there may be steps to come.
+    /// Resets the state after removal, keeping any queued steps.
     fn forget(&mut self) {
         let queue = std::mem::take(&mut self.queue);
         *self = Self { queue, busy: self.busy, gone: true, ..Self::default() };
     }
 }
 
-/// Queues an action and makes sure that somebody carries it out.
+/// Queues an action and starts a worker task if needed.
 pub fn act(engine: &Arc<Engine>, action: Action) {
     if engine.shutdown.is_cancelled() {
         return;
@@ -71,7 +71,7 @@ pub fn act(engine: &Arc<Engine>, action: Action) {
     }
 }
 
-/// Runs a task until it ends, or the agent does.
+/// Runs a task until it completes or the agent shuts down.
 pub fn spawn(engine: &Arc<Engine>, task: impl Future<Output = ()> + Send + 'static) {
     let shutdown = engine.shutdown.clone();
     let until_shutdown = async move { shutdown.run_until_cancelled(task).await };
@@ -80,13 +80,13 @@ pub fn spawn(engine: &Arc<Engine>, task: impl Future<Output = ()> + Send + 'stat
 
 async fn work(engine: Arc<Engine>, uid: Uid) {
     while let Some(Action { pod, step }) = next(&engine, uid) {
-        tracing::debug!(pod = %format_args!("{}/{}", pod.namespace, pod.name), ?step, "carry out");
+        tracing::debug!(pod = %format_args!("{}/{}", pod.namespace, pod.name), ?step, "running step");
         perform(&engine, &pod, step).await;
         engine.forget_secrets_on_disk(&pod).await;
     }
 }
 
-/// Takes the next step, or ends the worker's turn.
+/// Pops the next step. If there is none, marks the pod idle.
 fn next(engine: &Engine, uid: Uid) -> Option<Action> {
     let mut pods = lock(&engine.pods);
     let pod = pods.get_mut(&uid)?;
@@ -135,7 +135,7 @@ async fn perform(engine: &Engine, pod: &PodRef, step: Step) {
             engine.with_pod(pod.uid, Pod::forget);
             PodEvent::PodRemoved
         }
-        // Probes run beside: `act` never queues one.
+        // Probes run concurrently; `act` never queues one.
         Step::Probe(_) => return,
     };
     engine.report(pod, event).await;
@@ -147,12 +147,13 @@ async fn pull(engine: &Engine, uid: Uid, image: String, always: bool, never: boo
     let event = cut.run_until_cancelled(images::ensure(engine, &image, always, never, logins)).await;
     engine.with_pod(uid, |known| known.pulling = None);
     event.unwrap_or_else(|| {
-        let message = "the pull was cut short: the pod goes".into();
+        let message = "the pull was cancelled because the pod is being removed".into();
         PodEvent::ImageFailed { image, kind: ImageError::PullFailed, message }
     })
 }
 
-/// Tries until it succeeds: for what has to be done in the end, whatever the daemon does meanwhile.
+/// Retries with backoff until `attempt` succeeds. For operations that must eventually complete, whatever the daemon
+/// does.
 pub async fn persist<T, F>(what: &str, pod: &PodRef, mut attempt: impl FnMut() -> F) -> T
 where
     F: Future<Output = Result<T, Error>>,
@@ -162,7 +163,7 @@ where
     loop {
         match attempt().await {
             Ok(done) => return done,
-            Err(error) => tracing::warn!(pod = %pod.name, namespace = %pod.namespace, %error, "cannot {what} yet"),
+            Err(error) => tracing::warn!(pod = %pod.name, namespace = %pod.namespace, %error, "failed to {what}; retrying"),
         }
         tokio::time::sleep(wait).await;
         wait = (wait * 2).min(LONGEST);

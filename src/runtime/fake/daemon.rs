@@ -1,4 +1,4 @@
-//! The simulated Docker itself: what is there, whoever looks. It outlives the agent.
+//! The state of the simulated Docker daemon, which outlives the agent.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,17 +11,17 @@ use crate::time::{Mono, Wall};
 
 use super::knobs::Life;
 
-/// What the daemon holds.
+/// The daemon's pods and its start history.
 #[derive(Debug, Default)]
 pub(super) struct Daemon {
     pub pods: BTreeMap<Uid, Pod>,
-    /// Every start of a container there ever was.
+    /// All container starts so far.
     pub starts: Vec<Start>,
     /// Containers that were started while an earlier run of them was alive.
     pub overlaps: Vec<String>,
-    /// Attempts that an agent was told of, and that were started again.
+    /// Attempts that were started again after being reported to an agent.
     pub repeats: Vec<String>,
-    /// Attempts that an agent was told of.
+    /// Attempts that were reported to an agent.
     pub told: BTreeSet<(Uid, String, u32)>,
 }
 
@@ -32,18 +32,18 @@ pub struct Start {
     pub pod: Uid,
     /// The container's name in the pod.
     pub container: String,
-    /// Its attempt.
+    /// The attempt number.
     pub attempt: u32,
-    /// When.
+    /// The start time.
     pub at: Mono,
 }
 
-/// What there is of a pod.
+/// The daemon's state for one pod.
 #[derive(Debug)]
 pub(super) struct Pod {
     pub pod: PodRef,
     pub sandbox: Option<ListedSandbox>,
-    /// Whether there is a sandbox, if only a dead one.
+    /// Whether a sandbox exists, running or dead.
     pub sandboxed: bool,
     pub containers: Vec<Container>,
     pub volumes: Vec<VolumeSpec>,
@@ -86,7 +86,7 @@ impl Daemon {
         })
     }
 
-    /// Makes and starts a container, and keeps the book on it.
+    /// Creates and starts a container, and records the start.
     pub fn start(&mut self, pod: &PodRef, spec: &ContainerSpec, id: &str, life: Life, now: (Mono, Wall)) {
         let (at, started) = now;
         let start = Start { pod: pod.uid, container: spec.name.clone(), attempt: spec.attempt, at };
@@ -117,7 +117,7 @@ impl Daemon {
         }
     }
 
-    /// Ends a container, if it runs; returns how it ended.
+    /// Marks a running container as exited and returns its exit.
     pub fn exit(&mut self, id: &str, code: i32, message: &str, finished: Wall) -> Option<(PodRef, String, Exit)> {
         let (pod, container) = self.container(id)?;
         let started = container.started()?;
@@ -126,7 +126,7 @@ impl Daemon {
         Some((pod.clone(), container.listed.name.clone(), exit))
     }
 
-    /// Lists all that is there.
+    /// Lists all pods.
     pub fn list(&self) -> Vec<ListedPod> {
         let listed = |p: &Pod| ListedPod {
             pod: p.pod.clone(),
@@ -139,7 +139,7 @@ impl Daemon {
 }
 
 impl Pod {
-    /// Returns what a container finds in a file.
+    /// Returns the contents of a file as a container sees it.
     pub fn file(&self, mounts: &[MountSpec], path: &str) -> Option<&[u8]> {
         mounts.iter().find_map(|mount| {
             let rest = path.strip_prefix(&mount.path)?.trim_start_matches('/');

@@ -1,4 +1,4 @@
-//! What a simulated runtime is told to do: how long things take, how often they go wrong, how images behave.
+//! Settings of the fake runtime: latencies, fault rates and image behaviour.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,54 +6,54 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt};
 
-/// How long something takes: from the first to the second, evenly.
+/// A latency, uniformly distributed between the two bounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Latency(pub Duration, pub Duration);
 
 impl Latency {
-    /// Always the same.
+    /// Creates a constant latency.
     pub const fn fixed(duration: Duration) -> Self {
         Self(duration, duration)
     }
 
-    /// Draws one.
+    /// Draws a random latency.
     pub(super) fn draw(self, rng: &mut StdRng) -> Duration {
         let span = u64::try_from(self.1.saturating_sub(self.0).as_micros()).unwrap_or(u64::MAX);
         self.0 + Duration::from_micros(rng.random_range(0..=span))
     }
 }
 
-/// How fast and how faithful a simulated runtime is. Chances are in thousandths of the occasions.
+/// Latencies and fault rates of the fake runtime. Rates are per mille.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Knobs {
-    /// Making a sandbox, starting a container.
+    /// Latency of creating a sandbox or starting a container.
     pub start: Latency,
-    /// Fetching an image.
+    /// Latency of an image pull.
     pub pull: Latency,
-    /// All else, and telling of what happens unasked.
+    /// Latency of all other steps and of unsolicited reports.
     pub quick: Latency,
-    /// A sandbox, pull, start or write fails, and nothing is done.
+    /// Rate at which a sandbox creation, pull, start or write fails without effect.
     pub fail: u32,
-    /// A sandbox or start is done, but the answer is a late failure; a list follows.
+    /// Rate at which a sandbox creation or start takes effect but reports a late failure, followed by a listing.
     pub hang: u32,
-    /// How long that takes.
+    /// Duration of such a hang.
     pub hang_for: Duration,
-    /// A container exits by itself with code 1.
+    /// Rate at which a container exits by itself with code 1.
     pub crash: u32,
-    /// A container is removed behind the runtime's back; a list follows.
+    /// Rate at which a container is removed externally, followed by a listing.
     pub vanish: u32,
-    /// A sandbox dies.
+    /// Rate at which a sandbox dies.
     pub sandbox_death: u32,
-    /// How long containers and sandboxes live that do any of this.
+    /// Lifetime of the containers and sandboxes that crash, vanish or die.
     pub life: Latency,
-    /// A report comes twice, the second time late.
+    /// Rate at which a report is duplicated.
     pub echo: u32,
-    /// How late.
+    /// Delay of the duplicate.
     pub late: Latency,
 }
 
 impl Default for Knobs {
-    /// Truthful, and as fast as Docker.
+    /// No faults, and latencies typical of Docker.
     fn default() -> Self {
         let ms = |ms| Latency::fixed(Duration::from_millis(ms));
         Self {
@@ -74,7 +74,7 @@ impl Default for Knobs {
 }
 
 impl Knobs {
-    /// A Docker that does all that a Docker has been seen to do, and often.
+    /// Returns settings that frequently inject every fault seen with real Docker.
     pub fn lying() -> Self {
         let ms = Duration::from_millis;
         Self {
@@ -92,18 +92,18 @@ impl Knobs {
     }
 }
 
-/// How an image, and what runs from it, behaves.
+/// The behaviour of an image and its containers.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Image {
-    /// Whether it is here without a pull.
+    /// Whether the image is present without a pull.
     pub local: bool,
-    /// What a pull says if it fails.
+    /// If set, pulls fail with this message.
     pub pull_error: Option<String>,
-    /// In bytes.
+    /// Size in bytes.
     pub size: u64,
-    /// Whom its containers run as by themselves; `None` for root.
+    /// The default user; `None` for root.
     pub user: Option<String>,
-    /// What its containers do.
+    /// The behaviour of the image's containers.
     pub life: Life,
     /// Whether probes of its containers succeed.
     pub healthy: bool,
@@ -115,42 +115,42 @@ impl Default for Image {
     }
 }
 
-/// What a container does.
+/// The behaviour of a container.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Life {
-    /// It runs until it is asked to stop, then exits with 0 at once.
+    /// Runs until signalled to stop, then exits with 0 immediately.
     Run,
-    /// It runs, deaf to all but signal 9.
+    /// Runs and ignores every signal except SIGKILL.
     Stubborn,
-    /// It exits by itself.
+    /// Exits by itself.
     Exit {
-        /// After so long.
+        /// Time until the exit.
         after: Duration,
-        /// With this code.
+        /// The exit code.
         code: i32,
-        /// Having said this.
+        /// The termination message.
         message: String,
     },
-    /// It answers HTTP on a port: 200 for `/ok`, 404 for all else; asked to stop, it exits with 0.
+    /// Serves HTTP on a port: 200 for `/ok`, otherwise 404. Exits with 0 when signalled to stop.
     Serve {
         /// The port.
         port: u16,
     },
-    /// It waits until a file of a mounted volume has this content, then exits with 0.
+    /// Waits until a file in a mounted volume has the given content, then exits with 0.
     AwaitFile {
         /// The file's path.
         path: String,
-        /// Its whole content.
+        /// The expected content.
         content: String,
     },
-    /// It cannot be started: its command is not there.
+    /// Fails to start, because the command does not exist.
     Missing,
 }
 
-/// How often each kind of fault was worked, by name.
+/// Number of injected faults, by name.
 pub type Faults = BTreeMap<&'static str, u64>;
 
-/// Throws a die: `true` in `chance` of a thousand throws.
+/// Returns `true` with a probability of `chance` per mille.
 pub(super) fn strikes(rng: &mut StdRng, chance: u32) -> bool {
     chance > 0 && rng.random_range(0..1_000) < chance
 }

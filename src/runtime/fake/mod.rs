@@ -1,8 +1,8 @@
-//! A simulated runtime: a synchronous state machine on virtual time, for the simulator and for tests.
+//! A fake runtime for the simulator and for tests: a synchronous state machine on virtual time.
 //!
-//! It holds a Docker of its own that outlives the agent ([`FakeRuntime::restart_agent`]), and can fail, hang, lie, lose
-//! containers, repeat itself and go away ([`Knobs`]). The same seed and the same calls give the same observations. It
-//! passes the contract that the Docker runtime passes.
+//! Its simulated Docker outlives the agent ([`FakeRuntime::restart_agent`]). It can inject failures, hangs, wrong
+//! results, lost containers, duplicate events and outages ([`Knobs`]). The same seed and calls yield the same
+//! observations. It passes the same contract suite as the Docker runtime.
 
 mod daemon;
 mod knobs;
@@ -33,67 +33,67 @@ pub struct FakeRuntime {
     images: BTreeMap<String, Image>,
     daemon: Daemon,
     up: bool,
-    /// Whether there is an agent.
+    /// Whether an agent is running.
     heard: bool,
-    /// Steps under way and to come, of this life of the agent.
+    /// In-flight and queued steps of the current agent.
     queues: BTreeMap<Uid, Queue>,
-    /// What will happen, in order of time.
+    /// Scheduled events, ordered by time and sequence number.
     due: BTreeMap<(Mono, u64), Due>,
     turn: u64,
-    /// What to tell, in order.
+    /// Observations ready for delivery, in order.
     ready: VecDeque<Observation>,
     faults: Faults,
     now: Now,
 }
 
-/// The steps of one pod; the first is under way.
+/// The steps of one pod. The first is in flight.
 #[derive(Debug, Default)]
 struct Queue {
     steps: VecDeque<(PodRef, Step)>,
-    /// When the first one is done, and the turn that says so: an earlier one was overtaken.
+    /// Completion time and sequence number of the first step. Timers with another sequence number are superseded.
     until: Option<(Mono, u64)>,
-    /// The first one is done, but its answer will be a failure.
+    /// Whether the first step took effect but will be reported as failed.
     hanging: bool,
 }
 
-/// What happens at some time.
+/// A scheduled event.
 #[derive(Debug)]
 enum Due {
-    /// The first step of a pod is done.
+    /// The first step of a pod completes.
     Step(Uid),
     Probe(PodRef, ProbeSpec),
-    /// Tell something late, or again.
+    /// Delivers a delayed or duplicate observation.
     Tell(Observation),
-    /// The daemon is reached: tell all that is there.
+    /// Reports a full listing.
     List,
-    /// The daemon was found to be gone.
+    /// Reports that the daemon is down.
     Lost,
-    /// A container ends by itself.
+    /// A container exits by itself.
     Exit {
         id: String,
         code: i32,
         message: String,
     },
-    /// A container is taken away.
+    /// A container is removed externally.
     Vanish(String),
     /// A sandbox dies.
     SandboxDeath {
         pod: Uid,
         id: String,
     },
-    /// The daemon was down; what it told to wait is tried again.
+    /// Retries a step that had to wait for the daemon.
     Again(Uid),
 }
 
 impl Due {
-    /// Tells whether it is the agent's doing, and gone with it.
+    /// Returns whether the event belongs to the agent and is lost when it dies.
     fn is_agents(&self) -> bool {
         !matches!(self, Self::Exit { .. } | Self::Vanish(_) | Self::SandboxDeath { .. })
     }
 }
 
 impl FakeRuntime {
-    /// Makes a runtime with an empty Docker, which is reached soon.
+    /// Creates a runtime with an empty Docker. The first listing is due immediately.
     pub fn new(seed: u64, knobs: Knobs) -> Self {
         let mut fake = Self {
             knobs,
@@ -113,24 +113,24 @@ impl FakeRuntime {
         fake
     }
 
-    /// Says how an image behaves from now on; containers that run already stay as they are, but for their health.
+    /// Sets an image's behaviour. Running containers are unaffected, except for their health.
     pub fn set_image(&mut self, reference: impl Into<String>, image: Image) {
         self.images.insert(reference.into(), image);
     }
 
-    /// Says whether probes of an image's containers succeed.
+    /// Sets whether probes of an image's containers succeed.
     pub fn set_healthy(&mut self, reference: &str, healthy: bool) {
         if let Some(image) = self.images.get_mut(reference) {
             image.healthy = healthy;
         }
     }
 
-    /// Behaves otherwise from now on.
+    /// Replaces the latency and fault settings.
     pub fn tune(&mut self, knobs: Knobs) {
         self.knobs = knobs;
     }
 
-    /// Takes an action.
+    /// Queues an action.
     pub fn act(&mut self, now: Now, action: Action) {
         self.now = now;
         let Action { pod, step } = action;
@@ -149,7 +149,7 @@ impl FakeRuntime {
         }
     }
 
-    /// Returns what is to be told by now.
+    /// Returns the observations that are due by `now`.
     pub fn poll(&mut self, now: Now) -> Vec<Observation> {
         while let Some(((at, turn), due)) = self.due.pop_first() {
             if at > now.mono {
@@ -166,7 +166,7 @@ impl FakeRuntime {
         told
     }
 
-    /// Keeps the book on which attempts the agent has been told of.
+    /// Records which attempts have been reported to the agent.
     fn remember(&mut self, observation: &Observation) {
         match observation {
             Observation::Pod { pod, event: PodEvent::ContainerStarted { name, attempt, .. } } => {
@@ -189,7 +189,7 @@ impl FakeRuntime {
         self.due.keys().next().map(|(at, _)| *at)
     }
 
-    /// Returns every start of a container there ever was, oldest first.
+    /// Returns all container starts so far, oldest first.
     pub fn starts(&self) -> &[Start] {
         &self.daemon.starts
     }
@@ -199,23 +199,23 @@ impl FakeRuntime {
         &self.daemon.overlaps
     }
 
-    /// Returns the attempts that were started again though an agent had been told of them. That must not happen either
-    /// as long as no status that an agent wrote gets lost.
+    /// Returns the attempts that were started again after being reported to an agent. This must not happen unless a
+    /// written status was lost.
     pub fn repeats(&self) -> &[String] {
         &self.daemon.repeats
     }
 
-    /// Returns how often each fault was worked.
+    /// Returns how often each fault was injected.
     pub fn faults(&self) -> &Faults {
         &self.faults
     }
 
-    /// Returns what is there, as a list would say it.
+    /// Returns the current listing.
     pub fn listed(&self) -> Vec<crate::kubelet::action::ListedPod> {
         self.daemon.list()
     }
 
-    /// What the runtime says it is.
+    /// Returns the fake runtime information.
     fn info() -> RuntimeInfo {
         RuntimeInfo {
             version: "docker://27.1.0".into(),
@@ -254,15 +254,15 @@ impl FakeRuntime {
         }
     }
 
-    /// Has a list told soon: something happened that no event tells.
+    /// Schedules a listing, for a change that no event reports.
     fn relist(&mut self) {
         let at = self.soon(self.knobs.quick);
         self.at(at, Due::List);
     }
 
-    /// Tells what happened unasked, if the daemon is there to say so.
+    /// Reports an unsolicited event if the daemon and the agent are up.
     fn tell_unasked(&mut self, pod: PodRef, event: PodEvent) {
-        // A pod on its way out is not talked about.
+        // Events of a pod that is being removed are suppressed.
         if self.up && self.heard && !matches!(self.under_way(pod.uid), Some(Step::RemovePod { .. })) {
             self.tell(pod, event);
         }
@@ -290,7 +290,7 @@ impl FakeRuntime {
         *self.faults.entry(name).or_default() += 1;
     }
 
-    /// Draws a moment to come.
+    /// Returns the current time plus a random latency.
     fn soon(&mut self, latency: Latency) -> Mono {
         self.now.mono + latency.draw(&mut self.rng)
     }

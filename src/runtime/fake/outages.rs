@@ -1,4 +1,4 @@
-//! What befalls a simulated runtime from outside: its agent dies, its daemon goes, somebody kills and removes.
+//! External faults for the fake runtime: agent crashes, daemon outages, and killed or removed containers.
 
 use crate::ids::Uid;
 use crate::kubelet::action::PodEvent;
@@ -8,8 +8,8 @@ use super::knobs::strikes;
 use super::{Due, FakeRuntime, daemon};
 
 impl FakeRuntime {
-    /// Forgets all that an agent's death forgets. What Docker was told goes on half of the time; what runs, runs on,
-    /// and nobody hears of it.
+    /// Simulates an agent crash. Each in-flight step still takes effect with a probability of 50%. Containers keep
+    /// running, but nothing is reported.
     pub fn kill_agent(&mut self, now: Now) {
         self.now = now;
         self.fault("agent crash");
@@ -24,7 +24,7 @@ impl FakeRuntime {
         self.heard = false;
     }
 
-    /// Starts a new agent, killing the old one if it lives. The new one is told what is there.
+    /// Starts a new agent, after killing the old one if needed. The new agent receives a listing.
     pub fn restart_agent(&mut self, now: Now) {
         if self.heard {
             self.kill_agent(now);
@@ -36,7 +36,7 @@ impl FakeRuntime {
         self.at(at, due);
     }
 
-    /// Makes the daemon go away. Containers run on if it is configured so (`live_restore`), else they are killed.
+    /// Stops the daemon. Containers keep running with `live_restore`, and are killed otherwise.
     pub fn stop_daemon(&mut self, now: Now, live_restore: bool) {
         self.now = now;
         self.up = false;
@@ -56,7 +56,7 @@ impl FakeRuntime {
         self.at(at, Due::List);
     }
 
-    /// Kills a container or a sandbox by signal 9, behind the runtime's back.
+    /// Kills a container or sandbox with SIGKILL, bypassing the runtime.
     pub fn kill(&mut self, now: Now, id: &str) {
         self.now = now;
         let sandbox = |p: &daemon::Pod| p.sandbox.as_ref().is_some_and(|s| s.id == id);
@@ -66,7 +66,7 @@ impl FakeRuntime {
         }
     }
 
-    /// Kills all that runs of a pod, its sandbox too.
+    /// Kills a pod's containers and its sandbox.
     pub fn kill_pod(&mut self, now: Now, uid: Uid) {
         let Some(pod) = self.daemon.pods.get(&uid) else { return };
         let running = pod.containers.iter().filter(|c| c.is_running()).map(|c| c.listed.id.clone());
@@ -76,13 +76,13 @@ impl FakeRuntime {
         }
     }
 
-    /// Returns the pods of which a container runs.
+    /// Returns the pods that have a running container.
     pub fn running(&self) -> impl Iterator<Item = Uid> + '_ {
         let runs = |pod: &&daemon::Pod| pod.containers.iter().any(daemon::Container::is_running);
         self.daemon.pods.values().filter(runs).map(|pod| pod.pod.uid)
     }
 
-    /// Removes a container behind the runtime's back. A list will say so.
+    /// Removes a container, bypassing the runtime. A listing follows.
     pub fn vanish(&mut self, now: Now, id: &str) {
         self.now = now;
         self.vanishes(id);

@@ -1,4 +1,4 @@
-//! What the simulated runtime does with the kubelet's steps: one after the other for each pod.
+//! Step execution in the fake runtime, sequential per pod.
 
 use std::time::Duration;
 
@@ -13,11 +13,11 @@ use super::knobs::{self, Life, strikes};
 use super::{Due, FakeRuntime};
 
 const NO_DAEMON: &str = "Cannot connect to the Docker daemon";
-/// How soon a step that must succeed is tried again while the daemon is away.
+/// Retry interval for a step that must succeed while the daemon is down.
 const AGAIN: Duration = Duration::from_secs(1);
 
 impl FakeRuntime {
-    /// Begins the first step of a pod's queue.
+    /// Starts the first step in a pod's queue.
     pub(super) fn begin(&mut self, uid: Uid) {
         let Some((_, step)) = self.queues.get(&uid).and_then(|q| q.steps.front().cloned()) else {
             self.queues.remove(&uid);
@@ -48,7 +48,7 @@ impl FakeRuntime {
             _ => self.soon(self.knobs.quick),
         };
         if let (true, Some((pod, step))) = (hanging && self.up, self.first(uid)) {
-            // It is done, only nobody will hear of it.
+            // The step takes effect, but its success is never reported.
             self.carry_out(&pod, step);
         }
         self.schedule(uid, at, hanging);
@@ -67,7 +67,7 @@ impl FakeRuntime {
         }
     }
 
-    /// Cuts short what a pod that has to go is waiting for.
+    /// Shortens the in-flight pull or stop of a pod that is being removed.
     pub(super) fn hurry(&mut self, uid: Uid, grace: Duration) {
         let soonest = match self.under_way(uid) {
             Some(Step::PullImage { .. }) => self.now.mono,
@@ -80,7 +80,7 @@ impl FakeRuntime {
         }
     }
 
-    /// Answers the first step of a pod, and goes on with the next.
+    /// Completes the first step of a pod and starts the next.
     pub(super) fn step_done(&mut self, uid: Uid, turn: u64) {
         let Some(queue) = self.queues.get_mut(&uid).filter(|q| q.until.is_some_and(|(_, t)| t == turn)) else {
             return;
@@ -102,14 +102,14 @@ impl FakeRuntime {
         } else if !self.up && !matches!(step, Step::WriteVolumes(_)) {
             vec![failure(&step, NO_DAEMON)]
         } else if cut_short {
-            vec![failure(&step, "the pull was cut short: the pod goes")]
+            vec![failure(&step, "the pull was cancelled because the pod is being removed")]
         } else if !must && strikes(&mut self.rng, self.knobs.fail) {
             self.fault("failed step");
             vec![failure(&step, "something went wrong")]
         } else {
             self.carry_out(&pod, step)
         };
-        // A pod that goes is told of all the same: it was asked.
+        // Responses to steps are reported even for a pod that is being removed.
         events.into_iter().for_each(|event| self.tell(pod.clone(), event));
         if let Some(queue) = self.queues.get_mut(&uid) {
             queue.steps.pop_front();
@@ -117,7 +117,7 @@ impl FakeRuntime {
         self.begin(uid);
     }
 
-    /// Does a step at once, and returns what there is to tell.
+    /// Applies a step immediately and returns the resulting events.
     pub(super) fn carry_out(&mut self, pod: &PodRef, step: Step) -> Vec<PodEvent> {
         match step {
             Step::CreateSandbox(spec) => self.create_sandbox(pod, spec),
@@ -159,7 +159,7 @@ impl FakeRuntime {
         }
         let sandbox = ListedSandbox { id: id.clone(), address: spec.address, started };
         (known.sandbox, known.sandboxed) = (Some(sandbox.clone()), true);
-        // What ran in the old one has no network any more.
+        // Containers of the old sandbox have no network any more.
         let old: Vec<_> = known.containers.iter().map(|c| c.listed.id.clone()).collect();
         let exits = old.into_iter().filter_map(|id| Some((self.daemon.exit(&id, 137, "", started)?, id)));
         let mut events: Vec<_> =
@@ -242,7 +242,7 @@ impl FakeRuntime {
         PodEvent::ContainerStarted { name, attempt, id, image_id: format!("sha256:{}", spec.image), started }
     }
 
-    /// Decides how a container that has just started will end.
+    /// Schedules the exit of a container that has just started.
     fn live(&mut self, id: &str, life: Life) {
         let id = id.to_owned();
         if let Life::Exit { after, code, message } = life {
@@ -258,7 +258,7 @@ impl FakeRuntime {
         }
     }
 
-    /// Ends the containers whose file has come.
+    /// Schedules the exit of containers whose awaited file has appeared.
     fn look_at_files(&mut self, pod: &PodRef) {
         let pod = self.daemon.pod(pod);
         let come = |c: &&super::daemon::Container| match &c.life {
@@ -345,7 +345,7 @@ impl FakeRuntime {
         self.ready.push_back(Observation::Pod { pod, event });
     }
 
-    /// A command cannot be run without the daemon: that says nothing about the container, but a hook has failed.
+    /// Handles an exec while the daemon is down: a probe gets no result, and a hook fails.
     fn not_run(&mut self, pod: PodRef, id: ProbeId) {
         if is_hook(id.probe) {
             let event = PodEvent::Probed { id, ok: false, message: NO_DAEMON.into() };
@@ -358,7 +358,7 @@ fn is_hook(kind: ProbeKind) -> bool {
     matches!(kind, ProbeKind::PostStart | ProbeKind::PreStop)
 }
 
-/// The answer to a step that was not done.
+/// Returns the failure event for a step.
 fn failure(step: &Step, message: &str) -> PodEvent {
     let message = message.to_owned();
     match step {

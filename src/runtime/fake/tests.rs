@@ -1,4 +1,4 @@
-//! The simulated runtime passes the contract, and keeps its own promises.
+//! Runs the contract suite against the fake runtime, and checks that it is deterministic.
 
 use std::collections::VecDeque;
 use std::net::Ipv4Addr;

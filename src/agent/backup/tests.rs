@@ -130,7 +130,7 @@ fn a_history_and_its_node_survive_a_restore_and_secrets_are_never_told() {
         assert!(text.contains("data.word") && text.contains(history::HIDDEN) && !text.contains("c2VzYW1l"), "{text}");
     }
     let none = Key::new(&kinds::CONFIG_MAP, "shop", "none");
-    assert_eq!(history::read(old.path(), &none).unwrap_err().to_string(), "configmaps/shop/none is not there");
+    assert_eq!(history::read(old.path(), &none).unwrap_err().to_string(), "configmaps/shop/none not found");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! `agent history` and `agent undo`: what was done to one object, read from this node's disk.
+//! `agent history` and `agent undo`: the change history of one object, read from this node's disk.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -20,10 +20,10 @@ use crate::trust::Members;
 
 use super::{clock, genesis, invite};
 
-/// Stands for a value that is not to be printed.
+/// Placeholder for a value that must not be printed.
 pub const HIDDEN: &str = "(hidden)";
 
-/// Fields of a Secret whose values tell nothing.
+/// Fields of a Secret that are safe to print.
 const OPEN_IN_SECRETS: [&str; 4] = ["metadata.labels", "metadata.finalizers", "type", "immutable"];
 
 /// An object's history.
@@ -31,59 +31,59 @@ const OPEN_IN_SECRETS: [&str; 4] = ["metadata.labels", "metadata.finalizers", "t
 pub struct History {
     /// The object, as `deployments.apps/default/web`.
     pub object: String,
-    /// Whether its history was cut, so that earlier changes are not known.
+    /// Whether the history was compacted, so that earlier changes are unknown.
     pub cut: bool,
-    /// What was done to it, oldest first.
+    /// The changes, oldest first.
     pub changes: Vec<Change>,
 }
 
 /// One change.
 #[derive(Debug, Serialize)]
 pub struct Change {
-    /// Its name, for `agent undo`.
+    /// The change's id, as accepted by `agent undo`.
     pub change: String,
-    /// When it was made, by the clock of the node that made it; `None` if an older agent did.
+    /// The time of the change, by its node's clock; `None` if an older agent wrote it.
     pub time: Option<String>,
-    /// Who asked for it.
+    /// The user who requested the change.
     pub user: String,
-    /// The node that made it.
+    /// The node that wrote the change.
     pub node: String,
-    /// Whether it made the object.
+    /// Whether the change created the object.
     pub created: bool,
-    /// What it touched.
+    /// The changed fields.
     pub fields: Vec<Field>,
 }
 
-/// What a change did to one field.
+/// The change of a single field.
 #[derive(Debug, Serialize)]
 pub struct Field {
-    /// The field.
+    /// The field's path.
     pub field: String,
-    /// Its value before; `None` if it was not there.
+    /// The previous value; `None` if the field was added.
     pub old: Option<Value>,
-    /// Its value after; `None` if it was taken away.
+    /// The new value; `None` if the field was removed.
     pub new: Option<Value>,
 }
 
-/// Finds the object that `KIND/NAME` and a namespace name.
+/// Resolves `KIND/NAME` and a namespace to an object key.
 ///
 /// # Errors
-/// One sentence: it names no kind or no object.
+/// Fails if `text` is malformed or the kind is unknown.
 pub fn target(text: &str, namespace: &str) -> anyhow::Result<Key> {
     let (kind, name) = text
         .split_once('/')
         .filter(|(_, name)| !name.is_empty() && !name.contains('/'))
-        .ok_or_else(|| anyhow!("{text:?} names no object: write KIND/NAME, such as deployment/web"))?;
+        .ok_or_else(|| anyhow!("{text:?} is not an object reference: write KIND/NAME, such as deployment/web"))?;
     let wanted = kind.to_ascii_lowercase();
     let is_called = |kind: &&&Kind| {
         let plain = [kind.plural, kind.singular];
         plain.contains(&wanted.as_str()) || kind.short_names.contains(&wanted.as_str()) || kind.to_string() == wanted
     };
-    let kind = KINDS.iter().find(is_called).ok_or_else(|| anyhow!("there is no kind {kind:?}"))?;
+    let kind = KINDS.iter().find(is_called).ok_or_else(|| anyhow!("unknown kind {kind:?}"))?;
     Ok(if kind.namespaced { Key::new(kind, namespace, name) } else { Key::cluster(kind, name) })
 }
 
-/// Returns where the API has an object.
+/// Returns the object's API path.
 pub fn path(key: &Key) -> String {
     let root = if key.kind.group.is_empty() { "/api" } else { "/apis" };
     let home = if key.kind.namespaced { format!("/namespaces/{}", key.namespace) } else { String::new() };
@@ -93,7 +93,7 @@ pub fn path(key: &Key) -> String {
 /// Reads the history of an object.
 ///
 /// # Errors
-/// One sentence: no agent has started there, the folder is not ours to read, or there is no such object.
+/// Fails if no agent has run in the data directory, it is unreadable, or the object does not exist.
 pub fn read(folder: &Path, key: &Key) -> anyhow::Result<History> {
     let identity = invite::identity(folder)?;
     let files = FolderFiles::open(folder.to_owned()).with_context(|| folder.display().to_string())?;
@@ -116,10 +116,10 @@ pub fn read(folder: &Path, key: &Key) -> anyhow::Result<History> {
     Ok(History { object: key.to_string(), cut, changes: edits.iter().map(change).collect() })
 }
 
-/// Makes of an object as the API shows it one without what a change did to it.
+/// Returns `shown`, the object as the API serves it, with one change reverted.
 ///
 /// # Errors
-/// One sentence: as [`read`], or the change cannot be put back.
+/// As [`read`]. Also fails if the change cannot be reverted.
 pub fn undone(folder: &Path, key: &Key, shown: &Value, change: &str, force: bool) -> anyhow::Result<Value> {
     Ok(store::undo(key, schema::list_map_keys, shown, &edits(folder, key)?, change, force)?)
 }
@@ -134,7 +134,7 @@ fn user(edit: &Edit) -> String {
     }
 }
 
-/// Tells what was done to a field. A Secret's values are nobody's to print, nor is what kubectl keeps of them.
+/// Converts a field edit for display. Hides a Secret's values, including kubectl's last-applied copy of them.
 fn told(kind: &Kind, edit: &FieldEdit) -> Field {
     let field = edit.field();
     let open = *kind != kinds::SECRET || OPEN_IN_SECRETS.iter().any(|open| field.starts_with(open));
@@ -142,11 +142,11 @@ fn told(kind: &Kind, edit: &FieldEdit) -> Field {
     Field { old: shown(edit.was()), new: shown(edit.became()), field }
 }
 
-/// Opens a store with nothing but the records of one name, and asks it.
+/// Returns the object's edits, by opening a store with only the records for `key`.
 fn edits(folder: &Path, key: &Key) -> anyhow::Result<Vec<Edit>> {
-    // Opening the files would make the folder.
+    // Opening the files would create the directory.
     let log = FolderFiles::open(folder.join("log")).and_then(|files| look(&files));
-    let log = log.with_context(|| format!("the log in {} cannot be read", folder.display()))?;
+    let log = log.with_context(|| format!("failed to read the write-ahead log in {}", folder.display()))?;
     let uid = |raw: &Vec<u8>| Record::read(raw.as_slice()).ok().and_then(|record| record.body.uid());
     let named: BTreeSet<Uid> = log.records.iter().filter_map(|raw| born(raw, key)).collect();
     let records: Vec<_> = log.records.into_iter().filter(|raw| uid(raw).is_some_and(|u| named.contains(&u))).collect();
@@ -154,12 +154,12 @@ fn edits(folder: &Path, key: &Key) -> anyhow::Result<Vec<Edit>> {
     let mut store = Store::open_with(reader()?, keys, false, records, clock::now()).0;
     match store.history(key) {
         Some(edits) => Ok(edits),
-        None if named.is_empty() => bail!("{key} is not there"),
+        None if named.is_empty() => bail!("{key} not found"),
         None => bail!("{key} has been deleted"),
     }
 }
 
-/// A store that is only read from needs no identity.
+/// Returns a configuration for a read-only store, which needs no real identity.
 fn reader() -> anyhow::Result<store::Config> {
     let config = Settings::default().complete("history")?;
     let key = SigningKey::from_bytes(&[0; 32]);

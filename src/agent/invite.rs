@@ -1,4 +1,4 @@
-//! `agent token create`: makes a join token of what is in the data folder, without asking the agent.
+//! `agent token create`: issues a join token from the data directory, without involving the agent.
 
 use std::path::Path;
 use std::time::Duration;
@@ -15,10 +15,11 @@ use crate::trust::{Invitation, Members, Role, Token, TokenId, admission, member}
 use super::places::Places;
 use super::{clock, genesis};
 
-/// Makes a token that is valid for `ttl`, for a machine in the range `from` that is to be called `name`.
+/// Creates a token that is valid for `ttl`, optionally restricted to machines in the range `from` and to the node name
+/// `name`.
 ///
 /// # Errors
-/// One sentence: no agent has started there, or the folder is not ours to read.
+/// Fails if no agent has run in the data directory or it is unreadable.
 pub fn create(
     folder: &Path,
     ttl: Duration,
@@ -30,13 +31,13 @@ pub fn create(
     no_worker(&identity)?;
     let Some(places) = places else { bail!(none(folder)) };
     let (members, mut addresses) = (members(folder)?, places.all());
-    // A token has room for few addresses, and workers admit nobody.
+    // A token holds only a few addresses, so put workers, which cannot admit nodes, last.
     addresses.sort_by_key(|address| places.owners.get(address).is_some_and(|owner| !members.is_trusted(owner)));
     if addresses.is_empty() {
         bail!("this host has no address yet at which another machine could reach it: connect it to the network first");
     }
     if !clock::is_set() {
-        bail!("the clock says {}: set it first, for a token has a date on which it expires", clock::now().wall);
+        bail!("the clock is not set (it reads {}): set it first, because a token has an expiry date", clock::now().wall);
     }
     let key = genesis::key_of(&identity.key)?;
     let token = Token {
@@ -56,27 +57,27 @@ pub fn create(
     if let Some(name) = name {
         admission::check_name(name)?;
     }
-    // Those at the token's addresses come first, since only the first few are pinned.
+    // Only the first few members are pinned, so prefer those at the token's addresses.
     let mut pinned: Vec<NodeId> = members.trusted().map(|member| member.id).collect();
     let rank = |id: &NodeId| token.addresses.iter().position(|address| places.owners.get(address) == Some(id));
     pinned.sort_by_cached_key(|id| rank(id).unwrap_or(usize::MAX));
     Ok(Invitation::issue(&token, name, &pinned, &key))
 }
 
-/// Reads the cluster's members from a data folder.
+/// Reads the cluster's members from a data directory.
 ///
 /// # Errors
-/// As [`create`].
+/// See [`create`].
 pub fn members(folder: &Path) -> anyhow::Result<Members> {
     let (cluster, registers) = (genesis::cluster_of(&identity(folder)?)?, registers(folder)?);
     let records = registers.iter().filter(|(name, _)| name.starts_with(member::REGISTERS));
     Ok(Members::of(cluster, records.map(|(_, register)| register.value.as_slice())))
 }
 
-/// Refuses the data folder of a worker, or of a machine that was removed, for what takes a trusted member.
+/// Checks that the data directory belongs to a trusted member.
 ///
 /// # Errors
-/// That sentence.
+/// Fails if the node is a worker or has been removed.
 pub fn trusted(folder: &Path) -> anyhow::Result<()> {
     if let Some(sentence) = super::farewell::read(folder) {
         bail!(sentence);
@@ -88,24 +89,24 @@ pub(super) fn no_worker(identity: &Identity) -> anyhow::Result<()> {
     let is_worker = genesis::role_of(identity) == Role::Worker;
     anyhow::ensure!(
         !is_worker,
-        "node {} is a worker, which has no rights to the cluster: do that on a node that is none",
+        "node {} is a worker and cannot administer the cluster: run this on a node that is not a worker",
         identity.name
     );
     Ok(())
 }
 
-/// Tells the id of the cluster that a data folder belongs to.
+/// Returns the id of the cluster that a data directory belongs to.
 ///
 /// # Errors
-/// As [`create`].
+/// See [`create`].
 pub fn cluster(folder: &Path) -> anyhow::Result<String> {
     Ok(identity(folder)?.cluster)
 }
 
-/// Tells the feature level of the cluster that a data folder belongs to, as far as this node knows.
+/// Returns the cluster's feature level, as last known to the node in a data directory.
 ///
 /// # Errors
-/// As [`create`].
+/// See [`create`].
 pub fn level(folder: &Path) -> anyhow::Result<u32> {
     identity(folder)?;
     Ok(genesis::level_of(&registers(folder)?))
@@ -117,12 +118,12 @@ fn registers(folder: &Path) -> anyhow::Result<Registers> {
     Ok(registry.unwrap_or_default().registers)
 }
 
-/// Reads the identity in a data folder.
+/// Reads the identity from a data directory.
 ///
 /// # Errors
-/// As [`create`].
+/// See [`create`].
 pub(super) fn identity(folder: &Path) -> anyhow::Result<Identity> {
-    // Opening the files would make the folder.
+    // Opening the files would create the directory.
     if !folder.exists() {
         bail!(none(folder));
     }
@@ -136,7 +137,8 @@ pub(super) fn identity(folder: &Path) -> anyhow::Result<Identity> {
 
 fn none(folder: &Path) -> String {
     format!(
-        "no agent has started with the data folder {}: start it first (agent up), or name its folder with --data",
+        "no agent has started with the data directory {}: start it first (agent up), or pass its directory with \
+         --data",
         folder.display()
     )
 }

@@ -1,4 +1,4 @@
-//! `agent join`: makes this machine a member, after which it starts as with `agent up`.
+//! `agent join`: obtains a membership for this machine, after which it starts as with `agent up`.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -19,27 +19,27 @@ use super::genesis::{self, Joined};
 use super::welcome::{Admitted, Applicant, Failure, sentence};
 use super::{address, checks, routes};
 
-/// For how long members that do not answer are called.
+/// Total time to keep retrying members before giving up.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// For how long one of them is.
+/// Timeout for dialing one member.
 const DIAL: Duration = Duration::from_secs(3);
-/// How long one of them may take over an application.
+/// Timeout for one member to answer the join request.
 const ANSWER: Duration = Duration::from_secs(15);
-/// How long to wait before they are called again.
+/// Mean delay between passes over the members.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// With what a machine joins.
+/// The arguments for joining a cluster.
 pub struct Ticket {
     /// The token, as text.
     pub token: String,
-    /// Whether it shall run no pods.
+    /// Whether to join as a witness, which runs no pods.
     pub witness: bool,
 }
 
-/// Makes the machine a member of the token's cluster, unless it is already.
+/// Joins the token's cluster, unless the machine is already a member.
 ///
 /// # Errors
-/// One sentence: the token, the folder or the machine does not do, nobody answers, or the cluster refuses.
+/// Fails if the token, data directory or settings are unsuitable, no member answers, or the cluster refuses.
 pub async fn join(config: &Config, folder: &DataFolder, ticket: &Ticket) -> anyhow::Result<()> {
     let invitation = Invitation::parse(&ticket.token)?;
     let token = &invitation.token;
@@ -49,7 +49,8 @@ pub async fn join(config: &Config, folder: &DataFolder, ticket: &Ticket) -> anyh
     }
     if token.role == Role::Worker && ticket.witness {
         bail!(
-            "the join token is a worker's, and a worker does not vote: make one with `agent token create --role witness`"
+            "the join token is for a worker, which cannot vote: create one with `agent token create --role \
+             witness`"
         );
     }
     if let (Some(assigned), Some(given)) = (&invitation.name, &config.given.node_name)
@@ -65,7 +66,7 @@ pub async fn join(config: &Config, folder: &DataFolder, ticket: &Ticket) -> anyh
     let applicant = Applicant { invitation: &invitation, id: NodeId(key.verifying_key().to_bytes()), name };
     let stop = CancellationToken::new();
     let _stop_at_the_end = stop.clone().drop_guard();
-    // A door of its own, that nobody is told of, for as long as it takes.
+    // A temporary mesh endpoint on an unadvertised port, used only for the join.
     let listen = SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0);
     let (events, _nobody_calls) = mpsc::channel(1);
     let mesh_config = mesh::Config { key: key.clone(), listen, discover: false };
@@ -77,7 +78,7 @@ pub async fn join(config: &Config, folder: &DataFolder, ticket: &Ticket) -> anyh
     let member = genesis::settle(&mut files, token.cluster, joined)?;
     tracing::info!(cluster = short(token.cluster), node = member.name, "joined");
     if member.name != *name {
-        tracing::warn!("the cluster has a node {name} already: this one is called {}", member.name);
+        tracing::warn!("the cluster already has a node {name}; this one is named {}", member.name);
     }
     Ok(())
 }
@@ -85,13 +86,14 @@ pub async fn join(config: &Config, folder: &DataFolder, ticket: &Ticket) -> anyh
 fn resume(there: ClusterId, wanted: ClusterId, config: &Config) -> anyhow::Result<()> {
     if there != wanted {
         bail!(
-            "the data folder {} belongs to a node of cluster {}, the token is for cluster {}: use another folder",
+            "the data directory {} belongs to a node of cluster {}, the token is for cluster {}: use another \
+             directory",
             config.data.display(),
             short(there),
             short(wanted)
         );
     }
-    tracing::info!(cluster = short(there), "a member already; the token is not used");
+    tracing::info!(cluster = short(there), "already a member; ignoring the token");
     Ok(())
 }
 
@@ -99,7 +101,7 @@ fn short(cluster: ClusterId) -> String {
     cluster.to_string()[..16].to_owned()
 }
 
-/// Applies to one member after the other, until one admits or the cluster refuses.
+/// Tries each member in turn until one admits this machine or the cluster refuses it.
 async fn ask_around(mesh: &Mesh, applicant: &Applicant<'_>, config: &Config) -> anyhow::Result<Admitted> {
     let routes = routes::all().await;
     let look = |settings: &ClusterSettings| {
@@ -110,7 +112,7 @@ async fn ask_around(mesh: &Mesh, applicant: &Applicant<'_>, config: &Config) -> 
     let (end, mut failures) = (Instant::now() + PATIENCE, BTreeMap::new());
     let addresses = &applicant.invitation.token.addresses;
     if addresses.is_empty() {
-        bail!("the join token names no address to dial: make another with `agent token create`");
+        bail!("the join token contains no address to dial: create another with `agent token create`");
     }
     loop {
         for address in addresses {
@@ -125,9 +127,9 @@ async fn ask_around(mesh: &Mesh, applicant: &Applicant<'_>, config: &Config) -> 
             }
         }
         if Instant::now() >= end {
-            bail!("no member has admitted this machine within {} s: {}", PATIENCE.as_secs(), sentence(&failures));
+            bail!("no member admitted this machine within {} s: {}", PATIENCE.as_secs(), sentence(&failures));
         }
-        // Machines behind one address share two connections to a member; jitter lets them take turns.
+        // Machines behind one address share two connections to a member, so jitter lets each get a chance.
         tokio::time::sleep(PAUSE.mul_f64(rand::random_range(0.5..1.5))).await;
     }
 }
@@ -140,11 +142,11 @@ async fn apply_at(
 ) -> Result<Admitted, Failure> {
     let called = mesh.call_stranger(&[address], None, Call::Join, DIAL).await;
     let (member, stream) = called.map_err(|reason| {
-        // It names the address, which the caller does too.
+        // Strip the address, which the caller adds again.
         Failure::Passing(reason.strip_prefix(&format!("{address}: ")).unwrap_or(&reason).to_owned())
     })?;
     let applied = tokio::time::timeout(ANSWER, applicant.apply(member, stream, look)).await;
-    applied.unwrap_or_else(|_| Err(Failure::Passing("it does not answer in time".into())))
+    applied.unwrap_or_else(|_| Err(Failure::Passing("timed out waiting for an answer".into())))
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! A machine joins a member over a real mesh on the loopback interface. The node behind the member is a stand-in.
+//! Join tests over a real mesh on the loopback interface. The member's node is a stub.
 
 use std::net::TcpListener;
 use std::path::Path;
@@ -43,7 +43,7 @@ impl Sessions for NoLogs {
     }
 }
 
-/// A cluster of one member, whose node admits as the real one does but forgets at once.
+/// A one-member cluster whose stub node admits like the real one but stores nothing.
 struct Cluster {
     folder: tempfile::TempDir,
     at: SocketAddrV4,
@@ -138,7 +138,7 @@ impl Cluster {
         invite::create(self.folder.path(), Duration::from_secs(60), Role::Voter, None, None).unwrap()
     }
 
-    /// Admits a second voter, which then answers at an address of its own. Returns its membership record too.
+    /// Admits a second voter that listens on its own address. Also returns its membership record.
     async fn second_voter(&self) -> (Self, Vec<u8>) {
         let folder = tempfile::tempdir().unwrap();
         let member = join_as(folder.path(), "n2", &self.token()).await.unwrap();
@@ -148,7 +148,7 @@ impl Cluster {
         (Self::serve(folder, genesis).await, record)
     }
 
-    /// Sets the addresses that tokens name, in this order.
+    /// Sets the addresses that tokens list, in this order.
     fn advertise(&self, own: SocketAddrV4, others: &[SocketAddrV4]) {
         let places = serde_json::json!({"own": own, "others": others});
         std::fs::write(self.folder.path().join("addresses"), places.to_string()).unwrap();
@@ -177,7 +177,7 @@ async fn a_machine_joins_and_is_a_member_from_then_on() {
     let member = join_as(folder.path(), "n1", &token).await.unwrap();
     assert_eq!((member.name.as_str(), member.tag), ("n1-2", 2));
     assert_eq!(cluster.id(), invite::cluster(folder.path()).unwrap());
-    // The second time nothing is asked of anybody, whatever has become of the token.
+    // The second join contacts no member and does not validate the token with the cluster.
     drop(cluster);
     assert_eq!(join_as(folder.path(), "n1", &token).await.unwrap(), member);
 }

@@ -1,7 +1,7 @@
-//! Containers' logs of every node: this one's from Docker, the others' through their agents.
+//! Container logs of any node: local ones from Docker, remote ones through that node's agent.
 //!
-//! On a stream: frames of four bytes of length, big-endian, and so many bytes, of which the first is [`PIECE`] or
-//! [`ERROR`]. The first frame comes when the log is open, if need be without content.
+//! Wire format: each frame is a four-byte big-endian length followed by that many bytes, the first of which is
+//! [`CHUNK`] or [`ERROR`]. The first frame, which may be empty, is sent once the log is open.
 
 use std::io;
 use std::time::Duration;
@@ -18,11 +18,11 @@ use super::reach::Reach;
 
 const PIECE: u8 = 0;
 const ERROR: u8 = 1;
-/// The most bytes of a frame that is believed.
+/// Maximum size of a received frame.
 const MAX_FRAME: usize = 1 << 20;
-/// The most bytes of a piece that is sent in one frame.
+/// Maximum log data sent in one frame.
 const MAX_PIECE: usize = 64 * 1024;
-/// How long another node may take to open a log.
+/// Timeout for another node to open a log.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 impl Logs for Reach {
@@ -40,7 +40,7 @@ impl Logs for Reach {
     }
 }
 
-/// Reads a log from a stream, as far as knowing that it is open.
+/// Waits for the first frame, which confirms that the log is open, and returns the log stream.
 async fn receive(mut stream: Stream) -> io::Result<Result<LogStream, String>> {
     let first = match read(&mut stream).await? {
         Some(Ok(piece)) => piece,
@@ -60,7 +60,7 @@ async fn receive(mut stream: Stream) -> io::Result<Result<LogStream, String>> {
     Ok(Ok(first.chain(rest).boxed()))
 }
 
-/// Reads a frame; `None` at the end.
+/// Reads a frame, or `None` at the end of the stream.
 async fn read(stream: &mut Stream) -> io::Result<Option<Result<Bytes, String>>> {
     let length = match stream.read_u32().await {
         Ok(length) => length as usize,
@@ -68,7 +68,7 @@ async fn read(stream: &mut Stream) -> io::Result<Option<Result<Bytes, String>>> 
         Err(error) => return Err(error),
     };
     if length == 0 || length > MAX_FRAME {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, format!("a frame of {length} bytes")));
+        return Err(io::Error::new(io::ErrorKind::InvalidData, format!("invalid log frame length: {length} bytes")));
     }
     let kind = stream.read_u8().await?;
     let mut bytes = vec![0; length - 1];
@@ -79,10 +79,10 @@ async fn read(stream: &mut Stream) -> io::Result<Option<Result<Bytes, String>>> 
     }
 }
 
-/// Serves a log of this node to another one, until it ends or nobody reads any more.
+/// Streams a local container's log to another node, until the log ends or the caller disconnects.
 ///
 /// # Errors
-/// The stream's.
+/// Returns any I/O error on the stream.
 pub async fn serve(local: &dyn Containers, container: &str, options: LogOptions, mut stream: Stream) -> io::Result<()> {
     let mut log = match local.open("", container, options).await {
         Ok(log) => log,
@@ -93,7 +93,7 @@ pub async fn serve(local: &dyn Containers, container: &str, options: LogOptions,
     loop {
         let piece = tokio::select! {
             piece = log.next() => piece,
-            // The caller says nothing more: its end of the stream is closed when it has gone away.
+            // The caller sends nothing more, so a completed read means that it has disconnected.
             _ = stream.read(&mut gone) => return Ok(()),
         };
         match piece {
@@ -110,7 +110,7 @@ pub async fn serve(local: &dyn Containers, container: &str, options: LogOptions,
 
 async fn write(stream: &mut Stream, kind: u8, bytes: &[u8]) -> io::Result<()> {
     let bytes = &bytes[..bytes.len().min(MAX_PIECE)];
-    let length = u32::try_from(bytes.len() + 1).expect("a piece is no longer than MAX_PIECE");
+    let length = u32::try_from(bytes.len() + 1).expect("a chunk is at most MAX_CHUNK_BYTES long");
     stream.write_all(&[&length.to_be_bytes(), [kind].as_slice(), bytes].concat()).await?;
     stream.flush().await
 }
@@ -122,7 +122,7 @@ mod tests {
     use super::*;
     use crate::handle::{Calls, Meters, Session, Sessions, Talk};
 
-    /// A node whose logs are what the container's name says.
+    /// A fake runtime whose log behavior is selected by the container name.
     struct Echo;
 
     impl Logs for Echo {
@@ -148,7 +148,7 @@ mod tests {
         }
     }
 
-    /// A way to one other node, n2.
+    /// A fake mesh with one other node, n2.
     struct Wire;
 
     impl Calls for Wire {

@@ -1,4 +1,4 @@
-//! What the host says of itself.
+//! Host information: machine ids, process limits and `resolv.conf`.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
@@ -11,10 +11,10 @@ use crate::kubelet::action::DnsSpec;
 use crate::object::{Key, kinds};
 use crate::store::Snapshot;
 
-/// How often the host's resolv.conf is looked at.
+/// Interval between reads of the host's `resolv.conf`.
 const LOOK: Duration = Duration::from_secs(2);
 
-/// Reads the machine's names; what is not there is empty.
+/// Reads the machine id, system UUID and boot id. Missing values are empty.
 pub fn names() -> Machine {
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default().trim().to_owned();
     Machine {
@@ -24,13 +24,14 @@ pub fn names() -> Machine {
     }
 }
 
-/// Returns a quarter of the processes and threads that the kernel allows: a container that forks without end leaves the rest.
+/// Returns the default pids limit: a quarter of the kernel's maximum, so that a fork bomb in one container leaves the
+/// rest.
 pub fn share_of_processes() -> Option<u32> {
     let read = |name| std::fs::read_to_string(format!("/proc/sys/kernel/{name}")).ok()?.trim().parse::<u32>().ok();
     Some(read("pid_max")?.min(read("threads-max")?) / 4)
 }
 
-/// Looks at the host's resolv.conf and tells when it says something else: a router may give out its name servers late.
+/// Polls the host's `resolv.conf` and publishes changes. A router may hand out its name servers late.
 pub async fn follow_resolver(own: Ipv4Addr, resolver: watch::Sender<DnsSpec>, shutdown: CancellationToken) {
     while shutdown.run_until_cancelled(tokio::time::sleep(LOOK)).await.is_some() {
         let now = resolv_conf(own);
@@ -40,8 +41,8 @@ pub async fn follow_resolver(own: Ipv4Addr, resolver: watch::Sender<DnsSpec>, sh
     }
 }
 
-/// Reads the host's resolv.conf, for pods with `dnsPolicy: Default`. A server on the loopback, such as systemd-resolved, they reach by
-/// way of the cluster's `own`.
+/// Reads the host's `resolv.conf`, for pods with `dnsPolicy: Default`. A loopback server such as systemd-resolved is
+/// replaced by `own`, the cluster DNS address.
 pub fn resolv_conf(own: Ipv4Addr) -> DnsSpec {
     parse(&std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default(), own)
 }
@@ -57,7 +58,7 @@ fn parse(text: &str, own: Ipv4Addr) -> DnsSpec {
                 let server = server.filter(|server| !dns.servers.contains(server));
                 dns.servers.extend(server);
             }
-            // With `.` among them musl finds no name at all.
+            // musl resolves no name at all if `.` is in the search list.
             Some("search") => dns.searches = words.filter(|domain| domain != ".").collect(),
             Some("options") => dns.options.extend(words),
             _ => {}
@@ -66,7 +67,7 @@ fn parse(text: &str, own: Ipv4Addr) -> DnsSpec {
     dns
 }
 
-/// Tells whether node `name` is shown as Ready.
+/// Returns whether the Node `name` is Ready.
 pub fn is_ready(view: &Snapshot, name: &str) -> bool {
     let Some(node) = view.get(&Key::cluster(&kinds::NODE, name)) else { return false };
     let node = node.value();

@@ -1,6 +1,6 @@
-//! What nodes use: this one is measured by its runtime, the others by their agents.
+//! Resource usage of any node: local usage from the runtime, remote usage through that node's agent.
 //!
-//! On a stream: one JSON document, then its end.
+//! Wire format: one JSON document, followed by the end of the stream.
 
 use std::io;
 use std::time::Duration;
@@ -13,9 +13,9 @@ use crate::handle::{Call, Containers, Meters, Stream, Usage};
 
 use super::reach::Reach;
 
-/// How long another node may take: a window of a second, and a slow runtime.
+/// Timeout for a remote measurement. Allows for the one-second sampling window and a slow runtime.
 const PATIENCE: Duration = Duration::from_secs(8);
-/// The longest document that is believed, in bytes: thousands of containers.
+/// Maximum size of a response, enough for thousands of containers.
 const MOST: u64 = 1 << 20;
 
 impl Meters for Reach {
@@ -39,10 +39,10 @@ async fn receive(stream: Stream) -> io::Result<Result<Usage, String>> {
     Ok(serde_json::from_slice(&text)?)
 }
 
-/// Tells another node what this one uses.
+/// Sends this node's resource usage to another node.
 ///
 /// # Errors
-/// The stream's.
+/// Returns any I/O error on the stream.
 pub async fn serve(local: &dyn Containers, mut stream: Stream) -> io::Result<()> {
     let measured = local.usage("").await;
     stream.write_all(&serde_json::to_vec(&measured)?).await?;

@@ -1,64 +1,65 @@
-//! Open files: as many as the system lets this process have, and shared out, so that whatever others connect to leaves
-//! some for the log, for Docker and for the members.
+//! Raises the open file limit and divides it into budgets, so that client connections always leave descriptors for the
+//! WAL, Docker and the mesh.
 
 use nix::sys::resource::{Resource, getrlimit, rlim_t, setrlimit};
 
 use crate::proxy;
 
-/// Below this the agent says that it has few.
+/// The agent warns if its limit is below this.
 const ENOUGH: u64 = 4_096;
 
-/// Raises the limit as far as it goes without being asked for more. Programs that the agent starts inherit it; those are
-/// over in a moment and keep no tables of files, but for the warden ([`as_before`]).
+/// Raises the soft limit to the hard limit. Child processes inherit it, which is harmless because they are short-lived
+/// and keep no descriptor tables. The pod fencer is the exception; see [`restore_default`].
 pub fn raise() {
     let found = getrlimit(Resource::RLIMIT_NOFILE);
     let raised = found.and_then(|(_, most)| setrlimit(Resource::RLIMIT_NOFILE, most, most));
     if let Err(error) = raised {
-        tracing::warn!(%error, "the limit of open files stays as it is");
+        tracing::warn!(%error, "failed to raise the open file limit");
     }
     let limit = limit();
     if limit < ENOUGH {
         tracing::warn!(
             limit,
-            "few files may be open at once, so few connections too: raise `ulimit -Hn` or LimitNOFILE="
+            "the open file limit is low, which limits connections: raise `ulimit -Hn` or LimitNOFILE="
         );
     }
 }
 
-/// Gives a process that outlives the agent the limit that programs expect.
+/// Restores the conventional soft limit of 1024, for a process that outlives the agent.
 pub fn as_before() {
     const USUAL: rlim_t = 1_024;
     if let Ok((_, most)) = getrlimit(Resource::RLIMIT_NOFILE) {
-        // It needs a few files only: nothing to do about it.
+        // Ignore the error: the process needs only a few files.
         let _ = setrlimit(Resource::RLIMIT_NOFILE, USUAL.min(most), most);
     }
 }
 
 fn limit() -> u64 {
-    #[allow(clippy::useless_conversion, reason = "it has 32 bits on some machines")]
+    #[allow(clippy::useless_conversion, reason = "rlim_t is 32 bits wide on some targets")]
     getrlimit(Resource::RLIMIT_NOFILE).map_or(ENOUGH, |(limit, _)| limit.into())
 }
 
-/// How many files each may have that serves others.
+/// The number of connections allowed to each component that serves clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shares {
     /// Connections to the API.
     pub api: usize,
-    /// Connections to Services, two files each.
+    /// Connections to Services, which take two descriptors each.
     pub connections: usize,
-    /// Flows of UDP.
+    /// UDP flows.
     pub flows: usize,
     /// Connections from other nodes to pods of this one.
     pub exits: usize,
 }
 
 impl Shares {
-    /// Shares out what this process may open.
+    /// Returns the budgets for this process's current limit.
     pub fn now() -> Self {
         Self::of(limit())
     }
 
-    /// Three sixteenths are left in either process. A connection takes two files of the data path, and one of the agent at most.
+    /// Divides `limit`, leaving three sixteenths spare in both processes. A connection takes two descriptors in the
+    /// data path and at most one in the agent.
     fn of(limit: u64) -> Self {
         let part = |of: u64| usize::try_from(limit / of).unwrap_or(usize::MAX);
         let most = proxy::Config::default();

@@ -1,5 +1,7 @@
-//! The socket by which commands on this machine have the leader asked for something. Only root opens it, and it takes no
-//! certificate: that may be the very one that is revoked, and a worker has none.
+//! The admin socket, through which local commands send requests to the agent and the leader.
+//!
+//! Only root can open it, and it needs no client certificate: that certificate might be the one being revoked, and
+//! workers have none.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -23,41 +25,41 @@ use super::traffic::Feed;
 use super::upgrade::{self, Upgrader};
 use super::{clock, warden, wire};
 
-/// For how long an order is given again that is declined for now; five times as long at the slow pace.
+/// Time to keep retrying a request that the leader declines temporarily. Five times as long with `agent pace slow`.
 const PATIENCE: Duration = Duration::from_secs(6);
 const AGAIN: Duration = Duration::from_millis(200);
 
-/// What a command wants.
+/// A request from a CLI command.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Wish {
-    /// Take a member out.
+    /// Removes a member from the cluster.
     Remove {
-        /// Its name; none for this one.
+        /// The member's name; `None` for this node.
         node: Option<String>,
-        /// Whether it may be in wrong hands.
+        /// Whether the machine may be compromised.
         lost: bool,
     },
-    /// Revoke a certificate by its serial number.
+    /// Revokes a certificate by its serial number.
     Revoke(String),
-    /// Revoke those of a user.
+    /// Revokes all certificates of a user.
     Bar(String),
-    /// Replace the authority, with this overlap.
+    /// Rotates the CA, with the given overlap.
     Rotate(Duration),
-    /// Make a new key for Secrets.
+    /// Rotates the encryption key for Secrets.
     Turn,
-    /// Set whether the pace is slow, or only tell.
+    /// Turns the slow probe rate on or off, or reports it if `None`.
     Pace(Option<bool>),
-    /// Tell of certificates and keys.
+    /// Lists certificates and keys.
     List,
-    /// Name all members, a line each, this one last.
+    /// Lists all member names, one per line, with this node last.
     Members,
-    /// List the Secrets that this node was ever granted; nothing unless it is a worker.
+    /// Lists the Secrets that this node was ever granted. Empty unless it is a worker.
     HeldSecrets,
-    /// Make this connection one to a member, for a step of its upgrade.
+    /// Forwards this connection to the named member, for one upgrade step.
     Upgrade(String),
-    /// Report the cluster's feature level.
+    /// Reports the cluster's feature level.
     Level,
-    /// Wait until a node has cut off its pods of a volume that was promoted elsewhere.
+    /// Waits until a node has fenced its pods of a volume that was promoted elsewhere.
     AwaitFence {
         /// The volume's former primary node.
         node: String,
@@ -66,37 +68,37 @@ pub enum Wish {
     },
 }
 
-/// The agent has ended before it answered.
+/// The error returned when the agent exits before responding.
 #[derive(Debug, thiserror::Error)]
-#[error("the agent has ended without an answer")]
+#[error("the agent exited without responding")]
 pub struct Unanswered;
 
 fn socket(folder: &Path) -> PathBuf {
     warden::folder_of(folder).join("orders.sock")
 }
 
-/// Tells the agent of a data folder, and returns its answer.
+/// Sends a command to the agent of a data directory and blocks for its response.
 ///
 /// # Errors
-/// One sentence: it does not run, or why that is not done.
+/// Fails if the agent is not running or refuses the command.
 pub fn ask(folder: &Path, wish: &Wish) -> anyhow::Result<String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     Ok(runtime.block_on(tell(folder, wish))?.0)
 }
 
-/// The same, and returns the connection too.
+/// Sends a command, and returns the response together with the open connection.
 ///
 /// # Errors
-/// As [`ask`].
+/// See [`request`].
 pub async fn tell(folder: &Path, wish: &Wish) -> anyhow::Result<(String, UnixStream)> {
-    let nobody = || format!("no agent runs with the data folder {}, or you are not root", folder.display());
+    let nobody = || format!("no agent is running with the data directory {}, or you are not root", folder.display());
     let mut stream = UnixStream::connect(socket(folder)).await.with_context(nobody)?;
     wire::write(&mut stream, wish).await?;
     let answer: Result<String, String> = wire::read(&mut stream).await.context(Unanswered)?;
     Ok((answer.map_err(|why| anyhow!(why))?, stream))
 }
 
-/// What grants wishes.
+/// The server side of the admin socket.
 pub(super) struct Desk {
     /// This node's name.
     pub node: String,
@@ -108,12 +110,13 @@ pub(super) struct Desk {
 }
 
 impl Desk {
-    /// Serves commands for ever.
+    /// Serves commands until the future is dropped.
     pub async fn serve(self, folder: PathBuf) {
         let listener = match datapath::listen(&socket(&folder)) {
             Ok(listener) => listener,
             Err(error) => {
-                return tracing::warn!(%error, "members cannot be removed from here, nor certificates revoked");
+                return tracing::warn!(%error, "failed to open the admin socket; members cannot be removed and certificates cannot be revoked \
+                     from this node");
             }
         };
         let commands = futures_util::stream::poll_fn(|context| listener.poll_accept(context).map(Some));
@@ -143,7 +146,7 @@ impl Desk {
             Wish::Pace(None) => Ok(format!("the cluster's pace is {}", if roll.slow { "slow" } else { "quick" })),
             Wish::Pace(Some(slow)) => self.give(&|| Ok(Order::Pace { slow })).await,
             Wish::Remove { node: Some(node), lost: true } if node == self.node => {
-                Err(format!("node {node} is this machine: if it is lost, say so on another"))
+                Err(format!("node {node} is this machine: to remove it as lost, run the command on another node"))
             }
             Wish::Remove { node, lost } => {
                 let node = node.as_ref().unwrap_or(&self.node);
@@ -162,7 +165,7 @@ impl Desk {
         wire::write(&mut stream, &far.as_ref().map(|_| "").map_err(ToString::to_string)).await?;
         match far? {
             Some(far) => {
-                // In a task of its own: a worker that stalls must not hold one of the few slots for commands.
+                // Use a separate task, so that a stalled worker cannot hold one of the few command slots.
                 tokio::spawn(upgrade::forward(stream, far));
                 Ok(())
             }
@@ -170,14 +173,15 @@ impl Desk {
         }
     }
 
-    /// Gives an order until it is done or declined for good. It is made anew each time: the authority may be another by then.
+    /// Submits an order until it succeeds or is declined permanently. Each attempt rebuilds it, because the CA may have
+    /// changed.
     async fn give(&self, make: &(dyn Fn() -> Result<Order, String> + Sync)) -> Result<String, String> {
         let end = Instant::now() + if self.handle.roll().slow { 5 * PATIENCE } else { PATIENCE };
         loop {
             let order = make()?;
             let leaves = matches!(&order, Order::Remove { node, .. } if *node == self.node);
             match self.handle.order(order).await {
-                // Who leaves is cut off before the leader's answer.
+                // A node that leaves is disconnected before the leader's response arrives.
                 Err(_) if leaves && self.keyholder.is_removed() => return Ok(format!("node {} is removed", self.node)),
                 Err(Declined { passing: true, .. }) if Instant::now() < end => tokio::time::sleep(AGAIN).await,
                 done => return done.map_err(|declined| declined.reason),
@@ -192,7 +196,7 @@ fn members(roll: &Roll, own: &str) -> String {
     names.into_iter().map(|(_, name)| format!("{name}\n")).collect()
 }
 
-/// Users choose their names, so those are quoted where they are not plain.
+/// Formats the table for `agent access ls`. User names are escaped, because users choose them.
 fn list(roll: &Roll, now: Wall) -> String {
     let mut rows = vec![["SERIAL", "USER", "FROM", "USED", "HOLDS UNTIL"].map(String::from)];
     let made = roll.authorities().and_then(|all| Credential::of_pem(&all.current)).map(|authority| authority.issued);
@@ -220,11 +224,11 @@ fn list(roll: &Roll, now: Wall) -> String {
             .to_owned()
     };
     let keys = match &roll.summary.seals[..] {
-        [] => "Secrets are not sealed yet: that takes feature level 7".into(),
+        [] => "Secrets are not encrypted yet: that requires feature level 7".into(),
         [one] if roll.summary.current.is_some() => {
-            format!("Secrets are sealed with key {one} of {}", roll.summary.since)
+            format!("Secrets are encrypted with key {one} of {}", roll.summary.since)
         }
-        _ => "The key of Secrets is turning: that waits for every member that is no worker".into(),
+        _ => "The Secret encryption key is being rotated: waiting for all members that are not workers".into(),
     };
     rows.iter().map(line).chain([String::new(), keys]).collect::<Vec<_>>().join("\n")
 }

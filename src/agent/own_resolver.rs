@@ -1,4 +1,5 @@
-//! A static binary looks names up by the code that it has. Else glibc would load the host's modules, which are of another version.
+//! Restricts a static binary to glibc's built-in name resolution. Otherwise glibc would load the host's NSS modules,
+//! which belong to another version.
 
 // No crate wraps this call.
 #![allow(unsafe_code)]
@@ -9,8 +10,8 @@ unsafe extern "C" {
     fn __nss_configure_lookup(database: *const c_char, services: *const c_char) -> c_int;
 }
 
-/// Has only `/etc/hosts` and DNS asked. To be called while there is one thread.
+/// Limits host lookups to `/etc/hosts` and DNS. Must be called while the process is single-threaded.
 pub fn choose() {
-    // SAFETY: both are texts that end with a zero, and last.
+    // SAFETY: both arguments are NUL-terminated strings with static lifetime.
     unsafe { __nss_configure_lookup(c"hosts".as_ptr(), c"files dns".as_ptr()) };
 }

@@ -1,9 +1,9 @@
-//! Makes all parts of an agent and connects them.
+//! Creates all components of the agent and wires them together.
 //!
 //! ```text
-//!   mesh ──events──> frames ──inputs──> driver (node) ──effects──> mesh, disk, runtime, door
-//!                       └──calls──> callee ──> data path, Docker's containers, certificates, welcome ──joins──> driver
-//!   address, directory (watched) ──> driver, certificates, access (kubeconfig), places (for tokens)
+//!   mesh ──events──> frame reader ──inputs──> driver (node) ──effects──> mesh, disk, runtime, inbox
+//!                        └──calls──> call server ──> data path, containers, certificates, join server ──joins──> driver
+//!   address, directory (watched) ──> driver, certificates, admin kubeconfig, address book (for tokens)
 //! ```
 
 use std::collections::BTreeMap;
@@ -53,30 +53,30 @@ use super::warden::Board;
 use super::welcome::Welcome;
 use super::{address, announce, clock, farewell, machine, orders, relay, settings, static_pods, tell_systemd};
 
-/// How many observations may wait for the loop.
+/// Capacity of the queue of runtime observations for the event loop.
 const OBSERVATIONS: usize = 1_024;
-/// How many reports of the disk may wait for the loop.
+/// Capacity of the queue of disk reports for the event loop.
 const REPORTS: usize = 64;
-/// How many strangers may wait to be admitted.
+/// Capacity of the queue of join requests.
 const JOINS: usize = 16;
 
-/// Where an agent is made.
+/// The inputs shared by all components during startup.
 pub struct Site<'a> {
-    /// Its settings.
+    /// The agent's settings.
     pub config: &'a Config,
-    /// Who it is.
+    /// The node's identity and election state.
     pub genesis: &'a Genesis,
-    /// Its data folder.
+    /// The data directory.
     pub folder: &'a DataFolder,
-    /// Its tasks.
+    /// Tracks all spawned tasks.
     pub tasks: &'a TaskTracker,
-    /// What comes before they end.
+    /// The signals that coordinate the steps before shutdown.
     pub parting: &'a Parting,
-    /// What ends them.
+    /// Stops the tasks when cancelled.
     pub shutdown: &'a CancellationToken,
 }
 
-/// What several parts watch.
+/// Watch channels shared by several components.
 struct Watched {
     address: watch::Sender<Ipv4Addr>,
     directory: watch::Sender<Arc<Directory>>,
@@ -86,10 +86,10 @@ struct Watched {
 type Pods = (Arc<dyn Runtime>, Arc<dyn Containers>, Option<Arc<Keeper>>);
 type Joins = mpsc::Sender<(JoinRequest, oneshot::Sender<Verdict>)>;
 
-/// Starts all tasks, and returns the way to the node. `listener`: where the API is served.
+/// Starts all tasks and returns the handle to the node. The API is served on `listener`.
 ///
 /// # Errors
-/// One sentence on what cannot start.
+/// Fails if a component cannot start.
 pub async fn start(site: &Site<'_>, listener: TcpListener) -> anyhow::Result<Handle> {
     let (address, seeds) = site.look_around();
     announce(site.config, site.genesis, address);
@@ -143,7 +143,7 @@ pub async fn start(site: &Site<'_>, listener: TcpListener) -> anyhow::Result<Han
 
     let (reporter, reports) = mpsc::channel(REPORTS);
     let also = reporter.clone();
-    // The loop is gone only when the agent ends; then nobody waits for a report.
+    // Sending only fails at shutdown, when nothing waits for the report.
     let writer = Writer::spawn(log, move |report| drop(reporter.blocking_send(report)));
     let (vote, registers) = (site.genesis.vote.clone(), site.genesis.registers.clone());
     let (files, owed) = (site.files()?, site.genesis.owed);
@@ -194,7 +194,7 @@ impl Site<'_> {
         Ok(self.folder.files()?)
     }
 
-    /// Returns this host's address, and where members may be.
+    /// Returns this host's address and the seed addresses of members.
     fn look_around(&self) -> (Ipv4Addr, Vec<SocketAddrV4>) {
         let places = Places::read(self.folder.path());
         let (last, seen) = places.map_or((None, Vec::new()), |places| (Some(*places.own.ip()), places.others));
@@ -211,7 +211,7 @@ impl Site<'_> {
         address: Ipv4Addr,
         seeds: Vec<SocketAddrV4>,
     ) -> anyhow::Result<(Node, Log<FolderFiles>, Damage)> {
-        let (log, mut recovered) = Log::open(self.folder.log_files()?).context("the log cannot be read")?;
+        let (log, mut recovered) = Log::open(self.folder.log_files()?).context("failed to read the write-ahead log")?;
         let config = settings::node_config(self.config, self.genesis, address, seeds);
         let (mut node, report) = Node::new(config, std::mem::take(&mut recovered.records), clock::now());
         if let Some(envelope) = super::grant_file::load(&self.files()?) {
@@ -225,13 +225,13 @@ impl Site<'_> {
         Ok((node, log, damage))
     }
 
-    /// Where members may be: where they were seen last, and those that this node has joined by.
+    /// Returns the seed addresses: where members were last seen, then those used for joining.
     fn seeds(&self, seen: &[SocketAddrV4]) -> Vec<SocketAddrV4> {
         let joined_by = self.genesis.identity.seeds.iter().filter(|seed| !seen.contains(seed));
         seen.iter().chain(joined_by).copied().collect()
     }
 
-    /// Starts what runs pods, reaches into their containers, and keeps their volumes.
+    /// Starts the container runtime and the volume manager.
     fn start_runtime(
         &self,
         observer: mpsc::Sender<Observation>,
@@ -240,7 +240,7 @@ impl Site<'_> {
         feed: Arc<Feed>,
     ) -> Pods {
         if self.genesis.identity.witness {
-            tracing::info!("a witness: it votes and runs no pods");
+            tracing::info!("running as a witness: this node votes but runs no pods");
             let nothing = Arc::new(Nothing::new(&observer));
             return (Arc::clone(&nothing) as _, nothing, None);
         }
@@ -268,10 +268,11 @@ impl Site<'_> {
         let listen = SocketAddrV4::new(self.config.listen, self.config.mesh_port);
         let config = mesh::Config { key: self.genesis.key.clone(), listen, discover: true };
         let mesh = Mesh::start(config, Directory::new(), events, self.shutdown.clone()).await;
-        mesh.map_err(|error| anyhow!("{error}: stop what has it, or choose another port with --mesh-port"))
+        mesh.map_err(|error| anyhow!("{error}: stop the program that uses it, or choose another port with --mesh-port"))
     }
 
-    /// Finds or starts the data path. Returns the way to it, and what tells it all.
+    /// Attaches to the data path, starting it if necessary. Returns the connection to it and the feed that configures
+    /// it.
     async fn start_traffic(
         &self,
         handle: &Handle,
@@ -331,7 +332,7 @@ impl Site<'_> {
         Ok(Arc::new(api))
     }
 
-    /// Starts the API's server, and what keeps its certificate and the kubeconfig.
+    /// Starts the API server and the tasks that maintain its certificate and the kubeconfig.
     async fn serve_api(
         &self,
         listener: TcpListener,
@@ -349,7 +350,7 @@ impl Site<'_> {
         self.tasks.spawn(server.with_relays(relays).run(listener, self.shutdown.clone()));
 
         let address = *watched.address.borrow();
-        // One that cannot sign for itself and has nothing on disk yet asks the others once they are connected.
+        // A node that has no CA key and no stored certificate asks its peers once they connect.
         let first = certificates.refresh(address).await;
         let access = Access {
             folder: self.folder.path().to_owned(),
@@ -358,18 +359,18 @@ impl Site<'_> {
             in_memory: self.genesis.at_rest().is_on,
         };
         if let Err(error) = access.prepare() {
-            tracing::warn!(%error, "failed to move the kubeconfig; it is tried again with the next write");
+            tracing::warn!(%error, "failed to move the kubeconfig; will retry on the next write");
         }
         let admin = certificates.admin.borrow().clone();
         match (first, admin) {
             (Err(reason), None) if certificates.keyholder.signer().is_some() => return Err(anyhow!(reason)),
             (_, Some(admin)) => {
                 if let Err(error) = access.write(&admin, &access.contexts(&handle.snapshot(), address)) {
-                    // It is written again as soon as anything changes.
+                    // The write is retried on the next change.
                     tracing::warn!("{error:#}");
                 }
             }
-            (_, None) => tracing::info!("the API waits for a member that signs its certificate"),
+            (_, None) => tracing::info!("waiting for a member to sign the API certificate"),
         }
         let admin = certificates.admin.subscribe();
         let watch = || watched.address.subscribe();
@@ -378,7 +379,7 @@ impl Site<'_> {
         Ok(())
     }
 
-    /// Starts what signs the tokens of Secrets. Returns where they are asked for.
+    /// Starts the task that fills service account token Secrets, and returns its request queue.
     fn start_filler(&self, handle: &Handle, keyholder: Keyholder) -> mpsc::Sender<Unsigned> {
         let filler = Filler { handle: handle.clone(), issuer: Issuer::new(self.genesis.key.clone()), keyholder };
         let (wanted_in, wanted) = mpsc::channel(account_secrets::WAITING);
@@ -400,7 +401,7 @@ impl Site<'_> {
         Callee::new(local, keyholder, welcome, places, self.tasks.clone(), self.shutdown.clone())
     }
 
-    /// Starts what watches this host's address, and what writes down where members are.
+    /// Starts the tasks that poll this host's address and store the address book.
     fn watch(&self, watched: Watched) {
         let Watched { address, directory, places } = watched;
         let known = places.subscribe();

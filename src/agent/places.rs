@@ -1,4 +1,5 @@
-//! Where this node and the other members are: watched, and kept in a file for `agent token create`.
+//! The address book: mesh addresses of this node and its peers, published on a watch channel and stored in a file for
+//! `agent token create`.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -14,23 +15,23 @@ use crate::mesh::Directory;
 
 use super::{address, replace_file};
 
-/// The file, in the data folder.
+/// The file's name in the data directory.
 pub const FILE: &str = "addresses";
 
-/// Where members can be dialled.
+/// The addresses at which members can be dialed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Places {
-    /// This node; without a port while others cannot reach it.
+    /// This node's address. The port is 0 while peers cannot reach it.
     pub own: SocketAddrV4,
-    /// The others, without the addresses of which it is not known whose they are.
+    /// The other members' addresses, excluding those whose owner is unknown.
     pub others: Vec<SocketAddrV4>,
-    /// The member at each of those addresses; empty in a file of an earlier build.
+    /// The member at each address. Empty in files written by older builds.
     #[serde(default)]
     pub owners: BTreeMap<SocketAddrV4, NodeId>,
 }
 
 impl Places {
-    /// Makes the places of a node and of those in a directory.
+    /// Builds the address book from this node's address and the mesh directory.
     pub fn of(own: SocketAddrV4, directory: &Directory) -> Self {
         let mut others: Vec<_> = directory.values().flat_map(|peer| peer.addresses.iter().copied()).collect();
         others.sort();
@@ -40,13 +41,13 @@ impl Places {
         Self { own, others, owners: owners.collect() }
     }
 
-    /// Lists all, this node first if others can reach it.
+    /// Returns all addresses, starting with this node's if it is reachable.
     pub fn all(&self) -> Vec<SocketAddrV4> {
         let own = [self.own].into_iter().filter(|own| own.port() != 0);
         own.chain(self.others.iter().copied()).collect()
     }
 
-    /// Reads the file of a data folder; `None` if it is not there or not understood.
+    /// Reads the file from a data directory. Returns `None` if it is missing or malformed.
     pub fn read(folder: &Path) -> Option<Self> {
         serde_json::from_slice(&std::fs::read(folder.join(FILE)).ok()?).ok()
     }
@@ -54,12 +55,12 @@ impl Places {
     fn write(&self, folder: &Path) {
         let text = serde_json::to_vec(self).expect("addresses are valid JSON");
         if let Err(error) = replace_file(&folder.join(FILE), &text) {
-            tracing::warn!(%error, "the file {FILE} cannot be written: join tokens made now have old addresses");
+            tracing::warn!(%error, "failed to write the file {FILE}; new join tokens will contain stale addresses");
         }
     }
 }
 
-/// Keeps `places`, and the file in `folder`, as address and directory say.
+/// Updates `places` and the file whenever this host's address or the mesh directory changes.
 pub async fn keep(
     folder: PathBuf,
     (given, mesh_port): (Option<Ipv4Addr>, u16),
@@ -102,7 +103,7 @@ mod tests {
         let places = Places::of(at("192.0.2.1:7443"), &directory);
         assert_eq!(places.all(), ["192.0.2.1:7443", "192.0.2.2:7443", "192.0.2.3:7443"].map(at));
         let nowhere = Places::of(at("127.0.0.1:0"), &directory);
-        assert_eq!(nowhere.all().len(), 3, "without its own");
+        assert_eq!(nowhere.all().len(), 3, "an unreachable own address is omitted");
         let folder = tempfile::tempdir().unwrap();
         assert_eq!(Places::read(folder.path()), None);
         places.write(folder.path());

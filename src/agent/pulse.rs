@@ -1,8 +1,8 @@
-//! Notices that the node's loop turns no more, and has the agent begin anew in the same process. Pods go on running; but without
-//! the loop nobody looks after them, and nothing is answered.
+//! The event loop watchdog: detects a stalled loop and re-executes the agent in the same process. Pods survive a stall,
+//! but nothing manages them and no request is answered.
 //!
-//! The loop counts its turns, and a thread of its own looks at the count. Only while it grows does systemd's watchdog hear
-//! that the agent lives: that one ends an agent whose threads stand still altogether.
+//! The loop counts its iterations, and a dedicated thread polls the counter. The thread pings systemd's watchdog only
+//! while the counter grows, so systemd kills an agent in which all threads have stalled.
 
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
@@ -13,28 +13,29 @@ use std::time::Duration;
 use sd_notify::NotifyState;
 use tokio_util::sync::CancellationToken;
 
-/// How often the thread looks.
+/// Interval between checks of the counter.
 const LOOK: Duration = Duration::from_secs(1);
-/// So many looks without a turn are too many. A slow disk or a long merge may take ten. Looks are counted and not time: it
-/// passes also while the whole machine sleeps.
+/// Number of consecutive checks without progress that counts as a stall. A slow disk or a long merge can take ten.
+/// Counts checks instead of time, which also passes during suspend.
 const PATIENCE: u32 = 45;
-/// The watchdog's patience where the unit does not say: longer than ours, which tells the reason.
+/// systemd's watchdog timeout if the unit sets none. Longer than this module's limit, so that the agent can log the
+/// reason first.
 const WATCHDOG: Duration = Duration::from_secs(60);
 
-/// Counts the turns of the loop.
+/// Counts the iterations of the event loop.
 #[derive(Debug, Default)]
 pub struct Pulse(Arc<AtomicU64>);
 
 impl Pulse {
-    /// Notes a turn.
+    /// Records one iteration.
     pub fn beat(&self) {
         self.0.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Watches it from now on, until `shutdown`: an agent that is to end must not begin anew.
+    /// Starts the watchdog thread. It stops at `shutdown`, so that an exiting agent is not restarted.
     ///
     /// # Errors
-    /// There is no room for another thread.
+    /// Fails if the thread cannot be spawned.
     pub fn watch(&self, shutdown: CancellationToken) -> std::io::Result<()> {
         let turns = Arc::clone(&self.0);
         std::thread::Builder::new().name("pulse".into()).spawn(move || run(&turns, &shutdown)).map(drop)
@@ -43,7 +44,7 @@ impl Pulse {
 
 fn run(turns: &AtomicU64, shutdown: &CancellationToken) {
     let period = sd_notify::watchdog_enabled().unwrap_or_else(|| {
-        // Units of earlier releases have no WatchdogSec.
+        // Units from older releases have no `WatchdogSec`.
         tell(NotifyState::WatchdogUsec(u32::try_from(WATCHDOG.as_micros()).unwrap_or(u32::MAX)));
         WATCHDOG
     });
@@ -63,36 +64,37 @@ fn looks(time: Duration) -> u32 {
 }
 
 fn tell(state: NotifyState<'_>) {
-    // Nobody listens: nothing to do about it.
+    // Ignore the error: there may be no systemd to notify.
     let _ = sd_notify::notify(&[state]);
 }
 
-/// Becomes a new agent with the same arguments, whose process id is the same: whoever has started this one notices nothing.
+/// Re-executes the agent with the same arguments. The process id stays the same, so the parent notices nothing.
 fn begin_anew() {
     let seconds = PATIENCE * u32::try_from(LOOK.as_secs()).unwrap_or(1);
-    tracing::error!("the node's loop has not turned for {seconds} s: the agent begins anew; pods go on running");
+    tracing::error!("the event loop has stalled for {seconds} s; restarting the agent; pods keep running");
     let mut arguments = std::env::args_os();
     let name = arguments.next().unwrap_or_else(|| "agent".into());
-    // By its path, whose last part is the process's name; by the link if another build has taken that place.
+    // Prefer the path, whose last component becomes the process name. Use the link if another build has replaced the
+    // file.
     let program = std::env::current_exe().ok().filter(|path| path.exists());
     let program = program.unwrap_or_else(|| "/proc/self/exe".into());
     let error = Command::new(program).arg0(name).args(arguments).exec();
-    tracing::error!(%error, "it cannot: it ends");
+    tracing::error!(%error, "failed to restart the agent; aborting");
     std::process::abort();
 }
 
 #[derive(Debug, PartialEq, Eq)]
 enum Finding {
-    /// The loop turns, and it is time to say so.
+    /// The loop has progressed, and a systemd ping is due.
     Turns,
     Nothing,
     Stuck,
 }
 
-/// What the thread has seen.
+/// The state of the watchdog thread.
 #[derive(Default)]
 struct Count {
-    /// In how many looks systemd is told once.
+    /// Number of checks between systemd pings.
     every: u32,
     untold: u32,
     turns: u64,
@@ -124,7 +126,7 @@ mod tests {
         let mut count = Count { every: 15, ..Count::default() };
         let told = |count: &mut Count, turns: u64| (0..60).filter(|n| count.look(turns + n) == Finding::Turns).count();
         assert_eq!(told(&mut count, 1), 4);
-        assert!((0..10).all(|_| count.look(60) == Finding::Nothing), "nothing is said of a loop that stands still");
+        assert!((0..10).all(|_| count.look(60) == Finding::Nothing), "no ping while the loop is stalled");
         assert_eq!(told(&mut count, 61), 4);
         let stuck = (1..=60).find(|_| count.look(120) == Finding::Stuck);
         assert_eq!(stuck, Some(PATIENCE));

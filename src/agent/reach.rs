@@ -1,15 +1,15 @@
-//! Containers of the whole cluster: this node's by its runtime, the others' by their agents.
+//! Access to containers on any node: local ones through the runtime, remote ones through that node's agent.
 
 use std::sync::Arc;
 
 use crate::handle::{Calls, Containers};
 
-/// The way to containers, wherever they run.
+/// Routes log, session and usage requests to the node that runs the container.
 pub struct Reach {
     /// This node's name.
     pub node: String,
     /// This node's containers.
     pub local: Arc<dyn Containers>,
-    /// The way to others.
+    /// Used to call other nodes.
     pub calls: Arc<dyn Calls>,
 }

@@ -1,5 +1,7 @@
-//! A worker's API port. A trusted member ends the clients' TLS, so the worker sees neither credentials nor Secrets, and nobody
-//! has to take its word for who asked.
+//! A worker's API port, which relays connections to a trusted member.
+//!
+//! The member terminates the client's TLS, so the worker sees neither credentials nor Secrets, and is never trusted to
+//! identify the client.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -15,20 +17,20 @@ use tokio::time::{sleep, timeout};
 use crate::api::{Relay, Relays};
 use crate::handle::{Call, Calls, Handle, Stream};
 
-/// How many clients a worker has at once. Those that say nothing are ended by the member that serves them.
+/// Maximum number of concurrent clients per worker. The serving member closes idle ones.
 const CLIENTS: usize = 256;
-/// Most relayed clients that a member serves, of all workers together.
+/// Maximum number of relayed clients that a member serves, across all workers.
 pub(super) const MAX_RELAYED: usize = 1_024;
-/// The last of those slots are reserved for workers that hold fewer than [`SMALL_SHARE`].
+/// Number of those slots that are reserved for workers holding fewer than [`SMALL_SHARE`].
 const RESERVED: usize = 256;
 const SMALL_SHARE: usize = 8;
-/// How long a member may take to take one.
+/// Timeout for a member to accept a relayed client.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Passes clients on for ever.
+/// Accepts and relays clients until the future is dropped.
 pub(super) async fn run(listener: TcpListener, handle: Handle, calls: Arc<dyn Calls>) {
     let (room, mut clients) = (Arc::new(Semaphore::new(CLIENTS)), JoinSet::new());
-    // Always the same first, since a client should see its own writes; another for each worker.
+    // Always try the same member first, so that a client reads its own writes. Each worker picks one at random.
     let first = rand::random::<u32>() as usize;
     while let Ok(place) = Arc::clone(&room).acquire_owned().await {
         while clients.try_join_next().is_some() {}
@@ -56,7 +58,7 @@ pub(super) async fn run(listener: TcpListener, handle: Handle, calls: Arc<dyn Ca
     }
 }
 
-/// A trusted member's end: connects relayed clients to its own API.
+/// The trusted member's side of the relay, which connects relayed clients to its own API.
 pub struct RelayServer {
     api: SocketAddrV4,
     relays: Relays,
@@ -65,7 +67,7 @@ pub struct RelayServer {
 }
 
 impl RelayServer {
-    /// Creates one for the API that listens at `api` and looks its clients up in `relays`.
+    /// Creates a server for the API that listens at `api` and looks up its clients in `relays`.
     pub fn new(api: SocketAddrV4, relays: Relays) -> Self {
         Self { api, relays, held: Arc::default() }
     }
@@ -97,7 +99,7 @@ impl RelayServer {
     }
 }
 
-/// One connection in a worker's count, until it is dropped.
+/// A guard that counts one connection against a worker's share until it is dropped.
 struct Slot {
     held: Arc<Mutex<BTreeMap<String, usize>>>,
     worker: String,

@@ -1,4 +1,5 @@
-//! The host's routes, of all its tables: Tailscale and WireGuard keep theirs apart, and have them asked first.
+//! The host's routes, from all routing tables. Tailscale and WireGuard use separate tables that take priority over the
+//! main one.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -15,16 +16,16 @@ use super::checks::OUR_LINKS;
 use super::genesis::Genesis;
 use super::settings::link_network;
 
-/// Wider routes are pieces of a default route, such as OpenVPN's two halves: nothing particular lives there.
+/// Shorter prefixes are parts of a default route, such as OpenVPN's two halves, and do not count as conflicts.
 const WIDEST: u8 = 8;
-/// Before Tailscale's rules, which begin at 5210, and those of wg-quick that were there first.
+/// Priority of the agent's policy rules. Precedes Tailscale's, which start at 5210, and existing wg-quick rules.
 const PRIORITY: u32 = 2_500;
 const MAIN: u32 = 254;
 
-/// A network, and the link that leads there.
+/// An interface name and a network reached through it.
 pub type Route = (String, Ipv4Net);
 
-/// Lists the routes that are neither default ones nor our own.
+/// Lists all routes except default routes and the agent's own.
 pub async fn all() -> Vec<Route> {
     let listed = with_kernel(async |kernel| {
         kernel.route().get(RouteMessageBuilder::<Ipv4Addr>::new().build()).execute().try_collect::<Vec<_>>().await.ok()
@@ -47,16 +48,17 @@ fn read(route: &RouteMessage) -> Option<Route> {
     counts.then_some((link, network))
 }
 
-/// Has the main table asked first for the cluster's addresses, or no more: else a VPN that takes all traffic would take pods' too.
+/// Adds, or removes if `wanted` is false, policy rules that route the cluster's ranges through the main table. Without
+/// them a full-tunnel VPN would capture pod traffic.
 pub async fn keep_in_main(config: &Config, genesis: &Genesis, wanted: bool) {
     let stand_ins = Ipv4Net::new_assert(stand_in(config.pods.network()), config.pods.prefix_len().max(8));
     with_kernel(async |kernel| {
         for range in [config.pods, config.services, stand_ins, link_network(genesis)] {
             let rule = kernel.rule().add().v4().destination_prefix(range.network(), range.prefix_len());
             let mut rule = rule.table_id(MAIN).priority(PRIORITY).action(RuleAction::ToTable);
-            // systemd-networkd deletes rules that it has not made, but for the kernel's.
+            // systemd-networkd deletes foreign rules unless their protocol is `kernel`.
             rule.message_mut().attributes.push(RuleAttribute::Protocol(RouteProtocol::Kernel));
-            // It is there already, or gone; or the kernel has one table only.
+            // Ignore errors: the rule already exists or is already gone, or the kernel has only one table.
             if wanted {
                 rule.execute().await.ok()
             } else {
@@ -68,7 +70,7 @@ pub async fn keep_in_main(config: &Config, genesis: &Genesis, wanted: bool) {
     .await;
 }
 
-/// Lists the addresses of this host by which others may call it.
+/// Lists this host's addresses, excluding those of the agent's and Docker's interfaces.
 pub fn addresses() -> Vec<IpAddr> {
     let is_inner = |link: &str| [OUR_LINKS, "docker", "br-", "veth"].iter().any(|prefix| link.starts_with(prefix));
     let found = nix::ifaddrs::getifaddrs().into_iter().flatten().filter(|found| !is_inner(&found.interface_name));

@@ -1,6 +1,8 @@
-//! Sessions in containers of every node: this one's through Docker, the others' through their agents.
+//! Exec, attach and port-forward sessions on any node: local ones through Docker, remote ones through that node's
+//! agent.
 //!
-//! On a stream: frames of four bytes of length, big-endian, and so many bytes, of which the first is a kind.
+//! Wire format: each frame is a four-byte big-endian length followed by that many bytes, the first of which is the
+//! frame kind.
 
 use std::io;
 use std::time::Duration;
@@ -22,9 +24,9 @@ const ERROR: u8 = 2;
 const ENDED: u8 = 3;
 const RESIZE: u8 = 4;
 const INPUT_END: u8 = 5;
-/// The most bytes of a frame that is believed.
+/// Maximum size of a frame.
 const MAX_FRAME: usize = 64 * 1024;
-/// How long another node may take to begin a session.
+/// Timeout for another node to start a session.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 impl Sessions for Reach {
@@ -42,7 +44,7 @@ impl Sessions for Reach {
     }
 }
 
-/// Waits until the far side has begun, and carries the session from then on.
+/// Waits until the remote side has started the session, then spawns a task that forwards its frames.
 async fn begin(stream: Stream) -> io::Result<Result<Talk, String>> {
     let (mut reader, writer) = halves(stream);
     let first = reader.next().await.ok_or(io::ErrorKind::UnexpectedEof)?;
@@ -54,10 +56,10 @@ async fn begin(stream: Stream) -> io::Result<Result<Talk, String>> {
     Ok(Ok(here))
 }
 
-/// Serves a session of this node to another one, until either side has gone.
+/// Serves a local session to another node, until either side disconnects.
 ///
 /// # Errors
-/// The stream's.
+/// Returns any I/O error on the stream.
 pub async fn serve(local: &dyn crate::handle::Containers, session: Session, stream: Stream) -> io::Result<()> {
     let (reader, mut writer) = halves(stream);
     match local.begin("", session).await {
@@ -81,7 +83,7 @@ fn halves<T: AsyncRead + AsyncWrite>(stream: T) -> (Reader<T>, Writer<T>) {
     (FramedRead::new(reader, codec()), FramedWrite::new(writer, codec()))
 }
 
-/// Carries what both sides say. When one has gone, so is the other told.
+/// Forwards frames in both directions. When one side disconnects, the other is closed.
 async fn carry<T: AsyncRead + AsyncWrite>(
     mut reader: Reader<T>,
     mut writer: Writer<T>,
@@ -89,7 +91,7 @@ async fn carry<T: AsyncRead + AsyncWrite>(
 ) -> io::Result<()> {
     let hearing = async {
         while let Some(frame) = reader.next().await {
-            // Who hears no more may still have something to say.
+            // A side that has stopped reading may still have output to send.
             let _ = talk.say.send(decode(frame?)?).await;
         }
         Ok(())
@@ -108,7 +110,7 @@ async fn carry<T: AsyncRead + AsyncWrite>(
     }
 }
 
-/// Cuts what is too long for one frame.
+/// Splits data that is too long for one frame.
 fn parts(frame: Frame) -> Vec<Frame> {
     let cut = |bytes: Bytes, make: fn(Bytes) -> Frame| {
         let ends = (0..bytes.len().max(1)).step_by(PIECE);
@@ -145,7 +147,7 @@ fn encode(frame: Frame) -> Bytes {
 
 fn decode(bytes: BytesMut) -> io::Result<Frame> {
     let bytes = bytes.freeze();
-    let nonsense = || io::Error::new(io::ErrorKind::InvalidData, "a frame of a session that makes no sense");
+    let nonsense = || io::Error::new(io::ErrorKind::InvalidData, "malformed session frame");
     let (kind, rest) = (*bytes.first().ok_or_else(nonsense)?, bytes.slice(1..));
     let number = |at: usize| rest.get(at..at + 2).and_then(|n| n.try_into().ok()).map(u16::from_be_bytes);
     Ok(match (kind, rest.first()) {
@@ -170,7 +172,7 @@ mod tests {
     use super::*;
     use crate::handle::{Calls, LogOptions, LogStream, Logs, Meters};
 
-    /// A node whose commands answer what they hear, and end with the input.
+    /// A fake runtime whose commands echo their input and exit when it ends.
     struct Echo;
 
     impl Logs for Echo {
@@ -204,7 +206,7 @@ mod tests {
         }
     }
 
-    /// A way to one other node, n2.
+    /// A fake mesh with one other node, n2.
     struct Wire;
 
     impl Calls for Wire {
@@ -268,7 +270,7 @@ mod tests {
         let mut talk = begin_on("n2", 80).await.unwrap();
         talk.say.send(Frame::Input("vanish".into())).await.unwrap();
         let end = timeout(Duration::from_secs(5), talk.hear.recv()).await;
-        assert_eq!(end.expect("in time"), None, "cut off: no word on how it ended");
+        assert_eq!(end.expect("in time"), None, "an interrupted session has no final status");
     }
 
     #[test]

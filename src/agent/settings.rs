@@ -1,4 +1,4 @@
-//! How each room is told to be, from the agent's settings and the node's identity.
+//! Builds each component's configuration from the agent's settings and the node's identity.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::os::unix::fs::MetadataExt;
@@ -14,19 +14,19 @@ use super::warden::{self, Board};
 use super::{address, checks, machine};
 use crate::trust::Issuer;
 
-/// How long a data path that was replaced goes on for the connections that it has.
+/// Maximum time a replaced data path keeps serving its existing connections.
 const RETIREMENT: std::time::Duration = std::time::Duration::from_secs(86_400);
-/// Where data paths listen.
+/// The directory of the data paths' sockets.
 pub(super) const SOCKETS: &str = "/run/skein-traffic";
-/// Upstream's default for a node.
+/// Kubernetes' default limit of pods per node.
 const MAX_PODS: u32 = 110;
-/// How often the horizon advances, if there is something to collect.
+/// Interval at which the GC watermark advances, if there is garbage to collect.
 const HORIZON: std::time::Duration = std::time::Duration::from_secs(86_400);
-/// So many tombstones do not wait for that while all members are there: each takes 1 KB of memory, and whoever makes and
-/// deletes objects by the thousand wants that back.
+/// Number of tombstones that triggers an early collection while all members are reachable. Each takes 1 KB of memory,
+/// which adds up when objects are created and deleted by the thousand.
 const TOMBSTONES: usize = 2_000;
 
-/// `seeds`: where members may be whose address is not known.
+/// Builds the node's configuration. `seeds` are addresses to try for members whose address is unknown.
 pub(super) fn node_config(
     config: &Config,
     genesis: &Genesis,
@@ -89,7 +89,7 @@ pub(super) fn node_config(
     }
 }
 
-/// A short name for what this node has on its host: several agents may share one.
+/// Returns a short id for naming this node's host resources. Several agents may share a host.
 fn tag(genesis: &Genesis) -> String {
     hex::encode(&genesis.node_id().0[..4])
 }
@@ -116,7 +116,7 @@ pub(super) fn volumes_config(config: &Config) -> volumes::Config {
     }
 }
 
-/// The proxy's network namespace.
+/// Builds the configuration of the proxy's network namespace.
 fn namespace_config(config: &Config, genesis: &Genesis) -> proxy::NamespaceConfig {
     proxy::NamespaceConfig {
         link: format!("{}v{}", checks::OUR_LINKS, tag(genesis)),
@@ -144,7 +144,8 @@ fn proxy_config(config: &Config, genesis: &Genesis) -> proxy::Config {
 
 pub(super) fn data_path(config: &Config, genesis: &Genesis) -> std::io::Result<datapath::Setup> {
     let namespace = namespace_config(config, genesis);
-    // Named after what only one can have, so that a node finds the data path that another has left in its way.
+    // Named after the network namespace and Service range, which only one data path can own, so that a node finds a
+    // conflicting one left by another node.
     let network = std::fs::metadata("/proc/thread-self/ns/net")?.ino();
     Ok(datapath::Setup {
         key: genesis.key.to_bytes(),
@@ -169,7 +170,7 @@ pub(super) fn data_path(config: &Config, genesis: &Genesis) -> std::io::Result<d
     })
 }
 
-/// Unless it is asked for elsewhere it is in memory: a line a request would wear out a card.
+/// Returns the access log's path. The default is under `/run`, because a line per request would wear out an SD card.
 fn access_log(config: &Config) -> std::io::Result<Option<PathBuf>> {
     match &config.access_log {
         Some(off) if off.as_os_str() == "off" => Ok(None),
@@ -181,8 +182,8 @@ fn access_log(config: &Config) -> std::io::Result<Option<PathBuf>> {
     }
 }
 
-/// A /30 out of 169.254.0.0/16 for the link to the proxy's namespace, by the node's key: agents that share a host
-/// take different ones.
+/// Returns a /30 in 169.254.0.0/16 for the link to the proxy's namespace. It is derived from the node id, so that
+/// agents on one host get different ones.
 pub(super) fn link_network(genesis: &Genesis) -> ipnet::Ipv4Net {
     let id = genesis.node_id().0;
     let third = 64 + id[4] % 128;

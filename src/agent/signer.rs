@@ -1,5 +1,7 @@
-//! Signs approved CertificateSigningRequests for clients (signer `kubernetes.io/kube-apiserver-client`), on some nodes that hold the
-//! authority's key. Two that sign the same request both issue a certificate that holds; one of them is kept.
+//! Signs approved CertificateSigningRequests for the signer `kubernetes.io/kube-apiserver-client`.
+//!
+//! Runs on a few of the nodes that hold the CA key. If two sign the same request, both certificates are valid and one
+//! is kept.
 
 use std::time::Duration;
 
@@ -18,16 +20,16 @@ use crate::trust::request::SigningRequest;
 use super::authority::Keyholder;
 use super::clock;
 
-/// The one signer that is served.
+/// The only supported signer name.
 const CLIENTS: &str = "kubernetes.io/kube-apiserver-client";
-/// What a client's certificate may be for; the last must be among them.
+/// The allowed key usages. The last one is required.
 const USAGES: [&str; 3] = ["digital signature", "key encipherment", "client auth"];
 
-/// Signs until `shutdown`.
+/// Signs pending requests until `shutdown`.
 pub async fn run(handle: Handle, keyholder: Keyholder, shutdown: CancellationToken) {
     let signing = async {
         let mut done = None;
-        // After a refusal any change is a reason to try again.
+        // After a failure, retry on any change.
         let news = |view: &Snapshot, refused| {
             if refused { view.revision() } else { view.last_change(&CERTIFICATE_SIGNING_REQUEST) }
         };
@@ -41,8 +43,8 @@ pub async fn run(handle: Handle, keyholder: Keyholder, shutdown: CancellationTok
                 };
                 let status = decided(&entry.value(), &authority, clock::now().wall);
                 if let Err(why) = handle.commit(change(entry, status), false).await {
-                    // Somebody else has changed it meanwhile: it comes again with the next snapshot.
-                    tracing::debug!(request = %entry.key, refused = %why, "not signed yet");
+                    // The request changed in the meantime, and is retried with the next snapshot.
+                    tracing::debug!(request = %entry.key, refused = %why, "failed to write the signed certificate; will retry");
                     refused = true;
                 }
             }
@@ -56,7 +58,7 @@ fn change(entry: &Entry, status: Value) -> Change {
     Change::Status { key: entry.key.clone(), status, when: Precondition::unchanged(entry) }
 }
 
-/// Tells whether a request is approved, ours to sign, and neither signed nor refused.
+/// Returns whether a request is approved, is for this signer, and is not yet signed, denied or failed.
 fn waits(request: &Value) -> bool {
     let has = |name: &str| {
         let mut conditions = request["status"]["conditions"].as_array().into_iter().flatten();
@@ -66,7 +68,7 @@ fn waits(request: &Value) -> bool {
     request["spec"]["signerName"] == CLIENTS && has("Approved") && !has("Denied") && !has("Failed") && !signed
 }
 
-/// Returns the status with the certificate, or with the reason why there is none.
+/// Returns the request's new status, with either the certificate or a `Failed` condition.
 fn decided(request: &Value, authority: &Authority, now: Wall) -> Value {
     let mut status = request["status"].clone();
     match issue(&request["spec"], authority, now) {
@@ -85,7 +87,7 @@ fn decided(request: &Value, authority: &Authority, now: Wall) -> Value {
 fn issue(spec: &Value, authority: &Authority, now: Wall) -> Result<String, String> {
     let usages: Vec<&str> = spec["usages"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
     if !usages.contains(&USAGES[2]) || usages.iter().any(|usage| !USAGES.contains(usage)) {
-        return Err(format!("usages {usages:?}: \"client auth\" is required, and only {USAGES:?} are possible"));
+        return Err(format!("usages {usages:?}: \"client auth\" is required, and only {USAGES:?} are allowed"));
     }
     let text = STANDARD.decode(spec["request"].as_str().unwrap_or_default()).map_err(|e| e.to_string())?;
     let lifetime = spec["expirationSeconds"].as_u64().map(Duration::from_secs);

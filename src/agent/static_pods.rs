@@ -1,4 +1,4 @@
-//! Reads the folder of static pods, and writes what `kubelet::static_pods` makes of it.
+//! Polls the static pod directory and commits the changes that `kubelet::static_pods` plans for it.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
@@ -13,10 +13,10 @@ use crate::node::classify;
 use crate::object::{Key, kinds};
 use crate::store::{Change, MAX_OBJECT_BYTES};
 
-/// How often the folder is looked at.
+/// Interval between scans of the directory.
 const LOOK: Duration = Duration::from_secs(2);
 
-/// Keeps the static pods of a node until `shutdown`. Without a folder it has none.
+/// Reconciles the node's static pods until `shutdown`. Without a directory, the node has none.
 pub async fn keep(handle: Handle, node: String, folder: Option<PathBuf>, shutdown: CancellationToken) {
     let mut told = BTreeMap::new();
     while shutdown.run_until_cancelled(tokio::time::sleep(LOOK)).await.is_some() {
@@ -26,20 +26,20 @@ pub async fn keep(handle: Handle, node: String, folder: Option<PathBuf>, shutdow
                 let (name, place) = (node.clone(), folder.display().to_string());
                 match tokio::task::spawn_blocking(move || read_all(&name, &folder)).await {
                     Ok(Ok(manifests)) => carry_out(&handle, &node, manifests).await,
-                    // Its disk may be late: what runs goes on.
+                    // The disk may not be mounted yet, so leave running pods alone.
                     Ok(Err(error)) => [(place, error.to_string())].into(),
                     Err(_) => continue,
                 }
             }
         };
         for (file, why) in troubles.iter().filter(|(file, why)| told.get(*file) != Some(*why)) {
-            tracing::warn!(?file, ?why, "no static pod is made of it");
+            tracing::warn!(?file, ?why, "failed to create a static pod from this manifest");
         }
         told = troubles;
     }
 }
 
-/// Returns what is wrong with which file.
+/// Applies the manifests and returns the errors by file name.
 async fn carry_out(handle: &Handle, node: &str, manifests: Manifests) -> BTreeMap<String, String> {
     let view = handle.snapshot();
     let node = view.get(&Key::cluster(&kinds::NODE, node));
@@ -58,7 +58,7 @@ async fn carry_out(handle: &Handle, node: &str, manifests: Manifests) -> BTreeMa
     troubles
 }
 
-/// Reads all manifests. What editors and package managers leave beside them is none.
+/// Reads all manifests, skipping hidden files and the backups that editors and package managers leave.
 fn read_all(node: &str, folder: &Path) -> io::Result<Manifests> {
     let mut manifests = Manifests::new();
     for entry in std::fs::read_dir(folder)? {
@@ -77,7 +77,7 @@ fn read_all(node: &str, folder: &Path) -> io::Result<Manifests> {
 fn read(path: &Path) -> io::Result<Vec<u8>> {
     let mut text = Vec::new();
     if std::fs::File::open(path)?.take(MAX_OBJECT_BYTES as u64 + 1).read_to_end(&mut text)? > MAX_OBJECT_BYTES {
-        return Err(io::Error::other(format!("it has more than {MAX_OBJECT_BYTES} bytes")));
+        return Err(io::Error::other(format!("the file is larger than {MAX_OBJECT_BYTES} bytes")));
     }
     Ok(text)
 }

@@ -1,4 +1,5 @@
-//! Tells an agent that is stopped, whose pods go on, from a machine that is shut down, whose pods stop first.
+//! Graceful shutdown. Distinguishes stopping the agent, which leaves pods running, from shutting down the machine,
+//! which stops pods first.
 
 use std::time::Duration;
 
@@ -9,18 +10,18 @@ use tokio::time::timeout;
 
 use super::driver::Parting;
 
-/// How long systemd may take to say what it is doing, and Docker to kill what has not stopped in time.
+/// Timeout for querying systemd's state, and the extra time Docker gets to kill pods after the grace period.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// How long it takes until the other members have heard how the pods ended.
+/// Time allowed for the pods' final status to reach the other members.
 const TELLING: Duration = Duration::from_millis(500);
 
-/// How long the pods of a machine that is removed may take to end.
+/// Maximum time for pods to stop after this machine is removed from the cluster.
 const RETIRING: Duration = Duration::from_secs(60);
 
-/// Waits until the agent is to stop, and if the machine is too, until its pods have.
+/// Waits until the agent should stop. If the machine is shutting down, also waits for its pods to stop.
 ///
 /// # Errors
-/// Signals cannot be listened to.
+/// Fails if the signal handlers cannot be installed.
 pub async fn wait(parting: &Parting) -> std::io::Result<()> {
     let (mut term, mut int) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     let mut power = signal(SignalKind::from_raw(nix::libc::SIGPWR))?;
@@ -29,30 +30,30 @@ pub async fn wait(parting: &Parting) -> std::io::Result<()> {
         _ = int.recv() => false,
         _ = power.recv() => true,
         () = parting.trying.cancelled() => {
-            tracing::info!("another build is tried; pods go on running");
+            tracing::info!("starting the trial of another build; pods keep running");
             return Ok(());
         }
         () = parting.removed.cancelled() => {
-            tracing::warn!("this machine is a member no more: its pods end");
+            tracing::warn!("this machine was removed from the cluster; stopping its pods");
             timeout(RETIRING, parting.retired.cancelled()).await.ok();
             return Ok(());
         }
     };
     let _ = sd_notify::notify(&[NotifyState::Stopping]);
     if !machine_too || parting.grace.is_zero() {
-        tracing::info!("stopping; pods go on running");
+        tracing::info!("stopping; pods keep running");
         return Ok(());
     }
-    tracing::info!("the machine is being shut down: its pods have {:?} to stop", parting.grace);
+    tracing::info!("the machine is shutting down; its pods have {:?} to stop", parting.grace);
     parting.halting.cancel();
     if timeout(parting.grace + PATIENCE, parting.halted.cancelled()).await.is_err() {
-        tracing::warn!("some pods have not stopped in time");
+        tracing::warn!("some pods did not stop in time");
     }
     tokio::time::sleep(TELLING).await;
     Ok(())
 }
 
-/// systemd stops a unit by the same signal in either case.
+/// Returns whether the machine is shutting down. systemd sends the same signal for that as for stopping the unit.
 async fn is_system_stopping() -> bool {
     let asked =
         Command::new("systemctl").arg("is-system-running").env_remove("NOTIFY_SOCKET").kill_on_drop(true).output();

@@ -1,4 +1,4 @@
-//! Keeps a machine's key in a credential of systemd: locked by the TPM, or by a secret of the installation.
+//! Stores the machine key in a systemd credential, encrypted with the TPM or with the installation's host secret.
 
 use std::io::Write as _;
 use std::process::{Command, Stdio};
@@ -7,23 +7,23 @@ use crate::config::KeyPlace;
 
 const PLACES: [(KeyPlace, &str, &str); 2] = [(KeyPlace::Host, "host:", "host"), (KeyPlace::Tpm, "tpm:", "tpm2")];
 
-/// Tells where a key is, by what the identity has.
+/// Returns the key store that the identity's `key` field refers to.
 pub fn place_of(kept: &str) -> KeyPlace {
     PLACES.into_iter().find(|(_, prefix, _)| kept.starts_with(prefix)).map_or(KeyPlace::File, |(place, ..)| place)
 }
 
-/// Returns what the identity is to have for a key in hexadecimal.
+/// Converts a hexadecimal key into the value of the identity's `key` field for `place`.
 pub fn lock(seed: &str, place: KeyPlace) -> Result<String, String> {
     let Some((_, prefix, with)) = PLACES.into_iter().find(|(known, ..)| *known == place) else {
         return Ok(seed.into());
     };
-    // Bound to no measurement of the firmware: an update of that must not cost a box in a shop its membership.
+    // Bind to no PCRs: a firmware update must not cost a remote machine its membership.
     let locked = run(&["encrypt", &format!("--with-key={with}"), "--tpm2-pcrs="], seed)?;
     let kept = format!("{prefix}{}", locked.split_whitespace().collect::<String>());
-    if unlock(&kept)? == seed { Ok(kept) } else { Err("systemd-creds does not give back what it was given".into()) }
+    if unlock(&kept)? == seed { Ok(kept) } else { Err("systemd-creds returned a different key than it was given".into()) }
 }
 
-/// Returns the key in hexadecimal.
+/// Reverses [`lock`] and returns the key in hexadecimal.
 pub fn unlock(kept: &str) -> Result<String, String> {
     match kept.split_once(':') {
         Some((_, locked)) => run(&["decrypt"], locked),
@@ -36,7 +36,7 @@ fn run(arguments: &[&str], input: &str) -> Result<String, String> {
         let mut command = Command::new("systemd-creds");
         command.args(arguments).args(["--name=skein", "-", "-"]).env_remove("NOTIFY_SOCKET");
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
-        // One that has ended already says why below.
+        // If the process has already exited, its error is reported below.
         child.stdin.take().map(|mut stdin| stdin.write_all(input.as_bytes()));
         child.wait_with_output()
     })();
@@ -46,7 +46,7 @@ fn run(arguments: &[&str], input: &str) -> Result<String, String> {
     } else {
         Err(format!(
             "systemd-creds: {}",
-            String::from_utf8_lossy(&done.stderr).lines().last().unwrap_or("it has failed")
+            String::from_utf8_lossy(&done.stderr).lines().last().unwrap_or("failed without an error message")
         ))
     }
 }

@@ -1,4 +1,4 @@
-//! Takes off a host all that an agent has put there.
+//! Cleanup for `agent uninstall`: removes everything that an agent has created on the host.
 
 use std::time::{Duration, Instant};
 
@@ -14,30 +14,32 @@ use crate::runtime::docker;
 use super::places::Places;
 use super::{clock, farewell, genesis, routes, settings, warden};
 
-/// What a data folder has beside what is the cluster's. Only what is known is deleted: somebody may have named a folder with more.
+/// The files in a data directory that do not belong to the cluster. Only known names are deleted, because the directory
+/// may hold unrelated files.
 const FILES: [&str; 5] = [farewell::FILE, "joining", "audit.log", "audit.log.1", "lock"];
 const FOLDERS: [&str; 2] = ["pods", "pulled"];
 const WIPED: &str = "this machine is being uninstalled";
-/// How long a data path may take to find that its node is gone.
+/// Maximum time for the data path to notice that its node is gone.
 const PATIENCE: Duration = Duration::from_secs(15);
 
-/// Refuses a machine that others still count on.
+/// Checks that this machine has no other members in its cluster.
 ///
 /// # Errors
-/// That sentence.
+/// Fails if it does.
 pub fn is_alone(config: &Config) -> anyhow::Result<()> {
     let has_others = Places::read(&config.data).is_some_and(|places| !places.others.is_empty());
     ensure!(
         !has_others,
-        "this machine is a member of a cluster: drain it and run `agent leave` first, or give --force"
+        "this machine is a member of a cluster: drain it and run `agent leave` first, or pass --force"
     );
     Ok(())
 }
 
-/// Removes pods, links, rules and the data folder, but for volumes. `anyway`: also if Docker does not answer.
+/// Removes pods, links, firewall rules and the data directory, except for volumes. With `force`, continues even if
+/// Docker does not respond.
 ///
 /// # Errors
-/// One sentence: an agent runs, or something cannot be removed.
+/// Fails if an agent is running or something cannot be removed.
 pub async fn vacate(mut config: Config, anyway: bool) -> anyhow::Result<()> {
     let has = |name| config.data.join(name).exists();
     let (is_member, was_member) = (has(IDENTITY), has(farewell::FILE));
@@ -47,14 +49,14 @@ pub async fn vacate(mut config: Config, anyway: bool) -> anyhow::Result<()> {
             genesis::adopt(&folder.files()?, &mut config)?;
             of_a_member(&config, &folder, anyway).await?;
         } else {
-            // Its pods have ended when it left; their images are still there.
+            // The pods stopped when the node left, but their images remain.
             docker::clear_up(&config.docker, &config.data).await.map_err(|why| anyhow!(why))?;
             farewell::wipe(&config.data, WIPED)?;
             data_path_has_ended().await;
         }
         for name in FOLDERS {
             unless_gone(std::fs::remove_dir_all(config.data.join(name)))
-                .with_context(|| format!("{name} cannot be deleted"))?;
+                .with_context(|| format!("failed to delete {name}"))?;
         }
         for name in FILES {
             unless_gone(std::fs::remove_file(config.data.join(name)))?;
@@ -65,7 +67,7 @@ pub async fn vacate(mut config: Config, anyway: bool) -> anyhow::Result<()> {
     let plugins = ["plugins_registry", "plugins", "pods"].map(|name| config.kubelet_dir.join(name));
     for folder in plugins.iter().chain([&config.kubelet_dir, &config.volumes, &config.data, &settings::SOCKETS.into()])
     {
-        // Only if it is empty.
+        // Fails harmlessly unless the directory is empty.
         std::fs::remove_dir(folder).ok();
     }
     Ok(())
@@ -76,11 +78,11 @@ async fn of_a_member(config: &Config, folder: &DataFolder, anyway: bool) -> anyh
     let pods = settings::docker_config(config, &genesis);
     docker::vacate(&pods, anyway || genesis.identity.witness)
         .await
-        .map_err(|why| anyhow!("{why}; --force goes on without Docker"))?;
+        .map_err(|why| anyhow!("{why}; pass --force to continue without Docker"))?;
     let setup = settings::data_path(config, &genesis)?;
     farewell::wipe(&config.data, WIPED)?;
     data_path_has_ended().await;
-    // A data path that was killed has left these.
+    // A killed data path leaves these links behind.
     for link in [&setup.firewall.link, &setup.firewall.tunnel] {
         firewall::shut_out(link).await.ok();
     }
@@ -89,7 +91,8 @@ async fn of_a_member(config: &Config, folder: &DataFolder, anyway: bool) -> anyh
     Ok(())
 }
 
-/// Its tunnel goes with its process, and it leaves its cgroup a moment later.
+/// Waits for the data path to exit. Its tunnel device disappears with the process, and it leaves its cgroup shortly
+/// after.
 async fn data_path_has_ended() {
     let is_tunnel = |link: nix::ifaddrs::InterfaceAddress| link.interface_name.starts_with("skt");
     let (end, mut is_there) = (Instant::now() + PATIENCE, true);

@@ -18,23 +18,23 @@ use crate::routing::settings::store_flags;
 
 pub use crate::routing::settings::{NAMESPACE, Setting};
 
-/// Pause before a refused write is repeated.
+/// Delay before retrying a refused write.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum pause between two passes over all Nodes.
 const PASS_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Returns whether all members of the cluster in a data directory read stored settings.
+/// Returns whether all members of the data directory's cluster support stored settings.
 ///
 /// # Errors
-/// The agent does not answer.
+/// Fails if the agent does not respond.
 pub fn are_stored(folder: &Path) -> anyhow::Result<bool> {
     Ok(Feature::ClusterSettings.is_in(orders::ask(folder, &Wish::Level)?.parse()?))
 }
 
-/// Checks that LAN addresses lie outside of the cluster's own ranges.
+/// Checks that LAN addresses lie outside the cluster's own ranges.
 ///
 /// # Errors
-/// A sentence that names the value, or why the data directory cannot be read.
+/// Fails if the value is invalid or overlaps, or the data directory cannot be read.
 pub fn check_ranges(folder: &Path, setting: Setting, value: &str) -> anyhow::Result<()> {
     if setting != Setting::LanAddresses || value.is_empty() {
         return Ok(());
@@ -48,7 +48,7 @@ pub fn check_ranges(folder: &Path, setting: Setting, value: &str) -> anyhow::Res
     Ok(())
 }
 
-/// Stores the nodes' flags in the cluster whenever this node leads. Ends with the node's loop.
+/// Stores the nodes' flags in the cluster whenever this node is the leader. Returns when the event loop stops.
 pub(super) async fn store(handle: &Handle, node: &str) -> Option<()> {
     handle.rolls().wait_for(|roll| Feature::ClusterSettings.is_in(roll.level)).await.ok()?;
     loop {

@@ -29,11 +29,11 @@ use crate::storage::Volume;
 
 use super::{Followed, Steward, follow};
 
-/// How long a container waits for the data path.
+/// Maximum time a starting container waits for the data path to apply its configuration.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// Between two starts of one.
+/// Initial delay before restarting the data path.
 const PAUSE: Duration = Duration::from_millis(200);
-/// Time to wait for a node to confirm a fence. One that any member reaches needs a fraction of it.
+/// Timeout for a node to confirm a fence. A node that any member can reach needs a fraction of it.
 const FENCE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub struct Feed {
@@ -45,11 +45,11 @@ pub struct Feed {
     writers: Followed<Writers>,
     generations: Followed<Generations>,
     routing: routing::Config,
-    /// The nodes to which the data path has a trunk.
+    /// The nodes to which the data path has a tunnel connection.
     connected: watch::Sender<BTreeSet<String>>,
-    /// The volumes whose pods each node has cut off.
+    /// For each node, the volumes whose pods it has fenced.
     fenced: watch::Sender<BTreeMap<String, Generations>>,
-    /// How often it was asked that all be in force, and up to which of those times it is.
+    /// The number of requests to apply the current configuration, and the latest request that is complete.
     asked: watch::Sender<u64>,
     answered: watch::Sender<u64>,
 }
@@ -76,7 +76,8 @@ impl Feed {
         }
     }
 
-    /// Waits until `node` has cut off its pods of a volume that has moved away from it. Returns whether it has confirmed that.
+    /// Waits until `node` has fenced its pods of a volume that has moved away. Returns whether it confirmed that in
+    /// time.
     pub async fn await_fence(&self, node: &str, volume: &str) -> bool {
         let shown = Volume::named(&self.handle.snapshot(), volume).and_then(|volume| volume.shown_deed());
         let Some(generation) = shown.map(|shown| shown.tenure) else { return false };
@@ -85,7 +86,7 @@ impl Feed {
         timeout(FENCE_TIMEOUT, confirmed).await.is_ok()
     }
 
-    /// Begins with the data path that is attached, and starts another whenever one ends.
+    /// Feeds the attached data path, and starts a new one whenever it exits.
     pub async fn run(self: Arc<Self>, door: Door, mut attached: UnixStream, steward: Arc<Steward>) {
         loop {
             let ((reader, writer), applied) = (attached.split(), Notify::new());
@@ -96,7 +97,7 @@ impl Feed {
             drop(attached);
             let mut pause = PAUSE;
             attached = loop {
-                tracing::error!(%error, "there is no data path: one is started");
+                tracing::error!(%error, "the data path is not running; starting it");
                 sleep(pause).await;
                 match door.attach().await {
                     Ok(attached) => break attached,
@@ -115,7 +116,7 @@ impl Feed {
         let (mut rolls, mut connected) = (self.handle.rolls(), self.connected.subscribe());
         let (mut told, mut known, mut trusted) = (None, Arc::default(), BTreeSet::new());
         let mut standby = Standby::new(self.routing.clone());
-        // Until the node has routes, those that the data path has are better than none.
+        // Until the node has computed routes, keep those that the data path already has.
         services.changed().await.ok();
         loop {
             let (round, directory) = (*asked.borrow_and_update(), latest(&mut members));
@@ -137,7 +138,7 @@ impl Feed {
                 latest(&mut writers),
                 latest(&mut generations),
             ) {
-                // A data path that cannot be fenced must not be served past its agent.
+                // A data path that cannot be fenced must not receive traffic without its agent.
                 let usable = latest(&mut connected).intersection(&machine.fencing_peers).cloned().collect();
                 let mut routes = Routes { web, policy, machine, writers, generations, ..of_services };
                 standby.apply(&mut routes, &view, &usable);
@@ -195,7 +196,7 @@ impl Traffic for Feed {
         let now = Some(self.handle.snapshot().revision());
         let settled = async move {
             self.policy.seen.clone().wait_for(|seen| *seen >= now).await.ok();
-            // The pod may have the address of one that is fenced.
+            // The pod may reuse the address of a fenced one.
             self.writers.seen.clone().wait_for(|seen| *seen >= now).await.ok();
             self.asked.send_modify(|round| *round += 1);
             let round = *self.asked.borrow();

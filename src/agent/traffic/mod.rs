@@ -1,4 +1,4 @@
-//! The agent's part in traffic: it feeds the data path, and writes what follows for the cluster.
+//! The agent's side of networking: configures the data path and writes the resulting status to the cluster.
 
 pub mod cluster_settings;
 mod feed;
@@ -18,10 +18,10 @@ use crate::routing::reader::Reader;
 pub(super) use feed::Feed;
 pub(super) use steward::Steward;
 
-/// Runs this process as a data path. `log`: has logs written to a voice, as JSON or not.
+/// Runs this process as a data path. `log` sets up logging to the given writer, as JSON if its flag is set.
 ///
 /// # Errors
-/// It was not started by an agent, or cannot start.
+/// Fails if the process was not started by an agent or the data path cannot start.
 pub fn carry(log: impl FnOnce(Voice, bool)) -> anyhow::Result<()> {
     let mut given = Vec::new();
     std::io::stdin().read_to_end(&mut given)?;
@@ -30,9 +30,9 @@ pub fn carry(log: impl FnOnce(Voice, bool)) -> anyhow::Result<()> {
     std::panic::set_hook(Box::new(|panic| tracing::error!("the data path has {panic}")));
     nix::sys::prctl::set_name(c"skein-traffic")?;
     if let Err(error) = super::warden::leave_unit(datapath::COMMAND) {
-        tracing::warn!("the data path may end with the agent, for it cannot leave the cgroup {error}");
+        tracing::warn!("the data path may be killed with the agent: failed to leave the cgroup {error}");
     }
-    // The pods that it carries for need processors too, and threads that share little work spend it on waking each other.
+    // Use half the cores: pods need CPU too, and threads with little work waste it on waking each other.
     let mut builder = match std::thread::available_parallelism().map_or(1, |cores| cores.get() / 2) {
         0 | 1 => tokio::runtime::Builder::new_current_thread(),
         half => {
@@ -47,16 +47,17 @@ pub fn carry(log: impl FnOnce(Voice, bool)) -> anyhow::Result<()> {
     Ok(ended?)
 }
 
-/// Something that is computed of the view, and kept up to date.
+/// A value derived from the snapshot and kept up to date.
 #[derive(Clone)]
 struct Followed<T> {
-    /// `None` at first.
+    /// The value; `None` until first computed.
     value: watch::Receiver<Option<Arc<T>>>,
-    /// For which view it holds.
+    /// The snapshot revision for which the value is current.
     seen: watch::Receiver<Option<Revision>>,
 }
 
-/// Computes again whenever what was read has changed, for a third of the time at most. Ends with the node's loop.
+/// Spawns a task that recomputes a value whenever its inputs change, using at most a third of the time. It stops with
+/// the event loop.
 fn follow<T: Eq + Send + Sync + 'static>(
     handle: &Handle,
     compute: impl Fn(&Reader) -> T + Clone + Send + 'static,

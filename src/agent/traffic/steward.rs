@@ -1,4 +1,5 @@
-//! Writes what follows from traffic: this node's settings and troubles, workloads that are needed, and as leader `routing::duties`.
+//! Writes networking status to the cluster: this node's settings and errors, wake-ups for workloads that have traffic,
+//! and, on the leader, the `StatusPlan`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,17 +21,17 @@ use crate::routing::reader::Reader;
 use crate::routing::{self, members};
 use crate::store::{Change, Entry, Snapshot};
 
-/// After a change was refused.
+/// Delay before retrying a refused change.
 const RETRY: Duration = Duration::from_secs(1);
-/// Events are kept for an hour; what still holds is said again before that.
+/// Interval at which Events that still apply are repeated. Events expire after an hour.
 const REMINDER: Duration = Duration::from_secs(45 * 60);
-/// Changes that wait for the disk together.
+/// Maximum number of changes waiting for the disk at once.
 const TOGETHER: usize = 16;
-/// Closed ports that a Node tells of.
+/// Maximum number of unavailable ports reported on a Node.
 const MOST_CLOSED: usize = 64;
 
 pub struct Steward {
-    /// Whether the data path has a tunnel, and its troubles.
+    /// Whether the data path has a tunnel, and its current errors.
     pub(super) state: watch::Sender<(Option<bool>, Troubles)>,
     pub(super) demand: watch::Sender<BTreeSet<(String, String)>>,
     handle: Handle,
@@ -57,7 +58,7 @@ impl Steward {
         }
     }
 
-    /// Ends with the node's loop.
+    /// Runs until the event loop stops.
     pub async fn run(self: Arc<Self>) {
         tokio::select! {
             _ = self.describe() => {}
@@ -105,7 +106,7 @@ impl Steward {
                 let (changes, _) = Reader::track(&self.handle.snapshot(), |reader| {
                     routing::sleep::used(reader, &namespace, &name, clock::now().wall)
                 });
-                // A client that still waits is told of again.
+                // No retry is needed: the data path reports a waiting client again.
                 self.commit(changes).await;
             }
         }
@@ -127,18 +128,18 @@ impl Steward {
         }
     }
 
-    /// Returns whether all were made.
+    /// Commits the changes and returns whether all succeeded.
     async fn commit(&self, changes: Vec<Change>) -> bool {
         let answers = stream::iter(changes).map(|change| self.handle.commit(change, false)).buffer_unordered(TOGETHER);
         let refusals = answers.filter_map(|answer| std::future::ready(answer.err()));
-        refusals.map(|why| tracing::debug!(%why, "not written yet")).count().await == 0
+        refusals.map(|why| tracing::debug!(%why, "failed to commit a change; will retry")).count().await == 0
     }
 }
 
 fn complaints(node: &Entry, troubles: &Troubles) -> Vec<Note> {
     let closed = troubles.closed.iter().take(MOST_CLOSED);
     let closed =
-        closed.map(|(listen, why)| warning(node, "PortUnavailable", format!("{listen} cannot be opened: {why}")));
+        closed.map(|(listen, why)| warning(node, "PortUnavailable", format!("failed to open {listen}: {why}")));
     closed.chain(troubles.firewall.clone().map(|why| warning(node, "FirewallFailed", why))).collect()
 }
 
@@ -151,12 +152,12 @@ fn refusals(view: &Snapshot, troubles: &Troubles) -> Vec<Note> {
     troubles.refused.iter().filter_map(note).collect()
 }
 
-/// What users were told, and when.
+/// The Events recorded so far and their times, for deduplication.
 #[derive(Default)]
 struct Said(BTreeMap<(Uid, String), Instant>);
 
 impl Said {
-    /// Tells what is new of all that holds now.
+    /// Records those `notes` that are new or due for a repeat, and forgets Events that no longer apply.
     fn only(&mut self, handle: &Handle, notes: Vec<Note>) {
         let before = std::mem::take(&mut self.0);
         for note in notes {

@@ -1,12 +1,12 @@
-//! A node's part in `agent upgrade`: it takes another build, tries it, and keeps it when it is told to.
+//! A node's side of `agent upgrade`: receives a new build, runs it on trial, and installs it on confirmation.
 //!
 //! ```text
-//! the command -> its own agent ~~mesh~~> a node:  Take -> the old build watches the new one (`trial`) -> Keep -> it is installed
-//!                                                                 `-> it ends, or no Keep comes within a minute: the old one again
+//! command -> local agent ~~mesh~~> node:  Take -> the old build supervises the new one (`trial`) -> Keep -> installed
+//!                                                   `-> it exits, or no Keep within a minute: roll back
 //! ```
 //!
-//! Who says `Keep` has reached the new build over the mesh, so a build that others cannot talk to is never kept. Every later build
-//! has to understand what is said here, and by `trial`: fields may only be added.
+//! `Keep` reaches the new build over the mesh, so a build that peers cannot talk to is never installed. Every later
+//! build must understand this protocol and that of `trial`, so fields may only be added.
 
 pub mod signature;
 pub mod trial;
@@ -31,36 +31,36 @@ use crate::handle::Handle;
 use super::{invite, machine, wire};
 use signature::ReleaseKeys;
 
-/// The hidden subcommand by which a build tells its feature level.
+/// The hidden subcommand that prints a build's feature level.
 pub const LEVEL_COMMAND: &str = "feature-level";
-/// The largest build that is taken.
+/// Maximum size of a build.
 const LARGEST: u64 = 1 << 30;
-/// How long the other end, or a build that is asked for its level, may say nothing.
+/// Maximum time to wait for the peer to send data, or for a build to print its feature level.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Longest time that one step may take, the transfer of a build over a slow link included.
+/// Maximum duration of one step, including the transfer of a build over a slow link.
 pub const STEP_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 /// A binary of the agent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Build {
-    /// Its BLAKE3, hexadecimal.
+    /// The BLAKE3 hash, in hexadecimal.
     pub digest: String,
-    /// Its bytes.
+    /// The size in bytes.
     pub size: u64,
-    /// What it runs on: `x86_64`, `arm64` or `armv7`.
+    /// The architecture: `x86_64`, `arm64` or `armv7`.
     pub machine: String,
 }
 
 impl Build {
-    /// Reads a file.
+    /// Hashes a binary and reads its architecture.
     ///
     /// # Errors
-    /// One sentence: it cannot be read, or is no program.
+    /// Fails if the file cannot be read or is not an ELF binary.
     pub fn of(path: &Path) -> anyhow::Result<Self> {
         let (mut file, mut head) = (std::fs::File::open(path).with_context(|| path.display().to_string())?, [0; 20]);
         let is_elf = file.read_exact(&mut head).is_ok() && head.starts_with(b"\x7fELF");
-        ensure!(is_elf, "{} is no binary of the agent", path.display());
+        ensure!(is_elf, "{} is not an agent binary", path.display());
         let machine = match u16::from_le_bytes([head[18], head[19]]) {
             62 => "x86_64".into(),
             183 => "arm64".into(),
@@ -73,7 +73,7 @@ impl Build {
     }
 }
 
-/// A build that a node is to try. Earlier agents read it as a [`Build`], and earlier commands send one.
+/// A build offered to a node for a trial. Older agents parse it as a [`Build`], and older commands send one.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Offer {
     /// The build.
@@ -84,47 +84,47 @@ pub struct Offer {
     pub signature: Option<String>,
 }
 
-/// Loads the keys that this node requires a build to be signed with; `None` if it accepts any build.
+/// Loads the keys that builds must be signed with. Returns `None` if this node accepts any build.
 ///
 /// # Errors
-/// As [`ReleaseKeys::load`].
+/// See [`ReleaseKeys::load`].
 pub fn required_keys(config: &Config) -> anyhow::Result<Option<ReleaseKeys>> {
     let keys = (config.accept_builds == AcceptBuilds::Signed).then(|| ReleaseKeys::load(&config.release_keys));
     keys.transpose().context("accept-builds is signed")
 }
 
-/// What a node is asked. It answers with a [`Standing`], or why not.
+/// One step of an upgrade. The node responds with an [`UpgradeStatus`] or an error.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Step {
-    /// Nothing but that.
+    /// Only reports the status.
     Tell,
-    /// To try a build, whose bytes follow the answer. A second one follows them.
+    /// Starts the trial of a build. Its bytes follow the first response, and a second response follows them.
     Take(Offer),
-    /// To keep the one that it tries.
+    /// Installs the build that is on trial.
     Keep,
 }
 
-/// How a node is.
+/// A node's upgrade status.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Standing {
-    /// What it runs.
+    /// The running build.
     pub build: Build,
-    /// What that calls itself.
+    /// The running build's version.
     pub version: String,
-    /// Whether that is only tried.
+    /// Whether the build is on trial.
     pub on_trial: bool,
-    /// Whether its Node is Ready.
+    /// Whether the Node is Ready.
     pub ready: bool,
-    /// Why it has gone back to this build, if it has.
+    /// The reason for rolling back to this build, if the node did.
     pub failed: Option<String>,
 }
 
-/// Serves those who upgrade this node.
+/// Serves upgrade requests for this node.
 pub struct Upgrader {
     node: String,
     data: PathBuf,
     handle: Handle,
-    /// Has the agent end, to try what is staged.
+    /// Cancelled to stop the agent and start the trial of the staged build.
     trying: CancellationToken,
     own: OnceCell<Build>,
     taking: Mutex<()>,
@@ -132,7 +132,7 @@ pub struct Upgrader {
 }
 
 impl Upgrader {
-    /// Makes the one of a node with this data folder.
+    /// Creates the upgrader for a node with the data directory `data`.
     pub fn new(node: String, data: PathBuf, handle: Handle, trying: CancellationToken) -> Self {
         Self { node, data, handle, trying, own: OnceCell::new(), taking: Mutex::new(()), required_keys: None }
     }
@@ -143,10 +143,10 @@ impl Upgrader {
         Self { required_keys: keys, ..self }
     }
 
-    /// Does one step.
+    /// Serves one upgrade step.
     ///
     /// # Errors
-    /// The stream's.
+    /// Returns any I/O error on the stream.
     pub async fn serve(&self, mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
         let step = timeout(PATIENCE, wire::read(&mut stream)).await??;
         let done = match &step {
@@ -158,7 +158,7 @@ impl Upgrader {
             Err(why) => Err(format!("{why:#}")),
         };
         wire::write(&mut stream, &answer).await?;
-        // The answer must have arrived before the mesh ends.
+        // Wait for the caller to receive the response before the mesh shuts down.
         timeout(PATIENCE, stream.read_u8()).await.ok();
         match (step, done) {
             (Step::Keep, _) => trial::keep(),
@@ -186,17 +186,17 @@ impl Upgrader {
     ) -> anyhow::Result<tokio::sync::MutexGuard<'_, ()>> {
         let taking = self.taking.try_lock().ok().filter(|_| !trial::is_on() && !self.trying.is_cancelled());
         let taking = taking.context("another upgrade is under way")?;
-        ensure!(build.size <= LARGEST, "a build has {LARGEST} bytes at most, and this {}", build.size);
-        let unsigned = "it accepts only signed builds: upgrade to a version, or put FILE.minisig beside the file";
+        ensure!(build.size <= LARGEST, "a build may have at most {LARGEST} bytes, but this one has {}", build.size);
+        let unsigned = "it accepts only signed builds: upgrade to a version, or put FILE.minisig next to the file";
         ensure!(self.required_keys.is_none() || signature.is_some(), unsigned);
         let staged = trial::staged(&self.data)?;
         let taken = async {
             unless_gone(std::fs::remove_file(&staged))?;
             let file = tokio::fs::OpenOptions::new().write(true).create_new(true).mode(0o755).open(&staged).await;
-            let file = file.with_context(|| format!("{} cannot be written", staged.display()))?;
+            let file = file.with_context(|| format!("failed to write {}", staged.display()))?;
             wire::write(stream, &self.standing().await).await?;
             receive(stream, file, build).await?;
-            // Before the build is run to ask for its level.
+            // Verify the signature before running the build to query its level.
             self.check_signature(&staged, signature.clone().unwrap_or_default()).await?;
             let (its, clusters) = (level_of(&staged).await?, invite::level(&self.data)?);
             ensure!(its >= clusters, features::too_old(its, clusters));
@@ -227,7 +227,8 @@ pub(super) async fn forward(command: impl AsyncRead + AsyncWrite, node: impl Asy
     timeout(PATIENCE, to_node.shutdown()).await.ok();
 }
 
-/// Reads all bytes even if the disk takes no more: who sends them listens only afterwards.
+/// Receives a build into `file`. Reads all bytes even after a write error, because the sender only reads the response
+/// afterwards.
 async fn receive(
     stream: &mut (impl AsyncRead + Unpin),
     mut file: tokio::fs::File,
@@ -241,8 +242,8 @@ async fn receive(
             written = file.write_all(&piece[..length]).await;
         }
     }
-    written.and(file.flush().await).and(file.sync_all().await).context("the build cannot be written")?;
-    ensure!(hasher.finalize().to_string() == build.digest, "the build has not arrived as it was sent");
+    written.and(file.flush().await).and(file.sync_all().await).context("failed to write the build")?;
+    ensure!(hasher.finalize().to_string() == build.digest, "the received build does not match its digest");
     Ok(())
 }
 
@@ -250,20 +251,21 @@ async fn level_of(program: &Path) -> anyhow::Result<u32> {
     let mut command = tokio::process::Command::new(program);
     command.arg(LEVEL_COMMAND).stdin(Stdio::null()).env_remove("NOTIFY_SOCKET").kill_on_drop(true);
     for _ in 0..20 {
-        match timeout(PATIENCE, command.output()).await.context("the build does not answer")? {
-            // A process that was started while the file was open has it open for a moment.
+        match timeout(PATIENCE, command.output()).await.context("timed out querying the build's feature level")? {
+            // A process forked while the file was open for writing holds it open briefly.
             Err(error) if error.kind() == io::ErrorKind::ExecutableFileBusy => sleep(Duration::from_millis(100)).await,
-            Err(error) => bail!("the build cannot be run here: {error}"),
+            Err(error) => bail!("failed to run the build: {error}"),
             Ok(done) => {
                 let said = String::from_utf8_lossy(&done.stderr).lines().next().unwrap_or_default().to_owned();
                 let level = String::from_utf8_lossy(&done.stdout).trim().parse().ok().filter(|_| done.status.success());
                 return level.with_context(|| {
-                    format!("the build is no agent that can be upgraded to, or does not run here: {said:?}")
+                    format!("the build is not an agent that supports upgrades, or does not run on this machine: \
+                         {said:?}")
                 });
             }
         }
     }
-    bail!("the build's file stays busy")
+    bail!("failed to run the build: its file stays busy")
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, anyhow, bail, ensure};
 use minisign_verify::{PublicKey, Signature};
 
-/// Largest signature file that is read. Minisign writes about 300 bytes.
+/// Maximum size of a signature file. Minisign writes about 300 bytes.
 const MAX_SIGNATURE_BYTES: u64 = 16 << 10;
 
 /// The public keys that releases may be signed with; never empty.
@@ -17,11 +17,11 @@ const MAX_SIGNATURE_BYTES: u64 = 16 << 10;
 pub struct ReleaseKeys(Vec<PublicKey>);
 
 impl ReleaseKeys {
-    /// Loads the `given` keys, each in base64 or the path of a `minisign.pub`. Without any, loads those that
-    /// `SKEIN_RELEASE_KEY` held when this program was built.
+    /// Loads the `given` keys, each in base64 or as the path of a `minisign.pub`. If there are none, loads the keys
+    /// from `SKEIN_RELEASE_KEY` at build time.
     ///
     /// # Errors
-    /// There is no key, or one cannot be read.
+    /// Fails if there is no key or one cannot be read.
     pub fn load(given: &[String]) -> anyhow::Result<Self> {
         Self::load_or(given, option_env!("SKEIN_RELEASE_KEY").unwrap_or_default())
     }
@@ -38,15 +38,15 @@ impl ReleaseKeys {
         );
         let read = |key: &str| {
             let loaded = PublicKey::from_base64(key).or_else(|_| PublicKey::from_file(key));
-            loaded.map_err(|why| anyhow!("release-key {key:?} is no minisign public key, nor a file with one: {why}"))
+            loaded.map_err(|why| anyhow!("release-key {key:?} is neither a minisign public key nor a file that contains one: {why}"))
         };
         keys.into_iter().map(read).collect::<Result<_, _>>().map(Self)
     }
 
-    /// Verifies that `file` is a signed build for `machine`, and returns the version that it is signed as.
+    /// Verifies that `file` is a signed build for `machine`, and returns the version it is signed as.
     ///
     /// # Errors
-    /// The reason, as a sentence about "it".
+    /// Fails if the signature is invalid or for another machine. The message refers to the file as "it".
     pub fn verify(&self, file: &Path, signature: &str, machine: &str) -> anyhow::Result<String> {
         let signature = Signature::decode(signature).map_err(|why| anyhow!("its signature is malformed: {why}"))?;
         let verifier = self.0.iter().find_map(|key| key.verify_stream(&signature).ok());
@@ -65,10 +65,10 @@ impl ReleaseKeys {
     }
 }
 
-/// Reads `FILE.minisig`, where minisign puts the signature of `file`; `None` if there is none.
+/// Reads `FILE.minisig`, where minisign puts the signature of `file`. Returns `None` if it does not exist.
 ///
 /// # Errors
-/// It exists and cannot be read.
+/// Fails if it exists but cannot be read.
 pub fn beside(file: &Path) -> anyhow::Result<Option<String>> {
     let mut path = PathBuf::from(file);
     path.as_mut_os_string().push(".minisig");
@@ -78,13 +78,13 @@ pub fn beside(file: &Path) -> anyhow::Result<Option<String>> {
     }
 }
 
-/// Refuses a version older than the `running` one: old releases stay signed, known faults included. Only
-/// `MAJOR.MINOR.PATCH` is compared.
+/// Rejects a version older than the `running` one, since old releases with known bugs remain validly signed. Compares
+/// only `MAJOR.MINOR.PATCH`.
 pub(super) fn refuse_downgrade(version: &str, running: &str) -> anyhow::Result<()> {
     let numbers = |version: &str| {
         let core = version.split(['-', '+']).next().unwrap_or_default();
         let numbers = core.split('.').map(str::parse).collect::<Result<Vec<u64>, _>>();
-        numbers.with_context(|| format!("{version:?} is no version"))
+        numbers.with_context(|| format!("{version:?} is not a valid version"))
     };
     ensure!(numbers(version)? >= numbers(running)?, "it is signed as version {version}, older than {running}");
     Ok(())

@@ -1,7 +1,11 @@
-//! Tries a build. The old one becomes a small parent of the new one, and then one of the two, all under one process id: whoever
-//! has started the agent notices nothing. What is installed changes only at the end, so a power cut brings the old one back.
+//! The upgrade trial: runs a new build under supervision and rolls back if it fails.
 //!
-//! `SKEIN_TRIAL` says what a process is: `watch:PATH` the parent, `run:LEVEL` its child, `failed:WHY` the old agent again.
+//! The old build re-executes itself as a small parent of the new one, and afterwards executes whichever of the two
+//! wins. The process id never changes, so the service manager notices nothing. The installed binary is replaced only at
+//! the end, so a power cut restores the old build.
+//!
+//! `SKEIN_TRIAL` holds a process's role: `watch:PATH` for the parent, `run:LEVEL` for its child, and `failed:WHY` for
+//! the old agent after a rollback.
 
 use std::io;
 use std::os::unix::process::CommandExt as _;
@@ -20,53 +24,55 @@ use crate::agent::warden;
 use crate::features;
 
 const VARIABLE: &str = "SKEIN_TRIAL";
-/// For how long a build is tried.
+/// Maximum duration of a trial.
 pub const TIME: Duration = Duration::from_secs(60);
-/// How long it may take to stop.
+/// Maximum time for the trial build to stop.
 const STOPPING: Duration = Duration::from_secs(12);
 
 fn said(role: &str) -> Option<String> {
     Some(std::env::var(VARIABLE).ok()?.strip_prefix(role)?.strip_prefix(':')?.to_owned())
 }
 
-/// Tells whether this process is a build that is being tried.
+/// Returns whether this process is a build on trial.
 pub fn is_on() -> bool {
     said("run").is_some()
 }
 
-/// Returns the level that this node tells others. On trial it is the old build's: if the cluster's rose there would be no way back.
+/// Returns the feature level that this node advertises. During a trial it is the old build's, because a raised cluster
+/// level would prevent a rollback.
 pub fn level() -> u32 {
     said("run").and_then(|level| level.parse().ok()).map_or(features::LEVEL, |old: u32| old.min(features::LEVEL))
 }
 
-/// Says why the last trial has failed, if this process is what came of that.
+/// Returns the reason the last trial failed, if this process resulted from its rollback.
 pub fn failure() -> Option<String> {
     said("failed")
 }
 
-/// Tells the parent to install this build.
+/// Signals the parent to install this build.
 pub(super) fn keep() {
     if is_on() {
         kill(getppid(), Signal::SIGUSR1).ok();
     }
 }
 
-/// Returns the path that this program was started by, though a package may have replaced the file since.
+/// Returns the path this program was started from, even if a package has since replaced the file.
 fn installed() -> io::Result<PathBuf> {
     let path = std::env::current_exe()?;
     Ok(path.to_str().and_then(|path| path.strip_suffix(" (deleted)")).map_or_else(|| path.clone(), Into::into))
 }
 
-/// Returns where the agent of a data folder keeps a build to try: beside the installed one, whose place it can take at once.
+/// Returns the staging path for a data directory's new build. It is next to the installed binary, so that a rename can
+/// replace that atomically.
 ///
 /// # Errors
-/// It is not known where that is.
+/// Fails if the path of the running binary is unknown.
 pub fn staged(data: &Path) -> io::Result<PathBuf> {
     let name = warden::folder_of(data).file_name().unwrap_or_default().display().to_string();
     Ok(installed()?.with_file_name(format!(".{name}")))
 }
 
-/// Makes a command with this process's arguments.
+/// Builds a command that runs `program` with this process's arguments and the given trial role.
 fn again(program: &Path, role: Option<String>) -> Command {
     let (mut arguments, mut command) = (std::env::args_os(), Command::new(program));
     command.arg0(arguments.next().unwrap_or_else(|| "agent".into())).args(arguments).env_remove(VARIABLE);
@@ -74,7 +80,7 @@ fn again(program: &Path, role: Option<String>) -> Command {
     command
 }
 
-/// Becomes the parent of the build that is staged. Returns only if that fails.
+/// Re-executes this process as the parent of the staged build. Returns only on failure.
 pub fn begin(data: &Path) -> io::Error {
     let role = staged(data).map(|staged| format!("watch:{}", staged.display()));
     match role.and_then(|role| Ok((installed()?, role))) {
@@ -83,10 +89,11 @@ pub fn begin(data: &Path) -> io::Error {
     }
 }
 
-/// Plays this process's part at its start. Returns whether it is done with that, and is no agent.
+/// Performs this process's trial role at startup. Returns `true` if the process should exit instead of running as an
+/// agent.
 ///
 /// # Errors
-/// A parent cannot become an agent again.
+/// Fails if the parent cannot re-execute as an agent.
 pub fn attend() -> io::Result<bool> {
     if is_on() {
         nix::sys::prctl::set_pdeathsig(Signal::SIGINT)?;
@@ -107,12 +114,13 @@ pub fn attend() -> io::Result<bool> {
 fn install(staged: &Path, installed: &Path) -> io::Result<()> {
     std::fs::rename(staged, installed)?;
     tracing::info!("the new build is installed as {}", installed.display());
-    // It is the installed one now, whatever comes of this.
+    // The rename has taken effect, so ignore a failed sync.
     installed.parent().and_then(|folder| std::fs::File::open(folder).ok()).map(|folder| folder.sync_all());
     Ok(())
 }
 
-/// Runs a build until it is to be kept (`true`), the agent is to stop (`false`), or it has failed.
+/// Supervises the staged build. Returns `true` to install it, `false` if the agent should stop, or an error if the
+/// trial failed.
 async fn watch(staged: &Path) -> io::Result<bool> {
     let listen = |which: Signal| signal(SignalKind::from_raw(which as i32));
     let (mut keep, mut term, mut int, mut power) =
@@ -126,12 +134,12 @@ async fn watch(staged: &Path) -> io::Result<bool> {
             _ = term.recv() => break (Ok(false), Signal::SIGTERM),
             _ = int.recv() => break (Ok(false), Signal::SIGINT),
             _ = power.recv() => break (Ok(false), Signal::SIGPWR),
-            ended = child.wait() => return Err(io::Error::other(format!("it has ended ({})", ended?))),
+            ended = child.wait() => return Err(io::Error::other(format!("it exited ({})", ended?))),
             _ = keep.recv() => break (Ok(true), Signal::SIGINT),
-            () = sleep_until(end) => break (Err(io::Error::other("it was not found well within a minute")), Signal::SIGINT),
+            () = sleep_until(end) => break (Err(io::Error::other("it was not confirmed healthy within a minute")), Signal::SIGINT),
         }
     };
-    // When the machine goes down its pods take their time.
+    // During a machine shutdown, wait as long as the pods need.
     stop(&mut child, passed_on, if passed_on == Signal::SIGINT { STOPPING } else { Duration::MAX }).await;
     outcome
 }

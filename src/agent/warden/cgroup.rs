@@ -1,9 +1,9 @@
-//! The cgroup of a pod that must never run twice: where it is, and what is in it.
+//! Finds and kills the processes in the cgroup of a pod that must never run twice.
 //!
-//! Docker puts the containers of such a pod under a cgroup of the pod's own ([`parent`]), so that all of it is found without
-//! Docker: `skein/<uid>` under Docker's cgroupfs driver, `skein.slice/skein-<uid>.slice` under its systemd driver.
+//! Docker puts such a pod's containers under a per-pod cgroup (`cgroup_parents`), so they can be found without Docker:
+//! `skein/<uid>` with the cgroupfs driver, and `skein.slice/skein-<uid>.slice` with the systemd driver.
 //!
-//! The warden and the data path have one too, `skein/<name>` ([`leave_unit`]).
+//! The pod fencer and the data path each have a cgroup too, `skein/<name>` ([`leave_unit`]).
 
 use std::path::{Path, PathBuf};
 
@@ -14,24 +14,24 @@ use crate::ids::Uid;
 use crate::runtime::cgroup_parents;
 
 const ROOT: &str = "/sys/fs/cgroup";
-/// Kills everything in a cgroup of the second version at once.
+/// The cgroup v2 file that kills all processes in a cgroup at once.
 const KILL: &str = "cgroup.kill";
 const PROCESSES: &str = "cgroup.procs";
 
-/// Puts this process into a cgroup of its own. It was started in the agent's, which under systemd is the unit's: whatever is
-/// in there is killed when the agent dies, is stopped or restarted.
+/// Moves this process into its own cgroup. It starts in the agent's, and systemd kills everything in a unit's cgroup
+/// when the agent dies, stops or restarts.
 ///
 /// # Errors
-/// The cgroup by which systemd tells whose a process is cannot be left.
+/// Fails if the process cannot leave the hierarchy that systemd uses to track it.
 pub fn leave_unit(name: &str) -> std::io::Result<()> {
     let own = std::fs::read_to_string("/proc/self/cgroup")?;
     let mut result = Ok(());
     for (hierarchy, path) in hierarchies(&own).filter(|(_, path)| *path != "/") {
-        // The second version has the root itself, or this folder where both are in use.
+        // cgroup v2 is mounted at the root, or at `unified` in hybrid mode.
         let named = if hierarchy.is_empty() { "unified" } else { hierarchy };
         let root = Some(Path::new(ROOT).join(named)).filter(|root| root.is_dir());
         let folder = root.unwrap_or_else(|| ROOT.into()).join("skein").join(name);
-        // 0 is who writes.
+        // Writing 0 moves the calling process.
         let moved = std::fs::create_dir_all(&folder).and_then(|()| std::fs::write(folder.join(PROCESSES), "0"));
         if hierarchy.is_empty() || hierarchy == "systemd" {
             result = result.and(moved.map_err(|error| std::io::Error::new(error.kind(), format!("{path}: {error}"))));
@@ -40,7 +40,7 @@ pub fn leave_unit(name: &str) -> std::io::Result<()> {
     result
 }
 
-/// Reads /proc/PID/cgroup: the names of hierarchies, empty for the second version's, and a process's place in each.
+/// Parses `/proc/PID/cgroup` into hierarchy names (empty for cgroup v2) and the process's path in each.
 fn hierarchies(table: &str) -> impl Iterator<Item = (&str, &str)> {
     table.lines().filter_map(|line| {
         let (_, rest) = line.split_once(':')?;
@@ -49,16 +49,16 @@ fn hierarchies(table: &str) -> impl Iterator<Item = (&str, &str)> {
     })
 }
 
-/// Kills all processes of a pod; returns how many there were.
+/// Kills all processes of a pod and returns their number.
 pub fn kill(pod: Uid) -> usize {
     let mut killed = 0;
     for folder in folders(pod) {
-        // With the first version there is no such file.
+        // cgroup v1 has no such file.
         let at_once = std::fs::write(folder.join(KILL), "1");
         let found = processes(&folder);
         if at_once.is_err() {
             for pid in &found {
-                // It may have ended by itself.
+                // The process may have exited already.
                 let _ = send(Pid::from_raw(*pid), Signal::SIGKILL);
             }
         }
@@ -67,13 +67,12 @@ pub fn kill(pod: Uid) -> usize {
     killed
 }
 
-/// Removes what is left of a pod's cgroups, if nothing runs in them.
+/// Removes a pod's cgroups if they are empty.
 pub fn forget(pod: Uid) {
     folders(pod).iter().for_each(|folder| drop(std::fs::remove_dir(folder)));
 }
 
-/// The pod's folder in each hierarchy that has one.
-/// Removes those of ours that are empty.
+/// Removes all empty cgroups under `skein`, in every hierarchy.
 pub fn tidy() {
     let listed = |folder: &Path| std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
     for ours in listed(ROOT.as_ref()).chain([ROOT.into()]).map(|root| root.join("skein")) {
@@ -89,7 +88,7 @@ fn folders(pod: Uid) -> Vec<PathBuf> {
     all.filter(|folder| folder.is_dir()).collect()
 }
 
-/// All processes in a folder and below.
+/// Returns the ids of all processes in a cgroup and its descendants.
 fn processes(folder: &Path) -> Vec<i32> {
     let own = std::fs::read_to_string(folder.join(PROCESSES)).unwrap_or_default();
     let mut found: Vec<i32> = own.lines().filter_map(|line| line.parse().ok()).collect();

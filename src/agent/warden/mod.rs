@@ -1,9 +1,13 @@
-//! The warden: a small process of its own that kills pods that must never run twice when their run-lease is over, though the
-//! agent be stalled or dead.
+//! The pod fencer (`skein-warden`): a small separate process that kills at-most-once pods when their run-lease expires,
+//! even if the agent is stalled or dead.
 //!
-//! The agent writes until when each pod may run into a file ([`Board`]); the warden reads it and kills
-//! what is in the cgroup of a pod whose time is over, and whatever turns up there later, without asking Docker. It outlives
-//! the agent that has started it, also under systemd, which ends all that is in a unit's cgroup; the next agent finds it at work. There is one a data folder, for it holds a lock.
+//! This is lease-based self-fencing. The leader starts a replacement pod only after the old pod's run-lease has
+//! expired, which is safe only if the old node has certainly stopped the pod by then. The agent writes each pod's
+//! deadline to a file ([`DeadlineFile`]). The fencer reads it and, without involving Docker, kills everything in an
+//! expired pod's cgroup, including processes that appear later.
+//!
+//! The fencer outlives the agent that started it, even under systemd, which kills everything in a unit's cgroup, and
+//! the next agent finds it running. A lock file ensures one fencer per data directory.
 
 mod cgroup;
 
@@ -23,63 +27,63 @@ use crate::time::Mono;
 use super::clock;
 pub(super) use cgroup::leave_unit;
 
-/// The hidden subcommand that is the warden.
+/// The hidden subcommand that runs the pod fencer.
 pub const COMMAND: &str = "warden";
 
-/// How often the warden looks.
+/// Interval between deadline checks.
 const LOOK: Duration = Duration::from_millis(200);
-/// How often it looks while the time of a pod is over: should Docker carry out a start that was asked for long ago, what it
-/// is still making is killed.
+/// Interval between checks while a pod is expired. If Docker carries out a long-delayed start, the container is killed
+/// while it is still being created.
 const WATCH: Duration = Duration::from_millis(20);
-/// For how long nothing has run before the warden of a dead agent ends too.
+/// Time without any running pod after which the fencer exits.
 const IDLE: Duration = Duration::from_secs(60);
-/// Folders of the state that does not outlive a boot.
+/// The parent of the directories for state that does not survive a reboot.
 const RUN: &str = "/run";
 
 const DEADLINES: &str = "deadlines";
 const LOCK: &str = "lock";
 
-/// Where deadlines are written, and the warden that reads them.
+/// The agent's side of the pod fencer: writes the deadline file and starts the fencer process.
 #[derive(Debug)]
 pub struct Board {
     folder: PathBuf,
     boot: String,
     child: Option<Child>,
-    /// What was last complained of.
+    /// The last error logged, to avoid repeating it.
     trouble: Option<String>,
 }
 
-/// Returns where the agent of a data folder keeps what does not outlive a boot.
+/// Returns a data directory's runtime directory under `/run`, which does not survive a reboot.
 pub fn folder_of(data: &Path) -> PathBuf {
     let data = std::path::absolute(data).unwrap_or_else(|_| data.to_owned());
     let name = hex::encode(&Sha256::digest(data.as_os_str().as_encoded_bytes())[..8]);
     Path::new(RUN).join(format!("skein-{name}"))
 }
 
-/// Removes what a data folder has under `/run`, and the cgroups that nobody is in.
+/// Removes a data directory's runtime directory and all of the agent's empty cgroups.
 pub(super) fn forget(data: &Path) {
     std::fs::remove_dir_all(folder_of(data)).ok();
     cgroup::tidy();
 }
 
 impl Board {
-    /// Makes the board of a data folder.
+    /// Creates the deadline file handle for a data directory.
     pub fn new(data: &Path) -> Self {
         Self { folder: folder_of(data), boot: boot_id(), child: None, trouble: None }
     }
 
-    /// Reads what an earlier agent of this boot has written last.
+    /// Reads the deadlines last written by an earlier agent during this boot.
     pub fn read(&self) -> BTreeMap<Uid, Mono> {
         read(&self.folder, &self.boot).unwrap_or_default()
     }
 
-    /// Writes until when each pod may run, and sees to it that there is a warden while there is any.
+    /// Writes each pod's deadline, and ensures that a fencer is running if there are any.
     pub fn write(&mut self, deadlines: &BTreeMap<Uid, Mono>) {
         let written = self.try_write(deadlines).err().map(|error| error.to_string());
         if let Some(error) = written.as_ref().filter(|_| written != self.trouble) {
             tracing::error!(
                 folder = %self.folder.display(), error,
-                "pods that must never run twice are not watched: should this agent die, they go on running"
+                "failed to set up pod fencing; if this agent dies, pods that must never run twice keep running"
             );
         }
         self.trouble = written;
@@ -104,33 +108,33 @@ impl Board {
             return Ok(());
         }
         if lock(&self.folder)?.is_none() {
-            // That of an earlier agent.
+            // A fencer started by an earlier agent is still running.
             return Ok(());
         }
         let mut command = Command::new("/proc/self/exe");
         command.arg0("skein-warden").arg(COMMAND).arg(&self.folder);
-        // Not in the agent's group, so that what ends the agent at a terminal does not end it.
+        // Use a separate process group, so that Ctrl-C at the agent's terminal does not kill the fencer.
         let command = command.process_group(0).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::inherit());
         self.child = Some(command.spawn()?);
         Ok(())
     }
 }
 
-/// The warden's own work; returns when there is nothing left to watch, or another does it.
+/// The fencer's main loop. Returns when there is nothing left to watch or another fencer holds the lock.
 ///
 /// # Errors
-/// The folder cannot be read.
+/// Fails if the lock file cannot be opened.
 pub fn run(folder: &Path) -> anyhow::Result<()> {
     let Some(_lock) = lock(folder)? else { return Ok(()) };
     if let Err(error) = leave_unit(COMMAND) {
-        eprintln!("agent warden: it ends with the agent, for it cannot leave the cgroup {error}");
+        eprintln!("agent warden: will be killed with the agent: failed to leave the cgroup {error}");
     }
     let boot = boot_id();
     let mut known: BTreeMap<Uid, Mono> = BTreeMap::new();
     let mut active = clock::now().mono;
     loop {
         let now = clock::now().mono;
-        // What cannot be read just now stands as it was.
+        // If the file is unreadable, keep the previous deadlines.
         let deadlines = read(folder, &boot).unwrap_or_else(|_| known.clone());
         for gone in known.keys().filter(|pod| !deadlines.contains_key(pod)) {
             cgroup::forget(*gone);
@@ -141,7 +145,7 @@ pub fn run(folder: &Path) -> anyhow::Result<()> {
                 active = now;
             } else if cgroup::kill(*pod) > 0 {
                 active = now;
-                eprintln!("agent warden: the run-lease of pod {pod} is over: its processes are killed");
+                eprintln!("agent warden: the run-lease of pod {pod} has expired; killed its processes");
             }
         }
         if now.since(active) > IDLE {
@@ -152,7 +156,7 @@ pub fn run(folder: &Path) -> anyhow::Result<()> {
     }
 }
 
-/// Takes the lock of the one warden; `None` if another has it.
+/// Takes the fencer's lock. Returns `None` if another process holds it.
 fn lock(folder: &Path) -> std::io::Result<Option<File>> {
     let file = File::options().create(true).truncate(false).write(true).open(folder.join(LOCK))?;
     match file.try_lock() {
@@ -162,7 +166,7 @@ fn lock(folder: &Path) -> std::io::Result<Option<File>> {
     }
 }
 
-/// Reads the file; nothing if it is of another boot, whose clock has nothing to do with this one's.
+/// Reads the deadline file. A file from another boot counts as empty, because the monotonic clock restarts at boot.
 fn read(folder: &Path, boot: &str) -> std::io::Result<BTreeMap<Uid, Mono>> {
     let text = match std::fs::read_to_string(folder.join(DEADLINES)) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(BTreeMap::new()),
@@ -195,7 +199,7 @@ mod tests {
     #[test]
     fn what_is_written_is_read_in_the_same_boot_only() {
         let folder = tempfile::tempdir().unwrap();
-        // The lock is held, so that no warden is started.
+        // Hold the lock so that no fencer is started.
         let _other = lock(folder.path()).unwrap().unwrap();
         let deadlines = BTreeMap::from([(Uid([7; 16]), Mono(Duration::from_micros(12_345_678)))]);
         board(folder.path(), "a").write(&deadlines);

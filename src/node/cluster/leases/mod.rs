@@ -278,7 +278,7 @@ fn size_of(object: &Value) -> usize {
 
 /// Error message for a write while there is no leader.
 const NOBODY_LEADS: &str =
-    "a Lease is written by a majority of the cluster's voters, and this node cannot reach a leader: try again";
+    "a Lease is written by a majority of the cluster's voters, and this node hears no leader: try again";
 
 fn no_leader(key: &Key, message: &str) -> Rejected {
     Rejected::NoLeader { key: key.clone(), message: message.to_owned() }

@@ -1,10 +1,15 @@
-//! Both ends of a call to be admitted. The member shows first that it is one, then the stranger proves its token.
+//! The join handshake, for both the joining machine and the member that admits it.
+//!
+//! Authentication is mutual. The member goes first: it sends the chain of signed membership records from itself up to
+//! the cluster's first node, whose key hash is in the join token. The token may also pin the acceptable members. Only
+//! then does the joiner prove that it holds the token, so an impostor never sees it. Both sides state their protocol
+//! version.
 //!
 //! ```text
-//!   stranger                         member
-//!      │ <──── Hello: chain of records ──│   each says its version; the chain leads to the founder's key,
-//!      │ ───── Application: proof ─────> │   of which the token holds the hash; the token pins the member too
-//!      │ <──── Answer ───────────────────│
+//!   joiner                                 member
+//!      │ <──── Hello: membership chain ──────│
+//!      │ ───── Application: token proof ───> │
+//!      │ <──── JoinResponse ─────────────────│
 //! ```
 
 use std::collections::BTreeMap;
@@ -28,30 +33,31 @@ use crate::trust::{
 use super::driver::Verdict;
 use super::{clock, wire};
 
-/// Grows with every change of what members say to each other that an older one does not understand.
+/// The protocol version. Incremented for every change to member messages that older agents cannot understand.
 pub const PROTOCOL: u32 = 1;
-/// How many members a cluster may have so that a new one still gets the authority's key: any of so few may be the last.
+/// Maximum cluster size at which a new member still receives the CA key. In so small a cluster, any member may be the
+/// last survivor.
 const KEY_HOLDERS: usize = 3;
-/// How long a stranger may take over its application.
+/// Timeout for the joiner to send its application.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// What a member says first.
+/// The member's opening message.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Hello {
     protocol: u32,
-    /// The member's record, then its signer's, up to the founder's, hexadecimal.
+    /// The chain of membership records from this member up to the cluster's first node, in hexadecimal.
     chain: Vec<String>,
     /// The cluster's ranges.
     settings: ClusterSettings,
-    /// For a caller that was removed: the records that prove it, hexadecimal.
+    /// If the caller has been removed, the records that prove it, in hexadecimal.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     removal: Vec<String>,
-    /// What time it is, for a board that does not know.
+    /// The current time, for a board whose clock is not set.
     #[serde(default)]
     time: Option<Wall>,
 }
 
-/// What the stranger says then.
+/// The joiner's request.
 #[derive(Serialize, Deserialize)]
 struct Application {
     protocol: u32,
@@ -65,7 +71,7 @@ fn first_level() -> u32 {
     features::FIRST
 }
 
-/// What it is answered.
+/// The member's response to an `Application`.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 enum Answer {
@@ -73,40 +79,40 @@ enum Answer {
     Refused(Declined),
 }
 
-/// What a new member is told.
+/// The data sent to a newly admitted member.
 #[derive(Serialize, Deserialize)]
 pub struct Admitted {
-    /// Its membership.
+    /// The new membership.
     pub admission: Admission,
-    /// The authority's certificate, PEM.
+    /// The CA certificate, in PEM.
     pub authority: String,
-    /// The authority's key, PEM, in a small cluster.
+    /// The CA key in PEM, sent only in a small cluster.
     pub authority_key: Option<String>,
-    /// Where members are.
+    /// The members' addresses.
     pub addresses: Vec<SocketAddrV4>,
 }
 
-/// The member's end.
+/// The member's side of the join handshake.
 pub struct Welcome {
-    /// This member's chain of records, hexadecimal.
+    /// This member's chain of membership records, in hexadecimal.
     pub chain: Vec<String>,
     /// The cluster's ranges.
     pub settings: ClusterSettings,
-    /// The authority's certificate, PEM, as long as the roll names none.
+    /// The CA certificate in PEM, used while the trust state has none.
     pub authority: String,
-    /// Its key, PEM, if this member has it in its identity.
+    /// The CA key in PEM, if it is in this member's identity file.
     pub authority_key: Option<String>,
-    /// Who is who.
+    /// The current trust state.
     pub roll: watch::Receiver<Arc<Roll>>,
-    /// Where applications go.
+    /// Forwards join requests to the node.
     pub joins: mpsc::Sender<(JoinRequest, oneshot::Sender<Verdict>)>,
 }
 
 impl Welcome {
-    /// Serves a call. `addresses`: where members are.
+    /// Serves one join call. `addresses` are passed on to the new member.
     ///
     /// # Errors
-    /// The stream's.
+    /// Returns any I/O error on the stream.
     pub async fn serve(
         &self,
         from: (NodeId, Option<Ipv4Addr>),
@@ -149,7 +155,7 @@ impl Welcome {
             Err(_) => stopping(),
             Ok(Err(declined)) => Answer::Refused(declined),
             Ok(Ok(admission)) => {
-                // Once the ring has the key, it comes in a parcel.
+                // Once the CA key is in the key ring, it is delivered in a key envelope instead.
                 let authorities = self.roll.borrow().authorities().cloned();
                 let is_trusted = Member::read(&admission.member).is_ok_and(|member| member.role != Role::Worker);
                 let is_holder = authorities.is_none() && is_trusted && admission.members.len() <= KEY_HOLDERS;
@@ -161,12 +167,12 @@ impl Welcome {
     }
 }
 
-/// Why an application has come to nothing.
+/// The reason a join attempt failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Failure {
-    /// Another member, or the same one later, may do.
+    /// Another member, or the same one later, may succeed.
     Passing(String),
-    /// Nobody will do.
+    /// Retrying cannot help.
     Final(String),
 }
 
@@ -176,22 +182,22 @@ impl From<io::Error> for Failure {
     }
 }
 
-/// Who applies.
+/// The joiner's side of the handshake.
 pub struct Applicant<'a> {
-    /// The invitation.
+    /// The parsed join token.
     pub invitation: &'a Invitation,
-    /// This machine's key.
+    /// This machine's node id.
     pub id: NodeId,
-    /// The name that the host would like.
+    /// The requested node name.
     pub name: &'a str,
 }
 
 impl Applicant<'_> {
-    /// The stranger's end: applies to `member`, which the connection has proven. `look` sees the cluster's ranges and
-    /// may refuse them before the token is shown.
+    /// Performs the handshake with `member`, whose id the connection has authenticated. `check_settings` may reject the
+    /// cluster's ranges before the token is presented.
     ///
     /// # Errors
-    /// [`Failure`].
+    /// Returns a [`JoinError`] that says whether to retry.
     pub async fn apply(
         &self,
         member: NodeId,
@@ -201,7 +207,7 @@ impl Applicant<'_> {
         let hello: serde_json::Value = wire::read(&mut stream).await?;
         let hello = read_hello(hello, self.invitation.token.cluster, member)?;
         if !self.invitation.accepts(&member) {
-            return Err(Failure::Passing("it is none of the members that the token names".into()));
+            return Err(Failure::Passing("it is not one of the members that the token names".into()));
         }
         hello.time.into_iter().for_each(clock::hear);
         look(&hello.settings).map_err(Failure::Final)?;
@@ -216,16 +222,17 @@ impl Applicant<'_> {
     }
 }
 
-/// Reads what a member says first for what it says of the caller's removal: nothing if there is none.
+/// Reads a member's `Hello` and returns its proof that the caller was removed, which is empty if it was not.
 ///
 /// # Errors
-/// The stream's.
+/// Returns any I/O error on the stream.
 pub async fn removal(mut stream: Stream) -> io::Result<Vec<SignedMember>> {
     let hello: Hello = wire::read(&mut stream).await?;
     Ok(hello.removal.iter().filter_map(|text| hex::decode(text).ok()).collect())
 }
 
-/// Reads what a member says first, and whether it is one. What another version says besides is not looked at.
+/// Parses a `Hello` and verifies that its sender is a trusted member. Checks the protocol version first, since other
+/// versions may have other fields.
 fn read_hello(hello: serde_json::Value, cluster: ClusterId, member: NodeId) -> Result<Hello, Failure> {
     let protocol = hello["protocol"].as_u64().and_then(|p| u32::try_from(p).ok());
     if let Some(theirs) = protocol
@@ -233,13 +240,13 @@ fn read_hello(hello: serde_json::Value, cluster: ClusterId, member: NodeId) -> R
     {
         return Err(Failure::Final(other_version(theirs, PROTOCOL)));
     }
-    let malformed = |e: serde_json::Error| Failure::Passing(format!("it does not speak as a member does: {e}"));
+    let malformed = |e: serde_json::Error| Failure::Passing(format!("it sent a malformed hello: {e}"));
     let hello: Hello = serde_json::from_value(hello).map_err(malformed)?;
     let records: Vec<Vec<u8>> = hello.chain.iter().filter_map(|text| hex::decode(text).ok()).collect();
     let members = Members::of(cluster, records.iter().map(Vec::as_slice));
     if members.get(&member).is_some_and(|member| member.role == Role::Worker) {
-        // It could join with the token itself.
-        return Err(Failure::Passing("it is a worker, and is not shown the token".into()));
+        // A worker could use the token itself.
+        return Err(Failure::Passing("it is a worker, so the token was not sent to it".into()));
     }
     if members.get(&member).is_none() {
         let there = records.iter().find_map(|raw| Some(Member::read(raw).ok()?.cluster));
@@ -252,12 +259,12 @@ fn read_hello(hello: serde_json::Value, cluster: ClusterId, member: NodeId) -> R
 
 fn other_version(member: u32, stranger: u32) -> String {
     format!(
-        "the cluster's agents speak version {member} of their protocol, this one version {stranger}: \
-         run the same version on all machines"
+        "the cluster's agents use protocol version {member}, but this one uses version {stranger}: run the same \
+         version on all machines"
     )
 }
 
-/// Gathers failures by what they say, for one sentence.
+/// Joins the failures of all addresses into one message.
 pub fn sentence(failures: &BTreeMap<SocketAddrV4, String>) -> String {
     let each: Vec<String> = failures.iter().map(|(address, reason)| format!("{address}: {reason}")).collect();
     each.join("; ")

@@ -1,4 +1,4 @@
-//! Both ends of a join, in one process.
+//! Tests of both sides of the join handshake, in one process.
 
 use ed25519_dalek::SigningKey;
 
@@ -16,7 +16,7 @@ fn id(n: u8) -> NodeId {
     NodeId(key(n).verifying_key().to_bytes())
 }
 
-/// The founder of the cluster of key `n`.
+/// Returns the first member of the cluster created with key `n`.
 fn founder(n: u8) -> Member {
     Member {
         cluster: ClusterId::founded_by(id(n)),
@@ -48,7 +48,8 @@ fn token() -> Token {
     }
 }
 
-/// Applies as key 9 to the founder of the cluster of key `n`, whose node answers by `verdict`.
+/// Joins with key 9 the cluster created with key `n`, whose node decides with `verdict`. Also returns whether the node
+/// was asked.
 async fn apply(
     n: u8,
     verdict: impl Fn(&Members, &JoinRequest) -> Verdict + Send + 'static,
@@ -107,15 +108,15 @@ async fn a_large_cluster_keeps_its_key() {
 
 #[tokio::test]
 async fn another_cluster_never_sees_the_token() {
-    let (result, asked) = apply(2, |_, _| panic!("nobody asks"), |_| Ok(())).await;
-    let Err(Failure::Passing(why)) = result else { panic!("is believed") };
+    let (result, asked) = apply(2, |_, _| panic!("the node must not be asked"), |_| Ok(())).await;
+    let Err(Failure::Passing(why)) = result else { panic!("the other cluster was trusted") };
     let ids = [1, 2].map(|n| ClusterId::founded_by(id(n)).to_string()[..16].to_owned());
     assert!(ids.iter().all(|id| why.contains(id)) && !asked, "{why}");
 }
 
 #[tokio::test]
 async fn ranges_that_do_not_fit_end_it_before_the_token_is_shown() {
-    let (result, asked) = apply(1, |_, _| panic!("nobody asks"), |_| Err("overlaps".into())).await;
+    let (result, asked) = apply(1, |_, _| panic!("the node must not be asked"), |_| Err("overlaps".into())).await;
     assert_eq!(result.err(), Some(Failure::Final("overlaps".into())));
     assert!(!asked);
 }

@@ -1,4 +1,4 @@
-//! JSON documents on a stream: four bytes of length, big-endian, then the document.
+//! Length-prefixed JSON on a stream: a four-byte big-endian length, then the document.
 
 use std::io;
 
@@ -6,13 +6,13 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// The longest document, in bytes: an admission has some 400 for every member that there ever was.
+/// Maximum size of a document. An admission takes about 400 bytes for every member that has ever joined.
 pub const MAX_DOCUMENT: usize = 512 * 1024;
 
 /// Sends a document.
 ///
 /// # Errors
-/// The stream's; `InvalidData` if it is longer than [`MAX_DOCUMENT`].
+/// Returns any I/O error, or `InvalidData` if the document exceeds [`MAX_DOCUMENT_BYTES`].
 pub async fn write(stream: &mut (impl AsyncWrite + Unpin), document: &impl Serialize) -> io::Result<()> {
     let bytes = serde_json::to_vec(document).map_err(io::Error::other)?;
     let length = u32::try_from(bytes.len()).ok().filter(|_| bytes.len() <= MAX_DOCUMENT);
@@ -24,7 +24,7 @@ pub async fn write(stream: &mut (impl AsyncWrite + Unpin), document: &impl Seria
 /// Receives a document.
 ///
 /// # Errors
-/// The stream's; `InvalidData` if it is too long or is not what was expected.
+/// Returns any I/O error, or `InvalidData` if the document is too large or malformed.
 pub async fn read<T: DeserializeOwned>(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<T> {
     let length = stream.read_u32().await? as usize;
     if length > MAX_DOCUMENT {
@@ -36,7 +36,7 @@ pub async fn read<T: DeserializeOwned>(stream: &mut (impl AsyncRead + Unpin)) ->
 }
 
 fn too_long(length: usize) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("a document of {length} bytes"))
+    io::Error::new(io::ErrorKind::InvalidData, format!("document too large: {length} bytes"))
 }
 
 #[cfg(test)]

@@ -10,41 +10,41 @@ use crate::agent::{farewell, invite};
 
 use super::token;
 
-/// How long a machine that leaves may take to hear of it and to end its pods.
+/// Maximum time for a leaving machine to learn of its removal and stop its pods.
 const LEAVING: Duration = Duration::from_secs(90);
 
-/// What to do about certificates and keys.
+/// The subcommands of `agent access`.
 #[derive(Subcommand)]
 pub enum Command {
-    /// List the certificates that clients have shown, and the key of Secrets
+    /// List the certificates that clients have presented, and the Secret encryption key
     Ls,
-    /// Refuse a certificate from now on, and end its connections
+    /// Revoke a certificate and close its connections
     Revoke {
-        /// Its serial number, as `agent access ls` shows it or whole
+        /// The serial number, in full or as shown by `agent access ls`
         #[arg(required_unless_present = "user")]
         serial: Option<String>,
-        /// All that this user has got so far
+        /// Revoke all certificates issued to this user so far
         #[arg(long, value_name = "NAME", conflicts_with = "serial")]
         user: Option<String>,
     },
-    /// Replace the cluster's authority
+    /// Rotate the cluster's CA
     ///
-    /// Nodes renew their certificates and kubeconfigs at once. Other kubeconfigs go on during the overlap.
+    /// Nodes renew their certificates and kubeconfigs immediately. Other kubeconfigs keep working during the overlap.
     Rotate {
-        /// For how long certificates of the former one hold: a number and s, m, h or d
+        /// Time for which certificates from the old CA stay valid: a number followed by s, m, h or d
         #[arg(long, default_value = "30d", value_parser = token::time, value_name = "TIME")]
         overlap: Duration,
     },
-    /// Make a new key for Secrets, after which deleted ones cannot be had from any member's files
+    /// Rotate the Secret encryption key, so that deleted Secrets cannot be recovered from any member's files
     Turn,
 }
 
-/// How often members speak to each other.
+/// The rate at which members probe each other.
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Pace {
-    /// A dead machine is noticed in 2 s
+    /// Detect a dead machine in 2 s
     Quick,
-    /// For metered links: it is noticed in a minute
+    /// Detect a dead machine in a minute; for metered links
     Slow,
 }
 
@@ -60,29 +60,29 @@ impl From<Command> for Wish {
     }
 }
 
-/// Has the agent do something, and prints its answer.
+/// Sends a command to the agent and prints its response.
 pub fn run(folder: &Path, wish: &Wish) -> anyhow::Result<()> {
     invite::trusted(folder)?;
     println!("{}", orders::ask(folder, wish)?);
     Ok(())
 }
 
-/// Takes this machine out, and waits until its agent has ended.
+/// Removes this machine from its cluster and waits until its agent has deleted its identity.
 pub fn leave(folder: &Path) -> anyhow::Result<()> {
-    // Asked first: a removed agent has no state left. One of an older build does not know the request.
+    // Ask first, because a removed agent has no state left. Older builds do not support this request.
     let held = orders::ask(folder, &Wish::HeldSecrets).unwrap_or_default();
-    // The agent ends without an answer if it hears of its removal first.
+    // The agent exits without responding if it learns of its removal first.
     let asked = orders::ask(folder, &Wish::Remove { node: None, lost: false });
     let is_refused = asked.as_ref().is_err_and(|why| !why.is::<orders::Unanswered>());
     let end = Instant::now() + if is_refused { Duration::ZERO } else { LEAVING };
     while farewell::read(folder).is_none() || folder.join("identity").exists() {
         if Instant::now() >= end {
             asked?;
-            anyhow::bail!("this machine is removed, and its agent has not ended within {} s", LEAVING.as_secs());
+            anyhow::bail!("this machine was removed, but its agent did not exit within {} s", LEAVING.as_secs());
         }
         std::thread::sleep(Duration::from_millis(100));
     }
-    println!("this machine has left its cluster: its pods, keys and state are gone; volumes are where they were");
+    println!("this machine has left its cluster: its pods, keys and state are deleted; volumes are kept");
     if !held.is_empty() {
         println!("{held}");
     }

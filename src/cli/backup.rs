@@ -11,21 +11,21 @@ use crate::config::Config;
 use super::client::{self, Client};
 use super::{kubeconfig, volume};
 
-/// Writes a backup and says what is in it.
+/// Writes a backup and prints a summary.
 pub fn create(folder: &Path, to: &Path, key: Option<&Path>) -> anyhow::Result<()> {
     let made = backup::create(folder, to, key)?;
     for damage in &made.damage {
-        eprintln!("agent: the log is damaged, and the backup lacks what was there: {damage}");
+        eprintln!("agent: the log is damaged, so the backup is incomplete: {damage}");
     }
     let (header, objects) = (&made.header, made.header.objects.values().sum::<usize>());
-    println!("{objects} objects of cluster {} are in {}", short(&header.cluster), to.display());
+    println!("wrote {objects} objects of cluster {} to {}", short(&header.cluster), to.display());
     Ok(())
 }
 
-/// Writes the state and all local volumes to a folder or URL. A volume that cannot be had keeps no other from being written.
+/// Writes the state and all local volumes to a directory or URL. A failed volume does not stop the others.
 pub fn create_with_volumes(folder: &Path, to: &Path, key: Option<&Path>) -> anyhow::Result<()> {
     let volumes = client::wait(volume::local(&Client::of(&kubeconfig::read(folder)?)?))?;
-    let vault = Vault::open(to).with_context(|| format!("{} cannot be written", to.display()))?;
+    let vault = Vault::open(to).with_context(|| format!("failed to write {}", to.display()))?;
     create(folder, &vault.folder.join(backup::STATE), key)?;
     let mut failed = 0;
     for volume::Local { name, claim, .. } in &volumes {
@@ -33,20 +33,20 @@ pub fn create_with_volumes(folder: &Path, to: &Path, key: Option<&Path>) -> anyh
             Ok(()) => println!("the volume of {claim} is in {}", to.join(name).display()),
             Err(why) => {
                 failed += 1;
-                eprintln!("agent: the volume of {claim} is not backed up: {why}");
+                eprintln!("agent: failed to back up the volume of {claim}: {why}");
             }
         }
     }
-    ensure!(failed == 0, "{failed} of {} volumes are as the backup before had them, or missing", volumes.len());
+    ensure!(failed == 0, "{failed} of {} volumes were not backed up: they are missing or unchanged since the previous backup", volumes.len());
     Ok(())
 }
 
-/// Restores a backup and says what has become of it.
+/// Restores a backup and prints a summary.
 pub fn restore(config: Config, from: &Path, key: Option<&Path>) -> anyhow::Result<()> {
     let data = config.data.clone();
     let done = backup::restore(config, from, key)?;
     for refused in &done.refused {
-        eprintln!("agent: a record of the backup is not understood: {refused}");
+        eprintln!("agent: skipped an invalid record in the backup: {refused}");
     }
     let header = &done.header;
     println!("Backup   cluster {}, written at {} on {}", short(&header.cluster), header.time, header.node);

@@ -1,4 +1,4 @@
-//! Asks the agent's own API, as the administrator whose kubeconfig is in the data folder.
+//! A minimal client for the local agent's API, authenticated with the admin kubeconfig in the data directory.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -17,12 +17,12 @@ use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-/// How long the agent may take to answer.
+/// Timeout for API requests.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// Talks to the API as the kubeconfig's user.
+/// An API client that authenticates as the kubeconfig's user.
 pub struct Client {
-    /// Where the API is.
+    /// The API server's URL.
     pub server: String,
     host: String,
     port: u16,
@@ -30,12 +30,12 @@ pub struct Client {
 }
 
 impl Client {
-    /// Makes the client of a kubeconfig's first user.
+    /// Creates a client for the kubeconfig's first cluster and user.
     ///
     /// # Errors
-    /// One sentence: it is not understood.
+    /// Fails if the kubeconfig is malformed.
     pub fn of(kubeconfig: &str) -> anyhow::Result<Self> {
-        let config: Value = serde_yaml_ng::from_str(kubeconfig).context("the kubeconfig is not understood")?;
+        let config: Value = serde_yaml_ng::from_str(kubeconfig).context("failed to parse the kubeconfig")?;
         let (cluster, user) = (&config["clusters"][0]["cluster"], &config["users"][0]["user"]);
         let server = text(&cluster["server"]);
         let (host, port) = server
@@ -55,33 +55,33 @@ impl Client {
         Ok(Self { server, host, port, connector: TlsConnector::from(Arc::new(tls)) })
     }
 
-    /// Asks for a document.
+    /// Gets a JSON document.
     ///
     /// # Errors
-    /// One sentence: nobody answers, or the answer is no success.
+    /// Fails if the agent is unreachable or returns an error status.
     pub async fn get(&self, path: &str) -> anyhow::Result<Value> {
         match self.ask(Method::GET, path, Bytes::new()).await? {
             (status, body) if status.is_success() => Ok(serde_json::from_slice(&body)?),
-            (status, body) => bail!("{} answers {status} to {path}{}", self.server, reason(&body)),
+            (status, body) => bail!("{} returned {status} for {path}{}", self.server, reason(&body)),
         }
     }
 
-    /// Replaces a document. Returns whether it was still as its resourceVersion says.
+    /// Replaces a document. Returns `false` on a resourceVersion conflict.
     ///
     /// # Errors
-    /// As [`Client::get`].
+    /// See [`Client::get`].
     pub async fn put(&self, path: &str, document: &Value) -> anyhow::Result<bool> {
         match self.ask(Method::PUT, path, serde_json::to_vec(document)?.into()).await? {
             (StatusCode::CONFLICT, _) => Ok(false),
             (status, _) if status.is_success() => Ok(true),
-            (status, body) => bail!("{} answers {status} to {path}{}", self.server, reason(&body)),
+            (status, body) => bail!("{} returned {status} for {path}{}", self.server, reason(&body)),
         }
     }
 
-    /// Asks for something to be done. Returns what is said of it.
+    /// Sends an empty POST request and returns the response's message.
     ///
     /// # Errors
-    /// One sentence: nobody answers, or why it is refused.
+    /// Fails if the agent is unreachable or refuses the request.
     pub async fn post(&self, path: &str) -> anyhow::Result<String> {
         let (status, body) = self.ask(Method::POST, path, Bytes::new()).await?;
         let answer: Value = serde_json::from_slice(&body).unwrap_or_default();
@@ -90,7 +90,7 @@ impl Client {
     }
 
     async fn ask(&self, method: Method, path: &str, body: Bytes) -> anyhow::Result<(StatusCode, Bytes)> {
-        let unreachable = || format!("the agent does not answer at {}", self.server);
+        let unreachable = || format!("failed to reach the agent at {}", self.server);
         let stream = TcpStream::connect((self.host.as_str(), self.port)).await.with_context(unreachable)?;
         let name = ServerName::try_from(self.host.clone())?;
         let stream = self.connector.connect(name, stream).await.with_context(unreachable)?;
@@ -104,16 +104,16 @@ impl Client {
     }
 }
 
-/// Reads why, of an answer that is a Status.
+/// Returns the message of a Status response, as an error suffix.
 fn reason(body: &[u8]) -> String {
     let status: Value = serde_json::from_slice(body).unwrap_or_default();
     status["message"].as_str().map(|message| format!(": {message}")).unwrap_or_default()
 }
 
-/// Waits for what is asked of the agent.
+/// Blocks on a request, with a timeout.
 ///
 /// # Errors
-/// Its own, or one sentence if it takes too long.
+/// Returns the request's error, or a timeout error.
 pub fn wait<T>(asked: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let asked = async { tokio::time::timeout(PATIENCE, asked).await };

@@ -10,15 +10,15 @@ use super::kubeconfig;
 use super::status::Format;
 use crate::agent::history::{self, Change, History};
 
-/// How many characters of a value are printed.
+/// Maximum number of characters printed of a value.
 const WIDTH: usize = 40;
-/// How often an undo is computed anew because the object was changed meanwhile.
+/// Maximum number of attempts at an undo while the object keeps changing.
 const ATTEMPTS: usize = 5;
 
-/// Where the object is.
+/// The arguments that select an object's namespace.
 #[derive(clap::Args)]
 pub struct Home {
-    /// The object's namespace, if its kind lives in one
+    /// The object's namespace, if its kind is namespaced
     #[arg(short, long, default_value = "default")]
     namespace: String,
 }
@@ -33,7 +33,7 @@ pub fn show(folder: &Path, object: &str, home: &Home, format: Format) -> anyhow:
     Ok(())
 }
 
-/// Puts a change back.
+/// Reverts a change.
 pub fn undo(folder: &Path, object: &str, home: &Home, change: &str, force: bool) -> anyhow::Result<()> {
     let key = history::target(object, &home.namespace)?;
     let (client, path) = (Client::of(&kubeconfig::read(folder)?)?, history::path(&key));
@@ -46,7 +46,7 @@ pub fn undo(folder: &Path, object: &str, home: &Home, change: &str, force: bool)
                 return Ok(());
             }
         }
-        bail!("{key} is being changed by others all the time: try again")
+        bail!("{key} keeps being modified concurrently: try again")
     })
 }
 
@@ -83,7 +83,7 @@ fn lines(change: &Change) -> Vec<[String; 7]> {
     change.fields.iter().map(|f| line(&f.field, cell(f.old.as_ref()), cell(f.new.as_ref()))).collect()
 }
 
-/// A value in a cell: one line, cut short.
+/// Formats a value as a single truncated line.
 fn cell(value: Option<&Value>) -> String {
     let text = match value {
         None => return "<none>".into(),

@@ -1,4 +1,4 @@
-//! `agent install` and `agent uninstall`: the agent as a service of systemd.
+//! `agent install` and `agent uninstall`: manage the agent as a systemd service.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -11,12 +11,12 @@ use crate::agent::{self, Ticket, checks, vacate};
 use crate::config::{self, Config, typed};
 
 const UNIT: &str = "skein.service";
-/// Where the package has the unit and the program, and where the program goes without one.
+/// The paths of the packaged unit and program, followed by the program's path without a package.
 const PACKAGED_UNIT: &str = "/lib/systemd/system/skein.service";
 const PACKAGED: &str = "/usr/bin/agent";
 const PROGRAM: &str = "/usr/local/bin/agent";
 const DEFAULTS: (&str, &str) = ("/etc/default/skein", include_str!("../../packaging/default"));
-/// What the package has too, in other places.
+/// The files to install without a package. The package has the same files at other paths.
 const FILES: [(&str, &str); 4] = [
     ("/etc/systemd/system/skein.service", include_str!("../../packaging/skein.service")),
     ("/etc/systemd/network/10-skein.network", include_str!("../../packaging/10-skein.network")),
@@ -24,18 +24,18 @@ const FILES: [(&str, &str); 4] = [
     ("/etc/NetworkManager/conf.d/skein.conf", include_str!("../../packaging/skein.conf")),
 ];
 
-/// Has the agent run from now on and after every boot. `flags`: the settings that were given, to be kept in the file.
+/// Installs and starts the service. `flags` are the settings that were passed, which are added to the config file.
 pub fn install(config: &Config, flags: &[(String, String)], ticket: Option<&Ticket>) -> anyhow::Result<()> {
     checks::root()?;
     ensure!(
         has_systemd(),
-        "this machine does not run systemd: have its own way start `agent up`, and again when it ends"
+        "this machine does not run systemd: configure its init system to run `agent up` and restart it on exit"
     );
     let settings = with(&typed::text(config::FILE.as_ref()).unwrap_or_default(), flags)?;
     if ticket.is_some() {
         ensure!(
             systemctl(&["is-active", UNIT]).is_err(),
-            "the agent runs here already: to join another cluster, `agent uninstall` first"
+            "the agent is already running: to join another cluster, run `agent uninstall` first"
         );
         tokio::runtime::Builder::new_multi_thread().enable_all().build()?.block_on(agent::enter(config, ticket))?;
     }
@@ -50,19 +50,19 @@ pub fn install(config: &Config, flags: &[(String, String)], ticket: Option<&Tick
         }
         systemctl(&["daemon-reload"])?;
     }
-    // They may not be there.
+    // Ignore errors: these programs may not be installed.
     Command::new("nmcli").args(["general", "reload", "conf"]).output().ok();
     Command::new("networkctl").arg("reload").output().ok();
     systemctl(&["enable", UNIT])?;
-    systemctl(&["restart", UNIT]).context("the agent does not start; `journalctl -u skein` says why")?;
-    println!("the agent runs, and starts with this machine");
+    systemctl(&["restart", UNIT]).context("failed to start the agent; see `journalctl -u skein`")?;
+    println!("the agent is running and will start at boot");
     if agent::invite::trusted(&config.data).is_ok() {
         println!("  agent status\n  export KUBECONFIG={}", config.data.join("kubeconfig").display());
     }
     Ok(())
 }
 
-/// Returns a file of settings with more of them. What stands there stays as it was typed.
+/// Appends `flags` to the text of a config file, leaving its existing contents untouched.
 fn with(text: &str, flags: &[(String, String)]) -> anyhow::Result<String> {
     let there: Mapping = serde_yaml_ng::from_str::<Option<_>>(text).context(config::FILE)?.unwrap_or_default();
     let mut text = if text.is_empty() || text.ends_with('\n') { text.to_owned() } else { format!("{text}\n") };
@@ -70,13 +70,13 @@ fn with(text: &str, flags: &[(String, String)]) -> anyhow::Result<String> {
         match there.get(name) {
             None => text += &format!("{name}: {}\n", serde_json::to_string(value)?),
             Some(Value::String(same)) if same == value => {}
-            Some(_) => bail!("{} has `{name}` already: change it there", config::FILE),
+            Some(_) => bail!("{} already sets `{name}`: change it there", config::FILE),
         }
     }
     Ok(text)
 }
 
-/// Stops the agent, and removes all that it and [`install`] have put on this machine.
+/// Stops the agent and removes everything that it and [`install`] have put on this machine.
 pub fn uninstall(config: Config, force: bool, delete_volumes: bool) -> anyhow::Result<()> {
     checks::root()?;
     if !force {
@@ -85,7 +85,7 @@ pub fn uninstall(config: Config, force: bool, delete_volumes: bool) -> anyhow::R
     let (volumes, is_ours) = (config.volumes.clone(), config.volumes == config.data.join("volumes"));
     ensure!(
         is_ours || !delete_volumes,
-        "--volumes names {}, which may hold more than volumes: delete that yourself",
+        "--volumes names {}, which may hold more than volumes: delete it manually",
         volumes.display()
     );
     if has_systemd() && systemctl(&["cat", UNIT]).is_ok() {
@@ -99,21 +99,21 @@ pub fn uninstall(config: Config, force: bool, delete_volumes: bool) -> anyhow::R
         std::fs::remove_dir(data).ok();
     }
     let is_packaged = Path::new(PACKAGED_UNIT).exists();
-    // Another program may be called so.
+    // Only delete the program if `install` wrote it, because another program may have the same name.
     let has_program = Path::new(FILES[0].0).exists();
     let unpackaged =
         [DEFAULTS.0].into_iter().filter(|_| !is_packaged).chain([PROGRAM].into_iter().filter(|_| has_program));
     for path in FILES.map(|(path, _)| path).into_iter().chain([config::FILE]).chain(unpackaged) {
-        crate::beneath::unless_gone(std::fs::remove_file(path)).with_context(|| format!("{path} cannot be deleted"))?;
+        crate::beneath::unless_gone(std::fs::remove_file(path)).with_context(|| format!("failed to delete {path}"))?;
     }
     Path::new(config::FILE).parent().map(std::fs::remove_dir);
     systemctl(&["daemon-reload"]).ok();
     println!(
-        "Skein's pods, network and state are gone{}",
+        "Skein's pods, network and state are removed{}",
         if is_packaged { "; `apt purge skein` removes the program" } else { "" }
     );
     if volumes.exists() {
-        println!("Volumes stay in {}", volumes.display());
+        println!("Volumes are kept in {}", volumes.display());
     }
     Ok(())
 }
@@ -129,7 +129,7 @@ fn systemctl(arguments: &[&str]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Replaces a file at once, even that of a program that runs.
+/// Replaces a file atomically, which also works for a running program.
 fn write(path: &str, bytes: &[u8], mode: u32) -> anyhow::Result<()> {
     let written = || {
         let draft = format!("{path}.new");
@@ -139,7 +139,7 @@ fn write(path: &str, bytes: &[u8], mode: u32) -> anyhow::Result<()> {
         std::fs::File::open(&draft)?.sync_all()?;
         std::fs::rename(draft, path)
     };
-    written().with_context(|| format!("{path} cannot be written"))
+    written().with_context(|| format!("failed to write {path}"))
 }
 
 #[cfg(test)]
@@ -153,7 +153,7 @@ mod tests {
         assert_eq!(text, "# mine\napi-port: 6444\napi-name: \"a,b\\nacme: x\"\n");
         assert_eq!(with(&text, &flags).unwrap(), text);
         assert!(
-            with(&text, &[("api-port".into(), "1".into())]).unwrap_err().to_string().contains("has `api-port` already")
+            with(&text, &[("api-port".into(), "1".into())]).unwrap_err().to_string().contains("already sets `api-port`")
         );
     }
 }

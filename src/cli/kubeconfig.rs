@@ -5,10 +5,10 @@ use std::path::Path;
 
 use anyhow::{anyhow, bail};
 
-/// Reads the kubeconfig that the agent wrote into its data folder.
+/// Reads the kubeconfig that the agent wrote to its data directory.
 ///
 /// # Errors
-/// One sentence: no agent has started there, or the file is not ours to read.
+/// Fails if no agent has run there or the file is unreadable.
 pub fn read(folder: &Path) -> anyhow::Result<String> {
     let path = folder.join("kubeconfig");
     match std::fs::read_to_string(&path) {
@@ -16,7 +16,7 @@ pub fn read(folder: &Path) -> anyhow::Result<String> {
         Err(error) if error.kind() == ErrorKind::NotFound => {
             crate::agent::invite::trusted(folder)?;
             bail!(
-                "there is no {}: start the agent first (agent up), or name its data folder with --data",
+                "{} does not exist: start the agent first (agent up), or pass its data directory with --data",
                 path.display()
             )
         }
@@ -24,7 +24,7 @@ pub fn read(folder: &Path) -> anyhow::Result<String> {
     }
 }
 
-/// Prints it.
+/// Prints the kubeconfig.
 pub fn run(folder: &Path) -> anyhow::Result<()> {
     print!("{}", read(folder)?);
     Ok(())

@@ -34,47 +34,50 @@ use crate::config::{Config, Settings};
 struct Cli {
     #[command(subcommand)]
     command: Command,
-    /// File with settings (YAML; the names of `agent up`'s flags) [default: /etc/skein/config.yaml, if it is there]
+    /// Settings file in YAML, keyed by the flag names of `agent up` [default: /etc/skein/config.yaml, if it exists]
     #[arg(long, global = true, env = "SKEIN_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
 }
 
 #[derive(Subcommand)]
 enum Command {
-    /// Start this machine's agent; the first time, found a cluster
+    /// Start this machine's agent, creating a cluster on the first run
     ///
-    /// Stays in the foreground until SIGTERM or SIGINT; pods go on running then. With NOTIFY_SOCKET set (systemd's
-    /// Type=notify) it tells when it is ready. Logs go to standard error; RUST_LOG sets how much (default: info).
+    /// Runs in the foreground until SIGTERM or SIGINT; pods keep running after it exits. If NOTIFY_SOCKET is set
+    /// (systemd's Type=notify), it reports when it is ready. Logs go to standard error, and RUST_LOG sets the level
+    /// (default: info).
     Up {
         #[command(flatten)]
         settings: Settings,
-        /// Write logs as JSON, one object a line
+        /// Write logs as JSON, one object per line
         #[arg(long, env = "SKEIN_LOG_JSON")]
         log_json: bool,
     },
-    /// Make this machine a member of a cluster and start its agent
+    /// Join this machine to a cluster and start its agent
     ///
-    /// The token comes from `agent token create` on a member. All else is as with `agent up`, which also starts the
-    /// agent from the second time on (as does this, with the same token).
+    /// Get the token from `agent token create` on a member. Otherwise this works like `agent up`. For later starts, use
+    /// either `agent up` or this command with the same token.
     Join {
-        /// The join token. On a machine with other users give it in the environment: arguments can be seen by all
+        /// The join token. On a shared machine, pass it in the environment: other users can see arguments
         #[arg(env = "SKEIN_TOKEN", hide_env_values = true)]
         token: String,
-        /// Run no pods, for good: be a member for the vote, so that of two others one may fail. Needs no Docker
+        /// Join permanently as a witness, which votes but runs no pods, so that one of two other nodes may fail. Needs
+        /// no Docker
         #[arg(long)]
         witness: bool,
         #[command(flatten)]
         settings: Settings,
-        /// Write logs as JSON, one object a line
+        /// Write logs as JSON, one object per line
         #[arg(long, env = "SKEIN_LOG_JSON")]
         log_json: bool,
     },
-    /// Have systemd run this machine's agent, now and after every boot
+    /// Install the agent as a systemd service that starts now and at every boot
     ///
-    /// Without a token it founds a cluster, or resumes the one that is here. Settings that are given are added to
-    /// /etc/skein/config.yaml. Where no package has done so, it copies this program to /usr/local/bin and writes the unit.
+    /// Without a token, creates a cluster or resumes the existing one. Settings passed as flags are added to
+    /// /etc/skein/config.yaml. Unless a package has already done so, copies this program to /usr/local/bin and writes
+    /// the unit file.
     Install {
-        /// A join token, to be a member of another machine's cluster
+        /// A join token, to join an existing cluster
         #[arg(env = "SKEIN_TOKEN", hide_env_values = true)]
         token: Option<String>,
         #[command(flatten)]
@@ -82,99 +85,101 @@ enum Command {
     },
     /// Remove the agent from this machine, with its pods, network and state
     Uninstall {
-        /// Delete the data of volumes too
+        /// Also delete the data in volumes
         #[arg(long)]
         delete_volumes: bool,
-        /// Do so although this machine has not left its cluster, or Docker does not answer
+        /// Uninstall even if this machine has not left its cluster or Docker does not respond
         #[arg(long)]
         force: bool,
         #[command(flatten)]
         settings: Settings,
     },
-    /// Bring all nodes to another build, one after the other; pods go on
+    /// Upgrade all nodes to another build, one at a time, while pods keep running
     ///
-    /// Trusted members go first, then workers. A node that is not well with the build after a minute goes back by itself.
-    /// The upgrade stops at a trusted member that fails, and goes on past a worker.
+    /// Trusted members are upgraded first, then workers. A node that is not healthy on the new build within a minute
+    /// rolls back by itself. The upgrade stops if a trusted member fails, and continues if a worker fails.
     Upgrade {
-        /// The new binary, one for each kind of machine; or a version
+        /// The new binaries, one per architecture, or a version to download
         #[arg(required = true, value_name = "FILE|VERSION")]
         to: Vec<PathBuf>,
-        /// Where versions are fetched from [default: where this build was released]
+        /// Base URL to download versions from [default: where this build was released]
         #[arg(long, env = "SKEIN_RELEASES", value_name = "URL")]
         releases: Option<String>,
-        /// Minisign public keys, or their files, one of which must have signed a version [default: those built in]
+        /// Minisign public keys or key files; a version must be signed with one of them [default: the built-in keys]
         #[arg(long, env = "SKEIN_RELEASE_KEY", value_name = "KEY|FILE", value_delimiter = ',')]
         release_key: Option<Vec<String>>,
         #[command(flatten)]
         place: Place,
     },
-    /// Print what lets a shell complete these commands
+    /// Print a shell completion script
     Completions {
-        /// Which shell
+        /// The shell to generate completions for
         shell: clap_complete::Shell,
     },
     #[command(hide = true)]
     Manual {
-        /// Where the pages are written
+        /// The directory to write the manual pages to
         folder: PathBuf,
     },
     #[command(hide = true, name = agent::upgrade::LEVEL_COMMAND)]
     Level,
-    /// Invite machines into the cluster
+    /// Manage tokens for joining machines to the cluster
     Token {
         #[command(subcommand)]
         command: token::Command,
     },
-    /// Tell how the agent and the cluster are
+    /// Show the status of this agent and its cluster
     Status {
         #[command(flatten)]
         place: Place,
-        /// How to print it
+        /// Output format
         #[arg(short, long, value_enum, default_value_t)]
         output: status::Format,
     },
-    /// Print a kubeconfig for this cluster's administrator
+    /// Print the cluster's admin kubeconfig
     Kubeconfig {
         #[command(flatten)]
         place: Place,
     },
-    /// Write the cluster's state, as this node has it, into a file
+    /// Write this node's copy of the cluster state to a file
     ///
-    /// The agent may run meanwhile. The file holds all objects and, without --key, what opens their Secrets: only its owner
-    /// can read it; keep it so. It holds no keys of members or of the authority and, without --volumes, nothing of what pods have written.
+    /// Works while the agent is running. The file contains all objects and, unless you pass --key, the key to their
+    /// Secrets. Only its owner can read it; keep it that way. It contains no member keys and no CA key, and no data
+    /// written by pods unless you pass --volumes.
     Backup {
-        /// The file; one that is there is replaced
+        /// The backup file; an existing file is replaced
         #[arg(required_unless_present = "volumes")]
         file: Option<PathBuf>,
-        /// Write the state and the local volumes of all nodes there, or to nfs://SERVER/PATH; the next time only what has changed
+        /// Write the state and all nodes' local volumes to this directory or to nfs://SERVER/PATH; later runs copy only
+        /// changes
         #[arg(long, value_name = "FOLDER|URL")]
         volumes: Option<PathBuf>,
-        /// Have its Secrets open only with this file, which is made if it is not there. Keep it elsewhere
+        /// Encrypt the backup's Secrets with this key file, which is created if missing. Store it apart from the backup
         #[arg(long, value_name = "FILE")]
         key: Option<PathBuf>,
         #[command(flatten)]
         place: Place,
     },
-    /// Make this machine the first of a new cluster with the state of a backup
+    /// Create a new cluster on this machine from a backup
     ///
-    /// Needs a fresh data folder. Afterwards start the agent with `agent up`; other machines join with a token. The
-    /// cluster is a new one: kubeconfigs, tokens and members of the old one are not its own.
+    /// Requires an empty data directory. Afterwards, start the agent with `agent up` and join other machines with a
+    /// token. The old cluster's kubeconfigs, tokens and members are not valid in the new one.
     Restore {
-        /// The backup: a file, or where `agent backup --volumes` has written
+        /// The backup file, or the destination of `agent backup --volumes`
         file: PathBuf,
-        /// The file that `agent backup --key` was given
+        /// The key file that was passed to `agent backup --key`
         #[arg(long, value_name = "FILE")]
         key: Option<PathBuf>,
         #[command(flatten)]
         settings: Settings,
     },
-    /// Show who has changed which field of an object, and when
+    /// Show who changed which fields of an object, and when
     History {
-        /// The object: KIND/NAME, such as deployment/web
+        /// The object as KIND/NAME, such as deployment/web
         object: String,
         #[command(flatten)]
         home: history::Home,
-        /// How to print it
+        /// Output format
         #[arg(short, long, value_enum, default_value_t)]
         output: status::Format,
         #[command(flatten)]
@@ -182,18 +187,18 @@ enum Command {
     },
     #[command(hide = true, name = agent::warden::COMMAND)]
     Warden {
-        /// Where the deadlines are
+        /// The directory that holds the deadline file
         folder: PathBuf,
     },
     #[command(hide = true, name = crate::datapath::COMMAND)]
     Traffic,
-    /// Put back what one change has done to an object, as a new change
+    /// Revert one change to an object, as a new change
     Undo {
-        /// The object: KIND/NAME, such as deployment/web
+        /// The object as KIND/NAME, such as deployment/web
         object: String,
-        /// The change, as `agent history` shows it
+        /// The id of the change, as shown by `agent history`
         change: String,
-        /// Also where a later change has touched the same field
+        /// Revert even fields that a later change has modified
         #[arg(long)]
         force: bool,
         #[command(flatten)]
@@ -201,61 +206,62 @@ enum Command {
         #[command(flatten)]
         place: Place,
     },
-    /// Decide about local volumes
+    /// Manage local volumes
     Volume {
         #[command(subcommand)]
         command: volume::Command,
     },
-    /// Take a machine out of the cluster: one that is drained, or gone for good
+    /// Remove a drained or permanently lost machine from the cluster
     ///
-    /// Its key, tokens and kubeconfig are refused from then on, and its name and pod range are free. If it runs, or comes
-    /// back, it ends its pods and deletes its keys and state.
+    /// Its key, tokens and kubeconfig are rejected from then on, and its name and pod range become free. If it is
+    /// running or comes back, it stops its pods and deletes its keys and state.
     Remove {
         /// The node's name
         node: String,
-        /// It may be in wrong hands: shut out all that it knew, and list the Secrets that it held
+        /// Treat the machine as compromised: invalidate the keys it knew, and list the Secrets it held
         #[arg(long)]
         lost: bool,
         #[command(flatten)]
         place: Place,
     },
-    /// Take this machine out of its cluster, after it was drained
+    /// Remove this machine from its cluster; drain it first
     Leave {
         #[command(flatten)]
         place: Place,
     },
-    /// List and revoke certificates; replace the authority, or the key of Secrets
+    /// List and revoke certificates, and rotate the CA or the Secret encryption key
     Access {
         #[command(subcommand)]
         command: access::Command,
-        /// The agent's data folder [default: /var/lib/skein]
+        /// The agent's data directory [default: /var/lib/skein]
         #[arg(long, global = true, env = "SKEIN_DATA", value_name = "FOLDER")]
         data: Option<PathBuf>,
     },
-    /// Tell or set how often all members speak to each other
+    /// Show or set how often members probe each other
     Pace {
-        /// What it is to be
+        /// The new pace; omit it to show the current one
         pace: Option<access::Pace>,
         #[command(flatten)]
         place: Place,
     },
-    /// Show or change the settings of the whole cluster
+    /// Show or change cluster-wide settings
     ///
-    /// A flag of `agent up` with the same name sets one too, when it is first given or has changed.
+    /// An `agent up` flag of the same name also updates the setting, when the flag is first passed or its value
+    /// changes.
     Settings {
         #[command(subcommand)]
         command: settings::Command,
-        /// The agent's data folder [default: /var/lib/skein]
+        /// The agent's data directory [default: /var/lib/skein]
         #[arg(long, global = true, env = "SKEIN_DATA", value_name = "FOLDER")]
         data: Option<PathBuf>,
     },
-    /// Go on without the voters that are gone for good
+    /// Recover from the permanent loss of a majority of voters
     ///
-    /// Only for when more than half of the voters will never come back: makes this node the only voter, from which the
-    /// cluster grows new ones. Run it on one node, one that votes if there is any. Objects, the cluster's id and all
-    /// certificates stay. What the others have decided and this node has not heard of is given up.
+    /// Use this only when more than half of the voters will never come back. It makes this node the only voter, and the
+    /// cluster then promotes new ones. Run it on a single node, a voter if any is left. Objects, the cluster id and all
+    /// certificates are kept. Decisions by the other voters that never reached this node are lost.
     Recover {
-        /// Do so although most voters answer, or a better node does
+        /// Recover even if a majority of voters responds, or a better suited node does
         #[arg(long)]
         force: bool,
         #[command(flatten)]
@@ -263,15 +269,16 @@ enum Command {
     },
 }
 
-/// Where the agent lives.
+/// The arguments that locate the agent.
 #[derive(clap::Args)]
 struct Place {
-    /// The agent's data folder [default: /var/lib/skein]
+    /// The agent's data directory [default: /var/lib/skein]
     #[arg(long, env = "SKEIN_DATA", value_name = "FOLDER")]
     data: Option<PathBuf>,
 }
 
-/// Runs the program. Exit codes: 0 done, 1 failed (one sentence on standard error), 2 wrong usage, 3 this machine is removed.
+/// Runs the program. Exit codes: 0 for success, 1 for failure (with a message on standard error), 2 for wrong usage,
+/// and 3 if this machine has been removed from its cluster.
 pub fn main() -> ExitCode {
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
     agent::own_resolver::choose();
@@ -282,7 +289,7 @@ pub fn main() -> ExitCode {
             up(settings, Some(agent::Ticket { token, witness }), log_json, cli.config)
         }
         Command::Install { .. } if cli.config.as_ref().is_some_and(|file| file != crate::config::FILE) => {
-            Err(anyhow::anyhow!("the service reads {}: put the settings there, without --config", crate::config::FILE))
+            Err(anyhow::anyhow!("the service reads {}: put the settings there instead of passing --config", crate::config::FILE))
         }
         Command::Install { token, settings } => complete(settings, None).and_then(|config| {
             log_to(std::io::stderr, false);
@@ -372,7 +379,7 @@ fn up(settings: Settings, ticket: Option<agent::Ticket>, log_json: bool, file: O
     runtime.block_on(agent::run(config, ticket))
 }
 
-/// Lists the settings that `agent install` was given, as they were typed. A path may be relative to where that was.
+/// Returns the settings passed to `agent install` as they were typed, with paths made absolute.
 fn given_to_install() -> Vec<(String, String)> {
     let (matches, known) = (Cli::command().get_matches(), Settings::augment_args(clap::Command::new("settings")));
     let given = |setting: &clap::Arg| {
@@ -392,10 +399,11 @@ fn complete(settings: Settings, file: Option<PathBuf>) -> anyhow::Result<Config>
     Ok(settings.over(from_file(file)?).complete(&host)?)
 }
 
-/// Worker threads of the agent: enough that one slow computation does not hold up the rest, few enough for a small board.
+/// Number of runtime threads: enough that one slow computation does not block the rest, and few enough for a small
+/// board.
 const WORKERS: usize = 4;
 
-/// What is logged if RUST_LOG does not say. What libp2p says of its own doings the mesh says in our words.
+/// The log filter if `RUST_LOG` is not set. libp2p is quieted because the mesh logs the same events itself.
 const LOG_FILTER: &str = "info,libp2p=warn,libp2p_mdns=warn,libp2p_swarm=warn,libp2p_tcp=warn";
 
 fn log_to<W: std::io::Write>(writer: impl Fn() -> W + Send + Sync + 'static, json: bool) {

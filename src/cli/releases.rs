@@ -1,5 +1,5 @@
-//! Fetches the binaries of a version, as `packaging/build` names them: `RELEASES/vVERSION/agent-MACHINE`, its
-//! `.minisig` and `SHA256SUMS`.
+//! Downloads the binaries of a version, as named by `packaging/build`: `RELEASES/vVERSION/agent-MACHINE`, its
+//! `.minisig`, and `SHA256SUMS`.
 
 use std::io::{self, Read as _};
 use std::os::unix::fs::DirBuilderExt as _;
@@ -11,7 +11,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::agent::upgrade::signature::{self, ReleaseKeys};
 
-/// Returns the version that is meant, if no files are.
+/// Returns the version, if the arguments are a single version instead of files.
 pub fn version_in(given: &[PathBuf]) -> Option<&str> {
     let [one] = given else { return None };
     let version = one.to_str().filter(|_| !one.exists())?.trim_start_matches('v');
@@ -22,7 +22,7 @@ fn is_plain(word: &str) -> bool {
     word.chars().all(|letter| letter.is_ascii_alphanumeric() || ".-+_".contains(letter))
 }
 
-/// Piece by piece: a binary is as large as all that an idle agent holds.
+/// Hashes a file in chunks, since a binary is as large as an idle agent's entire memory use.
 fn sha256_of(file: &Path) -> io::Result<String> {
     let (mut file, mut piece, mut hasher) = (std::fs::File::open(file)?, vec![0; 64 << 10], Sha256::new());
     while let length @ 1.. = file.read(&mut piece)? {
@@ -40,11 +40,11 @@ pub struct Download {
 }
 
 impl Download {
-    /// Checks the settings; nothing is fetched yet.
+    /// Validates the settings. Downloads nothing yet.
     pub fn of(releases: Option<&str>, version: &str, keys: &[String]) -> anyhow::Result<Self> {
         let releases = releases.or(option_env!("SKEIN_RELEASES")).filter(|releases| !releases.is_empty());
         let releases =
-            releases.context("this build does not know where releases are: give --releases URL, or a file")?;
+            releases.context("this build has no release URL: pass --releases URL, or a file")?;
         ensure!(releases.starts_with("https://"), "--releases {releases:?} must begin with https://");
         let keys = ReleaseKeys::load(keys)?;
         let folder = std::env::temp_dir().join(format!("skein-{:032x}", rand::random::<u128>()));
@@ -57,23 +57,23 @@ impl Download {
         })
     }
 
-    /// Fetches the binary for a kind of machine and verifies it. Its signature lies beside the returned file.
+    /// Downloads and verifies the binary for an architecture. Its signature is stored next to the returned file.
     pub fn binary(&self, machine: &str) -> anyhow::Result<PathBuf> {
-        // What a node says of itself makes a path here.
-        ensure!(is_plain(machine), "no release is for the machine {machine:?}");
+        // `machine` is reported by a node and becomes part of a path, so validate it.
+        ensure!(is_plain(machine), "there is no release for the machine type {machine:?}");
         let (name, sums) = (format!("agent-{machine}"), std::fs::read_to_string(self.fetch("SHA256SUMS")?)?);
         let (file, url) = (self.fetch(&name)?, format!("{}/{name}", self.url));
         let line = format!("{}  {name}", sha256_of(&file)?);
-        ensure!(sums.lines().any(|listed| listed == line), "{url} is not what SHA256SUMS there says");
+        ensure!(sums.lines().any(|listed| listed == line), "{url} does not match SHA256SUMS");
         self.fetch(&format!("{name}.minisig"))
-            .context("failed to fetch the signature, without which no version is run")?;
+            .context("failed to fetch the signature, which every version requires")?;
         let signature = signature::beside(&file)?.unwrap_or_default();
         let version = self.keys.verify(&file, &signature, machine).with_context(|| format!("{url} is refused"))?;
         ensure!(version == self.version, "{url} is refused: it is signed as version {version}");
         Ok(file)
     }
 
-    /// curl knows the machine's proxies and authorities.
+    /// Downloads a file with curl, which honors the machine's proxy settings and CA certificates.
     fn fetch(&self, name: &str) -> anyhow::Result<PathBuf> {
         let (url, file) = (format!("{}/{name}", self.url), self.folder.join(name));
         let mut curl = Command::new("curl");
@@ -89,7 +89,7 @@ impl Download {
             "1",
             "-o",
         ]);
-        let done = curl.arg(&file).arg(&url).output().context("curl cannot be run: install it, or give a file")?;
+        let done = curl.arg(&file).arg(&url).output().context("failed to run curl: install it, or pass a file")?;
         ensure!(
             done.status.success(),
             "{url}: {}",

@@ -14,17 +14,17 @@ use super::kubeconfig;
 pub enum Command {
     /// List the settings and their values
     Ls,
-    /// Change a setting; it takes the same values as the flag of `agent up`
+    /// Change a setting; accepts the same values as the `agent up` flag
     Set {
-        /// The setting
+        /// The setting's name
         #[arg(value_parser = setting())]
         name: Setting,
-        /// Its new value
+        /// The new value
         value: String,
     },
-    /// Unset a setting, also if a node still has the flag
+    /// Unset a setting, even if a node still has the flag
     Unset {
-        /// The setting
+        /// The setting's name
         #[arg(value_parser = setting())]
         name: Setting,
     },
@@ -40,7 +40,7 @@ pub fn run(folder: &Path, command: &Command) -> anyhow::Result<()> {
     let client = Client::of(&kubeconfig::read(folder)?)?;
     ensure!(
         cluster_settings::are_stored(folder)?,
-        "settings are stored in the cluster once all nodes are upgraded; until then the flags of `agent up` count"
+        "settings are stored in the cluster once all nodes are upgraded; until then the flags of `agent up` apply"
     );
     let path = format!("/api/v1/namespaces/{NAMESPACE}");
     let (setting, value) = match command {

@@ -1,4 +1,4 @@
-//! `agent status`: asks the agent's own API how things are.
+//! `agent status`: queries the local agent's API for the state of the cluster.
 
 use std::io::IsTerminal;
 use std::path::Path;
@@ -11,29 +11,29 @@ use super::client::{self, Client};
 use super::kubeconfig;
 use crate::agent::{CLOCK_SKEWED, DATA_LOST, Partition};
 
-/// Where the Leases are that show who is alive and who leads.
+/// API path of the Leases that show the live nodes and the leader.
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
 
-/// Where the Events are that tell of refused records.
+/// API path of the Events about refused records.
 const REFUSALS: &str = "/api/v1/events?fieldSelector=reason=RecordRefused";
 
-/// Where the agent tells of partitions. An older one does not.
+/// API path of the partition history. Older agents do not serve it.
 const PARTITIONS: &str = "/skein.dev/partitions";
 
-/// How many of them are told to people.
+/// Maximum number of partitions in the text output.
 const SHOWN: usize = 3;
 
-/// How to print.
+/// The output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum Format {
-    /// For people.
+    /// Human-readable text
     #[default]
     Text,
-    /// For programs.
+    /// JSON, for programs
     Json,
 }
 
-/// How things are.
+/// The status of the cluster, as seen by this agent.
 #[derive(Debug, Serialize)]
 struct Report {
     cluster: String,
@@ -41,17 +41,17 @@ struct Report {
     version: String,
     /// The cluster's feature level.
     level: u32,
-    /// The node that leads, as this agent sees it; empty if it hears of none.
+    /// The current leader; empty if this agent knows of none.
     leader: String,
-    /// The node that looks after this side of a cut while no leader is heard; empty otherwise.
+    /// The caretaker (acting leader without a quorum) on this side of a partition; empty if there is none.
     caretaker: String,
     nodes: Vec<NodeLine>,
     pods: Pods,
-    /// How many records of members were refused within the last hour, as far as Events tell.
+    /// Number of members' records refused in the last hour, according to Events.
     refused: u64,
-    /// Files in the data folder with what only this node held when it came back too late.
+    /// The displaced files in the data directory, with data that only this node held when it rejoined too late.
     displaced: Vec<String>,
-    /// The last partitions that this agent saw, the newest last; the last one may last still.
+    /// The most recent partitions that this agent saw, newest last. The last one may be ongoing.
     partitions: Vec<Partition>,
 }
 
@@ -60,13 +60,13 @@ struct NodeLine {
     name: String,
     ready: bool,
     reason: String,
-    /// How the agent that was asked sees it: `Reachable`, `Unreachable` or `Lost`.
+    /// The node's reachability from this agent: `Reachable`, `Unreachable` or `Lost`.
     reach: &'static str,
     address: String,
     runtime: String,
-    /// What is wrong with its disk, a sentence each.
+    /// One message for each disk problem.
     disk: Vec<String>,
-    /// What is wrong with its clock; empty if it agrees with the others'.
+    /// A message about clock skew; empty if the clock agrees with the other nodes.
     clock: String,
 }
 
@@ -78,7 +78,7 @@ struct Pods {
     failed: usize,
 }
 
-/// Prints the report. Fails if the agent does not answer or a node is not ready.
+/// Prints the report. Fails if the agent does not respond or a node is not ready.
 pub fn run(folder: &Path, format: Format) -> anyhow::Result<()> {
     let config = kubeconfig::read(folder)?;
     let cluster = crate::agent::invite::cluster(folder)?;
@@ -101,7 +101,7 @@ fn print(report: &Report) {
     println!("Cluster  {}", report.cluster.get(..16).unwrap_or(&report.cluster));
     println!("API      {} ({})", report.server, report.version);
     println!("Level    {}", report.level);
-    println!("Leader   {}", if report.leader.is_empty() { "none is heard of" } else { &report.leader });
+    println!("Leader   {}", if report.leader.is_empty() { "none known" } else { &report.leader });
     if !report.caretaker.is_empty() {
         println!("Caretaker {}", report.caretaker);
     }
@@ -124,7 +124,7 @@ fn print(report: &Report) {
     println!("Pods     {total}: {running} running, {ready} ready{failed}");
     if report.refused > 0 {
         let hint = "kubectl get events -A --field-selector reason=RecordRefused";
-        println!("Refused  {}", paint(&format!("{} records of members in the last hour: {hint}", report.refused), 31));
+        println!("Refused  {}", paint(&format!("{} records from members in the last hour: {hint}", report.refused), 31));
     }
     for partition in report.partitions.iter().rev().take(SHOWN).rev() {
         for (number, line) in partition.lines().iter().enumerate() {
@@ -132,11 +132,11 @@ fn print(report: &Report) {
         }
     }
     for file in &report.displaced {
-        println!("Kept     {file}: what only this node held when it came back after too long");
+        println!("Kept     {file}: data that only this node held when it rejoined after too long");
     }
 }
 
-/// Names what a partition has come to.
+/// Returns the label for a partition's current phase.
 fn heading(partition: &Partition) -> String {
     match (&partition.healed, partition.settled) {
         (None, _) => "Apart".into(),
@@ -145,7 +145,7 @@ fn heading(partition: &Partition) -> String {
     }
 }
 
-/// Lists the files that an agent leaves for its user; see docs/forgetting.md.
+/// Lists the displaced files in the data directory; see docs/forgetting.md.
 fn displaced(folder: &Path) -> Vec<String> {
     let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
     let names = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());
@@ -209,7 +209,7 @@ fn node_line(node: &Value) -> NodeLine {
     }
 }
 
-/// Reads what the asked agent projects onto the Nodes of others.
+/// Derives a node's reachability from the taints and conditions that the queried agent projects onto it.
 fn reach(node: &Value) -> &'static str {
     let taints = node["spec"]["taints"].as_array();
     let lost = |taint: &Value| taint["key"] == "node.kubernetes.io/unreachable" && taint["effect"] == "NoExecute";

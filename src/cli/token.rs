@@ -11,26 +11,26 @@ use super::Place;
 use crate::agent::invite;
 use crate::trust;
 
-/// The longest that a token may be valid.
+/// Maximum lifetime of a token.
 const MAX_TTL: Duration = Duration::from_secs(30 * 24 * 3600);
 
-/// What to do with tokens.
+/// The subcommands of `agent token`.
 #[derive(Subcommand)]
 pub enum Command {
-    /// Print a token with which one machine can join, once
+    /// Print a single-use token for joining one machine
     ///
-    /// Whoever has it can join until it is used or expires: treat it as a password.
+    /// Anyone who has the token can join until it is used or expires, so treat it as a password.
     Create {
-        /// For how long it is valid: a number and s, m, h or d
+        /// Lifetime of the token: a number followed by s, m, h or d
         #[arg(long, default_value = "1h", value_parser = ttl, value_name = "TIME")]
         ttl: Duration,
-        /// What the machine is let in for
+        /// The role of the joining machine
         #[arg(long, value_enum, default_value_t)]
         role: Role,
-        /// Only for a machine that comes from this address or range
+        /// Accept only a machine that connects from this address or range
         #[arg(long, value_name = "IP|CIDR", value_parser = range)]
         from: Option<Ipv4Net>,
-        /// The node's name. A worker needs this to take over the name of a removed node, with its volumes and pods
+        /// The node's name. A worker needs this to take over a removed node's name, volumes and pods
         #[arg(long)]
         name: Option<String>,
         #[command(flatten)]
@@ -38,19 +38,19 @@ pub enum Command {
     },
 }
 
-/// What a machine is let in for.
+/// The role that a token grants.
 #[derive(Clone, Copy, Default, clap::ValueEnum)]
 pub enum Role {
-    /// It is trusted with the whole cluster, and may vote and lead
+    /// Trusted with the whole cluster; may vote and lead
     #[default]
     Voter,
-    /// The same, and it runs no pods
+    /// Like a voter, but runs no pods
     Witness,
-    /// It runs the pods that it is given, and is trusted with nothing else
+    /// Runs the pods assigned to it, and is trusted with nothing else
     Worker,
 }
 
-/// Prints a token alone on standard output, so that scripts can take it, and what to do with it beside.
+/// Prints only the token on standard output, for scripts, and a usage hint on standard error.
 pub fn create(
     folder: &Path,
     ttl: Duration,
@@ -66,14 +66,14 @@ pub fn create(
     let token = invite::create(folder, ttl, role, from, name)?;
     println!("{token}");
     if std::io::stderr().is_terminal() {
-        eprintln!("One machine can join with it within {}: agent join TOKEN", spoken(ttl));
+        eprintln!("This token lets one machine join within {}: agent join TOKEN", spoken(ttl));
     }
     Ok(())
 }
 
 fn range(text: &str) -> Result<Ipv4Net, String> {
     let one = text.parse::<std::net::Ipv4Addr>().map(Ipv4Net::from);
-    one.or_else(|_| text.parse()).map_err(|_| format!("{text:?} is no IPv4 address, nor a range such as 192.0.2.0/24"))
+    one.or_else(|_| text.parse()).map_err(|_| format!("{text:?} is neither an IPv4 address nor a range such as 192.0.2.0/24"))
 }
 
 fn ttl(text: &str) -> Result<Duration, String> {
@@ -84,9 +84,9 @@ fn ttl(text: &str) -> Result<Duration, String> {
     Ok(time)
 }
 
-/// Reads a time; one beyond ten years is taken for that.
+/// Parses a duration such as `90m`, capped at ten years.
 pub fn time(text: &str) -> Result<Duration, String> {
-    let shape = || format!("{text:?} is no time: write a number and s, m, h or d, such as 90m");
+    let shape = || format!("{text:?} is not a duration: write a number followed by s, m, h or d, such as 90m");
     let unit = text.chars().next_back().ok_or_else(shape)?;
     let seconds = match unit {
         's' => 1,

@@ -1,5 +1,5 @@
-//! `agent upgrade`: brings all nodes to another build, one after the other: trusted members, this one last of them,
-//! then workers.
+//! `agent upgrade`: a rolling upgrade of all nodes. Trusted members go first, with this node last among them, then
+//! workers.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -16,18 +16,19 @@ use crate::agent::{invite, wire};
 
 use super::releases::{self, Download};
 
-/// For how long a node must be well before it counts as that.
+/// Time for which a node must stay healthy before it counts as healthy.
 const STEADY: Duration = Duration::from_secs(3);
-/// How long a node may take to answer; the first time it reads its own binary for that.
+/// Timeout for a node's response. The first one includes hashing its own binary.
 const ANSWER: Duration = Duration::from_secs(15);
-/// How long it may take to end one build and start another.
+/// Time allowed for stopping one build and starting another.
 const RESTART: Duration = Duration::from_secs(30);
 /// Time that workers get to reconnect to this node, whose agent has just been replaced.
 const RECONNECT_GRACE: Duration = Duration::from_secs(5);
-/// Longest time in which a node may accept no bytes of a build, or give no answer after the last one.
+/// Maximum time a node may go without accepting bytes of a build, or without responding after the last one.
 const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Upgrades the cluster to files, one for each kind of machine, or to a version from `releases` that one of `keys` signed.
+/// Upgrades the cluster to the given files, one per architecture, or to a version from `releases` signed with one of
+/// `keys`.
 pub fn run(folder: &Path, to: &[PathBuf], releases: Option<&str>, keys: &[String]) -> anyhow::Result<()> {
     invite::trusted(folder)?;
     let mut builds = match releases::version_in(to) {
@@ -46,7 +47,7 @@ pub fn run(folder: &Path, to: &[PathBuf], releases: Option<&str>, keys: &[String
     })
 }
 
-/// Changes nothing unless there is a build for each member, and stops at the first that fails.
+/// Upgrades trusted members. Changes nothing unless there is a build for each, and stops at the first failure.
 async fn upgrade_trusted(nodes: Vec<Node<'_>>, builds: &mut Builds, left_out: &mut LeftOut) -> anyhow::Result<()> {
     let mut plan = Vec::new();
     for node in nodes {
@@ -56,19 +57,19 @@ async fn upgrade_trusted(nodes: Vec<Node<'_>>, builds: &mut Builds, left_out: &m
         };
         let binary = builds.for_machine(&before.build.machine);
         plan.push((
-            binary.with_context(|| format!("nothing is changed, because of node {}", node.name))?,
+            binary.with_context(|| format!("no node was upgraded, because of node {}", node.name))?,
             node,
             before,
         ));
     }
     for (binary, node, before) in plan {
         let done = node.upgrade(&before, &binary).await;
-        println!("{}: {}", node.name, done.with_context(|| format!("the upgrade stops at node {}", node.name))?);
+        println!("{}: {}", node.name, done.with_context(|| format!("the upgrade stopped at node {}", node.name))?);
     }
     Ok(())
 }
 
-/// Reports a worker that fails and goes on: nothing that a worker says may keep another node from being upgraded.
+/// Upgrades workers, reporting failures and continuing. No response from a worker may block another node's upgrade.
 async fn upgrade_workers(nodes: Vec<Node<'_>>, builds: &mut Builds, left_out: &mut LeftOut) {
     let reconnected = Instant::now() + RECONNECT_GRACE;
     for node in nodes {
@@ -92,7 +93,7 @@ async fn upgrade_workers(nodes: Vec<Node<'_>>, builds: &mut Builds, left_out: &m
     }
 }
 
-/// Names of the nodes that stay on their build.
+/// Names of the nodes that were not upgraded.
 #[derive(Default)]
 struct LeftOut {
     silent: Vec<String>,
@@ -102,8 +103,8 @@ struct LeftOut {
 impl LeftOut {
     fn into_result(self) -> anyhow::Result<()> {
         let groups = [
-            ("left out, since they do not answer or their agents are from before this command", self.silent),
-            ("these workers are not upgraded", self.failed),
+            ("left out because they do not answer or their agents predate this command", self.silent),
+            ("these workers were not upgraded", self.failed),
         ];
         let groups = groups.iter().filter(|(_, names)| !names.is_empty());
         let sentences: Vec<_> = groups.map(|(what, names)| format!("{what}: {}", names.join(", "))).collect();
@@ -125,7 +126,7 @@ impl Binary {
     }
 }
 
-/// Binaries by the kind of machine. Those of a version are fetched when they are first needed.
+/// Binaries by architecture. Those of a version are downloaded on first use.
 struct Builds {
     known: BTreeMap<String, Binary>,
     download: Option<Download>,
@@ -147,7 +148,7 @@ impl Builds {
         if let Some(binary) = self.known.get(machine) {
             return Ok(binary.clone());
         }
-        let missing = || format!("it is {}, and none of the files is for that", machine.escape_debug());
+        let missing = || format!("it is {}, and none of the files is for that architecture", machine.escape_debug());
         let binary = Binary::read(self.download.as_ref().with_context(missing)?.binary(machine)?)?;
         self.known.insert(machine.to_owned(), binary.clone());
         Ok(binary)
@@ -155,7 +156,7 @@ impl Builds {
 }
 
 struct Node<'a> {
-    /// The data folder of the agent that leads to it.
+    /// The data directory of the local agent, which forwards requests to this node.
     folder: &'a Path,
     name: String,
 }
@@ -164,13 +165,13 @@ impl Node<'_> {
     async fn upgrade(&self, before: &Standing, Binary { offer, file }: &Binary) -> anyhow::Result<String> {
         let build = &offer.build;
         if before.build == *build && !before.on_trial {
-            return Ok(format!("has this build of {} already", before.version.escape_debug()));
+            return Ok(format!("already has this build of {}", before.version.escape_debug()));
         }
         let (_, mut stream) = self.ask(&Step::Take(offer.clone())).await?;
         timeout(STEP_TIMEOUT, send(file, &mut stream))
             .await
             .unwrap_or_else(|late| Err(late.into()))
-            .context("the build cannot be sent")?;
+            .context("failed to send the build")?;
         timeout(STALL_TIMEOUT, answer(&mut stream)).await.context("it does not answer")??;
         drop(stream);
         let is_well = |now: &Standing| now.build == *build && (now.ready || !before.ready);
@@ -180,13 +181,13 @@ impl Node<'_> {
         Ok(format!("upgraded from {} to {}", before.version.escape_debug(), after.version.escape_debug()))
     }
 
-    /// Waits until it has been so for a while.
+    /// Waits until `condition` has held for `MIN_HEALTHY_DURATION`, for at most `limit`.
     async fn until(&self, patience: Duration, is_so: impl Fn(&Standing) -> bool) -> anyhow::Result<Standing> {
         let (end, mut since) = (Instant::now() + patience, None);
         while Instant::now() < end {
             match self.ask(&Step::Tell).await.map(|(standing, _)| standing) {
                 Ok(Standing { failed: Some(why), .. }) => {
-                    bail!("it is back on its former build; the new one has failed: {}", why.escape_debug())
+                    bail!("it rolled back to its previous build because the new one failed: {}", why.escape_debug())
                 }
                 Ok(now) if is_so(&now) => {
                     if since.get_or_insert_with(Instant::now).elapsed() >= STEADY {
@@ -197,7 +198,7 @@ impl Node<'_> {
             }
             sleep(Duration::from_millis(200)).await;
         }
-        bail!("it is not well after {} s: look at its log", patience.as_secs())
+        bail!("it is not healthy after {} s: check its log", patience.as_secs())
     }
 
     async fn ask(&self, step: &Step) -> anyhow::Result<(Standing, UnixStream)> {
@@ -232,7 +233,8 @@ mod tests {
         Build { digest: digest.into(), size: 1, machine: machine.into() }
     }
 
-    /// Answers for the agent and its workers: `liar` names an unknown machine, `refuser` takes no build, any other has it.
+    /// Fakes the agent and its workers: `liar` reports an unknown architecture, `refuser` rejects builds, and all
+    /// others are up to date.
     async fn answer_once(mut stream: UnixStream) -> std::io::Result<()> {
         let Wish::Upgrade(node) = wire::read(&mut stream).await? else { panic!("another command") };
         wire::write(&mut stream, &Ok::<_, String>("")).await?;
@@ -264,7 +266,7 @@ mod tests {
         upgrade_workers(nodes(&["liar", "done", "refuser"]), &mut builds, &mut left_out).await;
         let stopped = upgrade_trusted(nodes(&["refuser", "done"]), &mut builds, &mut left_out).await;
         std::fs::remove_dir_all(run).unwrap();
-        assert_eq!(left_out.into_result().unwrap_err().to_string(), "these workers are not upgraded: liar, refuser");
-        assert_eq!(stopped.unwrap_err().to_string(), "the upgrade stops at node refuser");
+        assert_eq!(left_out.into_result().unwrap_err().to_string(), "these workers were not upgraded: liar, refuser");
+        assert_eq!(stopped.unwrap_err().to_string(), "the upgrade stopped at node refuser");
     }
 }

@@ -1,4 +1,4 @@
-//! `agent volume`: gives the word that a copy is to take a lost volume's place.
+//! `agent volume`: promotes a replica to replace a volume whose node is lost.
 
 use std::path::Path;
 use std::time::Duration;
@@ -14,16 +14,16 @@ use super::{Place, kubeconfig};
 
 #[derive(clap::Subcommand)]
 pub enum Command {
-    /// Go on with a copy of a volume whose node is lost
+    /// Promote a replica of a volume whose node is lost
     ///
-    /// What was written since the copy's last round is given up. Should the node come back, what it has is kept aside there.
+    /// Data written since the replica's last sync is lost. If the node comes back, its data is set aside on that node.
     Promote {
         /// The PersistentVolumeClaim
         claim: String,
-        /// Its namespace
+        /// The claim's namespace
         #[arg(short, long, default_value = "default")]
         namespace: String,
-        /// The node whose copy it is to be [default: the one with the newest]
+        /// The node whose replica to promote [default: the one with the newest replica]
         #[arg(long, value_name = "NODE")]
         to: Option<String>,
         #[command(flatten)]
@@ -34,12 +34,12 @@ pub enum Command {
 /// A local volume.
 pub struct Local {
     pub name: String,
-    /// Namespace and name.
+    /// The claim, as `namespace/name`.
     pub claim: String,
     pub home: String,
 }
 
-/// Lists all.
+/// Lists all local volumes.
 pub async fn local(client: &Client) -> anyhow::Result<Vec<Local>> {
     let list = client.get(&format!("/api/v1/persistentvolumes?labelSelector={HOME}")).await?;
     let all = items(&list["items"]).map(|volume| {
@@ -50,7 +50,7 @@ pub async fn local(client: &Client) -> anyhow::Result<Vec<Local>> {
     Ok(all.collect())
 }
 
-/// Gives the word, and waits for what comes of it.
+/// Requests the promotion by annotating the claim, and waits for the outcome.
 pub fn promote(folder: &Path, namespace: &str, name: &str, to: Option<&str>) -> anyhow::Result<()> {
     let client = Client::of(&kubeconfig::read(folder)?)?;
     let [within, named] = [namespace, name].map(|part| utf8_percent_encode(part, NON_ALPHANUMERIC));
@@ -65,7 +65,7 @@ pub fn promote(folder: &Path, namespace: &str, name: &str, to: Option<&str>) -> 
     let (mut claim, former) = look()?;
     let known = copies::told(&claim);
     if !known.iter().any(|copy| copy.of.is_some() && to.is_none_or(|to| to == copy.node)) {
-        bail!("claim {namespace}/{name} has no copy on {}", to.map_or("any node".into(), |to| format!("node {to:?}")));
+        bail!("claim {namespace}/{name} has no replica on {}", to.map_or("any node".into(), |to| format!("node {to:?}")));
     }
     loop {
         claim["metadata"]["annotations"][PROMOTE] = to.unwrap_or("true").into();
@@ -86,10 +86,12 @@ pub fn promote(folder: &Path, namespace: &str, name: &str, to: Option<&str>) -> 
             return Ok(());
         }
         if claim["metadata"]["annotations"][PROMOTE].is_null() {
-            bail!("the volume of {namespace}/{name} is on node {home}, which answers: drain that to move it");
+            bail!("the volume of {namespace}/{name} is on node {home}, which is still reachable: drain that node to \
+                 move it");
         }
     }
     bail!(
-        "the word stands, and waits for a leader or for a node with a copy: kubectl describe -n {namespace} pvc {name}"
+        "the promotion is pending, waiting for a leader or for a node with a replica: kubectl describe -n \
+         {namespace} pvc {name}"
     )
 }

@@ -45,8 +45,8 @@ impl Leading {
         let all = voters.members.len();
         if voters.most(here) && !force {
             return Err(format!(
-                "most of the {all} voters answer ({answering}): they can elect a leader without recovery; --force \
-                 would discard any of their decisions that this node has not received"
+                "most of the {all} voters answer ({answering}): they elect a leader without help; --force would \
+                 discard any of their decisions that this node has not received"
             ));
         }
         if !voters.members.contains(&me) && !answering.is_empty() && !force {

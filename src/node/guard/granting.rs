@@ -75,7 +75,7 @@ struct Worker {
     is_logged: bool,
     /// The digest of the grant on the worker's disk, as it has reported.
     stored: Option<String>,
-    /// When this grant was last sent, and how long to wait for the next attempt.
+    /// The time at which this grant was last sent, and the delay before the next attempt.
     sent: Option<(Mono, Duration)>,
     polled: Mono,
 }

@@ -1,4 +1,4 @@
-//! The agent's settings: file < environment < flags, parsed into types once.
+//! The agent's settings, parsed and validated once. Flags override the environment, which overrides the config file.
 
 pub mod typed;
 
@@ -16,46 +16,46 @@ use crate::object::{Quantity, sysctl};
 use crate::routing::addresses::Pool;
 use crate::routing::certificates::LETS_ENCRYPT;
 
-/// Where the API listens if nothing else is said.
+/// The default port of the Kubernetes API.
 pub const API_PORT: u16 = 6443;
-/// Where other members reach this node if nothing else is said.
+/// The default port at which other members reach this node.
 pub const MESH_PORT: u16 = 7443;
-/// The data folder if nothing else is said.
+/// The default data directory.
 pub const DATA: &str = "/var/lib/skein";
-/// The file with settings that is read if it is there, and no other is named.
+/// The default config file, which is read if it exists.
 pub const FILE: &str = "/etc/skein/config.yaml";
-/// Pods of all nodes live here.
+/// The default address range of all nodes' pods.
 pub const PODS: &str = "10.240.0.0/12";
-/// Services live here.
+/// The default address range of Services.
 pub const SERVICES: &str = "10.96.0.0/16";
-/// The bits of a node's pod range.
+/// The prefix length of a node's pod range.
 pub const NODE_PREFIX: u8 = 24;
-/// Docker's socket if nothing else is said.
+/// The default path of Docker's socket.
 pub const DOCKER: &str = "/var/run/docker.sock";
-/// MiB of each of the two files of the audit log if nothing else is said.
+/// The default size of each of the audit log's two files, in MiB.
 pub const AUDIT_LOG: u32 = 10;
-/// Pods are evicted when less memory is left, if nothing else is said: upstream's.
+/// The default threshold of available memory below which pods are evicted. Same as in Kubernetes.
 pub const LEAST_MEMORY: &str = "100Mi";
-/// Seconds that pods have when the machine is shut down, if nothing else is said: some systems give a unit 45.
+/// The default time for pods to stop at machine shutdown. Some systems give a unit only 45 s in total.
 pub const SHUTDOWN_GRACE: u32 = 30;
-/// What is sent of volumes in a second if nothing else is said: a sixth of a gigabit link.
+/// The default volume replication rate in bytes per second: a sixth of a gigabit link.
 pub const COPY_BANDWIDTH: &str = "20Mi";
-/// The folder that the manifests of CSI drivers name.
+/// The kubelet directory that CSI drivers' manifests refer to.
 pub const KUBELET_DIR: &str = "/var/lib/kubelet";
-/// NodePorts, first and last.
+/// The first and last NodePort.
 pub const NODE_PORTS: (u16, u16) = (30_000, 32_767);
-/// The domain of Services' names.
+/// The cluster's DNS domain.
 pub const DOMAIN: &str = "cluster.local";
 
-/// Where a machine's key is kept.
+/// The store for a machine's key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum KeyPlace {
-    /// In the file `identity`
+    /// In the `identity` file
     File,
-    /// In a credential of systemd, which this installation alone opens
+    /// In a systemd credential that only this installation can decrypt
     Host,
-    /// In one that this machine's TPM alone opens
+    /// In a systemd credential that only this machine's TPM can decrypt
     Tpm,
 }
 
@@ -63,40 +63,40 @@ pub enum KeyPlace {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum AcceptBuilds {
-    /// Any that a trusted member sends
+    /// Any build that a trusted member sends
     #[default]
     Any,
-    /// Only those signed with a release key, and no older version
+    /// Only builds signed with a release key, and no downgrades
     Signed,
 }
 
-/// What a user may say; all of it may be left out. The same names in the file, the environment and on the line.
+/// The user's settings, all optional. They have the same names in the config file, the environment and the flags.
 #[derive(Args, Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct Settings {
-    /// Folder for all that must survive a restart [default: /var/lib/skein]
+    /// Directory for all persistent state [default: /var/lib/skein]
     #[arg(long, env = "SKEIN_DATA", value_name = "FOLDER")]
     pub data: Option<PathBuf>,
-    /// This node's name [default: the host's name]
+    /// This node's name [default: the hostname]
     #[arg(long, env = "SKEIN_NODE_NAME", value_name = "NAME")]
     pub node_name: Option<String>,
-    /// This host's address [default: the one that leads to the outside]
+    /// This host's address [default: the source address of the default route]
     #[arg(long, env = "SKEIN_ADDRESS", value_name = "IP")]
     pub address: Option<Ipv4Addr>,
-    /// Serve the API and the mesh at this address only; it is this host's address then [default: at all]
+    /// Serve the API and the mesh only on this address, which also becomes the host's address [default: all addresses]
     #[arg(long, env = "SKEIN_LISTEN", value_name = "IP")]
     pub listen: Option<Ipv4Addr>,
-    /// Where to keep this machine's key from now on [default: where it is; a new one in the file]
+    /// Store for this machine's key; an existing key is moved [default: unchanged, or file for a new key]
     #[arg(long, env = "SKEIN_KEY_IN", value_name = "PLACE")]
     pub key_in: Option<KeyPlace>,
-    /// Which builds this node accepts from `agent upgrade` [default: any]
+    /// Builds that this node accepts from `agent upgrade` [default: any]
     #[arg(long, env = "SKEIN_ACCEPT_BUILDS", value_name = "WHICH")]
     pub accept_builds: Option<AcceptBuilds>,
-    /// Minisign public keys of releases, or absolute paths of their files [default: those built in]
+    /// Minisign public keys of releases, or absolute paths of key files [default: the built-in keys]
     #[arg(long, env = "SKEIN_RELEASE_KEY", value_name = "KEY|FILE", value_delimiter = ',')]
     #[serde(default, deserialize_with = "typed::list")]
     pub release_key: Option<Vec<String>>,
-    /// More names or addresses by which kubectl may call this node, such as nas.home.example
+    /// Extra names or addresses that kubectl may use for this node, such as nas.home.example
     #[arg(long, env = "SKEIN_API_NAME", value_name = "NAMES", value_delimiter = ',')]
     #[serde(default, deserialize_with = "typed::list")]
     pub api_name: Option<Vec<String>>,
@@ -108,89 +108,91 @@ pub struct Settings {
     #[arg(long, env = "SKEIN_MESH_PORT", value_name = "PORT")]
     #[serde(default, deserialize_with = "typed::number")]
     pub mesh_port: Option<u16>,
-    /// Range of all pods; each node takes a /24 of it [default: 10.240.0.0/12]
+    /// Address range of all pods; each node gets a /24 of it [default: 10.240.0.0/12]
     #[arg(long, env = "SKEIN_PODS", value_name = "CIDR")]
     pub pods: Option<Ipv4Net>,
-    /// Range of all Services [default: 10.96.0.0/16]
+    /// Address range of all Services [default: 10.96.0.0/16]
     #[arg(long, env = "SKEIN_SERVICES", value_name = "CIDR")]
     pub services: Option<Ipv4Net>,
-    /// Docker's socket [default: /var/run/docker.sock]
+    /// Path of Docker's socket [default: /var/run/docker.sock]
     #[arg(long, env = "SKEIN_DOCKER", value_name = "PATH")]
     pub docker: Option<PathBuf>,
-    /// MiB of each of the two files of the audit log; 0 for none [default: 10]
+    /// Size in MiB of each of the audit log's two files; 0 disables the log [default: 10]
     #[arg(long, env = "SKEIN_AUDIT_LOG", value_name = "MIB")]
     #[serde(default, deserialize_with = "typed::number")]
     pub audit_log: Option<u32>,
-    /// What pods may ask for where their namespace does not say, in the whole cluster: privileged, baseline or restricted
+    /// Cluster-wide Pod Security level for namespaces that set none: privileged, baseline or restricted
     #[arg(long, env = "SKEIN_POD_SECURITY", value_name = "LEVEL")]
     pub pod_security: Option<Level>,
-    /// Settings of the kernel that pods may have here beyond the safe ones, such as net.core.somaxconn,kernel.msg*
+    /// Unsafe sysctls that pods may set on this node, such as net.core.somaxconn,kernel.msg*
     #[arg(long, env = "SKEIN_ALLOWED_UNSAFE_SYSCTLS", value_name = "NAMES", value_delimiter = ',')]
     #[serde(default, deserialize_with = "typed::list")]
     pub allowed_unsafe_sysctls: Option<Vec<String>>,
-    /// Most processes and threads of a container; 0 for no limit [default: a quarter of the kernel's]
+    /// Maximum processes and threads per container; 0 for no limit [default: a quarter of the kernel's limit]
     #[arg(long, env = "SKEIN_PIDS_LIMIT", value_name = "NUMBER")]
     #[serde(default, deserialize_with = "typed::number")]
     pub pids_limit: Option<u32>,
-    /// Devices that pods may ask for, such as example.com/zigbee=/dev/ttyUSB0,nvidia.com/gpu=gpu:0
+    /// Devices that pods may request, such as example.com/zigbee=/dev/ttyUSB0,nvidia.com/gpu=gpu:0
     #[arg(long, env = "SKEIN_DEVICES", value_name = "RESOURCE=PATH", value_delimiter = ',')]
     #[serde(default, deserialize_with = "typed::list")]
     pub devices: Option<Vec<String>>,
-    /// Evict pods when less memory is left; 0 for never [default: 100Mi]
+    /// Evict pods when available memory falls below this; 0 to never evict [default: 100Mi]
     #[arg(long, env = "SKEIN_LEAST_MEMORY", value_name = "SIZE")]
     pub least_memory: Option<String>,
-    /// Evict pods when less of a disk is left; 0 for never [default: a twentieth of it, 1Gi at most]
+    /// Evict pods when a disk's free space falls below this; 0 to never evict [default: 5% of the disk, at most 1Gi]
     #[arg(long, env = "SKEIN_LEAST_DISK", value_name = "SIZE")]
     pub least_disk: Option<String>,
-    /// How long pods may take to stop when the machine is shut down; 0 leaves that to Docker [default: 30]
+    /// Time for pods to stop when the machine shuts down; 0 leaves stopping them to Docker [default: 30]
     #[arg(long, env = "SKEIN_SHUTDOWN_GRACE", value_name = "SECONDS")]
     #[serde(default, deserialize_with = "typed::number")]
     pub shutdown_grace: Option<u32>,
-    /// Folder of manifests of pods that this machine runs by itself
+    /// Directory of static pod manifests, which this machine runs on its own
     #[arg(long, env = "SKEIN_STATIC_PODS", value_name = "FOLDER")]
     pub static_pods: Option<PathBuf>,
-    /// Folder for the data of claims, their copies and snapshots [default: volumes, in the data folder]
+    /// Directory for volumes, their replicas and snapshots [default: volumes, in the data directory]
     #[arg(long, env = "SKEIN_VOLUMES", value_name = "FOLDER")]
     pub volumes: Option<PathBuf>,
-    /// Bytes a second that this node sends of volumes; 0 for no limit [default: 20Mi]
+    /// Maximum bytes per second that this node sends for volume replication; 0 for no limit [default: 20Mi]
     #[arg(long, env = "SKEIN_COPY_BANDWIDTH", value_name = "SIZE")]
     pub copy_bandwidth: Option<String>,
-    /// Folder in which CSI drivers register and mount [default: /var/lib/kubelet]
+    /// Directory in which CSI drivers register and mount volumes [default: /var/lib/kubelet]
     #[arg(long, env = "SKEIN_KUBELET_DIR", value_name = "FOLDER")]
     pub kubelet_dir: Option<PathBuf>,
-    /// Free addresses of the LAN for load balancers and gateways, such as 192.0.2.240-192.0.2.250 [default: the nodes' own]
+    /// Unused LAN addresses for load balancers and gateways, such as 192.0.2.240-192.0.2.250 [default: the nodes'
+    /// addresses]
     #[arg(long, env = "SKEIN_LAN_ADDRESSES", value_name = "RANGES", value_delimiter = ',')]
     #[serde(default, deserialize_with = "typed::list")]
     pub lan_addresses: Option<Vec<String>>,
-    /// Get the certificates that Ingresses and Gateways lack, agreeing to the server's terms: letsencrypt, or a directory's URL
+    /// Obtain missing Ingress and Gateway certificates from this ACME server, accepting its terms: letsencrypt, or a
+    /// directory URL
     #[arg(long, env = "SKEIN_ACME", value_name = "SERVER")]
     pub acme: Option<String>,
-    /// Where the gateway notes requests, or off [default: /run/skein-*/access.log]
+    /// Path of the gateway's access log, or off [default: /run/skein-*/access.log]
     #[arg(long, env = "SKEIN_ACCESS_LOG", value_name = "FILE")]
     pub access_log: Option<PathBuf>,
-    /// Leave new nodes and load balancers to a cloud controller manager
+    /// Let a cloud controller manager handle new nodes and load balancers
     #[arg(long, env = "SKEIN_CLOUD_PROVIDER", value_name = "external")]
     pub cloud_provider: Option<String>,
 }
 
-/// The settings, complete and checked.
+/// The validated settings, with defaults applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// The data folder.
+    /// The data directory.
     pub data: PathBuf,
     /// This node's name: an RFC 1123 subdomain.
     pub node_name: String,
-    /// The host's address; `None` to find it.
+    /// The host's address; `None` to detect it.
     pub address: Option<Ipv4Addr>,
-    /// Where API and mesh are served; unspecified: at all addresses.
+    /// The address on which the API and the mesh listen. The unspecified address means all.
     pub listen: Ipv4Addr,
-    /// Where this machine's key is to be moved.
+    /// The store to move this machine's key to, if any.
     pub key_in: Option<KeyPlace>,
     /// The builds that this node accepts.
     pub accept_builds: AcceptBuilds,
-    /// Public keys of releases, or their files; empty for those built in.
+    /// Public keys of releases, or their files; empty for the built-in keys.
     pub release_keys: Vec<String>,
-    /// More names and addresses of the API.
+    /// Extra names and addresses for the API certificate.
     pub api_names: Vec<String>,
     /// The API's port.
     pub api_port: u16,
@@ -202,37 +204,37 @@ pub struct Config {
     pub services: Ipv4Net,
     /// Docker's socket.
     pub docker: PathBuf,
-    /// The most MiB of each of the two files of the audit log; 0 for none.
+    /// The maximum size of each of the audit log's two files, in MiB; 0 disables the log.
     pub audit_log: u32,
-    /// What the cluster's default Pod Security Standard is raised to.
+    /// The level that the cluster's default Pod Security Standard is raised to.
     pub pod_security: Option<Level>,
-    /// The most processes of a container, 0 for no limit; `None` to go by the kernel's.
+    /// The maximum number of processes per container: 0 for no limit, or `None` to derive it from the kernel's limit.
     pub pids_limit: Option<u32>,
-    /// How long pods may take to stop when the machine is shut down.
+    /// The time for pods to stop when the machine shuts down.
     pub shutdown_grace: Duration,
-    /// Where the manifests of static pods are.
+    /// The directory of static pod manifests.
     pub static_pods: Option<PathBuf>,
-    /// Where volumes are kept.
+    /// The directory of local volumes.
     pub volumes: PathBuf,
-    /// Bytes a second that are sent of them; 0 for no limit.
+    /// The volume replication rate in bytes per second; 0 for no limit.
     pub copy_bandwidth: u64,
-    /// Where CSI drivers expect a kubelet's files.
+    /// The directory in which CSI drivers expect the kubelet's files.
     pub kubelet_dir: PathBuf,
-    /// Ranges for load balancers, with commas between them.
+    /// Comma-separated address ranges for load balancers.
     pub lan_addresses: String,
-    /// The directory of an ACME server.
+    /// The directory URL of an ACME server.
     pub acme: Option<String>,
-    /// Where the gateway notes requests, as it was given.
+    /// The `access-log` setting as given: a path or `off`.
     pub access_log: Option<PathBuf>,
     /// Whether logs are written as JSON.
     pub log_json: bool,
-    /// What is said about pods on this machine.
+    /// Options for the pods on this machine.
     pub kubelet: kubelet::Options,
-    /// What of this was not left to a default. A node that is a member has the rest from its cluster.
+    /// The cluster-related settings that were set explicitly. A member takes the others from its cluster.
     pub given: Given,
 }
 
-/// Settings that a cluster knows too, as far as they were given.
+/// Explicitly set values of the settings that the cluster also stores.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Given {
     /// The node's name.
@@ -243,7 +245,7 @@ pub struct Given {
     pub services: Option<Ipv4Net>,
 }
 
-/// Why settings do not do.
+/// An error reading or validating the settings.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// The file cannot be read.
@@ -251,25 +253,25 @@ pub enum ConfigError {
     Unreadable {
         /// The file.
         path: PathBuf,
-        /// What the system says.
+        /// The underlying I/O error.
         error: std::io::Error,
     },
-    /// The file is not understood.
+    /// The file cannot be parsed.
     #[error("config file {path}: {error}")]
     Malformed {
         /// The file.
         path: PathBuf,
-        /// Where and why.
+        /// The parse error, with its position.
         error: serde_yaml_ng::Error,
     },
-    /// A value does not do.
+    /// A value is invalid.
     #[error("{setting} {value:?}: {reason}")]
     Bad {
-        /// The setting.
+        /// The setting's name.
         setting: &'static str,
-        /// Its value.
+        /// The invalid value.
         value: String,
-        /// Why not.
+        /// The reason it is invalid.
         reason: &'static str,
     },
 }
@@ -278,7 +280,7 @@ impl Settings {
     /// Reads settings from a YAML file.
     ///
     /// # Errors
-    /// [`ConfigError::Unreadable`], [`ConfigError::Malformed`].
+    /// Returns [`ConfigError::Unreadable`] or [`ConfigError::Malformed`].
     pub fn read(path: &Path) -> Result<Self, ConfigError> {
         let text = typed::text(path).map_err(|error| ConfigError::Unreadable { path: path.to_owned(), error })?;
         serde_yaml_ng::from_str::<Option<Self>>(&text)
@@ -286,7 +288,7 @@ impl Settings {
             .map_err(|error| ConfigError::Malformed { path: path.to_owned(), error })
     }
 
-    /// Takes from `weaker` what is left out here.
+    /// Fills the unset values from `fallback`.
     #[must_use]
     pub fn over(self, weaker: Settings) -> Settings {
         Settings {
@@ -322,10 +324,10 @@ impl Settings {
         }
     }
 
-    /// Fills in the defaults and checks the whole. `host_name` names the node if nothing else does.
+    /// Applies the defaults and validates the result. `host_name` is the default node name.
     ///
     /// # Errors
-    /// [`ConfigError::Bad`].
+    /// Returns [`ConfigError::Invalid`] for the first invalid value.
     pub fn complete(self, host_name: &str) -> Result<Config, ConfigError> {
         let range = |given: Option<Ipv4Net>, default: &str| {
             given.unwrap_or_else(|| default.parse().expect("the default is a range")).trunc()
@@ -372,10 +374,10 @@ impl Settings {
         let bad = |setting, value: &str, reason| ConfigError::Bad { setting, value: value.to_owned(), reason };
         let sysctls = self.allowed_unsafe_sysctls.clone().unwrap_or_default();
         if let Some(name) = sysctls.iter().find(|name| sysctl::namespace(name).is_none()) {
-            return Err(bad("allowed-unsafe-sysctls", name, "no pod has that for itself: set it on the host"));
+            return Err(bad("allowed-unsafe-sysctls", name, "not a namespaced sysctl: set it on the host"));
         }
         if let Some(provider) = self.cloud_provider.as_ref().filter(|provider| *provider != "external") {
-            return Err(bad("cloud-provider", provider, "only external is known"));
+            return Err(bad("cloud-provider", provider, "only external is supported"));
         }
         let devices = self.devices.iter().flatten().map(|text| text.parse().map_err(|why| bad("devices", text, why)));
         Ok(kubelet::Options {
@@ -393,13 +395,14 @@ impl Config {
         let bad = |setting, value: String, reason| Err(ConfigError::Bad { setting, value, reason });
         if !is_node_name(&self.node_name) {
             let reason =
-                "a node name has lower-case letters, digits, '-' and '.', and begins and ends with a letter or digit";
+                "a node name must consist of lower-case letters, digits, '-' and '.', and begin and end with a \
+                 letter or digit";
             return bad("node-name", self.node_name.clone(), reason);
         }
         if let Some(server) =
             self.acme.as_ref().filter(|url| !url::Url::parse(url).is_ok_and(|url| url.scheme() == "https"))
         {
-            return bad("acme", server.clone(), "it takes letsencrypt, or a URL that begins with https://");
+            return bad("acme", server.clone(), "expected letsencrypt, or a URL that begins with https://");
         }
         match self.lan_addresses.parse::<Pool>() {
             Err(reason) if !self.lan_addresses.is_empty() => {
@@ -415,18 +418,19 @@ impl Config {
             _ => {}
         }
         if !self.listen.is_unspecified() && self.address != Some(self.listen) {
-            return bad("listen", self.listen.to_string(), "others would look for this node at --address");
+            return bad("listen", self.listen.to_string(), "differs from --address, at which peers would dial this node");
         }
         if let Some(name) = self.api_names.iter().find(|name| !is_api_name(&name.to_ascii_lowercase())) {
-            return bad("api-name", name.clone(), "it is no address, nor a name such as nas.home.example");
+            return bad("api-name", name.clone(), "expected an address, or a name such as nas.home.example");
         }
-        // The service runs in another directory than `agent install` did. Minisign's keys begin with RW.
+        // Paths must be absolute, because the service runs in a different directory than `agent install`. Minisign keys
+        // start with RW.
         let is_usable = |key: &str| key.is_empty() || key.starts_with("RW") || key.starts_with('/');
         if let Some(key) = self.release_keys.iter().find(|key| !is_usable(key)) {
-            return bad("release-key", key.clone(), "it is no minisign public key, nor an absolute path");
+            return bad("release-key", key.clone(), "expected a minisign public key, or an absolute path");
         }
         if self.mesh_port == self.api_port {
-            return bad("mesh-port", self.mesh_port.to_string(), "the API has the same port");
+            return bad("mesh-port", self.mesh_port.to_string(), "the API uses the same port");
         }
         if self.pods.prefix_len() > NODE_PREFIX {
             return bad("pods", self.pods.to_string(), "the range must hold at least a /24, one node's share");
@@ -440,7 +444,7 @@ impl Config {
         Ok(())
     }
 
-    /// Returns the share of the node with number `index`. `None` past the end of the range.
+    /// Returns the pod range of the node with number `index`, or `None` if the cluster's range is exhausted.
     pub fn pod_range(&self, index: u32) -> Option<Ipv4Net> {
         self.pods.subnets(NODE_PREFIX).ok()?.nth(usize::try_from(index).ok()?)
     }
@@ -466,7 +470,7 @@ fn nth_address(range: Ipv4Net, n: u32) -> Ipv4Addr {
     Ipv4Addr::from(u32::from(range.network()) + n)
 }
 
-/// Tells whether a certificate can have a name or an address.
+/// Returns whether `name` is an IP address or DNS name that a certificate can contain.
 pub fn is_api_name(name: &str) -> bool {
     name.parse::<std::net::IpAddr>().is_ok() || name.len() <= 253 && name.split('.').all(is_node_name)
 }
@@ -489,7 +493,7 @@ mod tests {
 
     #[test]
     fn defaults_are_the_documented_ones() {
-        let config = Settings::default().complete("Pi-1").expect("does");
+        let config = Settings::default().complete("Pi-1").expect("is valid");
         assert_eq!(config.node_name, "pi-1");
         assert_eq!(config.api_address().to_string(), "10.96.0.1");
         assert_eq!(config.dns_address().to_string(), "10.96.0.10");
@@ -500,7 +504,7 @@ mod tests {
     fn flags_beat_the_file() {
         let file = settings("api-port: 1000\nnode-name: file\npod-security: baseline");
         let flags = Settings { api_port: Some(2000), ..Settings::default() };
-        let config = flags.over(file).complete("host").expect("does");
+        let config = flags.over(file).complete("host").expect("is valid");
         assert_eq!((config.api_port, config.node_name.as_str()), (2000, "file"));
         assert_eq!(config.pod_security, Some(Level::Baseline));
     }
@@ -511,7 +515,7 @@ mod tests {
         assert!(why("node-name: -x").starts_with("node-name \"-x\":"), "{}", why("node-name: -x"));
         assert!(why("pods: 10.0.0.0/28").contains("10.0.0.0/28"));
         assert!(why("services: 10.241.0.0/16").contains("overlaps"));
-        assert!(why("allowed-unsafe-sysctls: [net.*, vm.swappiness]").contains("\"vm.swappiness\": no pod"));
+        assert!(why("allowed-unsafe-sysctls: [net.*, vm.swappiness]").contains("\"vm.swappiness\": not a namespaced"));
         assert!(why("devices: [zigbee=/dev/ttyUSB0]").contains("named like"));
         assert!(why("devices: [a.example/b=ttyUSB0]").contains("below /dev"));
         assert!(why("least-disk: 2GB").starts_with("least-disk \"2GB\": a size"));

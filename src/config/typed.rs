@@ -1,6 +1,6 @@
-//! A file of settings as people type and save it.
+//! Lenient parsing of hand-edited config files: text encodings, quoted numbers and comma-separated lists.
 
-// It reads the one file that everything else is told by.
+// This module reads the config file, so it needs file I/O.
 #![allow(clippy::disallowed_methods)]
 
 use std::io;
@@ -10,10 +10,11 @@ use serde::de::Error as _;
 use serde::{Deserialize as _, Deserializer};
 use serde_yaml_ng::Value;
 
-/// Reads a file in UTF-8, or in UTF-16 with a byte order mark. Other bytes, as of a comment in Latin-1, are replaced.
+/// Reads a file in UTF-8, or in UTF-16 with a byte order mark. Invalid bytes, such as a comment in Latin-1, are
+/// replaced.
 ///
 /// # Errors
-/// The system's.
+/// Returns any I/O error.
 pub fn text(path: &Path) -> io::Result<String> {
     let bytes = std::fs::read(path)?;
     let wide = |unit: fn([u8; 2]) -> u16| {
@@ -27,7 +28,7 @@ pub fn text(path: &Path) -> io::Result<String> {
     Ok(text.trim_start_matches('\u{feff}').into())
 }
 
-/// Reads a number, in quotes or not.
+/// Deserializes a number, quoted or not.
 pub(super) fn number<'de, D: Deserializer<'de>, T: TryFrom<u64>>(from: D) -> Result<Option<T>, D::Error> {
     struct Number<T>(std::marker::PhantomData<T>);
     impl<T: TryFrom<u64>> serde::de::Visitor<'_> for Number<T> {
@@ -48,7 +49,7 @@ pub(super) fn number<'de, D: Deserializer<'de>, T: TryFrom<u64>>(from: D) -> Res
     from.deserialize_str(Number(std::marker::PhantomData))
 }
 
-/// Reads a list, or what a flag would take for one.
+/// Deserializes a YAML list, or a comma-separated string as a flag would accept.
 pub(super) fn list<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Vec<String>>, D::Error> {
     match Value::deserialize(from)? {
         Value::String(text) => {

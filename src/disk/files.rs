@@ -1,59 +1,59 @@
-//! The file layer: just what the log and the sealed files need, so that it can be made to fail.
+//! The file abstraction under the WAL and the checksummed files. It is minimal, so that tests can inject faults.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::path::PathBuf;
 
-/// Files of one folder, by name. Nothing is durable before [`Files::sync`] (contents) and [`Files::sync_folder`]
-/// (names) have returned.
+/// The files of one directory, by name. Contents are durable only after [`Files::sync`], and names only after
+/// [`Files::sync_dir`].
 pub trait Files: Send {
-    /// Lists the names, sorted.
+    /// Returns the sorted file names.
     ///
     /// # Errors
-    /// What the system says.
+    /// Returns any I/O error.
     fn list(&self) -> io::Result<Vec<String>>;
 
     /// Reads a whole file.
     ///
     /// # Errors
-    /// `NotFound`, or what the system says.
+    /// Returns `NotFound` or any other I/O error.
     fn read(&self, name: &str) -> io::Result<Vec<u8>>;
 
-    /// Appends to a file, which is made if it is not there. After an error any part may have been written.
+    /// Appends to a file, creating it if needed.
     ///
     /// # Errors
-    /// What the system says.
+    /// Returns any I/O error. Any part of `bytes` may have been written then.
     fn append(&mut self, name: &str, bytes: &[u8]) -> io::Result<()>;
 
-    /// Makes a file's contents durable. After an error they may be lost for good: write them again elsewhere.
+    /// Makes a file's contents durable.
     ///
     /// # Errors
-    /// What the system says.
+    /// Returns any I/O error. The unsynced contents may then be lost for good, so write them again to another file.
     fn sync(&mut self, name: &str) -> io::Result<()>;
 
-    /// Renames a file, replacing what has the new name.
+    /// Renames a file, replacing any file with the new name.
     ///
     /// # Errors
-    /// What the system says.
+    /// Returns any I/O error.
     fn rename(&mut self, from: &str, to: &str) -> io::Result<()>;
 
     /// Removes a file.
     ///
     /// # Errors
-    /// What the system says.
+    /// Returns any I/O error.
     fn remove(&mut self, name: &str) -> io::Result<()>;
 
-    /// Makes names durable: files made, renamed and removed.
+    /// Syncs the directory, which makes file creations, renames and removals durable.
     ///
     /// # Errors
-    /// What the system says.
+    /// Returns any I/O error.
     fn sync_folder(&mut self) -> io::Result<()>;
 }
 
-/// Removes a file; that it is not there is as good.
+/// Removes a file if it exists.
 ///
 /// # Errors
-/// What the system says.
+/// Returns any I/O error other than `NotFound`.
 pub fn remove_if_there(files: &mut (impl Files + ?Sized), name: &str) -> io::Result<()> {
     match files.remove(name) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -61,23 +61,23 @@ pub fn remove_if_there(files: &mut (impl Files + ?Sized), name: &str) -> io::Res
     }
 }
 
-/// A real folder. Files are readable by their owner only.
+/// [`Files`] backed by a real directory. Files are readable by their owner only.
 #[derive(Debug)]
 pub struct FolderFiles {
     path: PathBuf,
-    /// The file appended to last, kept open.
+    /// The file last appended to, kept open.
     open: Option<(String, File)>,
 }
 
 impl FolderFiles {
-    /// Opens a folder, which is made if it is not there.
+    /// Opens a directory, creating it if needed.
     ///
     /// # Errors
-    /// What the system says.
+    /// Returns any I/O error.
     pub fn open(path: PathBuf) -> io::Result<Self> {
         if !path.exists() {
             fs::create_dir_all(&path)?;
-            // Its name is in its parent, and lasts only once that is synced.
+            // The new directory's name is durable only once its parent is synced.
             File::open(path.parent().filter(|parent| parent.is_dir()).unwrap_or(&path))?.sync_all()?;
         }
         Ok(Self { path, open: None })

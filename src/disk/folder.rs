@@ -1,4 +1,4 @@
-//! The data folder: one agent at a time.
+//! The data directory, locked so that only one agent uses it at a time.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -9,33 +9,33 @@ use nix::fcntl::{Flock, FlockArg};
 
 use super::files::FolderFiles;
 
-/// An open data folder. Held for as long as the agent lives.
+/// An open, locked data directory. The agent holds it for its whole lifetime.
 #[derive(Debug)]
 pub struct DataFolder {
     path: PathBuf,
     _lock: Flock<File>,
 }
 
-/// Why a data folder cannot be used.
+/// An error opening a data directory.
 #[derive(Debug, thiserror::Error)]
 pub enum FolderError {
-    /// It cannot be made or written.
-    #[error("data folder {path} cannot be written: {error}")]
+    /// The directory cannot be created or written.
+    #[error("failed to write the data directory {path}: {error}")]
     Unwritable {
-        /// The folder.
+        /// The directory.
         path: PathBuf,
-        /// What the system says.
+        /// The underlying I/O error.
         error: io::Error,
     },
-    /// Another agent has it.
-    #[error("data folder {path} is in use by another agent")]
+    /// Another agent holds the lock.
+    #[error("data directory {path} is in use by another agent")]
     InUse {
-        /// The folder.
+        /// The directory.
         path: PathBuf,
     },
 }
 
-/// Opens what is locked. On a disk that is read-only it can be locked all the same, if it is there.
+/// Opens the lock file. On a read-only disk an existing one is opened for reading, which suffices to lock it.
 fn lock_file(path: &Path) -> io::Result<File> {
     let path = path.join("lock");
     let lock = OpenOptions::new().create(true).truncate(false).write(true).mode(0o600).open(&path);
@@ -46,10 +46,10 @@ fn lock_file(path: &Path) -> io::Result<File> {
 }
 
 impl DataFolder {
-    /// Opens the folder, which is made (readable by root only) if it is not there, and locks it.
+    /// Opens and locks the directory. If it is missing, creates it with access for its owner only.
     ///
     /// # Errors
-    /// [`FolderError`].
+    /// Fails if the directory is not writable or another agent holds the lock.
     pub fn open(path: &Path) -> Result<Self, FolderError> {
         let unwritable = |error| FolderError::Unwritable { path: path.to_owned(), error };
         fs::DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(unwritable)?;
@@ -59,23 +59,23 @@ impl DataFolder {
         Ok(Self { path: path.to_owned(), _lock: lock })
     }
 
-    /// Returns the folder's path.
+    /// Returns the directory's path.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Opens the files in the folder itself: identity and vote.
+    /// Opens the top-level files, such as the identity and the vote.
     ///
     /// # Errors
-    /// [`FolderError::Unwritable`].
+    /// Returns [`DataDirError::Unwritable`] if the directory cannot be opened.
     pub fn files(&self) -> Result<FolderFiles, FolderError> {
         self.open_files(self.path.clone())
     }
 
-    /// Opens the files of the log.
+    /// Opens the WAL's subdirectory.
     ///
     /// # Errors
-    /// [`FolderError::Unwritable`].
+    /// Returns [`DataDirError::Unwritable`] if the directory cannot be opened.
     pub fn log_files(&self) -> Result<FolderFiles, FolderError> {
         self.open_files(self.path.join("log"))
     }

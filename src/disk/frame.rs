@@ -1,35 +1,42 @@
-//! The form of a segment: frames one after another, and what can be read of it when it is not whole.
+//! The format of a WAL segment, and recovery of a segment that is torn or damaged.
 //!
-//! A frame is a mark, the payload's length and a checksum over length and payload, all little-endian, then the
-//! payload. A reader that meets a damaged frame looks for the next mark, so damage costs what it hit and no more.
+//! A segment is [`SEGMENT_MAGIC`] followed by frames. The first frame holds a [`SegmentHeader`], and each other frame
+//! one record. Integers are little-endian.
 //!
-//! There are two marks. [`FIRST`] begins what was appended after a sync, so all before it was durable when it was
-//! written: a gap before it is damage. After the last of them a gap may as well be what a power cut has left of a
-//! write that nobody was told of; what it looks like decides.
+//! ```text
+//! | marker (4) | payload length (4) | CRC-32 of length and payload (4) | payload |
+//! ```
+//!
+//! A reader that hits an invalid frame scans ahead for the next valid one, so damage loses only the frames it touches.
+//!
+//! An unreadable gap is either a torn write, which a power cut interrupted before it was acknowledged and is harmless,
+//! or damage to durable data, which must be reported. Two markers tell them apart. [`SYNC_MARKER`] starts the first
+//! frame appended after a sync, so everything before it was durable and any gap there is damage. A gap after the last
+//! such frame could be either, and is judged by its shape (see `looks_torn`).
 
-/// Begins every segment; the last character is the format's version.
+/// The first bytes of every segment. The last character is the format version.
 pub(super) const SEGMENT_MARK: &[u8; 8] = b"SKEINLG1";
-/// Begins a frame.
+/// Starts an ordinary frame.
 const NEXT: [u8; 4] = [0xf1, b'S', b'K', 0x1f];
-/// Begins the first frame that was appended after a sync.
+/// Starts the first frame appended after a sync.
 const FIRST: [u8; 4] = [0xf1, b'S', b'K', 0x1e];
 const HEADER: usize = 12;
-/// What a disk writes at once.
+/// The unit in which a disk writes atomically.
 const SECTOR: usize = 512;
-/// So many noughts in a row are a piece that was never written.
+/// Minimum run of zeros that counts as never written.
 const UNWRITTEN: usize = 16;
-/// Begins the payload of a [`Preface`]; no record does.
+/// Starts the payload of a [`SegmentHeader`]. No record starts with these bytes.
 const PREFACE: &[u8; 8] = b"\0SKEINP1";
 
-/// The largest record, in bytes; a longer length in a frame is damage.
+/// Maximum size of a record. A frame with a greater length is damaged.
 pub const RECORD_BYTES: usize = 4 << 20;
 
-/// What a segment says of those before it.
+/// The first frame of a segment, which describes the segments before it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Preface {
-    /// Whether it takes the place of all before it.
+    /// Whether this segment is the result of a compaction and replaces all earlier ones.
     pub whole: bool,
-    /// The segments before it, and how many bytes of each were durable.
+    /// The number and durable length of each earlier segment.
     pub before: Vec<(u64, u64)>,
 }
 
@@ -52,7 +59,7 @@ impl Preface {
     }
 }
 
-/// Appends a frame. `first`: all before it is durable.
+/// Appends a frame to `out`. Set `first` if everything before it is durable.
 pub(super) fn write(payload: &[u8], first: bool, out: &mut Vec<u8>) {
     let length = u32::try_from(payload.len()).expect("records are bounded").to_le_bytes();
     out.extend_from_slice(if first { &FIRST } else { &NEXT });
@@ -68,33 +75,33 @@ fn checksum(length: [u8; 4], payload: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// What a segment holds.
+/// The result of scanning a segment.
 #[derive(Debug, Default)]
 pub(super) struct Found {
     pub preface: Option<Preface>,
     pub records: Vec<Vec<u8>>,
-    /// Where each of them begins.
+    /// The offset of each record.
     pub places: Vec<u64>,
-    /// What cannot be read: from where to where.
+    /// The unreadable byte ranges.
     pub gaps: Vec<Gap>,
-    /// Where the last frame ends that can be read; later, up to where all counts.
+    /// The end of the last readable frame. Recovery later lowers it to the length known to be valid.
     pub end: u64,
-    /// Up to where all was durable for sure.
+    /// The offset up to which the segment was certainly durable.
     pub sure: u64,
 }
 
-/// A piece that cannot be read.
+/// An unreadable byte range of a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Gap {
     pub from: u64,
     pub to: u64,
-    /// Whether it looks like what a power cut leaves of a write.
+    /// Whether the gap looks like a torn write.
     pub torn: bool,
-    /// What is there.
+    /// The raw contents of the gap.
     pub bytes: Vec<u8>,
 }
 
-/// Reads a segment.
+/// Scans a segment, collecting its valid frames and the gaps between them.
 pub(super) fn read(bytes: &[u8]) -> Found {
     let mut found = Found::default();
     let mut at = SEGMENT_MARK.len();
@@ -126,16 +133,16 @@ pub(super) fn read(bytes: &[u8]) -> Found {
         at = to;
     }
     if found.preface.as_ref().is_some_and(|preface| preface.whole) {
-        // It was whole before it got its name.
+        // A compacted segment is fully synced before it is renamed into place.
         found.sure = u64::MAX;
     } else if !marked && !is_unwritten(bytes) {
-        // One of the release before.
+        // Written by an older release, which had no sync markers.
         found.sure = found.end;
     }
     found
 }
 
-/// Tells whether the beginning of a segment has never reached the disk.
+/// Returns whether the start of a segment never reached the disk.
 fn is_unwritten(bytes: &[u8]) -> bool {
     bytes.iter().take(SEGMENT_MARK.len()).all(|byte| *byte == 0)
 }
@@ -160,8 +167,8 @@ fn length(header: &[u8]) -> Option<usize> {
     (length <= RECORD_BYTES).then_some(length)
 }
 
-/// Tells whether a gap looks like a write of which a power cut has left a part: it was cut off, or pieces of it are
-/// nought. A gap of which all is there and something is wrong is damage.
+/// Returns whether a gap looks like a torn write: it is truncated, or parts of it are zeros. A gap that is complete but
+/// invalid is damage.
 fn looks_torn(bytes: &[u8], from: usize, to: usize) -> bool {
     let gap = &bytes[from..to];
     let cut_off = to == bytes.len();
@@ -185,7 +192,7 @@ fn looks_torn(bytes: &[u8], from: usize, to: usize) -> bool {
     cut_off && payload.len() < length && !length_is_wrong
 }
 
-/// Tells whether a sector's share of a gap was never written.
+/// Returns whether the gap's part of any sector is all zeros, and so was never written.
 fn has_hole(gap: &[u8], from: usize) -> bool {
     let first = SECTOR - from % SECTOR;
     let (head, rest) = gap.split_at(first.min(gap.len()));

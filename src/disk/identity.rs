@@ -1,5 +1,5 @@
-//! Who this node is, and for whom it voted: small sealed files that no backup holds: an old vote that
-//! came back would be given twice.
+//! The node's identity and vote, stored in small checksummed files. Backups never include them, because restoring a
+//! stale vote could make a node vote twice.
 
 use std::net::SocketAddrV4;
 
@@ -15,23 +15,24 @@ pub const IDENTITY: &str = "identity";
 pub const VOTE: &str = "vote";
 /// The name of the file with the quorum registers.
 pub const REGISTERS: &str = "registers";
-/// The name of its copy, written after it: small, and not to be had from anywhere else where one node is all.
+/// The name of the redundant copy of [`REGISTERS`], written second. The registers are small, and a single-node cluster
+/// has no other source for them.
 pub const REGISTERS_COPY: &str = "registers-copy";
-/// The names of what changed in them since: see [`super::registry`].
+/// The name of the journal of register changes; see [`super::registry`].
 pub const REGISTERS_LOG: &str = "registers-log";
-/// The name of its copy.
+/// The name of the redundant copy of [`REGISTERS_LOG`].
 pub const REGISTERS_LOG_COPY: &str = "registers-log-copy";
-/// The name of the file of one that is about to join.
+/// The name of the file that holds a joining machine's key.
 pub const JOINING: &str = "joining";
 
-/// Who this node is. Holds secrets: never logged, no Debug.
+/// The contents of the identity file. Holds secrets, so it must not be logged and does not implement `Debug`.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Identity {
-    /// The node's Ed25519 seed: hexadecimal, or locked in a credential of systemd.
+    /// The node's Ed25519 seed, in hexadecimal or locked in a systemd credential.
     pub key: String,
     /// The node's name in the cluster.
     pub name: String,
-    /// The cluster's id: the hash of its genesis key, hexadecimal.
+    /// The cluster's id: the hash of its first node's key, in hexadecimal.
     pub cluster: String,
     /// This member's tag in the low bits of resourceVersions.
     pub tag: u16,
@@ -39,53 +40,54 @@ pub struct Identity {
     pub pod_range: Ipv4Net,
     /// The cluster's service range.
     pub service_range: Ipv4Net,
-    /// The range of all pods; `None` in a file of a release that knew clusters of one node only.
+    /// The cluster's pod range; `None` in files from the single-node release.
     #[serde(default)]
     pub pods: Option<Ipv4Net>,
-    /// The certificate authority's key, PEM, on those members that sign for others, until it is in the parcel.
+    /// The CA key in PEM, on members that sign for others, until it moves into the key envelope.
     #[serde(default)]
     pub authority_key: Option<String>,
-    /// The certificate authority's certificate, PEM.
+    /// The CA certificate, in PEM.
     pub authority: String,
-    /// This member's signed record, then its signer's, up to the founder's, hexadecimal. Empty as `pods` is.
+    /// The chain of signed membership records from this member up to the cluster's first node, in hexadecimal. Empty in
+    /// files from the single-node release.
     #[serde(default)]
     pub chain: Vec<String>,
-    /// Whether it runs no pods, and is a member for its vote.
+    /// Whether the node is a witness, which votes but runs no pods.
     #[serde(default)]
     pub witness: bool,
-    /// A copy of this member's parcel of the cluster's keys: without it, to lose the registers would be to lose all Secrets.
+    /// A copy of this member's key envelope. Without it, losing the registers would lose all Secrets.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parcel: Option<String>,
-    /// Where the members were that this node has joined by.
+    /// The member addresses known when this node joined.
     #[serde(default)]
     pub seeds: Vec<SocketAddrV4>,
 }
 
-/// What a voter must not forget.
+/// The contents of the vote file: the state that a voter must persist.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Vote {
-    /// How often this node has started: stamps its observations and names its actors.
+    /// A number that grows with every start. It stamps the node's observations and names its Automerge actors.
     pub incarnation: u64,
-    /// The ballot; `None` in a file of a release that knew clusters of one node only.
+    /// The election's hard state (term and vote); `None` in files from the single-node release.
     #[serde(default)]
     pub ballot: Option<Ballot>,
-    /// The newest term, in such a file.
+    /// The latest term, in files from the single-node release.
     #[serde(default, skip_serializing)]
     pub term: Term,
 }
 
-/// What voters have decided.
+/// The contents of the register file: the decisions of the voters.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "super::packed::StoredRegistry", try_from = "super::packed::StoredRegistry")]
 pub struct Registry {
-    /// The ballot's voters once more: if the vote is lost, they tell whether this node was the only one.
+    /// A copy of the ballot's voters. If the vote file is lost, it shows whether this node was the only voter.
     pub voters: Voters,
     /// The quorum registers.
     pub registers: Registers,
 }
 
-/// The key of one that is about to join, kept before the token is shown to anybody: who fails half-way and tries again
-/// is the same machine. Holds a secret.
+/// The key of a joining machine. It is stored before the token is presented, so that a retry after a partial failure
+/// uses the same identity. Holds a secret.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Joining {
     /// The node's Ed25519 seed, hexadecimal.

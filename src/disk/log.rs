@@ -1,8 +1,27 @@
-//! The append log: numbered segments of framed records.
+//! The write-ahead log (WAL): an append-only sequence of records in numbered segment files.
 //!
-//! Each segment begins by naming those before it and how much of each was durable ([`Preface`]), so that a segment that
-//! is missing or has lost its end is noticed. What was appended last can be checked by nothing but its own
-//! look: see `frame`.
+//! A write-ahead log makes in-memory state survive crashes. Each change is appended ([`Wal::append`]) and flushed to
+//! disk ([`Wal::sync`]) *before* it is shown or acknowledged, and at startup [`Wal::open`] returns all records so that
+//! the state can be rebuilt. Appending never overwrites durable data, so a crash can only tear the tail, which no
+//! client was told about. The WAL is the only copy of the state on disk: there is no separate snapshot file.
+//!
+//! # Segments
+//!
+//! Segments are named like `000000000001.log`. A new one is started when the current one exceeds [`SEGMENT_BYTES`],
+//! after a failed write, and by each new process. Every segment begins with a `SegmentHeader` that lists the earlier
+//! segments and their durable lengths, so recovery notices one that is missing or truncated. Nothing vouches for the
+//! tail of the newest segment; the `frame` module tells a torn write from damage there.
+//!
+//! # Failed syncs
+//!
+//! After a failed fsync, Linux may mark the pages clean although they never reach the disk, so a retry proves nothing.
+//! The segment is abandoned and the records are appended to a new one. For the same reason, a new process rewrites the
+//! newest segment's unconfirmed tail with its first append.
+//!
+//! # Compaction
+//!
+//! [`Wal::compact`] writes all live records to a temporary file, syncs it, and renames it into place as a segment that
+//! replaces all earlier ones. A crash at any point leaves either the old log or the new one.
 
 use std::io;
 
@@ -10,58 +29,60 @@ use super::files::{Files, remove_if_there};
 pub use super::frame::RECORD_BYTES;
 use super::frame::{self, Found, Preface, SEGMENT_MARK};
 
-/// A segment that has grown past this many bytes is followed by a new one.
+/// Size beyond which a new segment is started.
 pub const SEGMENT_BYTES: u64 = 4 << 20;
-/// How much room a disk has at least that takes writes.
+/// Number of bytes that [`Wal::probe`] must be able to write for the disk to count as writable.
 const PROBE: usize = 1 << 18;
 
-/// A log open for appending.
+/// A write-ahead log that is open for appending.
 #[derive(Debug)]
 pub struct Log<F> {
     files: F,
-    /// Earlier segments, oldest first, and how many bytes of each are durable.
+    /// The number and durable length of each earlier segment, oldest first.
     old: Vec<(u64, u64)>,
-    /// The segment written now.
+    /// The number of the segment being written.
     current: u64,
-    /// Bytes in `current`, and how many of them are durable.
+    /// The bytes written to `current`, and how many of them are durable.
     written: u64,
     durable: u64,
-    /// Whether `current`'s name is durable.
+    /// Whether the directory entry of `current` is durable.
     named: bool,
-    /// When a segment is followed by another.
+    /// Size beyond which a new segment is started.
     segment_bytes: u64,
-    /// What was read and may not be durable; it goes before what is appended next.
+    /// Recovered records that may not be durable. They are rewritten ahead of the next append.
     again: Vec<Vec<u8>>,
-    /// Whether it was appended.
+    /// Whether `unconfirmed` has been appended to the current segment.
     repeated: bool,
 }
 
-/// What a log held when it was opened.
+/// The result of reading the WAL.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Recovered {
-    /// Every record that could be read, in the order of writing.
+    /// Every readable record, in write order.
     pub records: Vec<Vec<u8>>,
-    /// Every piece that is damaged or missing.
+    /// Every damaged or missing part.
     pub damage: Vec<Piece>,
-    /// One sentence for each piece that a power cut has left of a write that nobody was told of.
+    /// One message for each torn write, which was never acknowledged.
     pub torn: Vec<String>,
 }
 
-/// A piece of the log that is damaged or missing.
+/// A damaged or missing part of the WAL.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Piece {
-    /// Where it is, and what is wrong.
+    /// A message with the location and the problem.
     pub what: String,
-    /// What is there.
+    /// The raw bytes; empty if they are missing.
     pub bytes: Vec<u8>,
 }
 
 impl<F: Files> Log<F> {
-    /// Opens the log and reads all of it, after making durable what a process that was killed has left in the kernel's
-    /// hands: whoever reads it counts on it. Nothing new is written yet; what is dead is removed.
+    /// Opens the WAL and reads all of it.
+    ///
+    /// First syncs what a killed process may have left in the page cache, because the caller relies on what is read.
+    /// Removes compacted segments and temporary files, but writes nothing new.
     ///
     /// # Errors
-    /// What the file layer says.
+    /// Returns any error from the file layer.
     pub fn open(mut files: F) -> io::Result<(Self, Recovered)> {
         for name in files.list()?.iter().filter(|name| segment_number(name).is_some()) {
             unless_read_only(files.sync(name))?;
@@ -71,7 +92,7 @@ impl<F: Files> Log<F> {
         let dead = take_dead(&mut segments).into_iter().map(segment_name);
         let drafts = files.list()?.into_iter().filter(|name| name.ends_with(".tmp"));
         for name in dead.chain(drafts) {
-            // On a disk that cannot be written it stays, and does no harm.
+            // On a read-only disk the file stays, which is harmless.
             let _ = files.remove(&name);
         }
         let recovered = gather(&mut segments);
@@ -83,22 +104,22 @@ impl<F: Files> Log<F> {
         Ok((Self { files, old, current, written, durable, named, segment_bytes, again, repeated }, recovered))
     }
 
-    /// Begins a new segment sooner.
+    /// Sets the size at which a new segment is started.
     #[cfg(test)]
     pub(super) fn roll_at(&mut self, bytes: u64) {
         self.segment_bytes = bytes;
     }
 
-    /// Returns the log's size in bytes.
+    /// Returns the WAL's size in bytes.
     pub fn bytes(&self) -> u64 {
         self.old.iter().map(|(_, bytes)| bytes).sum::<u64>() + self.written
     }
 
-    /// Appends records. They are durable after [`Log::sync`]; after an error none may be taken for written, and a
-    /// later append of the same records goes to a fresh segment.
+    /// Appends records. They are durable only after [`Wal::sync`].
     ///
     /// # Errors
-    /// What the file layer says.
+    /// Returns any error from the file layer. None of the records may then be assumed written, and a retry goes to a
+    /// new segment.
     pub fn append<'a>(&mut self, records: impl IntoIterator<Item = &'a Vec<u8>>) -> io::Result<()> {
         let mut bytes = Vec::new();
         if self.written == 0 {
@@ -120,10 +141,10 @@ impl<F: Files> Log<F> {
         Ok(())
     }
 
-    /// Makes all that was appended durable.
+    /// Makes all appended records durable.
     ///
     /// # Errors
-    /// What the file layer says; what was appended since the last successful sync must then be appended again.
+    /// Returns any error from the file layer. Everything since the last successful sync must then be appended again.
     pub fn sync(&mut self) -> io::Result<()> {
         if self.written == self.durable {
             return Ok(());
@@ -140,10 +161,10 @@ impl<F: Files> Log<F> {
         Ok(())
     }
 
-    /// Looks whether the disk takes writes, and leaves no trace.
+    /// Checks that the disk is writable, by writing, syncing and removing a temporary file.
     ///
     /// # Errors
-    /// What the file layer says.
+    /// Returns any error from the file layer.
     pub fn probe(&mut self) -> io::Result<()> {
         const NAME: &str = "probe.tmp";
         let tried = self.files.append(NAME, &[0; PROBE]).and_then(|()| self.files.sync(NAME));
@@ -151,18 +172,18 @@ impl<F: Files> Log<F> {
         tried
     }
 
-    /// Replaces everything before by `records`, which must hold all that is still wanted. A crash at any point
-    /// leaves the old log or the new one.
+    /// Replaces the whole WAL with `records`, which must include everything still needed. A crash at any point leaves
+    /// either the old log or the new one.
     ///
     /// # Errors
-    /// What the file layer says; the old log is still whole then, but for what was not synced: that must be appended
+    /// Returns any error from the file layer. The old log is then intact, except that unsynced records must be appended
     /// again.
     pub fn compact(&mut self, records: impl IntoIterator<Item = impl AsRef<[u8]>>) -> io::Result<()> {
         self.sync()?;
         if self.written > 0 {
             self.next_segment();
         }
-        // Whatever becomes of it, this number is never used again.
+        // Never reuse this number, even if the compaction fails.
         let number = self.current;
         self.current += 1;
         let mut bytes = self.beginning(true);
@@ -178,14 +199,14 @@ impl<F: Files> Log<F> {
         self.files.sync_folder()
     }
 
-    /// Makes a segment that is whole when it gets its name.
+    /// Writes a segment atomically, through a synced temporary file.
     fn replace(&mut self, number: u64, bytes: &[u8]) -> io::Result<()> {
         let (name, draft) = (segment_name(number), format!("{}.tmp", segment_name(number)));
         let made = remove_if_there(&mut self.files, &draft)
             .and_then(|()| self.files.append(&draft, bytes))
             .and_then(|()| self.files.sync(&draft));
         if let Err(error) = made {
-            // A full disk has no room for half a log.
+            // Free the space, since the disk may be full.
             let _ = self.files.remove(&draft);
             return Err(error);
         }
@@ -209,8 +230,8 @@ impl<F: Files> Log<F> {
         Ok(())
     }
 
-    /// Leaves a segment whose end is in doubt. One of which nothing was ever durable goes, so that a full disk is not
-    /// littered by the retries.
+    /// Abandons the current segment, whose tail is in doubt. Deletes it if nothing in it was ever durable, so that
+    /// retries do not litter a full disk.
     fn abandon(&mut self) {
         self.repeated = false;
         if self.named {
@@ -218,7 +239,7 @@ impl<F: Files> Log<F> {
         }
         match remove_if_there(&mut self.files, &segment_name(self.current)) {
             Ok(()) => (self.written, self.durable) = (0, 0),
-            // It stays where it is, and nobody counts on it.
+            // The file stays, but no later segment header lists it.
             Err(_) => self.begin(self.current + 1),
         }
     }
@@ -234,15 +255,15 @@ impl<F: Files> Log<F> {
     }
 }
 
-/// On a disk that cannot be written there is nothing to make durable.
+/// Ignores the error of a read-only disk, which has nothing to sync.
 fn unless_read_only(synced: io::Result<()>) -> io::Result<()> {
     synced.or_else(|error| if error.kind() == io::ErrorKind::ReadOnlyFilesystem { Ok(()) } else { Err(error) })
 }
 
-/// Puts together what segments hold, and says what is not as it was written.
+/// Collects the records of all segments, and reports damage, missing data and torn writes.
 fn gather(segments: &mut [(u64, Found)]) -> Recovered {
     let mut recovered = Recovered::default();
-    // What was dead when this one was made is nobody's loss.
+    // Segments that a compaction replaced do not count as missing.
     let whole = segments.first().filter(|(_, found)| found.preface.as_ref().is_some_and(|preface| preface.whole));
     let first = whole.map_or(0, |(number, _)| *number);
     let said = segments.iter().filter_map(|(_, found)| found.preface.as_ref()).flat_map(|p| p.before.iter().copied());
@@ -257,7 +278,7 @@ fn gather(segments: &mut [(u64, Found)]) -> Recovered {
         let (sure, end) = (listed.map_or(found.sure, |good| good.max(found.sure)), found.end);
         for gap in &found.gaps {
             let sentence = format!("{name}: {} bytes at offset {} are", gap.to - gap.from, gap.from);
-            // What comes after what a later segment was sure of was given up by those who wrote it.
+            // Bytes past the length that a later header lists were abandoned by their writer.
             if gap.from >= sure && (gap.torn || listed.is_some()) {
                 recovered.torn.push(format!("{sentence} an unfinished write"));
                 found.end = found.end.min(gap.from);
@@ -270,7 +291,7 @@ fn gather(segments: &mut [(u64, Found)]) -> Recovered {
             let what = format!("{name}: its end is missing, from offset {end} to {good}");
             recovered.damage.push(Piece { what, bytes: Vec::new() });
         }
-        // Of one that never was durable nobody may say that it was.
+        // Later headers must not list bytes that were never known to be durable.
         found.end = if sure > SEGMENT_MARK.len() as u64 { found.end.min(sure) } else { 0 };
         recovered.records.append(&mut found.records);
     }
@@ -281,21 +302,24 @@ fn gather(segments: &mut [(u64, Found)]) -> Recovered {
     recovered
 }
 
-/// Lists what was read and may not be durable all the same: a sync that has failed takes pages for written that never
-/// reach the disk, and the one who knew that may be gone. It is what the newest segment holds behind what is sure; of
-/// an older one it was written once more.
+/// Returns the recovered records that may not be durable.
+///
+/// A failed sync leaves pages readable that never reach the disk, and the process that saw the error may be gone. This
+/// affects the newest segment's records after its last sync marker. Those of older segments have been rewritten
+/// already.
 fn in_doubt(segments: &[(u64, Found)], recovered: &Recovered) -> Vec<Vec<u8>> {
     let Some((_, newest)) = segments.last() else { return Vec::new() };
     let count = newest.places.iter().filter(|at| **at >= newest.sure).count();
     recovered.records[recovered.records.len() - count..].to_vec()
 }
 
-/// Reads a log that another process may be writing: all that is durable, and perhaps a little more. Changes nothing.
+/// Reads a WAL that another process may be writing, without modifying it. Returns all durable records and possibly a
+/// few more.
 ///
 /// # Errors
-/// What the file layer says; `NotFound` if it was compacted meanwhile, time and again.
+/// Returns any error from the file layer, or `NotFound` if compactions keep removing segments during the read.
 pub fn look(files: &(impl Files + ?Sized)) -> io::Result<Recovered> {
-    /// A compaction takes far longer than a look, so a second one hardly ever comes between.
+    /// A compaction takes far longer than a read, so even a second collision is rare.
     const TRIES: usize = 5;
     let mut result = read_all(files);
     for _ in 1..TRIES {
@@ -318,7 +342,7 @@ fn read_segments(files: &(impl Files + ?Sized)) -> io::Result<Vec<(u64, Found)>>
     numbers.map(|number| Ok((number, frame::read(&files.read(&segment_name(number))?)))).collect()
 }
 
-/// Takes out what a rewrite has replaced.
+/// Removes the segments that a compaction has replaced from `segments`, and returns their numbers.
 fn take_dead(segments: &mut Vec<(u64, Found)>) -> Vec<u64> {
     let is_whole = |found: &Found| found.preface.as_ref().is_some_and(|preface| preface.whole);
     let first = segments.iter().rposition(|(_, found)| is_whole(found)).unwrap_or_default();
@@ -385,7 +409,7 @@ mod tests {
         files.fail_at(files.operations());
         log.sync().expect_err("the disk is broken");
         drop(log);
-        // The kernel still shows what never reached the disk.
+        // The page cache still holds data that never reached the disk.
         let (mut log, recovered) = Log::open(files.clone()).expect("opens");
         assert_eq!(recovered.records, [record(1), record(2)]);
         log.append([&record(3)]).and_then(|()| log.sync()).expect("writes");
@@ -407,7 +431,7 @@ mod tests {
             let found = reopen(&files);
             assert!(found.records.len() >= 7, "offset {offset}: {} records left", found.records.len());
             assert!(found.records.iter().all(|r| all.contains(r)), "offset {offset}: an invented record");
-            assert!(found.records.len() == 8 || !found.damage.is_empty(), "offset {offset}: nobody is told");
+            assert!(found.records.len() == 8 || !found.damage.is_empty(), "offset {offset}: the loss is not reported");
         }
     }
 

@@ -1,8 +1,8 @@
-//! A file layer in memory that loses what was not synced: for tests and the simulator.
+//! An in-memory file layer with crash and fault injection, for tests and the simulator.
 //!
-//! The model is as hard as POSIX allows: contents count from [`Files::sync`] on, names from [`Files::sync_folder`] on;
-//! before that any of the changes to names may be there after a crash and any other may not, and of a file's unsynced tail any
-//! piece. A sync that fails loses the tail for good, whatever later ones say.
+//! The model is as harsh as POSIX allows. Contents are durable only after [`Files::sync`], and names only after
+//! [`Files::sync_dir`]. A crash may keep any subset of the unsynced name changes and any part of a file's unsynced
+//! tail. A failed sync loses the tail for good, even if later syncs succeed.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::files::Files;
 
-/// A folder in memory. Clones share it, as two processes would share a disk.
+/// An in-memory directory. Clones share it, as two processes share a disk.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryFiles {
     disk: Arc<Mutex<Disk>>,
@@ -18,36 +18,36 @@ pub struct MemoryFiles {
 
 #[derive(Clone, Debug, Default)]
 struct Disk {
-    /// What names mean to a running process.
+    /// The inode of each name, as seen by a running process.
     live: BTreeMap<String, u64>,
-    /// What names mean after a crash.
+    /// The inode of each name after a crash.
     durable: BTreeMap<String, u64>,
-    /// Changes to names since the folder was synced.
+    /// Name changes since the directory was last synced.
     renames: Vec<Renamed>,
-    /// Every file ever made.
+    /// File contents by inode.
     files: BTreeMap<u64, Contents>,
     next: u64,
-    /// Writes until the disk fails; `None` for never.
+    /// Number of operations until the disk starts failing; `None` for never.
     budget: Option<u64>,
-    /// The one operation that fails.
+    /// The index of a single operation that fails.
     failing: Option<u64>,
-    /// How many operations succeed at all; what comes later changes nothing.
+    /// The index of the operation at which the process dies. From then on, operations have no effect.
     life: Option<u64>,
-    /// How many operations there were.
+    /// Number of operations so far.
     done: u64,
-    /// How many bytes were appended.
+    /// Number of bytes appended so far.
     written: u64,
 }
 
 #[derive(Clone, Debug, Default)]
 struct Contents {
-    /// What a running process reads.
+    /// The contents as read by a running process.
     live: Vec<u8>,
-    /// What is there after a crash.
+    /// The contents after a crash.
     synced: Vec<u8>,
 }
 
-/// One change to a name: it means this file from now on, or none.
+/// A change to a directory entry.
 #[derive(Clone, Debug)]
 enum Renamed {
     Made(String, u64),
@@ -55,27 +55,28 @@ enum Renamed {
     Removed(String),
 }
 
-/// What is there after a crash of a file's unsynced tail.
+/// The part of a file's unsynced tail that survives a crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tail {
-    /// Its first so many bytes.
+    /// Only this many leading bytes survive.
     Kept(usize),
-    /// All of it but its first so many bytes, which are nought: later blocks reached the disk before earlier ones.
+    /// Everything survives except this many leading bytes, which are zeros: later blocks reached the disk before
+    /// earlier ones.
     Hole(usize),
 }
 
 impl MemoryFiles {
-    /// Lets `writes` more operations succeed; every one after that fails, the first of them half done.
+    /// Lets `writes` more operations succeed and fails all later ones. A failed append writes half of its bytes.
     pub fn fail_after(&self, writes: u64) {
         self.disk().budget = Some(writes);
     }
 
-    /// Lets only the operation of this number fail, counted from 0.
+    /// Fails only the operation with this index, counted from 0.
     pub fn fail_at(&self, number: u64) {
         self.disk().failing = Some(number);
     }
 
-    /// Ends the process after so many operations: none that comes later changes anything.
+    /// Simulates the process dying after `number` operations. Later operations have no effect.
     pub fn die_at(&self, number: u64) {
         self.disk().life = Some(number);
     }
@@ -86,22 +87,22 @@ impl MemoryFiles {
         (disk.budget, disk.failing, disk.life) = (None, None, None);
     }
 
-    /// Returns how many operations there were.
+    /// Returns the number of operations so far.
     pub fn operations(&self) -> u64 {
         self.disk().done
     }
 
-    /// Returns how many bytes were ever appended.
+    /// Returns the total number of bytes appended.
     pub fn written(&self) -> u64 {
         self.disk().written
     }
 
-    /// Copies the folder as it is: changes to one are not seen in the other.
+    /// Returns an independent copy of the directory.
     pub fn copy(&self) -> Self {
         Self { disk: Arc::new(Mutex::new(self.disk().clone())) }
     }
 
-    /// Returns how many changes to names are not durable.
+    /// Returns the number of name changes that are not durable.
     pub fn unsynced_names(&self) -> usize {
         self.disk().renames.len()
     }
@@ -111,13 +112,13 @@ impl MemoryFiles {
         self.disk().files.values().map(|c| c.live.len().saturating_sub(c.synced.len())).max().unwrap_or_default()
     }
 
-    /// Pulls the plug: what was not synced is gone, but for `torn` bytes of each file's unsynced tail.
+    /// Simulates a power cut. Unsynced data is lost, except for the first `torn` bytes of each file's unsynced tail.
     pub fn crash(&self, torn: usize) {
         self.crash_with(0, |_| Tail::Kept(torn));
     }
 
-    /// Pulls the plug. Of the changes to names that were not durable those are there whose bit is set in `names`, in order;
-    /// of each file's unsynced tail, `tail` of its name.
+    /// Simulates a power cut. Bit `i` of `names` keeps the `i`th unsynced name change, and `tail` decides by file name
+    /// what survives of each unsynced tail.
     pub fn crash_with(&self, names: u64, tail: impl Fn(&str) -> Tail) {
         let mut disk = self.disk();
         let renames = std::mem::take(&mut disk.renames);
@@ -138,12 +139,12 @@ impl MemoryFiles {
         (disk.budget, disk.failing, disk.life) = (None, None, None);
     }
 
-    /// Flips all bits of one byte of a file, durably. Returns whether there was such a byte.
+    /// Durably inverts one byte of a file. Returns whether that byte exists.
     pub fn damage(&self, name: &str, offset: usize) -> bool {
         self.change(name, |bytes| bytes.get_mut(offset).map(|byte| *byte = !*byte).is_some())
     }
 
-    /// Cuts a file off, durably. Returns whether it was longer.
+    /// Durably truncates a file. Returns whether it was longer.
     pub fn truncate(&self, name: &str, length: usize) -> bool {
         self.change(name, |bytes| {
             let longer = bytes.len() > length;
@@ -197,7 +198,7 @@ impl Renamed {
 }
 
 impl Disk {
-    /// Takes one operation from the budget. `Err` when it is to fail; the second says whether it changes anything.
+    /// Counts one operation. Returns its result, and whether it may still have an effect.
     fn spend(&mut self) -> (io::Result<()>, bool) {
         let number = self.done;
         self.done += 1;
@@ -266,7 +267,7 @@ impl Files for MemoryFiles {
                 let from = contents.synced.len();
                 contents.synced.extend_from_slice(&contents.live[from..]);
             }
-            // The kernel takes the pages for clean from now on: they never reach the disk.
+            // The kernel marks the pages clean, so they never reach the disk.
             (Err(_), true) => contents.synced.resize(contents.live.len(), 0),
         }
         spent

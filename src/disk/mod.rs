@@ -1,9 +1,13 @@
-//! Durable state: the log of records, the vote, the quorum registers, the identity.
+//! Durable state: the write-ahead log (WAL) of records, the vote, the quorum registers and the identity.
 //!
-//! * Everything goes through [`Files`], so that tests can lose what was not synced.
-//! * The log is append-only; a segment is never appended to by a second process, so a torn tail harms nobody.
-//! * A damaged frame costs that frame: reading goes on at the next one.
-//! * Identity, vote and registers are small sealed files of their own, which no backup holds.
+//! The cluster state is held in memory. Every change is a signed record that is appended to the WAL and synced before
+//! the write is acknowledged, and a restart rebuilds the state by replaying the WAL. Start with [`wal`] for the design,
+//! and see [`writer`] for the thread that batches writes.
+//!
+//! * All I/O goes through [`Files`], so that tests can simulate crashes that lose unsynced data.
+//! * The WAL is append-only. A new process always starts a new segment, so nothing is ever written after a torn tail.
+//! * A damaged frame loses only its own record, because reading resumes at the next frame.
+//! * The identity, vote and registers are separate small checksummed files, which backups never include.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 

@@ -1,8 +1,9 @@
 //! The JSON form of a [`Registry`].
 //!
-//! A register's value is a list of numbers, some 14 bytes on disk for each byte. With thousands of volume bindings that
-//! would be tens of megabytes, so many Leases go into one field, `leases`, as base64 of CBOR. All other registers keep
-//! their form: an older build still finds the feature level there, and refuses to start.
+//! A register's value is serialized as a list of numbers, which takes about 14 bytes on disk per byte. Thousands of
+//! volume bindings would take tens of megabytes, so when there are many Leases they are packed into one field,
+//! `leases`, as base64 of CBOR. All other registers keep their form, so that an older build still finds the feature
+//! level and refuses to start.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -15,10 +16,10 @@ use super::identity::Registry;
 
 /// Prefix of the registers that hold Leases.
 const LEASE_PREFIX: &str = "lease/";
-/// Bytes of Leases up to which they keep the plain form.
+/// Maximum total size of Leases that is stored unpacked.
 const MAX_PLAIN_BYTES: usize = 64 * 1024;
 
-/// A [`Registry`] as its file has it.
+/// A [`Registry`] as stored in its file.
 #[derive(Serialize, Deserialize)]
 pub(super) struct StoredRegistry {
     voters: Voters,
@@ -31,7 +32,7 @@ impl From<Registry> for StoredRegistry {
     fn from(Registry { voters, mut registers }: Registry) -> Self {
         let leases = should_pack(&registers).then(|| {
             let leases: Registers = registers.extract_if(.., |name, _| is_lease(name)).collect();
-            STANDARD.encode(minicbor::to_vec(leases).expect("a vector takes any number of bytes"))
+            STANDARD.encode(minicbor::to_vec(leases).expect("encoding into a Vec cannot fail"))
         });
         Self { voters, registers, leases }
     }
@@ -54,14 +55,15 @@ fn is_lease(name: &str) -> bool {
     election::settled_name(name).unwrap_or(name).starts_with(LEASE_PREFIX)
 }
 
-/// Returns whether the Leases are many, and no build that would overlook them can run on this file.
+/// Returns whether the Leases are large enough to pack, and no build that would ignore the packed field can run on this
+/// file.
 fn should_pack(registers: &Registers) -> bool {
     let bytes: usize = registers.iter().filter(|(name, _)| is_lease(name)).map(|(_, lease)| lease.value.len()).sum();
     // A node that has just joined has only uncommitted registers.
     let uncommitted = || registers.iter().find(|(name, _)| election::settled_name(name) == Some(features::REGISTER));
     let level = registers.get(features::REGISTER).or_else(|| uncommitted().map(|(_, register)| register));
     let is_allowed = Feature::VolumeBindings.is_in(features::of(level.map(|register| register.value.as_slice())));
-    // Below that level, the committed and the uncommitted state cannot add up to so much.
+    // Below that level, the committed and uncommitted Leases together cannot be this large.
     bytes > 2 * MAX_ALL || is_allowed && bytes > MAX_PLAIN_BYTES
 }
 

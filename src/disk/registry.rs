@@ -1,13 +1,14 @@
-//! The file of the quorum registers, and the journal of what changed since it was written: a Lease that is renewed every
-//! two seconds must not have all registers written each time.
+//! Storage of the quorum registers as a checkpoint plus a journal, so that a Lease renewed every two seconds does not
+//! rewrite all registers.
 //!
-//! The file, sealed, holds all; it has a copy. Behind it comes a journal, which has a copy too: it begins with the
-//! checksum of the file that it goes on from, then a frame a save. A frame's checksum goes over the one before, so that
-//! frames count only in their order; reading ends at the first that is not whole, which is one that nobody was told
-//! of, and of the two journals the longer one counts. Of a value that was there before a frame holds only what differs.
+//! The checkpoint is a checksummed file with all registers. The journal is a small write-ahead log of the changes
+//! since. It starts with the checkpoint's checksum, followed by one frame per save, and stores only the differing bytes
+//! of a changed value. Each frame's checksum covers the previous one, so frames are valid only in order. Reading stops
+//! at the first invalid frame, which was never acknowledged. Both files have a redundant copy, and the longer journal
+//! wins.
 //!
-//! A journal that has grown as large as the file, or in which a write has failed, is followed by a new file. An older
-//! journal beside it goes on from another file, and is not read.
+//! A new checkpoint is written when the journal has grown as large as the checkpoint or a write has failed. A leftover
+//! journal then starts with the wrong checksum and is ignored.
 
 use minicbor::{Decode, Encode};
 
@@ -17,14 +18,15 @@ use super::files::{Files, remove_if_there};
 use super::identity::{REGISTERS, REGISTERS_COPY, REGISTERS_LOG, REGISTERS_LOG_COPY, Registry};
 use super::sealed::{self, SealError};
 
-/// A journal of fewer bytes is gone on with, however small the file is.
+/// Size up to which a journal may always grow, however small the checkpoint is.
 const SMALL: usize = 64 << 10;
-/// The register that changes with the cluster's keys. Then all is written anew, so that no former key stays in a file.
+/// The register that changes with the cluster's keys. A change forces a new checkpoint, so that no old key remains in a
+/// file.
 pub const KEYS: &str = "keys";
-/// What goes before a frame's payload: its length and checksum.
+/// Size of a journal frame's header: the payload's length and checksum.
 const HEADER: usize = 8;
 
-/// A register that has changed.
+/// The change of one register, as a delta.
 #[derive(Debug, PartialEq, Encode, Decode)]
 #[cbor(map)]
 struct Edit {
@@ -32,8 +34,8 @@ struct Edit {
     key: String,
     #[n(1)]
     stamp: Stamp,
-    /// How many bytes at the beginning and at the end of the value are as they were, or as they are of the register that
-    /// is known to be in effect.
+    /// The numbers of leading and trailing bytes shared with the previous value, or with the committed value if this is
+    /// a new uncommitted register.
     #[n(2)]
     head: u64,
     #[n(3)]
@@ -42,35 +44,35 @@ struct Edit {
     middle: Vec<u8>,
 }
 
-/// One save.
+/// The changes of one save, which form one journal frame.
 #[derive(Debug, PartialEq, Encode, Decode)]
 #[cbor(map)]
 struct Save {
     #[n(0)]
     edits: Vec<Edit>,
-    /// Up to which write what was not known to be in effect is known to be, before the edits.
+    /// The stamp up to which uncommitted writes became committed. Applied before the edits.
     #[n(1)]
     known: Option<Stamp>,
 }
 
-/// What is on disk, and how to go on from there.
+/// Writes a [`Registry`] incrementally, tracking what is already on disk.
 #[derive(Debug, Default)]
 pub struct Ledger {
     durable: Registry,
-    /// `None`: the file is to be written anew.
+    /// The open journal; `None` if the next save must write a checkpoint.
     journal: Option<Journal>,
 }
 
 #[derive(Debug)]
 struct Journal {
-    /// The checksum of its last frame, or of the file.
+    /// The checksum of the last frame, or of the checkpoint if there is none.
     last: u32,
     bytes: usize,
     most: usize,
 }
 
 impl Ledger {
-    /// Takes up what the files hold; a new journal begins with the first save.
+    /// Creates a writer for the registry that is on disk. The first save writes a checkpoint.
     pub fn new(durable: Registry) -> Self {
         Self { durable, journal: None }
     }
@@ -78,9 +80,9 @@ impl Ledger {
     /// Makes a registry durable.
     ///
     /// # Errors
-    /// [`SealError::Io`]; call it again then.
+    /// Returns any I/O error. The call can be retried.
     pub fn save(&mut self, files: &mut dyn Files, registry: &Registry) -> Result<(), SealError> {
-        // Should anything fail, all is written anew.
+        // Take the journal, so that after any failure the next save writes a checkpoint.
         let journal = self.journal.take();
         let keys = |registry: &Registry| registry.registers.get(KEYS).map(|register| register.value.clone());
         let has_turned = keys(&self.durable) != keys(registry);
@@ -110,7 +112,7 @@ fn begin(files: &mut dyn Files, registry: &Registry) -> Result<Journal, SealErro
 
 impl Journal {
     fn append(self, files: &mut dyn Files, save: &Save) -> Result<Self, SealError> {
-        let payload = minicbor::to_vec(save).expect("a vector takes any number of bytes");
+        let payload = minicbor::to_vec(save).expect("encoding into a Vec cannot fail");
         let sum = checksum(self.last, &payload);
         let mut bytes = if self.bytes == 0 { self.last.to_le_bytes().to_vec() } else { Vec::new() };
         bytes.extend(u32::try_from(payload.len()).expect("registers are bounded").to_le_bytes());
@@ -134,8 +136,8 @@ fn checksum(before: u32, payload: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// Makes `before` equal to `now` without copying all registers, and returns the change. Returns `None`, and leaves
-/// `before` half changed, if a journal cannot express it: registers are gone, or the voters are others.
+/// Updates `before` to equal `now` without copying all registers, and returns the change. Returns `None`, leaving
+/// `before` partly updated, if a journal cannot express it because registers were removed or the voters changed.
 fn catch_up(before: &mut Registry, now: &Registry) -> Option<Save> {
     if before.voters != now.voters {
         return None;
@@ -159,7 +161,8 @@ fn catch_up(before: &mut Registry, now: &Registry) -> Option<Save> {
     Some(Save { edits, known })
 }
 
-/// Returns what a register said; one that is not known to be in effect goes on from what is.
+/// Returns the value that a register's delta is based on: its previous value, or the committed one for a new
+/// uncommitted register.
 fn before_of<'a>(registers: &'a Registers, key: &str) -> &'a [u8] {
     let settled = || registers.get(election::settled_name(key)?);
     registers.get(key).or_else(settled).map_or(&[][..], |register| &register.value)
@@ -173,10 +176,10 @@ fn edit(key: &str, old: &[u8], now: &Register) -> Edit {
     Edit { key: key.to_owned(), stamp: now.stamp, head: head as u64, tail: tail as u64, middle }
 }
 
-/// Reads the registers as they are with the journal; `None` if there is no file of that name.
+/// Reads the checkpoint `name` and applies the journal. Returns `None` if the checkpoint does not exist.
 ///
 /// # Errors
-/// [`SealError`] if the file cannot be read or is damaged.
+/// Fails if the checkpoint is unreadable or damaged.
 pub fn read(files: &(impl Files + ?Sized), name: &str) -> Result<Option<Registry>, SealError> {
     let Some(mut registry) = sealed::read::<Registry>(files, name)? else { return Ok(None) };
     let Some((sum, _)) = sealed::sum(files, name)? else { return Ok(None) };
@@ -193,8 +196,8 @@ pub fn read(files: &(impl Files + ?Sized), name: &str) -> Result<Option<Registry
     Ok(Some(registry))
 }
 
-/// Reads a journal as one that goes on from an empty file, each of its checksums made right, so that a fuzzer gets behind
-/// them. Returns how many saves it has.
+/// Fuzz target: reads `payloads` as the journal of an empty checkpoint, with valid checksums added so that the fuzzer
+/// gets past them. Returns the number of valid entries.
 #[doc(hidden)]
 pub fn fuzz(payloads: &[u8]) -> usize {
     let mut files = super::memory::MemoryFiles::default();
@@ -212,11 +215,11 @@ pub fn fuzz(payloads: &[u8]) -> usize {
     }
     files.append(REGISTERS_LOG, &journal).expect("memory can be written");
     files.append(REGISTERS_LOG_COPY, payloads).expect("memory can be written");
-    assert!(matches!(read(&files, REGISTERS), Ok(Some(_))), "a journal never costs the file");
+    assert!(matches!(read(&files, REGISTERS), Ok(Some(_))), "a bad journal must not make the checkpoint unreadable");
     saves(&journal, sum).len()
 }
 
-/// Reads the saves of a journal that goes on from the file of that checksum.
+/// Reads the entries of a journal that continues the checkpoint with the checksum `sum`.
 fn saves(journal: &[u8], sum: u32) -> Vec<Save> {
     let (mut saves, mut last) = (Vec::new(), sum);
     let Some(mut rest) = journal.strip_prefix(&sum.to_le_bytes()[..]) else { return saves };
@@ -263,7 +266,7 @@ mod tests {
         register(n, &text)
     }
 
-    /// Three members, and a Lease renewed for the `n`th time.
+    /// Returns a registry with three members and a Lease renewed for the `n`th time.
     fn registry(n: u64) -> Registry {
         let members = (0..3).map(|m| (format!("member/{}", "ab".repeat(32 - m)), register(0, &"r".repeat(400))));
         let voters = Voters { term: Term(3), version: 1, members: [NodeId([1; 32])].into(), ..Voters::default() };
@@ -272,13 +275,13 @@ mod tests {
     }
 
     fn found(files: &MemoryFiles) -> Option<Registry> {
-        read(files, REGISTERS).expect("is whole")
+        read(files, REGISTERS).expect("is intact")
     }
 
     #[test]
     fn what_the_fuzz_target_is_given_is_read() {
         let save = Save { edits: vec![edit("a", &[], &register(1, "abc"))], known: Some(Stamp::default()) };
-        let payload = minicbor::to_vec(save).expect("a vector takes it");
+        let payload = minicbor::to_vec(save).expect("encodes");
         let frame = [&u16::try_from(payload.len()).expect("short").to_le_bytes()[..], &payload].concat();
         assert_eq!(fuzz(&[&frame[..], &frame, b"\x05\x00nodes"].concat()), 2);
         assert_eq!((fuzz(b""), fuzz(b"\xff\xffx")), (0, 0));
@@ -306,7 +309,7 @@ mod tests {
             let mut last = None;
             for n in 0..6 {
                 let mut registry = registry(n);
-                // Once the voters change, and once a register goes.
+                // Also change the voters once and remove a register once.
                 registry.voters.version += u64::from(n >= 3);
                 if n >= 4 {
                     registry.registers.pop_last();
@@ -340,7 +343,7 @@ mod tests {
 
     #[test]
     fn what_is_pending_and_what_is_known_survive_a_crash_at_any_operation() {
-        // As a voter saves renewals: the newest pending, those before it known.
+        // Save renewals as a voter does: the newest is uncommitted, and earlier ones are committed.
         let voter = |n: u64| -> Registry {
             let mut registry = registry(n.saturating_sub(1));
             registry.registers.insert("~".into(), Register { stamp: Stamp::default(), value: Vec::new() });
@@ -386,7 +389,7 @@ mod tests {
         files.remove(REGISTERS_LOG).expect("is there");
         assert_eq!(found(&files), Some(registry(3)));
         files.damage(REGISTERS, 100);
-        assert_eq!(read(&files, REGISTERS_COPY).expect("is whole"), Some(registry(3)));
+        assert_eq!(read(&files, REGISTERS_COPY).expect("is intact"), Some(registry(3)));
     }
 
     #[test]

@@ -15,9 +15,9 @@ use crate::trust::ring::{Grant, Parcel};
 use super::grant_log;
 use super::granting::{Context, Output, named_in};
 
-/// How often a worker repeats to the same leader which grant it has stored, in case the message was lost.
+/// Interval at which a worker reports its stored grant to the same leader again, in case the message was lost.
 const REPORT_INTERVAL: Duration = Duration::from_secs(600);
-/// The longest that a new grant waits for the records that go with it before it replaces the stored one.
+/// Maximum time that a new grant waits for its accompanying records before it replaces the stored one.
 const MAX_SAVE_DELAY: Duration = Duration::from_secs(10);
 
 /// A worker's own grant.
@@ -27,9 +27,9 @@ pub(super) struct OwnGrant {
     pub keys: Option<Grant>,
     /// The digest of the newest grant.
     newest: String,
-    /// The newest grant and when it came, until it is handed to the disk.
+    /// The newest grant and its arrival time, until it is handed to the disk.
     unsaved: Option<(Parcel, Mono)>,
-    /// The digest of the grant that the disk is writing. There is one write at a time, so they keep their order.
+    /// The digest of the grant being written. Writes run one at a time to preserve their order.
     saving: Option<String>,
     /// The digest of the grant on the disk.
     stored: Option<String>,
@@ -55,7 +55,7 @@ impl Node {
             GrantMessage::Grant(_) if !members.is_trusted(&from) => {
                 self.cluster.blame(now, &mut self.ledger, from, "a worker may not grant keys");
             }
-            // One of a former leader may be stale, and the new leader sends its own.
+            // A grant from a former leader may be stale, and the new leader sends its own.
             GrantMessage::Grant(envelope) => {
                 if self.ledger.petitions.is_some() && self.cluster.leading.leader(me) == Some(from) {
                     self.take_grant(now, envelope);
@@ -99,8 +99,8 @@ impl Node {
             return;
         }
         let (own, store) = (&mut self.guard.own, &self.ledger.store);
-        // A grant without the old cluster key opens a Secret only with the record that carries that key. Until the record
-        // is durable, the stored grant is the one that starts the pods after a power cut.
+        // A grant without the old cluster key can decrypt a Secret only with the record that carries that key. Until
+        // that record is durable, the stored grant is needed to start the pods after a power failure.
         let is_ready =
             |(_, since): &mut (Parcel, Mono)| store.opens_all_granted() || now.mono.since(*since) >= MAX_SAVE_DELAY;
         if own.saving.is_none()
@@ -120,13 +120,13 @@ impl Node {
         }
     }
 
-    /// On the leader: logs and sends grants. Call it only while no proposal is open: a worker whose removal is not yet in
-    /// effect must not get the key that shuts it out.
+    /// On the leader: logs and sends grants. Call it only while no proposal is open: a worker whose removal is not yet
+    /// committed must not get the key that locks it out.
     pub(super) fn grant_keys(&mut self, now: Now) {
         let (roll, sends) = (self.roll(), self.may_use(Feature::KeyGrants));
         let Some((ring, _)) = &roll.ring else { return };
         let peers = &self.cluster.peers;
-        // A leader that does not know all of a worker's pods yet would take keys away that they need.
+        // A leader that does not know all of a worker's pods yet would revoke keys that they need.
         let unheard = peers.unheard_since(self.cluster.leading.since().unwrap_or(now.mono));
         let is_known = |id: &NodeId| peers.answers(id) && peers.was_heard_out(id) && unheard.binary_search(id).is_err();
         let workers: Vec<&Member> = peers.members.workers().filter(|worker| !sends || is_known(&worker.id)).collect();
@@ -153,7 +153,7 @@ impl Node {
     fn write_grant_log(&mut self, now: Now, change: Change) {
         // The same change is refused while the first attempt waits for the disk.
         if let Err(rejected) = self.ledger.write(now, Author::Leader, change) {
-            tracing::debug!(%rejected, "the grant log is not written yet");
+            tracing::debug!(%rejected, "failed to write the grant log; will retry");
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Computes which Secrets a worker needs now: those that exist and that its unfinished pods name, and those for all workers.
+//! Computes the Secrets that a worker needs now: the existing ones that its unfinished pods reference, and those
+//! labeled for all workers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,10 +9,10 @@ use crate::object::{Key, Selector, kinds};
 use crate::store::{Entry, Keys, Snapshot};
 use crate::trust::grant;
 
-/// The label of a Secret that every worker may open, such as a certificate for their gateways.
+/// The label of a Secret that every worker may decrypt, such as a certificate for their gateways.
 const FOR_WORKERS: &str = "skein.dev/for-workers";
 
-/// The Secrets that the pods of one worker name. Each version of a pod is parsed once.
+/// The Secrets referenced by the pods of one worker. Each version of a pod is parsed once.
 #[derive(Default)]
 pub(super) struct Needs(BTreeMap<Uid, PodNeeds>);
 
@@ -22,7 +23,7 @@ struct PodNeeds {
     secrets: BTreeSet<Key>,
 }
 
-/// A cheap summary of all that [`Needs::select`] reads. While it is equal, so is the selection.
+/// A cheap fingerprint of everything that [`Needs::select`] reads. The selection can change only if it does.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Inputs {
     pods: usize,
@@ -33,14 +34,14 @@ pub(super) struct Inputs {
 /// The Secrets that go into a grant.
 #[derive(Default)]
 pub(super) struct Selection {
-    /// Their `namespace/name`.
+    /// The `namespace/name` of each selected Secret.
     pub secrets: BTreeSet<String>,
-    /// The pods, and the Secrets for all workers, for which the grant has no room.
+    /// The pods, and the Secrets for all workers, that do not fit into the grant.
     pub left_out: Vec<(Key, Uid)>,
 }
 
 impl Inputs {
-    /// Summarises what a worker's needs depend on.
+    /// Computes the fingerprint for `worker`.
     pub fn of(view: &Snapshot, worker: &str) -> Self {
         let (pods, newest_pod) = unfinished(view, worker)
             .fold((0, Revision::default()), |(count, newest), pod| (count + 1, newest.max(version(view, pod))));
@@ -95,7 +96,7 @@ fn unfinished<'a>(view: &'a Snapshot, worker: &'a str) -> impl Iterator<Item = &
     view.on_node(worker).map(|pod| &**pod).filter(|pod| !matches!(pod.phase.as_deref(), Some("Succeeded" | "Failed")))
 }
 
-/// The volume of a pod's claim can name Secrets too.
+/// Returns the revision on which a pod's Secrets depend. The volume of a pod's claim can reference Secrets too.
 fn version(view: &Snapshot, pod: &Entry) -> Revision {
     if pod.ties.is_empty() {
         return pod.revision;

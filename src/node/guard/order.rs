@@ -1,4 +1,4 @@
-//! What the leader can be asked for.
+//! Orders: the administrative commands that only the leader can execute.
 
 use std::time::Duration;
 
@@ -9,60 +9,60 @@ use crate::trust::{Credential, Declined};
 
 use super::Petition;
 
-/// What became of an order: sentences for who gave it.
+/// The result of an order: a message for the requester, or the reason it was declined.
 pub type Done = Result<String, Declined>;
 
-/// An order. A worker may only leave, and petition.
+/// A command for the leader. A worker may only remove itself and forward writes.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Order {
-    /// Take a member out.
+    /// Removes a member.
     Remove {
-        /// Its name.
+        /// The member's name.
         node: String,
-        /// Of a machine that may be in wrong hands: the authority that is to follow, should it have held the key.
+        /// Set if the machine may be compromised: the CA to switch to if it held the CA key.
         lost: Option<Succession>,
     },
-    /// Revoke the certificate whose serial number begins so.
+    /// Revokes the certificate whose serial number starts with this prefix.
     Revoke(String),
-    /// Revoke all that a user has.
+    /// Revokes all certificates of a user.
     Bar(String),
-    /// Note that a certificate is in use.
+    /// Records that a certificate is in use.
     Seen(Credential),
-    /// Keep the first authority, whose key has been in identities so far.
+    /// Moves the first CA, whose key was kept in the identity files so far, into the key ring.
     Entrust {
-        /// Its certificate.
+        /// The CA certificate.
         certificate: String,
-        /// Its key.
+        /// The CA's private key.
         key: Private,
     },
-    /// Replace the authority.
+    /// Replaces the CA.
     Succeed {
-        /// By which.
+        /// The new CA.
         succession: Succession,
-        /// For how long clients of former ones are still believed.
+        /// The time for which client certificates from former CAs stay valid.
         overlap: Duration,
     },
-    /// Make a new key for Secrets.
+    /// Rotates the encryption key for Secrets.
     Turn,
-    /// Have members be sparing with words, or no more.
+    /// Switches the slow probe rate (`agent pace slow`) on or off.
     Pace {
-        /// Which.
+        /// Whether to use the slow rate.
         slow: bool,
     },
-    /// Make a change for a worker.
+    /// Applies a change on behalf of a worker.
     Petition(Petition),
 }
 
-/// A new authority. It is made where the order is given, since that takes a random source. All is in PEM.
+/// A replacement CA, in PEM. It is generated where the order is issued, because that needs a source of randomness.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Succession {
-    /// The one that it follows.
+    /// The certificate of the CA being replaced.
     pub after: String,
-    /// Its certificate.
+    /// The new CA certificate.
     pub certificate: String,
-    /// Its key.
+    /// The new CA's private key.
     pub key: Private,
-    /// Its certificate as the former one signs it; empty if nobody has that key any more.
+    /// The new certificate cross-signed by the former CA, or empty if that key is no longer available.
     pub bridge: String,
 }

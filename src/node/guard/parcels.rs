@@ -1,4 +1,4 @@
-//! Hands the ring out to every trusted member.
+//! Distributes the key ring to every trusted member, in one encrypted envelope each.
 
 use std::collections::BTreeMap;
 
@@ -12,12 +12,12 @@ use crate::trust::{Member, Ring, Role};
 
 use super::{Writes, beginning};
 
-/// Is written after the summary is in effect. Members save what they have learnt to be in effect only with the next write, and
-/// until then their disks hold the parcels before.
+/// A register written after the summary is committed. Members persist a commit only with the next write, and until then
+/// their disks hold the previous envelopes.
 const ECHO: &str = "keys-echo";
 
 impl Node {
-    /// Returns what makes a changed ring the cluster's. One member may be left `without`.
+    /// Returns the writes that distribute a changed ring to all trusted members except `without`.
     pub(super) fn hand_out(&mut self, mut ring: Ring, without: Option<NodeId>) -> Writes {
         ring.serial += 1;
         let writes = self.parcels(&ring, without);
@@ -26,11 +26,11 @@ impl Node {
         writes
     }
 
-    /// Returns the writes that add a key to the ring and make it the one that encrypts, without waiting for members that
-    /// do not answer: the old key is in wrong hands.
+    /// Returns the writes that add a key to the ring and make it the encryption key, without waiting for unreachable
+    /// members, because the old key is compromised.
     ///
-    /// These are two steps, because any prefix of the writes may be all that takes effect. No member encrypts with the key
-    /// before it is in the register of every member that could lead next.
+    /// This takes two steps, because any prefix of the writes may be all that is committed. No member encrypts with the
+    /// key before it is in the register of every member that could lead next.
     pub(super) fn replace_key_now(&mut self, now: Now, mut ring: Ring, without: Option<NodeId>) -> Writes {
         self.guard.turn(&mut ring, now);
         let mut writes = self.hand_out(ring.clone(), without);
@@ -39,7 +39,7 @@ impl Node {
         writes
     }
 
-    /// Returns the registers that are not as a ring wants them, except those of workers; the summary last.
+    /// Returns the writes that bring the trusted members' envelopes in line with `ring`. The summary comes last.
     pub(super) fn parcels(&self, ring: &Ring, without: Option<NodeId>) -> Writes {
         if ring.serial == 0 {
             return Writes::new();
@@ -67,7 +67,7 @@ impl Node {
         writes
     }
 
-    /// Gives the ring to one whose record is about to be proposed.
+    /// Proposes the key envelope for a new member, ahead of its membership record.
     pub(in crate::node) fn give_keys_ahead(&mut self, now: Now, record: &[u8]) {
         let (Ok(member), Some(ring)) = (Member::read(record), &self.guard.ring) else { return };
         let parcel = Parcel::close(ring, digest(ring), &self.guard.key, &member.id);

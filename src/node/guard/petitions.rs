@@ -1,6 +1,7 @@
-//! A worker's changes. It signs only what it sees, and Events; for all else it asks the leader, which signs what it allows.
+//! Forwarded writes. A worker signs only its own observations and Events. It forwards every other change to the leader,
+//! which authorizes and signs it.
 //!
-//! So whether a record counts never depends on rights that one node has heard of and another has not.
+//! A record's validity therefore never depends on permissions that one node has learned of and another has not.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,28 +22,29 @@ use crate::trust::{Declined, Member};
 
 use super::{Done, Order, rights};
 
-/// How soon one is sent again that has no answer.
+/// Interval at which an unanswered write is sent again.
 const AGAIN: Duration = Duration::from_secs(2);
-/// How long somebody waits for one. Those of the kubelet are sent until they are answered.
+/// Timeout for a write that has a waiter. The kubelet's writes are resent until they are answered.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// How long a change that is made may take to come here.
+/// Maximum wait for an accepted change to replicate back to this node.
 const ARRIVAL: Duration = Duration::from_secs(1);
 
-/// What a worker asks for. Versions are each node's own, so it says what it changes and not what it has seen.
+/// A change that a worker forwards to the leader. Resource versions are local to each node, so it describes the
+/// difference and not a base version.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Petition {
-    /// Make this object.
+    /// Creates the object.
     Create(Value),
-    /// Apply a merge patch.
+    /// Applies a merge patch.
     Edit(Uid, Value),
-    /// Replace the status, if its digest is still the given one.
+    /// Replaces the status if it still has the given digest.
     Report(Uid, String, Value),
-    /// Delete it.
+    /// Deletes the object.
     Delete(Uid),
 }
 
-/// Those that are under way, by their objects.
+/// The forwarded writes in flight, by object.
 #[derive(Default)]
 pub(in crate::node) struct Petitions(BTreeMap<Key, Open>);
 
@@ -51,21 +53,21 @@ struct Open {
     waiter: Waiter,
     before: Option<Arc<Entry>>,
     since: Mono,
-    /// Its number, and when it was sent last.
+    /// The request ID, and the time at which it was last sent.
     sent: Option<(u64, Mono)>,
     granted: Option<Mono>,
 }
 
 impl Petitions {
-    /// Tells whether a worker signs a change itself.
+    /// Returns whether a worker signs `change` itself.
     pub fn is_own(author: Author, change: &Change) -> bool {
         *change.key().kind == kinds::EVENT || author == Author::Kubelet && matches!(change, Change::Status { .. })
     }
 
-    /// Has a change asked for.
+    /// Queues a change for forwarding.
     ///
     /// # Errors
-    /// Its object is not there, or another change of it is under way.
+    /// If the object does not exist, or another change to it is in flight.
     pub fn add(&mut self, now: Mono, view: &Snapshot, change: Change, waiter: Waiter) -> Result<(), Rejected> {
         let key = change.key().clone();
         let before = view.get(&key).cloned();
@@ -92,7 +94,7 @@ impl Petitions {
     }
 }
 
-/// Returns the merge patch that makes one value another.
+/// Returns the JSON merge patch that turns `from` into `to`.
 fn difference(from: &Value, to: Value) -> Value {
     match (from.as_object(), to) {
         (Some(from), Value::Object(to)) => {
@@ -109,7 +111,7 @@ fn difference(from: &Value, to: Value) -> Value {
 }
 
 impl Node {
-    /// Sends what is due, and tells who waits what has come of it.
+    /// Sends the writes that are due, and notifies the waiters of those that have finished.
     pub(super) fn send_petitions(&mut self, now: Now) {
         let (leader, view) = (self.cluster.leading.leader(self.ledger.store.node_id()), self.ledger.store.snapshot());
         let Some(Petitions(open)) = &mut self.ledger.petitions else { return };
@@ -156,7 +158,7 @@ impl Node {
         }
     }
 
-    /// A worker asks this node, the leader, for a change.
+    /// Leader only: authorizes and applies a write forwarded by a worker.
     pub(super) fn petitioned(&mut self, now: Now, worker: &Member, petition: Petition) -> Done {
         let (author, change) = match rights::judge(self.ledger.store.snapshot(), worker, petition, now.wall) {
             Ok(Some(granted)) => granted,

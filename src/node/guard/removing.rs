@@ -1,4 +1,4 @@
-//! Takes members out, and tidies up after them.
+//! Member removal, and the cleanup after it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use super::deciding::{Verdict, succeed};
 use super::granting::named_in;
 use super::{Succession, Writes, grant_log};
 
-/// The most Secrets that the Event about a worker's removal names.
+/// Maximum number of Secrets named in the Event about a worker's removal.
 const MAX_SECRETS_IN_EVENT: usize = 10;
 
 impl Node {
@@ -39,7 +39,8 @@ impl Node {
                     Ok((Vec::new(), format!("node {name} was removed at {}", removal.at)))
                 }
                 Some(_) => Err(Declined::for_good(format!(
-                    "node {name} is removed already; to shut out what it knew: agent access rotate --overlap 0s"
+                    "node {name} is removed already; to invalidate the keys that it held, run: agent access rotate \
+                     --overlap 0s"
                 ))),
                 None => Err(Declined::for_good(format!("the cluster has no node {name:?}"))),
             };
@@ -47,7 +48,7 @@ impl Node {
         self.may_go(now, &member, lost.is_some())?;
         let register = Member::register(&member.id);
         let record = self.cluster.leading.registers().get(&register).map(|register| register.value.clone());
-        let record = record.ok_or_else(|| Declined::for_now("its record is not in effect yet"))?;
+        let record = record.ok_or_else(|| Declined::for_now("the node's membership record is not committed yet"))?;
         let removal = self.cluster.removal_of(now, &mut self.ledger, member.id, lost.is_some());
         let is_lost = lost.is_some();
         let text = self.what_follows(&member, is_lost);
@@ -62,7 +63,7 @@ impl Node {
             self.guard.turn(&mut ring, now);
             self.hand_out(ring, Some(member.id))
         };
-        // Last, so that a removal is never in effect without the keys that shut it out.
+        // Last, so that a removal is never committed without the keys that lock the member out.
         writes.push((register, removal.sign(&record, &self.guard.key)));
         let told =
             format!("Node {name} is being removed from the cluster{}{held}", if is_lost { ", as lost" } else { "" });
@@ -71,7 +72,7 @@ impl Node {
         Ok((writes, text))
     }
 
-    /// Repeats the report for a worker that is removed already: nobody has seen it if the worker left by itself.
+    /// Repeats the report for a worker that is already removed. If the worker left by itself, no operator has seen it.
     fn remove_worker_again(
         &mut self,
         now: Now,
@@ -120,7 +121,7 @@ impl Node {
         let volumes = volumes_on(view, name);
         if !volumes.is_empty() {
             lines.push(format!(
-                "These volumes were on it; `agent volume promote` goes on with a copy: {}",
+                "These volumes were on it; `agent volume promote` switches to a replica: {}",
                 volumes.join(", ")
             ));
         }
@@ -128,7 +129,8 @@ impl Node {
         if member.role == Role::Worker {
             lines.push(grant_log::report(&self.held_by(member), Some(&member.id), is_lost));
         } else if is_lost {
-            lines.push("It held the authority's key, so the cluster has a new one: fetch `agent kubeconfig` again, and have users' certificates signed anew".into());
+            lines.push("It held the CA key, so the cluster has a new CA: fetch `agent kubeconfig` again, and reissue \
+                 users' certificates".into());
             let all = view.list(&kinds::SECRET, None).map(|secret| Keys::name_of(&secret.key)).collect();
             lines.push(grant_log::report(&all, None, is_lost));
         }
@@ -144,7 +146,7 @@ impl Node {
         held
     }
 
-    /// Returns the end of the Event about a removal: the first Secrets that the member was granted, if any.
+    /// Returns the suffix of the removal Event: the first few Secrets that the member was granted, if any.
     fn held_in_brief(&self, member: &Member) -> String {
         let held = self.held_by(member);
         let first = held.iter().take(MAX_SECRETS_IN_EVENT).map(String::as_str).collect::<Vec<_>>().join(", ");
@@ -155,7 +157,7 @@ impl Node {
         }
     }
 
-    /// Names the trusted members that cannot hear of the new key now, if there are any.
+    /// Returns a warning that names the trusted members that cannot receive the new key now, if there are any.
     fn still_on_the_old_key(&self, removed: &Member) -> Option<String> {
         let (me, peers) = (self.ledger.store.node_id(), &self.cluster.peers);
         let silent = peers.members.trusted().filter(|it| ![me, removed.id].contains(&it.id) && !peers.answers(&it.id));
@@ -165,7 +167,8 @@ impl Node {
         })
     }
 
-    /// Deletes the Nodes of former members, and has the tokens that they signed into Secrets made anew.
+    /// Deletes the Nodes of former members, and clears the tokens that they signed into Secrets so that they are
+    /// reissued.
     pub(super) fn sweep_up_after_the_removed(&mut self, now: Now) {
         let (roll, view) = (self.roll(), self.ledger.store.snapshot().clone());
         for (member, _) in roll.members.removed() {
@@ -203,7 +206,7 @@ fn volumes_on(view: &Snapshot, node: &str) -> Vec<String> {
         .collect()
 }
 
-/// Says what would be lost with a node.
+/// Checks that removing a node would lose no pods or volumes.
 fn is_drained(view: &Snapshot, node: &str) -> Result<(), String> {
     let stays = |pod: &Entry| {
         let owner = pod.controller.and_then(|uid| view.by_uid(uid)).map(|owner| owner.key.kind);
@@ -215,7 +218,7 @@ fn is_drained(view: &Snapshot, node: &str) -> Result<(), String> {
     }
     match volumes_on(view, node).first() {
         Some(volume) => {
-            Err(format!("node {node} has the volume {volume}: give it a copy and drain the node, or delete its claim"))
+            Err(format!("node {node} has the volume {volume}: add a replica and drain the node, or delete its claim"))
         }
         None => Ok(()),
     }

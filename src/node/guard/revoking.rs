@@ -1,4 +1,4 @@
-//! Notes the certificates that clients show, and revokes them.
+//! Certificate revocation, and the list of client certificates seen in use.
 
 use crate::node::Node;
 use crate::node::cluster::budget::{Demand, Pool};
@@ -11,12 +11,13 @@ use crate::trust::{Credential, Declined};
 use super::Writes;
 use super::deciding::Verdict;
 
-/// How many certificates of users are noted. Administrators' and revoked ones always are, since they must be to hold or not to.
+/// Maximum number of user certificates listed. Administrators' and revoked certificates are always listed, because
+/// their validity depends on it.
 const NOTED: usize = 400;
-/// How many digits of a serial number name one, and how many it has.
+/// Minimum length of a serial number prefix, in hex digits. A full serial number has [`SERIAL_DIGITS`].
 const FEWEST: usize = 8;
 const DIGITS: usize = 32;
-/// The longest name of a user that is noted.
+/// Maximum length of a listed user name, in bytes.
 const LONGEST: usize = 256;
 
 impl Node {
@@ -35,7 +36,7 @@ impl Node {
             let demand =
                 Demand { pool: Pool::Certificates, owner, register: register.clone(), value_bytes: value.len() };
             if let Err(message) = self.charge_register(demand) {
-                tracing::debug!("a certificate is not listed: {message}");
+                tracing::debug!("failed to list a certificate: {message}");
                 return Writes::new();
             }
         }
@@ -46,7 +47,8 @@ impl Node {
         let serial = serial.replace(':', "").to_ascii_lowercase();
         if !(FEWEST..=DIGITS).contains(&serial.len()) || !serial.bytes().all(|digit| digit.is_ascii_hexdigit()) {
             let why =
-                format!("{serial:?} is no serial number: give {FEWEST} to {DIGITS} of its digits, or a user by --user");
+                format!("{serial:?} is not a serial number: give {FEWEST} to {DIGITS} of its digits, or a user by \
+                     --user");
             return Err(Declined::for_good(why));
         }
         let found = self.guard.roll.credentials.0.values().filter_map(|entry| match entry {
@@ -76,8 +78,8 @@ impl Node {
         if user.is_empty() || user.len() > LONGEST {
             return Err(Declined::for_good(format!("a user's name has 1 to {LONGEST} bytes")));
         }
-        let text = format!("all certificates that user {user:?} has got so far are revoked");
-        // The clock of who signed one may be ahead.
+        let text = format!("all certificates that user {user:?} was issued so far are revoked");
+        // The issuer's clock may be ahead.
         let made = self.guard.roll.credentials.0.values().filter_map(|entry| match entry {
             Entry::Seen { credential, .. } if credential.user == user => Some(credential.issued),
             _ => None,
@@ -86,7 +88,7 @@ impl Node {
         Ok((write(&Entry::Barred { user, at }), text))
     }
 
-    /// Lets go of what is said of certificates that would not hold anyway.
+    /// Returns the writes that delete the entries of expired certificates.
     pub(super) fn spent_credentials(&self, now: Now) -> Writes {
         let spent = self.guard.roll.credentials.0.iter().filter(|(_, entry)| entry.ends() < now.wall);
         spent.map(|(name, _)| (name.clone(), Vec::new())).collect()

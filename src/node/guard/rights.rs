@@ -1,6 +1,7 @@
-//! What a worker may have written: its own Node, the end of its own pods, and what belongs to the volumes that it was given.
+//! Authorization of workers' forwarded writes. A worker may change its own Node, finish the deletion of its own pods,
+//! and update the objects of the volumes assigned to it.
 //!
-//! Where the right change follows from the cluster's state, the leader makes that and not what the worker has sent.
+//! Where the correct change follows from the cluster state, the leader applies that instead of what the worker sent.
 
 use serde_json::{Value, json};
 
@@ -17,16 +18,18 @@ use crate::trust::{Declined, Member};
 
 use super::Petition;
 
-/// The annotations of its Node that it sets, and those that it may only take away: they are settings of the whole cluster.
+/// The annotations that a worker may set on its Node. It may only remove those in [`CLUSTER_ANNOTATIONS`], which
+/// configure the whole cluster.
 const TOLD: [&str; 4] = [MESH_ADDRESS, members::DATA_PATH, members::CLOSED_PORTS, disk::CAPACITY];
 const SETTINGS: [&str; 3] = [members::LAN_ADDRESSES, members::ACME, members::CLOUD_PROVIDER];
-/// The most bytes of a petition.
+/// Maximum size of a forwarded write, in bytes.
 const LARGEST: usize = 32 << 10;
 
-/// Returns the change that is to be made; `None` if all is as it is asked for already.
+/// Authorizes a forwarded write. Returns the change to apply, or `None` if the state is already as requested.
 ///
 /// # Errors
-/// What the worker may not do; or, passing, that it has seen another state than this.
+/// A permanent error if the worker is not allowed to make the change, or a retryable one if it acted on a different
+/// state.
 pub(super) fn judge(
     view: &Snapshot,
     worker: &Member,
@@ -41,7 +44,7 @@ pub(super) fn judge(
         Petition::Edit(uid, _) | Petition::Report(uid, ..) | Petition::Delete(uid) => *uid,
     };
     let Some(entry) = view.by_uid(uid) else {
-        return if view.is_gone(uid) { Ok(None) } else { Err(Declined::for_now("the leader has not heard of it")) };
+        return if view.is_gone(uid) { Ok(None) } else { Err(Declined::for_now("the leader does not know the object yet")) };
     };
     let (name, kind) = (worker.name.as_str(), entry.key.kind);
     let (verb, change) = match petition {
@@ -61,7 +64,7 @@ pub(super) fn judge(
         }
         Petition::Edit(_, patch) => ("change", edit(view, name, entry, &patch)),
         Petition::Report(_, seen, _) if may_report(view, name, entry) && seen != digest(&entry.value()["status"]) => {
-            return Err(Declined::for_now("its status has changed meanwhile"));
+            return Err(Declined::for_now("the object's status has changed in the meantime"));
         }
         Petition::Report(_, _, status) => (
             "report on",
@@ -112,7 +115,8 @@ fn edit(view: &Snapshot, worker: &str, entry: &Entry, patch: &Value) -> Option<C
     let all = |map: &Value, may: &dyn Fn(&str, &Value) -> bool| {
         map.as_object().is_some_and(|map| map.iter().all(|(name, value)| may(name, value)))
     };
-    // Labels draw pods, and with them Secrets: it adds only those of a storage driver that an administrator has installed.
+    // Labels attract pods, and with them Secrets, so a worker may add only those of a storage driver that an
+    // administrator has installed.
     let is_topology = |label: &str| {
         let domain = label.split_once('/').map_or("", |(domain, _)| domain);
         let is_of = |driver: &str| domain == driver || domain.strip_prefix("topology.") == Some(driver);
@@ -159,7 +163,7 @@ fn is_doomed_volume(view: &Snapshot, worker: &str, entry: &std::sync::Arc<Entry>
         && Volume::read(entry).is_doomed(view)
 }
 
-/// Lists the snapshots that a node is to take, with their claims.
+/// Lists the volume snapshots that a node should take, with their claims.
 fn snapshots_at(view: &Snapshot, worker: &str) -> Vec<(std::sync::Arc<Entry>, Claim)> {
     let claims = Deed::of_node(view, worker)
         .filter(|deed| deed.home == worker)
@@ -169,7 +173,7 @@ fn snapshots_at(view: &Snapshot, worker: &str) -> Vec<(std::sync::Arc<Entry>, Cl
         .collect()
 }
 
-/// Lists the Services by which a workload may be woken: any client of theirs can have that done.
+/// Lists the Services through which a workload can be woken. Any of their clients may trigger that.
 fn sleepers(view: &Snapshot, entry: &Entry) -> impl Iterator<Item = String> + use<> {
     let is_workload = [&kinds::DEPLOYMENT, &kinds::STATEFUL_SET].contains(&entry.key.kind);
     let services = view.list(&kinds::SERVICE, Some(&entry.key.namespace)).filter(|_| is_workload);
@@ -178,7 +182,7 @@ fn sleepers(view: &Snapshot, entry: &Entry) -> impl Iterator<Item = String> + us
     names.into_iter()
 }
 
-/// Tells whether a worker may have a Lease written: it hands on a volume as it was asked to, or takes or declines one.
+/// Returns whether a worker may make a Lease write: handing over a volume as requested, or accepting or declining one.
 pub(super) fn may_write_lease(view: &Snapshot, worker: &str, key: &Key, object: &Value) -> bool {
     let new = Deed::read(&std::sync::Arc::new(Entry::of(key.clone(), Default::default(), object)));
     let (Some(old), Some(new)) = (view.get(key).and_then(Deed::read), new) else { return false };
@@ -191,7 +195,7 @@ pub(super) fn may_write_lease(view: &Snapshot, worker: &str, key: &Key, object: 
     let is_asked = old.forced && old.to.as_deref() == Some(worker);
     let moves = old.to.as_ref() == Some(&new.home) && new.tenure == old.tenure + 1 && (is_asked || old.home == worker);
     let stays = is_asked && (&new.home, new.tenure) == (&old.home, old.tenure);
-    // A node that is named as the giver keeps nothing aside, so only that node may say so.
+    // A node recorded as having handed over keeps no displaced data, so only that node may claim it.
     let is_giver_right = new.given_by.as_deref().is_none_or(|by| by == worker) || stays && new.given_by == old.given_by;
     (moves || stays)
         && is_giver_right

@@ -1,12 +1,12 @@
-//! Turns the key of Secrets, and seals what was stored before there was one.
+//! Rotation of the encryption key for Secrets, and encryption of Secrets stored before the first key existed.
 //!
 //! ```text
-//! a new key is handed out -> it seals -> every Secret carries its former key -> the former key goes, and logs are rewritten
+//! distribute a new key -> encrypt with it -> each Secret carries its former key -> drop that key and rewrite the WALs
 //! ```
 //!
-//! Each arrow waits until every trusted member has been heard out since the one before. One that is away may have written
-//! Secrets under the former key, and may be the only one that is left one day. Only after a member is lost does the new
-//! key encrypt at once (`Node::replace_key_now`).
+//! Each step waits until every trusted member has synced since the previous one. An absent member may have written
+//! Secrets under the former key, and may one day be the only member left. The new key is used immediately only after a
+//! member is lost (`Node::replace_key_now`).
 
 use std::time::Duration;
 
@@ -19,24 +19,24 @@ use crate::trust::Ring;
 
 use super::Guard;
 
-/// How old a key gets.
+/// Age at which a key is rotated.
 const LIFE: Duration = Duration::from_secs(30 * 24 * 3600);
-/// How often Secrets are gone through when nothing is known to be due.
+/// Interval between passes over all Secrets when no work is known to be due.
 const LOOK: Duration = Duration::from_secs(600);
-/// How many of them in a tick: one may have a megabyte.
+/// Number of Secrets processed per tick. One Secret may be a megabyte.
 const AT_ONCE: usize = 8;
 
-/// How far it is.
+/// Progress of the key rotation.
 #[derive(Default)]
 pub(super) struct Turning {
-    /// Since when members have to be heard; `None`: from when that is next asked.
+    /// The time after which members must have synced. `None` means the time of the next check.
     since: Option<Mono>,
-    /// The Secrets that are left of this pass, and whether none so far needed anything.
+    /// The Secrets remaining in this pass, and whether none so far needed work.
     pass: Option<(Vec<Uid>, bool)>,
-    /// When the next pass begins, and how many in a row found something.
+    /// Start time of the next pass, and the number of consecutive passes that found work.
     next: Mono,
     passes: u32,
-    /// Whether the last pass looked for annotations in clear.
+    /// Whether the last pass looked for plaintext annotations.
     with_annotations: bool,
 }
 
@@ -45,24 +45,24 @@ impl Turning {
         *self = Self { next: now, ..Self::default() };
     }
 
-    /// The ring has changed.
+    /// Resets the progress after the ring has changed.
     pub fn changed(&mut self) {
         *self = Self::default();
     }
 }
 
 impl Guard {
-    /// Adds a key to a ring.
+    /// Adds a new key to `ring`.
     pub(super) fn turn(&mut self, ring: &mut Ring, now: Now) {
         ring.seals.push(self.chance.of("a key"));
         ring.since = now.wall;
-        // What is in memory later must not lead back to it.
+        // Ratchet the seed, so that later memory contents cannot reveal this key.
         self.chance = self.chance.of("the next");
     }
 }
 
 impl Node {
-    /// Does what is due for Secrets. Returns the ring if it is to change.
+    /// Runs the next step of the rotation. Returns the new ring if it should change.
     pub(super) fn next_of_the_ring(&mut self, now: Now, mut ring: Ring) -> Option<Ring> {
         let newest = ring.seals.last().map(crate::seal::Seal::id);
         let ends = |(_, until): &(String, _)| *until <= now.wall;
@@ -88,7 +88,7 @@ impl Node {
         if self.guard.turning.pass.is_none() && now.mono < self.guard.turning.next {
             return None;
         }
-        // With one key there is only something to do if a Secret stands in clear: looking for that disturbs nobody.
+        // With a single key, only plaintext Secrets need work, and looking for them involves no other member.
         let is_turning = ring.seals.len() > 1;
         if is_turning && !self.all_are_heard(now) {
             return None;
@@ -98,7 +98,7 @@ impl Node {
         for uid in left.split_off(left.len().saturating_sub(AT_ONCE)) {
             match self.ledger.store.want_of(uid) {
                 None => continue,
-                // Logs are rewritten when a key goes.
+                // The write-ahead logs are rewritten only when a key is dropped.
                 Some(Want::Sealing | Want::Cutting) if !is_turning => {
                     self.guard.turn(&mut ring, now);
                     return Some(ring);
@@ -119,7 +119,8 @@ impl Node {
         (is_clean && is_turning).then_some(ring)
     }
 
-    /// Tells whether this node has all that every trusted member held after the last step, and asks for what it lacks.
+    /// Returns whether this node has everything that each trusted member held after the last step. Requests
+    /// anti-entropy with those that are behind.
     fn all_are_heard(&mut self, now: Now) -> bool {
         let (me, since) = (self.ledger.store.node_id(), *self.guard.turning.since.get_or_insert(now.mono));
         let peers = &self.cluster.peers;

@@ -1,7 +1,7 @@
 //! Workers' key envelopes in quorum registers: written below [`Feature::KeyGrants`], deleted from that level on.
 //!
-//! Tenants decide how large these are. So they never take the last of the room, one that does not fit fails alone, and
-//! they are evicted when a removal, a rotation or a revocation needs their place.
+//! Tenants control the size of these envelopes. So they never take the last of the capacity, one that does not fit
+//! fails alone, and they are evicted when a removal, a rotation or a revocation needs the space.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,15 +16,15 @@ use crate::trust::{Member, Ring, grant};
 use super::Writes;
 use super::granting::warning;
 
-/// The room that workers' envelopes leave free for all other registers.
+/// Capacity that workers' envelopes leave free for all other registers.
 const RESERVE_BYTES: usize = 128 << 10;
-/// The room allowed for Lease writes that are proposed and not in effect yet.
+/// Allowance for Lease writes that are proposed but not yet committed.
 const IN_FLIGHT_BYTES: usize = 32 << 10;
-/// A Secret takes more than this in an envelope, so a longer list need not be encrypted to know that it does not fit.
+/// Lower bound for a Secret's size in an envelope. Lets an oversized list be rejected without encrypting it.
 const MIN_BYTES_PER_SECRET: usize = 64;
 
 impl Node {
-    /// Returns the writes that bring workers' registers up to date. Each may fail without harm to the others.
+    /// Returns the writes that bring workers' registers up to date. Each may fail without affecting the others.
     pub(super) fn worker_registers(&mut self, now: Now, ring: &Ring) -> Writes {
         let (roll, registers, granting) = (self.roll(), self.cluster.leading.registers(), &self.guard.granting);
         let (seals, mut used) = (ring.summary().seals, used(registers));
@@ -73,7 +73,7 @@ impl Node {
         writes
     }
 
-    /// Puts deletions of workers' envelopes before `writes`, as many as these need to fit.
+    /// Prepends as many deletions of workers' envelopes to `writes` as these need to fit.
     pub(super) fn with_room(&mut self, now: Now, writes: Writes) -> Writes {
         if writes.is_empty() {
             return writes;
@@ -108,7 +108,7 @@ fn evictions<'a>(registers: &Registers, envelopes: impl Iterator<Item = &'a Stri
     let mut sizes: BTreeMap<&String, usize> = BTreeMap::new();
     let (mut used, mut peak) = (used(registers), 0);
     for (name, value) in writes {
-        // The election counts a new value beside the one that it replaces.
+        // The election counts a new value in addition to the one that it replaces.
         used += size(name, value);
         peak = peak.max(used);
         let old = sizes.insert(name, size(name, value));

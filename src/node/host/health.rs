@@ -1,13 +1,13 @@
-//! How this node's disk is: whether it can be written, and whether all is there that was written.
+//! Disk health: whether the disk is writable, and whether it still has everything that was written.
 //!
-//! *A disk that refuses*: the node goes on from memory; what clients ask to be written is refused, since nobody can say
-//! when it could be answered, and a leader decides nothing. What other members tell is merged as long as what waits for
-//! the disk is little ([`MOST_RECORDS`], [`MOST_BYTES`]); then only what is shown at once is. The rest comes with an
-//! exchange when the disk can be written again.
+//! *Failing writes*: the node keeps running from memory. Client writes are rejected, because there is no telling when
+//! they could be acknowledged, and a leader makes no decisions. Peers' records are merged while the unsaved backlog is
+//! small ([`MAX_UNSAVED_RECORDS`], [`MAX_UNSAVED_BYTES`]); after that, only records that are visible without being
+//! durable. Anti-entropy brings the rest once the disk is writable again.
 //!
-//! *Records that are lost*: an owner that is not here may be one of them, so nothing is taken for gone because it is absent
-//! ([`Snapshot::is_complete`](crate::store::Snapshot::is_complete)), and a leader decides nothing on what it lacks. That
-//! ends when a majority of the members has shown what it holds, or when somebody says that what is lost is lost.
+//! *Lost records*: a missing owner may be among them, so absence is not taken as deletion
+//! ([`Snapshot::is_complete`](crate::store::Snapshot::is_complete)), and a leader makes no decisions based on what it
+//! lacks. This ends when a majority of the members has synced, or when an operator accepts the loss.
 
 use std::time::Duration;
 
@@ -20,53 +20,54 @@ use crate::time::{Mono, Now};
 
 use super::Host;
 
-/// For how long a leader waits for what others hold before it decides on what it has.
+/// Time for which a leader that has lost records waits for its peers' before it decides on what it has.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// How many records may wait for a disk that refuses.
+/// Maximum number of records that may wait for a failing disk.
 const MOST_RECORDS: usize = 10_000;
-/// How many bytes they may have.
+/// Maximum total size of those records, in bytes.
 const MOST_BYTES: usize = 16 << 20;
 
-/// What is wrong with the disk.
+/// The health of the local disk.
 #[derive(Debug, Default)]
 pub(in crate::node) struct Health {
-    /// Why it cannot be written.
+    /// The write error, while the disk is failing.
     trouble: Option<String>,
-    /// Whether records of members were let go meanwhile.
+    /// Whether peers' records were dropped during the failure.
     missed: bool,
-    /// What is lost, a sentence each.
+    /// Descriptions of the lost data.
     lost: Vec<String>,
-    /// Since when this run knows.
+    /// Start of the catch-up wait in this run.
     since: Option<Mono>,
 }
 
 impl Health {
-    /// Tells whether nothing is lost, as far as this node knows.
+    /// Returns whether no records are known to be lost.
     pub fn is_whole(&self) -> bool {
         self.lost.is_empty()
     }
 
-    /// Returns whether the disk takes writes.
+    /// Returns whether the disk accepts writes.
     pub fn is_writable(&self) -> bool {
         self.trouble.is_none()
     }
 
-    /// Returns whether records of members were dropped since the disk refuses writes.
+    /// Returns whether peers' records were dropped since the disk started failing.
     pub fn has_dropped_records(&self) -> bool {
         self.missed
     }
 
-    /// Refuses what could not be answered.
+    /// Rejects a write that could not be acknowledged.
     ///
     /// # Errors
-    /// If the disk of this node, `name`, takes no writes.
+    /// If the disk of this node, called `name`, is not writable.
     pub fn check(&self, name: &str) -> Result<(), Rejected> {
         let Some(trouble) = &self.trouble else { return Ok(()) };
         Err(Rejected::Unavailable { message: format!("the disk of node {name} takes no writes: {trouble}") })
     }
 
-    /// Tells whether more waits for a disk that refuses than is good for the memory; notes that something is let go.
+    /// Returns whether the backlog of a failing disk has reached its memory limit, and if so records that data is
+    /// dropped.
     pub fn must_let_go(&mut self, store: &Store) -> bool {
         let (records, bytes) = store.unsaved();
         let must = self.trouble.is_some() && (records >= MOST_RECORDS || bytes >= MOST_BYTES);
@@ -74,15 +75,16 @@ impl Health {
         must
     }
 
-    /// The same for one record. The deletion of a pod that is shown is never dropped, since the pod must stop. Such records are few.
+    /// Returns whether `record` must be dropped under [`Self::must_shed`]. The deletion of a visible pod is never
+    /// dropped, because the pod must stop. Such records are few.
     pub fn must_drop(&mut self, store: &Store, record: &Record) -> bool {
         let deletes_pod = matches!(record.body, Body::Mark { uid, .. } | Body::Tombstone { uid, .. }
             if store.snapshot().by_uid(uid).is_some_and(|entry| *entry.key.kind == kinds::POD));
         !deletes_pod && self.must_let_go(store)
     }
 
-    /// Tells whether this node, one of so many `members`, must not decide yet, since it may lack what its disk has lost and
-    /// others hold.
+    /// Returns whether this node, in a cluster of `members` nodes, must not make decisions yet because its peers may
+    /// hold records that it has lost.
     pub fn must_learn_first(&mut self, now: Mono, members: usize) -> bool {
         if self.is_whole() || members < 2 {
             return false;
@@ -97,14 +99,15 @@ impl Health {
 }
 
 impl Host {
-    /// Notes what the disk has lost, a sentence each: nothing is concluded from an absence.
+    /// Records the data that the disk has lost, one message per loss. From then on an object's absence is not taken as
+    /// proof of its deletion.
     pub(super) fn lost_records(&mut self, store: &mut Store, lost: Vec<String>) {
         store.lost_records();
         self.health.lost = lost;
         self.health.show(&mut self.kubelet);
     }
 
-    /// What was lost is back, or somebody has said that it is lost.
+    /// Clears the data loss state, because the records were recovered or an operator accepted the loss.
     pub(super) fn forget_the_loss(&mut self, now: Now, ledger: &mut Ledger) {
         self.health.lost.clear();
         ledger.store.is_complete_again();
@@ -112,14 +115,14 @@ impl Host {
         self.wake(now, ledger, kubelet::Input::Changed);
     }
 
-    /// The disk refuses to be written, or takes writes again. Returns whether records of members were let go meanwhile, which
-    /// they are to be asked for now.
+    /// Handles the disk failing writes, or accepting them again. Returns whether peers' records were dropped in the
+    /// meantime and must be fetched now.
     pub fn disk_changed(&mut self, now: Now, ledger: &mut Ledger, trouble: Option<String>) -> bool {
         self.health.trouble = trouble;
         self.health.show(&mut self.kubelet);
         self.wake(now, ledger, kubelet::Input::Changed);
         if let Err(refused) = self.health.check(&ledger.name) {
-            let why = format!("{refused}; what was asked before may take effect when it can be written again");
+            let why = format!("{refused}; earlier requests may still take effect once the disk is writable again");
             ledger.refuse_who_waits(&why);
             return false;
         }

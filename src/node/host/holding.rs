@@ -1,8 +1,8 @@
-//! Pods of this node that must never run twice: asks the leader for run-leases, and says until when each may run.
+//! The holder's side of run-leases: requests leases for this node's exactly-one pods and computes each pod's deadline.
 //!
-//! A node tells the leader all that it holds, or waits to start, of slots: what it does not name it does not run. A lease
-//! counts from when the node asked, and the node gives it up after [`SHARE`] of it, so that nothing runs any more when the
-//! leader takes it for ended.
+//! A node reports every slot that it holds or wants to start, and runs no slot that it has not reported. A lease is
+//! measured from the time of the request, and the node uses only [`USED_FRACTION`] of it, so the pod has stopped by the
+//! time the leader considers the lease expired.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,50 +17,50 @@ use crate::time::{Mono, Now};
 
 use super::Host;
 
-/// For how long a lease is given at most.
+/// Maximum duration of a run-lease.
 pub(in crate::node) const RUN_LEASE: Duration = Duration::from_secs(15);
-/// Which part of a lease a node uses: two thirds.
+/// The fraction of a lease that a node uses: two thirds.
 const SHARE: (u32, u32) = (2, 3);
-/// How often leases are asked for anew.
+/// Interval between lease renewals.
 const RENEWAL: Duration = Duration::from_secs(1);
-/// How often they are asked for while one is missing.
+/// Interval between requests while a lease is missing.
 const SOON: Duration = Duration::from_millis(300);
-/// How many asks are remembered: an answer to an older one comes too late to be of use.
+/// Number of requests remembered. A response to an older one is too late to be useful.
 const ASKS: usize = 16;
 
-/// The leases of this node's pods.
+/// The run-leases of this node's pods.
 #[derive(Debug, Default)]
 pub(super) struct Holding {
-    /// This run of this node.
+    /// The number of this run of the agent.
     run: u64,
-    /// Numbers what is asked.
+    /// Sequence number of the last request.
     number: u64,
-    /// When each of the last was asked.
+    /// Send time of each recent request.
     asked: BTreeMap<u64, Mono>,
-    /// The pod for which each slot is asked, and the first ask that named it.
+    /// The pod requested for each slot, and the first request that named it.
     wanted: BTreeMap<Slot, (Uid, u64)>,
-    /// Until when each pod may run.
+    /// The deadline of each pod.
     leases: BTreeMap<Uid, Mono>,
-    /// When to ask next.
+    /// Time of the next request.
     next: Mono,
-    /// Whether leases are needed in this cluster, as far as the kubelet knows.
+    /// Whether the kubelet has been set to require leases.
     begun: bool,
-    /// As last told to the world.
+    /// The deadlines last emitted in [`Effect::Deadlines`].
     told: BTreeMap<Uid, Mono>,
 }
 
 impl Holding {
-    /// Makes that of a node whose pods have leases from an earlier run.
+    /// Creates the state with the leases left from an earlier run.
     pub fn new(run: u64, leases: BTreeMap<Uid, Mono>) -> Self {
         Self { run, leases, ..Self::default() }
     }
 
-    /// Something was bound to this node, or has ended here: no need to wait for the next renewal.
+    /// Makes the next request due now, because a pod was bound to this node or has stopped.
     pub fn ask_soon(&mut self) {
         self.next = Mono::default();
     }
 
-    /// Numbers an ask for these claims and returns it. For each slot one pod is asked for: the one that may be running.
+    /// Builds the next request for `claims`. It names one pod per slot, preferring the one that may be running.
     fn ask(&mut self, now: Mono, claims: &Claims) -> Held {
         self.number += 1;
         self.asked.insert(self.number, now);
@@ -90,12 +90,13 @@ impl Holding {
         }
     }
 
-    /// Takes leases given for an ask. Returns whether any is new or longer.
+    /// Applies the leases granted for request `number`. Returns whether any is new or extended.
     fn take(&mut self, number: u64, leased: &[Leased]) -> bool {
         let Some(asked) = self.asked.get(&number).copied() else { return false };
         let mut changed = false;
         for Leased { slot, pod, millis } in leased {
-            // Given for an ask before it was last dropped: the leader may have concluded from that that nothing runs.
+            // Ignore a grant for a request from before the slot was last released: the leader may have concluded from
+            // the release that the pod has stopped.
             let known = self.wanted.get(slot).is_some_and(|(wanted, first)| wanted == pod && *first <= number);
             if !known {
                 continue;
@@ -108,14 +109,15 @@ impl Holding {
         changed
     }
 
-    /// Tells whether a slot is asked for whose pod may not run.
+    /// Returns whether any requested pod lacks a valid lease.
     fn lacks(&self, now: Mono) -> bool {
         self.wanted.values().any(|(pod, _)| self.leases.get(pod).is_none_or(|until| *until <= now))
     }
 }
 
 impl Host {
-    /// Begins or ends to hold pods that must never run twice to their leases. `needed`: whether the cluster has leases, as far as this node knows.
+    /// Starts or stops enforcing run-leases for exactly-one pods. `needed` is whether the cluster uses them, as far as
+    /// this node knows.
     pub(super) fn hold_to_leases(&mut self, now: Now, needed: bool) {
         if needed == self.holding.begun {
             return;
@@ -128,8 +130,8 @@ impl Host {
         }
     }
 
-    /// Returns what this run of the node is to say to the leader of what it holds, if it is time to. `heeded`: whether the leader may wait
-    /// to hear it from a node that holds nothing.
+    /// Returns the run number and the slot report for the leader, if one is due. `is_holder` says whether the leader
+    /// may be waiting for a report even though this node holds nothing.
     pub(super) fn claim(
         &mut self,
         now: Now,
@@ -151,7 +153,7 @@ impl Host {
         (!idle || heeded()).then_some((self.holding.run, held))
     }
 
-    /// The leader gives leases to a run of this node, as it has asked.
+    /// Applies the leases that the leader granted in response to a request.
     pub fn leased(&mut self, now: Now, ledger: &mut Ledger, run: u64, number: u64, leased: &[Leased]) {
         if run == self.holding.run && self.holding.take(number, leased) {
             self.leases_changed(now, ledger);
@@ -163,9 +165,9 @@ impl Host {
         self.wake(now, ledger, crate::kubelet::Input::Tick);
     }
 
-    /// Tells the world until when each pod may run, if that is new: before anything is started that needs it.
+    /// Returns the pods' deadlines if they have changed. The effect must precede the start of any pod that needs it.
     pub fn deadlines(&mut self) -> Option<Effect> {
-        // Before it is known what runs here, what an earlier run has told stands.
+        // Until the running pods are known, the deadlines from the earlier run stay in force.
         if !self.holding.begun || !self.kubelet.has_looked() {
             return None;
         }

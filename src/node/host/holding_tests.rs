@@ -25,9 +25,9 @@ fn a_lease_counts_from_when_it_was_asked_for_and_two_thirds_are_used() {
     assert!(holding.take(held.number, &[leased("d/0", 1, 15_000)]));
     assert_eq!(holding.leases[&Uid([1; 16])], at(10));
     assert!(!holding.lacks(at(9)) && holding.lacks(at(10)));
-    assert!(!holding.take(held.number, &[leased("d/0", 1, 9_000)]), "a shorter one takes nothing away");
+    assert!(!holding.take(held.number, &[leased("d/0", 1, 9_000)]), "a shorter lease does not move the deadline");
     holding.take(held.number, &[leased("d/0", 1, u64::MAX)]);
-    assert_eq!(holding.leases[&Uid([1; 16])], at(10), "nobody is given more than a lease's time");
+    assert_eq!(holding.leases[&Uid([1; 16])], at(10), "a grant is capped at the lease duration");
 }
 
 #[test]
@@ -37,7 +37,7 @@ fn what_was_not_asked_for_or_was_let_go_meanwhile_is_not_taken() {
     holding.take(99, &[leased("d/0", 1, 15_000)]);
     holding.take(early.number, &[leased("d/0", 2, 15_000), leased("d/1", 1, 15_000)]);
     assert!(holding.leases.is_empty());
-    // It is let go, and wanted again: the leader may have taken the first for its end.
+    // Released and requested again: the leader may have taken the release as the end of the first lease.
     holding.ask(at(1), &all(&[]));
     let late = holding.ask(at(2), &all(&[claim("d/0", 1, false)]));
     holding.take(early.number, &[leased("d/0", 1, 15_000)]);
@@ -53,10 +53,10 @@ fn of_two_pods_of_a_slot_the_one_that_may_be_running_is_asked_for() {
     for claims in [[claim("d/0", 1, false), claim("d/0", 2, true)], [claim("d/0", 2, true), claim("d/0", 1, false)]] {
         let held = holding.ask(at(0), &all(&claims));
         assert_eq!(held.slots, [(slot.clone(), Uid([2; 16]))]);
-        assert!(held.complete, "the other has not begun");
+        assert!(held.complete, "the other pod has not started");
     }
     let held = holding.ask(at(1), &all(&[claim("d/0", 1, true), claim("d/0", 2, true)]));
-    assert!(!held.complete, "what is not named may run");
+    assert!(!held.complete, "an unreported pod may be running");
 }
 
 #[test]

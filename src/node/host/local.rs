@@ -1,4 +1,4 @@
-//! What happens on this very node: wakes the kubelet, carries its wishes to the store and the runtime.
+//! Kubelet glue: wakes the kubelet and routes its outputs to the store and the container runtime.
 
 use serde_json::Value;
 
@@ -13,11 +13,11 @@ use crate::time::Now;
 
 use super::Host;
 
-/// Whether the kubelet of node `name` may care about an event, which `view` shows.
+/// Returns whether `event`, which is part of `view`, may concern the kubelet of node `name`.
 pub(super) fn concerns(event: &WatchEvent, name: &str, view: &Snapshot) -> bool {
     let kind = event.key().kind;
     if kind == &kinds::NODE {
-        // Made, or made again: its status is missing.
+        // A newly created or recreated Node has no status.
         return event.key().name == name && event.old.is_none();
     }
     if kind == &kinds::POD {
@@ -29,13 +29,13 @@ pub(super) fn concerns(event: &WatchEvent, name: &str, view: &Snapshot) -> bool 
     if storage::concerns(event) {
         return view.on_node(name).any(|pod| !pod.ties.is_empty() && pod.phase.as_deref() == Some("Pending"));
     }
-    // What is in a namespace is for the pods there.
+    // Namespaced objects matter only to the pods in that namespace.
     [&kinds::CONFIG_MAP, &kinds::SECRET, &kinds::SERVICE].contains(&kind)
         && view.has_pods_on(name, &event.key().namespace)
 }
 
 impl Host {
-    /// Hands the kubelet an input and does what it says.
+    /// Passes an input to the kubelet and executes its outputs.
     pub fn wake(&mut self, now: Now, ledger: &mut Ledger, input: Input) {
         let shown = self.retired.as_ref().unwrap_or(ledger.store.snapshot());
         // Only this input makes the kubelet read its pods again.
@@ -50,7 +50,8 @@ impl Host {
                     let key = Key::cluster(&kinds::NODE, &ledger.name);
                     set_status(now, ledger, key, None, status);
                 }
-                // No other node would see the deletion, and it would take back the last status, by which the leader removes the pod.
+                // No other node would see the deletion, and it would retract the last status, which the leader needs to
+                // remove the pod.
                 Output::Finished { .. } if !self.health.is_writable() => {}
                 Output::Finished { key, uid } => finish_pod(now, ledger, key, uid),
                 Output::Note(note) => ledger.note(now, &note),
@@ -63,7 +64,7 @@ fn set_status(now: Now, ledger: &mut Ledger, key: Key, uid: Option<Uid>, status:
     write(now, ledger, Change::Status { key, status, when: Precondition { uid, revision: None } });
 }
 
-/// Nothing is left of a terminating pod: its object may go.
+/// Deletes the object of a terminating pod whose containers are gone.
 fn finish_pod(now: Now, ledger: &mut Ledger, key: Key, uid: Uid) {
     let when = Precondition { uid: Some(uid), revision: None };
     let options = DeleteOptions { when, grace_seconds: Some(0), propagation: None };
@@ -73,8 +74,8 @@ fn finish_pod(now: Now, ledger: &mut Ledger, key: Key, uid: Uid) {
 fn write(now: Now, ledger: &mut Ledger, change: Change) {
     let key = change.key().clone();
     match ledger.write(now, Author::Kubelet, change) {
-        // The object is gone or another's by now, which the kubelet will hear.
+        // The object was deleted or replaced, and the kubelet will be notified of that.
         Ok(()) | Err(Rejected::NotFound { .. } | Rejected::UidMismatch { .. }) => {}
-        Err(rejected) => tracing::warn!(%key, %rejected, "the kubelet's change was refused"),
+        Err(rejected) => tracing::warn!(%key, %rejected, "failed to apply the kubelet's change"),
     }
 }

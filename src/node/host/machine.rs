@@ -1,5 +1,5 @@
-//! Where this machine is, and what the cluster is told of it: its Node, the `kubernetes` Service, and that Service's endpoint
-//! here.
+//! The local machine's addresses, and the objects that describe it: its Node, the `kubernetes` Service and that
+//! Service's endpoints.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 
@@ -19,17 +19,17 @@ use crate::store::class::{COMPUTED_BY, MANAGER};
 
 /// The taint of a node that waits for a cloud controller manager.
 const UNINITIALIZED: &str = "node.cloudprovider.kubernetes.io/uninitialized";
-/// For how many seconds a node may use a Secret or ConfigMap after it has changed. Upstream raises that in large clusters; here every
-/// node has them all at hand.
+/// The annotation for how many seconds a node may cache a Secret or ConfigMap. Upstream raises it in large clusters;
+/// here every node has them all locally.
 const TTL: &str = "node.alpha.kubernetes.io/ttl";
 /// The taint of a node that runs no pods.
 const WITNESS: &str = "skein.dev/witness";
-/// Its label.
+/// The role label of a witness.
 pub(in crate::node) const WITNESS_ROLE: &str = "node-role.kubernetes.io/witness";
 
 const ARCHITECTURE: &str = "kubernetes.io/arch";
 
-/// Its addresses and ports, and what it is for.
+/// The addresses, ports and role of the local machine.
 pub(in crate::node) struct Machine {
     address: Ipv4Addr,
     api_port: u16,
@@ -54,23 +54,23 @@ impl Machine {
         }
     }
 
-    /// Tells whether it runs no pods and is a member for its vote.
+    /// Returns whether this node is a witness, which votes but runs no pods.
     pub fn is_witness(&self) -> bool {
         self.witness
     }
 
-    /// The host has another address.
+    /// Sets the host's address.
     pub fn moved(&mut self, address: Ipv4Addr) {
         self.address = address;
     }
 
-    /// Where others dial this node; `None` if its address is only its host's and its pods'.
+    /// Returns the address that peers dial, or `None` if the address is reachable only by the host and its pods.
     pub fn mesh_address(&self) -> Option<String> {
         let reachable = !self.pod_range.contains(&self.address);
         reachable.then(|| SocketAddrV4::new(self.address, self.mesh_port).to_string())
     }
 
-    /// Returns this machine's Node as it is made.
+    /// Returns the initial Node object for this machine.
     pub fn node_object(&self, id: NodeId, name: &str) -> Value {
         let mut object = json!({"metadata": {
             "annotations": {"skein.dev/node-id": id.to_string(), TTL: "0"},
@@ -93,7 +93,7 @@ impl Machine {
         object
     }
 
-    /// Returns the Node of a worker. Of the one that it has `asked` for only that counts which nobody else can know.
+    /// Returns the Node for a worker. Of the `requested` object, only the facts that no other node can know are used.
     pub fn of_worker(worker: &crate::trust::Member, asked: &Value) -> Value {
         let meta = &asked["metadata"];
         let place = meta["annotations"][MESH_ADDRESS].as_str().and_then(|place| place.parse().ok());
@@ -114,7 +114,7 @@ impl Machine {
         object
     }
 
-    /// Returns the `kubernetes` Service as it is made.
+    /// Returns the initial `kubernetes` Service.
     pub fn api_service(&self) -> Value {
         json!({
             "metadata": {"labels": {"component": "apiserver", "provider": "kubernetes"}},
@@ -125,13 +125,14 @@ impl Machine {
         })
     }
 
-    /// Returns that Service's endpoints as this node, `name`, sees them: itself, and all others that answer.
+    /// Returns the EndpointSlice of the `kubernetes` Service as seen by this node, `name`: itself and all reachable
+    /// nodes.
     pub fn api_slice(&self, view: &Snapshot, name: &str, service: &Key) -> Option<Value> {
         let entry = view.get(service)?;
         let object = entry.value();
         let others =
             view.list(&kinds::NODE, None).filter(|node| node.key.name != name).filter_map(|node| Member::of(node));
-        // A slice has one port for all.
+        // All endpoints of a slice share one port.
         let others = others.filter(|other| other.answers && other.api_port == Some(self.api_port));
         let mut servers: Vec<_> = others.map(|other| (other.address, other.name)).collect();
         servers.push((self.address, name.to_owned()));
@@ -152,7 +153,7 @@ impl Machine {
     }
 }
 
-/// Tells whether a Service is the one that leads to the API.
+/// Returns whether `service` is the `kubernetes` Service.
 pub(super) fn is_api_service(service: &Key) -> bool {
     service.namespace == "default" && service.name == "kubernetes"
 }

@@ -1,7 +1,7 @@
-//! What this very machine does, whoever leads: runs its pods, holds the run-leases that they need, knows how its disk is, and
-//! computes what every node computes for itself: EndpointSlices, routes, the certificate of the API.
+//! The local machine's work, independent of the leader: runs its pods, holds their run-leases, tracks disk health, and
+//! computes the per-node projections (EndpointSlices, routes and the API's CA certificate).
 //!
-//! [`Host`] has the kubelet and what it is told; the other parts stand beside it, each with a state of its own.
+//! [`Host`] owns the kubelet and feeds it inputs. Each of the other parts has its own state.
 
 mod health;
 mod holding;
@@ -36,7 +36,7 @@ use traffic::Traffic;
 pub(super) use holding::RUN_LEASE;
 pub(super) use machine::{Machine, WITNESS_ROLE};
 
-/// This machine's part in the cluster.
+/// The state of the local machine.
 pub(super) struct Host {
     pub machine: Machine,
     pub health: Health,
@@ -44,15 +44,15 @@ pub(super) struct Host {
     holding: Holding,
     traffic: Traffic,
     root_ca: RootCa,
-    /// What the kubelet of a machine that is removed sees instead of the cluster: nothing.
+    /// The empty snapshot that the kubelet sees instead of the cluster once this node is removed.
     retired: Option<Snapshot>,
     /// The inputs of the last search for unsaved deletions, which is not repeated while they stay the same.
     unsaved_seen: Option<(usize, PersistId, bool)>,
 }
 
 impl Host {
-    /// `run`: which run of the agent it is. `leases`: what an earlier one has told its warden. `authority`: the certificate
-    /// of the cluster's authority.
+    /// Creates the host state. `run` numbers this run of the agent, `leases` holds the deadlines that an earlier run
+    /// passed to the pod fencer, and `ca_certificate` is the cluster's CA certificate.
     pub fn new(
         machine: Machine,
         run: u64,
@@ -73,13 +73,13 @@ impl Host {
         }
     }
 
-    /// Computes again all that is computed of the view.
+    /// Recomputes all projections of the snapshot.
     pub fn look_again(&mut self, now: Now, ledger: &mut Ledger) {
         self.traffic.start(ledger.store.snapshot());
         self.root_ca.show_everywhere(now, &mut ledger.store);
     }
 
-    /// Shows pods whom they are to believe, if that is new.
+    /// Publishes the CA bundle for pods if it has changed.
     pub fn set_authority(&mut self, now: Now, ledger: &mut Ledger, authority: String) {
         let root_ca = RootCa::new(authority);
         if root_ca != self.root_ca {
@@ -88,13 +88,13 @@ impl Host {
         }
     }
 
-    /// Ends all pods, for good.
+    /// Stops all pods permanently.
     pub fn retire(&mut self, now: Now, ledger: &mut Ledger) {
         self.retired = Some(Snapshot::default());
         self.wake(now, ledger, kubelet::Input::Changed);
     }
 
-    /// Notes what a visible change means for traffic, and for a namespace.
+    /// Updates the traffic state and a namespace's CA bundle from a watch event.
     pub fn notice(&mut self, now: Now, ledger: &mut Ledger, event: &WatchEvent) {
         self.traffic.notice(event, ledger.store.snapshot());
         if event.key().kind == &kinds::NAMESPACE {
@@ -102,7 +102,7 @@ impl Host {
         }
     }
 
-    /// Wakes the kubelet if one of these changes is about this node's pods.
+    /// Wakes the kubelet if any of `events` concerns this node's pods.
     pub fn hear(&mut self, now: Now, ledger: &mut Ledger, events: &[Arc<WatchEvent>]) {
         if events.iter().any(|e| local::concerns(e, &ledger.name, ledger.store.snapshot())) {
             self.holding.ask_soon();
@@ -110,34 +110,34 @@ impl Host {
         }
     }
 
-    /// Brings EndpointSlices and routes up to date with what the rooms have `seen`.
+    /// Updates EndpointSlices and routes. `seen` is the last revision dispatched to the modules.
     pub fn refresh_traffic(&mut self, now: Now, ledger: &mut Ledger, seen: Revision) {
         self.traffic.refresh(now, ledger, &self.machine, seen);
     }
 
-    /// The runtime reports.
+    /// Passes an observation from the container runtime to the kubelet.
     pub fn observed(&mut self, now: Now, ledger: &mut Ledger, observation: Observation) {
         self.wake(now, ledger, kubelet::Input::Observed(observation));
     }
 
-    /// This host's resolv.conf says something else.
+    /// Applies a change of the host's resolv.conf.
     pub fn set_resolver(&mut self, dns: DnsSpec) {
         self.kubelet.set_upstream_dns(dns);
     }
 
-    /// This host has another address: what is made of it is computed again.
+    /// Recomputes everything that depends on the host's address.
     fn moved(&mut self, now: Now, ledger: &mut Ledger) {
         self.traffic.start(ledger.store.snapshot());
         self.wake(now, ledger, kubelet::Input::Changed);
     }
 
-    /// Lists in the status of this node's Node the volumes that cannot be used here.
+    /// Lists the volumes that are unusable on this node in its Node status.
     pub fn set_damaged_volumes(&mut self, now: Now, ledger: &mut Ledger, volumes: BTreeSet<String>) {
         self.kubelet.set_damaged_volumes(volumes);
         self.wake(now, ledger, kubelet::Input::Changed);
     }
 
-    /// Shows what is wrong with this node's clock, or that nothing is.
+    /// Reports a problem with the local clock, or clears it.
     pub fn set_clock(&mut self, now: Now, ledger: &mut Ledger, trouble: Option<String>) {
         self.kubelet.set_clock(trouble);
         self.wake(now, ledger, kubelet::Input::Changed);
@@ -145,27 +145,28 @@ impl Host {
 }
 
 impl Node {
-    /// Notes what the disk has lost, a sentence each: nothing is concluded from an absence.
+    /// Records the data that the disk has lost, one message per loss. From then on an object's absence is not taken as
+    /// proof of its deletion.
     pub fn lost_records(&mut self, lost: Vec<String>) {
         self.host.lost_records(&mut self.ledger.store, lost);
     }
 
-    /// Tells whether the machine is being shut down, and its pods have stopped.
+    /// Returns whether the machine is shutting down and its pods have stopped.
     pub fn has_shut_down(&self) -> bool {
         self.host.kubelet.has_shut_down()
     }
 
-    /// Tells whether this node is removed, and nothing is left of its pods.
+    /// Returns whether this node is removed and its pods are gone.
     pub fn has_retired(&self) -> bool {
         self.host.retired.is_some() && self.host.kubelet.is_empty()
     }
 
-    /// Tells whether nothing is lost, as far as this node knows.
+    /// Returns whether no records are known to be lost.
     pub fn is_whole(&self) -> bool {
         self.host.health.is_whole()
     }
 
-    /// What was lost is back, or somebody has said that it is lost.
+    /// Clears the data loss state, because the records were recovered or an operator accepted the loss.
     pub fn forget_the_loss(&mut self, now: Now) {
         self.host.forget_the_loss(now, &mut self.ledger);
         if self.cluster.decides().is_some() {
@@ -173,8 +174,8 @@ impl Node {
         }
     }
 
-    /// An exchange is done: with a majority of all members, this one counted, nothing can be lacking that was
-    /// acknowledged anywhere but here.
+    /// Clears the data loss state once a majority of members, including this one, has synced. No write that was
+    /// acknowledged by another node can be missing then.
     pub(super) fn note_exchanges(&mut self, now: Now) {
         if self.is_whole() {
             return;
@@ -182,12 +183,12 @@ impl Node {
         let all: Vec<NodeId> = self.cluster.peers.members.iter().map(|member| member.id).collect();
         let known = 1 + all.iter().filter(|id| self.cluster.peers.has_exchanged(id)).count();
         if known > 1 && known > all.len() / 2 {
-            tracing::info!("what the disk had lost is back from the other members");
+            tracing::info!("recovered the lost records from the other members");
             self.forget_the_loss(now);
         }
     }
 
-    /// The disk refuses to be written, or takes writes again.
+    /// Handles the disk failing writes, or accepting them again.
     pub(super) fn disk_changed(&mut self, now: Now, trouble: Option<String>) {
         if self.host.disk_changed(now, &mut self.ledger, trouble) {
             let all = self.cluster.peers.members.iter().map(|member| member.id);
@@ -196,22 +197,22 @@ impl Node {
         }
     }
 
-    /// This host has another address.
+    /// Handles a change of the host's address.
     pub(super) fn moved(&mut self, now: Now, address: Ipv4Addr) {
-        tracing::info!(%address, "this host has another address");
+        tracing::info!(%address, "the host address changed");
         self.host.machine.moved(address);
         self.host.kubelet.set_host_address(address);
         self.upkeep(now);
         self.host.moved(now, &mut self.ledger);
     }
 
-    /// From the level on that knows of leases, nothing that must never run twice runs without one; nor on a node that has
-    /// heard no leader yet, and so does not know the level. That may turn out to be an older one.
+    /// Makes exactly-one pods require a run-lease if the cluster's feature level has them. A node that has not heard
+    /// from a leader does not know the level and requires them too, until the level turns out to be older.
     pub(super) fn begin_holding(&mut self, now: Now) {
         self.host.hold_to_leases(now, self.cluster.might_use(Feature::RunLeases));
     }
 
-    /// Tells the leader what this node holds, if it is time to.
+    /// Reports this node's slots to the leader when that is due.
     pub(super) fn ask_for_run_leases(&mut self, now: Now) {
         self.begin_holding(now);
         let me = self.ledger.store.node_id();
@@ -224,7 +225,8 @@ impl Node {
         }
     }
 
-    /// The leader gives leases. One of a former term is not listened to: its successor may have given the slot to another node.
+    /// Handles run-leases granted by the leader. Grants from an older term are ignored: the next leader may have given
+    /// the slot to another node.
     pub(super) fn leased(&mut self, now: Now, term: Term, run: u64, number: u64, leased: &[Leased]) {
         if term >= self.cluster.leading.term() {
             self.host.leased(now, &mut self.ledger, run, number, leased);

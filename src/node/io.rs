@@ -1,4 +1,4 @@
-//! The words between the node and the world: inputs, outputs, requests.
+//! The interface between the node state machine and the I/O layer: inputs, effects and requests.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -20,223 +20,224 @@ use super::cluster::partition::Partition;
 use super::guard::{Done, Order};
 use super::message::{Lane, Message};
 
-/// Something that happened.
+/// An event for the node to handle.
 #[derive(Debug)]
 pub enum Input {
-    /// An API client asks for something. Answered by exactly one [`Effect::Answer`].
+    /// A write request from an API client. Answered by exactly one [`Effect::Answer`].
     Request {
-        /// Correlates the answer.
+        /// The request ID, echoed in the response.
         id: RequestId,
-        /// What is asked.
+        /// The requested change.
         request: Request,
     },
     /// All batches up to this one are durable.
     Persisted(PersistId),
-    /// The runtime reports.
+    /// An observation from the container runtime.
     Observed(Observation),
-    /// A member says something; what one frame carried, in order.
+    /// A frame from a member.
     Received {
-        /// Who.
+        /// The sender.
         from: NodeId,
-        /// What.
+        /// The frame's messages, in order.
         messages: Vec<Message>,
     },
-    /// A member can be sent to from now on.
+    /// A connection to a member was established.
     Connected(NodeId),
-    /// A member cannot be sent to any more.
+    /// The connection to a member was lost.
     Gone {
-        /// Which.
+        /// The member.
         peer: NodeId,
-        /// Whether its host is there and ended the connection: its agent has died or been stopped.
+        /// Whether the peer's host reset the connection, which means that its agent has crashed or stopped.
         reset: bool,
     },
-    /// A member's host refuses connections: it lives, and its agent does not.
+    /// A member's host refused a connection: the host is up but its agent is not.
     Refused(NodeId),
-    /// All saves of ballot and registers up to this one are durable.
+    /// All saves of the hard state and the registers up to this one are durable.
     Saved(SaveId),
     /// The result of [`Effect::SaveGrant`].
     GrantSaved {
-        /// Whether the grant is on the disk.
+        /// Whether the grant is on disk.
         is_durable: bool,
     },
-    /// A stranger asks to be admitted. Answered by exactly one [`Effect::Admit`].
+    /// A join request from a new node. Answered by exactly one [`Effect::Admit`].
     Join {
-        /// Correlates the answer.
+        /// The request ID, echoed in the response.
         id: RequestId,
-        /// Who, and with what.
+        /// The node's identity and token.
         request: JoinRequest,
     },
-    /// The disk refuses to be written, or takes writes again.
+    /// The disk started failing writes, or accepts them again.
     Disk {
-        /// Why; `None`: it takes writes.
+        /// The write error, or `None` if the disk is writable.
         trouble: Option<String>,
     },
     /// The names of all volumes that cannot be used on this node.
     DamagedVolumes(std::collections::BTreeSet<String>),
-    /// This host has another address.
+    /// The host's address changed.
     Address(Ipv4Addr),
-    /// This host's resolv.conf says something else.
+    /// The host's resolv.conf changed.
     Resolver(DnsSpec),
-    /// A human wants this node to be the first voter of a new generation of the cluster, since most voters are gone for
-    /// good. Answered by [`Effect::Recovered`].
+    /// An operator's request to make this node the first voter of a new cluster generation, after most voters were
+    /// permanently lost. Answered by [`Effect::Recovered`].
     Recover {
-        /// Correlates the answer.
+        /// The request ID, echoed in the response.
         id: RequestId,
-        /// Do so even if they are not gone.
+        /// Whether to recover even if the voters are still reachable.
         force: bool,
     },
-    /// The leader is to be asked for something. Answered by exactly one [`Effect::Done`].
+    /// A command for the leader. Answered by exactly one [`Effect::Done`].
     Order {
-        /// Correlates the answer.
+        /// The request ID, echoed in the response.
         id: RequestId,
-        /// What.
+        /// The command.
         order: Box<Order>,
     },
-    /// Admission webhooks have looked at what a controller wants to make.
+    /// The result of the admission review of a controller's change.
     Reviewed {
-        /// The number of the [`Review`].
+        /// The ID of the [`Review`].
         id: u64,
-        /// The change as they want it, or why it is refused: one sentence.
+        /// The change as mutated by admission, or the reason it was denied.
         result: Result<Change, String>,
     },
-    /// What [`Effect::Measure`] asked for. What could not be measured is left out.
+    /// The metrics requested by [`Effect::Measure`]. Those that could not be collected are omitted.
     Measured(Measured),
-    /// Users are to be told something.
+    /// An Event to record.
     Note(Note),
-    /// A worker has made a call that it may not make, and which was not served.
+    /// A call from a worker was denied because it lacks the permission.
     Overstepped {
-        /// Which.
+        /// The worker.
         worker: NodeId,
-        /// What it wanted: the end of "a worker may not".
+        /// The attempted action, phrased to complete "a worker may not".
         what: &'static str,
     },
-    /// The machine is being shut down: its pods are to stop within this time.
+    /// The machine is shutting down, and its pods must stop within this time.
     Shutdown(std::time::Duration),
-    /// The agent is about to stop: if this node leads, another shall.
+    /// The agent is about to stop. If this node is the leader, it transfers leadership.
     Leave,
-    /// Nothing has happened: go on with what the last turn left ([`super::Node::is_busy`]).
+    /// No new event: continues the work left from the last iteration ([`super::Node::is_busy`]).
     Continue,
-    /// Time has passed. Comes every [`TICK`].
+    /// A timer tick, sent every [`TICK`].
     Tick,
 }
 
-/// How often [`Input::Tick`] comes.
+/// Interval between [`Input::Tick`] inputs.
 pub const TICK: std::time::Duration = std::time::Duration::from_millis(100);
 
-/// What an API client asks of the node. Reads go to the [`Snapshot`] instead.
+/// A write request from an API client. Reads use the [`Snapshot`] instead.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Request {
-    /// The change; an object in it is defaulted and validated.
+    /// The change. An object in it is already defaulted and validated.
     pub change: Change,
-    /// Do all but keep it: the answer shows what would have been.
+    /// Whether to return the result without storing it.
     pub dry_run: bool,
-    /// Who asks, for the object's history.
+    /// The requesting user, for the object's history.
     pub user: Option<String>,
 }
 
-/// What a controller wants to make, for admission webhooks to look at.
+/// A controller's change, submitted for admission review.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Review {
-    /// Correlates the answer.
+    /// The review ID, echoed in the response.
     pub id: u64,
-    /// The ServiceAccount of `kube-system` in whose name the controller acts.
+    /// The ServiceAccount in `kube-system` that the controller acts as.
     pub by: &'static str,
-    /// A complete change.
+    /// The defaulted and validated change.
     pub change: Change,
 }
 
-/// Something to do. Executed in order.
+/// An action for the I/O layer. Effects are executed in order.
 #[derive(Debug)]
 pub enum Effect {
-    /// Append records to the log. `urgent`: make them durable now; else within a few seconds will do.
+    /// Appends records to the write-ahead log.
     Persist {
-        /// The batch; ids are given in order, and [`Input::Persisted`] comes in order.
+        /// The batch ID. IDs are assigned in order, and [`Input::Persisted`] arrives in order.
         id: PersistId,
         /// The records.
         records: Vec<Vec<u8>>,
-        /// Whether somebody waits for it.
+        /// Whether a caller is waiting, so that the records must be synced now and not within a few seconds.
         urgent: bool,
     },
-    /// Write a file into the data folder, before what comes after: what only this node held.
+    /// Writes objects that only this node held to a file in the data directory, before any later effect runs.
     Displaced {
         /// The file's name.
         name: String,
-        /// What is in it.
+        /// The file's contents.
         text: Vec<u8>,
     },
-    /// Answer an API client.
+    /// Responds to an API client.
     Answer {
-        /// Which.
+        /// The request ID.
         id: RequestId,
-        /// What.
+        /// The response.
         result: Result<Committed, Rejected>,
     },
-    /// Show the cluster as it is now. Comes before the answers to the writes it shows.
+    /// Publishes the current snapshot. Precedes the responses to the writes that it contains.
     Publish(Snapshot),
-    /// Show what is known of partitions: the last few, the newest last, of which one may last still.
+    /// Publishes the recent partitions, newest last. One of them may be ongoing.
     Partitions(Arc<Vec<Partition>>),
-    /// Let in as this says from now on.
+    /// Publishes the trust state to use for authentication from now on.
     Roll(Arc<Roll>),
-    /// Replace this worker's stored key grant, for [`super::Node::load_grant`]. Answered by one [`Input::GrantSaved`].
+    /// Replaces this worker's stored key grant, for [`super::Node::load_grant`]. Answered by one [`Input::GrantSaved`].
     SaveGrant(Parcel),
-    /// Rewrite the log: it may hold Secrets that are gone.
+    /// Rewrites the write-ahead log, which may contain deleted Secrets.
     Scrub,
-    /// Answer one that gave an order.
+    /// Responds to an [`Input::Order`].
     Done {
-        /// Which.
+        /// The request ID.
         id: RequestId,
-        /// What.
+        /// The result.
         done: Done,
     },
-    /// Send traffic there from now on.
+    /// Installs new routes in the data path.
     Route(Arc<Routes>),
-    /// Have the runtime do something.
+    /// Runs a pod action in the container runtime.
     Act(Box<Action>),
-    /// Have the runtime do something for the machine.
+    /// Runs a machine-wide task in the container runtime.
     Chore(Chore),
-    /// Have all containers of a pod killed that still run at its moment; before what comes after. The whole list: other
-    /// pods are not to be watched.
+    /// Sets the deadlines at which pods' remaining containers are killed, before any later effect runs. The list is
+    /// complete: other pods have no deadline.
     Deadlines(BTreeMap<Uid, Mono>),
-    /// Send a frame to a member, now; it may be lost.
+    /// Sends a frame to a member immediately. It may be lost.
     Send {
-        /// To whom.
+        /// The recipient.
         to: NodeId,
-        /// On which lane.
+        /// The lane to use.
         lane: Lane,
-        /// What it carries, in order.
+        /// The frame's messages, in order.
         messages: Vec<Message>,
     },
-    /// Make durable what is given, ballot before registers, then say [`Input::Saved`].
+    /// Persists the hard state and then the registers. Answered by [`Input::Saved`].
     Save {
-        /// Which.
+        /// The save ID.
         id: SaveId,
-        /// The ballot, if it changed.
+        /// The hard state, if it changed.
         ballot: Option<Ballot>,
         /// All registers, if one changed.
         registers: Option<Registers>,
     },
-    /// These are the other members from now on, and where each was last known to be: name and mesh addresses.
+    /// Sets the other members, with the name and last known mesh addresses of each.
     Peers(BTreeMap<NodeId, (String, Vec<SocketAddrV4>)>),
-    /// Answer one that wanted a new generation of the cluster: what has been done, or why not.
+    /// Responds to an [`Input::Recover`].
     Recovered {
-        /// Which.
+        /// The request ID.
         id: RequestId,
-        /// What.
+        /// A description of what was done, or the reason for refusing.
         result: Result<String, String>,
     },
-    /// Ask the admission webhooks that want to hear of it about a change. Answered by one [`Input::Reviewed`], or by none if the
-    /// agent ends.
+    /// Calls the matching admission webhooks for a change. Answered by one [`Input::Reviewed`], or by none if the agent
+    /// exits.
     Review(Box<Review>),
-    /// Sign a ServiceAccount's token and have it written into its Secret by an [`Input::Request`]. It may be lost: then it is asked for
-    /// again.
+    /// Signs a ServiceAccount token and writes it into its Secret through an [`Input::Request`]. If the effect is lost,
+    /// it is emitted again.
     Sign(Unsigned),
-    /// Ask nodes and adapters for the load. Answered by one [`Input::Measured`], or by none if the agent ends.
+    /// Collects metrics from nodes and metrics adapters. Answered by one [`Input::Measured`], or by none if the agent
+    /// exits.
     Measure(Survey),
-    /// Answer one that asked to be admitted.
+    /// Responds to an [`Input::Join`].
     Admit {
-        /// Which.
+        /// The request ID.
         id: RequestId,
-        /// What.
+        /// The response.
         result: Result<Admission, Declined>,
     },
 }

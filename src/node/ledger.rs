@@ -1,7 +1,7 @@
-//! What all parts of a node write to: the replicated state, and what one turn has for the world.
+//! The write context shared by all parts of a node: the replicated store and the outputs of the current iteration.
 //!
-//! A part is lent the ledger for one call. So it can make a change, tell users something and say something to a member, and
-//! still touches no other part.
+//! A part borrows the ledger for one call. With it, the part can commit a change, record an Event and send a message
+//! without touching any other part.
 
 use std::collections::BTreeMap;
 
@@ -15,30 +15,30 @@ use super::message::{Lane, Message};
 use super::notes::Recorder;
 use super::office::Work;
 
-/// The state, who waits for it to change, and what goes out.
+/// The store, the callers that wait for its changes, and the pending outputs.
 pub(super) struct Ledger {
     pub store: Store,
     pub out: Outbox,
     /// This node's name in the cluster.
     pub name: String,
-    /// The newest term this node knows: stamps what it decides while it leads.
+    /// The newest known term. Stamps this node's decisions while it is the leader.
     pub term: Term,
-    /// The same of what it decides as caretaker: the round of its office, 0 while it is none.
+    /// The caretaker round, which stamps this node's decisions as caretaker. 0 while it is not one.
     pub round: u64,
     pub recorder: Recorder,
-    /// Of a worker: what it has asked the leader to write.
+    /// On a worker: the writes forwarded to the leader.
     pub petitions: Option<Petitions>,
-    /// Who waits for a change to be shown.
+    /// The callers that wait for a change to become visible.
     waiting: BTreeMap<Ticket, Waiter>,
-    /// Up to where the world has seen the store's changes.
+    /// The last revision published in a snapshot.
     published: Revision,
-    /// The last batch of records that the disk was given.
+    /// The last batch of records handed to the disk.
     pub taken: PersistId,
-    /// The last that is durable.
+    /// The last durable batch.
     pub durable: PersistId,
 }
 
-/// Who waits for a change to be shown.
+/// A caller that waits for a change to become visible.
 pub(super) enum Waiter {
     Request(RequestId),
     Work(Work),
@@ -63,19 +63,19 @@ impl Ledger {
         }
     }
 
-    /// Makes a change for which nobody waits. Not of what is decided by a majority of voters: a Lease.
+    /// Commits a change without a waiter. Not for Leases, which are stored in quorum registers.
     ///
     /// # Errors
-    /// Why the store refuses it.
+    /// If the store rejects the change.
     pub fn write(&mut self, now: Now, author: Author, change: Change) -> Result<(), Rejected> {
         self.commit(now, author, None, change, Waiter::Nobody).map(drop)
     }
 
-    /// Makes a change to an object that the store decides on, in the name of a `user` if one asked for it. Returns the
-    /// waiter and what to tell it if that is shown already; else [`Ledger::shown`] does, once it is.
+    /// Commits a change to the store, on behalf of `user` if there is one. Returns the waiter and its result if the
+    /// change is visible at once. Otherwise [`Ledger::take_waiter`] returns the waiter later.
     ///
     /// # Errors
-    /// Why the store refuses it.
+    /// If the store rejects the change.
     pub fn commit(
         &mut self,
         now: Now,
@@ -97,12 +97,12 @@ impl Ledger {
         }
     }
 
-    /// A change is shown: returns who waited for it.
+    /// Returns the waiter of a change that has become visible.
     pub fn shown(&mut self, ticket: Ticket) -> Option<Waiter> {
         self.waiting.remove(&ticket)
     }
 
-    /// Refuses all clients that wait for the disk. What they asked for may take effect all the same.
+    /// Fails all client requests that wait for the disk. Their writes may still take effect.
     pub fn refuse_who_waits(&mut self, why: &str) {
         for waiter in self.waiting.values_mut() {
             if let Waiter::Request(id) = waiter {
@@ -112,19 +112,19 @@ impl Ledger {
         }
     }
 
-    /// Returns what the disk is to be given, if there is anything.
+    /// Takes the next batch for the disk, if there is one.
     pub fn batch(&mut self) -> Option<Effect> {
         let batch = self.store.take_batch()?;
         self.taken = batch.id;
         Some(Effect::Persist { id: batch.id, records: batch.records, urgent: batch.urgent })
     }
 
-    /// Has the view published although its revision is the same.
+    /// Forces the snapshot to be published even though its revision is unchanged.
     pub fn publish_again(&mut self) {
         self.published = Revision(0);
     }
 
-    /// Returns the view if the world has not seen it yet.
+    /// Returns the effect that publishes the snapshot, unless it is already published.
     pub fn publication(&mut self) -> Option<Effect> {
         let view = self.store.snapshot();
         (view.revision() != self.published).then(|| {
@@ -134,37 +134,38 @@ impl Ledger {
     }
 }
 
-/// What one turn has for the world, in order.
+/// The outputs of one iteration, in order.
 #[derive(Default)]
 pub(super) struct Outbox {
-    /// Ready to go out after the next publication.
+    /// Responses to send after the next snapshot is published.
     answers: Vec<(RequestId, Result<Committed, Rejected>)>,
     effects: Vec<Effect>,
     frames: BTreeMap<(NodeId, Lane), Vec<Message>>,
 }
 
 impl Outbox {
-    /// Answers an API client, once what it is told of is published.
+    /// Queues a response to an API client, sent after the snapshot that contains its write.
     pub fn answer(&mut self, id: RequestId, result: Result<Committed, Rejected>) {
         self.answers.push((id, result));
     }
 
-    /// Has something done.
+    /// Queues an effect.
     pub fn push(&mut self, effect: Effect) {
         self.effects.push(effect);
     }
 
-    /// Says something to a member at the end of this turn.
+    /// Queues a message for a member, sent at the end of this iteration.
     pub fn say(&mut self, to: NodeId, message: Message) {
         self.frames.entry((to, message.lane())).or_default().push(message);
     }
 
-    /// Like [`Outbox::say`], but on the bulk lane: for an election message that [`is_large`](crate::election::Message::is_large).
+    /// Like [`Outbox::send`], but on the bulk lane: for an election message that
+    /// [`is_large`](crate::election::Message::is_large).
     pub fn say_in_bulk(&mut self, to: NodeId, message: Message) {
         self.frames.entry((to, Lane::Bulk)).or_default().push(message);
     }
 
-    /// Takes all of it: answers, effects, then a frame a member and lane.
+    /// Takes all outputs: the responses, the effects, then one frame per member and lane.
     pub fn take(&mut self) -> impl Iterator<Item = Effect> + use<> {
         let Self { answers, effects, frames } = std::mem::take(self);
         let answers = answers.into_iter().map(|(id, result)| Effect::Answer { id, result });

@@ -1,7 +1,8 @@
-//! What nodes say to each other: one frame carries all that one turn has for a peer.
+//! The node-to-node wire protocol. One frame carries all messages of one iteration for a peer.
 //!
-//! A frame is a version byte and a CBOR list of messages, each `[kind, bytes]`, so that a node can pass over what only
-//! a newer one understands. Kinds are never used again for something else; what a kind's bytes say is its room's.
+//! A frame is a version byte followed by a CBOR list of messages, each `[kind, bytes]`, so that a node can skip kinds
+//! that only a newer build understands. Kind numbers are never reused. The module that owns a kind defines the format
+//! of its bytes.
 
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Decoder, Encode, Encoder};
@@ -23,127 +24,128 @@ use super::{Done, Order, run_leases};
 pub use super::cluster::Said;
 pub use super::cluster::leases::record::{LeaseWrite, Refusal};
 
-/// One thing said to a peer.
+/// A message to a peer.
 #[derive(Clone, Debug)]
 pub enum Message {
-    /// About being alive, and in passing what the sender has.
+    /// A failure detector message, with the sender's gossip batch numbers piggybacked.
     Membership(membership::Message, gossip::Numbers),
-    /// About leading.
+    /// An election message of the first cluster generation.
     Election(election::Message),
-    /// About leading, in a generation of the cluster that is not the first.
+    /// An election message of a later cluster generation.
     ElectionOf(u64, election::Message),
-    /// What proves the sender's generation of the cluster: a signed [`crate::trust::Recovery`]; nothing in the first.
+    /// The proof of the sender's cluster generation: a signed [`crate::trust::Recovery`], or empty for the first.
     Recovery(Vec<u8>),
-    /// About records.
+    /// A gossip or anti-entropy message.
     Gossip(gossip::Message),
-    /// How far the sender has come. On the lane of records, so that what was sent before is known to be from before.
+    /// The sender's GC watermark progress. Sent on the same lane as records, so that the receiver knows which records
+    /// precede it.
     Standing {
-        /// What it says.
+        /// The report.
         said: Said,
-        /// Whether it wants to be told the same.
+        /// Whether the sender wants the receiver's report in return.
         ask: bool,
     },
-    /// Asks the leader for something. Answered by [`Message::Answer`] with the same number, if at all.
+    /// A request to the leader. Answered, if at all, by a [`Message::Response`] with the same ID.
     Ask {
-        /// Correlates the answer.
+        /// The request ID.
         id: u64,
-        /// What is asked.
+        /// The request.
         ask: Ask,
     },
-    /// Answers.
+    /// The response to a [`Message::Request`].
     Answer {
-        /// Which.
+        /// The request ID.
         id: u64,
-        /// What.
+        /// The response.
         answer: Result<Admission, Declined>,
     },
-    /// Asks the leader to write a Lease. Answered by [`Message::LeaseAnswer`] with the same number, if at all. Only from
-    /// [`crate::features::Feature::Leases`] on.
+    /// A Lease write for the leader. Answered, if at all, by a [`Message::LeaseResponse`] with the same ID. Requires
+    /// [`crate::features::Feature::Leases`].
     LeaseAsk {
-        /// Correlates the answer.
+        /// The request ID.
         id: u64,
-        /// What is to be written.
+        /// The write.
         write: LeaseWrite,
     },
-    /// Answers: where it stands among the leader's writes, or why it is not decided.
+    /// The response to a [`Message::LeaseRequest`].
     LeaseAnswer {
-        /// Which.
+        /// The request ID.
         id: u64,
-        /// What.
+        /// The stamp at which the write was committed, or the reason it was not.
         answer: Result<election::Stamp, Refusal>,
     },
-    /// Gives the leader an order. Answered by [`Message::Done`] with the same number, if at all.
+    /// A command for the leader. Answered, if at all, by a [`Message::Done`] with the same ID.
     Order {
-        /// Correlates the answer.
+        /// The request ID.
         id: u64,
-        /// What.
+        /// The command.
         order: Box<Order>,
     },
-    /// Answers.
+    /// The response to a [`Message::Order`].
     Done {
-        /// Which.
+        /// The request ID.
         id: u64,
-        /// What.
+        /// The result.
         done: Done,
     },
-    /// About a worker's keys. Only from [`crate::features::Feature::KeyGrants`] on. On the lane of records: it can be large.
+    /// A worker's key grant or its acknowledgment. Requires [`crate::features::Feature::KeyGrants`]. Sent on the bulk
+    /// lane because it can be large.
     Grant(GrantMessage),
-    /// The sender's feature level; goes with everything about being alive.
+    /// The sender's feature level. Accompanies every membership message.
     Level(u32),
-    /// The newest beat of a leader that the sender knows of; goes with everything about being alive.
+    /// The newest leader heartbeat that the sender knows. Accompanies every membership message.
     Beat(Beat),
-    /// What the sender's own wall clock says; goes with everything about being alive. A build that does not know of it leaves
-    /// it out.
+    /// The sender's wall time. Accompanies every membership message, except from builds that predate it.
     Clock(Wall),
-    /// The membership records that are in effect, as far as the sender knows.
+    /// The committed membership records that the sender knows.
     Members(Vec<SignedMember>),
-    /// What the sender holds that must never run twice. Asks the leader for leases.
+    /// The sender's exactly-one slots, as a request for run-leases.
     Held {
-        /// Which run of the sender.
+        /// The number of the sender's run.
         run: u64,
-        /// What it holds.
+        /// The slots.
         held: Held,
     },
-    /// The leader answers [`Message::Held`] with leases.
+    /// The run-leases that the leader grants in response to [`Message::Held`].
     Leased {
-        /// Its term.
+        /// The leader's term.
         term: Term,
-        /// The run of the asker.
+        /// The number of the requester's run.
         run: u64,
-        /// What it answers.
+        /// The sequence number of the request.
         number: u64,
         /// The leases.
         leased: Vec<Leased>,
     },
-    /// A leader asks a voter whether it has voted in a newer term.
+    /// The leader's request that a voter confirm it has not voted in a newer term.
     Vouch {
         /// The leader's term.
         term: Term,
-        /// When it asks, by its own clock.
+        /// The send time on the leader's monotonic clock, in microseconds.
         at: u64,
     },
-    /// The voter has not.
+    /// A voter's confirmation of a [`Message::Vouch`].
     Vouched {
         /// The leader's term.
         term: Term,
-        /// When it was asked.
+        /// The `at` of the request.
         at: u64,
     },
 }
 
-/// All that a node holds, or waits to start, of what must never run twice.
+/// A node's report of the exactly-one slots that it holds or wants to start.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Held {
-    /// Numbers what a run of the node says.
+    /// Sequence number of the report within one run of the agent.
     pub number: u64,
-    /// Whether nothing else runs there.
+    /// Whether it is certain that no unlisted exactly-one pod runs on the node.
     pub complete: bool,
-    /// The slots, and the pod that it asks for.
+    /// The slots, each with the pod that requests it.
     pub slots: Vec<(Slot, Uid)>,
 }
 
 impl Held {
-    /// Tells whether a pod is named for a slot.
+    /// Returns whether the report lists `pod` for `slot`.
     pub fn names(&self, slot: &Slot, pod: Uid) -> bool {
         self.slots.iter().any(|(s, p)| s == slot && *p == pod)
     }
@@ -156,37 +158,37 @@ pub struct Leased {
     pub slot: Slot,
     /// The pod.
     pub pod: Uid,
-    /// For how long, from when it was asked for.
+    /// The duration in milliseconds, measured from the time of the request.
     pub millis: u64,
 }
 
-/// What only the leader can do.
+/// A request that only the leader can serve.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Ask {
-    /// Admit a new member.
+    /// Admits a new member.
     Join(JoinRequest),
 }
 
-/// That a leader was there: it counts while it may decide. The highest was the last.
+/// A leader heartbeat: a counter that the established leader increments. The greatest value is the newest.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Beat {
-    /// Its term.
+    /// The leader's term.
     pub term: Term,
-    /// How often it has counted in that term.
+    /// The number of heartbeats in that term.
     pub count: u64,
 }
 
-/// How urgent a frame is: each lane has a stream of its own, so that bulk never holds up a heartbeat.
+/// The priority class of a frame. Each lane has its own stream, so bulk traffic never delays a heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Lane {
-    /// Small and urgent: membership, election, asks. When its queue is full the oldest frames are dropped.
+    /// Small, urgent messages: membership, election and requests. A full queue drops its oldest frames.
     Control,
-    /// Records. When its queue is full new frames are dropped, and repaired later.
+    /// Records. A full queue drops new frames, and gossip repairs the loss later.
     Bulk,
 }
 
 impl Message {
-    /// Returns the lane it travels on.
+    /// Returns the lane on which the message is sent.
     pub fn lane(&self) -> Lane {
         match self {
             Self::Gossip(_) | Self::Standing { .. } | Self::Grant(_) => Lane::Bulk,
@@ -195,13 +197,13 @@ impl Message {
     }
 }
 
-/// The most bytes of a frame: one record of `store::MAX_RECORD_BYTES` and what is around it.
+/// Maximum frame size in bytes: one record of `store::MAX_RECORD_BYTES` plus framing.
 pub const MAX_FRAME_BYTES: usize = 5 << 20;
-/// A frame that has reached so many bytes takes no further message.
+/// Size in bytes beyond which a frame takes no further message.
 const FULL: usize = 512 << 10;
-/// The most messages of a frame.
+/// Maximum number of messages in a frame.
 pub const MAX_MESSAGES: usize = 1_024;
-/// The most bytes of an answer's JSON.
+/// Maximum size of a JSON request or response, in bytes.
 const MAX_ANSWER: usize = 1 << 20;
 const VERSION: u8 = 1;
 
@@ -228,13 +230,13 @@ const GRANT: u8 = 45;
 const ORDER: u8 = 50;
 const DONE: u8 = 51;
 
-/// Why a frame is not understood.
+/// An error in decoding a frame.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed frame: {0}")]
 pub struct BadFrame(pub String);
 
-/// Writes messages into as many frames as are needed, in order, each of half a mebibyte or little more; a larger
-/// message travels alone.
+/// Encodes messages, in order, into as many frames as needed, each of about half a mebibyte at most. A larger message
+/// gets a frame of its own.
 pub fn frames(messages: &[Message]) -> Vec<Vec<u8>> {
     let mut frames = Vec::new();
     let mut open: Vec<(u8, Vec<u8>)> = Vec::new();
@@ -253,14 +255,14 @@ pub fn frames(messages: &[Message]) -> Vec<Vec<u8>> {
     frames
 }
 
-/// Writes messages into one frame, however large it gets: [`frames`] keeps to what peers take.
+/// Encodes messages into one frame of any size. Use [`frames`] to stay within the size that peers accept.
 pub fn encode(messages: &[Message]) -> Vec<u8> {
     frame(&messages.iter().map(Message::to_bytes).collect::<Vec<_>>())
 }
 
 fn frame(messages: &[(u8, Vec<u8>)]) -> Vec<u8> {
     let mut encoder = Encoder::new(vec![VERSION]);
-    list(&mut encoder, messages).expect("a vector takes any number of bytes");
+    list(&mut encoder, messages).expect("writing to a Vec cannot fail");
     encoder.into_writer()
 }
 
@@ -275,27 +277,27 @@ fn list(
     Ok(())
 }
 
-/// Reads a frame that came on a lane. Verifies the signatures of all records in it (some 50 us each): nothing for the
-/// node's own loop.
+/// Decodes a frame received on `lane`. Verifies the signature of every record in it (about 50 us each), so it must not
+/// run on the event loop.
 ///
-/// A message of a kind that this version does not know, that its room cannot read, or that has no business on its lane,
-/// is left out; the others count.
+/// A message is skipped if its kind is unknown to this build, if it cannot be decoded, or if it does not belong on this
+/// lane. The other messages are returned.
 ///
 /// # Errors
-/// [`BadFrame`] if it is too long, of another version, or no list of [`MAX_MESSAGES`] messages at most.
+/// [`BadFrame`] if the frame is too long, has another version, or is not a list of at most [`MAX_MESSAGES`] messages.
 pub fn decode_on(lane: Lane, frame: &[u8]) -> Result<Vec<Message>, BadFrame> {
     let is_bulk = |kind| [GOSSIP, STANDING, GRANT].map(u64::from).contains(&kind);
-    // A large register state travels in bulk, so that heartbeats pass it.
+    // A large register state uses the bulk lane, so that heartbeats can overtake it.
     let is_state = |kind, length| {
         (kind == u64::from(ELECTION) || kind == u64::from(ELECTION_OF)) && length > election::LARGE_PAYLOAD
     };
     read(frame, |kind, length| is_state(kind, length) || is_bulk(kind) == (lane == Lane::Bulk))
 }
 
-/// Reads a frame, whatever lane it came on: [`decode_on`] says the rest.
+/// Like [`decode_on`], but accepts messages from any lane.
 ///
 /// # Errors
-/// As [`decode_on`].
+/// See [`decode_on`].
 pub fn decode(frame: &[u8]) -> Result<Vec<Message>, BadFrame> {
     read(frame, |_, _| true)
 }
@@ -312,7 +314,7 @@ fn read(frame: &[u8], wanted: impl Fn(u64, usize) -> bool) -> Result<Vec<Message
     let message = |(kind, bytes)| match Message::of_bytes(kind, bytes) {
         Ok(message) => Some(message),
         Err(error) => {
-            tracing::debug!(kind, %error, "a peer's message is left out");
+            tracing::debug!(kind, %error, "skipped a peer's message");
             None
         }
     };
@@ -328,7 +330,7 @@ fn parts(list: &[u8]) -> Result<Vec<(u64, &[u8])>, minicbor::decode::Error> {
     let mut parts = Vec::new();
     for _ in 0..count {
         if decoder.array()? != Some(2) {
-            return Err(minicbor::decode::Error::message("a message is a kind and bytes"));
+            return Err(minicbor::decode::Error::message("expected a pair of kind and bytes"));
         }
         parts.push((decoder.u64()?, decoder.bytes()?));
     }
@@ -336,7 +338,7 @@ fn parts(list: &[u8]) -> Result<Vec<(u64, &[u8])>, minicbor::decode::Error> {
 }
 
 impl Message {
-    /// Returns the kind and the bytes.
+    /// Returns the message's kind number and encoded body.
     fn to_bytes(&self) -> (u8, Vec<u8>) {
         match self {
             Self::Membership(message, numbers) => {
@@ -345,19 +347,19 @@ impl Message {
             Self::Election(message) => (ELECTION, election::Message::to_bytes(message)),
             Self::ElectionOf(generation, message) => {
                 let message = ByteVec::from(election::Message::to_bytes(message));
-                (ELECTION_OF, minicbor::to_vec((generation, message)).expect("a vector takes any number of bytes"))
+                (ELECTION_OF, minicbor::to_vec((generation, message)).expect("writing to a Vec cannot fail"))
             }
             Self::Recovery(proof) => (RECOVERY, proof.clone()),
             Self::Gossip(message) => (GOSSIP, message.to_bytes()),
             Self::Members(records) => {
                 let records: Vec<ByteVec> = records.iter().cloned().map(ByteVec::from).collect();
-                (MEMBERS, minicbor::to_vec(records).expect("a vector takes any number of bytes"))
+                (MEMBERS, minicbor::to_vec(records).expect("writing to a Vec cannot fail"))
             }
-            Self::Level(level) => (LEVEL, minicbor::to_vec(level).expect("a vector takes any number of bytes")),
+            Self::Level(level) => (LEVEL, minicbor::to_vec(level).expect("writing to a Vec cannot fail")),
             Self::Beat(Beat { term, count }) => {
-                (BEAT, minicbor::to_vec((term.0, count)).expect("a vector takes any number of bytes"))
+                (BEAT, minicbor::to_vec((term.0, count)).expect("writing to a Vec cannot fail"))
             }
-            Self::Clock(wall) => (CLOCK, minicbor::to_vec(wall.0).expect("a vector takes any number of bytes")),
+            Self::Clock(wall) => (CLOCK, minicbor::to_vec(wall.0).expect("writing to a Vec cannot fail")),
             Self::Held { run, held } => (HELD, run_leases::held(*run, held)),
             Self::Leased { term, run, number, leased } => (LEASED, run_leases::leased(*term, *run, *number, leased)),
             Self::Vouch { term, at } => (VOUCH, run_leases::moment(*term, *at)),
@@ -468,7 +470,7 @@ struct StandingBody {
 fn standing(said: Said, ask: bool) -> Vec<u8> {
     let Said { standing: HorizonProgress { acked, floor, cleared }, blank } = said;
     let body = StandingBody { acked, floor, cleared, blank, ask };
-    minicbor::to_vec(body).expect("a vector takes any number of bytes")
+    minicbor::to_vec(body).expect("writing to a Vec cannot fail")
 }
 
 fn read_standing(bytes: &[u8]) -> Result<(Said, bool), minicbor::decode::Error> {
@@ -476,10 +478,10 @@ fn read_standing(bytes: &[u8]) -> Result<(Said, bool), minicbor::decode::Error> 
     Ok((Said { standing: HorizonProgress { acked, floor, cleared }, blank }, ask))
 }
 
-/// `[bytes, bytes]`.
+/// Encodes the CBOR array `[bytes, bytes]`.
 fn pair(one: &[u8], other: &[u8]) -> Vec<u8> {
     let pair: (&minicbor::bytes::ByteSlice, &minicbor::bytes::ByteSlice) = (one.into(), other.into());
-    minicbor::to_vec(pair).expect("a vector takes any number of bytes")
+    minicbor::to_vec(pair).expect("writing to a Vec cannot fail")
 }
 
 fn read_pair(bytes: &[u8]) -> Result<(&[u8], &[u8]), minicbor::decode::Error> {
@@ -490,15 +492,15 @@ fn read_pair(bytes: &[u8]) -> Result<(&[u8], &[u8]), minicbor::decode::Error> {
     }
 }
 
-/// Eight bytes of number, then JSON: what is asked is rare, and grows.
+/// Encodes an eight-byte ID followed by JSON. These messages are rare, and their fields grow over time.
 fn numbered(id: u64, value: &impl Serialize) -> Vec<u8> {
     let mut bytes = id.to_be_bytes().to_vec();
-    bytes.extend(serde_json::to_vec(value).expect("it has string keys only"));
+    bytes.extend(serde_json::to_vec(value).expect("all map keys are strings"));
     bytes
 }
 
 fn read_numbered<T: DeserializeOwned>(bytes: &[u8]) -> Result<(u64, T), BadFrame> {
-    let Some((id, json)) = bytes.split_first_chunk() else { return Err(BadFrame("no number".into())) };
+    let Some((id, json)) = bytes.split_first_chunk() else { return Err(BadFrame("missing request ID".into())) };
     if json.len() > MAX_ANSWER {
         return Err(BadFrame(format!("{} bytes of JSON", json.len())));
     }

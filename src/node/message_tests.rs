@@ -1,4 +1,4 @@
-//! Frames there and back, of newer versions, and broken.
+//! Tests of frame round trips, frames from newer builds and malformed frames.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -42,7 +42,7 @@ impl gossip::Holdings for Nothing {
     }
 }
 
-/// What a node says that publishes records of so many bytes each.
+/// Returns the messages of a node that publishes `count` records of `bytes` bytes each.
 fn published(count: usize, bytes: usize) -> Vec<Message> {
     let key = ed25519_dalek::SigningKey::from_bytes(&[1; 32]);
     let me = NodeId(key.verifying_key().to_bytes());
@@ -105,7 +105,7 @@ fn one_of_each() -> Vec<Message> {
 fn messages_come_back_in_order() {
     let messages = one_of_each();
     let read = decode(&encode(&messages)).unwrap();
-    // What was read says the same when it is written.
+    // Decoded messages encode to the same bytes.
     assert_eq!(encode(&read), encode(&messages));
     let said: Vec<_> = read[1..].iter().map(|m| format!("{m:?}")).collect();
     let meant: Vec<_> = messages[1..].iter().map(|m| format!("{m:?}")).collect();
@@ -127,7 +127,7 @@ fn what_travels_on_a_lane_is_read_from_it_and_from_no_other() {
 fn what_a_newer_node_says_is_passed_over() {
     let mut parts: Vec<_> = one_of_each().iter().map(Message::to_bytes).collect();
     parts.insert(1, (77, b"new".to_vec()));
-    // A kind that is known, with something in it that is not.
+    // A known kind with an unknown payload.
     parts.insert(3, (GOSSIP, vec![0x82, 0x18, 99, 0xa0]));
     assert_eq!(decode(&frame(&parts)).unwrap().len(), parts.len() - 2);
 }
@@ -170,7 +170,7 @@ fn broken_frames_do_not_panic() {
         refused += usize::from(decode(&frame).is_err());
     }
     assert!(refused > 100);
-    // A list that claims to be endless.
+    // A list with an absurd length.
     assert!(decode(&[1, 0x9b, 255, 255, 255, 255, 255, 255, 255, 255]).is_err());
 }
 

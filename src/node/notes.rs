@@ -1,4 +1,4 @@
-//! Folds notes into Events: equal ones become one Event with a count, as upstream's recorder does.
+//! The Event recorder. Identical notes are aggregated into one Event with a count, as in upstream's recorder.
 
 use std::collections::BTreeMap;
 
@@ -11,23 +11,23 @@ use crate::time::Now;
 
 use super::ledger::Ledger;
 
-/// How many different notes are remembered for folding: the last ones.
+/// Number of recent distinct notes remembered for aggregation.
 const REMEMBERED: usize = 4_096;
 
-/// Remembers which Event a note went into.
+/// Maps recent notes to the Events that record them.
 #[derive(Default)]
 pub(super) struct Recorder {
-    /// The Event of a note, by what stands for the note, and the note's number.
+    /// The Event and sequence number of each note, by the note's fingerprint.
     events: BTreeMap<Uid, (Key, u64)>,
-    /// The notes of the Events that are known.
+    /// The note fingerprint of each known Event.
     notes: BTreeMap<Key, Uid>,
-    /// Notes by their numbers.
+    /// Note fingerprints by sequence number.
     ages: BTreeMap<u64, Uid>,
     counter: u64,
 }
 
 impl Recorder {
-    /// Forgets Events that are gone.
+    /// Forgets deleted Events.
     pub fn notice(&mut self, event: &WatchEvent) {
         if event.new.is_none()
             && let Some(note) = self.notes.get(event.key()).copied()
@@ -57,7 +57,7 @@ impl Recorder {
 }
 
 impl Ledger {
-    /// Tells users about something.
+    /// Records `note` as an Event.
     pub(super) fn note(&mut self, now: Now, note: &Note) {
         let known = identity(note);
         let folded = self.recorder.events.get(&known).and_then(|(key, _)| {
@@ -66,18 +66,18 @@ impl Ledger {
         });
         let change = folded.unwrap_or_else(|| self.first(now, note, known));
         if let Err(rejected) = self.write(now, Author::Leader, change) {
-            tracing::debug!(%rejected, "event refused");
+            tracing::debug!(%rejected, "failed to record an Event");
         }
     }
 
-    /// Tells users what merges took from them. Each node tells of its own edits, leader or not.
+    /// Records Events about edits lost in merges. Each node reports its own edits, whether or not it is the leader.
     pub fn tell_losses(&mut self, now: Now) {
         for note in self.store.take_notes() {
             self.note(now, &note);
         }
     }
 
-    /// Tells users something about this very node.
+    /// Records an Event on this node's own Node.
     pub(super) fn note_about_itself(
         &mut self,
         now: Now,
@@ -94,7 +94,7 @@ impl Ledger {
     fn first(&mut self, now: Now, note: &Note, known: Uid) -> Change {
         self.recorder.counter += 1;
         let namespace = if note.regarding.namespace.is_empty() { "default" } else { &note.regarding.namespace };
-        // Upstream's names: the object's, and a number that nothing else has.
+        // Named as upstream does: the object's name plus a unique number.
         let number = now.wall.0.unsigned_abs().wrapping_mul(1_000).wrapping_add(self.recorder.counter % 1_000);
         let key = Key::new(&kinds::EVENT, namespace, format!("{}.{number:016x}", note.regarding.name));
         let object = event(&key, note, &self.name, now);
@@ -103,7 +103,7 @@ impl Ledger {
     }
 }
 
-/// Returns what stands for all notes that say the same of the same object.
+/// Returns the fingerprint shared by all identical notes about the same object.
 fn identity(note: &Note) -> Uid {
     let (message, field) = (note.message.as_bytes(), note.field_path.as_bytes());
     Uid::derived(&[&note.uid.0, note.reason.as_bytes(), message, field, note.component.as_bytes()])
@@ -135,7 +135,7 @@ fn event(key: &Key, note: &Note, host: &str, now: Now) -> Value {
     })
 }
 
-/// Counts one more of the same.
+/// Increments the count of a repeated Event.
 fn again(mut event: Value, now: Now) -> Value {
     let count = event["count"].as_i64().unwrap_or(1);
     // A worker may have overwritten the Event, and clients read the count as a 32-bit integer.

@@ -1,5 +1,5 @@
-//! The ConfigMap `kube-root-ca.crt` of every namespace, by which pods know the API for the real one. Every node computes
-//! it for itself: it needs no disk, no leader and no traffic.
+//! The `kube-root-ca.crt` ConfigMap in every namespace, with which pods verify the API server. Each node projects it
+//! locally, so it needs no disk, leader or network traffic.
 
 use serde_json::json;
 
@@ -9,7 +9,7 @@ use crate::store::Store;
 use crate::store::class::ROOT_CA;
 use crate::time::Now;
 
-/// The certificate of the cluster's authority, PEM; empty where there is none to show.
+/// The cluster's CA certificate in PEM, or empty if there is none to publish.
 #[derive(PartialEq, Eq)]
 pub(super) struct RootCa(String);
 
@@ -18,7 +18,7 @@ impl RootCa {
         Self(authority)
     }
 
-    /// Shows it in every namespace.
+    /// Publishes the ConfigMap in every namespace.
     pub fn show_everywhere(&self, now: Now, store: &mut Store) {
         let namespaces: Vec<Key> =
             store.snapshot().list(&kinds::NAMESPACE, None).map(|entry| entry.key.clone()).collect();
@@ -27,7 +27,7 @@ impl RootCa {
         }
     }
 
-    /// Shows it in a namespace, or no more if that is gone.
+    /// Publishes the ConfigMap in `namespace`, or removes it if the namespace is gone.
     pub fn show(&self, now: Now, store: &mut Store, namespace: &Key) {
         let home = store.snapshot().get(namespace).filter(|_| !self.0.is_empty());
         let map = home.map(|home| {

@@ -1,4 +1,4 @@
-//! Keeps EndpointSlices, Endpoints and routes in step with Services and pods.
+//! Keeps EndpointSlices, Endpoints and routes in sync with Services and pods.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,14 +17,14 @@ use crate::time::Now;
 use super::machine::{Machine, is_api_service};
 use super::unsaved::drop_deleted_endpoints;
 
-/// What is known of traffic, and what has to be looked at again.
+/// The projected traffic state, and the parts that are stale.
 pub(super) struct Traffic {
-    /// Services whose slices are to be computed again.
+    /// Services whose slices must be recomputed.
     stale: BTreeSet<Key>,
-    /// The slices each Service has.
+    /// The slices of each Service.
     slices: BTreeMap<Key, BTreeSet<Key>>,
     routes_stale: bool,
-    /// Whether the slices that were computed at the start are shown.
+    /// Whether the slices computed at startup are visible.
     is_whole: bool,
     router: Router,
 }
@@ -35,14 +35,14 @@ impl Traffic {
         Self { stale, slices, routes_stale: true, is_whole: false, router: Router::new(config) }
     }
 
-    /// Looks at every Service again.
+    /// Marks every Service as stale.
     pub fn start(&mut self, view: &Snapshot) {
         self.stale.extend(view.list(&kinds::SERVICE, None).map(|e| e.key.clone()));
         self.stale.extend(self.slices.keys().cloned());
         self.routes_stale = true;
     }
 
-    /// Notes what an event makes stale.
+    /// Marks the Services and routes that `event` affects as stale.
     pub fn notice(&mut self, event: &WatchEvent, view: &Snapshot) {
         self.stale.extend(routing::affected(view, event));
         let kind = event.key().kind;
@@ -53,7 +53,8 @@ impl Traffic {
         self.routes_stale |= [&kinds::SERVICE, &kinds::ENDPOINT_SLICE, &kinds::NAMESPACE, &kinds::NODE].contains(&kind);
     }
 
-    /// Computes stale slices, then routes if a slice or Service has changed. `seen`: up to where the rooms have seen the view.
+    /// Recomputes the stale slices, then the routes if a slice or Service has changed. `seen` is the last revision
+    /// dispatched to the modules.
     pub fn refresh(&mut self, now: Now, ledger: &mut Ledger, machine: &Machine, seen: Revision) {
         for service in std::mem::take(&mut self.stale) {
             let view = ledger.store.snapshot();
@@ -65,11 +66,12 @@ impl Traffic {
             drop_deleted_endpoints(view, &mut slices);
             self.refresh_slices(now, &mut ledger.store, &service, slices);
         }
-        // They wait for the first write to the disk, and routes without them would close all ports of a data path at work.
+        // The initial slices wait for the first disk write. Routes without them would close all ports of a running data
+        // path.
         let view = ledger.store.snapshot();
         self.is_whole = self.is_whole || self.slices.values().flatten().all(|slice| view.get(slice).is_some());
         if !self.is_whole || view.revision() != seen || !std::mem::take(&mut self.routes_stale) {
-            // Slices that were just projected are seen in the next round.
+            // Slices that were just projected are dispatched in the next pass.
             return;
         }
         if let Some(routes) = self.router.update(ledger.store.snapshot()) {

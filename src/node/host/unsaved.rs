@@ -1,7 +1,7 @@
-//! Deletions on a node whose disk refuses writes.
+//! Deletions on a node whose disk fails writes.
 //!
-//! The snapshot shows only what is durable, so it stands still on such a node. Without this module the node would run and serve a
-//! pod for ever after its volume was promoted elsewhere, and a deleted volume would go on filling the disk.
+//! The snapshot contains only durable state, so it is frozen on such a node. Without this module the node would keep
+//! running and serving a pod after its volume was promoted elsewhere, and a deleted volume would keep filling the disk.
 
 use serde_json::Value;
 
@@ -15,7 +15,8 @@ use crate::time::Now;
 use super::Host;
 
 impl Host {
-    /// Passes deletions that wait for a refusing disk to the kubelet, the routes and the volume manager. Called on every tick.
+    /// Passes deletions that wait for a failing disk to the kubelet, the routes and the volume manager. Called on every
+    /// tick.
     pub fn follow_unsaved_deletions(&mut self, now: Now, ledger: &mut Ledger) {
         if self.health.is_writable() && !ledger.store.snapshot().has_unsaved() {
             return;

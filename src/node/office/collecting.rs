@@ -1,4 +1,5 @@
-//! The leader's part in collecting tombstones: seals them in batches, and moves the horizon and what follows it.
+//! Leader only: tombstone garbage collection. Closes batches of tombstones and advances the GC watermark and the marks
+//! that follow it.
 
 use std::time::Duration;
 
@@ -11,27 +12,28 @@ use crate::time::{Mono, Now};
 
 use super::Desk;
 
-/// A horizon's time is counted in slices, so that it passes under leaders that do not last.
+/// A watermark period is counted in this many slices, so that it elapses even under short-lived leaders.
 const SLICES: u32 = 8;
-/// How often the leader looks, as a part of a horizon's time: every ten seconds of a day.
+/// Number of checks per watermark period: every ten seconds for a period of a day.
 const LOOKS: u32 = 8_640;
-/// For how long, as a part of a horizon's time, a leader concludes nothing from an absence: the first hour.
+/// A new leader does not treat absence as deletion for the watermark period divided by this: one hour for a period of a
+/// day.
 const UNSURE: u32 = 24;
 
-/// How far the leader is with it.
+/// The leader's progress in tombstone collection.
 pub(super) struct Collecting {
-    /// How long a horizon takes.
+    /// Interval at which the watermark advances.
     period: Duration,
-    /// How many tombstones are not left to wait for its end.
+    /// Number of tombstones that triggers a collection before the period ends.
     many: usize,
     next_look: Mono,
-    /// Up to when slices are counted.
+    /// The time up to which slices have been counted.
     counted: Mono,
-    /// The batch that is to be decided when it is durable.
+    /// The closed batch, to be proposed once it is durable.
     sealed: Option<RecordId>,
-    /// What is being decided, and the horizon that this leader acks with it.
+    /// The proposal in flight, and the watermark that this leader acks with it.
     proposed: Option<(ProposalId, Option<u64>)>,
-    /// Whether it may conclude from absences.
+    /// Whether this leader may treat absence as deletion.
     sure: bool,
 }
 
@@ -41,7 +43,7 @@ impl Collecting {
         Self { period, many, next_look: start, counted: start, sealed: None, proposed: None, sure: false }
     }
 
-    /// Begins a term of office: nothing is concluded from an absence at first.
+    /// Resets the state for a new term as leader. At first, absence is not treated as deletion.
     pub fn begin(&mut self, now: Mono, store: &mut Store, members: usize) {
         *self = Self { counted: now, next_look: now, ..Self::new(self.period, self.many) };
         if members > 1 {
@@ -49,7 +51,7 @@ impl Collecting {
         }
     }
 
-    /// Proposes what may be dropped and forgotten now, if there is anything.
+    /// Proposes dropping the tombstones that all members are done with, if there are any.
     fn collection(&mut self, store: &Store, cluster: &mut Cluster) -> Option<election::Input> {
         let me = store.node_id();
         let standing = |id: &NodeId| if *id == me { store.horizon_progress() } else { cluster.horizons.standing(id) };
@@ -62,8 +64,8 @@ impl Collecting {
         (wanted != known).then(|| self.propose(cluster, &wanted, None))
     }
 
-    /// Proposes the next horizon, when it is time and there is something to collect. `idle`: whether the controllers have nothing
-    /// left to do.
+    /// Proposes the next watermark when it is due and there are tombstones to collect. `idle` is whether the
+    /// controllers have no work left.
     fn advance(&mut self, now: Now, store: &mut Store, cluster: &mut Cluster, idle: bool) -> Option<election::Input> {
         let known = cluster.registered_horizon().unwrap_or_default();
         if let Some(batch) = self.sealed {
@@ -100,30 +102,31 @@ impl Collecting {
         election::Input::Propose { id, key: HORIZON.into(), value: horizon.to_bytes() }
     }
 
-    /// The election says what became of a proposal.
+    /// Handles the outcome of a proposal.
     pub fn decided(&mut self, store: &mut Store, id: ProposalId, result: Result<(), Undecided>) {
         let Some((_, acks)) = self.proposed.take_if(|(proposed, _)| *proposed == id) else { return };
         if result.is_ok() {
-            // It holds what it sealed.
+            // The leader holds the batch that it closed.
             acks.into_iter().for_each(|number| store.ack(number));
         }
     }
 }
 
-/// Tells whether the next horizon may come before its time. How many of them a member may be behind stands for days: so only
-/// while all members answer and have done with the last one, which who goes away now has not with the next. And only
-/// when the controllers have nothing left to do: they look for what the deleted owned by its tombstone.
+/// Returns whether the watermark may advance early. The number of watermarks that a member may lag stands for days, so
+/// this requires that all members are reachable and done with the previous one; a member that leaves now is then not
+/// done with the next. It also requires idle controllers, which find a deleted object's dependents through its
+/// tombstone.
 fn may_hurry(cluster: &Cluster, known: &Horizon, idle: bool) -> bool {
     known.cleared == known.number && !cluster.peers.is_anyone_silent() && idle
 }
 
 impl Desk {
-    /// The election says what became of a proposal.
+    /// Handles the outcome of a watermark proposal.
     pub fn horizon_decided(&mut self, store: &mut Store, id: ProposalId, result: Result<(), Undecided>) {
         self.collecting.decided(store, id, result);
     }
 
-    /// Does, as the leader, what is due about tombstones. Returns what is to be decided about them.
+    /// Leader only: runs the due tombstone collection. Returns the proposal to make, if any.
     pub(super) fn collect_tombstones(
         &mut self,
         now: Now,
@@ -137,7 +140,7 @@ impl Desk {
         self.collecting.next_look = now.mono + self.collecting.period / LOOKS;
         let sole = cluster.peers.members.iter().count() == 1;
         if sole {
-            // Nobody else could know better.
+            // No other member could have newer records.
             store.ack(store.horizon());
         }
         if store.is_too_old() || cluster.horizons.may_be_behind() || self.collecting.proposed.is_some() {

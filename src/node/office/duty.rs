@@ -1,8 +1,8 @@
-//! Whether this node does what a leader is for: one that leads, answers and gets nothing done keeps all others from doing it.
+//! The leader's self-check. A leader that responds but gets no work done keeps every other node from doing it.
 //!
-//! What counts is what comes of it: a pod that fits on a node is on one soon. If it is not, and no other pod was placed
-//! meanwhile either, another voter is asked to lead. So is one if the disk takes no writes: what a node cannot keep it
-//! does not show, so the pods that such a leader leaves undone may be pods that it does not see.
+//! The check measures results: a pod that fits on a node must be scheduled soon. If it is not, and no other pod was
+//! scheduled in that time either, leadership is transferred to another voter. The same happens if the disk accepts no
+//! writes: a node shows only durable state, so such a leader may not even see the pods that it neglects.
 
 use std::time::Duration;
 
@@ -17,36 +17,37 @@ use crate::{election, scheduler};
 
 use super::Desk;
 
-/// For how long a pod that fits may be without a node while none is placed, and the disk keep nothing.
+/// Maximum time without progress in scheduling a pod that fits, or in writing to the disk.
 const IDLE: Duration = Duration::from_secs(5);
-/// How often that is looked at.
+/// Interval between checks.
 const LOOK: Duration = Duration::from_secs(1);
-/// How many pods that wait are looked at: they may be thousands, and most of them fit nowhere.
+/// Number of pending pods examined per check. There may be thousands, most of which fit nowhere.
 const FEW: usize = 16;
 
-/// What this node has left undone.
+/// Tracks whether this node makes progress as the leader.
 #[derive(Default)]
 pub(super) struct Duty {
     next: Mono,
-    /// The last batch that the disk has, and since when no other came after it though one waits.
+    /// The last durable batch, and the time since which the next one has been waiting.
     waits: Option<(PersistId, Mono)>,
     /// Whether the agent is about to stop.
     leaving: bool,
-    /// Whether the disk does not do its work.
+    /// Whether the disk has stalled.
     hindered: bool,
-    /// When another was last asked to lead because of that.
+    /// The time of the last leadership transfer because of the disk.
     asked: Option<Mono>,
-    /// A pod that fits and has no node, and since when nothing was placed.
+    /// An unscheduled pod that fits, and the time since which no pod was scheduled.
     undone: Option<(Key, Mono)>,
 }
 
 impl Duty {
-    /// A pod was placed, or this node leads no more.
+    /// Resets the timer because a pod was scheduled or this node has stepped down.
     pub fn done(&mut self) {
         self.undone = None;
     }
 
-    /// Notes the last batch that the disk has if another waits. Returns whether that has just become too long.
+    /// Tracks the disk's progress. `waits` is the last durable batch if another is pending. Returns whether the stalled
+    /// state has changed.
     fn watch_disk(&mut self, now: Mono, waits: Option<PersistId>) -> bool {
         self.waits = match (waits, self.waits) {
             (Some(last), Some((known, since))) if last == known => Some((known, since)),
@@ -57,19 +58,20 @@ impl Duty {
         std::mem::replace(&mut self.hindered, hindered) != hindered
     }
 
-    /// Takes the pods that could be placed. Returns the one that shows that this node does not work.
+    /// Takes the pods that could be scheduled. Returns one that has waited too long, which shows that this leader is
+    /// stuck.
     fn judge(&mut self, now: Mono, fitting: &[Key]) -> Option<Key> {
         let same = self.undone.take().filter(|(key, _)| fitting.contains(key));
         let (key, since) = same.or_else(|| Some((fitting.first()?.clone(), now)))?;
         let idle = now.since(since) >= IDLE;
-        // If nobody takes over, it is asked again after as long.
+        // If no voter takes over, try again after the same timeout.
         self.undone = Some((key.clone(), if idle { now } else { since }));
         idle.then_some(key)
     }
 }
 
 impl Desk {
-    /// Lists pods that have no node and fit on one.
+    /// Lists unscheduled pods that fit on a node.
     fn fitting(&mut self, store: &Store) -> Vec<Key> {
         let view = store.snapshot();
         let waiting = self.placement.waiting().take(FEW).filter_map(|key| view.get(key)?.typed::<Pod>());
@@ -85,18 +87,18 @@ impl Desk {
 }
 
 impl Node {
-    /// Tells whether others wait for this node to hand over its office, and could have it.
+    /// Returns whether this node is the leader and there is another voter that could take over.
     pub fn is_in_office(&self) -> bool {
         self.leads().is_some() && !self.cluster.leading.is_sole()
     }
 
-    /// The agent is about to stop: another voter shall lead before it does.
+    /// Transfers leadership because the agent is about to stop.
     pub(in crate::node) fn leave(&mut self, now: Now) {
         self.desk.duty.leaving = true;
         self.elect(now, election::Input::Resign);
     }
 
-    /// Leaves the office to another voter if this node does not get its work done.
+    /// Transfers leadership if this node does not get its work done.
     pub(in crate::node) fn look_after_duty(&mut self, now: Now) {
         if self.desk.duty.leaving {
             self.elect(now, election::Input::Resign);
@@ -120,12 +122,12 @@ impl Node {
         }
         let fitting = self.desk.fitting(&self.ledger.store);
         if let Some(pod) = self.desk.duty.judge(now.mono, &fitting) {
-            tracing::warn!(%pod, "a pod that fits is not placed: another node shall lead");
+            tracing::warn!(%pod, "failed to schedule a pod that fits; transferring leadership");
             self.elect(now, election::Input::Resign);
         }
     }
 
-    /// Says whether this node could lead as well as any: a witness leads only where no other does.
+    /// Passes this node's fitness to lead to the election. A witness leads only if no other node does.
     pub(in crate::node) fn say_whether_able(&mut self, now: Now) {
         let able = !self.desk.duty.hindered && !self.host.machine.is_witness();
         self.elect(now, election::Input::Able(able));
@@ -134,7 +136,7 @@ impl Node {
     fn leave_for_the_disk(&mut self, now: Now) {
         if self.is_in_office() && self.desk.duty.asked.is_none_or(|asked| now.mono.since(asked) >= IDLE) {
             self.desk.duty.asked = Some(now.mono);
-            tracing::warn!("the disk takes no writes: another node shall lead");
+            tracing::warn!("the disk takes no writes; transferring leadership");
             self.elect(now, election::Input::Resign);
         }
     }
@@ -160,18 +162,18 @@ mod tests {
             assert_eq!(duty.judge(at(second), &[pod("a"), pod("b")]), None);
         }
         assert_eq!(duty.judge(at(16), &[pod("a")]), Some(pod("a")));
-        assert_eq!(duty.judge(at(17), &[pod("a")]), None, "it waits for what comes of it");
+        assert_eq!(duty.judge(at(17), &[pod("a")]), None, "the timer restarts after a transfer request");
     }
 
     #[test]
     fn a_disk_may_take_its_time_but_not_stand_still() {
         let mut duty = Duty::default();
         for second in 0..20 {
-            assert!(!duty.watch_disk(at(second), Some(PersistId(second / 4))), "it goes on");
+            assert!(!duty.watch_disk(at(second), Some(PersistId(second / 4))), "the disk makes progress");
         }
         assert!(!duty.watch_disk(at(20), Some(PersistId(5))) && !duty.watch_disk(at(24), Some(PersistId(5))));
         assert!(duty.watch_disk(at(25), Some(PersistId(5))) && duty.hindered);
-        assert!(!duty.watch_disk(at(26), Some(PersistId(5))), "it is told once");
+        assert!(!duty.watch_disk(at(26), Some(PersistId(5))), "the stall is reported once");
         assert!(duty.watch_disk(at(27), None) && !duty.hindered);
     }
 

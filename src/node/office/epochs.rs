@@ -1,5 +1,5 @@
-//! Cuts histories that have grown long: the elected leader decides, one at a time, on what it held when it last
-//! exchanged everything with each member that is there.
+//! History compaction. The elected leader compacts long object histories one at a time, based on the state that it held
+//! when it last completed anti-entropy with every reachable member.
 
 use std::time::Duration;
 
@@ -9,42 +9,43 @@ use crate::node::ledger::Ledger;
 use crate::store::Overgrown;
 use crate::time::{Mono, Now};
 
-/// How often long histories are looked for.
+/// Interval between scans for long histories.
 const LOOK: Duration = Duration::from_secs(60);
-/// How soon long ones are looked for after a cut, since what it leaves may be cut once more, and how often members are asked to
-/// exchange what they hold.
+/// Delay of the next scan after a compaction, whose result may be compacted again. Also the interval between
+/// anti-entropy requests.
 const SOON: Duration = Duration::from_secs(5);
-/// How often it is looked whether those that were found can be cut, and for long ones while large records are written: ten
-/// writes of 1 MB are as much as a year of small ones, and take twenty times as much memory until they are cut.
+/// Interval between checks whether the found histories can be compacted, and between scans while large records are
+/// written. Ten writes of 1 MB amount to a year of small ones, and take twenty times as much memory until they are
+/// compacted.
 const AT_ONCE: Duration = Duration::from_secs(1);
-/// How long members may take to exchange what they hold; after that all is looked at anew.
+/// Timeout for anti-entropy with the members, after which the scan starts over.
 const PATIENCE: Duration = Duration::from_secs(600);
-/// The most histories that are found at once. Each is cut in a turn of its own, since that may take 10 ms.
+/// Maximum number of histories per scan. Each is compacted in its own iteration, because that may take 10 ms.
 const MOST: usize = 64;
 
-/// Histories that are long.
+/// The long histories found by one scan.
 #[derive(Debug)]
 struct Found {
     since: Mono,
-    /// When members were last asked to exchange what they hold.
+    /// The time of the last anti-entropy request.
     asked: Option<Mono>,
     histories: Vec<Overgrown>,
 }
 
-/// Histories that are to be cut.
+/// The state of history compaction.
 #[derive(Debug, Default)]
 pub(super) struct Epochs {
     next: Mono,
-    /// When it was last looked, and how many large records there were.
+    /// The time of the last scan, and the number of large records then.
     looked: (Mono, u64),
-    /// What was found.
+    /// The histories that wait to be compacted.
     found: Option<Found>,
-    /// The horizon for which former documents were last let go.
+    /// The GC watermark at which superseded documents were last dropped.
     horizon: u64,
 }
 
 impl Epochs {
-    /// Decides what is to be decided about histories. Quiet as long as none is long.
+    /// Runs the due history compaction. Does nothing while no history is long.
     pub fn cut_histories(&mut self, now: Now, ledger: &mut Ledger, cluster: &mut Cluster) {
         let (looked, large) = self.looked;
         let soon = ledger.store.large_records() != large && now.mono.since(looked) >= AT_ONCE;
@@ -61,7 +62,7 @@ impl Epochs {
             return;
         }
         for at in ledger.store.misled() {
-            tracing::warn!(uid = %at.uid, "a wrong decision about an object's history is put right");
+            tracing::warn!(uid = %at.uid, "correcting a wrong compaction of an object's history");
             ledger.store.cut(now, at);
         }
         if !cluster.leading.is_leader() {
@@ -77,7 +78,7 @@ impl Epochs {
         }
     }
 
-    /// Cuts one of what was found, once all members that are there have exchanged all they hold with this node since.
+    /// Compacts one candidate, once all reachable members have completed anti-entropy with this node since the scan.
     fn cut_if_held(&mut self, now: Now, ledger: &mut Ledger, cluster: &mut Cluster, mut found: Found) {
         let behind = cluster.peers.unheard_since(found.since);
         if behind.is_empty() {
@@ -85,7 +86,7 @@ impl Epochs {
             if let Some(at) = found.histories.pop() {
                 let cut = ledger.store.cut(now, at);
                 let joined = !cut && ledger.store.join(at.uid);
-                tracing::debug!(uid = %at.uid, epoch = at.epoch, cut, joined, "a long history");
+                tracing::debug!(uid = %at.uid, epoch = at.epoch, cut, joined, "compacting a long history");
             }
             if !found.histories.is_empty() {
                 self.next = now.mono;

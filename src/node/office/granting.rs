@@ -1,15 +1,16 @@
-//! Run-leases, as the leader gives them: of all pods of a slot one may run, and which one is a unique decision.
+//! The leader's side of run-leases, the time-bounded leases that fence exactly-one pods. Of all pods of a slot only one
+//! may run, and a quorum decides which.
 //!
-//! A quorum register a slot names the pod and its node, its *holder*. The holder is given leases as it asks. A slot gets
-//! another holder only when nothing of the former can be running:
-//! - its node has said that it runs nothing of it, or
-//! - no lease of it is in force: the last one given in this term of office has ended, and this leader has been in office
-//!   for longer than a lease, so that those of the leaders before have ended too, or
-//! - the user has said that its node is down (the taint `node.kubernetes.io/out-of-service`).
+//! One quorum register per slot names the pod and its node, the slot's *holder*. The leader grants the holder leases on
+//! request. A slot gets a new holder only when the former one cannot be running:
+//! - its node has reported that it does not run the pod, or
+//! - no lease is in force: the last one granted in this term has expired, and this node has led for longer than a
+//!   lease, so that those of earlier leaders have expired too, or
+//! - the user has declared its node down with the taint `node.kubernetes.io/out-of-service`.
 //!
-//! That leaders before have given none for longer rests on this: a lease ends no later than [`RUN_LEASE`] after a moment
-//! at which a majority of the voters, asked for it, vouched that they had not voted in a newer term. Any later leader was
-//! elected after that.
+//! The bound on earlier leaders' leases holds because a lease expires at most [`RUN_LEASE`] after a moment at which a
+//! majority of the voters confirmed (*vouched*) that they had not voted in a newer term. Any later leader was elected
+//! after that moment.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,16 +31,16 @@ use crate::object::{Key, kinds};
 use crate::store::Snapshot;
 use crate::time::{Mono, Now};
 
-/// How often voters are asked to vouch while leases are asked for.
+/// Interval at which voters are asked to vouch while any node requests leases.
 const VOUCH: Duration = Duration::from_secs(1);
-/// Clocks of two machines may drift apart by a twentieth.
+/// The clocks of two machines are assumed to drift apart by at most one part in this many.
 const DRIFT: u32 = 20;
-/// How often registers of pods that are gone are looked for.
+/// Interval between scans for the registers of deleted pods.
 const TIDY: Duration = Duration::from_secs(10);
-/// Says that a node is down for good, or at least that its pods do not run (upstream's non-graceful node shutdown).
+/// The taint that declares a node down, or at least its pods stopped (upstream's non-graceful node shutdown).
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
-/// Who may run a slot's pod.
+/// The pod, and its node, that may run in a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub(in crate::node) struct Holder {
@@ -54,18 +55,18 @@ impl Holder {
         Self { pod: pod.0, node: node.0 }
     }
 
-    /// The pod.
+    /// Returns the pod's UID.
     pub fn pod(&self) -> Uid {
         Uid(self.pod)
     }
 
-    /// Its node.
+    /// Returns the pod's node.
     pub fn node(&self) -> NodeId {
         NodeId(self.node)
     }
 }
 
-/// Reads the holder that a register names, if it names one.
+/// Decodes the holder in a register, if it has one.
 fn holder(key: &str, value: &[u8]) -> Option<Holder> {
     key.strip_prefix(REGISTERS).and_then(|_| minicbor::decode(value).ok())
 }
@@ -76,25 +77,25 @@ pub(in crate::node) fn holders(registers: &Registers) -> impl Iterator<Item = (S
     own.filter_map(|(key, register)| Some((Slot(key[REGISTERS.len()..].to_owned()), holder(key, &register.value)?)))
 }
 
-/// What a leader knows of slots. All of it is of this term of office.
+/// The leader's state of the slots, valid for the current term only.
 #[derive(Debug, Default)]
 pub(super) struct Granting {
-    /// What each node has said last, and in which of its runs.
+    /// The last report of each node, with the number of its run.
     said: BTreeMap<NodeId, (u64, Held)>,
-    /// Until when the last lease given to a slot's holder is in force.
+    /// Expiry of the last lease granted for each slot.
     granted: BTreeMap<Slot, Mono>,
-    /// When each voter was asked that has vouched since.
+    /// The send time of the last request that each voter has vouched for.
     vouched: BTreeMap<NodeId, Mono>,
-    /// When to ask voters next.
+    /// Time of the next vouch request.
     next: Mono,
-    /// When to look for registers that nobody needs any more.
+    /// Time of the next scan for unused registers.
     tidy: Mono,
-    /// Holders that are being decided.
+    /// The slots with a proposal in flight.
     deciding: BTreeMap<ProposalId, Slot>,
 }
 
 impl Granting {
-    /// Takes what a node says, unless it has said something later.
+    /// Stores a node's report unless a newer one is known. Returns whether it was stored.
     fn hear(&mut self, from: NodeId, run: u64, held: Held) -> bool {
         let last = self.said.get(&from).map(|(run, held)| (*run, held.number));
         let newer = last.is_none_or(|last| (run, held.number) > last);
@@ -104,12 +105,12 @@ impl Granting {
         newer
     }
 
-    /// Tells whether a node has said that it runs nothing of a holder's pod.
+    /// Returns whether the holder's node has reported that it does not run the pod.
     fn has_ended(&self, slot: &Slot, holder: Holder) -> bool {
         self.said.get(&holder.node()).is_some_and(|(_, held)| held.complete && !held.names(slot, holder.pod()))
     }
 
-    /// Tells whether no lease of a slot can be in force for a leader in office since then.
+    /// Returns whether every lease for `slot` has expired, given that this node has led `since` then.
     fn has_expired(&self, slot: &Slot, since: Mono, now: Mono) -> bool {
         let margin = RUN_LEASE / DRIFT;
         let last = self.granted.get(slot).copied().unwrap_or_default();
@@ -120,7 +121,7 @@ impl Granting {
         self.deciding.values().any(|known| known == slot)
     }
 
-    /// Tells whether a slot is to get another holder: one that is there, where nothing of the former can be running.
+    /// Returns whether `wanted` should become the holder: its pod exists, and the former holder cannot be running.
     fn may_give(&self, now: Mono, cluster: &Cluster, view: &Snapshot, slot: &Slot, wanted: Holder) -> bool {
         holder_of(cluster.leading.registers(), slot) != Some(wanted)
             && !self.is_deciding(slot)
@@ -128,7 +129,7 @@ impl Granting {
             && self.is_free(now, cluster, view, slot)
     }
 
-    /// Tells whether a slot may get another holder than it has.
+    /// Returns whether `slot` may get a different holder.
     fn is_free(&self, now: Mono, cluster: &Cluster, view: &Snapshot, slot: &Slot) -> bool {
         let leading = &cluster.leading;
         let (Some(holder), Some(since)) = (holder_of(leading.registers(), slot), leading.since()) else {
@@ -139,9 +140,11 @@ impl Granting {
             || is_out_of_service(view, &cluster.peers.name_of(&holder.node()))
     }
 
-    /// Gives a node leases for what it holds: returns them, and which run and ask of the node they answer. `me` leads.
+    /// Grants `node` leases for the slots that it holds, with `me` as the leader. Returns the run and request numbers
+    /// that they answer, and the leases.
     ///
-    /// A pod that is gone gets none: a node without Docker or a disk could never finish removing it, and would hold its slot for ever.
+    /// A deleted pod gets none: a node without Docker or a disk could never finish removing it, and would hold its slot
+    /// forever.
     fn leases(
         &mut self,
         now: Mono,
@@ -171,7 +174,8 @@ impl Granting {
         Some((run, number, leased))
     }
 
-    /// Returns until when leases may be given: a lease's time after a majority was last asked, and vouched.
+    /// Returns the latest expiry that may be granted: one lease duration after the last request for which a majority
+    /// has vouched.
     fn vouched_until(&self, now: Mono, me: NodeId, voters: &Voters) -> Mono {
         let asked = |voter: &NodeId| {
             let other = self.vouched.get(voter).copied();
@@ -183,7 +187,7 @@ impl Granting {
         }
     }
 
-    /// Asks the voters to vouch while anybody asks for leases.
+    /// Asks the voters to vouch while any node requests leases.
     fn have_vouched(&mut self, now: Mono, me: NodeId, term: Term, voters: &Voters, out: &mut Outbox) {
         let asked = self.said.values().any(|(_, held)| !held.slots.is_empty());
         if !asked || now < self.next {
@@ -196,7 +200,7 @@ impl Granting {
         }
     }
 
-    /// Lists, now and then, the slots whose pods are gone from the view and of which nothing can run.
+    /// Periodically lists the slots whose pods are deleted and cannot be running.
     fn idle_slots(&mut self, now: Mono, cluster: &Cluster, view: &Snapshot) -> Vec<Slot> {
         if now < self.tidy {
             return Vec::new();
@@ -215,7 +219,7 @@ fn holder_of(registers: &Registers, slot: &Slot) -> Option<Holder> {
     registers.get(&key).and_then(|register| holder(&key, &register.value))
 }
 
-/// Tells whether the view shows a pod of this slot on that node, not on its way out.
+/// Returns whether `view` has this pod in `slot` on `node`, and it is not terminating.
 fn is_bound(view: &Snapshot, slot: &Slot, pod: Uid, node: &str) -> bool {
     view.by_uid(pod).is_some_and(|pod| {
         pod.key.kind == &kinds::POD
@@ -226,7 +230,8 @@ fn is_bound(view: &Snapshot, slot: &Slot, pod: Uid, node: &str) -> bool {
     })
 }
 
-/// Returns whether a slot belongs to another namespace. A pod's annotations name its slot, and its author writes those.
+/// Returns whether a slot belongs to another namespace. A pod's slot comes from its annotations, which its author
+/// controls.
 fn is_foreign(view: &Snapshot, slot: &Slot, namespace: &str) -> bool {
     let scope = slot.0.split('/').next().unwrap_or_default();
     match scope.parse().ok().and_then(|uid| view.by_uid(uid)) {
@@ -240,9 +245,9 @@ fn is_out_of_service(view: &Snapshot, node: &str) -> bool {
     taints.is_some_and(|t| t.as_array().into_iter().flatten().any(|taint| taint["key"] == OUT_OF_SERVICE))
 }
 
-/// Who holds a slot is decided by the election, and this node may be the one that asks.
+/// Slot holders are committed through the election, and the leader itself may request leases.
 impl Node {
-    /// A node says what it holds and asks for leases; answered if this node leads.
+    /// Handles a node's slot report. Only the leader responds.
     pub(in crate::node) fn asked_for_run_leases(&mut self, now: Now, from: NodeId, run: u64, held: Held) {
         if !self.cluster.leading.is_leader() || !self.may_use(Feature::RunLeases) {
             return;
@@ -254,7 +259,7 @@ impl Node {
         }
     }
 
-    /// Names holders for what a node asks for that is free.
+    /// Proposes holders for the requested slots that are free.
     fn give_slots(&mut self, now: Now, node: NodeId, slots: Vec<(Slot, Uid)>) {
         for (slot, pod) in slots {
             let (view, wanted) = (self.ledger.store.snapshot(), Holder::new(pod, node));
@@ -262,7 +267,7 @@ impl Node {
                 continue;
             }
             let Some(key) = view.by_uid(pod).map(|pod| pod.key.clone()) else { continue };
-            let value = minicbor::to_vec(wanted).expect("a vector takes any number of bytes");
+            let value = minicbor::to_vec(wanted).expect("writing to a Vec cannot fail");
             let (owner, register) = (key.namespace.clone(), format!("{REGISTERS}{slot}"));
             match self.charge_register(Demand { pool: Pool::Slots, owner, register, value_bytes: value.len() }) {
                 Ok(()) => self.decide_holder(now, slot, value),
@@ -278,7 +283,7 @@ impl Node {
         self.elect(now, election::Input::Propose { id, key, value });
     }
 
-    /// A proposal has ended.
+    /// Handles the outcome of a holder proposal.
     pub(in crate::node) fn holder_decided(
         &mut self,
         now: Now,
@@ -289,13 +294,13 @@ impl Node {
         if result.is_ok()
             && let Some(holder) = holder_of(self.cluster.leading.registers(), &slot)
         {
-            // What the former holder was given has ended; the new one has nothing yet.
+            // The former holder's lease has ended, and the new holder has none yet.
             self.desk.granting.granted.remove(&slot);
             self.give_leases(now, holder.node());
         }
     }
 
-    /// Answers a node with leases for what it holds.
+    /// Sends `node` the leases for the slots that it holds.
     fn give_leases(&mut self, now: Now, node: NodeId) {
         let Some(term) = self.leads() else { return };
         let me = self.ledger.store.node_id();
@@ -308,7 +313,7 @@ impl Node {
         }
     }
 
-    /// Asks the voters to vouch while anybody asks for leases; forgets holders whose pods are gone.
+    /// Asks the voters to vouch while any node requests leases, and frees the slots of deleted pods.
     pub(in crate::node) fn keep_granting(&mut self, now: Now) {
         let Some(term) = self.leads() else { return };
         let (me, voters) = (self.ledger.store.node_id(), self.cluster.leading.voters());
@@ -318,14 +323,14 @@ impl Node {
         }
     }
 
-    /// The leader of a term asks whether this node has voted in a newer one.
+    /// Confirms to the leader of `term` that this node has not voted in a newer term, if that is so.
     pub(in crate::node) fn asked_to_vouch(&mut self, from: NodeId, term: Term, at: u64) {
         if self.cluster.leading.vouches_for(term) {
             self.ledger.out.say(from, Message::Vouched { term, at });
         }
     }
 
-    /// A voter vouches.
+    /// Records a voter's confirmation.
     pub(in crate::node) fn vouched(&mut self, now: Now, from: NodeId, term: Term, at: u64) {
         let at = Mono(Duration::from_micros(at));
         if self.leads() != Some(term) || at > now.mono {

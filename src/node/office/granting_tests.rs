@@ -29,7 +29,7 @@ fn a_holder_survives_being_written() {
 fn a_pod_has_ended_when_its_node_names_it_no_more_and_knows_all_that_runs() {
     let mut granting = Granting::default();
     let holder = Holder::new(Uid([1; 16]), node(7));
-    assert!(!granting.has_ended(&slot(), holder), "nothing was heard");
+    assert!(!granting.has_ended(&slot(), holder), "no report has arrived");
     for (said, ended) in [(held(1, true, &[1]), false), (held(2, false, &[]), false), (held(3, true, &[2]), true)] {
         assert!(granting.hear(node(7), 1, said));
         assert_eq!(granting.has_ended(&slot(), holder), ended);
@@ -41,7 +41,7 @@ fn what_comes_late_is_not_heard() {
     let mut granting = Granting::default();
     assert!(granting.hear(node(7), 2, held(5, true, &[1])));
     assert!(!granting.hear(node(7), 2, held(4, true, &[])));
-    assert!(!granting.hear(node(7), 1, held(9, true, &[])), "of an earlier run");
+    assert!(!granting.hear(node(7), 1, held(9, true, &[])), "the report is from an earlier run");
     assert!(granting.hear(node(7), 3, held(1, true, &[])));
 }
 

@@ -1,4 +1,4 @@
-//! After a merge: has the leader bring names in order.
+//! Leader only: resolves the name conflicts left by merges.
 
 use crate::controllers::Controller;
 use crate::node::cluster::Cluster;
@@ -8,7 +8,7 @@ use crate::time::Now;
 use super::Desk;
 
 impl Desk {
-    /// As leader, brings in order what merges have left, once every member that answers was heard out.
+    /// Resolves the conflicts left by merges, once every reachable member has synced.
     pub(super) fn put_in_order(&mut self, now: Now, ledger: &mut Ledger, cluster: &mut Cluster) {
         let (Some(office), Some(since)) = (cluster.leading.since(), ledger.store.in_disorder_since()) else { return };
         let since = since.max(office);
@@ -20,7 +20,7 @@ impl Desk {
             return;
         }
         if cluster.returns.waits_for_others() {
-            // What is let go of here the controllers are to take up at once, before its new owner goes.
+            // The controllers must be able to adopt released objects at once, before their new owner is deleted.
             return;
         }
         let orders = ledger.store.put_in_order(now, ledger.term);

@@ -1,13 +1,13 @@
-//! What a node does for all while it leads, or looks after a side that hears no leader: runs controllers and the scheduler,
-//! gives run-leases, and keeps the state small and in order.
+//! Leader tasks: the work that the leader, or the caretaker of a partition without one, does for the whole cluster.
+//! Runs the controllers and the scheduler, grants run-leases, and compacts and repairs the state.
 //!
 //! ```text
-//! visible change -> work ──keys due──> controllers ──plan──> reviewing (webhooks) -> securing -> store
-//!                └> placement ──pods that wait──> scheduler ──bindings──> store
-//! now and then   -> upkeep, merging, collecting (tombstones), epochs (long histories), granting (run-leases), rebalancing
+//! watch event -> work ──due keys──> controllers ──plan──> admission (webhooks) -> pod_security -> store
+//!             └> placement ──pending pods──> scheduler ──bindings──> store
+//! periodically -> upkeep, conflicts, gc (tombstones), epochs (long histories), lease_granter, rebalancing
 //! ```
 //!
-//! `duty` watches whether any of that gets done, and has another node lead if not.
+//! `self_check` verifies that this work gets done, and transfers leadership if it does not.
 
 mod collecting;
 mod duty;
@@ -47,7 +47,7 @@ pub(super) use granting::holders;
 pub use securing::classify;
 pub(super) use work::Work;
 
-/// What lies on the desk of whoever is in office. On all other nodes there is nothing on it but what every node looks after.
+/// The state of the leader tasks. On a node that is neither leader nor caretaker, only the per-node upkeep is active.
 pub(super) struct Desk {
     pub work: WorkQueue,
     pub upkeep: Upkeep,
@@ -79,7 +79,7 @@ impl Desk {
         }
     }
 
-    /// This node was elected.
+    /// Starts the leader tasks after this node was elected.
     pub fn take_office(&mut self, now: Now, ledger: &mut Ledger, cluster: &Cluster) {
         self.forget_reviews(now, ledger);
         self.granting = Granting::default();
@@ -87,7 +87,7 @@ impl Desk {
         self.look_at_everything();
     }
 
-    /// Another node decides from now on, or nobody.
+    /// Stops the leader tasks when this node steps down.
     pub fn leave_office(&mut self, now: Now, ledger: &mut Ledger) {
         self.forget_reviews(now, ledger);
         self.work.rest();
@@ -95,24 +95,24 @@ impl Desk {
         self.granting = Granting::default();
     }
 
-    /// Wakes controllers and scheduler with all there is.
+    /// Schedules a full resync of the controllers and the scheduler.
     pub fn look_at_everything(&mut self) {
         self.work.look_at_everything();
         self.placement.start();
     }
 
-    /// Wakes controllers and scheduler with a visible change.
+    /// Wakes the controllers and the scheduler with a watch event.
     pub fn notice(&mut self, now: Now, view: &Snapshot, event: &WatchEvent) {
         self.work.add_all(crate::controllers::affected(event, view), now.mono);
         self.placement.notice(event);
     }
 
-    /// Tells whether more is due than went into this turn.
+    /// Returns whether more work is due than fit into this iteration.
     pub fn is_due(&self, now: Now) -> bool {
         self.placement.has_more() || self.work.is_due(now.mono)
     }
 
-    /// A pod's binding is shown.
+    /// Records that a pod's binding has become visible.
     pub fn binding_shown(&mut self) {
         self.placement.binding_shown();
         self.duty.done();
@@ -120,13 +120,13 @@ impl Desk {
 }
 
 impl Node {
-    /// Makes what is missing of what every cluster has, and renews the leases of nodes.
+    /// Creates the missing built-in objects and renews the node Leases.
     pub(super) fn upkeep(&mut self, now: Now) {
         let Desk { upkeep, securing, .. } = &mut self.desk;
         upkeep.run(now, &mut self.ledger, &mut self.cluster, &self.host.machine, securing);
     }
 
-    /// Does what is due about names that a merge has left in disorder, long histories and tombstones.
+    /// Runs the due maintenance: name conflicts after merges, history compaction and tombstone collection.
     pub(super) fn tidy_up(&mut self, now: Now) {
         self.desk.put_in_order(now, &mut self.ledger, &mut self.cluster);
         self.desk.epochs.cut_histories(now, &mut self.ledger, &mut self.cluster);

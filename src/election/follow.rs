@@ -1,4 +1,4 @@
-//! Following: beats, writes, and noticing that nobody leads.
+//! The follower role: handles heartbeats and register writes, and detects a missing leader.
 
 use crate::ids::{NodeId, Term};
 
@@ -9,12 +9,12 @@ use super::rule::Rule;
 use super::voters::Voters;
 use super::{Output, Undecided};
 
-/// Prefixes of the registers that commands read from the data directory: the feature level, and members and their removals. A new
-/// value is saved as committed at once, since a quiet cluster has no next save.
+/// Prefixes of the registers that CLI commands read from the data directory: the feature level, and members and their
+/// removals. A new value is saved as committed at once, because an idle cluster has no next save.
 const READ_FROM_DISK: [&str; 2] = ["features/", "member/"];
 
 impl Election {
-    /// Follows nobody from now on. Proposals that are not decided are lost.
+    /// Becomes a follower without a leader. Pending proposals fail as lost.
     pub(super) fn step_down(&mut self) {
         self.retiring = false;
         let deadline = Some(self.now + self.wait(None));
@@ -26,7 +26,8 @@ impl Election {
         }
     }
 
-    /// Hears the leader of the term. Returns whether it is one to follow.
+    /// Accepts `leader` as the leader of `term` and resets the election timer. Returns whether its message should be
+    /// processed.
     fn hear(&mut self, leader: NodeId, term: Term) -> bool {
         let other = match &self.part {
             Part::Leader(_) => true,
@@ -34,7 +35,7 @@ impl Election {
             _ => false,
         };
         if other || term != self.ballot.term {
-            // Two leaders of one term there are not: one of them lies, and the first is as good as the second.
+            // A term cannot have two leaders. One of them is lying, and there is no reason to prefer the second.
             return false;
         }
         if let Part::Follower(Follower { leader: Some(_), heard: Some(heard), gone: false, .. }) = self.part {
@@ -50,8 +51,8 @@ impl Election {
             return;
         }
         self.learn(commit);
-        // Not before it has the registers that were in effect when these voters were chosen, their membership records
-        // among them: else it might start again with voters whom it takes for strangers.
+        // Adopt a voter set only after the registers that were committed when it was chosen, including the voters'
+        // membership records. Otherwise this node could restart with voters that it does not know.
         let informed = commit == 0 || self.holding.seq(term) >= commit;
         if informed && voters.id() > self.ballot.voters.id() {
             self.ballot.voters = voters;
@@ -60,7 +61,7 @@ impl Election {
         self.ack(from);
     }
 
-    /// Takes writes without a gap, the first of a term as a whole set.
+    /// Accepts register writes that follow without a gap. The first write of a term replaces the whole state.
     pub(super) fn on_write(&mut self, from: NodeId, term: Term, after: u64, upto: u64, registers: Registers) {
         let numbered = |seq: u64| seq > after && seq <= upto;
         let sound = registers.values().all(|register| register.stamp.term == term && numbered(register.stamp.seq));
@@ -78,7 +79,7 @@ impl Election {
         self.ack(from);
     }
 
-    /// Learns which of the leader's writes are in effect.
+    /// Applies the leader's commit index.
     fn learn(&mut self, commit: u64) {
         let own = self.holding.seq(self.ballot.term) > 0 || !self.obeys(Rule::OwnState);
         if commit == 0 || !own {
@@ -89,8 +90,8 @@ impl Election {
         }
     }
 
-    /// Tells what is in effect now and was not before. A register that only says something else is not worth a save of
-    /// its own: its last value is on disk already, if not that it is in effect.
+    /// Emits the newly committed registers. A changed value needs no save of its own: the value is already on disk,
+    /// only not the fact that it is committed.
     pub(super) fn show_learnt(&mut self, Learnt { new, is_first }: Learnt) {
         let is_read_from_disk = |key: &String| READ_FROM_DISK.iter().any(|prefix| key.starts_with(prefix));
         if is_first || new.is_empty() || new.keys().any(is_read_from_disk) {
@@ -109,7 +110,7 @@ impl Election {
         self.send(leader, ack);
     }
 
-    /// The leader's agent is dead: the next one need not wait until its patience ends.
+    /// Handles the death of a peer's agent. If it was the leader, the election starts before the timeout.
     pub(super) fn gone(&mut self, peer: NodeId) {
         self.pace.died(peer);
         let soon = self.now + self.wait_gone(&peer);
@@ -128,7 +129,7 @@ impl Election {
         }
     }
 
-    /// Waits no longer than it should: a voter asks for votes, another just knows no leader any more.
+    /// Handles the election timeout: a voter starts a pre-vote, and a learner only forgets the leader.
     pub(super) fn follower_waits(&mut self) {
         let Part::Follower(follower) = &self.part else { return };
         if follower.deadline.is_some_and(|deadline| self.now < deadline) {
@@ -144,8 +145,8 @@ impl Election {
         }
     }
 
-    /// Tells whether it has heard a leader so lately that there is no need of another: a little less long ago than would
-    /// make it ask for votes itself, so that who has waited long enough is not refused for a beat that came last.
+    /// Returns whether a leader was heard from too recently to need another. The limit is a little below the election
+    /// timeout, so that a node that has timed out is not refused just because this node got the last heartbeat later.
     pub(super) fn is_led(&self) -> bool {
         match &self.part {
             Part::Leader(_) => true,

@@ -1,4 +1,4 @@
-//! The voter set: how a leader changes it, one voter at a time.
+//! Reconfiguration and leadership transfer. The leader changes the voter set one voter at a time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,14 +12,14 @@ use super::message::Message;
 use super::rule::Rule;
 use super::voters::wanted;
 
-/// For how long a voter may be silent before another member takes its place: a node that is only started anew, or
-/// moved, shall find its vote where it was.
+/// Time for which a voter may be silent before another member replaces it. A node that is only restarted or moved
+/// should keep its vote.
 const ABSENT: Duration = Duration::from_secs(120);
-/// For how long one that is asked to lead may take, until another is.
+/// Time that the target of a leadership transfer has before another is tried.
 const OTHER: Duration = Duration::from_secs(1);
 
 impl Election {
-    /// Changes the voters by one, if they are not as they should be and all is settled.
+    /// Adds or removes one voter if the set should change and the current one is settled.
     pub(super) fn change_voters(&mut self) {
         let Part::Leader(leader) = &self.part else { return };
         if !leader.established || !self.members.contains(&self.me) || !self.is_settled(leader) {
@@ -37,9 +37,9 @@ impl Election {
         self.beat();
     }
 
-    /// Tells whether the voters may change: a majority holds exactly this configuration, of this term, and all writes
-    /// of this term. Then no majority of an older configuration can elect anybody, and every majority of the next one
-    /// has all that is in effect.
+    /// Returns whether the voter set may change: a majority holds exactly this configuration, stamped with this term,
+    /// and all writes of this term. Then no majority of an older configuration can elect a leader, and every majority
+    /// of the next one has all committed writes.
     fn is_settled(&self, leader: &Leader) -> bool {
         let (term, id) = (self.ballot.term, self.ballot.voters.id());
         let durable = self.saver.durable();
@@ -51,9 +51,9 @@ impl Election {
         own && id.term == term && (!self.obeys(Rule::SettledFirst) || self.ballot.voters.most(settled))
     }
 
-    /// Returns the voter to be removed: one that is no member any more or has left its seat; or one too many, rather one
-    /// that cannot be reached; or one that has long been silent, or should rather not vote, if another can take its
-    /// place. The leader does not remove itself.
+    /// Returns the voter to remove, in this order: one that is no longer a member or has lost its hard state; a surplus
+    /// one, preferably unreachable; or, if a replacement is ready, one that has long been silent or is a second choice.
+    /// The leader never removes itself.
     fn leaving(&self, leader: &Leader) -> Option<NodeId> {
         let voters = &self.ballot.voters.members;
         let others = || voters.iter().filter(|voter| **voter != self.me).copied();
@@ -78,7 +78,7 @@ impl Election {
         absent.or_else(|| others().rfind(|voter| !is_better(voter) && self.ready(leader).any(is_better)))
     }
 
-    /// Lists the members that could be made voters: they can be reached and hold all that a voter holds.
+    /// Lists the members that could become voters: they are reachable and fully caught up.
     fn ready<'a>(&'a self, leader: &'a Leader) -> impl Iterator<Item = &'a NodeId> {
         let is_ready = |node: &&NodeId| {
             !self.ballot.voters.members.contains(*node)
@@ -88,8 +88,8 @@ impl Election {
         self.reachable.intersection(&self.members).filter(is_ready)
     }
 
-    /// Returns the member to be added, and its seat: one that can be reached and holds all that a voter holds. To an odd set only if
-    /// there is a second one to follow: an even set bears no more losses, and needs one more voter for all it does.
+    /// Returns the member to add, with its voter incarnation. It must be reachable and caught up. An odd set grows only
+    /// if a second member can follow: an even set tolerates no more failures, and needs a larger quorum.
     fn coming(&self, leader: &Leader) -> Option<(NodeId, u64)> {
         let voters = &self.ballot.voters.members;
         if voters.len() >= self.wanted() {
@@ -107,26 +107,26 @@ impl Election {
         if self.retiring { wanted.max(2) } else { wanted }
     }
 
-    /// Tells whether others should rather vote: a witness is there to make the number odd where that of the others is even.
+    /// Returns whether other nodes are preferred as voters. A witness exists to make an even number of voters odd.
     fn is_second_choice(&self, node: &NodeId) -> bool {
         let others = self.members.difference(&self.witnesses).filter(|node| !self.workers.contains(node)).count();
         self.witnesses.contains(node) != others.is_multiple_of(2)
     }
 
-    /// Tells whether a member is ready to vote: it has this configuration and the whole set of registers on disk.
+    /// Returns whether a member is ready to vote: it has this configuration and all registers on disk.
     fn is_ready(&self, leader: &Leader, peer: &super::lead::Peer) -> bool {
         peer.voters == self.ballot.voters.id() && peer.seq(self.ballot.term) == leader.seq
     }
 
-    /// A leader that is no member any more leaves its office to another voter, who will then remove it.
+    /// Transfers leadership if this node is retiring or no longer a member. The next leader then removes it from the
+    /// voters.
     pub(super) fn hand_over(&mut self) {
         if self.retiring || !self.members.is_empty() && !self.members.contains(&self.me) {
             self.resign();
         }
     }
 
-    /// Asks another voter that has all this leader has to lead from now on: the one that was heard last, and if that does
-    /// not do it, each in turn.
+    /// Asks a caught-up voter to take over: first the one heard from most recently and, if that fails, each in turn.
     pub(super) fn resign(&mut self) {
         let (now, term) = (self.now, self.ballot.term);
         let Part::Leader(leader) = &self.part else { return };

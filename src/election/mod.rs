@@ -1,35 +1,50 @@
-//! Who leads: terms, votes, the voter set, and what a majority of voters has committed.
+//! Leader election and quorum registers: a logless variant of Raft.
 //!
-//! A raft-like module without a log, after *Design and Analysis of a Logless Dynamic Reconfiguration Protocol*
-//! (Schultz, Dardik, Tripakis; TLA+ module `MongoLoglessDynamicRaft`), with pre-vote and check-quorum. Beside the
-//! configuration it carries *quorum registers*: few, small, unique decisions such as membership records.
+//! The protocol follows *Design and Analysis of a Logless Dynamic Reconfiguration Protocol* (Schultz, Dardik, Tripakis;
+//! TLA+ module `MongoLoglessDynamicRaft`), with Raft's pre-vote and check-quorum extensions.
 //!
-//! The room knows nothing of what registers mean, of sockets or of disks: messages and moments come in, messages and
-//! what must be saved go out. What depends on a save waits inside until [`Input::Saved`].
+//! As in Raft, time is divided into numbered *terms* with at most one leader each. A leader sends heartbeats. A *voter*
+//! that misses them for an election timeout first asks the others whether they would vote for it (pre-vote), so that an
+//! isolated node cannot disrupt a healthy leader. If a majority would, it increments the term and requests real votes.
+//! Each voter casts one vote per term and persists it first; since any two majorities overlap, only one candidate can
+//! win. A leader that stops hearing from a majority steps down (check-quorum).
+//!
+//! Unlike Raft, there is no log. The voter set is a single versioned value that the leader changes one voter at a time,
+//! and a voter refuses candidates whose set is older than its own. The replicated data is a small map of *quorum
+//! registers*, for decisions that must be unique, such as membership records. A write is stamped with the term and a
+//! sequence number, and is *committed* once a majority of voters has it on disk. Votes do not compare register states,
+//! so a new leader first *takes over*: it reads the registers of a majority, adopts the newest state, restamps it with
+//! its own term and writes it to a majority. Only then is it *established* and accepts proposals.
+//!
+//! The module is sans-IO and does not interpret the registers: messages and times come in, and messages and state to
+//! save go out. Anything that depends on a save is held back until [`Input::Saved`].
 //!
 //! ```text
-//!            no beat for long, or leader Gone       a majority would vote
-//! Follower ------------------------------> Asking -----------------------> Candidate
-//!   ^  ^                                     |      (a sole voter at once)    |    |
-//!   |  +----------- a beat ------------------+----------- a beat -------------+    | a majority has voted
-//!   |                                                                              v
-//!   +-- newer term, no majority heard -- Leader, established <-- Leader, taking over:
-//!                                        Role::Leader            reads a majority, re-stamps, writes to a majority
+//!            election timeout, or leader Gone         a majority would vote
+//! Follower ---------------------------------> Pre-vote ---------------------> Candidate
+//!   ^  ^                                         |    (a sole voter at once)    |    |
+//!   |  +------------- heartbeat -----------------+--------- heartbeat ----------+    | a majority has voted
+//!   |                                                                                v
+//!   +-- newer term, or no quorum -- Leader, established <-- Leader, taking over:
+//!                                   Role::Leader            reads a majority, restamps, writes to a majority
 //! ```
 //!
-//! A member that is no voter (*learner*) is a follower that never asks. It gets beats and registers like a voter.
+//! A member that is not a voter (a *learner*) is a follower that never campaigns. It receives heartbeats and registers
+//! like a voter.
 //!
-//! *Invariants.* The rules they rest on are named in `rule::Rule`; tests break each and are caught.
-//! - **One leader a term**: each voter votes once a term, durably, and any two majorities share a voter.
-//! - **Decided stays**: a proposal answered with `Ok` is in effect, or overwritten by a later one of its key, under
-//!   every later leader.
-//! - **Passed over stays passed over**: what a new leader did not find when it took over never comes into effect.
-//! - **Committed only grows**: what a run shows in effect never goes back to an older stamp. A crash may cost the
-//!   newest of that knowledge (not the registers); the next leader brings it back.
-//! - **A seat is a memory**: who has lost its ballot, or was given an older copy of it, is another voter than before
-//!   ([`Ballot::seat`]), so no term sees two votes of one voter, and nothing counts on what is forgotten.
-//! - **No configuration ahead of its registers**: who knows that a node votes knows all that was in effect when it
-//!   was made a voter, its membership record among it.
+//! # Invariants
+//! The rules behind them are named in `rule::Rule`. The tests disable each rule and check that a violation is detected.
+//! - **One leader per term**: each voter votes once per term, durably, and any two majorities share a voter.
+//! - **Committed writes survive**: under every later leader, a proposal answered with `Ok` is committed or overwritten
+//!   by a later write to its key.
+//! - **Skipped writes stay skipped**: a write that a new leader did not find in its takeover is never committed.
+//! - **The committed state is monotonic**: within one run, it never goes back to an older stamp. A crash may lose the
+//!   newest knowledge of what is committed, but not the registers, and the next leader restores it.
+//! - **A voter is identified with its hard state**: a node that has lost its hard state, or was given an older copy, is
+//!   a different voter incarnation ([`Ballot::seat`]). So no term sees two votes from one voter, and nothing relies on
+//!   forgotten state.
+//! - **A configuration never precedes its registers**: a node that knows of a voter also knows everything that was
+//!   committed when that voter was added, including its membership record.
 
 mod follow;
 mod grow;
@@ -63,7 +78,7 @@ pub use register::{paired, settle, settled, settled_name};
 pub use transfer::LARGE_PAYLOAD;
 pub use voters::{Ballot, FORMER_VOTERS, MOST_VOTERS, Voters, VotersId};
 
-/// Numbers saves, in order.
+/// Sequence number of a save.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SaveId(pub u64);
 
@@ -71,133 +86,134 @@ pub struct SaveId(pub u64);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ProposalId(pub u64);
 
-/// Something that happened.
+/// An event for the election to handle.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Input {
-    /// A member of the same generation says something.
+    /// A message from a member of the same generation.
     Received {
-        /// Who.
+        /// The sender.
         from: NodeId,
-        /// What.
+        /// The message.
         message: Message,
     },
     /// All saves up to this one are durable.
     Saved(SaveId),
-    /// A member's connection was reset: should it lead, it is worth asking at once who leads now.
+    /// A member's connection was reset. If it was the leader, an election can start without waiting for the timeout.
     Gone(NodeId),
-    /// Who is a member, and which of them this node can reach, itself included.
+    /// The members, and those that this node can reach, including itself.
     Members {
         /// All members.
         all: BTreeSet<NodeId>,
-        /// Those that answer.
+        /// The reachable members.
         reachable: BTreeSet<NodeId>,
-        /// Those that are members for their votes: they vote rather than others where that makes a vote for each but them
-        /// possible, and else rather not.
+        /// The witnesses. They are preferred as voters where that makes an even number of other voters odd, and are the
+        /// last choice otherwise.
         witnesses: BTreeSet<NodeId>,
-        /// How many voters there may be: [`MOST_VOTERS`], or as many as the oldest build makes.
+        /// Maximum number of voters: [`MAX_VOTERS`], or the limit of the oldest build in the cluster.
         most: usize,
     },
-    /// Another shall lead since this node is to be removed: a sole voter makes a second one for that.
+    /// Transfers leadership because this node is about to be removed. A sole voter first adds a second one.
     Retire,
-    /// The leader is asked to decide a register. Answered by exactly one [`Output::Decided`].
+    /// Proposes a register write on the leader. Answered by exactly one [`Output::Decided`].
     Propose {
-        /// Correlates the outcome.
+        /// The proposal ID, echoed in the outcome.
         id: ProposalId,
-        /// The register.
+        /// The register's name.
         key: String,
-        /// What it shall say; nothing: the register is let go of, and forgotten when the next leader takes over.
+        /// The new value. An empty value deletes the register, and its tombstone is dropped in the next takeover.
         value: Vec<u8>,
     },
-    /// Whether this node could do a leader's work. One that cannot takes no office over, and lets others stand first.
+    /// Sets whether this node could do a leader's work. If not, it declines leadership transfers and lets others
+    /// campaign first.
     Able(bool),
-    /// Another voter should lead: this node does not get its work done, or is about to stop. Without another that is
-    /// ready to, it goes on.
+    /// Transfers leadership because this node is stuck or about to stop. If no other voter is ready, it stays the
+    /// leader.
     Resign,
-    /// The leader steps down and stands again at once, so that the take-over drops the registers that were let go of.
+    /// Makes the leader step down and campaign again at once, so that the takeover drops deleted registers.
     NewTerm,
-    /// There is a newer generation of the cluster: a human has begun it here, or a member has proven it.
+    /// Switches to a newer cluster generation, started here by an operator or proven by a member.
     Begin(Generation),
-    /// Time has passed.
+    /// A timer tick.
     Tick,
 }
 
-/// Something to do.
+/// An action for the caller to execute.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Output {
-    /// Send a message to a member; it may be lost.
+    /// Sends a message to a member. It may be lost.
     Send {
-        /// To whom.
+        /// The recipient.
         to: NodeId,
-        /// What.
+        /// The message.
         message: Message,
     },
-    /// Make durable what is given, ballot before registers, then say [`Input::Saved`].
+    /// Persists the hard state and then the registers. Answered by [`Input::Saved`].
     Save {
-        /// Which.
+        /// The save ID.
         id: SaveId,
-        /// The ballot, if it changed.
+        /// The hard state, if it changed.
         ballot: Option<Ballot>,
         /// All registers, if one changed.
         registers: Option<Registers>,
     },
     /// The role has changed.
     Role(Role),
-    /// This node has told others more than its disk knows, which therefore is an older copy of it: it is no voter until
-    /// a leader makes it one.
+    /// This node has acknowledged state that its disk lacks, so the disk is an older copy. It does not vote until a
+    /// leader adds it again.
     Unseated,
-    /// Registers that are in effect now and were not before, or say something else now; empty values for those that a
-    /// new leader has forgotten.
+    /// Newly committed or changed registers. Those that a new leader has dropped have empty values.
     Committed(Registers),
-    /// What became of a proposal.
+    /// The outcome of a proposal.
     Decided {
-        /// Which.
+        /// The proposal ID.
         id: ProposalId,
-        /// In effect, or not decided by this leader (its outcome may still come about).
+        /// `Ok` if the write is committed. After an error it may still be committed by a later leader.
         result: Result<(), Undecided>,
     },
 }
 
-/// Why a proposal is not decided.
+/// The reason why a proposal was not committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Undecided {
-    /// This node does not lead.
-    #[error("this node does not lead")]
+    /// This node is not the leader.
+    #[error("this node is not the leader")]
     NotLeader,
-    /// It led no longer before a majority had it.
-    #[error("leadership was lost before a majority of voters had it")]
+    /// This node stepped down before a majority had the write.
+    #[error("leadership was lost before a majority of voters had the write")]
     Lost,
-    /// The key is empty, too long or begins with `~`, or the value or all registers together are too large.
+    /// The key is empty, too long or starts with `~`, or the value or the total state is too large.
     #[error("the register's name or size is out of bounds")]
     OutOfBounds,
 }
 
-/// What part this node plays.
+/// This node's role in the election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// It leads and may decide: it won the term, restamped the configuration, and has read and re-stamped the
-    /// registers of a majority.
+    /// The established leader: it has won the term, restamped the configuration, and read and restamped the registers
+    /// of a majority.
     Leader(Term),
-    /// It follows the leader of a term, if it has heard of one within the election timeout.
+    /// Any other node, including a candidate and a leader that is still taking over.
     Follower {
-        /// The newest term it knows.
+        /// The newest known term.
         term: Term,
-        /// Who leads it.
+        /// The leader of that term, if one was heard from within the election timeout.
         leader: Option<NodeId>,
     },
 }
 
-/// How long things take.
+/// The election's timing parameters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
-    /// How often a leader beats.
+    /// Interval between a leader's heartbeats.
     pub beat: std::time::Duration,
-    /// How long a follower waits for a beat at least; each adds its rank among the voters and chance to it. It waits
-    /// longer where leaders that lived were silent for longer.
+    /// The minimum election timeout. Each follower adds a delay for its rank among the voters and random jitter. The
+    /// timeout grows where live leaders have been silent for longer.
     pub patience: std::time::Duration,
 }
 
-/// A beat with every tick of 100 ms, 330 ms of patience: a dead leader is replaced in 0.3 to 0.6 s. Two lost beats do no
-/// harm, and more only if a majority has missed them all. Where machines are busy or slow all wait longer (`pace`).
+/// A heartbeat on every 100 ms tick and an election timeout of 330 ms, so a dead leader is replaced in 0.3 to 0.6 s.
+/// Two lost heartbeats are harmless, and more matter only if a majority misses them all. On busy or slow machines the
+/// timeout adapts (see `pace`).
 impl Default for Timing {
     fn default() -> Self {
         Self { beat: std::time::Duration::from_millis(90), patience: std::time::Duration::from_millis(330) }

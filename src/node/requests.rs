@@ -1,4 +1,4 @@
-//! What API clients ask for, and the one way by which their changes and those of controllers are written.
+//! Write requests from API clients, and the common commit path for clients and controllers.
 
 use crate::ids::RequestId;
 use crate::store::{Author, Change, Committed, Rejected};
@@ -11,7 +11,7 @@ use super::{Node, Request};
 impl Node {
     pub(super) fn request(&mut self, now: Now, id: RequestId, request: Request) {
         if self.cluster.peers.is_too_old(&self.ledger.store) {
-            let message = "this node was away for too long and is taking the cluster's state: try again".into();
+            let message = "this node was away for too long and is resyncing the cluster's state: try again".into();
             return self.ledger.out.answer(id, Err(Rejected::Unavailable { message }));
         }
         if let Err(rejected) = self.check_kind(&request.change) {
@@ -26,7 +26,7 @@ impl Node {
             tried.map(|c| self.ledger.out.answer(id, Ok(c)))
         } else {
             let change = request.change;
-            // A Lease is for the voters' disks.
+            // A Lease is stored on the voters' disks, so the local disk does not matter.
             let disk =
                 if self.cluster.is_decided(change.key()) { Ok(()) } else { self.host.health.check(&self.ledger.name) };
             disk.and_then(|()| self.commit(now, Author::Client, request.user, change, Waiter::Request(id)))
@@ -36,10 +36,10 @@ impl Node {
         }
     }
 
-    /// Commits a change, in the name of a `user` if one asked for it. `waiter` is told when it is shown.
+    /// Commits a change, on behalf of `user` if there is one. `waiter` is notified when it is visible.
     ///
     /// # Errors
-    /// Why it is refused.
+    /// If the change is rejected.
     pub(super) fn commit(
         &mut self,
         now: Now,
@@ -59,7 +59,7 @@ impl Node {
         Ok(())
     }
 
-    /// Refuses a new object of a kind that members of the cluster cannot read.
+    /// Rejects a new object of a kind that some members cannot read.
     pub(super) fn check_kind(&self, change: &Change) -> Result<(), Rejected> {
         match change {
             Change::Create { key, .. } if key.kind.since > self.level() => {
@@ -74,7 +74,7 @@ impl Node {
         }
     }
 
-    /// Tells a waiter that its change is shown.
+    /// Notifies a waiter that its change is visible.
     pub(super) fn tell(&mut self, now: Now, waiter: Waiter, committed: Committed) {
         match waiter {
             Waiter::Request(id) => self.ledger.out.answer(id, Ok(committed)),
@@ -84,7 +84,7 @@ impl Node {
         }
     }
 
-    /// Tells a waiter that its change was not made.
+    /// Notifies a waiter that its change failed.
     pub(super) fn tell_not_made(&mut self, now: Now, waiter: Waiter, rejected: Rejected) {
         match waiter {
             Waiter::Request(id) => self.ledger.out.answer(id, Err(rejected)),

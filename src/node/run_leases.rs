@@ -1,4 +1,4 @@
-//! How what nodes say of run-leases is written. Numbered fields; a newer version's are passed over.
+//! Wire format of the run-lease messages: CBOR maps with numbered fields. Fields added by a newer build are ignored.
 
 use minicbor::{Decode, Encode};
 
@@ -7,7 +7,7 @@ use crate::object::hold::{MAX_SLOT, Slot};
 
 use super::message::{Held, Leased};
 
-/// The most slots of a message: more than a node has pods.
+/// Maximum number of slots in a message. More than a node can have pods.
 const MOST: usize = 4_096;
 
 type Bad = minicbor::decode::Error;
@@ -50,12 +50,12 @@ struct ClaimBody {
 }
 
 fn write(body: impl Encode<()>) -> Vec<u8> {
-    minicbor::to_vec(body).expect("a vector takes any number of bytes")
+    minicbor::to_vec(body).expect("writing to a Vec cannot fail")
 }
 
 fn within(slots: &[ClaimBody]) -> Result<(), Bad> {
     if slots.len() > MOST || slots.iter().any(|slot| slot.slot.len() > MAX_SLOT) {
-        return Err(Bad::message("too many slots, or too long a name"));
+        return Err(Bad::message("too many slots, or a slot name is too long"));
     }
     Ok(())
 }

@@ -1,25 +1,25 @@
-//! How much one turn does of what is due: so much that what members say of being alive and of leading never waits long.
+//! The work budget of one event loop iteration, sized so that membership and election messages never wait long.
 //!
-//! Work is counted, not timed, so that a run can be repeated. Whoever drives the node tells how long turns took, and the
-//! slice follows: a turn on a small busy machine is as short as one on a large one.
+//! Work is counted and not timed, which keeps runs reproducible. The driver reports how long each iteration took and
+//! the budget adapts, so an iteration is as short on a small, busy machine as on a large one.
 
 use std::time::Duration;
 
 use super::Node;
 
-/// How long a turn may take.
+/// Target duration of an iteration.
 const TURN: Duration = Duration::from_millis(15);
-/// How much goes into a turn at first, at least and at most. After work that was cheap the slice is at its most, and what comes next
-/// may be dear.
+/// The initial budget of an iteration, between [`MIN_BUDGET`] and [`MAX_BUDGET`]. The maximum matters because cheap
+/// work drives the budget up, and the next work may be expensive.
 const FIRST: usize = 64;
 const LEAST: usize = 4;
 const MOST: usize = 128;
 
-/// What a key costs that is looked at, or a pod that is tried, and each change that is made.
+/// Cost of reconciling a key or trying a pod. Each resulting change costs [`CHANGE_COST`].
 pub(super) const LOOK: usize = 1;
 pub(super) const CHANGE: usize = 3;
 
-/// What is left of this turn.
+/// The work budget, and the part of it left in this iteration.
 #[derive(Debug)]
 pub(super) struct Slice {
     size: usize,
@@ -33,25 +33,25 @@ impl Default for Slice {
 }
 
 impl Slice {
-    /// Begins a turn.
+    /// Starts an iteration.
     pub fn begin(&mut self) {
         self.left = self.size;
     }
 
-    /// Returns how much more goes into this turn.
+    /// Returns the budget left in this iteration.
     pub fn room(&self) -> usize {
         self.left
     }
 
-    /// Notes what was done.
+    /// Deducts `cost` from the budget.
     pub fn spend(&mut self, cost: usize) {
         self.left = self.left.saturating_sub(cost);
     }
 
-    /// Learns from how long a turn took.
+    /// Adapts the budget to the duration of the last iteration.
     fn took(&mut self, time: Duration) {
         if time > TURN {
-            // Whatever else made it long, less work makes it shorter.
+            // Whatever made the iteration slow, less work makes it shorter.
             self.size = (self.size / 2).max(LEAST);
         } else if self.left == 0 && time < TURN / 2 {
             self.size = (self.size + self.size / 4 + 1).min(MOST);
@@ -60,7 +60,7 @@ impl Slice {
 }
 
 impl Node {
-    /// Takes note of how long the last turn took.
+    /// Reports the duration of the last iteration, to adapt the work budget.
     pub fn took(&mut self, time: Duration) {
         self.slice.took(time);
     }
@@ -70,7 +70,8 @@ impl Node {
 mod tests {
     use super::*;
 
-    /// Has turns in which each piece of work takes so long. Returns how long they take in the end.
+    /// Runs iterations in which each unit of work takes `piece`. Returns the longest one after the budget has
+    /// converged.
     fn settled(piece: Duration) -> Duration {
         let mut slice = Slice::default();
         let mut longest = Duration::ZERO;

@@ -1,8 +1,8 @@
-//! Puts pods on nodes: keeps the pods that wait, asks the scheduler, commits the bindings.
+//! The scheduling queue: tracks pending pods, runs the scheduler on them and commits the bindings.
 //!
-//! In each turn the most important pods come first. What is new is tried at once. What fitted nowhere is gone through when something
-//! changes that may let it fit, and now and then; pods that need the same are tried once for all, and told once, so that thousands that
-//! wait cost little.
+//! Each iteration handles the highest-priority pods first. New pods are tried at once. Unschedulable pods are retried
+//! periodically, and after any change that may let them fit. Pods with equal requirements are tried once for all and
+//! notified once, so thousands of pending pods cost little.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -24,86 +24,86 @@ use crate::time::{Mono, Now};
 use super::Desk;
 use super::preempting::{end_nomination, nominated};
 
-/// A pod that fits nowhere is tried again when something changes, and at least this often.
+/// Maximum interval between retries of an unschedulable pod.
 const RETRY: Duration = Duration::from_secs(10);
-/// A pod that others may have bound is looked at again so soon.
+/// Delay before retrying a pod that another node may have bound.
 const SOON: Duration = Duration::from_millis(200);
-/// How often a pod is told that it still fits nowhere, for the same reason.
+/// Interval at which a pod's `FailedScheduling` Event is repeated for an unchanged reason.
 const REMINDER: Duration = Duration::from_secs(300);
-/// How many pods are told another reason in one second: a node that is away for a moment changes those of all.
+/// Maximum number of pods per second whose reason is updated. A briefly absent node changes the reason of every pod.
 const CORRECTIONS: u32 = 50;
-/// How many pods a new leader looks at in one go to find those that wait.
+/// Number of pods that a new leader scans per step to find the pending ones.
 const STRETCH: usize = 512;
 
-/// A pod's place in the line.
+/// A pod's position in the queue.
 type Place = (Rank, Key);
 
-/// The pods that have no node.
+/// The queue of unscheduled pods.
 #[derive(Default)]
 pub(super) struct Placement {
-    /// The rank of each that waits. It keeps that as long as it is the same pod.
+    /// The rank of each pending pod. It is fixed as long as the pod keeps its UID.
     ranks: BTreeMap<Key, Rank>,
-    /// While all pods are gone through to find those that wait: the last that was looked at.
+    /// The last pod visited, while the initial scan for pending pods runs.
     search: Option<Key>,
-    /// Pods to be tried now.
+    /// Pods to try now.
     fresh: BTreeSet<Place>,
-    /// Pods that others may have bound, and when they are tried again.
+    /// Pods that another node may have bound, and the time of their next attempt.
     put_off: (BTreeSet<Place>, Mono),
-    /// Pods that fitted nowhere.
+    /// Unschedulable pods.
     stuck: BTreeMap<Place, Stuck>,
-    /// While those are gone through: the last that was tried.
+    /// The last pod tried, while a pass over the unschedulable pods runs.
     round: Option<Bound<Place>>,
-    /// Something has changed that may let them fit.
+    /// Whether a change may have made unschedulable pods fit.
     again: bool,
-    /// When they are gone through, whatever happens.
+    /// Deadline for the next pass over the unschedulable pods.
     next_round: Mono,
-    /// When the last second of corrections began, and how many there were since.
+    /// Start of the current one-second window, and the number of reason updates in it.
     corrected: (Mono, u32),
-    /// Bindings that are not shown yet. Until they are, the view has room that is taken.
+    /// Bindings that are not visible yet. Until they are, the snapshot shows capacity that is already taken.
     bindings: usize,
-    /// What is known of nodes and bound pods; `None` until somebody asks.
+    /// The scheduler's cache of nodes and bound pods, built on first use.
     view: Option<View>,
 }
 
-/// A pod that fitted nowhere.
+/// An unschedulable pod.
 struct Stuck {
-    /// What stands for its needs, if nothing else matters.
+    /// A hash of the pod's requirements, if they alone decide where it fits.
     needs: Option<u64>,
-    /// What stands for the reason that it was told.
+    /// A hash of the last reported reason.
     told: u64,
-    /// When it was told.
+    /// The time of the last report.
     at: Mono,
 }
 
-/// By what pods are placed in one turn.
+/// The context for scheduling pods in one iteration.
 pub(super) struct Turn {
     pub office: Office,
     pub view: View,
-    /// What was found out for all that need the same, until something is taken.
+    /// Failure reason hashes by requirements hash, valid until the next pod is placed.
     misfits: BTreeMap<u64, u64>,
-    /// Whether others may have to make room.
+    /// Whether preemption is allowed.
     pub preempts: bool,
 }
 
-/// Why a pod fits nowhere, and what comes of it.
+/// The result of a failed scheduling attempt.
 struct Verdict {
     reason: String,
-    /// What stands for its needs, if nothing else matters.
+    /// A hash of the pod's requirements, if they alone decide where it fits.
     needs: Option<u64>,
-    /// Where others make room for it.
+    /// The node nominated by preemption.
     node: Option<String>,
-    /// Whether its status says another.
+    /// Whether that differs from the node in the pod's status.
     moved: bool,
 }
 
 impl Placement {
-    /// Has all pods found that wait.
+    /// Starts a scan for all pending pods.
     pub fn start(&mut self) {
         self.rest();
         self.search = Some(Key::new(&kinds::POD, "", ""));
     }
 
-    /// Finds some more of them. Returns whether all are found: until then the most important one may be missing.
+    /// Continues the scan. Returns whether it is complete; until then the highest-priority pod may be missing.
     fn find_more(&mut self, view: &Snapshot) -> bool {
         let Some(last) = self.search.take() else { return true };
         let pods = view.all_after(Some(&last)).take_while(|entry| entry.key.kind == &kinds::POD);
@@ -113,27 +113,27 @@ impl Placement {
         self.search.is_none()
     }
 
-    /// Forgets the pods that wait: another node decides now.
+    /// Clears the queue when this node steps down.
     pub fn rest(&mut self) {
         *self = Self { bindings: self.bindings, ..Self::default() };
     }
 
-    /// A binding, or the end of a pod that makes room, waits to be shown.
+    /// Counts a binding, or the deletion of a preempted pod, that is not visible yet.
     pub fn begin_binding(&mut self) {
         self.bindings += 1;
     }
 
-    /// It is shown now.
+    /// Records that a binding has become visible.
     pub fn binding_shown(&mut self) {
         self.bindings -= 1;
     }
 
-    /// Lists pods that wait, those that nobody has tried yet first.
+    /// Lists the pending pods, untried ones first.
     pub fn waiting(&self) -> impl Iterator<Item = &Key> {
         self.fresh.iter().chain(&self.put_off.0).chain(self.stuck.keys()).map(|(_, key)| key)
     }
 
-    /// Lends what is known of nodes and bound pods, as `snapshot` shows it.
+    /// Calls `query` with the scheduler's cache, refreshed from `snapshot`.
     pub fn with_view<T>(&mut self, snapshot: &Snapshot, ask: impl FnOnce(&View) -> T) -> T {
         let view = self.view.get_or_insert_with(|| View::of(snapshot));
         view.refresh(snapshot);
@@ -142,7 +142,7 @@ impl Placement {
         answer
     }
 
-    /// Notes a pod that waits, or that something changed which may let waiting ones fit.
+    /// Tracks pending pods, and changes that may let unschedulable ones fit.
     pub fn notice(&mut self, event: &WatchEvent) {
         if let Some(view) = &mut self.view {
             view.notice(event);
@@ -162,7 +162,7 @@ impl Placement {
         self.again |= frees_room(event);
     }
 
-    /// Has a pod tried now.
+    /// Queues a pod for an immediate attempt.
     fn line_up(&mut self, pod: &Entry) {
         let rank = Rank::of(pod);
         self.ranks.insert(pod.key.clone(), rank);
@@ -186,12 +186,12 @@ impl Placement {
         self.stuck.remove(&place);
     }
 
-    /// Tells whether there are more to be tried than went into the last turn.
+    /// Returns whether more pods are due than fit into the last iteration.
     pub fn has_more(&self) -> bool {
         self.bindings == 0 && (self.search.is_some() || !self.fresh.is_empty() || self.round.is_some())
     }
 
-    /// Takes the pods that are to be tried in this turn, `most` of them, in the order of their ranks.
+    /// Takes up to `limit` pods to try in this iteration, in order of rank.
     fn take_due(&mut self, now: Mono, most: usize) -> Vec<Key> {
         if now >= self.put_off.1 {
             self.fresh.append(&mut self.put_off.0);
@@ -227,7 +227,7 @@ impl Placement {
         self.corrected.1 < CORRECTIONS || now.since(self.corrected.0) >= Duration::from_secs(1)
     }
 
-    /// Tells whether a pod may be told another reason now.
+    /// Returns whether the rate limit allows updating a pod's reason now.
     fn may_correct(&mut self, now: Mono) -> bool {
         if now.since(self.corrected.0) >= Duration::from_secs(1) {
             self.corrected = (now, 0);
@@ -237,7 +237,7 @@ impl Placement {
     }
 }
 
-/// Tells whether a pod has no node and is to have one.
+/// Returns whether a pod is unscheduled and needs a node.
 fn waits(pod: &Entry) -> bool {
     pod.node.is_none() && !pod.terminating && !finished(pod)
 }
@@ -246,7 +246,8 @@ fn finished(pod: &Entry) -> bool {
     matches!(pod.phase.as_deref(), Some("Succeeded" | "Failed"))
 }
 
-/// Whether the event may let a pod fit that did not: a node came or is another, a pod went, a claim was bound.
+/// Returns whether `event` may make a pod schedulable: a node was added or changed, a pod went away, or a claim was
+/// bound.
 fn frees_room(event: &WatchEvent) -> bool {
     match (event.key().kind, &event.old, &event.new) {
         (kind, None, Some(_)) if kind == &kinds::NODE => true,
@@ -257,7 +258,7 @@ fn frees_room(event: &WatchEvent) -> bool {
     }
 }
 
-/// What of a node decides which pods fit.
+/// Returns the parts of a Node that determine which pods fit.
 fn offer(node: &Entry) -> impl PartialEq + use<> {
     let NodeObject { metadata, spec, status } = node.typed().unwrap_or_default();
     let status = status.unwrap_or_default();
@@ -267,7 +268,7 @@ fn offer(node: &Entry) -> impl PartialEq + use<> {
 }
 
 impl Desk {
-    /// Tries to place pods that are due.
+    /// Tries to schedule the pods that are due.
     pub fn place_pods(
         &mut self,
         now: Now,
@@ -320,7 +321,7 @@ impl Desk {
     fn place(&mut self, now: Now, ledger: &mut Ledger, turn: &mut Turn, entry: &Entry) {
         let Some(pod) = entry.typed::<Pod>() else { return };
         if !scheduler::is_waiting(&pod) {
-            // Another scheduler's, or gated: it is looked at again when it changes.
+            // The pod is gated or belongs to another scheduler. It is queued again when it changes.
             return self.placement.forget(&entry.key);
         }
         match scheduler::schedule(&turn.view, &pod) {
@@ -336,7 +337,7 @@ impl Desk {
             Err(mut why) => {
                 let node = self.make_room(now, ledger, turn, &pod, &mut why);
                 let reason = why.to_string();
-                // Others would have to make room for each of those that need the same.
+                // Do not cache the result: each pod with the same requirements needs its own preemption.
                 let needs = if node.is_none() { scheduler::needs(&turn.view, &pod) } else { None };
                 turn.misfits.extend(needs.map(|needs| (needs, hash(&reason))));
                 let moved = node != nominated(&pod);
@@ -345,7 +346,7 @@ impl Desk {
         }
     }
 
-    /// Binds a pod to a node. Returns whether that is not refused.
+    /// Binds a pod to a node. Returns whether the store accepted the binding.
     fn bind(&mut self, now: Now, ledger: &mut Ledger, office: Office, entry: &Entry, node: &str) -> bool {
         let key = entry.key.clone();
         let message = format!("Successfully assigned {}/{} to {node}", key.namespace, key.name);
@@ -363,13 +364,13 @@ impl Desk {
             Err(rejected) => {
                 self.placement.bindings -= 1;
                 self.placement.put_off(&key, now.mono);
-                tracing::debug!(%key, %rejected, "binding refused");
+                tracing::debug!(%key, %rejected, "failed to bind a pod");
                 false
             }
         }
     }
 
-    /// Tells a pod why it fits nowhere, unless it knows.
+    /// Reports why a pod is unschedulable, unless that is already reported.
     fn tell_stuck(&mut self, now: Now, ledger: &mut Ledger, office: Office, entry: &Entry, verdict: Verdict) {
         let Verdict { reason, needs, node, moved } = verdict;
         let told = hash(&reason);
@@ -386,7 +387,7 @@ impl Desk {
         }
         let status = &entry.value()["status"];
         let (condition, known) = unschedulable(status, &reason, now);
-        // To a new leader all pods are new, and the node that has led has just changed the reasons of all.
+        // To a new leader every pod is new, and the loss of the former leader's node has just changed every reason.
         let is_correction = is_first && !known && !moved && status["conditions"][0]["reason"] == "Unschedulable";
         let has_to_wait = is_correction && !self.placement.may_correct(now.mono);
         self.placement.stuck.insert(place, Stuck { needs, told: if has_to_wait { 0 } else { told }, at: now.mono });
@@ -394,24 +395,26 @@ impl Desk {
             return;
         }
         if !known || moved {
-            // Nothing but its own: the store lays it over what others say, and that may have changed meanwhile.
+            // Write only the scheduler's own fields: the store overlays them on those of other writers, which may have
+            // changed.
             let mut status = json!({"conditions": [condition]});
             if let Some(node) = node {
                 status["nominatedNodeName"] = node.into();
             }
             let change = Change::Status { key: entry.key.clone(), status, when: Precondition::same(entry) };
             if let Err(rejected) = ledger.write(now, office.author(), change) {
-                tracing::debug!(key = %entry.key, %rejected, "status refused");
+                tracing::debug!(key = %entry.key, %rejected, "failed to update the pod's status");
             }
         }
-        // A new leader need not say what the one before it has said.
+        // A new leader need not repeat its predecessor's Event.
         if !(known && is_first) {
             ledger.note(now, &note(entry, NoteType::Warning, "FailedScheduling", reason));
         }
     }
 }
 
-/// Returns the condition that says why a pod fits nowhere, and whether its status has it. Another reason is no transition.
+/// Returns the `PodScheduled` condition of an unschedulable pod, and whether `status` already has it. A changed reason
+/// is not a transition.
 fn unschedulable(status: &Value, reason: &str, now: Now) -> (Value, bool) {
     let conditions = status["conditions"].as_array();
     let said = conditions.into_iter().flatten().find(|c| c["type"] == "PodScheduled" && c["status"] == "False");
@@ -457,7 +460,7 @@ mod tests {
         assert_eq!((&first["lastTransitionTime"], known), (&json!("1970-01-01T00:00:01Z"), false));
         assert_eq!(unschedulable(&status(&first), "no room", at(2)), (first.clone(), true));
         let (second, known) = unschedulable(&status(&first), "cordoned", at(2));
-        assert!(!known, "it is another reason");
+        assert!(!known, "the reason has changed");
         assert_eq!(
             (&second["message"], &second["lastTransitionTime"]),
             (&json!("cordoned"), &first["lastTransitionTime"])

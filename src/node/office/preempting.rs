@@ -1,7 +1,8 @@
-//! Has less important pods make room for one that fits nowhere, as the scheduler chooses them.
+//! Preemption: evicts the lower-priority pods that the scheduler selects, so that an unschedulable pod fits.
 //!
-//! Only a leader does, and only while nobody is coming back: a side of a cut does not know what room there is on the other, and whoever
-//! comes back may bring a size of a ReplicaSet that makes room by itself. A victim is told why it has to go, and has its grace period.
+//! Only a leader preempts, and only while no member is returning. One side of a partition does not know the other
+//! side's free capacity, and a returning member may bring a replica count that frees capacity by itself. A victim gets
+//! a condition with the reason, and its full grace period.
 
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::json;
@@ -17,13 +18,13 @@ use crate::time::Now;
 use super::Desk;
 use super::placement::{Turn, note};
 
-/// Returns the node where others make room for a pod.
+/// Returns the pod's nominated node.
 pub(super) fn nominated(pod: &Pod) -> Option<String> {
     pod.status.as_ref()?.nominated_node_name.clone().filter(|node| !node.is_empty())
 }
 
 impl Desk {
-    /// Looks for others that make room for `pod`. Returns where it is kept; else `why` says also why nobody does.
+    /// Tries preemption for `pod`. Returns the nominated node; if preemption fails, adds the reason to `why`.
     pub(super) fn make_room(
         &mut self,
         now: Now,
@@ -60,10 +61,10 @@ impl Desk {
         if let Some(status) = Disruption::Preemption.told(&victim.value(), now.wall)
             && let Err(rejected) = ledger.write(now, Author::Leader, Change::Status { key: key.clone(), status, when })
         {
-            tracing::debug!(%key, %rejected, "status refused");
+            tracing::debug!(%key, %rejected, "failed to update the pod's status");
         }
         let change = Change::Delete { key: key.clone(), options: DeleteOptions { when, ..DeleteOptions::default() } };
-        // Until it is shown, the view has a pod that is to stay.
+        // Until the deletion is visible, the snapshot shows the victim as staying.
         self.placement.begin_binding();
         match ledger.commit(now, Author::Leader, None, change, Waiter::Binding) {
             Ok(shown) => {
@@ -77,17 +78,17 @@ impl Desk {
             }
             Err(rejected) => {
                 self.placement.binding_shown();
-                tracing::debug!(%key, %rejected, "preemption refused");
+                tracing::debug!(%key, %rejected, "failed to preempt a pod");
             }
         }
     }
 }
 
-/// Takes back that others make room for a pod, which is bound now. With that, whoever is in office has nothing more to say of its
-/// status: the binding says that it is scheduled.
+/// Clears the nomination of a pod that is now bound. That empties the scheduler's part of the status: the binding
+/// itself shows that the pod is scheduled.
 pub(super) fn end_nomination(now: Now, ledger: &mut Ledger, office: Office, pod: &Entry) {
     let change = Change::Status { key: pod.key.clone(), status: json!({}), when: Precondition::same(pod) };
     if let Err(rejected) = ledger.write(now, office.author(), change) {
-        tracing::debug!(key = %pod.key, %rejected, "status refused");
+        tracing::debug!(key = %pod.key, %rejected, "failed to update the pod's status");
     }
 }

@@ -1,6 +1,6 @@
-//! The order in which keys have their turns: those that are due, one namespace after the other, and the oldest first in each.
+//! A fair work queue: due keys are served round-robin by namespace, and oldest first within each.
 //!
-//! So whoever deletes a thousand objects waits for them, and others' pods do not.
+//! A tenant that deletes a thousand objects therefore does not delay other tenants' pods.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -10,19 +10,20 @@ use crate::time::Mono;
 
 use super::work::Work;
 
-/// Keys that wait. Each is in `times`, and in either `later` or `ready`.
+/// The queued keys. Each is in `times`, and in either `later` or `ready`.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
     times: BTreeMap<Arc<Work>, Mono>,
     later: BTreeSet<(Mono, Arc<Work>)>,
-    /// What is due, by namespace. Controllers of what others are made of come first among keys of one moment.
+    /// The due keys, by namespace. Among keys due at the same time, the controllers of owners come before those of
+    /// their dependents.
     ready: BTreeMap<String, BTreeSet<(Mono, Arc<Work>)>>,
-    /// The namespace that had the last turn.
+    /// The namespace that was served last.
     last: String,
 }
 
 impl Queue {
-    /// Has a key done at `at`, or earlier if it is due earlier.
+    /// Queues a key for `at`, unless it is already due earlier.
     pub fn add(&mut self, work: Work, at: Mono) {
         let work = Arc::new(work);
         if let Some(known) = self.times.get(&work) {
@@ -35,7 +36,7 @@ impl Queue {
         self.later.insert((at, work));
     }
 
-    /// Takes a key out, if it is in.
+    /// Removes a key if it is queued.
     fn remove(&mut self, work: &Arc<Work>) {
         let Some((work, at)) = self.times.remove_entry(work) else { return };
         let entry = (at, work);
@@ -49,10 +50,10 @@ impl Queue {
         }
     }
 
-    /// Takes out the key whose turn it is.
+    /// Pops the next due key.
     pub fn next(&mut self, now: Mono) -> Option<Work> {
         while self.later.first().is_some_and(|(at, _)| *at <= now) {
-            let entry = self.later.pop_first().expect("there is a first");
+            let entry = self.later.pop_first().expect("the queue is not empty");
             self.ready.entry(entry.1.1.namespace.clone()).or_default().insert(entry);
         }
         let after = (Bound::Excluded(self.last.as_str()), Bound::Unbounded);
@@ -63,17 +64,17 @@ impl Queue {
         Some(Arc::unwrap_or_clone(work))
     }
 
-    /// Tells whether this one is due.
+    /// Returns whether `work` is due.
     pub fn has(&self, work: &Work, now: Mono) -> bool {
         self.times.get(work).is_some_and(|at| *at <= now)
     }
 
-    /// Tells whether a key is due.
+    /// Returns whether any key is due.
     pub fn is_due(&self, now: Mono) -> bool {
         !self.ready.is_empty() || self.later.first().is_some_and(|(at, _)| *at <= now)
     }
 
-    /// Forgets all.
+    /// Removes all keys.
     pub fn clear(&mut self) {
         *self = Self::default();
     }

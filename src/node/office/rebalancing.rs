@@ -1,7 +1,8 @@
-//! Gives nodes that have come back their share of what was placed without them: once they have stayed for a while, the leader goes through
-//! the ReplicaSets once, and deletes a pod now and then whose substitute would go there.
+//! Rebalancing after nodes return. Once they have been stable for a while, the leader makes one pass over the
+//! ReplicaSets and, at a slow rate, deletes pods whose replacement would be scheduled on those nodes.
 //!
-//! Every node notes who comes back, since any may lead by then. Nothing of it is stored: a round that is lost harms nobody.
+//! Every node tracks the returning nodes, because any of them may be the leader by then. The state is not stored: a
+//! lost pass is harmless.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,27 +16,28 @@ use crate::time::{Mono, Now};
 
 use super::placement::note;
 
-/// For how long no node must have come or gone.
+/// Time for which no node must have returned or left before rebalancing starts.
 const CALM: Duration = Duration::from_secs(60);
-/// How long it is between two pods that are moved.
+/// Interval between two pod moves.
 const PAUSE: Duration = Duration::from_secs(10);
-/// How many ReplicaSets are looked at in one turn.
+/// Number of ReplicaSets examined per iteration.
 const STRETCH: usize = 16;
 
-/// How far it is.
+/// Progress of the rebalancing pass.
 #[derive(Default)]
 pub(in crate::node) struct Rebalancing {
     /// Nodes that are Ready again.
     back: BTreeSet<String>,
     next: Mono,
-    /// The last ReplicaSet that is done.
+    /// The last ReplicaSet that is finished.
     done: Option<Key>,
-    /// How many pods of the next one were on those nodes when one was last moved. If it is no more since, moving does not help.
+    /// Number of the current ReplicaSet's pods on those nodes at the last move. If it has not grown since, moving does
+    /// not help.
     arrived: Option<usize>,
 }
 
 impl Rebalancing {
-    /// Notes a node that comes back, or goes.
+    /// Tracks nodes that return or leave.
     pub fn notice(&mut self, now: Mono, event: &WatchEvent) {
         let (Some(old), Some(new)) = (&event.old, &event.new) else { return };
         if *new.key.kind != kinds::NODE {
@@ -50,14 +52,14 @@ impl Rebalancing {
     }
 }
 
-/// Tells whether a node is Ready; `None` of a new one that has not said.
+/// Returns whether a node is Ready, or `None` for a new node that has not reported.
 fn readiness(node: &Entry) -> Option<bool> {
     let node = node.value();
     node["status"]["conditions"].as_array()?.iter().find(|c| c["type"] == "Ready").map(|c| c["status"] == "True")
 }
 
 impl Node {
-    /// Goes on with the round, if there is one and it is time.
+    /// Continues the rebalancing pass if one is active and due.
     pub(in crate::node) fn rebalance(&mut self, now: Now) {
         if self.desk.rebalancing.back.is_empty() || now.mono < self.desk.rebalancing.next {
             return;

@@ -1,10 +1,11 @@
-//! Has admission webhooks look at what controllers make, as at what clients make, and quotas count it.
+//! Admission for controllers: objects that controllers create pass webhooks and quotas just like those of clients.
 //!
-//! Webhooks are servers somewhere, so the API's side asks them. What a controller wants to make goes out as [`Effect::Review`] and comes
-//! back as [`Input::Reviewed`], changed or refused; until then the key it was made for counts as busy, and its plan as not
-//! handed in: what the plan has to tell waits too. Where nobody wants to hear of it, nothing goes out.
+//! Webhooks are remote servers, so the API layer calls them. A controller's change goes out as [`Effect::Review`] and
+//! comes back, mutated or denied, as [`Input::Reviewed`]. Until then its key counts as busy and its plan as unfinished,
+//! so the plan's Events wait too. A change that matches no admission rule is committed directly.
 //!
-//! An answer counts only in the term of office in which it was asked for. Who decides in the next one starts from what there is then.
+//! A response is valid only in the leadership period in which it was requested. The next leader starts from the state
+//! at that time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,17 +30,17 @@ use crate::time::{Mono, Now};
 use super::Desk;
 use super::work::Work;
 
-/// How long webhooks may take all together. The API's side gives up before.
+/// Timeout for all webhooks together. The API layer times out earlier.
 const PATIENCE: Duration = Duration::from_secs(65);
 
-/// The kinds that say who has a say.
+/// The kinds that configure admission.
 const SOURCES: [&Kind; 3] =
     [&MUTATING_WEBHOOK_CONFIGURATION, &VALIDATING_WEBHOOK_CONFIGURATION, &VALIDATING_ADMISSION_POLICY];
 
-/// What webhooks are looking at.
+/// The admission reviews in flight.
 #[derive(Default)]
 pub(super) struct Reviews {
-    /// What webhooks and policies are about, and at which revisions of [`SOURCES`] that was read.
+    /// The match rules of webhooks and policies, and the revisions of [`SOURCES`] at which they were read.
     reaches: Vec<Reach>,
     read: [Revision; 3],
     asked: BTreeMap<u64, Asked>,
@@ -47,7 +48,7 @@ pub(super) struct Reviews {
     plans: BTreeMap<Work, Held>,
 }
 
-/// A change that is being looked at.
+/// A change under review.
 struct Asked {
     work: Work,
     change: Change,
@@ -55,7 +56,7 @@ struct Asked {
     until: Mono,
 }
 
-/// A plan of which some changes are being looked at.
+/// A plan with changes under review.
 struct Held {
     changes: usize,
     refused: bool,
@@ -63,7 +64,7 @@ struct Held {
 }
 
 impl Reviews {
-    /// Tells whether a webhook, a LimitRange or a quota wants to hear of a change.
+    /// Returns whether a webhook, a LimitRange or a quota applies to `change`.
     fn want(&mut self, view: &Snapshot, change: &Change) -> bool {
         let Change::Create { key, object } = change else { return false };
         if is_limited(view, key) {
@@ -85,7 +86,7 @@ impl Reviews {
     }
 }
 
-/// Tells whether a LimitRange or a quota may have a say in a new object.
+/// Returns whether a LimitRange or a quota may apply to a new object.
 fn is_limited(view: &Snapshot, key: &Key) -> bool {
     let has_range = || view.list(&LIMIT_RANGE, Some(&key.namespace)).next().is_some();
     quota::is_counted(key.kind) && view.tally(&key.namespace).is_some() || limits::concern(key.kind) && has_range()
@@ -101,7 +102,7 @@ fn read(view: &Snapshot) -> Vec<Reach> {
 }
 
 impl Reviews {
-    /// Gives a complete change of a controller out to webhooks, if there are any that want to hear of it. Else returns it.
+    /// Submits a controller's validated change for review if any admission rule applies. Otherwise returns it.
     pub(super) fn have_reviewed(
         &mut self,
         now: Now,
@@ -123,7 +124,7 @@ impl Reviews {
         None
     }
 
-    /// Keeps what a plan has to tell while webhooks look at its changes. Returns it if they do not.
+    /// Holds back a plan's notes while its changes are under review. Returns them if none is.
     pub(super) fn hold_plan(&mut self, work: &Work, refused: bool, notes: Vec<Note>) -> Option<Vec<Note>> {
         let Some(held) = self.plans.get_mut(work) else { return Some(notes) };
         (held.refused, held.notes) = (refused, notes);
@@ -132,7 +133,7 @@ impl Reviews {
 }
 
 impl Desk {
-    /// Forgets all that webhooks are looking at: a term of office begins or ends.
+    /// Drops all reviews in flight when this node becomes the leader or steps down.
     pub(super) fn forget_reviews(&mut self, now: Now, ledger: &mut Ledger) {
         for (_, Asked { work, .. }) in std::mem::take(&mut self.reviews.asked) {
             self.work.change_shown(&work, now.mono);
@@ -141,7 +142,7 @@ impl Desk {
         }
     }
 
-    /// One change fewer of a plan is being looked at; after the last the plan is handed in.
+    /// Counts one finished review of a plan, and finishes the plan after the last.
     fn answered_for(&mut self, now: Now, ledger: &mut Ledger, work: &Work) {
         let Some(held) = self.reviews.plans.get_mut(work) else { return };
         held.changes -= 1;
@@ -154,9 +155,9 @@ impl Desk {
 }
 
 impl Node {
-    /// Webhooks have looked at a change: it is made as they want it, or refused.
+    /// Handles the result of a review: commits the mutated change, or records the denial.
     pub(in crate::node) fn reviewed(&mut self, now: Now, id: u64, result: Result<Change, String>) {
-        // One that was asked for in an earlier term of office is not known any more.
+        // A review requested in an earlier leadership period is no longer known.
         let Some(Asked { work, change, office, .. }) = self.desk.reviews.asked.remove(&id) else { return };
         let made = match result {
             Ok(change)
@@ -175,7 +176,7 @@ impl Node {
         self.desk.answered_for(now, &mut self.ledger, &work);
     }
 
-    /// Ends the wait for answers that have not come.
+    /// Fails the reviews that have timed out.
     pub(in crate::node) fn give_up_on_reviews(&mut self, now: Now) {
         let late = self.desk.reviews.asked.iter().filter(|(_, asked)| asked.until <= now.mono).map(|(id, _)| *id);
         for id in late.collect::<Vec<_>>() {

@@ -1,7 +1,8 @@
-//! Has the load of pods measured for autoscalers, and sees to it that each looks once at what comes of it.
+//! Collects metrics for HorizontalPodAutoscalers, and reconciles each autoscaler once per collection.
 //!
-//! Nodes measure what runs on them, so the API's side asks them: all that autoscalers want to know goes out as one
-//! [`Effect::Measure`] and comes back as [`Input::Measured`](crate::node::Input::Measured). It may be lost with the agent.
+//! Nodes measure their own pods, so the API layer queries them. All autoscalers' queries go out as one
+//! [`Effect::Measure`] and come back as [`Input::Measured`](crate::node::Input::Measured). The result is lost if the
+//! agent exits.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,21 +17,21 @@ use crate::object::kinds::HORIZONTAL_POD_AUTOSCALER;
 use crate::store::Snapshot;
 use crate::time::{Mono, Now};
 
-/// How often it is measured.
+/// Interval between metrics collections.
 const PERIOD: Duration = Duration::from_secs(10);
 
-/// What is known of the load.
+/// The latest metrics and the autoscalers' state.
 #[derive(Default)]
 pub(super) struct Scaling {
     next: Mono,
     measured: Measured,
-    /// Those that have not looked at it yet.
+    /// The autoscalers that have not processed the latest metrics yet.
     fresh: BTreeSet<Key>,
     memories: BTreeMap<Uid, Load>,
 }
 
 impl Scaling {
-    /// Reconciles the autoscaler at `key`, once a measurement.
+    /// Reconciles the autoscaler at `key`, once per collection.
     pub fn plan(&mut self, now: Now, view: &Snapshot, key: &Key) -> Plan {
         match view.get(key).filter(|_| self.fresh.remove(key)) {
             Some(entry) => {
@@ -43,7 +44,7 @@ impl Scaling {
 }
 
 impl Node {
-    /// Has measured what autoscalers want to know, if it is time.
+    /// Requests the autoscalers' metrics when that is due.
     pub(in crate::node) fn measure_load(&mut self, now: Now) {
         if now.mono < self.desk.scaling.next {
             return;
@@ -52,7 +53,7 @@ impl Node {
         let view = self.ledger.store.snapshot();
         let there: BTreeSet<Uid> = view.list(&HORIZONTAL_POD_AUTOSCALER, None).map(|entry| entry.uid).collect();
         if there.is_empty() || self.may_act(now) != Some(Office::Leader) {
-            // Another leader begins anew, and so does this one when it leads again.
+            // Every new leader starts without history, including this node when it leads again.
             self.desk.scaling.memories.clear();
             return;
         }
@@ -61,7 +62,7 @@ impl Node {
         self.ledger.out.push(Effect::Measure(survey));
     }
 
-    /// Has all autoscalers look at what was measured.
+    /// Queues all autoscalers to process new metrics.
     pub(in crate::node) fn measured(&mut self, now: Now, measured: Measured) {
         let view = self.ledger.store.snapshot();
         let keys: BTreeSet<Key> = view.list(&HORIZONTAL_POD_AUTOSCALER, None).map(|entry| entry.key.clone()).collect();

@@ -1,4 +1,5 @@
-//! Pods that controllers make get what their classes say, and are held to the Pod Security Standards, like those that clients make.
+//! Applies classes and the Pod Security Standards to the pods that controllers create, as the API does for those of
+//! clients.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -18,11 +19,11 @@ use crate::time::Now;
 
 use super::work::{Work, reason};
 
-/// What this agent was told of pod security.
+/// This agent's pod security settings.
 pub(super) struct Securing {
-    /// The agent's data folder, which is no pod's business.
+    /// The agent's data directory, which pods must not access.
     folder: PathBuf,
-    /// The level to which the cluster's default is still to be raised.
+    /// The level to which the cluster's default still has to be raised.
     wanted: Option<Level>,
 }
 
@@ -31,7 +32,7 @@ impl Securing {
         Self { folder, wanted }
     }
 
-    /// Says why a pod may not be made, as a client would be told.
+    /// Returns the reason if a pod is forbidden, in the words that a client would get.
     fn forbidden(&self, view: &Snapshot, change: &Change) -> Option<String> {
         let Change::Create { key, object } = change else { return None };
         if *key.kind != POD {
@@ -42,7 +43,7 @@ impl Securing {
         verdict.refused.map(|why| format!("pods {:?} is forbidden: {why}", key.name))
     }
 
-    /// Returns what a namespace that every cluster has is made with.
+    /// Returns the initial object, with its labels, for a built-in namespace.
     pub fn first_labels(&self, namespace: &str) -> Value {
         match self.wanted.filter(|level| namespace == SYSTEM && *level > Level::Privileged) {
             Some(level) => json!({"metadata": {"labels": {(DEFAULT): level.to_string()}}}),
@@ -50,10 +51,12 @@ impl Securing {
         }
     }
 
-    /// Raises the cluster's default to the level that this agent was started with. It does so once: whoever lowers it later is not
-    /// overruled, and of agents that were started with different levels the strictest counts, in whatever order they start.
-    /// `knows`: whether this node knows what others have set meanwhile; else this would be written over it. Returns whether
-    /// it is to be looked at again soon.
+    /// Raises the cluster's default to the level that this agent was started with. It does so only once, so a user who
+    /// lowers it later is not overruled, and the strictest of several agents' levels wins regardless of their start
+    /// order.
+    ///
+    /// `is_synced` is whether this node has the other members' latest changes, which the write could otherwise
+    /// overwrite. Returns whether to call again soon.
     pub fn raise_default(&mut self, now: Now, ledger: &mut Ledger, knows: bool) -> bool {
         let Some(wanted) = self.wanted else { return false };
         let key = Key::cluster(&NAMESPACE, SYSTEM);
@@ -75,17 +78,18 @@ impl Securing {
         object["metadata"]["labels"][DEFAULT] = wanted.to_string().into();
         let change = Change::Update { key: key.clone(), object, when: Precondition::same(entry) };
         if let Err(rejected) = ledger.write(now, Author::Client, change) {
-            tracing::debug!(%key, %rejected, "the default Pod Security Standard is not raised yet");
+            tracing::debug!(%key, %rejected, "failed to raise the default Pod Security Standard; will retry");
         }
-        // Done once it is shown.
+        // Finished only once the change is visible.
         true
     }
 }
 
-/// Writes into a new pod what its PriorityClass and RuntimeClass say, and into a claim its class, as into a client's.
+/// Applies its PriorityClass and RuntimeClass to a new pod, and its storage class to a new claim, as the API does for
+/// clients.
 ///
 /// # Errors
-/// Why the pod may not be made, as a client would be told.
+/// The reason why the pod is forbidden, in the words that a client would get.
 pub(super) fn classified(view: &Snapshot, change: Change) -> Result<Change, String> {
     let Change::Create { key, mut object } = change else { return Ok(change) };
     if *key.kind == POD {
@@ -95,10 +99,10 @@ pub(super) fn classified(view: &Snapshot, change: Change) -> Result<Change, Stri
     Ok(Change::Create { key, object })
 }
 
-/// Writes into a new pod what the classes that it names say, as they are shown.
+/// Applies the classes that a new pod references, as found in `view`.
 ///
 /// # Errors
-/// Why the pod is forbidden.
+/// The reason why the pod is forbidden.
 pub fn classify(view: &Snapshot, pod: &mut Value) -> Result<(), String> {
     let named = |kind: &'static Kind, name: &str| Some(view.get(&Key::cluster(kind, name))?.value());
     let priorities = || view.list(&PRIORITY_CLASS, None).map(|class| class.value()).collect();
@@ -106,10 +110,10 @@ pub fn classify(view: &Snapshot, pod: &mut Value) -> Result<(), String> {
 }
 
 impl Node {
-    /// Commits what a controller wants, once webhooks have had their say.
+    /// Commits a controller's change after admission.
     ///
     /// # Errors
-    /// Why not, if that is worth telling.
+    /// The reason for the failure, if it is worth reporting.
     pub(super) fn make(&mut self, now: Now, office: Office, work: &Work, change: Change) -> Result<(), Option<String>> {
         if let Some(why) = self.desk.securing.forbidden(self.ledger.store.snapshot(), &change) {
             return Err(Some(why));

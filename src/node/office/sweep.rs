@@ -1,5 +1,5 @@
-//! Going through all there is, for the start of an office and after changes that went by unseen: a stretch at a time, so that a new
-//! leader speaks before it has seen everything.
+//! A full resync of all objects, after an election or after missed watch events. It runs in batches, so that a new
+//! leader stays responsive before it has seen everything.
 
 use crate::controllers;
 use crate::object::Key;
@@ -7,10 +7,10 @@ use crate::store::Snapshot;
 
 use super::work::Work;
 
-/// How many objects are looked at in one go.
+/// Number of objects per batch.
 const STRETCH: usize = 64;
 
-/// How far it has come.
+/// The cursor of a full resync.
 #[derive(Debug, Default)]
 pub(super) struct Sweep {
     begun: bool,
@@ -18,7 +18,8 @@ pub(super) struct Sweep {
 }
 
 impl Sweep {
-    /// Names the keys to reconcile of the next stretch, none at the end. What changes meanwhile is told by its event.
+    /// Returns the keys to reconcile for the next batch, or `None` at the end. Concurrent changes are covered by their
+    /// watch events.
     pub fn next(&mut self, view: &Snapshot) -> Option<Vec<Work>> {
         if !std::mem::replace(&mut self.begun, true) {
             return Some(controllers::always());

@@ -1,4 +1,4 @@
-//! What every cluster has: the system namespaces, this node's Node, its lease, the `kubernetes` Service.
+//! Maintains the built-in objects: the system namespaces, this node's Node and Lease, and the `kubernetes` Service.
 
 use std::time::Duration;
 
@@ -16,33 +16,33 @@ use crate::time::{Mono, Now};
 
 use super::securing::Securing;
 
-/// Namespaces that are made if they are not there.
+/// Namespaces that are created if they are missing.
 pub const NAMESPACES: [&str; 4] = ["default", NODE_LEASES, "kube-public", "kube-system"];
 
-/// How often they are looked after, and the node's lease renewed, as the kubelet does.
+/// Interval at which the built-in objects are reconciled and the node Leases renewed, as the kubelet does.
 const UPKEEP: Duration = Duration::from_secs(10);
 
-/// How soon it is tried again while something is under way.
+/// Retry interval while a change is in flight.
 const SOON: Duration = Duration::from_millis(100);
 
-/// When what every cluster has is next looked after.
+/// The timer for reconciling the built-in objects.
 #[derive(Default)]
 pub(in crate::node) struct Upkeep {
     next: Mono,
 }
 
 impl Upkeep {
-    /// Has it looked after with the next tick.
+    /// Makes the upkeep due on the next tick.
     pub fn soon(&mut self) {
         self.next = Mono::default();
     }
 
-    /// Tells whether it is time.
+    /// Returns whether the upkeep is due.
     pub(super) fn is_due(&self, now: Mono) -> bool {
         now >= self.next
     }
 
-    /// Makes what is missing and renews the leases.
+    /// Creates the missing objects and renews the node Leases.
     pub(super) fn run(
         &mut self,
         now: Now,
@@ -58,7 +58,7 @@ impl Upkeep {
             return;
         }
         if !may_found(&ledger.store, cluster) || cluster.peers.is_too_old(&ledger.store) {
-            // The first exchange brings what the cluster has.
+            // The first anti-entropy session brings the cluster's existing objects.
             self.next = now.mono + SOON;
             return;
         }
@@ -83,13 +83,13 @@ impl Upkeep {
     }
 }
 
-/// Whether this node may make what every cluster has: its founder may, and who has seen that it is there.
+/// Returns whether this node may create the built-in objects: it is the only member, or it has received the cluster's.
 fn may_found(store: &Store, cluster: &Cluster) -> bool {
     let sole = cluster.peers.members.iter().all(|member| member.id == store.node_id());
     sole || store.snapshot().get(&Key::cluster(&kinds::NAMESPACE, "default")).is_some()
 }
 
-/// Keeps the annotation by which other members find this node. Returns whether it is as it should be, or about to.
+/// Updates the annotation through which other members find this node. Returns whether it is correct or about to be.
 fn say_where_the_mesh_is(now: Now, ledger: &mut Ledger, machine: &Machine) -> bool {
     let key = Key::cluster(&kinds::NODE, &ledger.name);
     let Some(entry) = ledger.store.snapshot().get(&key) else { return true };
@@ -103,8 +103,8 @@ fn say_where_the_mesh_is(now: Now, ledger: &mut Ledger, machine: &Machine) -> bo
     let change = Change::Update { key: key.clone(), object, when: Precondition::same(entry) };
     let told = ledger.write(now, Author::Client, change);
     if let Err(rejected) = &told {
-        // A write to it is under way: the next look will tell.
-        tracing::debug!(%key, %rejected, "not told yet where the mesh is");
+        // Another write to the Node is in flight. The next pass checks again.
+        tracing::debug!(%key, %rejected, "failed to publish the mesh address; will retry");
     }
     told.is_ok()
 }
@@ -118,12 +118,12 @@ fn ensure(now: Now, ledger: &mut Ledger, key: &Key, mut object: Value) {
     object["metadata"]["name"] = key.name.clone().into();
     let written = match write::create_value(key.kind, &key.namespace, object) {
         Ok(written) => written,
-        Err(error) => return tracing::error!(%key, %error, "cannot be made"),
+        Err(error) => return tracing::error!(%key, %error, "failed to build a built-in object"),
     };
     let change = Change::Create { key: key.clone(), object: written.object };
     if let Err(rejected) = ledger.write(now, Author::Leader, change) {
-        // Under way already, or its namespace is: the next look will tell.
-        tracing::debug!(%key, %rejected, "not made yet");
+        // The object or its namespace is already being created. The next pass checks again.
+        tracing::debug!(%key, %rejected, "failed to create a built-in object; will retry");
     }
 }
 

@@ -1,5 +1,5 @@
-//! The controllers' work: which keys to reconcile, when, and never before the last plan is shown. A view that lags would have the
-//! same pods made twice.
+//! The controllers' work queue. A key is never reconciled before its last plan is visible, because a stale snapshot
+//! would create the same pods twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,32 +17,33 @@ use super::queue::Queue;
 use super::securing::classified;
 use super::sweep::Sweep;
 
-/// One thing to reconcile.
+/// A controller and the key that it should reconcile.
 pub(in crate::node) type Work = (Controller, Key);
 
-/// How long to wait after a failed change: at first, at most, and when failures are forgotten. Upstream's rate
-/// limiter starts at 5 ms; ours need not, since a view that lags is waited for.
+/// Backoff after a failed change: the initial delay, the maximum, and the time after which failures are forgotten.
+/// Upstream's rate limiter starts at 5 ms; that is not needed here, because the queue waits for a stale snapshot to
+/// catch up.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(30), Duration::from_secs(120));
 
-/// Keys that wait for their turn, and keys whose last changes are not shown yet.
+/// The queued keys, and the keys whose last changes are not visible yet.
 #[derive(Default)]
 pub(in crate::node) struct WorkQueue {
     due: Queue,
-    /// What is still to be looked at of all there is.
+    /// The full resync in progress.
     sweep: Option<Sweep>,
     busy: BTreeMap<Work, Busy>,
-    /// Keys that are due and wait for who comes back.
+    /// Due keys held back by the rejoin barrier.
     parked: BTreeMap<Work, Mono>,
     failures: BTreeMap<Work, Backoff>,
     look_again: bool,
 }
 
 struct Busy {
-    /// Changes that are not shown yet.
+    /// Number of changes that are not visible yet.
     changes: usize,
-    /// Which objects they update.
+    /// The objects that those changes update.
     updates: BTreeSet<Key>,
-    /// When to reconcile again once they are.
+    /// The time of the next reconcile, once they are visible.
     again: Option<Mono>,
 }
 
@@ -61,12 +62,13 @@ impl WorkQueue {
         }
     }
 
-    /// Has everything looked at, bit by bit.
+    /// Starts an incremental resync of all objects.
     pub fn look_at_everything(&mut self) {
         self.sweep = Some(Sweep::default());
     }
 
-    /// Forgets what is due: another node decides now. What is not shown yet stays known, should this one lead again.
+    /// Clears the queue when this node steps down. Changes that are not visible yet stay tracked, in case it leads
+    /// again.
     pub fn rest(&mut self) {
         self.due.clear();
         self.sweep = None;
@@ -75,28 +77,28 @@ impl WorkQueue {
         self.busy.values_mut().for_each(|busy| busy.again = None);
     }
 
-    /// Asks for everything to be looked at again.
+    /// Requests a full resync.
     pub fn look_again(&mut self) {
         self.look_again = true;
     }
 
-    /// Tells, once, whether everything is to be looked at again.
+    /// Returns whether a full resync was requested, and clears the request.
     pub fn must_look_again(&mut self) -> bool {
         std::mem::take(&mut self.look_again)
     }
 
-    /// A change that `work` made is shown now.
+    /// Records that a change made by `work` has become visible.
     pub fn change_shown(&mut self, work: &Work, now: Mono) {
         let Some(busy) = self.busy.get_mut(work) else { return };
         busy.changes -= 1;
         if busy.changes == 0 {
             let again = self.busy.remove(work).and_then(|b| b.again);
-            // The changes woke the key while it was busy, or will not wake it at all.
+            // The changes either woke the key while it was busy or will not wake it at all.
             self.add(work.clone(), again.unwrap_or(now));
         }
     }
 
-    /// A change that `work` made did not come about after all: it is tried again, not at once.
+    /// Records that a change made by `work` failed, and schedules a retry with backoff.
     pub fn change_failed(&mut self, work: &Work, now: Mono) {
         let again = self.failed(work, now);
         if let Some(busy) = self.busy.get_mut(work) {
@@ -105,17 +107,17 @@ impl WorkQueue {
         self.change_shown(work, now);
     }
 
-    /// Tells whether nothing is due, and everything that was done is shown.
+    /// Returns whether no key is due and all changes are visible.
     pub fn is_done(&self, now: Mono) -> bool {
         self.busy.is_empty() && self.parked.is_empty() && !self.is_due(now)
     }
 
-    /// Tells whether something is to be done now.
+    /// Returns whether any work is due now.
     pub fn is_due(&self, now: Mono) -> bool {
         self.sweep.is_some() || self.due.is_due(now)
     }
 
-    /// Has more of what was put off done: more than a turn takes, so that the next one follows at once.
+    /// Requeues parked keys: one more than fits into an iteration, so that the next iteration follows at once.
     fn go_on(&mut self, room: usize) {
         for _ in 0..=room {
             let Some((work, at)) = self.parked.pop_first() else { return };
@@ -123,7 +125,7 @@ impl WorkQueue {
         }
     }
 
-    /// Tells whether `work` has changed an object and that is not shown yet.
+    /// Returns whether `work` has updated `key` and the update is not visible yet.
     fn is_changing(&self, work: &Work, key: &Key) -> bool {
         self.busy.get(work).is_some_and(|busy| busy.updates.contains(key))
     }
@@ -138,7 +140,7 @@ impl WorkQueue {
 }
 
 impl Node {
-    /// Reconciles what is due.
+    /// Reconciles the due keys.
     pub(in crate::node) fn run_work(&mut self, now: Now, office: Office) {
         let reconcile = match office {
             Office::Leader => controllers::reconcile,
@@ -158,20 +160,21 @@ impl Node {
                 continue;
             }
             if let Some(deployment) = deployment_of(self.ledger.store.snapshot(), &work) {
-                // Its size may be another side's after a merge, and pods would go that are wanted.
+                // After a merge the ReplicaSet may have the other side's size, and reconciling it first would delete
+                // needed pods.
                 if self.desk.work.due.has(&deployment, now.mono) {
                     self.desk.work.due.add(work, now.mono);
                     continue;
                 }
                 if self.desk.work.is_changing(&deployment, &work.1) {
-                    // The change wakes it, when it is shown.
+                    // The change wakes the key when it becomes visible.
                     self.desk.work.due.add(work, now.mono + TICK);
                     continue;
                 }
             }
             let view = self.ledger.store.snapshot();
             let plan = match (office, &work) {
-                // Load is in no view.
+                // Metrics are not part of the snapshot.
                 (Office::Leader, (Controller::HorizontalPodAutoscaler, key)) => self.desk.scaling.plan(now, view, key),
                 (_, (controller, key)) => reconcile(*controller, view, key, now),
             };
@@ -183,10 +186,10 @@ impl Node {
     fn carry_out(&mut self, now: Now, office: Office, work: &Work, plan: Plan) {
         let Plan { changes, notes, again, unsigned } = plan;
         if let Some(unsigned) = unsigned {
-            // The key is not busy with it: should it be asked for twice, the second token finds a Secret that has changed.
+            // The key does not become busy: if the token is requested twice, the second write finds a changed Secret.
             self.ledger.out.push(Effect::Sign(unsigned));
         }
-        // Busy until all changes are shown, and one more so that it stays busy while they are handed in.
+        // Busy until all changes are visible. The extra count keeps the key busy while they are being submitted.
         let updates = changes.iter().filter(|change| matches!(change, Change::Update { .. }));
         let updates = updates.map(|change| change.key().clone()).collect();
         let again = again.map(|wait| now.mono + wait);
@@ -204,7 +207,8 @@ impl Node {
         }
     }
 
-    /// Hands in one change. Refused, it comes back with the reason, if that is worth telling: a view that lags is not.
+    /// Submits one change. On failure, returns it with the reason if that is worth reporting, which a stale snapshot is
+    /// not.
     fn carry_out_change(
         &mut self,
         now: Now,
@@ -228,7 +232,7 @@ impl Node {
 }
 
 impl WorkQueue {
-    /// Wakes controllers with some more of all there is, while that is to be gone through.
+    /// Queues the next batch of the full resync, if one is in progress.
     fn sweep(&mut self, now: Now, store: &Store) {
         let Some(mut sweep) = self.sweep.take() else { return };
         if let Some(found) = sweep.next(store.snapshot()) {
@@ -237,7 +241,7 @@ impl WorkQueue {
         }
     }
 
-    /// A change is not made. `why`: if it is worth telling.
+    /// Records a rejected change. `why` is set if the reason is worth reporting.
     pub(super) fn refuse(&mut self, now: Now, ledger: &mut Ledger, work: &Work, change: &Change, why: Option<String>) {
         tracing::debug!(controller = ?work.0, key = %work.1, about = %change.key(), why, "change refused");
         let view = ledger.store.snapshot();
@@ -247,7 +251,7 @@ impl WorkQueue {
         self.change_shown(work, now.mono);
     }
 
-    /// Ends the hand-in of a plan: what is not waited for any more may be reconciled again.
+    /// Finishes the submission of a plan. The key can be reconciled again once no change is outstanding.
     pub(super) fn handed_in(
         &mut self,
         now: Now,
@@ -260,7 +264,7 @@ impl WorkQueue {
         let retry = refused.then(|| self.failed(work, now.mono));
         if !refused {
             self.succeeded(work);
-            // Notes tell what was done, so they wait for a plan that went through.
+            // Notes describe what was done, so they are recorded only for a successful plan.
             for note in notes {
                 ledger.note(now, &note);
             }
@@ -278,7 +282,7 @@ impl WorkQueue {
     }
 }
 
-/// Returns the work on the Deployment that says how large a ReplicaSet is.
+/// Returns the work item of the Deployment that sets a ReplicaSet's size.
 fn deployment_of(view: &Snapshot, (controller, key): &Work) -> Option<Work> {
     if *controller != Controller::ReplicaSet {
         return None;
@@ -287,7 +291,7 @@ fn deployment_of(view: &Snapshot, (controller, key): &Work) -> Option<Work> {
     Some((Controller::Deployment, owner.key.clone()))
 }
 
-/// Returns why a change is not made, if that is worth telling: a view that lags is not.
+/// Returns the reason for a rejection if it is worth reporting, which a stale snapshot is not.
 pub(super) fn reason(rejected: Rejected) -> Option<String> {
     match rejected {
         Rejected::NotFound { .. } | Rejected::Stale { .. } => None,
@@ -295,7 +299,7 @@ pub(super) fn reason(rejected: Rejected) -> Option<String> {
     }
 }
 
-/// Sends an object that a controller makes down the one write path, as clients' are.
+/// Defaults and validates an object created by a controller, on the same write path as clients' objects.
 fn complete(change: Change) -> Result<Change, String> {
     match change {
         Change::Create { key, object } => {

@@ -43,7 +43,7 @@ pub(in crate::store) struct Plan {
     pub(super) writes: Vec<Write>,
 }
 
-/// One record to write.
+/// One record to be written.
 #[derive(Debug)]
 pub(super) enum Write {
     /// A document change that results in these leaves.

@@ -18,7 +18,7 @@ use super::state::Store;
 /// The number of hexadecimal digits in a change's short name.
 const NAME_DIGITS: usize = 8;
 
-/// One change of an object.
+/// A single change in an object's history.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Edit {
     /// The change's hash.

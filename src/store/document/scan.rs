@@ -58,7 +58,7 @@ pub struct Scanned<'a> {
 /// A written value: its type code and its bytes.
 pub type Put<'a> = (u64, &'a [u8]);
 
-/// One operation.
+/// A single operation in a change.
 #[derive(Debug)]
 pub struct Op<'a> {
     /// The key in the root map that is put or deleted.

@@ -215,7 +215,7 @@ impl Backends {
     }
 }
 
-/// One ready endpoint.
+/// A ready endpoint of a Service.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Endpoint {
     /// Address and port of the pod.

@@ -1,7 +1,7 @@
-//! Opening a store from its records.
+//! Loads a store from the records on disk.
 //!
-//! What is on this node's disk was checked when it was taken in and is guarded by the log's checksums, so signatures
-//! are not checked again. A record that cannot be read is named, never a reason not to start.
+//! Signatures are not checked again: each record was verified when it was accepted, and the WAL's checksums protect it
+//! since. An unreadable record is reported but never prevents startup.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,25 +23,25 @@ use super::state::{Config, Store, entry_of};
 use super::tombstones::{Batches, Manifests, Tombstone, Tombstones};
 use super::view::Revisions;
 
-/// What was found on disk.
+/// A summary of the records loaded from disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct OpenReport {
-    /// Records read.
+    /// The number of records read.
     pub records: usize,
-    /// Objects that live.
+    /// The number of live objects.
     pub objects: usize,
-    /// Objects that are gone for good.
+    /// The number of tombstones.
     pub tombstones: usize,
-    /// Records that were not taken.
+    /// The records that were rejected.
     pub refused: Vec<Refusal>,
 }
 
-/// A record that was not taken.
+/// A record that was rejected while loading.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
-    /// Which, counted from 0.
+    /// The zero-based position of the record in the input.
     pub index: usize,
-    /// Why.
+    /// The reason.
     pub reason: String,
 }
 
@@ -55,7 +55,7 @@ struct Pile {
 }
 
 impl Pile {
-    /// Returns the object's name as the first record says that says it.
+    /// Returns the object's key according to the first record that has one.
     fn key(&self) -> Option<&Key> {
         let changes = self.changes.iter().filter_map(|found| found.birth.as_ref());
         self.epochs.iter().map(|epoch| &epoch.birth).chain(changes).map(|birth| &birth.key).next()
@@ -63,15 +63,16 @@ impl Pile {
 }
 
 impl Store {
-    /// Opens a store from the records of all batches that were made durable; with none, a new one. Their order matters
-    /// only where something was forgotten: that is all that is before.
+    /// Opens a store from the records of all durable batches, or creates an empty one if there are none. Order matters
+    /// only for `Forgotten` records, which cancel the records before them.
     ///
-    /// The first batch carries a new ceiling. Whatever the store is asked before that is durable is shown with it.
+    /// The first batch carries a new revision ceiling. Changes made before that batch is durable are published with it.
     pub fn open(config: Config, records: impl IntoIterator<Item = Vec<u8>>, now: Now) -> (Self, OpenReport) {
         Self::open_with(config, Keys::default(), false, records, now)
     }
 
-    /// Does so with the keys of Secrets. A worker's store ends no object by itself: it waits for a trusted member's tombstone.
+    /// Like [`Store::open`], but with the keys for Secrets. A worker's store never completes a deletion itself; it
+    /// waits for a trusted member's tombstone.
     pub fn open_with(
         mut config: Config,
         keys: Keys,
@@ -96,7 +97,7 @@ impl Store {
             if let Ok(record) = &sorted
                 && record.author == config.node
             {
-                // A run never has the number of an earlier one, whatever the clock says.
+                // Never reuse the number of an earlier run, even if the clock went backwards.
                 config.incarnation = config.incarnation.max(record.incarnation.saturating_add(1));
             }
             let within = |record: Record| bounds::within(&record).map(|()| record);
@@ -137,7 +138,7 @@ impl Store {
                     sealed.unfound(batches);
                     Ok(())
                 }
-                // Never written by us; nothing of it lasts.
+                // Events are not persisted, so this node never writes these.
                 Body::Event { .. } => Ok(()),
                 _ => sort(&mut piles, index, record),
             });
@@ -164,7 +165,7 @@ impl Store {
         report.refused.sort_by_key(|refusal| refusal.index);
         store.show_found();
         store.hold_all();
-        // The log may still hold what was collected since it was rewritten last.
+        // The WAL may still contain records that were collected after its last rewrite.
         store.collect();
         if !report.refused.is_empty() {
             store.lost_records();
@@ -172,18 +173,18 @@ impl Store {
         (store, report)
     }
 
-    /// Notes that records were lost before they came here: what is not shown may be alive all the same.
+    /// Records that some records were lost on disk, so an object missing from the snapshot may still exist.
     pub fn lost_records(&mut self) {
         self.snapshot.set_lost(true);
         self.doubt_ack();
     }
 
-    /// Notes whether other members may hold what is not shown.
+    /// Sets whether the snapshot is complete. Pass `false` while other members may hold records that this node lacks.
     pub fn set_complete(&mut self, complete: bool) {
         self.snapshot.set_complete(complete);
     }
 
-    /// What was lost is here again, or is known to be lost for good.
+    /// Records that the lost records were recovered or are known to be unrecoverable.
     pub fn is_complete_again(&mut self) {
         self.snapshot.set_lost(false);
     }
@@ -203,17 +204,17 @@ impl Store {
         for (at, why) in &made.left {
             let found = &pile.changes[*at];
             match why {
-                // Nobody's any more: the log was not rewritten since.
+                // The change is obsolete, but the WAL has not been rewritten since.
                 NoImage::TooLate => {}
                 NoImage::Missing if found.base < made.epoch.as_ref().map(|epoch| epoch.name) => {
-                    // A late change that waited before the restart, too.
+                    // A late change that was already waiting before the restart.
                     made.former.push(Arc::clone(&found.record));
                     if let Ok(record) = Record::read(Arc::clone(&found.record)) {
                         self.waiting.push(uid, record);
                     }
                 }
-                NoImage::Missing => refuse(pile.indexes[*at], "a change that it builds on is missing or bad"),
-                NoImage::Unreadable => refuse(pile.indexes[*at], "an operation of it cannot be read"),
+                NoImage::Missing => refuse(pile.indexes[*at], "a change that it depends on is missing or invalid"),
+                NoImage::Unreadable => refuse(pile.indexes[*at], "it has an unreadable operation"),
             }
         }
         let shape = Shape { kind: birth.key.kind, list_keys: self.list_keys };
@@ -265,7 +266,7 @@ impl Store {
         }
     }
 
-    /// Shows what was found, in key order, and has ended what a crash kept from ending.
+    /// Publishes the loaded objects in key order, and completes deletions that a crash interrupted.
     fn show_found(&mut self) {
         let keys: Vec<_> = self.names.all().cloned().collect();
         for key in keys {

@@ -1,6 +1,8 @@
-//! Two changes under one actor and number: whose own actor it is stands before who writes in another's name (as who
-//! restores a backup does), then the lower hash; on every node alike, whichever came first. The other goes, and what
-//! builds on it.
+//! Resolves equivocation: two different changes with the same actor and sequence number.
+//!
+//! A change written under its author's own actor wins over one written under another's, as happens when a backup is
+//! restored. Then the lower hash wins. The result is the same on every node, whichever change arrived first. The loser
+//! and its descendants are evicted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,10 +16,10 @@ use crate::store::state::Store;
 
 use super::merge::elder;
 
-/// The lowest of one actor and number stands.
+/// The sort key among changes with the same actor and sequence number. The lowest wins.
 pub(in crate::store) type Rank = (bool, Hash);
 
-/// What an epoch begins with, and what is computed from late changes: nothing takes its place.
+/// The rank of an epoch's initial changes and of images, which are never evicted.
 pub(in crate::store) const FIXED: Rank = (false, [0; 32]);
 
 /// Returns the rank of a change in the epoch that it was written in.
@@ -33,8 +35,8 @@ fn rank_of_kept(kept: &Kept) -> Option<Rank> {
     Some(rank_of(&Found::of(&Record::read(Arc::clone(&kept.record)).ok()?)?.ok()?))
 }
 
-/// Lists of a document's changes those that are `misnamed` or give way to others under their number, and what builds on
-/// them: a merge takes them out, the log may still hold them.
+/// Lists the changes that are `misnamed` or lose to another with the same sequence number, and their descendants. A
+/// merge removes these changes, but the WAL may still contain them.
 pub(in crate::store) fn evicted(changes: &[(&Chunk, Rank)], misnamed: BTreeSet<Hash>) -> BTreeSet<Hash> {
     let mut evicted = misnamed;
     add_descendants(changes, &mut evicted);
@@ -50,7 +52,7 @@ pub(in crate::store) fn evicted(changes: &[(&Chunk, Rank)], misnamed: BTreeSet<H
     evicted
 }
 
-/// Adds the changes that build on those.
+/// Adds all descendants of the `evicted` changes to the set.
 fn add_descendants(changes: &[(&Chunk, Rank)], evicted: &mut BTreeSet<Hash>) {
     while !evicted.is_empty() {
         let before = evicted.len();
@@ -65,8 +67,7 @@ fn add_descendants(changes: &[(&Chunk, Rank)], evicted: &mut BTreeSet<Hash>) {
 }
 
 impl Store {
-    /// Merges a change, or the image that stands for it, into a copy of its document; returns the document without and
-    /// with it.
+    /// Merges a change, or its `image`, into a copy of the object's document. Returns the document before and after.
     pub(super) fn merged_document(
         &mut self,
         uid: Uid,
@@ -97,7 +98,7 @@ impl Store {
         }
     }
 
-    /// Tells whether one of an object's changes gives way to one of that rank under its number.
+    /// Returns whether the object's change `hash` loses to a change of rank `to` with the same sequence number.
     fn gives_way(&self, uid: Uid, hash: Hash, to: Rank) -> bool {
         let Some(object) = self.objects.get(&uid) else { return true };
         if object.epoch.as_ref().is_some_and(|epoch| epoch.begins_with(hash)) {
@@ -114,7 +115,7 @@ impl Store {
         Document::of(&object.epoch.iter().flat_map(|epoch| epoch.chunks()).chain(left).collect::<Vec<_>>())
     }
 
-    /// Takes changes out of an object again. Should none be left, the object is born anew as `instead` says.
+    /// Removes changes from an object and recomputes its creation metadata from the remaining changes and `instead`.
     fn evict(&mut self, uid: Uid, gone: &BTreeSet<Hash>, instead: Option<&Birth>) {
         self.release(uid);
         self.epochs.forget_images();
@@ -135,7 +136,7 @@ impl Store {
         object.working.spec_changes = decided + spec_changes(&object.changes);
         self.hold(uid);
         for record in evicted.into_iter().filter_map(|kept| Record::read(kept.record).ok()) {
-            self.refuse_change(&record, "its author, or that of what it builds on, says two things under one number");
+            self.refuse_change(&record, "its author, or the author of a dependency, reused a sequence number");
         }
     }
 }

@@ -1,7 +1,12 @@
-//! Records of peers: taken in any order and any number of times, with the same outcome on every node.
+//! The CRDT merge: applies a peer's record to the local state.
 //!
-//! Merging never fences: a register's highest stamp wins whoever is asked. Signatures are checked before a record comes
-//! here ([`Verified`]); whether the author is a member of the cluster is `trust`'s to know.
+//! Each kind of record has its own rule. A change is added to the object's document once its dependencies are present.
+//! A register keeps the value with the highest stamp. Deletion marks combine into the strictest one, and a tombstone
+//! overrides everything else. Each rule is commutative and idempotent, so records may arrive in any order and any
+//! number of times with the same result on every node.
+//!
+//! Merging never fences old terms: the highest stamp wins, whichever leader the node currently knows. Signatures are
+//! checked before a record gets here ([`Verified`]), and `trust` decides whether its author is a member.
 
 use std::sync::Arc;
 
@@ -21,75 +26,75 @@ use crate::time::Now;
 
 use super::rename::Naming;
 
-/// What became of a peer's record.
+/// The outcome of merging a peer's record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Merged {
-    /// It was new: it goes to disk, then it is shown.
+    /// The record was new. It will be persisted and then published.
     New,
-    /// It says nothing that was not known.
+    /// The record adds nothing to the local state.
     Known,
-    /// It builds on what has not come yet; ask for the records of this object.
+    /// The record depends on one that has not arrived. The caller should request this object's records.
     Waiting {
         /// The object.
         uid: Uid,
     },
 }
 
-/// Why a peer's record was refused.
+/// The reason a peer's record was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MergeError {
-    /// Its change does not go with the object.
+    /// The change does not apply to the object's document.
     #[error("object {uid}: {source}")]
     Document {
         /// The object.
         uid: Uid,
-        /// Why.
+        /// The cause.
         source: DocumentError,
     },
-    /// It builds on what nobody knows any more: it comes after more horizons than are kept.
-    #[error("object {uid}: a change of {author} comes too late")]
+    /// The change's dependencies are no longer known, because it arrived after the retained GC watermarks.
+    #[error("object {uid}: a change by {author} arrived too late")]
     TooLate {
         /// The object.
         uid: Uid,
-        /// Whose change it is.
+        /// The author of the change.
         author: NodeId,
     },
-    /// It decides to begin an epoch with what does not follow from the former one.
-    #[error("object {uid}: epoch {number} does not begin as the former one ended")]
+    /// An epoch decision does not match the history of the previous epoch.
+    #[error("object {uid}: epoch {number} does not match the previous epoch")]
     Epoch {
         /// The object.
         uid: Uid,
         /// The epoch's number.
         number: u64,
     },
-    /// It says of an Event what none can be.
+    /// The record holds an invalid Event.
     #[error("{key}: {reason}")]
     Event {
         /// The Event.
         key: Key,
-        /// What is wrong with it.
+        /// The reason the Event is invalid.
         reason: String,
     },
-    /// It says more than a record may, or cannot be read.
+    /// The record exceeds a limit or cannot be parsed.
     #[error("{0}")]
     Bounds(String),
-    /// It gives an object a name that it has not got.
+    /// The record gives the object a different name than it has.
     #[error("object {uid} is {known}, not {given}")]
     Name {
         /// The object.
         uid: Uid,
-        /// Its key.
+        /// The object's current key.
         known: Key,
-        /// What the record says.
+        /// The key in the record.
         given: Key,
     },
 }
 
 impl Store {
-    /// Takes in a peer's record.
+    /// Merges a peer's record.
     ///
     /// # Errors
-    /// [`MergeError`] says what is wrong with it; nothing has changed then but that the record is held as refused.
+    /// [`MergeError`] if the record is invalid. The record is then quarantined and nothing else changes.
     pub fn merge(&mut self, now: Now, record: Verified) -> Result<Merged, MergeError> {
         self.advance(now);
         if self.is_refused(record.id()) {
@@ -103,7 +108,8 @@ impl Store {
             && merged != Ok(Merged::Known)
             && record.incarnation >= self.scribe.incarnation
         {
-            tracing::warn!("another has written under this run's numbers: this machine was set back while it ran");
+            tracing::warn!("received an unknown record from this node's current run; the machine may have been restored from \
+                 a snapshot while running");
             self.begin_another_run(record.incarnation);
         }
         let merged = merged?;
@@ -113,9 +119,11 @@ impl Store {
         Ok(merged)
     }
 
-    /// Goes on under another run's number, if this one's was found where it ought not to be. Somebody else may write as
-    /// this node does, as a machine does that was set back to an earlier moment while it ran; or what this node wrote
-    /// waits, so that what it writes from now on does not build on it.
+    /// Switches to a new run (incarnation) unless `found` is older than the current one.
+    ///
+    /// This is needed when another writer may use this node's sequence numbers, as after a running machine is restored
+    /// from a snapshot. It is also needed when one of this node's own changes is waiting, because later changes will
+    /// not depend on it.
     pub(in crate::store) fn begin_another_run(&mut self, found: u64) {
         if found < self.scribe.incarnation {
             return;
@@ -124,7 +132,7 @@ impl Store {
         self.begin_run(time.max(found.saturating_add(1)));
     }
 
-    /// Takes in what waited for an object, as far as it goes now.
+    /// Retries the waiting records of an object until no more can be merged.
     fn retry(&mut self, uid: Uid) {
         loop {
             let mut moved = false;
@@ -160,7 +168,7 @@ impl Store {
             return Ok(self.merge_tombstone(uid, birth.clone(), *displaced, &record.raw));
         }
         if self.tombstones.has(uid) {
-            // A tombstone beats any change.
+            // A tombstone overrides every change.
             return Ok(Merged::Known);
         }
         match &record.body {
@@ -182,10 +190,10 @@ impl Store {
         let found = found.map_err(refused)?;
         let birth = found.birth.clone();
         if birth.is_none() && found.chunk.parents().next().is_none() {
-            return Err(MergeError::Bounds("a first change that does not say of what".into()));
+            return Err(MergeError::Bounds("a first change without creation metadata".into()));
         }
         if found.chunk.parents().any(|parent| self.quarantine.has_change(uid, parent)) {
-            return Err(refused(DocumentError::Refused("it builds on a change that is refused".into())));
+            return Err(refused(DocumentError::Refused("it depends on a refused change".into())));
         }
         if self.has_change(uid, &found) {
             return Ok(Merged::Known);
@@ -251,7 +259,7 @@ impl Store {
         Ok(Merged::New)
     }
 
-    /// Has merged parts of an object shown when they are durable, and ends the object if nothing holds it any more.
+    /// Queues an object's merged parts for publication, and deletes the object if nothing blocks its deletion any more.
     pub(in crate::store) fn settle_merged(&mut self, uid: Uid, after: Parts, asks: bool) {
         let key = after.birth.key.clone();
         let Some(object) = self.objects.get_mut(&uid) else { return };
@@ -261,14 +269,15 @@ impl Store {
         let held = after.mark.as_ref().is_some_and(|mark| !mark.finalizers.is_empty());
         self.then_show_merged(&key, What::Parts { uid, parts: Box::new(after), asks });
         if finished && held {
-            // What held it may be gone, or not have come yet: the leader ends it, once it has heard everybody.
+            // The finalizers may have been removed, or may not have arrived yet. The leader decides after syncing with
+            // all members.
             self.unsettle(&key);
         } else if finished {
             self.end(uid);
         }
     }
 
-    /// Ends an object that nothing holds any more.
+    /// Writes the tombstone of an object whose deletion is no longer blocked. Does nothing on a worker.
     pub(in crate::store) fn end(&mut self, uid: Uid) {
         let Some(object) = self.objects.get(&uid).filter(|_| !self.is_worker) else { return };
         let mut plan = self.plan_for(object.working.birth.key.clone(), uid, object);
@@ -306,7 +315,7 @@ impl Store {
         Merged::New
     }
 
-    /// Merges what is not a document. Returns whether anything was new.
+    /// Merges a register, client status or deletion mark. Returns whether the state changed.
     fn merge_register(&mut self, uid: Uid, record: &Record) -> bool {
         let Some(object) = self.objects.get(&uid) else { return false };
         let mut after = object.working.clone();
@@ -349,7 +358,7 @@ impl Store {
         if !register.beats(object.observed.get(&author)) {
             return false;
         }
-        // Nobody waits for it: it goes with the next batch, urgent or not.
+        // No caller waits for an observation, so it goes into the next batch without making it urgent.
         let record = register.record.clone();
         let before = object.observed.insert(author, register);
         record.iter().for_each(|record| self.outbox.save_sometime(Arc::clone(record)));
@@ -368,7 +377,7 @@ impl Store {
 }
 
 impl Body {
-    /// Returns the durable object it is about.
+    /// Returns the uid of the durable object that the record belongs to.
     pub fn uid(&self) -> Option<Uid> {
         match self {
             Self::Change { uid, .. }
@@ -387,7 +396,7 @@ impl Body {
         }
     }
 
-    /// Returns why it cannot be read.
+    /// Returns the parse error of an unreadable body.
     pub fn reason(&self) -> Option<&str> {
         match self {
             Self::Unreadable { reason } => Some(reason),
@@ -396,7 +405,7 @@ impl Body {
     }
 }
 
-/// Merges what a client said, field by field. Returns whether anything was new.
+/// Merges client status field by field. Returns whether any field changed.
 pub(in crate::store) fn merge_told(
     after: &mut Parts,
     record: &Record,
@@ -415,13 +424,13 @@ pub(in crate::store) fn merge_told(
     new
 }
 
-/// Merges marks that were read one by one.
+/// Merges `mark` into the object's deletion mark.
 pub(in crate::store) fn merge_mark(after: &mut Parts, mark: &Mark) {
     let merged = after.mark.as_ref().map_or_else(|| mark.clone(), |known| known.and(mark));
     after.mark = Some(Arc::new(merged));
 }
 
-/// Returns the birth that stands of two of one uid.
+/// Returns the winner of two births of one uid: the earlier one.
 pub(in crate::store) fn elder(one: &Birth, other: Birth) -> Birth {
     let rank = |b: &Birth| (b.created, b.turn, b.origin, b.namespace);
     if rank(&other) < rank(one) { other } else { one.clone() }

@@ -1,7 +1,8 @@
-//! What members have signed and nobody can take: named, counted, told, and never asked for again.
+//! Quarantine for records that are validly signed but invalid. They are counted, reported, and not requested again.
 //!
-//! A refused record is not kept, only its id, so that no exchange brings it again; what builds on a refused change is
-//! refused like it. All is held in memory and bounded; a start forgets it, and what still comes is refused anew.
+//! Only the id of a refused record is kept, so that anti-entropy does not fetch it again. Changes that depend on a
+//! refused change are refused too. The quarantine is bounded and in memory only: after a restart, such records are
+//! refused again when they arrive.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -13,48 +14,48 @@ use crate::store::state::Store;
 
 use super::merge::MergeError;
 
-/// How many refused records are remembered, of one author and of all; the oldest are forgotten.
+/// Maximum number of refused records remembered per author. The oldest are dropped first.
 pub const MOST_OF_ONE: usize = 1_024;
-/// See [`MOST_OF_ONE`].
+/// Maximum number of refused records remembered in total.
 pub const MOST: usize = 4_096;
-/// How many authors are counted.
+/// Maximum number of authors with a refusal counter.
 const MOST_AUTHORS: usize = 256;
-/// How many refusals wait to be told; more are only counted.
+/// Maximum number of refusals queued for reporting. Further ones are only counted.
 const MOST_UNTOLD: usize = 64;
-/// The most bytes of a reason.
+/// Maximum length of a reason, in bytes.
 const REASON: usize = 256;
 
 /// A record that was refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Quarantined {
-    /// Which.
+    /// The record's id.
     pub id: RecordId,
-    /// Who signed it.
+    /// The node that signed the record.
     pub author: NodeId,
-    /// The object that it is about.
+    /// The object that the record belongs to.
     pub uid: Option<Uid>,
-    /// Where that object lives, as far as this node knows.
+    /// That object's key, if known.
     pub key: Option<Key>,
-    /// What is wrong with it.
+    /// The reason the record was refused.
     pub reason: String,
 }
 
 /// The refused records.
 #[derive(Debug, Default)]
 pub(in crate::store) struct Quarantine {
-    /// What each is about: the object, and the change if that is at fault.
+    /// For each refused record, its object and, if the change itself is invalid, the change's hash.
     held: BTreeMap<RecordId, (Option<Uid>, Option<Hash>)>,
-    /// The changes among them.
+    /// The invalid changes, by object and hash.
     changes: BTreeMap<(Uid, Hash), RecordId>,
-    /// Of each author, oldest first.
+    /// The refused records of each author, oldest first.
     by_author: BTreeMap<NodeId, VecDeque<RecordId>>,
-    /// How many of each author there were since the start.
+    /// The number of refusals per author since startup.
     counts: BTreeMap<NodeId, u64>,
     untold: Vec<Quarantined>,
 }
 
 impl Quarantine {
-    /// Holds a record as refused. Returns whether it is new.
+    /// Quarantines a record. Returns whether it was new.
     pub fn add(&mut self, refused: Quarantined, change: Option<Hash>) -> bool {
         let Quarantined { id, author, uid, .. } = refused;
         if self.held.contains_key(&id) {
@@ -63,7 +64,7 @@ impl Quarantine {
         if self.by_author.get(&author).is_some_and(|ids| ids.len() >= MOST_OF_ONE) {
             self.forget_oldest_of(author);
         } else if self.held.len() >= MOST {
-            // Who has most has room taken from.
+            // Evict from the author with the most entries.
             let most = self.by_author.iter().max_by_key(|(_, ids)| ids.len()).map(|(author, _)| *author);
             most.into_iter().for_each(|author| self.forget_oldest_of(author));
         }
@@ -93,7 +94,7 @@ impl Quarantine {
         }
     }
 
-    /// Forgets what was refused of an object: what is wrong in one epoch need not be in the next.
+    /// Releases an object's refused records, because a record that is invalid in one epoch may be valid in the next.
     pub fn forget_object(&mut self, uid: Uid) {
         let before = self.held.len();
         self.held.retain(|_, (about, _)| *about != Some(uid));
@@ -108,50 +109,50 @@ impl Quarantine {
         self.changes.retain(|(about, _), _| *about != uid);
     }
 
-    /// Forgets which records were refused, and not how many.
+    /// Releases all refused records but keeps the counters.
     pub fn forget(&mut self) {
         let Self { counts, untold, .. } = std::mem::take(self);
         *self = Self { counts, untold, ..Self::default() };
     }
 
-    /// Tells whether a record is held as refused.
+    /// Returns whether a record is quarantined.
     pub fn has(&self, id: RecordId) -> bool {
         self.held.contains_key(&id)
     }
 
-    /// Tells whether one of an object's changes is held as refused.
+    /// Returns whether one of an object's changes is quarantined.
     pub fn has_change(&self, uid: Uid, hash: Hash) -> bool {
         self.changes.contains_key(&(uid, hash))
     }
 }
 
 impl Store {
-    /// Tells whether a record was refused: it is known, need not be asked for, and is not held.
+    /// Returns whether a record was refused. Such a record is not stored and need not be requested.
     pub fn is_refused(&self, id: RecordId) -> bool {
         self.quarantine.has(id)
     }
 
-    /// Lists the ids of the refused records, at most [`MOST`].
+    /// Lists the ids of the refused records, at most [`MAX_QUARANTINED`].
     pub fn refused_ids(&self) -> impl Iterator<Item = RecordId> {
         self.quarantine.held.keys().copied()
     }
 
-    /// Returns how many records of each author were refused since the start.
+    /// Returns the number of refused records per author since startup.
     pub fn refusals(&self) -> &BTreeMap<NodeId, u64> {
         &self.quarantine.counts
     }
 
-    /// Takes what was refused since the last call, to be told; at most 64.
+    /// Takes the refusals since the last call, at most 64, for reporting.
     pub fn take_refused(&mut self) -> Vec<Quarantined> {
         std::mem::take(&mut self.quarantine.untold)
     }
 
-    /// Holds a validly signed record as refused, whatever is wrong with it.
+    /// Quarantines a validly signed record for the given reason.
     pub fn refuse(&mut self, record: &Record, reason: &str) {
         self.hold_refused(record, reason, None);
     }
 
-    /// Holds a record as refused whose change is at fault, whoever signs it: what builds on that is refused like it.
+    /// Quarantines a record whose change is invalid regardless of its signer. The change's descendants are refused too.
     pub(super) fn refuse_change(&mut self, record: &Record, reason: &str) {
         let change = match &record.body {
             Body::Change { chunk, .. } => change_hash(&record.raw[chunk.clone()]),
@@ -172,23 +173,23 @@ impl Store {
         }
     }
 
-    /// Reckons how long merging a record will take, in microseconds: from above for a release build.
+    /// Estimates the time to merge a record, in microseconds. This is an upper bound for a release build.
     pub fn cost(&self, record: &Verified) -> u64 {
         let record = record.record();
         let bytes = record.raw.len() as u64;
         let (uid, times) = match &record.body {
             Body::Change { uid, base, .. } => {
                 let epoch = self.objects.get(uid).and_then(|object| object.epoch.as_ref());
-                // Of a late one the image is made first, in a document of its own.
+                // A late change first needs its image, which is computed in a separate document.
                 (uid, if epoch.is_some_and(|epoch| *base != Some(epoch.name)) { 3 } else { 1 })
             }
-            // All changes are looked at again.
+            // An epoch decision reprocesses all of the object's changes.
             Body::Epoch { uid, .. } => (uid, 10),
             _ => return 20 + bytes / 50,
         };
         let history = self.objects.get(uid).map_or(&[][..], |object| &object.changes);
         let former: usize = history.iter().map(|kept| kept.chunk.len()).sum();
-        // Operations take 10 to 20 bytes and up to 22 us each; then the whole document is saved and loaded.
+        // An operation takes 10 to 20 bytes and up to 22 us. Then the whole document is saved and loaded.
         times * (100 + bytes + 2 * history.len() as u64 + former as u64 / 10)
     }
 
@@ -201,11 +202,11 @@ impl Store {
         error
     }
 
-    /// Refuses what waits for a change that is refused.
+    /// Refuses the waiting records that depend on a refused change.
     fn refuse_descendants(&mut self, uid: Uid) {
         for record in self.waiting.take(uid) {
             if self.builds_on_refused(uid, &record) {
-                self.refuse_change(&record, "it builds on a change that is refused");
+                self.refuse_change(&record, "it depends on a refused change");
             } else {
                 self.waiting.push(uid, record);
             }
@@ -219,7 +220,7 @@ impl Store {
     }
 }
 
-/// Returns a change's hash, also of one that cannot be read further than that.
+/// Returns a change's hash without parsing the change.
 fn change_hash(chunk: &[u8]) -> Option<Hash> {
     use sha2::{Digest, Sha256};
     Some(Sha256::digest(chunk.get(8..)?).into())
@@ -264,7 +265,7 @@ mod tests {
         }
         assert!(quarantine.held.len() <= MOST && quarantine.untold.len() == MOST_UNTOLD);
         assert!(quarantine.changes.len() <= quarantine.held.len());
-        assert!(quarantine.has(refused(1, 0).id), "the one with least keeps it");
+        assert!(quarantine.has(refused(1, 0).id), "the author with the fewest entries keeps them");
     }
 
     #[test]

@@ -1,8 +1,8 @@
-//! Two first changes that give one uid two names, which only a member gone mad makes: which of them stands is a matter of
-//! what they say, so that every node decides alike, whichever came first. The other goes, and what builds on it.
+//! Resolves two first changes that give one uid different names, which only a faulty member can cause. The winner is
+//! picked by content, so every node agrees whichever change arrived first. The loser and its descendants are evicted.
 //!
-//! A birth whose uid derives from its name stands before one whose uid does not; then the older one does, then the one of
-//! the lesser name.
+//! A birth whose uid is derived from its name wins over one whose uid is not. After that the older birth wins, and then
+//! the one with the smaller name.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,14 +20,14 @@ use crate::store::state::Store;
 use crate::store::view::What;
 use crate::time::Wall;
 
-/// The least stands.
+/// The sort key among births of one uid. The lowest wins.
 type Rank<'a> = (bool, Wall, u64, Option<Uid>, Option<Uid>, &'a Key);
 
 fn rank(uid: Uid, birth: &Birth) -> Rank<'_> {
     (!derives(uid, birth), birth.created, birth.turn, birth.origin, birth.namespace, &birth.key)
 }
 
-/// Tells whether a uid derives from what a birth says, as far as the birth alone can show it.
+/// Returns whether `uid` is derived from `birth`, as far as that can be checked from the birth alone.
 fn derives(uid: Uid, birth: &Birth) -> bool {
     let named = uid::origin(&birth.key, &Map::new(), birth.namespace);
     birth
@@ -35,25 +35,25 @@ fn derives(uid: Uid, birth: &Birth) -> bool {
         .is_some_and(|origin| uid::of_turn(origin, birth.turn) == uid && named.is_none_or(|named| named == origin))
 }
 
-/// Returns the birth that stands, and the hashes of the changes that give its uid another name.
+/// Returns the winning birth, and the hashes of the changes that give the uid a different name.
 pub(in crate::store) fn named(uid: Uid, births: &[(Hash, Birth)]) -> (Option<&Birth>, BTreeSet<Hash>) {
     let birth = births.iter().map(|(_, birth)| birth).min_by(|one, other| rank(uid, one).cmp(&rank(uid, other)));
     let other = |at: &&(Hash, Birth)| birth.is_some_and(|birth| birth.key != at.1.key);
     (birth, births.iter().filter(other).map(|(hash, _)| *hash).collect())
 }
 
-/// What becomes of a change that gives an object another name than it has.
+/// The outcome of a change that gives an object a different name.
 pub(super) enum Naming {
-    /// Nothing: the object has its name.
+    /// The object keeps its name.
     Refused,
-    /// It has to wait for what it builds on.
+    /// A dependency of the change has not arrived yet.
     Waits,
-    /// The object has that name from now on, and nothing is known of what is asked of it.
+    /// The object takes the new name, and its intent is reset.
     Taken,
 }
 
 impl Store {
-    /// Decides about a change that gives an object another name than it has.
+    /// Handles a change that gives an object a different name.
     pub(super) fn give_name(&mut self, uid: Uid, found: &Found, birth: &Birth) -> Naming {
         let (Some(object), chunk) = (self.objects.get(&uid), &found.chunk) else { return Naming::Taken };
         if !self.has_better_name(uid, birth) || found.base.is_some() {
@@ -62,7 +62,7 @@ impl Store {
         if !chunk.parents().all(|parent| object.changes.iter().any(|kept| kept.hash == parent)) {
             return Naming::Waits;
         }
-        // What builds on the changes that would have to go goes with them.
+        // A change that depends on changes it would evict would be evicted with them.
         if chunk.parents().next().is_some() || Document::default().merged(chunk.clone()).is_err() {
             return Naming::Refused;
         }
@@ -70,12 +70,12 @@ impl Store {
         Naming::Taken
     }
 
-    /// Tells whether a birth stands before an object's own.
+    /// Returns whether `birth` wins over the object's current one.
     pub(in crate::store) fn has_better_name(&self, uid: Uid, birth: &Birth) -> bool {
         self.objects.get(&uid).is_none_or(|object| rank(uid, birth) < rank(uid, &object.working.birth))
     }
 
-    /// Gives an object the name that a birth says, and forgets what was asked of it.
+    /// Renames an object according to `birth` and discards its intent.
     pub(in crate::store) fn rename(&mut self, uid: Uid, birth: &Birth) {
         self.release(uid);
         self.documents.take(uid);
@@ -96,7 +96,7 @@ impl Store {
         self.register_birth(uid, birth);
         self.then_show_merged(&former, What::Reveal);
         for record in gone.into_iter().filter_map(|kept| Record::read(kept.record).ok()) {
-            self.refuse_change(&record, "its object has another name, or what it builds on gives it another");
+            self.refuse_change(&record, "it or one of its dependencies gives the object the wrong name");
         }
     }
 }

@@ -1,16 +1,17 @@
-//! Records that came before what they build on.
+//! Buffer for records that arrived before their dependencies.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::ids::Uid;
 use crate::store::record::Record;
 
-/// How many may wait.
+/// Maximum number of waiting records.
 pub const MOST: usize = 4_096;
-/// How many bytes of them.
+/// Maximum total size of the waiting records, in bytes.
 pub const MOST_BYTES: usize = 16 << 20;
 
-/// The queue. When it is full the oldest go: the next exchange brings them again.
+/// The waiting records. When the buffer is full the oldest are dropped, and the next anti-entropy session fetches them
+/// again.
 #[derive(Debug, Default)]
 pub struct Waiting {
     by_object: BTreeMap<Uid, VecDeque<(u64, Record)>>,
@@ -20,7 +21,7 @@ pub struct Waiting {
 }
 
 impl Waiting {
-    /// Lets a record wait.
+    /// Adds a record unless it is already waiting.
     pub fn push(&mut self, uid: Uid, record: Record) {
         let queue = self.by_object.entry(uid).or_default();
         if queue.iter().any(|(_, waiting)| waiting.raw == record.raw) {
@@ -46,7 +47,7 @@ impl Waiting {
         }
     }
 
-    /// Takes out all that waits for an object, oldest first.
+    /// Removes and returns the waiting records of an object, oldest first.
     pub fn take(&mut self, uid: Uid) -> Vec<Record> {
         let queue = self.by_object.remove(&uid).unwrap_or_default();
         for (serial, record) in &queue {
@@ -56,7 +57,7 @@ impl Waiting {
         queue.into_iter().map(|(_, record)| record).collect()
     }
 
-    /// Drops the records that are not to be kept.
+    /// Drops the records for which `keep` returns `false`.
     pub fn retain(&mut self, keep: impl Fn(&Record) -> bool) {
         for queue in self.by_object.values_mut() {
             queue.retain(|(serial, record)| {
@@ -71,7 +72,7 @@ impl Waiting {
         self.by_object.retain(|_, queue| !queue.is_empty());
     }
 
-    /// Tells how many wait.
+    /// Returns the number of waiting records.
     pub fn count(&self) -> usize {
         self.oldest.len()
     }

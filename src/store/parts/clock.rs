@@ -1,26 +1,27 @@
-//! The clock by which it is known what clients said last: real time, and never behind what was said before.
+//! A hybrid logical clock that orders client status writes. It follows wall time but never falls behind an earlier
+//! write.
 
 use crate::time::Wall;
 
-/// How far ahead of this node's clock a peer's may pull it.
+/// Maximum distance by which a peer's timestamp can advance this clock beyond local time, in microseconds.
 const MAX_PULL_MICROS: u64 = 60_000_000;
 
-/// A hybrid clock: the highest time that is known, in microseconds since the Unix epoch.
+/// A hybrid logical clock: the highest known timestamp, in microseconds since the Unix epoch.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::store) struct HybridClock(u64);
 
 impl HybridClock {
-    /// Returns the time to stamp with what is said now.
+    /// Returns the timestamp for a write at `now`.
     pub fn time(self, now: Wall) -> u64 {
         micros(now).max(self.0.saturating_add(1))
     }
 
-    /// Notes when this node said something.
+    /// Advances the clock to the timestamp of a local write.
     pub fn said(&mut self, time: u64) {
         self.0 = self.0.max(time);
     }
 
-    /// Notes when somebody else said something, by that one's clock.
+    /// Advances the clock to a peer's timestamp, limited to `MAX_PULL_MICROS` ahead of `now`.
     pub fn heard(&mut self, time: u64, now: Wall) {
         self.said(time.min(micros(now).saturating_add(MAX_PULL_MICROS)));
     }

@@ -1,15 +1,14 @@
-//! What is held of one object, and the object that is made of it.
+//! The stored parts of one object, and how they are rendered.
 //!
-//! An [`Object`] has parts, each of which merges by a rule of its own: what is asked of it is a document, decisions and
-//! observations are registers (`register`), of which the highest stamp wins, and marks of deletion only grow stricter.
-//! `render` puts the parts together into the one object that readers see; `status` lays its status in layers, one a
-//! writer. `small` is a map that costs no more than the handful of elements an object has. `names` finds objects by
-//! name. `clock` orders what clients say.
+//! Each part of an [`Object`] has its own merge rule. The intent is a CRDT document. Decisions and observations are
+//! last-writer-wins registers (`register`). Deletion marks only become stricter. `render` combines the parts into the
+//! object that readers see, and `status` layers the status by writer. `small` is a compact map for the few entries an
+//! object has, `names` indexes objects by key, and `clock` orders client status writes.
 //!
 //! Invariants:
-//! - *the order does not matter*: an object is the same whichever of its parts came first;
-//! - *two states side by side*: `working` has all that was taken in, `shown` only what is durable. New changes are
-//!   thought out on the first, readers see the second.
+//! - An object is the same whichever of its parts arrived first.
+//! - Each object has two states: `working` includes everything accepted so far, and `published` only what is durable.
+//!   New changes are planned against the first, and readers see the second.
 
 mod clock;
 mod names;

@@ -1,4 +1,5 @@
-//! Which object has which name. Mostly one has it; more where sides that did not hear of each other each made one.
+//! Index from keys to uids. A key usually has one object, but has several if it was created concurrently on different
+//! nodes.
 
 use std::collections::BTreeMap;
 
@@ -7,19 +8,19 @@ use crate::object::{Key, Kind};
 
 use super::small::SmallMap;
 
-/// Objects by name, hidden ones and those on their way out included. A name that nobody has is not in it.
+/// The uids at each key, including hidden and terminating objects. Keys without an object have no entry.
 #[derive(Debug, Default)]
 pub(in crate::store) struct Names(BTreeMap<Key, SmallMap<Uid, ()>>);
 
 impl Names {
-    /// Gives an object a name. Returns whether another has it too.
+    /// Adds an object at `key`. Returns whether another object has the same key.
     pub fn add(&mut self, key: &Key, uid: Uid) -> bool {
         let namesakes = self.0.entry(key.clone()).or_default();
         namesakes.insert(uid, ());
         namesakes.keys().nth(1).is_some()
     }
 
-    /// Takes its name from an object. Returns whether it was the last that had it.
+    /// Removes an object from `key`. Returns whether it was the last one there.
     pub fn remove(&mut self, key: &Key, uid: Uid) -> bool {
         let last = self.0.get_mut(key).is_some_and(|uids| uids.remove(&uid).is_some() && uids.is_empty());
         if last {
@@ -28,19 +29,19 @@ impl Names {
         last
     }
 
-    /// Lists the objects of a name.
+    /// Lists the objects at `key`.
     pub fn of(&self, key: &Key) -> impl Iterator<Item = Uid> {
         self.0.get(key).into_iter().flat_map(SmallMap::keys).copied()
     }
 
-    /// Lists all names, in order.
+    /// Lists all keys in order.
     pub fn all(&self) -> impl Iterator<Item = &Key> {
         self.0.keys()
     }
 
-    /// Lists the names in a namespace, kind by kind: it costs what is in there, not what there is.
+    /// Lists the keys in a namespace, kind by kind, without scanning other namespaces.
     pub fn within<'a>(&'a self, namespace: &'a str) -> impl Iterator<Item = &'a Key> {
-        // No namespace comes after this one.
+        // "~" sorts after every valid namespace.
         let beyond = |kind: &'static Kind| Key::new(kind, "~", "");
         let first = self.0.first_key_value().map(|(key, _)| key.kind);
         let next = move |kind: &&'static Kind| self.0.range(beyond(kind)..).next().map(|(key, _)| key.kind);

@@ -1,4 +1,4 @@
-//! One object in parts: what is known of it, each part merged by a rule of its own.
+//! The stored state of one object, split into parts with separate merge rules.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -16,30 +16,30 @@ use crate::time::Wall;
 use super::register::{Register, Slot, Told};
 use super::small::SmallMap;
 
-/// How an object came to be. Of two births of one uid the lesser stands.
+/// An object's creation metadata, called its *birth*. If one uid has two births, the earlier one wins.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Birth {
-    /// Where it lives.
+    /// The object's key.
     pub key: Key,
-    /// When it was made.
+    /// The creation time.
     pub created: Wall,
-    /// How many objects of the same origin there were, this one counted; 0 without an origin.
+    /// The number of objects created with this origin so far, including this one. 0 if there is no origin.
     pub turn: u64,
-    /// What its uid is derived from, together with the turn.
+    /// The value from which the uid is derived, together with `incarnation`. `None` for a random uid.
     pub origin: Option<Uid>,
-    /// The uid of its namespace.
+    /// The uid of the object's namespace.
     pub namespace: Option<Uid>,
 }
 
-/// That an object is to go. Two marks make one: the earlier time, the shorter grace, the finalizers in both; so the
-/// time never moves back and finalizers only shrink.
+/// Marks an object for deletion. Two marks merge into the earlier time, the shorter grace period and the intersection
+/// of their finalizers, so a deletion is never postponed and finalizers only shrink.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mark {
     /// `metadata.deletionTimestamp` in seconds since the Unix epoch.
     pub at: i64,
     /// `metadata.deletionGracePeriodSeconds`.
     pub grace: Option<i64>,
-    /// The finalizers that were there; later ones do not count.
+    /// The finalizers present at deletion. Any added later are ignored.
     pub finalizers: BTreeSet<String>,
 }
 
@@ -58,43 +58,43 @@ impl Mark {
     }
 }
 
-/// A mark as it is kept.
+/// A deletion mark and its record.
 #[derive(Clone, Debug)]
 pub struct KeptMark {
-    /// What it says.
+    /// The mark.
     pub mark: Mark,
     /// The signed record.
     pub record: Arc<[u8]>,
 }
 
 impl KeptMark {
-    /// Tells whether `other` adds nothing to it; of two that say the same, one does not.
+    /// Returns whether `other` is redundant next to this mark. For equal marks, the smaller record is kept.
     fn covers(&self, other: &Self) -> bool {
         self.mark.and(&other.mark) == self.mark && (self.mark != other.mark || self.record <= other.record)
     }
 }
 
-/// What must be durable before it is shown. Cheap to clone.
+/// The parts of an object that must be durable before they are published. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Parts {
-    /// How it came to be.
+    /// The creation metadata.
     pub birth: Arc<Birth>,
-    /// What is asked of it: the object without what the store gives, as compact JSON.
+    /// The intent: the object without its server-managed fields, as compact JSON.
     pub intent: Arc<[u8]>,
-    /// How many changes touched the spec.
+    /// The number of changes that touched the spec.
     pub spec_changes: u64,
-    /// If it is to go.
+    /// The deletion mark, if the object is being deleted.
     pub mark: Option<Arc<Mark>>,
-    /// What was decided about it.
+    /// The decision registers.
     pub registers: Arc<SmallMap<Slot, Register>>,
-    /// What clients say about its status: by field, or by condition.
+    /// The status written by clients, by field or condition type.
     pub told: Arc<SmallMap<String, Told>>,
-    /// Whether it is gone for good.
+    /// Whether the object has a tombstone.
     pub gone: bool,
 }
 
 impl Parts {
-    /// Makes those of a new object.
+    /// Creates the parts of a new object.
     pub fn new(birth: Birth, intent: &Value) -> Self {
         Self {
             birth: Arc::new(birth),
@@ -112,7 +112,7 @@ impl Parts {
         serde_json::from_slice(&self.intent).expect("an intent is a JSON object")
     }
 
-    /// Returns the node that a pod is bound to and, if that was decided after its creation, when.
+    /// Returns the node that a pod is bound to, and the time of binding unless the node was set at creation.
     pub fn binding(&self, intent: &Map<String, Value>) -> Option<(String, Option<String>)> {
         if *self.birth.key.kind != kinds::POD {
             return None;
@@ -124,21 +124,21 @@ impl Parts {
         Some((decided["node"].as_str()?.to_owned(), decided["at"].as_str().map(str::to_owned)))
     }
 
-    /// Returns the id of the node that a pod was bound to, if that was decided and is known.
+    /// Returns the id of the node that the scheduler bound a pod to, if the binding records it.
     pub fn bound_to(&self) -> Option<NodeId> {
         let mut id = [0; 32];
         hex::decode_to_slice(self.decided_binding()?["id"].as_str()?, &mut id).ok()?;
         Some(NodeId(id))
     }
 
-    /// A leader's word stands, whatever a caretaker said.
+    /// Returns the binding decision. The leader's always wins over a caretaker's.
     fn decided_binding(&self) -> Option<Value> {
         let register = [Slot::Binding, Slot::CaretakerBinding].iter().find_map(|slot| self.registers.get(slot))?;
         serde_json::from_slice(register.value()).ok()
     }
 
-    /// Returns the status that was decided, as JSON. A caretaker's counts as long as no leader has decided since: so that it is
-    /// a function of what is held, and a leader's word always stands.
+    /// Returns the decided status as JSON. A caretaker's status applies only until a leader writes a new one. So the
+    /// result depends only on the stored records, and the leader always wins.
     pub fn decided_status(&self) -> Option<Cow<'_, [u8]>> {
         let by_caretaker = self.registers.get(&Slot::CaretakerStatus).and_then(|register| {
             let mut said: Value = serde_json::from_slice(register.value()).ok()?;
@@ -147,14 +147,16 @@ impl Parts {
         by_caretaker.or_else(|| Some(Cow::Borrowed(self.registers.get(&Slot::Status)?.value())))
     }
 
-    /// Returns the stamp of the status that a leader decided, as a caretaker's names it; null if there is none.
+    /// Returns the stamp of the leader's status in the form that a caretaker's status refers to, or null if there is
+    /// none.
     pub fn elected_stamp(&self) -> Value {
         self.registers
             .get(&Slot::Status)
             .map_or(Value::Null, |register| json!([register.stamp.major, register.stamp.minor]))
     }
 
-    /// Returns the finalizers that hold it: those asked for, and once it is to go only those that were there then.
+    /// Returns the effective finalizers: those in `intent`, restricted to the deletion mark's once the object is being
+    /// deleted.
     pub fn finalizers(&self, intent: &Map<String, Value>) -> Vec<String> {
         let asked = intent.get("metadata").and_then(|meta| meta["finalizers"].as_array());
         let asked = asked.into_iter().flatten().filter_map(Value::as_str);
@@ -163,27 +165,27 @@ impl Parts {
     }
 }
 
-/// One change of an object's document, as it is kept.
+/// A stored change of an object's document.
 #[derive(Clone, Debug)]
 pub struct Kept {
-    /// The hash in the document: the change's own, or its image's.
+    /// The hash in the document: that of the change, or of its image.
     pub hash: Hash,
     /// The signed record.
     pub record: Arc<[u8]>,
-    /// Where in it the chunk is.
+    /// The byte range of the chunk in the record.
     pub chunk: std::ops::Range<usize>,
-    /// Whether it touches the spec.
+    /// Whether the change touches the spec.
     pub spec: bool,
-    /// What stands in the document for a late change.
+    /// The image that represents a late change in the document.
     pub image: Option<Arc<Image>>,
 }
 
-/// A late change as a change of the current epoch.
+/// A late change, rebased onto the current epoch.
 #[derive(Clone, Debug)]
 pub struct Image {
     /// The hash of the late change.
     pub of: Hash,
-    /// The image.
+    /// The encoded image.
     pub chunk: Vec<u8>,
 }
 
@@ -193,46 +195,46 @@ impl Kept {
         self.image.as_ref().map_or_else(|| &self.record[self.chunk.clone()], |image| &image.chunk)
     }
 
-    /// Returns the hash of the change as it was written.
+    /// Returns the hash of the original change.
     pub fn written(&self) -> Hash {
         self.image.as_ref().map_or(self.hash, |image| image.of)
     }
 
-    /// Reads the record's number.
+    /// Returns the record's serial.
     pub fn serial(&self) -> Serial {
-        Serial::of(&Record::read(Arc::clone(&self.record)).expect("a record that is kept was read before"))
+        Serial::of(&Record::read(Arc::clone(&self.record)).expect("a stored record was parsed before"))
     }
 }
 
-/// Counts the changes that touch the spec. Several records may hold one change.
+/// Counts the distinct changes that touch the spec. Several records may hold the same change.
 pub fn spec_changes(changes: &[Kept]) -> u64 {
     let specs: BTreeSet<Hash> = changes.iter().filter(|kept| kept.spec).map(|kept| kept.hash).collect();
     specs.len() as u64
 }
 
-/// All that is known of one object.
+/// The full stored state of one object.
 #[derive(Clone, Debug)]
 pub struct Object {
-    /// With what is not durable yet.
+    /// The latest state, including changes that are not durable yet.
     pub working: Parts,
-    /// What is durable; `None` while its birth is not.
+    /// The durable state, or `None` until the object's creation is durable.
     pub shown: Option<Parts>,
-    /// How many changes of what is asked of it are not durable yet.
+    /// The number of changes to the intent that are not durable yet.
     pub pending: u32,
-    /// The epoch of its document, `None` for the first.
+    /// The document's epoch, or `None` for the first.
     pub epoch: Option<Arc<Epoch>>,
-    /// Its document's changes in this epoch, parents before children.
+    /// The document's changes in this epoch, parents before children.
     pub changes: Vec<Kept>,
-    /// Records of the former epoch, should another decision win: kept, not told.
+    /// Records of the previous epoch, retained in case a competing decision wins. They are not replicated.
     pub former: Vec<Arc<[u8]>>,
-    /// What says that it is to go: only marks that no other one covers, so that every node keeps the same.
+    /// The deletion marks. Only those that no other mark covers are stored, so every node stores the same set.
     pub marks: Vec<KeptMark>,
-    /// What kubelets saw; shown at once.
+    /// The status observed by each kubelet. Published immediately.
     pub observed: SmallMap<NodeId, Register>,
 }
 
 impl Object {
-    /// Makes a new one.
+    /// Creates an unpublished object without changes.
     pub fn new(working: Parts) -> Self {
         Self {
             working,
@@ -246,16 +248,16 @@ impl Object {
         }
     }
 
-    /// Keeps a change, whose parents are kept already.
+    /// Stores a change whose parents are already stored.
     pub fn keep_change(&mut self, change: Kept) {
         if self.changes.len() < 4 {
-            // Most objects have one or two.
+            // Most objects have only one or two changes.
             self.changes.reserve_exact(1);
         }
         self.changes.push(change);
     }
 
-    /// Keeps a mark. Returns those that it takes the place of; `None` if it adds nothing to those that are kept.
+    /// Stores a deletion mark. Returns the marks that it replaces, or `None` if it is redundant.
     pub fn keep_mark(&mut self, mark: Mark, record: Arc<[u8]>) -> Option<Vec<KeptMark>> {
         let new = KeptMark { mark, record };
         if self.marks.iter().any(|kept| kept.covers(&new)) {
@@ -266,13 +268,13 @@ impl Object {
         Some(replaced)
     }
 
-    /// Returns what decides between two objects of one name: the older stays.
+    /// Returns the sort key among objects with the same name. The oldest keeps the name.
     pub fn seniority(&self, uid: Uid) -> (Wall, Uid) {
         (self.working.birth.created, uid)
     }
 }
 
-/// Serialises a value.
+/// Serializes a value as compact JSON.
 pub fn to_json(value: &Value) -> Arc<[u8]> {
     serde_json::to_vec(value).expect("a JSON value serialises").into()
 }

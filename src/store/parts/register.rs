@@ -1,41 +1,41 @@
-//! Registers: facts that are replaced as a whole. The highest stamp wins, on every node alike.
+//! Last-writer-wins registers: values that are replaced as a whole. The highest stamp wins on every node.
 
 use std::ops::Range;
 use std::sync::Arc;
 
 use crate::ids::NodeId;
 
-/// When a value was written, as far as order matters.
+/// The logical timestamp that orders the writes to a register.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Stamp {
-    /// Term of an elected decision, round of a caretaker's, incarnation of an observer, hybrid time of a client.
+    /// The leader's term, a caretaker's round, an observer's incarnation, or a client's hybrid time.
     pub major: u64,
-    /// Number within it.
+    /// The sequence number within `major`.
     pub minor: u64,
-    /// Who wrote: breaks ties.
+    /// The writer, which breaks ties.
     pub author: NodeId,
 }
 
-/// Which register of an object.
+/// Identifies one of an object's registers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Slot {
-    /// A pod's node, by an elected leader: `{"node": name, "at": time, "id": of that node}`.
+    /// A pod's node, set by an elected leader: `{"node": name, "at": time, "id": node id}`.
     Binding,
-    /// Status, by an elected leader.
+    /// The status written by an elected leader.
     Status,
-    /// A pod's node, by a caretaker: as [`Slot::Binding`], which it gives way to.
+    /// A pod's node, set by a caretaker. Has the same format as [`Slot::Binding`], which overrides it.
     CaretakerBinding,
-    /// Status, by a caretaker, or by a client against a controller: `{"over": stamp, "status": ...}`, with the stamp of the elected
-    /// register that it was decided over.
+    /// The status written by a caretaker, or by a client overriding a controller: `{"over": stamp, "status": ...}`.
+    /// `over` is the stamp of the leader's register that it overrides.
     CaretakerStatus,
-    /// Status, by the author's kubelet; one for each author.
+    /// The status observed by the author's kubelet. There is one per author.
     Observation,
-    /// The spec of a kind whose spec is decided.
+    /// The spec, for kinds whose spec is a decision.
     Spec,
 }
 
 impl Slot {
-    /// Its number in records.
+    /// Returns the slot's wire number.
     pub fn number(self) -> u8 {
         match self {
             Self::Binding => 1,
@@ -47,61 +47,61 @@ impl Slot {
         }
     }
 
-    /// Reads its number.
+    /// Returns the slot with this wire number.
     pub fn of(number: u8) -> Option<Self> {
         let decided = [Self::Binding, Self::Status, Self::CaretakerBinding, Self::CaretakerStatus, Self::Spec];
         decided.into_iter().chain([Self::Observation]).find(|slot| slot.number() == number)
     }
 }
 
-/// One register's content.
+/// A register's value and stamp.
 #[derive(Clone, Debug)]
 pub struct Register {
-    /// When it was written.
+    /// The stamp of the write.
     pub stamp: Stamp,
-    /// The signed record that says so; `None` while it is unsigned.
+    /// The signed record, or `None` if the value is not signed yet.
     pub record: Option<Arc<[u8]>>,
     bytes: Arc<[u8]>,
     value: Range<usize>,
 }
 
 impl Register {
-    /// Makes one that is not signed yet.
+    /// Creates an unsigned register.
     pub fn draft(stamp: Stamp, value: Vec<u8>) -> Self {
         let value_range = 0..value.len();
         Self { stamp, record: None, bytes: value.into(), value: value_range }
     }
 
-    /// Makes one from a signed record and the value's place in it.
+    /// Creates a register from a signed record and the byte range of the value in it.
     pub fn signed(stamp: Stamp, record: Arc<[u8]>, value: Range<usize>) -> Self {
         Self { stamp, bytes: Arc::clone(&record), record: Some(record), value }
     }
 
-    /// Returns the value: JSON.
+    /// Returns the value as JSON.
     pub fn value(&self) -> &[u8] {
         &self.bytes[self.value.clone()]
     }
 
-    /// Tells whether it replaces `other`. Equal stamps do not happen; if they do, value and signature decide, so that
-    /// every node keeps the same record.
+    /// Returns whether this value replaces `other`. Stamps should never be equal; if they are, the value and the record
+    /// break the tie, so that every node keeps the same record.
     pub fn beats(&self, other: Option<&Self>) -> bool {
         other.is_none_or(|other| (self.stamp, self.value(), &self.record) > (other.stamp, other.value(), &other.record))
     }
 }
 
-/// What a client said about one field of a status, or one condition.
+/// One status field or condition written by a client.
 #[derive(Clone, Debug)]
 pub struct Told {
-    /// When it was said.
+    /// The stamp of the write.
     pub stamp: Stamp,
-    /// JSON; `None` if it was taken back.
+    /// The value as JSON, or `None` if it was cleared.
     pub value: Option<Arc<[u8]>>,
-    /// The signed record that says so, among others.
+    /// The signed record, which may hold other fields too.
     pub record: Option<Arc<[u8]>>,
 }
 
 impl Told {
-    /// Tells whether it replaces `other`.
+    /// Returns whether this value replaces `other`.
     pub fn beats(&self, other: Option<&Self>) -> bool {
         other.is_none_or(|other| (self.stamp, &self.value, &self.record) > (other.stamp, &other.value, &other.record))
     }

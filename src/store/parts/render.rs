@@ -1,4 +1,4 @@
-//! An object's parts as the one object that is shown, and the other way round.
+//! Renders an object's parts as a Kubernetes object, and extracts the intent from such an object.
 
 use serde_json::{Map, Value, json};
 
@@ -12,7 +12,7 @@ use super::object::{Object, Parts};
 use super::register::{Register, Slot};
 use super::status::{self, Layer};
 
-/// What the store gives: never part of what is asked.
+/// Server-managed metadata fields, which are never part of the intent.
 const GIVEN: &[&str] = &[
     "uid",
     "resourceVersion",
@@ -25,19 +25,19 @@ const GIVEN: &[&str] = &[
     "deletionGracePeriodSeconds",
 ];
 
-/// Takes from `object` what is asked of it.
+/// Extracts the intent from `object`.
 pub fn intent_of(kind: &crate::object::Kind, object: Value) -> Map<String, Value> {
     let Value::Object(mut intent) = object else { return Map::new() };
     intent.remove("apiVersion");
     intent.remove("kind");
     if kind.is_custom() {
-        // Where its definition has no status apart, the status is a field like any other.
+        // Without a status subresource, the status is an ordinary field.
         strip(&mut intent, "metadata", GIVEN);
         return intent;
     }
     let qos = intent.remove("status").and_then(|status| status.get("qosClass").cloned());
     if let (true, Some(qos)) = (*kind == kinds::POD, qos) {
-        // Follows from the spec that a pod is born with.
+        // The QoS class is derived from the pod's spec at creation.
         intent.insert("status".into(), json!({"qosClass": qos}));
     }
     strip(&mut intent, "metadata", GIVEN);
@@ -50,7 +50,7 @@ pub fn intent_of(kind: &crate::object::Kind, object: Value) -> Map<String, Value
     intent
 }
 
-/// Takes fields out of a part, and the part too if nothing is left.
+/// Removes `fields` from the top-level map `part`, and removes the map too if it becomes empty.
 fn strip(intent: &mut Map<String, Value>, part: &str, fields: &[&str]) {
     let Some(Value::Object(map)) = intent.get_mut(part) else { return };
     for field in fields {
@@ -61,7 +61,7 @@ fn strip(intent: &mut Map<String, Value>, part: &str, fields: &[&str]) {
     }
 }
 
-/// Makes the object as it is shown, without a resourceVersion.
+/// Renders the object as readers see it, without a `resourceVersion`.
 pub fn render(uid: Uid, parts: &Parts, observed: Option<&Register>) -> Value {
     let mut object = parts.intent();
     let status = status::compose(parts, &object, observed, |_| true);
@@ -126,15 +126,15 @@ fn spec_of(object: &mut Map<String, Value>) -> &mut Value {
     spec
 }
 
-/// Returns the observation of an object that is shown. There are two of a pod that two sides of a cut have bound: that of the
-/// node to which it is bound in the end; else the newest.
+/// Returns the observation to publish. A pod that both sides of a partition have bound has two; the one from the node
+/// whose binding won is used. Otherwise the newest is used.
 pub fn observation(object: &Object) -> Option<&Register> {
     let newest = || object.observed.values().max_by_key(|register| register.stamp);
     let bound = if object.observed.keys().nth(1).is_some() { object.working.bound_to() } else { None };
     bound.and_then(|node| object.observed.get(&node)).or_else(newest)
 }
 
-/// Returns `.status.phase` as it is with all layers.
+/// Returns the effective `.status.phase`.
 pub fn phase(parts: &Parts, observed: Option<&Register>) -> Option<String> {
     let status = status::compose(parts, &parts.intent(), observed, |layer| layer != Layer::Bound)?;
     status.get("phase")?.as_str().map(str::to_owned)

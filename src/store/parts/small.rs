@@ -1,9 +1,9 @@
-//! Maps and sets of a handful: a sorted list that takes no more room than its elements.
+//! A small map backed by a sorted vector with no spare capacity.
 //!
-//! An object has one or two registers, one observation, one holder of its name. A `BTreeMap` of one element takes the
-//! room of eleven, which a hundred thousand objects cannot afford.
+//! An object typically has one or two registers and one observation, and a key has one uid. A `BTreeMap` with one entry
+//! allocates space for eleven, which is too much for 100,000 objects.
 
-/// A map of few elements, in the order of their keys.
+/// A map for a few entries, sorted by key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SmallMap<K, V>(Vec<(K, V)>);
 
@@ -18,17 +18,17 @@ impl<K: Ord, V> SmallMap<K, V> {
         self.0.binary_search_by(|(k, _)| k.cmp(key))
     }
 
-    /// Finds the value of a key.
+    /// Returns the value for `key`.
     pub fn get(&self, key: &K) -> Option<&V> {
         self.place(key).ok().map(|at| &self.0[at].1)
     }
 
-    /// Finds the value of a key, to change it.
+    /// Returns a mutable reference to the value for `key`.
     pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
         self.place(key).ok().map(|at| &mut self.0[at].1)
     }
 
-    /// Sets the value of a key. Returns the value that it had.
+    /// Sets the value for `key` and returns the previous one.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         match self.place(&key) {
             Ok(at) => Some(std::mem::replace(&mut self.0[at].1, value)),
@@ -42,27 +42,27 @@ impl<K: Ord, V> SmallMap<K, V> {
         }
     }
 
-    /// Takes a key away. Returns the value that it had.
+    /// Removes `key` and returns its value.
     pub fn remove(&mut self, key: &K) -> Option<V> {
         self.place(key).ok().map(|at| self.0.remove(at).1)
     }
 
-    /// Tells whether there is nothing in it.
+    /// Returns whether the map is empty.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Lists keys and values, in the order of the keys.
+    /// Iterates over the entries in key order.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (&K, &V)> {
         self.0.iter().map(|(key, value)| (key, value))
     }
 
-    /// Lists the keys in their order.
+    /// Iterates over the keys in order.
     pub fn keys(&self) -> impl DoubleEndedIterator<Item = &K> {
         self.0.iter().map(|(key, _)| key)
     }
 
-    /// Lists the values in the order of their keys.
+    /// Iterates over the values in key order.
     pub fn values(&self) -> impl DoubleEndedIterator<Item = &V> {
         self.0.iter().map(|(_, value)| value)
     }

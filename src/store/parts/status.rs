@@ -1,7 +1,8 @@
-//! Status in layers: the built-in writers' over the clients' over nothing said yet.
+//! Layered status: built-in writers override clients, and clients override the initial status.
 //!
-//! A layer wins field by field, and conditions by their type. Whoever is not on top keeps only what the others do
-//! not say: a client that reads a status and writes it back must not freeze what the kubelet said that day.
+//! A higher layer wins field by field, and by type for conditions. A lower layer stores only what the other layers do
+//! not provide. Otherwise a client that reads a status and writes it back would freeze the kubelet's values of that
+//! moment.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,22 +17,22 @@ use super::small::SmallMap;
 
 type Fields = Map<String, Value>;
 
-/// The layers, lowest first.
+/// The status layers, lowest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Layer {
-    /// What holds when nobody has said anything.
+    /// The status before any write.
     First,
-    /// What clients say.
+    /// Status written by clients.
     Told,
-    /// What the leader decided.
+    /// Status written by the leader or a caretaker.
     Decided,
-    /// What follows from a binding.
+    /// The `PodScheduled` condition implied by a binding.
     Bound,
-    /// What the node saw.
+    /// Status observed by the kubelet.
     Observed,
 }
 
-/// Lays the layers that `wanted` names over one another. `None` if there is no status at all.
+/// Combines the layers that `wanted` selects. Returns `None` if the object has no status.
 pub fn compose(
     parts: &Parts,
     intent: &Fields,
@@ -46,7 +47,7 @@ pub fn compose(
     };
     lay(Layer::First, class::first_status(parts.birth.key.kind));
     if *parts.birth.key.kind == kinds::CUSTOM_RESOURCE_DEFINITION {
-        // Its names are its own until somebody has found otherwise, so it is served at once.
+        // Assume that a CRD's names are accepted until a conflict is found, so that it is served immediately.
         let spec = intent.get("spec").unwrap_or(&Value::Null);
         lay(Layer::First, Some(custom::status(spec, &[], &parts.birth.created.to_string())));
     }
@@ -68,8 +69,8 @@ pub fn compose(
     status
 }
 
-/// Shows what of a client's word stands although the node speaks of the same field: that a pod has failed, upon which its node ends
-/// it, and resources of a Node that the node knows nothing of.
+/// Applies the client values that override the kubelet: a pod's `Failed` phase, which makes its node stop it, and a
+/// Node's extended resources that the kubelet does not report.
 fn shine_through(kind: &Kind, told: &Value, status: &mut Fields) {
     if *kind == kinds::POD && told["phase"] == "Failed" {
         status.insert("phase".into(), "Failed".into());
@@ -84,7 +85,7 @@ fn shine_through(kind: &Kind, told: &Value, status: &mut Fields) {
     }
 }
 
-/// Returns what of a part that a client gives would shine through what lies `above` it.
+/// Returns the portion of a client's value for `part` that would override the layers `above`.
 fn shining(kind: &Kind, part: &str, given: Value, above: &Value) -> Option<Value> {
     match part.strip_prefix(FIELD)? {
         "phase" if *kind == kinds::POD && given == "Failed" && (above == "Pending" || above == "Running") => {
@@ -97,7 +98,7 @@ fn shining(kind: &Kind, part: &str, given: Value, above: &Value) -> Option<Value
     }
 }
 
-/// Picks the extended resources, such as `example.com/dongle`, that are not among those `known`.
+/// Selects the extended resources, such as `example.com/dongle`, that are not in `known`.
 fn extended(amounts: &Value, known: &Value) -> Fields {
     let all = amounts.as_object().into_iter().flatten();
     all.filter(|(name, _)| name.contains('/') && known.get(name).is_none())
@@ -105,7 +106,7 @@ fn extended(amounts: &Value, known: &Value) -> Fields {
         .collect()
 }
 
-/// Picks of `given` what a writer on layer `own` adds: by field, or by condition.
+/// Selects the fields and conditions of `given` that a writer on layer `own` adds to the other layers.
 pub fn novel(
     own: Layer,
     given: &Fields,
@@ -125,7 +126,7 @@ pub fn novel(
     by_part(given).into_iter().filter_map(adds).collect()
 }
 
-/// Puts together what [`novel`] took apart.
+/// Reassembles a status from its parts. The inverse of [`by_part`].
 pub fn joined(parts: impl IntoIterator<Item = (String, Value)>) -> Fields {
     let mut fields = Fields::new();
     let mut conditions = Vec::new();
@@ -146,17 +147,17 @@ pub fn joined(parts: impl IntoIterator<Item = (String, Value)>) -> Fields {
 const FIELD: &str = "field/";
 const CONDITION: &str = "condition/";
 
-/// Tells whether a part of a status is a field, and no condition.
+/// Returns whether a part name denotes a field rather than a condition.
 pub fn is_field(part: &str) -> bool {
     part.starts_with(FIELD)
 }
 
-/// Names the part of a status that the condition of a type is.
+/// Returns the part name for the condition of type `name`.
 pub fn part_of_condition(name: &str) -> String {
     format!("{CONDITION}{name}")
 }
 
-/// Takes a status apart: by field, conditions by type.
+/// Splits a status into parts: one per field, and one per condition type.
 pub fn by_part(fields: &Fields) -> BTreeMap<String, Value> {
     let mut parts = BTreeMap::new();
     for (field, value) in fields {
@@ -173,7 +174,8 @@ pub fn by_part(fields: &Fields) -> BTreeMap<String, Value> {
     parts
 }
 
-/// Tells whether each condition has a type of its own. Users' kinds may have anything in a list of that name.
+/// Returns whether every condition has a distinct type. A custom resource may have anything in a list named
+/// `conditions`.
 fn are_told_apart(conditions: &[Value]) -> bool {
     let types: BTreeSet<&str> = conditions.iter().filter_map(|c| c["type"].as_str()).collect();
     types.len() == conditions.len() && !types.is_empty()
@@ -184,7 +186,7 @@ fn told_fields(told: &SmallMap<String, Told>) -> Value {
     Value::Object(joined(told.iter().filter_map(|(part, told)| Some((part.clone(), value(told)?)))))
 }
 
-/// A Service that becomes another type loses its load balancer.
+/// Clears the load balancer status of a Service that has changed to another type.
 fn forget_balancer(status: &mut Fields) {
     status.insert("loadBalancer".into(), json!({}));
     if let Some(Value::Array(conditions)) = status.get_mut("conditions") {
@@ -199,7 +201,7 @@ fn read(register: &Register) -> Option<Value> {
     serde_json::from_slice(register.value()).ok()
 }
 
-/// What the scheduler's binding says of a pod.
+/// Returns the `PodScheduled` condition for a pod bound at time `at`.
 fn scheduled(at: &str) -> Value {
     json!({"conditions": [{"type": "PodScheduled", "status": "True", "lastProbeTime": null, "lastTransitionTime": at}]})
 }

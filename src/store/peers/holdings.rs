@@ -1,4 +1,4 @@
-//! The live records that this node holds: what a log is rewritten from, what peers compare and give each other.
+//! The live records of this node, from which the WAL is rewritten and which peers compare and transfer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,8 +11,8 @@ use crate::store::state::Store;
 use super::index::Index;
 
 impl Store {
-    /// Returns every live record, those of batches still on their way included: what a log is rewritten from. A store
-    /// opened from them is the same.
+    /// Returns every live record, including those that are not durable yet. The WAL is rewritten from these, and a
+    /// store opened from them has the same state.
     pub fn live_records(&self) -> Vec<Arc<[u8]>> {
         let mut records: Vec<Arc<[u8]>> = self.revisions.record().into_iter().cloned().collect();
         for (uid, object) in self.objects.iter().filter(|(_, object)| !object.working.gone) {
@@ -28,7 +28,7 @@ impl Store {
         records
     }
 
-    /// Returns copies of them, as a disk gives them back.
+    /// Returns owned copies of the live records, in the form read from disk.
     #[cfg(test)]
     pub fn records(&self) -> impl Iterator<Item = Vec<u8>> + use<> {
         self.live_records().into_iter().map(|record| record.to_vec())
@@ -38,21 +38,22 @@ impl Store {
         register.record.clone().unwrap_or_else(|| self.observation_record(uid, register))
     }
 
-    /// Returns the records that peers should have: all live ones but the ceiling, Events, records of a newer version,
-    /// and what is not durable on this node's disk. Only observations need not be durable: they are told before that
-    /// too. Stores that hold the same have the same.
+    /// Returns the index of the records that peers should have. Stores with the same state have the same index.
+    ///
+    /// It contains all live records except the revision ceiling, Events, records from a newer version, and records that
+    /// are not durable on this node. Observations are included before they are durable, since they are also sent early.
     pub fn held(&self) -> &Index {
         &self.held
     }
 
-    /// Lists the ids of what [`Store::held`] is to hold, by a walk over all objects.
+    /// Lists the ids that [`Store::held`] should contain, by walking all objects.
     pub fn record_ids(&self) -> Vec<RecordId> {
         let mut ids = Vec::with_capacity(3 * self.objects.len() + self.tombstones.count());
         self.visit_held(&mut |record| ids.push(RecordId::of(record)));
         ids
     }
 
-    /// Returns the records that are held of `ids`, in an order in which they can be merged.
+    /// Returns the held records among `ids`, in an order in which they can be merged.
     pub fn records_of(&self, ids: &BTreeSet<RecordId>) -> Vec<Arc<[u8]>> {
         let mut by_object: BTreeMap<Uid, Vec<Arc<[u8]>>> = BTreeMap::new();
         for record in ids.iter().filter_map(|id| self.held.get(id)) {
@@ -78,10 +79,10 @@ impl Store {
         tombstones.chain(lists).filter(|record| self.is_saved(record)).for_each(visit);
     }
 
-    /// What is held of an object; its tombstone apart.
+    /// Visits the records of an object that belong in the index, except for its tombstone.
     fn visit_held_of(&self, uid: Uid, visit: &mut dyn FnMut(&Arc<[u8]>)) {
         let Some(object) = self.objects.get(&uid) else { return };
-        // Nothing of an object whose first change is not durable.
+        // Skip an object whose first change is not durable.
         let Some(shown) = &object.shown else { return };
         let mut saved = |record: &Arc<[u8]>| {
             if self.is_saved(record) {
@@ -97,22 +98,22 @@ impl Store {
         !self.outbox.may_lose(RecordId::of(record))
     }
 
-    /// Puts all that is to be held of an object into the index. Where much of an object is replaced at once, call
-    /// [`Store::release`] before, and this after.
+    /// Adds an object's records to the index. When replacing much of an object, call [`Store::unindex_object`] before
+    /// and this afterwards.
     pub(in crate::store) fn hold(&mut self, uid: Uid) {
         let mut records = Vec::new();
         self.visit_held_of(uid, &mut |record| records.push(Arc::clone(record)));
         records.iter().for_each(|record| self.held.insert(record));
     }
 
-    /// Takes all that is held of an object out of the index; its tombstone stays.
+    /// Removes an object's records from the index, except for its tombstone.
     pub(in crate::store) fn release(&mut self, uid: Uid) {
         let mut records = Vec::new();
         self.visit_held_of(uid, &mut |record| records.push(Arc::clone(record)));
         self.held.remove_all(&records);
     }
 
-    /// Takes out of the index what an object showed before and does not any more.
+    /// Removes from the index the register and client status records that are in `before` but not in `now`.
     pub(in crate::store) fn release_replaced(&mut self, before: &Parts, now: &Parts) {
         if Arc::ptr_eq(&before.registers, &now.registers) && Arc::ptr_eq(&before.told, &now.told) {
             return;
@@ -128,21 +129,21 @@ impl Store {
         });
     }
 
-    /// Puts records that have become durable into the index, if they are still to be held.
+    /// Indexes records that have become durable, if they are still live.
     pub(in crate::store) fn hold_saved(&mut self, records: &[Arc<[u8]>]) {
         for record in records {
             self.hold_record(subject(record), record);
         }
     }
 
-    /// Puts a record of an object into the index, if it is to be held.
+    /// Indexes one record of an object, if it is live and durable.
     pub(in crate::store) fn hold_record(&mut self, uid: Uid, record: &Arc<[u8]>) {
         if self.is_of(uid, record) && self.is_saved(record) {
             self.held.insert(record);
         }
     }
 
-    /// Tells whether a record is a live one of an object.
+    /// Returns whether `record` is a live record of the object.
     fn is_of(&self, uid: Uid, record: &Arc<[u8]>) -> bool {
         let is = |known: &Arc<[u8]>| Arc::ptr_eq(known, record);
         let mut lists = self.batches.records().chain(self.manifests.records());
@@ -159,14 +160,14 @@ impl Store {
         found
     }
 
-    /// Fills the index with all that is to be held.
+    /// Rebuilds the index from all objects.
     pub(in crate::store) fn hold_all(&mut self) {
         let mut records = Vec::with_capacity(3 * self.objects.len() + self.tombstones.count());
         self.visit_held(&mut |record| records.push(Arc::clone(record)));
         self.held = records.into_iter().collect();
     }
 
-    /// Keeps a mark of an object. Returns whether it adds anything to those that are kept.
+    /// Stores a deletion mark for an object. Returns `false` if the mark is redundant.
     pub(in crate::store) fn keep_mark(&mut self, uid: Uid, mark: Mark, record: &Arc<[u8]>) -> bool {
         let kept = self.objects.get_mut(&uid).and_then(|object| object.keep_mark(mark, Arc::clone(record)));
         self.held.remove_all(kept.iter().flatten().map(|replaced| &replaced.record));
@@ -174,30 +175,30 @@ impl Store {
     }
 }
 
-/// Returns the object that a record is about; of one about many, or none, a uid that no object has.
+/// Returns the uid of the object that a record belongs to, or the all-zero uid if it belongs to none or several.
 fn subject(record: &Arc<[u8]>) -> Uid {
     let uid = Record::read(Arc::clone(record)).ok().and_then(|record| record.body.uid());
     uid.unwrap_or(Uid([0; 16]))
 }
 
-/// Where a record is in memory: which of the store's it is.
+/// Returns a record's address in memory, which identifies it within the store.
 fn place(record: &Arc<[u8]>) -> usize {
     Arc::as_ptr(record).cast::<u8>().addr()
 }
 
-/// The epoch, changes, parents before children, and marks.
+/// Visits an object's epoch decision, its changes (parents first) and its deletion marks.
 pub(in crate::store) fn visit_documents(object: &Object, visit: &mut dyn FnMut(&Arc<[u8]>)) {
     object.epoch.iter().for_each(|epoch| visit(&epoch.record));
     object.changes.iter().for_each(|kept| visit(&kept.record));
     object.marks.iter().for_each(|kept| visit(&kept.record));
 }
 
-/// What was decided, and what clients said.
+/// Visits the records of an object's decision registers and client status.
 pub(in crate::store) fn visit_parts(parts: &Parts, visit: &mut dyn FnMut(&Arc<[u8]>)) {
     parts.registers.values().filter_map(|register| register.record.as_ref()).for_each(&mut *visit);
     let mut told: Vec<&Arc<[u8]>> = Vec::new();
     for record in parts.told.values().filter_map(|told| told.record.as_ref()) {
-        // One record may say several things.
+        // One record may hold several fields.
         if !told.iter().any(|known| Arc::ptr_eq(known, record)) {
             told.push(record);
             visit(record);

@@ -1,12 +1,12 @@
-//! What other members are given of this node's records, and how two of them find out what one lacks.
+//! The store's side of replication: the records it offers to peers, and the index used to compare them.
 //!
-//! News go out as they are written (`news`). What got lost on the way, or was written while members could not reach
-//! each other, an exchange brings: both sum up the ids of all that they hold (`index`), range by range (`range`), and
-//! narrow down where the sums differ. `holdings` says which records those are.
+//! New records are broadcast as they are written (`news`). Anti-entropy repairs whatever was lost in transit or written
+//! during a partition: both members sum the ids of their records (`index`) per id range (`range`), and narrow down the
+//! ranges whose sums differ. `holdings` defines which records take part.
 //!
 //! Invariants:
-//! - *the index is the holdings*: whatever happened, it is what a recount of all objects would make it;
-//! - *durable first*: nothing that this node's disk could still lose is told or counted, observations and Events apart.
+//! - The index always equals an index rebuilt from all objects.
+//! - A record is neither sent nor indexed until it is durable on this node, except for observations and Events.
 
 mod holdings;
 mod index;

@@ -1,11 +1,13 @@
-//! Answers names at the cluster's DNS address. Knows nothing but Routes.
+//! The cluster DNS server. Its only input is `Routes`.
 //!
-//! Names of the cluster are answered from the routes as they are at that moment, by [`crate::routing::answer()`]; all
-//! others are handed, byte for byte, to the servers that the host itself uses. Nothing is kept.
+//! Cluster names are answered from the current routes by [`crate::routing::answer()`]. All other queries are forwarded
+//! byte for byte to the host's own name servers, and their answers are not cached.
 //!
-//! Invariants: a query is answered at most once and only by an answer; an answer that does not fit is cut and marked
-//! so that the client asks again over TCP; a question that comes back to its asker (a server that forwards to us)
-//! ends as SERVFAIL after a bounded number of rounds.
+//! Invariants:
+//!
+//! - A query gets at most one reply, and that reply is a DNS response.
+//! - A response that does not fit is truncated and flagged, so that the client retries over TCP.
+//! - A forwarding loop (an upstream that forwards to this server) ends in SERVFAIL after a bounded number of rounds.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 

@@ -1,19 +1,19 @@
-//! Answers that were given by the current routes. Pods ask the same few names over and over.
+//! A cache of responses computed from the current routes. Pods query the same few names repeatedly.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::routing::Routes;
 
-/// Bytes that are kept; then all is forgotten.
+/// Maximum cache size in bytes. When it is exceeded, the cache is cleared.
 const MOST: usize = 128 * 1024;
-/// A message begins with its id.
+/// Length of the id at the start of a message.
 const ID: usize = 2;
 
 #[derive(Default)]
 pub(super) struct Recent {
     routes: Arc<Routes>,
-    /// By all of the query but its id.
+    /// Responses by query, both without their id.
     answers: BTreeMap<Vec<u8>, Vec<u8>>,
     bytes: usize,
 }
@@ -27,7 +27,7 @@ impl Recent {
         Some([id, self.answers.get(rest)?].concat())
     }
 
-    /// Keeps the answer to what was just not found.
+    /// Stores the response to a query that just missed the cache.
     pub fn keep(&mut self, query: &[u8], answer: &[u8]) {
         self.bytes += query.len() + answer.len();
         self.answers.extend(query.get(ID..).map(<[u8]>::to_vec).zip(answer.get(ID..).map(<[u8]>::to_vec)));

@@ -1,4 +1,4 @@
-//! Questions and answers as DNS messages.
+//! Parses DNS queries and builds responses.
 
 use hickory_proto::op::{Edns, Message, MessageType, Metadata, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::{A, CNAME, PTR, SOA, SRV, TXT};
@@ -7,38 +7,38 @@ use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use crate::routing::answer::{Data, Kind, Record as Fact, TTL};
 use crate::routing::{Answer, Question, Routes, answer};
 
-/// The largest answer over UDP, whatever the client would take: it fits every network unfragmented (DNS flag day
+/// Maximum UDP response size, whatever the client advertises. It avoids fragmentation on any network (DNS flag day
 /// 2020).
 const PAYLOAD: u16 = 1_232;
-/// The largest answer over UDP to a client that does not say what it takes (RFC 1035).
+/// Maximum UDP response size for a client without EDNS (RFC 1035).
 const PAYLOAD_PLAIN: u16 = 512;
-/// The head of the zone: it never changes for secondaries, of which there are none.
+/// SOA serial. It is constant because there are no secondaries.
 const SERIAL: u32 = 1;
 const REFRESH: i32 = 7_200;
 const RETRY: i32 = 1_800;
 const EXPIRE: i32 = 86_400;
 
-/// What is to be done about a packet.
+/// The action to take for a packet.
 #[derive(Debug)]
 pub(super) enum Outcome {
-    /// Nothing: it is no query.
+    /// Drop the packet, which is not a query.
     Ignore,
-    /// Send this answer.
+    /// Send this response.
     Send(Box<Reply>),
-    /// Hand the query on as it is; without an answer, `refusal` is what is left to say.
+    /// Forward the query unchanged. If that fails, respond with an error built from `refusal`.
     Forward { question: Query, refusal: Box<Reply> },
-    /// Ask elsewhere about `target` and complete the answer with what is found there.
+    /// Resolve `target` upstream and append the result to `reply`.
     Complete { reply: Box<Reply>, target: Query },
 }
 
-/// An answer, and how long it may be.
+/// A response and its size limit.
 #[derive(Clone, Debug)]
 pub(super) struct Reply {
     pub(super) message: Message,
     limit: u16,
 }
 
-/// Decides about a packet that came over UDP or, with `stream`, TCP.
+/// Decides how to handle a packet. `stream` is `true` if it arrived over TCP.
 pub(super) fn decide(routes: &Routes, domain: &str, packet: &[u8], stream: bool) -> Outcome {
     let query = match Message::from_vec(packet) {
         Ok(message) if message.metadata.message_type == MessageType::Query => message,
@@ -75,11 +75,11 @@ pub(super) fn decide(routes: &Routes, domain: &str, packet: &[u8], stream: bool)
             }
         }
     };
-    // A name that a user made up may not be one that DNS can carry.
+    // A user-supplied name may not be valid in DNS.
     Outcome::Send(Box::new(if filled.is_some() { reply } else { reply.failed(ResponseCode::ServFail) }))
 }
 
-/// An answer for what is not readable, if it may be a query at all: it would be impolite to leave the client waiting.
+/// Responds with FORMERR to an unparsable packet whose header looks like a query, so that the client does not wait.
 fn unreadable(packet: &[u8]) -> Outcome {
     match packet {
         [high, low, flags, _, _, _, _, _, _, _, _, _, ..] if flags & 0x80 == 0 => {
@@ -105,7 +105,7 @@ fn kind(record_type: RecordType) -> Kind {
 }
 
 impl Reply {
-    /// Makes an empty answer to `query`.
+    /// Creates an empty response to `query`.
     fn to(query: &Message, stream: bool) -> Self {
         let mut message = Message::response(query.metadata.id, query.metadata.op_code);
         message.metadata = Metadata::response_from_request(&query.metadata);
@@ -121,7 +121,7 @@ impl Reply {
         Self { message, limit: if stream { u16::MAX } else { limit } }
     }
 
-    /// The same answer without records, saying only `code`.
+    /// Clears all records and sets the response code.
     pub(super) fn failed(mut self, code: ResponseCode) -> Self {
         self.message.answers.clear();
         self.message.authorities.clear();
@@ -131,7 +131,7 @@ impl Reply {
         self
     }
 
-    /// The same answer with what another server found about the name that it ends with.
+    /// Appends the upstream result for the final CNAME target.
     pub(super) fn completed(mut self, found: Message) -> Self {
         self.message.metadata.response_code = found.metadata.response_code;
         self.message.metadata.authoritative = false;
@@ -140,8 +140,8 @@ impl Reply {
         self
     }
 
-    /// Encodes it. What is too long loses first what was not asked for, then answers from the end, and is marked as
-    /// truncated: old resolvers that never ask over TCP still have something.
+    /// Encodes the response. If it is too long, drops the additional section, and then drops answers from the end and
+    /// sets the truncation flag. Old resolvers that never retry over TCP still get some answers.
     pub(super) fn encode(mut self) -> Option<Vec<u8>> {
         loop {
             let bytes = self.message.to_vec().ok()?;
@@ -163,14 +163,14 @@ impl Reply {
     }
 }
 
-/// Makes records of facts about a zone.
+/// Builds the resource records of a zone.
 struct Zone<'a> {
     domain: &'a str,
     question: &'a Query,
 }
 
 impl Zone<'_> {
-    /// `None` if one of the names cannot be encoded.
+    /// Adds records to `message`. Returns `None` if a name cannot be encoded.
     fn add(&self, message: &mut Message, answers: &[Fact], additional: &[Fact]) -> Option<()> {
         message.metadata.authoritative = true;
         for fact in answers {
@@ -179,7 +179,7 @@ impl Zone<'_> {
         for fact in additional {
             message.add_additional(self.record(fact)?);
         }
-        // Clients take the first address: let it be another one each time.
+        // Clients use the first address, so rotate the list for each query.
         let id = usize::from(message.metadata.id);
         if answers.len() > 1 && answers.iter().all(|fact| matches!(fact.data, Data::A(_))) {
             message.answers.rotate_left(id % answers.len());
@@ -187,7 +187,7 @@ impl Zone<'_> {
         Some(())
     }
 
-    /// Says that there is nothing, and for how long that may be believed.
+    /// Builds a negative response, with the SOA record that sets its cache time.
     fn add_head(&self, message: &mut Message, code: ResponseCode) -> Option<()> {
         message.metadata.authoritative = true;
         message.metadata.response_code = code;
@@ -205,7 +205,7 @@ impl Zone<'_> {
             Data::Txt(text) => RData::TXT(TXT::new(vec![(*text).to_owned()])),
             Data::Soa => RData::SOA(self.head()?),
         };
-        // The question's own spelling comes back: some resolvers mix case to tell forged answers.
+        // Echo the question's capitalization: some resolvers randomize case to detect forged answers.
         let own = name(&fact.name)?;
         let own = if own == *self.question.name() { self.question.name().clone() } else { own };
         Some(Record::from_rdata(own, TTL, data))

@@ -1,4 +1,4 @@
-//! Messages in, messages out.
+//! Tests for DNS message handling.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -119,7 +119,7 @@ fn other_names_are_forwarded_and_aliases_completed() {
     let Outcome::Complete { reply, target } = ask(&query("out.shop.svc.cluster.local.", RecordType::AAAA)) else {
         panic!("not completed")
     };
-    // Behind it stand flags, as other parts of the program have the library built.
+    // Flags may follow, depending on the library features that other parts of the program enable.
     assert!(target.to_string().starts_with("example.com. IN AAAA"), "{target}");
     let mut found = Message::response(0, OpCode::Query);
     found.add_answer(Record::from_rdata(target.name().clone(), 9, RData::A(A::new(192, 0, 2, 1))));
@@ -176,7 +176,7 @@ fn what_is_no_query_is_ignored_and_what_is_garbled_is_said_to_be() {
             outcome => assert_eq!(sent(outcome).0.metadata.response_code, ResponseCode::FormErr),
         }
     }
-    assert_eq!(ignored, 12, "without a header there is nobody to answer");
+    assert_eq!(ignored, 12, "packets without a full header are ignored");
 }
 
 proptest::proptest! {

@@ -1,4 +1,4 @@
-//! The DNS server: packets in, packets out.
+//! The DNS server's UDP and TCP I/O.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -19,25 +19,25 @@ use super::reply::{Outcome, Reply, decide};
 use super::shares::Shares;
 use super::upstream::{ForwardError, Forwarder, Upstreams};
 
-/// The largest query over UDP.
+/// Maximum size of a UDP query, in bytes.
 const DATAGRAM: usize = 4_096;
-/// How long to wait after an error of a listening socket.
+/// Delay after an error on a listening socket.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// What the server is to be like.
+/// Settings of the DNS server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// The cluster's domain: lower-case, without the last dot.
+    /// The cluster domain, in lower case and without the trailing dot.
     pub domain: String,
-    /// Who knows all other names.
+    /// The servers that resolve all other names.
     pub upstreams: Upstreams,
-    /// How long each of those may take.
+    /// Timeout for each upstream server.
     pub patience: Duration,
-    /// How many questions may be open with them; beyond, clients are told to ask again.
+    /// Maximum concurrent upstream queries. Further clients get SERVFAIL.
     pub forwards: usize,
-    /// How many clients may be connected over TCP; beyond, they wait.
+    /// Maximum concurrent TCP clients. Further clients wait.
     pub connections: usize,
-    /// How long a client may be silent over TCP.
+    /// Idle timeout of a TCP client.
     pub idle: Duration,
 }
 
@@ -54,7 +54,7 @@ impl Default for Config {
     }
 }
 
-/// Answers names.
+/// The cluster DNS server.
 #[derive(Debug)]
 pub struct Server {
     config: Config,
@@ -62,12 +62,12 @@ pub struct Server {
 }
 
 impl Server {
-    /// Makes a server that answers from `routes` as they are when it is asked.
+    /// Creates a server that answers each query from the current `routes`.
     pub fn new(config: Config, routes: watch::Receiver<Arc<Routes>>) -> Self {
         Self { config, routes }
     }
 
-    /// Answers what arrives at the two sockets until `shutdown`; returns when both are closed.
+    /// Serves both sockets until `shutdown`, and returns once they are closed.
     pub async fn run(self, udp: UdpSocket, tcp: TcpListener, shutdown: CancellationToken) {
         let own = udp.local_addr().map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |address| address.ip());
         let Config { upstreams, patience, forwards, .. } = self.config.clone();
@@ -85,7 +85,7 @@ async fn serve_udp(worker: &Arc<Worker>, socket: UdpSocket, shutdown: &Cancellat
         let received = tokio::select! {
             received = socket.recv_from(&mut buffer) => received,
             Some(_) = waiting.join_next() => continue,
-            // Those that wait hold the socket.
+            // Pending tasks hold the socket, so stop them.
             () = shutdown.cancelled() => return waiting.shutdown().await,
         };
         let Ok((length, client)) = received else {
@@ -123,7 +123,7 @@ async fn send(socket: &UdpSocket, client: SocketAddr, packet: Option<Vec<u8>>) {
     if let Some(packet) = packet
         && let Err(error) = socket.send_to(&packet, client).await
     {
-        tracing::debug!(%client, %error, "answer not sent");
+        tracing::debug!(%client, %error, "failed to send a DNS response");
     }
 }
 
@@ -148,7 +148,7 @@ async fn serve_tcp(worker: &Arc<Worker>, listener: TcpListener, shutdown: &Cance
         let Some(share) = shares.take(client.ip(), worker.config.connections) else { continue };
         let worker = Arc::clone(worker);
         clients.spawn(async move {
-            // It ends when the client has hung up or is silent, which is as it should be.
+            // An error only means that the client disconnected or was idle.
             let _ = worker.converse(stream).await;
             drop((share, permit));
         });
@@ -168,7 +168,7 @@ impl Worker {
         decide(&routes, &self.config.domain, packet, stream)
     }
 
-    /// Does what has been decided and returns the answer.
+    /// Carries out `outcome` and returns the encoded response.
     async fn finish(&self, outcome: Outcome, packet: &[u8], stream: bool) -> Option<Vec<u8>> {
         match outcome {
             Outcome::Ignore => None,
@@ -184,7 +184,7 @@ impl Worker {
         }
     }
 
-    /// Answers one client's queries, one after the other (RFC 7766).
+    /// Answers one TCP client's queries in sequence (RFC 7766).
     async fn converse(&self, mut stream: TcpStream) -> std::io::Result<()> {
         stream.set_nodelay(true)?;
         loop {
@@ -200,7 +200,7 @@ impl Worker {
     }
 }
 
-/// The answer to a question for which there is no room.
+/// Builds the response for a query that exceeds the client's forwarding limit.
 fn busy(outcome: Outcome) -> Option<Vec<u8>> {
     match outcome {
         Outcome::Forward { question, refusal: reply } | Outcome::Complete { reply, target: question } => {
@@ -211,6 +211,6 @@ fn busy(outcome: Outcome) -> Option<Vec<u8>> {
 }
 
 fn give_up(reply: Reply, question: &Query, error: &ForwardError) -> Option<Vec<u8>> {
-    tracing::debug!(name = %question.name(), %error, "not answered");
+    tracing::debug!(name = %question.name(), %error, "failed to resolve a DNS query");
     reply.failed(ResponseCode::ServFail).encode()
 }

@@ -1,21 +1,21 @@
-//! Shares room out among clients, so that one that floods the server leaves some for the others.
+//! Fair sharing of capacity among clients, so that one flooding client leaves some for the others.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// Counts what clients have by the references to its counters.
+/// Tracks usage per client through `Arc` reference counts.
 #[derive(Default)]
 pub(super) struct Shares {
     all: Arc<()>,
     clients: BTreeMap<IpAddr, Arc<()>>,
 }
 
-/// One place, which is free again when this is dropped.
+/// One slot, released on drop.
 pub(super) type Share = [Arc<()>; 2];
 
 impl Shares {
-    /// Gives a client one of `room` places, unless it has seven times as many as are free.
+    /// Gives `client` one of `capacity` slots, unless it already holds seven times as many as are free.
     pub fn take(&mut self, client: IpAddr, room: usize) -> Option<Share> {
         let count = |counter: &Arc<()>| Arc::strong_count(counter) - 1;
         if self.clients.len() > 2 * room {

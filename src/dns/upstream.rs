@@ -1,4 +1,4 @@
-//! The servers that know all other names.
+//! Forwarding of non-cluster names to upstream DNS servers.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,55 +14,55 @@ use tokio::net::{TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
-/// For how long the list of servers is believed: machines move between networks.
+/// Time for which the server list is cached. Machines can move between networks.
 const FRESH: Duration = Duration::from_secs(5);
-/// As many servers as the C library would ask.
+/// Maximum number of servers, as in the C library.
 const SERVERS_MAX: usize = 3;
-/// The largest answer over UDP that is taken.
+/// Maximum accepted size of a UDP response, in bytes.
 const DATAGRAM: usize = 4_096;
-/// How many equal questions may be open at once. More means that they come back from where they are sent.
+/// Maximum identical queries in flight. More indicates a forwarding loop.
 const EQUAL_MAX: usize = 64;
-/// What a question of our own says of the answer it takes.
+/// EDNS payload size advertised in the server's own queries.
 const PAYLOAD: u16 = 1_232;
 
-/// Where to find the servers.
+/// The source of the upstream server list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Upstreams {
-    /// These.
+    /// A fixed list.
     Fixed(Vec<SocketAddr>),
-    /// The `nameserver` lines of a file in the form of resolv.conf(5), read again as it changes.
+    /// The `nameserver` lines of a resolv.conf(5) file, which is reread periodically.
     File(PathBuf),
 }
 
-/// Why there is no answer.
+/// An error forwarding a query.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ForwardError {
     #[error("no server is configured for names outside the cluster")]
     NoServer,
-    #[error("too many questions are waiting for servers outside the cluster")]
+    #[error("too many upstream queries in flight")]
     Busy,
-    #[error("the question comes back from the servers it is sent to")]
+    #[error("DNS forwarding loop; check the host's resolv.conf")]
     Loop,
-    #[error("server {0} does not answer: {1}")]
+    #[error("no answer from server {0}: {1}")]
     Silent(SocketAddr, io::Error),
 }
 
-/// Asks servers elsewhere.
+/// Sends queries to upstream servers.
 #[derive(Debug)]
 pub(super) struct Forwarder {
     upstreams: Upstreams,
-    /// The address at which we answer ourselves.
+    /// This server's own address, which is never used as an upstream.
     own: IpAddr,
     patience: Duration,
     room: Semaphore,
     known: tokio::sync::Mutex<Option<(Instant, Arc<[SocketAddr]>)>>,
-    /// The server that answered last, as a place in the list.
+    /// Index of the server that answered last.
     preferred: AtomicUsize,
     open: Mutex<BTreeMap<String, usize>>,
 }
 
 impl Forwarder {
-    /// Makes a forwarder that waits `patience` for each server and has at most `room` questions open.
+    /// Creates a forwarder that waits `server_timeout` for each server and has at most `capacity` queries in flight.
     pub(super) fn new(upstreams: Upstreams, own: IpAddr, patience: Duration, room: usize) -> Self {
         Self {
             upstreams,
@@ -75,7 +75,7 @@ impl Forwarder {
         }
     }
 
-    /// Sends a query on as it is and returns the answer as it is, but for the id.
+    /// Forwards a query unchanged and returns the response unchanged, apart from the id.
     pub(super) async fn forward(&self, packet: &[u8], question: &Query, stream: bool) -> Result<Vec<u8>, ForwardError> {
         let _room = self.room.try_acquire().map_err(|_| ForwardError::Busy)?;
         let _open = self.enter(question)?;
@@ -85,7 +85,7 @@ impl Forwarder {
         for place in (0..servers.len()).map(|i| (first + i) % servers.len()) {
             let server = servers[place];
             match self.ask(server, packet, question, stream).await {
-                // Another one may do better.
+                // Try the next server, which may succeed.
                 Ok(answer) if has_given_up(&answer) => outcome = Ok(answer),
                 Ok(answer) => {
                     self.preferred.store(place, Ordering::Relaxed);
@@ -101,7 +101,7 @@ impl Forwarder {
         Ok(answer)
     }
 
-    /// Asks a question of our own; if the answer is cut off, once more over TCP.
+    /// Resolves `question` with a query of our own, retrying over TCP if the response is truncated.
     pub(super) async fn resolve(&self, question: &Query) -> Result<Message, ForwardError> {
         let mut query = Message::query();
         query.metadata.recursion_desired = true;
@@ -121,7 +121,7 @@ impl Forwarder {
         Err(ForwardError::NoServer)
     }
 
-    /// Counts a question as open until the guard is dropped.
+    /// Counts a query as in flight until the guard is dropped.
     fn enter(&self, question: &Query) -> Result<impl Drop + '_, ForwardError> {
         let key = format!("{} {}", question.name().to_ascii().to_ascii_lowercase(), question.query_type());
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
@@ -152,7 +152,7 @@ impl Forwarder {
 
     async fn ask(&self, server: SocketAddr, packet: &[u8], question: &Query, stream: bool) -> io::Result<Vec<u8>> {
         let mut query = packet.to_vec();
-        // An id and a port of our own that nobody can guess.
+        // Use an unpredictable id and source port.
         query[..2].copy_from_slice(&rand::random::<[u8; 2]>());
         let exchange = async {
             if stream { over_tcp(server, &query, question).await } else { over_udp(server, &query, question).await }
@@ -202,11 +202,11 @@ async fn over_tcp(server: SocketAddr, query: &[u8], question: &Query) -> io::Res
     if answers(&answer, query, question) { Ok(answer) } else { Err(io::ErrorKind::InvalidData.into()) }
 }
 
-/// Tells whether a packet answers a query: the same id and the same question.
+/// Returns whether `packet` is the response to `query`, with the same id and question.
 fn answers(packet: &[u8], query: &[u8], question: &Query) -> bool {
     const HEADER: usize = 12;
     let is_answer = packet.len() >= HEADER && packet[..2] == query[..2] && packet[2] & 0x80 != 0;
-    // The question comes first in both, and names in it are never abbreviated. A server that failed may leave it out.
+    // The question comes first in both and its name is never compressed. A failing server may omit it.
     let asked = question.name().iter().map(|label| label.len() + 1).sum::<usize>() + 1 + 4;
     let own = query.get(HEADER..HEADER + asked);
     let theirs = packet.get(HEADER..HEADER + asked);
@@ -215,13 +215,13 @@ fn answers(packet: &[u8], query: &[u8], question: &Query) -> bool {
     is_answer && (is_same || is_bare)
 }
 
-/// Tells whether a server says that it cannot answer, which another might.
+/// Returns whether a response is a server failure, after which another server should be tried.
 fn has_given_up(packet: &[u8]) -> bool {
     let code = packet.get(3).map_or(0, |flags| u16::from(flags & 0x0f));
     [ResponseCode::ServFail, ResponseCode::Refused, ResponseCode::NotImp].iter().any(|c| u16::from(*c) == code)
 }
 
-/// Reads the servers from the text of a resolv.conf(5).
+/// Parses the servers from the text of a resolv.conf(5).
 fn nameservers(text: &str) -> impl Iterator<Item = SocketAddr> + '_ {
     let words = text.lines().map(str::split_whitespace);
     words.filter_map(|mut line| {

@@ -1,4 +1,4 @@
-//! Servers that answer, do not, lie, or are ourselves. All on 127.0.0.1.
+//! Tests with upstreams on 127.0.0.1 that answer, stay silent, forge responses or loop back.
 
 use hickory_proto::op::{MessageType, OpCode};
 use hickory_proto::rr::rdata::A;
@@ -31,7 +31,7 @@ fn answer(query: &[u8], last: u8) -> Message {
     answer
 }
 
-/// A server that answers each packet with what `behave` makes of it, in order.
+/// Starts a server that replies to each packet with the packets that `behave` returns, in order.
 async fn server(behave: fn(&[u8]) -> Vec<Vec<u8>>) -> SocketAddr {
     let socket = UdpSocket::bind("127.0.0.1:0").await.expect("a socket");
     let address = socket.local_addr().expect("an address");
@@ -121,7 +121,7 @@ async fn forged_answers_are_passed_over() {
 
 #[tokio::test]
 async fn a_cut_answer_is_asked_for_again_over_tcp() {
-    // UDP and TCP at one port.
+    // UDP and TCP on the same port.
     let tcp = TcpListener::bind("127.0.0.1:0").await.expect("a socket");
     let address = tcp.local_addr().expect("an address");
     let udp = UdpSocket::bind(address).await.expect("the same port");

@@ -1,7 +1,8 @@
-//! The one owner of the host's firewall: one table of nftables, replaced as a whole and at once.
+//! The sole owner of the host's firewall rules: one nftables table that is replaced atomically.
 //!
-//! It stays when the process ends, so that policies hold and pods reach the world. Only [`let_through`] and [`firewalld`] write
-//! elsewhere: what Docker's, ufw's or firewalld's chains drop no other table can accept.
+//! The table outlives the process, so policies stay enforced and pods keep outbound access. Only [`allow_forwarding`]
+//! and [`firewalld`] write elsewhere, because no other table can accept what the chains of Docker, ufw or firewalld
+//! drop.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -23,31 +24,31 @@ use crate::routing::routes::Listen;
 pub use iptables::{FirewallError, let_through, shut_out};
 pub use table::{Config, Rules, Shortcut, stand_in};
 
-/// Is there while the kernel can filter what stays within a bridge.
+/// Exists while the kernel can filter bridged traffic.
 const BRIDGE_SETTINGS: &str = "/proc/sys/net/bridge";
 
-/// How many virtual addresses the kernel carries; the proxy listens at all of them and gets the rest. Every change writes the whole
-/// table, which takes 0.05 s with so many and a second with 5,000.
+/// Maximum number of virtual addresses that the kernel forwards. The proxy listens on all of them and handles the rest.
+/// Every change rewrites the whole table, which takes 0.05 s at this size and a second with 5,000.
 const MOST_VIRTUAL: usize = 256;
 
-/// The table of one node.
+/// The nftables table of one node.
 #[derive(Debug)]
 pub struct Firewall {
     config: Config,
-    /// What was last asked for, and what became of it.
+    /// The last rules that were applied, and the result.
     last: Option<(Rules, Result<(), String>)>,
 }
 
 impl Firewall {
-    /// Makes the owner of a table, which is left as it is until there are rules.
+    /// Creates the table's owner. An existing table is left untouched until rules are applied.
     pub fn new(config: Config) -> Self {
         Self { config, last: None }
     }
 
-    /// Puts rules in force.
+    /// Applies `rules`.
     ///
     /// # Errors
-    /// One sentence on why they are not. Pods reach the world all the same.
+    /// Returns a message if they could not be applied. Pods keep outbound access through an iptables fallback.
     pub async fn apply(&mut self, mut rules: Rules) -> Result<(), String> {
         let mut count = 0;
         rules.shortcuts.retain(|listen, _| {
@@ -74,36 +75,37 @@ impl Firewall {
         outcome
     }
 
-    /// Has the next [`Firewall::apply`] write again if that has failed, or somebody has flushed the table.
+    /// Makes the next [`Firewall::apply`] rewrite the table if the last one failed or the table was flushed.
     pub async fn doubt(&mut self) {
         iptables::mend(&self.config).await;
-        // `flush table` leaves the chains, without their rules.
+        // `flush table` keeps the chains but removes their rules.
         let listed = nft(&format!("list chain inet {} output", self.config.table)).await;
         if matches!(self.last, Some((_, Err(_)))) || !listed.is_ok_and(|chain| chain.contains("jump places")) {
             self.last = None;
         }
     }
 
-    /// Takes the table away.
+    /// Deletes the table.
     pub async fn remove(self) {
-        // There may be none.
+        // The table may not exist.
         nft(&format!("delete table inet {}", self.config.table)).await.ok();
     }
 }
 
-/// Without `br_netfilter` the pods of one bridge would pass all rules.
+/// Loads `br_netfilter`, without which traffic between pods on one bridge would bypass all rules.
 async fn filter_bridges() -> Result<(), String> {
     let settings = Path::new(BRIDGE_SETTINGS);
     if settings.exists() {
         return Ok(());
     }
     Command::new("modprobe").arg("br_netfilter").output().await.ok();
-    // The module begins by filtering all bridges, which would cut off the host's virtual machines. Ours asks for it by itself.
+    // By default the module filters all bridges, which would cut off the host's virtual machines. Our bridge enables
+    // filtering individually.
     let off = |family| std::fs::write(settings.join(format!("bridge-nf-call-{family}tables")), "0");
     ["ip", "ip6", "arp"].into_iter().try_for_each(off).map_err(|_| "the kernel lacks the module br_netfilter".into())
 }
 
-/// Returns what it prints.
+/// Runs an nft script and returns its output.
 async fn nft(script: &str) -> Result<String, String> {
     let ran = async {
         let mut nft = Command::new("nft")
@@ -113,7 +115,7 @@ async fn nft(script: &str) -> Result<String, String> {
             .stderr(Stdio::piped())
             .spawn()?;
         let mut input = nft.stdin.take().ok_or(io::ErrorKind::BrokenPipe)?;
-        // If it does not read all, it says why.
+        // Ignore write errors: if nft stops reading, its stderr explains why.
         tokio::join!(async move { input.write_all(script.as_bytes()).await }, nft.wait_with_output()).1
     };
     match ran.await {
@@ -122,6 +124,6 @@ async fn nft(script: &str) -> Result<String, String> {
             "nft: {}",
             String::from_utf8_lossy(&done.stderr).lines().take(2).collect::<Vec<_>>().join(": ")
         )),
-        Err(error) => Err(format!("nft cannot be run (install nftables): {error}")),
+        Err(error) => Err(format!("failed to run nft: {error}; install nftables")),
     }
 }

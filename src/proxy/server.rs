@@ -1,4 +1,4 @@
-//! Keeps listeners and the firewall as the routes have them.
+//! The proxy's main loop: reconciles listeners and firewall rules with the routes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -30,27 +30,27 @@ use super::shared::{Config, Shared, lock};
 use super::sockets::{Lent, Sockets, is_own};
 use super::{tcp, udp};
 
-/// How often the host's firewall is looked after.
+/// Interval at which the host's firewall is checked and repaired.
 const FIREWALL: Duration = Duration::from_secs(30);
-/// When a port that could not be opened is tried again for the first time, and only then complained of: a child process
-/// that is just being started may still have a copy of the socket that was open there before.
+/// Delay before the first retry of a port that failed to open. Only a second failure is logged, because a child process
+/// that is just starting may still hold a copy of the port's previous socket.
 const RETRY_FIRST: Duration = Duration::from_millis(50);
-/// How often it is told that Services on demand have clients.
+/// Interval at which scale-to-zero Services with clients are reported.
 const DEMAND: Duration = Duration::from_secs(1);
 
-/// What of the routes is not in force.
+/// The parts of the routes that could not be applied.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Troubles {
-    /// Places that cannot be opened, and why.
+    /// Listeners that failed to open, with the error.
     pub closed: Vec<(Listen, String)>,
-    /// Why there is no firewall.
+    /// The error from applying the firewall rules, if any.
     pub firewall: Option<String>,
-    /// Backends that the gateway has refused to dial: a message for each [`Rule::source`](crate::routing::http::Rule).
+    /// Backends that the gateway refused to dial: one message per [`Rule::source`](crate::routing::http::Rule).
     #[serde(default)]
     pub refused: BTreeMap<String, String>,
 }
 
-/// The proxy: carries connections from where the routes say to whom they say.
+/// The service proxy. Listens and forwards connections as the routes specify.
 pub struct Proxy {
     namespace: Namespace,
     routes: watch::Receiver<Arc<Routes>>,
@@ -60,22 +60,22 @@ pub struct Proxy {
     doors: Doors,
     has_stand_ins: bool,
     open: BTreeMap<Listen, Open>,
-    /// Ports that could not be opened, how often, and why.
+    /// Ports that failed to open, with the attempt count and the error.
     failing: BTreeMap<Listen, (u32, String)>,
     applied: watch::Sender<(Arc<Routes>, Troubles)>,
-    /// The pods that the firewall has to block, and those that it does.
+    /// The pod addresses that the firewall must block (`fenced`), and those that it currently blocks (`blocked`).
     fenced: watch::Receiver<BTreeSet<Ipv4Addr>>,
     blocked: watch::Sender<BTreeSet<Ipv4Addr>>,
 }
 
 struct Open {
-    /// Where its socket is.
+    /// The address to which the socket is bound.
     bound: SocketAddrV4,
     task: JoinHandle<()>,
 }
 
 impl Proxy {
-    /// Makes a proxy that listens in `namespace` and on the host, and reaches pods of other nodes by `calls`.
+    /// Creates a proxy that listens in `namespace` and on the host, and reaches other nodes' pods through `calls`.
     pub fn new(
         config: Config,
         namespace: Namespace,
@@ -100,33 +100,33 @@ impl Proxy {
         }
     }
 
-    /// Has it write the firewall too, and keep its sockets where a successor finds them.
+    /// Makes the proxy manage `firewall`, and keep its sockets in `sockets` for handover to a successor.
     pub async fn with(self, firewall: Firewall, sockets: Arc<Sockets>) -> Self {
         let lent = self.namespace.lend_stand_ins().await;
         let has_stand_ins =
-            lent.inspect_err(|error| tracing::warn!(%error, "pods do not see which pod calls them")).is_ok();
-        // Clients come before the table is written, and find the predecessor's.
+            lent.inspect_err(|error| tracing::warn!(%error, "failed to route stand-in addresses; pods will not see the calling pod's address")).is_ok();
+        // Clients arrive before the table is written. Until then the predecessor's table applies.
         self.shared.access.stands_in.store(has_stand_ins, Ordering::Relaxed);
         Self { firewall: Some(firewall), sockets, has_stand_ins, ..self }
     }
 
-    /// Has the firewall block the pods in `fenced`. Returns those that it blocks in fact.
+    /// Makes the firewall block the pods in `fenced`. Returns the set that it has actually blocked.
     pub fn fence(&mut self, fenced: watch::Receiver<BTreeSet<Ipv4Addr>>) -> watch::Receiver<BTreeSet<Ipv4Addr>> {
         self.fenced = fenced;
         self.blocked.subscribe()
     }
 
-    /// Makes what serves other nodes by the same policies.
+    /// Creates an [`Exit`] that serves other nodes under the same policies.
     pub fn exit(&self) -> Exit {
         Exit::by(self.shared.config.clone(), Arc::clone(&self.shared.access))
     }
 
-    /// Tells which routes are in force.
+    /// Subscribes to the routes that have been applied, with their errors.
     pub fn applied(&self) -> watch::Receiver<(Arc<Routes>, Troubles)> {
         self.applied.subscribe()
     }
 
-    /// Names the Services on demand that have clients: at once, and then every second.
+    /// Streams the scale-to-zero Services that have clients: immediately on the first client, then every second.
     pub fn demand(&self) -> impl Stream<Item = BTreeSet<(String, String)>> + use<> {
         futures_util::stream::unfold((Arc::clone(&self.shared), false), async |(shared, busy)| {
             if busy {
@@ -140,7 +140,7 @@ impl Proxy {
         })
     }
 
-    /// Works until `shutdown`, or until nobody sends routes any more; then lets connections finish for a while.
+    /// Runs until `shutdown` or until the routes channel closes, then drains connections for a while.
     pub async fn run(mut self, shutdown: CancellationToken) {
         let mut look = Instant::now() + FIREWALL;
         loop {
@@ -169,9 +169,9 @@ impl Proxy {
     }
 
     async fn look_around(&mut self) {
-        // That iptables is missing was said when the namespace was opened.
+        // Missing iptables was already logged when the namespace was opened.
         if let Err(error @ FirewallError::Refused { .. }) = self.namespace.permit().await {
-            tracing::warn!(%error, "pods may not reach virtual addresses");
+            tracing::warn!(%error, "failed to add the FORWARD rules; pods may be unable to reach virtual addresses");
         }
         if let Some(firewall) = &mut self.firewall {
             firewall.doubt().await;
@@ -179,7 +179,7 @@ impl Proxy {
         self.shared.gateway.tidy(&self.shared.access.routes().web);
     }
 
-    /// Closes what is not wanted any more first: its port may be wanted by another.
+    /// Applies `routes`. Unwanted listeners are closed first, since a new one may need their port.
     async fn apply(&mut self, routes: Arc<Routes>) {
         self.shared.follow(&routes);
         let redirected = Listen::Virtual { protocol: Protocol::Tcp, address: self.namespace.redirected() };
@@ -192,7 +192,8 @@ impl Proxy {
             !wanted.contains(listen) || has_moved(listen, *open.bound.ip()) || is_foreign_host_port(**listen, &routes)
         });
         for listen in unwanted.map(|(listen, _)| *listen).collect::<Vec<_>>() {
-            // Closing alone would leave it listening while a child process that is just being started has a copy of it.
+            // Shut the socket down: a child process that is just starting may hold a copy, which would keep it
+            // listening.
             self.close(listen).await.map(|socket| SockRef::from(&socket).shutdown(Shutdown::Both));
         }
         self.failing.retain(|listen, _| wanted.contains(listen));
@@ -204,7 +205,7 @@ impl Proxy {
         lock(&self.sockets.inherited).clear();
         let firewall = self.write_firewall(&routes).await.err();
         let firewall =
-            firewall.map(|why| format!("NetworkPolicies and addresses of the LAN are not in force here: {why}"));
+            firewall.map(|why| format!("NetworkPolicies and LAN addresses are not in force on this node: {why}"));
         if let Some(why) = firewall.as_ref().filter(|_| firewall != self.applied.borrow().1.firewall) {
             tracing::warn!("{why}");
         }
@@ -223,7 +224,7 @@ impl Proxy {
         let shut = self.shut(routes).await;
         let fenced = self.fenced.borrow_and_update().clone();
         let Some(firewall) = &mut self.firewall else { return Ok(()) };
-        // With other nodes' pods in the rules the table would be written again for each that starts.
+        // Leave remote pods out, or the table would be rewritten whenever one starts.
         let (lan, policy) = (routes.lan().into_keys().collect(), Arc::new(routes.policy.near()));
         let nodes = routes.machine.addresses.clone();
         let outcome = firewall.apply(Rules { shortcuts, lan, nodes, policy, shut, fenced: fenced.clone() }).await;
@@ -234,7 +235,7 @@ impl Proxy {
         outcome
     }
 
-    /// Trying every pod on every Service can take long, so it is done beside the threads that carry traffic.
+    /// Computes the blocked Services on a blocking thread, since checking every pod against every Service can be slow.
     async fn shut(&mut self, routes: &Arc<Routes>) -> Shut {
         let (mut doors, routes) = (std::mem::take(&mut self.doors), Arc::clone(routes));
         if routes.policy.guarded.is_none() {
@@ -246,7 +247,7 @@ impl Proxy {
         shut
     }
 
-    /// Only a place that is open has one, so that no port is taken from a program of the host.
+    /// Returns the DNAT rule for a listener. Only open listeners get one, so that no port is taken from a host program.
     fn shortcut(&self, routes: &Routes, listen: Listen, bound: SocketAddrV4) -> Option<(Listen, Shortcut)> {
         let backends = routes.backends(listen);
         let to = match (backends.filter(|backends| backends.suits_kernel(self.shared.config.own_pods)), listen) {
@@ -267,7 +268,7 @@ impl Proxy {
         match self.bind(listen, routes, redirected).await {
             Ok(open) => {
                 if self.failing.remove(&listen).is_some_and(|(attempts, _)| attempts > 1) {
-                    tracing::info!(service, "{listen} is open now");
+                    tracing::info!(service, "opened {listen}");
                 }
                 self.open.insert(listen, open);
             }
@@ -275,7 +276,7 @@ impl Proxy {
                 let (attempts, _) = self.failing.entry(listen).or_insert((0, error.to_string()));
                 *attempts = attempts.saturating_add(1);
                 if *attempts == 2 {
-                    tracing::warn!(service, "{listen} cannot be opened: {error}; it is tried again");
+                    tracing::warn!(service, "failed to open {listen}: {error}; retrying");
                 }
             }
         }
@@ -286,7 +287,7 @@ impl Proxy {
             return Err(io::Error::new(io::ErrorKind::AddrNotAvailable, "the hostIP is not an address of this node"));
         }
         if self.is_reserved(listen, &routes.machine) {
-            return Err(io::Error::new(io::ErrorKind::AddrInUse, "it is the agent's"));
+            return Err(io::Error::new(io::ErrorKind::AddrInUse, "the port is reserved for the agent"));
         }
         let own = routes.machine.address;
         let (socket, shared) = (self.sockets.bind(&self.namespace, listen, own).await?, Arc::clone(&self.shared));
@@ -305,8 +306,8 @@ impl Proxy {
         Ok(Open { bound, task })
     }
 
-    /// The agent's ports are free while it restarts, and it could not come back if they were taken then. At another node's address they
-    /// would be taken from that node's agent.
+    /// Returns whether `listen` is one of the agent's ports. They are free while the agent restarts, and it could not
+    /// come back if they were taken. On another node's address, they would be diverted from that node's agent.
     fn is_reserved(&self, listen: Listen, machine: &Machine) -> bool {
         let (protocol, at) = listen.parts();
         protocol == Protocol::Tcp
@@ -314,7 +315,7 @@ impl Proxy {
             && (at.ip().is_unspecified() || machine.addresses.contains(at.ip()) || is_own(*at.ip()))
     }
 
-    /// Stops accepting at a place; what was accepted goes on.
+    /// Stops accepting on `listen`. Established connections continue.
     async fn close(&mut self, listen: Listen) -> Option<Lent> {
         let Open { task, .. } = self.open.remove(&listen)?;
         task.abort();
@@ -330,15 +331,15 @@ impl Proxy {
         self.shared.tasks.close();
         let open = self.shared.tasks.len();
         if timeout(self.shared.config.drain, self.shared.tasks.wait()).await.is_err() {
-            tracing::info!(open, left = self.shared.tasks.len(), "connections are cut off");
+            tracing::info!(open, left = self.shared.tasks.len(), "drain timed out; aborting connections");
             self.shared.cut.cancel();
             self.shared.tasks.wait().await;
         }
     }
 }
 
-/// Tells whether a place is a `hostPort` at an address that this host does not have. Opening it would divert what the host and
-/// its pods send to that address.
+/// Returns whether `listen` is a `hostPort` on an address that this host does not have. Opening it would divert traffic
+/// that the host and its pods send to that address.
 fn is_foreign_host_port(listen: Listen, routes: &Routes) -> bool {
     matches!(listen, Listen::Outer { address, .. } if routes.host_port(listen).is_some() && !is_own(*address.ip()))
 }

@@ -1,4 +1,4 @@
-//! What all listeners share: limits, routes, and the choices made so far.
+//! State shared by all listeners: limits, routes and balancers.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,41 +21,41 @@ use super::access::Access;
 use super::http::Gateway;
 use super::target::{Pick, Target, now};
 
-/// For how long a complaint of one kind is not made again.
+/// Minimum interval between log messages of the same kind.
 const QUIET: Duration = Duration::from_secs(10);
 
-/// Limits and patience of the proxy.
+/// Limits and timeouts of the proxy.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Config {
-    /// This node's name: endpoints of other nodes are reached through their agents.
+    /// This node's name. Endpoints on other nodes are reached through those nodes.
     pub node: String,
-    /// The pods of all nodes. What is not in it is dialled directly, whatever node it is on.
+    /// The cluster's pod CIDR. Addresses outside it are dialled directly, whatever their node.
     pub pods: Ipv4Net,
-    /// The pods of this node.
+    /// This node's pod CIDR.
     pub own_pods: Ipv4Net,
-    /// How many TCP connections may be open at once; each takes two files. Beyond, clients wait to be accepted. One client
-    /// may have seven eighths of them; beyond, its connections are reset.
+    /// Maximum concurrent TCP connections, each using two file descriptors. Further clients wait to be accepted. One
+    /// client may use seven eighths of the limit; its further connections are reset.
     pub connections: usize,
-    /// How many UDP flows there may be at once; each takes one file. Beyond, the oldest give way.
+    /// Maximum concurrent UDP flows, each using one file descriptor. At the limit, the oldest are evicted.
     pub flows: usize,
-    /// How many connections and flows from other nodes' agents there may be at once; each takes one file. Beyond, calls
-    /// are refused.
+    /// Maximum concurrent connections and flows from other nodes, each using one file descriptor. Further calls are
+    /// refused.
     pub exits: usize,
-    /// How long an endpoint may be silent before another one is dialled beside it.
+    /// Time to wait for an endpoint before dialling another in parallel.
     pub patience: Duration,
-    /// How long a client waits in all before it is told that no endpoint answers.
+    /// Total time allowed for connecting a client to any endpoint.
     pub give_up: Duration,
-    /// How long a UDP flow may be silent before it ends.
+    /// Idle timeout of a UDP flow.
     pub udp_idle: Duration,
-    /// How often a port that cannot be opened is tried again.
+    /// Retry interval for a port that failed to open.
     pub retry: Duration,
-    /// How long connections may take to finish when the proxy stops.
+    /// Time that connections get to finish when the proxy stops.
     pub drain: Duration,
-    /// How long a client waits for a workload that sleeps.
+    /// Maximum time that a client waits for a workload to scale up from zero.
     pub wake: Duration,
-    /// Where the gateway notes requests.
+    /// Path of the gateway's access log.
     pub access_log: Option<PathBuf>,
-    /// The agent's ports of TCP, which nothing else gets on a node's address.
+    /// The agent's TCP ports, which nothing else may use on a node's address.
     pub reserved: Vec<u16>,
 }
 
@@ -80,31 +80,31 @@ impl Default for Config {
     }
 }
 
-/// What all listeners share.
+/// State shared by all listeners.
 pub(super) struct Shared {
     pub(super) config: Config,
-    /// Leads to other nodes' agents.
+    /// Opens streams to other nodes.
     pub(super) calls: Arc<dyn Calls>,
     /// Open connections.
     pub(super) tasks: TaskTracker,
-    /// Cancelled when connections have to end.
+    /// Cancelled to abort all connections.
     pub(super) cut: CancellationToken,
-    /// Cancelled when connections that are idle may.
+    /// Cancelled to close idle connections.
     pub(super) stopping: CancellationToken,
     pub(super) complaints: Complaints,
     pub(super) access: Arc<Access>,
     pub(super) gateway: Gateway,
-    /// Told when a Service gets a client that runs on demand.
+    /// Notified when a scale-to-zero Service gets a client.
     pub(super) demand: Notify,
-    /// Made when the first client comes.
+    /// The target of each listener, created for its first client.
     targets: Mutex<BTreeMap<Listen, Arc<Target>>>,
     connections: Arc<Semaphore>,
-    /// How many of them each client's address has.
+    /// Connection count per client address.
     clients: Arc<Mutex<BTreeMap<IpAddr, usize>>>,
     flows: Arc<Semaphore>,
 }
 
-/// Room for a connection, which is free again when this is dropped.
+/// A slot in the connection limit, released on drop.
 pub(super) struct Room {
     _permit: OwnedSemaphorePermit,
     clients: Arc<Mutex<BTreeMap<IpAddr, usize>>>,
@@ -143,7 +143,7 @@ impl Shared {
         }
     }
 
-    /// Returns where the clients of a place go, as the routes have it now.
+    /// Returns the target of `listen`, updated to the current routes.
     pub(super) fn target(&self, listen: Listen) -> Option<Arc<Target>> {
         let backends = Arc::clone(self.access.routes().backends(listen)?);
         let target = Arc::clone(
@@ -156,7 +156,7 @@ impl Shared {
         Some(target)
     }
 
-    /// Brings all targets up to date, for the flows that hold one.
+    /// Updates all targets, for the benefit of flows that hold one.
     pub(super) fn follow(&self, routes: &Routes) {
         lock(&self.targets).retain(|listen, target| {
             let backends = routes.backends(*listen);
@@ -165,7 +165,7 @@ impl Shared {
         });
     }
 
-    /// Lists the Services on demand that have a client, or had one since the last call.
+    /// Returns the scale-to-zero Services that have a client, or had one since the last call.
     pub(super) fn in_demand(&self) -> BTreeSet<(String, String)> {
         let targets = lock(&self.targets);
         let used = targets
@@ -176,13 +176,13 @@ impl Shared {
             .collect()
     }
 
-    /// The node whose agent leads to an endpoint; `None` for one that is dialled directly.
+    /// Returns the node through which an endpoint is reached, or `None` if it is dialled directly.
     pub(super) fn far<'a>(&self, pick: &'a Pick) -> Option<&'a str> {
         let node = pick.node.as_deref()?;
         (node != self.config.node && self.config.pods.contains(pick.address.ip())).then_some(node)
     }
 
-    /// Whether a client has as many connections as one may have: an eighth is always left for others.
+    /// Returns whether a client has reached its connection limit. One eighth of the total is always left for others.
     pub(super) fn has_enough(&self, from: IpAddr) -> bool {
         let spare = self.config.connections / 8;
         let most = self.config.connections - spare;
@@ -193,7 +193,7 @@ impl Shared {
         enough
     }
 
-    /// Waits for room for one more connection. `None` when the proxy has stopped.
+    /// Waits for a connection slot. Returns `None` if the proxy has stopped.
     pub(super) async fn connection(&self, from: IpAddr, service: impl FnOnce() -> String) -> Option<Room> {
         if self.connections.available_permits() == 0 {
             let (service, limit) = (service(), self.config.connections);
@@ -209,23 +209,23 @@ impl Shared {
         lock(&self.clients)
     }
 
-    /// Room for one more flow of a listener that `has` so many. Each leaves an eighth of what it could have to the others, since none
-    /// can end another's flows.
+    /// Acquires a flow slot for a listener that already `has` that many flows. Each listener leaves an eighth of what
+    /// it could take to the others, since none can evict another's flows.
     pub(super) fn flow(&self, has: usize) -> Option<OwnedSemaphorePermit> {
         let is_modest = has < 7 * self.flows.available_permits();
         Arc::clone(&self.flows).try_acquire_owned().ok().filter(|_| is_modest)
     }
 }
 
-/// Keeps the log readable while something goes wrong thousands of times a second.
+/// Rate-limits log messages, for errors that can occur thousands of times per second.
 #[derive(Debug, Default)]
 pub(super) struct Complaints {
-    /// Until when nothing more is said, by kind.
+    /// The time until which each kind of message is suppressed.
     quiet: Mutex<BTreeMap<&'static str, Mono>>,
 }
 
 impl Complaints {
-    /// Makes a complaint unless one of its kind has just been made.
+    /// Calls `log` unless a message of this `kind` was logged recently.
     pub(super) fn say(&self, kind: &'static str, complaint: impl FnOnce()) {
         let now = now();
         let mut quiet = lock(&self.quiet);
@@ -238,7 +238,7 @@ impl Complaints {
     }
 }
 
-/// What is behind the proxy's locks is whole after every step, also if a caller has panicked.
+/// Locks `mutex`, ignoring poisoning: the proxy's shared state is consistent after every step.
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,4 +1,4 @@
-//! The sockets that listen. A process hands them to its successor, so that no client is refused in between.
+//! Listening sockets. A process hands them over to its successor, so that no client is refused in between.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -15,10 +15,10 @@ use crate::routing::routes::{Listen, Protocol};
 use super::namespace::{self, Namespace};
 use super::shared::lock;
 
-/// A socket that is in use.
+/// A shared handle to a socket in use.
 pub type Lent = Arc<dyn AsFd + Send + Sync>;
 
-/// All sockets of a proxy.
+/// All listening sockets of a proxy.
 #[derive(Default)]
 pub struct Sockets {
     pub(super) open: Mutex<BTreeMap<Listen, Lent>>,
@@ -26,17 +26,17 @@ pub struct Sockets {
 }
 
 impl Sockets {
-    /// Takes sockets that are used in the place of new ones.
+    /// Adopts a predecessor's sockets, which are used instead of binding new ones.
     pub fn inherit(sockets: BTreeMap<Listen, OwnedFd>) -> Self {
         Self { inherited: Mutex::new(sockets), ..Self::default() }
     }
 
-    /// Lists those that are open.
+    /// Returns the open sockets.
     pub fn all(&self) -> BTreeMap<Listen, Lent> {
         lock(&self.open).clone()
     }
 
-    /// Opens a place for good, for another than the proxy.
+    /// Binds `listen` permanently for a user other than the proxy.
     ///
     /// # Errors
     /// As bind(2).
@@ -46,7 +46,7 @@ impl Sockets {
         Ok(socket)
     }
 
-    /// Opens a place on a host whose address is `own`.
+    /// Binds `listen` on a host whose address is `own`.
     pub(super) async fn bind(
         &self,
         namespace: &Namespace,
@@ -59,11 +59,11 @@ impl Sockets {
         let (protocol, address) = listen.parts();
         let inside = match listen {
             Listen::Virtual { .. } => address,
-            // The firewall leads there.
+            // The firewall redirects traffic to this socket.
             Listen::Outer { .. } if !is_own(*address.ip()) => SocketAddrV4::new(namespace.config.inside_address(), 0),
             _ => {
                 return match (bind(protocol, address), own.filter(|_| address.ip().is_unspecified())) {
-                    // Most hosts have port 53 taken on the loopback only.
+                    // On most hosts, port 53 is taken only on loopback.
                     (Err(error), Some(own)) if error.kind() == ErrorKind::AddrInUse => {
                         bind(protocol, SocketAddrV4::new(own, address.port()))
                     }
@@ -75,14 +75,14 @@ impl Sockets {
     }
 }
 
-/// Has the runtime tell when a device or a socket of another kind can be read.
+/// Registers a device or raw socket with the runtime for read readiness.
 #[allow(unsafe_code)]
 pub(super) fn watched(file: OwnedFd) -> io::Result<AsyncFd<File>> {
-    // SAFETY: the file owns its descriptor, and nobody takes it out or replaces it.
+    // SAFETY: the file owns its descriptor, which is never taken out or replaced.
     Ok(unsafe { AsyncFd::register_with_interest(file.into(), Interest::READABLE) }?)
 }
 
-/// Binding would not tell: a host may allow that for any address.
+/// Returns whether `address` belongs to this host. Binding is no test, since a host may allow non-local binds.
 pub(super) fn is_own(address: Ipv4Addr) -> bool {
     let mut all =
         nix::ifaddrs::getifaddrs().into_iter().flatten().filter_map(|link| Some(link.address?.as_sockaddr_in()?.ip()));

@@ -1,4 +1,4 @@
-//! Where one listener's clients go: its backends as they are now, and the choice among them.
+//! A listener's current backends and its load balancer.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -43,7 +43,7 @@ impl Target {
         }
     }
 
-    /// Notes whether a client has asked for it, and returns what was noted.
+    /// Sets whether a client has requested this target, and returns the previous value.
     pub(super) fn set_asked(&self, asked: bool) -> bool {
         self.asked.swap(asked, Ordering::Relaxed)
     }
@@ -52,29 +52,29 @@ impl Target {
         self.balancer().is_busy()
     }
 
-    /// Chooses an endpoint for a client that none in `tried` would do for.
+    /// Picks an endpoint for `client` that is not in `tried`.
     pub(super) fn pick(self: &Arc<Self>, client: Ipv4Addr, tried: &[SocketAddrV4]) -> Option<Pick> {
         let endpoint = self.balancer().pick(now(), client, &self.backends.load(), tried)?;
         Some(Pick { target: Arc::clone(self), address: endpoint.address, node: endpoint.node })
     }
 
-    /// Takes note that a dial failed or takes too long.
+    /// Records a failed or slow dial.
     pub(super) fn failed(&self, address: SocketAddrV4) {
         self.balancer().failed(now(), address);
     }
 
     fn balancer(&self) -> MutexGuard<'_, Balancer> {
-        // The balancer is whole after every call, also if a caller panicked elsewhere.
+        // Ignore poisoning: the balancer is consistent after every call.
         self.balancer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// A chosen endpoint; counts as a connection to it until dropped.
+/// A picked endpoint. Counts as a connection to it until dropped.
 #[derive(Debug)]
 pub(super) struct Pick {
     pub(super) target: Arc<Target>,
     pub(super) address: SocketAddrV4,
-    /// The node that it is on.
+    /// The endpoint's node.
     pub(super) node: Option<String>,
 }
 

@@ -1,4 +1,4 @@
-//! TCP: accept, be led, copy.
+//! TCP proxying: accepts, dispatches and forwards connections.
 
 use std::io;
 use std::net::SocketAddrV4;
@@ -19,16 +19,16 @@ use super::http;
 use super::relay::reset;
 use super::shared::Shared;
 
-/// How long to wait when the process or the machine is out of files or memory.
+/// Delay before accepting again when out of file descriptors or memory.
 const SHORTAGE: Duration = Duration::from_millis(100);
-/// A peer that is silent for so long is asked whether it is still there.
+/// Idle time before TCP keepalive probes start.
 const KEEPALIVE: Duration = Duration::from_secs(60);
-/// How often it is asked, and after how many questions it is taken for gone.
+/// Interval between keepalive probes, and the number after which the peer is considered dead.
 const KEEPALIVE_PROBES: (Duration, u32) = (Duration::from_secs(10), 3);
 
-/// Accepts connections to a place, or without one those that were redirected on their way to another node's pod.
+/// Accepts connections for `listen` or, if that is `None`, those redirected on their way to another node's pod.
 pub(super) async fn serve(listener: Arc<TcpListener>, listen: Option<Listen>, shared: Arc<Shared>) {
-    // What is accepted inherits it, which spares each connection five calls of the kernel.
+    // Accepted sockets inherit these options, which saves five system calls per connection.
     prepare(&listener);
     let name = || listen.map_or_else(|| "pods of other nodes".into(), |listen| listen.to_string());
     loop {
@@ -37,18 +37,18 @@ pub(super) async fn serve(listener: Arc<TcpListener>, listen: Option<Listen>, sh
             Err(error) if is_shortage(&error) || error.kind() == io::ErrorKind::InvalidInput => {
                 shared
                     .complaints
-                    .say("shortage", || tracing::warn!(place = name(), %error, "cannot accept connections just now"));
+                    .say("shortage", || tracing::warn!(place = name(), %error, "failed to accept a connection"));
                 sleep(SHORTAGE).await;
                 continue;
             }
-            // Other errors of accept(2) concern one connection, which is gone.
+            // Other accept(2) errors concern a single connection, which is already gone.
             Err(_) => continue,
         };
         if shared.has_enough(from.ip()) {
             reset(&stream);
             continue;
         }
-        // At the limit the others wait in the kernel's queue.
+        // At the limit, further clients wait in the kernel's backlog.
         let Some(room) = shared.connection(from.ip(), name).await else { return };
         let inner = Arc::clone(&shared);
         shared.tasks.spawn(async move {
@@ -72,7 +72,7 @@ async fn connection(
         Some(listen) => listen.parts().1,
     };
     let client = shared.access.client(from, to);
-    // What speaks HTTP is boxed, or every connection would be as large as it.
+    // The HTTP futures are boxed, or every connection's future would be as large as they are.
     let service = match listen.map(|listen| (listen, want(shared, listen, client))) {
         Some((listen, Some(Want::Web(tls)))) => {
             return shared
@@ -101,15 +101,15 @@ async fn connection(
 
 async fn to_pod(who: std::net::Ipv4Addr, to: SocketAddrV4, shared: &Shared) -> io::Result<Server> {
     let node = shared.access.routes().node_of(*to.ip()).map(str::to_owned);
-    // A pod of this node comes here only while the bridge is away: dialling it would lead here again.
+    // Traffic for a local pod arrives here only while the bridge is missing. Dialling it would loop back here.
     let node = node.filter(|node| *node != shared.config.node && !shared.config.own_pods.contains(to.ip()));
-    let node = node.ok_or_else(|| io::Error::other(format!("{to} is a pod of no other node")))?;
+    let node = node.ok_or_else(|| io::Error::other(format!("{to} is not a pod on another node")))?;
     timeout(shared.config.give_up, call(shared, &node, Protocol::Tcp, who, to)).await?.map(Server::Far)
 }
 
-/// Sets a socket up for being copied from and to.
+/// Enables `TCP_NODELAY` and keepalive on a socket.
 pub(super) fn prepare(socket: &impl AsFd) {
-    // Neither can fail on an open socket, and neither is worth losing a connection over.
+    // Neither can fail on an open socket, and neither is worth dropping a connection for.
     let socket = SockRef::from(socket);
     let _ = socket.set_tcp_nodelay(true);
     let _ = socket.set_tcp_keepalive(&keepalive());

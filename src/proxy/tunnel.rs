@@ -1,9 +1,9 @@
-//! Copies between a connection and a stream of the mesh until both sides have finished.
+//! Bidirectional copying between a TCP connection and a mesh stream, with chunked framing.
 //!
-//! A stream of the mesh ends in the same way whether its sender has finished, was reset or lost its node. So bytes
-//! travel in pieces, each with its length before it (two bytes, big-endian), and a piece of length 0 says that the sender
-//! has finished (half-close). A stream that ends without it was cut off, and the connection is reset: nobody takes half
-//! an answer for a whole one.
+//! A mesh stream ends the same way whether its sender finished, was reset or lost its node. Bytes are therefore sent in
+//! chunks with a two-byte big-endian length prefix, and an empty chunk signals that the sender has finished
+//! (half-close). If the stream ends without one, the connection is reset, so a truncated response is never mistaken for
+//! a complete one.
 
 use std::cell::RefCell;
 use std::io;
@@ -19,19 +19,20 @@ use crate::handle::Stream;
 
 use super::relay::{finish, reset, write_all};
 
-/// How much is read at once, header included.
+/// Read size in bytes, including the header.
 const CHUNK: usize = 64 * 1024;
-/// The length before a piece.
+/// Size of a chunk's length prefix.
 const HEADER: usize = 2;
-/// A piece that says that no more will come.
+/// The empty chunk that marks the end of the stream.
 const END: [u8; HEADER] = [0; HEADER];
 
 thread_local! {
-    /// One buffer a thread serves all connections, because nothing waits while it is in use.
+    /// One buffer per thread serves all connections, because it is never held across an await.
     static BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; CHUNK]);
 }
 
-/// Copies both ways. Dropping it, like an error, cuts the stream, and the far agent resets its connection.
+/// Copies in both directions. An error, or dropping the future, aborts the stream, and the remote node resets its
+/// connection.
 pub(super) async fn tunnel(near: &mut TcpStream, far: Stream) -> io::Result<()> {
     let (mut from_near, to_near) = near.split();
     let (reader, writer) = split(far);
@@ -42,19 +43,19 @@ pub(super) async fn tunnel(near: &mut TcpStream, far: Stream) -> io::Result<()> 
     copied.map(|_| ())
 }
 
-/// What became of one try to copy.
+/// The result of one copy attempt.
 enum Copied {
-    /// All that was read has been written.
+    /// Everything read was written.
     Whole,
     /// The sender has finished.
     End,
-    /// This is left, and the receiver takes no more just now.
+    /// The receiver would block; these bytes remain to be written.
     Rest(Vec<u8>),
 }
 
 async fn outward(near: &mut NearReader<'_>, mut far: WriteHalf<Stream>) -> io::Result<()> {
     loop {
-        // Reading takes of the task's budget, so that two fast ends do not starve the others of this thread.
+        // Reading consumes the task's coop budget, so two fast peers cannot starve other tasks on this thread.
         match poll_fn(|cx| send_some(cx, near, &mut far)).await? {
             Copied::Whole => {}
             Copied::End => {
@@ -70,7 +71,7 @@ fn send_some(cx: &mut Context<'_>, near: &mut NearReader<'_>, far: &mut WriteHal
     BUFFER.with_borrow_mut(|buffer| {
         let mut space = ReadBuf::new(&mut buffer[HEADER..]);
         let Poll::Ready(read) = Pin::new(near).poll_read(cx, &mut space) else {
-            // Nothing more for now: what the stream holds has to go. If it cannot just now, it wakes this task again.
+            // No more input for now, so flush the stream. If the flush is pending, it wakes this task again.
             let flushed = Pin::new(far).poll_flush(cx);
             return if let Poll::Ready(Err(e)) = flushed { Poll::Ready(Err(e)) } else { Poll::Pending };
         };
@@ -79,7 +80,7 @@ fn send_some(cx: &mut Context<'_>, near: &mut NearReader<'_>, far: &mut WriteHal
         if length == 0 {
             return Poll::Ready(Ok(Copied::End));
         }
-        let header = u16::try_from(length).expect("a piece and its header fit the buffer of 64 KiB");
+        let header = u16::try_from(length).expect("a chunk and its header fit the 64 KiB buffer");
         buffer[..HEADER].copy_from_slice(&header.to_be_bytes());
         let mut rest = &buffer[..HEADER + length];
         while !rest.is_empty() {
@@ -118,7 +119,7 @@ fn receive_some(
         ready!(Pin::new(far).poll_read(cx, &mut space))?;
         let read = space.filled().len();
         if read == 0 {
-            let what = "the stream from the other node was cut off";
+            let what = "the stream from the other node was aborted";
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::ConnectionReset, what)));
         }
         let length = pieces.unpack(&mut buffer[..read]);
@@ -134,19 +135,19 @@ fn receive_some(
     })
 }
 
-/// Where in the pieces the reader is.
+/// Incremental decoder for the chunked framing.
 #[derive(Debug, Default)]
 pub(super) struct Pieces {
-    /// What is still to come of this piece.
+    /// Remaining bytes of the current chunk.
     left: usize,
-    /// The first byte of a header that came in two.
+    /// The first byte of a header that was split across reads.
     half: Option<u8>,
-    /// The last piece has come; what follows is not looked at.
+    /// Whether the final chunk has arrived. Anything after it is ignored.
     pub ended: bool,
 }
 
 impl Pieces {
-    /// Moves the bytes of all pieces in `buffer` to its front and returns how many they are.
+    /// Moves the payload of all chunks in `buffer` to its front and returns its length.
     pub fn unpack(&mut self, buffer: &mut [u8]) -> usize {
         let (mut read, mut written) = (0, 0);
         while read < buffer.len() && !self.ended {

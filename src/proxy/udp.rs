@@ -1,4 +1,4 @@
-//! UDP: a flow for each client, which ends when both sides have been silent for a while.
+//! UDP proxying: one flow per client, which ends after an idle timeout.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddrV4;
@@ -21,12 +21,12 @@ use super::guide::{Want, want};
 use super::shared::Shared;
 use super::target::{Pick, Target};
 
-/// How long to wait after an error of the listening socket.
+/// Delay after an error on the listening socket.
 const PAUSE: Duration = Duration::from_millis(10);
-/// How many datagrams of one client may wait for another node; beyond, they are lost, as UDP may.
+/// Maximum datagrams queued per client for another node. Further ones are dropped, as UDP allows.
 const WAITING: usize = 64;
 
-/// Forwards the datagrams that come to a place.
+/// Forwards the datagrams that arrive on `listen`.
 pub(super) async fn serve(socket: Arc<UdpSocket>, listen: Listen, shared: Arc<Shared>) {
     let mut listener = Listener {
         socket: Arc::clone(&socket),
@@ -39,7 +39,7 @@ pub(super) async fn serve(socket: Arc<UdpSocket>, listen: Listen, shared: Arc<Sh
     loop {
         tokio::select! {
             Some(ended) = listener.tasks.join_next() => {
-                // A task that was aborted has been replaced already.
+                // An aborted task has already been replaced.
                 if let Ok(ended) = ended {
                     listener.ended(ended).await;
                 }
@@ -63,7 +63,7 @@ struct Listener {
     listen: Listen,
     shared: Arc<Shared>,
     flows: BTreeMap<Client, Flow>,
-    /// The tasks that carry answers back; dropping them ends them.
+    /// The tasks that forward replies. Dropping the set aborts them.
     tasks: JoinSet<Ended>,
     next: u64,
 }
@@ -78,18 +78,18 @@ struct Flow {
     _permit: OwnedSemaphorePermit,
 }
 
-/// What a flow that has ended leaves behind.
+/// The result of a finished flow.
 struct Ended {
     client: Client,
     number: u64,
-    /// Datagrams that wait for another endpoint, because this one was never reached.
+    /// Datagrams to send to another endpoint, because this one was never reached.
     undelivered: Vec<Vec<u8>>,
-    /// Endpoints that will not do for them.
+    /// Endpoints that have already failed for them.
     tried: Vec<SocketAddrV4>,
 }
 
 impl Listener {
-    /// Sends a client's datagram on: in its flow, or in a new one if there is none or its endpoint went away.
+    /// Forwards a datagram in the client's flow, or in a new one if there is none or its endpoint is gone.
     async fn forward(&mut self, client: Client, datagram: &[u8], mut tried: Vec<SocketAddrV4>) {
         if let Some(flow) = self.flows.get(&client) {
             if flow.target.backends().endpoints.iter().all(|endpoint| endpoint.address != flow.address) {
@@ -97,9 +97,9 @@ impl Listener {
             } else if flow.way.send(datagram) {
                 return flow.silence.broken();
             } else {
-                // A way to another node is closed when its flow has just ended, which is no failure.
+                // The channel to a remote flow closes when the flow has just ended, which is not a failure.
                 if let Way::Near(_) = flow.way {
-                    // What came before was answered by `port unreachable`.
+                    // An earlier datagram was answered with `port unreachable`.
                     flow.target.failed(flow.address);
                     tried.push(flow.address);
                 }
@@ -123,14 +123,14 @@ impl Listener {
         }
     }
 
-    /// Room for one more flow; where there is none, the one of this listener that was silent longest gives way. An address
-    /// that has most of them gives up one of its own.
+    /// Acquires a flow slot, evicting this listener's longest-idle flow if necessary. An address that holds most of the
+    /// flows loses one of its own.
     fn room(&mut self, new: Client) -> Option<OwnedSemaphorePermit> {
         if let Some(permit) = self.shared.flow(self.flows.len()) {
             return Some(permit);
         }
         let place = self.listen;
-        self.shared.complaints.say("flows", || tracing::warn!(%place, "too many UDP flows: the oldest gives way"));
+        self.shared.complaints.say("flows", || tracing::warn!(%place, "too many UDP flows; evicting the oldest"));
         let is_own = |client: &Client| client.from.ip() == new.from.ip();
         let has_most = self.flows.keys().filter(|client| is_own(client)).count() * 2 > self.flows.len();
         let spare = self.flows.iter().filter(|(client, _)| !has_most || is_own(client));

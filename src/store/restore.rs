@@ -1,10 +1,11 @@
-//! The state of a cluster that is no more, as the first records of a new one.
+//! Restores a backup as the initial records of a new cluster.
 //!
-//! Every record that still counts is signed anew by the node that restores, since nobody else of the old cluster is a
-//! member of the new one. So uids, creation stamps, status and histories stay; stamps, actors and turns are the old
-//! ones, and the new cluster's terms must begin above them ([`Restored::term`]). Left out is what belongs to machines
-//! that are no more: Nodes, observations, bindings, pods that a controller makes anew; and tombstones, since whom they
-//! speak to is gone.
+//! The restoring node re-signs every live record, because the old cluster's nodes are not members of the new one. Uids,
+//! creation timestamps, status and histories are preserved. So are stamps, actors and incarnations, which means that
+//! the new cluster's terms must start above the old ones ([`Restored::term`]).
+//!
+//! State tied to the old machines is omitted: Nodes, observations, bindings, and pods that a controller will re-create.
+//! Tombstones are omitted too, since no replica that needs them remains.
 
 use std::collections::BTreeMap;
 
@@ -20,29 +21,30 @@ use super::parts::{Object, Parts, observation, phase};
 use super::record::{Draft, Record, Scribe};
 use super::state::{Config, Store};
 
-/// What a restored cluster begins with.
+/// The initial state of a restored cluster.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Restored {
-    /// Its first records.
+    /// The initial records.
     pub records: Vec<Vec<u8>>,
-    /// The objects in them.
+    /// The restored objects.
     pub kept: Vec<Key>,
-    /// The objects left out, and why.
+    /// The omitted objects, each with the reason.
     pub left: Vec<(Key, &'static str)>,
-    /// Records of the backup that could not be used.
+    /// Errors for the backup's records that could not be used.
     pub refused: Vec<String>,
-    /// The newest term of a decision: the new cluster's elections must be for later ones.
+    /// The highest term of any restored decision. The new cluster's elections must use later terms.
     pub term: Term,
 }
 
-/// Makes the first records of a new cluster, whose founder `config` describes, out of another's. `names`: the old members.
+/// Builds a new cluster's initial records from the `records` of an old one. `config` describes the new cluster's first
+/// node, and `names` maps the old members to their names.
 pub fn restore(config: Config, records: Vec<Vec<u8>>, names: &BTreeMap<NodeId, String>, now: Now) -> Restored {
     let mut scribe = Scribe::new(config.node, config.incarnation, config.key.clone());
     let (store, report) = Store::open(config, records, now);
     let mut restored =
         Restored { refused: report.refused.into_iter().map(|refusal| refusal.reason).collect(), ..Restored::default() };
     if let Some(ceiling) = store.revisions.record().and_then(|raw| Record::read(raw.clone()).ok()) {
-        // Versions go on above those that clients have seen.
+        // Continue above the revisions that clients have already seen.
         restored.records.push(scribe.take_over(&ceiling, None).to_vec());
     }
     for (uid, object) in store.objects.iter().filter(|(_, object)| !object.working.gone) {
@@ -80,7 +82,8 @@ impl Restored {
     }
 }
 
-/// Begins an object's next epoch with what is asked of it. What its history counts are records of others, by number.
+/// Starts a new epoch from an object's current intent. The old epoch can't be re-signed, because its clock refers to
+/// other nodes' records by serial.
 fn afresh(scribe: &mut Scribe, store: &Store, uid: Uid, object: &Object, epoch: &Epoch) -> Vec<u8> {
     let parts = &object.working;
     let leaves = flatten(store.shape(&parts.birth.key), &Value::Object(parts.intent()));
@@ -95,7 +98,7 @@ fn afresh(scribe: &mut Scribe, store: &Store, uid: Uid, object: &Object, epoch: 
     scribe.write(Draft::Epoch(uid, &parts.birth, &decision, &written.chunk)).to_vec()
 }
 
-/// Tells why an object is not restored, if it is not.
+/// Returns the reason an object is not restored, or `None` if it is.
 fn left_out(object: &Object) -> Option<&'static str> {
     let parts = &object.working;
     let (key, intent) = (&parts.birth.key, parts.intent());
@@ -103,13 +106,13 @@ fn left_out(object: &Object) -> Option<&'static str> {
         return Some("its machine is not part of the new cluster");
     }
     if *key.kind == kinds::SERVICE && (key.namespace.as_str(), key.name.as_str()) == ("default", "kubernetes") {
-        return Some("the new cluster makes its own");
+        return Some("the new cluster creates its own");
     }
     if *key.kind != kinds::POD {
         return None;
     }
     if is_controlled(&intent) {
-        Some("its controller makes it anew")
+        Some("its controller re-creates it")
     } else if parts.mark.is_some() {
         Some("it was being deleted")
     } else if is_finished(object, parts) {

@@ -1,13 +1,13 @@
-//! The ids of all records that peers should have, kept in step with the store: found one by one, summed up by range.
+//! The anti-entropy index: the ids of all replicated records, with lookup by id and sums by id range.
 //!
-//! Ids and records are an ordered map. Over it lies a tree of sums, divided by hex digits as far down as ranges hold
-//! many ids: what is below that is summed up when it is asked for. So to put an id in, to take one out and to sum up a
-//! range each cost a few steps, however many there are.
+//! The records are in an ordered map. On top of it is a tree of sums, like a Merkle tree with addition in place of
+//! hashing. The tree branches on hex digits wherever a range holds many ids, and sums of smaller ranges are computed on
+//! demand. So inserting an id, removing one and summing a range each take a few steps, however many ids there are.
 //!
-//! What the sums are worth: two sets of one sum are one chance in 2^128, whatever a fault brings about. Who *wants* to
-//! hide something can: members sign what they like, and some 2^30 tries make a set of records whose ids sum up to those
-//! of another set. What that hides is found as soon as anything else differs in the same range, since there ids are
-//! compared one by one; so it has to be kept up, and it is signed.
+//! Two different sets have the same sum by accident with probability 2^-128. The sums do not resist an attacker:
+//! members can sign anything, and about 2^30 attempts produce a set of records with the same sum as another. The hidden
+//! difference is found as soon as anything else differs in the same range, because ids are then compared individually.
+//! So the attack has to be sustained, and it leaves signed evidence.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,12 +16,12 @@ use crate::store::record::RecordId;
 
 use super::range::{PARTS, Range, Sum, digit};
 
-/// A range with more ids than this is divided.
+/// A range with more ids than this is split.
 const MOST: u64 = 128;
-/// One with fewer than this is not any more.
+/// A split range with fewer ids than this is merged again.
 const FEWEST: u64 = 64;
 
-/// The index.
+/// The replicated records by id, with sums over id ranges.
 #[derive(Debug)]
 pub struct Index {
     records: BTreeMap<RecordId, Arc<[u8]>>,
@@ -29,7 +29,7 @@ pub struct Index {
     removed: Box<[u64; 256]>,
 }
 
-/// The sum of a range and, if it holds many ids, its parts.
+/// The sum of a range and, if the range is split, its subranges.
 #[derive(Debug, Default)]
 struct Node {
     sum: Sum,
@@ -43,7 +43,7 @@ impl Default for Index {
 }
 
 impl Index {
-    /// Puts a record in.
+    /// Inserts a record.
     pub fn insert(&mut self, record: &Arc<[u8]>) {
         let id = RecordId::of(record);
         if self.records.insert(id, Arc::clone(record)).is_none() {
@@ -51,7 +51,7 @@ impl Index {
         }
     }
 
-    /// Takes a record out, if it is in.
+    /// Removes a record if it is present.
     pub fn remove(&mut self, record: &[u8]) {
         let id = RecordId::of(record);
         if self.records.remove(&id).is_some() {
@@ -61,27 +61,27 @@ impl Index {
         }
     }
 
-    /// Takes records out, as far as they are in.
+    /// Removes those of `records` that are present.
     pub fn remove_all<'a>(&mut self, records: impl IntoIterator<Item = &'a Arc<[u8]>>) {
         records.into_iter().for_each(|record| self.remove(record));
     }
 
-    /// Returns a record.
+    /// Returns the record with this id.
     pub fn get(&self, id: &RecordId) -> Option<&Arc<[u8]>> {
         self.records.get(id)
     }
 
-    /// Lists the ids of a range, in order.
+    /// Lists the ids in a range, in order.
     pub fn ids(&self, range: Range) -> impl Iterator<Item = &RecordId> {
         self.records.range(range.ends()).map(|(id, _)| id)
     }
 
-    /// Sums up all ids.
+    /// Returns the sum of all ids.
     pub fn sum(&self) -> Sum {
         self.sums.sum
     }
 
-    /// Sums up each part of a range; of the deepest range, which has none, nothing.
+    /// Returns the sum of each subrange. All sums are zero for a range of maximum depth, which has no subranges.
     pub fn sums(&self, range: Range) -> [Sum; PARTS] {
         let mut node = &self.sums;
         for depth in 0..range.depth() {
@@ -104,7 +104,7 @@ impl Index {
         sums
     }
 
-    /// Tells how many records were taken out so far, by the first byte of their ids.
+    /// Returns the number of records removed so far, by the first byte of their id.
     pub fn removed(&self) -> &[u64; 256] {
         &self.removed
     }
@@ -120,7 +120,7 @@ impl FromIterator<Arc<[u8]>> for Index {
 }
 
 impl Node {
-    /// Counts in an id that is among the records already.
+    /// Adds an id to the sums. It must already be in `records`.
     fn insert(&mut self, id: &RecordId, range: Range, records: &BTreeMap<RecordId, Arc<[u8]>>) {
         self.sum.add(id);
         match (&mut self.parts, range.parts()) {
@@ -132,7 +132,7 @@ impl Node {
         }
     }
 
-    /// Divides a range that holds many ids.
+    /// Splits the range if it holds more than `SPLIT_THRESHOLD` ids.
     fn divide(&mut self, range: Range, records: &BTreeMap<RecordId, Arc<[u8]>>) {
         let Some(ranges) = range.parts().filter(|_| self.sum.count > MOST) else { return };
         let mut parts: Box<[Self; PARTS]> = Box::default();
@@ -165,7 +165,7 @@ mod tests {
 
     use super::*;
 
-    /// A record that is nothing but its number, where the signature is.
+    /// Returns a fake record whose signature bytes end in `n`.
     fn record(n: u32) -> Arc<[u8]> {
         let mut bytes = vec![7; 80];
         bytes[76..].copy_from_slice(&n.to_be_bytes());
@@ -229,7 +229,7 @@ mod tests {
 
     #[test]
     fn an_id_costs_few_bytes() {
-        // A map's leaf holds 11; chance fills it to two thirds, and what is above adds an eighth.
+        // A B-tree leaf holds 11 entries and is two thirds full on average. Inner nodes add an eighth.
         let id = (size_of::<RecordId>() + size_of::<Arc<[u8]>>()) * 3 / 2 * 9 / 8;
         let sums = size_of::<Node>() as u64 * 2 / FEWEST;
         println!("an id in the index: about {id} bytes, of sums {sums}");

@@ -1,7 +1,7 @@
-//! What peers are to be told.
+//! Records waiting to be broadcast to peers.
 //!
-//! Only what this node wrote itself is news; what others wrote they tell themselves, and the exchange repairs the rest.
-//! Nothing found on disk at the start is news either.
+//! A node broadcasts only the records that it wrote itself. Other nodes broadcast their own, and anti-entropy repairs
+//! any gaps. Records loaded from disk at startup are not broadcast.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,42 +12,44 @@ use crate::store::parts::{Register, Stamp};
 use crate::store::record::{Body, Draft, Record, RecordId, Verified};
 use crate::store::state::{News, Store};
 
-/// News that were not taken yet.
+/// Local writes that have not been taken for broadcast yet.
 #[derive(Debug, Default)]
 pub(in crate::store) struct Untold {
-    /// Records that must be durable first, with their batch, oldest first.
+    /// Records that must be durable before they are sent, with their batch, oldest first.
     durable: Vec<(PersistId, Arc<[u8]>)>,
-    /// Objects of which this node's kubelet saw something new.
+    /// Objects with a new observation by this node's kubelet.
     seen: BTreeSet<Uid>,
-    /// Those of which the disk has not got it yet.
+    /// Objects whose latest observation has not been handed to the disk yet.
     unwritten: BTreeSet<Uid>,
     /// Events that this node wrote or deleted.
     passed: BTreeSet<Key>,
 }
 
 impl Untold {
-    /// Takes the objects of which the disk has not got what this node's kubelet saw.
+    /// Takes the objects whose latest observation has not been handed to the disk yet.
     pub fn take_unwritten(&mut self) -> BTreeSet<Uid> {
         std::mem::take(&mut self.unwritten)
     }
 
-    /// There is nothing to tell of these records any more.
+    /// Cancels the broadcast of these records.
     pub fn forget(&mut self, ids: &BTreeSet<RecordId>) {
         self.durable.retain(|(_, record)| !ids.contains(&RecordId::of(record)));
     }
 
-    /// Notes that this node wrote or deleted an Event.
+    /// Records that this node wrote or deleted an Event.
     pub fn passed(&mut self, key: &Key) {
         self.passed.insert(key.clone());
     }
 }
 
 impl Store {
-    /// Returns what peers are to be told since the last call: this node's own records. What must be durable first names
-    /// its batch: the one that the next [`Store::take_batch`] returns, or, if that was called before, the one it
-    /// returned. Observations and Events come first, to be told at once: each newest value once.
+    /// Takes the records that this node wrote since the last call, for broadcast.
     ///
-    /// A node calls this and [`Store::take_batch`] at the end of each turn, this one first.
+    /// Observations and Events come first and may be sent immediately; only the newest value of each is included. The
+    /// other records name the batch that must be durable first. That is the batch returned by the next
+    /// [`Store::take_batch`], or by the previous one if it has already taken them.
+    ///
+    /// A node calls this and then [`Store::take_batch`] at the end of each loop iteration.
     pub fn take_news(&mut self) -> Vec<News> {
         let mut news = Vec::new();
         let mut at_once = self.fresh_observations();
@@ -83,7 +85,8 @@ impl Store {
         .collect()
     }
 
-    /// Notes what this node's kubelet saw of an object: told with the next news, written with the next batch.
+    /// Records an observation by this node's kubelet. It is sent with the next broadcast and written with the next
+    /// batch.
     pub(in crate::store) fn observe(&mut self, uid: Uid, value: Vec<u8>) {
         let author = self.scribe.node;
         let stamp = Stamp { major: self.scribe.incarnation, minor: self.scribe.next_seq(), author };
@@ -94,7 +97,8 @@ impl Store {
         self.news.seen.insert(uid);
     }
 
-    /// Signs what this node's kubelet saw of an object, unless it is signed already: disk and peers get the same bytes.
+    /// Returns the signed record of this node's observation of an object. It is signed only once, so the disk and peers
+    /// get the same bytes.
     pub(in crate::store) fn signed_observation(&mut self, uid: Uid) -> Option<Arc<[u8]>> {
         let register = self.objects.get(&uid)?.observed.get(&self.scribe.node)?;
         if let Some(record) = &register.record {
@@ -109,35 +113,35 @@ impl Store {
         Some(record)
     }
 
-    /// There is nothing to write or tell of an observation any more.
+    /// Cancels the pending write and broadcast of an observation.
     pub(in crate::store) fn forget_observation(&mut self, uid: Uid) {
         self.news.unwritten.remove(&uid);
         self.news.seen.remove(&uid);
     }
 
-    /// Returns how many records are not durable yet that somebody waits for or that are not shown before, and how many
-    /// bytes they have.
+    /// Returns the number and total size in bytes of the records that are waiting to become durable. Observations are
+    /// not counted.
     pub fn unsaved(&self) -> (usize, usize) {
         self.outbox.unsaved()
     }
 
-    /// Returns how many large records were written in this run.
+    /// Returns the number of large records written in this run.
     pub fn large_records(&self) -> u64 {
         self.outbox.large_records()
     }
 
-    /// Hands a record of this node to the next batch, and then to peers.
+    /// Adds a local record to the next batch, and broadcasts it once that is durable.
     pub(in crate::store) fn tell(&mut self, record: Arc<[u8]>) {
         self.announce(Arc::clone(&record));
         self.save(record);
     }
 
-    /// Hands a record of this node to peers once the next batch is durable.
+    /// Broadcasts a local record once the next batch is durable.
     pub(in crate::store) fn announce(&mut self, record: Arc<[u8]>) {
         self.news.durable.push((self.outbox.next(), record));
     }
 
-    /// Hands a record to the next batch.
+    /// Adds a record to the next batch.
     pub(in crate::store) fn save(&mut self, record: Arc<[u8]>) {
         self.outbox.save(record);
     }

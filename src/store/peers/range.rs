@@ -1,52 +1,53 @@
-//! Ranges of record ids, and what the ids of a range sum up to.
+//! Ranges of record ids and their sums, for range-based set reconciliation.
 
 use std::ops::RangeInclusive;
 
 use crate::store::record::RecordId;
 
-/// How many parts a range is divided into.
+/// The number of subranges that a range splits into: one per hex digit.
 pub const PARTS: usize = 16;
 
-/// All ids that begin with the same hex digits. The widest has none of them: all ids.
+/// All ids with a common prefix of hex digits. The empty prefix matches every id.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Range {
-    /// The digits, from the top; 0 behind them.
+    /// The prefix, left-aligned and padded with zeros.
     path: u64,
     depth: u8,
 }
 
-/// What a set of ids sums up to. Sums of sets differ when the sets do, but for one case in 2^128.
+/// The fingerprint of a set of ids. Different sets have the same sum with probability 2^-128.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Sum {
-    /// How many.
+    /// The number of ids.
     pub count: u64,
-    /// The sum of all of them, as numbers modulo 2^128.
+    /// The sum of the ids modulo 2^128.
     pub total: u128,
 }
 
 impl Range {
-    /// All ids.
+    /// The range of all ids.
     pub const ALL: Self = Self { path: 0, depth: 0 };
-    /// The most digits of a range.
+    /// Maximum prefix length, in hex digits.
     pub const DEEPEST: u8 = 16;
 
-    /// Makes the range of the first `depth` digits of `path`; `None` if there are more digits, or too many.
+    /// Creates the range for the first `depth` digits of `path`. Returns `None` if `depth` is too large or the
+    /// remaining digits are not zero.
     pub fn new(path: u64, depth: u8) -> Option<Self> {
         let behind = u64::MAX.checked_shr(4 * u32::from(depth)).unwrap_or(0);
         (depth <= Self::DEEPEST && path & behind == 0).then_some(Self { path, depth })
     }
 
-    /// Returns its digits, from the top.
+    /// Returns the left-aligned prefix.
     pub fn path(self) -> u64 {
         self.path
     }
 
-    /// Returns how many digits it has.
+    /// Returns the prefix length in hex digits.
     pub fn depth(self) -> u8 {
         self.depth
     }
 
-    /// Returns its parts, in order; `None` of the deepest.
+    /// Returns the subranges in order, or `None` at the maximum depth.
     pub fn parts(self) -> Option<[Self; PARTS]> {
         let shift = 60_u32.checked_sub(4 * u32::from(self.depth))?;
         let mut digit = 0;
@@ -57,40 +58,40 @@ impl Range {
         }))
     }
 
-    /// Returns the range that it is a part of; `None` of all ids.
+    /// Returns the enclosing range, or `None` for [`Self::ALL`].
     pub fn whole(self) -> Option<Self> {
         let depth = self.depth.checked_sub(1)?;
         let behind = u64::MAX.checked_shr(4 * u32::from(depth)).unwrap_or(0);
         Some(Self { path: self.path & !behind, depth })
     }
 
-    /// Returns the least and the greatest id of it.
+    /// Returns the smallest and largest id in the range.
     pub fn ends(self) -> RangeInclusive<RecordId> {
         let behind = u64::MAX.checked_shr(4 * u32::from(self.depth)).unwrap_or(0);
         let end = |high: u64, low: u64| RecordId((u128::from(high) << 64 | u128::from(low)).to_be_bytes());
         end(self.path, 0)..=end(self.path | behind, u64::MAX)
     }
 
-    /// Returns which of its parts an id of it belongs to.
+    /// Returns the index of the subrange that contains `id`.
     pub(super) fn part_of(self, id: &RecordId) -> usize {
         digit(id, self.depth)
     }
 }
 
-/// Returns a hex digit of an id, counted from 0.
+/// Returns the hex digit of `id` at the zero-based position `at`.
 pub(super) fn digit(id: &RecordId, at: u8) -> usize {
     let byte = id.0.get(usize::from(at / 2)).copied().unwrap_or(0);
     usize::from(if at.is_multiple_of(2) { byte >> 4 } else { byte & 15 })
 }
 
 impl Sum {
-    /// Counts an id in.
+    /// Adds an id to the sum.
     pub fn add(&mut self, id: &RecordId) {
         self.count += 1;
         self.total = self.total.wrapping_add(u128::from_be_bytes(id.0));
     }
 
-    /// Takes an id out that was counted in.
+    /// Removes an id that was added before.
     pub fn take(&mut self, id: &RecordId) {
         self.count = self.count.saturating_sub(1);
         self.total = self.total.wrapping_sub(u128::from_be_bytes(id.0));
@@ -131,7 +132,7 @@ mod tests {
     #[test]
     fn only_ranges_that_can_be_are_made() {
         assert_eq!(Range::new(0, 0), Some(Range::ALL));
-        assert_eq!(Range::new(1 << 60, 0), None, "a digit more");
+        assert_eq!(Range::new(1 << 60, 0), None, "digit beyond the depth");
         assert_eq!(Range::new(1 << 60, 1), Some(Range::ALL.parts().unwrap()[1]));
         assert!(Range::new(u64::MAX, 16).is_some() && Range::new(0, 17).is_none() && Range::new(0, 255).is_none());
     }

@@ -1,4 +1,4 @@
-//! What a record may say at most, whoever signed it: named caps, each a function of the record alone.
+//! Limits on a record's contents. They apply to every author and depend only on the record itself.
 
 use crate::store::change::MAX_OBJECT_BYTES;
 use crate::store::document::{MAX_DEPTH, MAX_PARENTS};
@@ -8,31 +8,31 @@ use crate::store::tombstones::MOST_SEALED;
 
 use super::envelope::{Body, Record};
 
-/// The most bytes of an object's name, as upstream has it.
+/// Maximum length of an object's name in bytes, as upstream.
 pub const MAX_NAME: usize = 253;
-/// The most bytes of a namespace's name, as upstream has it.
+/// Maximum length of a namespace's name in bytes, as upstream.
 pub const MAX_NAMESPACE: usize = 63;
-/// The most fields and conditions of a status that one record says something about.
+/// Maximum number of status fields and conditions in one record.
 pub const MAX_FIELDS: usize = 4_096;
-/// The most finalizers of an object.
+/// Maximum number of finalizers on an object.
 pub const MAX_FINALIZERS: usize = 1_024;
 
-/// Checks a record, all but an Event's object and a change's chunk.
+/// Checks a record against the limits. An Event's object and a change's chunk are checked elsewhere.
 ///
 /// # Errors
-/// What is out of bounds, or why it cannot be read.
+/// A description of the exceeded limit, or of why the record cannot be parsed.
 pub fn within(record: &Record) -> Result<(), String> {
     check(&record.body, &record.raw).map_err(|reason| record.body.reason().unwrap_or(reason).to_owned())
 }
 
 fn check(body: &Body, raw: &[u8]) -> Result<(), &'static str> {
     match body {
-        Body::Change { parents: Some(parents), .. } if parents.len() > MAX_PARENTS => Err("it builds on too many"),
+        Body::Change { parents: Some(parents), .. } if parents.len() > MAX_PARENTS => Err("too many parents"),
         Body::Change { birth: Some(birth), .. } | Body::Tombstone { birth, .. } => check_birth(birth),
         Body::Epoch { birth, decision, .. } => {
             let clock = &decision.clock;
             if clock.runs.len() > MOST_RUNS || clock.ended.len() > MOST_RUNS || decision.heads.len() > 1 {
-                return Err("a decision that counts too much");
+                return Err("an epoch decision with too many runs or heads");
             }
             check_birth(birth)
         }
@@ -61,31 +61,31 @@ fn check_birth(birth: &Birth) -> Result<(), &'static str> {
     check_key(&birth.key.namespace, &birth.key.name, birth.key.kind.namespaced)
 }
 
-/// A name is a segment of a path; kinds differ in what else they ask of theirs.
+/// Checks only that a name is a valid URL path segment. Further naming rules differ by kind.
 fn check_key(namespace: &str, name: &str, namespaced: bool) -> Result<(), &'static str> {
     let segment =
         |text: &str| !text.contains(|c: char| c == '/' || c == '%' || c.is_control()) && text != "." && text != "..";
     if name.is_empty() || name.len() > MAX_NAME || !segment(name) {
-        return Err("a name that no object has");
+        return Err("invalid object name");
     }
     let label = |text: &str| text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-');
     if namespaced == namespace.is_empty() || namespace.len() > MAX_NAMESPACE || !label(namespace) {
-        return Err("a namespace that no object has");
+        return Err("invalid namespace");
     }
     Ok(())
 }
 
 fn check_value(json: &[u8]) -> Result<(), &'static str> {
     if json.len() > MAX_OBJECT_BYTES {
-        return Err("too large a value");
+        return Err("value is too large");
     }
     if depth(json) > MAX_DEPTH {
-        return Err("a value that is nested too deep");
+        return Err("value is nested too deeply");
     }
     Ok(())
 }
 
-/// Returns how deep JSON is, without parsing it; of what is no JSON, some number.
+/// Returns the nesting depth of JSON text without parsing it. The result is arbitrary for invalid JSON.
 pub fn depth(json: &[u8]) -> usize {
     let (mut depth, mut deepest, mut quoted, mut escaped) = (0_usize, 0, false, false);
     for byte in json {

@@ -1,24 +1,24 @@
-//! Whose change a record holds and when it was made: told to people, decided by nothing.
+//! Attribution of a change: who requested it and when. It is for display only and never affects a merge.
 
 use minicbor::{Decode, Encode};
 
 use crate::store::change::Author;
 use crate::time::Wall;
 
-/// Who asked for a change, and when by the clock of the node that wrote it. Unknown of changes that an older build wrote.
+/// The requester and time of a change. All fields are `None` for changes written by older builds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Credit {
-    /// When, in whole seconds.
+    /// The time on the writing node's clock, in whole seconds.
     pub at: Option<Wall>,
-    /// In which part.
+    /// The role of the requester.
     pub author: Option<Author>,
     /// The API user.
     pub user: Option<String>,
-    /// The name of the node that made it, if another has signed the record since: a backup was restored.
+    /// The name of the original node, if another node re-signed the record while restoring a backup.
     pub node: Option<String>,
 }
 
-/// The wire form: fields of a change's body, passed over by builds that do not know them.
+/// The wire form of [`Attribution`]: extra fields in a change's body, which older builds ignore.
 #[derive(Clone, Debug, Default, Encode, Decode)]
 #[cbor(map)]
 pub(super) struct CreditBody {

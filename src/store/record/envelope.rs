@@ -1,8 +1,9 @@
-//! Records: what is on disk and what travels between nodes (Events only travel); one format.
+//! The record envelope: signing, parsing and verification. The same format is used on disk and between nodes, except
+//! that Events are never written to disk.
 //!
-//! A record is an envelope (CBOR, a map of numbered fields) and behind it 64 bytes of Ed25519 signature over exactly
-//! the envelope's bytes. The bytes are kept as they came, so that fields of a newer version survive; numbers are
-//! never used again for something else.
+//! A record is an envelope (a CBOR map with numbered fields) followed by a 64-byte Ed25519 signature over the
+//! envelope's exact bytes. The bytes are stored as received, so fields from a newer version survive. Field numbers are
+//! never reused.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -20,159 +21,158 @@ use crate::store::tombstones::Horizon;
 use super::credit::Credit;
 use super::wire;
 
-/// The most bytes of a record.
+/// Maximum size of a record, in bytes.
 pub const MAX_RECORD_BYTES: usize = 4 << 20;
 
 const VERSION: u8 = 1;
-/// What is not about a later epoch of a document carries this.
+/// The epoch number in every record that does not belong to a later epoch of a document.
 const FIRST_EPOCH: u64 = 1;
 const SIGNATURE_BYTES: usize = 64;
-/// Goes before what is signed, so that a signature of another purpose does not do.
+/// Domain separation prefix for signatures, so that a signature made for another purpose is not valid here.
 pub(in crate::store) const CONTEXT: &[u8] = b"skein record 1\0";
 
-/// A record that was read.
+/// A parsed record.
 #[derive(Clone, Debug)]
 pub struct Record {
-    /// The whole, signature included.
+    /// The encoded record, including its signature.
     pub raw: Arc<[u8]>,
-    /// Who wrote it.
+    /// The node that wrote the record.
     pub author: NodeId,
     /// The author's run.
     pub incarnation: u64,
-    /// Its number within that run.
+    /// The sequence number within that run.
     pub seq: u64,
-    /// What it says.
+    /// The contents.
     pub body: Body,
 }
 
-/// What a record says.
+/// The contents of a record.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Body {
     /// One change of an object's document.
     Change {
         /// The object.
         uid: Uid,
-        /// If it is the first.
+        /// The creation metadata, if this is the object's first change.
         birth: Option<Birth>,
-        /// Whether it touches the spec.
+        /// Whether the change touches the spec.
         spec: bool,
-        /// Where in the record the change chunk is.
+        /// The byte range of the change chunk in the record.
         chunk: Range<usize>,
-        /// The epoch it was written in, `None` for the first.
+        /// The epoch that the change was written in, or `None` for the first.
         base: Option<Name>,
-        /// The changes it builds on, whatever the epoch; `None` if an older version wrote it.
+        /// The records that the change depends on, in any epoch. `None` if an older version wrote it.
         parents: Option<Vec<Serial>>,
     },
-    /// The object's history begins anew.
+    /// A decision to compact the object's history and start a new epoch.
     Epoch {
         /// The object.
         uid: Uid,
-        /// Its birth.
+        /// The object's creation metadata.
         birth: Birth,
-        /// What was decided.
+        /// The decision.
         decision: Box<Decision>,
     },
-    /// A register's content.
+    /// A write to a register.
     Register {
         /// The object.
         uid: Uid,
-        /// Which register.
+        /// The register.
         slot: Slot,
         /// The stamp.
         stamp: (u64, u64),
-        /// Where in the record the value is.
+        /// The byte range of the value in the record.
         value: Range<usize>,
     },
-    /// What a client says about parts of a status.
+    /// Status fields written by a client.
     Told {
         /// The object.
         uid: Uid,
-        /// Hybrid time.
+        /// The hybrid timestamp.
         time: u64,
-        /// Field (or condition) and value, `None` if it is taken back.
+        /// Each field or condition with its value, or `None` to clear it.
         fields: Vec<(String, Option<Arc<[u8]>>)>,
     },
-    /// The object is to go.
+    /// Marks the object for deletion.
     Mark {
         /// The object.
         uid: Uid,
-        /// How.
+        /// The mark.
         mark: Mark,
     },
-    /// The object is gone for good.
+    /// Deletes the object permanently.
     Tombstone {
         /// The object.
         uid: Uid,
-        /// Its birth.
+        /// The object's creation metadata.
         birth: Birth,
-        /// Whether it went because an older one has its name.
+        /// Whether the object was deleted because an older one has its name.
         displaced: bool,
     },
-    /// The author gives out no revision number above this.
+    /// An upper bound on the revisions that the author issues.
     Ceiling {
-        /// The number.
+        /// The highest revision number.
         ceiling: u64,
     },
-    /// Signed rightly, and not to be read all the same: a bad writer's.
+    /// A validly signed body that cannot be parsed, written by a faulty node.
     Unreadable {
-        /// Why.
+        /// The parse error.
         reason: String,
     },
-    /// A leader's list of the tombstones that the horizon `number` stands for, should the register come to name it.
+    /// A leader's list of the tombstones for GC watermark `number`. It takes effect once the register names it.
     Sealed {
-        /// The horizon.
+        /// The watermark number.
         number: u64,
         /// The objects.
         uids: Vec<Uid>,
     },
-    /// How far the author has come with collecting tombstones. On its own disk only.
+    /// The author's progress in tombstone garbage collection. Stored only on its own disk.
     Acked {
-        /// The horizon that it has acked.
+        /// The highest watermark that the author has acknowledged.
         number: u64,
-        /// The register, as it knew it.
+        /// The register's value as known to the author.
         horizon: Horizon,
     },
-    /// The author has forgotten all that is before this record about some objects, and some batches of tombstones. On its
-    /// own disk only.
+    /// Cancels all earlier records of some objects, and some tombstone batches. Stored only on the author's own disk.
     Forgotten {
         /// The objects.
         uids: Vec<Uid>,
         /// The batches.
         batches: Vec<RecordId>,
     },
-    /// A leader's list of the records of a lost member that stay valid. It counts once a removal names it.
+    /// A leader's list of the records of a lost member that stay valid. It takes effect once a removal names it.
     Manifest {
         /// The member.
         member: NodeId,
         /// The ids of its records.
         ids: Vec<RecordId>,
     },
-    /// An object that lives in memory only.
+    /// An ephemeral object, which is kept in memory only.
     Event {
-        /// Its uid.
+        /// The object's uid.
         uid: Uid,
-        /// Where it lives.
+        /// The object's key.
         key: Key,
-        /// Hybrid time at which it was written: microseconds since the Unix epoch.
+        /// The hybrid timestamp of the write, in microseconds since the Unix epoch.
         time: u64,
-        /// Where in the record the object's JSON is, `None` if it was deleted.
+        /// The byte range of the object's JSON in the record, or `None` if it was deleted.
         object: Option<Range<usize>>,
     },
 }
 
-/// A record's id, by which nodes compare what they hold: a hash of its signature, which no two records share.
+/// A record's id, which nodes use to compare their records: a hash of its signature, which is unique to the record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RecordId(pub [u8; 16]);
 
-/// A record that its author has signed. Whether the author is a member is `trust`'s to know.
+/// A record with a valid signature. `trust` decides separately whether its author is a member.
 #[derive(Clone, Debug)]
 pub struct Verified(Record);
 
 impl Verified {
-    /// Reads a record and checks its signature.
+    /// Parses a record and verifies its signature.
     ///
     /// # Errors
-    /// [`RecordError`] says what is wrong.
+    /// [`RecordError`] if the record is malformed or the signature is invalid.
     pub fn read(raw: impl Into<Arc<[u8]>>) -> Result<Self, RecordError> {
         let record = Record::read(raw)?;
         record.verify()?;
@@ -181,10 +181,10 @@ impl Verified {
 
     /// Wraps a record that this node wrote itself.
     pub(in crate::store) fn own(raw: Arc<[u8]>) -> Self {
-        Self(Record::read(raw).expect("a record that this node wrote can be read"))
+        Self(Record::read(raw).expect("a record written by this node parses"))
     }
 
-    /// Wraps one that was checked when the store took it.
+    /// Wraps a stored record, which was verified when the store accepted it.
     pub(in crate::store) fn held(raw: Arc<[u8]>) -> Option<Self> {
         Record::read(raw).ok().map(Self)
     }
@@ -198,14 +198,14 @@ impl Verified {
         self.0
     }
 
-    /// Returns its id.
+    /// Returns the record's id.
     pub fn id(&self) -> RecordId {
         RecordId::of(&self.0.raw)
     }
 }
 
 impl RecordId {
-    /// Returns the id of a record, given whole.
+    /// Computes the id of an encoded record.
     pub fn of(raw: &[u8]) -> Self {
         let signature = &raw[raw.len().saturating_sub(SIGNATURE_BYTES)..];
         let digest = Sha256::digest(signature);
@@ -215,7 +215,7 @@ impl RecordId {
     }
 }
 
-/// Why bytes are no record.
+/// The reason a record could not be parsed or verified.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecordError {
     /// Too long or too short.
@@ -227,15 +227,15 @@ pub enum RecordError {
     /// Written by a newer version.
     #[error("record of version {0}")]
     Version(u8),
-    /// Says something that this version does not know.
+    /// The record is of a kind that this version does not know.
     #[error("record of unknown kind {0}")]
     Kind(String),
-    /// The signature is not its author's.
+    /// The signature does not match the author.
     #[error("record of {0} is not signed by it")]
     Signature(NodeId),
 }
 
-/// Writes records of one run of a node.
+/// Writes and signs the records of one run of a node.
 #[derive(Debug)]
 pub struct Scribe {
     /// The node.
@@ -247,39 +247,39 @@ pub struct Scribe {
     credit: Credit,
 }
 
-/// What [`Scribe::write`] takes: a [`Body`] whose bytes are not in a record yet.
+/// The input to [`RecordWriter::write`]: a [`Body`] that has not been encoded yet.
 #[derive(Clone, Copy, Debug)]
 pub enum Draft<'a> {
     /// See [`Body::Change`].
     Change {
         /// The object.
         uid: Uid,
-        /// If it is the first.
+        /// The creation metadata, if this is the object's first change.
         birth: Option<&'a Birth>,
-        /// Whether it touches the spec.
+        /// Whether the change touches the spec.
         spec: bool,
         /// The change chunk.
         chunk: &'a [u8],
-        /// The epoch it is written in.
+        /// The epoch that the change is written in.
         base: Option<Name>,
-        /// What it builds on, if that is to be said.
+        /// The records that the change depends on, if they are to be listed.
         parents: Option<&'a [Serial]>,
     },
-    /// See [`Body::Epoch`]; the birth change, whose place in `decision` counts for nothing.
+    /// See [`Body::Epoch`]. The last field is the base change; the decision's `chunk` range is ignored.
     Epoch(Uid, &'a Birth, &'a Decision, &'a [u8]),
     /// See [`Body::Register`].
     Register(Uid, Slot, (u64, u64), &'a [u8]),
-    /// See [`Body::Told`].
+    /// See [`Body::ClientStatus`].
     Told(Uid, u64, &'a [(String, Option<Arc<[u8]>>)]),
     /// See [`Body::Mark`].
     Mark(Uid, &'a Mark),
     /// See [`Body::Tombstone`].
     Tombstone(Uid, &'a Birth),
-    /// See [`Body::Tombstone`]: of one that an older one of its name displaced.
+    /// See [`Body::Tombstone`]. For an object that lost its name to an older one.
     Displaced(Uid, &'a Birth),
     /// See [`Body::Ceiling`].
     Ceiling(u64),
-    /// See [`Body::Sealed`].
+    /// See [`Body::GcBatch`].
     Sealed(u64, &'a [Uid]),
     /// See [`Body::Acked`].
     Acked(u64, &'a Horizon),
@@ -292,44 +292,44 @@ pub enum Draft<'a> {
 }
 
 impl Scribe {
-    /// Makes the scribe of a run.
+    /// Creates the writer for a run.
     pub fn new(node: NodeId, incarnation: u64, key: SigningKey) -> Self {
         Self { node, incarnation, key, seq: 0, credit: Credit::default() }
     }
 
-    /// Notes whose changes it writes from now on.
+    /// Sets the attribution of the changes written from now on.
     pub fn set_credit(&mut self, credit: Credit) {
         self.credit = credit;
     }
 
-    /// Returns the number that comes next.
+    /// Returns the next sequence number without consuming it.
     pub fn peek_seq(&self) -> u64 {
         self.seq + 1
     }
 
-    /// Takes the next number.
+    /// Consumes and returns the next sequence number.
     pub fn next_seq(&mut self) -> u64 {
         self.seq += 1;
         self.seq
     }
 
-    /// Writes and signs a record under the next number.
+    /// Encodes and signs a record with the next sequence number.
     pub fn write(&mut self, draft: Draft<'_>) -> Arc<[u8]> {
         let seq = self.next_seq();
         self.write_as(seq, draft)
     }
 
-    /// Writes and signs under the next number what another author's record says. `node`: that author's name.
+    /// Re-signs another author's record with the next sequence number. `node` is the original author's name.
     pub fn take_over(&mut self, record: &Record, node: Option<&str>) -> Arc<[u8]> {
         let seq = self.next_seq();
         let theirs = of_cbor::<Envelope<'_>>(&record.raw[..record.raw.len() - SIGNATURE_BYTES]);
-        let theirs = theirs.expect("a record that was read can be read again");
+        let theirs = theirs.expect("a parsed record parses again");
         let body = wire::with_node(theirs.kind, theirs.body, node);
         let (author, incarnation) = (self.node.0, self.incarnation);
         self.sign(&Envelope { author, incarnation, seq, body: &body, ..theirs })
     }
 
-    /// Writes and signs a record under a number taken before.
+    /// Encodes and signs a record with a previously consumed sequence number.
     pub fn write_as(&self, seq: u64, draft: Draft<'_>) -> Arc<[u8]> {
         let epoch = match draft {
             Draft::Change { base: Some(base), .. } => base.number,
@@ -359,11 +359,11 @@ impl Scribe {
 }
 
 impl Record {
-    /// Reads a record. Whether its signature is right is another question: [`Record::verify`]. A body that cannot be
-    /// read is [`Body::Unreadable`]: who signed it can be named.
+    /// Parses a record without checking its signature; see [`Record::verify`]. A malformed body becomes
+    /// [`Body::Unreadable`], so that its author can be reported.
     ///
     /// # Errors
-    /// [`RecordError`] says what is wrong.
+    /// [`RecordError`] if the envelope is invalid or the record is from a newer version.
     pub fn read(raw: impl Into<Arc<[u8]>>) -> Result<Self, RecordError> {
         let raw: Arc<[u8]> = raw.into();
         if raw.len() > MAX_RECORD_BYTES || raw.len() <= SIGNATURE_BYTES {
@@ -386,16 +386,16 @@ impl Record {
         Ok(Self { author, incarnation, seq, body, raw: Arc::clone(&raw) })
     }
 
-    /// Reads whose change it holds; nothing is known of other records.
+    /// Returns the attribution of a change record, or an empty one for other records.
     pub fn credit(&self) -> Credit {
         let envelope = of_cbor::<Envelope<'_>>(&self.raw[..self.raw.len() - SIGNATURE_BYTES]);
         envelope.map(|envelope| wire::credit(envelope.kind, envelope.body)).unwrap_or_default()
     }
 
-    /// Checks the author's signature.
+    /// Verifies the author's signature.
     ///
     /// # Errors
-    /// [`RecordError::Signature`] if it is not the author's.
+    /// [`RecordError::Signature`] if the signature is invalid.
     pub fn verify(&self) -> Result<(), RecordError> {
         let wrong = || RecordError::Signature(self.author);
         let (envelope, signature) = self.raw.split_at(self.raw.len() - SIGNATURE_BYTES);
@@ -429,7 +429,7 @@ struct Envelope<'a> {
 }
 
 pub(in crate::store) fn to_cbor<T: Encode<()>>(value: &T) -> Vec<u8> {
-    minicbor::to_vec(value).expect("a vector takes any number of bytes")
+    minicbor::to_vec(value).expect("writing to a Vec cannot fail")
 }
 
 pub(in crate::store) fn of_cbor<'b, T: Decode<'b, ()>>(bytes: &'b [u8]) -> Result<T, RecordError> {

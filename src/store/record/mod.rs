@@ -1,15 +1,14 @@
-//! Records: the one format for what is on disk and what travels between nodes.
+//! Signed records: the single format used both on disk and between nodes.
 //!
-//! `envelope` signs and reads a record: who wrote it, in which run, under which number, and a body. `wire` is the
-//! body's form, a map of numbered fields; `credit` is the part of it that says whose change it was, for people only.
-//! `bounds` says how much a record may say, whoever signed it. `outbox` holds records until they are on disk.
+//! `envelope` signs and parses a record: its author, run, sequence number and body. `wire` encodes the body as a CBOR
+//! map with numbered fields. `attribution` is the part of the body that says who requested a change, for display only.
+//! `bounds` limits a record's contents, whoever signed it. `outbox` holds records until they are on disk.
 //!
 //! Invariants:
-//! - *the bytes stay as they came*, so that fields of a newer version survive and every node has the same id for a
-//!   record;
-//! - *numbers are never used again for something else*, and unknown ones are passed over;
-//! - *reading judges the record alone*: whether its author is a member is for `trust` to say, and whether it fits the
-//!   object for `intake`.
+//! - A record's bytes are never re-encoded, so fields from a newer version survive and every node computes the same id.
+//! - Field numbers are never reused, and unknown ones are ignored.
+//! - Parsing checks only the record itself. `trust` decides whether the author is a member, and `intake` whether the
+//!   record fits its object.
 
 pub(super) mod bounds;
 mod credit;

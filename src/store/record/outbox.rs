@@ -1,4 +1,4 @@
-//! Records on their way to this node's disk, in batches that become durable one after the other.
+//! Records waiting to be written to this node's disk, in batches that become durable in order.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -8,15 +8,15 @@ use crate::store::state::Batch;
 
 use super::envelope::RecordId;
 
-/// A record of more bytes is a large one: a few of them are worth looking after soon.
+/// A record above this size counts as large. A few large records are enough to make an early cleanup worthwhile.
 const LARGE: usize = 64 << 10;
 
-/// What is not on disk yet.
+/// The records that are not on disk yet.
 #[derive(Debug, Default)]
 pub(in crate::store) struct Outbox {
-    /// Records since the last batch.
+    /// Records added since the last batch was taken.
     records: Vec<Arc<[u8]>>,
-    /// Whether somebody waits for them.
+    /// Whether a caller is waiting for them.
     urgent: bool,
     /// The last batch taken.
     taken: PersistId,
@@ -26,36 +26,36 @@ pub(in crate::store) struct Outbox {
 }
 
 impl Outbox {
-    /// Hands a record to the next batch. Until that is durable it counts as one that may be lost.
+    /// Adds a record to the next batch. It counts as unsaved until that batch is durable.
     pub fn save(&mut self, record: Arc<[u8]>) {
         self.unsaved.add(self.next(), &record);
         self.records.push(record);
         self.urgent = true;
     }
 
-    /// Hands a record to the next batch whose loss is no harm: nobody waits for it, and it counts at once.
+    /// Adds a record whose loss is harmless to the next batch. No caller waits for it, and it never counts as unsaved.
     pub fn save_sometime(&mut self, record: Arc<[u8]>) {
         self.records.push(record);
     }
 
-    /// Takes records back that no batch has yet.
+    /// Removes records that have not been taken into a batch yet.
     pub fn take_back(&mut self, ids: &BTreeSet<RecordId>) {
         self.records.retain(|record| !ids.contains(&RecordId::of(record)));
     }
 
-    /// Returns the batch that is taken next: what is handed over now is in it.
+    /// Returns the id of the next batch, which will contain any record added now.
     pub fn next(&self) -> PersistId {
         self.taken.next()
     }
 
-    /// Returns the batch with which all is durable that was handed over.
+    /// Returns the id of the batch that makes all records added so far durable.
     pub fn last(&self) -> PersistId {
-        // With nothing to write there may be no next batch.
+        // With nothing to write, there may never be a next batch.
         if self.records.is_empty() && self.taken > self.durable { self.taken } else { self.next() }
     }
 
-    /// Takes the next batch; `None` if there is nothing to write. `first` goes before all that was handed over, so that
-    /// whatever is durable, it is; and somebody waits for it. `more` goes behind.
+    /// Takes the next batch, or returns `None` if there is nothing to write. `first` is placed before all other
+    /// records, so it is durable whenever any of them is, and it makes the batch urgent. `more` is appended.
     pub fn take(&mut self, first: Option<Arc<[u8]>>, more: Vec<Arc<[u8]>>) -> Option<Batch> {
         let urgent = std::mem::take(&mut self.urgent) || first.is_some();
         let records = first.into_iter().chain(self.records.drain(..)).chain(more);
@@ -67,28 +67,28 @@ impl Outbox {
         Some(Batch { id: self.taken, records, urgent })
     }
 
-    /// Every batch up to this one is durable. Returns the records that may not be lost any more.
+    /// Marks all batches up to `batch` as durable. Returns the records that are no longer unsaved.
     pub fn persisted(&mut self, batch: PersistId) -> Vec<Arc<[u8]>> {
         self.durable = self.durable.max(batch);
         self.unsaved.saved(batch)
     }
 
-    /// Tells whether a batch is durable.
+    /// Returns whether a batch is durable.
     pub fn has_persisted(&self, batch: PersistId) -> bool {
         batch <= self.durable
     }
 
-    /// Tells whether a record may still be lost.
+    /// Returns whether a record could still be lost in a crash.
     pub fn may_lose(&self, id: RecordId) -> bool {
         self.unsaved.ids.contains(&id)
     }
 
-    /// Returns how many records may still be lost, and how many bytes they have.
+    /// Returns the number and total size in bytes of the unsaved records.
     pub fn unsaved(&self) -> (usize, usize) {
         (self.unsaved.order.len(), self.unsaved.bytes)
     }
 
-    /// Returns how many large records there ever were.
+    /// Returns the number of large records added so far.
     pub fn large_records(&self) -> u64 {
         self.unsaved.large
     }

@@ -1,4 +1,5 @@
-//! What records say, as numbered fields. Unknown fields are passed over; a number is never used again.
+//! The CBOR encoding of record bodies, as maps with numbered fields. Unknown fields are ignored, and a number is never
+//! reused.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use crate::time::Wall;
 use super::credit::{Credit, CreditBody};
 use super::envelope::{Body, Draft, RecordError, RecordId, of_cbor, to_cbor};
 
-/// The kind of record that holds a change of a document.
+/// The record kind of a document change.
 const CHANGE: u8 = 1;
 
 #[derive(Encode, Decode)]
@@ -31,12 +32,12 @@ struct ChangeBody<'a> {
     spec: bool,
     #[cbor(b(3), with = "minicbor::bytes")]
     chunk: &'a [u8],
-    /// The hash that names the epoch it was written in; the envelope has the number.
+    /// The hash in the name of the change's epoch. The envelope holds the epoch's number.
     #[cbor(n(8), with = "minicbor::bytes")]
     base: Option<[u8; 32]>,
     #[n(9)]
     parents: Option<Vec<SerialBody>>,
-    /// Whose it is: [`CreditBody`]'s fields.
+    /// The attribution: the fields of [`AttributionBody`].
     #[n(10)]
     at: Option<i64>,
     #[n(11)]
@@ -47,7 +48,7 @@ struct ChangeBody<'a> {
     node: Option<String>,
 }
 
-/// A record, told from the one that names it: what is equal in both is left out.
+/// A reference to a record, relative to the referring record. Fields that are equal in both are omitted.
 #[derive(Encode, Decode)]
 #[cbor(map)]
 struct SerialBody {
@@ -70,10 +71,10 @@ struct EpochBody<'a> {
     former: Option<[u8; 32]>,
     #[n(3)]
     heads: Vec<RunBody>,
-    /// How far each run counts.
+    /// The last covered sequence number of each run.
     #[n(4)]
     runs: Vec<RunBody>,
-    /// Runs of which, and of those before, nothing is known any more.
+    /// The latest pruned run of each node.
     #[n(5)]
     ended: Vec<RunBody>,
     #[n(6)]
@@ -115,7 +116,8 @@ struct BirthBody {
     origin: Option<[u8; 16]>,
     #[cbor(n(7), with = "minicbor::bytes")]
     namespace_uid: Option<[u8; 16]>,
-    /// Of a kind that users define, by whose definition nobody need have it: its name, and the version it was made in.
+    /// For a custom resource, the kind name and the version it was created in, so that the record can be read without
+    /// the CRD.
     #[n(8)]
     kind: Option<String>,
     #[n(9)]
@@ -178,7 +180,7 @@ struct TombstoneBody {
     uid: [u8; 16],
     #[n(1)]
     birth: BirthBody,
-    /// Left out where it is not so.
+    /// Omitted when false.
     #[n(2)]
     displaced: Option<bool>,
 }
@@ -243,15 +245,15 @@ struct EventBody<'a> {
     namespace: String,
     #[n(4)]
     name: String,
-    /// Hybrid time: microseconds since the Unix epoch.
+    /// The hybrid timestamp, in microseconds since the Unix epoch.
     #[n(5)]
     time: u64,
-    /// The whole object as JSON, nothing if it is gone.
+    /// The whole object as JSON, or absent if it was deleted.
     #[cbor(b(6), with = "minicbor::bytes")]
     object: Option<&'a [u8]>,
 }
 
-/// Returns kind and body of a draft that becomes the record `serial`. `credit`: whose change it is, if it is one.
+/// Encodes a draft as the record kind and body of the record `serial`. `credit` is used only for changes.
 pub(in crate::store) fn encode(draft: Draft<'_>, credit: &Credit, serial: Serial) -> (u8, Vec<u8>) {
     match draft {
         Draft::Change { uid, birth, spec, chunk, base, parents } => {
@@ -302,7 +304,7 @@ pub(in crate::store) fn encode(draft: Draft<'_>, credit: &Credit, serial: Serial
     }
 }
 
-/// Reads the body of the record `serial`, whose bytes are `raw`.
+/// Decodes the body of the record `serial`. `body` must be a slice of `raw`, the whole record.
 pub(in crate::store) fn decode(
     kind: u8,
     body: &[u8],
@@ -310,7 +312,7 @@ pub(in crate::store) fn decode(
     serial: Serial,
     epoch: u64,
 ) -> Result<Body, RecordError> {
-    // Slices of `body` are slices of `raw`: keep where they are.
+    // Slices of `body` are also slices of `raw`, so they can be stored as ranges.
     let place = |part: &[u8]| {
         let start = part.as_ptr() as usize - raw.as_ptr() as usize;
         start..start + part.len()
@@ -377,14 +379,14 @@ pub(in crate::store) fn decode(
     })
 }
 
-/// Reads whose change it is, of a record of any kind.
+/// Decodes the attribution from a record body of any kind.
 pub(in crate::store) fn credit(kind: u8, body: &[u8]) -> Credit {
     let read = || of_cbor::<CreditBody>(body).ok();
     (kind == CHANGE).then(read).flatten().map(Credit::of_body).unwrap_or_default()
 }
 
-/// Returns the body of a change for another author: with the name of the node that made it, unless that is said already,
-/// and without what it says of records by number, which are others then. Any other body as it is.
+/// Rewrites a change body for re-signing. Adds the original node's name unless one is present, and drops the parent
+/// serials, which re-signing invalidates. Other bodies are returned unchanged.
 pub(super) fn with_node<'a>(kind: u8, body: &'a [u8], node: Option<&str>) -> Cow<'a, [u8]> {
     match of_cbor::<ChangeBody<'_>>(body) {
         Ok(change) if kind == CHANGE && (change.parents.is_some() || change.node.is_none() && node.is_some()) => {
@@ -439,7 +441,7 @@ fn decision(b: &EpochBody<'_>, number: u64, chunk: std::ops::Range<usize>) -> De
     Decision { number, former: b.former, heads, clock, generation: b.generation, chunk }
 }
 
-/// Cuts bytes into ids.
+/// Splits bytes into 16-byte ids.
 fn sixteens(bytes: &[u8]) -> Result<impl Iterator<Item = [u8; 16]>, RecordError> {
     let (ids, rest) = bytes.as_chunks::<16>();
     if rest.is_empty() { Ok(ids.iter().copied()) } else { Err(RecordError::Malformed("a list of ids".into())) }
@@ -450,7 +452,7 @@ fn kind_of(group: &str, plural: &str) -> Result<&'static Kind, RecordError> {
     kind.copied().ok_or_else(|| RecordError::Kind(format!("{plural}.{group}")))
 }
 
-/// A kind of the table, or one that users define: such a record says of it all that a key needs.
+/// Resolves a built-in or custom kind. A custom resource's record carries everything needed to build its key.
 fn kind_of_birth(b: &BirthBody) -> Result<&'static Kind, RecordError> {
     let known = kind_of(&b.group, &b.plural);
     let (Err(unknown), Some(kind), Some(version)) = (&known, &b.kind, &b.version) else { return known };

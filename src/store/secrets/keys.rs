@@ -1,4 +1,4 @@
-//! The keys that a node has, and what they open.
+//! A node's keys for Secrets, and the encryption and decryption of whole Secrets.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,38 +12,39 @@ use crate::time::Wall;
 use super::epoch_of;
 use super::text::{self, Padding};
 
-/// The field of a Secret's intent that says that it is sealed: the number of the epoch from which its history is, too.
+/// The intent field that marks a Secret as encrypted. Its value is the first epoch whose history has no plaintext.
 pub(in crate::store) const MARK: &str = "sealed";
-/// Begins the names of the parts of a Secret's status that carry a former key of its own, sealed with a later one.
+/// Prefix of the status parts that hold a Secret's previous key, wrapped with a later one.
 pub(super) const CARRIED: &str = "field/sealed-";
 
-/// Padded values are multiples of this, so that all shorter passwords look alike.
+/// Values are padded to a multiple of this size, so that all shorter passwords have the same length.
 const BLOCK_BYTES: usize = 64;
 /// A Secret with more values is not padded to whole blocks, or it might not fit into a record.
 const MAX_VALUES_IN_BLOCKS: usize = 1_000;
 
-/// The keys of one node.
+/// The keys for Secrets that one node holds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Keys {
-    /// The cluster's, from which every Secret's follows.
+    /// The cluster keys, from which every Secret's key is derived.
     pub whole: Vec<Seal>,
-    /// The one that seals; without one Secrets are stored as they are.
+    /// The cluster key used for encryption. If `None`, Secrets are stored in plaintext.
     pub current: Option<SealId>,
-    /// Those of single Secrets: by the key that they follow from, and by [`Keys::name_of`].
+    /// Keys for individual Secrets, by the id of the cluster key they are derived from and then by
+    /// [`SecretKeys::name_of`].
     pub named: BTreeMap<SealId, BTreeMap<String, Seal>>,
-    /// Whether these are a worker's keys, which come and go with its pods.
+    /// Whether these are a worker's keys, which are granted and revoked along with its pods.
     pub is_partial: bool,
     /// Whether new values are padded and salted, and annotations encrypted.
     pub pads: bool,
 }
 
 impl Keys {
-    /// Returns the name that a Secret's key follows from.
+    /// Returns the name from which a Secret's key is derived.
     pub fn name_of(secret: &Key) -> String {
         format!("{}/{}", secret.namespace, secret.name)
     }
 
-    /// Lists the Secrets that have a key of their own here which `other` lacks.
+    /// Lists the Secrets that have an individual key here but not in `other`.
     pub(super) fn named_beyond(&self, other: &Self) -> BTreeSet<Key> {
         let has = |id: &SealId, name: &String| other.named.get(id).is_some_and(|names| names.contains_key(name));
         let names = self.named.iter().flat_map(|(id, names)| names.keys().filter(move |name| !has(id, name)));
@@ -59,7 +60,7 @@ impl Keys {
         whole.map(|seal| seal.of(&name)).or_else(|| self.named.get(id)?.get(&name).copied())
     }
 
-    /// Returns a Secret's key of that name, be it given or carried.
+    /// Returns a Secret's key for the cluster key `id`, either granted directly or unwrapped from the Secret.
     pub(super) fn find(&self, id: &str, parts: &Parts) -> Option<Seal> {
         let secret = &parts.birth.key;
         self.given(id, secret).or_else(|| {
@@ -69,13 +70,13 @@ impl Keys {
         })
     }
 
-    /// Opens one value; one that is not sealed stays as it is.
+    /// Decrypts one value. A plaintext value is returned unchanged.
     fn open_value(&self, parts: &Parts, label: &str, value: &str) -> Option<String> {
         text::key_of(label, value)
             .map_or_else(|| Some(value.to_owned()), |id| text::open(&self.find(id, parts)?, label, value))
     }
 
-    /// Opens a Secret, or what is asked of one. Returns whether all of it could be.
+    /// Decrypts a Secret or its intent in place. Returns whether all values were decrypted.
     pub(super) fn open(&self, parts: &Parts, secret: &mut Map<String, Value>) -> bool {
         secret.remove("status");
         if secret.remove(MARK).is_none() {
@@ -86,8 +87,8 @@ impl Keys {
         text::values(secret, false).into_iter().map(open).filter(Option::is_none).count() == 0
     }
 
-    /// Seals what is asked of a Secret. A value that has not changed keeps its bytes, so that it is no edit that could collide
-    /// with another's. Returns whether there was a key.
+    /// Encrypts a Secret's intent in place. An unchanged value keeps its ciphertext, so it is not an edit that could
+    /// conflict with another. Returns `false` if a required key is missing.
     pub(super) fn close(&self, key: &Key, before: Option<&Object>, now: Wall, intent: &mut Map<String, Value>) -> bool {
         intent.remove(MARK);
         let mut old = before.map(|object| object.working.intent()).unwrap_or_default();
@@ -95,11 +96,13 @@ impl Keys {
         let Some((id, seal)) = self.current.as_ref().and_then(|id| Some((id, self.given(id, key)?))) else {
             return mark.is_none();
         };
-        // A node that has not heard of the feature level yet must not write in clear what another has encrypted.
+        // A node that has not learned the new feature level yet must not write in plaintext what another node has
+        // encrypted.
         let has_annotations = text::values(&mut old, false).iter().any(|(label, _)| text::is_other_annotation(label));
         let pads = self.pads || mark.is_some() && has_annotations;
         let is_clean = is_all_encrypted(&mut old, pads);
-        // The writer saw the shown state: a value that it leaves as shown must not undo a change that waits for the disk.
+        // The writer saw the published state, so a value that it leaves unchanged must not undo a change that is still
+        // waiting for the disk.
         let states = before.into_iter().flat_map(|object| object.shown.iter().chain([&object.working]));
         let states: Vec<_> = states.map(|parts| (parts, encrypted_values(&mut parts.intent()))).collect();
         let values = text::values(intent, pads);
@@ -112,15 +115,15 @@ impl Keys {
             let padding = || pads.then(|| Padding { salt: salt(before, replaced, now), block });
             *value = same.map_or_else(|| text::close(id, &seal, &label, value, padding()), String::clone);
         }
-        // A cut keeps the epoch before it, for changes that come late.
+        // Compaction retains the previous epoch for late changes, so it takes two to purge the plaintext.
         let clean_from = mark.filter(|_| is_clean).or(before.map(|object| epoch_of(object) + 2));
         intent.insert(MARK.into(), clean_from.unwrap_or_default().into());
         true
     }
 }
 
-/// Returns a salt that this value of a Secret has not had before. For an edit it follows from the state that is edited, so
-/// that the same edit on two sides of a partition gives the same bytes and is no conflict.
+/// Returns a salt that this value has not had before. For an edit it is derived from the edited state, so the same edit
+/// on both sides of a partition gives the same bytes and does not conflict.
 fn salt(before: Option<&Object>, replaced: Option<&String>, now: Wall) -> [u8; 8] {
     let source = match (before, replaced) {
         (_, Some(replaced)) => blake3::hash(replaced.as_bytes()),
@@ -141,18 +144,18 @@ fn encrypted_values(intent: &mut Map<String, Value>) -> BTreeMap<String, String>
     encrypted.map(|(label, value)| (label, value.clone())).collect()
 }
 
-/// Returns whether nothing of a Secret is in clear that should be encrypted.
+/// Returns whether every value of a Secret that should be encrypted is.
 pub(super) fn is_all_encrypted(intent: &mut Map<String, Value>, all_annotations: bool) -> bool {
     intent.contains_key(MARK)
         && text::values(intent, all_annotations).iter().all(|(label, value)| text::key_of(label, value).is_some())
 }
 
-/// Returns a former key of a Secret as that carries it.
+/// Returns the wrapped key with this `id` that is stored in a Secret.
 pub(super) fn carried(id: &str, parts: &Parts) -> Option<String> {
     serde_json::from_slice(parts.told.get(&format!("{CARRIED}{id}"))?.value.as_deref()?).ok()
 }
 
-/// Lists the keys that a Secret's values are sealed with.
+/// Lists the ids of the keys that a Secret's values are encrypted with.
 pub(super) fn in_use(intent: &mut Map<String, Value>) -> BTreeSet<SealId> {
     let values = encrypted_values(intent);
     values.iter().filter_map(|(label, value)| text::key_of(label, value).map(str::to_owned)).collect()

@@ -1,17 +1,18 @@
-//! Secrets are sealed in records and open in Snapshots.
+//! Encryption at rest for Secrets. Values are encrypted in records and decrypted in snapshots.
 //!
 //! ```text
-//! Change -> close -> document, records: disk, gossip, backups -> open -> Snapshot
+//! Change -> encrypt -> document, records (disk, gossip, backups) -> decrypt -> Snapshot
 //! ```
 //!
-//! Each Secret has a key of its own, which follows from the cluster's and its name; so a node can be given some and not others.
-//! When the cluster's key turns, values are not sealed anew: that would be an edit, and could win against a user's. Instead
-//! every Secret that lives *carries* its former key, sealed with its new one. What was deleted carries nothing, and is lost with
-//! the former key of the cluster.
+//! Each Secret has its own key, derived from the cluster key and the Secret's name, so a node can be given access to
+//! some Secrets only. Values are not re-encrypted when the cluster key is rotated, because that would be an edit and
+//! could win against a user's. Instead, each live Secret stores its previous key *wrapped* (encrypted) with its new
+//! one. Deleted Secrets get no wrapped key, so they become unreadable once the old cluster key is destroyed.
 //!
 //! Invariants:
-//! - *never shown wrong*: what cannot be opened is as if it had not come yet, and the Snapshot says that it is sealed;
-//! - *never written blind*: nor can it be changed.
+//! - A state that cannot be decrypted is treated as not yet received, and the snapshot reports the Secret as
+//!   undecryptable.
+//! - A Secret that cannot be decrypted cannot be modified either.
 
 mod keys;
 mod text;
@@ -32,19 +33,19 @@ use super::state::Store;
 pub use keys::Keys;
 pub(super) use keys::MARK;
 
-/// What a Secret needs before a former key of the cluster can go.
+/// The work that a Secret needs before an old cluster key can be destroyed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Want {
-    /// Its values stand in clear.
+    /// The values are stored in plaintext.
     Sealing,
-    /// They do in its history.
+    /// The history still contains plaintext values.
     Cutting,
-    /// It has values under a former key, which it does not carry under the current one.
+    /// Some values use an old key that is not wrapped with the current one.
     Carrying,
 }
 
 impl Store {
-    /// Takes other keys, and shows what they open.
+    /// Replaces the node's keys and republishes the affected Secrets.
     pub fn set_keys(&mut self, now: Now, keys: Keys) {
         if keys != self.keys {
             self.advance(now);
@@ -57,13 +58,13 @@ impl Store {
         }
     }
 
-    /// Returns whether a worker's keys open the durable state of every Secret that they are for.
+    /// Returns whether a worker's keys decrypt the durable state of every Secret that they were granted for.
     pub fn opens_all_granted(&self) -> bool {
         self.keys.named_beyond(&Keys::default()).iter().all(|key| !self.snapshot.is_sealed(key))
     }
 
-    /// Returns whether this node is a worker that has no key at all for a Secret. Then it forgets what it has shown, so that a
-    /// later pod waits for the key and does not start with an old value.
+    /// Returns whether this node is a worker with no key for a Secret. The Secret is then unpublished, so that a later
+    /// pod waits for the key instead of starting with a stale value.
     pub(super) fn is_revoked(&self, secret: &Key) -> bool {
         let name = Keys::name_of(secret);
         self.keys.is_partial && !self.keys.named.values().any(|names| names.contains_key(&name))
@@ -75,13 +76,14 @@ impl Store {
         secrets.map(|(uid, _)| *uid).collect()
     }
 
-    /// Tells what a Secret needs. For one that this node cannot open it can do nothing.
+    /// Returns the work that a Secret needs, or `None` if it needs none or this node cannot decrypt it.
     pub fn want_of(&self, uid: Uid) -> Option<Want> {
         let object = self.objects.get(&uid).filter(|object| !object.working.gone)?;
         let (parts, mut intent) = (&object.working, object.working.intent());
         self.keys.current.as_ref()?;
         if !keys::is_all_encrypted(&mut intent, self.keys.pads) {
-            // One that cannot be encrypted must not hold up a rotation, nor lose what is encrypted of it.
+            // A Secret that cannot be encrypted must not block a rotation or lose the values that are already
+            // encrypted.
             if self.can_encrypt(uid, object) {
                 return Some(Want::Sealing);
             }
@@ -91,7 +93,7 @@ impl Store {
         (!self.to_carry(parts, keys::in_use(&mut intent)).is_empty()).then_some(Want::Carrying)
     }
 
-    /// Returns whether this node can open a Secret, and whether that still fits into a record once it is encrypted.
+    /// Returns whether this node can decrypt a Secret, and the fully encrypted result still fits into a record.
     fn can_encrypt(&self, uid: Uid, object: &Object) -> bool {
         let (parts, mut intent) = (&object.working, object.working.intent());
         let key = &parts.birth.key;
@@ -101,8 +103,8 @@ impl Store {
             && self.leaves_of(key, &Value::Object(intent)).is_ok()
     }
 
-    /// Does the next thing that a Secret needs. Sealing is an edit: the caller sees to it that nobody is away who may have made
-    /// another.
+    /// Performs the next task that a Secret needs. Encrypting is an edit, so the caller must ensure that no unreachable
+    /// member may have made a concurrent one.
     pub fn tend_secret(&mut self, now: Now, term: Term, uid: Uid) {
         self.advance(now);
         let (Some(want), Some(object)) = (self.want_of(uid), self.objects.get(&uid)) else { return };
@@ -113,7 +115,7 @@ impl Store {
                 let object = self.opened(&parts, render(uid, &parts, None));
                 let change = Change::Update { key: parts.birth.key.clone(), object, when };
                 if let Err(rejected) = self.commit_unasked(Author::Leader, term, change) {
-                    tracing::debug!(%rejected, "a Secret is not sealed yet");
+                    tracing::debug!(%rejected, "failed to encrypt a Secret");
                 }
             }
             Want::Cutting => match Overgrown::of(uid, object) {
@@ -145,13 +147,13 @@ impl Store {
         used.into_iter().filter_map(carry).collect()
     }
 
-    /// Returns an object as users see it; `None` if it is a Secret that cannot be opened.
+    /// Decrypts `object` if it is a Secret. Returns `None` if decryption fails.
     pub(super) fn try_open(&self, parts: &Parts, mut object: Value) -> Option<Value> {
         let secret = object.as_object_mut().filter(|_| *parts.birth.key.kind == kinds::SECRET);
         secret.is_none_or(|secret| self.keys.open(parts, secret)).then_some(object)
     }
 
-    /// The same where something has to be said: values stay sealed then.
+    /// Decrypts `object` if it is a Secret, leaving any values that cannot be decrypted as they are.
     pub(super) fn opened(&self, parts: &Parts, mut object: Value) -> Value {
         if let Some(secret) = object.as_object_mut().filter(|_| *parts.birth.key.kind == kinds::SECRET) {
             self.keys.open(parts, secret);
@@ -159,10 +161,10 @@ impl Store {
         object
     }
 
-    /// Seals what is asked of an object, if it is a Secret.
+    /// Encrypts `intent` if it belongs to a Secret.
     ///
     /// # Errors
-    /// [`Rejected::Unavailable`] if this node lacks a key for it.
+    /// [`Rejected::Unavailable`] if this node lacks the key.
     pub(super) fn close(
         &self,
         key: &Key,

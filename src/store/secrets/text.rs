@@ -1,10 +1,12 @@
-//! What of a Secret is sealed, and how that is written.
+//! The encrypted fields of a Secret, and their text format.
 //!
-//! A sealed value is `sealed:KEY:BASE64`. Its label is its place in the object, and its key is that of the Secret's name, so it
-//! opens nowhere else. Annotations other than [`TELLTALES`] have the prefix [`ANNOTATION_PREFIX`] instead: older builds store
-//! them in clear, whatever they start with.
+//! An encrypted value is `sealed:KEY:BASE64`. Its label (the associated data) is its position in the object, and its
+//! key is derived from the Secret's name, so it cannot be decrypted anywhere else. Annotations other than
+//! [`MIRROR_ANNOTATIONS`] use the prefix [`ANNOTATION_PREFIX`] instead, because older builds store them in plaintext
+//! whatever they start with.
 //!
-//! The plaintext is a format byte and the value. With [`PADDED`] it is the format byte, a salt, the value, 0x80 and zeros.
+//! The plaintext is a format byte followed by the value. With [`PADDED`] it is the format byte, a salt, the value, 0x80
+//! and zeros.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -15,19 +17,20 @@ use crate::store::displaced;
 
 const PREFIX: &str = "sealed:";
 const ANNOTATION_PREFIX: &str = "skein-encrypted:";
-/// Annotations that repeat the values.
+/// Annotations that contain copies of the Secret's values.
 const TELLTALES: [&str; 2] = ["kubectl.kubernetes.io/last-applied-configuration", "skein.dev/displaced-metadata"];
-/// Annotations that stay in clear: the store reads them on nodes that lack the key.
+/// Annotations that stay in plaintext, because the store reads them on nodes that lack the key.
 const CLEAR: [&str; 1] = [displaced::UID];
-/// The first byte of what is sealed: the value is these bytes in base64, which is sealed without its overhead, or is that text.
+/// The format byte. `BYTES` means that the value was base64 and was decoded to save space; `TEXT` means that it is
+/// stored as is.
 const BYTES: u8 = 0;
 const TEXT: u8 = 1;
-/// A bit of the first byte: the value is salted and padded.
+/// Flag in the format byte: the value is salted and padded.
 const PADDED: u8 = 2;
 /// Separates a value from the zeros that pad it (ISO/IEC 7816-4).
 const END_OF_VALUE: u8 = 0x80;
 
-/// How a value is disguised before it is encrypted.
+/// The salt and padding applied to a value before encryption.
 #[derive(Clone, Copy)]
 pub(super) struct Padding {
     /// Makes the ciphertext differ from earlier ones of the same value. It need not be secret.
@@ -36,8 +39,8 @@ pub(super) struct Padding {
     pub block: usize,
 }
 
-/// Lists the values of a Secret that are to be sealed, with their labels. Without `all_annotations`, other annotations than
-/// [`TELLTALES`] are listed only if they are encrypted.
+/// Lists the values of a Secret that should be encrypted, with their labels. Without `all_annotations`, annotations
+/// other than [`MIRROR_ANNOTATIONS`] are listed only if they are already encrypted.
 pub(super) fn values(secret: &mut Map<String, Value>, all_annotations: bool) -> Vec<(String, &mut String)> {
     let mut found = Vec::new();
     for (part, content) in secret {
@@ -60,7 +63,7 @@ pub(super) fn values(secret: &mut Map<String, Value>, all_annotations: bool) -> 
     found
 }
 
-/// Returns whether a label is that of an annotation which only padding builds encrypt.
+/// Returns whether a label belongs to an annotation that is encrypted only when padding is enabled.
 pub(super) fn is_other_annotation(label: &str) -> bool {
     label.strip_prefix("metadata/").is_some_and(|name| !TELLTALES.contains(&name))
 }
@@ -69,7 +72,7 @@ fn prefix(label: &str) -> &'static str {
     if is_other_annotation(label) { ANNOTATION_PREFIX } else { PREFIX }
 }
 
-/// Returns the name of the key that a value is sealed with; `None` if it is not sealed.
+/// Returns the id of the key that a value is encrypted with, or `None` if it is plaintext.
 pub(super) fn key_of<'a>(label: &str, value: &'a str) -> Option<&'a str> {
     let (id, _) = value.strip_prefix(prefix(label))?.split_once(':')?;
     let is_id = id.len() == 16 && id.bytes().all(|digit| digit.is_ascii_hexdigit());

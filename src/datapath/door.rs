@@ -1,4 +1,5 @@
-//! The agent's side: finds or starts its data path, and hands it what comes by the mesh.
+//! The agent's client for its data path: finds or starts the process, and passes it traffic that arrives through the
+//! mesh.
 
 use std::io;
 use std::process::Stdio;
@@ -16,38 +17,38 @@ use crate::ids::NodeId;
 use super::wire::{Hello, Setup, receive, send, send_file};
 use super::{estate, ways};
 
-/// The hidden subcommand that is the data path.
+/// The hidden subcommand that runs the data path.
 pub const COMMAND: &str = "traffic";
 
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Leads to a node's data path. Cheap to clone.
+/// A handle to a node's data path. Cheap to clone.
 #[derive(Clone)]
 pub struct Door {
     setup: Arc<Setup>,
-    /// For the streams that go through the agent, which take a file each.
+    /// Limits streams relayed through the agent, each of which uses a file descriptor.
     room: Arc<Semaphore>,
 }
 
 impl Door {
-    /// Starts nothing yet.
+    /// Creates the client without starting a process.
     pub fn new(setup: Setup) -> Self {
         Self { room: Arc::new(Semaphore::new(setup.proxy.connections + setup.proxy.exits)), setup: Arc::new(setup) }
     }
 
-    /// Returns a connection for orders and reports.
+    /// Attaches to the data path, starting it if necessary, and returns the control connection.
     ///
     /// # Errors
-    /// One sentence on why there can be no data path.
+    /// Fails if the data path cannot be started.
     pub async fn attach(&self) -> io::Result<UnixStream> {
         if let Ok(Ok(stream)) = timeout(PATIENCE, self.greet()).await {
             return Ok(stream);
         }
         let mut command = Command::new("/proc/self/exe");
-        // It holds nothing of the agent's: not its terminal, nor a pipe that somebody waits to see closed.
+        // Inherit nothing from the agent: neither its terminal nor a pipe whose reader waits for it to close.
         command.arg0("skein-traffic").arg(COMMAND).process_group(0).current_dir("/").env_remove("SKEIN_TOKEN");
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
-        let failed = |error: io::Error| io::Error::other(format!("the data path's process does not start: {error}"));
+        let failed = |error: io::Error| io::Error::other(format!("failed to start the data path process: {error}"));
         let mut child = command.spawn().map_err(failed)?;
         let (mut input, mut output) = child.stdin.take().zip(child.stdout.take()).ok_or(io::ErrorKind::BrokenPipe)?;
         tokio::spawn(async move { child.wait().await });
@@ -59,7 +60,7 @@ impl Door {
 
     async fn greet(&self) -> io::Result<UnixStream> {
         let mut stream = self.open(&Hello::Attach(self.setup.fingerprint()?)).await?;
-        if receive(&mut stream).await? { Ok(stream) } else { Err(io::Error::other("another data path is at work")) }
+        if receive(&mut stream).await? { Ok(stream) } else { Err(io::Error::other("another data path is running")) }
     }
 
     async fn open(&self, hello: &Hello) -> io::Result<UnixStream> {
@@ -67,13 +68,13 @@ impl Door {
         send(&mut stream, hello).await.map(|()| stream)
     }
 
-    /// Hands over a connection that was dialled for a trunk.
+    /// Hands over an accepted socket for a tunnel connection.
     pub fn trunk(&self, socket: TcpStream) {
         let door = self.clone();
         self.spawn(async move { send_file(&door.open(&Hello::Trunk).await?, &socket).await });
     }
 
-    /// Hands on a call for traffic.
+    /// Relays an incoming traffic call to the data path.
     pub fn call(&self, from: NodeId, call: Call, mut stream: Stream) {
         let door = self.clone();
         self.spawn(async move {
@@ -81,10 +82,10 @@ impl Door {
         });
     }
 
-    /// Returns what makes the calls by `mesh` for which the data path has no trunk.
+    /// Returns a future that makes calls through `mesh` for the data path when it has no tunnel connection.
     ///
     /// # Errors
-    /// Its socket cannot be made.
+    /// Fails if the agent's socket cannot be created.
     pub fn lend(self, mesh: Arc<dyn Calls>) -> io::Result<impl Future<Output = ()>> {
         let listener = estate::listen(&self.setup.agent_socket())?;
         Ok(async move {
@@ -98,7 +99,7 @@ impl Door {
         })
     }
 
-    /// What finds no room is dropped, by which the caller knows.
+    /// Spawns `work` if a permit is free. Otherwise drops it, which closes the caller's stream.
     fn spawn(&self, work: impl Future<Output = io::Result<()>> + Send + 'static) {
         let Ok(room) = Arc::clone(&self.room).try_acquire_owned() else { return };
         tokio::spawn(async move {

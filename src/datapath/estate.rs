@@ -1,4 +1,4 @@
-//! What a data path has on the host, and how it goes to a successor.
+//! The data path's host resources, and their handover to a new process.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -22,7 +22,7 @@ use crate::routing::routes::Listen;
 use super::fencer::Fencer;
 use super::wire::{Hello, Setup, receive, receive_file, send, send_file};
 
-/// How long a predecessor may take to answer.
+/// Timeout for a predecessor's reply.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 pub(super) struct Estate {
@@ -34,13 +34,13 @@ pub(super) struct Estate {
     pub fencer: Arc<Fencer>,
 }
 
-/// The answer to [`Hello::Succeed`]. One of another node that has no agent says nothing, and ends.
+/// The reply to [`Hello::TakeOver`]. An agentless data path of a different node sends none and exits.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Will {
-    /// It works for a living agent.
+    /// The data path is serving a live agent.
     Refused,
-    /// Files follow: its own socket, the namespace, the tunnel if there is one, and a socket a place. The successor sends one byte when
-    /// it serves.
+    /// File descriptors follow: the control socket, the namespace, the tunnel if there is one, and one socket per
+    /// listener. The successor sends one byte once it is serving.
     Bequeathed {
         tunnel: bool,
         places: Vec<Listen>,
@@ -51,7 +51,7 @@ pub(super) enum Will {
 }
 
 impl Estate {
-    /// Takes over from a predecessor, who is returned too, or makes all anew.
+    /// Takes over from a predecessor, whose connection is returned too, or creates all resources.
     pub async fn acquire(setup: &Setup) -> io::Result<(Self, Option<UnixStream>)> {
         if let Ok(mut other) = UnixStream::connect(&setup.socket).await {
             send(&mut other, &Hello::Succeed(setup.namespace.clone())).await.ok();
@@ -65,7 +65,7 @@ impl Estate {
                         Some(other),
                     ));
                 }
-                // One that hangs ends when it finds its link gone.
+                // A hung predecessor exits when it finds its link gone.
                 _ => {}
             }
         }
@@ -101,7 +101,7 @@ impl Estate {
         })
     }
 
-    /// Returns when the successor serves, and fails if it ends before.
+    /// Hands everything over. Returns once the successor is serving, and fails if it exits first.
     pub async fn bequeath(&self, mut heir: UnixStream) -> io::Result<()> {
         let sockets = self.sockets.all();
         let (tunnel, places) = (self.tunnel.is_some(), sockets.keys().copied().collect());
@@ -118,7 +118,7 @@ impl Estate {
         heir.read_u8().await.map(drop)
     }
 
-    /// Takes from the host what would outlive the process, as far as that goes.
+    /// Removes the host resources that would outlive the process, on a best-effort basis.
     pub async fn clear(&self, setup: &Setup) {
         Firewall::new(setup.firewall.clone()).remove().await;
         firewall::shut_out(&setup.firewall.tunnel).await.ok();
@@ -131,23 +131,23 @@ impl Estate {
 
 async fn open_tunnel(setup: &Setup, inherited: Option<std::os::fd::OwnedFd>) -> Option<Tunnel> {
     let opened = Tunnel::open(&setup.firewall.tunnel, setup.firewall.own_pods, inherited).await;
-    // Without iptables nothing drops what is forwarded.
+    // Without iptables, nothing drops forwarded packets, so errors can be ignored.
     firewall::let_through(&setup.firewall.tunnel).await.ok();
     opened
         .inspect_err(
-            |error| tracing::warn!(%error, "without a TUN device only TCP goes to the addresses of other nodes' pods"),
+            |error| tracing::warn!(%error, "failed to open the TUN device; other nodes' pod addresses are reachable only over TCP"),
         )
         .ok()
 }
 
-/// Listens where only root can connect.
+/// Binds a Unix socket that only root can connect to.
 ///
 /// # Errors
-/// The system's.
+/// Fails if the directory or the socket cannot be created.
 pub fn listen(path: &Path) -> io::Result<UnixListener> {
     std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path.parent().unwrap_or(path))?;
     std::fs::remove_file(path).ok();
     let listener = UnixListener::bind(path)?;
-    // The folder may have been there before, and open to others.
+    // The directory may have existed already, with wider permissions.
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600)).map(|()| listener)
 }

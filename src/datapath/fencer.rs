@@ -1,4 +1,13 @@
-//! Carries out [fencing](crate::routing::fence): asks the trusted members, answers other data paths, and cuts pods off.
+//! The I/O side of [fencing](crate::routing::fence): learns of volume failovers and isolates the superseded pods.
+//!
+//! Fencing stops a pod from serving a stale volume after a replica has been promoted on another node. It runs in the
+//! data path because the agent may be the part that failed. While a local pod uses a replicated volume, the fencer
+//! keeps a query open to every trusted member and receives the volume's current generation, which is the fencing token.
+//! When that exceeds the pod's generation, the firewall blocks the pod's address. A pod that the firewall cannot block
+//! (it uses the host network, or the firewall is not working) is killed instead.
+//!
+//! The next query reports which volumes have been fenced, and the receiving data path passes that on to its agent. The
+//! fencer also answers other nodes' queries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -27,22 +36,22 @@ use super::session::Session;
 use super::ways::Ways;
 use super::wire::Report;
 
-/// Pause before a member that could not be asked is tried again, and between two checks of the state.
+/// Delay before retrying a member that could not be queried, and the interval between state checks.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Pause after each query, which bounds the work that one member can cause.
+/// Delay after each query, which bounds the work that one member can cause.
 const QUERY_INTERVAL: Duration = Duration::from_millis(50);
 const MAX_FRAME_BYTES: usize = 1 << 20;
-/// Hex digits of a container's id.
+/// Number of hex digits in a container id.
 const CONTAINER_ID_LENGTH: usize = 64;
 
 /// The [`Fence`] of a data path, shared between its tasks.
 pub(super) struct Fencer {
     fence: Mutex<Fence>,
-    /// The addresses that the firewall has to block.
+    /// The addresses that the firewall must block.
     pub addresses: watch::Sender<BTreeSet<Ipv4Addr>>,
-    /// Marked as changed whenever the fence may have changed.
+    /// Signalled whenever the fence may have changed.
     touched: watch::Sender<()>,
-    /// The task that answers each member. A member has one at most.
+    /// The task that answers each member, at most one per member.
     answering: Mutex<BTreeMap<NodeId, AbortOnDropHandle<()>>>,
 }
 
@@ -56,7 +65,7 @@ impl Fencer {
         self.fence.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes in routes from the agent.
+    /// Updates the fence from the agent's routes.
     pub fn follow(&self, routes: &Routes) {
         self.change(|fence| fence.follow(now(), routes));
     }
@@ -72,7 +81,8 @@ impl Fencer {
         self.touched.send_replace(());
     }
 
-    /// Keeps a query open at every trusted member while there is anything to ask. `blocked`: what the firewall blocks in fact.
+    /// Keeps a query open to every trusted member while there is anything to ask. `blocked` is what the firewall
+    /// currently blocks.
     pub async fn run(
         self: Arc<Self>,
         session: Arc<Session>,
@@ -84,7 +94,7 @@ impl Fencer {
         let mut links: BTreeMap<String, AbortOnDropHandle<()>> = BTreeMap::new();
         let (mut had_agent, mut killed) = (true, BTreeSet::new());
         loop {
-            // A link that goes through the agent would hang with it.
+            // A link relayed through the agent would hang with it, so reconnect.
             let has_agent = session.agent_away().is_none();
             if std::mem::replace(&mut had_agent, has_agent) != has_agent {
                 links.clear();
@@ -96,7 +106,7 @@ impl Fencer {
             let new = self.state().query(now(), &routes, session.agent_away());
             if new.fenced != query.borrow().fenced {
                 for volume in new.fenced.keys().filter(|volume| !query.borrow().fenced.contains_key(*volume)) {
-                    tracing::info!(%volume, "the volume is on another node now: its pods here are fenced");
+                    tracing::info!(%volume, "volume has moved to another node; fenced its local pods");
                 }
                 session.voice.say(Report::Fenced(own_name.clone(), new.fenced.clone()));
             }
@@ -118,8 +128,8 @@ impl Fencer {
         }
     }
 
-    /// Kills the superseded pods that the firewall cannot block, and records which are cut off either way. `killed`: the
-    /// containers that were found gone.
+    /// Kills the superseded pods that the firewall cannot block, and records which pods are fenced by either means.
+    /// `killed` holds the containers already found to be gone.
     fn cut_off(&self, blocked: &BTreeSet<Ipv4Addr>, has_firewall: bool, killed: &mut BTreeSet<String>) {
         let (mut fence, mut cut_off, mut containers) = (self.state(), BTreeSet::new(), Vec::new());
         for pod in fence.superseded() {
@@ -180,7 +190,7 @@ impl Fencer {
         }
     }
 
-    /// Answers a member's queries in a task that replaces the member's previous one, and ends with `until`.
+    /// Answers a member's queries in a task that replaces that member's previous one and stops when `until` completes.
     pub fn serve(
         &self,
         session: Arc<Session>,
@@ -216,7 +226,7 @@ async fn answer(session: &Session, member: &str, mut link: Link) -> io::Result<(
             link.send(&answer).await?;
             sent = Some(answer);
         }
-        // Only volumes that exist, so that a member cannot fill the agent's memory.
+        // Report only volumes that exist, so that a member cannot fill the agent's memory.
         let mut fenced = query.fenced.clone();
         fenced.retain(|volume, _| current.generations.contains_key(volume));
         if fenced != reported {
@@ -229,7 +239,7 @@ async fn answer(session: &Session, member: &str, mut link: Link) -> io::Result<(
     }
 }
 
-/// JSON documents on a stream, each after its length (four bytes, big-endian).
+/// JSON messages on a stream, each with a four-byte big-endian length prefix.
 struct Link(Framed<Stream, LengthDelimitedCodec>);
 
 impl Link {
@@ -255,8 +265,8 @@ fn replace_if_other<T: PartialEq>(sender: &watch::Sender<T>, new: T) {
     });
 }
 
-/// Kills the processes of containers without Docker, which may be what has failed. A container's cgroup is named after its id.
-/// Returns whether there were any.
+/// Kills container processes without Docker, which may be what failed. They are found by cgroup, whose name contains
+/// the container id. Returns whether any were found.
 fn kill_containers(ids: &[String]) -> bool {
     let ids: Vec<_> = ids.iter().filter(|id| id.len() == CONTAINER_ID_LENGTH).collect();
     if ids.is_empty() {
@@ -267,7 +277,7 @@ fn kill_containers(ids: &[String]) -> bool {
         let Some(pid) = process.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
         let cgroups = std::fs::read_to_string(process.path().join("cgroup")).unwrap_or_default();
         if ids.iter().any(|id| cgroups.contains(id.as_str())) {
-            // It may have exited by itself.
+            // The process may already have exited.
             kill(Pid::from_raw(pid), Signal::SIGKILL).ok();
             has_found = true;
         }

@@ -1,16 +1,16 @@
-//! The data path as a process of its own: proxy, gateway, DNS, tunnel and firewall go on while the agent is dead.
+//! The data path process: keeps the proxy, gateway, DNS, packet tunnel and firewall running while the agent is down.
 //!
 //! ```text
-//!   agent ── routes, members, trunks that were dialled ──> data path ══ trunks ══ other members' data paths
-//!         <─ what is in force, log, calls without a trunk ──
+//!   agent ── routes, members, accepted tunnel sockets ──> data path ══ tunnel connections ══ other data paths
+//!         <─ status, log, calls without a tunnel ────────
 //! ```
 //!
-//! While its agent is away it dials reverse trunks, so that the others still reach its pods. With or without an agent it asks
-//! the trusted members whether a volume of its pods was promoted elsewhere (`fencer`).
+//! While its agent is away, the data path dials reverse tunnel connections so that other nodes can still reach its
+//! pods. With or without an agent, it asks the trusted members whether a volume of its pods has failed over (`fencer`).
 //!
-//! An agent that finds one of its own build and settings goes on with it. Else it starts another, which is handed all sockets
-//! (`estate`); the old one accepts nothing more and ends with its last connection. One whose node's data folder is gone takes
-//! away what it has put on the host, and ends.
+//! A starting agent reuses a running data path with the same build and settings. Otherwise it starts a new one, which
+//! takes over all sockets (`handover`); the old one stops accepting and exits after its last connection. If the node's
+//! data directory is gone, the data path removes its host resources and exits.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 

@@ -1,4 +1,4 @@
-//! The life of a data path: it waits for routes, serves, and retires.
+//! The data path's lifecycle: waits for routes, serves, and retires.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
@@ -27,11 +27,11 @@ use super::session::{Session, Voice};
 use super::ways::Ways;
 use super::wire::{Hello, Report, Setup, receive, receive_file, send};
 
-/// How often it looks whether it is still wanted.
+/// Interval at which the process checks whether it is still needed. Also the timeout for a connection's first message.
 const LOOK: Duration = Duration::from_secs(5);
-/// Pause between two attempts to dial the reverse trunks that are missing.
+/// Interval between attempts to dial missing reverse tunnel connections.
 const REDIAL_INTERVAL: Duration = Duration::from_secs(1);
-/// For how long one that retires takes the calls that were on their way, and lets the last bytes leave.
+/// Time for which a retiring process still accepts in-flight calls, and for which it lets the last bytes drain.
 const GRACE: Duration = Duration::from_secs(2);
 
 struct Process {
@@ -39,17 +39,17 @@ struct Process {
     session: Arc<Session>,
     ways: Arc<Ways>,
     exit: Exit,
-    /// Cancelled when there are routes to serve by.
+    /// Cancelled once the first routes have arrived.
     serving: CancellationToken,
     retired: CancellationToken,
-    /// What it waits for then.
+    /// The tasks to wait for when retiring.
     tasks: TaskTracker,
 }
 
-/// Runs a data path. Whether it has started it says on its standard output.
+/// Runs a data path. Reports on standard output whether it started.
 ///
 /// # Errors
-/// It cannot start.
+/// Fails if it cannot start.
 pub async fn run(setup: Setup, voice: Voice) -> io::Result<()> {
     let (started, mut word) = (start(setup, voice).await, Vec::new());
     send(&mut word, &started.as_ref().map(drop).map_err(io::Error::to_string)).await?;
@@ -95,12 +95,12 @@ async fn start(setup: Setup, voice: Voice) -> io::Result<(Arc<Process>, Arc<Esta
         (Arc::new(Process { setup, session, ways, exit: proxy.exit(), serving, retired, tasks }), Arc::new(estate));
     let (process, estate) = both.clone();
     tokio::spawn(async move {
-        // Without routes it would deny all names and take down all policies.
+        // Wait for routes: without them, the process would deny all names and remove all policies.
         first.changed().await.ok();
         process.serve(proxy, names, estate);
         process.session.applied.clone().changed().await.ok();
         if let Some(mut predecessor) = predecessor {
-            tracing::info!("the data path is replaced; the old one ends with its last connection");
+            tracing::info!("the data path is replaced; the old process exits after its last connection");
             predecessor.write_u8(1).await.ok();
         }
     });
@@ -125,18 +125,18 @@ impl Process {
         tokio::spawn(self.retired.clone().run_until_cancelled_owned(offering));
         self.tasks.spawn(proxy.run(self.retired.clone()));
         let (process, lan, watched) = (Arc::clone(self), Arc::clone(&estate), routes.clone());
-        self.until_retired("addresses of the LAN are not answered for", async move {
+        self.until_retired("ARP responder failed; LAN addresses are not announced", async move {
             lan.lan.run(watched, || lan.fencer.freshness(&process.session)).await
         });
         let ways = Arc::clone(&self.ways);
-        self.until_retired("the tunnel has ended", async move {
+        self.until_retired("packet tunnel failed", async move {
             let Some(tunnel) = &estate.tunnel else { return Ok(()) };
             tokio::try_join!(tunnel.route(routes.clone()), tunnel.send(routes, ways)).map(drop)
         });
         self.serving.cancel();
     }
 
-    /// Keeps a reverse trunk open to every other node while the agent, and with it the mesh's port, is away.
+    /// Keeps a reverse tunnel connection open to every other node while the agent, and so the mesh port, is down.
     async fn offer_trunks(self: Arc<Self>, estate: Weak<Estate>) {
         let mut offered: BTreeMap<String, CancellationToken> = BTreeMap::new();
         loop {
@@ -158,7 +158,7 @@ impl Process {
 
     async fn offer(self: Arc<Self>, node: String, released: CancellationToken, estate: Weak<Estate>) {
         let callee = |from, call: Call, stream| self.answer(&estate, from, &call, stream);
-        // Errors are not logged: each second's would push all else out of the reports that wait for the agent.
+        // Errors are not logged: one per second would push everything else out of the report queue for the agent.
         self.ways.trunks.offer(&node, &self.retired, &released, callee).await.ok();
         released.cancel();
     }
@@ -168,7 +168,8 @@ impl Process {
         tokio::spawn(self.retired.clone().run_until_cancelled_owned(work));
     }
 
-    /// Answers at its socket. Returns whether a successor has taken over, or else when it is to end at once.
+    /// Serves the control socket. Returns `true` if a successor has taken over, or `false` if the process must exit
+    /// immediately.
     async fn attend(self: &Arc<Self>, estate: Arc<Estate>) -> io::Result<bool> {
         let (mut looks, fingerprint) =
             (tokio::time::interval_at(tokio::time::Instant::now() + LOOK, LOOK), self.setup.fingerprint()?);
@@ -199,7 +200,7 @@ impl Process {
                     if links != self.setup.namespace {
                         estate.clear(&self.setup).await;
                     }
-                    // The successor goes on when the kernel closes this, and with it all ports.
+                    // The successor proceeds when the kernel closes this socket on exit, which also frees all ports.
                     std::mem::forget(stream);
                     return Ok(false);
                 }
@@ -212,7 +213,7 @@ impl Process {
             return estate.namespace.is_plugged().await;
         }
         if !estate.namespace.is_plugged().await {
-            // An agent of a build without a data path may have taken the link, and knows nothing of the table.
+            // An agent from a build without a data path may have taken the link, and does not know about the table.
             if nix::net::if_::if_nametoindex(&*self.setup.namespace.link).is_ok() {
                 Firewall::new(self.setup.firewall.clone()).remove().await;
             }
@@ -235,7 +236,7 @@ impl Process {
             .await
     }
 
-    /// One that has retired has let go of its estate.
+    /// Dispatches a call from another node. `resources` is gone once the process has retired.
     fn answer(&self, estate: &Weak<Estate>, from: NodeId, call: &Call, stream: Stream) {
         if *call == Call::Fence {
             let retired = self.retired.clone().cancelled_owned();

@@ -1,4 +1,4 @@
-//! The data path's talk with its agent.
+//! The data path's control session with its agent.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -17,18 +17,18 @@ use crate::routing::Routes;
 use super::fencer::Fencer;
 use super::wire::{Order, Report, receive, send};
 
-/// So many reports wait for an agent that is away.
+/// Maximum number of reports queued while the agent is away.
 const WAITING: usize = 256;
-/// Longest pause that an agent makes between two orders.
+/// Maximum interval between two commands from the agent.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
-/// Time without an order after which an attached agent counts as stalled.
+/// Time without a command after which an attached agent counts as stalled.
 const STALL_TIMEOUT: Duration = Duration::from_millis(2_500);
 
-/// Takes what the agent is to be told. What is written to it goes into the agent's log.
+/// Queues reports for the agent. Bytes written to it go to the agent's log.
 #[derive(Clone)]
 pub struct Voice {
     said: mpsc::Sender<Report>,
-    /// Locked by the agent that is attached.
+    /// Locked while an agent is attached.
     heard: Arc<Mutex<mpsc::Receiver<Report>>>,
 }
 
@@ -65,29 +65,29 @@ pub(super) struct Session {
     pub trunks: Arc<Trunks>,
     pub routes: watch::Sender<Arc<Routes>>,
     pub applied: watch::Receiver<(Arc<Routes>, Troubles)>,
-    /// Whether it has a tunnel.
+    /// Whether the packet tunnel is available.
     pub takes_packets: bool,
     pub fencer: Arc<Fencer>,
     pub trusted: watch::Sender<BTreeSet<NodeId>>,
     pub last_order: watch::Sender<Instant>,
-    /// Notified when an agent has gone.
+    /// Notified when the agent disconnects.
     pub detached: Notify,
 }
 
 impl Session {
-    /// Returns for how long the agent has been dead or stalled, if it is.
+    /// Returns how long the agent has been dead or stalled, or `None` if it is healthy.
     pub fn agent_away(&self) -> Option<Duration> {
         Some(self.last_order.borrow().elapsed()).filter(|silence| !self.voice.is_heard() || *silence > STALL_TIMEOUT)
     }
 
-    /// Returns the names of the other members that are no workers.
+    /// Returns the names of the other members that are not workers.
     pub fn trusted_names(&self) -> BTreeSet<String> {
         self.trusted.borrow().iter().filter_map(|member| self.trunks.name_of(*member)).collect()
     }
 
-    /// Lasts as long as the agent.
+    /// Serves an attached agent until it disconnects.
     pub async fn run(&self, agent: UnixStream) {
-        // Whatever the error, the agent is gone.
+        // Any error means that the agent is gone.
         self.serve(agent).await.ok();
         self.detached.notify_one();
     }

@@ -1,5 +1,5 @@
-//! How the data path reaches another node: by a trunk, or else through both agents. That is the way to older agents, and to a
-//! node that can dial this one but cannot be dialled.
+//! Opens streams to other nodes: over a tunnel connection, or else relayed through both agents. The relay serves older
+//! agents, and nodes that can dial this one but cannot be dialled.
 
 use std::io;
 use std::path::PathBuf;
@@ -39,7 +39,7 @@ impl Calls for Ways {
     }
 }
 
-/// The agent's end of that.
+/// The agent's end of the relay: makes the requested call through `mesh` and copies the stream.
 pub(super) async fn carry(mut near: UnixStream, mesh: &dyn Calls) -> io::Result<()> {
     let (node, call): (String, Call) = receive(&mut near).await?;
     let far = mesh.call(&node, call).await;

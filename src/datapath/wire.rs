@@ -1,7 +1,7 @@
-//! What is said at the data path's socket: JSON, each with its length before it (four bytes, big-endian).
+//! The control socket protocol: JSON messages, each with a four-byte big-endian length prefix.
 //!
-//! [`Hello::Attach`], [`Hello::Succeed`] and their answers go between different builds, and may only grow. All else is between two
-//! processes of the same.
+//! [`Hello::Attach`], [`Hello::TakeOver`] and their replies are exchanged between different builds, so they may only be
+//! extended. All other messages are between processes of the same build.
 
 use std::collections::BTreeSet;
 use std::io::{self, IoSlice, IoSliceMut};
@@ -27,32 +27,32 @@ use crate::proxy::{self, NamespaceConfig, Troubles};
 use crate::routing::delta::Delta;
 use crate::routing::writers::Generations;
 
-/// Longer messages are parsed beside the threads that carry traffic.
+/// Messages of at least this many bytes are parsed on a blocking thread.
 const SMALL: usize = 64 * 1024;
 
-/// All that a data path is started with.
+/// The startup configuration of a data path.
 #[derive(Serialize, Deserialize)]
 pub struct Setup {
     /// The node's secret key.
     pub key: [u8; 32],
-    /// A file that is there as long as the node is.
+    /// A file that exists as long as the node does.
     pub identity: PathBuf,
-    /// Where it listens for its agent.
+    /// Path of the control socket.
     pub socket: PathBuf,
     /// The cluster's DNS domain.
     pub domain: String,
-    /// Its links.
+    /// Settings of the proxy's network namespace.
     pub namespace: NamespaceConfig,
-    /// Its table.
+    /// Settings of the firewall table.
     pub firewall: firewall::Config,
-    /// Its limits.
+    /// Settings of the proxy.
     pub proxy: proxy::Config,
-    /// Whether it logs JSON.
+    /// Whether to log JSON.
     pub log_json: bool,
 }
 
 impl Setup {
-    /// Differs between two processes unless they have the same settings and the same file as their program.
+    /// Returns a hash that is equal for two processes only if they have the same settings and the same executable.
     pub(super) fn fingerprint(&self) -> io::Result<String> {
         let program = std::fs::metadata("/proc/self/exe")?;
         let environment = ["RUST_LOG", "SSL_CERT_FILE", "SSL_CERT_DIR", "PATH"].map(std::env::var_os);
@@ -60,61 +60,62 @@ impl Setup {
         Ok(blake3::hash(&serde_json::to_vec(&all)?).to_string())
     }
 
-    /// Where the agent listens for calls that no trunk carries.
+    /// Returns the path on which the agent listens for calls that no tunnel connection carries.
     pub(super) fn agent_socket(&self) -> PathBuf {
         self.socket.with_added_extension("agent")
     }
 }
 
-/// How every connection to a data path begins.
+/// The first message on every connection to the control socket.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Hello {
-    /// An agent, by its fingerprint. After `true`, [`Order`]s and [`Report`]s follow.
+    /// An agent attaches, identified by its fingerprint. After the reply `true`, [`AgentCommand`]s and [`Report`]s
+    /// follow.
     Attach(String),
-    /// A new data path, by the links that it wants.
+    /// A new data path requests a handover, naming the namespace settings that it wants.
     Succeed(NamespaceConfig),
-    /// A socket follows that was dialled at the mesh's port.
+    /// A socket accepted on the mesh port follows.
     Trunk,
-    /// A call that came by the agents' mesh; its stream follows.
+    /// A call that arrived through the agents' mesh. Its stream follows.
     Call(NodeId, Call),
 }
 
-/// What an agent tells its data path.
+/// A command from an agent to its data path.
 #[derive(Serialize, Deserialize)]
 pub enum Order {
-    /// New routes; the first of a connection are told as differing from none.
+    /// New routes. The first delta on a connection is relative to empty routes.
     Routes(Box<Delta>),
-    /// Who the other members are.
+    /// The directory of the other members.
     Members(Arc<Directory>),
-    /// The members that are no workers.
+    /// The members that are not workers.
     Trusted(BTreeSet<NodeId>),
     /// Shows that the agent is not stalled.
     Heartbeat,
 }
 
-/// What a data path tells its agent.
+/// A report from a data path to its agent.
 #[derive(Serialize, Deserialize)]
 pub enum Report {
-    /// Whether it takes packets.
+    /// Whether the packet tunnel is available.
     Tunnel(bool),
-    /// The last routes are in force.
+    /// The latest routes have been applied.
     Applied,
-    /// But for this.
+    /// The parts of the routes that could not be applied.
     Troubles(Troubles),
-    /// These Services on demand have clients.
+    /// The scale-to-zero Services that have clients.
     Demand(BTreeSet<(String, String)>),
-    /// The nodes to which a trunk is open.
+    /// The nodes to which a tunnel connection is open.
     Connected(BTreeSet<String>),
-    /// A node has cut off its pods of these volumes.
+    /// A node has fenced its pods that use these volumes.
     Fenced(String, Generations),
-    /// A line for the log.
+    /// A log line.
     Log(String),
 }
 
 /// Sends one message.
 ///
 /// # Errors
-/// The other process is gone.
+/// Fails if the other process is gone.
 pub async fn send(stream: &mut (impl AsyncWrite + Unpin), message: &impl Serialize) -> io::Result<()> {
     let mut bytes = vec![0; 4];
     serde_json::to_writer(&mut bytes, message)?;
@@ -123,10 +124,10 @@ pub async fn send(stream: &mut (impl AsyncWrite + Unpin), message: &impl Seriali
     stream.write_all(&bytes).await
 }
 
-/// Reads one message, and not a byte more.
+/// Reads exactly one message, without reading ahead.
 ///
 /// # Errors
-/// The other process is gone, or is not understood.
+/// Fails if the other process is gone or the message is invalid.
 pub async fn receive<T: DeserializeOwned + Send + 'static>(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<T> {
     let mut bytes = vec![0; stream.read_u32().await? as usize];
     let is_small = stream.read_exact(&mut bytes).await? < SMALL;

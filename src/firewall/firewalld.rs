@@ -1,4 +1,5 @@
-//! firewalld rejects what comes from a link that is in no zone. Ours are put into `trusted`, for good, so that a reload keeps them.
+//! firewalld integration. firewalld rejects traffic from interfaces without a zone, so ours are added to `trusted`,
+//! permanently so that a reload keeps them.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -6,23 +7,25 @@ use std::time::Duration;
 
 use tokio::process::Command;
 
-/// The bridge, the link to the proxy and the tunnel, of any node.
+/// Interface patterns for any node's bridge, proxy link and tunnel.
 const LINKS: [&str; 3] = ["skb+", "skv+", "skt+"];
-/// How often it is looked whether firewalld has come.
+/// Interval at which to check whether firewalld has started.
 const LOOK: Duration = Duration::from_secs(5);
 
-/// Waits for firewalld, and has it trust our links. The host's `ports` are its owner's to open: that is said.
+/// Waits for firewalld and adds our interfaces to its `trusted` zone. Opening `ports` is left to the administrator;
+/// closed ones are logged.
 pub async fn trust(ports: [u16; 2]) {
     let mut wait = LOOK;
     while !(may_run() && change("add").await) {
         tokio::time::sleep(wait).await;
-        // Each call starts Python.
+        // Back off, because each call starts Python.
         wait = if may_run() { wait.saturating_mul(2) } else { LOOK };
     }
     for port in ports {
         if !ask(&[format!("--query-port={port}/tcp")]).await {
             tracing::warn!(
-                "firewalld may keep others from port {port}: firewall-cmd --permanent --add-port={port}/tcp; firewall-cmd --reload"
+                "firewalld may block port {port}; to open it, run: firewall-cmd --permanent --add-port={port}/tcp; \
+                 firewall-cmd --reload"
             );
         }
     }
@@ -35,7 +38,8 @@ pub async fn forget() {
     }
 }
 
-/// An agent in a network namespace of its own has nothing to do with the machine's.
+/// Returns whether firewalld may be running for this network namespace. An agent in its own namespace ignores the
+/// machine's.
 fn may_run() -> bool {
     let network = |process| std::fs::metadata(format!("/proc/{process}/ns/net")).map(|it| it.ino()).ok();
     Path::new("/run/firewalld").exists() && network("1") == network("self")

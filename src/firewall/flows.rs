@@ -1,5 +1,5 @@
-//! Makes the kernel forget flows of UDP that go where no rule leads any more. A client that keeps sending keeps its flow alive, and
-//! would talk to a pod that is gone for ever.
+//! Deletes stale UDP conntrack entries whose destination no rule leads to any more. A client that keeps sending keeps
+//! its entry alive and would talk to a deleted pod forever.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -35,7 +35,7 @@ pub(super) async fn forget_stale(before: &Shortcuts, now: &Shortcuts) {
     if !changed.is_empty()
         && let Err(error) = forget(is_stale).await
     {
-        tracing::warn!(%error, "flows of UDP may go on to pods that are gone");
+        tracing::warn!(%error, "failed to delete stale conntrack entries; UDP flows may still go to deleted pods");
     }
 }
 
@@ -61,13 +61,13 @@ async fn forget(is_stale: impl Fn(SocketAddrV4, SocketAddrV4) -> bool) -> io::Re
         }
     }
     for flow in stale {
-        // It may have ended by itself.
+        // The entry may already have expired.
         ask(ConntrackMessage::Delete(vec![flow]), NLM_F_ACK)?.next().await;
     }
     Ok(())
 }
 
-/// The source and destination of a tuple of UDP, whose parts the kernel writes in this order.
+/// Returns the source and destination of a UDP tuple, relying on the kernel's attribute order.
 fn ends(tuple: &[Tuple]) -> Option<(SocketAddrV4, SocketAddrV4)> {
     let [Tuple::Ip(addresses), Tuple::Proto(ports), ..] = tuple else { return None };
     let [IPTuple::SourceAddress(IpAddr::V4(from)), IPTuple::DestinationAddress(IpAddr::V4(to))] = **addresses else {

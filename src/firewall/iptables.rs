@@ -1,23 +1,23 @@
-//! What is written into others' chains, by iptables.
+//! Rules that must go into other programs' chains, written with iptables.
 
 use tokio::process::Command;
 
 use super::table::Config;
 
-/// Lets what comes from a link or goes to it pass the chain FORWARD, whose policy Docker sets to DROP.
+/// Allows traffic from and to `link` through the FORWARD chain, whose policy Docker sets to DROP.
 ///
 /// # Errors
-/// [`FirewallError`] if iptables refuses.
+/// Returns a [`FirewallError`] if iptables fails.
 pub async fn let_through(link: &str) -> Result<(), FirewallError> {
     let [out, back] = passage(link);
     match out.ensure().await.and(back.ensure().await) {
-        // Docker from version 29 on can do without it, and drops nothing then.
+        // Docker 29 and later can run without iptables, and then drops nothing.
         Err(FirewallError::Missing(error)) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
         done => done,
     }
 }
 
-/// Lets pods through again if somebody has emptied the chain, as firewalld does at each reload.
+/// Restores the FORWARD rules if the chain was flushed, as firewalld does on every reload.
 pub(super) async fn mend(Config { bridge, tunnel, .. }: &Config) {
     if passage(tunnel)[0].iptables("-C").await.is_ok_and(|found| !found.status.success()) {
         for link in [bridge, tunnel] {
@@ -26,10 +26,10 @@ pub(super) async fn mend(Config { bridge, tunnel, .. }: &Config) {
     }
 }
 
-/// Undoes [`let_through`].
+/// Undoes [`allow_forwarding`].
 ///
 /// # Errors
-/// [`FirewallError::Missing`] if iptables cannot be run.
+/// Returns [`FirewallError::Missing`] if iptables cannot be run.
 pub async fn shut_out(link: &str) -> Result<(), FirewallError> {
     let [out, back] = passage(link);
     out.remove().await.and(back.remove().await)
@@ -39,20 +39,21 @@ fn passage(link: &str) -> [Rule; 2] {
     ["-o", "-i"].map(|way| Rule::new("filter", "FORWARD", &format!("{way} {link} -j ACCEPT")))
 }
 
-/// Gives what pods send to the world the host's address where the table cannot, or stops doing so.
+/// Adds or removes the fallback masquerade rules for pods' outbound traffic, used when the nftables table cannot be
+/// written.
 pub(super) async fn masquerade(Config { bridge, own_pods, pods, services, .. }: &Config, wanted: bool) {
-    // A rule holds one `! -d` only, so the second goes in front of the first.
+    // A rule can have only one `! -d`, so the second rule is inserted in front of the first.
     for spec in [format!("! -d {pods} ! -o {bridge} -j MASQUERADE"), format!("-d {services} -j RETURN")] {
         let rule = Rule::new("nat", "POSTROUTING", &format!("-s {own_pods} {spec}"));
         if !wanted {
             rule.remove().await.ok();
         } else if let Err(error) = rule.ensure().await {
-            tracing::warn!(%error, "pods may not reach the world");
+            tracing::warn!(%error, "failed to add the MASQUERADE rule; pods may have no outbound access");
         }
     }
 }
 
-/// One iptables rule that has to be there.
+/// An iptables rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Rule {
     table: &'static str,
@@ -60,32 +61,32 @@ struct Rule {
     spec: Vec<String>,
 }
 
-/// A rule could not be put in place.
+/// An error installing an iptables rule.
 #[derive(Debug, thiserror::Error)]
 pub enum FirewallError {
-    /// The program is not there.
-    #[error("iptables cannot be run: {0}")]
+    /// iptables could not be run.
+    #[error("failed to run iptables: {0}")]
     Missing(#[from] std::io::Error),
-    /// It refused.
+    /// iptables exited with an error.
     #[error("iptables {args}: {message}")]
     Refused {
-        /// What it was asked.
+        /// The command's arguments.
         args: String,
-        /// What it said.
+        /// The command's error output.
         message: String,
     },
 }
 
 impl Rule {
-    /// Makes a rule of words as iptables takes them: `-i br0 -o br0 -j ACCEPT`.
+    /// Creates a rule from iptables arguments, such as `-i br0 -o br0 -j ACCEPT`.
     pub fn new(table: &'static str, chain: &'static str, spec: &str) -> Self {
         Self { table, chain, spec: spec.split_whitespace().map(str::to_owned).collect() }
     }
 
-    /// Puts the rule at the head of its chain unless it is in the chain already.
+    /// Inserts the rule at the head of its chain unless it is already present.
     ///
     /// # Errors
-    /// [`FirewallError`] if iptables is missing or refuses.
+    /// Returns a [`FirewallError`] if iptables is missing or fails.
     pub async fn ensure(&self) -> Result<(), FirewallError> {
         if self.iptables("-C").await?.status.success() {
             return Ok(());
@@ -100,10 +101,10 @@ impl Rule {
         })
     }
 
-    /// Takes the rule out of its chain, if it is there.
+    /// Removes the rule from its chain, if present.
     ///
     /// # Errors
-    /// [`FirewallError::Missing`] if iptables cannot be run.
+    /// Returns [`FirewallError::Missing`] if iptables cannot be run.
     pub async fn remove(&self) -> Result<(), FirewallError> {
         self.iptables("-D").await.map(drop)
     }

@@ -1,24 +1,24 @@
-//! Within the namespace: connections to pods of other nodes are redirected to one listener.
+//! Rules inside the proxy's namespace that redirect connections to other nodes' pods to a single listener.
 
 use std::io::{self, Write as _};
 use std::process::{Command, Stdio};
 
 use ipnet::Ipv4Net;
 
-/// Where that listener is. Nothing else listens in the namespace but on virtual addresses.
+/// Port of that listener. All other listeners in the namespace are on virtual addresses.
 pub const PORT: u16 = 15_001;
-/// The switch by which the namespace answers what it does not carry.
+/// The sysctl that lets the namespace reject traffic that it does not carry.
 const FORWARD: &str = "/proc/sys/net/ipv4/ip_forward";
 
-/// Redirects connections to `pods`. To be called on the namespace's thread, because processes and files of `/proc/sys/net`
-/// follow their thread's namespace. Takes some milliseconds.
+/// Redirects connections to `pods`. Must run on the namespace's thread, because child processes and `/proc/sys/net`
+/// follow the thread's namespace. Takes a few milliseconds.
 pub fn set_up(pods: Ipv4Net) -> io::Result<()> {
     std::fs::write(FORWARD, "1")?;
     restore(&format!("*nat\n-A PREROUTING -d {pods} -p tcp -j REDIRECT --to-ports {PORT}\nCOMMIT\n"))
 }
 
-/// Spares connections to `services` the tracking that redirection brings with it, which costs a tenth of the time of a
-/// short one. To be called as [`set_up`], after it.
+/// Exempts connections to `services` from the connection tracking that redirection enables, which costs a tenth of a
+/// short connection's time. Call it after [`set_up`], on the same thread.
 pub fn spare(services: Ipv4Net) -> io::Result<()> {
     let untracked = "-j CT --notrack";
     restore(&format!("*raw\n-A PREROUTING -d {services} {untracked}\n-A OUTPUT -s {services} {untracked}\nCOMMIT\n"))

@@ -1,4 +1,4 @@
-//! The text of the table. Nothing in it is users' text: only addresses and numbers.
+//! Generates the nftables script. It contains no user-supplied text, only addresses and numbers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -10,62 +10,63 @@ use serde::{Deserialize, Serialize};
 use crate::routing::policy::{Gap, Policy, Shut};
 use crate::routing::routes::Listen;
 
-/// The links and ranges of one node.
+/// The interfaces and address ranges of one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Config {
     /// The table's name.
     pub table: String,
-    /// Where its pods are.
+    /// The bridge of the node's pods.
     pub bridge: String,
     /// The link to the proxy's namespace.
     pub link: String,
-    /// The proxy's address there.
+    /// The proxy's address on that link.
     pub proxy: Ipv4Addr,
-    /// The link to other nodes' pods.
+    /// The TUN device that leads to other nodes' pods.
     pub tunnel: String,
-    /// The pods of all nodes.
+    /// The cluster's pod CIDR.
     pub pods: Ipv4Net,
-    /// Its own.
+    /// This node's pod CIDR.
     pub own_pods: Ipv4Net,
-    /// Virtual addresses.
+    /// The ClusterIP range.
     pub services: Ipv4Net,
-    /// The one of DNS.
+    /// The cluster DNS address.
     pub dns: Ipv4Addr,
-    /// The port of the mesh, which is none of pods' business.
+    /// The mesh port, which pods may not reach.
     #[serde(default)]
     pub mesh_port: Option<u16>,
 }
 
-/// What changes.
+/// The dynamic contents of the table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rules {
-    /// Places whose clients the kernel sends on.
+    /// Listeners whose traffic the kernel forwards.
     pub shortcuts: BTreeMap<Listen, Shortcut>,
     /// Addresses of load balancers.
     pub lan: Vec<Ipv4Addr>,
-    /// Those of all nodes.
+    /// Addresses of all nodes.
     pub nodes: BTreeSet<Ipv4Addr>,
-    /// Who may reach whom.
+    /// The compiled NetworkPolicies.
     pub policy: Arc<Policy>,
-    /// Whom the proxy would accept only to reset.
+    /// Services to drop early for pods that the proxy would accept only to reset.
     pub shut: Shut,
-    /// Pods that may exchange no packet with anybody.
+    /// Fenced pods, which may neither send nor receive any packet.
     pub fenced: BTreeSet<Ipv4Addr>,
 }
 
-/// Where the kernel sends a place's clients: to pods, or to a listener of the proxy.
+/// The DNAT destinations of a listener: pods, or one of the proxy's sockets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Shortcut {
-    /// One of these.
+    /// The destinations, of which one is picked per connection.
     pub to: Vec<SocketAddrV4>,
-    /// The same one for the same client.
+    /// Whether a client always gets the same destination.
     pub sticky: bool,
-    /// Who may connect beside the host; `None`: all.
+    /// Allowed clients besides the host. `None` allows all.
     pub sources: Option<Vec<Ipv4Net>>,
 }
 
-/// Returns the address from which the proxy dials in a pod's name. It is one of the reserved 240.0.0.0/4, which the table turns into
-/// the pod's; so the kernel leads answers back to the proxy, and keeps its ports apart from those that the pod uses itself.
+/// Returns the source address from which the proxy dials on behalf of `pod`. It lies in the reserved 240.0.0.0/4, and
+/// the table translates it to the pod's address. The kernel thus routes replies back to the proxy and keeps its ports
+/// apart from the pod's own.
 pub fn stand_in(pod: Ipv4Addr) -> Ipv4Addr {
     let [a, b, c, d] = pod.octets();
     Ipv4Addr::new(if a == 249 { 250 } else { 249 }, b, c, d)
@@ -73,7 +74,7 @@ pub fn stand_in(pod: Ipv4Addr) -> Ipv4Addr {
 
 pub(super) fn script(config: &Config, rules: &Rules) -> String {
     let Config { table, .. } = config;
-    // Before Docker's chains, at -100 and 100.
+    // These priorities run before Docker's chains, which are at -100 and 100.
     let mut parts = vec![
         chain("prerouting", ["type nat hook prerouting priority -101".into(), "jump places".into()]),
         chain("output", ["type nat hook output priority -101".into(), "jump places".into()]),
@@ -98,7 +99,7 @@ fn chain(name: &str, lines: impl IntoIterator<Item = String>) -> String {
     format!("chain {name} {{\n{}}}\n", lines.into_iter().map(|line| line + ";\n").collect::<String>())
 }
 
-/// `None` for an empty one, which nft does not take.
+/// Formats an anonymous set. Returns `None` if it is empty, which nft rejects.
 fn set<T: ToString>(items: impl IntoIterator<Item = T>) -> Option<String> {
     let items: Vec<_> = items.into_iter().map(|item| item.to_string()).collect();
     (!items.is_empty()).then(|| format!("{{ {} }}", items.join(", ")))
@@ -108,7 +109,7 @@ fn sources(Config { bridge, link, tunnel, pods, own_pods, services, .. }: &Confi
     let (stand_ins, first) =
         (format!("{}/{}", stand_in(pods.network()), pods.prefix_len().max(8)), pods.network().octets()[0]);
     let ends: BTreeSet<_> = rules.shortcuts.values().flat_map(|way| &way.to).map(SocketAddrV4::ip).collect();
-    // A pod that is sent to itself would answer itself, from the wrong address.
+    // Hairpin traffic: without masquerading, a pod sent to itself would reply from the wrong address.
     let itself =
         set(ends.iter().map(|pod| format!("{pod} . {pod}"))).map(|set| format!("ip saddr . ip daddr {set} masquerade"));
     let mut lines = vec![
@@ -136,12 +137,12 @@ fn places(config: &Config, rules: &Rules) -> impl Iterator<Item = String> {
         }
     }
     let lines = [
-        // The kernel does not send what is for the loopback to pods; the proxy does.
+        // The kernel cannot forward loopback traffic to pods, so the proxy handles it.
         Some("ip daddr 127.0.0.0/8 return".into()),
         set(certain.values()).map(|map| format!("ip daddr . meta l4proto . th dport vmap {map}")),
         set(any).map(|map| format!("meta nfproto ipv4 fib daddr type local meta l4proto . th dport vmap {map}")),
         set(&rules.lan).map(|lan| format!("ip daddr {lan} icmp type echo-request dnat ip to {}", config.proxy)),
-        // Nothing listens there, so other ports refuse.
+        // Nothing listens on that port, so connections to unused ports are refused.
         set(&rules.lan).map(|lan| format!("ip daddr {lan} meta l4proto {{ tcp, udp }} dnat ip to {}:1", config.proxy)),
     ];
     lines.into_iter().flatten()
@@ -162,7 +163,7 @@ fn shortcut(listen: Listen, way: &Shortcut) -> impl Iterator<Item = String> {
     }))
 }
 
-/// Before addresses are rewritten, so that a Service on that port is not meant.
+/// Blocks pods from the mesh port. Runs before DNAT, so a Service on the same port is unaffected.
 fn mesh(Config { bridge, tunnel, .. }: &Config, rules: &Rules, port: u16) -> Vec<String> {
     let from_pods = format!("iifname {{ \"{bridge}\", \"{tunnel}\" }} tcp dport {port}");
     let mut lines =
@@ -171,7 +172,8 @@ fn mesh(Config { bridge, tunnel, .. }: &Config, rules: &Rules, port: u16) -> Vec
     lines
 }
 
-/// These rules ignore connection tracking, so they hit open connections too. Clients get a reset, and so connect again at once.
+/// Blocks fenced pods. The rules ignore connection tracking, so they also hit open connections. Clients get a reset and
+/// can reconnect immediately.
 fn fence(Config { bridge, .. }: &Config, rules: &Rules) -> Vec<String> {
     let Some(pods) = set(&rules.fenced) else { return Vec::new() };
     let to_pods = |hook: &str| {
@@ -189,9 +191,9 @@ fn fence(Config { bridge, .. }: &Config, rules: &Rules) -> Vec<String> {
 
 fn forward(Config { bridge, .. }: &Config, rules: &Rules) -> Vec<String> {
     let mut lines = vec!["type filter hook forward priority -1".into()];
-    // Behind PPPoE or a VPN, what would tell a pod that its packets are too large is often dropped on the way.
+    // Clamp the MSS: behind PPPoE or a VPN, ICMP "fragmentation needed" messages are often dropped.
     lines.push(format!("iifname \"{bridge}\" tcp flags & (syn | rst) == syn tcp option maxseg size set rt mtu"));
-    // Else the host would send it back into the LAN.
+    // Otherwise the host would forward it back to the LAN.
     lines.extend(set(&rules.lan).map(|lan| format!("ip daddr {lan} drop")));
     if rules.policy.guarded.is_some() {
         lines.push("ct state established,related accept".into());
@@ -238,7 +240,7 @@ fn walls(Config { link, dns, own_pods, .. }: &Config, Rules { policy, shut, .. }
         }));
         let lines = [
             set(doors.iter().filter(|_| out)).map(|map| format!("ip daddr . tcp dport vmap {map}")),
-            // The proxy asks the policy itself, when it knows the endpoint.
+            // The proxy checks the policy itself once it knows the endpoint.
             out.then(|| {
                 format!("ip saddr {own_pods} fib saddr type != local oifname \"{link}\" ip daddr != {dns} return")
             }),

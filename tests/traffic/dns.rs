@@ -1,4 +1,4 @@
-//! Names, asked by the programs that people use.
+//! DNS tests with real clients: dig, curl and getent.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
@@ -35,7 +35,7 @@ fn cluster() -> BTreeMap<String, Arc<Name>> {
     ])
 }
 
-/// Serves `names` of `domain` in the cluster's namespace.
+/// Starts the cluster DNS server in the proxy's namespace.
 async fn serve(traffic: &Traffic, upstreams: Vec<SocketAddr>) {
     let at = SocketAddrV4::new(DNS, 53);
     let udp = traffic.namespace.udp(at).await.expect("a UDP socket");
@@ -45,7 +45,7 @@ async fn serve(traffic: &Traffic, upstreams: Vec<SocketAddr>) {
     tokio::spawn(Server::new(config, traffic.routes()).run(udp, tcp, CancellationToken::new()));
 }
 
-/// A server on the host that knows `example.com`.
+/// Starts an upstream server on the host that serves `example.com`.
 async fn outside() -> SocketAddr {
     let tcp = TcpListener::bind("127.0.0.1:0").await.expect("a socket");
     let address = tcp.local_addr().expect("an address");
@@ -75,7 +75,7 @@ fn short(question: &str) -> String {
 #[test]
 fn dig_is_answered_over_udp_and_tcp_by_host_and_pods() {
     machine(|| async {
-        // Whatever the host's own name server is.
+        // The host's own name server must not get in the way.
         let _host_udp = std::net::UdpSocket::bind("0.0.0.0:53").expect("the port is free");
         let _host_tcp = std::net::TcpListener::bind("0.0.0.0:53").expect("the port is free");
         let pod = Pod::new(5);
@@ -115,7 +115,7 @@ fn long_answers_are_cut_over_udp_and_whole_over_tcp() {
             for name in ["crowd.shop.svc.cluster.local", "many.example.com"] {
                 let cut = dig(&format!("+ignore +bufsize=1232 {name}"));
                 assert!(cut.contains("flags: qr aa tc rd ra"), "{cut}");
-                // dig asks again over TCP, as resolvers do.
+                // dig retries over TCP, as resolvers do.
                 assert_eq!(short(name).lines().count(), 200);
                 assert_eq!(short(&format!("+noedns {name}")).lines().count(), 200);
             }
@@ -172,7 +172,7 @@ fn names_change_with_the_routes() {
 fn names_outside_fail_in_time_when_nobody_knows_them() {
     machine(|| async {
         let traffic = Traffic::start().await;
-        // Nobody is asked; nobody listens there; and there it is ourselves, by another way round.
+        // Three cases: no upstream, a closed port, and an upstream that loops back to the server.
         let echo = UdpSocket::bind("127.0.0.1:0").await.expect("a socket");
         let nobody: SocketAddr = "127.0.0.1:9".parse().expect("an address");
         let ways = [vec![], vec![nobody], vec![echo.local_addr().expect("an address")]];
@@ -208,7 +208,7 @@ fn one_pod_cannot_take_all_room() {
             traffic.namespace.tcp(at).await.expect("a TCP socket"),
         );
         tokio::spawn(Server::new(config, traffic.routes()).run(udp, tcp, CancellationToken::new()));
-        // It knows nothing of other names, and never says so.
+        // The upstream never replies to other names.
         tokio::spawn(async move {
             let mut packet = [0; 512];
             while let Ok((length, client)) = upstream.recv_from(&mut packet).await {
@@ -224,7 +224,7 @@ fn one_pod_cannot_take_all_room() {
             for _ in 0..9 {
                 socket.send_to(b"id\x01\0\0\x01\0\0\0\0\0\0\x04slow\0\0\x01\0\x01", at).expect("it is sent");
             }
-            socket.recv(&mut [0; 512]).expect("it is told that there is no room");
+            socket.recv(&mut [0; 512]).expect("the flooding client gets an error response");
             [(); 9].map(|()| std::net::TcpStream::connect(at).expect("a connection"))
         });
         for question in ["known.test", "+tcp dns-version.cluster.local TXT"] {
@@ -234,7 +234,7 @@ fn one_pod_cannot_take_all_room() {
     });
 }
 
-/// Sends every question back to where it came from, as a forwarder does that has us for its own forwarder.
+/// Forwards every query back to `to`, like an upstream that uses this server as its own forwarder.
 async fn send_back(echo: UdpSocket, to: SocketAddrV4) {
     let echo = Arc::new(echo);
     let mut buffer = [0; 2_048];

@@ -1,4 +1,4 @@
-//! The table, with the kernel as its judge.
+//! Tests the firewall table against the real kernel.
 
 use std::net::{SocketAddrV4, TcpStream};
 use std::sync::Arc;
@@ -23,7 +23,7 @@ fn kernel_and_proxy_read_a_policy_alike_also_after_a_flush() {
         let (_server, to) = (server.serve(80, greet), SocketAddrV4::new(server.address, 80));
         run("iptables -w 5 -P FORWARD ACCEPT");
         let mut flushes = ["delete", "flush"].into_iter().cycle();
-        // A row that repeats the one before it has the same rules written again after a flush.
+        // A repeated row checks that the same rules are rewritten after a flush.
         for (peers, ports, is_known, allowed) in [
             (0, None, true, true),
             (0, None, false, false),

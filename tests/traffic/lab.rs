@@ -1,4 +1,4 @@
-//! A machine and its pods, made of threads that each have a network namespace of their own.
+//! Test fixture: a machine and its pods, each a thread with its own network namespace.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -21,18 +21,18 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-/// The address of the machine on the bridge of its pods.
+/// The machine's address on the pod bridge.
 pub const GATEWAY: Ipv4Addr = Ipv4Addr::new(10, 240, 0, 1);
-/// Longer than anything here takes on a busy machine.
+/// Timeout that no operation here reaches, even on a busy machine.
 pub const LONG: Duration = Duration::from_secs(20);
-/// What "at once" means on a busy machine.
+/// Upper bound for an "immediate" result on a busy machine.
 pub const SOON: Duration = Duration::from_millis(900);
 
-/// Runs `test` on a machine of its own: a namespace with a bridge, where forwarded packets are dropped unless a rule
-/// says otherwise, as Docker sets it up.
+/// Runs `test` on its own machine: a namespace with a bridge in which forwarded packets are dropped by default, as
+/// Docker sets it up.
 pub fn machine<F: Future<Output = ()> + 'static>(test: impl FnOnce() -> F + Send + 'static) {
     let body = move || {
-        unshare(CloneFlags::CLONE_NEWNET).expect("these tests take root");
+        unshare(CloneFlags::CLONE_NEWNET).expect("these tests require root");
         run("ip link set lo up");
         run("ip link add br0 type bridge");
         run(&format!("ip addr add {GATEWAY}/16 dev br0"));
@@ -46,14 +46,14 @@ pub fn machine<F: Future<Output = ()> + 'static>(test: impl FnOnce() -> F + Send
     std::thread::spawn(body).join().expect("the test failed");
 }
 
-/// Runs a program in the namespace of the calling thread.
+/// Runs a shell command in the calling thread's namespace and asserts that it succeeds.
 pub fn run(command: &str) -> String {
     let (ok, output) = try_run(command);
     assert!(ok, "{command}: {output}");
     output
 }
 
-/// The same, telling whether it succeeded.
+/// Runs a shell command and returns whether it succeeded, with its output.
 pub fn try_run(command: &str) -> (bool, String) {
     let output = Command::new("sh").arg("-c").arg(command).output().expect("a shell");
     let text = [output.stdout, output.stderr].concat();
@@ -69,12 +69,12 @@ pub struct Pod {
 }
 
 impl Pod {
-    /// Makes the pod 10.240.0.`last`.
+    /// Creates the pod 10.240.0.`last`.
     pub fn new(last: u8) -> Self {
         let (jobs, inbox) = mpsc::channel::<Job>();
         let (thread_in, thread) = mpsc::channel();
         std::thread::spawn(move || {
-            unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS).expect("these tests take root");
+            unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS).expect("these tests require root");
             thread_in.send(nix::unistd::gettid()).expect("the machine waits");
             while let Ok(job) = inbox.recv() {
                 job();
@@ -94,14 +94,14 @@ impl Pod {
         pod
     }
 
-    /// Runs `job` on the pod's network. Blocks, which a test may.
+    /// Runs `job` in the pod's network namespace and blocks until it returns.
     pub fn within<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> T {
         let (answer_in, answer) = mpsc::channel();
         self.jobs.send(Box::new(move || drop(answer_in.send(job())))).expect("the pod's thread lives");
         tokio::task::block_in_place(|| answer.recv().expect("the job in the pod failed"))
     }
 
-    /// Gives the pod a resolv.conf of its own, as the kubelet would.
+    /// Gives the pod its own resolv.conf, as the kubelet would.
     pub fn resolv_conf(&self, text: &'static str) {
         self.within(move || {
             mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>)
@@ -113,14 +113,14 @@ impl Pod {
         });
     }
 
-    /// Serves TCP at `port`, each client as `behave` says, until the server is dropped.
+    /// Serves TCP on `port`, handling each client with `behave`, until the server is dropped.
     pub fn serve(&self, port: u16, behave: fn(TcpStream, &str)) -> Server {
         let address = SocketAddrV4::new(self.address, port);
         let listener = self.within(move || TcpListener::bind(address).expect("the pod's port is free"));
         Server::new(listener, behave, self.address.to_string())
     }
 
-    /// Answers each datagram at `port` with the pod's address and what was sent.
+    /// Replies to each datagram on `port` with the pod's address and the payload.
     pub fn echo(&self, port: u16) {
         let address = SocketAddrV4::new(self.address, port);
         let socket = self.within(move || UdpSocket::bind(address).expect("the pod's port is free"));
@@ -135,7 +135,7 @@ impl Pod {
     }
 }
 
-/// A server that stops listening when dropped; connections it has accepted go on.
+/// A server that stops listening when dropped. Accepted connections continue.
 pub struct Server {
     pub accepted: Arc<AtomicUsize>,
     listener: Arc<Mutex<Option<TcpListener>>>,
@@ -155,7 +155,7 @@ impl Server {
         Self { accepted, listener: Arc::new(Mutex::new(Some(listener))) }
     }
 
-    /// Listens at an address of the machine itself.
+    /// Listens on an address of the machine itself.
     pub fn here(address: &str, behave: fn(TcpStream, &str)) -> Self {
         Self::new(TcpListener::bind(address).expect("the port is free"), behave, "host".into())
     }
@@ -168,18 +168,18 @@ impl Server {
 impl Drop for Server {
     fn drop(&mut self) {
         if let Some(listener) = self.listener.lock().expect("not poisoned").take() {
-            // Shutting it down ends the accept() of the other thread too, and with it the last copy of the socket.
+            // Shutting down also ends accept() in the other thread, which drops the last copy of the socket.
             let _ = socket2::SockRef::from(&listener).shutdown(Shutdown::Both);
         }
     }
 }
 
-/// Says who it is and hangs up.
+/// Sends the server's name and closes.
 pub fn greet(mut stream: TcpStream, name: &str) {
     let _ = stream.write_all(name.as_bytes());
 }
 
-/// Says who it is, then gives back what it is sent.
+/// Sends the server's name, then echoes.
 pub fn parrot(mut stream: TcpStream, name: &str) {
     let _ = stream.write_all(name.as_bytes());
     let mut buffer = [0; 4_096];
@@ -188,13 +188,13 @@ pub fn parrot(mut stream: TcpStream, name: &str) {
     }
 }
 
-/// Gives back what it is sent, until the end.
+/// Echoes until end of stream.
 pub fn mirror(mut stream: TcpStream, _: &str) {
     let mut back = stream.try_clone().expect("it is cloned");
     std::io::copy(&mut stream, &mut back).expect("it is copied");
 }
 
-/// Sends 20 MB to a [`mirror`] and finishes; all of it must come back.
+/// Sends 20 MB to a [`mirror`], half-closes, and asserts that everything comes back.
 pub fn there_and_back(address: SocketAddrV4) {
     let mut stream = TcpStream::connect(address).expect("a connection");
     let sent: Vec<u8> = (0..20_000_000_u32).map(|i| (i.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
@@ -209,7 +209,7 @@ pub fn there_and_back(address: SocketAddrV4) {
     assert!(sent == received, "{} bytes of {} came back", received.len(), sent.len());
 }
 
-/// Connects, and reads what it is told until the end.
+/// Connects and reads until end of stream.
 pub fn hear(address: SocketAddrV4) -> std::io::Result<String> {
     let mut stream = TcpStream::connect_timeout(&SocketAddr::V4(address), LONG)?;
     stream.set_read_timeout(Some(LONG))?;
@@ -218,7 +218,7 @@ pub fn hear(address: SocketAddrV4) -> std::io::Result<String> {
     Ok(text)
 }
 
-/// Connects and reads the first words.
+/// Connects and reads the greeting.
 pub fn call(address: SocketAddrV4) -> std::io::Result<(TcpStream, String)> {
     let mut stream = TcpStream::connect_timeout(&SocketAddr::V4(address), LONG)?;
     stream.set_read_timeout(Some(LONG))?;
@@ -227,7 +227,7 @@ pub fn call(address: SocketAddrV4) -> std::io::Result<(TcpStream, String)> {
     Ok((stream, String::from_utf8_lossy(&buffer[..length]).into_owned()))
 }
 
-/// Sends a datagram and waits for the answer.
+/// Sends a datagram and waits for the reply.
 pub fn ask(address: SocketAddrV4, text: &str) -> std::io::Result<String> {
     ask_within(LONG, address, text)
 }
@@ -246,14 +246,14 @@ fn ask_within(patience: Duration, address: SocketAddrV4, text: &str) -> std::io:
     }
 }
 
-/// Tells whether datagrams are refused. A port that has just been closed may swallow one: a child process that is being
-/// started, of another test, has a copy of the socket for a moment.
+/// Returns whether datagrams are refused. A just-closed port may swallow one, because a child process that another test
+/// is starting briefly holds a copy of the socket.
 pub fn is_refused(address: SocketAddrV4) -> bool {
     let answer = ask_within(Duration::from_millis(100), address, "?");
     answer.is_err_and(|e| e.kind() == ErrorKind::ConnectionRefused)
 }
 
-/// Asserts that `what` is refused, and soon: not timed out, not dropped.
+/// Asserts that `what` is refused promptly, rather than timing out or being dropped.
 pub fn assert_refused<T: std::fmt::Debug>(what: impl FnOnce() -> std::io::Result<T>) {
     let start = Instant::now();
     let error = what().expect_err("it should be refused");
@@ -261,7 +261,7 @@ pub fn assert_refused<T: std::fmt::Debug>(what: impl FnOnce() -> std::io::Result
     assert!(start.elapsed() < SOON, "it took {:?}", start.elapsed());
 }
 
-/// Tries until it is so.
+/// Polls until `condition` holds, and panics after [`TEST_TIMEOUT`].
 pub fn eventually(what: &str, mut is_so: impl FnMut() -> bool) {
     let deadline = Instant::now() + LONG;
     while !tokio::task::block_in_place(&mut is_so) {
@@ -292,7 +292,7 @@ pub fn namespace_config(link: &str) -> NamespaceConfig {
     }
 }
 
-/// The address of the pod 10.240.0.`last` on node n2 or n3, as node n1 knows it.
+/// Returns the address under which node n1 knows the pod 10.240.0.`last` on node n2 or n3.
 pub fn far(last: u8, port: u16) -> SocketAddrV4 {
     SocketAddrV4::new(Ipv4Addr::new(10, 241, 0, last), port)
 }
@@ -302,14 +302,13 @@ pub fn endpoint(address: SocketAddrV4, node: &str) -> Endpoint {
     Endpoint { address, node: Some(node.into()) }
 }
 
-/// A mesh to agents that are in this process too. Their pods are the ones on the bridge, under addresses that nothing
-/// but the mesh leads to.
+/// A fake mesh to in-process nodes. Their pods are those on the bridge, under addresses that only the mesh can reach.
 #[derive(Default)]
 pub struct Mesh {
-    /// The members, and how long each takes to get to a call.
+    /// The members, and each one's delay before serving a call.
     pub members: BTreeMap<&'static str, Duration>,
     pub calls: Arc<AtomicUsize>,
-    /// Cuts all streams when it changes.
+    /// Cancelled to abort all streams.
     pub cut: CancellationToken,
 }
 
@@ -346,7 +345,7 @@ impl Calls for Mesh {
     }
 }
 
-/// A proxy at work, and the routes it is given.
+/// A running proxy and the sender of its routes.
 pub struct Traffic {
     pub namespace: Namespace,
     pub shutdown: CancellationToken,
@@ -364,7 +363,7 @@ impl Traffic {
         Self::on(config, Mesh::default()).await
     }
 
-    /// A proxy of node n1.
+    /// Starts a proxy for node n1.
     pub async fn on(config: Config, mesh: impl Calls + 'static) -> Self {
         let config = Config { node: "n1".into(), own_pods: "10.240.0.0/16".parse().expect("a range"), ..config };
         let namespace = Namespace::open(namespace_config("sk-test")).await.expect("a namespace");
@@ -380,14 +379,14 @@ impl Traffic {
         self.routes.subscribe()
     }
 
-    /// Sends these places to these endpoints.
+    /// Routes these listeners to endpoints outside the cluster.
     pub fn route(&self, listeners: &[(Listen, &[SocketAddrV4])]) {
         let outside = |address: &SocketAddrV4| Endpoint { address: *address, node: None };
         let listeners: Vec<_> = listeners.iter().map(|(l, e)| (*l, e.iter().map(outside).collect())).collect();
         self.route_to(listeners);
     }
 
-    /// The same, to endpoints on nodes.
+    /// Routes these listeners to endpoints on nodes.
     pub fn route_to(&self, listeners: Vec<(Listen, Vec<Endpoint>)>) {
         let backends =
             |endpoints| Arc::new(Backends { service: "shop/web:http".into(), endpoints, ..Backends::default() });

@@ -1,6 +1,6 @@
-//! Real traffic: the proxy and the DNS server in network namespaces of their own, with pods on a bridge.
+//! Tests with real traffic: the proxy and the DNS server in their own network namespaces, with pods on a bridge.
 //!
-//! Takes root. Nothing outside of the namespaces is touched, and they go with the threads that made them.
+//! Requires root. Nothing outside the namespaces is touched, and they disappear with the threads that created them.
 
 #![allow(clippy::disallowed_methods, reason = "a test of real sockets waits in real time, on real threads")]
 

@@ -1,4 +1,4 @@
-//! The store itself: what it holds, how it is asked.
+//! The [`Store`] struct, its configuration and its basic lookups.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -28,125 +28,126 @@ use super::secrets::Keys;
 use super::tombstones::{Batches, Manifests, Tombstones};
 use super::view::{Entry, Ephemerals, Projections, Revisions, Sights, Snapshot, Steps};
 
-/// What a store has to know of its node.
+/// The node-specific settings of a store.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// The node.
     pub node: NodeId,
-    /// Its key, which signs every record.
+    /// The node's key, which signs every record.
     pub key: SigningKey,
     /// The node's tag: the low bits of its revisions.
     pub tag: u16,
-    /// Higher at every start of the agent.
+    /// The number of this run. It increases with every start of the agent.
     pub incarnation: u64,
-    /// Where its randomness comes from.
+    /// The seed for the store's random number generator.
     pub seed: [u8; 32],
-    /// ClusterIPs come from here.
+    /// The range for ClusterIPs.
     pub service_range: Ipv4Net,
-    /// NodePorts come from here.
+    /// The range for NodePorts.
     pub node_ports: RangeInclusive<u16>,
-    /// ClusterIPs given only to Services that ask for them.
+    /// ClusterIPs that are assigned only on explicit request.
     pub reserved_addresses: Vec<Ipv4Addr>,
     /// The schema's list keys.
     pub list_keys: ListKeys,
 }
 
-/// Stands for a change whose answer is due when it is durable.
+/// Identifies a change whose response is returned once it is durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Ticket(pub u64);
 
-/// What became of a change.
+/// The immediate outcome of a change.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Receipt {
-    /// All is as it was asked for already: no record, no revision.
+    /// The object already had the requested state. No record or revision was created.
     Unchanged(Committed),
-    /// Made; [`Store::persisted`] brings the answer.
+    /// The change was accepted. [`Store::persisted`] returns its response.
     Pending(Ticket),
-    /// Made and shown: an observation, or something that never goes to disk.
+    /// The change was published immediately, because it is an observation or is never persisted.
     Shown(Committed),
 }
 
-/// Records for the disk, in this order.
+/// A batch of records to append to the WAL.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Batch {
-    /// The batch.
+    /// The batch's id.
     pub id: PersistId,
-    /// What to append.
+    /// The records, in order.
     pub records: Vec<Vec<u8>>,
-    /// Whether somebody waits for it.
+    /// Whether a caller is waiting for the batch.
     pub urgent: bool,
 }
 
-/// Records of this node that peers are to be told.
+/// Records written by this node, to be broadcast to peers.
 #[derive(Clone, Debug)]
 pub struct News {
-    /// The batch that must be durable first; `None`: tell at once (observations and Events).
+    /// The batch that must be durable first, or `None` to send immediately (as for observations and Events).
     pub after: Option<PersistId>,
     /// The records, in an order in which they can be merged.
     pub records: Vec<super::record::Verified>,
 }
 
-/// The replicated cluster state of one node.
+/// One node's replica of the cluster state.
 ///
-/// Each part belongs to a folder, which alone knows its insides. Which other folders may name it stands in `tests/imports.rs`.
+/// Each field belongs to one submodule, which alone knows its internals. `tests/imports.rs` lists which other
+/// submodules may use it.
 #[derive(Debug)]
 pub struct Store {
     pub(super) list_keys: ListKeys,
     random: StdRng,
-    /// The moment of the last call.
+    /// The time of the last call.
     pub(super) now: Now,
-    /// Records of a newer version found on disk: kept, not understood.
+    /// Records from a newer version that were found on disk. They are preserved but not interpreted.
     pub(super) strangers: Vec<Arc<[u8]>>,
 
-    // Of `parts` and `document`.
+    // Owned by `parts` and `document`.
     pub(super) objects: BTreeMap<Uid, Object>,
     pub(super) names: Names,
     pub(super) clock: HybridClock,
     pub(super) documents: Cache,
 
-    // Of `record`.
+    // Owned by `record`.
     pub(super) scribe: Scribe,
     pub(super) outbox: Outbox,
 
-    // Of `change`.
+    // Owned by `change`.
     pub(super) allocations: Allocations,
     pub(super) decided: Decided,
 
-    // Of `intake`.
+    // Owned by `intake`.
     pub(super) waiting: Waiting,
-    /// What members have signed and nobody can take.
+    /// Records that are validly signed but invalid.
     pub(super) quarantine: Quarantine,
 
-    // Of `epoch`.
+    // Owned by `epoch`.
     pub(super) epochs: Pending,
 
-    // Of `conflicts`.
+    // Owned by `conflicts`.
     pub(super) disorder: Disorder,
     pub(super) notices: Notices,
 
-    // Of `tombstones`.
+    // Owned by `tombstones`.
     pub(super) tombstones: Tombstones,
-    /// How tombstones are collected.
+    /// The state of tombstone garbage collection.
     pub(super) batches: Batches,
     pub(super) manifests: Manifests,
 
-    // Of `peers`.
-    /// What peers are to be told.
+    // Owned by `peers`.
+    /// Records waiting to be broadcast.
     pub(super) news: Untold,
     /// The records that peers should have.
     pub(super) held: Index,
 
-    // Of `secrets`.
+    // Owned by `secrets`.
     pub(super) keys: Keys,
-    /// Whether others take nothing from this node but observations and Events.
+    /// Whether this node is a worker, from which peers accept only observations and Events.
     pub(super) is_worker: bool,
-    // Of `view`.
+    // Owned by `view`.
     pub(super) snapshot: Snapshot,
     pub(super) revisions: Revisions,
     pub(super) steps: Steps,
     pub(super) ephemerals: Ephemerals,
     pub(super) projections: Projections,
-    /// How nodes are.
+    /// The reachability of nodes.
     pub(super) sights: Sights,
 }
 
@@ -186,30 +187,30 @@ impl Store {
         }
     }
 
-    /// Returns the node whose store it is.
+    /// Returns the id of the node that owns this store.
     pub fn node_id(&self) -> NodeId {
         self.scribe.node
     }
 
-    /// Returns the cluster as it is shown now.
+    /// Returns the currently published state of the cluster.
     pub fn snapshot(&self) -> &Snapshot {
         &self.snapshot
     }
 
-    /// Returns the name of an object, and the node that it is bound to if it is a pod. What is not durable yet counts.
+    /// Returns an object's key and, for a bound pod, its node. Includes changes that are not durable yet.
     pub fn subject(&self, uid: Uid) -> Option<(&Key, Option<String>)> {
         let parts = &self.objects.get(&uid)?.working;
-        // Who is shown has been read already.
+        // A published entry has its node parsed already.
         let shown = self.snapshot.by_uid(uid).and_then(|entry| entry.node.clone());
         Some((&parts.birth.key, shown.or_else(|| Some(parts.binding(&parts.intent())?.0))))
     }
 
-    /// Tells whether an object is known to have ended.
+    /// Returns whether an object is known to have been deleted.
     pub fn has_ended(&self, uid: Uid) -> bool {
         self.tombstones.has(uid) || self.batches.is_collected(uid)
     }
 
-    /// Tells how many records of peers wait for what they build on.
+    /// Returns the number of peer records that are waiting for their dependencies.
     pub fn waiting(&self) -> usize {
         self.waiting.count()
     }
@@ -222,17 +223,17 @@ impl Store {
         })
     }
 
-    /// Has this node write under another run's number from now on, in records as in documents.
+    /// Switches to a new run number for all further records and document changes.
     pub(super) fn begin_run(&mut self, incarnation: u64) {
         self.scribe.incarnation = incarnation;
     }
 
-    /// Returns who this run of the node is in documents.
+    /// Returns this run's Automerge actor.
     pub(super) fn actor(&self) -> Actor {
         Actor::new(self.scribe.node, self.scribe.incarnation)
     }
 
-    /// Lets time pass: old Events go, and what is kept ready for objects that nobody writes any more.
+    /// Expires old Events, and evicts the cached state of objects that are no longer being written.
     pub fn tick(&mut self, now: Now) {
         self.advance(now);
         self.expire();
@@ -240,12 +241,13 @@ impl Store {
         self.epochs.keep_images_if(|uid| self.documents.has(uid));
     }
 
-    /// Notes that time has passed.
+    /// Updates the store's current time.
     pub(super) fn advance(&mut self, now: Now) {
         self.now = now;
     }
 
-    /// Returns the uid of a new object: the random one that whoever makes it has drawn, if nothing ever had it, or another.
+    /// Returns the uid for a new object: the one that its creator generated if that is a random uid and unused,
+    /// otherwise a new one.
     pub(super) fn fresh_uid(&mut self, object: &Value) -> Uid {
         let drawn: Option<Uid> = object["metadata"]["uid"].as_str().and_then(|uid| uid.parse().ok());
         drawn.filter(|uid| Uid::random(uid.0) == *uid && self.is_free(*uid)).unwrap_or_else(|| self.random_uid())
@@ -270,14 +272,14 @@ impl Store {
         Shape { kind: key.kind, list_keys: self.list_keys }
     }
 
-    /// Finds the object that has a name, what is not durable yet counted.
+    /// Returns the object that holds a name, including changes that are not durable yet.
     pub(super) fn holder(&self, key: &Key) -> Option<(Uid, &Object)> {
         let uids = self.names.of(key);
         let alive = uids.filter_map(|uid| Some((uid, self.objects.get(&uid)?))).filter(|(_, o)| !o.working.gone);
         alive.min_by_key(|(uid, object)| object.seniority(*uid))
     }
 
-    /// Finds the object that a change is about.
+    /// Returns the target object of a change, after checking the precondition.
     pub(super) fn find(&self, key: &Key, when: &Precondition) -> Result<(Uid, &Object), Rejected> {
         let Some((uid, object)) = self.holder(key) else {
             let projected =
@@ -289,7 +291,7 @@ impl Store {
         Ok((uid, object))
     }
 
-    /// Checks a precondition against the object `uid`, of which something is `pending` or not.
+    /// Checks a precondition against the object `uid`. `pending` is whether it has unpublished changes to its intent.
     pub(super) fn check(&self, key: &Key, uid: Uid, pending: bool, when: &Precondition) -> Result<(), Rejected> {
         if let Some(given) = when.uid.filter(|given| *given != uid) {
             return Err(Rejected::UidMismatch { key: key.clone(), given, found: uid });
@@ -303,7 +305,7 @@ impl Store {
         Ok(())
     }
 
-    /// Finds the namespace that a new object would live in: its uid.
+    /// Returns the uid of the namespace for a new object, failing if the namespace is missing or terminating.
     pub(super) fn home(&self, key: &Key) -> Result<Option<Uid>, Rejected> {
         if !key.kind.namespaced {
             return Ok(None);
@@ -318,7 +320,7 @@ impl Store {
         }
     }
 
-    /// Returns an object as it is shown, or as it would be if something hides it.
+    /// Returns an object as published, or as it would be published if it were not hidden.
     pub(super) fn committed(&self, key: &Key, uid: Uid) -> Option<Committed> {
         if let Some(entry) = self.snapshot.get(key).filter(|entry| entry.uid == uid) {
             return Some(Committed { entry: Arc::clone(entry), removed: false });
@@ -331,19 +333,19 @@ impl Store {
     }
 }
 
-/// A run draws other numbers than the one before it, also from the same seed.
+/// Derives the RNG seed, so that each run draws different numbers even from the same configured seed.
 fn seed(config: &Config) -> [u8; 32] {
     let hash = Sha256::new_with_prefix(config.seed).chain_update(config.node.0);
     hash.chain_update(config.incarnation.to_be_bytes()).finalize().into()
 }
 
-/// Makes the entry of an object, which gets its resourceVersion here.
+/// Sets an object's `resourceVersion` and builds its snapshot entry.
 pub(super) fn entry_of(key: &Key, revision: Revision, mut object: Value) -> Arc<Entry> {
     object["metadata"]["resourceVersion"] = revision.to_string().into();
     Arc::new(Entry::of(key.clone(), revision, &object))
 }
 
-/// Takes an object's resourceVersion away.
+/// Removes an object's `resourceVersion`.
 pub(super) fn without_revision(mut object: Value) -> Value {
     if let Some(meta) = object["metadata"].as_object_mut() {
         meta.remove("resourceVersion");

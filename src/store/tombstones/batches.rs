@@ -1,4 +1,4 @@
-//! Batches of tombstones, and how far this node has come with them.
+//! Tombstone batches, and this node's progress in collecting them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -8,55 +8,56 @@ use crate::store::record::{Draft, RecordId};
 
 use super::horizon::{Horizon, HorizonProgress};
 
-/// A batch of a horizon further ahead than this is nobody's.
+/// A batch whose number is more than this far ahead of the known watermark is ignored.
 const AHEAD: u64 = 64;
 
-/// What is known of the cluster's horizon and its batches.
+/// This node's view of the GC watermark and its batches.
 #[derive(Debug, Default)]
 pub(in crate::store) struct Batches {
-    /// The newest value of the register that is known.
+    /// The newest known value of the register.
     horizon: Horizon,
     by_id: BTreeMap<RecordId, Sealed>,
-    /// Uids of what is dropped and not forgotten.
+    /// The uids whose tombstones were dropped but whose batch is not cleared yet.
     collected: BTreeSet<Uid>,
-    /// The horizon that this node has acked.
+    /// The highest watermark that this node has acknowledged.
     acked: u64,
-    /// The record that says how far this node has come.
+    /// The latest record of this node's progress.
     ack: Option<Arc<[u8]>>,
-    /// What such records say that are not durable yet.
+    /// The progress in records that are not durable yet.
     arriving: VecDeque<(PersistId, HorizonProgress)>,
-    /// What the newest says that is.
+    /// The progress in the latest durable record.
     durable: HorizonProgress,
 }
 
 /// A batch of tombstones.
 #[derive(Debug)]
 pub(super) struct Sealed {
-    /// The horizon that it is to be.
+    /// The watermark number that the batch is proposed for.
     number: u64,
     /// The objects.
     pub uids: Vec<Uid>,
     /// The signed record.
     pub record: Arc<[u8]>,
-    /// Whether its tombstones are dropped.
+    /// Whether the batch's tombstones have been dropped.
     dropped: bool,
 }
 
-/// What is due by the horizon.
+/// The collection work that the current watermark allows.
 pub(super) struct Due {
-    /// Objects whose tombstones go.
+    /// The objects whose tombstones are to be dropped.
     pub dropped: Vec<Uid>,
-    /// Batches that are forgotten.
+    /// The batches that are to be discarded.
     pub over: Vec<Sealed>,
 }
 
 impl Batches {
-    /// Puts a batch in that was found on disk.
+    /// Adds a batch.
     pub fn found(&mut self, number: u64, uids: Vec<Uid>, record: Arc<[u8]>) {
         self.by_id.insert(RecordId::of(&record), Sealed { number, uids, record, dropped: false });
     }
 
-    /// Takes in how far this node had come, as found on disk. Both grow, so the most is the newest.
+    /// Restores this node's progress from a record on disk. The ack and the watermark only grow, so the highest record
+    /// is the newest.
     pub fn found_ack(&mut self, number: u64, horizon: &Horizon, record: &Arc<[u8]>) {
         if (number, horizon.age()) >= (self.acked, self.horizon.age()) {
             (self.acked, self.horizon, self.ack) = (number, horizon.clone(), Some(Arc::clone(record)));
@@ -64,13 +65,13 @@ impl Batches {
         }
     }
 
-    /// Takes batches out that are forgotten. Returns their records.
+    /// Removes batches and returns their records.
     pub fn unfound(&mut self, ids: &[RecordId]) -> Vec<Arc<[u8]>> {
         ids.iter().filter_map(|id| self.by_id.remove(id)).map(|batch| batch.record).collect()
     }
 
-    /// Learns a value of the register. Returns whether more is dropped or forgotten than before; `None` if it is no newer
-    /// one.
+    /// Learns a value of the register. Returns whether `floor` or `cleared` advanced, or `None` if the value is not
+    /// newer.
     pub(super) fn learn(&mut self, horizon: Horizon) -> Option<bool> {
         let known = &self.horizon;
         if horizon.age() <= known.age() {
@@ -81,14 +82,14 @@ impl Batches {
         Some(moved)
     }
 
-    /// Notes that this node has all tombstones up to a horizon. Returns whether that is new.
+    /// Records that this node has all tombstones up to watermark `number`. Returns whether that raises its ack.
     pub(super) fn ack(&mut self, number: u64) -> bool {
         let new = number > self.acked;
         self.acked = self.acked.max(number);
         new
     }
 
-    /// Takes back what was acked, down to the floor. Returns whether that was anything.
+    /// Lowers the ack to the floor. Returns whether it was higher.
     pub(super) fn doubt_ack(&mut self) -> bool {
         let doubted = self.acked > self.horizon.floor;
         if doubted {
@@ -98,89 +99,90 @@ impl Batches {
         doubted
     }
 
-    /// Returns what is to be on disk of how far this node has come.
+    /// Returns the draft of a record of this node's progress.
     pub(super) fn draft(&self) -> Draft<'_> {
         Draft::Acked(self.acked, &self.horizon)
     }
 
-    /// Notes which record says how far this node has come, and the batch that it is written with.
+    /// Sets the latest progress record, and the WAL batch that it is written in.
     pub(super) fn writes(&mut self, record: Arc<[u8]>, batch: PersistId) {
         self.ack = Some(record);
         self.arriving.push_back((batch, self.progress()));
     }
 
-    /// Every batch of records up to this one is durable.
+    /// Marks all WAL batches up to `id` as durable.
     pub fn persisted(&mut self, id: PersistId) {
         while let Some((_, progress)) = self.arriving.pop_front_if(|(batch, _)| *batch <= id) {
             self.durable = progress;
         }
     }
 
-    /// Returns how far this node has come, durable or not.
+    /// Returns this node's progress, whether durable or not.
     fn progress(&self) -> HorizonProgress {
         let applied = !self.is_behind();
         let (floor, cleared) = if applied { (self.horizon.floor, self.horizon.cleared) } else { (0, 0) };
         HorizonProgress { acked: self.acked, floor, cleared }
     }
 
-    /// Returns how far this node has come, as its disk says.
+    /// Returns this node's durable progress.
     pub(super) fn durable_progress(&self) -> HorizonProgress {
         self.durable
     }
 
-    /// Tells whether this node has not acked what all others have dropped.
+    /// Returns whether this node's ack is below the floor, so that other members have dropped tombstones it may lack.
     pub(super) fn is_behind(&self) -> bool {
         !self.has_acked(self.horizon.floor)
     }
 
-    /// Tells whether this node has all tombstones up to a horizon.
+    /// Returns whether this node has all tombstones up to watermark `number`.
     pub(super) fn has_acked(&self, number: u64) -> bool {
         self.acked >= number
     }
 
-    /// Returns the horizon up to which tombstones are dropped.
+    /// Returns the watermark number up to which tombstones are dropped.
     pub fn floor(&self) -> u64 {
         self.horizon.floor
     }
 
-    /// Returns the horizon.
+    /// Returns the newest known GC watermark.
     pub(super) fn horizon(&self) -> &Horizon {
         &self.horizon
     }
 
-    /// Returns the records that peers should have.
+    /// Returns the batch records, which are replicated.
     pub fn records(&self) -> impl Iterator<Item = &Arc<[u8]>> {
         self.by_id.values().map(|batch| &batch.record)
     }
 
-    /// Returns the record that says how far this node has come: nobody else's business.
+    /// Returns this node's progress record, which is not replicated.
     pub fn own_record(&self) -> Option<&Arc<[u8]>> {
         self.ack.as_ref()
     }
 
-    /// Tells whether an object was collected: whatever is said of it is not heard.
+    /// Returns whether an object's tombstone was collected. Further records of the object are ignored.
     pub fn is_collected(&self, uid: Uid) -> bool {
         self.collected.contains(&uid)
     }
 
-    /// Lists what was collected and is not forgotten.
+    /// Lists the collected uids whose batch is not cleared yet.
     pub(super) fn collected(&self) -> impl Iterator<Item = Uid> {
         self.collected.iter().copied()
     }
 
-    /// Returns what is in batches in effect that this node answers for.
+    /// Returns the uids in the batches that the register names and this node has acknowledged.
     pub(super) fn sealed(&self) -> BTreeSet<Uid> {
         let named = self.by_id.iter().filter(|(id, b)| b.number <= self.acked && self.is_named(**id, b.number));
         named.flat_map(|(_, batch)| batch.uids.iter().copied()).collect()
     }
 
-    /// Tells whether a batch that came is to be kept.
+    /// Returns whether a received batch should be stored.
     pub(super) fn wants(&self, id: RecordId, number: u64) -> bool {
         let ahead = number > self.horizon.number.saturating_add(AHEAD);
         !self.by_id.contains_key(&id) && !ahead && !self.is_over(id, number)
     }
 
-    /// Takes out what is due. The tombstones of what is dropped are to go, and nothing more to be heard of it.
+    /// Takes the work that is due. The caller must drop the listed tombstones; further records of those objects are
+    /// ignored.
     pub(super) fn take_due(&mut self) -> Due {
         let mut dropped = Vec::new();
         for (id, batch) in self.by_id.iter_mut().filter(|(_, batch)| !batch.dropped) {
@@ -204,12 +206,12 @@ impl Batches {
         self.by_id[&batch].uids.clone()
     }
 
-    /// Tells whether the register names a batch: only then it is in effect.
+    /// Returns whether the register names a batch. Only a named batch takes effect.
     fn is_named(&self, id: RecordId, number: u64) -> bool {
         self.horizon.batch(number) == Some(id)
     }
 
-    /// Tells whether a batch is of no use any more: forgotten, or never to be in effect.
+    /// Returns whether a batch is obsolete: it was cleared, or it can never take effect.
     fn is_over(&self, id: RecordId, number: u64) -> bool {
         number <= self.horizon.cleared || number <= self.horizon.number && !self.is_named(id, number)
     }

@@ -1,16 +1,17 @@
-//! Tombstones, and how they go: sealed in batches by the leader, dropped by all when the horizon's floor passes, as a
-//! function of the register and the batches.
+//! Tombstone garbage collection. The leader closes batches of tombstones, and every member drops them once the
+//! watermark's `floor` passes the batch. The result depends only on the register and the batches.
 //!
 //! ```text
-//! deleted -> sealed: in a batch that the register names -> every member has acked: floor passes -> tombstone dropped,
-//!        its uid stays dead -> every member has dropped: cleared passes -> the batch is forgotten
+//! deleted -> in a batch that the register names -> all members ack: floor passes -> tombstone dropped,
+//!         uid still blocked -> all members have dropped it: cleared passes -> batch discarded
 //! ```
 //!
-//! Why nothing comes back: who has acked h has, after the leader held the batch, finished a full exchange with somebody
-//! who had acked h, so it holds the tombstones of h and no object that they ended. Who has not is too old as soon as the
-//! floor passes h, and gives nothing to anybody before it has forgotten what the cluster does not hold. What is still on
-//! its way (frames, batches kept to be pulled) meets the dead uids of the batch, until everybody has told that it dropped
-//! the tombstones and with them whatever it kept to pass on.
+//! No object is resurrected, for these reasons. A member acks h only after a full anti-entropy session with a member
+//! that had acked h, started after the leader held the batch. So it has the tombstones of h and none of the objects
+//! that they deleted. A member that has not acked h is *too old* once the floor passes h, and sends nothing until it
+//! has discarded what the cluster does not hold. Records still in transit (frames, or gossip batches retained for
+//! pulls) are blocked by the batch's uids. That lasts until every member has reported that it dropped the tombstones,
+//! and with them anything it retained for forwarding.
 
 use std::sync::Arc;
 
@@ -26,38 +27,39 @@ use super::batches::Due;
 use super::horizon::{Horizon, HorizonProgress};
 use super::kept::Tombstone;
 
-/// The most tombstones of a batch; the rest waits for the next.
+/// Maximum number of tombstones in a batch. The rest wait for the next one.
 pub const MOST_SEALED: usize = 100_000;
 
 impl Store {
-    /// Returns the number of the cluster's horizon, as this node knows it; 0 at the beginning. It never goes back.
+    /// Returns the number of the cluster's GC watermark as known to this node. It starts at 0 and never decreases.
     pub fn horizon(&self) -> u64 {
         self.batches.horizon().number
     }
 
-    /// Returns how far this node has come; what it says is durable.
+    /// Returns this node's durable garbage collection progress.
     pub fn horizon_progress(&self) -> HorizonProgress {
         self.batches.durable_progress()
     }
 
-    /// Returns how far a peer must have come to be listened to, and how far this node, to be asked.
+    /// Returns the progress that a peer needs for this node to accept its records, and that this node needs to serve
+    /// peers.
     pub fn required_progress(&self) -> HorizonProgress {
         let Horizon { floor, cleared, .. } = *self.batches.horizon();
         HorizonProgress { acked: floor, floor, cleared }
     }
 
-    /// Tells whether this node has slept past the horizon: what it alone holds may be long gone elsewhere.
+    /// Returns whether this node has fallen behind the GC watermark. Records that only it holds may have been deleted
+    /// elsewhere.
     pub fn is_too_old(&self) -> bool {
         self.batches.is_behind()
     }
 
-    /// Tells whether this node has had all tombstones up to a horizon.
+    /// Returns whether this node has received all tombstones up to watermark `number`.
     pub fn has_acked(&self, number: u64) -> bool {
         self.batches.has_acked(number)
     }
 
-    /// Learns the horizon from the register. An older one is passed over. Returns whether more is dropped or forgotten
-    /// than before.
+    /// Applies a GC watermark from the register, ignoring older values. Returns whether `floor` or `cleared` advanced.
     pub fn set_horizon(&mut self, now: Now, horizon: Horizon) -> bool {
         self.advance(now);
         let Some(moved) = self.batches.learn(horizon) else { return false };
@@ -66,8 +68,9 @@ impl Store {
         moved
     }
 
-    /// Notes that an exchange is finished with somebody who had acked `number` when it began, or, as the leader, that
-    /// `number` is in effect. All that was merged before is durable when the ack is.
+    /// Acknowledges watermark `number`. Call this after an anti-entropy session with a peer that had acked `number` at
+    /// its start, or on the leader once `number` is committed. Everything merged earlier is durable by the time the ack
+    /// is.
     pub fn ack(&mut self, number: u64) {
         if self.batches.ack(number) {
             self.write_progress();
@@ -75,34 +78,34 @@ impl Store {
         }
     }
 
-    /// Takes back what was acked, as far as that is possible: tombstones may be among what the disk has lost. The next
-    /// exchange brings them again.
+    /// Lowers the ack as far as possible, because the disk may have lost tombstones. The next anti-entropy session
+    /// restores them.
     pub(in crate::store) fn doubt_ack(&mut self) {
         if self.batches.doubt_ack() {
             self.write_progress();
         }
     }
 
-    /// Has it on disk how far this node has come. What is told of it is never more than is there: who drops a tombstone,
-    /// says so, and then did not know it any more could be given again what that had ended.
+    /// Persists this node's progress. Reported progress never exceeds what is on disk: a node that reported dropping a
+    /// tombstone and then lost that fact could accept the deleted object again.
     fn write_progress(&mut self) {
         let record = self.scribe.write(self.batches.draft());
         self.batches.writes(Arc::clone(&record), self.outbox.next());
         self.save(record);
     }
 
-    /// Tells how many tombstones are held.
+    /// Returns the number of tombstones.
     pub fn tombstones(&self) -> usize {
         self.tombstones.count()
     }
 
-    /// Tells whether there are so many tombstones that the next horizon would have.
+    /// Returns whether at least `count` tombstones are eligible for the next batch.
     pub fn has_unsealed(&self, count: usize) -> bool {
         self.tombstones.count() >= count && self.sealable().take(count).count() == count
     }
 
-    /// Writes the next horizon's batch. Returns its id; `None` if it would be empty. To be decided once
-    /// [`Store::is_durable`] says that it is durable.
+    /// Writes the batch for the next watermark and returns its id, or `None` if it would be empty. Propose it only once
+    /// [`Store::is_durable`] returns `true` for it.
     pub fn seal(&mut self, now: Now) -> Option<RecordId> {
         self.advance(now);
         let number = self.batches.horizon().number + 1;
@@ -117,12 +120,12 @@ impl Store {
         Some(id)
     }
 
-    /// Tells whether a record of this node is durable.
+    /// Returns whether a record written by this node is durable.
     pub fn is_durable(&self, id: RecordId) -> bool {
         !self.outbox.may_lose(id)
     }
 
-    /// Lists the objects whose tombstones the next batch may have.
+    /// Lists the objects whose tombstones are eligible for the next batch.
     fn sealable(&self) -> impl Iterator<Item = Uid> {
         let sealed = self.batches.sealed();
         let lives = |uid| self.objects.contains_key(&uid);
@@ -134,7 +137,7 @@ impl Store {
         self.tombstones.iter().filter(move |(uid, tombstone)| may_go(uid, tombstone)).map(|(uid, _)| uid)
     }
 
-    /// Takes in a peer's batch.
+    /// Merges a tombstone batch from a peer.
     pub(in crate::store) fn merge_batch(&mut self, number: u64, uids: &[Uid], record: &Arc<[u8]>) -> Merged {
         if !self.batches.wants(RecordId::of(record), number) {
             return Merged::Known;
@@ -145,7 +148,8 @@ impl Store {
         Merged::New
     }
 
-    /// Drops and forgets what is due. One that is too old drops nothing before it has taken the cluster's state.
+    /// Drops the tombstones and batches that are due. A node that is too old drops nothing until it has adopted the
+    /// cluster's state.
     pub(in crate::store) fn collect(&mut self) {
         if self.is_too_old() {
             return;
@@ -172,8 +176,8 @@ impl Store {
         self.tombstones.iter().for_each(|(uid, tombstone)| self.snapshot.set_gone(uid, tombstone.displaced));
     }
 
-    /// Ends an object that is collected and here all the same: its tombstone was lost to a damaged disk, or had been
-    /// dropped already by those from whom this node took the cluster's state. The disk has to forget it.
+    /// Removes an object that is still present although it was collected. Its tombstone was lost to disk damage, or had
+    /// already been dropped by the members whose state this node adopted. A `Forgotten` record removes it from disk.
     fn end_without_tombstone(&mut self, uid: Uid) {
         if self.objects.get(&uid).is_none_or(|object| object.working.gone) {
             return;
@@ -185,7 +189,7 @@ impl Store {
         }
     }
 
-    /// Takes an object away without showing it yet. Who waits for it is told how it was last. Returns its key.
+    /// Removes an object without publishing the removal yet, and returns its key. Waiting callers get its last state.
     pub(super) fn take_away(&mut self, uid: Uid) -> Option<Key> {
         let key = self.objects.get(&uid)?.working.birth.key.clone();
         let last = self.committed(&key, uid).map(|committed| committed.entry);

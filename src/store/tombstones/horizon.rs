@@ -1,37 +1,39 @@
-//! The cluster's horizon: how far the collection of tombstones has come, as the leader has decided it.
+//! The GC watermark: the cluster's progress in tombstone garbage collection, as decided by the leader.
 //!
-//! The quorum register `horizon` holds one [`Horizon`]. Number h stands for one batch of tombstones: those that an elected
-//! leader held and that no batch before had. The batch itself is a record (`collect`); the register names it by its id.
-//! *Sealed* is what is in a named batch. Once every member has acked h, or h is [`KEPT`] numbers old, h is at or below
-//! `floor`: its tombstones go. Once every member that is not too old has told that it has dropped them, or h is twice as
-//! old, h is at or below `cleared`: its list goes, and nothing remains.
+//! The quorum register `horizon` holds one [`Watermark`]. Each number h stands for one batch: the tombstones that an
+//! elected leader held and that were in no earlier batch. The batch itself is a record (see `collect`), which the
+//! register names by id.
+//!
+//! `floor` reaches h once every member has acked h, or h is [`RETAINED_WATERMARKS`] numbers old. The batch's tombstones
+//! are then dropped. `cleared` reaches h once every member that is not too old has reported dropping them, or h is
+//! twice as old. The batch itself is then discarded, and nothing remains.
 
 use minicbor::{Decode, Encode};
 
 use crate::store::record::RecordId;
 
-/// How many horizons a member may be behind before it is too old.
+/// The number of watermarks that a member may fall behind before it is too old.
 pub const KEPT: u64 = 30;
-/// Of so many horizons the register names the batches. More than `2 * KEPT`, so that whoever is not too old finds the
-/// names of all that it still has to drop.
+/// The number of recent watermarks whose batches the register names. It exceeds `2 * RETAINED_WATERMARKS`, so a member
+/// that is not too old finds every batch that it still has to drop.
 const NAMED: u64 = 96;
-/// The most names that are read.
+/// Maximum number of batch names accepted when decoding the register.
 const MOST_NAMES: usize = 256;
 
-/// The horizon, as the quorum register says.
+/// The GC watermark, as stored in the quorum register.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct Horizon {
-    /// The newest horizon.
+    /// The newest watermark number.
     #[n(0)]
     pub number: u64,
-    /// Tombstones of batches up to this one are dropped. A member that has not acked it is too old.
+    /// Tombstones in batches up to this number are dropped. A member that has not acked it is too old.
     #[n(1)]
     pub floor: u64,
-    /// Batches up to this one are forgotten.
+    /// Batches up to this number are discarded.
     #[n(2)]
     pub cleared: u64,
-    /// How much of the time until the next horizon has passed, in slices.
+    /// The time elapsed toward the next watermark, in slices.
     #[n(3)]
     pub slices: u32,
     #[n(4)]
@@ -47,43 +49,45 @@ struct Name {
     batch: [u8; 16],
 }
 
-/// How far a member has come.
+/// A member's progress in tombstone garbage collection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HorizonProgress {
-    /// It holds every tombstone of the batches up to this one that was not dropped, and no object that they ended.
+    /// The member has every undropped tombstone in the batches up to this number, and none of the objects that they
+    /// deleted.
     pub acked: u64,
-    /// The floor that it has applied.
+    /// The `floor` that the member has applied.
     pub floor: u64,
-    /// What it has forgotten.
+    /// The `cleared` number that the member has applied.
     pub cleared: u64,
 }
 
 impl Horizon {
-    /// Returns the register's value.
+    /// Encodes the register's value.
     pub fn to_bytes(&self) -> Vec<u8> {
         crate::store::record::to_cbor(self)
     }
 
-    /// Reads the register's value. `None` if it is none of this version.
+    /// Decodes the register's value. Returns `None` if it is invalid for this version.
     pub fn of_bytes(bytes: &[u8]) -> Option<Self> {
         let horizon: Self = crate::store::record::of_cbor(bytes).ok()?;
         let sound = horizon.cleared <= horizon.floor && horizon.floor <= horizon.number;
         (sound && horizon.names.len() <= MOST_NAMES).then_some(horizon)
     }
 
-    /// Returns what only ever grows: of two of the register's values the higher one is the later.
+    /// Returns a key that only grows, so that the later of two register values compares higher.
     pub(super) fn age(&self) -> (u64, u64, u64) {
         (self.number, self.floor, self.cleared)
     }
 
-    /// Returns the batch of a horizon, if one is in effect.
+    /// Returns the batch for watermark `number`, if the register names one.
     pub fn batch(&self, number: u64) -> Option<RecordId> {
         self.names.iter().find(|name| name.number == number).map(|name| RecordId(name.batch))
     }
 
-    /// Returns the horizon after the next, whose batch is `batch`, as a leader decides it that has `acked`. Batches that
-    /// this leader has not acked become void: it cannot answer for what is in them. Nobody has dropped anything of them,
-    /// since this leader has not acked them, and the tombstones in them go with a later batch.
+    /// Returns the next watermark, with `batch` as its batch, as decided by a leader that has acknowledged `acked`.
+    ///
+    /// Batches that this leader has not acked become void, because it cannot vouch for their contents. For the same
+    /// reason no member has dropped any of their tombstones, and those go into a later batch.
     #[must_use]
     pub fn advanced(&self, acked: u64, batch: RecordId) -> Self {
         let number = self.number + 1;
@@ -95,14 +99,14 @@ impl Horizon {
         Self { number, floor, cleared, slices: 0, names }
     }
 
-    /// Returns the horizon with more of the time until the next passed.
+    /// Returns the watermark with `slices` more time elapsed toward the next one.
     #[must_use]
     pub fn later(&self, slices: u32) -> Self {
         Self { slices: self.slices.saturating_add(slices), ..self.clone() }
     }
 
-    /// Returns the horizon with more dropped and forgotten: all members have acked `floor`, and all that are not too old
-    /// have told that they dropped up to `cleared`.
+    /// Returns the watermark with collection advanced. All members have acked `floor`, and all that are not too old
+    /// have reported dropping up to `cleared`.
     #[must_use]
     pub fn collected(&self, floor: u64, cleared: u64) -> Self {
         let floor = self.floor.max(floor.min(self.number));
@@ -143,7 +147,7 @@ mod tests {
     #[test]
     fn what_is_collected_never_comes_back() {
         let horizon = Horizon::default().advanced(0, id(1)).advanced(1, id(2)).collected(2, 1);
-        assert_eq!((horizon.floor, horizon.cleared), (2, 0), "dropped first, forgotten later");
+        assert_eq!((horizon.floor, horizon.cleared), (2, 0), "cleared lags behind floor");
         let horizon = horizon.collected(1, 9);
         assert_eq!((horizon.floor, horizon.cleared), (2, 2));
         assert_eq!(horizon.collected(9, 0).floor, 2, "not beyond the newest");

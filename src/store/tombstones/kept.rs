@@ -1,4 +1,4 @@
-//! The tombstones that this node holds, and how many objects each origin has had.
+//! This node's tombstones, and the highest incarnation of each origin.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,67 +8,67 @@ use crate::object::Key;
 use crate::store::change::uid;
 use crate::store::parts::Birth;
 
-/// Turns of an owned object begin anew above this power of two times the floor: a uid is never given twice, and
-/// the turns of what is dropped need not be remembered.
+/// Incarnations of an owned object start above `floor << INCARNATION_BITS`. So a uid is never reused, although the
+/// incarnations of dropped tombstones are not remembered.
 const TURN_BITS: u32 = 20;
 
-/// What remains of an object that is gone.
+/// The record of a deleted object.
 #[derive(Clone, Debug)]
 pub struct Tombstone {
-    /// Where it lived, and the turn.
+    /// The object's creation metadata, including its key and incarnation.
     pub birth: Birth,
-    /// Whether it went because an older one has its name: then nothing is deleted for having been its.
+    /// Whether the object lost its name to an older one. If so, its dependents are not garbage collected.
     pub displaced: bool,
     /// The signed record.
     pub record: Arc<[u8]>,
 }
 
-/// Tombstones, and the turns that must not be given again.
+/// The tombstones, and the incarnations that must not be reused.
 #[derive(Debug, Default)]
 pub(in crate::store) struct Tombstones {
     by_uid: BTreeMap<Uid, Tombstone>,
-    /// The highest turn of each origin.
+    /// The highest incarnation of each origin.
     turns: BTreeMap<Uid, u64>,
 }
 
 impl Tombstones {
-    /// Finds an object's.
+    /// Returns an object's tombstone.
     pub fn get(&self, uid: Uid) -> Option<&Tombstone> {
         self.by_uid.get(&uid)
     }
 
-    /// Tells whether an object has one.
+    /// Returns whether an object has a tombstone.
     pub fn has(&self, uid: Uid) -> bool {
         self.by_uid.contains_key(&uid)
     }
 
-    /// Lists all.
+    /// Iterates over all tombstones.
     pub fn iter(&self) -> impl Iterator<Item = (Uid, &Tombstone)> {
         self.by_uid.iter().map(|(uid, tombstone)| (*uid, tombstone))
     }
 
-    /// Returns how many there are.
+    /// Returns the number of tombstones.
     pub fn count(&self) -> usize {
         self.by_uid.len()
     }
 
-    /// Tells whether a tombstone is to be kept. Of two of one object every node keeps the same one.
+    /// Returns whether a tombstone record should be stored. Of two for one object, every node keeps the smaller record.
     pub fn wants(&self, uid: Uid, record: &Arc<[u8]>) -> bool {
         self.get(uid).is_none_or(|known| *record < known.record)
     }
 
-    /// Keeps a tombstone. Returns the one whose place it takes.
+    /// Stores a tombstone and returns the one it replaces.
     pub fn insert(&mut self, uid: Uid, tombstone: Tombstone) -> Option<Tombstone> {
         self.by_uid.insert(uid, tombstone)
     }
 
-    /// Forgets a tombstone as if it had never been.
+    /// Removes a tombstone as if it had never existed.
     pub fn forget(&mut self, uid: Uid) -> Option<Tombstone> {
         self.by_uid.remove(&uid)
     }
 
-    /// Drops a tombstone that is collected, and its origin's turn if nothing is left of the last that had one. `lives` tells
-    /// which objects there are.
+    /// Drops a collected tombstone. Also drops its origin's counter if the latest incarnation has neither an object nor
+    /// a tombstone. `lives` returns whether an object exists.
     pub fn drop_collected(&mut self, uid: Uid, lives: impl Fn(Uid) -> bool) -> Option<Tombstone> {
         let tombstone = self.by_uid.remove(&uid)?;
         if let Some(origin) = tombstone.birth.origin {
@@ -80,12 +80,12 @@ impl Tombstones {
         Some(tombstone)
     }
 
-    /// Notes the turn of an object that was made.
+    /// Records the incarnation of a created object.
     pub fn note_turn(&mut self, birth: &Birth) {
         raise(&mut self.turns, birth);
     }
 
-    /// Counts turns anew, from the tombstones and what is `alive`.
+    /// Recomputes the incarnation counters from the tombstones and the `alive` objects.
     pub fn recount_turns<'a>(&mut self, alive: impl Iterator<Item = &'a Birth>) {
         let mut turns = BTreeMap::new();
         alive.for_each(|birth| raise(&mut turns, birth));
@@ -93,7 +93,8 @@ impl Tombstones {
         self.turns = turns;
     }
 
-    /// Returns the turn of the next object of an origin, where tombstones up to the horizon `floor` are dropped.
+    /// Returns the incarnation for the next object of `origin`, given that tombstones up to watermark `floor` are
+    /// dropped.
     pub fn next_turn(&self, key: &Key, origin: Uid, floor: u64) -> u64 {
         let next = self.turns.get(&origin).copied().unwrap_or(0).saturating_add(1);
         if uid::is_by_name(key.kind) {
@@ -102,8 +103,8 @@ impl Tombstones {
         next.max((floor << TURN_BITS) + 1)
     }
 
-    /// Tells whether a tombstone is what remembers the highest turn of a name: such a one is kept for ever, or as long
-    /// as the namespace that it is in.
+    /// Returns whether a tombstone is what remembers the highest incarnation of a name. Such a tombstone is kept
+    /// forever, or as long as its namespace exists.
     pub fn keeps_turn(&self, birth: &Birth, lives: impl Fn(Uid) -> bool) -> bool {
         let highest = |origin| self.turns.get(&origin) == Some(&birth.turn);
         uid::is_by_name(birth.key.kind) && birth.origin.is_some_and(highest) && birth.namespace.is_none_or(lives)

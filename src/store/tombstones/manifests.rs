@@ -12,7 +12,7 @@ use crate::store::intake::Merged;
 use crate::store::record::{Body, Draft, Record, RecordId};
 use crate::store::state::Store;
 
-/// The most ids in a manifest: as many as fit into one record.
+/// Maximum number of ids in a manifest: as many as fit into one record.
 const MAX_MANIFEST_IDS: usize = 250_000;
 
 /// The manifests that a store holds, by the ids of their records.
@@ -78,8 +78,8 @@ impl Store {
         Merged::New
     }
 
-    /// Drops the records that do not count and that no object depends on: those that wait for another, and manifests.
-    /// Returns whether objects have such records too, which takes [`Store::disown`].
+    /// Drops the records that `counts` rejects and that no object depends on: waiting records and manifests. Returns
+    /// whether objects have rejected records too, which requires [`Store::disown`].
     pub fn drop_unused(&mut self, counts: impl Fn(&Record) -> bool) -> bool {
         self.waiting.retain(&counts);
         let is_void = |raw: &Arc<[u8]>| Record::read(Arc::clone(raw)).is_ok_and(|record| !counts(&record));

@@ -1,14 +1,18 @@
-//! Tombstones: what remains of objects that are gone, and how it is forgotten in the end.
+//! Tombstones and their garbage collection.
 //!
-//! A tombstone beats whatever is said of its object, so it may go only when nobody is left who could say something. The
-//! leader seals tombstones in batches, which the cluster's [`Horizon`] numbers; `collect` says how a batch runs its
-//! course and why nothing comes back. `kept` has the tombstones, `batches` what this node knows of the batches and how
-//! far it has come. `rejoin` is for who slept past the horizon: it takes the cluster's state in place of its own.
+//! Deleting an object in a CRDT leaves a tombstone, which overrides all other records of the object. Without it, a
+//! replica that missed the deletion would bring the object back. So a tombstone can be dropped only when no member can
+//! still send such records. The leader groups tombstones into numbered batches, and the cluster's GC [`Watermark`]
+//! tracks which batches all members have acknowledged.
+//!
+//! `collect` describes the life of a batch and why nothing is resurrected. `table` holds the tombstones, and `batches`
+//! this node's batches and progress. `rejoin` handles a node that was away for too long: it replaces its state with the
+//! cluster's.
 //!
 //! Invariants:
-//! - *tombstones win*: what is gone does not come back;
-//! - *what is dropped follows from the register and the batches alone*, so all members come to hold the same;
-//! - *what a node says of its progress is on its disk first*.
+//! - A deleted object never returns.
+//! - What is dropped depends only on the register and the batches, so all members converge.
+//! - A node reports only progress that is durable on its disk.
 
 mod batches;
 mod collect;

@@ -1,5 +1,7 @@
-//! Coming back after too long: a store takes the cluster's state in place of its own, and forgets what it alone holds.
-//! Some of that may be long gone elsewhere, and nobody can tell any more what: it is for its user to judge.
+//! Rejoining after a long absence: the store adopts the cluster's state and discards the records that only it holds.
+//!
+//! Some of those may belong to objects that were deleted and collected elsewhere. That can no longer be determined, so
+//! they are returned for the user to review.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,36 +19,36 @@ use crate::store::state::Store;
 use crate::store::view::What;
 use crate::time::Now;
 
-/// The most ids of one record.
+/// Maximum number of ids in one `Forgotten` record.
 const MOST_IDS: usize = 100_000;
 
-/// Something that only this node held.
+/// A change that only this node held and that was discarded.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Displaced {
-    /// Where it lived.
+    /// The object's key.
     pub key: Key,
-    /// What this node alone knew of it.
+    /// The kind of the discarded change.
     pub how: How,
-    /// The object as it was here, without what a store gives; its name alone if it was deleted.
+    /// The object's local state without server-managed fields, or only its type and name if it was deleted.
     pub object: Value,
 }
 
-/// What one node alone knew of an object.
+/// The kind of change that only one node knew about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum How {
-    /// That it is there at all.
+    /// The object was created.
     Made,
-    /// Something that was asked of it.
+    /// The object's intent was modified.
     Changed,
-    /// That it was deleted.
+    /// The object was deleted.
     Deleted,
 }
 
 impl Store {
-    /// Takes what the cluster holds, all of it and in an order in which it can be merged, in place of what this node
-    /// holds. Returns what it alone held and what was asked of somebody; statuses are not.
+    /// Replaces this node's state with `cluster`, which must be all of the cluster's records in an order in which they
+    /// can be merged. Returns the discarded changes to intent; discarded status is not reported.
     ///
-    /// Once the batch that [`Store::take_batch`] returns next is durable, the disk has forgotten it too.
+    /// The change is durable with the next batch that [`Store::take_batch`] returns.
     pub fn rejoin(&mut self, now: Now, cluster: Vec<Verified>) -> Vec<Displaced> {
         self.advance(now);
         let keep: BTreeSet<RecordId> = cluster.iter().map(Verified::id).collect();
@@ -67,15 +69,15 @@ impl Store {
             how: How::Deleted,
             object: nameplate(key),
         }));
-        // What is on its way out by a tombstone that is forgotten stays.
+        // An object whose deletion is pending on a discarded tombstone must be restored.
         affected.extend(tombstones.keys());
         self.forget(&forgotten, &affected, &batches);
         self.replace(now, &affected, cluster);
         displaced
     }
 
-    /// Forgets the records that do not count after all, and all that builds on them. Returns what was asked in those, or `None`
-    /// if there are none.
+    /// Discards the records that `counts` rejects, and everything that depends on them. Returns the discarded changes
+    /// to intent, or `None` if no record was rejected.
     pub fn disown(&mut self, now: Now, counts: impl Fn(&Record) -> bool) -> Option<Vec<Displaced>> {
         self.waiting.retain(&counts);
         let all = self.live_records().into_iter().filter_map(Verified::held);
@@ -85,7 +87,7 @@ impl Store {
         (!void.is_empty()).then(|| self.rejoin(now, kept))
     }
 
-    /// Returns run and number of the last record that is held of an author.
+    /// Returns the run and sequence number of the latest stored record by `author`.
     pub fn last_of(&self, author: NodeId) -> (u64, u64) {
         let records = self.live_records().into_iter().filter_map(|raw| Record::read(raw).ok());
         records
@@ -95,8 +97,8 @@ impl Store {
             .unwrap_or_default()
     }
 
-    /// Forgets records. Of the objects that they are about the disk forgets everything: what it still has of one that
-    /// was gone must not come back because its tombstone is forgotten. What the cluster holds of them is written again.
+    /// Discards records. The disk forgets the affected objects entirely, so that old records of a deleted object cannot
+    /// resurrect it once its tombstone is gone. The cluster's records of those objects are written again afterwards.
     fn forget(&mut self, forgotten: &BTreeSet<RecordId>, affected: &BTreeSet<Uid>, batches: &[RecordId]) {
         self.outbox.take_back(forgotten);
         self.news.forget(forgotten);
@@ -119,11 +121,12 @@ impl Store {
             let record = self.scribe.write(Draft::Forgotten(&[], batches));
             self.save(record);
         }
-        // Numbers of changes that are forgotten must not be given to others.
+        // The sequence numbers of discarded changes must not be reused.
         self.begin_run(self.scribe.incarnation + 1);
     }
 
-    /// Makes objects anew of what the cluster holds. What is shown of them stays until that is durable.
+    /// Rebuilds the affected objects from the cluster's records. Their published state stays until the result is
+    /// durable.
     fn replace(&mut self, now: Now, affected: &BTreeSet<Uid>, cluster: Vec<Verified>) {
         let me = self.scribe.node;
         let seen = |uid: &Uid| Some((*uid, self.objects.get(uid)?.observed.get(&me)?.value().to_vec()));
@@ -131,9 +134,9 @@ impl Store {
         let keys: BTreeSet<Key> = affected.iter().filter_map(|uid| self.take_away(*uid)).collect();
         self.tombstones.recount_turns(self.objects.values().map(|object| &*object.working.birth));
         for record in cluster {
-            // What is refused here the others have in spite of it; they name it themselves.
+            // The other members hold this record even though it is refused here, and they report it themselves.
             if let Err(error) = self.merge(now, record) {
-                tracing::warn!(%error, "a record of the cluster is refused");
+                tracing::warn!(%error, "refused a record from the cluster's state");
             }
         }
         for (uid, value) in seen {
@@ -142,16 +145,16 @@ impl Store {
         keys.iter().for_each(|key| self.then_show_merged(key, What::Reveal));
     }
 
-    /// Returns the run under which this node writes.
+    /// Returns the number of the run that this node writes under.
     pub fn incarnation(&self) -> u64 {
         self.scribe.incarnation
     }
 }
 
-/// What is found that the cluster does not hold.
+/// Collects the records that this node holds and the cluster does not.
 struct Lost<'a> {
     keep: &'a BTreeSet<RecordId>,
-    /// What the cluster has cut histories to.
+    /// The cluster's epoch for each compacted object.
     epochs: BTreeMap<Uid, Epoch>,
     forgotten: BTreeSet<RecordId>,
     displaced: Vec<Displaced>,
@@ -165,7 +168,7 @@ impl Lost<'_> {
         forgets
     }
 
-    /// Looks for what of an object is held here alone. Returns whether there is anything.
+    /// Collects the records of an object that only this node holds. Returns whether there are any.
     fn look_at(&mut self, store: &Store, uid: Uid, object: &Object) -> bool {
         let before = self.forgotten.len();
         let (mut born, mut asked) = (false, false);
@@ -180,7 +183,7 @@ impl Lost<'_> {
         visit_parts(&object.working, &mut |record| {
             self.forgets(record);
         });
-        // What is not signed yet nobody has, and it stays as it is.
+        // An unsigned observation was never sent, and stays as it is.
         for record in object.observed.values().filter_map(|register| register.record.as_ref()) {
             self.forgets(record);
         }
@@ -194,7 +197,7 @@ impl Lost<'_> {
     }
 }
 
-/// Returns an object as its user would write it.
+/// Returns an object as a user would write it, without server-managed fields.
 fn plain(key: &Key, mut object: Value) -> Value {
     if let Some(all) = object.as_object_mut() {
         all.remove("status");
@@ -204,7 +207,7 @@ fn plain(key: &Key, mut object: Value) -> Value {
             meta.remove(given);
         }
         meta.remove("deletionGracePeriodSeconds");
-        // Owners are named by uids that may be gone.
+        // Owner references use uids that may no longer exist.
         meta.remove("ownerReferences");
     }
     for (field, value) in nameplate(key).as_object().into_iter().flatten() {
@@ -215,7 +218,7 @@ fn plain(key: &Key, mut object: Value) -> Value {
     object
 }
 
-/// Returns what names an object.
+/// Returns a manifest with only the object's type and name.
 fn nameplate(key: &Key) -> Value {
     let mut meta = BTreeMap::from([("name", key.name.clone())]);
     if key.kind.namespaced {

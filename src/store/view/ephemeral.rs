@@ -1,4 +1,4 @@
-//! Events: shown and told to peers at once, in memory only, for an hour and no more than so many.
+//! Events. They are published and broadcast immediately, and kept in memory only, for an hour and up to a fixed count.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,12 +16,12 @@ use crate::store::record::{Body, Record};
 use crate::store::state::{Receipt, Store, entry_of};
 use crate::time::{Mono, Wall};
 
-/// How long one is kept after it was last written.
+/// The lifetime of an Event after its last write.
 pub const KEPT: Duration = Duration::from_secs(3_600);
-/// How many are kept, deletions counted.
+/// Maximum number of stored Events, including deleted ones.
 pub const MOST: usize = 5_000;
 
-/// The ephemeral objects. The newest of one key stands; deletions are remembered as long as objects are.
+/// The ephemeral objects. The last write to a key wins, and deletions are retained as long as objects are.
 #[derive(Debug, Default)]
 pub struct Ephemerals {
     by_key: BTreeMap<Key, (Ephemeral, (Mono, u64))>,
@@ -29,26 +29,26 @@ pub struct Ephemerals {
     serial: u64,
 }
 
-/// What was said last of a key.
+/// The last write to a key.
 #[derive(Clone, Debug)]
 pub struct Ephemeral {
     /// The object's uid.
     pub uid: Uid,
     /// Compact JSON without a resourceVersion; `None` if it was deleted.
     pub object: Option<Arc<[u8]>>,
-    /// When, in hybrid time, and by whom.
+    /// The hybrid timestamp and author of the write.
     pub stamp: Stamp,
 }
 
 impl Ephemerals {
-    /// Finds one.
+    /// Returns the uid and value of the object at `key`.
     pub fn get(&self, key: &Key) -> Option<(Uid, Value)> {
         let found = self.last(key)?;
-        let object = serde_json::from_slice(found.object.as_ref()?).expect("it was serialised here");
+        let object = serde_json::from_slice(found.object.as_ref()?).expect("the store serialized this JSON");
         Some((found.uid, object))
     }
 
-    /// Returns what was said last of a key.
+    /// Returns the last write to `key`, even if it is a deletion.
     pub fn last(&self, key: &Key) -> Option<&Ephemeral> {
         self.by_key.get(key).map(|(said, _)| said)
     }
@@ -66,7 +66,7 @@ impl Ephemerals {
         }
     }
 
-    /// Takes out one that is too old, or one too many.
+    /// Removes the oldest entry if it has expired or there are too many.
     fn pop(&mut self, now: Mono) -> Option<Key> {
         let (written, _, key) = self.by_age.first()?;
         if now.since(*written) < KEPT && self.by_key.len() <= MOST {
@@ -78,7 +78,7 @@ impl Ephemerals {
     }
 }
 
-/// What to do about an ephemeral object.
+/// The planned effect of a change on an ephemeral object.
 enum Passing {
     Same,
     Put(Value),
@@ -117,7 +117,7 @@ impl Store {
     fn say_ephemeral(&mut self, key: &Key, uid: Uid, object: Option<Arc<[u8]>>) {
         let time = self.clock.time(self.now.wall);
         self.clock.said(time);
-        // What is answered is shown, also if somebody's clock was ahead.
+        // Outrank the existing stamp, so that an acknowledged write is visible even if another node's clock is ahead.
         let known = self.ephemerals.last(key).map_or(0, |last| last.stamp.major);
         let major = time.max(known.saturating_add(1));
         let stamp = Stamp { major, minor: 0, author: self.scribe.node };
@@ -125,7 +125,7 @@ impl Store {
         self.news.passed(key);
     }
 
-    /// Takes in what a peer says of an ephemeral object.
+    /// Merges a peer's write to an ephemeral object.
     pub(in crate::store) fn merge_ephemeral(&mut self, record: &Record) -> Result<Merged, MergeError> {
         let Body::Event { uid, key, time, object } = &record.body else { return Ok(Merged::Known) };
         let stamp = Stamp { major: *time, minor: 0, author: record.author };
@@ -201,7 +201,7 @@ impl Store {
         }
     }
 
-    /// Lets go of ephemeral objects that are too old or too many. To be called with every tick.
+    /// Removes expired and excess ephemeral objects. Call this on every tick.
     pub(in crate::store) fn expire(&mut self) {
         while let Some(key) = self.ephemerals.pop(self.now.mono) {
             self.reveal_or_follow(&key);
@@ -209,7 +209,7 @@ impl Store {
     }
 }
 
-/// Reads an object of a peer's.
+/// Parses an object received from a peer, enforcing the size and depth limits.
 fn read_object(json: &[u8]) -> Result<Value, String> {
     if json.len() > MAX_OBJECT_BYTES {
         return Err(format!("{} bytes", json.len()));
@@ -222,7 +222,7 @@ fn read_object(json: &[u8]) -> Result<Value, String> {
     }
 }
 
-/// Gives an object what the store gives.
+/// Sets an object's server-managed fields.
 fn dressed(key: &Key, uid: Uid, created: Wall, mut object: Value) -> Value {
     if !object["metadata"].is_object() {
         object["metadata"] = json!({});

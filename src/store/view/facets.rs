@@ -1,11 +1,11 @@
-//! Objects by what is true of them: one ordered set answers every question of the form "which objects ...".
+//! The snapshot's secondary index. A single ordered set serves all lookups other than by key or uid.
 //!
-//! A *facet* is such a truth: an object has this label, names this owner, lies on this node, tells of that object, selects
-//! what has this label. It is kept as a hash of 64 bits beside the object's key, 16 bytes however long the texts are. Two
-//! facets may share a hash, so who looks something up checks what it finds.
+//! A *facet* is an indexed property of an object: a label, an owner, a node, the subject of an Event, or a label that
+//! its selector requires. It is stored as a 64-bit hash next to the object's key, 16 bytes however long the strings
+//! are. Two facets may share a hash, so callers must check the results.
 //!
-//! Of several labels that all have to be there, the rarest is looked at. The lists of all of them are gone through in step
-//! until one ends, so that nothing has to be counted and a label that everything has costs nothing.
+//! A query for several labels uses the rarest one. The lists for all labels are walked in lockstep until one ends, so
+//! no counts are needed and a label that every object has costs nothing.
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -20,30 +20,30 @@ use crate::object::{Key, Kind, kinds};
 use super::snapshot::Entry;
 use super::visits;
 
-/// How far into lists is looked to find the shortest when something is put into one of them.
+/// Maximum number of entries scanned per list when choosing the shortest list for an insert.
 const ENOUGH: usize = 32;
 
-/// Something that is true of an object.
+/// An indexed property of an object.
 #[derive(Clone, Copy, Debug, Hash)]
 pub(super) enum Facet<'a> {
-    /// It has a label.
+    /// The object has this label.
     Label(&'a str, &'a str),
-    /// It names an owner.
+    /// The object has this owner.
     Owner(Uid),
-    /// It is bound to a node.
+    /// The object is bound to this node.
     Node(&'a str),
-    /// It is an Event about an object.
+    /// The object is an Event about this uid.
     About(Uid),
-    /// It names a claim or a volume: see [`ties`].
+    /// The object refers to this claim or volume; see [`ties`].
     Tied(&'a str),
-    /// Its selector asks for a label, maybe among others.
+    /// The object's selector requires this label, possibly among others.
     Selects(&'a str, &'a str),
-    /// Its selector asks for no certain label.
+    /// The object's selector requires no specific label value.
     SelectsAny,
 }
 
 impl Facet<'_> {
-    /// Returns the hash that stands for it.
+    /// Returns the facet's hash.
     pub fn hash(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
         Hash::hash(self, &mut hasher);
@@ -51,19 +51,19 @@ impl Facet<'_> {
     }
 }
 
-/// Which objects have which facets.
+/// The index from facet hashes to object keys.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Facets(OrdSet<(u64, Arc<Key>)>);
 
 impl Facets {
-    /// Notes what is true of an object.
+    /// Indexes an object.
     pub fn add(&mut self, key: &Arc<Key>, entry: &Entry) {
         for hash in own(entry).chain(self.rarest(key, &entry.hooks)) {
             self.0.insert((hash, Arc::clone(key)));
         }
     }
 
-    /// Forgets what was true of an object.
+    /// Removes an object from the index.
     pub fn remove(&mut self, key: &Arc<Key>, entry: &Entry) {
         for hash in own(entry).chain(entry.hooks.iter().copied()) {
             self.0.remove(&(hash, Arc::clone(key)));
@@ -87,8 +87,8 @@ impl Facets {
         self.from(facet, Key::cluster(first, ""))
     }
 
-    /// Lists the objects of a kind that have all of some facets, and others: those that have the rarest of them. `None` if
-    /// no facet is given.
+    /// Lists candidates for the objects of a kind that have all `facets`: those with the rarest one. Returns `None` if
+    /// `facets` is empty.
     pub fn of_all<'a>(
         &'a self,
         facets: &[u64],
@@ -112,7 +112,8 @@ impl Facets {
         all.take_while(move |(hash, _)| *hash == facet).map(|(_, key)| &**key)
     }
 
-    /// Finds the hook at which the fewest objects of the kind and namespace hang, as far as is looked.
+    /// Returns the one of `hooks` that the fewest objects of this kind and namespace have, scanning at most `MAX_SCAN`
+    /// entries each.
     fn rarest(&self, key: &Key, hooks: &[u64]) -> Option<u64> {
         if let [only] = hooks {
             return Some(*only);
@@ -123,7 +124,7 @@ impl Facets {
     }
 }
 
-/// What an entry says of the object itself.
+/// Returns the hashes of the facets that describe the object itself.
 fn own(entry: &Entry) -> impl Iterator<Item = u64> {
     let labels = entry.labels.iter().map(|(name, value)| Facet::Label(name, value));
     let owners = entry.owners.iter().map(|owner| Facet::Owner(*owner));
@@ -132,8 +133,8 @@ fn own(entry: &Entry) -> impl Iterator<Item = u64> {
     labels.chain(owners).chain(node).chain(ties).map(|facet| facet.hash())
 }
 
-/// Returns the claims that a pod, a volume or a VolumeSnapshot names, or the volume that a claim or an attachment does. A claim or volume
-/// that has no partner yet has the empty name.
+/// Returns the claims that a pod, volume or VolumeSnapshot refers to, or the volume that a claim or attachment refers
+/// to. An unbound claim or volume yields the empty name, and a LoadBalancer Service yields its type.
 pub(super) fn ties(key: &Key, spec: &Value) -> Box<[String]> {
     let name = match (key.kind.group, key.kind.plural) {
         ("", "pods") => {
@@ -154,8 +155,8 @@ pub(super) fn ties(key: &Key, spec: &Value) -> Box<[String]> {
     Box::new([name.as_str().unwrap_or_default().to_owned()])
 }
 
-/// Returns the facets of which one is enough to find an object by what it says of others: an Event by what it is about, what
-/// has a selector by the labels that this asks for.
+/// Returns the facets through which an object refers to others: an Event's subject, or the labels that a selector
+/// requires. Indexing any one of them is enough to find the object.
 pub(super) fn hooks(kind: &Kind, object: &Value) -> Box<[u64]> {
     if *kind == kinds::EVENT {
         let about = object["involvedObject"]["uid"].as_str().and_then(|uid| uid.parse().ok());
@@ -165,7 +166,7 @@ pub(super) fn hooks(kind: &Kind, object: &Value) -> Box<[u64]> {
     if !selector.is_object() {
         return Box::default();
     }
-    // A Service's is a map of labels, the others' a structure that may hold one.
+    // A Service's selector is a label map. Other kinds use a `LabelSelector`, which may contain one.
     let maps = [selector, &selector["matchLabels"]].into_iter().filter_map(Value::as_object).flatten();
     let plain = maps.filter_map(|(name, value)| Some((name.as_str(), value.as_str()?)));
     let expressions = selector["matchExpressions"].as_array().into_iter().flatten();
@@ -200,7 +201,7 @@ mod tests {
         view.show(&key, entry, revision);
     }
 
-    /// Some of three labels, each with one of two values.
+    /// Returns a random subset of three labels, each with one of two values.
     fn labels(random: &mut StdRng) -> Value {
         let mut labels = json!({});
         for name in ["a", "b", "c"] {
@@ -270,7 +271,7 @@ mod tests {
         }
         let before = visits();
         let pod = view.get(&Key::new(&kinds::POD, "shop", "p77")).unwrap();
-        // The first was put where all are looked for: nothing was known yet.
+        // s0 was indexed under the common label, because the index was still empty then.
         assert_eq!(names(view.selecting(&kinds::SERVICE, "shop", &pod.labels)), ["s0", "s77"]);
         let selector = "chart=web,release=r77".parse().unwrap();
         assert_eq!(names(view.selected(&kinds::POD, None, &selector)), ["p77"]);

@@ -1,17 +1,17 @@
-//! What readers see: the [`Snapshot`], and all that gets something into it.
+//! The read side of the store: the [`Snapshot`], and the publication of changes into it.
 //!
-//! A Snapshot is the cluster at one moment, immutable and cheap to clone. `facets` finds objects in it by what is true
-//! of them, `watch_history` is how far a watch can look back, `visits` counts what readers go through,
-//! `tallies` keeps how much there is where a quota limits that.
+//! A snapshot is an immutable view of the cluster at one revision, and is cheap to clone. `facets` is its secondary
+//! index, `watch_history` retains recent events for watches, `visits` counts the entries that readers touch, and
+//! `tallies` tracks quota usage.
 //!
-//! `show` brings it up to date, name by name: a write once its batch is durable (`steps`), the rest at once, each under
-//! a number that `revision` gives out. Besides documents it shows what lives in memory only: Events (`ephemeral`), what
-//! every node computes for itself (`projections`), and how nodes are (`reach`).
+//! `publish` updates the snapshot key by key. A write is published once its batch is durable (`publish_queue`), and
+//! everything else immediately, each with a number from `revision`. Besides documents, a snapshot contains in-memory
+//! state: Events (`ephemeral`), locally computed objects (`projections`), and node reachability (`reach`).
 //!
 //! Invariants:
-//! - *durable first*: intent, decisions and clients' status are shown only once they are durable;
-//! - *revisions grow* and none is shown twice, crash or not;
-//! - *every ticket is answered*, whatever becomes of its object meanwhile.
+//! - Intent, decisions and client status are published only once they are durable.
+//! - Revisions increase and are never reused, even across a crash.
+//! - Every ticket is answered, whatever happens to its object in the meantime.
 
 mod ephemeral;
 mod facets;

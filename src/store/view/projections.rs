@@ -1,7 +1,7 @@
-//! Projections: objects that every node computes for itself and nobody writes.
+//! Projections: read-only objects that each node computes locally.
 //!
-//! A user may delete one. It goes, and is there again at once as another object, as where a controller
-//! would make it anew. This node alone remembers that, and only until it stops.
+//! A user may delete a projection. It is then replaced immediately by an object with a new uid, as if a controller had
+//! re-created it. Only this node remembers the replacement, and only until it restarts.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,28 +17,29 @@ use crate::time::Now;
 
 use super::snapshot::Entry;
 
-/// What is computed, by name.
+/// The computed objects, by key.
 #[derive(Debug, Default)]
 pub(in crate::store) struct Projections {
-    /// As compact JSON without a resourceVersion.
+    /// The objects as compact JSON without a `resourceVersion`.
     objects: BTreeMap<Key, Arc<[u8]>>,
-    /// Those that were deleted, and what came in their place.
+    /// The replacements for deleted projections.
     renewed: BTreeMap<Key, Renewed>,
 }
 
-/// What took the place of a projection that was deleted.
+/// The identity of the object that replaced a deleted projection.
 #[derive(Clone, Debug)]
 struct Renewed {
-    /// The uid with which it is computed still.
+    /// The uid that the projection is still computed with.
     computed: Uid,
-    /// The one that it has now.
+    /// The uid that it is published with.
     uid: Uid,
-    /// When it came.
+    /// The creation time of the replacement.
     created: String,
 }
 
 impl Renewed {
-    /// Makes a computed object the one that took its place. One that is computed from something else is new anyway.
+    /// Gives a computed object this identity. Returns `false` if the object has a different source and so already has a
+    /// new uid.
     fn put_into(&self, object: &mut Value) -> bool {
         let fits = object["metadata"]["uid"] == self.computed.to_string();
         if fits {
@@ -50,20 +51,20 @@ impl Renewed {
 }
 
 impl Projections {
-    /// Tells whether something is computed for a key.
+    /// Returns whether there is a projection at `key`.
     pub(in crate::store) fn has(&self, key: &Key) -> bool {
         self.objects.contains_key(key)
     }
 
-    /// Finds what is computed for a key.
+    /// Returns the uid and value of the projection at `key`.
     pub(super) fn get(&self, key: &Key) -> Option<(Uid, Value)> {
         let value: Value = serde_json::from_slice(self.objects.get(key)?).ok()?;
         let uid = value["metadata"]["uid"].as_str()?.parse().ok()?;
         Some((uid, value))
     }
 
-    /// Sets what is computed for a key. If that was deleted, it is what took its place, as long as it is computed from the
-    /// same.
+    /// Sets the projection at `key`. After a deletion it keeps the replacement's identity for as long as its source is
+    /// the same.
     fn set(&mut self, key: &Key, mut object: Value) {
         if self.renewed.get(key).is_some_and(|renewed| !renewed.put_into(&mut object)) {
             self.renewed.remove(key);
@@ -76,7 +77,7 @@ impl Projections {
         self.renewed.remove(key);
     }
 
-    /// Puts another object in the place of the one that is shown: the same, but for `uid` and when it came.
+    /// Replaces a published projection with a copy that has a new `uid` and creation time.
     fn renew(&mut self, shown: &Entry, uid: Uid, created: String) {
         let before = shown.uid;
         let computed = self.renewed.get(&shown.key).filter(|old| old.uid == before).map_or(before, |old| old.computed);
@@ -90,8 +91,8 @@ impl Projections {
 }
 
 impl Store {
-    /// Sets what every node computes for itself, `None` if it is no more. Shown at once, if it differs. Of no effect
-    /// where a user's object has the name.
+    /// Sets the projection at `key`, or removes it if `object` is `None`. A change is published immediately. A user's
+    /// object with the same key hides the projection.
     pub fn project(&mut self, now: Now, key: &Key, object: Option<Value>) {
         self.advance(now);
         match object.map(without_revision) {
@@ -108,25 +109,25 @@ impl Store {
         self.reveal_or_follow(key);
     }
 
-    /// Reads a change that is the deletion of a projection which is made anew.
+    /// Returns the key and precondition if `change` deletes a projection.
     pub(in crate::store) fn renewal<'a>(&self, change: &'a Change) -> Option<(&'a Key, &'a Precondition)> {
         let Change::Delete { key, options } = change else { return None };
         let is_renewed = self.projections.has(key) && self.holder(key).is_none();
         is_renewed.then_some((key, &options.when))
     }
 
-    /// Returns what would be answered to such a deletion.
+    /// Returns the response to deleting a projection, without deleting it.
     pub(in crate::store) fn try_renewal(&self, key: &Key, when: &Precondition) -> Result<Committed, Rejected> {
         let entry = self.snapshot.get(key).ok_or_else(|| Rejected::NotFound { key: key.clone() })?;
         self.check(key, entry.uid, false, when)?;
         Ok(Committed { entry: Arc::clone(entry), removed: true })
     }
 
-    /// Deletes a projection and shows the one that takes its place.
+    /// Deletes a projection and publishes its replacement.
     pub(in crate::store) fn renew(&mut self, key: &Key, when: &Precondition) -> Result<Committed, Rejected> {
         let gone = self.try_renewal(key, when)?;
         if !self.revisions.has(2) {
-            // Right after a start; the caller looks again.
+            // No revisions are available right after startup. The caller retries.
             return Err(Rejected::Stale { key: key.clone() });
         }
         let (uid, created) = (self.random_uid(), self.now.wall.to_string());

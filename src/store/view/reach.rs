@@ -1,14 +1,14 @@
-//! How nodes are, as this node sees it, projected onto Nodes and their pods.
+//! Projects node reachability, as this node sees it, onto Nodes and their pods.
 //!
 //! | reach | Node | its pods |
 //! |---|---|---|
-//! | reachable | as its kubelet says | as its kubelet says |
-//! | returning | taint [`RETURNING`] NoSchedule: what it holds is not all known yet, nothing is trimmed | as its kubelet says |
-//! | unreachable | Ready and the like Unknown, taint [`UNREACHABLE`] NoSchedule | Ready False, with reason [`NODE_UNREACHABLE`] if it was True |
+//! | reachable | as its kubelet reports | as its kubelet reports |
+//! | returning | taint [`RETURNING`] NoSchedule; its state is not fully synced, so nothing is trimmed | as its kubelet reports |
+//! | unreachable | Ready and similar Unknown, taint [`UNREACHABLE`] NoSchedule | Ready False, with reason [`NODE_UNREACHABLE`] if it was True |
 //! | lost | also taint [`UNREACHABLE`] NoExecute | also reason `NodeLost` |
 //!
-//! Pods that have ended stay as they are. Projected taints and conditions are no intent: a write that carries them back
-//! does not store them. A user's own taint of the same key and effect stands in for the projected one.
+//! Terminated pods are left unchanged. Projected taints and conditions are not intent, so writing them back does not
+//! store them. A user's taint with the same key and effect replaces the projected one.
 
 use std::collections::BTreeMap;
 
@@ -18,38 +18,39 @@ use crate::object::{Key, kinds};
 use crate::store::state::Store;
 use crate::time::{Now, Wall};
 
-/// The taint of a node that does not answer, as upstream's node lifecycle controller sets it.
+/// The taint of an unreachable node, as set by upstream's node lifecycle controller.
 pub const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
-/// The taint of a node that answers again, until a full exchange with it is done.
+/// The taint of a node that is reachable again, until a full anti-entropy session with it completes.
 pub const RETURNING: &str = "skein.dev/returning";
 
-/// The reason of a pod's Ready condition that was True when its node stopped answering.
+/// The reason on a pod's Ready condition if it was True when the pod's node became unreachable.
 pub const NODE_UNREACHABLE: &str = "NodeUnreachable";
 
-/// The conditions of a Node that are not known once it does not answer.
+/// The Node conditions that become Unknown when the node is unreachable.
 const CONDITIONS: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"];
 
-/// How a node is, as this node sees it.
+/// A node's reachability, as seen from this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reach {
-    /// It answers.
+    /// The node responds.
     #[default]
     Reachable,
-    /// It answers again, or for the first time under this leader; no full exchange with it is done yet.
+    /// The node responds again, or for the first time under this leader, but no full anti-entropy session has completed
+    /// yet.
     Returning,
-    /// It has not answered for a short while.
+    /// The node has not responded for a short time.
     Unreachable,
-    /// It has not answered for so long that its pods are to be replaced.
+    /// The node has not responded for so long that its pods are replaced.
     Lost,
 }
 
-/// How a node is that is not just reachable, and since when.
+/// The state of a node that is not [`Reach::Reachable`].
 #[derive(Clone, Copy, Debug)]
 struct Sight {
     reach: Reach,
-    /// Since when it is so.
+    /// The time at which the node entered this state.
     since: Wall,
-    /// Since when it does not answer, if it does not.
+    /// The time at which the node stopped responding. Meaningful only while it is unreachable or lost.
     dark: Wall,
 }
 
@@ -77,12 +78,12 @@ impl Sight {
     }
 }
 
-/// The nodes that are not just reachable, by name.
+/// The nodes that are not [`Reach::Reachable`], by name.
 #[derive(Debug, Default)]
 pub(in crate::store) struct Sights(BTreeMap<String, Sight>);
 
 impl Sights {
-    /// Notes how a node is. Returns whether it was otherwise before.
+    /// Sets a node's reachability. Returns whether it changed.
     fn set(&mut self, node: &str, reach: Reach, now: Wall) -> bool {
         let last = self.0.get(node);
         if last.map_or(Reach::Reachable, |last| last.reach) == reach {
@@ -97,7 +98,7 @@ impl Sights {
         true
     }
 
-    /// Projects onto an object how its node is.
+    /// Applies the reachability of an object's node to the object.
     pub(in crate::store) fn project(&self, key: &Key, mut object: Value) -> Value {
         if self.0.is_empty() {
             return object;
@@ -117,8 +118,8 @@ impl Sights {
 }
 
 impl Store {
-    /// Sets how a node is; shown at once, on its Node and on the pods bound to it, now and later. A node of which
-    /// nothing was said is reachable.
+    /// Sets a node's reachability. It is published immediately on the Node, and on all current and future pods bound to
+    /// it. Nodes are reachable by default.
     pub fn set_reach(&mut self, now: Now, node: &str, reach: Reach) {
         self.advance(now);
         if !self.sights.set(node, reach, now.wall) {
@@ -165,7 +166,7 @@ fn project_node(sight: &Sight, object: &mut Value) {
 }
 
 fn project_pod(sight: &Sight, node: &str, pod: &str, object: &mut Value) {
-    // What has ended is as it is, wherever its node went.
+    // A terminated pod does not depend on its node.
     if matches!(object["status"]["phase"].as_str(), Some("Succeeded" | "Failed")) {
         return;
     }
@@ -187,13 +188,13 @@ fn project_pod(sight: &Sight, node: &str, pod: &str, object: &mut Value) {
     }
 }
 
-/// Finds a part of an object, which is made if it is not there or is no map.
+/// Returns the map at `part`, creating it if it is missing or not a map.
 fn map_of<'a>(object: &'a mut Value, part: &str) -> &'a mut Map<String, Value> {
     let part = &mut object[part];
     if !part.is_object() {
         *part = json!({});
     }
-    part.as_object_mut().expect("it was made one")
+    part.as_object_mut().expect("the value was just set to an object")
 }
 
 fn conditions_of(status: &mut Map<String, Value>) -> &mut Vec<Value> {
@@ -201,11 +202,11 @@ fn conditions_of(status: &mut Map<String, Value>) -> &mut Vec<Value> {
     if !conditions.is_array() {
         *conditions = json!([]);
     }
-    conditions.as_array_mut().expect("it was made one")
+    conditions.as_array_mut().expect("the value was just set to an array")
 }
 
-/// Takes projected taints out of what is asked of a Node: those of our keys that say when they were added, which no
-/// user's do.
+/// Removes projected taints from a Node's intent. They are recognized by their key and by `timeAdded`, which users'
+/// taints lack.
 pub(in crate::store) fn strip_taints(intent: &mut Map<String, Value>) {
     let Some(Value::Object(spec)) = intent.get_mut("spec") else { return };
     let Some(Value::Array(taints)) = spec.get_mut("taints") else { return };

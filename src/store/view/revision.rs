@@ -1,8 +1,9 @@
-//! resourceVersions: max(last + 1, milliseconds since 2025) x 65,536 + this node's tag, never one twice.
+//! Allocates `resourceVersion`s: max(last + 1, milliseconds since 2025) * 65,536 + this node's tag. None is ever
+//! reused.
 //!
-//! A ceiling is durable before any revision above it is shown. After a restart numbers go on above it. The objects
-//! found at the start are numbered from there in key order, which is the same after a crash that followed at once:
-//! anything else waits for the first batch, which carries a new ceiling.
+//! A revision is published only after a *ceiling* that covers it is durable, and after a restart numbering continues
+//! above that ceiling. Objects loaded at startup are numbered from there in key order, which gives the same numbers
+//! again after an immediate crash. Everything else waits for the first batch, which carries a new ceiling.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,63 +11,63 @@ use std::sync::Arc;
 use crate::ids::{PersistId, Revision};
 use crate::time::Wall;
 
-/// How many numbers a reservation holds: as many as an hour has milliseconds.
+/// The number of revisions that one ceiling reserves: one per millisecond for an hour.
 pub const BLOCK: u64 = 3_600_000;
 
-/// What time may not take of a reservation, so that a burst of changes always finds numbers.
+/// The part of a reservation that the clock may not consume, so that a burst of changes always has revisions available.
 const SPARE: u64 = BLOCK / 4;
 
 /// 2025-01-01T00:00:00Z in milliseconds since the Unix epoch.
 const EPOCH_MILLIS: i64 = 1_735_689_600_000;
 
-/// Gives out revisions.
+/// The revision allocator.
 #[derive(Debug)]
 pub struct Revisions {
     tag: u16,
     last: u64,
-    /// The highest number that may be shown.
+    /// The highest number that may be published.
     ceiling: u64,
-    /// The highest number that was asked of the disk.
+    /// The highest ceiling submitted to the disk.
     asked: u64,
-    /// What was asked and is not durable yet, by the batch that has it.
+    /// Submitted ceilings that are not durable yet, with their batch.
     asking: VecDeque<(PersistId, u64)>,
     /// The record of the last ceiling.
     record: Option<Arc<[u8]>>,
 }
 
 impl Revisions {
-    /// Goes on above `ceiling`, the highest found on disk, in `record`.
+    /// Creates an allocator that continues above `ceiling`, the highest one on disk, which is stored in `record`.
     pub fn new(tag: u16, ceiling: u64, record: Option<Arc<[u8]>>) -> Self {
         Self { tag, last: ceiling.max(1), ceiling: 0, asked: 0, asking: VecDeque::new(), record }
     }
 
-    /// Returns the newest one given.
+    /// Returns the most recently allocated revision.
     pub fn last(&self) -> Revision {
         Revision((self.last << 16) | u64::from(self.tag))
     }
 
-    /// Numbers an object found at the start.
+    /// Allocates a revision for an object loaded at startup.
     pub fn found(&mut self) -> Revision {
         self.last += 1;
         self.last()
     }
 
-    /// Tells whether [`Revisions::next`] has `count` more to give.
+    /// Returns whether [`Revisions::next`] can allocate `count` more revisions.
     pub fn has(&self, count: u64) -> bool {
         self.ceiling.saturating_sub(self.last) >= count
     }
 
-    /// Gives a new one. Time moves it forward as far as the ceiling allows.
+    /// Allocates a revision. The number follows the clock as far as the ceiling allows.
     ///
     /// # Panics
-    /// If there is none; ask [`Revisions::has`] first.
+    /// If the ceiling is reached. Check [`Revisions::has`] first.
     pub fn next(&mut self, now: Wall) -> Revision {
-        assert!(self.has(1), "a revision above the ceiling would be shown");
+        assert!(self.has(1), "a revision above the ceiling would be published");
         self.last = (self.last + 1).max(millis(now).min(self.ceiling.saturating_sub(SPARE)));
         self.last()
     }
 
-    /// Returns the ceiling to ask the disk for so that `count` more can be given, `None` while there is enough.
+    /// Returns the new ceiling to persist so that `count` more revisions are available, or `None` if enough are left.
     pub fn wanted(&mut self, now: Wall, count: u64) -> Option<u64> {
         if self.asked.saturating_sub(self.last) >= BLOCK / 2 + count {
             return None;
@@ -75,13 +76,13 @@ impl Revisions {
         Some(self.asked)
     }
 
-    /// Notes that a batch has the record of a ceiling.
+    /// Records that `batch` contains the record of a new ceiling.
     pub fn asked(&mut self, batch: PersistId, ceiling: u64, record: Arc<[u8]>) {
         self.asking.push_back((batch, ceiling));
         self.record = Some(record);
     }
 
-    /// Every batch up to this one is durable.
+    /// Marks all batches up to `batch` as durable.
     pub fn persisted(&mut self, batch: PersistId) {
         while let Some((_, ceiling)) = self.asking.pop_front_if(|(asked, _)| *asked <= batch) {
             self.reserved(ceiling);

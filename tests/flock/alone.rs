@@ -1,10 +1,10 @@
-//! One node that is a whole cluster.
+//! Randomized simulation of a single-node cluster.
 
 use crate::invariants;
 use crate::seeds::{self, Outcome};
 use crate::world::{Plan, World};
 
-/// What must not be zero over a gate's run; see [`crate::rare`].
+/// Counters that must be non-zero after a default run; see [`crate::rare`].
 const COUNTED: &[&str] = &[
     "acknowledged writes",
     "agent crashes",
@@ -17,7 +17,7 @@ const COUNTED: &[&str] = &[
     "unsynced records lost",
 ];
 
-/// How many seeds the gate runs.
+/// Number of seeds in a default run.
 const SEEDS: u64 = 60;
 
 const ALONE: Plan = Plan { nodes: Some(1), bug: None, horizon: None, tombstones: None, print: false };
@@ -35,7 +35,7 @@ fn every_seed_keeps_every_promise() {
 fn a_seed_fixes_everything() {
     seeds::each_fixes_everything(5, |seed| {
         let mut world = World::new(seed, ALONE);
-        world.run().expect("keeps its promises");
+        world.run().expect("invariants hold");
         world.trace()
     });
 }

@@ -1,4 +1,4 @@
-//! Who asks agents for something: users, and hosts that want to join.
+//! Simulated clients: users, and hosts that request to join.
 
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ impl World {
             return Ok(());
         }
         let deletes = self.random.random_bool(0.1);
-        // What is written everywhere is of interest only where there are others.
+        // Writing the same objects on every node only matters with several nodes.
         let everywhere = !alone && self.random.random_bool(0.3);
         let users = if everywhere { &mut host.crowd } else { &mut host.users };
         let asked = if deletes {
@@ -50,7 +50,7 @@ impl World {
         self.give(index, Input::Request { id, request })
     }
 
-    /// Deletes a copy of what gave its name away.
+    /// Deletes the copy of an object that was displaced in a name conflict.
     fn tidy_up(&mut self) -> Result<(), String> {
         let Some(index) = self.hosts.iter().position(|host| host.node.is_some()) else { return Ok(()) };
         let mut entries = self.hosts[index].view.list(&kinds::CONFIG_MAP, None);
@@ -96,7 +96,7 @@ impl World {
 
     pub fn admitted(&mut self, id: RequestId, result: Result<Admission, Declined>) -> Result<(), String> {
         let index = usize::try_from(id.0).expect("few hosts");
-        // A test may have members admitted that have no host.
+        // A test may admit members that have no simulated host.
         if self.hosts.get(index).is_none_or(|host| host.member.is_some()) {
             return Ok(());
         }

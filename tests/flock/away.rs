@@ -1,5 +1,6 @@
-//! A node that sleeps past the horizon, while the others delete things and collect the tombstones, comes back: it brings
-//! nothing back, and what it alone had written is in its file. Horizons take a second here instead of a day.
+//! Scenario: a node stays offline past the GC watermark while the others delete objects and collect the tombstones. On
+//! its return it resurrects nothing, and the writes that only it had are saved in its displaced file. The watermark
+//! advances every second here instead of daily.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -30,20 +31,20 @@ impl Away {
 
     fn of(seed: u64, plan: Plan) -> Self {
         let mut world = World::new(3 * seed, plan);
-        // No users and no faults but those below.
+        // No users, and no faults except those below.
         world.storm = false;
         Self { world, asked: 1 << 40 }
     }
 
     fn run(&mut self, seconds: u64) {
         let end = self.world.now + Duration::from_secs(seconds);
-        self.world.run_until(end).expect("keeps its promises");
+        self.world.run_until(end).expect("invariants hold");
     }
 
     fn ask(&mut self, host: usize, change: Change) {
         self.asked += 1;
         let request = Request { change, dry_run: false, user: None };
-        self.world.give(host, Input::Request { id: RequestId(self.asked), request }).expect("keeps its promises");
+        self.world.give(host, Input::Request { id: RequestId(self.asked), request }).expect("invariants hold");
     }
 
     fn create(&mut self, host: usize, name: &str) {
@@ -66,7 +67,7 @@ impl Away {
         self.world.hosts[host].view.get(&key(name)).map(|entry| entry.value())
     }
 
-    /// Cuts a host off from the others. Returns the cut.
+    /// Partitions a host from the others and returns the partition's id.
     fn isolate(&mut self, host: usize) -> u64 {
         let others: Vec<usize> = (0..self.world.hosts.len()).filter(|other| *other != host).collect();
         self.world.network.cut(others.iter().flat_map(|other| [(host, *other), (*other, host)]).collect())
@@ -90,13 +91,13 @@ fn many_tombstones_go_at_once_while_all_are_there_and_wait_for_who_is_away() {
     make_and_delete(&mut away, "a");
     away.run(60);
     let horizon = away.horizon(0);
-    assert_eq!((horizon.number, horizon.floor), (1, 1), "within a minute of a day");
+    assert_eq!((horizon.number, horizon.floor), (1, 1), "the watermark advances within a minute instead of a day");
 
     let cut = away.isolate(2);
     away.run(10);
     make_and_delete(&mut away, "b");
     away.run(30);
-    assert_eq!(away.horizon(0).number, 1, "who is away must not grow old in minutes");
+    assert_eq!(away.horizon(0).number, 1, "an absent node must not fall behind the watermark within minutes");
     away.world.network.mend(cut);
     away.run(60);
     let horizon = away.horizon(2);
@@ -115,7 +116,7 @@ fn sleep_past_the_horizon(seed: u64) {
     away.run(20);
     let count = away.world.hosts.len();
     assert!(away.world.hosts.iter().all(|host| host.node.is_some()), "all have joined");
-    // The founder leads in the first run.
+    // The founding node leads in the first run.
     let sleeper = usize::try_from(seed).expect("few seeds") % count;
     let awake: Vec<usize> = (0..count).filter(|host| *host != sleeper).collect();
     for n in 0..10 {
@@ -142,14 +143,14 @@ fn sleep_past_the_horizon(seed: u64) {
         away.delete(awake[1], &format!("passing-{n}"));
     }
     let horizon = away.horizon(awake[0]);
-    assert!(horizon.floor > 5, "horizons have passed without the sleeper: {horizon:?}");
+    assert!(horizon.floor > 5, "the watermark advanced without the offline node: {horizon:?}");
 
     away.world.start_agent(sleeper).expect("it starts");
     assert!(away.get(sleeper, "old-5").is_some(), "it does not know yet");
-    // It dies once more as soon as it knows, and knows it still afterwards.
+    // Kill the node as soon as it learns of the watermark. It must still know it after the restart.
     while away.horizon(sleeper).floor == 0 {
         let soon = away.world.now + Duration::from_millis(10);
-        away.world.run_until(soon).expect("keeps its promises");
+        away.world.run_until(soon).expect("invariants hold");
     }
     assert!(away.world.hosts[sleeper].displaced.is_empty(), "it has not taken the cluster's state yet");
     away.world.kill(sleeper).expect("it dies");
@@ -172,7 +173,7 @@ fn sleep_past_the_horizon(seed: u64) {
     assert!(kept.contains("alone") && kept.contains("old-0"), "{kept:?}");
     assert_eq!(list["deletedHere"], json!([key("old-1").to_string()]));
 
-    // It is a member like the others again, and its disk has forgotten what it has.
+    // The node is a normal member again, and its disk no longer holds the discarded records.
     away.create(sleeper, "fresh");
     away.run(5);
     assert!((0..count).all(|host| away.get(host, "fresh").is_some()));
@@ -183,12 +184,12 @@ fn sleep_past_the_horizon(seed: u64) {
     check(&away);
     assert_eq!(away.world.hosts[sleeper].displaced.len(), 1);
 
-    // Nor does one come short that has lost its log: to it all is new.
+    // A node that has lost its log displaces nothing either, since all records are new to it.
     away.world.kill(sleeper).expect("it dies");
     away.world.hosts[sleeper].disk.durable.clear();
     away.world.hosts[sleeper].newest = skein::ids::Revision(0);
     away.world.start_agent(sleeper).expect("it starts");
     away.run(20);
     check(&away);
-    assert_eq!(away.world.hosts[sleeper].displaced.len(), 1, "it held nothing alone");
+    assert_eq!(away.world.hosts[sleeper].displaced.len(), 1, "the node had no unshared writes");
 }

@@ -1,5 +1,5 @@
-//! Budgets of the quorum registers: a tenant that fills its share blocks nobody else, and thousands of volume bindings
-//! survive changes of the cluster.
+//! Budgets of the quorum registers: a tenant that fills its share blocks no other, and thousands of volume bindings
+//! survive cluster changes.
 
 use std::time::{Duration, Instant};
 
@@ -21,7 +21,7 @@ fn leader(world: &World) -> usize {
     world.hosts.iter().position(|host| host.node.as_ref().and_then(Node::leads).is_some()).expect("one leads")
 }
 
-/// Submits all changes at once and returns the refusals.
+/// Submits all changes at once and returns the rejections.
 fn submit(world: &mut World, host: usize, changes: impl IntoIterator<Item = Change>) -> Vec<Rejected> {
     let mut count = 0;
     for change in changes {
@@ -55,7 +55,7 @@ fn add_namespaces(world: &mut World, names: &[&str]) {
     pass(world, 2);
 }
 
-/// Creates Leases, large and then small, until no more fit. Returns the last refusal.
+/// Creates Leases, first large and then small, until no more fit. Returns the last rejection.
 fn fill_with_leases(world: &mut World, host: usize, namespace: &str) -> String {
     let mut refusal = None;
     for padding in [15_000, 2_000, 1] {
@@ -94,7 +94,8 @@ fn hold_pod(namespace: &str, name: &str, mut annotations: Value) -> Change {
     create(Key::new(&kinds::POD, namespace, name), json!({"metadata": {"annotations": annotations}, "spec": spec}))
 }
 
-/// A binding of the usual size, charged to `claim` if that exists. The controller leaves a foreign one without a volume alone.
+/// A binding of typical size, charged to `claim` if that exists. The controller ignores a foreign binding without a
+/// volume.
 fn binding(n: usize, claim: Option<Uid>) -> Change {
     let uid = Uid::derived(&[&n.to_be_bytes()]);
     Deed::new(&format!("pvc-{uid}"), Sort::Foreign, Some(claim.unwrap_or(uid)), "a-node-in-another-shop").write()
@@ -113,7 +114,7 @@ fn namespaces_full_of_leases_block_no_other_lease_and_no_claim() {
     assert_eq!(phase(&world, &claim), "Bound");
     assert!(refusals[0].contains("namespace \"a\"") && refusals[0].contains("limit is 131072"), "{refusals:?}");
 
-    // A new leader keeps the same account, and a full namespace can still hand over and delete its Leases.
+    // A new leader accounts the same way, and a full namespace can still transfer and delete its Leases.
     let former = leader(&world);
     world.crash(former).expect("no invariant breaks");
     pass(&mut world, 20);
@@ -239,7 +240,7 @@ fn below_level_8_the_registers_stay_within_what_an_old_build_takes() {
     assert_eq!(submit(&mut world, 0, (2_000..2_500).map(|n| binding(n, None))), []);
 }
 
-/// Has a worker admitted that never starts. Returns its name, which is as long as a name can be.
+/// Admits a worker that never starts. Returns its name, which has the maximum length.
 fn admit_worker(world: &mut World, n: u16) -> String {
     let (founder, name) = (&world.hosts[0], format!("worker-{n:056}"));
     let mut seed = [0xee; 32];
@@ -301,14 +302,14 @@ fn long_two_hundred_workers_and_as_many_removals_fit_beside_full_budgets() {
     workers_come_and_go(200);
 }
 
-/// Takes `count` bindings through a new leader, new voters, a restart of all and a recovery.
+/// Checks that `count` bindings survive a new leader, new voters, a full restart and a recovery.
 #[allow(clippy::disallowed_methods, reason = "it reports how long the run took")]
 fn bindings_survive(count: usize) {
     let started = Instant::now();
     let mut world = World::of(1, Plan::default(), 4);
     world.storm = false;
     pass(&mut world, 20);
-    // The member that does not vote misses all bindings, and later takes the first leader's seat.
+    // The non-voting member misses all bindings, and later replaces the first leader as a voter.
     let absent = (0..4).find(|host| !world.hosts[0].disk.ballot.voters.members.contains(&world.hosts[*host].id()));
     let absent = absent.expect("one of four does not vote");
     world.crash(absent).expect("no invariant breaks");
@@ -333,7 +334,7 @@ fn bindings_survive(count: usize) {
     pass(&mut world, 10);
     step(&world, "new leader");
 
-    // Of two writes on the same state, one wins.
+    // Of two writes based on the same version, one wins.
     let Change::Create { key, .. } = binding(0, None) else { panic!("a binding is created") };
     let deed = world.hosts[absent].view.get(&key).and_then(Deed::read).expect("it exists");
     let refused = submit(&mut world, absent, [deed.take("left"), deed.take("right")]);

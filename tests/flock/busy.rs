@@ -1,4 +1,4 @@
-//! Hosts that are slow at everything: what they do takes longer there, and costs no office and no pod.
+//! Scenarios with overloaded hosts: everything takes longer, but no leadership and no pod is lost.
 
 use std::time::Duration;
 
@@ -12,7 +12,8 @@ fn term(world: &World) -> Option<Term> {
     world.hosts.iter().filter_map(|host| host.node.as_ref()?.leads()).max()
 }
 
-/// Turns on all hosts take up to two seconds now and then, for so many seconds. Returns how often another led.
+/// Randomly stalls the hosts' event loops for up to two seconds at a time, for `seconds`. Returns the number of leader
+/// changes.
 fn slow(seed: u64, seconds: u64) -> u64 {
     let mut world = with_pods(seed, 3);
     let (before, started) = (pods(&world, 0), term(&world).expect("one leads").0);
@@ -35,7 +36,7 @@ fn slow(seed: u64, seconds: u64) -> u64 {
 fn who_is_busy_keeps_its_office() {
     for seed in 1..=3 {
         let changes = slow(seed, 150);
-        println!("3 nodes with turns of up to 2 s for 150 s: {changes} changes of leader");
+        println!("3 nodes with stalls of up to 2 s for 150 s: {changes} changes of leader");
         assert!(changes <= 1, "seed {seed}: {changes} changes");
     }
 }

@@ -1,4 +1,5 @@
-//! Sides of a cut without a leader: a caretaker keeps running what needs nobody's leave.
+//! Scenarios for partitions without a leader, in which a caretaker (acting leader without a quorum) keeps running
+//! whatever needs no quorum.
 
 use std::time::Duration;
 
@@ -31,13 +32,13 @@ fn edit(world: &mut World, host: usize, name: &str, edit: impl FnOnce(&mut serde
     ask(world, host, Change::Update { key: deployment(name), object, when: Precondition::default() });
 }
 
-/// Takes a host's power, so that nothing answers there.
+/// Powers a host off, so that it responds to nothing.
 fn kill(world: &mut World, host: usize) {
-    world.lose_power(host).expect("keeps its promises");
+    world.lose_power(host).expect("invariants hold");
     world.keep_down(host);
 }
 
-/// How often containers were started in all.
+/// Returns the total number of container starts.
 fn started(world: &World) -> usize {
     world.hosts.iter().map(|host| host.docker.starts().len()).sum()
 }
@@ -47,7 +48,7 @@ pub fn leader(world: &World) -> usize {
     world.hosts.iter().position(leads).expect("somebody leads")
 }
 
-/// How many pods of an app a host shows as ready, on which of the hosts.
+/// Returns the node of each pod of `app` that `host` sees as ready.
 fn ready(world: &World, host: usize, app: &str) -> Vec<String> {
     let pods = world.hosts[host].view.list(&kinds::POD, None);
     let is_ready = |value: &serde_json::Value| {
@@ -82,7 +83,7 @@ fn of_two_nodes_either_goes_on_alone() {
         assert_eq!(ready(&world, survivor, "web").len(), 4, "and scales");
         assert_eq!(counted(&world, survivor, "web"), 4);
 
-        world.bring_back(1 - survivor).expect("keeps its promises");
+        world.bring_back(1 - survivor).expect("invariants hold");
         pass(&mut world, 30);
         for host in [0, 1] {
             assert_eq!((ready(&world, host, "web").len(), ready(&world, host, "new").len()), (4, 3));
@@ -102,7 +103,7 @@ fn a_dead_agent_on_a_living_host_has_thirty_seconds() {
         let other = (dead + 1) % hosts;
         let before = started(&world);
         for seconds in [25, 40] {
-            world.crash(dead).expect("keeps its promises");
+            world.crash(dead).expect("invariants hold");
             world.keep_down(dead);
             pass(&mut world, 3);
             assert_eq!(ready(&world, other, "web").len(), hosts - 1, "it is out of routing at once");
@@ -110,7 +111,7 @@ fn a_dead_agent_on_a_living_host_has_thirty_seconds() {
             let replaced = ready(&world, other, "web").len() == hosts;
             assert_eq!(replaced, seconds == 40, "after {seconds} s of {hosts}");
             assert_eq!(started(&world) > before, replaced);
-            world.bring_back(dead).expect("keeps its promises");
+            world.bring_back(dead).expect("invariants hold");
             pass(&mut world, 30);
             assert_eq!(ready(&world, other, "web").len(), hosts);
         }
@@ -146,20 +147,20 @@ fn a_caretaker_decides_nothing_more_once_it_follows_a_leader() {
     let gone = [(left + 1) % 3, (left + 2) % 3];
     gone.iter().for_each(|host| kill(&mut world, *host));
     pass(&mut world, 20);
-    // They find each other first, and elect one of them.
+    // The two returning nodes find each other first and elect a leader.
     world.isolate(left);
-    gone.iter().for_each(|host| world.bring_back(*host).expect("keeps its promises"));
+    gone.iter().for_each(|host| world.bring_back(*host).expect("invariants hold"));
     pass(&mut world, 4);
     world.heal();
     let lease = Key::new(&kinds::LEASE, "kube-node-lease", skein::node::LEADER);
     let (mut was_caretaker, mut idle) = (false, 0);
     for _ in 0..200 {
-        world.run_until(world.now + Duration::from_millis(10)).expect("keeps its promises");
+        world.run_until(world.now + Duration::from_millis(10)).expect("invariants hold");
         let follows = world.hosts[left].view.get(&lease).is_some();
         let decides = world.hosts[left].node.as_ref().is_some_and(Node::is_caretaker);
         assert!(!(follows && decides), "else it replaces what the leader stops");
         was_caretaker |= decides;
-        // It may hear of a leader from another before it is connected to it, which is tried every second.
+        // The node may learn of the leader indirectly before connecting to it, which is retried every second.
         idle += u32::from(!follows && !decides);
     }
     assert!(was_caretaker && world.hosts[left].view.get(&lease).is_some());
@@ -196,12 +197,12 @@ fn who_stood_still_does_not_conclude_that_nobody_leads() {
         world.hosts[still].stalled = Some(Vec::new());
         pass(&mut world, 9);
         let meanwhile = world.hosts[still].stalled.take().expect("it is stalled");
-        // Its timer is quicker than what waits in its sockets.
+        // The timer fires before the queued messages are read.
         for input in std::iter::once(Input::Tick).chain(meanwhile) {
-            world.give(still, input).expect("keeps its promises");
+            world.give(still, input).expect("invariants hold");
             assert!(world.hosts[still].view.get(&caretaker).is_none(), "n{} sees a caretaker", still + 1);
         }
-        // What it has not heard itself still counts.
+        // A real loss of contact still makes the node a caretaker.
         world.isolate(still);
         pass(&mut world, 10);
         assert!(world.hosts[still].view.get(&caretaker).is_some());

@@ -1,4 +1,5 @@
-//! CronJobs on several nodes: each run is made once, whoever leads; and a thousand of them cost little.
+//! CronJobs on several nodes: each run is created exactly once across leader changes, and a thousand CronJobs are
+//! cheap.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -11,7 +12,7 @@ use crate::quiet::leader;
 use crate::stories::{ask, pass, world};
 use crate::world::World;
 
-/// Makes a CronJob of one run a minute. Its Jobs have no pods, so that nothing else has work.
+/// Creates a CronJob that runs every minute. Its Jobs have no pods, so nothing else has work to do.
 fn apply(world: &mut World, name: &str) {
     let key = Key::new(&kinds::CRON_JOB, "default", name);
     let pods = json!({"spec": {"restartPolicy": "Never", "containers": [{"name": "main", "image": "app:1"}]}});
@@ -23,21 +24,21 @@ fn apply(world: &mut World, name: &str) {
     ask(world, 0, Change::Create { key, object: written.object });
 }
 
-/// How many runs of each minute a host shows.
+/// Returns the number of Jobs per minute that `host` sees.
 fn runs(world: &World, host: usize) -> BTreeMap<String, usize> {
     let mut runs = BTreeMap::new();
     for job in world.hosts[host].view.list(&kinds::JOB, None) {
-        let minute = job.key.name.rsplit('-').next().expect("it is called after its minute");
+        let minute = job.key.name.rsplit('-').next().expect("the Job is named after its minute");
         *runs.entry(minute.to_owned()).or_default() += 1;
     }
     runs
 }
 
-/// Lets time pass until so long after the next full minute.
+/// Advances time to `millis` after the next full minute.
 fn pass_minute(world: &mut World, millis: u64) {
     let minute = world.now.as_secs() / 60 + 1;
     let end = Duration::from_secs(minute * 60) + Duration::from_millis(millis);
-    world.run_until(end).expect("keeps its promises");
+    world.run_until(end).expect("invariants hold");
 }
 
 #[test]
@@ -47,7 +48,7 @@ fn a_run_is_made_once_whoever_leads() {
         apply(&mut world, name);
     }
     let first = world.now.as_secs() / 60 + 1;
-    // The leader is cut off before it can have made the runs, and when it has just told others of them, or not yet.
+    // Partition the leader before it can create the Jobs, and just before and after it replicates them.
     let moments = [50, 110, 190, 300];
     for millis in moments {
         pass_minute(&mut world, millis);
@@ -66,8 +67,8 @@ fn a_run_is_made_once_whoever_leads() {
     }
 }
 
-/// Returns how much of a core a minute takes.
-#[allow(clippy::disallowed_methods, reason = "it is measured how long the simulator takes")]
+/// Returns the fraction of a core that the simulation uses per simulated second.
+#[allow(clippy::disallowed_methods, reason = "measures the simulator's real run time")]
 fn share(world: &mut World) -> f64 {
     pass_minute(world, 5_000);
     let start = Instant::now();

@@ -1,4 +1,4 @@
-//! DaemonSets while the cluster is in two: each node keeps its pod, and has exactly one afterwards.
+//! DaemonSets during a partition: each node keeps its pod, and has exactly one afterwards.
 
 use serde_json::{Value, json};
 use skein::object::{Key, kinds, write};
@@ -23,7 +23,7 @@ fn apply(world: &mut World) {
     ask(world, 0, Change::Create { key: key(), object: written.object });
 }
 
-/// The daemon pods as a host shows them: node, name, and whether they are ready.
+/// Returns the daemon pods that `host` sees: node, name and readiness.
 fn pods(world: &World, host: usize) -> Vec<(String, String, bool)> {
     let is_ready = |value: &Value| {
         let conditions = value["status"]["conditions"].as_array();
@@ -60,7 +60,7 @@ fn a_node_that_is_cut_off_keeps_its_daemon_and_has_one_when_it_is_back() {
     world.isolate(alone);
     pass(&mut world, 15);
     assert_eq!(on(&world, alone, alone), before);
-    // Users of both sides delete it: only its own side can put another in its place.
+    // Users on both sides delete the pod. Only its own side can replace it.
     delete(&mut world, alone, &before);
     delete(&mut world, other, &before);
     pass(&mut world, 15);

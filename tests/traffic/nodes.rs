@@ -1,4 +1,4 @@
-//! Pods of other nodes, through a mesh.
+//! Tests for reaching other nodes' pods through a mesh.
 
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read, Write};
@@ -70,7 +70,7 @@ fn a_node_that_is_silent_gets_a_rival_and_one_that_is_gone_is_passed_over_at_onc
         traffic.route_to(vec![
             (tcp(vip(1, 80)), vec![endpoint(far(4, 8080), "slow"), endpoint(far(5, 8080), "n2")]),
             (tcp(vip(2, 80)), vec![endpoint(far(4, 8080), "gone"), endpoint(far(5, 8080), "n2")]),
-            // There nothing listens.
+            // Nothing listens on port 8081.
             (tcp(vip(3, 80)), vec![endpoint(far(5, 8081), "n2"), endpoint(far(5, 8080), "n2")]),
             (tcp(vip(4, 80)), vec![endpoint(far(4, 8080), "gone"), endpoint(far(5, 8081), "n2")]),
         ]);
@@ -117,7 +117,7 @@ fn each_side_finishes_on_its_own_and_a_reset_passes_through_both_ways() {
                 Err(error) => error.kind().to_string(),
             };
             let _ = stream.write_all(answer.as_bytes());
-            // Tells a later client what became of this one.
+            // Records the outcome so that the test can check it.
             LAST.lock().expect("not poisoned").replace(answer);
         });
         let _resetting = a.serve(8081, |mut stream, _| {
@@ -149,7 +149,7 @@ fn each_side_finishes_on_its_own_and_a_reset_passes_through_both_ways() {
                 (stream, buffer[..length].to_vec())
             };
             assert_eq!(half, b"half an answer");
-            let error = stream.read(&mut [0]).expect_err("a reset is no end");
+            let error = stream.read(&mut [0]).expect_err("a reset must not look like end of stream");
             assert_eq!(error.kind(), ErrorKind::ConnectionReset);
 
             // The client resets.
@@ -232,7 +232,7 @@ fn datagrams_cross_too_and_find_another_node_when_one_is_gone() {
             assert_eq!(calls.load(Ordering::SeqCst), before, "one flow, one stream");
             std::thread::sleep(3 * idle);
             exchange();
-            assert_eq!(calls.load(Ordering::SeqCst), before + 1, "a silent flow has ended");
+            assert_eq!(calls.load(Ordering::SeqCst), before + 1, "the idle flow should have ended");
         });
     });
 }
@@ -259,12 +259,12 @@ fn pods_of_other_nodes_are_reached_by_their_addresses() {
             let mut answer = String::new();
             stream.read_to_string(&mut answer).expect("the answer comes");
             assert_eq!(answer, "hello");
-            // A dead port, a node that is not connected, and addresses of nobody: taken in, then reset.
+            // A closed port, a disconnected node and an unassigned address: each is accepted and then reset.
             for nobody in [[10, 241, 0, 6], [10, 241, 1, 6], [10, 242, 0, 6]] {
                 let error = hear(SocketAddrV4::new(nobody.into(), 8081)).expect_err("nobody is there");
                 assert_eq!(error.kind(), ErrorKind::ConnectionReset);
             }
-            // Datagrams go by Services only.
+            // UDP only works through Services.
             let error = ask(far(6, 8080), "?").expect_err("they are refused");
             assert!(error.raw_os_error().is_some_and(|e| e == nix::libc::EHOSTUNREACH), "{error}");
         };

@@ -1,7 +1,9 @@
-//! How fast it is beside HAProxy, on one machine and through a real mesh of two nodes in this process. Takes iperf3, wrk,
-//! nginx and haproxy; `testnet/bench/traffic` measures the real thing.
+//! Benchmark against HAProxy, on one machine and through a real two-node mesh in this process. Requires iperf3, wrk,
+//! nginx and haproxy. `testnet/bench/traffic` measures a real cluster.
 //!
-//!   cargo test --release --test traffic speed -- --ignored --nocapture
+//! ```text
+//! cargo test --release --test traffic speed -- --ignored --nocapture
+//! ```
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -35,7 +37,7 @@ fn id(n: u8) -> NodeId {
     NodeId(key(n).verifying_key().to_bytes())
 }
 
-/// Two nodes that are connected. Calls from the first are served by the second.
+/// Starts two connected nodes. Calls from the first are served by the second.
 async fn two_nodes() -> Mesh {
     let at = |n: u8| SocketAddrV4::new(Ipv4Addr::LOCALHOST, 9_500 + u16::from(n));
     let start = |n: u8, other: u8| {
@@ -52,7 +54,7 @@ async fn two_nodes() -> Mesh {
     tokio::spawn(async move { while quiet.recv().await.is_some() {} });
     let beating = first.clone();
     tokio::spawn(async move {
-        // Agents that say nothing are taken for gone.
+        // Send heartbeats, or the peers are considered dead.
         loop {
             beating.send(id(2), Lane::Control, Bytes::from_static(b"beat"));
             second.send(id(1), Lane::Control, Bytes::from_static(b"beat"));
@@ -69,7 +71,7 @@ async fn two_nodes() -> Mesh {
     first
 }
 
-/// What was carried, and the CPU time that it took.
+/// A measured rate and its CPU cost.
 #[derive(Clone, Copy)]
 struct Carried {
     rate: f64,
@@ -78,7 +80,7 @@ struct Carried {
 
 fn bulk(address: &SocketAddrV4, connections: u32) -> f64 {
     let (to, port) = (address.ip(), address.port());
-    // The server takes one client at a time, and may not have noticed that the last one has left.
+    // The server accepts one client at a time, and may not have noticed that the previous one left.
     for _ in 0..20 {
         let (_, text) = try_run(&format!("iperf3 -J -c {to} -p {port} -t 3 -P {connections}"));
         let report: serde_json::Value = serde_json::from_str(&text).expect("a report");
@@ -98,7 +100,7 @@ fn requests(address: &SocketAddrV4, header: &str) -> f64 {
     line.trim().parse().expect("a number")
 }
 
-/// Seconds of CPU time that processes have taken.
+/// Returns the CPU time that the processes have used, in seconds.
 fn cpu(pids: &[String]) -> f64 {
     let of = |pid: &String| {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).expect("it runs");
@@ -109,7 +111,7 @@ fn cpu(pids: &[String]) -> f64 {
     pids.iter().map(of).sum()
 }
 
-/// Measures ours and theirs in turn, three times each; prints medians, and CPU time for each thing carried.
+/// Measures Skein and HAProxy alternately, three times each, and prints the median rate and CPU time per unit.
 fn compare(what: &str, pids: [&[String]; 2], measure: impl Fn(usize) -> f64) {
     let mut carried = [Vec::new(), Vec::new()];
     for round in 0..6 {
@@ -132,7 +134,7 @@ fn compare(what: &str, pids: [&[String]; 2], measure: impl Fn(usize) -> f64) {
 }
 
 #[test]
-#[ignore = "takes a minute and programs to compare with"]
+#[ignore = "takes a minute and needs iperf3, wrk, nginx and haproxy"]
 fn beside_haproxy() {
     machine(|| async {
         let (client, pod) = (Pod::new(5), Pod::new(6));

@@ -94,7 +94,7 @@ fn the_agents_ports_are_not_taken_though_they_are_free() {
         let traffic = Traffic::with(Config { reserved: vec![6443], ..Config::default() }).await;
         let (local, bridge) = (SocketAddrV4::new(Ipv4Addr::LOCALHOST, 6443), SocketAddrV4::new(GATEWAY, 6443));
         let node = |port| Listen::Node { protocol: Protocol::Tcp, port };
-        // Places are opened in their order, so this one is the last.
+        // Listeners are opened in order, so this one is last.
         let last = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 6444);
         let outer = |address| Listen::Outer { protocol: Protocol::Tcp, address };
         let endpoints: &[SocketAddrV4] = &[at(&a)];
@@ -187,7 +187,7 @@ fn without_a_ready_endpoint_connections_are_refused_at_once() {
         eventually("the port is closed", || call(vip(1, 80)).is_err());
         blocking(|| assert_refused(|| call(vip(1, 80))));
         a.within(|| assert_refused(|| call(vip(1, 80))));
-        // Who was connected stays connected, whatever becomes of the routes.
+        // Established connections survive any route change.
         let mut echo = |text: &[u8]| {
             blocking(|| {
                 kept.write_all(text).expect("it is sent");
@@ -213,7 +213,7 @@ fn a_failed_dial_is_repeated_elsewhere_before_the_client_notices() {
         let pods = [Pod::new(5), Pod::new(6), Pod::new(7)];
         let [_first, second, _third] = pods.each_ref().map(|pod| pod.serve(8080, greet));
         let mut endpoints = pods.each_ref().map(at).to_vec();
-        // One that nobody answers for, one that swallows all it is sent.
+        // Add an address that does not exist, and make one pod drop all packets.
         endpoints.push(SocketAddrV4::new(Ipv4Addr::new(10, 240, 0, 99), 8080));
         pods[2].within(|| run("iptables -w 5 -A INPUT -p tcp --dport 8080 -j DROP"));
         let traffic = Traffic::start().await;
@@ -222,13 +222,13 @@ fn a_failed_dial_is_repeated_elsewhere_before_the_client_notices() {
         let mut second = Some(second);
         for n in 0..60 {
             if n == 20 {
-                // It dies, and the routes do not know yet.
+                // The pod dies before the routes know about it.
                 drop(second.take());
             }
             let start = Instant::now();
             let name = blocking(|| hear(vip(1, 80))).expect("the client notices nothing");
             assert!(name == "10.240.0.5" || (name == "10.240.0.6" && n < 20), "{name}");
-            // Two silent ones in a row, and a busy machine.
+            // Allow for two unresponsive endpoints in a row and a busy machine.
             assert!(start.elapsed() < Duration::from_secs(3), "{:?}", start.elapsed());
         }
     });
@@ -253,7 +253,7 @@ fn when_no_endpoint_answers_the_connection_is_reset() {
 fn each_side_finishes_on_its_own_and_a_reset_passes_through() {
     machine(|| async {
         let a = Pod::new(5);
-        // Waits for the end of what it is sent, then answers with its length.
+        // Reads to end of stream, then replies with the length.
         let _counting = a.serve(8080, |mut stream, _| {
             let mut text = Vec::new();
             stream.read_to_end(&mut text).expect("the client finishes");
@@ -282,7 +282,7 @@ fn each_side_finishes_on_its_own_and_a_reset_passes_through() {
             let mut stream = TcpStream::connect(vip(1, 81)).expect("a connection");
             stream.write_all(b"x").expect("it is sent");
             stream.set_read_timeout(Some(LONG)).expect("it is set");
-            let error = stream.read(&mut [0]).expect_err("a reset is no end");
+            let error = stream.read(&mut [0]).expect_err("a reset must not look like end of stream");
             assert_eq!(error.kind(), ErrorKind::ConnectionReset);
         });
     });
@@ -388,7 +388,7 @@ fn what_a_killed_agent_left_is_taken_over_and_what_is_closed_leaves_nothing() {
     machine(|| async {
         let a = Pod::new(5);
         let _server = a.serve(8080, greet);
-        // The links and the route of an agent that was killed.
+        // The links and route left by a killed agent.
         run("ip link add sk-test type veth peer name left-over");
         run("ip addr add 169.254.77.1/30 dev sk-test && ip link set sk-test up && ip link set left-over up");
         run("ip route add 10.96.0.0/16 via 169.254.77.2 dev sk-test");
@@ -397,7 +397,7 @@ fn what_a_killed_agent_left_is_taken_over_and_what_is_closed_leaves_nothing() {
         open(vip(1, 80));
         let rules = || run("iptables -w 5 -S FORWARD | grep -c sk-test || true");
         assert_eq!(rules(), "2");
-        // Others set the firewall up anew, then ours is asserted again.
+        // Another program resets the firewall, and our rules are restored.
         run("iptables -w 5 -F FORWARD");
         traffic.namespace.permit().await.expect("permitted");
         traffic.namespace.permit().await.expect("permitted");

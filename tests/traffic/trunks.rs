@@ -1,4 +1,4 @@
-//! Between two data paths: trunks and the tunnel.
+//! Tests for tunnel connections and the packet tunnel between two data paths.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::lab::{SOON, machine, run};
 
 const AT: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 7443);
 
-/// Those of the node with the key `own`, which takes that with the key `other` for the member `far`.
+/// Creates the tunnel connections of the node with key `own`, which knows the key `other` as member `far`.
 fn trunks(own: u8, other: u8) -> Arc<Trunks> {
     let trunks = Trunks::new(&SigningKey::from([own; 32])).expect("a key");
     let other = NodeId(SigningKey::from([other; 32]).verifying_key().to_bytes());
@@ -27,7 +27,7 @@ fn trunks(own: u8, other: u8) -> Arc<Trunks> {
     Arc::new(trunks)
 }
 
-/// Serves node 2 as node 1, and returns the streams, each after its first byte.
+/// Serves node 2 as node 1, and returns each stream after writing its first byte.
 async fn serve() -> mpsc::Receiver<Stream> {
     let (listener, (called, streams)) = (TcpListener::bind(AT).await.expect("the port"), mpsc::channel(8));
     let greet = move |_, _, mut stream: Stream| {
@@ -42,7 +42,7 @@ async fn serve() -> mpsc::Receiver<Stream> {
     streams
 }
 
-/// The first call does not wait long for its trunk.
+/// Calls `far`, retrying once, because the first call does not wait long for its connection.
 async fn call(trunks: &Trunks) -> Option<Stream> {
     if let Some(stream) = trunks.call("far", &Call::Packets).await {
         return Some(stream);

@@ -68,7 +68,7 @@ fn a_client_stays_with_its_endpoint_until_that_goes() {
             traffic.route(&[(listen, &others)]);
             eventually("it moved on", || exchange() != first);
             traffic.route(&[(listen, &[])]);
-            // What arrives while the port closes is lost, and nobody says so.
+            // A datagram that arrives while the port is closing is silently lost.
             eventually("the port is closed", || is_refused(vip(1, 53)));
             assert_refused(|| ask(vip(1, 53), "?"));
         });
@@ -81,7 +81,7 @@ fn an_endpoint_that_is_not_there_is_passed_over() {
         let (a, b) = (Pod::new(5), Pod::new(6));
         a.echo(5353);
         let traffic = Traffic::start().await;
-        // Nothing listens in b: its kernel says `port unreachable`.
+        // Nothing listens in b, so its kernel replies with `port unreachable`.
         traffic.route(&[(udp(vip(1, 53)), &[at(&a), at(&b)])]);
         blocking(|| {
             let socket = UdpSocket::bind("0.0.0.0:0").expect("a socket");
@@ -128,7 +128,7 @@ fn a_flood_ends_no_flow_of_another_client_and_leaves_room_for_other_services() {
         let (server, flooder) = (Pod::new(5), Pod::new(6));
         let to = at(&server);
         let socket = server.within(move || UdpSocket::bind(to).expect("the pod's port is free"));
-        // It tells whom it sees, which is another port for every flow.
+        // The server replies with the source address, whose port differs for every flow.
         std::thread::spawn(move || {
             while let Ok((_, flow)) = socket.recv_from(&mut [0; 64]) {
                 socket.send_to(flow.to_string().as_bytes(), flow).ok();
@@ -160,7 +160,7 @@ fn silent_flows_end_and_large_datagrams_arrive_whole() {
         let traffic = Traffic::with(Config { flows: 1, udp_idle: idle, ..Config::default() }).await;
         let endpoints: &[SocketAddrV4] = &[at(&a)];
         traffic.route(&[(udp(vip(1, 53)), endpoints), (udp(vip(2, 53)), endpoints)]);
-        // The one flow belongs to another listener, which keeps it until it has been silent for long enough.
+        // The only flow slot belongs to another listener until that flow expires.
         open(vip(1, 53));
         let patient = || {
             let socket = UdpSocket::bind("0.0.0.0:0")?;

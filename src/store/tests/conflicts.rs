@@ -1,4 +1,4 @@
-//! Two sides change the same thing: one outcome everywhere, valid, and told once.
+//! Concurrent edits of one object converge to a valid result, and each lost edit is reported once.
 
 use super::merge::pair;
 use super::*;
@@ -13,12 +13,12 @@ fn exchange(a: &mut Rig, b: &mut Rig) -> (Vec<Note>, Vec<Note>) {
     for rig in [&mut *a, &mut *b] {
         let before = rig.visible();
         rig.crash();
-        assert_eq!(rig.visible(), before, "also when read from the disk at once");
+        assert_eq!(rig.visible(), before, "the state is the same after a restart");
     }
     (a.store.take_notes(), b.store.take_notes())
 }
 
-/// Exchanges without a crash, so that what is told is kept.
+/// Syncs both stores and returns their merge warnings, which a crash would discard.
 fn meet(a: &mut Rig, b: &mut Rig) -> Vec<Note> {
     for _ in 0..3 {
         b.take_all(a);
@@ -26,7 +26,7 @@ fn meet(a: &mut Rig, b: &mut Rig) -> Vec<Note> {
     }
     let notes = [a.store.take_notes(), b.store.take_notes()].concat();
     let silent = exchange(a, b);
-    assert_eq!(silent, (vec![], vec![]), "nothing is told twice");
+    assert_eq!(silent, (vec![], vec![]), "nothing is reported twice");
     notes
 }
 
@@ -60,7 +60,7 @@ fn one_of_two_edits_of_a_field_stays_everywhere_and_its_loser_is_told_once() {
     edit(&mut b, &key, |o| o["spec"]["replicas"] = 7.into());
     let notes = meet(&mut a, &mut b);
     let kept = a.get(&key).unwrap()["spec"]["replicas"].as_u64().unwrap();
-    let message = format!("two sides of a cut changed spec.replicas: {kept} stays, {} is dropped", 12 - kept);
+    let message = format!("concurrent changes to spec.replicas: {kept} is kept, {} is dropped", 12 - kept);
     let said: Vec<_> = notes.iter().map(|n| (n.reason, &*n.field_path, &*n.message)).collect();
     assert_eq!(said, [("MergeConflict", "spec.replicas", &*message)]);
     assert_eq!((&notes[0].regarding, notes[0].uid), (&key, a.entry(&key).uid));
@@ -110,7 +110,7 @@ fn an_edit_of_a_container_that_another_side_took_out_is_dropped_and_told() {
     assert_eq!(a.get(&key).unwrap()["spec"]["template"]["spec"]["containers"].as_array().unwrap().len(), 1);
     assert_valid(&a, &key);
     let said: Vec<_> = notes.iter().map(|n| (n.reason, &*n.message)).collect();
-    let message = "spec.template.spec.containers[log].image has no place after a merge: \"log:2\" is dropped";
+    let message = "spec.template.spec.containers[log].image is invalid after a merge: \"log:2\" is dropped";
     assert_eq!(said, [("MergeRepaired", message)]);
 }
 
@@ -152,11 +152,11 @@ fn what_cannot_be_repaired_stays_as_one_side_had_it() {
     });
     let notes = meet(&mut a, &mut b);
     let containers = a.get(&key).unwrap()["spec"]["template"]["spec"]["containers"].clone();
-    assert_eq!(containers.as_array().unwrap().len(), 1, "each took out what the other kept: {containers}");
+    assert_eq!(containers.as_array().unwrap().len(), 1, "each side removed the container that the other kept: {containers}");
     assert_valid(&a, &key);
     let said: Vec<_> = notes.iter().map(|n| n.reason).collect();
     assert_eq!(said, ["MergeRefused"], "{notes:?}");
-    // Whoever writes next decides.
+    // The next write joins the branches.
     edit(&mut b, &key, |o| o["spec"]["replicas"] = 2.into());
     a.take_all(&b);
     assert_eq!(a.visible(), b.visible());
@@ -173,5 +173,5 @@ fn a_write_that_says_what_a_merge_left_joins_the_sides() {
     b.update(config_map("x", json!({"k": "0", "b": "1"})));
     meet(&mut a, &mut b);
     let merged = config_map("x", json!({"k": "0", "a": "1", "b": "1"}));
-    assert!(matches!(a.try_as(Author::Client, update(merged)), Ok(Receipt::Unchanged(_))), "nothing new is said");
+    assert!(matches!(a.try_as(Author::Client, update(merged)), Ok(Receipt::Unchanged(_))), "the write changes nothing");
 }

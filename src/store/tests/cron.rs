@@ -1,13 +1,13 @@
-//! A CronJob that runs every minute leaves a bounded store, however long it does.
+//! The store stays bounded under a CronJob that runs every minute, for any length of time.
 
 use super::*;
 
-/// How many finished runs are kept.
+/// The number of finished runs that are kept.
 const HISTORY: u64 = 3;
-/// Runs a day.
+/// The number of runs per day.
 const RUNS: u64 = 1_440;
 
-/// A leader and a follower, and what the register says.
+/// A leader, a follower and the GC watermark register.
 struct Cluster {
     leader: Rig,
     follower: Rig,
@@ -26,7 +26,7 @@ impl Cluster {
         Self { leader, follower, register: Horizon::default(), runs: 0 }
     }
 
-    /// A day of runs, of which the oldest goes with each new one.
+    /// Simulates a day of runs. Each new run replaces the oldest one.
     fn day(&mut self) {
         for _ in 0..RUNS {
             self.leader.wait(Duration::from_secs(60));
@@ -58,7 +58,7 @@ impl Cluster {
         }
     }
 
-    /// What the leader does once a day.
+    /// Performs the leader's daily garbage collection.
     fn collect(&mut self) {
         if let Some(batch) = self.leader.store.seal(self.leader.now) {
             self.leader.flush();
@@ -72,7 +72,7 @@ impl Cluster {
         let next = self.register.collected(self.follower.store.horizon_progress().acked, dropped);
         self.decide(next);
         for rig in [&mut self.leader, &mut self.follower] {
-            // The log is rewritten now and then.
+            // Simulate the periodic WAL rewrite.
             rig.disk = rig.store.records().collect();
         }
     }

@@ -1,11 +1,11 @@
-//! Objects of kinds that users define: no definition is needed to keep, tell and merge them.
+//! Custom resources are stored, replicated and merged without their CRD.
 
 use super::merge::{exchange, pair};
 use super::*;
 use crate::object::custom::{self, Names};
 use crate::object::kinds::Subresource;
 
-/// A kind as the API knows it, by a definition that no store ever sees.
+/// Returns a custom kind as the API server knows it. No store ever sees its CRD.
 fn kind(version: &str) -> &'static Kind {
     let (group, plural, kind) = ("store.example.com", "widgets", "Widget");
     let subresources = &[Subresource::Status];
@@ -40,11 +40,11 @@ fn sides_merge_maps_by_key_and_take_lists_as_one_value() {
     exchange(&mut a, &mut b);
     let merged = a.get(&key()).unwrap();
     assert_eq!((&merged["spec"]["size"], &merged["spec"]["color"]), (&json!(2), &json!("blue")));
-    assert_eq!(merged["spec"]["list"].as_array().unwrap().len(), 2, "one side's, and nothing put together: {merged}");
+    assert_eq!(merged["spec"]["list"].as_array().unwrap().len(), 2, "one side's list wins as a whole: {merged}");
     assert_eq!(merged["metadata"]["generation"], 3, "above both");
     b.crash();
     assert_eq!(a.visible(), b.visible());
-    assert_eq!(b.entry(&key()).key.kind.kind, "Widget", "a record says what its kind is called");
+    assert_eq!(b.entry(&key()).key.kind.kind, "Widget", "the record carries the kind name");
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn versions_are_one_object_and_it_goes_with_all_of_them() {
     let mut a = Rig::new(1);
     made(&mut a, json!({"size": 1}));
     let beta = Key::new(kind("v1beta1"), "shop", "w");
-    assert_eq!(a.get(&beta).unwrap()["apiVersion"], "store.example.com/v1", "as it was made");
+    assert_eq!(a.get(&beta).unwrap()["apiVersion"], "store.example.com/v1", "stored in the version it was created in");
     let again = Change::Create { key: beta.clone(), object: widget(json!({})) };
     assert!(matches!(a.done(again), Err(Rejected::AlreadyExists { .. })));
     let uid = a.entry(&beta).uid;
@@ -69,7 +69,7 @@ fn a_status_apart_is_told_and_one_within_is_a_field() {
     made(&mut a, json!({"size": 1}));
     let told = a.done(status(&key(), json!({"ready": true}))).unwrap().entry.value();
     assert_eq!((&told["status"], &told["metadata"]["generation"]), (&json!({"ready": true}), &json!(1)));
-    // A controller writes back what it has read, status and all.
+    // A controller writes back the object that it read, including the status.
     let mut read = a.get(&key()).unwrap();
     read["metadata"]["labels"] = json!({"a": "b"});
     let labelled = changed(&mut a, read);

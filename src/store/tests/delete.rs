@@ -1,4 +1,4 @@
-//! Deletion as Kubernetes has it.
+//! Kubernetes deletion semantics.
 
 use super::*;
 
@@ -105,7 +105,7 @@ fn finalizers_hold_and_only_shrink() {
     cleared["metadata"]["finalizers"] = json!(["x/b"]);
     let left = rig.update(cleared);
     assert_eq!(left["metadata"]["finalizers"], json!(["x/b"]));
-    assert!(left["metadata"]["deletionTimestamp"].is_string(), "a deletion is not taken back");
+    assert!(left["metadata"]["deletionTimestamp"].is_string(), "a deletion cannot be undone");
     let mut free = left;
     free["metadata"].as_object_mut().unwrap().remove("finalizers");
     assert!(rig.done(update(free)).unwrap().removed);
@@ -123,7 +123,7 @@ fn a_bound_pod_with_finalizers_needs_both_to_end() {
     let marked = rig.done(delete(&key)).unwrap();
     let mut free = marked.entry.value();
     free["metadata"].as_object_mut().unwrap().remove("finalizers");
-    assert!(!rig.done(update(free)).unwrap().removed, "its containers may run still");
+    assert!(!rig.done(update(free)).unwrap().removed, "its containers may still be running");
     assert!(rig.done_as(Author::Kubelet, with(&key, grace(0))).unwrap().removed);
 
     object["metadata"]["name"] = "b".into();
@@ -183,7 +183,7 @@ fn a_namespace_is_marked_and_ended_by_removal() {
     assert!(value["metadata"]["deletionTimestamp"].is_string());
     assert!(matches!(rig.try_as(Author::Client, delete(&key)), Ok(Receipt::Unchanged(_))));
     rig.update(value);
-    assert!(rig.get(&key).is_some(), "an update does not end a namespace");
+    assert!(rig.get(&key).is_some(), "an update does not remove a namespace");
     assert!(rig.done_as(Author::Leader, remove(&key)).unwrap().removed);
     assert!(rig.done(delete(&Key::cluster(&kinds::NAMESPACE, "default"))).is_err());
 }

@@ -1,4 +1,4 @@
-//! Two sides made the same name: one stays, nothing that was asked for is lost.
+//! Concurrent creation of the same name: one object keeps it, and no intent is lost.
 
 use super::super::record::{Body, Record};
 use super::merge::{exchange, pair};
@@ -7,7 +7,7 @@ use crate::ids::Uid;
 use crate::object::Note;
 use crate::store::displaced;
 
-/// What a leader does until all is in order. Dependants let go of owners that lost their name.
+/// Runs the leader's conflict resolution to completion, orphaning the dependents of displaced owners.
 fn settle(rig: &mut Rig) -> Vec<Note> {
     let mut notes = Vec::new();
     for _ in 0..10 {
@@ -23,7 +23,7 @@ fn settle(rig: &mut Rig) -> Vec<Note> {
             return notes;
         }
     }
-    panic!("it never comes to rest: {:?}", rig.store.in_disorder_since());
+    panic!("conflict resolution does not finish: {:?}", rig.store.in_disorder_since());
 }
 
 fn secret(value: &str) -> Value {
@@ -67,10 +67,10 @@ fn the_younger_of_two_objects_of_one_name_is_kept_as_a_copy() {
         assert!(notes[0].message.contains(copies[0]["metadata"]["name"].as_str().unwrap()), "{}", notes[0].message);
         assert!(!rig.store.objects.contains_key(&uid(&younger)));
         rig.crash();
-        assert!(rig.store.snapshot().is_displaced(uid(&younger)), "a dependant may still be on its way");
+        assert!(rig.store.snapshot().is_displaced(uid(&younger)), "a dependent may still arrive");
     }
     assert_eq!(a.visible(), b.visible());
-    assert_eq!(settle(&mut b), [], "the next leader finds all in order");
+    assert_eq!(settle(&mut b), [], "the next leader finds no conflicts");
 }
 
 #[test]
@@ -98,10 +98,10 @@ fn dependants_of_what_gives_way_are_let_go_of_and_live_on() {
     exchange(&mut a, &mut b);
     let orders = a.store.put_in_order(a.now, Term(1));
     a.flush();
-    assert_eq!(orders.release, [], "first the copy");
+    assert_eq!(orders.release, [], "the copy is created first");
     let orders = a.store.put_in_order(a.now, Term(1));
     assert_eq!(orders.release, [map_key("dependant")]);
-    assert!(a.store.objects.contains_key(&uid(&younger)), "it goes last");
+    assert!(a.store.objects.contains_key(&uid(&younger)), "the owner is deleted last");
     settle(&mut a);
     exchange(&mut a, &mut b);
     assert!(b.get(&map_key("dependant")).is_some());
@@ -149,7 +149,7 @@ fn dependants_of_what_was_never_seen_wait_until_all_are_heard() {
     take(&mut a, &|body| body.uid() == Some(uid(&dependant)));
     a.wait(Duration::from_secs(60));
     take(&mut a, &|body| matches!(body, Body::Tombstone { .. }));
-    assert_eq!(a.store.in_disorder_since(), Some(a.now.mono), "another may know that it was displaced");
+    assert_eq!(a.store.in_disorder_since(), Some(a.now.mono), "another member may know that it was displaced");
     assert_eq!(a.store.put_in_order(a.now, Term(1)).release, [map_key("dependant")]);
 }
 
@@ -173,7 +173,7 @@ fn of_two_tombstones_all_keep_the_same_in_whatever_order_they_come() {
     a.create(config_map("x", json!({"k": "a"})));
     let younger = b.create(config_map("x", json!({"k": "b"})));
     a.take_all(&b);
-    // One side puts it away as displaced, the other deletes it without knowing of an older one.
+    // One side deletes the object as displaced. The other deletes it without knowing about the older one.
     settle(&mut a);
     b.done(delete(&map_key("x"))).unwrap();
     let (mut c, mut d) = (Rig::bare(3), Rig::bare(4));
@@ -253,7 +253,7 @@ fn a_name_that_looks_like_a_copy_keeps_the_object_from_going() {
     a.create(config_map(&name, json!({"k": "mine"})));
     exchange(&mut a, &mut b);
     assert_eq!(reasons(&settle(&mut a)), ["NameTaken"]);
-    assert!(a.store.objects.contains_key(&uid(&younger)), "kept whole, hidden");
+    assert!(a.store.objects.contains_key(&uid(&younger)), "kept intact but hidden");
 }
 
 #[test]
@@ -261,12 +261,12 @@ fn what_is_too_large_for_a_copy_stays_hidden_and_its_user_is_told() {
     let (mut a, mut b) = pair();
     b.wait(Duration::from_secs(1));
     a.create(config_map("x", json!({"k": "a"})));
-    // In JSON each of these takes two bytes. With the annotations of a copy it is over the limit.
+    // Each quote takes two bytes in JSON. The copy's annotations then push it over the limit.
     let room = MAX_OBJECT_BYTES - config_map("x", json!({"k": ""})).to_string().len();
     let younger = b.create(config_map("x", json!({"k": "\"".repeat(room / 2)})));
     exchange(&mut a, &mut b);
     assert_eq!(reasons(&settle(&mut a)), ["NameTaken"]);
-    assert!(a.store.objects.contains_key(&uid(&younger)), "kept whole, hidden");
+    assert!(a.store.objects.contains_key(&uid(&younger)), "kept intact but hidden");
 }
 
 #[test]
@@ -290,7 +290,7 @@ fn what_is_written_into_a_namespace_while_another_side_deletes_it_is_kept() {
         (1, &json!({"k": "b"}), &json!("kube-system"))
     );
     assert_eq!(b.get(&map_key("x")), None);
-    // Made again, it begins empty, and works at once.
+    // The re-created namespace starts empty and is usable immediately.
     b.create(namespace("shop"));
     b.create(config_map("x", json!({"k": "new"})));
     exchange(&mut a, &mut b);
@@ -334,7 +334,7 @@ fn the_younger_of_services_with_one_address_and_port_moves_and_its_user_is_told(
     b.create(service("two", spec));
     exchange(&mut a, &mut b);
     let key = |name: &str| Key::new(&kinds::SERVICE, "shop", name);
-    // Until then both can be edited.
+    // Both Services can be edited until the collision is resolved.
     let mut two = b.get(&key("two")).unwrap();
     two["metadata"]["labels"] = json!({"edited": "yes"});
     b.update(two);
@@ -373,7 +373,7 @@ fn a_service_that_is_not_durable_yet_moves_too() {
     assert_eq!(reasons(&orders.notes), ["AllocationMoved"]);
     let answers = a.flush();
     let Receipt::Pending(ticket) = ticket else { panic!("{ticket:?}") };
-    assert_eq!(answers.len(), 1, "only whoever asked is answered");
+    assert_eq!(answers.len(), 1, "only the client's write gets a response");
     assert_eq!(answers[0].0, ticket);
     let addresses = |rig: &Rig| -> std::collections::BTreeSet<String> {
         let services = rig.store.snapshot().list(&kinds::SERVICE, None);
@@ -396,7 +396,7 @@ fn a_service_whose_type_two_sides_changed_gets_an_address_again() {
     ));
     let port = json!([{"port": 80, "protocol": "TCP", "nodePort": 30_500}]);
     for _ in 0..3 {
-        // The side that writes more often wins a field.
+        // The side with more writes wins the field.
         b.update(service("x", json!({"type": "LoadBalancer", "ports": port})));
         b.update(service("x", json!({"type": "NodePort", "ports": port})));
     }

@@ -1,4 +1,4 @@
-//! Tests of the store as a whole, by what must hold.
+//! Tests of the store as a whole, grouped by invariant.
 
 // Objects are written as `json!` where they are used.
 #![allow(clippy::needless_pass_by_value)]
@@ -57,14 +57,14 @@ pub fn list_keys(_: &Kind, path: &[&str]) -> Option<&'static [String]> {
     }
 }
 
-/// A store with a clock and a disk.
+/// A store with a simulated clock and disk.
 pub struct Rig {
     pub store: Store,
     pub now: Now,
     pub n: u8,
-    /// What is durable.
+    /// The durable records.
     pub disk: Vec<Vec<u8>>,
-    /// The batch that was taken and is not durable.
+    /// The batch that was taken but is not durable yet.
     pub flying: Option<Batch>,
 }
 
@@ -88,7 +88,7 @@ pub fn start() -> Now {
 }
 
 impl Rig {
-    /// A node's first start, its namespaces `default` and `shop` made.
+    /// Starts a new node and creates the namespaces `default` and `shop`.
     pub fn new(n: u8) -> Self {
         let mut rig = Self::bare(n);
         for name in ["default", "shop"] {
@@ -109,21 +109,21 @@ impl Rig {
         self.now = Now { mono: self.now.mono + time, wall: self.now.wall + time };
     }
 
-    /// Makes everything durable; returns the answers.
+    /// Makes everything durable and returns the responses.
     pub fn flush(&mut self) -> Vec<(Ticket, Committed)> {
         let mut answers = Vec::new();
         while let Some(batch) = self.flying.take().or_else(|| self.store.take_batch()) {
             self.disk.extend(batch.records);
             answers.extend(self.store.persisted(batch.id));
         }
-        // A walk over thousands of records after each of thousands of writes takes minutes.
+        // Checking thousands of records after each of thousands of writes would take minutes.
         if self.disk.len() < 1_000 || self.disk.len().is_multiple_of(100) {
             self.check_index();
         }
         answers
     }
 
-    /// What peers are to have is what a walk over all objects finds.
+    /// Asserts that the anti-entropy index matches a walk over all objects.
     pub fn check_index(&self) {
         let mut counted = self.store.record_ids();
         counted.sort_unstable();
@@ -132,7 +132,7 @@ impl Rig {
         assert_eq!(self.store.held().sum(), held.iter().collect());
     }
 
-    /// Stops without a further write and starts again from the disk.
+    /// Simulates a crash: drops unsaved writes and reopens the store from the disk.
     pub fn crash(&mut self) -> OpenReport {
         let incarnation = u64::try_from(self.now.wall.0).unwrap();
         self.wait(Duration::from_millis(1));
@@ -147,7 +147,7 @@ impl Rig {
         self.store.commit(self.now, author, Term(1), change)
     }
 
-    /// Commits, makes durable, returns the answer.
+    /// Commits a change, makes it durable and returns the response.
     pub fn done_as(&mut self, author: Author, change: Change) -> Result<Committed, Rejected> {
         match self.try_as(author, change)? {
             Receipt::Unchanged(committed) | Receipt::Shown(committed) => Ok(committed),
@@ -175,14 +175,14 @@ impl Rig {
     }
 
     pub fn entry(&self, key: &Key) -> &Entry {
-        self.store.snapshot().get(key).expect("it is there")
+        self.store.snapshot().get(key).expect("the object exists")
     }
 
     pub fn merge(&mut self, record: &[u8]) -> Result<Merged, MergeError> {
         self.store.merge(self.now, Verified::read(record).expect("a signed record"))
     }
 
-    /// Takes all that another has on disk.
+    /// Merges all records on the disk of `other`.
     pub fn take_all(&mut self, other: &Rig) {
         for record in &other.disk {
             self.merge(record).unwrap();
@@ -190,7 +190,7 @@ impl Rig {
         self.flush();
     }
 
-    /// All that is visible, without revisions.
+    /// Returns all published objects without their revisions.
     pub fn visible(&self) -> Vec<Value> {
         let strip = |mut value: Value| {
             value["metadata"].as_object_mut().unwrap().remove("resourceVersion");

@@ -1,4 +1,5 @@
-//! What is shown and when: a write when its batch is durable, the rest at once; each with a revision of its own.
+//! Publishes changes to the snapshot, each with its own revision. A write is published once its batch is durable, and
+//! everything else immediately.
 
 use std::sync::Arc;
 
@@ -15,8 +16,8 @@ use super::snapshot::Entry;
 use super::steps::{Step, What};
 
 impl Store {
-    /// Takes all records since the last time; `None` if there is nothing to write. Batches are to be made durable
-    /// in order.
+    /// Takes the records added since the last call, or returns `None` if there is nothing to write. The caller must
+    /// persist batches in order.
     pub fn take_batch(&mut self) -> Option<Batch> {
         let wanted = self.revisions.wanted(self.now.wall, 2 * self.steps.count() as u64);
         let ceiling = wanted.map(|ceiling| {
@@ -29,7 +30,8 @@ impl Store {
         self.outbox.take(ceiling, seen)
     }
 
-    /// Shows all that is durable now, every batch up to `id`, and returns the answers that were due for it.
+    /// Marks all batches up to `id` as durable, publishes their changes, and returns the responses that were waiting
+    /// for them.
     pub fn persisted(&mut self, id: PersistId) -> Vec<(Ticket, Committed)> {
         self.revisions.persisted(id);
         let saved = self.outbox.persisted(id);
@@ -43,7 +45,8 @@ impl Store {
         answers
     }
 
-    /// Shows what a step is about. Returns the answer to whoever waits for it: there is one whatever became of the object.
+    /// Executes a queued publication. Returns the response for its ticket, which exists whatever happened to the
+    /// object.
     fn take_step(&mut self, step: &Step) -> Option<Committed> {
         let last = self.snapshot.get(&step.key).cloned();
         let gone = |entry| Committed { entry, removed: true };
@@ -78,7 +81,7 @@ impl Store {
         }
     }
 
-    /// Makes durable parts those that count for what is shown.
+    /// Makes newly durable parts the object's published state.
     fn settle(&mut self, uid: Uid, parts: &Parts, asks: bool) {
         if parts.gone {
             self.release(uid);
@@ -102,28 +105,28 @@ impl Store {
         }
     }
 
-    /// Has a change shown when it is durable.
+    /// Queues a change for publication once it is durable.
     pub(in crate::store) fn then_show(&mut self, key: &Key, what: What) -> Ticket {
         self.steps.push(self.outbox.last(), key, what)
     }
 
-    /// Has a merged record shown when it is durable; nobody waits for an answer.
+    /// Queues a merged record for publication once it is durable, without a waiting caller.
     pub(in crate::store) fn then_show_merged(&mut self, key: &Key, what: What) {
         self.steps.push_unasked(self.outbox.last(), key, what);
     }
 
-    /// Answers when all that is on its way is durable.
+    /// Defers the response until all pending writes are durable.
     pub(in crate::store) fn follow(&mut self, key: &Key, uid: Uid) -> Receipt {
         let last = self.committed(key, uid).map(|committed| committed.entry);
         Receipt::Pending(self.then_show(key, What::Look { uid, last }))
     }
 
-    /// Answers for something that never goes to disk, when there are revisions again.
+    /// Defers the response for an ephemeral object until revisions are available again.
     pub(super) fn follow_passing(&mut self, key: &Key, fallback: Arc<Entry>) -> Receipt {
         Receipt::Pending(self.then_show(key, What::Passing(fallback)))
     }
 
-    /// Shows what is at a key now, at once if there are revisions left, else with the next batch.
+    /// Publishes the current state of `key`: immediately if revisions are available, otherwise with the next batch.
     pub(in crate::store) fn reveal_or_follow(&mut self, key: &Key) {
         if self.revisions.has(2) {
             self.reveal(key);
@@ -132,7 +135,7 @@ impl Store {
         }
     }
 
-    /// Brings the snapshot in step with what there is at a key. Takes up to two revisions.
+    /// Updates the snapshot to the current state of `key`. Uses up to two revisions.
     pub(in crate::store) fn reveal(&mut self, key: &Key) {
         let old = self.snapshot.get(key).cloned();
         let visible = self.visible(key);
@@ -148,7 +151,7 @@ impl Store {
             return;
         };
         let Some(mut value) = self.note_sealed(key, uid, value) else {
-            // What was shown of it stays, but not in the place of another.
+            // Keep the last published state, unless it belongs to a different object or the key was revoked.
             if old.is_some_and(|old| old.uid != uid || self.is_revoked(key)) {
                 let revision = self.revisions.next(self.now.wall);
                 self.snapshot.show(key, None, revision);
@@ -170,7 +173,7 @@ impl Store {
         self.snapshot.show(key, Some(entry_of(key, revision, value)), revision);
     }
 
-    /// Opens what is to be seen at a key, and notes whether that cannot be done.
+    /// Decrypts the visible object at `key`, and records in the snapshot whether that failed.
     pub(in crate::store) fn note_sealed(&mut self, key: &Key, uid: Uid, value: Value) -> Option<Value> {
         // An Event may have the uid of a Secret, and must not be decrypted with that Secret's key.
         let parts = self.objects.get(&uid).and_then(|object| object.shown.as_ref());
@@ -180,7 +183,7 @@ impl Store {
         opened
     }
 
-    /// Notes which objects the one that is to be seen at a key hides.
+    /// Records which objects the visible one at `key` hides.
     pub(in crate::store) fn note_hidden(&mut self, key: &Key, visible: Uid) {
         if *key.kind == kinds::EVENT {
             return;
@@ -192,7 +195,8 @@ impl Store {
         }
     }
 
-    /// Finds what is to be seen at a key: what is decided, of objects the oldest, else something ephemeral, else a projection.
+    /// Returns the object to publish at `key`. In order of precedence: a quorum object, the oldest durable object, an
+    /// ephemeral object, a projection.
     pub(in crate::store) fn visible(&self, key: &Key) -> Option<(Uid, Value)> {
         if let Some(decided) = self.decided.get(key) {
             let value: Value = serde_json::from_slice(decided).ok()?;

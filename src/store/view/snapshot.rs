@@ -1,4 +1,4 @@
-//! What the cluster looks like at one moment: an immutable, cheaply cloned view.
+//! An immutable, cheaply cloned view of the cluster at one revision.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -19,18 +19,18 @@ use super::watch_history::{Histories, History};
 
 pub use super::watch_history::MOST_EVENTS as HISTORY_PER_KIND;
 
-/// One object as it is shown: canonical JSON and what is asked of it most.
+/// A published object: its canonical JSON and its most frequently used fields.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Entry {
-    /// Where it lives.
+    /// The object's key.
     pub key: Key,
     /// `metadata.uid`.
     pub uid: Uid,
     /// `metadata.resourceVersion`.
     pub revision: Revision,
-    /// The whole object, as `object::json` writes it: compact JSON in one order.
+    /// The whole object as compact JSON in canonical order, as written by `object::json`.
     pub json: Arc<[u8]>,
-    /// `metadata.labels`, shared with the object before it in the order of keys if they are the same.
+    /// `metadata.labels`. Shared with the preceding object in key order if they are equal.
     pub labels: Arc<BTreeMap<String, String>>,
     /// The uid of the controlling owner reference.
     pub controller: Option<Uid>,
@@ -42,17 +42,17 @@ pub struct Entry {
     pub phase: Option<String>,
     /// Whether `metadata.deletionTimestamp` is set.
     pub terminating: bool,
-    /// The names of a pod's claims, of a volume's claim, of a claim's volume.
+    /// The names of a pod's claims, a volume's claim, or a claim's volume.
     pub ties: Box<[String]>,
-    /// By what it is found besides: facets of which one will do.
+    /// Hashes of the facets through which the object refers to others. Only one of them is indexed.
     pub(super) hooks: Box<[u64]>,
 }
 
 impl Entry {
-    /// Makes the entry of `object`, whose metadata names uid and resourceVersion already.
+    /// Creates the entry for `object`, whose metadata must already have its uid and `resourceVersion`.
     ///
     /// # Panics
-    /// If the object lacks a readable uid; the store never makes one that does.
+    /// If the object has no valid uid, which the store never allows.
     pub fn of(key: Key, revision: Revision, object: &Value) -> Self {
         let meta = &object["metadata"];
         let text = |v: &Value| v.as_str().map(str::to_owned);
@@ -61,7 +61,7 @@ impl Entry {
             .as_object()
             .map(|m| m.iter().filter_map(|(k, v)| Some((k.clone(), text(v)?))).collect::<BTreeMap<_, _>>())
             .unwrap_or_default();
-        // Any worker can write an Event, so none of its fields may tie it to another object.
+        // Any worker can write an Event, so none of its fields may link it to another object.
         let links = if *key.kind == kinds::EVENT { &Value::Null } else { object };
         Self {
             uid,
@@ -102,118 +102,118 @@ fn owners_of(object: &Value) -> Vec<Uid> {
     uids
 }
 
-/// What of an entry is in the indexes.
+/// Returns the indexed fields of an entry.
 fn indexed(entry: &Arc<Entry>) -> impl PartialEq {
     (entry.uid, &entry.labels, &entry.owners, &entry.node, &entry.ties, &entry.hooks)
 }
 
-/// One step of an object's visible life.
+/// A published change of one object.
 #[derive(Clone, Debug, PartialEq)]
 pub struct WatchEvent {
-    /// The revision at which it was shown.
+    /// The revision of the change.
     pub revision: Revision,
-    /// The object before; `None` if it was created.
+    /// The previous object, or `None` if it was created.
     pub old: Option<Arc<Entry>>,
-    /// The object after; `None` if it is gone.
+    /// The new object, or `None` if it was deleted.
     pub new: Option<Arc<Entry>>,
 }
 
 impl WatchEvent {
-    /// Returns the key of the object it is about.
+    /// Returns the key of the changed object.
     pub fn key(&self) -> &Key {
         let entry = self.new.as_ref().or(self.old.as_ref());
-        &entry.expect("an event has a side").key
+        &entry.expect("an event has an old or a new object").key
     }
 }
 
 /// The cluster at one revision. Clones share almost everything.
 #[derive(Clone, Debug, Default)]
 pub struct Snapshot {
-    /// Keys are shared with the indexes: a change copies some sixteen of them on its way.
+    /// The objects. Keys are shared with the indexes, because each update clones about sixteen of them.
     objects: OrdMap<Arc<Key>, Arc<Entry>>,
     by_uid: OrdMap<Uid, Arc<Key>>,
     facets: Facets,
-    /// Pods that have run to their end, by when they changed last.
+    /// Terminated pods, ordered by their last change.
     finished: OrdSet<(Revision, Arc<Key>)>,
     pub(super) tallies: Tallies,
     history: Histories,
-    /// Events older than this process cannot be replayed for any kind.
+    /// The revision at startup. Earlier events cannot be replayed for any kind.
     floor: Revision,
     revision: Revision,
-    /// Objects that are gone for good.
+    /// Permanently deleted objects.
     gone: OrdSet<Uid>,
-    /// Objects, gone or not, that an older one of their name displaced.
+    /// Objects, deleted or not, that lost their name to an older one.
     displaced: OrdSet<Uid>,
-    /// Secrets that this node has no key for.
+    /// Secrets that this node cannot decrypt.
     sealed: OrdSet<Key>,
-    /// Whether what is not here may be alive all the same.
+    /// Whether records were lost on disk, so that a missing object may still exist.
     lost: bool,
-    /// Other members may hold what has not come here.
+    /// Whether other members may hold records that this node has not received.
     unsure: bool,
-    /// Changes that wait for a disk that refuses them.
+    /// Changes that are waiting for a failing disk.
     pub(super) unsaved: Arc<BTreeMap<Key, Unsaved>>,
 }
 
-/// A watcher asked for events that are gone; it has to list again (HTTP 410).
+/// The requested watch events are no longer retained. The watcher has to list again (HTTP 410).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("too old resource version: {asked} ({oldest})")]
 pub struct TooOld {
-    /// The revision the watcher had.
+    /// The revision that the watcher requested.
     pub asked: Revision,
-    /// The oldest from which a watch can start.
+    /// The oldest revision from which a watch can start.
     pub oldest: Revision,
 }
 
 impl Snapshot {
-    /// Makes an empty snapshot whose watches start at `floor`.
+    /// Creates an empty snapshot whose watches start at `floor`.
     pub fn starting_at(floor: Revision) -> Self {
         Self { floor, revision: floor, ..Self::default() }
     }
 
-    /// Tells whether what is not here is known not to be: false after records were lost to a damaged disk, and where
-    /// other members may hold what has not come here.
+    /// Returns whether an object missing from the snapshot is known not to exist. This is `false` after records were
+    /// lost to disk damage, and while other members may hold records that this node lacks.
     pub fn is_complete(&self) -> bool {
         !self.lost && !self.unsure
     }
 
-    /// Notes whether other members may hold what has not come here.
+    /// Sets whether this node has received everything that other members may hold.
     pub fn set_complete(&mut self, complete: bool) {
         self.unsure = !complete;
     }
 
-    /// Notes whether records were lost to a damaged disk.
+    /// Sets whether records were lost to disk damage.
     pub fn set_lost(&mut self, lost: bool) {
         self.lost = lost;
     }
 
-    /// Forgets that an object is gone for good: nobody speaks of it any more, or its tombstone did not count.
+    /// Removes an object from the deleted set, after its tombstone was collected or discarded.
     pub(in crate::store) fn forget_gone(&mut self, uid: Uid) {
         self.gone.remove(&uid);
         self.displaced.remove(&uid);
     }
 
-    /// Returns the newest revision shown.
+    /// Returns the newest published revision.
     pub fn revision(&self) -> Revision {
         self.revision
     }
 
-    /// Finds an object.
+    /// Returns the object at `key`.
     pub fn get(&self, key: &Key) -> Option<&Arc<Entry>> {
         visits::count();
         self.objects.get(key)
     }
 
-    /// Finds an object by its uid. Events are never found: their authors choose their uids.
+    /// Returns the object with this uid. Events are not indexed by uid, because their authors choose it.
     pub fn by_uid(&self, uid: Uid) -> Option<&Arc<Entry>> {
         self.get(self.by_uid.get(&uid)?)
     }
 
-    /// Finds an object by its uid, if it is of this kind.
+    /// Returns the object with this uid, if it is of this kind.
     pub fn by_uid_of(&self, kind: &Kind, uid: Uid) -> Option<&Arc<Entry>> {
         self.by_uid(uid).filter(|entry| entry.key.kind == kind)
     }
 
-    /// Tells whether there is a Secret of this name that this node cannot open, or not as it is now.
+    /// Returns whether `key` is a Secret whose current state this node cannot decrypt.
     pub fn is_sealed(&self, key: &Key) -> bool {
         self.sealed.contains(key)
     }
@@ -230,23 +230,24 @@ impl Snapshot {
         }
     }
 
-    /// Tells whether an object is known to be gone for good. One whose document has made way for a quorum register is not.
+    /// Returns whether an object is known to be permanently deleted. An object whose document was replaced by a quorum
+    /// register is not.
     pub fn is_gone(&self, uid: Uid) -> bool {
         self.gone.contains(&uid) && !self.by_uid.contains_key(&uid)
     }
 
-    /// Tells whether an object has given its name to an older one, and is hidden by it or gone.
+    /// Returns whether an object lost its name to an older one, and is hidden or deleted as a result.
     pub fn is_displaced(&self, uid: Uid) -> bool {
         self.displaced.contains(&uid)
     }
 
-    /// Notes that an object is gone for good, and whether it was displaced.
+    /// Marks an object as permanently deleted, and sets whether it was displaced.
     pub fn set_gone(&mut self, uid: Uid, displaced: bool) {
         self.gone.insert(uid);
         self.set_displaced(uid, displaced);
     }
 
-    /// Notes whether an older object of its name hides an object.
+    /// Sets whether an object is hidden by an older one with the same name.
     pub fn set_displaced(&mut self, uid: Uid, displaced: bool) {
         if displaced {
             self.displaced.insert(uid);
@@ -269,12 +270,12 @@ impl Snapshot {
             .take_while(move |e| e.key.kind == kind && namespace.is_none_or(|n| n == e.key.namespace))
     }
 
-    /// Returns every kind of which an object was shown since the process started, those that users define among them.
+    /// Returns every kind, including custom kinds, that has had an object published since startup.
     pub fn kinds(&self) -> impl Iterator<Item = &'static Kind> {
         self.history.kinds()
     }
 
-    /// Finds the kind of an owner reference or another mention, among those in the table and those that were shown.
+    /// Resolves the kind in an owner reference or similar, among the built-in kinds and the published custom kinds.
     pub fn kind_of(&self, api_version: &str, kind: &str) -> Option<&'static Kind> {
         kinds::by_api_version(api_version, kind).or_else(|| {
             let group = api_version.split_once('/')?.0;
@@ -287,7 +288,7 @@ impl Snapshot {
         self.objects.values().inspect(|_| visits::count())
     }
 
-    /// Lists every object after a key, in key order; with `None` from the first on.
+    /// Lists the objects after `key` in key order, or all objects if `key` is `None`.
     pub fn all_after(&self, key: Option<&Key>) -> impl Iterator<Item = &Arc<Entry>> {
         let from = key.map_or(Bound::Unbounded, |key| Bound::Excluded(key.clone()));
         self.objects.range((from, Bound::Unbounded)).map(|(_, entry)| entry)
@@ -311,7 +312,7 @@ impl Snapshot {
         bound.filter_map(|key| self.get(key)).filter(move |entry| entry.node.as_deref() == Some(node))
     }
 
-    /// Lists the objects of a kind that have a name among their [`Entry::ties`].
+    /// Lists the objects of a kind that have `name` among their [`Entry::ties`].
     pub fn tied<'a>(
         &'a self,
         kind: &'static Kind,
@@ -322,17 +323,17 @@ impl Snapshot {
         tied.filter_map(|key| self.get(key)).filter(move |entry| entry.ties.iter().any(|tie| tie == name))
     }
 
-    /// Tells whether any pod of a namespace is bound to a node.
+    /// Returns whether any pod in `namespace` is bound to `node`.
     pub fn has_pods_on(&self, node: &str, namespace: &str) -> bool {
         self.facets.of(Facet::Node(node).hash(), &kinds::POD, Some(namespace)).next().is_some()
     }
 
-    /// Returns how many pods have run to their end and are not being deleted.
+    /// Returns the number of terminated pods that are not being deleted.
     pub fn finished_pods(&self) -> usize {
         self.finished.len()
     }
 
-    /// Lists those pods, the one first that changed longest ago.
+    /// Lists the terminated pods that are not being deleted, least recently changed first.
     pub fn longest_finished(&self) -> impl Iterator<Item = &Arc<Entry>> {
         self.finished.iter().filter_map(|(_, key)| self.get(key))
     }
@@ -342,8 +343,10 @@ impl Snapshot {
         self.facets.of(Facet::About(uid).hash(), &kinds::EVENT, None).filter_map(|key| self.get(key))
     }
 
-    /// Lists what a selector selects, in key order, in one namespace or (with `None`) in all. It costs as much as there is with
-    /// the rarest label of which the selector names the value; one that names none goes through the kind.
+    /// Lists the objects that match `selector`, in key order, in one namespace or (with `None`) in all.
+    ///
+    /// The cost is proportional to the number of objects with the rarest label value that the selector requires. A
+    /// selector that requires no value scans the whole kind.
     pub fn selected<'a>(
         &'a self,
         kind: &'static Kind,
@@ -361,8 +364,8 @@ impl Snapshot {
         }
     }
 
-    /// Lists the objects of a kind whose `spec.selector` may select what has these labels, in key order: a few that do not may be
-    /// among them, and none that does is missing.
+    /// Lists the objects of a kind whose `spec.selector` may match `labels`, in key order. The result may have false
+    /// positives but no false negatives.
     pub fn selecting<'a>(
         &'a self,
         kind: &'static Kind,
@@ -376,7 +379,7 @@ impl Snapshot {
         found
     }
 
-    /// Returns when an object of a kind was last changed; of a kind that never was since the start, the start.
+    /// Returns the revision of the last change to an object of this kind, or the startup revision if there was none.
     pub fn last_change(&self, kind: &Kind) -> Revision {
         self.history.of(kind).and_then(History::last).unwrap_or(self.floor)
     }
@@ -384,8 +387,7 @@ impl Snapshot {
     /// Returns the events of `kind` after `from`, oldest first.
     ///
     /// # Errors
-    /// [`TooOld`] if some of them are forgotten already, or if `from` is no number of this node and process: nothing is
-    /// known of what lies between.
+    /// [`TooOld`] if some of the events are no longer retained, or if `from` was not issued by this node and process.
     pub fn events_since(
         &self,
         kind: &'static Kind,
@@ -399,7 +401,8 @@ impl Snapshot {
         Ok(history.into_iter().flat_map(move |history| history.after(from)).inspect(|_| visits::count()))
     }
 
-    /// Shows `new` (or, with `None`, that the object is gone) at `revision`, which must be the newest yet.
+    /// Publishes `new`, or the object's deletion if it is `None`, at `revision`. The revision must be higher than all
+    /// previous ones.
     pub fn show(&mut self, key: &Key, mut new: Option<Arc<Entry>>, revision: Revision) -> Option<Arc<WatchEvent>> {
         debug_assert!(revision > self.revision, "revisions grow");
         let known = self.objects.get_key_value(key).map(|(key, entry)| (Arc::clone(key), Arc::clone(entry)));
@@ -408,12 +411,12 @@ impl Snapshot {
             return None;
         }
         if let Some(entry) = new.as_mut().and_then(Arc::get_mut) {
-            // Pods of one kind are neighbours, and have the same labels.
+            // Pods of one workload are adjacent in key order and have the same labels.
             let like = old.as_ref().or_else(|| self.objects.get_prev(key).map(|(_, entry)| entry));
             entry.labels =
                 like.map(|like| &like.labels).filter(|l| **l == entry.labels).unwrap_or(&entry.labels).clone();
         }
-        // Most events move nothing: only a status changes.
+        // Most events only change the status, which needs no index update.
         if old.as_ref().map(indexed) != new.as_ref().map(indexed) {
             old.iter().for_each(|old| self.unindex(&shared, old));
             new.iter().for_each(|new| self.index(&shared, new));

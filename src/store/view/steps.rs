@@ -1,4 +1,4 @@
-//! What is to be shown once it is durable, and who waits for that.
+//! The queue of changes to publish once they are durable, and the tickets that wait for them.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,40 +10,40 @@ use crate::store::state::Ticket;
 
 use super::snapshot::Entry;
 
-/// Something to show once a batch is durable.
+/// A publication that waits for a batch to become durable.
 #[derive(Debug)]
 pub struct Step {
     batch: PersistId,
-    /// Where.
+    /// The key to publish.
     pub key: Key,
-    /// What.
+    /// The action to perform.
     pub what: What,
-    /// Who waits for it.
+    /// The ticket of the waiting caller, if any.
     pub ticket: Option<Ticket>,
 }
 
-/// What to show.
+/// The action of a queued [`Publication`].
 #[derive(Debug)]
 pub enum What {
-    /// An object as it was after a change.
+    /// Publishes an object's state after a change.
     Parts {
         /// The object.
         uid: Uid,
-        /// How it was.
+        /// The object's parts after the change.
         parts: Box<Parts>,
-        /// Whether it was asked something, so that its revision is stale meanwhile.
+        /// Whether the change touched the intent, which makes the published revision stale until then.
         asks: bool,
     },
-    /// An object as it is by then.
+    /// Responds with the object's state at that time.
     Look {
         /// The object.
         uid: Uid,
-        /// How it was last, should it be taken away meanwhile.
+        /// The object's last state, in case it is removed in the meantime.
         last: Option<Arc<Entry>>,
     },
-    /// Whatever is there by then; the entry is how it was last.
+    /// Publishes an ephemeral object. The entry is its last state, in case it is removed in the meantime.
     Passing(Arc<Entry>),
-    /// Whatever is there by then; nobody waits for it.
+    /// Publishes whatever is at the key at that time, without a response.
     Reveal,
 }
 
@@ -53,16 +53,16 @@ impl Step {
     }
 }
 
-/// The steps that wait for their batches, in the order in which they are taken.
+/// The publications that wait for their batches, in FIFO order.
 #[derive(Debug, Default)]
 pub(in crate::store) struct Steps {
     queue: VecDeque<Step>,
-    /// How many tickets were given.
+    /// The number of tickets issued.
     tickets: u64,
 }
 
 impl Steps {
-    /// Has something shown when a batch is durable. The ticket is answered then.
+    /// Queues an action until `batch` is durable, and returns the ticket that is answered then.
     pub fn push(&mut self, batch: PersistId, key: &Key, what: What) -> Ticket {
         self.tickets += 1;
         let ticket = Ticket(self.tickets);
@@ -70,46 +70,47 @@ impl Steps {
         ticket
     }
 
-    /// Has something shown when a batch is durable. Nobody waits for it.
+    /// Queues an action until `batch` is durable, without a ticket.
     pub fn push_unasked(&mut self, batch: PersistId, key: &Key, what: What) {
         self.queue.push_back(Step { batch, key: key.clone(), what, ticket: None });
     }
 
-    /// Nobody waits for the step that came last, if that is the ticket's.
+    /// Removes `ticket` from the most recent publication, if it has that ticket.
     pub fn unask(&mut self, ticket: Ticket) {
         if let Some(step) = self.queue.back_mut().filter(|step| step.ticket == Some(ticket)) {
             step.ticket = None;
         }
     }
 
-    /// Takes the next step whose batch is durable.
+    /// Takes the next publication whose batch is durable.
     pub fn pop(&mut self, durable: PersistId) -> Option<Step> {
         self.queue.pop_front_if(|step| step.batch <= durable)
     }
 
-    /// Returns how many wait.
+    /// Returns the number of queued publications.
     pub fn count(&self) -> usize {
         self.queue.len()
     }
 
-    /// Lists the objects whose changes wait, once for each change.
+    /// Lists the objects with queued changes, once per change.
     pub fn changed_objects(&self) -> impl Iterator<Item = Uid> {
         self.queue.iter().filter_map(|step| if let What::Parts { uid, .. } = step.what { Some(uid) } else { None })
     }
 
-    /// Tells whether something of an object is on its way.
+    /// Returns whether an object has a queued publication.
     pub fn has(&self, uid: Uid) -> bool {
         self.queue.iter().any(|step| step.is_about(uid))
     }
 
-    /// An object is taken away before its steps: they look at what is there by then. `last` is how it was.
+    /// Handles the removal of an object with queued publications. They respond with its state at that time, or else
+    /// with `last`.
     pub fn take_away(&mut self, uid: Uid, last: Option<&Arc<Entry>>) {
         for step in self.queue.iter_mut().filter(|step| step.is_about(uid)) {
             step.what = What::Look { uid, last: last.cloned() };
         }
     }
 
-    /// What is on its way of an object does not count any more. Who waits is answered with what is there by then.
+    /// Discards an object's queued states. Waiting callers get its state at the time of publication.
     pub fn forget_parts(&mut self, uid: Uid) {
         for step in self.queue.iter_mut().filter(|step| step.is_about(uid)) {
             step.what = if step.ticket.is_some() { What::Look { uid, last: None } } else { What::Reveal };

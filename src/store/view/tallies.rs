@@ -1,7 +1,7 @@
-//! How much there is in each namespace that has a ResourceQuota.
+//! Resource usage of each namespace that has a ResourceQuota.
 //!
-//! The sums are kept, change by change, so that a quota costs the same whether a namespace has ten pods or ten thousand. A namespace
-//! is counted as a whole once, when its first quota comes; one without costs a look at a map.
+//! The totals are updated incrementally, so a quota costs the same for ten pods as for ten thousand. A namespace is
+//! counted in full once, when its first quota is created. A namespace without a quota costs one map lookup.
 
 use std::sync::Arc;
 
@@ -13,12 +13,12 @@ use crate::object::{Key, Kind};
 
 use super::snapshot::{Entry, Snapshot};
 
-/// The sums, by namespace.
+/// The usage totals, by namespace.
 #[derive(Clone, Debug, Default)]
 pub struct Tallies(OrdMap<String, Arc<Tally>>);
 
 impl Tallies {
-    /// Returns the sum of a namespace, if it has a quota.
+    /// Returns the usage of a namespace, if it has a quota.
     pub fn of(&self, namespace: &str) -> Option<&Arc<Tally>> {
         self.0.get(namespace)
     }
@@ -44,12 +44,12 @@ fn cost(entry: &Entry) -> Cost {
 }
 
 impl Snapshot {
-    /// Returns how much there is in a namespace, if it has a ResourceQuota.
+    /// Returns the usage of a namespace, if it has a ResourceQuota.
     pub fn tally(&self, namespace: &str) -> Option<&Arc<Tally>> {
         self.tallies.of(namespace)
     }
 
-    /// Brings the sums up to date with a change that is shown already.
+    /// Updates the totals for a change that has just been published.
     pub(super) fn count(&mut self, key: &Key, old: Option<&Entry>, new: Option<&Entry>) {
         let is_known = self.tallies.of(&key.namespace).is_some();
         if is_known {

@@ -1,7 +1,7 @@
-//! Changes that the store has merged but cannot show, because its disk refuses to save them.
+//! Changes that the store has merged but cannot publish, because its disk fails to save them.
 //!
-//! Clients never see them. They let a node stop deleted pods and erase deleted volumes, which may be the only way to make its disk
-//! writable again.
+//! Clients never see them. They let a node stop deleted pods and erase deleted volumes, which may be the only way to
+//! make its disk writable again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,13 +13,13 @@ use crate::store::state::{Store, entry_of};
 
 use super::snapshot::{Entry, Snapshot};
 
-/// The unsaved state of an object that is shown.
+/// The unsaved state of a published object.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Unsaved {
     uid: Uid,
-    /// `None` if the object is gone.
+    /// The new entry, or `None` if the object was deleted.
     entry: Option<Arc<Entry>>,
-    /// Whether it is gone only because an older object has its name.
+    /// Whether the object was deleted only because an older object has its name.
     is_displaced: bool,
 }
 

@@ -1,11 +1,11 @@
-//! How many entries readers of Snapshots go through on this thread, for tests that hold it against what a change touches.
-//! Counted in builds with debug assertions only.
+//! Counts the snapshot entries that readers visit on this thread, so that tests can check the cost of a change. Active
+//! only in builds with debug assertions.
 
 use std::cell::Cell;
 
 thread_local!(static VISITS: Cell<u64> = const { Cell::new(0) });
 
-/// Counts one.
+/// Counts one visit.
 #[inline]
 pub(in crate::store) fn count() {
     if cfg!(debug_assertions) {
@@ -13,7 +13,7 @@ pub(in crate::store) fn count() {
     }
 }
 
-/// Returns how many were gone through on this thread so far; always 0 in a release build.
+/// Returns the number of entries visited on this thread so far. Always 0 in a release build.
 pub fn visits() -> u64 {
     VISITS.get()
 }

@@ -1,8 +1,8 @@
-//! What a watch can look back to: the newest events of each kind, bounded in number and in bytes.
+//! The watch history: the most recent events of each kind, bounded by count and by size.
 //!
-//! An event shows an object before and after. After it the former object is held by nothing but the history, the new one
-//! by the Snapshot too; so what an event costs is the object before it. A kind whose objects are large would otherwise hold a
-//! thousand of them, on every node.
+//! An event holds the old and the new object. The snapshot shares the new one, but only the history keeps the old one
+//! alive, so an event costs the size of its old object. Without the size bound, a kind with large objects would retain
+//! a thousand of them on every node.
 
 use std::sync::Arc;
 
@@ -13,13 +13,14 @@ use crate::object::Kind;
 
 use super::snapshot::{Entry, WatchEvent};
 
-/// How many events of one kind a watcher may be behind before it is told to list again.
+/// Maximum number of events retained per kind. A watcher that falls further behind has to list again.
 pub const MOST_EVENTS: usize = 1_024;
-/// How many bytes the events of one kind hold at most. More than any one object has, so that a watcher who is awake misses none.
+/// Maximum size of one kind's events, in bytes. It exceeds the size of any object, so a watcher that keeps up misses
+/// nothing.
 const MOST_BYTES: usize = 4 << 20;
-/// How many all kinds hold together: the kind that holds most gives way.
+/// Maximum size of all kinds' events together, in bytes. The largest kind is trimmed first.
 const MOST_BYTES_OF_ALL: usize = 8 << 20;
-/// What an object takes beside its JSON, and an event beside its objects; roughly.
+/// Approximate overhead in bytes of an entry beyond its JSON, and of an event beyond its objects.
 const ENTRY: usize = 384;
 const EVENT: usize = 64;
 
@@ -27,32 +28,32 @@ const EVENT: usize = 64;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Histories {
     kinds: OrdMap<&'static Kind, History>,
-    /// What all of them hold.
+    /// The total size of all histories, in bytes.
     bytes: usize,
 }
 
 /// The newest events of one kind.
 #[derive(Clone, Debug, Default)]
 pub(in crate::store) struct History {
-    /// Events at or below this revision are forgotten.
+    /// Events at or below this revision are no longer retained.
     floor: Revision,
     events: Vector<Arc<WatchEvent>>,
-    /// What nothing but these events holds.
+    /// The memory that only these events keep alive, in bytes.
     bytes: usize,
 }
 
 impl Histories {
-    /// Returns every kind of which there ever was an event.
+    /// Returns every kind that has ever had an event.
     pub fn kinds(&self) -> impl Iterator<Item = &'static Kind> {
         self.kinds.keys().copied()
     }
 
-    /// Finds the events of a kind.
+    /// Returns the history of a kind.
     pub fn of(&self, kind: &Kind) -> Option<&History> {
         self.kinds.get(kind)
     }
 
-    /// Adds the newest event of a kind, and forgets the oldest of what is too much.
+    /// Appends an event, and drops the oldest events while a limit is exceeded.
     pub fn add(&mut self, kind: &'static Kind, event: Arc<WatchEvent>) {
         self.change(kind, |history| {
             history.bytes += cost(&event);
@@ -77,7 +78,7 @@ impl Histories {
 }
 
 impl History {
-    /// Returns the revision up to which events are forgotten.
+    /// Returns the revision up to which events have been dropped.
     pub fn floor(&self) -> Revision {
         self.floor
     }
@@ -89,7 +90,7 @@ impl History {
 
     /// Returns the events after a revision, oldest first.
     pub fn after(&self, from: Revision) -> impl Iterator<Item = &Arc<WatchEvent>> {
-        // Whoever asks is mostly up to date or nearly, and asks for every kind after every change.
+        // Search from the end: callers are usually almost up to date, and query every kind after every change.
         let newer = self.events.iter().rev().take_while(|event| event.revision > from).count();
         (self.events.len() - newer..self.events.len()).map(|at| &self.events[at])
     }
@@ -116,12 +117,12 @@ mod tests {
     use crate::object::kinds::{CONFIG_MAP, KINDS, POD, SECRET};
     use crate::store::Snapshot;
 
-    /// The `n`-th revision of one node.
+    /// Returns the `n`-th revision of one node.
     fn at(n: u64) -> Revision {
         Revision(n << 16)
     }
 
-    /// Shows an object of a kind with so many bytes of JSON, the `n`-th thing that happens.
+    /// Publishes an object with `bytes` bytes of JSON at the `n`-th revision.
     fn show(snapshot: &mut Snapshot, kind: &'static Kind, n: u64, bytes: usize) {
         let key = Key::new(kind, "default", "a");
         let object = json!({"metadata": {"uid": "00000000-0000-4000-8000-000000000001"}});
@@ -129,10 +130,10 @@ mod tests {
         snapshot.show(&key, Some(Arc::new(entry)), at(n));
     }
 
-    /// What can be looked back to.
+    /// Returns all retained events of a kind.
     fn events(snapshot: &Snapshot, kind: &'static Kind) -> Vec<Arc<WatchEvent>> {
         let oldest = snapshot.events_since(kind, Revision(0)).err().map_or(Revision(0), |too_old| too_old.oldest);
-        snapshot.events_since(kind, oldest).expect("the oldest will do").cloned().collect()
+        snapshot.events_since(kind, oldest).expect("the oldest revision is retained").cloned().collect()
     }
 
     #[test]

@@ -27,7 +27,7 @@ enum Terms {
     Nothing,
 }
 
-/// One requirement on one label.
+/// A requirement on a single label.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Requirement {
     key: String,

@@ -1,4 +1,4 @@
-//! Jobs and CronJobs (`pkg/apis/batch/validation`).
+//! Validation of Jobs and CronJobs (`pkg/apis/batch/validation`).
 
 use serde_json::Value;
 
@@ -6,9 +6,9 @@ use super::field::{Causes, Field, go_selector, same};
 use super::{apps, job_policies as policies, meta, pod, selector};
 use crate::object::cron;
 
-/// Most a Job may ask for at once, and most indexes (upstream's bounds).
+/// Maximum `parallelism` and `completions` of an indexed Job, as upstream.
 const MOST_INDEXES: i64 = 100_000;
-/// Longest name of a CronJob: its Jobs' names are eleven letters longer.
+/// Maximum length of a CronJob's name. The names of its Jobs are 11 characters longer.
 const LONGEST_CRON_JOB: usize = 52;
 
 /// Checks a Job.
@@ -16,7 +16,7 @@ pub(super) fn job(root: &Field<'_>, causes: &mut Causes) {
     job_spec(&root.child("spec"), causes);
 }
 
-/// Checks a new Job: its selector is given to it, unless it says that it brings its own.
+/// Checks a new Job's selector, which is generated unless `manualSelector` is true.
 pub(super) fn new_job(root: &Field<'_>, causes: &mut Causes) {
     let spec = root.child("spec");
     let field = spec.child("selector");
@@ -77,7 +77,7 @@ fn job_spec(spec: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-/// Checks what may become of a Job: while it runs hardly anything.
+/// Checks a Job update. Most fields are immutable.
 pub(super) fn job_update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
     let (new, old) = (new.child("spec"), old.child("spec"));
     let indexed = new.child("completionMode").text() == "Indexed";
@@ -91,7 +91,7 @@ pub(super) fn job_update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) 
     }
     let (mut template, before) = (new.child("template").value.clone(), old.child("template").value);
     if old.child("suspend").is_true() {
-        // Where a Job that has not begun shall run may be changed still.
+        // The scheduling directives of a suspended Job may still change.
         for path in [
             "/metadata/annotations",
             "/metadata/labels",
@@ -120,7 +120,7 @@ fn put(object: &mut Value, path: &str, value: Value) {
     }
 }
 
-/// Checks a new CronJob: one that is there may be called what it is.
+/// Checks the name length of a new CronJob. Existing CronJobs may keep longer names.
 pub(super) fn new_cron_job(root: &Field<'_>, causes: &mut Causes) {
     let name = root.child("metadata").child("name");
     if name.text().len() > LONGEST_CRON_JOB {
@@ -128,7 +128,8 @@ pub(super) fn new_cron_job(root: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-/// Checks when a CronJob asks for runs. Which time zones there are is another matter in every build.
+/// Checks a CronJob's schedule and time zone. Only for client writes, because the set of time zones differs between
+/// builds.
 pub(super) fn schedule(root: &Field<'_>, causes: &mut Causes) {
     let spec = root.child("spec");
     let schedule = spec.child("schedule");

@@ -1,4 +1,4 @@
-//! Nodes and what the cluster tells itself: Leases, EndpointSlices, Events.
+//! Validation of Nodes, Leases, Endpoints, EndpointSlices and Events.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -15,7 +15,7 @@ pub(super) fn node(root: &Field<'_>, causes: &mut Causes) {
     taints(root, causes);
 }
 
-/// Checks what may become of a Node.
+/// Checks a Node update.
 pub(super) fn node_update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
     let (spec, before) = (new.child("spec"), old.child("spec"));
     if before.child("podCIDRs").len() > 0 && before.value["podCIDRs"] != spec.value["podCIDRs"] {
@@ -46,7 +46,7 @@ pub(super) fn node_status(new: &Field<'_>, causes: &mut Causes) {
 }
 
 fn taints(root: &Field<'_>, causes: &mut Causes) {
-    // Upstream looks for them in the spec and calls them metadata's.
+    // Upstream reads taints from the spec but reports them under `metadata`.
     let taints = root.child("spec").child("taints").named(root.child("metadata").child("taints").path);
     let mut used = BTreeSet::new();
     for taint in taints.items() {
@@ -79,7 +79,7 @@ pub(super) fn lease(root: &Field<'_>, causes: &mut Causes) {
     causes.not_negative(&spec.child("leaseTransitions"));
 }
 
-/// Most endpoints and ports of a slice, and addresses of an endpoint.
+/// Maximum numbers of endpoints and ports in a slice, and of addresses in an endpoint.
 const ENDPOINTS: usize = 1_000;
 const PORTS: usize = 20_000;
 const ADDRESSES: usize = 100;
@@ -161,12 +161,12 @@ fn endpoint_ports(ports: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-/// Checks what may become of an EndpointSlice.
+/// Checks an EndpointSlice update.
 pub(super) fn endpoint_slice_update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
     causes.immutable(&new.child("addressType"), &old.child("addressType"));
 }
 
-/// Checks an Event: it lives beside what it tells of.
+/// Checks that an Event is in the namespace of its involved object.
 pub(super) fn event(root: &Field<'_>, causes: &mut Causes) {
     let namespace = root.child("metadata").child("namespace").text();
     let about = root.child("involvedObject").child("namespace");

@@ -1,4 +1,4 @@
-//! ConfigMaps and Secrets.
+//! Validation of ConfigMaps and Secrets.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 use super::field::{Causes, Field, quoted, same};
 use super::names;
 
-/// All values of an object together.
+/// Maximum total size of an object's values, in bytes.
 const SIZE_LIMIT: usize = 1 << 20;
 
 /// Checks a ConfigMap.
@@ -86,13 +86,13 @@ fn key_of(key: &str, value: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-/// How many bytes a base64 text holds.
+/// Returns the decoded length of a base64 string.
 fn decoded_len(value: &Field<'_>) -> usize {
     let text = value.text().trim_end_matches('=');
     text.len() / 4 * 3 + text.len() % 4 * 3 / 4
 }
 
-/// Checks what may become of a ConfigMap or Secret: nothing, once it is immutable; never its type.
+/// Checks a ConfigMap or Secret update. The type never changes, and the data is frozen once `immutable` is set.
 pub(super) fn on_update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
     causes.immutable(&new.child("type"), &old.child("type"));
     if !old.child("immutable").is_true() {

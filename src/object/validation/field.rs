@@ -1,55 +1,55 @@
-//! Where a rule looks, and what it finds wrong there: fields with their paths, causes in upstream's words.
+//! Field paths and validation errors (causes), in upstream's format.
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Write};
 
 use serde_json::Value;
 
-/// What is wrong with one field of an object.
+/// A validation error in one field of an object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cause {
-    /// The sort of fault.
+    /// The type of error.
     pub reason: CauseReason,
-    /// The field, as `spec.containers[0].image`; empty for the whole object.
+    /// Path of the field, such as `spec.containers[0].image`; empty for the whole object.
     pub field: String,
-    /// The sentence for people, without the field's name.
+    /// Human-readable message, without the field path.
     pub message: String,
 }
 
-/// `spec.containers[0].image: Required value`.
+/// Formats as `spec.containers[0].image: Required value`.
 impl fmt::Display for Cause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.field, self.message)
     }
 }
 
-/// The sort of fault: the `reason` of a cause in a Status.
+/// The type of a validation error: the `reason` of a cause in a Status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CauseReason {
-    /// What it refers to is not there.
+    /// The value refers to something that does not exist.
     FieldValueNotFound,
-    /// It is missing.
+    /// A required value is missing.
     FieldValueRequired,
-    /// Another has the same value, and may not.
+    /// The value must be unique but is not.
     FieldValueDuplicate,
-    /// The value has not the right form.
+    /// The value is malformed.
     FieldValueInvalid,
-    /// The value is none of those allowed.
+    /// The value is not one of the allowed values.
     FieldValueNotSupported,
-    /// It may not be set, or not be changed.
+    /// The field may not be set or changed.
     FieldValueForbidden,
-    /// It has too many bytes.
+    /// The value has too many bytes.
     FieldValueTooLong,
-    /// It has too many items.
+    /// The value has too many items.
     FieldValueTooMany,
-    /// The value has not the type that the schema asks for.
+    /// The value does not have the type that the schema requires.
     FieldValueTypeInvalid,
-    /// It could not be judged.
+    /// Validation itself failed.
     InternalError,
 }
 
 impl CauseReason {
-    /// Returns the word of the API.
+    /// Returns the reason as spelled in the API.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::FieldValueNotFound => "FieldValueNotFound",
@@ -66,7 +66,7 @@ impl CauseReason {
     }
 }
 
-/// A field of an object and the way to it.
+/// A value in an object, together with its field path.
 #[derive(Clone, Debug)]
 pub(super) struct Field<'a> {
     pub(super) value: &'a Value,
@@ -74,40 +74,40 @@ pub(super) struct Field<'a> {
 }
 
 impl<'a> Field<'a> {
-    /// The object itself.
+    /// Returns the root of `object`.
     pub(super) fn root(object: &'a Value) -> Self {
         Self { value: object, path: String::new() }
     }
 
-    /// A member, absent ones included.
+    /// Returns the child field `name`, which is null if absent.
     pub(super) fn child(&self, name: &str) -> Self {
         let path = if self.path.is_empty() { name.to_owned() } else { format!("{}.{name}", self.path) };
         Self { value: &self.value[name], path }
     }
 
-    /// A member of a map that users name the keys of: `limits[cpu]`.
+    /// Returns the map entry `key`, with a path such as `limits[cpu]`.
     pub(super) fn key(&self, key: &str) -> Self {
         Self { value: &self.value[key], path: format!("{}[{key}]", self.path) }
     }
 
-    /// The same value under another path: upstream does not always name the field it means.
+    /// Returns the same value under another path, for errors that upstream reports on a different field.
     pub(super) fn named(&self, path: impl Into<String>) -> Self {
         Self { value: self.value, path: path.into() }
     }
 
-    /// The items of a list.
+    /// Iterates over the items of a list.
     pub(super) fn items(&self) -> impl Iterator<Item = Self> {
         let items = self.value.as_array().into_iter().flatten().enumerate();
         items.map(|(i, value)| Self { value, path: format!("{}[{i}]", self.path) })
     }
 
-    /// The members of a map that users name the keys of.
+    /// Iterates over the entries of a map.
     pub(super) fn entries(&self) -> impl Iterator<Item = (&'a str, Self)> {
         let entries = self.value.as_object().into_iter().flatten();
         entries.map(|(key, value)| (key.as_str(), Self { value, path: format!("{}[{key}]", self.path) }))
     }
 
-    /// How many items or members it has.
+    /// Returns the number of items or entries.
     pub(super) fn len(&self) -> usize {
         match self.value {
             Value::Array(items) => items.len(),
@@ -120,7 +120,7 @@ impl<'a> Field<'a> {
         !self.value.is_null()
     }
 
-    /// The text; empty if there is none, which upstream's types cannot tell apart.
+    /// Returns the string, or `""` if absent. Upstream's types do not distinguish the two.
     pub(super) fn text(&self) -> &'a str {
         self.value.as_str().unwrap_or_default()
     }
@@ -133,18 +133,18 @@ impl<'a> Field<'a> {
         self.value == &Value::Bool(true)
     }
 
-    /// Tells whether a member is set to something.
+    /// Returns whether the child field `name` is present and not null.
     pub(super) fn has(&self, name: &str) -> bool {
         !self.value[name].is_null()
     }
 }
 
-/// What is wrong, in the order in which it was found.
+/// Validation errors, in the order in which they were found.
 #[derive(Debug, Default)]
 pub(super) struct Causes(pub(super) Vec<Cause>);
 
 impl Causes {
-    /// Returns what was found, each fault once.
+    /// Returns the errors without duplicates.
     pub(super) fn distinct(self) -> Vec<Cause> {
         let mut seen = BTreeSet::new();
         self.0.into_iter().filter(|cause| seen.insert(cause.to_string())).collect()
@@ -171,12 +171,12 @@ impl Causes {
         self.invalid_as(field, &shown(field.value), detail);
     }
 
-    /// As [`Causes::invalid`], but the value is shown as `value`, ready written.
+    /// Like [`Causes::invalid`], with the preformatted `value` in the message.
     pub(super) fn invalid_as(&mut self, field: &Field<'_>, value: &str, detail: &str) {
         self.add(CauseReason::FieldValueInvalid, field, "Invalid value", Some(value), detail);
     }
 
-    /// Adds a cause for each fault that a rule of `names` has found in the field's text.
+    /// Adds an invalid-value error for each message returned by a check in `names`.
     pub(super) fn invalid_each(&mut self, field: &Field<'_>, faults: Vec<String>) {
         let value = if field.is_set() { shown(field.value) } else { quoted("") };
         for fault in faults {
@@ -188,7 +188,7 @@ impl Causes {
         self.duplicate_as(field, &shown(field.value), "");
     }
 
-    /// As [`Causes::duplicate`], but the value is shown as `value`, ready written.
+    /// Like [`Causes::duplicate`], with the preformatted `value` in the message.
     pub(super) fn duplicate_as(&mut self, field: &Field<'_>, value: &str, detail: &str) {
         self.add(CauseReason::FieldValueDuplicate, field, "Duplicate value", Some(value), detail);
     }
@@ -214,7 +214,7 @@ impl Causes {
         self.add(CauseReason::FieldValueTooMany, field, "Too many", Some(&count), &detail);
     }
 
-    /// The field must be one of `supported`, and be there.
+    /// Checks that `field` is set to one of `supported`.
     pub(super) fn one_of(&mut self, field: &Field<'_>, supported: &[&str]) {
         if field.text().is_empty() && (!field.is_set() || field.value.is_string()) {
             self.required(field, "");
@@ -223,14 +223,14 @@ impl Causes {
         }
     }
 
-    /// The field must not be a negative number.
+    /// Checks that `field` is not a negative number.
     pub(super) fn not_negative(&mut self, field: &Field<'_>) {
         if field.number().is_some_and(|n| n < 0) {
             self.invalid(field, "must be greater than or equal to 0");
         }
     }
 
-    /// The field must be as it was.
+    /// Checks that the field is unchanged.
     pub(super) fn immutable(&mut self, new: &Field<'_>, old: &Field<'_>) {
         if !same(new.value, old.value) {
             self.invalid(new, "field is immutable");
@@ -238,7 +238,7 @@ impl Causes {
     }
 }
 
-/// Compares as upstream's semantic equality does: what is empty equals what is absent.
+/// Compares two values with upstream's semantic equality, in which empty equals absent.
 pub(super) fn same(a: &Value, b: &Value) -> bool {
     match (a, b) {
         (Value::Object(x), Value::Object(y)) => {
@@ -261,7 +261,7 @@ fn is_empty(value: &Value) -> bool {
     }
 }
 
-/// Writes a value as an error shows it: texts quoted, the rest as JSON.
+/// Formats a value for an error message: strings quoted, anything else as JSON.
 pub(in crate::object) fn shown(value: &Value) -> String {
     match value {
         Value::String(text) => quoted(text),
@@ -269,7 +269,7 @@ pub(in crate::object) fn shown(value: &Value) -> String {
     }
 }
 
-/// Quotes as Go's `%q` does.
+/// Quotes a string like Go's `%q`.
 pub(super) fn quoted(text: &str) -> String {
     let mut out = String::with_capacity(text.len() + 2);
     out.push('"');
@@ -283,8 +283,8 @@ pub(super) fn quoted(text: &str) -> String {
             '\u{8}' => out.push_str("\\b"),
             '\u{b}' => out.push_str("\\v"),
             '\u{c}' => out.push_str("\\f"),
-            c if c.is_ascii_control() => write!(out, "\\x{:02x}", c as u32).expect("a String takes all"),
-            c if c.is_control() => write!(out, "\\u{:04x}", c as u32).expect("a String takes all"),
+            c if c.is_ascii_control() => write!(out, "\\x{:02x}", c as u32).expect("writing to a String cannot fail"),
+            c if c.is_control() => write!(out, "\\u{:04x}", c as u32).expect("writing to a String cannot fail"),
             c => out.push(c),
         }
     }
@@ -292,14 +292,14 @@ pub(super) fn quoted(text: &str) -> String {
     out
 }
 
-/// Writes a map of texts as Go's `%#v` does, which is how upstream shows labels.
+/// Formats a string map like Go's `%#v`, which is how upstream shows labels.
 pub(super) fn go_map(map: &Value) -> String {
     let entries = map.as_object().into_iter().flatten();
     let entries: Vec<_> = entries.map(|(k, v)| format!("{}:{}", quoted(k), shown(v))).collect();
     if map.is_null() { "map[string]string(nil)".into() } else { format!("map[string]string{{{}}}", entries.join(", ")) }
 }
 
-/// Writes a list of texts as Go's `%#v` does.
+/// Formats a string list like Go's `%#v`.
 pub(super) fn go_list(list: &Value) -> String {
     match list.as_array() {
         Some(texts) => format!("[]string{{{}}}", texts.iter().map(shown).collect::<Vec<_>>().join(", ")),
@@ -307,7 +307,7 @@ pub(super) fn go_list(list: &Value) -> String {
     }
 }
 
-/// Writes a label selector as Go's `%#v` does.
+/// Formats a label selector like Go's `%#v`.
 pub(super) fn go_selector(selector: &Value) -> String {
     let requirement = |e: &Value| {
         format!(

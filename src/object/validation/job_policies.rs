@@ -1,11 +1,11 @@
-//! When a Job has failed or succeeded (`pkg/apis/batch/validation`).
+//! Validation of a Job's failure and success policies (`pkg/apis/batch/validation`).
 
 use super::field::{Causes, Field};
 
-/// Most rules for success (upstream's bound).
+/// Maximum number of `successPolicy` rules, as upstream.
 const MOST_RULES: usize = 20;
 
-/// Checks what failures mean.
+/// Checks the `podFailurePolicy`.
 pub(super) fn failure(spec: &Field<'_>, causes: &mut Causes) {
     let policy = spec.child("podFailurePolicy");
     if !policy.is_set() {
@@ -35,7 +35,7 @@ pub(super) fn failure(spec: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-/// Checks what is enough for success.
+/// Checks the `successPolicy`.
 pub(super) fn success(spec: &Field<'_>, causes: &mut Causes) {
     let (policy, completions) = (spec.child("successPolicy"), spec.child("completions").number());
     let (true, Some(completions)) = (policy.is_set(), completions) else { return };
@@ -67,7 +67,7 @@ pub(super) fn success(spec: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-/// Returns how many indexes a text such as `0-2,4` names.
+/// Returns the number of indexes in a list such as `0-2,4`.
 fn number_of(text: &str, completions: i64) -> Result<i64, String> {
     let (mut number, mut before) = (0, None);
     let read = |text: &str| {
@@ -89,7 +89,7 @@ fn number_of(text: &str, completions: i64) -> Result<i64, String> {
     Ok(number)
 }
 
-/// Checks the limits of failures for each index.
+/// Checks `maxFailedIndexes`.
 pub(super) fn limits(spec: &Field<'_>, causes: &mut Causes) {
     let most = spec.child("maxFailedIndexes");
     let Some(number) = most.number() else { return };

@@ -1,4 +1,4 @@
-//! Metadata, which is the same for all kinds (`apimachinery/pkg/api/validation`).
+//! Validation of object metadata, common to all kinds (`apimachinery/pkg/api/validation`).
 
 use serde_json::Value;
 
@@ -6,7 +6,7 @@ use super::field::{Causes, Field};
 use super::names;
 use crate::object::{Kind, hold, kinds};
 
-/// All annotations of an object together.
+/// Maximum total size of an object's annotations, in bytes.
 const ANNOTATIONS_LIMIT: usize = 256 << 10;
 
 /// Checks the metadata of a new object.
@@ -24,7 +24,7 @@ pub(super) fn on_create(kind: &'static Kind, root: &Field<'_>, causes: &mut Caus
     common(kind, &meta, causes);
 }
 
-/// Checks what may become of metadata.
+/// Checks a metadata update.
 pub(super) fn on_update(kind: &Kind, new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
     let (new, old) = (new.child("metadata"), old.child("metadata"));
     if old.has("deletionTimestamp") {
@@ -36,7 +36,7 @@ pub(super) fn on_update(kind: &Kind, new: &Field<'_>, old: &Field<'_>, causes: &
     common(kind, &new, causes);
 }
 
-/// What an object's name must look like.
+/// Returns the errors in `name` under the naming rule of `kind`.
 fn name_faults(kind: &'static Kind, name: &str) -> Vec<String> {
     if *kind == kinds::NAMESPACE {
         names::dns_label(name)
@@ -51,7 +51,7 @@ fn name_faults(kind: &'static Kind, name: &str) -> Vec<String> {
     }
 }
 
-/// A name is made of it by appending letters and digits, so its last character may be a dash.
+/// Checks `generateName`. It may end in a dash, because a suffix is appended to it.
 fn generate_name(kind: &'static Kind, prefix: &Field<'_>, causes: &mut Causes) {
     let text = prefix.text();
     if !text.is_empty() {
@@ -84,7 +84,7 @@ pub(super) fn labels(labels: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-/// Checks a label's key, which is no value of its own: `key` is shown.
+/// Checks a label key, and reports `key` as the invalid value.
 pub(super) fn label_key(field: &Field<'_>, key: &str, causes: &mut Causes) {
     let shown = Value::from(key);
     causes.invalid_each(&Field { value: &shown, path: field.path.clone() }, names::qualified_name(key));
@@ -104,7 +104,7 @@ pub(super) fn annotations(annotations: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-/// Checks what a workload says that it wants when the cluster is in two.
+/// Checks a workload's `skein.dev/partition` annotation.
 pub(super) fn partition(root: &Field<'_>, causes: &mut Causes) {
     let annotations = root.child("metadata").child("annotations");
     let wish = annotations.key(hold::PARTITION);
@@ -113,7 +113,7 @@ pub(super) fn partition(root: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-/// Checks that a pod keeps its slot: what runs must not be taken for another's.
+/// Checks that a pod's slot is unchanged, so that a running pod is never attributed to another slot.
 pub(super) fn slot_is_kept(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
     let (new, old) = (new.child("metadata").child("annotations"), old.child("metadata").child("annotations"));
     let keeps = |annotations: &Field<'_>| annotations.key(hold::PARTITION).text() == hold::HOLD;
@@ -122,7 +122,7 @@ pub(super) fn slot_is_kept(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes
         causes.immutable(&new.key(name), &old.key(name));
     }
     if keeps(&new) && !keeps(&old) {
-        causes.forbidden(&new.key(hold::PARTITION), "a pod that is there already cannot be made to hold");
+        causes.forbidden(&new.key(hold::PARTITION), "cannot be set to hold on an existing pod");
     }
 }
 
@@ -159,7 +159,7 @@ fn owners(owners: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-/// Of users' kinds, and of what defines them, a finalizer need not name a path below a domain.
+/// Checks finalizer names. Those of custom objects and CRDs need not be domain-qualified.
 fn finalizers(kind: &Kind, finalizers: &Field<'_>, causes: &mut Causes) {
     let strict = !kind.is_custom() && *kind != kinds::CUSTOM_RESOURCE_DEFINITION;
     for finalizer in finalizers.items() {

@@ -1,11 +1,11 @@
-//! The forms of names and other words, with upstream's explanation of each (`util/validation`). Every function
-//! returns what is wrong with its argument: nothing if all is well.
+//! Syntax checks for names and other strings, with upstream's messages (`util/validation`). Each check returns the
+//! errors in its argument; an empty list means that it is valid.
 
 use std::net::IpAddr;
 
 const DNS_LABEL: &str = "[a-z0-9]([-a-z0-9]*[a-z0-9])?";
 
-/// RFC 1123 label: a container's, volume's or namespace's name.
+/// Checks an RFC 1123 label, as used for container, volume and namespace names.
 pub fn dns_label(text: &str) -> Vec<String> {
     let mut wrong = too_long(text, 63);
     if !is_label(text) {
@@ -23,7 +23,7 @@ pub fn dns_label(text: &str) -> Vec<String> {
     wrong
 }
 
-/// RFC 1123 subdomain: most objects' names.
+/// Checks an RFC 1123 subdomain, as used for most object names.
 pub fn dns_subdomain(text: &str) -> Vec<String> {
     let mut wrong = too_long(text, 253);
     if !is_subdomain(text) {
@@ -37,7 +37,7 @@ pub fn dns_subdomain(text: &str) -> Vec<String> {
     wrong
 }
 
-/// A part of a path: the names of roles and bindings.
+/// Checks a path segment, as used for role and binding names.
 pub fn path_segment(text: &str) -> Vec<String> {
     let whole = [".", ".."].into_iter().filter(|name| *name == text).map(|name| format!("may not be '{name}'"));
     let parts =
@@ -45,7 +45,7 @@ pub fn path_segment(text: &str) -> Vec<String> {
     whole.chain(parts).collect()
 }
 
-/// RFC 1035 label: a Service's name.
+/// Checks an RFC 1035 label, as used for Service names.
 pub fn dns1035_label(text: &str) -> Vec<String> {
     let mut wrong = too_long(text, 63);
     if !is_label(text) || !text.starts_with(|c: char| c.is_ascii_lowercase()) {
@@ -59,7 +59,7 @@ pub fn dns1035_label(text: &str) -> Vec<String> {
     wrong
 }
 
-/// A label's or annotation's key: `name` or `example.com/name`.
+/// Checks a label or annotation key: `name` or `example.com/name`.
 pub fn qualified_name(text: &str) -> Vec<String> {
     const WORDS: &str = "must consist of alphanumeric characters, '-', '_' or '.', and must start and end with an \
                          alphanumeric character";
@@ -92,7 +92,7 @@ pub fn qualified_name(text: &str) -> Vec<String> {
     wrong
 }
 
-/// A label's value.
+/// Checks a label value.
 pub fn label_value(text: &str) -> Vec<String> {
     let mut wrong = too_long(text, 63);
     if !text.is_empty() && !is_qualified(text) {
@@ -106,7 +106,7 @@ pub fn label_value(text: &str) -> Vec<String> {
     wrong
 }
 
-/// A key of a ConfigMap or Secret.
+/// Checks a key of a ConfigMap or Secret.
 pub fn config_key(text: &str) -> Vec<String> {
     let mut wrong = too_long(text, 253);
     if text.is_empty() || !text.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._".contains(&b)) {
@@ -124,7 +124,7 @@ pub fn config_key(text: &str) -> Vec<String> {
     wrong
 }
 
-/// The name of an environment variable, or what names begin with (relaxed since 1.32: any printable ASCII but `=`).
+/// Checks an environment variable name or prefix. Since 1.32, any printable ASCII character except `=` is allowed.
 pub fn env_name(text: &str) -> Vec<String> {
     let mut wrong = Vec::new();
     if text.is_empty() {
@@ -138,7 +138,7 @@ pub fn env_name(text: &str) -> Vec<String> {
     wrong
 }
 
-/// A container port's name.
+/// Checks a container port name.
 pub fn port_name(text: &str) -> Vec<String> {
     let mut wrong = too_long(text, 15);
     if text.is_empty() || !text.bytes().all(|b| b == b'-' || b.is_ascii_lowercase() || b.is_ascii_digit()) {
@@ -156,12 +156,12 @@ pub fn port_name(text: &str) -> Vec<String> {
     wrong
 }
 
-/// A port's number.
+/// Checks a port number.
 pub fn port_number(port: i64) -> Vec<String> {
     in_range(port, 1, 65_535)
 }
 
-/// A whole number between two others, both allowed.
+/// Checks that an integer is within an inclusive range.
 pub fn in_range(number: i64, least: i64, most: i64) -> Vec<String> {
     if (least..=most).contains(&number) {
         return Vec::new();
@@ -169,7 +169,7 @@ pub fn in_range(number: i64, least: i64, most: i64) -> Vec<String> {
     vec![format!("must be between {least} and {most}, inclusive")]
 }
 
-/// `25%`.
+/// Checks a percentage such as `25%`.
 pub fn percent(text: &str) -> Vec<String> {
     if percent_value(text).is_some() {
         return Vec::new();
@@ -178,13 +178,13 @@ pub fn percent(text: &str) -> Vec<String> {
     vec![regex_error(words, "[0-9]+%", &["1%", "93%"])]
 }
 
-/// Reads the number of a percentage; one too large to read counts as the largest.
+/// Parses the number in a percentage, saturating at `i64::MAX`.
 pub fn percent_value(text: &str) -> Option<i64> {
     let digits = text.strip_suffix('%').filter(|d| !d.is_empty() && d.bytes().all(|b| b.is_ascii_digit()))?;
     Some(digits.parse().unwrap_or(i64::MAX))
 }
 
-/// The name of an HTTP header.
+/// Checks an HTTP header name.
 pub fn http_header(text: &str) -> Vec<String> {
     if !text.is_empty() && text.bytes().all(|b| b == b'-' || b.is_ascii_alphanumeric()) {
         return Vec::new();
@@ -193,7 +193,7 @@ pub fn http_header(text: &str) -> Vec<String> {
     vec![regex_error(words, "[-A-Za-z0-9]+", &["X-Header-Name"])]
 }
 
-/// An address, version 4 or 6.
+/// Checks an IPv4 or IPv6 address.
 pub fn ip_address(text: &str) -> Vec<String> {
     if text.parse::<IpAddr>().is_ok() {
         return Vec::new();
@@ -201,7 +201,7 @@ pub fn ip_address(text: &str) -> Vec<String> {
     vec!["must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)".into()]
 }
 
-/// A range of addresses, version 4 or 6.
+/// Checks an IPv4 or IPv6 CIDR.
 pub fn cidr(text: &str) -> Vec<String> {
     if text.parse::<ipnet::IpNet>().is_ok() {
         return Vec::new();
@@ -209,7 +209,8 @@ pub fn cidr(text: &str) -> Vec<String> {
     vec!["must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)".into()]
 }
 
-/// Says why no Service may lead to an address: it would be the node itself, or what only the node reaches.
+/// Returns the error if a Service may not target `address`, because it would reach the node itself or something that
+/// only the node can reach.
 pub fn special_address(address: std::net::IpAddr) -> Option<&'static str> {
     let address = address.to_canonical();
     let is_link_local = match address {
@@ -229,7 +230,7 @@ fn too_long(text: &str, most: usize) -> Vec<String> {
 }
 
 fn regex_error(words: &str, form: &str, examples: &[&str]) -> String {
-    // Upstream joins the examples this way, double space and all.
+    // Upstream joins the examples this way, including the double space.
     let examples: Vec<_> = examples.iter().map(|e| format!("'{e}', ")).collect();
     format!("{words} (e.g. {}regex used for validation is '{form}')", examples.join(" or "))
 }

@@ -1,4 +1,4 @@
-//! CustomResourceDefinitions (`apiextensions-apiserver/pkg/apis/apiextensions/validation`).
+//! Validation of CustomResourceDefinitions (`apiextensions-apiserver/pkg/apis/apiextensions/validation`).
 
 mod rules;
 mod structural;
@@ -17,7 +17,7 @@ const APPROVAL: &str = "api-approved.kubernetes.io";
 const TYPES: &[&str] = &["boolean", "date", "integer", "number", "string"];
 const FORMATS: &[&str] = &["byte", "date", "date-time", "double", "float", "int32", "int64", "password"];
 
-/// Checks a definition.
+/// Checks a CRD.
 pub(super) fn definition(root: &Field<'_>, causes: &mut Causes) {
     let spec = root.child("spec");
     let (group, names) = (spec.child("group"), spec.child("names"));
@@ -41,7 +41,7 @@ pub(super) fn definition(root: &Field<'_>, causes: &mut Causes) {
     versions(&spec, causes);
 }
 
-/// Checks what may become of a definition: what its objects go by stays.
+/// Checks a CRD update. The group, scope, kind and plural are immutable.
 pub(super) fn definition_update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
     let (new, old) = (new.child("spec"), old.child("spec"));
     for name in ["group", "scope"] {
@@ -61,7 +61,7 @@ fn group_name(root: &Field<'_>, group: &Field<'_>, causes: &mut Causes) {
     if !text.contains('.') {
         causes.invalid(group, "should be a domain with at least one dot");
     } else if custom::is_builtin(text) {
-        causes.invalid(group, "is a group of the server's own");
+        causes.invalid(group, "is a built-in API group");
     }
     let is_protected = |domain: &str| text == domain || text.ends_with(&format!(".{domain}"));
     let approval = root.child("metadata").child("annotations").key(APPROVAL);
@@ -148,7 +148,8 @@ fn versions(spec: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-/// Lists the schemas. Upstream folds equal ones into one, and names the fields by that.
+/// Returns the schemas of all versions. As upstream, identical schemas are folded into one and reported under
+/// `spec.validation`.
 fn schemas<'a>(spec: &Field<'a>) -> Vec<Field<'a>> {
     let versions = spec.child("versions");
     let mut all: Vec<_> = versions.items().map(|version| version.child("schema").child("openAPIV3Schema")).collect();
@@ -160,7 +161,7 @@ fn schemas<'a>(spec: &Field<'a>) -> Vec<Field<'a>> {
     all
 }
 
-/// Checks what a definition says in expressions.
+/// Checks the CEL rules of a CRD.
 pub(super) fn expressions(root: &Field<'_>, causes: &mut Causes) {
     for schema in schemas(&root.child("spec")) {
         rules::check(&schema, causes);
@@ -215,7 +216,7 @@ fn scale(scale: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-/// A path of fields and nothing else.
+/// Checks that a path consists only of field names.
 fn plain(path: &Field<'_>, causes: &mut Causes) {
     if path.text().contains(['[', ']', '*']) || JsonPath::parse(path.text()).is_err() {
         causes.invalid(path, "is not a valid JSON path: array notation is not allowed");
@@ -239,7 +240,7 @@ fn selectable(fields: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-/// Says what a definition asks for that is not done.
+/// Returns a warning for each unsupported function that a CRD's CEL rules use.
 pub(super) fn warnings(crd: &Value) -> Vec<String> {
     let mut found = Vec::new();
     for schema in schemas(&Field::root(crd).child("spec")) {
@@ -247,7 +248,7 @@ pub(super) fn warnings(crd: &Value) -> Vec<String> {
         missing.sort();
         missing.dedup();
         found.extend(missing.into_iter().map(|name| {
-            format!("{}: rules of x-kubernetes-validations with {name:?} are kept, and not enforced", schema.path)
+            format!("{}: x-kubernetes-validations rules that use {name:?} are stored but not enforced", schema.path)
         }));
     }
     found

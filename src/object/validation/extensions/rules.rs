@@ -1,4 +1,4 @@
-//! Whether the rules of a schema make sense (`x-kubernetes-validations`).
+//! Validation of the CEL rules in a CRD's schema (`x-kubernetes-validations`).
 
 use super::super::field::{Causes, Field};
 use crate::object::cel::{Bad, Shape};
@@ -8,7 +8,7 @@ use crate::object::schema::ListType;
 const RULES: &str = "x-kubernetes-validations";
 const REASONS: &[&str] = &["FieldValueDuplicate", "FieldValueForbidden", "FieldValueInvalid", "FieldValueRequired"];
 
-/// Checks the rules of a version's schema. Returns the functions that some of them use and that are not here.
+/// Checks the rules of a version's schema. Returns the unsupported functions that they use.
 pub(super) fn check(schema: &Field<'_>, causes: &mut Causes) -> Vec<String> {
     let read = Schema::of(schema.value);
     let mut place = Checker { causes, missing: Vec::new() };
@@ -22,7 +22,8 @@ struct Checker<'c> {
 }
 
 impl Checker<'_> {
-    /// `lost`: the list above whose elements are not found again after a change.
+    /// Checks the rules of `schema` and its nested schemas. `uncorrelatable` is the path of an enclosing list whose
+    /// elements cannot be correlated with old values.
     fn level(&mut self, place: &Field<'_>, schema: &Schema, shape: Shape<'_>, lost: Option<&str>) {
         if !schema.is_ruled {
             return;
@@ -60,7 +61,7 @@ impl Checker<'_> {
             self.level(&place.child("items"), inner, Shape::Of(inner), lost);
         }
         for (inner, also) in schema.rules.all_of.iter().zip(place.child("allOf").items()) {
-            // It only restricts, and does not say what there is.
+            // An `allOf` schema only adds constraints and does not declare fields.
             self.level(&also, inner, Shape::Any, lost);
         }
     }
@@ -75,7 +76,7 @@ impl Checker<'_> {
         }
         let field = rule.child("fieldPath");
         if field.is_set() && !field.text().starts_with('.') && !field.text().starts_with("['") {
-            self.causes.invalid(&field, "fieldPath must be a valid path: it begins with a dot");
+            self.causes.invalid(&field, "fieldPath must be a valid path that starts with a dot");
         }
     }
 }

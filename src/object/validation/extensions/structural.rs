@@ -1,14 +1,14 @@
-//! Whether a schema is structural: each place has one type, and what several schemas say together restricts no more than
-//! values (`apiextensions-apiserver/pkg/apiserver/schema`).
+//! Checks that a CRD's schema is structural: every value has one type, and logical junctors (`allOf`, `anyOf`, `oneOf`,
+//! `not`) only constrain values (`apiextensions-apiserver/pkg/apiserver/schema`).
 
 use serde_json::Value;
 
 use super::super::field::{Causes, Field, shown};
 use crate::object::custom::{self, Schema, Type};
 
-/// Words of JSON Schema that are not understood.
+/// Unsupported JSON Schema keywords.
 const UNSUPPORTED: &[&str] = &["definitions", "dependencies", "patternProperties", "id", "$schema", "additionalItems"];
-/// Words that say what a place is; where several schemas are put together they say what it must be besides.
+/// Keywords that define structure, and are therefore not allowed inside logical junctors.
 const STRUCTURE: &[&str] = &[
     "type",
     "description",
@@ -23,10 +23,10 @@ const STRUCTURE: &[&str] = &[
     "x-kubernetes-list-map-keys",
     "x-kubernetes-map-type",
 ];
-/// How deep a schema may be.
+/// Maximum nesting depth of a schema.
 const MAX_DEPTH: usize = 60;
 
-/// Where a schema stands.
+/// The position of a schema within its parent.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Level {
     Root,
@@ -61,7 +61,7 @@ pub(super) fn check(schema: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-/// With a status there must be fields at the root.
+/// Forbids `additionalProperties` at the root of a schema that has a `status`.
 fn allowed_by_root(schema: &Field<'_>, causes: &mut Causes) {
     if schema.child("additionalProperties").is_set() {
         causes.forbidden(&schema.child("additionalProperties"), "must not be used at the root");
@@ -111,7 +111,7 @@ fn level(schema: &Field<'_>, place: Level, depth: usize, causes: &mut Causes) {
     lists(schema, causes);
     for name in ["allOf", "anyOf", "oneOf"] {
         for (at, junct) in schema.child(name).items().enumerate() {
-            // The forms by which a place says that a number or a text may be there.
+            // The junctor patterns of `x-kubernetes-int-or-string` may specify a type.
             let one = is_int_or_string(schema.value, name, at);
             restriction(&junct, schema.value, one, depth + 1, causes);
         }
@@ -201,7 +201,7 @@ fn is_int_or_string(schema: &Value, name: &str, at: usize) -> bool {
     schema["x-kubernetes-int-or-string"] == true && (name == "anyOf" || (name == "allOf" && at == 0))
 }
 
-/// A schema that only restricts what `outer` says already.
+/// Checks a schema inside a logical junctor, which may only constrain what `outer` declares.
 fn restriction(schema: &Field<'_>, outer: &Value, may_have_type: bool, depth: usize, causes: &mut Causes) {
     if depth > MAX_DEPTH {
         return causes.invalid_as(schema, "schema", &format!("must not be nested more than {MAX_DEPTH} levels deep"));
@@ -222,7 +222,7 @@ fn restriction(schema: &Field<'_>, outer: &Value, may_have_type: bool, depth: us
                 let path = property.path.clone();
                 causes.required(
                     &property.named(path),
-                    "because it is defined in a restriction, and has to be in the schema itself too",
+                    "must be defined in the schema itself because it is used in allOf, anyOf, oneOf or not",
                 );
             }
         }
@@ -241,7 +241,7 @@ fn restriction(schema: &Field<'_>, outer: &Value, may_have_type: bool, depth: us
     }
 }
 
-/// A default must be what the schema asks for, and hold nothing that it does not know.
+/// Checks that a default is valid for its schema and has no unknown fields.
 fn default(schema: &Field<'_>, causes: &mut Causes) {
     let default = schema.child("default");
     if !default.is_set() {

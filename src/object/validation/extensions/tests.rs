@@ -1,10 +1,10 @@
-//! What a definition may say.
+//! Tests of CRD validation.
 
 use serde_json::{Value, json};
 
 use crate::object::{defaults, kinds, validation};
 
-/// What a test does to an object that is valid.
+/// A mutation that a test applies to a valid object.
 type Edit = fn(&mut Value);
 
 fn definition() -> Value {
@@ -40,7 +40,7 @@ fn a_plain_definition_is_valid_and_completed() {
     assert_eq!(crd["metadata"]["finalizers"], json!(["customresourcecleanup.apiextensions.k8s.io"]));
     let once = crd.clone();
     defaults::apply(&kinds::CUSTOM_RESOURCE_DEFINITION, &mut crd);
-    assert_eq!(crd, once, "twice is once");
+    assert_eq!(crd, once, "defaulting is idempotent");
 }
 
 #[test]
@@ -170,7 +170,7 @@ fn what_objects_go_by_stays() {
     );
 }
 
-/// Judges the expressions of a definition whose `spec` is this.
+/// Returns the CEL rule errors and warnings of a CRD with this `spec` schema.
 fn of_rules(spec: &Value) -> (Vec<String>, Vec<String>) {
     let mut crd = definition();
     crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"] = json!({"type": "object", "properties": {"spec": spec}});
@@ -243,7 +243,8 @@ fn rules_that_nobody_enforces_are_named() {
     assert_eq!(
         warnings,
         [
-            "spec.validation.openAPIV3Schema: rules of x-kubernetes-validations with \"isSemver\" are kept, and not enforced"
+            "spec.validation.openAPIV3Schema: x-kubernetes-validations rules that use \"isSemver\" are stored but \
+             not enforced"
         ]
     );
 }

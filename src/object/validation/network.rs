@@ -1,12 +1,12 @@
-//! What only clients are held to in Ingresses and NetworkPolicies (`pkg/apis/networking/validation`). Older agents have stored
-//! objects without these rules, and those must still merge.
+//! Client-only validation of Ingresses and NetworkPolicies (`pkg/apis/networking/validation`). Older agents stored
+//! objects without these rules, and those objects must still merge.
 
 use ipnet::IpNet;
 
 use super::field::{Causes, Field};
 use super::names;
 
-/// Checks the paths and the TLS of an Ingress.
+/// Checks the paths and TLS settings of an Ingress.
 pub(super) fn ingress(root: &Field<'_>, causes: &mut Causes) {
     let spec = root.child("spec");
     for rule in spec.child("rules").items() {
@@ -42,7 +42,7 @@ fn path(way: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-/// Checks the ranges of ports and the exceptions of a NetworkPolicy. A slip in one would let in others than were meant.
+/// Checks the port ranges and `except` CIDRs of a NetworkPolicy. A mistake in them would admit unintended traffic.
 pub(super) fn policy(root: &Field<'_>, causes: &mut Causes) {
     for (rules, peers) in [("ingress", "from"), ("egress", "to")] {
         for rule in root.child("spec").child(rules).items() {
@@ -89,7 +89,7 @@ mod tests {
         let object = json!({"spec": serde_yaml_ng::from_str::<Value>(spec).unwrap()});
         let said: String = on_birth(kind, &object).iter().map(ToString::to_string).collect();
         assert!(said.contains(expected) && said.is_empty() == expected.is_empty(), "{spec}: {said}");
-        assert_eq!(on_edit(kind, &object, &object), [], "what is stored may stay");
+        assert_eq!(on_edit(kind, &object, &object), [], "existing errors are tolerated on update");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! ValidatingAdmissionPolicies and their bindings (`pkg/apis/admissionregistration/validation`).
+//! Validation of ValidatingAdmissionPolicies and their bindings (`pkg/apis/admissionregistration/validation`).
 
 use super::field::{Causes, Field};
 use super::selector::label_selector;
@@ -25,7 +25,7 @@ pub(super) fn policy(root: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-/// Checks what has a policy act.
+/// Checks a ValidatingAdmissionPolicyBinding.
 pub(super) fn binding(root: &Field<'_>, causes: &mut Causes) {
     let spec = root.child("spec");
     if spec.child("policyName").text().is_empty() {

@@ -1,4 +1,4 @@
-//! Containers: names, images, ports, mounts; what init containers may not have.
+//! Validation of containers: names, images, ports, mounts, and the restrictions on init containers.
 
 use std::collections::BTreeSet;
 
@@ -46,7 +46,7 @@ fn init_containers<'a>(
             causes.not_supported(&restart, &["Always"]);
         }
         unique_name(&container, used, causes);
-        // Upstream checks each one by itself, since they run one by one, and calls each the first.
+        // Init containers run one at a time, so upstream checks each separately, always as index 0.
         host_ports(std::iter::once(container.named(format!("{}[0]", init.path))), causes);
         if restart.text() == "Always" {
             handler::lifecycle_and_probes(&container, grace, causes);
@@ -88,7 +88,7 @@ fn common(container: &Field<'_>, volumes: &Volumes, causes: &mut Causes) {
     security(&container.child("securityContext"), causes);
 }
 
-/// Protocols of ports, as upstream lists them.
+/// Port protocols, in upstream's order.
 pub(in crate::object::validation) const PROTOCOLS: &[&str] = &["SCTP", "TCP", "UDP"];
 
 fn ports(ports: &Field<'_>, causes: &mut Causes) {
@@ -116,7 +116,7 @@ fn ports(ports: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-/// Two containers of a pod cannot have the same port of the host.
+/// Checks that no host port is used twice by `containers`.
 fn host_ports<'a>(containers: impl Iterator<Item = Field<'a>>, causes: &mut Causes) {
     let mut used = BTreeSet::new();
     for port in containers.flat_map(|c| c.child("ports").items().collect::<Vec<_>>()) {
@@ -147,7 +147,7 @@ fn mounts(container: &Field<'_>, volumes: &Volumes, causes: &mut Causes) {
         if !used.insert(path.text()) {
             causes.invalid_as(&path, &quoted(path.text()), "must be unique");
         }
-        // Upstream leaves the mount's number out of the paths of these.
+        // Upstream omits the mount's index from these paths.
         let (part, expression) = (mount.child("subPath"), mount.child("subPathExpr"));
         if !part.text().is_empty() {
             super::volume::descending(&part.named(format!("{}.subPath", mounts.path)), causes);

@@ -1,10 +1,10 @@
-//! The environment: names, and where values come from.
+//! Validation of environment variables and their sources.
 
 use crate::object::Quantity;
 use crate::object::validation::field::{Causes, Field};
 use crate::object::validation::{meta, names};
 
-/// Fields of a pod that its environment can show.
+/// Pod fields that an environment variable can expose.
 const POD_FIELDS: &[&str] = &[
     "metadata.name",
     "metadata.namespace",
@@ -17,7 +17,7 @@ const POD_FIELDS: &[&str] = &[
     "status.podIPs",
 ];
 
-/// Fields of a container that can be shown.
+/// Container resources that the downward API can expose.
 const RESOURCES: &[&str] = &[
     "limits.cpu",
     "limits.ephemeral-storage",
@@ -74,7 +74,7 @@ fn key_ref(reference: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-/// Checks a reference to a field of the pod; `fields` are those that can be shown here.
+/// Checks a `fieldRef`. `fields` lists the pod fields allowed in this context.
 pub(super) fn field_ref(reference: &Field<'_>, fields: &[&str], causes: &mut Causes) {
     let path = reference.child("fieldPath");
     if reference.child("apiVersion").text().is_empty() {
@@ -100,14 +100,14 @@ pub(super) fn field_ref(reference: &Field<'_>, fields: &[&str], causes: &mut Cau
     }
 }
 
-/// Fields that have a name in the downward API, be they shown here or elsewhere.
+/// Returns whether the downward API knows the field `path`, in any context.
 fn known(path: &str) -> bool {
     POD_FIELDS.contains(&path)
         || ["metadata.annotations", "metadata.labels", "spec.restartPolicy", "spec.schedulerName", "status.phase"]
             .contains(&path)
 }
 
-/// Checks a reference to a container's resource; in a volume it must name the container.
+/// Checks a `resourceFieldRef`. In a volume, it must name the container.
 pub(super) fn resource_ref(reference: &Field<'_>, volume: bool, causes: &mut Causes) {
     let resource = reference.child("resource");
     let name = resource.text();

@@ -1,4 +1,4 @@
-//! Ephemeral containers: what they may not have, and that they can only be added.
+//! Validation of ephemeral containers, which have a restricted set of fields and can only be added.
 
 use super::container;
 use super::volume;
@@ -26,7 +26,7 @@ const ALLOWED: [&str; 17] = [
     "targetContainerName",
 ];
 
-/// Checks what is ephemeral about a container of a pod spec.
+/// Checks the rules specific to an ephemeral container.
 pub(super) fn ephemeral(spec: &Field<'_>, container: &Field<'_>, causes: &mut Causes) {
     let target = container.child("targetContainerName");
     let named = |list: &str| spec.child(list).items().any(|c| c.child("name").text() == target.text());
@@ -49,7 +49,7 @@ pub(super) fn ephemeral(spec: &Field<'_>, container: &Field<'_>, causes: &mut Ca
     }
 }
 
-/// Checks a change of a Pod's ephemeral containers: what is there stays as it is.
+/// Checks an update of a Pod's ephemeral containers. Existing ones may not be changed or removed.
 pub(in crate::object::validation) fn on_ephemeral_containers(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
     meta::on_update(&crate::object::kinds::POD, new, old, causes);
     let (new, old) = (new.child("spec"), old.child("spec"));

@@ -1,9 +1,9 @@
-//! Probes and lifecycle hooks: exactly one handler each.
+//! Validation of probes and lifecycle hooks, each of which must have exactly one handler.
 
 use crate::object::validation::field::{Causes, Field};
 use crate::object::validation::names;
 
-/// Checks what a container that stays may have: hooks and probes.
+/// Checks the hooks and probes of a regular or sidecar container.
 pub(super) fn lifecycle_and_probes(container: &Field<'_>, grace: Option<i64>, causes: &mut Causes) {
     for hook in ["postStart", "preStop"].map(|name| container.child("lifecycle").child(name)) {
         if hook.is_set() {

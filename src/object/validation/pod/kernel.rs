@@ -1,4 +1,4 @@
-//! What a pod asks of the kernel: settings, namespaces, and profiles of seccomp and AppArmor.
+//! Validation of a pod's kernel settings: sysctls, namespaces, and seccomp and AppArmor profiles.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use crate::object::validation::field::{Causes, Field};
 const SYSCTL_FORM: &str = r"must have at most 253 characters and match regex ^([a-z0-9]([-_a-z0-9]*[a-z0-9])?[\./])*[a-z0-9]([-_a-z0-9]*[a-z0-9])?$";
 const PROFILES: [&str; 3] = ["Localhost", "RuntimeDefault", "Unconfined"];
 
-/// Checks a pod's spec.
+/// Checks the kernel settings in a pod's spec.
 pub(super) fn of_pod(spec: &Field<'_>, causes: &mut Causes) {
     let (context, shares) = (spec.child("securityContext"), spec.child("shareProcessNamespace"));
     if shares.is_true() && spec.child("hostPID").is_true() {

@@ -1,4 +1,4 @@
-//! Pods and pod templates.
+//! Validation of Pods and pod templates.
 
 mod container;
 mod env;
@@ -33,7 +33,7 @@ pub(super) fn on_create(root: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-/// Checks what a Pod may have only later.
+/// Checks that a new Pod has no ephemeral containers, which may only be added later.
 pub(super) fn on_birth(root: &Field<'_>, causes: &mut Causes) {
     let ephemeral = root.child("spec").child("ephemeralContainers");
     if ephemeral.len() > 0 {
@@ -41,7 +41,7 @@ pub(super) fn on_birth(root: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-/// Checks a Pod's spec, and what pods are held to but templates are not.
+/// Checks a Pod's spec, including the rules that do not apply to templates.
 fn pod(spec: &Field<'_>, causes: &mut Causes) {
     pod_spec(spec, true, causes);
     for list in ["containers", "initContainers"] {
@@ -100,7 +100,7 @@ fn pod_spec(spec: &Field<'_>, is_pod: bool, causes: &mut Causes) {
     }
 }
 
-/// Names of other things that the pod refers to.
+/// Checks the fields that hold names: hostname, subdomain and references to other objects.
 fn names_of(spec: &Field<'_>, causes: &mut Causes) {
     type Rule = fn(&str) -> Vec<String>;
     let rules: [(&str, Rule); 6] = [
@@ -189,7 +189,7 @@ fn security(context: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-/// A user's or group's number.
+/// Checks a user or group ID.
 fn user_id(id: &Field<'_>, causes: &mut Causes) {
     if let Some(number) = id.number() {
         causes.invalid_each(id, names::in_range(number, 0, i64::from(u32::MAX)));

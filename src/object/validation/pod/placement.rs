@@ -1,4 +1,4 @@
-//! Where a pod may go: tolerations, affinity, spread, gates.
+//! Validation of scheduling constraints: tolerations, affinity, topology spread and scheduling gates.
 
 use std::collections::BTreeSet;
 
@@ -46,7 +46,7 @@ pub(in crate::object::validation) fn taint_effect(effect: &Field<'_>, causes: &m
     causes.one_of(effect, &["NoSchedule", "PreferNoSchedule", "NoExecute"]);
 }
 
-/// Checks that no gate is named twice, and that names are well formed.
+/// Checks that scheduling gate names are valid and unique.
 pub(super) fn gates(gates: &Field<'_>, causes: &mut Causes) {
     let mut used = BTreeSet::new();
     for gate in gates.items() {
@@ -58,7 +58,7 @@ pub(super) fn gates(gates: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-/// Checks affinity to nodes and to pods.
+/// Checks node affinity, pod affinity and pod anti-affinity.
 pub(super) fn affinity(affinity: &Field<'_>, causes: &mut Causes) {
     const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
     const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";

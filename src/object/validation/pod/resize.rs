@@ -1,11 +1,11 @@
-//! What may be changed of the resources of a pod that exists: processors and memory, within its class of service.
+//! Validation of in-place pod resizes. Only CPU and memory may change, and the QoS class must stay the same.
 
 use crate::object::validation::field::{Causes, Field, quoted, same};
 use crate::object::{Quantity, defaults};
 
 const RESIZABLE: [&str; 2] = ["cpu", "memory"];
 
-/// Checks what containers say of whether a resize restarts them.
+/// Checks each container's `resizePolicy`.
 pub(super) fn policies(spec: &Field<'_>, causes: &mut Causes) {
     for container in spec.child("containers").items().chain(spec.child("initContainers").items()) {
         let list = container.child("resizePolicy");

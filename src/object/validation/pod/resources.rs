@@ -1,4 +1,4 @@
-//! Resource requests and limits.
+//! Validation of resource requests and limits.
 
 use crate::object::Quantity;
 use crate::object::validation::field::{Causes, Field, quoted};
@@ -47,7 +47,7 @@ fn quantity(name: &str, amount: &Field<'_>, causes: &mut Causes) {
     value(name, amount, causes);
 }
 
-/// Checks the name of something that a container can ask for; `amount` is where it stands.
+/// Checks the name of a container resource. Errors are reported on the field `amount`.
 pub(in crate::object::validation) fn container_resource(name: &str, amount: &Field<'_>, causes: &mut Causes) {
     let shown = quoted(name);
     let faults = names::qualified_name(name);
@@ -67,7 +67,7 @@ pub(in crate::object::validation) fn container_resource(name: &str, amount: &Fie
     }
 }
 
-/// Checks an amount, whatever its name: not negative, and whole where it counts things.
+/// Checks a quantity: it must not be negative, and must be an integer for countable resources.
 pub(in crate::object::validation) fn value(name: &str, amount: &Field<'_>, causes: &mut Causes) {
     match Quantity::of(amount.value) {
         Err(why) => causes.invalid(amount, &why.to_string()),
@@ -89,7 +89,7 @@ fn is_standard(name: &str) -> bool {
     is_of_containers(name) || ["storage", "pods"].contains(&name)
 }
 
-/// In Kubernetes' own namespace, which is also that of names without a prefix.
+/// Returns whether `name` is a native resource: unprefixed, or in the `kubernetes.io` domain.
 fn is_native(name: &str) -> bool {
     !name.contains('/') || name.contains("kubernetes.io/")
 }
@@ -98,7 +98,7 @@ fn is_extended(name: &str) -> bool {
     !is_native(name) && !name.starts_with("requests.") && names::qualified_name(&format!("requests.{name}")).is_empty()
 }
 
-/// Tells whether limits may be higher than requests.
+/// Returns whether the resource's limit may exceed its request.
 pub(in crate::object::validation) fn may_be_overcommitted(name: &str) -> bool {
     is_native(name) && !name.starts_with("hugepages-")
 }

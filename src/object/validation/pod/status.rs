@@ -1,9 +1,9 @@
-//! What a pod's status may say.
+//! Validation of pod status updates.
 
 use crate::object::validation::field::{Causes, Field};
 use crate::object::validation::names;
 
-/// Checks a change of a Pod's status.
+/// Checks a Pod status update.
 pub(in crate::object::validation) fn on_status(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
     let (status, before) = (new.child("status"), old.child("status"));
     for condition in status.child("conditions").items().map(|c| c.child("type").named(c.child("Type").path)) {
@@ -27,7 +27,7 @@ pub(in crate::object::validation) fn on_status(new: &Field<'_>, old: &Field<'_>,
     }
 }
 
-/// A container that is not to be restarted does not run again.
+/// Checks that a terminated container that must not restart stays terminated.
 fn stays_terminated(now: &Field<'_>, was: &Field<'_>, policy: &str, spec: &Field<'_>, causes: &mut Causes) {
     if policy == "Always" {
         return;

@@ -1,6 +1,6 @@
-//! Tables of pods: what passes, what is refused and how, what may be changed.
+//! Table-driven tests of pod validation on create and update.
 
-#![allow(clippy::needless_pass_by_value, reason = "tables hand over JSON literals")]
+#![allow(clippy::needless_pass_by_value, reason = "test tables pass JSON literals")]
 
 use serde_json::{Value, json};
 
@@ -13,7 +13,7 @@ fn pod(spec: Value) -> Value {
     pod
 }
 
-/// A pod whose one container has these members too.
+/// Returns a pod spec whose only container also has the fields in `members`.
 fn with_container(members: Value) -> Value {
     let mut container = json!({"name": "web", "image": "nginx"});
     for (name, value) in members.as_object().unwrap() {
@@ -22,7 +22,7 @@ fn with_container(members: Value) -> Value {
     json!({"containers": [container]})
 }
 
-/// A pod whose spec has these members too.
+/// Returns a pod spec that also has the fields in `members`.
 fn with(members: Value) -> Value {
     let mut spec = with_container(json!({}));
     for (name, value) in members.as_object().unwrap() {

@@ -1,4 +1,4 @@
-//! What may be changed of a pod that exists: hardly anything.
+//! Validation of pod updates. Almost all of a pod's spec is immutable.
 
 use serde_json::Value;
 
@@ -10,7 +10,7 @@ const UPDATABLE: &str = "`spec.containers[*].image`,`spec.initContainers[*].imag
      `spec.tolerations` (only additions to existing tolerations),\
      `spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
 
-/// Checks a change of a Pod.
+/// Checks a Pod update.
 pub(in crate::object::validation) fn on_update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
     meta::slot_is_kept(new, old, causes);
     let (new, old) = (new.child("spec"), old.child("spec"));
@@ -36,7 +36,7 @@ pub(in crate::object::validation) fn on_update(new: &Field<'_>, old: &Field<'_>,
     }
 }
 
-/// A deadline may be set, and brought nearer. Says whether to go on.
+/// Checks that `activeDeadlineSeconds` is only set or lowered. Returns whether validation should continue.
 fn deadline(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) -> bool {
     match (new.number(), old.number()) {
         (Some(seconds), before) => {
@@ -81,7 +81,7 @@ fn only_deleted_gates(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-/// The new spec with all that may be changed put back to what it was.
+/// Returns the new spec with all mutable fields reset to their old values.
 fn munged(new: &Value, old: &Value) -> Value {
     let mut munged = new.clone();
     let Some(spec) = munged.as_object_mut() else { return munged };
@@ -103,7 +103,7 @@ fn munged(new: &Value, old: &Value) -> Value {
     munged
 }
 
-/// A pod that waits behind gates may still be narrowed to fewer nodes.
+/// Checks the `nodeSelector` of a pod with scheduling gates, which may still be narrowed.
 fn gated(new: &Field<'_>, old: &Field<'_>, munged: &mut Value, causes: &mut Causes) {
     let (selector, before) = (new.child("nodeSelector"), old.child("nodeSelector"));
     if before.entries().any(|(key, value)| selector.value[key] != *value.value) {
@@ -113,7 +113,7 @@ fn gated(new: &Field<'_>, old: &Field<'_>, munged: &mut Value, causes: &mut Caus
     munged["nodeSelector"] = before.value.clone();
 }
 
-/// Names the fields that differ and both values, which is kinder than upstream's diff of Go structures.
+/// Lists the differing fields with both values, which is easier to read than upstream's diff of Go structs.
 fn differences(new: &Value, old: &Value) -> Vec<String> {
     let mut found = Vec::new();
     walk("spec", new, old, &mut found);

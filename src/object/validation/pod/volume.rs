@@ -1,4 +1,4 @@
-//! Volumes: names, exactly one source each, and paths that stay inside.
+//! Validation of volumes: names, exactly one source each, and paths that cannot escape.
 
 use std::collections::BTreeSet;
 
@@ -9,14 +9,14 @@ use crate::object::Quantity;
 use crate::object::validation::field::{Causes, Field, quoted};
 use crate::object::validation::names;
 
-/// Names of the volumes that are sound, for mounts to refer to.
+/// Names of the valid volumes, which mounts may refer to.
 pub(super) type Volumes = BTreeSet<String>;
 
-/// Fields of a pod that a volume can show.
+/// Pod fields that a downward API volume can expose.
 const POD_FIELDS: &[&str] =
     &["metadata.annotations", "metadata.labels", "metadata.name", "metadata.namespace", "metadata.uid"];
 
-/// Checks the volumes of a pod spec and returns the names of the sound ones.
+/// Checks the volumes of a pod spec and returns the names of the valid ones.
 pub(super) fn volumes(volumes: &Field<'_>, causes: &mut Causes) -> Volumes {
     let mut sound = Volumes::new();
     for volume in volumes.items() {
@@ -103,7 +103,7 @@ fn host_path(source: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-/// A configMap or secret volume.
+/// Checks a `configMap` or `secret` volume.
 fn keys(source: &Field<'_>, name: &str, causes: &mut Causes) {
     needs(source, &[name], causes);
     mode(&source.child("defaultMode"), causes);
@@ -189,7 +189,7 @@ fn service_account_token(token: &Field<'_>, path: &str, causes: &mut Causes) {
     }
 }
 
-/// A relative path that never goes up.
+/// Checks that a path is relative and has no `..` component.
 pub(super) fn descending(path: &Field<'_>, causes: &mut Causes) {
     if path.text().starts_with('/') {
         causes.invalid(path, "must be a relative path");
@@ -203,7 +203,8 @@ fn no_backsteps(path: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-/// A relative path that never goes up, nor begins like the folders in which volumes are swapped.
+/// Like [`descending`], but also rejects a leading `..`, which is reserved for the directories used in atomic volume
+/// updates.
 fn not_reserved(path: &Field<'_>, causes: &mut Causes) {
     let path = &Field { value: if path.is_set() { path.value } else { &Value::Null }, path: path.path.clone() };
     descending(path, causes);

@@ -1,4 +1,5 @@
-//! Budgets, roles, autoscalers and classes (`pkg/apis/{policy,rbac,autoscaling,scheduling,node}/validation`).
+//! Validation of disruption budgets, RBAC, autoscalers, APIServices, CSRs, and priority and runtime classes
+//! (`pkg/apis/{policy,rbac,autoscaling,scheduling,node}/validation`).
 
 use serde_json::Value;
 
@@ -85,7 +86,7 @@ pub(super) fn binding(root: &Field<'_>, namespaced: bool, causes: &mut Causes) {
                 if !group.text().is_empty() {
                     causes.not_supported(&group, &[""]);
                 }
-                // Without one, it is an account of the binding's own namespace.
+                // In a RoleBinding, the namespace defaults to that of the binding.
                 if !namespaced && subject.child("namespace").text().is_empty() {
                     causes.required(&subject.child("namespace"), "");
                 }
@@ -97,7 +98,7 @@ pub(super) fn binding(root: &Field<'_>, namespaced: bool, causes: &mut Causes) {
     }
 }
 
-/// A binding is to one role for ever: who may bind one role may not be let change it into another.
+/// Checks that `roleRef` is unchanged. Otherwise permission to bind one role would allow binding another.
 pub(super) fn binding_update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
     let (now, was) = (new.child("roleRef"), old.child("roleRef"));
     if !same(now.value, was.value) {
@@ -183,7 +184,7 @@ pub(super) fn priority_class(root: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-/// Says in what a class is not the one of that name that every cluster has.
+/// Returns how a `system-` class differs from the built-in class of that name, if it does.
 fn unlike_built_in(root: &Field<'_>, name: &str) -> Option<String> {
     let Some((_, value, _)) = classes::BUILT_IN.iter().find(|(known, ..)| *known == name) else {
         return Some(format!("{name} is not a known system priority class"));
@@ -194,7 +195,7 @@ fn unlike_built_in(root: &Field<'_>, name: &str) -> Option<String> {
     root.child("globalDefault").is_true().then(|| format!("globalDefault of {name} PriorityClass must be false"))
 }
 
-/// Checks what may become of a PriorityClass.
+/// Checks a PriorityClass update.
 pub(super) fn priority_class_update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
     if new.child("value").value != old.child("value").value {
         causes.forbidden(&new.child("value"), "may not be changed in an update.");
@@ -202,13 +203,13 @@ pub(super) fn priority_class_update(new: &Field<'_>, old: &Field<'_>, causes: &m
     causes.immutable(&new.child("preemptionPolicy"), &old.child("preemptionPolicy"));
 }
 
-/// Says that pods do not run as a RuntimeClass wants it: whoever asks for a sandbox must know that there is none.
+/// Warns that a RuntimeClass's handler is ignored, so that a user who requests a sandbox knows that there is none.
 pub(super) fn runtime_class_warnings(object: &Value) -> Vec<String> {
     let handler = object["handler"].as_str().unwrap_or_default();
     if handler == "runc" {
         return Vec::new();
     }
-    vec![format!("handler: {handler:?} is not acted on: pods of this class run in Docker's default runtime")]
+    vec![format!("handler: {handler:?} is ignored: pods of this class run in Docker's default runtime")]
 }
 
 /// Checks a CertificateSigningRequest.
@@ -232,7 +233,7 @@ pub(super) fn signing_request(root: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-/// Who has been let in or turned away by `/approval` stays so: a status does not change it.
+/// Checks that a status update keeps the `Approved` or `Denied` condition set through `/approval`.
 pub(super) fn decisions_stay(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
     let of = |root: &Field<'_>, kind: &str| -> Vec<Value> {
         let conditions = root.child("status").child("conditions");

@@ -1,4 +1,5 @@
-//! ResourceQuotas and LimitRanges. These rules came after the kinds: they judge what a client says, and never what a merge finds.
+//! Validation of ResourceQuotas and LimitRanges. These rules are newer than the kinds, so they apply only to client
+//! writes and never to merges.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +9,7 @@ use super::field::{Causes, Field, quoted};
 use super::{names, pod};
 use crate::object::Quantity;
 
-/// What a quota may limit by a bare name.
+/// Standard quota resources, whose names have no domain prefix.
 const LIMITED: [&str; 19] = [
     "cpu",
     "memory",
@@ -30,7 +31,7 @@ const LIMITED: [&str; 19] = [
     "services.nodeports",
     "services.loadbalancers",
 ];
-/// What of that a quota with scopes may limit.
+/// The standard resources that a scoped quota may limit.
 const OF_PODS: [&str; 7] = ["pods", "cpu", "memory", "limits.cpu", "limits.memory", "requests.cpu", "requests.memory"];
 const SCOPES: [&str; 6] =
     ["Terminating", "NotTerminating", "BestEffort", "NotBestEffort", "PriorityClass", "CrossNamespacePodAffinity"];
@@ -39,7 +40,7 @@ fn is_limited(name: &str) -> bool {
     LIMITED.contains(&name) || name.starts_with("hugepages-") || name.starts_with("requests.hugepages-")
 }
 
-/// Checks the name of something that there is an amount of.
+/// Checks a resource name.
 fn resource(name: &str, amount: &Field<'_>, causes: &mut Causes) {
     let faults = names::qualified_name(name);
     if faults.is_empty() && !name.contains('/') && !is_limited(name) && name != "storage" {
@@ -74,7 +75,8 @@ pub(super) fn quota(root: &Field<'_>, causes: &mut Causes) {
     expressions.items().for_each(|scope| expression(&expressions, &scope, causes));
 }
 
-/// Checks which scopes there are together, and for what. `name`: what is blamed for a scope that is unknown, if not all of them.
+/// Checks that scopes are known, compatible with each other, and applicable to the resources in `hard`. An unknown
+/// scope is reported on `name` if given, and otherwise on `all`.
 fn these(all: &Field<'_>, name: Option<&Field<'_>>, given: &[&str], hard: &Field<'_>, causes: &mut Causes) {
     for scope in given {
         if !SCOPES.contains(scope) {
@@ -118,7 +120,7 @@ fn expression(all: &Field<'_>, scope: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-/// Checks what may become of a ResourceQuota: its scopes stay.
+/// Checks a ResourceQuota update. Its scopes are immutable.
 pub(super) fn quota_update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
     let [new, old] = [new, old].map(|quota| quota.child("spec").child("scopes"));
     let [after, before] = [&new, &old].map(|scopes| scopes.items().map(|scope| scope.text()).collect::<BTreeSet<_>>());
@@ -169,9 +171,9 @@ pub(super) fn limit_range(root: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-/// Checks that the amounts of one resource fit each other.
+/// Checks that the bounds and defaults of each resource are consistent.
 fn amounts(item: &Field<'_>, causes: &mut Causes) {
-    // What must not be greater than what, which of the two is blamed, and how they are called.
+    // Each row: the lower and the higher field, the field to report, and the two names used in the message.
     const ORDER: [(&str, &str, &str, &str, &str); 6] = [
         ("min", "max", "min", "min value", "max value"),
         ("min", "defaultRequest", "defaultRequest", "min value", "default request value"),
@@ -185,7 +187,7 @@ fn amounts(item: &Field<'_>, causes: &mut Causes) {
         Quantity::of(value).ok()
     };
     for (lower, higher, blamed, less_name, more_name) in ORDER {
-        // Of a default limit upstream shows the bound that it does not keep.
+        // For an invalid default limit, upstream shows the violated bound as the value.
         let shown = if blamed != "default" {
             blamed
         } else if lower == "default" {
@@ -280,7 +282,7 @@ mod tests {
         new["metadata"]["labels"] = json!({"a": "b"});
         new["spec"]["hard"]["pods"] = "2".into();
         assert_eq!(on_edit(&kinds::RESOURCE_QUOTA, &new, &old), []);
-        assert_eq!(on_update(&kinds::RESOURCE_QUOTA, &new, &old), [], "a merge does not judge it at all");
+        assert_eq!(on_update(&kinds::RESOURCE_QUOTA, &new, &old), [], "merges skip these rules");
         new["spec"]["hard"]["pods"] = "-2".into();
         assert_eq!(on_edit(&kinds::RESOURCE_QUOTA, &new, &old).len(), 1);
     }

@@ -1,4 +1,4 @@
-//! Label selectors in objects (`apis/meta/v1/validation`).
+//! Validation of label selectors in objects (`apis/meta/v1/validation`).
 
 use super::field::{Causes, Field, quoted};
 use super::{meta, names};

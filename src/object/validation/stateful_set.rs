@@ -1,10 +1,11 @@
-//! What a client is held to that writes a StatefulSet, and what it is told.
+//! Client-only validation and warnings for StatefulSets.
 
 use super::apps::{amount, not_above_all, number_or_percent, shown};
 use super::field::{Causes, Field};
 use super::meta;
 
-/// Checks what a client says of ordinals, rollouts, claims and cuts. Of what is stored already each counts as if it was not said.
+/// Checks the ordinals, update strategy, claim retention policy and partition annotation. Invalid values in objects
+/// that are already stored are treated as unset.
 pub(super) fn of_clients(root: &Field<'_>, causes: &mut Causes) {
     meta::partition(root, causes);
     let spec = root.child("spec");
@@ -29,7 +30,7 @@ pub(super) fn of_clients(root: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-/// Says what of a StatefulSet is not as its author may think.
+/// Returns warnings about StatefulSet settings that may surprise the user.
 pub(super) fn warnings(root: &Field<'_>) -> Vec<String> {
     let spec = root.child("spec");
     let mut warnings = Vec::new();
@@ -97,7 +98,7 @@ mod tests {
         let set =
             json!({"spec": {"revisionHistoryLimit": -1, "volumeClaimTemplates": [{"metadata": {"name": "data"}}]}});
         let told = warnings(&kinds::STATEFUL_SET, &set);
-        assert_eq!(told.len(), 1, "claims are made, so nobody is warned of them");
+        assert_eq!(told.len(), 1, "claim templates are supported and need no warning");
         assert!(told[0].starts_with("spec.revisionHistoryLimit: a negative value retains"), "{told:?}");
         assert!(warnings(&kinds::STATEFUL_SET, &json!({"spec": {"revisionHistoryLimit": 0}})).is_empty());
     }

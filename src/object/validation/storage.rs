@@ -1,4 +1,4 @@
-//! Storage, Ingresses and the network (`pkg/apis/{core,storage,networking}/validation`).
+//! Validation of storage kinds, Ingresses and NetworkPolicies (`pkg/apis/{core,storage,networking}/validation`).
 
 use serde_json::Value;
 
@@ -41,7 +41,7 @@ pub(super) fn volume(root: &Field<'_>, causes: &mut Causes) {
     causes.one_of(&spec.child("volumeMode"), &["Block", "Filesystem"]);
 }
 
-/// The members of a volume's spec that say where the data is.
+/// Returns the names of the volume source fields that are set in a PersistentVolume's spec.
 fn sources(spec: &Value) -> Vec<&str> {
     const OTHERS: &[&str] = &[
         "accessModes",
@@ -61,7 +61,7 @@ fn sources(spec: &Value) -> Vec<&str> {
         .collect()
 }
 
-/// Checks what may become of a PersistentVolume.
+/// Checks a PersistentVolume update.
 pub(super) fn volume_update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
     let (new, old) = (new.child("spec"), old.child("spec"));
     let source = |spec: &Value| -> Value {
@@ -100,14 +100,14 @@ pub(super) fn claim(root: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-/// Checks what is said about copies: who mistypes it would believe the data safe.
+/// Checks a replication setting. An unnoticed typo would leave the user believing that the data is replicated.
 fn setting(name: &str, field: &Field<'_>, causes: &mut Causes) {
     if let Some(Err(why)) = field.value.as_str().map(|text| Wish::default().set(name, text)) {
         causes.invalid(field, why);
     }
 }
 
-/// Checks what may become of a claim: it may grow, and find its volume.
+/// Checks a PersistentVolumeClaim update. A claim may be resized and bound.
 pub(super) fn claim_update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
     let (mut now, was) = (new.child("spec").value.clone(), old.child("spec").value);
     if let Some(now) = now.as_object_mut() {
@@ -156,7 +156,7 @@ pub(super) fn class(root: &Field<'_>, causes: &mut Causes) {
     causes.one_of(&root.child("volumeBindingMode"), &["Immediate", "WaitForFirstConsumer"]);
 }
 
-/// Checks what may become of a StorageClass.
+/// Checks a StorageClass update.
 pub(super) fn class_update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
     for name in ["parameters", "provisioner", "reclaimPolicy"] {
         if !same(new.child(name).value, old.child(name).value) {

@@ -1,6 +1,6 @@
-//! Tables of objects of the kinds that feature level 5 brought, and what is wrong with them.
+//! Table-driven validation tests for the kinds introduced at feature level 5.
 
-#![allow(clippy::needless_pass_by_value, reason = "tables hand over JSON literals")]
+#![allow(clippy::needless_pass_by_value, reason = "test tables pass JSON literals")]
 
 use serde_json::{Value, json};
 
@@ -164,7 +164,7 @@ fn workloads_are_judged_in_upstreams_words() {
             "spec.template.spec.activeDeadlineSeconds: Forbidden: activeDeadlineSeconds in ReplicationController is not Supported",
         ]
     );
-    assert_eq!(changes(&kinds::REPLICATION_CONTROLLER, &brief, |_| {}), Vec::<String>::new(), "what is stored goes on");
+    assert_eq!(changes(&kinds::REPLICATION_CONTROLLER, &brief, |_| {}), Vec::<String>::new(), "stored objects stay valid");
 }
 
 #[test]
@@ -188,7 +188,7 @@ fn a_daemon_set_has_one_way_to_replace_pods() {
     assert_eq!(rolling(json!("101%"), json!(0)), at("maxUnavailable", &words));
     let both = json!({"spec": {"selector": {"matchLabels": {"a": "b"}}, "template": template("Always"),
         "updateStrategy": {"rollingUpdate": {"maxSurge": 1}}}});
-    assert_eq!(changes(&kinds::DAEMON_SET, &both, |_| {}), Vec::<String>::new(), "what is stored goes on");
+    assert_eq!(changes(&kinds::DAEMON_SET, &both, |_| {}), Vec::<String>::new(), "stored objects stay valid");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Webhook configurations (`pkg/apis/admissionregistration/validation`).
+//! Validation of webhook configurations (`pkg/apis/admissionregistration/validation`).
 
 use std::collections::BTreeSet;
 
@@ -12,12 +12,12 @@ use crate::object::admission::NAMES;
 use crate::object::cel::{Program, Shape};
 use crate::object::custom::Type;
 
-/// The longest a webhook may take, in seconds.
+/// Maximum `timeoutSeconds` of a webhook.
 const MAX_TIMEOUT: i64 = 30;
-/// The most conditions of a webhook.
+/// Maximum number of `matchConditions`.
 const MAX_CONDITIONS: usize = 64;
 
-/// Checks a Mutating- or ValidatingWebhookConfiguration.
+/// Checks a MutatingWebhookConfiguration or ValidatingWebhookConfiguration.
 pub(super) fn configuration(root: &Field<'_>, mutating: bool, causes: &mut Causes) {
     let mut seen = BTreeSet::new();
     for hook in root.child("webhooks").items() {
@@ -33,7 +33,7 @@ pub(super) fn configuration(root: &Field<'_>, mutating: bool, causes: &mut Cause
     }
 }
 
-/// `a.example.com`: three parts at least.
+/// Checks a webhook name, which needs at least three segments, as in `a.example.com`.
 fn qualified(name: &Field<'_>, causes: &mut Causes) {
     if name.text().is_empty() {
         return causes.required(name, "");
@@ -67,7 +67,7 @@ fn webhook(hook: &Field<'_>, causes: &mut Causes) {
     client(&hook.child("clientConfig"), causes);
 }
 
-/// Checks the names of conditions; what they say is for [`expressions`].
+/// Checks the number, names and required fields of `matchConditions`. [`expressions`] compiles them.
 pub(super) fn conditions(conditions: &Field<'_>, causes: &mut Causes) {
     if conditions.len() > MAX_CONDITIONS {
         causes.too_many(conditions, MAX_CONDITIONS);
@@ -89,7 +89,7 @@ pub(super) fn conditions(conditions: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-/// Checks what a configuration says in expressions.
+/// Runs the client-only checks of a configuration: CEL expressions, selectors and Service ports.
 pub(super) fn expressions(root: &Field<'_>, causes: &mut Causes) {
     for hook in root.child("webhooks").items() {
         condition_texts(&hook.child("matchConditions"), causes);
@@ -108,7 +108,7 @@ pub(super) fn selectors(parent: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-/// Checks what conditions say.
+/// Checks that the expressions of `matchConditions` compile.
 pub(super) fn condition_texts(conditions: &Field<'_>, causes: &mut Causes) {
     let names = NAMES.map(|name| (name, Shape::Any));
     for expression in conditions.items().map(|condition| condition.child("expression")) {
@@ -118,7 +118,7 @@ pub(super) fn condition_texts(conditions: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-/// Checks which resources are named.
+/// Checks a rule's operations, groups, versions, resources and scope.
 pub(super) fn rule(rule: &Field<'_>, causes: &mut Causes) {
     let operations = rule.child("operations");
     for (list, name) in [
@@ -177,7 +177,7 @@ mod tests {
 
     use crate::object::{defaults, kinds, validation};
 
-    /// What a test does to a webhook that is valid.
+    /// A mutation that a test applies to a valid webhook.
     type Edit = fn(&mut Value);
 
     fn told(edit: impl Fn(&mut Value)) -> Vec<String> {

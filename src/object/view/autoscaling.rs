@@ -1,5 +1,5 @@
-//! HorizontalPodAutoscalers of autoscaling/v1 (`pkg/apis/autoscaling/v1/conversion.go`): of the metrics it knows the
-//! processor's utilization alone, the others and what else v2 has go along as JSON in annotations.
+//! Conversion of HorizontalPodAutoscalers between autoscaling/v2 and v1 (`pkg/apis/autoscaling/v1/conversion.go`). The
+//! only metric in v1 is CPU utilization; other metrics and v2-only fields are carried as JSON in annotations.
 
 use serde_json::{Map, Value, json};
 
@@ -70,7 +70,7 @@ pub(super) fn store(hpa: &mut Value) {
     }
 }
 
-/// Takes the processor's utilization out of metrics, the first if there are several.
+/// Splits the first CPU utilization metric from the other metrics.
 fn apart(mut metrics: Vec<Value>) -> (Option<Value>, Vec<Value>) {
     let is_cpu = |m: &Value| {
         let values = [&m["resource"]["target"], &m["resource"]["current"]];
@@ -82,8 +82,8 @@ fn apart(mut metrics: Vec<Value>) -> (Option<Value>, Vec<Value>) {
     (cpu, metrics)
 }
 
-/// A sort of metric: its member in both forms, and pairs of paths of what it says, in v2 within the member or its `metric`,
-/// and in v1. The values are apart.
+/// A metric type: its name, its field in both versions, and pairs of a v2 path and a v1 field name. `value_names`
+/// covers the values.
 type Sort = (&'static str, &'static str, &'static [(&'static str, &'static str)]);
 const SORTS: [Sort; 5] = [
     (
@@ -97,7 +97,7 @@ const SORTS: [Sort; 5] = [
     ("External", "external", &[("metric.name", "metricName"), ("metric.selector", "metricSelector")]),
 ];
 
-/// The names that v1 has for a value, a value a pod, and a utilization, in a target or as they are.
+/// Maps v2's `value`, `averageValue` and `averageUtilization` to their v1 names, for a target or a current value.
 fn value_names(sort: &str, is_target: bool) -> [(&'static str, &'static str); 3] {
     let (value, average, utilization) = match (sort, is_target) {
         ("Object", true) => ("targetValue", "averageValue", ""),
@@ -124,7 +124,7 @@ fn new_current(metric: &Value) -> Value {
     new(metric, "current")
 }
 
-/// Turns a metric of v2 into that of v1. One of a sort that is not known stays as it is.
+/// Converts a v2 metric to v1. A metric of an unknown type is left unchanged.
 fn old(metric: &Value, values: &str) -> Value {
     let Some((sort, member, names)) = SORTS.iter().find(|(sort, ..)| metric["type"] == *sort) else {
         return metric.clone();
@@ -141,7 +141,7 @@ fn old(metric: &Value, values: &str) -> Value {
     json!({"type": sort, *member: to})
 }
 
-/// Turns a metric of v1 into that of v2.
+/// Converts a v1 metric to v2.
 fn new(metric: &Value, values: &str) -> Value {
     let Some((sort, member, names)) = SORTS.iter().find(|(sort, ..)| metric["type"] == *sort) else {
         return metric.clone();
@@ -184,7 +184,7 @@ fn list(value: &Option<Value>) -> Vec<Value> {
     value.as_ref().and_then(Value::as_array).cloned().unwrap_or_default()
 }
 
-/// Takes an annotation of JSON. What is none is dropped, as upstream does.
+/// Removes an annotation and parses it as JSON. As upstream, invalid JSON is dropped.
 fn take_note(object: &mut Value, name: &str) -> Option<Value> {
     let annotations = object["metadata"].get_mut("annotations")?.as_object_mut()?;
     serde_json::from_str(annotations.remove(name)?.as_str()?).ok()

@@ -1,6 +1,7 @@
-//! The forms of objects that are served in more than one: what is stored as one kind is shown as another.
+//! Conversion between a stored kind and its views, for objects that are served in several API versions or groups.
 //!
-//! Both ways lose nothing that a user said: what one form has no field for goes along in annotations, as upstream has it.
+//! Conversion preserves all user data in both directions. As upstream, fields that one version lacks are carried in
+//! annotations.
 
 mod autoscaling;
 mod events;
@@ -9,7 +10,7 @@ use serde_json::Value;
 
 use super::{Kind, kinds};
 
-/// Turns an object as it is stored into the form `to`; one of that kind already is left alone.
+/// Converts a stored object to the kind `to`. Returns it unchanged if `to` is not a view.
 pub fn show(to: &'static Kind, mut object: Value) -> Value {
     match to {
         _ if !to.is_view() => return object,
@@ -19,7 +20,7 @@ pub fn show(to: &'static Kind, mut object: Value) -> Value {
     named(object, to)
 }
 
-/// Turns an object in the form `from` into what is stored.
+/// Converts an object of the kind `from` to its stored kind.
 pub fn store(from: &'static Kind, mut object: Value) -> Value {
     match from {
         _ if !from.is_view() => return object,
@@ -35,7 +36,7 @@ fn named(mut object: Value, kind: &Kind) -> Value {
     object
 }
 
-/// Gives a member another name.
+/// Renames a field.
 fn rename(object: &mut Value, from: &str, to: &str) {
     if let Some(members) = object.as_object_mut()
         && let Some(value) = members.remove(from)

@@ -1,4 +1,4 @@
-//! Services.
+//! Validation of Services.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -36,7 +36,7 @@ pub(super) fn service(root: &Field<'_>, causes: &mut Causes) {
     traffic(&spec, kind, causes);
 }
 
-/// Checks what may become of a Service.
+/// Checks a Service update.
 pub(super) fn on_update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
     let (new, old) = (new.child("spec"), old.child("spec"));
     let (kind, was) = (new.child("type").text(), old.child("type").text());
@@ -55,7 +55,7 @@ pub(super) fn on_update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-/// The first of a list stays what it is, once set.
+/// Checks that the first element of the list `name` is unchanged once set.
 fn stays(new: &Field<'_>, old: &Field<'_>, name: &str, unset: &str, causes: &mut Causes) {
     let (now, was) = (new.child(name), old.child(name));
     let Some(first) = was.items().next() else { return };
@@ -189,7 +189,7 @@ fn families(spec: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-/// An address that leads back to this machine or to nobody in particular is no external address.
+/// Checks an external IP, which may not be unspecified, loopback or link-local.
 fn external_ip(ip: &Field<'_>, causes: &mut Causes) {
     let Ok(address) = ip.text().parse::<IpAddr>() else {
         return causes.invalid_each(ip, names::ip_address(ip.text()));
@@ -223,7 +223,7 @@ fn ports_together(spec: &Field<'_>, kind: &str, causes: &mut Causes) {
         let number = port.child("port").number().unwrap_or_default();
         let protocol = port.child("protocol").text();
         if !ports.insert((protocol, number)) {
-            // As Go writes the structure that upstream shows here.
+            // Go's formatting of the struct that upstream shows here.
             let shown = format!(
                 "core.ServicePort{{Name:\"\", Protocol:{}, AppProtocol:(*string)(nil), Port:{number}, \
                  TargetPort:intstr.IntOrString{{Type:0, IntVal:0, StrVal:\"\"}}, NodePort:0}}",

@@ -1,6 +1,6 @@
-//! Tables of Services: what passes, what is refused and how.
+//! Table-driven tests of Service validation.
 
-#![allow(clippy::needless_pass_by_value, reason = "tables hand over JSON literals")]
+#![allow(clippy::needless_pass_by_value, reason = "test tables pass JSON literals")]
 
 use serde_json::{Value, json};
 

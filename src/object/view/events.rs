@@ -1,10 +1,11 @@
-//! Events of events.k8s.io/v1: the same facts under other names (`pkg/apis/events/v1/conversion.go`).
+//! Conversion of Events between core/v1 and events.k8s.io/v1, which differ only in field names
+//! (`pkg/apis/events/v1/conversion.go`).
 
 use serde_json::Value;
 
 use super::rename;
 
-/// The name in core/v1, and that in events.k8s.io/v1.
+/// Field names in core/v1 and in events.k8s.io/v1.
 const NAMES: [(&str, &str); 7] = [
     ("involvedObject", "regarding"),
     ("message", "note"),
@@ -19,13 +20,13 @@ pub(super) fn show(event: &mut Value) {
     for (core, events) in NAMES {
         rename(event, core, events);
     }
-    // The schema requires it, and old Events have none; upstream shows null then, which clients refuse that go by the schema.
+    // The schema requires `eventTime`, but core Events lack it. Upstream returns null, which strict clients reject.
     if event["eventTime"].is_null() {
         event["eventTime"] = stand_in(event).into();
     }
 }
 
-/// The time that an Event of the old kind is shown with.
+/// Returns the `eventTime` to show for an Event that has none.
 fn stand_in(event: &Value) -> String {
     let times = [
         &event["deprecatedFirstTimestamp"],
@@ -42,7 +43,7 @@ pub(super) fn store(event: &mut Value) {
     for (core, events) in NAMES {
         rename(event, events, core);
     }
-    // Core/v1 requires an object to speak of.
+    // core/v1 requires `involvedObject`.
     if event["involvedObject"].is_null() {
         event["involvedObject"] = serde_json::json!({});
     }

@@ -21,7 +21,7 @@ fn an_autoscaler_of_two_versions_is_one_object() {
     );
     assert_eq!(old["status"]["currentCPUUtilizationPercentage"], 7);
     assert_eq!((old["spec"].get("metrics"), old["spec"].get("behavior")), (None, None));
-    assert_eq!(store(&V1, old), hpa(&json!([cpu])), "and back");
+    assert_eq!(store(&V1, old), hpa(&json!([cpu])), "round trip");
 
     let manifest = json!({"apiVersion": "autoscaling/v1", "kind": "HorizontalPodAutoscaler", "metadata": {"name": "a"},
         "spec": {"maxReplicas": 2, "targetCPUUtilizationPercentage": 50}});
@@ -53,7 +53,7 @@ fn metrics_that_the_old_version_has_no_field_for_go_along() {
         json!({"target": {"kind": "Service", "name": "web"}, "metricName": "hits", "targetValue": "10"})
     );
     assert_eq!(noted[3]["containerResource"]["targetAverageUtilization"], 5);
-    assert_eq!(store(&V1, old), hpa(&metrics), "and back");
+    assert_eq!(store(&V1, old), hpa(&metrics), "round trip");
     let odd = json!({"metadata": {"annotations": {"autoscaling.alpha.kubernetes.io/metrics": "{", "keep": "x"}}});
     assert_eq!(store(&V1, odd)["metadata"]["annotations"], json!({"keep": "x"}));
 }
@@ -69,5 +69,5 @@ fn an_event_has_other_names_in_its_own_group() {
     assert_eq!((&shown["regarding"]["name"], &shown["deprecatedCount"]), (&json!("web"), &json!(2)));
     assert_eq!((shown.get("message"), &shown["reportingController"]), (None, &json!("kubelet")));
     assert_eq!(store(&EVENT_V1, shown), event);
-    assert_eq!(show(&EVENT, event.clone()), event, "the stored form is shown as it is");
+    assert_eq!(show(&EVENT, event.clone()), event, "the stored kind needs no conversion");
 }

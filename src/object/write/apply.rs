@@ -1,4 +1,5 @@
-//! Server-side apply: what is said is merged into what is there, and who said it is noted (`object::managed`).
+//! The write path for server-side apply: merges the applied configuration into the live object and records field
+//! ownership (`object::managed`).
 
 use serde_json::{Value, json};
 
@@ -8,26 +9,26 @@ use crate::object::managed::{self, Applied, ApplyError, By};
 use crate::object::raw::Raw;
 use crate::object::{Key, Kind, validation, view};
 
-/// The media type of what is applied; JSON is YAML too.
+/// Media type of an apply request. JSON bodies are accepted too, since JSON is valid YAML.
 pub const APPLY: &str = "application/apply-patch+yaml";
 
-/// How an object is applied.
+/// Options of an apply request.
 #[derive(Clone, Copy, Debug)]
 pub struct How<'a> {
-    /// Which part of it.
+    /// The part of the object to write.
     pub part: Part,
-    /// What becomes of fields that come twice.
+    /// The handling of duplicate fields.
     pub validation: FieldValidation,
-    /// Who applies it.
+    /// The field manager and time of the write.
     pub by: By<'a>,
-    /// Whether to take over the fields that others own.
+    /// Whether to take over fields that other managers own.
     pub force: bool,
 }
 
-/// Makes what is at `key` after `body` is applied to it; `current` is `None` if nothing is there.
+/// Builds the result of applying `body` to the object at `key`. `current` is `None` if the object does not exist.
 ///
 /// # Errors
-/// [`WriteError`], in upstream's words.
+/// [`WriteError`], with upstream's messages.
 pub fn apply<'a>(
     rules: impl Into<Rules<'a>>,
     key: &Key,
@@ -68,7 +69,7 @@ pub fn apply<'a>(
         renew_last_applied(&mut object, said);
     }
     let mut object = match current {
-        // A Scale was turned into the object's own words.
+        // The Scale has already been converted to fields of the object.
         Some(current) => {
             let part = if how.part == Part::Scale { Part::Spec } else { how.part };
             changed(rules, current, object, part)?
@@ -82,10 +83,10 @@ pub fn apply<'a>(
     Ok(Written { object, warnings, revision })
 }
 
-/// Where an object says what `kubectl apply` without `--server-side` said last, it says from now on what this apply
-/// says: who goes back to that is not to find fields to remove that are long another's.
+/// Updates the `last-applied-configuration` annotation, if present, to this apply's configuration. Otherwise a later
+/// client-side `kubectl apply` would remove fields that now belong to other managers.
 fn renew_last_applied(object: &mut Value, mut said: Value) {
-    /// As long as annotations may be.
+    /// Maximum size of annotations, in bytes.
     const MAX: usize = 256 * 1024;
     let Some(annotations) = object["metadata"].get_mut("annotations").and_then(Value::as_object_mut) else { return };
     if annotations.contains_key(managed::LAST_APPLIED) {
@@ -131,7 +132,7 @@ fn read(rules: Rules<'_>, key: &Key, body: &[u8], how: How<'_>) -> Result<(Value
     Ok((object, warnings))
 }
 
-/// Leaves of what is applied the part that the request can write, and nothing that is the cluster's to give.
+/// Reduces `config` to the fields that a request for `part` can write, without server-set metadata.
 fn of_part(rules: Rules<'_>, mut config: Value, part: Part) -> Value {
     let kind = rules.kind();
     if part == Part::Scale {
@@ -158,7 +159,7 @@ fn of_part(rules: Rules<'_>, mut config: Value, part: Part) -> Value {
     config
 }
 
-/// Returns which object is meant, and nothing else of it.
+/// Returns only the identity of `config`: `apiVersion`, `kind`, name and namespace.
 fn bare(kind: &Kind, config: &Value) -> Value {
     let name = |field: &str| config["metadata"][field].clone();
     let mut metadata = json!({"name": name("name"), "namespace": name("namespace")});

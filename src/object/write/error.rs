@@ -1,4 +1,4 @@
-//! Why an object is not written.
+//! Errors of the write path.
 
 use serde_json::Value;
 
@@ -8,48 +8,48 @@ use crate::object::managed::FieldConflict;
 use crate::object::patch::BadPatch;
 use crate::object::validation::{Cause, CauseReason};
 
-/// Why an object is not written. Messages are upstream's; the API gives each its code.
+/// The reason a write is rejected. Messages are upstream's, and the API layer maps each variant to a status code.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WriteError {
-    /// The request makes no sense.
+    /// The request is malformed.
     #[error("{0}")]
     BadRequest(String),
-    /// The body is in a format that is not read.
+    /// The body has an unsupported media type.
     #[error("{0}")]
     UnsupportedMediaType(String),
-    /// The object, or the patch, breaks rules.
+    /// The object or the patch fails validation.
     #[error("{kind} {name:?} is invalid")]
     Invalid {
-        /// API group of what is invalid; empty for core, and with an empty kind.
+        /// API group of the invalid object; empty for core, and if `kind` is empty.
         group: &'static str,
-        /// Its kind; empty if a patch does not lead to an object.
+        /// Kind of the invalid object; empty if a patch does not yield a valid object.
         kind: &'static str,
-        /// Its name; may be empty.
+        /// Name of the invalid object; may be empty.
         name: String,
-        /// At least one.
+        /// The validation errors; never empty.
         causes: Vec<Cause>,
     },
-    /// The patch is well-formed and does not fit the object: a test fails, a path is not there.
+    /// The patch is well-formed but does not apply, for example because a test fails or a path is missing.
     #[error("{0}")]
     Unprocessable(String),
-    /// The client means another object of that name.
+    /// The request refers to another object with the same name.
     #[error("{0}")]
     Conflict(String),
-    /// Others own fields that an apply would change.
+    /// An apply would change fields that other managers own.
     #[error("{message}")]
     FieldConflicts {
-        /// All of them in one text.
+        /// A message that lists all conflicts.
         message: String,
-        /// Each; at least one.
+        /// The conflicts; never empty.
         conflicts: Vec<FieldConflict>,
     },
-    /// The patch asks for too much.
+    /// The patch exceeds a limit.
     #[error("{0}")]
     TooLarge(String),
 }
 
 impl WriteError {
-    /// Refuses `object` if there are causes to.
+    /// Returns an `Invalid` error for `object`, unless `causes` is empty.
     pub(super) fn invalid(kind: &Kind, object: &Value, causes: Vec<Cause>) -> Result<(), Self> {
         if causes.is_empty() {
             return Ok(());
@@ -58,14 +58,14 @@ impl WriteError {
         Err(Self::Invalid { group: kind.group, kind: kind.kind, name, causes })
     }
 
-    /// Refuses a patch that does not lead to an object.
+    /// Returns the error for a patch that does not yield a valid object.
     pub(super) fn bad_patch(shown: &str, why: &str) -> Self {
         let causes = vec![invalid_value("patch", shown, why)];
         Self::Invalid { group: "", kind: "", name: String::new(), causes }
     }
 }
 
-/// Makes the cause that `field` is `value`, and why that does not do.
+/// Creates an invalid-value cause for `field`.
 pub(super) fn invalid_value(field: &str, value: &str, why: &str) -> Cause {
     let message = format!("Invalid value: {value:?}: {why}");
     Cause { reason: CauseReason::FieldValueInvalid, field: field.to_owned(), message }

@@ -1,4 +1,4 @@
-//! The metadata that is the cluster's to give and not a client's to take.
+//! Handling of server-managed metadata, which clients cannot set.
 
 use serde_json::{Map, Value};
 
@@ -8,7 +8,7 @@ use crate::object::Kind;
 use crate::object::kinds::{DEPLOYMENT, POD, VALIDATING_ADMISSION_POLICY, VOLUME_ATTACHMENT};
 use crate::object::validation::{Cause, CauseReason};
 
-/// What the store gives an object; a client's values of these do not count.
+/// Metadata fields that the store sets. Client values for them are ignored.
 pub(super) const SYSTEM: [&str; 7] = [
     "uid",
     "resourceVersion",
@@ -19,10 +19,10 @@ pub(super) const SYSTEM: [&str; 7] = [
     "selfLink",
 ];
 
-/// How long a [`suffix`] is.
+/// Length of a [`suffix`].
 pub const SUFFIX_LENGTH: usize = 5;
 
-/// Makes the end of a generated name from the caller's randomness, of letters and digits that spell no words
+/// Generates a name suffix from the caller's random number. The alphabet cannot spell words
 /// (`k8s.io/apimachinery/pkg/util/rand`).
 pub fn suffix(mut random: u64) -> String {
     const LETTERS: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
@@ -30,7 +30,7 @@ pub fn suffix(mut random: u64) -> String {
     let mut letter = || {
         let at = random % base;
         random /= base;
-        char::from(LETTERS[usize::try_from(at).expect("smaller than the alphabet")])
+        char::from(LETTERS[usize::try_from(at).expect("an alphabet index fits in usize")])
     };
     (0..SUFFIX_LENGTH).map(|_| letter()).collect()
 }
@@ -44,7 +44,7 @@ fn text<'a>(object: &'a Value, name: &str) -> &'a str {
     object["metadata"][name].as_str().unwrap_or_default()
 }
 
-/// Puts an object where the request is for.
+/// Sets the object's namespace from the request, and rejects a mismatch.
 pub(super) fn place(kind: &Kind, namespace: &str, object: &mut Value) -> Result<(), WriteError> {
     let given = text(object, "namespace").to_owned();
     let Some(meta) = metadata(object) else { return Ok(()) };
@@ -59,9 +59,9 @@ pub(super) fn place(kind: &Kind, namespace: &str, object: &mut Value) -> Result<
     Ok(())
 }
 
-/// Prepares the metadata of a new object, and its name if it has only a `generateName`.
+/// Prepares the metadata of a new object, and generates its name if it has only a `generateName`.
 pub(super) fn begin(object: &mut Value, suffix: &str) -> Result<(), WriteError> {
-    /// So that the whole fits a label: upstream's bound.
+    /// Maximum length of the prefix, so that the generated name fits a DNS label, as upstream.
     const MAX_BASE: usize = 63 - SUFFIX_LENGTH;
     if !matches!(text(object, "resourceVersion"), "" | "0") {
         return Err(WriteError::BadRequest("resourceVersion should not be set on objects to be created".into()));
@@ -79,7 +79,7 @@ pub(super) fn begin(object: &mut Value, suffix: &str) -> Result<(), WriteError> 
     Ok(())
 }
 
-/// Keeps what the cluster has given `current`.
+/// Copies the server-managed metadata from `current` to `new`.
 pub(super) fn keep(new: &mut Value, current: &Value) {
     let Some(meta) = metadata(new) else { return };
     for field in SYSTEM {
@@ -88,7 +88,7 @@ pub(super) fn keep(new: &mut Value, current: &Value) {
             None => meta.remove(field),
         };
     }
-    // Left out means as it was; a list of nothing means away with it.
+    // Absent `managedFields` stay as they were; a list of only empty entries clears them.
     match (meta.get("managedFields").and_then(Value::as_array), current["metadata"].get("managedFields")) {
         (None, Some(before)) => {
             meta.insert("managedFields".into(), before.clone());
@@ -100,7 +100,7 @@ pub(super) fn keep(new: &mut Value, current: &Value) {
     }
 }
 
-/// Returns the metadata that a write of the status of a kind's objects may change besides (upstream's status strategies).
+/// Returns the metadata fields that a status update of `kind` may also change (upstream's status strategies).
 fn beside_status(kind: &Kind) -> &'static [&'static str] {
     match kind {
         k if k.is_custom() || [&VOLUME_ATTACHMENT, &VALIDATING_ADMISSION_POLICY].contains(&k) => &[],
@@ -110,7 +110,7 @@ fn beside_status(kind: &Kind) -> &'static [&'static str] {
     }
 }
 
-/// Takes over from `new` the metadata that may be written together with a status.
+/// Copies from `new` the metadata that a status update may change.
 pub(super) fn take_beside_status(kind: &Kind, object: &mut Value, new: &Value) {
     let says_nothing = |value: &Value| match value {
         Value::Object(members) => members.is_empty(),
@@ -126,7 +126,7 @@ pub(super) fn take_beside_status(kind: &Kind, object: &mut Value, new: &Value) {
     }
 }
 
-/// Checks that a client means the object that is there.
+/// Checks that the name and uid in `new` match `current`.
 pub(super) fn same_object(new: &Value, current: &Value) -> Result<(), WriteError> {
     let (name, expected) = (text(new, "name"), text(current, "name"));
     if name.is_empty() {
@@ -148,7 +148,7 @@ pub(super) fn same_object(new: &Value, current: &Value) -> Result<(), WriteError
     Ok(())
 }
 
-/// Reads the resourceVersion that a client says the object is at; none and 0 say nothing.
+/// Parses the client's `resourceVersion` precondition. An absent value or 0 means no precondition.
 pub(super) fn revision(kind: &Kind, object: &Value, given: Option<&str>) -> Result<Option<Revision>, WriteError> {
     let given = given.unwrap_or_default();
     match given.parse() {
@@ -163,7 +163,7 @@ pub(super) fn revision(kind: &Kind, object: &Value, given: Option<&str>) -> Resu
     }
 }
 
-/// Refuses a PUT without resourceVersion, for kinds that must not be overwritten unseen.
+/// Returns the error for a PUT without a `resourceVersion`, for kinds that forbid unconditional updates.
 pub(super) fn revision_required(kind: &Kind, object: &Value) -> WriteError {
     let message = "Invalid value: 0: must be specified for an update".into();
     let cause = Cause { reason: CauseReason::FieldValueInvalid, field: "metadata.resourceVersion".into(), message };

@@ -1,8 +1,8 @@
-//! The one write path: current object -> what the client says -> defaults -> validation -> canonical object.
+//! The write path: current object -> client input -> defaulting -> validation -> canonical object.
 //!
-//! Whoever writes an object comes through here, so that what is stored always has its defaults, is valid, and says
-//! the same thing in the same way: writing again what is there changes nothing. Else every
-//! `kubectl apply` would make a version, and controllers would answer each other for ever.
+//! Every write goes through this module, so stored objects are always defaulted, valid and canonical, and rewriting an
+//! unchanged object is a no-op. Otherwise every `kubectl apply` would create a new version, and controllers would
+//! trigger each other forever.
 
 mod apply;
 mod error;
@@ -31,30 +31,30 @@ pub use scale::scale;
 #[cfg(test)]
 mod tests;
 
-/// Which part of an object a request writes; the rest stays as it is.
+/// The part of an object that a request writes. The rest is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Part {
-    /// All but the status.
+    /// Everything but the status.
     Spec,
-    /// The status (`/status`), and of most kinds labels, annotations and the like.
+    /// The status (`/status`) and, for most kinds, metadata such as labels and annotations.
     Status,
-    /// Of the status the conditions, as who decides about a request sees them (`/approval`); the rest as for a status.
+    /// The status conditions (`/approval`), plus the same metadata as for [`Part::Status`].
     Approval,
-    /// The replica count alone, as an autoscaling/v1 Scale (`/scale`).
+    /// Only the replica count, as an autoscaling/v1 Scale (`/scale`).
     Scale,
-    /// A Pod's ephemeral containers alone (`/ephemeralcontainers`).
+    /// Only a Pod's ephemeral containers (`/ephemeralcontainers`).
     EphemeralContainers,
-    /// The resources of a Pod's containers alone (`/resize`).
+    /// Only the resources of a Pod's containers (`/resize`).
     Resize,
-    /// Whether a Namespace waits for what is in it before it goes (`/finalize`).
+    /// Whether a Namespace's deletion waits for its contents (`/finalize`).
     Finalize,
 }
 
-/// The annotation of a Namespace that no longer waits for what is in it.
+/// Annotation on a Namespace whose deletion no longer waits for its contents.
 pub const FINALIZED: &str = "skein.dev/finalized";
 
 impl Part {
-    /// Returns the subresource's name as managed fields have it; empty for the object itself.
+    /// Returns the subresource name used in `managedFields`; empty for the object itself.
     pub fn subresource(self) -> &'static str {
         match self {
             Self::Spec => "",
@@ -67,28 +67,28 @@ impl Part {
         }
     }
 
-    /// Tells whether nothing of the spec is written.
+    /// Returns whether this part belongs to the status.
     pub fn is_status(self) -> bool {
         matches!(self, Self::Status | Self::Approval)
     }
 }
 
-/// An object as it is to be stored.
+/// The result of a write: an object that is ready to be stored.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Written {
-    /// The whole object after, also when only a part was written.
+    /// The complete object, even if only a part was written.
     pub object: Value,
-    /// What the client is to be warned of.
+    /// Warnings for the client.
     pub warnings: Vec<String>,
-    /// The revision at which the client says the object is; the write must fail if it is not.
+    /// The `resourceVersion` precondition. The write must fail if the object is at another revision.
     pub revision: Option<Revision>,
 }
 
-/// Makes the object that a POST asks for, as it is stored. `kind` may be a view. `suffix` ends the name of one that has only a `generateName`: five
-/// characters from [`suffix`].
+/// Builds the stored object for a POST. The kind in `rules` may be a view. `suffix`, five characters from [`suffix`],
+/// completes the name of an object that has only a `generateName`.
 ///
 /// # Errors
-/// [`WriteError`], in upstream's words.
+/// [`WriteError`], with upstream's messages.
 pub fn create<'a>(
     rules: impl Into<Rules<'a>>,
     namespace: &str,
@@ -106,10 +106,10 @@ pub fn create<'a>(
     Ok(Written { object, warnings, revision: None })
 }
 
-/// Makes an object that a controller asks for: it has a name, and nothing unknown in it.
+/// Builds the stored object for a controller's create request. `object` must have a name and no unknown fields.
 ///
 /// # Errors
-/// [`WriteError`], in upstream's words.
+/// [`WriteError`], with upstream's messages.
 pub fn create_value(kind: &'static Kind, namespace: &str, object: Value) -> Result<Written, WriteError> {
     let rules = Rules::from(kind);
     let raw = Raw::from(object);
@@ -120,7 +120,7 @@ pub fn create_value(kind: &'static Kind, namespace: &str, object: Value) -> Resu
     Ok(Written { object, warnings, revision: None })
 }
 
-/// Reads a body.
+/// Decodes a request body.
 fn decoded(
     rules: Rules<'_>,
     part: Part,
@@ -131,7 +131,7 @@ fn decoded(
     decode::decode_by(&rules.target(part), body, content_type, validation, |raw| rules.typed(part, raw))
 }
 
-/// Notes in `new` who changed it; see [`managed::note`].
+/// Updates the managed fields of `new` for a non-apply write; see [`managed::track_update`].
 pub fn note<'a>(rules: impl Into<Rules<'a>>, live: Option<&Value>, new: &mut Value, by: &By<'_>) {
     let rules = rules.into().stored();
     managed::note(rules.kind(), rules.schema(), live, new, by);
@@ -148,10 +148,10 @@ fn made(rules: Rules<'_>, namespace: &str, mut object: Value, suffix: &str) -> R
     Ok(object)
 }
 
-/// Makes what `current`, which is in its stored form, becomes by a PUT. `kind` may be a view.
+/// Builds the result of a PUT on `current`, which is in its stored form. The kind in `rules` may be a view.
 ///
 /// # Errors
-/// [`WriteError`], in upstream's words.
+/// [`WriteError`], with upstream's messages.
 pub fn update<'a>(
     rules: impl Into<Rules<'a>>,
     current: &Value,
@@ -173,19 +173,19 @@ pub fn update<'a>(
     Ok(Written { object, warnings, revision })
 }
 
-/// Turns what a client sent into the stored form.
+/// Converts a client's object to its stored form.
 fn stored(kind: &'static Kind, object: Value, part: Part) -> Value {
     if part == Part::Scale { object } else { view::store(kind, object) }
 }
 
-/// What is said of a strategic merge patch of an object of a kind that users define: its lists have no strategies.
+/// Error message for a strategic merge patch of a custom object, whose lists have no patch strategies.
 const NOT_STRATEGIC: &str = "the body of the request was in an unknown format - accepted media types include: \
     application/json-patch+json, application/merge-patch+json, application/apply-patch+yaml";
 
-/// Makes what `current`, which is in its stored form, becomes by a PATCH. `kind` may be a view.
+/// Builds the result of a PATCH on `current`, which is in its stored form. The kind in `rules` may be a view.
 ///
 /// # Errors
-/// [`WriteError`], in upstream's words.
+/// [`WriteError`], with upstream's messages.
 pub fn patch<'a>(
     rules: impl Into<Rules<'a>>,
     current: &Value,
@@ -217,7 +217,7 @@ pub fn patch<'a>(
     Ok(Written { object, warnings, revision })
 }
 
-/// Makes what `current` becomes when `part` of it is to be as in `new`.
+/// Returns `current` with `part` replaced from `new`, defaulted and validated.
 fn changed(rules: Rules<'_>, current: &Value, mut new: Value, part: Part) -> Result<Value, WriteError> {
     let kind = rules.kind();
     meta::place(kind, current["metadata"]["namespace"].as_str().unwrap_or_default(), &mut new)?;
@@ -285,8 +285,8 @@ fn changed(rules: Rules<'_>, current: &Value, mut new: Value, part: Part) -> Res
     }
 }
 
-/// Returns a pod whose containers have the resources that they have in `new`. Other containers than before are taken as they are, to
-/// be refused.
+/// Returns `pod` with the container resources from `new`. Unknown containers are copied as they are, so that validation
+/// rejects them.
 fn resized(pod: &Value, new: &Value) -> Value {
     let mut after = pod.clone();
     for list in ["containers", "initContainers"] {
@@ -303,7 +303,7 @@ fn resized(pod: &Value, new: &Value) -> Value {
     after
 }
 
-/// Sets a member of an object, or takes it away.
+/// Sets a field of an object, or removes it for `None`.
 fn set(object: &mut Value, name: &str, value: Option<Value>) {
     let Some(members) = object.as_object_mut() else { return };
     match value {

@@ -1,4 +1,4 @@
-//! By which rules an object is written: those of a kind of the table, or those that a definition makes.
+//! Dispatch of decoding, defaulting and validation for built-in and custom kinds.
 
 use serde_json::{Value, json};
 
@@ -11,12 +11,12 @@ use crate::object::raw::Raw;
 use crate::object::validation::{self, Cause};
 use crate::object::{Kind, defaults};
 
-/// By which rules an object is written: those of a kind of the table, or those of a version of a kind that users define.
+/// The rules for writing an object: those of a built-in kind, or of one version of a custom kind.
 #[derive(Clone, Copy, Debug)]
 pub struct Rules<'a> {
     kind: &'static Kind,
     version: Option<&'a Version>,
-    /// Whether it is left to somebody else to judge what is made.
+    /// Whether validation is skipped because a later step performs it.
     lenient: bool,
 }
 
@@ -33,7 +33,7 @@ impl<'a> From<&'a Version> for Rules<'a> {
 }
 
 impl<'a> Rules<'a> {
-    /// Returns rules that do not judge what is made: it will be written once more.
+    /// Returns rules that skip validation, for an object that will go through the write path again.
     #[must_use]
     pub fn lenient(self) -> Self {
         Self { lenient: true, ..self }
@@ -44,12 +44,12 @@ impl<'a> Rules<'a> {
         self.kind
     }
 
-    /// Returns the rules of what is stored, if that is in another form.
+    /// Returns the rules of the stored kind, which differs if the kind is a view.
     pub(super) fn stored(self) -> Self {
         Self { kind: self.kind.stored(), ..self }
     }
 
-    /// Returns a definition's schema.
+    /// Returns the CRD's schema, for a custom kind.
     pub(super) fn schema(self) -> Option<&'a Schema> {
         self.version.map(|version| &version.schema)
     }
@@ -61,7 +61,7 @@ impl<'a> Rules<'a> {
         }
     }
 
-    /// Gives what a client sent the types of `part`; also returns the faults.
+    /// Converts a client's body to the schema of `part`. Also returns messages for unknown and duplicate fields.
     pub(super) fn typed(self, part: Part, raw: Raw) -> Result<(Value, Vec<String>), String> {
         match self.version {
             Some(version) if part != Part::Scale => typed(version, raw),
@@ -86,7 +86,7 @@ impl<'a> Rules<'a> {
         Ok(after)
     }
 
-    /// Returns what a Scale that is applied says of the object.
+    /// Converts an applied Scale to the equivalent partial object.
     pub(super) fn of_scale(self, given: &Value) -> Value {
         let Some(version) = self.version else { return scale::as_object(self.kind(), given) };
         let kind = version.kind;
@@ -111,10 +111,10 @@ impl<'a> Rules<'a> {
         }
     }
 
-    /// The status that a new object begins with, if it is not the client's to say.
+    /// Sets the initial status of a new object, for kinds whose status clients cannot set on create.
     pub(super) fn begin_status(self, object: &mut Value) {
         let kind = self.kind();
-        // A Node's status comes with it; everyone else begins with the status that Kubernetes gives.
+        // A Node is created with its status. Other kinds start with upstream's initial status.
         if kind.has(Subresource::Status) && *kind != kinds::NODE {
             let status = if kind.is_custom() { None } else { defaults::initial_status(kind, object) };
             set(object, "status", status);
@@ -168,8 +168,8 @@ impl<'a> Rules<'a> {
     }
 }
 
-/// Returns the faults that a change brings. An earlier build may have stored what a rule of today refuses: who changes something else
-/// of such an object, or takes its last finalizer away, is not held up by that.
+/// Returns only the errors that an update introduces. An earlier build may have stored an object that current rules
+/// reject, which must not block unrelated changes or the removal of its last finalizer.
 fn brought_by(new: &Value, old: &Value, judge: impl Fn(&Value, &Value) -> Vec<Cause>) -> Vec<Cause> {
     let mut causes = judge(new, old);
     if !causes.is_empty() {
@@ -179,7 +179,7 @@ fn brought_by(new: &Value, old: &Value, judge: impl Fn(&Value, &Value) -> Vec<Ca
     causes
 }
 
-/// What was wrong before the schema came to say so may stay, as long as it is not touched.
+/// Validates a custom object with ratcheting: values that were invalid before may stay while they are unchanged.
 fn newly_wrong(version: &Version, new: &Value, old: &Value) -> Vec<Cause> {
     let mut causes = custom::validate(new, &version.schema);
     if !causes.is_empty() {
@@ -190,7 +190,7 @@ fn newly_wrong(version: &Version, new: &Value, old: &Value) -> Vec<Cause> {
     causes
 }
 
-/// A negative replica count is refused wherever it is.
+/// Rejects a negative replica count at the CRD's `specReplicasPath`.
 fn replicas(version: &Version, object: &Value) -> Option<Cause> {
     let path = &version.scale.as_ref()?.wanted;
     let count = custom::at(object, path).as_i64().filter(|count| *count < 0)?;
@@ -199,7 +199,7 @@ fn replicas(version: &Version, object: &Value) -> Option<Cause> {
     Some(Cause { reason, field: path.trim_start_matches('.').to_owned(), message })
 }
 
-/// Reads an object of a kind that users define: its metadata as any object's, the rest as the schema says.
+/// Decodes a custom object: its metadata like that of any object, and the rest by the CRD's schema.
 fn typed(version: &Version, raw: Raw) -> Result<(Value, Vec<String>), String> {
     let is_known = |name: &String| ["apiVersion", "kind", "metadata"].contains(&name.as_str());
     let members = match raw {
@@ -218,8 +218,8 @@ fn typed(version: &Version, raw: Raw) -> Result<(Value, Vec<String>), String> {
     Ok((object, faults))
 }
 
-/// Leaves of a written object what is to be stored: of a kind that users define, a status that is written apart is not part
-/// of it, and one that is not there any more is taken away.
+/// Prepares a custom object for the store. A status that is a subresource is left out, because it is written
+/// separately. Otherwise an absent status becomes null, which removes the stored one.
 pub fn to_store(kind: &Kind, object: &mut Value) {
     if !kind.is_custom() {
         return;

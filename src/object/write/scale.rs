@@ -1,5 +1,5 @@
-//! The replica count as an object of its own: autoscaling/v1 Scale, which is how `kubectl scale` and autoscalers see
-//! whatever has replicas.
+//! The `/scale` subresource: the replica count as an autoscaling/v1 Scale, through which `kubectl scale` and
+//! autoscalers see any workload.
 
 use serde_json::{Map, Value, json};
 
@@ -9,9 +9,9 @@ use crate::object::schema;
 use crate::object::validation::{Cause, CauseReason};
 use crate::object::{Kind, Selector, kinds};
 
-/// What a Scale is read as.
+/// Returns the decode target for a Scale.
 pub(super) fn target() -> Target {
-    let shape = schema::definition("io.k8s.api.autoscaling.v1.Scale").expect("the schema has it; a test looks");
+    let shape = schema::definition("io.k8s.api.autoscaling.v1.Scale").expect("Scale is in the schema; a test checks this");
     Target { group: "autoscaling", version: "v1", kind: "Scale", shape }
 }
 
@@ -25,7 +25,7 @@ pub fn scale(object: &Value) -> Value {
     }
     let mut status = json!({"replicas": object["status"]["replicas"].as_i64().unwrap_or_default()});
     let selector = &object["spec"]["selector"];
-    // A ReplicationController's is a plain map of labels.
+    // A ReplicationController's selector is a plain map of labels.
     let plain = selector.as_object().filter(|_| object["kind"] == kinds::REPLICATION_CONTROLLER.kind);
     let plain = plain.map(|map| Selector::of_labels(map.iter().filter_map(|(k, v)| Some((k, v.as_str()?)))));
     if let Some(selector) = plain.or_else(|| Selector::of_object(selector).ok()) {
@@ -40,7 +40,7 @@ pub fn scale(object: &Value) -> Value {
     })
 }
 
-/// Returns what a Scale that is applied says of an object of `kind`.
+/// Converts an applied Scale to the equivalent partial object of `kind`.
 pub(super) fn as_object(kind: &Kind, scale: &Value) -> Value {
     json!({
         "apiVersion": kind.api_version(),
@@ -50,9 +50,9 @@ pub(super) fn as_object(kind: &Kind, scale: &Value) -> Value {
     })
 }
 
-/// Reads the replica count that a Scale of `current` asks for.
+/// Returns the replica count that `scale` requests for `current`, and rejects a negative one.
 pub(super) fn replicas(current: &Value, scale: &Value) -> Result<i64, WriteError> {
-    // A Scale without a number means none, as in upstream's type.
+    // An absent count means zero, as in upstream's type.
     let replicas = scale["spec"]["replicas"].as_i64().unwrap_or_default();
     if replicas < 0 {
         let name = current["metadata"]["name"].as_str().unwrap_or_default().to_owned();

@@ -25,7 +25,7 @@ fn post(kind: &'static Kind, body: &Value) -> Result<Written, WriteError> {
     create(kind, "shop", body.to_string().as_bytes(), JSON, STRICT, "x2b4z")
 }
 
-/// `web` as the store would show it.
+/// Returns `web` as the store would serve it.
 fn stored() -> Value {
     let mut object = post(&kinds::DEPLOYMENT, &web()).unwrap().object;
     let meta = object["metadata"].as_object_mut().unwrap();
@@ -66,7 +66,7 @@ fn a_created_object_is_placed_stripped_and_defaulted() {
     assert_eq!(object["status"].get("replicas"), None);
 }
 
-/// As little as makes an object of a kind valid.
+/// Returns a minimal valid object of `kind`.
 fn of_level_5(kind: &str) -> Value {
     let spec = web()["spec"].clone();
     let never = json!({"spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]}});
@@ -133,11 +133,11 @@ fn every_kind_can_be_written_and_written_again() {
         let mut again = body.clone();
         again["metadata"]["resourceVersion"] = "5".into();
         let put = update(*kind, &first, again.to_string().as_bytes(), JSON, Part::Spec, STRICT).unwrap();
-        assert_eq!(put.object, first, "{kind}: a PUT of what is there changes nothing");
+        assert_eq!(put.object, first, "{kind}: a PUT of the current object changes nothing");
         assert_eq!(put.revision, Some(Revision(5)));
         for form in [PatchType::Merge, PatchType::Strategic] {
             let same = patch(*kind, &first, body.to_string().as_bytes(), form, Part::Spec, STRICT).unwrap();
-            assert_eq!(same.object, first, "{kind}: nor does a patch");
+            assert_eq!(same.object, first, "{kind}: a patch with the current object changes nothing");
         }
     }
 }
@@ -366,7 +366,7 @@ fn a_nodes_status_comes_with_it() {
     assert_eq!(node["status"]["allocatable"]["cpu"], "2");
 }
 
-/// The patch that kubectl 1.33 sends when a manifest has another image and one variable less.
+/// Uses the patch that kubectl 1.33 sends when a manifest changes the image and drops one variable.
 #[test]
 fn a_patch_of_kubectl_apply_does_what_it_means() {
     let mut manifest = web();
@@ -383,7 +383,7 @@ fn a_patch_of_kubectl_apply_does_what_it_means() {
     assert_eq!(patched(&current, &change, PatchType::Strategic, Part::Spec).unwrap().object, expected);
 }
 
-/// `kubectl apply` twice: the second finds nothing to do.
+/// The second of two identical `kubectl apply` runs finds nothing to change.
 #[test]
 fn what_kubectl_apply_sends_the_second_time_changes_nothing() {
     let applied = stored();

@@ -37,7 +37,7 @@ pub struct History {
     pub changes: Vec<Change>,
 }
 
-/// One change.
+/// One change to an object.
 #[derive(Debug, Serialize)]
 pub struct Change {
     /// The change's id, as accepted by `agent undo`.

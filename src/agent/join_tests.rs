@@ -208,7 +208,7 @@ async fn a_refusal_and_a_conflict_of_ranges_are_one_sentence() {
     let expired = invite::create(cluster.folder.path(), Duration::ZERO, Role::Voter, None, None).unwrap();
     let why = join_as(folder.path(), "n2", &expired).await.unwrap_err().to_string();
     assert!(why.contains("has expired"), "{why}");
-    assert!(join_as(folder.path(), "n2", "SK1x").await.unwrap_err().to_string().contains("cut or mistyped"));
+    assert!(join_as(folder.path(), "n2", "SK1x").await.unwrap_err().to_string().contains("truncated or mistyped"));
     let mut other = config(folder.path(), "n2");
     other.given.pods = Some("10.0.0.0/12".parse().unwrap());
     let data = DataFolder::open(folder.path()).unwrap();

@@ -31,7 +31,7 @@ fn sha256_of(file: &Path) -> io::Result<String> {
     Ok(hex::encode(hasher.finalize()))
 }
 
-/// One version on the release server, and a temporary directory for its files.
+/// A version on the release server, with a temporary directory for its downloaded files.
 pub struct Download {
     folder: PathBuf,
     url: String,

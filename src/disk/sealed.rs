@@ -1,4 +1,5 @@
-//! Small files that are whole or not there: a line that names kind, version and checksum, then JSON.
+//! Small checksummed files that are replaced atomically. The first line is `skein NAME VERSION crc32 CHECKSUM`, and
+//! JSON follows.
 
 use std::io;
 
@@ -7,34 +8,34 @@ use serde::de::DeserializeOwned;
 
 use super::files::{Files, remove_if_there};
 
-/// The form's version: stands in the first line.
+/// The format version, written in the first line.
 const VERSION: u32 = 1;
 
-/// Why a sealed file cannot be used.
+/// An error reading or writing a checksummed file.
 #[derive(Debug, thiserror::Error)]
 pub enum SealError {
-    /// It cannot be read or written.
+    /// The file cannot be read or written.
     #[error("file {name}: {error}")]
     Io {
-        /// The file.
+        /// The file's name.
         name: String,
-        /// What the system says.
+        /// The underlying I/O error.
         error: io::Error,
     },
-    /// It is not what was written.
+    /// The file's contents are invalid.
     #[error("file {name} is damaged: {reason}")]
     Damaged {
-        /// The file.
+        /// The file's name.
         name: String,
-        /// What is wrong with it.
+        /// The problem with the contents.
         reason: String,
     },
 }
 
-/// Replaces file `name` by `content`, durably: after a crash it holds the old content or the new.
+/// Durably replaces the file `name` with `content`. After a crash it holds either the old or the new content.
 ///
 /// # Errors
-/// [`SealError::Io`].
+/// Returns [`FileError::Io`] if the file cannot be written.
 pub fn write<T: Serialize>(files: &mut dyn Files, name: &str, content: &T) -> Result<(), SealError> {
     let body = serde_json::to_vec_pretty(content).expect("our own types serialise");
     let mut bytes = seal(name, &body).into_bytes();
@@ -43,10 +44,10 @@ pub fn write<T: Serialize>(files: &mut dyn Files, name: &str, content: &T) -> Re
     replace(files, name, &draft, &bytes).map_err(|error| SealError::Io { name: name.to_owned(), error })
 }
 
-/// Reads file `name`; `None` if it is not there.
+/// Reads the file `name`. Returns `None` if it does not exist.
 ///
 /// # Errors
-/// [`SealError`] if it cannot be read, or is damaged or of another kind or version.
+/// Fails if the file is unreadable, damaged, or of another kind or version.
 pub fn read<T: DeserializeOwned>(files: &(impl Files + ?Sized), name: &str) -> Result<Option<T>, SealError> {
     let bytes = match files.read(name) {
         Ok(bytes) => bytes,
@@ -57,7 +58,7 @@ pub fn read<T: DeserializeOwned>(files: &(impl Files + ?Sized), name: &str) -> R
     let end = bytes.iter().position(|b| *b == b'\n').ok_or_else(|| damaged("it has no first line"))?;
     let (line, body) = bytes.split_at(end + 1);
     if let Some(version) = other_version(line, name) {
-        return Err(damaged(&format!("it is of version {version}, this agent reads version {VERSION}")));
+        return Err(damaged(&format!("it has version {version}, but this agent reads version {VERSION}")));
     }
     if line != seal(name, body).as_bytes() {
         return Err(damaged("its checksum does not match"));
@@ -65,10 +66,10 @@ pub fn read<T: DeserializeOwned>(files: &(impl Files + ?Sized), name: &str) -> R
     serde_json::from_slice(body).map(Some).map_err(|e| damaged(&e.to_string()))
 }
 
-/// Returns the checksum in a sealed file's first line, and the file's length; `None` if there is none.
+/// Returns the checksum from a file's first line and the file's length, or `None` if the file or checksum is missing.
 ///
 /// # Errors
-/// [`SealError::Io`].
+/// Returns [`FileError::Io`] if the file cannot be read.
 pub(super) fn sum(files: &(impl Files + ?Sized), name: &str) -> Result<Option<(u32, usize)>, SealError> {
     let bytes = match files.read(name) {
         Ok(bytes) => bytes,
@@ -84,7 +85,7 @@ fn seal(name: &str, body: &[u8]) -> String {
     format!("skein {name} {VERSION} crc32 {:08x}\n", crc32fast::hash(body))
 }
 
-/// Tells the version in a first line, if it is not this one.
+/// Returns the version in a header line if it differs from `VERSION`.
 fn other_version(line: &[u8], name: &str) -> Option<u32> {
     let rest = std::str::from_utf8(line).ok()?.strip_prefix(&format!("skein {name} "))?;
     let (version, rest) = rest.split_once(' ')?;
@@ -113,7 +114,7 @@ mod tests {
             files.fail_after(point);
             let done = write(&mut files, "vote", &2).is_ok();
             files.crash(3);
-            let found: Option<i32> = read(&files, "vote").expect("is whole");
+            let found: Option<i32> = read(&files, "vote").expect("is intact");
             assert!(if done { found == Some(2) } else { matches!(found, Some(1 | 2)) }, "point {point}: {found:?}");
         }
     }
@@ -123,7 +124,7 @@ mod tests {
         let mut files = MemoryFiles::default();
         files.append("vote", b"skein vote 2 crc32 00000000\n{}").expect("writes");
         let error = read::<i32>(&files, "vote").expect_err("is refused").to_string();
-        assert_eq!(error, "file vote is damaged: it is of version 2, this agent reads version 1");
+        assert_eq!(error, "file vote is damaged: it has version 2, but this agent reads version 1");
     }
 
     #[test]
@@ -136,6 +137,6 @@ mod tests {
             assert!(read::<String>(&files, "vote").is_err(), "offset {offset}");
             files.damage("vote", offset);
         }
-        assert_eq!(read::<String>(&files, "vote").expect("is whole again").as_deref(), Some("hello"));
+        assert_eq!(read::<String>(&files, "vote").expect("is intact again").as_deref(), Some("hello"));
     }
 }

@@ -1,6 +1,7 @@
-//! The thread that makes ballots and registers durable, beside the log: a vote must not wait behind records.
+//! The thread that persists the ballot (the election's hard state) and the quorum registers. It is separate from the
+//! WAL's, so that a vote never waits behind records.
 //!
-//! What is handed in while a write is under way becomes one write: the newest ballot and registers count.
+//! Saves submitted during a write are coalesced: only the newest ballot and registers are written next.
 
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
@@ -14,10 +15,10 @@ use super::registry::Ledger;
 use super::sealed::{self, SealError};
 use super::writer::{Place, Report};
 
-/// How long to wait after a failed write before the next try.
+/// Delay before retrying a failed write.
 const RETRY: Duration = Duration::from_millis(500);
 
-/// The thread's door. Dropping it lets the thread write what waits, and end.
+/// The handle to the vote writer thread. Dropping it writes the pending save and joins the thread.
 #[derive(Debug)]
 pub struct Votes {
     desk: Arc<Desk>,
@@ -39,8 +40,8 @@ struct Waiting {
 }
 
 impl Votes {
-    /// Starts the thread. `vote` and `registers` are what the files hold; with `owed` the vote is not in its file yet, and is
-    /// written before all else. `report` is called on it.
+    /// Starts the thread. `vote` and `registers` are the current contents of the files. With `vote_unsaved`, the vote
+    /// is not in its file yet and is written first. `report` is called on the thread.
     pub fn spawn(
         files: impl Files + 'static,
         vote: Vote,
@@ -57,7 +58,7 @@ impl Votes {
         Self { desk, thread: Some(thread.expect("the system can start a thread")) }
     }
 
-    /// Hands in what is to be made durable; never blocks. Ids come in order, and so do the reports.
+    /// Submits a save without blocking on the disk. Ids must be in order, and are reported in order.
     pub fn save(&self, id: SaveId, ballot: Option<Ballot>, registers: Option<Registers>) {
         let mut waiting = self.desk.lock();
         waiting.last = Some(id);
@@ -82,7 +83,7 @@ impl Desk {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits for something to save and takes it. `None` once there is nothing more to come.
+    /// Waits for the pending save and takes it. Returns `None` once the queue is closed and empty.
     fn take(&self) -> Option<(SaveId, Option<Ballot>, Option<Registers>)> {
         let idle = |w: &mut Waiting| w.last.is_none() && !w.closed;
         let mut waiting = self.bell.wait_while(self.lock(), idle).unwrap_or_else(PoisonError::into_inner);
@@ -90,8 +91,10 @@ impl Desk {
     }
 }
 
-/// Tells whether the registers' file must be told of other voters. It knows them for the case that the vote is lost, and then a term
-/// matters to a sole voter alone; so the restamping of each new leader does not cost the file, which others wait for.
+/// Returns whether the register file's copy of the voters must be updated.
+///
+/// The copy is used only if the vote file is lost, and then its term matters only to a sole voter. So when a new leader
+/// merely restamps the voters, this skips a write that other nodes would wait for.
 fn counts(known: &Voters, new: &Voters) -> bool {
     let restamped = Voters { term: new.term, ..known.clone() };
     restamped != *new || (new.members.len() == 1 && known != new)
@@ -133,7 +136,7 @@ impl<F: Files, R: FnMut(Report)> Clerk<F, R> {
         }
     }
 
-    /// Writes until it has worked. Gives up only if the agent ends meanwhile.
+    /// Retries a write until it succeeds. Returns `false` if the agent shuts down first.
     fn insist(&mut self, vote: bool, registry: bool) -> bool {
         let mut trouble = None;
         loop {
@@ -141,7 +144,7 @@ impl<F: Files, R: FnMut(Report)> Clerk<F, R> {
                 Ok(()) => break,
                 Err(_) if self.desk.lock().closed => return false,
                 Err(error) => {
-                    let sentence = format!("the vote cannot be written: {error}");
+                    let sentence = format!("failed to write the vote: {error}");
                     if trouble.as_ref() != Some(&sentence) {
                         trouble = Some(sentence.clone());
                         (self.report)(Report::Trouble(Place::Votes, sentence));
@@ -193,7 +196,7 @@ mod tests {
     }
 
     fn vote(files: &MemoryFiles) -> Vote {
-        sealed::read(files, VOTE).expect("is whole").expect("is there")
+        sealed::read(files, VOTE).expect("is intact").expect("is there")
     }
 
     #[test]
@@ -204,7 +207,7 @@ mod tests {
         assert_eq!(seen.recv().expect("a report"), Report::Saved(SaveId(1)));
         files.crash(0);
         assert_eq!(vote(&files), Vote { incarnation: 3, ballot: Some(ballot(7)), term: Term(0) });
-        let kept = registry::read(&files, REGISTERS).expect("is whole").expect("is there");
+        let kept = registry::read(&files, REGISTERS).expect("is intact").expect("is there");
         assert_eq!((kept.voters, kept.registers), (ballot(7).voters, registers(1)));
     }
 
@@ -217,7 +220,7 @@ mod tests {
         votes.save(SaveId(3), Some(ballot(9)), None);
         while seen.recv().expect("a report") != Report::Saved(SaveId(3)) {}
         assert_eq!(vote(&files).ballot, Some(ballot(9)));
-        let kept = registry::read(&files, REGISTERS).expect("is whole").expect("is there");
+        let kept = registry::read(&files, REGISTERS).expect("is intact").expect("is there");
         assert_eq!((kept.voters, kept.registers), (ballot(9).voters, registers(2)));
     }
 
@@ -235,7 +238,7 @@ mod tests {
             assert_eq!(seen.recv().expect("a report"), Report::Saved(SaveId(1)));
             votes.save(SaveId(2), Some(of(8)), None);
             assert_eq!(seen.recv().expect("a report"), Report::Saved(SaveId(2)));
-            let kept = registry::read(&files, REGISTERS).expect("is whole").expect("is there");
+            let kept = registry::read(&files, REGISTERS).expect("is intact").expect("is there");
             assert_eq!((kept.voters == of(8).voters, vote(&files).ballot), (written, Some(of(8))));
         }
     }
@@ -260,7 +263,7 @@ mod tests {
         let (reports, seen) = channel();
         let owed = Vote { incarnation: 9, ballot: Some(ballot(3)), ..Vote::default() };
         let votes = Votes::spawn(files.clone(), owed.clone(), Registers::new(), true, move |r| drop(reports.send(r)));
-        assert!(matches!(seen.recv().expect("a report"), Report::Trouble(Place::Votes, _)), "told at once");
+        assert!(matches!(seen.recv().expect("a report"), Report::Trouble(Place::Votes, _)), "reported immediately");
         votes.save(SaveId(1), None, Some(registers(1)));
         files.repair();
         assert_eq!(seen.recv().expect("a report"), Report::Recovered(Place::Votes));

@@ -1,4 +1,11 @@
-//! The one thread that writes the log: gathers what waits, appends it at once, syncs once (group commit).
+//! The WAL's writer thread, which implements group commit.
+//!
+//! An fsync costs about the same for one record as for many. The thread therefore drains all queued batches, appends
+//! them together, syncs once, and then reports the last batch as durable. An urgent batch is synced right away, and
+//! others within [`MAX_SYNC_DELAY`].
+//!
+//! If the disk fails, unsynced records are kept and retried, up to [`MAX_BACKLOG_BYTES`]. The thread asks for a
+//! compaction when the WAL has grown to four times its size after the last one, and at least [`COMPACT_BYTES`].
 
 use std::io;
 use std::sync::Arc;
@@ -12,61 +19,62 @@ use crate::ids::PersistId;
 use super::files::Files;
 use super::log::Log;
 
-/// How many jobs may wait.
+/// Capacity of the job queue.
 pub const QUEUE: usize = 1_024;
-/// How long records that nobody waits for may stay unsynced.
+/// Maximum time that non-urgent records stay unsynced.
 pub const LAZY: Duration = Duration::from_secs(2);
-/// How long to wait after a failed write before the next try.
+/// Delay before retrying a failed write.
 pub const RETRY: Duration = Duration::from_millis(500);
-/// How long to wait after a rewrite that failed where there was too much to keep: it takes everything alive.
+/// Delay before retrying a failed compaction after the backlog was dropped. It is long because each attempt writes all
+/// live records.
 pub const REWRITE: Duration = Duration::from_secs(10);
-/// A log smaller than this is not compacted.
+/// Minimum size at which the WAL is compacted.
 pub const COMPACT_BYTES: u64 = 8 << 20;
-/// How much is kept for a disk that takes no writes, in bytes of records. What comes beyond that is written, once it
-/// takes them again, by writing all that is alive.
+/// Maximum bytes of records buffered while the disk is not writable. Beyond that the backlog is dropped, and a
+/// compaction writes all live records once the disk recovers.
 pub const BACKLOG: usize = 16 << 20;
 
-/// Something to write.
+/// A request to the writer thread.
 #[derive(Debug)]
 pub enum Job {
-    /// Append a batch.
+    /// Appends a batch.
     Append {
-        /// The batch; ids come in order.
+        /// The batch's id. Ids must be in order.
         id: PersistId,
-        /// Its records.
+        /// The batch's records.
         records: Vec<Vec<u8>>,
-        /// Whether somebody waits for it.
+        /// Whether a client is waiting for the batch.
         urgent: bool,
     },
-    /// Replace everything before by these records.
+    /// Replaces the whole WAL with these records.
     Compact(Vec<Arc<[u8]>>),
 }
 
-/// What the threads that write say.
+/// A report from the WAL writer or the vote writer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Report {
     /// All batches up to this one are durable.
     Persisted(PersistId),
-    /// All saves of ballot and registers up to this one are durable.
+    /// All saves of the ballot and registers up to this one are durable.
     Saved(SaveId),
-    /// The log has grown far past what is alive in it: compact it, please.
+    /// Requests a compaction, because the WAL has grown far beyond its live records or the backlog was dropped.
     Grown,
-    /// The disk refuses; the writer goes on trying. One sentence, once for each new trouble.
+    /// A write failed, and the writer keeps retrying. Sent once for each distinct error message.
     Trouble(Place, String),
     /// The disk works again.
     Recovered(Place),
 }
 
-/// What is written by a thread of its own.
+/// Identifies one of the two writer threads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Place {
-    /// The log.
+    /// The WAL writer.
     Log,
-    /// Ballot and registers.
+    /// The writer of the ballot and registers.
     Votes,
 }
 
-/// The writer's door. Dropping it lets the thread write what waits, and end.
+/// The handle to the WAL writer thread. Dropping it writes all pending records and joins the thread.
 #[derive(Debug)]
 pub struct Writer {
     jobs: Option<SyncSender<Job>>,
@@ -74,7 +82,7 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Starts the thread. `report` is called on it.
+    /// Starts the thread. `report` is called on that thread.
     pub fn spawn<F: Files + 'static>(log: Log<F>, report: impl FnMut(Report) + Send + 'static) -> Self {
         let (jobs, inbox) = sync_channel(QUEUE);
         let state = State::new(log, report);
@@ -85,10 +93,10 @@ impl Writer {
         Self { jobs: Some(jobs), thread: Some(thread) }
     }
 
-    /// Hands in a job. Blocks while [`QUEUE`] jobs wait.
+    /// Submits a job. Blocks while [`QUEUE_CAPACITY`] jobs are waiting.
     pub fn write(&self, job: Job) {
         if let Some(jobs) = &self.jobs {
-            // The thread ends only after this sender is gone.
+            // Sending cannot fail, because the thread exits only after this sender is dropped.
             let _ = jobs.send(job);
         }
     }
@@ -106,20 +114,20 @@ impl Drop for Writer {
 pub(super) struct State<F, R> {
     log: Log<F>,
     report: R,
-    /// Records appended or to be appended since the last sync, in case they must be written again.
+    /// All records since the last sync, kept in case they must be written again.
     unsynced: Vec<Vec<u8>>,
-    /// How many of them are in the log.
+    /// Number of `unsynced` records that have been appended.
     appended: usize,
-    /// How many bytes they have.
+    /// Total size of `unsynced`, in bytes.
     bytes: usize,
-    /// There was too much to keep: only a compaction makes durable what was handed in.
+    /// Whether the backlog overflowed, so that only a compaction can make the submitted batches durable.
     forgotten: bool,
-    /// The last batch among them.
+    /// The last unsynced batch.
     last: Option<PersistId>,
-    /// When they must be durable.
+    /// The time of the next sync or retry.
     due: Option<Instant>,
     trouble: Option<String>,
-    /// The log's size that calls for a compaction.
+    /// The WAL size that triggers a compaction.
     limit: u64,
     asked: bool,
 }
@@ -169,7 +177,7 @@ impl<F: Files, R: FnMut(Report)> State<F, R> {
         }
     }
 
-    /// Keeps records until they are durable; while the disk refuses, no more than [`BACKLOG`].
+    /// Buffers records until they are durable. While the disk is failing, buffers at most [`MAX_BACKLOG_BYTES`].
     fn keep(&mut self, records: Vec<Vec<u8>>) {
         if self.forgotten {
             return;
@@ -187,17 +195,17 @@ impl<F: Files, R: FnMut(Report)> State<F, R> {
         (self.appended, self.bytes) = (0, 0);
     }
 
-    /// Lets no more time pass before the next sync, or the next try.
+    /// Makes the next sync or retry due immediately.
     #[cfg(test)]
     pub(super) fn hurry(&mut self) {
         self.due = self.last.map(|_| Instant::now());
     }
 
-    /// Appends what came and syncs when it is due.
+    /// Appends the buffered records, and syncs if that is due.
     pub(super) fn flush(&mut self) {
         let result = if self.forgotten { self.look_again() } else { self.append().and_then(|()| self.sync_if_due()) };
         match result {
-            // A compaction is to come.
+            // Recovery is not complete until the compaction.
             Ok(()) if self.forgotten => {}
             Ok(()) => {
                 if self.trouble.take().is_some() {
@@ -207,7 +215,7 @@ impl<F: Files, R: FnMut(Report)> State<F, R> {
             Err(error) => {
                 self.appended = 0;
                 self.due = Some(Instant::now() + RETRY);
-                let sentence = format!("the log cannot be written: {error}");
+                let sentence = format!("failed to write the log: {error}");
                 if self.trouble.as_ref() != Some(&sentence) {
                     self.trouble = Some(sentence.clone());
                     (self.report)(Report::Trouble(Place::Log, sentence));
@@ -225,7 +233,7 @@ impl<F: Files, R: FnMut(Report)> State<F, R> {
         Ok(())
     }
 
-    /// Looks whether the disk takes writes again, and if it does asks for all that is alive.
+    /// Probes whether the disk is writable again, and requests a compaction if it is.
     fn look_again(&mut self) -> io::Result<()> {
         if self.asked || self.due.is_none_or(|due| due > Instant::now()) {
             return Ok(());
@@ -254,14 +262,14 @@ impl<F: Files, R: FnMut(Report)> State<F, R> {
     }
 
     fn compact(&mut self, records: &[Arc<[u8]>]) {
-        // What is unsynced is older than `records`, which therefore hold it; it still has to be acknowledged.
+        // `records` already includes the unsynced batches, which are older, but they still have to be acknowledged.
         self.due = self.last.map(|_| Instant::now());
         match self.log.compact(records) {
             Ok(()) => self.forgotten = false,
             Err(error) => {
-                // Nothing that was appended and not synced may be taken for written.
+                // Unsynced records must be appended again.
                 self.appended = 0;
-                tracing::warn!(%error, "the log cannot be compacted");
+                tracing::warn!(%error, "failed to compact the log");
                 if self.forgotten {
                     self.due = Some(Instant::now() + REWRITE);
                 }
@@ -332,8 +340,8 @@ mod tests {
         assert!(matches!(seen.try_recv(), Ok(Report::Trouble(Place::Log, _))));
         state.hurry();
         state.flush();
-        assert!(seen.try_recv().is_err(), "told once, and nothing is asked for while there is no room");
-        // There is room for a look, and then for no more.
+        assert!(seen.try_recv().is_err(), "reported once, and no compaction is requested while the disk is full");
+        // The probe succeeds, but the compaction then fails.
         files.repair();
         state.hurry();
         state.flush();
@@ -346,7 +354,7 @@ mod tests {
         files.repair();
         state.hurry();
         state.flush();
-        assert_eq!(seen.try_recv(), Ok(Report::Grown), "asked once more");
+        assert_eq!(seen.try_recv(), Ok(Report::Grown), "requested again");
         state.take(alive());
         state.flush();
         assert_eq!(seen.try_recv(), Ok(Report::Persisted(PersistId(99))));

@@ -1,4 +1,4 @@
-//! Admission: what somebody who wants to join says, and what the leader makes of it.
+//! Node admission: the join request, and the leader's decision on it.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -14,81 +14,82 @@ use super::invitation::Presented;
 use super::member::{ClusterSettings, Member, Members, Role, SignedMember};
 use super::token::{BadToken, Token};
 
-/// The most characters of a node's name, a suffix included.
+/// Maximum length of a node name, including any suffix.
 const MAX_NAME: usize = 63;
 
-/// Why somebody is not admitted, as a sentence for whoever asked.
+/// The reason a join request is refused. The message is shown to the joining user.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
-    /// The text is no token.
+    /// The token is invalid.
     #[error(transparent)]
     Token(#[from] BadToken),
-    /// The token is for somewhere else.
+    /// The token is for another cluster.
     #[error("the join token is for cluster {token}, but this is cluster {here}", token = short(token), here = short(here))]
     Cluster {
         /// The token's cluster.
         token: ClusterId,
-        /// The cluster that was asked.
+        /// This cluster.
         here: ClusterId,
     },
-    /// Nobody here has made the token.
+    /// The token's issuer is not a member.
     #[error(
-        "the join token was made by {0:?}, which is no member of this cluster: make another with `agent token create`"
+        "the join token was issued by {0:?}, which is not a member of this cluster: create another with `agent \
+         token create`"
     )]
     Issuer(NodeId),
-    /// Too late.
-    #[error("the join token has expired at {0}: make another with `agent token create`")]
+    /// The token has expired.
+    #[error("the join token has expired at {0}: create another with `agent token create`")]
     Expired(Wall),
-    /// Its maker may not invite.
-    #[error("the join token was made by node {0}, which is a worker: make another on a node that is not")]
+    /// The token's issuer is a worker, which may not invite nodes.
+    #[error("the join token was issued by node {0}, which is a worker: create another on a node that is not a worker")]
     Worker(String),
-    /// It is for another machine.
+    /// The machine's address is outside the token's range.
     #[error("the join token is for a machine in {0}, and this one comes from {1}")]
     Address(Ipv4Net, String),
-    /// The key is worth nothing any more.
-    #[error("this machine's key is that of node {0}, which was removed: join with an empty data folder")]
+    /// The machine's key belongs to a removed member.
+    #[error("this machine's key belongs to node {0}, which was removed: join with an empty data directory")]
     Removed(String),
-    /// Somebody was quicker.
-    #[error("the join token has been used by node {0}: make another with `agent token create`")]
+    /// Another node has already used the token.
+    #[error("the join token has been used by node {0}: create another with `agent token create`")]
     Used(String),
-    /// The name is no name for a node.
-    #[error("{name:?} is no name for a node: {reason}")]
+    /// The node name is invalid.
+    #[error("{name:?} is not a valid node name: {reason}")]
     Name {
         /// The name.
         name: String,
-        /// Why not.
+        /// The reason it is invalid.
         reason: String,
     },
-    /// The token assigns a name that a member has.
-    #[error("the join token is for the name {0}, which a member has: remove that node first")]
+    /// The token assigns a name that a member already has.
+    #[error("the join token is for the name {0}, which a member already has: remove that node first")]
     NameTaken(String),
-    /// The proof was addressed to a machine that may not admit.
-    #[error("the join token was proved to {0:?}, which is no trusted member of this cluster")]
+    /// The proof was addressed to a machine that may not admit nodes.
+    #[error("the join token was presented to {0:?}, which is not a trusted member of this cluster")]
     Intermediary(NodeId),
-    /// There is no room for another node.
-    #[error("the cluster is full: the pods' range {0} has no share left for another node")]
+    /// The cluster has no pod range or tag left for another node.
+    #[error("the cluster is full: the pod range {0} has no subnet left for another node")]
     Full(Ipv4Net),
-    /// Who was asked is not a member itself.
-    #[error("the node that was asked is no member of the cluster itself")]
+    /// The deciding node is not a member itself.
+    #[error("the contacted node is not itself a member of the cluster")]
     Stranger,
 }
 
-/// Why somebody is not admitted, as it is told from node to node and to whoever asked.
+/// A refusal as sent between nodes and on to the requester.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Declined {
-    /// The sentence.
+    /// The message for the user.
     pub reason: String,
-    /// Whether asking again, here or elsewhere, may help.
+    /// Whether a retry, on this node or another, may succeed.
     pub passing: bool,
 }
 
 impl Declined {
-    /// Declines for a reason that passes.
+    /// Creates a refusal that may be retried.
     pub fn for_now(reason: impl Into<String>) -> Self {
         Self { reason: reason.into(), passing: true }
     }
 
-    /// Declines for good.
+    /// Creates a final refusal.
     pub fn for_good(reason: impl Into<String>) -> Self {
         Self { reason: reason.into(), passing: false }
     }
@@ -104,19 +105,19 @@ fn short(cluster: &ClusterId) -> String {
     cluster.to_string()[..16].to_owned()
 }
 
-/// Who wants in.
+/// A machine's request to join the cluster.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinRequest {
     /// A bearer token, or the proof of a token: see [`super::Invitation::present`].
     pub token: String,
-    /// The joiner's key, which the connection has proven.
+    /// The joiner's id, authenticated by the connection.
     pub id: NodeId,
-    /// The name that its host would like.
+    /// The requested node name.
     pub name: String,
-    /// The feature level of its agent; builds of the first level do not tell.
+    /// The feature level of the joiner's agent. Builds of the first level do not send it.
     #[serde(default = "first_level")]
     pub level: u32,
-    /// Where its connection comes from; earlier builds do not tell.
+    /// The source address of the joiner's connection. Older builds do not send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<Ipv4Addr>,
 }
@@ -126,19 +127,19 @@ fn first_level() -> u32 {
 }
 
 impl std::fmt::Debug for JoinRequest {
-    /// Secrets are not printed.
+    /// Omits the token.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("JoinRequest").field("id", &self.id).field("name", &self.name).finish_non_exhaustive()
     }
 }
 
-/// What a new member has to know.
+/// The data that a new member needs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Admission {
-    /// Its own record.
+    /// The new member's record.
     #[serde(with = "super::base64_text::one")]
     pub member: SignedMember,
-    /// All records, its own included.
+    /// All membership records, including the new one.
     #[serde(with = "super::base64_text::many")]
     pub members: Vec<SignedMember>,
     /// The cluster's settings.
@@ -146,12 +147,15 @@ pub struct Admission {
 }
 
 impl Members {
-    /// Decides whether `request` is granted, and if so with which record, not signed yet: the name gets a suffix if it
-    /// is taken, tag and pod range are the lowest free ones. Who is a member already, as the
-    /// connection has proven, gets its record as it is, and the token is not spent. `by` is the member that decides and signs.
+    /// Decides on `request` and returns the new member's unsigned record. `by` is the member that decides and will
+    /// sign.
+    ///
+    /// The name gets a suffix if it is taken, and the tag and pod range are the lowest free ones. A machine that is
+    /// already a member gets its existing record, and the token is not spent.
     ///
     /// # Errors
-    /// [`Refused`]: the token is malformed, another cluster's, forged, expired or used; the pod range is exhausted.
+    /// Returns a [`JoinRefusal`] if the token is malformed, forged, expired, used or for another cluster, or the pod
+    /// range is exhausted.
     pub fn admit(
         &self,
         settings: &ClusterSettings,
@@ -180,7 +184,7 @@ impl Members {
         if let Some(wanted) = token.from.filter(|wanted| !request.address.is_some_and(|at| wanted.contains(&at))) {
             return Err(Refused::Address(
                 wanted,
-                request.address.map_or("who knows where".into(), |at| at.to_string()),
+                request.address.map_or("an unknown address".into(), |at| at.to_string()),
             ));
         }
         Ok(Member {
@@ -198,7 +202,7 @@ impl Members {
         })
     }
 
-    /// Returns whether a removed member was called `name`.
+    /// Returns whether a removed member was named `name`.
     pub fn had_name(&self, name: &str) -> bool {
         self.removed().any(|(member, _)| member.name == name)
     }
@@ -217,8 +221,9 @@ impl Members {
         Ok(())
     }
 
-    /// Returns the name, with the lowest suffix from `-2` on if it is taken; shortened if there is no room for that.
-    /// A worker's suffix also skips the names of removed members, which may come with their volumes and pods.
+    /// Returns `requested` if it is free, or else with the lowest free suffix from `-2` on, truncated to fit.
+    ///
+    /// A worker's suffix also skips the names of removed members, whose volumes and pods it could otherwise inherit.
     fn free_name(&self, wish: &str, role: Role) -> Result<String, Refused> {
         check_name(wish)?;
         if self.named(wish).is_none() {
@@ -238,23 +243,24 @@ impl Members {
         self.iter().chain(self.removed().map(|(member, _)| member))
     }
 
-    /// Clients may still hold versions that a former member gave them.
+    /// Returns the lowest tag never used. Clients may still hold resourceVersions from former members.
     fn free_tag(&self) -> Option<u16> {
         let taken: BTreeSet<u16> = self.past_and_present().map(|m| m.tag).collect();
         (1..=u16::MAX).find(|tag| !taken.contains(tag))
     }
 
-    /// Every share is as large as that of the member that decides.
+    /// Returns the lowest free subnet of `pods` with the given prefix length, which is that of the deciding member's
+    /// range.
     fn free_range(&self, pods: Ipv4Net, prefix: u8) -> Option<Ipv4Net> {
         let overlap = |share: &Ipv4Net, m: &Member| share.contains(&m.pod_range) || m.pod_range.contains(share);
         pods.subnets(prefix).ok()?.find(|share| !self.iter().any(|m| overlap(share, m)))
     }
 }
 
-/// Checks that `name` is valid for a node.
+/// Checks that `name` is a valid node name.
 ///
 /// # Errors
-/// [`Refused::Name`].
+/// Returns [`JoinRefusal::Name`] if it is not.
 pub fn check_name(name: &str) -> Result<(), Refused> {
     let too_long = (name.len() > MAX_NAME).then(|| format!("it has more than {MAX_NAME} characters"));
     match too_long.or_else(|| names::dns_subdomain(name).into_iter().next()) {

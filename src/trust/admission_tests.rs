@@ -1,4 +1,4 @@
-//! Who is admitted, as what, and who is not.
+//! Tests of node admission.
 
 use super::super::fixtures::{cluster, id, key};
 use super::super::{Invitation, Removal, TokenId};
@@ -22,7 +22,7 @@ fn token(n: u8) -> Token {
     }
 }
 
-/// Who has key `n`, and a token of that number.
+/// Returns the request of the machine with key `n` and token `n`.
 fn request(n: u8, name: &str) -> JoinRequest {
     JoinRequest { token: token(n).text(&key(1)), id: id(n), name: name.into(), level: 1, address: None }
 }
@@ -70,7 +70,7 @@ fn the_same_machine_gets_the_same_record_again() {
     let late = table(&[founder(), second.clone()]).admit(&settings(), &request(2, "n2"), id(1), Wall(i64::MAX));
     assert_eq!(late, Ok(second.clone()));
     let other = JoinRequest { id: id(2), ..request(3, "n2") };
-    assert_eq!(admit(&[founder(), second.clone()], &other), Ok(second), "one that lost the token takes another");
+    assert_eq!(admit(&[founder(), second.clone()], &other), Ok(second), "a member may retry with a different token");
 }
 
 #[test]
@@ -158,7 +158,7 @@ fn a_token_gives_its_role_to_a_machine_in_its_range_only() {
     assert!(matches!([admit("192.0.3.7"), admit("")], [Err(Refused::Address(..)), Err(Refused::Address(..))]));
 }
 
-/// The request of key `n` through member `via`, with a worker's token of version 3.
+/// Returns the request of key `n` through member `via`, with a version 3 worker token.
 fn proved(n: u8, wish: &str, assigned: Option<&str>, via: u8) -> JoinRequest {
     let text = Invitation::issue(&Token { role: Role::Worker, ..token(2) }, assigned, &[], &key(1));
     JoinRequest { token: Invitation::parse(&text).unwrap().present(&id(n), &id(via)), ..request(n, wish) }

@@ -1,4 +1,4 @@
-//! The cluster's own certificate authority and what it issues.
+//! The cluster's certificate authority (CA) and the certificates it issues.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -21,45 +21,46 @@ use super::{ADMINS, TrustError, user};
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// How long an authority's certificate is valid.
+/// Lifetime of a CA certificate.
 pub const CA_LIFETIME: Duration = Duration::from_secs(10 * 365 * DAY.as_secs());
 
-/// How long a server's or client's certificate is valid.
+/// Lifetime of a server or client certificate.
 pub const LEAF_LIFETIME: Duration = Duration::from_secs(365 * DAY.as_secs());
 
-/// How long an administrator's certificate is valid, from when it was made or last used.
+/// Lifetime of an admin certificate, counted from its issue or last use.
 pub const ADMIN_LIFETIME: Duration = Duration::from_secs(30 * DAY.as_secs());
-/// Whom it names.
+/// The user name in admin certificates.
 pub const ADMIN: &str = "skein-admin";
-/// How many former authorities a server still leads its clients back to. Clients follow no endless chain.
+/// Maximum number of former CAs and cross-signed certificates kept. Clients limit the length of a chain.
 const BRIDGES: usize = 4;
-/// How far back validity begins, so that a machine whose clock is behind believes a fresh certificate.
+/// Amount by which validity is backdated, so that a machine with a slow clock accepts a new certificate.
 pub const BACKDATED: Duration = Duration::from_secs(60 * 60);
 
-/// What everybody may know of the cluster's authority and of those before it. Certificates are in PEM.
+/// The public certificates of the current CA and its predecessors, in PEM.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Authorities {
-    /// The one that signs.
+    /// The CA that signs now.
     pub current: String,
-    /// Former ones, and until when their clients are believed.
+    /// Former CAs, each with the time until which its client certificates are trusted.
     pub former: Vec<(String, Wall)>,
-    /// Each authority as signed by the one before, the newest first: so a client that knows a former one believes the servers.
+    /// Each CA cross-signed by its predecessor, newest first, so that a client that knows only a former CA still trusts
+    /// the servers.
     pub bridges: Vec<String>,
 }
 
 impl Authorities {
-    /// Makes those of a cluster that has had one only.
+    /// Creates the bundle of a cluster that has never rotated its CA.
     pub fn first(current: String) -> Self {
         Self { current, ..Self::default() }
     }
 
-    /// Returns all that are believed, the current one first.
+    /// Returns the concatenated certificates of all CAs trusted at `now`, the current one first.
     pub fn believed(&self, now: Wall) -> String {
         let former = self.former.iter().filter(|(_, until)| now < *until).map(|(pem, _)| pem.as_str());
         [self.current.as_str()].into_iter().chain(former).collect()
     }
 
-    /// Returns them with a successor. No former one is believed beyond `until`.
+    /// Returns the bundle after a rotation to `successor`. No former CA is trusted beyond `until`.
     #[must_use]
     pub fn followed_by(&self, successor: String, bridge: String, until: Wall, now: Wall) -> Self {
         let former = [(self.current.clone(), until)].into_iter().chain(self.former.iter().cloned());
@@ -75,53 +76,53 @@ impl Authorities {
     }
 }
 
-/// A certificate authority: its certificate and the key it signs with.
+/// A certificate authority: its certificate and signing key.
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     pem: String,
-    /// Shown behind every server's certificate.
+    /// The cross-signed certificates appended to every server certificate.
     bridges: String,
 }
 
 impl Authority {
-    /// Makes the authority of `cluster`, which signs itself with `key`.
+    /// Creates a self-signed CA for `cluster` with `key`.
     ///
     /// # Errors
-    /// [`TrustError`] if the key cannot sign or the time is out of range.
+    /// Fails if the key cannot sign or the time is out of range.
     pub fn new(key: KeyPair, cluster: &str, now: Wall) -> Result<Self, TrustError> {
         let params = of_authority(&key, cluster, now)?;
-        let pem = params.self_signed(&key).map_err(refused(|| format!("the authority of {cluster:?}")))?.pem();
+        let pem = params.self_signed(&key).map_err(refused(|| format!("the CA of {cluster:?}")))?.pem();
         Ok(Self { issuer: Issuer::new(params, key), pem, bridges: String::new() })
     }
 
-    /// Makes the authority that follows this one. Returns it, and its certificate as this one signs it.
+    /// Creates the next CA. Returns it with its certificate cross-signed by this one.
     ///
     /// # Errors
-    /// As [`Authority::new`].
+    /// See [`Ca::new`].
     pub fn successor(&self, key: KeyPair, now: Wall) -> Result<(Self, String), TrustError> {
-        // Clients tell authorities apart by their names.
+        // Clients distinguish CAs by name.
         let name = format!("skein-{}", hex::encode(&Sha256::digest(key.der_bytes())[..4]));
         let mut params = of_authority(&key, &name, now)?;
         params.use_authority_key_identifier_extension = true;
-        let bridge = self.sign(&params, &key, || format!("the authority of {name:?}"))?;
+        let bridge = self.sign(&params, &key, || format!("the CA of {name:?}"))?;
         Ok((Self::new(key, &name, now)?, bridge))
     }
 
-    /// Has servers show these behind their certificates.
+    /// Sets the cross-signed certificates to append to server certificates.
     #[must_use]
     pub fn with_bridges(self, bridges: &[String]) -> Self {
         Self { bridges: bridges.concat(), ..self }
     }
 
-    /// Takes up an authority that was made before.
+    /// Loads an existing CA from PEM.
     ///
     /// # Errors
-    /// [`TrustError`] if either text is not what it should be, or they do not belong together.
+    /// Fails if the certificate or key is invalid, or they do not match.
     pub fn of_pem(certificate: &str, key: &str) -> Result<Self, TrustError> {
-        let key = KeyPair::from_pem(key).map_err(refused(|| "the authority's key".into()))?;
+        let key = KeyPair::from_pem(key).map_err(refused(|| "the CA key".into()))?;
         let public = key.subject_public_key_info();
         let issuer =
-            Issuer::from_ca_cert_pem(certificate, key).map_err(refused(|| "the authority's certificate".into()))?;
+            Issuer::from_ca_cert_pem(certificate, key).map_err(refused(|| "the CA certificate".into()))?;
         let der = CertificateDer::from_pem_slice(certificate.as_bytes());
         let der = der.map_err(|e| TrustError::Unreadable(e.to_string()))?;
         let parsed = parse_x509_certificate(&der).map_err(|e| TrustError::Unreadable(e.to_string()))?.1;
@@ -131,20 +132,21 @@ impl Authority {
         Ok(Self { issuer, pem: certificate.to_owned(), bridges: String::new() })
     }
 
-    /// Returns the authority's certificate in PEM.
+    /// Returns the CA's certificate in PEM.
     pub fn pem(&self) -> &str {
         &self.pem
     }
 
-    /// Returns the authority's key in PEM (PKCS #8). It is as secret as the cluster.
+    /// Returns the CA's private key in PEM (PKCS #8). It grants full access to the cluster.
     pub fn key_pem(&self) -> String {
         self.issuer.key().serialize_pem()
     }
 
-    /// Issues a server's certificate for all names and addresses under which clients may call it. Returns PEM.
+    /// Issues a server certificate for `names` and `addresses`. Returns it in PEM, followed by the cross-signed
+    /// certificates.
     ///
     /// # Errors
-    /// [`TrustError`] if a name is not ASCII.
+    /// Fails if a name is not ASCII.
     pub fn server(
         &self,
         key: &impl PublicKeyData,
@@ -164,10 +166,11 @@ impl Authority {
         Ok(self.sign(&params, key, || format!("the server certificate of {common:?}"))? + &self.bridges)
     }
 
-    /// Issues the administrator's certificate of a member. It names that as its unit, and so ends with its membership.
+    /// Issues a member's admin certificate. Its organizational unit is the node id, so that it becomes invalid when the
+    /// member is removed.
     ///
     /// # Errors
-    /// [`TrustError::Time`].
+    /// Returns [`TrustError::Time`] if `now` is out of range.
     pub fn administrator(&self, key: &impl PublicKeyData, node: &NodeId, now: Wall) -> Result<String, TrustError> {
         let mut params = leaf(key, ADMIN, now, ADMIN_LIFETIME)?;
         params.distinguished_name = name(ADMIN);
@@ -177,11 +180,11 @@ impl Authority {
         self.sign(&params, key, || "the administrator's certificate".into())
     }
 
-    /// Issues a client's certificate: `user` as common name, `groups` as organizations, as Kubernetes reads them.
-    /// Returns PEM.
+    /// Issues a client certificate in PEM, with `user` as the common name and `groups` as organizations, as Kubernetes
+    /// expects.
     ///
     /// # Errors
-    /// [`TrustError::TooManyGroups`] for more than [`user::MAX_GROUPS`].
+    /// Returns [`TrustError::TooManyGroups`] for more than [`user::MAX_GROUPS`] groups.
     pub fn client(
         &self,
         key: &impl PublicKeyData,
@@ -192,10 +195,10 @@ impl Authority {
         self.client_for(key, user, groups, LEAF_LIFETIME, now)
     }
 
-    /// Issues one for so long.
+    /// Issues a client certificate with the given `lifetime`.
     ///
     /// # Errors
-    /// As [`Authority::client`].
+    /// See [`Ca::client`].
     pub fn client_for(
         &self,
         key: &impl PublicKeyData,
@@ -236,7 +239,8 @@ fn of_authority(key: &KeyPair, cluster: &str, now: Wall) -> Result<CertificatePa
     Ok(params)
 }
 
-/// What every certificate has: a validity, a serial number of its own, the issuer's key identifier.
+/// Returns the parameters common to all certificates: validity, a unique serial number, and the issuer's key
+/// identifier.
 fn leaf(
     key: &impl PublicKeyData,
     common: &str,

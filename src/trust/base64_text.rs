@@ -1,35 +1,35 @@
-//! Bytes in JSON as one string in base64, a quarter of the size of an array of numbers.
+//! Serde helpers that store bytes in JSON as a base64 string, a quarter of the size of an array of numbers.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::de::Error as _;
 use serde::{Deserialize as _, Deserializer};
 
-/// For one string of bytes.
+/// Serde helpers for a single byte string.
 pub mod one {
     use base64::Engine as _;
     use serde::Serializer;
 
     use super::{Deserializer, STANDARD};
 
-    /// Writes it.
+    /// Serializes bytes as base64.
     ///
     /// # Errors
-    /// The serializer's.
+    /// Returns the serializer's error.
     pub fn serialize<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_str(&STANDARD.encode(bytes))
     }
 
-    /// Reads it.
+    /// Deserializes bytes from base64.
     ///
     /// # Errors
-    /// It is not base64.
+    /// Fails if the value is not valid base64.
     pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
         super::text(deserializer)
     }
 }
 
-/// For a list of them.
+/// Serde helpers for a list of byte strings.
 pub mod many {
     use base64::Engine as _;
     use serde::{Deserialize, Serializer};
@@ -39,18 +39,18 @@ pub mod many {
     #[derive(Deserialize)]
     struct One(#[serde(deserialize_with = "super::text")] Vec<u8>);
 
-    /// Writes it.
+    /// Serializes each element as base64.
     ///
     /// # Errors
-    /// The serializer's.
+    /// Returns the serializer's error.
     pub fn serialize<S: Serializer>(list: &[Vec<u8>], serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_seq(list.iter().map(|bytes| STANDARD.encode(bytes)))
     }
 
-    /// Reads it.
+    /// Deserializes each element from base64.
     ///
     /// # Errors
-    /// One of them is not base64.
+    /// Fails if an element is not valid base64.
     pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Vec<u8>>, D::Error> {
         Ok(Vec::<One>::deserialize(deserializer)?.into_iter().map(|one| one.0).collect())
     }

@@ -1,7 +1,7 @@
-//! Clients' certificates as the cluster knows them: which were seen, and which are revoked.
+//! The cluster's record of client certificates: which have been used, and which are revoked.
 //!
-//! kubectl renews no certificate. So it is the cluster that keeps an administrator's alive: it holds beyond its date for
-//! as long as it is used at least once in [`ADMIN_LIFETIME`].
+//! kubectl does not renew certificates, so the cluster gives admin certificates a sliding expiry. One stays valid past
+//! its expiry date as long as it is used at least once every [`ADMIN_LIFETIME`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,28 +17,28 @@ use crate::time::Wall;
 
 use super::authority::{ADMIN_LIFETIME, BACKDATED, LEAF_LIFETIME};
 
-/// Begins the names of the quorum registers of certificates, and of users whose certificates are revoked.
+/// Name prefix of the quorum registers for certificates and for users whose certificates are revoked.
 pub const REGISTERS: &str = "credential/";
-/// How often a use is noted: each time is a write on every member.
+/// Minimum interval between recorded uses of a certificate. Each one is a write on every member.
 const NOTED: Duration = Duration::from_secs(24 * 3600);
 
-/// What a client's certificate says of itself.
+/// The fields of a client certificate that the cluster tracks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Credential {
-    /// Its serial number, hexadecimal.
+    /// The serial number, in hexadecimal.
     pub serial: String,
-    /// Whom it names.
+    /// The user name.
     pub user: String,
-    /// The member whose administrator's certificate it is.
+    /// For an admin certificate, the member it belongs to.
     pub node: Option<NodeId>,
-    /// When it was made.
+    /// The time of issue.
     pub issued: Wall,
-    /// Its date.
+    /// The expiry date in the certificate.
     pub expires: Wall,
 }
 
 impl Credential {
-    /// Reads a certificate. That it is genuine is the caller's to verify.
+    /// Parses a DER certificate. The caller must verify that it is genuine.
     pub fn of_der(certificate: &[u8]) -> Option<Self> {
         let (_, parsed) = parse_x509_certificate(certificate).ok()?;
         let (subject, validity) = (parsed.subject(), parsed.validity());
@@ -52,36 +52,36 @@ impl Credential {
         })
     }
 
-    /// The same of one in PEM.
+    /// Parses a PEM certificate. The caller must verify that it is genuine.
     pub fn of_pem(certificate: &str) -> Option<Self> {
         Self::of_der(&CertificateDer::from_pem_slice(certificate.as_bytes()).ok()?)
     }
 }
 
-/// What one of the registers says.
+/// The value of a credential register.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Entry {
-    /// A certificate was shown.
+    /// A certificate that a client has presented.
     Seen {
-        /// Which.
+        /// The certificate.
         credential: Credential,
-        /// When last, to a day.
+        /// The time of its last use, accurate to a day.
         used: Wall,
         /// Whether it is revoked.
         revoked: bool,
     },
-    /// All of a user's certificates are revoked that were made up to a moment.
+    /// The revocation of all of a user's certificates issued up to a point in time.
     Barred {
-        /// Whose.
+        /// The user name.
         user: String,
-        /// That moment.
+        /// Certificates issued at or before this time are revoked.
         at: Wall,
     },
 }
 
 impl Entry {
-    /// Returns the name of its register.
+    /// Returns the name of this entry's register.
     pub fn register(&self) -> String {
         match self {
             Self::Seen { credential, .. } => of_serial(&credential.serial),
@@ -89,7 +89,7 @@ impl Entry {
         }
     }
 
-    /// Returns from when on it makes no difference any more.
+    /// Returns the time after which this entry has no effect.
     pub fn ends(&self) -> Wall {
         match self {
             Self::Seen { credential, used, .. } if credential.node.is_some() => {
@@ -101,12 +101,12 @@ impl Entry {
     }
 }
 
-/// All entries, by the names of their registers.
+/// All credential entries, by register name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Credentials(pub BTreeMap<String, Entry>);
 
 impl Credentials {
-    /// Tells until when a certificate holds; `None` if it is revoked.
+    /// Returns the time until which a certificate is valid, or `None` if it is revoked.
     pub fn until(&self, credential: &Credential) -> Option<Wall> {
         if matches!(self.0.get(&of_user(&credential.user)), Some(Entry::Barred { at, .. }) if credential.issued <= *at)
         {
@@ -119,7 +119,7 @@ impl Credentials {
         }
     }
 
-    /// Tells whether it is to be noted that a certificate is used now.
+    /// Returns whether a use of the certificate at `now` should be recorded.
     pub fn is_news(&self, credential: &Credential, now: Wall) -> bool {
         !matches!(self.0.get(&of_serial(&credential.serial)), Some(Entry::Seen { used, .. }) if now < *used + NOTED)
     }
@@ -129,7 +129,7 @@ fn of_serial(serial: &str) -> String {
     format!("{REGISTERS}{serial}")
 }
 
-/// A name may be longer than a register's.
+/// Returns a user's register name. It is hashed, because a user name may be too long for a register name.
 fn of_user(user: &str) -> String {
     format!("{REGISTERS}of-{}", hex::encode(&Sha256::digest(user)[..16]))
 }

@@ -1,4 +1,4 @@
-//! Keys of the tests' nodes, by number; node 1 has founded the cluster.
+//! Test fixtures: deterministic keys and membership records by node number. Node 1 created the cluster.
 
 use ed25519_dalek::SigningKey;
 
@@ -7,22 +7,22 @@ use crate::time::Wall;
 
 use super::{Member, Role, SignedMember, TokenId};
 
-/// The key of a node.
+/// Returns the key of node `n`.
 pub fn key(n: u8) -> SigningKey {
     SigningKey::from_bytes(&[n; 32])
 }
 
-/// A node's id.
+/// Returns the id of node `n`.
 pub fn id(n: u8) -> NodeId {
     NodeId(key(n).verifying_key().to_bytes())
 }
 
-/// The cluster.
+/// Returns the id of the cluster created by node 1.
 pub fn cluster() -> ClusterId {
     ClusterId::founded_by(id(1))
 }
 
-/// Member `n` of the cluster that member 1 has founded.
+/// Returns the record of member `n`, admitted by member `by`.
 pub fn member(n: u8, by: u8) -> Member {
     Member {
         cluster: cluster(),
@@ -37,7 +37,7 @@ pub fn member(n: u8, by: u8) -> Member {
     }
 }
 
-/// Its record.
+/// Returns the record of member `n`, signed by member `by`.
 pub fn signed_member(n: u8, by: u8) -> SignedMember {
     member(n, by).sign(&key(by))
 }

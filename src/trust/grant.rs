@@ -1,7 +1,8 @@
-//! Key grants: the keys of single Secrets, which the leader sends to a worker and the worker stores on its own disk.
+//! Key grants: the keys of individual Secrets, which the leader sends to a worker and the worker stores on its own
+//! disk.
 //!
-//! A grant is a [`Parcel`] that only its worker can decrypt. It replaces the worker's register from
-//! feature level 8 on.
+//! A grant is a [`KeyEnvelope`] that only its worker can decrypt. From feature level 8 on it replaces the worker's
+//! register.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,14 +17,14 @@ use crate::seal::{Seal, SealId};
 use super::Ring;
 use super::ring::{Grant, Parcel, digest};
 
-/// The most that the Secrets of one grant may [`cost`]. In base64 it still fits a frame.
+/// Maximum total [`cost`] of the Secrets in one grant. In base64 this still fits in a frame.
 pub const MAX_GRANT_BYTES: usize = 2 << 20;
 
 /// A message between the leader and a worker. JSON on the wire.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum GrantMessage {
-    /// From the leader: all keys that the worker has from now on.
+    /// From the leader: the worker's complete set of keys from now on.
     Grant(Parcel),
     /// From a worker: the digest of the grant that it uses, if that is on its disk.
     Stored(Option<String>),

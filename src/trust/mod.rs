@@ -1,8 +1,8 @@
-//! Who is who: membership records and removals, join tokens, the contents of certificates and which of them hold, the
-//! kubeconfig that carries them, service account tokens, and the cluster's keys as each member is given them.
+//! Identity and trust: membership records and removals, join tokens, certificates and their revocation, kubeconfigs,
+//! service account tokens, and the distribution of the cluster's keys.
 //!
-//! The room decides what a certificate says and reads what one says. Keys and time come in as values; it draws no
-//! key, opens no file and verifies no chain (rustls does, in the API's room).
+//! This module is sans-IO. It builds and parses certificates, with keys and time passed in as values. It generates no
+//! keys, opens no files and verifies no X.509 chains, which rustls does in the `api` module.
 
 pub mod admission;
 pub mod authority;
@@ -38,41 +38,41 @@ pub use service_account::Issuer;
 pub use token::{BadToken, Token, TokenId};
 pub use user::User;
 
-/// The group whose members may do everything, whatever the rules say.
+/// The group whose members may do everything, regardless of RBAC rules.
 pub const ADMINS: &str = "system:masters";
 
-/// A certificate cannot be made or read.
+/// An error creating or parsing a certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum TrustError {
-    /// The certificate library refuses.
+    /// The certificate library returned an error.
     #[error("{what}: {source}")]
     Certificate {
-        /// What was being made or read.
+        /// The item being created or parsed.
         what: String,
-        /// Why not.
+        /// The library's error.
         source: rcgen::Error,
     },
-    /// A certificate does not parse.
+    /// A certificate cannot be parsed.
     #[error("not a certificate: {0}")]
     Unreadable(String),
-    /// An authority's certificate and key are not a pair.
-    #[error("the authority's key does not belong to its certificate")]
+    /// A CA's certificate and key do not match.
+    #[error("the CA key does not match its certificate")]
     ForeignKey,
-    /// A certificate without a common name identifies nobody.
+    /// The certificate has no common name, so it identifies no user.
     #[error("the certificate names no user: its subject has no common name")]
     Nameless,
-    /// A subject can carry only so many groups.
-    #[error("user {user:?} has {count} groups, a certificate carries at most {max}", max = user::MAX_GROUPS)]
+    /// The user has more groups than a subject can carry.
+    #[error("user {user:?} has {count} groups, but a certificate carries at most {max}", max = user::MAX_GROUPS)]
     TooManyGroups {
         /// The user.
         user: String,
-        /// How many were given.
+        /// The number of groups given.
         count: usize,
     },
-    /// Nobody gets every right by a certificate that is asked for.
+    /// A signing request asks for the `system:masters` group, which is never granted that way.
     #[error("use of kubernetes.io/kube-apiserver-client signer with {ADMINS} group is not allowed")]
     Administrators,
-    /// A moment that no certificate can name.
+    /// The time is out of range for a certificate.
     #[error("the time {0} cannot be written into a certificate")]
     Time(crate::time::Wall),
 }

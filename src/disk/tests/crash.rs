@@ -1,5 +1,5 @@
-//! Every crash: a fixed workload is ended after each of its operations, and after each the plug is pulled in every way that
-//! the model of a disk allows. What was acknowledged must be there.
+//! Exhaustive crash tests. A fixed workload is killed after each of its file operations, and a power cut is then
+//! simulated in every way that the disk model allows. Every acknowledged write must survive.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -10,14 +10,15 @@ use crate::disk::writer::{Job, Report, State};
 use crate::disk::{Files, sealed};
 use crate::ids::PersistId;
 
-/// Long enough to span sectors, and to be torn in interesting places.
+/// Returns a record long enough to span sectors and be torn in interesting places.
 fn record(n: u64) -> Vec<u8> {
     let mut text = format!("record {n} ").into_bytes();
     text.extend(std::iter::repeat_n(b'a' + (n % 26) as u8, 40 + (n as usize * 37) % 700));
     text
 }
 
-/// What tails may look like: nothing, single bytes, sectors, all; and with the first block missing.
+/// Returns the surviving tails to try: nothing, single bytes, sectors, everything, and tails with the first block
+/// missing.
 fn tails(longest: usize, thorough: bool) -> Vec<Tail> {
     let kept = [0, 1, 4, 11, 12, 13, 100, 511, 512, 513, longest.saturating_sub(1), longest].map(Tail::Kept);
     let holes = [16, 64, 512, 1024].map(Tail::Hole);
@@ -30,14 +31,14 @@ fn tails(longest: usize, thorough: bool) -> Vec<Tail> {
     tails
 }
 
-/// A log's writer, driven by hand: what it has acknowledged, and what was ever handed in.
+/// The outcome of a workload: the last record acknowledged and the last one submitted.
 struct Run {
     acknowledged: u64,
     handed_in: u64,
 }
 
-/// Appends in batches of several sizes, rolls segments, rewrites the log twice; after a failure it goes on as the
-/// thread does.
+/// Appends batches of several sizes, rolls segments and compacts twice. Retries after a failure, as the writer thread
+/// does.
 fn workload(files: &MemoryFiles) -> Run {
     let seen = Rc::new(RefCell::new(Vec::new()));
     let into = Rc::clone(&seen);
@@ -50,7 +51,7 @@ fn workload(files: &MemoryFiles) -> Run {
         next += records.len() as u64;
         writer.take(Job::Append { id: PersistId(next), records, urgent: batch != 4 });
         if batch == 3 || batch == 6 {
-            // Comes while records wait that are not written.
+            // Compact while there are unwritten records.
             writer.take(Job::Compact((1..=next).map(|n| record(n).into()).collect()));
         }
         for _ in 0..3 {
@@ -63,7 +64,7 @@ fn workload(files: &MemoryFiles) -> Run {
     Run { acknowledged: acknowledged.unwrap_or_default(), handed_in: next }
 }
 
-/// Opens what is left, twice with a write in between, and compares.
+/// Reopens the WAL twice, with a write in between, and checks its contents.
 fn check(files: &MemoryFiles, run: &Run, what: &str) {
     let (mut log, recovered) = Log::open(files.clone()).expect("opens");
     for n in 1..=run.acknowledged {
@@ -78,12 +79,12 @@ fn check(files: &MemoryFiles, run: &Run, what: &str) {
     files.crash(0);
     let again = Log::open(files.clone()).expect("opens").1;
     assert_eq!(again.damage, [], "{what}, the second time");
-    // What was there twice, after a failed sync, may be there once.
+    // A record duplicated after a failed sync may now appear only once.
     let lost = recovered.records.iter().filter(|record| !again.records.contains(record)).count();
     assert!(lost == 0 && again.records.last() == Some(&last), "{what}: {lost} records that were shown are lost");
 }
 
-/// Pulls the plug in every way.
+/// Checks recovery after every possible power cut, and returns the number of crashes tried.
 fn every_crash(files: &MemoryFiles, run: &Run, what: &str, thorough: bool) -> usize {
     let mut crashes = 0;
     let names = files.unsynced_names().min(8) as u32;
@@ -95,7 +96,7 @@ fn every_crash(files: &MemoryFiles, run: &Run, what: &str, thorough: bool) -> us
             crashes += 1;
         }
     }
-    // The process alone is killed: the kernel keeps all.
+    // Also kill only the process, which keeps the page cache.
     let left = files.copy();
     left.repair();
     check(&left, run, &format!("{what}, killed"));
@@ -109,7 +110,7 @@ fn operations() -> u64 {
     files.operations()
 }
 
-/// Ends the workload after each operation, without or with one that fails on the way.
+/// Kills the workload after each operation, with or without an earlier failed operation.
 fn after_every_operation(failing: &[Option<u64>], step: usize, thorough: bool) -> usize {
     let (all, mut crashes) = (operations(), 0);
     for fails in failing {
@@ -118,7 +119,7 @@ fn after_every_operation(failing: &[Option<u64>], step: usize, thorough: bool) -
             fails.iter().for_each(|number| files.fail_at(*number));
             files.die_at(life);
             let run = workload(&files);
-            crashes += every_crash(&files, &run, &format!("operation {fails:?} fails, the end after {life}"), thorough);
+            crashes += every_crash(&files, &run, &format!("operation {fails:?} fails, killed after {life}"), thorough);
         }
     }
     crashes
@@ -136,14 +137,15 @@ fn it_does_when_a_write_or_a_sync_has_failed_before() {
 }
 
 #[test]
-#[ignore = "long: every operation fails, every byte may be the last"]
+#[ignore = "long: fails every operation and tears at every byte"]
 fn long_every_crash_after_every_failure() {
     println!("{} crashes", after_every_operation(&[None], 1, true));
     let failing: Vec<_> = (0..operations()).map(Some).collect();
     println!("{} crashes", after_every_operation(&failing, 1, false));
 }
 
-/// Writes the ballot and the registers as the clerk does; returns the last pair that was acknowledged, and the last tried.
+/// Writes the ballot and registers as the vote writer does. Returns the last value acknowledged and the last one
+/// attempted.
 fn votes(files: &MemoryFiles) -> (u64, u64) {
     let mut files = files.clone();
     let mut acknowledged = 0;
@@ -178,15 +180,15 @@ fn ballot_and_registers_survive_a_crash_after_every_operation() {
                 for tail in [Tail::Kept(0), Tail::Kept(9), Tail::Kept(1 << 20), Tail::Hole(16)] {
                     let left = files.copy();
                     left.crash_with(mask, |_| tail);
-                    let read = |name: &str| sealed::read::<u64>(&left, name).expect("is whole").unwrap_or_default();
+                    let read = |name: &str| sealed::read::<u64>(&left, name).expect("is intact").unwrap_or_default();
                     let (vote, registers) = (read("vote"), read("registers"));
-                    let what = format!("{fails:?} fails, the end after {life}, names {mask:b}, {tail:?}");
+                    let what = format!("{fails:?} fails, killed after {life}, names {mask:b}, {tail:?}");
                     assert!(
                         (acknowledged..=tried).contains(&vote),
                         "{what}: vote {vote}, not {acknowledged}..={tried}"
                     );
                     assert!((acknowledged..=vote).contains(&registers), "{what}: registers {registers}, vote {vote}");
-                    assert!(left.list().expect("lists").len() <= 4, "{what}: litter");
+                    assert!(left.list().expect("lists").len() <= 4, "{what}: leftover files");
                     crashes += 1;
                 }
             }

@@ -1,4 +1,5 @@
-//! Every damage: each byte of a small log flipped, each of its files cut off everywhere and taken away.
+//! Exhaustive corruption tests: flips each byte of a small WAL, truncates each file at every offset, and deletes each
+//! file.
 
 use crate::disk::log::{Log, Recovered};
 use crate::disk::memory::MemoryFiles;
@@ -8,7 +9,7 @@ fn record(n: usize) -> Vec<u8> {
     format!("record {n} {}", "y".repeat(20 + n * 13 % 90)).into_bytes()
 }
 
-/// A log of several segments from three runs, one of them rewritten; and how many records each file holds.
+/// Returns a WAL with several segments from three runs, one of which compacts, and its number of records.
 fn log() -> (MemoryFiles, usize) {
     let files = MemoryFiles::default();
     let mut next = 0;
@@ -36,11 +37,11 @@ fn segments(files: &MemoryFiles) -> Vec<(String, usize)> {
     names.into_iter().map(|name| (name.clone(), files.read(&name).expect("reads").len())).collect()
 }
 
-/// All records that were read are real, and if any is missing somebody is told.
+/// Asserts that no record is invented and that any loss is reported. Returns the number of lost records.
 fn is_sound(found: &Recovered, all: usize, what: &str) -> usize {
     assert!(found.records.iter().all(|r| (0..all).any(|n| record(n) == *r)), "{what}: an invented record");
     let lost = (0..all).filter(|n| !found.records.contains(&record(*n))).count();
-    assert!(lost == 0 || !found.damage.is_empty(), "{what}: {lost} records are lost and nobody is told");
+    assert!(lost == 0 || !found.damage.is_empty(), "{what}: {lost} records are lost but no damage is reported");
     lost
 }
 
@@ -70,7 +71,7 @@ fn every_truncation_is_told_but_one_that_looks_like_a_power_cut() {
             if name != last {
                 is_sound(&found, all, &format!("{name} cut to {keep}"));
             }
-            // What was told is told once more at the next start, also when it was written to meanwhile.
+            // The WAL stays usable: a later append is found at the next start.
             let (mut log, _) = Log::open(files.clone()).expect("opens");
             log.append([&record(0)]).and_then(|()| log.sync()).expect("writes");
             assert!(open(&files).records.len() > found.records.len());
@@ -88,7 +89,7 @@ fn a_segment_that_is_gone_is_told() {
         let mut files = pristine.copy();
         files.remove(&name).expect("was there");
         let found = open(&files);
-        // What each run wrote last the next one has written once more.
+        // Each run's last records were rewritten by the next run, so some segments are redundant.
         if is_sound(&found, all, &name) > 0 {
             assert!(found.damage.iter().any(|d| d.what.contains("missing")), "{found:?}");
             told += 1;

@@ -1,4 +1,4 @@
-//! What the disk keeps, whatever happens to it.
+//! Exhaustive crash and corruption tests of the durable files.
 
 mod crash;
 mod damage;

@@ -1,4 +1,4 @@
-//! The roles and bindings that every cluster has.
+//! The default ClusterRoles and ClusterRoleBindings.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::object::kinds::{CLUSTER_ROLE, CLUSTER_ROLE_BINDING};
 use crate::object::{Key, Kind};
 
-/// The annotation that says, with the value `false`, that what is missing of a default is not put back.
+/// The annotation that, when `false`, stops missing parts of a default role or binding from being restored.
 pub const AUTOUPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
 
 const GROUP: &str = "rbac.authorization.k8s.io";
@@ -22,7 +22,7 @@ static DEFAULTS: LazyLock<BTreeMap<Key, Value>> = LazyLock::new(|| {
     roles.chain(bindings).collect()
 });
 
-/// Returns every default, by its key.
+/// Returns all default objects, by key.
 pub fn all() -> &'static BTreeMap<Key, Value> {
     &DEFAULTS
 }
@@ -57,8 +57,9 @@ fn object(kind: &Kind, given: &Value) -> Value {
     json!({"apiVersion": VERSION, "kind": kind.kind, "metadata": metadata})
 }
 
-/// Puts back what of the default `wanted` is missing in `found`: labels, annotations, rules, subjects, the selectors of
-/// an aggregation. What was added stays. `None` if nothing is missing, or its annotation forbids it.
+/// Restores whatever `found` lacks of the default `wanted`: labels, annotations, rules, subjects and aggregation
+/// selectors. Additions are kept. Returns `None` if nothing is missing, [`AUTOUPDATE`] forbids it, or the `roleRef`
+/// differs.
 pub fn completed(found: &Value, wanted: &Value) -> Option<Value> {
     if found["metadata"]["annotations"][AUTOUPDATE] == "false" || found.get("roleRef") != wanted.get("roleRef") {
         return None;
@@ -87,7 +88,7 @@ fn add(object: &mut Value, wanted: &Value, list: &str) {
     object[list] = all.into();
 }
 
-/// Whether a list has an element that says what `one` does.
+/// Returns whether `list` contains `one`.
 fn has(list: &[Value], one: &Value) -> bool {
     list.contains(one)
 }

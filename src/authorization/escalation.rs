@@ -1,7 +1,7 @@
-//! Nobody gives away rights that they do not have.
+//! Privilege escalation prevention: users cannot grant permissions that they do not have.
 //!
-//! Who writes a role must have all that it grants, or the verb `escalate` on it; who binds a role must have all that it
-//! grants where the binding grants it, or the verb `bind` on it.
+//! Writing a role requires every permission in it, or the verb `escalate` on the role. Binding a role requires every
+//! permission in it within the binding's scope, or the verb `bind` on the role.
 
 use k8s_openapi::api::rbac::v1::{PolicyRule, RoleRef};
 use serde_json::Value;
@@ -15,24 +15,24 @@ use super::{Attributes, Rules, compact, covers};
 
 const GROUP: &str = "rbac.authorization.k8s.io";
 
-/// Why a role or binding may not be written.
+/// The reason a role or binding may not be written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refused {
-    /// More would be granted than its writer has; in upstream's words, what follows "is forbidden: ".
+    /// The write grants more than the user has. Holds Kubernetes' message that follows "is forbidden: ".
     Escalation(String),
-    /// The role that is bound is not there.
+    /// The referenced role does not exist.
     NoRole {
         /// `clusterroles` or `roles`.
         resource: &'static str,
-        /// Its name.
+        /// The role's name.
         name: String,
     },
 }
 
-/// Tells whether `user` may write `after` where there was `before`. Objects that are no roles or bindings may always.
+/// Checks that `user` may replace `before` with `after`. Objects other than roles and bindings always pass.
 ///
 /// # Errors
-/// [`Refused`].
+/// Fails if the write would escalate privileges or binds a missing role.
 pub fn check(rules: &Rules, user: &User, key: &Key, before: Option<&Value>, after: &Value) -> Result<(), Refused> {
     if user.is_admin() {
         return Ok(());

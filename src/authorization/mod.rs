@@ -1,15 +1,14 @@
-//! Who may do what: roles, bindings, and the answer to one question.
+//! Role-based access control (RBAC), with Kubernetes' semantics and denial messages.
 //!
-//! [`Rules`] are read off a Snapshot once and asked often: an index from a subject (a user or a group) to what its
-//! bindings grant. A question is a verb on a resource, or on a path that is no resource. The meaning of roles and
-//! bindings is upstream's, its words of refusal too.
+//! [`Rules`] is an index from a subject (a user or group) to the rules its bindings grant. It is built once from a
+//! `Snapshot` and queried many times. A query is a verb on a resource or on a non-resource path.
 //!
-//! - rights only add up: what one binding grants, no other takes away
-//! - the group `system:masters` may do everything, whatever roles say
-//! - a RoleBinding grants within its namespace only, also what a ClusterRole lists
-//! - nobody gives away what they do not have ([`escalation`]), unless they have the verb `escalate` or `bind`
+//! - Permissions are purely additive: no binding takes away what another grants.
+//! - The group `system:masters` may do everything, regardless of roles.
+//! - A RoleBinding grants only within its namespace, even if it refers to a ClusterRole.
+//! - Users cannot grant permissions they lack ([`escalation`]), unless they have the verb `escalate` or `bind`.
 //!
-//! The room reads objects and decides; who somebody is, is for others to prove.
+//! This module is sans-IO and only authorizes. Authentication happens elsewhere.
 
 pub mod defaults;
 pub mod escalation;
@@ -23,27 +22,27 @@ pub use index::{Listed, Rules, Versions};
 pub use privileged::PrivilegedAccounts;
 pub use rule::{compact, covers};
 
-/// What somebody wants to do.
+/// The attributes of a request to authorize.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Attributes<'a> {
-    /// `get`, `list`, `create`, or for a path the method in small letters.
+    /// The verb, such as `get`, `list` or `create`. For a non-resource path, the HTTP method in lower case.
     pub verb: &'a str,
     /// API group; empty for core.
     pub group: &'a str,
     /// The resource's plural name.
     pub resource: &'a str,
-    /// The part of it; empty for the object itself.
+    /// The subresource; empty for the object itself.
     pub subresource: &'a str,
-    /// The namespace; empty for all, or for what is in none.
+    /// The namespace; empty for all namespaces or a cluster-scoped resource.
     pub namespace: &'a str,
-    /// The object's name; empty for many, or for a new one.
+    /// The object's name; empty for a collection or a new object.
     pub name: &'a str,
-    /// A path that is no resource; then only the verb counts besides.
+    /// A non-resource path. If set, only `verb` matters besides.
     pub path: Option<&'a str>,
 }
 
 impl Attributes<'_> {
-    /// Returns `pods`, `pods/log`.
+    /// Returns the resource with its subresource, such as `pods` or `pods/log`.
     pub fn combined(&self) -> String {
         if self.subresource.is_empty() {
             self.resource.to_owned()
@@ -52,7 +51,7 @@ impl Attributes<'_> {
         }
     }
 
-    /// Says what is refused, as upstream does: `User "jane" cannot list resource "pods" in API group "" in the
+    /// Formats the denial message as Kubernetes does: `User "jane" cannot list resource "pods" in API group "" in the
     /// namespace "shop"`.
     pub fn refusal(&self, user: &str) -> String {
         if let Some(path) = self.path {
@@ -68,11 +67,11 @@ impl Attributes<'_> {
     }
 }
 
-/// The answer, and what it rests on.
+/// An authorization decision and its reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Decision {
-    /// Whether it may be done.
+    /// Whether the request is allowed.
     pub allowed: bool,
-    /// Which binding allows it, or what kept bindings from being looked at; often empty.
+    /// The binding that allows the request, or the errors in resolving bindings. Often empty.
     pub reason: String,
 }

@@ -25,7 +25,7 @@ use crate::ids::NodeId;
 use super::signed;
 use super::token::{BadToken, Token, TokenId, checksum};
 
-/// Most members that a token pins besides its issuer.
+/// Maximum number of members that a token pins besides its issuer.
 pub const MAX_PINS: usize = 7;
 
 const TOKEN_PREFIX: &str = "SK3";
@@ -39,7 +39,7 @@ type Pin = [u8; 16];
 
 /// A join token of any version, as the joining machine holds it. Holds a secret: no `Debug`.
 pub struct Invitation {
-    /// The terms that all versions have.
+    /// The fields common to all token versions.
     pub token: Token,
     /// The node name that the token assigns.
     pub name: Option<String>,
@@ -61,7 +61,7 @@ impl Invitation {
         let pins: Vec<Pin> = members.iter().filter(|id| **id != token.issuer).take(MAX_PINS).map(pin).collect();
         let name = name.unwrap_or_default();
         let public = Token { id: id_of(&public_key(&key_of(&token.id.0))), ..token.clone() };
-        let mut body = vec![u8::try_from(name.len()).expect("a node name has 63 bytes at most")];
+        let mut body = vec![u8::try_from(name.len()).expect("a node name has at most 63 bytes")];
         body.extend(name.as_bytes());
         body.push(u8::try_from(pins.len()).expect("there are MAX_PINS at most"));
         body.extend(pins.concat());
@@ -72,10 +72,10 @@ impl Invitation {
         format!("{TOKEN_PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes))
     }
 
-    /// Parses a token of any version and checks its issuer's signature. White space is ignored.
+    /// Parses a token of any version and verifies its issuer's signature. Whitespace is ignored.
     ///
     /// # Errors
-    /// [`BadToken`], which never repeats the text.
+    /// Returns a [`BadToken`], which never includes the token's text.
     pub fn parse(text: &str) -> Result<Self, BadToken> {
         let word: String = text.chars().filter(|c| !c.is_whitespace()).take(MAX_TEXT_CHARS + 1).collect();
         let Some(encoded) = word.strip_prefix(TOKEN_PREFIX) else {
@@ -90,7 +90,7 @@ impl Invitation {
         Ok(Self { token, name, secret: Secret::Key { key, grant: grant.to_vec(), pins } })
     }
 
-    /// Returns whether the machine may join through `member`. Bearer tokens pin nobody and accept any.
+    /// Returns whether the machine may join through `member`. Bearer tokens pin no members and accept any.
     pub fn accepts(&self, member: &NodeId) -> bool {
         match &self.secret {
             Secret::Bearer(_) => true,
@@ -113,7 +113,7 @@ impl Invitation {
 /// The verified result of [`Invitation::present`], as the leader sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Presented {
-    /// The token's terms.
+    /// The token's fields.
     pub token: Token,
     /// The node name that the token assigns.
     pub name: Option<String>,
@@ -122,10 +122,11 @@ pub struct Presented {
 }
 
 impl Presented {
-    /// Verifies the text that the machine with the key `joiner` has sent.
+    /// Verifies the text sent by the machine with the key `joiner`.
     ///
     /// # Errors
-    /// [`BadToken::Unproved`] if it is another machine's proof or a version 3 token itself; else as [`Token::parse`].
+    /// Returns [`BadToken::Unproved`] for another machine's proof or a raw version 3 token. Otherwise as
+    /// [`Token::parse`].
     pub fn verify(text: &str, joiner: &NodeId) -> Result<Self, BadToken> {
         let Some(encoded) = text.strip_prefix(PROOF_PREFIX) else {
             return Ok(Self { token: Token::parse(text)?, name: None, member: None });

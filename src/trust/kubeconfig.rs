@@ -1,26 +1,26 @@
-//! The file that tells kubectl where the cluster is and who its holder is.
+//! Generates kubeconfig files.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
-/// One way to reach the cluster.
+/// A kubeconfig context: one API server through which to reach the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Context {
-    /// The context's name; also that of the cluster entry it points to.
+    /// The name of both the context and its cluster entry.
     pub name: String,
-    /// The server's URL, as `https://192.168.1.10:6443`.
+    /// The server's URL, such as `https://192.168.1.10:6443`.
     pub server: String,
 }
 
-/// All that a kubeconfig says. Certificates and the key are in PEM.
+/// The contents of a kubeconfig. The certificates and the key are in PEM.
 #[derive(Clone, Copy, Debug)]
 pub struct Kubeconfig<'a> {
     /// The user entry's name.
     pub user: &'a str,
-    /// The ways to reach the cluster; the first is the current one.
+    /// The contexts. The first is the current one.
     pub contexts: &'a [Context],
-    /// The authority's certificate.
+    /// The CA certificates.
     pub ca: &'a str,
     /// The client's certificate.
     pub certificate: &'a str,
@@ -29,7 +29,7 @@ pub struct Kubeconfig<'a> {
 }
 
 impl Kubeconfig<'_> {
-    /// Writes the file's text in YAML.
+    /// Renders the file as YAML.
     pub fn yaml(&self) -> String {
         serde_yaml_ng::to_string(&self.value()).expect("a tree of strings is valid YAML")
     }

@@ -1,12 +1,12 @@
-//! Membership records: who belongs to the cluster, signed and chained to the member that founded it.
+//! Membership records, which form a chain of signatures back to the member that created the cluster (the founder).
 //!
-//! A record is decided as a quorum register and signed by the leader that admits. It is valid if its signer's
-//! own record is; the founder signs its own, and the cluster's id is the hash of its key. So whoever knows the id
-//! can check the whole table, whoever hands it over. A worker's signature counts for nothing. The register of a member
-//! that was removed holds a [`Removal`], with the record in it: whom that member has admitted still has a chain.
+//! A record is committed as a quorum register and signed by the leader that admits the member. It is valid if its
+//! signer's record is valid. The founder signs its own, and the cluster id is the hash of the founder's key. Anyone who
+//! knows the id can therefore verify the whole table, wherever it came from. A worker's signature is never accepted. A
+//! removed member's register holds a [`Removal`] that embeds the record, so the members it admitted still have a chain.
 //!
-//! On the wire a record is CBOR, a map of numbered fields, and behind it 64 bytes of signature over exactly these bytes.
-//! Numbers are never used again for something else.
+//! On the wire, a record is a CBOR map with numbered fields, followed by a 64-byte signature over exactly those bytes.
+//! Field numbers are never reused.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -23,47 +23,47 @@ use super::removal::Removal;
 use super::signed::{self, SIGNATURE_BYTES};
 use super::token::TokenId;
 
-/// The most bytes of a signed record.
+/// Maximum size of a signed record.
 pub const MAX_MEMBER_BYTES: usize = 1024;
 
-/// Names of quorum registers that hold membership records begin so; the member's id follows.
+/// Name prefix of the quorum registers that hold membership records. The member's id follows.
 pub const REGISTERS: &str = "member/";
 
 const VERSION: u8 = 1;
 const CONTEXT: &[u8] = b"skein member 1\0";
 
-/// What a membership record says.
+/// The contents of a membership record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
     /// The cluster.
     pub cluster: ClusterId,
     /// The member's key.
     pub id: NodeId,
-    /// Its node's name, unlike any other member's.
+    /// The node name, unique among members.
     pub name: String,
-    /// The low bits of its resourceVersions, unlike any other member's; from 1.
+    /// The low bits of this member's resourceVersions, unique among members and starting at 1.
     pub tag: u16,
-    /// Its share of the pods' range, unlike any other member's.
+    /// The member's subnet of the pod range, unique among members.
     pub pod_range: Ipv4Net,
-    /// When it was admitted.
+    /// The time of admission.
     pub joined: Wall,
-    /// The token that it came with, which nobody can use again; `None` for the founder.
+    /// The join token that the member used, which is thereby spent; `None` for the founder.
     pub token: Option<TokenId>,
-    /// Who signed.
+    /// The member that signed this record.
     pub by: NodeId,
-    /// What it was let in for.
+    /// The role it was admitted with.
     pub role: Role,
 }
 
-/// What a member is let in for.
+/// The role of a member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
-    /// It is trusted with the whole cluster, and may be chosen to vote and to lead.
+    /// Trusted with the whole cluster, and eligible to vote and lead.
     #[default]
     Voter,
-    /// The same, and it runs no pods.
+    /// Like a voter, but runs no pods.
     Witness,
-    /// It runs the pods that it is given, and is trusted with nothing else.
+    /// Runs the pods assigned to it, and is trusted with nothing else.
     Worker,
 }
 
@@ -72,16 +72,16 @@ impl Role {
         self as u8
     }
 
-    /// A role that this build does not know gets the fewest rights.
+    /// Decodes a role. An unknown role gets the fewest rights.
     pub(super) fn of(number: u8) -> Self {
         [Self::Voter, Self::Witness].into_iter().find(|role| role.number() == number).unwrap_or(Self::Worker)
     }
 }
 
-/// The signed form: CBOR and 64 bytes of signature.
+/// A signed membership record: CBOR followed by a 64-byte signature.
 pub type SignedMember = Vec<u8>;
 
-/// What is the same for all members, told to one that joins.
+/// The settings shared by all members, sent to a joining machine.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterSettings {
     /// The range of all pods.
@@ -90,21 +90,21 @@ pub struct ClusterSettings {
     pub services: Ipv4Net,
 }
 
-/// Why bytes are no membership record.
+/// An error parsing a membership record.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadMember {
-    /// Too long or too short.
-    #[error("a membership record of {0} bytes")]
+    /// The record is too long or too short.
+    #[error("invalid membership record size: {0} bytes")]
     Size(usize),
-    /// It cannot be read.
+    /// The record cannot be decoded.
     #[error("malformed membership record: {0}")]
     Malformed(String),
-    /// The signature is not that of whom it names.
+    /// The signature is not that of the named signer.
     #[error("the membership record of {0:?} is not signed by {1:?}")]
     Signature(NodeId, NodeId),
 }
 
-/// All members whose records are valid.
+/// The verified table of current and removed members.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Members {
     by_id: BTreeMap<NodeId, Member>,
@@ -112,8 +112,8 @@ pub struct Members {
 }
 
 impl Members {
-    /// Reads a table of records: those with a chain to the founder of `cluster` count, the others are left out. Of
-    /// several valid ones about one member the oldest counts. The order does not matter.
+    /// Builds the table from signed records, in any order. Records without a chain to the founder of `cluster` are
+    /// ignored. If a member has several valid records, the oldest wins.
     pub fn of<'a>(cluster: ClusterId, records: impl IntoIterator<Item = &'a [u8]>) -> Self {
         let (mut waiting, mut removals) = (Vec::new(), Vec::new());
         for raw in records {
@@ -125,7 +125,7 @@ impl Members {
         }
         waiting.sort_by(|(a, a_raw), (b, b_raw)| (a.joined, a_raw).cmp(&(b.joined, b_raw)));
         let mut table = Self::default();
-        // Each round admits those whose signers the rounds before have admitted, as deep as the chain goes.
+        // Each pass accepts the records whose signers were accepted in earlier passes.
         loop {
             let (valid, rest): (Vec<_>, Vec<_>) = waiting.into_iter().partition(|(m, _)| table.vouches_for(m));
             if valid.is_empty() {
@@ -150,7 +150,7 @@ impl Members {
 
     fn keep(&mut self, member: Member) {
         let known = self.by_id.get(&member.id);
-        // A later round may bring an older record of a member that is there: that one counts then.
+        // A later pass may find an older record for a known member, which then wins.
         if known.is_none_or(|known| !known.is_founder() && member.joined < known.joined) {
             self.by_id.insert(member.id, member);
         }
@@ -161,49 +161,49 @@ impl Members {
         self.by_id.get(id)
     }
 
-    /// Tells whether somebody is a member, and no worker.
+    /// Returns whether `id` is a member and not a worker.
     pub fn is_trusted(&self, id: &NodeId) -> bool {
         self.get(id).is_some_and(|member| member.role != Role::Worker)
     }
 
-    /// Lists those that are.
+    /// Returns the members that are not workers.
     pub fn trusted(&self) -> impl Iterator<Item = &Member> {
         self.iter().filter(|member| member.role != Role::Worker)
     }
 
-    /// Lists the other members.
+    /// Returns the workers.
     pub fn workers(&self) -> impl Iterator<Item = &Member> {
         self.iter().filter(|member| member.role == Role::Worker)
     }
 
-    /// Finds one that is a member no more.
+    /// Returns the record and removal of a removed member.
     pub fn removal(&self, id: &NodeId) -> Option<&(Member, Removal)> {
         self.removed.get(id)
     }
 
-    /// Lists those.
+    /// Returns all removed members.
     pub fn removed(&self) -> impl Iterator<Item = &(Member, Removal)> {
         self.removed.values()
     }
 
-    /// Finds one that is a member or has been.
+    /// Finds a current or removed member.
     pub fn ever(&self, id: &NodeId) -> Option<&Member> {
         self.get(id).or_else(|| Some(&self.removal(id)?.0))
     }
 
-    /// Finds a member by its node's name.
+    /// Finds a member by node name.
     pub fn named(&self, name: &str) -> Option<&Member> {
         self.iter().find(|m| m.name == name)
     }
 
-    /// Lists all, by key.
+    /// Returns all current members, ordered by id.
     pub fn iter(&self) -> impl Iterator<Item = &Member> {
         self.by_id.values()
     }
 }
 
 impl Member {
-    /// Tells whether this is the record of the member that founded its cluster.
+    /// Returns whether this member created its cluster.
     pub fn is_founder(&self) -> bool {
         self.by == self.id && self.cluster == ClusterId::founded_by(self.id)
     }
@@ -213,7 +213,7 @@ impl Member {
         format!("{REGISTERS}{id}")
     }
 
-    /// Writes and signs it. The key is that of [`Member::by`].
+    /// Encodes and signs the record. `key` must be that of [`Member::by`].
     pub fn sign(&self, key: &SigningKey) -> SignedMember {
         let wire = Wire {
             version: VERSION,
@@ -228,13 +228,13 @@ impl Member {
             by: self.by.0,
             role: (self.role != Role::Voter).then(|| self.role.number()),
         };
-        signed::sign(CONTEXT, minicbor::to_vec(&wire).expect("a vector takes any number of bytes"), key)
+        signed::sign(CONTEXT, minicbor::to_vec(&wire).expect("encoding into a Vec cannot fail"), key)
     }
 
-    /// Reads a record and checks its signature. Whether the signer is a member, [`Members::of`] says.
+    /// Decodes a record and verifies its signature. [`Members::of`] checks whether the signer is a member.
     ///
     /// # Errors
-    /// [`BadMember`].
+    /// Fails if the record has the wrong size, is malformed, or has an invalid signature.
     pub fn read(raw: &[u8]) -> Result<Self, BadMember> {
         if raw.len() > MAX_MEMBER_BYTES || raw.len() <= SIGNATURE_BYTES {
             return Err(BadMember::Size(raw.len()));
@@ -247,12 +247,12 @@ impl Member {
         }
     }
 
-    /// Returns the record in what a register holds, be that a removal or the record itself.
+    /// Returns the membership record in a register's value, which is either the record itself or a removal.
     pub fn record_in(raw: &[u8]) -> &[u8] {
         Removal::read(raw).map_or(raw, |(_, record)| record)
     }
 
-    /// Returns who has signed either.
+    /// Returns the signer of a register's value, which is either a record or a removal.
     pub fn signer_of(raw: &[u8]) -> Option<NodeId> {
         Removal::read(raw).map(|(removal, _)| removal.by).or_else(|| Some(Self::read(raw).ok()?.by))
     }

@@ -1,4 +1,4 @@
-//! What membership records are believed.
+//! Tests of membership record verification.
 
 use super::super::fixtures::{cluster, id, key, member, signed_member};
 use super::*;
@@ -26,7 +26,7 @@ fn a_chain_is_followed_to_the_founder_in_any_order() {
     assert_eq!(names(&records), all);
     records.reverse();
     assert_eq!(names(&records), all);
-    // Without a link, what hangs on it is not believed.
+    // If a link is missing, the records that depend on it are rejected.
     assert_eq!(names(records.iter().filter(|r| Member::read(r).unwrap().name != "n2")), ["n1"]);
     assert!(names(&records[..3]).is_empty(), "no founder, no members");
 }

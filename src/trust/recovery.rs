@@ -1,7 +1,8 @@
-//! Recoveries: that a member was made the only voter of a new generation of the cluster, signed by that member.
+//! Recovery records, written by `agent recover`: a member's signed statement that it became the only voter of a new
+//! generation of the cluster.
 //!
-//! On the wire it is CBOR, a map of numbered fields, and behind it 64 bytes of signature over exactly these bytes. Numbers
-//! are never used again for something else.
+//! On the wire, a recovery is a CBOR map with numbered fields, followed by a 64-byte signature over exactly those
+//! bytes. Field numbers are never reused.
 
 use ed25519_dalek::SigningKey;
 use minicbor::{Decode, Encode};
@@ -11,43 +12,43 @@ use crate::time::Wall;
 
 use super::signed;
 
-/// The most bytes of a signed recovery.
+/// Maximum size of a signed recovery.
 pub const MAX_RECOVERY_BYTES: usize = 512;
 
 const VERSION: u8 = 1;
 const CONTEXT: &[u8] = b"skein recovery 1\0";
-/// The lower bits of a generation, drawn by chance: of two that are begun on two sides one is the newer.
+/// Number of random low bits in a generation. They order two recoveries started on different sides of a partition.
 const CHANCE_BITS: u32 = 24;
-/// The highest count of recoveries, far above what people do.
+/// Maximum number of recoveries, far above any real use.
 const MOST: u64 = 1 << 32;
 
-/// What a recovery says.
+/// The contents of a recovery record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recovery {
     /// The cluster.
     pub cluster: ClusterId,
-    /// The generation; a newer one is greater.
+    /// The new generation. Newer generations are greater.
     pub generation: u64,
-    /// A term below all of the generation's, and far above those of the one before.
+    /// A term below all terms of the new generation, and far above those of the previous one.
     pub term: Term,
-    /// Its first voter, who signs.
+    /// The generation's first voter, which signs the record.
     pub by: NodeId,
-    /// When it was begun.
+    /// The time of the recovery.
     pub at: Wall,
 }
 
-/// Returns the generation after `last`. `chance`: any number.
+/// Returns the generation after `last`, with its low bits taken from `random`.
 pub fn next_generation(last: u64, chance: u64) -> u64 {
     ((last >> CHANCE_BITS) + 1) << CHANCE_BITS | chance & ((1 << CHANCE_BITS) - 1)
 }
 
-/// Returns which recovery began a generation, from 1.
+/// Returns the number of the recovery that started `generation`, counted from 1.
 pub fn count(generation: u64) -> u64 {
     generation >> CHANCE_BITS
 }
 
 impl Recovery {
-    /// Writes and signs it. The key is that of [`Recovery::by`].
+    /// Encodes and signs the record. `key` must be that of [`Recovery::by`].
     pub fn sign(&self, key: &SigningKey) -> Vec<u8> {
         let wire = Wire {
             version: VERSION,
@@ -57,11 +58,11 @@ impl Recovery {
             by: self.by.0,
             at: self.at.0,
         };
-        signed::sign(CONTEXT, minicbor::to_vec(&wire).expect("a vector takes any number of bytes"), key)
+        signed::sign(CONTEXT, minicbor::to_vec(&wire).expect("encoding into a Vec cannot fail"), key)
     }
 
-    /// Reads one of a cluster and checks its signature. Whether the signer is a member is the caller's to know. `None` if
-    /// it is not what it should be.
+    /// Decodes a recovery of `cluster` and verifies its signature. Returns `None` if it is invalid. The caller must
+    /// check that the signer is a member.
     pub fn read(raw: &[u8], cluster: ClusterId) -> Option<Self> {
         if raw.len() > MAX_RECOVERY_BYTES {
             return None;

@@ -1,6 +1,6 @@
-//! Removals: that a member is one no more, signed by the leader that had it decided.
+//! Removal records: the end of a membership, signed by the leader that committed it.
 //!
-//! On the wire it is CBOR, a map of numbered fields, and behind it 64 bytes of signature over exactly these bytes.
+//! On the wire, a removal is a CBOR map with numbered fields, followed by a 64-byte signature over exactly those bytes.
 
 use ed25519_dalek::SigningKey;
 use minicbor::{Decode, Encode};
@@ -13,29 +13,29 @@ use super::signed;
 
 const CONTEXT: &[u8] = b"skein removal 1\0";
 
-/// What a removal says.
+/// The contents of a removal record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Removal {
-    /// When it was decided.
+    /// The time of the removal.
     pub at: Wall,
-    /// Who signed.
+    /// The member that signed the removal.
     pub by: NodeId,
-    /// Of a machine that may be in wrong hands: run and number of the last record of its own that counts.
+    /// For a machine that may be compromised, the incarnation and sequence number of its last record that stays valid.
     pub lost: Option<(u64, u64)>,
-    /// Of such a machine, from feature level 8 on: the id of the record that lists those of its records that count. An id is
-    /// a hash, so unlike the numbers in [`Removal::lost`] a thief cannot choose it.
+    /// For a machine that may be compromised, from feature level 8 on: the id of the manifest record that lists its
+    /// valid records. An id is a hash, so unlike the numbers in [`Removal::lost`] an attacker cannot choose it.
     pub manifest: Option<[u8; 16]>,
 }
 
 impl Removal {
-    /// Writes and signs it, for the member whose `record` is given. The key is that of [`Removal::by`].
+    /// Encodes and signs the removal of the member with the given `record`. `key` must be that of [`Removal::by`].
     pub fn sign(&self, record: &[u8], key: &SigningKey) -> Vec<u8> {
         let wire =
             Wire { record, by: self.by.0, at: self.at.0, lost: self.lost, manifest: self.manifest.map(Into::into) };
-        signed::sign(CONTEXT, minicbor::to_vec(&wire).expect("a vector takes any number of bytes"), key)
+        signed::sign(CONTEXT, minicbor::to_vec(&wire).expect("encoding into a Vec cannot fail"), key)
     }
 
-    /// Reads one and checks its signature. Returns the membership record too.
+    /// Decodes a removal and verifies its signature. Also returns the embedded membership record.
     pub fn read(raw: &[u8]) -> Option<(Self, &[u8])> {
         let wire: Wire<'_> = minicbor::decode(signed::body(raw).filter(|_| raw.len() <= MAX_MEMBER_BYTES)?).ok()?;
         let removal =
@@ -43,13 +43,13 @@ impl Removal {
         signed::is_by(CONTEXT, raw, &removal.by).then_some((removal, wire.record))
     }
 
-    /// Tells whether a record of the member that was removed counts, by its run and number.
+    /// Returns whether the removed member's record with this incarnation and sequence number stays valid.
     pub fn leaves(&self, incarnation: u64, seq: u64) -> bool {
         self.lost.is_none_or(|last| (incarnation, seq) <= last)
     }
 }
 
-/// The numbers are none of a membership record's, so that neither is read as the other.
+/// The field numbers are disjoint from a membership record's, so that neither can be decoded as the other.
 #[derive(Encode, Decode)]
 #[cbor(map)]
 struct Wire<'a> {

@@ -1,7 +1,9 @@
-//! The cluster's keys, as the leader gives them to each member by name: in a quorum register that only that member opens.
+//! The key ring: the cluster's secret keys, and their distribution by envelope encryption.
 //!
-//! A trusted member gets the whole [`Ring`]. A worker gets a [`Grant`]: what follows from the ring for the Secrets of its pods.
-//! From feature level 8 on that is [no register](super::grant). Everybody sees the [`Summary`].
+//! The leader encrypts the keys separately for each member and stores the result in a quorum register that only that
+//! member can decrypt. A trusted member gets the whole [`KeyRing`]. A worker gets a [`Grant`], with keys derived from
+//! the ring for the Secrets of its own pods; from feature level 8 on that is [sent directly](super::grant) instead. The
+//! [`KeyRingSummary`] is public.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,27 +19,27 @@ use crate::time::Wall;
 
 use super::{Authorities, Authority};
 
-/// Begins the names of the registers with members' parcels.
+/// Name prefix of the registers that hold members' key envelopes.
 pub const REGISTERS: &str = "keys/";
-/// The register with the summary. It is written when all parcels are.
+/// The register that holds the summary. It is written after all envelopes.
 pub const SUMMARY: &str = "keys";
 
-/// All that the cluster keeps secret.
+/// All of the cluster's secret keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ring {
-    /// Counts its changes.
+    /// A version number that grows with every change.
     pub serial: u64,
-    /// The keys of Secrets, the oldest first.
+    /// The encryption keys for Secrets, oldest first.
     pub seals: Vec<Seal>,
-    /// The one that seals: the newest, once every trusted member has it.
+    /// The key used for encryption: the newest, once every trusted member has it.
     pub current: Option<SealId>,
-    /// When the newest was made.
+    /// The creation time of the newest key.
     pub since: Wall,
-    /// The authority, once a member that had its key has handed that in.
+    /// The CA certificates and key, once a member that held the key has handed it over.
     pub authority: Option<(Authorities, Private)>,
 }
 
-/// A private key in PEM, which is never printed.
+/// A private key in PEM. Its `Debug` output is redacted.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Private(pub String);
 
@@ -47,26 +49,26 @@ impl std::fmt::Debug for Private {
     }
 }
 
-/// What everybody may know of the ring.
+/// The public part of the key ring.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Summary {
-    /// Which of its changes.
+    /// The ring's version number.
     pub serial: u64,
-    /// The names of its keys.
+    /// The ids of the ring's keys.
     pub seals: Vec<SealId>,
-    /// The one that seals.
+    /// The key used for encryption.
     pub current: Option<SealId>,
-    /// When the newest was made.
+    /// The creation time of the newest key.
     pub since: Wall,
-    /// The authority's certificates.
+    /// The CA certificates.
     pub authorities: Option<Authorities>,
 }
 
-/// A worker's keys: by the key that they follow from, and by `namespace/name` of the Secret.
+/// A worker's keys, by the cluster key they are derived from and then by the Secret's `namespace/name`.
 pub type Grant = BTreeMap<SealId, BTreeMap<String, Seal>>;
 
 impl Ring {
-    /// Returns what everybody may know.
+    /// Returns the public part of the ring.
     pub fn summary(&self) -> Summary {
         Summary {
             serial: self.serial,
@@ -77,27 +79,27 @@ impl Ring {
         }
     }
 
-    /// Returns the keys of some Secrets.
+    /// Derives the keys of the given Secrets.
     pub fn grant(&self, secrets: &BTreeSet<String>) -> Grant {
         let keys = |seal: &Seal| secrets.iter().map(|name| (name.clone(), seal.of(name))).collect();
         self.seals.iter().map(|seal| (seal.id(), keys(seal))).collect()
     }
 
-    /// Returns the authority, ready to sign.
+    /// Returns the signing CA, if the ring has its key.
     pub fn signer(&self) -> Option<Authority> {
         let (authorities, key) = self.authority.as_ref()?;
         Some(Authority::of_pem(&authorities.current, &key.0).ok()?.with_bridges(&authorities.bridges))
     }
 }
 
-/// What a member's register holds: JSON.
+/// Keys encrypted for one member, stored as JSON in that member's register.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Parcel {
-    /// The leader that has sealed it.
+    /// The leader that encrypted the envelope.
     from: NodeId,
-    /// Tells the next leader whether it is still what it should be.
+    /// A digest of the contents, from which the next leader can see whether the envelope is up to date.
     pub digest: String,
-    /// The Secrets that a worker's is for.
+    /// The Secrets that a worker's envelope covers.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub secrets: BTreeSet<String>,
     sealed: String,
@@ -109,25 +111,25 @@ impl Parcel {
         format!("{REGISTERS}{id}")
     }
 
-    /// Seals something for a member. `None` if that has no proper key.
+    /// Encrypts `content` for the member `to`. Returns `None` if `to` is not a valid public key.
     pub fn close(content: &impl Serialize, digest: String, key: &SigningKey, to: &NodeId) -> Option<Self> {
         let sealed = Seal::between(key, to)?.close(&Self::register(to), &json(content));
         let from = NodeId(key.verifying_key().to_bytes());
         Some(Self { from, digest, secrets: BTreeSet::new(), sealed: STANDARD.encode(sealed) })
     }
 
-    /// Says which Secrets it is for.
+    /// Sets the Secrets that the envelope covers.
     #[must_use]
     pub fn naming(self, secrets: BTreeSet<String>) -> Self {
         Self { secrets, ..self }
     }
 
-    /// Reads a register.
+    /// Parses an envelope from a register's value.
     pub fn read(value: &[u8]) -> Option<Self> {
         serde_json::from_slice(value).ok()
     }
 
-    /// Opens it, as the member that it is for.
+    /// Decrypts the envelope with the recipient's key.
     pub fn open<T: DeserializeOwned>(&self, key: &SigningKey) -> Option<T> {
         let label = Self::register(&NodeId(key.verifying_key().to_bytes()));
         let text = Seal::between(key, &self.from)?.open(&label, &STANDARD.decode(&self.sealed).ok()?)?;
@@ -135,12 +137,12 @@ impl Parcel {
     }
 }
 
-/// Writes what a register holds.
+/// Serializes a register's value as JSON.
 pub fn json(content: &impl Serialize) -> Vec<u8> {
-    serde_json::to_vec(content).expect("it has string keys only")
+    serde_json::to_vec(content).expect("all map keys are strings")
 }
 
-/// Returns what tells two contents apart.
+/// Returns a short hash of `content`, for detecting changes.
 pub fn digest(content: &impl Serialize) -> String {
     hex::encode(&blake3::hash(&json(content)).as_bytes()[..12])
 }

@@ -1,4 +1,5 @@
-//! All that a node knows of who is who, for the rooms that let others in.
+//! The trust state: a node's view of members, keys and certificates, for the modules that authenticate peers and
+//! clients.
 
 use crate::ids::NodeId;
 use crate::time::Wall;
@@ -7,38 +8,41 @@ use super::credential::Credentials;
 use super::ring::Summary;
 use super::{Authorities, Credential, Members, Ring, SignedMember};
 
-/// What the voters have decided about members, keys and certificates.
+/// The committed decisions about members, keys and certificates.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Roll {
-    /// Who is a member, and who was.
+    /// The current and removed members.
     pub members: Members,
-    /// The same as it is signed.
+    /// The signed records that `members` was built from.
     pub records: Vec<SignedMember>,
-    /// The cluster's keys; nothing before it has any.
+    /// The public part of the key ring; empty until the cluster has keys.
     pub summary: Summary,
-    /// Those keys, on a trusted member, and the parcel that they came in. Only as every trusted member has been given them.
+    /// On a trusted member, the key ring and the envelope it came in. Only a ring that every trusted member has
+    /// received appears here.
     pub ring: Option<(Ring, Vec<u8>)>,
-    /// Clients' certificates.
+    /// The known client certificates.
     pub credentials: Credentials,
-    /// Whether members are sparing with words.
+    /// Whether the slow probe rate (`agent pace slow`) is on.
     pub slow: bool,
-    /// The cluster's feature level. The data directory may still have the one before, until the next register is written.
+    /// The cluster's feature level. The data directory may still hold the previous one until the next register is
+    /// written.
     pub level: u32,
 }
 
 impl Roll {
-    /// Returns the authority's certificates, unless they are still only in each member's identity.
+    /// Returns the CA certificates, or `None` while they exist only in each member's identity file.
     pub fn authorities(&self) -> Option<&Authorities> {
         self.summary.authorities.as_ref()
     }
 
-    /// Tells until when a genuine certificate holds; `None` if it is revoked, or its member is removed.
+    /// Returns the time until which a genuine certificate is valid, or `None` if it is revoked or its member was
+    /// removed.
     pub fn until(&self, credential: &Credential) -> Option<Wall> {
         let is_gone = |node: NodeId| self.members.removal(&node).is_some();
         self.credentials.until(credential).filter(|_| !credential.node.is_some_and(is_gone))
     }
 
-    /// Tells whether it holds now.
+    /// Returns whether a genuine certificate is valid at `now`.
     pub fn holds(&self, credential: &Credential, now: Wall) -> bool {
         self.until(credential).is_some_and(|until| now <= until)
     }

@@ -1,12 +1,11 @@
-//! Service account tokens: JSON web tokens that say which ServiceAccount asks, signed by the member that issued them.
+//! Service account tokens: JSON Web Tokens that identify a ServiceAccount, signed by the member that issued them.
 //!
-//! Every member signs with its own key, which every other knows from its membership record: no secret is shared, no
-//! node must be asked, and a token is checked by any node alone. One algorithm is taken, `EdDSA` over Ed25519, and the
-//! header's `kid` is the member's id, which is its public key; so nothing in a token chooses how it is checked. What is
-//! signed begins with `eyJ`, as nothing else does that a member signs, so no signature does for two purposes.
+//! Every member signs with its own key, which all others know from its membership record. No secret is shared, and any
+//! node can verify a token on its own. The only accepted algorithm is `EdDSA` over Ed25519, and the header's `kid` is
+//! the member's id, which is its public key, so a token cannot choose how it is verified. The signed bytes start with
+//! `eyJ`, unlike anything else that a member signs, which provides domain separation.
 //!
-//! That the ServiceAccount, and the pod that a token is bound to, still exist is for others to check: they see the
-//! cluster's state.
+//! Callers must check that the ServiceAccount and any bound pod still exist, since that needs the cluster state.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,50 +23,50 @@ use crate::time::Wall;
 use super::User;
 use super::user::AUTHENTICATED;
 
-/// Who issues tokens, and the audience of a token that names none: the API.
+/// The token issuer, and the default audience: the API server.
 pub const ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
-/// Where the keys are.
+/// The API path of the JSON Web Key Set.
 pub const KEYS_PATH: &str = "/openid/v1/jwks";
-/// The shortest life that a token is given.
+/// Minimum lifetime of a token.
 pub const SHORTEST: Duration = Duration::from_secs(600);
-/// The life of a token for which none is asked.
+/// Default lifetime of a token.
 pub const LIFETIME: Duration = Duration::from_secs(3600);
-/// The longest life, as upstream's default for its own tokens: a year.
+/// Maximum lifetime of a token: one year, as in Kubernetes' default for its own tokens.
 pub const LONGEST: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// How far clocks may differ.
+/// Allowed clock skew.
 const LEEWAY: Duration = Duration::from_secs(60);
-/// A text longer than this is no token of ours.
+/// Maximum length of a token.
 const MAX_TEXT: usize = 16 * 1024;
 const ALGORITHM: &str = "EdDSA";
 
-/// An object that a token is bound to: it is worth nothing once that is gone.
+/// An object that a token is bound to. The token is invalid once the object is gone.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bound {
-    /// Its name.
+    /// The object's name.
     pub name: String,
-    /// Its uid.
+    /// The object's uid.
     pub uid: String,
 }
 
-/// What a token says.
+/// The claims of a token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claims {
-    /// For whom it is.
+    /// The intended audiences.
     #[serde(rename = "aud")]
     pub audiences: Vec<String>,
-    /// Until when, in seconds; none for a token that lives as long as its Secret.
+    /// The expiry in Unix seconds; `None` for a token that lives as long as its Secret.
     #[serde(rename = "exp", skip_serializing_if = "Option::is_none")]
     pub expires: Option<i64>,
-    /// When it was issued, in seconds.
+    /// The time of issue, in Unix seconds.
     #[serde(rename = "iat")]
     pub issued: i64,
     #[serde(rename = "iss")]
     issuer: String,
-    /// Its own id.
+    /// The token's unique id.
     #[serde(rename = "jti")]
     pub id: String,
-    /// The rest, in Kubernetes' words.
+    /// The Kubernetes-specific claims.
     #[serde(rename = "kubernetes.io")]
     pub kubernetes: Kubernetes,
     #[serde(rename = "nbf")]
@@ -76,47 +75,47 @@ pub struct Claims {
     subject: String,
 }
 
-/// The part of the claims that is Kubernetes' own.
+/// The `kubernetes.io` claims of a token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Kubernetes {
     /// The ServiceAccount's namespace.
     pub namespace: String,
-    /// The node of the pod that it is bound to, or that it is bound to itself.
+    /// The node that the token is bound to, directly or through its pod.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node: Option<Bound>,
-    /// The pod that it is bound to.
+    /// The pod that the token is bound to.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pod: Option<Bound>,
-    /// The Secret that it is bound to.
+    /// The Secret that the token is bound to.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub secret: Option<Bound>,
     /// The ServiceAccount.
     pub serviceaccount: Bound,
 }
 
-/// Why a text is no token of this cluster, or not a good one.
+/// An error verifying a service account token.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadJwt {
-    /// Not of the form, or of another algorithm.
+    /// The token is malformed or uses another algorithm.
     #[error("not a token of this cluster")]
     Foreign,
-    /// Signed by nobody who may.
+    /// The signer is not an accepted member.
     #[error("the token is signed by no member of this cluster")]
     Stranger,
-    /// Not signed by whom it names.
+    /// The signature is not that of the named signer.
     #[error("the token's signature is wrong")]
     Forged,
-    /// Too late.
+    /// The token has expired.
     #[error("service account token has expired")]
     Expired,
-    /// Too early.
+    /// The token is not valid yet.
     #[error("service account token is not valid yet")]
     Early,
 }
 
 impl Claims {
-    /// Makes the claims of a token that `issuer` gives to a ServiceAccount now. `life`: none for ever, which only a token
-    /// that is bound to a Secret should have.
+    /// Creates the claims of a token issued by `issuer` at `now`. A `life` of `None` means no expiry, which only a
+    /// token bound to a Secret may have.
     pub fn new(
         issuer: NodeId,
         kubernetes: Kubernetes,
@@ -144,7 +143,7 @@ impl Claims {
         }
     }
 
-    /// Returns whom the token proves.
+    /// Returns the user that the token authenticates.
     pub fn user(&self) -> User {
         let Kubernetes { namespace, node, pod, serviceaccount, .. } = &self.kubernetes;
         let mut extra = BTreeMap::new();
@@ -178,35 +177,35 @@ impl Claims {
         self.audiences == [audience] && self.expires.is_some_and(|expires| expires <= latest)
     }
 
-    /// Tells whether the token is for one of these audiences.
+    /// Returns whether the token is for one of `audiences`.
     pub fn is_for(&self, audiences: &[String]) -> bool {
         self.audiences.iter().any(|own| audiences.contains(own))
     }
 }
 
-/// Returns the audience and the lifetime of the token that a projected volume asks for.
+/// Returns the audience and lifetime that a projected volume requests.
 pub fn audience_and_lifetime(projection: &ServiceAccountTokenProjection) -> (String, Duration) {
     let audience = projection.audience.clone().filter(|a| !a.is_empty()).unwrap_or_else(|| ISSUER.to_owned());
     let life = projection.expiration_seconds.and_then(|s| u64::try_from(s).ok()).map_or(LIFETIME, Duration::from_secs);
     (audience, life.max(SHORTEST))
 }
 
-/// What signs tokens: a member with its key. Cheap to clone.
+/// Signs tokens with a member's key. Cheap to clone.
 #[derive(Clone)]
 pub struct Issuer(SigningKey);
 
 impl Issuer {
-    /// Makes the issuer of the member whose key this is.
+    /// Creates an issuer for the member with this key.
     pub fn new(key: SigningKey) -> Self {
         Self(key)
     }
 
-    /// Returns the member.
+    /// Returns the member's id.
     pub fn id(&self) -> NodeId {
         NodeId(self.0.verifying_key().to_bytes())
     }
 
-    /// Writes and signs a token.
+    /// Encodes and signs a token.
     pub fn sign(&self, claims: &Claims) -> String {
         let header = json!({"alg": ALGORITHM, "kid": self.id().to_string(), "typ": "JWT"});
         let payload = serde_json::to_vec(claims).expect("claims are plain data");
@@ -230,10 +229,10 @@ impl std::fmt::Debug for Issuer {
     }
 }
 
-/// Reads a token that a member has signed and that is valid now. `is_member` says who is one.
+/// Verifies that a token is valid at `now` and signed by a node that `is_member` accepts, and returns its claims.
 ///
 /// # Errors
-/// [`BadJwt`]; it never repeats the text.
+/// Returns a [`BadJwt`], which never includes the token's text.
 pub fn read(token: &str, is_member: impl Fn(&NodeId) -> bool, now: Wall) -> Result<Claims, BadJwt> {
     let mut parts = token.split('.');
     let (Some(header), Some(payload), Some(signature), None) = (parts.next(), parts.next(), parts.next(), parts.next())
@@ -254,7 +253,7 @@ pub fn read(token: &str, is_member: impl Fn(&NodeId) -> bool, now: Wall) -> Resu
     key.verify_strict(signed.as_bytes(), &proof).map_err(|_| BadJwt::Forged)?;
     let claims: Claims = serde_json::from_slice(&bytes(payload)?).map_err(|_| BadJwt::Foreign)?;
     let account = &claims.kubernetes;
-    // The subject names the user, and it is the account that is checked.
+    // The subject becomes the user name, but only the account is checked later, so they must agree.
     if claims.issuer != ISSUER
         || claims.subject != format!("system:serviceaccount:{}:{}", account.namespace, account.serviceaccount.name)
     {
@@ -273,12 +272,12 @@ pub fn read(token: &str, is_member: impl Fn(&NodeId) -> bool, now: Wall) -> Resu
     Ok(claims)
 }
 
-/// Tells whom a token names as its signer, rightly or not.
+/// Returns the signer that a token claims, without verifying it.
 pub fn signer_of(token: &str) -> Option<NodeId> {
     signer(&URL_SAFE_NO_PAD.decode(token.split('.').next()?).ok()?).ok()
 }
 
-/// Reads who signed, from a token's header.
+/// Parses the signer from a token's header.
 fn signer(header: &[u8]) -> Result<NodeId, BadJwt> {
     #[derive(Deserialize)]
     struct Header {
@@ -289,7 +288,7 @@ fn signer(header: &[u8]) -> Result<NodeId, BadJwt> {
     if header.alg == ALGORITHM { Ok(header.kid) } else { Err(BadJwt::Foreign) }
 }
 
-/// Tells whether a text has the form of a token, good or not.
+/// Returns whether `text` has the shape of a JWT, without verifying it.
 pub fn looks_like_one(text: &str) -> bool {
     text.len() <= MAX_TEXT && text.split('.').count() == 3
 }
@@ -303,7 +302,7 @@ pub fn keys<'a>(members: impl Iterator<Item = &'a NodeId>) -> Value {
     json!({"keys": members.map(key).collect::<Vec<_>>()})
 }
 
-/// Returns the document that tells others where the keys are.
+/// Returns the OpenID discovery document.
 pub fn discovery() -> Value {
     json!({
         "issuer": ISSUER,
@@ -377,7 +376,7 @@ mod tests {
         assert!(read(&token, |_| true, later(3659)).is_ok());
         assert_eq!(read(&token, |_| true, Wall(NOW.0 - 61_000_000)), Err(BadJwt::Early));
         assert_eq!(read(&issuer(7).sign(&claims(None)), |_| true, NOW), Err(BadJwt::Expired));
-        // Another member's signature under the first one's name.
+        // Another member's signature under the first member's header.
         let other = issuer(8).sign(&claims(Some(LIFETIME)));
         let (head, rest) = (token.split_once('.').unwrap().0, other.split_once('.').unwrap().1);
         assert_eq!(read(&format!("{head}.{rest}"), |_| true, NOW), Err(BadJwt::Forged));

@@ -1,5 +1,5 @@
-//! Bytes with a member's signature behind them. A context goes before what is signed, so that a signature of another purpose
-//! does not do.
+//! Bytes followed by a member's Ed25519 signature. A context string is prepended before signing, so that a signature
+//! for one purpose cannot be used for another.
 
 use ed25519_dalek::{Signature, Signer as _, SigningKey, VerifyingKey};
 
@@ -13,7 +13,7 @@ pub(super) fn sign(context: &[u8], mut body: Vec<u8>, key: &SigningKey) -> Vec<u
     body
 }
 
-/// Returns what was signed.
+/// Returns the signed bytes without the signature.
 pub(super) fn body(raw: &[u8]) -> Option<&[u8]> {
     Some(raw.split_last_chunk::<SIGNATURE_BYTES>()?.0)
 }

@@ -1,13 +1,14 @@
-//! Join tokens: one string that says which cluster, where to dial, and proves that a member has invited.
+//! Join tokens: a single string that names the cluster, lists addresses to dial, and proves that a member issued the
+//! invitation.
 //!
-//! A token is signed by the member that makes it, so nothing has to be stored until it is used; its 128-bit id goes
-//! into the membership record of who used it, and then it is spent. Whoever has the string can join until then, or
-//! until it expires: it is never logged.
+//! A token is signed by the member that creates it, so nothing is stored until it is used. Its 128-bit id then goes
+//! into the new member's record, which spends it. Until it is spent or expires, anyone who has the string can join, so
+//! it is never logged.
 //!
-//! The text is `SK1` and, in base64url: cluster (32 bytes), issuer (32), id (16), expiry in seconds (5), the number of
-//! addresses (1), the addresses (6 each), the issuer's signature over all of that (64), a checksum (4). One that
-//! says more begins with `SK2`, and has behind the addresses the role (1) and the range that its machine is in (5).
-//! Both are bearer tokens. From feature level 8 on, [`super::invitation`] wraps the same body in one that is not.
+//! The text is `SK1` followed by, in base64url: cluster (32 bytes), issuer (32), id (16), expiry in seconds (5),
+//! address count (1), addresses (6 each), the issuer's signature over all of that (64), and a checksum (4). A
+//! restricted token starts with `SK2` and has the role (1) and the allowed address range (5) after the addresses. Both
+//! are bearer tokens. From feature level 8 on, [`super::invitation`] wraps the same body in a token that is not.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 
@@ -23,72 +24,72 @@ use crate::time::Wall;
 
 use super::member::Role;
 
-/// How many addresses a token carries at most; what is beyond is left out, so that it stays short.
+/// Maximum number of addresses in a token. Further ones are dropped to keep it short.
 pub const MAX_ADDRESSES: usize = 8;
 
-/// A text longer than this, white space aside, is no token.
+/// Maximum length of a token, excluding whitespace.
 const MAX_TEXT: usize = 512;
 const MARK: &str = "SK";
 const VERSION: &str = "1";
-/// Of a token with a role or a range, which an earlier build must not take for one without.
+/// The version of a token with a role or range, which an older build must not mistake for an unrestricted one.
 const NARROW: &str = "2";
-/// Goes before what is signed, so that a signature of another purpose does not do.
+/// Prepended before signing, so that a signature for another purpose cannot be used.
 const CONTEXT: &[u8] = b"skein token 1\0";
 const SIGNATURE_BYTES: usize = 64;
 const CHECKSUM_BYTES: usize = 4;
 
-/// A token's 128-bit secret, by which it is known to be spent.
+/// A token's 128-bit secret, which also identifies it once spent.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct TokenId(pub [u8; 16]);
 
 impl std::fmt::Debug for TokenId {
-    /// Secrets are not printed.
+    /// Omits the secret.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("TokenId(..)")
     }
 }
 
-/// An invitation.
+/// The contents of a join token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Token {
-    /// Into which cluster.
+    /// The cluster to join.
     pub cluster: ClusterId,
-    /// Who invites.
+    /// The member that issued the token.
     pub issuer: NodeId,
-    /// Its secret.
+    /// The token's secret id.
     pub id: TokenId,
-    /// Until when; the text has whole seconds.
+    /// The expiry time, encoded in whole seconds.
     pub expires: Wall,
-    /// Where members can be dialled, best first; the text has [`MAX_ADDRESSES`] of them at most.
+    /// Members' addresses, best first. At most [`MAX_ADDRESSES`] are encoded.
     pub addresses: Vec<SocketAddrV4>,
-    /// What its machine is let in for.
+    /// The role that the token grants.
     pub role: Role,
-    /// Where that must come from.
+    /// The address range that the joining machine must connect from.
     pub from: Option<Ipv4Net>,
 }
 
-/// Why a text is no token, or not a good one.
+/// An error parsing or verifying a join token.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadToken {
-    /// Something else altogether.
-    #[error("this is not a join token: one begins with {MARK}, as `agent token create` prints it")]
+    /// The text is not a join token.
+    #[error("this is not a join token: tokens from `agent token create` begin with {MARK}")]
     Foreign,
-    /// A token of another version of the program.
-    #[error("the join token is of version {0}, this agent reads versions 1 to 3: run the same version on all machines")]
+    /// The token has an unsupported version.
+    #[error("the join token has version {0}, but this agent reads versions 1 to 3: run the same version on all machines")]
     Version(u8),
-    /// A part is missing, or a character is another.
-    #[error("the join token is cut or mistyped: copy all of it")]
+    /// The token is truncated or mistyped.
+    #[error("the join token is truncated or mistyped: copy all of it")]
     Damaged,
-    /// Whole, but not from whom it says.
+    /// The token is intact but not signed by its named issuer.
     #[error("the join token is not signed by the member that it names: it is forged")]
     Forged,
-    /// A token of version 3 came without a proof for the joining machine's key.
-    #[error("the join token is not proved for this machine's key")]
+    /// A version 3 token came without a proof for the joining machine's key.
+    #[error("the join token has no valid proof for this machine's key")]
     Unproved,
 }
 
 impl Token {
-    /// Writes and signs it: one word, to be copied and pasted. White space around and within is passed over on reading.
+    /// Encodes and signs the token as a single word, for copying and pasting. Parsing ignores any whitespace in it.
     pub fn text(&self, key: &SigningKey) -> String {
         let mut bytes = self.body();
         let signature = key.sign(&signed(&bytes));
@@ -97,16 +98,16 @@ impl Token {
         format!("{MARK}{}{}", if self.is_narrow() { NARROW } else { VERSION }, URL_SAFE_NO_PAD.encode(bytes))
     }
 
-    /// Tells whether it names a role or a range.
+    /// Returns whether the token restricts the role or the address range.
     pub fn is_narrow(&self) -> bool {
         self.role != Role::Voter || self.from.is_some()
     }
 
-    /// Reads a bearer token and checks that it is whole and signed by its issuer. Whether that is a member, and whether the
-    /// token is expired or spent, [`super::Members::admit`] says.
+    /// Parses a bearer token and verifies its checksum and signature. [`super::Members::admit`] checks that the issuer
+    /// is a member and that the token is neither expired nor spent.
     ///
     /// # Errors
-    /// [`BadToken`] says in a sentence what is wrong; it never repeats the text.
+    /// Returns a [`BadToken`], which never includes the token's text.
     pub fn parse(text: &str) -> Result<Self, BadToken> {
         let word: String = text.chars().filter(|c| !c.is_whitespace()).take(MAX_TEXT + 1).collect();
         let rest = word.strip_prefix(MARK).ok_or(BadToken::Foreign)?;
@@ -186,7 +187,7 @@ fn signed(body: &[u8]) -> Vec<u8> {
     [CONTEXT, body].concat()
 }
 
-/// Tells a slip of the pen from a forgery; it proves nothing.
+/// Computes the checksum that distinguishes a typo from a forgery. It provides no security.
 pub(super) fn checksum(bytes: &[u8]) -> [u8; CHECKSUM_BYTES] {
     let digest = Sha256::digest(bytes);
     [digest[0], digest[1], digest[2], digest[3]]

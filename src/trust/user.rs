@@ -1,4 +1,5 @@
-//! Who a client certificate says its holder is: common name = user, organizations = groups, as Kubernetes has it.
+//! User identities. As in Kubernetes, a client certificate's common name is the user and its organizations are the
+//! groups.
 
 use std::collections::BTreeMap;
 
@@ -7,38 +8,38 @@ use x509_parser::prelude::parse_x509_certificate;
 
 use super::{ADMINS, TrustError};
 
-/// How many groups a certificate that we issue can carry: the certificate library keeps one value for each of its
-/// names of an attribute, and the organization has two such names.
+/// Maximum number of groups in an issued certificate. The certificate library keeps one value per attribute name, and
+/// has two names for the organization.
 pub const MAX_GROUPS: usize = 2;
 
 /// X.520's `organizationName`.
 const ORGANIZATION: &[u64] = &[2, 5, 4, 10];
 
-/// Somebody who proved to be so.
+/// The identity of an API client.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct User {
     /// The user's name.
     pub name: String,
-    /// What tells this user from an earlier one of the same name; mostly empty.
+    /// Distinguishes this user from an earlier one of the same name. Usually empty.
     pub uid: String,
     /// The groups the user is in.
     pub groups: Vec<String>,
-    /// What else was proven, as `authentication.kubernetes.io/pod-name`.
+    /// Additional authenticated attributes, such as `authentication.kubernetes.io/pod-name`.
     pub extra: BTreeMap<String, Vec<String>>,
 }
 
-/// Who comes without credentials.
+/// The user name of clients without credentials.
 pub const ANONYMOUS: &str = "system:anonymous";
-/// The group of whoever proved to be somebody.
+/// The group of all authenticated users.
 pub const AUTHENTICATED: &str = "system:authenticated";
-/// The group of who did not.
+/// The group of unauthenticated clients.
 pub const UNAUTHENTICATED: &str = "system:unauthenticated";
 
 impl User {
-    /// Reads the user from a client certificate. That the certificate is genuine is the caller's to verify.
+    /// Reads the user from a client certificate. The caller must verify that the certificate is genuine.
     ///
     /// # Errors
-    /// [`TrustError::Unreadable`] or [`TrustError::Nameless`].
+    /// Returns [`TrustError::Unreadable`] or [`TrustError::Nameless`].
     pub fn of_der(certificate: &[u8]) -> Result<Self, TrustError> {
         let (_, parsed) = parse_x509_certificate(certificate).map_err(|e| TrustError::Unreadable(e.to_string()))?;
         let subject = parsed.subject();
@@ -50,17 +51,17 @@ impl User {
         })
     }
 
-    /// Returns who comes without credentials.
+    /// Returns the anonymous user.
     pub fn anonymous() -> Self {
         Self { name: ANONYMOUS.into(), groups: vec![UNAUTHENTICATED.into()], ..Self::default() }
     }
 
-    /// Whether nobody has proven to be anybody.
+    /// Returns whether this is the anonymous user.
     pub fn is_anonymous(&self) -> bool {
         self.name == ANONYMOUS
     }
 
-    /// Puts the user into the group of all that proved to be somebody.
+    /// Adds the user to [`AUTHENTICATED`], unless it is anonymous.
     #[must_use]
     pub fn authenticated(mut self) -> Self {
         if !self.is_anonymous() && !self.groups.iter().any(|g| g == AUTHENTICATED) {
@@ -69,7 +70,7 @@ impl User {
         self
     }
 
-    /// Tells whether the user is in [`ADMINS`].
+    /// Returns whether the user is in [`ADMINS`].
     pub fn is_admin(&self) -> bool {
         self.groups.iter().any(|g| g == ADMINS)
     }

@@ -1,4 +1,4 @@
-//! Answers: a document in the form that the client wants, and what it is warned of.
+//! Builds HTTP responses: encoded documents and `Warning` headers.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -12,13 +12,14 @@ use crate::object::json;
 
 use super::negotiate::Form;
 
-/// Characters of all warnings of an answer. Clients refuse one with more headers than they have room for, so where there are more,
-/// as for a large collection, each is cut, and the last are left out (upstream has the same numbers).
+/// Maximum total characters of the warnings in one response. Clients reject a response with too many header bytes.
+/// Above this limit, as for a large collection, each warning is truncated and the last ones are dropped. The limits are
+/// upstream's.
 const MAX_WARNINGS: usize = 4096;
-/// Characters of each warning where they are cut.
+/// Maximum characters per warning once truncation applies.
 const MAX_WARNING: usize = 256;
 
-/// Answers with a JSON document, turned into YAML where that is wanted.
+/// Builds a response from a JSON document, converting it to YAML if `form` asks for that.
 pub fn document(form: Form, code: StatusCode, mut json: Vec<u8>) -> Response<Body> {
     let (media, body) = match form {
         Form::Json => {
@@ -30,12 +31,12 @@ pub fn document(form: Form, code: StatusCode, mut json: Vec<u8>) -> Response<Bod
     with_type(code, media, body)
 }
 
-/// Answers with a value as a JSON document.
+/// Builds a 200 response with `value` as JSON.
 pub fn value(value: &Value) -> Response<Body> {
     document(Form::Json, StatusCode::OK, json::write(value))
 }
 
-/// Answers with a body of a media type. Nothing here may be kept by a cache in between.
+/// Builds a response with the given media type. Intermediate caches may not store it.
 pub fn with_type(code: StatusCode, media: &'static str, body: impl Into<Body>) -> Response<Body> {
     let mut response = Response::new(body.into());
     *response.status_mut() = code;
@@ -49,7 +50,7 @@ fn yaml(json: &[u8]) -> Vec<u8> {
     serde_yaml_ng::to_string(&value).expect("JSON is valid YAML").into_bytes()
 }
 
-/// Adds `Warning` headers, each once. Anything but a well-formed quoted string makes clients drop them silently.
+/// Adds deduplicated `Warning` headers. Clients silently drop any that is not a well-formed quoted string.
 pub fn warn(mut response: Response<Body>, warnings: &[String]) -> Response<Body> {
     let mut told = BTreeSet::new();
     let warnings: Vec<&String> = warnings.iter().filter(|warning| told.insert(*warning)).collect();

@@ -1,4 +1,4 @@
-//! What a request asks for, as rules and the audit log name it.
+//! The request attributes used by authorization and the audit log (upstream's `RequestInfo`).
 
 use axum::http::Method;
 
@@ -9,34 +9,34 @@ use crate::object::kinds::NAMESPACE;
 use super::params::Params;
 use super::routes::{Route, subresource_name};
 
-/// What a request asks for.
+/// The verb and target of a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Asked {
-    /// `get`, `list`, `create`; for a path the method in small letters.
+    /// The API verb, such as `get`, `list` or `create`. For a non-resource path, the lowercase HTTP method.
     pub verb: String,
     /// API group; empty for core.
     pub group: &'static str,
-    /// Its version.
+    /// API version.
     pub version: &'static str,
     /// The resource's plural name.
     pub resource: &'static str,
-    /// The part of it.
+    /// The subresource; empty if there is none.
     pub subresource: String,
     /// The namespace.
     pub namespace: String,
     /// The object's name.
     pub name: String,
-    /// A path that is no resource.
+    /// The path of a non-resource request.
     pub path: Option<String>,
 }
 
 impl Asked {
-    /// Reads what a request asks for. What is served nowhere is a path.
+    /// Derives the attributes of a request. An unknown route counts as a non-resource path.
     pub fn of(route: Option<&Route>, method: &Method, path: &str, params: &Params) -> Self {
         match route {
             Some(Route::Collection { kind, namespace }) => Self {
                 verb: collection_verb(method, params).to_owned(),
-                // What is created has the name that its body says, whatever the query selects.
+                // A create takes its name from the body, regardless of the query's selector.
                 name: if *method == Method::POST { String::new() } else { named(params) },
                 namespace: namespace.clone().unwrap_or_default(),
                 ..Self::on(kind.group, kind.version, kind.plural)
@@ -51,7 +51,7 @@ impl Asked {
                 namespace: namespace.clone().unwrap_or_default(),
                 ..Self::on(review.group, review.version, review.plural)
             },
-            // Each is named, so that whoever adds a route says here what it asks for.
+            // Listed explicitly, so that adding a route forces a decision about its attributes.
             None
             | Some(
                 Route::Root
@@ -76,9 +76,9 @@ impl Asked {
         Self { group, version, resource, ..Self::default() }
     }
 
-    /// What is asked of one object.
+    /// Returns the attributes of a request for one object.
     pub fn of_key(verb: &str, key: &Key) -> Self {
-        // Upstream counts a namespace as being within itself, so that a Role in it can be about it.
+        // Upstream treats a namespace as being inside itself, so that a Role in it can apply to it.
         let namespace = if *key.kind == NAMESPACE { &key.name } else { &key.namespace };
         Self {
             verb: verb.to_owned(),
@@ -88,7 +88,7 @@ impl Asked {
         }
     }
 
-    /// As the rules read it.
+    /// Converts to the attributes that RBAC evaluates.
     pub fn attributes(&self) -> Attributes<'_> {
         Attributes {
             verb: &self.verb,
@@ -118,12 +118,13 @@ fn object_verb(method: &Method) -> &'static str {
         Method::PUT => "update",
         Method::PATCH => "patch",
         Method::DELETE => "delete",
-        // No rule names such a verb, so only who may do everything is told that it is not allowed here.
+        // No rule names this verb, so only users with wildcard permissions get as far as the 405.
         _ => "",
     }
 }
 
-/// A list of one name is a list of that object: who may see one may watch it.
+/// Returns the `metadata.name` of a field selector. Such a list is authorized for that one object, so a user who may
+/// read it may also watch it.
 fn named(params: &Params) -> String {
     let selector = params.text("fieldSelector").unwrap_or_default();
     let name = selector.split(',').find_map(|one| one.strip_prefix("metadata.name="));

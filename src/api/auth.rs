@@ -1,7 +1,7 @@
-//! Who is asking: client certificates of our own authority.
+//! Client certificate authentication against the cluster CA.
 //!
-//! As upstream does, a client whose certificate is not ours (or is expired) is let into the connection and told 401,
-//! rather than dropped in the handshake: the user reads a sentence instead of a TLS alert.
+//! As upstream, a client with a foreign or expired certificate completes the handshake and then gets a 401, so the user
+//! sees a message instead of a TLS alert.
 
 use std::sync::Arc;
 
@@ -18,24 +18,24 @@ use crate::trust::{Credential, Roll, User};
 use super::authenticate::Shown;
 use super::tls::{ApiError, certificates, tls_error};
 
-/// Accepts any certificate whose key the client has, and tells afterwards whether it is one of ours.
+/// Accepts any certificate in the handshake if the client has its key, and verifies it afterwards.
 #[derive(Debug)]
 pub struct Verifier {
-    /// The authority that is believed as long as the roll names none.
+    /// Verifier for the initial CA, used while the trust state names none.
     first: Arc<dyn ClientCertVerifier>,
     provider: Arc<CryptoProvider>,
 }
 
 impl Verifier {
-    /// Makes a verifier of clients' certificates that an `authority` (in PEM) signed.
+    /// Creates a verifier for client certificates signed by the PEM CA certificate `ca`.
     ///
     /// # Errors
-    /// [`ApiError::Tls`] if that is no certificate.
+    /// [`ApiError::Tls`] if `ca` is not a certificate.
     pub fn new(authority: &str, provider: Arc<CryptoProvider>) -> Result<Self, ApiError> {
         Ok(Self { first: believing(authority, &provider)?, provider })
     }
 
-    /// Returns what the certificates of a finished handshake prove, and which one does.
+    /// Verifies the chain of a completed handshake. Returns the result and, if it is valid, the credential.
     pub fn shown(&self, chain: &[CertificateDer<'_>], roll: &Roll, now: Wall) -> (Shown, Option<Credential>) {
         if chain.is_empty() {
             return (Shown::Nothing, None);
@@ -43,20 +43,20 @@ impl Verifier {
         match self.check(chain, roll, now) {
             Ok((user, credential)) => (Shown::Proven(user), Some(credential)),
             Err(why) => {
-                tracing::debug!(why, "client certificate refused");
+                tracing::debug!(why, "client certificate rejected");
                 (Shown::Worthless, None)
             }
         }
     }
 
     fn check(&self, chain: &[CertificateDer<'_>], roll: &Roll, now: Wall) -> Result<(User, Credential), String> {
-        let credential = Credential::of_der(&chain[0]).ok_or("it names nobody")?;
+        let credential = Credential::of_der(&chain[0]).ok_or("the certificate names no user")?;
         if !roll.holds(&credential, now) {
-            return Err("it has expired or is revoked".into());
+            return Err("the certificate has expired or is revoked".into());
         }
         let believed = roll.authorities().map(|all| believing(&all.believed(now), &self.provider));
         let verifier = believed.transpose().map_err(|e| e.to_string())?.unwrap_or_else(|| Arc::clone(&self.first));
-        // That it holds beyond its date the roll has said.
+        // The trust state has already checked validity, which may extend past the certificate's expiry.
         let at = UnixTime::since_unix_epoch(now.min(credential.expires).since(Wall(0)));
         verifier.verify_client_cert(&chain[0], &chain[1..], at).map_err(|e| e.to_string())?;
         Ok((User::of_der(&chain[0]).map_err(|e| e.to_string())?, credential))
@@ -78,7 +78,7 @@ impl ClientCertVerifier for Verifier {
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        // Authorities change while connections are made.
+        // No hints, because the CAs can change at any time.
         &[]
     }
 
@@ -129,7 +129,7 @@ mod tests {
         Wall::from_secs(1_800_000_000) + Duration::from_secs(number * 86_400)
     }
 
-    /// An authority, and the administrator's certificate of member 2.
+    /// Returns a CA and the admin certificate of member 2.
     fn issued() -> (Authority, String) {
         let authority = Authority::new(KeyPair::generate().unwrap(), "skein", day(0)).unwrap();
         let admin = authority.administrator(&KeyPair::generate().unwrap(), &id(2), day(0)).unwrap();

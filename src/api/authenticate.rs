@@ -1,4 +1,4 @@
-//! Who is asking: a certificate that the connection has proven, a token that the request carries, or nobody.
+//! Authentication: by the connection's client certificate, by a bearer token, or as anonymous.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,31 +17,31 @@ use crate::trust::{Issuer, Role, Roll, User};
 
 use super::status::Status;
 
-/// What a client has shown when its connection was made.
+/// The result of verifying a connection's client certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Shown {
     /// No certificate.
     Nothing,
-    /// One that proves nothing here.
+    /// An invalid certificate.
     Worthless,
-    /// Who it is.
+    /// A valid certificate of this user.
     Proven(User),
 }
 
-/// What signs service account tokens, and whose are believed. Cheap to clone.
+/// Signs and verifies service account tokens. Cheap to clone.
 #[derive(Clone)]
 pub struct Tokens {
-    /// This member.
+    /// This member's token issuer.
     pub issuer: Issuer,
-    /// Tells who the others are.
+    /// The trust state, which lists the other members.
     pub roll: watch::Receiver<Arc<Roll>>,
 }
 
 impl Tokens {
-    /// Reads a token and checks that what it is bound to is still there.
+    /// Verifies a token and checks that the objects it is bound to still exist.
     ///
     /// # Errors
-    /// One sentence, for the log and for `TokenReview`.
+    /// A message for the log and for `TokenReview`.
     pub fn check(&self, token: &str, view: &Snapshot, now: Wall) -> Result<Claims, String> {
         let roll = Arc::clone(&self.roll.borrow());
         let is_member = |id: &NodeId| *id == self.issuer.id() || roll.members.get(id).is_some();
@@ -49,18 +49,19 @@ impl Tokens {
         lives(view, &claims)?;
         let signer = service_account::signer_of(token).and_then(|id| roll.members.get(&id));
         if signer.is_some_and(|signer| signer.role == Role::Worker && !is_of_pod_on(view, &claims, &signer.name, now)) {
-            return Err("the token is signed by a worker, and no pod there mounts such a token".into());
+            return Err("the token is signed by a worker, but no pod on that worker mounts such a token".into());
         }
         Ok(claims)
     }
 
-    /// Returns every trusted member's id, this one's too. Who checks tokens elsewhere would believe a worker anything.
+    /// Returns the IDs of all trusted members, including this one. Workers are excluded, because an external verifier
+    /// would accept any claim that they sign.
     pub fn signers(&self) -> BTreeSet<NodeId> {
         self.roll.borrow().members.trusted().map(|member| member.id).chain([self.issuer.id()]).collect()
     }
 }
 
-/// Tells whether a token is one that the kubelet of a node would make.
+/// Returns whether the kubelet of `node` would issue this token for one of its pods.
 fn is_of_pod_on(view: &Snapshot, claims: &Claims, node: &str, now: Wall) -> bool {
     let kubernetes = &claims.kubernetes;
     let pod = kubernetes
@@ -76,7 +77,7 @@ fn is_of_pod_on(view: &Snapshot, claims: &Claims, node: &str, now: Wall) -> bool
         && kubernetes.node.as_ref().is_none_or(|named| named.name == node)
 }
 
-/// Checks that the ServiceAccount and what the token is bound to are still there: a token dies with them.
+/// Checks that the ServiceAccount and the bound objects still exist. A token is invalid once they are deleted.
 fn lives(view: &Snapshot, claims: &Claims) -> Result<(), String> {
     let kubernetes = &claims.kubernetes;
     let is = |key: Key, bound: &Bound| match view.get(&key) {
@@ -99,10 +100,11 @@ fn lives(view: &Snapshot, claims: &Claims) -> Result<(), String> {
     Ok(())
 }
 
-/// Tells who sends a request. A certificate that proves somebody counts before a token.
+/// Authenticates a request. A valid certificate takes precedence over a token, and a request with neither is
+/// `system:anonymous`.
 ///
 /// # Errors
-/// 401 if what was shown proves nobody. Who shows nothing is `system:anonymous`.
+/// 401 if the credentials are invalid.
 pub fn user(
     shown: &Shown,
     headers: &HeaderMap,
@@ -114,9 +116,9 @@ pub fn user(
         return Ok(user.clone().authenticated());
     }
     if let Some(token) = bearer(headers) {
-        let checked = tokens.ok_or_else(|| "no tokens are believed here".to_owned());
+        let checked = tokens.ok_or_else(|| "token authentication is not enabled".to_owned());
         let claims = checked.and_then(|tokens| tokens.check(token, view, now)).map_err(|why| {
-            tracing::debug!(why, "token refused");
+            tracing::debug!(why, "token rejected");
             Status::unauthorized()
         })?;
         if !claims.is_for(&[ISSUER.to_owned()]) {
@@ -127,7 +129,7 @@ pub fn user(
     if *shown == Shown::Worthless { Err(Status::unauthorized()) } else { Ok(User::anonymous()) }
 }
 
-/// Reads `Authorization: Bearer ...`. Another scheme proves nothing and is passed over, as upstream does.
+/// Reads `Authorization: Bearer ...`. Other schemes are ignored, as upstream.
 fn bearer(headers: &HeaderMap) -> Option<&str> {
     let value = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
     let (scheme, token) = value.trim().split_once(' ')?;

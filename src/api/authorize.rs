@@ -1,4 +1,4 @@
-//! May they? Who asks for something must have the right to it.
+//! Authorization: RBAC checks and privilege escalation prevention.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use super::state::{Api, Indexed};
 use super::status::{Details, Status};
 
 impl Api {
-    /// Returns the rules as they are shown now, read anew only if roles or bindings have changed.
+    /// Returns the current RBAC rules, rebuilt only if roles or bindings have changed.
     pub(super) fn rules(&self) -> Arc<Indexed> {
         let view = self.handle.snapshot();
         let versions = Versions::of(&view);
@@ -28,31 +28,31 @@ impl Api {
         read
     }
 
-    /// Answers whether `user` may do what is asked.
+    /// Decides whether `user` may perform the request.
     pub(super) fn decide(&self, user: &User, asked: &Attributes<'_>) -> Decision {
-        // Most requests are an administrator's or a component's: no index for them.
+        // Most requests come from an admin or a component and need no rule index.
         if user.is_admin() {
             return Decision { allowed: true, reason: String::new() };
         }
         self.rules().1.decide(user, asked)
     }
 
-    /// Checks that `user` may do what is asked. Returns why.
+    /// Authorizes a request and returns the reason for allowing it.
     ///
     /// # Errors
-    /// 403, in upstream's words.
+    /// 403 with upstream's message.
     pub(super) fn authorize(&self, user: &User, asked: &Asked) -> Result<String, Status> {
-        // A WebSocket begins with a GET, and who opens one does more than look.
+        // A WebSocket session starts with a GET, but is more than a read.
         let opened = is_session(asked).then(|| Asked { verb: "create".into(), ..asked.clone() });
         let asked = opened.as_ref().unwrap_or(asked);
         let decision = self.decide(user, &asked.attributes());
         if decision.allowed { Ok(decision.reason) } else { Err(refused(user, asked, &decision.reason)) }
     }
 
-    /// Checks that `user` does not give away rights by writing `after` where `before` was.
+    /// Checks that `user` does not escalate privileges by replacing `before` with `after`.
     ///
     /// # Errors
-    /// 403; 404 if a role is bound that is not there.
+    /// 403 on escalation; 404 if a binding references a missing role.
     pub(super) fn may_grant(
         &self,
         user: &User,
@@ -83,8 +83,8 @@ impl Api {
 }
 
 impl Api {
-    /// Applies upstream's `DenyServiceExternalIPs`: an external IP diverts what all pods and nodes send to that address.
-    /// Exempt is who may create `services/externalips` in all namespaces, as `cluster-admin` may.
+    /// Applies upstream's `DenyServiceExternalIPs`, since an external IP intercepts all pod and node traffic to that
+    /// address. Users who may create `services/externalips` in all namespaces, such as `cluster-admin`, are exempt.
     fn may_add_external_ips(
         &self,
         user: &User,
@@ -108,7 +108,7 @@ impl Api {
         Err(Status::forbidden(key, "Use of external IPs is denied by admission control"))
     }
 
-    /// Checks that `user` may decide for the signer of a request: it is a right of its own, on `signers`.
+    /// Checks that `user` may approve or sign a CSR for its signer, which is a separate permission on `signers`.
     fn may_certify(&self, user: &User, key: &Key, before: Option<&Value>, after: &Value) -> Result<(), Status> {
         let signer = after["spec"]["signerName"].as_str().unwrap_or_default();
         let domain = format!("{}/*", signer.split('/').next().unwrap_or_default());
@@ -133,7 +133,7 @@ fn is_session(asked: &Asked) -> bool {
     asked.resource == "pods" && asked.verb == "get" && sessions.contains(&asked.subresource.as_str())
 }
 
-/// Says that it may not be done.
+/// Builds the 403 for a denied request.
 pub(super) fn refused(user: &User, asked: &Asked, reason: &str) -> Status {
     let attributes = asked.attributes();
     let mut text = attributes.refusal(&user.name);

@@ -1,4 +1,4 @@
-//! Requests' bodies: their size, their form, and the options that may come in body or query.
+//! Request bodies: the size limit, media types, and options that may be in the body or the query.
 
 use axum::body::Body;
 use axum::http::HeaderMap;
@@ -13,13 +13,13 @@ use crate::object::decode;
 use crate::object::protobuf::{self, Envelope};
 use crate::object::raw::Raw;
 
-/// How many bytes a body may have, as upstream limits it.
+/// Maximum size of a request body in bytes, as upstream.
 pub const MAX_BODY: usize = 3 * 1024 * 1024;
 
-/// Reads a body.
+/// Reads a request body.
 ///
 /// # Errors
-/// 413 if it is longer than [`MAX_BODY`], 400 if it ends before its time.
+/// 413 if it is longer than [`MAX_BODY`], 400 if it is truncated.
 pub async fn read(headers: &HeaderMap, body: Body) -> Result<Bytes, Status> {
     let announced = headers.get(CONTENT_LENGTH).and_then(|v| v.to_str().ok()?.parse::<usize>().ok());
     if announced.is_some_and(|n| n > MAX_BODY) {
@@ -28,21 +28,20 @@ pub async fn read(headers: &HeaderMap, body: Body) -> Result<Bytes, Status> {
     match Limited::new(body, MAX_BODY).collect().await {
         Ok(collected) => Ok(collected.to_bytes()),
         Err(e) if e.is::<LengthLimitError>() => Err(Status::too_large(MAX_BODY)),
-        Err(e) => Err(Status::bad_request(format!("the body could not be read: {e}"))),
+        Err(e) => Err(Status::bad_request(format!("failed to read the request body: {e}"))),
     }
 }
 
-/// Returns the media type of the body without its parameters, lower-case; empty if it is not named.
+/// Returns the lowercase media type of the body without parameters; empty if there is no `Content-Type`.
 pub fn media_type(headers: &HeaderMap) -> String {
     let text = headers.get(CONTENT_TYPE).and_then(|v| v.to_str().ok()).unwrap_or_default();
     text.split(';').next().unwrap_or_default().trim().to_ascii_lowercase()
 }
 
-/// Reads options: JSON (also if the client does not name the type), YAML or protobuf of meta/v1's `kind`; bounded in
-/// depth and size.
+/// Parses options of the meta/v1 type `kind` from JSON (the default), YAML or protobuf, with bounded depth and size.
 ///
 /// # Errors
-/// 415 for another form, 400 for a malformed one.
+/// 415 for another media type, 400 for a malformed body.
 pub fn options(kind: &str, headers: &HeaderMap, bytes: &[u8]) -> Result<Value, Status> {
     let malformed = |e: &dyn std::fmt::Display| {
         Status::bad_request(format!("the object provided is unrecognized (must be of type Object): {e}"))
@@ -55,7 +54,7 @@ pub fn options(kind: &str, headers: &HeaderMap, bytes: &[u8]) -> Result<Value, S
     }
 }
 
-/// Clients tag options with the version of the group they go to, so that only the kind says what they are.
+/// Decodes protobuf options. Clients tag them with the version of the target group, so only the kind is checked.
 fn message(kind: &str, bytes: &[u8]) -> Result<Raw, String> {
     let envelope = Envelope::open(bytes)?;
     if envelope.kind != kind {
@@ -64,10 +63,10 @@ fn message(kind: &str, bytes: &[u8]) -> Result<Raw, String> {
     envelope.read(&format!("io.k8s.apimachinery.pkg.apis.meta.v1.{kind}"))
 }
 
-/// Reads `dryRun`, of the query and of a body's options.
+/// Reads `dryRun` from the query and from the body's options.
 ///
 /// # Errors
-/// 422 for anything but `All`; `kind` names the options it stands in.
+/// 422 for any value but `All`. `kind` names the options type in the message.
 pub fn dry_run(kind: &'static str, params: &Params, in_body: &[Value]) -> Result<bool, Status> {
     let in_body = in_body.iter().map(|v| v.as_str().unwrap_or_default());
     let all: Vec<&str> = params.all("dryRun").filter(|v| !v.is_empty()).chain(in_body).collect();

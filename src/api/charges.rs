@@ -1,8 +1,9 @@
-//! Has what is made in a namespace with quotas written down before it is made, so that no two nodes spend the same.
+//! Reserves quota in a Lease before an object is created, so that two nodes cannot spend the same quota.
 //!
-//! Where a quota has a say each new object is charged in the namespace's ledger (`object::quota`), a Lease, on which a majority
-//! decides. All that waits at this node goes in with one write, since that takes a round to other disks. Where no leader is heard
-//! nobody can decide for the whole side: once it has a caretaker, each node goes by what it sees itself.
+//! Each new object under a quota is charged in the namespace's ledger (`object::quota`), a Lease that a quorum decides.
+//! That takes a round trip to other disks, so all requests waiting on this node are batched into one write (group
+//! commit). Without a leader no such decision is possible: once this side of a partition has a caretaker, each node
+//! decides from its own view.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -24,35 +25,36 @@ use crate::store::{Change, Precondition, Rejected, Snapshot};
 use super::clock::now;
 use super::status::Status;
 
-/// How long something waits for the ledger. A side without a leader has a caretaker before.
+/// Maximum time that a request waits for the ledger. A side without a leader gets a caretaker sooner than this.
 const PATIENCE: Duration = Duration::from_secs(15);
-/// How long it waits for news before it looks again.
+/// Maximum wait for a new snapshot before retrying.
 const LOOK: Duration = Duration::from_millis(200);
-/// After how long others see what is shown here, so that its charge may go. The ledger has room for some 500.
+/// Time after which an object visible here is assumed visible on all nodes, so that its charge can be dropped. The
+/// ledger holds about 500 charges.
 const SHOWN_EVERYWHERE: Duration = Duration::from_secs(3);
 
-/// Something that is to be made, or to grow.
+/// A request to reserve quota for an object that is being created or enlarged.
 #[derive(Clone, Debug)]
 pub struct Wish {
-    /// Where it is.
+    /// The object's key.
     pub key: Key,
-    /// Its uid, also if it is not there yet.
+    /// The object's uid, even if it does not exist yet.
     pub uid: Uid,
-    /// Whether the store gives it a uid of its own, so that it is known by its key: `uid` stands for that.
+    /// Whether the store assigns its own uid, so that the object is tracked by key. `uid` is then derived from the key.
     pub by_key: bool,
-    /// What it takes then.
+    /// The object's total usage after the write.
     pub cost: Cost,
-    /// How much more that is than now.
+    /// The increase over its current usage.
     pub more: Resources,
-    /// Whether it is there already.
+    /// Whether the object already exists.
     pub grows: bool,
 }
 
-/// The quotas of a namespace and what of each is used, with all that is being made.
+/// The quotas of a namespace and their usage, including pending reservations.
 pub struct Book(Vec<(Quota, Uid, Resources)>);
 
 impl Book {
-    /// Reads the quotas of a namespace, and adds up what there is and what these charges say of what is not shown.
+    /// Reads the quotas of a namespace and sums their visible usage and the outstanding part of `charges`.
     fn of<'a>(view: &Snapshot, namespace: &str, charges: impl Iterator<Item = &'a Charge>) -> Self {
         let now = now();
         let quotas = view.list(&RESOURCE_QUOTA, Some(namespace)).filter_map(|entry| {
@@ -75,7 +77,7 @@ impl Book {
         }
     }
 
-    /// Counts something in, if there is room for it.
+    /// Adds the request to the usage, or fails if it would exceed a quota.
     fn take(&mut self, wish: &Wish) -> Result<(), Status> {
         let mut quotas = self.0.iter().filter(|(quota, ..)| quota.counts(wish.cost.class.as_ref()));
         if let Some(why) = quotas.find_map(|(quota, _, used)| quota.exceeded(&wish.more, used)) {
@@ -90,7 +92,7 @@ impl Book {
     }
 }
 
-/// Returns what is to be counted for a charge besides what is shown.
+/// Returns the part of a charge that the snapshot does not reflect yet.
 fn open(view: &Snapshot, charge: &Charge) -> Option<Resources> {
     let shown = match &charge.key {
         Some(key) => view.get(key),
@@ -102,10 +104,10 @@ fn open(view: &Snapshot, charge: &Charge) -> Option<Resources> {
     charge.open(shown.map(|entry| Cost::read(entry.key.kind, &entry.json)).as_ref())
 }
 
-/// Says whether there is room for something, and leaves no trace.
+/// Checks whether the request fits the quotas, without reserving anything.
 ///
 /// # Errors
-/// 403, in upstream's words.
+/// 403 with upstream's message.
 pub fn try_on(view: &Snapshot, wish: &Wish) -> Result<(), Status> {
     let ledger = view.get(&ledger_of(&wish.key.namespace)).map(|lease| Ledger::of(&lease.value(), now()));
     let others = ledger.iter().flat_map(|ledger| &ledger.0).filter(|charge| charge.uid != wish.uid);
@@ -114,37 +116,37 @@ pub fn try_on(view: &Snapshot, wish: &Wish) -> Result<(), Status> {
 
 type Answer = Result<(), Status>;
 
-/// What waits at this node, by namespace.
+/// This node's pending quota requests, by namespace.
 #[derive(Default)]
 pub struct Charges(Mutex<BTreeMap<String, Arc<Desk>>>);
 
-/// What waits in one namespace. Whoever has its turn does the work of all.
+/// The pending requests of one namespace. The task that holds `state` processes all of them.
 #[derive(Default)]
 struct Desk {
     waiting: Mutex<Vec<(Wish, oneshot::Sender<Answer>)>>,
-    /// What was charged and is not made after all.
+    /// Charges whose objects were not created after all.
     void: Mutex<BTreeSet<Uid>>,
     turn: tokio::sync::Mutex<Notes>,
 }
 
-/// What this node remembers of charges.
+/// This node's local state about charges.
 #[derive(Default)]
 struct Notes {
-    /// When each was seen first: clocks of nodes may differ.
+    /// The time at which this node first saw each charge. Other nodes' clocks may differ.
     seen: BTreeMap<Uid, Instant>,
-    /// Charges that no leader was there for.
+    /// Charges granted without a leader, which are not in the ledger.
     own: Vec<Charge>,
 }
 
-/// What stands between a look at the ledger and its answer.
+/// The reason why a ledger write did not succeed.
 enum Undecided {
-    /// Somebody else was faster: look again.
+    /// A concurrent write won, or the outcome is unknown. Retry.
     Before,
-    /// There is no room for so many at once.
+    /// The batch does not fit in the ledger.
     TooMany,
     /// The namespace's budget for Leases has no room for the ledger; the message names the limit.
     OverBudget(String),
-    /// No leader is heard.
+    /// There is no leader.
     NoLeader,
     Not(Status),
 }
@@ -154,17 +156,17 @@ fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
 }
 
 impl Charges {
-    /// Charges something, if there is room for it.
+    /// Reserves quota for a request.
     ///
     /// # Errors
-    /// 403 if there is none, in upstream's words; 503 if nobody can say.
+    /// 403 with upstream's message if a quota is exceeded; 503 if the ledger is unavailable.
     pub async fn charge(&self, handle: &Handle, wish: Wish) -> Answer {
         let desk = self.desk(handle, &wish.key.namespace);
         loop {
             let (sender, mut answer) = oneshot::channel();
             lock(&desk.waiting).push((wish.clone(), sender));
             let mut notes = desk.turn.lock().await;
-            // Whoever had the turn before may have done this too.
+            // The previous lock holder may have processed this request too.
             match answer.try_recv() {
                 Ok(answer) => return answer,
                 Err(oneshot::error::TryRecvError::Empty) => desk.work(&mut notes, handle, &wish.key.namespace).await,
@@ -173,11 +175,11 @@ impl Charges {
             if let Ok(answer) = answer.try_recv() {
                 return answer;
             }
-            // It was called off, or there was no room for all: once more.
+            // The batch was cancelled or too large. Retry.
         }
     }
 
-    /// Takes a charge back: what it was for is not made.
+    /// Cancels the charge of an object that was not created.
     pub fn discharge(&self, handle: &Handle, namespace: &str, uid: Uid) {
         lock(&self.desk(handle, namespace).void).insert(uid);
     }
@@ -193,11 +195,11 @@ impl Charges {
 }
 
 impl Desk {
-    /// Answers all who wait. Whoever gets no answer has to ask again.
+    /// Processes all pending requests as one batch. A request that gets no result has to be resubmitted.
     async fn work(&self, notes: &mut Notes, handle: &Handle, namespace: &str) {
         let mut waiting = std::mem::take(&mut *lock(&self.waiting));
         waiting.retain(|(_, sender)| !sender.is_closed());
-        // Who was too slow with a change asks for the same once more.
+        // A write that is retried after a conflict requests the same charge again, so do not count it twice.
         let asked: BTreeSet<Uid> = waiting.iter().map(|(wish, _)| wish.uid).collect();
         let until = Instant::now() + PATIENCE;
         let mut snapshots = handle.snapshots();
@@ -234,7 +236,7 @@ impl Desk {
                 Err(why) if Instant::now() >= until => {
                     let text = match why {
                         Undecided::OverBudget(limit) => format!("failed to reserve quota in a Lease: {limit}"),
-                        _ => format!("the quotas of namespace {namespace:?} cannot be looked at now: try again"),
+                        _ => format!("failed to check the quotas of namespace {namespace:?}: try again"),
                     };
                     let judged =
                         judged.into_iter().map(|answer| answer.and(Err(Status::unavailable(&*text)))).collect();
@@ -245,7 +247,7 @@ impl Desk {
         }
     }
 
-    /// Reads the charges that still count, and forgets the others.
+    /// Returns the charges that still count, and drops the others.
     fn charges(&self, notes: &mut Notes, view: &Snapshot, namespace: &str) -> Ledger {
         let lease = view.get(&ledger_of(namespace)).map(|lease| lease.value());
         let mut ledger = lease.map(|lease| Ledger::of(&lease, now())).unwrap_or_default();
@@ -267,12 +269,12 @@ impl Desk {
 
 fn answer(waiting: Vec<(Wish, oneshot::Sender<Answer>)>, judged: Vec<Answer>) {
     for ((_, sender), answer) in waiting.into_iter().zip(judged) {
-        // Whoever asked may have gone away.
+        // The requester may have disconnected.
         drop(sender.send(answer));
     }
 }
 
-/// Of what something takes only what is limited is written down.
+/// Builds the charge for a request, with only the resources that a quota limits.
 fn charge(book: &Book, wish: &Wish) -> Charge {
     let mut cost = wish.cost.clone();
     cost.takes.retain(|name, _| book.limits(name));
@@ -287,7 +289,7 @@ async fn write(
     mut ledger: Ledger,
     granted: &[Charge],
 ) -> Result<(), Undecided> {
-    // Some may be there already: from a write of which nobody knew whether it was made, or from an earlier try.
+    // Replace charges left by an earlier attempt or by a write with an unknown outcome.
     ledger.0.retain(|old| granted.iter().all(|new| new.uid != old.uid));
     ledger.0.extend(granted.iter().cloned());
     let key = ledger_of(namespace);
@@ -299,7 +301,7 @@ async fn write(
         None => Change::Create { key, object },
     };
     match handle.commit(change, false).await {
-        // Nothing can be made there: the store says so of what was asked for.
+        // The store will reject the object itself with the proper error.
         Ok(_) | Err(Rejected::NamespaceTerminating { .. } | Rejected::NoNamespace { .. }) => Ok(()),
         Err(Rejected::NoLeader { .. }) => Err(Undecided::NoLeader),
         Err(
@@ -314,7 +316,7 @@ async fn write(
     }
 }
 
-/// Tells whether the side that this node is on does without a leader.
+/// Returns whether this node's side of a partition has a caretaker.
 fn has_caretaker(view: &Snapshot) -> bool {
     view.get(&Key::new(&LEASE, "kube-node-lease", CARETAKER)).is_some()
 }

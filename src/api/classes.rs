@@ -1,4 +1,5 @@
-//! What classes say of clients' pods and claims, and which PriorityClass may say it of all.
+//! Admission based on classes: fills in defaults from priority, storage and ingress classes, and validates against
+//! them.
 
 use serde_json::Value;
 
@@ -15,10 +16,10 @@ use super::state::Api;
 use super::status::Status;
 
 impl Api {
-    /// Writes into a pod, claim or Ingress that a client wants to make what its classes say.
+    /// Fills in the class-derived fields of a pod, claim or Ingress that is being created.
     ///
     /// # Errors
-    /// 403 for a class that is not there, or values that are not its class's.
+    /// 403 if the class does not exist or the object's values contradict it.
     pub(super) fn classify(&self, asked: &Proposed<'_>, object: &mut Value) -> Result<(), Status> {
         if asked.operation != Operation::Create || asked.part != Part::Spec {
             return Ok(());
@@ -32,7 +33,7 @@ impl Api {
         classify(&view, object).map_err(|why| Status::forbidden(asked.key, &why))
     }
 
-    /// Lets a claim that is bound grow only if its class allows that.
+    /// Allows a bound claim to grow only if its class allows volume expansion.
     ///
     /// # Errors
     /// 403 if it does not.
@@ -49,10 +50,10 @@ impl Api {
         Err(Status::forbidden(asked.key, why))
     }
 
-    /// Refuses a second PriorityClass for all pods that name none.
+    /// Rejects a second PriorityClass with `globalDefault`.
     ///
     /// # Errors
-    /// 403 if there is one already.
+    /// 403 if a default class already exists.
     pub(super) fn check_default_class(&self, asked: &Proposed<'_>, object: &Value) -> Result<(), Status> {
         if *asked.key.kind != PRIORITY_CLASS || object["globalDefault"] != true {
             return Ok(());

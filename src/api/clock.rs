@@ -1,4 +1,4 @@
-//! What time it is.
+//! The wall clock.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

@@ -1,13 +1,13 @@
-//! Which container of a pod is meant, and which run of it.
+//! Resolves the container, and the container instance, that a request refers to.
 
 use serde_json::Value;
 
 use super::status::Status;
 
-/// Picks the container: the one that is named, or the only one.
+/// Returns the named container, or the pod's only container.
 ///
 /// # Errors
-/// 400 if it is not the pod's, or not named where it must be.
+/// 400 if the pod has no such container, or has several and none is named.
 pub fn container(pod: &Value, named: Option<&str>) -> Result<String, Status> {
     let names = |list: &str| -> Vec<String> {
         let containers = pod["spec"][list].as_array().into_iter().flatten();
@@ -36,7 +36,7 @@ pub fn container(pod: &Value, named: Option<&str>) -> Result<String, Status> {
     }
 }
 
-/// Finds the run of the container whose log is meant, by its id without the runtime's prefix.
+/// Returns the ID, without the runtime prefix, of the container instance whose log is requested.
 ///
 /// # Errors
 /// 400 if it has no log.
@@ -78,7 +78,7 @@ pub fn container_id(pod: &Value, container: &str, previous: bool) -> Result<Stri
     })
 }
 
-/// Returns the id of a container that runs; of any, if none is named.
+/// Returns the ID of the named container if it is running, or of any running container if `name` is `None`.
 pub fn running(pod: &Value, name: Option<&str>) -> Option<String> {
     let lists = ["containerStatuses", "initContainerStatuses", "ephemeralContainerStatuses"];
     let statuses = lists.iter().filter_map(|list| pod["status"][list].as_array()).flatten();

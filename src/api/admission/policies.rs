@@ -1,4 +1,4 @@
-//! What policies say of a write.
+//! Evaluates ValidatingAdmissionPolicies against a write.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -16,10 +16,10 @@ use super::proposed::{Objects, Proposed};
 use super::review::Review;
 
 impl Api {
-    /// Has policies judge a write; returns what the client is to be warned of.
+    /// Evaluates `policies` against a write and returns the warnings for the client.
     ///
     /// # Errors
-    /// What the first of them that refuses says.
+    /// The first denial.
     pub(super) fn judge_by_policies(
         &self,
         policies: &[(Policy, Vec<Binding>)],
@@ -71,7 +71,8 @@ impl Api {
         Ok(warnings)
     }
 
-    /// Evaluates a binding's `matchResources`. Without rules of its own it takes the `form` that its policy matched.
+    /// Evaluates a binding's `matchResources`. A binding without rules of its own uses the `form` that its policy
+    /// matched.
     fn binding_selects(
         &self,
         binding: &Binding,
@@ -115,7 +116,7 @@ impl Api {
         found.iter().flat_map(|entry| policy.judge(request, &shown(entry), namespace)).collect()
     }
 
-    /// Finds a kind by the names in a manifest.
+    /// Looks up a built-in or custom kind by `apiVersion` and `kind`.
     fn kind(&self, version: &str, name: &str) -> Option<&'static Kind> {
         let fits = |kind: &&'static Kind| kind.kind == name && kind.api_version() == version;
         let customs = self.customs();

@@ -1,4 +1,4 @@
-//! A write that webhooks and policies are asked about, and whom of them it concerns.
+//! The attributes of a write under admission, and their matching against webhooks and policies.
 
 use std::sync::Arc;
 
@@ -11,38 +11,38 @@ use crate::object::write::Part;
 use crate::object::{Key, Kind, view};
 use crate::trust::User;
 
-/// A write that is asked about.
+/// A write under admission.
 #[derive(Clone, Copy)]
 pub struct Proposed<'a> {
-    /// What is done.
+    /// The admission operation.
     pub operation: Operation,
-    /// To what; the kind is the form in which the client speaks.
+    /// The target object. Its kind is the version that the client used.
     pub key: &'a Key,
-    /// To which part of it.
+    /// The part of the object being written.
     pub part: Part,
-    /// The subresource, if the request stores no object. It takes the place of `part`.
+    /// The subresource, if the request stores no object. Overrides `part`.
     pub action: Option<Action>,
-    /// By whom.
+    /// The requesting user.
     pub who: &'a User,
-    /// Whether nothing is to come of it.
+    /// Whether this is a dry run.
     pub dry_run: bool,
-    /// The options of the request, as `meta.k8s.io/v1` has them.
+    /// The request options, in `meta.k8s.io/v1` format.
     pub options: &'a Value,
 }
 
-/// An object before and after.
+/// The new and old versions of an object.
 #[derive(Clone, Copy)]
 pub struct Objects<'a> {
-    /// As it is to be; null if it is deleted.
+    /// The new object; null for a delete.
     pub new: &'a Value,
-    /// As it was; null if it is made.
+    /// The old object; null for a create.
     pub old: &'a Value,
 }
 
 /// A subresource whose request is an object of another kind, in version `v1`.
 #[derive(Clone, Copy, Debug)]
 pub struct Action {
-    /// The subresource, as rules name it.
+    /// The subresource name used in rules.
     pub subresource: &'static str,
     /// The API group of the request's object.
     pub group: &'static str,
@@ -50,41 +50,43 @@ pub struct Action {
     pub kind: &'static str,
 }
 
-/// What those who change have made of an object.
+/// The result of mutating admission.
 #[derive(Debug, Default)]
 pub struct Mutated {
-    /// The object.
+    /// The mutated object.
     pub object: Value,
-    /// What the client is to be warned of.
+    /// Warnings for the client.
     pub warnings: Vec<String>,
 }
 
 impl Proposed<'_> {
-    /// The part of the object as URLs name it.
+    /// Returns the subresource name as it appears in URLs.
     pub(super) fn subresource(&self) -> &'static str {
         self.action.map_or(self.part.subresource(), |action| action.subresource)
     }
 
-    /// The key of the object's namespace.
+    /// Returns the key of the object's namespace, or of the object itself if it is a Namespace.
     pub(super) fn namespace(&self) -> Key {
         Key::cluster(&NAMESPACE, if *self.key.kind == NAMESPACE { &*self.key.name } else { &*self.key.namespace })
     }
 
-    /// Returns an object before and after in a form of its kind.
+    /// Converts the new and old objects to the version `form`.
     pub(super) fn shown(&self, objects: Objects<'_>, form: &'static Kind) -> [Value; 2] {
         [objects.new, objects.old].map(|object| {
             if object.is_null() { Value::Null } else { converted(self.part, object.clone(), self.key.kind, form) }
         })
     }
 
-    /// Configurations of webhooks are nobody's to refuse: else one that is wrong could not be put right.
+    /// Returns whether the write is exempt from admission. Admission configurations are, or else a broken one could not
+    /// be fixed.
     pub(super) fn is_exempt(&self) -> bool {
         self.key.kind.group == "admissionregistration.k8s.io"
     }
 }
 
 impl Api {
-    /// The form in which somebody is to be shown such writes: that of the request, or an equivalent one.
+    /// Returns the version in which a webhook or policy with these rules sees the write: that of the request or an
+    /// equivalent one. Returns `None` if no rule matches.
     pub(super) fn form(&self, reach: &Reach, asked: &Proposed<'_>) -> Option<&'static Kind> {
         let (operation, kind, subresource) = (asked.operation, asked.key.kind, asked.subresource());
         if !kind.is_custom() {
@@ -96,7 +98,7 @@ impl Api {
         reach.form(operation, kind, subresource, versions.map(|version| version.kind))
     }
 
-    /// Tells whether an object, in this form, and its namespace are among those that count.
+    /// Returns whether the object, in the version `form`, and its namespace match the selectors of `reach`.
     pub(super) fn selects(
         &self,
         reach: &Reach,
@@ -110,7 +112,7 @@ impl Api {
     }
 }
 
-/// Turns an object of one form of a kind into another. A Scale has but one.
+/// Converts an object between versions of its kind. A Scale has only one version.
 pub(super) fn converted(part: Part, mut object: Value, from: &'static Kind, to: &'static Kind) -> Value {
     if part == Part::Scale || std::ptr::eq(from, to) {
         return object;

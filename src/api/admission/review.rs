@@ -1,4 +1,4 @@
-//! What a webhook is asked and what it answers: AdmissionReview, version v1.
+//! Encodes and decodes `admission.k8s.io/v1` AdmissionReviews.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -11,31 +11,31 @@ use crate::object::write::Part;
 
 use super::proposed::Proposed;
 
-/// A question.
+/// An AdmissionReview request.
 pub struct Review<'a> {
-    /// What is done.
+    /// The write under admission.
     pub asked: &'a Proposed<'a>,
-    /// The form in which the webhook hears of it.
+    /// The version in which the webhook receives the object.
     pub form: &'static Kind,
-    /// The object as it is to be, in that form.
+    /// The new object, in the version `form`.
     pub new: &'a Value,
-    /// The object as it was, in that form.
+    /// The old object, in the version `form`.
     pub old: &'a Value,
-    /// What tells this question from others.
+    /// The unique ID of this review.
     pub uid: &'a str,
 }
 
-/// What a webhook that does not refuse says.
+/// The response of a webhook that allows the request.
 #[derive(Debug, Default, PartialEq)]
 pub struct Answer {
-    /// Its JSON patch; empty if it has none.
+    /// The JSON patch; empty if there is none.
     pub patch: Vec<u8>,
-    /// What the client is to be warned of.
+    /// Warnings for the client.
     pub warnings: Vec<String>,
 }
 
 impl Review<'_> {
-    /// Makes the question.
+    /// Builds the AdmissionReview to send.
     pub fn request(&self) -> Value {
         let Self { asked, form, new, old, uid } = self;
         let gvk = |kind: &Kind| match (asked.action, asked.part) {
@@ -78,10 +78,10 @@ impl Review<'_> {
         json!({"kind": "AdmissionReview", "apiVersion": "admission.k8s.io/v1", "request": request})
     }
 
-    /// Reads the answer. What it refuses is the inner error.
+    /// Parses a webhook's response. A denial is returned as the inner error.
     ///
     /// # Errors
-    /// Why it is none: one sentence.
+    /// A message if the response is invalid.
     pub fn read(&self, hook: &Hook, answer: &[u8]) -> Result<Result<Answer, Status>, String> {
         let review: Value =
             serde_json::from_slice(answer).map_err(|e| format!("received invalid webhook response: {e}"))?;
@@ -131,7 +131,7 @@ impl Review<'_> {
     }
 }
 
-/// Words a refusal as upstream does.
+/// Builds the `Status` for a denial, with upstream's message.
 fn refusal(name: &str, status: &Value) -> Status {
     let denied = format!("admission webhook {name:?} denied the request");
     let text = |field: &str| status[field].as_str().filter(|text| !text.is_empty());

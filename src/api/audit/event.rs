@@ -1,4 +1,4 @@
-//! What the audit log tells of a request, in the form of `audit.k8s.io/v1`.
+//! Builds `audit.k8s.io/v1` events.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -12,36 +12,36 @@ use crate::ids::Uid;
 use crate::time::Wall;
 use crate::trust::User;
 
-/// The most bytes of a path that are told.
+/// Maximum logged bytes of a path.
 const MAX_PATH: usize = 1_024;
-/// The most bytes of any other text of a client's: a little more than the longest name there can be.
+/// Maximum logged bytes of any other client-supplied text: slightly more than the longest valid name.
 const MAX_TEXT: usize = 256;
 
-/// What is known of a request as it goes on.
+/// The facts collected while a request is handled.
 #[derive(Debug, Default)]
 pub struct Trace {
-    /// What it asks for.
+    /// The request's verb and target.
     pub asked: Option<Asked>,
-    /// Who sends it.
+    /// The authenticated user.
     pub user: Option<User>,
-    /// For whom it is sent, if for another.
+    /// The impersonated user, if any.
     pub other: Option<User>,
-    /// Which binding allows it.
+    /// The authorization reason, which names the binding that allowed the request.
     pub reason: String,
-    /// Whether it may be done.
+    /// Whether the request was authorized.
     pub allowed: bool,
-    /// Whether its answer goes on.
+    /// Whether the response is long-running.
     pub long: bool,
-    /// What those who have a say in it note.
+    /// Annotations added during admission.
     pub notes: Notes,
 }
 
-/// Annotations that are made while a request is answered; it carries them among its extensions.
+/// Audit annotations added while a request is handled. Stored in the request's extensions.
 #[derive(Clone, Debug, Default)]
 pub struct Notes(Arc<Mutex<BTreeMap<&'static str, String>>>);
 
 impl Notes {
-    /// Adds some. Of one name the last counts: a write may be computed several times.
+    /// Adds annotations. The last value for a key wins, since a write may be retried.
     pub fn add(&self, notes: Vec<(&'static str, String)>) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).extend(notes);
     }
@@ -51,20 +51,20 @@ impl Notes {
     }
 }
 
-/// The outside of a request.
+/// HTTP-level details of a request.
 pub struct Outside {
-    /// When it came.
+    /// Time of arrival.
     pub received: Wall,
     /// Path and query.
     pub uri: String,
-    /// The client's name for itself.
+    /// The `User-Agent` header.
     pub agent: String,
-    /// Where it came from.
+    /// The client's address.
     pub from: Option<SocketAddr>,
 }
 
 impl Outside {
-    /// Reads it.
+    /// Extracts the details, truncating long values.
     pub fn of(uri: &axum::http::Uri, headers: &HeaderMap, from: Option<SocketAddr>, received: Wall) -> Self {
         let agent = headers.get(header::USER_AGENT).map(|v| String::from_utf8_lossy(v.as_bytes()).into_owned());
         let uri = uri.path_and_query().map_or("/", |path| path.as_str());
@@ -72,14 +72,14 @@ impl Outside {
     }
 }
 
-/// Leaves out what is too long, and shows that it did.
+/// Truncates `text` to `max` bytes and appends `...` if it was longer.
 fn cut(text: &str, most: usize) -> String {
     let end = text.floor_char_boundary(most);
     if end == text.len() { text.to_owned() } else { format!("{}...", &text[..end]) }
 }
 
-/// Makes a line of an event. Text of clients must not steer a terminal or end a line, so what JSON lets through is written
-/// by its number too.
+/// Serializes an event as one line. Client text must not control a terminal or break the line, so characters that JSON
+/// leaves unescaped are escaped too.
 pub fn line(event: &Value) -> String {
     let text = event.to_string();
     let steers = |c: char| c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
@@ -90,7 +90,7 @@ pub fn line(event: &Value) -> String {
     text.chars().map(written).collect()
 }
 
-/// Tells of a request.
+/// Builds the audit event of a request.
 pub fn event(outside: &Outside, trace: &Trace, code: u16, now: Wall) -> Value {
     let asked = trace.asked.clone().unwrap_or_default();
     let turn = [outside.received.0.to_be_bytes(), rand::random::<u64>().to_be_bytes()].concat();

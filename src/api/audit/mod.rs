@@ -1,10 +1,8 @@
-//! The audit log: who asked for what, when, and what came of it; one line of JSON a request, as `audit.k8s.io/v1` has it
-//! at the level `Metadata`.
+//! The audit log: one JSON line per request, in `audit.k8s.io/v1` format at the `Metadata` level.
 //!
-//! A thread of its own writes. It gathers lines and writes them every few seconds and never waits for the disk, so a crash
-//! may lose the last ones; two files of a bounded size are kept. A disk that takes no writes stops the log, not the API.
-//! What strangers are refused is counted apart ([`refused`]), and so is a flood of requests that need no rights
-//! ([`unprivileged`]).
+//! A dedicated thread buffers lines and writes them every few seconds without `fsync`, so a crash may lose the last
+//! ones. Two files of bounded size are kept. A failing disk stops the log, not the API. Denied unauthenticated requests
+//! are aggregated ([`refused`]), and requests that need no permissions are rate-limited ([`unprivileged`]).
 
 mod event;
 mod refused;
@@ -32,20 +30,20 @@ use unprivileged::Unprivileged;
 
 pub(super) use event::{Notes, Outside, Trace};
 
-/// The file in the data folder; the one before it has `.1` behind its name.
+/// File name in the data directory. The previous file has the suffix `.1`.
 pub const FILE: &str = "audit.log";
 
-/// How many lines may wait for the writer; what is more is lost, and counted.
+/// Maximum number of lines queued for the writer. Further lines are dropped and counted.
 const WAITING: usize = 4_096;
-/// How many bytes are gathered before they are written.
+/// Number of buffered bytes that triggers a write.
 const GATHERED: usize = 64 * 1024;
-/// How long a line may wait to be written.
+/// Maximum time for which a line is buffered.
 const PAUSE: Duration = Duration::from_secs(5);
 
 /// Annotation of the first event after a gap: the number of events that the full queue dropped.
 const LOST: &str = "skein.dev/lost-events";
 
-/// The log. When it is dropped, what was gathered is written.
+/// Handle to the audit log. Dropping it flushes the buffered lines.
 #[derive(Debug)]
 pub struct Audit {
     lines: Option<SyncSender<String>>,
@@ -57,10 +55,10 @@ pub struct Audit {
 }
 
 impl Audit {
-    /// Opens the log in a folder. `limit`: the most bytes of each of its two files.
+    /// Opens the log in a directory. `limit` is the maximum size in bytes of each of its two files.
     ///
     /// # Errors
-    /// No thread can be had.
+    /// Fails if the writer thread cannot be spawned.
     pub fn open(folder: &Path, limit: u64) -> io::Result<Self> {
         let (sender, lines) = sync_channel(WAITING);
         let refused = Arc::<Mutex<Refused>>::default();
@@ -85,7 +83,7 @@ impl Audit {
         })
     }
 
-    /// Tells of a request and its answer.
+    /// Records a request and its response code.
     pub(super) fn tell(&self, outside: &Outside, trace: &Trace, code: u16, now: Wall) {
         let event = || event(outside, trace, code, now);
         let stranger = trace.user.as_ref().is_none_or(User::is_anonymous);
@@ -111,7 +109,7 @@ impl Audit {
         if lines.try_send(line(&event)).is_err() {
             self.lost.fetch_add(lost + 1, Ordering::Relaxed);
             if !self.warned.swap(true, Ordering::Relaxed) {
-                tracing::warn!("the disk is slower than requests come: lines of the audit log are lost");
+                tracing::warn!("audit log queue is full because the disk cannot keep up; dropping events");
             }
         }
     }
@@ -121,7 +119,7 @@ impl Drop for Audit {
     fn drop(&mut self) {
         self.lines = None;
         if let Some(writer) = self.writer.take() {
-            // It panics at nothing, and there is nothing to do about it here.
+            // The writer does not panic, and a panic could not be handled here anyway.
             writer.join().ok();
         }
     }
@@ -180,7 +178,7 @@ impl Writer {
                 Ok(line) => {
                     self.take(&line);
                     if self.gathered.len() < GATHERED {
-                        // The first of a few waits as long as the pause at most: then they go together.
+                        // Wait up to `FLUSH_INTERVAL` for more lines, to write them together.
                         self.gather(lines);
                     }
                 }
@@ -223,7 +221,7 @@ impl Writer {
             Err(error) => {
                 self.file = None;
                 if !std::mem::replace(&mut self.complained, true) {
-                    tracing::warn!(path = %self.path.display(), %error, "the audit log cannot be written");
+                    tracing::warn!(path = %self.path.display(), %error, "failed to write the audit log");
                 }
             }
         }
@@ -242,7 +240,7 @@ impl Writer {
         Ok(())
     }
 
-    /// The file and its size.
+    /// Returns the file and its size, opening it if needed.
     fn opened(&mut self) -> io::Result<&mut (File, u64)> {
         match &mut self.file {
             Some(open) => Ok(open),
@@ -309,7 +307,7 @@ mod tests {
         assert_eq!(counts, [Value::Null, "3".into(), Value::Null]);
     }
 
-    /// What the log of a folder says, as text and line by line.
+    /// Returns the log in a directory, as text and as parsed events.
     fn read(folder: &Path) -> (String, Vec<Value>) {
         let text = fs::read_to_string(folder.join(FILE)).unwrap();
         let events = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();

@@ -1,5 +1,6 @@
-//! Requests of strangers that were refused. Each address has its first one told in full; how many more there were is
-//! told once in a while. So nobody without credentials can push out of the log what the known did.
+//! Aggregates denied requests from unauthenticated clients. The first request from each address is logged in full, and
+//! the rest are counted and summarized periodically. A client without credentials therefore cannot rotate other events
+//! out of the log.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -12,31 +13,31 @@ use crate::time::Wall;
 
 use super::super::places::host;
 
-/// How long is counted before it is told.
+/// Length of the aggregation window.
 const WHILE: Duration = Duration::from_secs(600);
-/// How many addresses are told apart in that time. Those of all others are counted together.
+/// Maximum number of addresses tracked per window. All others share one counter.
 const ADDRESSES: usize = 16;
-/// Says on an event how many requests it stands for.
+/// Annotation of a summary event: the number of requests that it stands for.
 pub const COUNT: &str = "skein.dev/refused-requests";
 
-/// What is counted.
+/// The counts of the current window.
 #[derive(Debug, Default)]
 pub struct Refused {
     since: Option<Wall>,
-    /// By the address as text; the empty one stands for all that have none of their own.
+    /// Counts by address. The empty key collects all untracked addresses.
     counts: BTreeMap<String, Count>,
 }
 
-/// Requests of one address that were not told.
+/// The unlogged requests of one address.
 #[derive(Debug, Default)]
 struct Count {
     times: u64,
-    /// One of the last of them.
+    /// A recent one of those requests, as an example.
     event: Value,
 }
 
 impl Refused {
-    /// Counts a request. Returns its event if it is to be told now.
+    /// Counts a request. Returns its event if it should be logged now.
     pub fn count(&mut self, from: Option<SocketAddr>, now: Wall, event: impl FnOnce() -> Value) -> Option<Value> {
         self.since.get_or_insert(now);
         let mut from = from.map(|at| host(at.ip()).to_string()).unwrap_or_default();
@@ -49,20 +50,20 @@ impl Refused {
         }
         let count = self.counts.entry(from).or_default();
         count.times += 1;
-        // An example is enough, and costs nothing while they come by the thousand.
+        // One example suffices. Refreshing it rarely keeps a flood cheap.
         if count.times.is_power_of_two() {
             count.event = event();
         }
         None
     }
 
-    /// Returns what is to be told, once the time is over.
+    /// Returns the summary events once the window is over.
     pub fn due(&mut self, now: Wall) -> Vec<Value> {
         let over = self.since.is_some_and(|since| now >= since + WHILE || now < since);
         if over { self.rest() } else { Vec::new() }
     }
 
-    /// Returns what has not been told yet, and begins anew.
+    /// Returns the pending summary events and starts a new window.
     pub fn rest(&mut self) -> Vec<Value> {
         let Self { counts, .. } = mem::take(self);
         let counted = counts.into_iter().filter(|(_, count)| count.times > 0);
@@ -97,7 +98,7 @@ mod tests {
         assert_eq!(refused.due(Wall::from_secs(1_599)), [Value::Null; 0]);
         let expected = json!({"sourceIPs": ["192.0.2.1"], "annotations": {COUNT: "399"}});
         assert_eq!(refused.due(Wall::from_secs(1_600)), [expected]);
-        assert!(ask(&mut refused, "192.0.2.1", Wall::from_secs(1_600)).is_some(), "and begins anew");
+        assert!(ask(&mut refused, "192.0.2.1", Wall::from_secs(1_600)).is_some(), "a new window starts");
     }
 
     #[test]

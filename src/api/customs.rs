@@ -1,5 +1,5 @@
-//! Kinds that users define: which of them are served is read off the newest snapshot, so they are there as soon as their
-//! definition is, on each node.
+//! The catalog of served CRDs. It is derived from the latest snapshot, so every node serves a custom kind as soon as it
+//! has the CRD.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
@@ -12,27 +12,27 @@ use crate::object::custom::{Catalog, Definition};
 use crate::object::gateway;
 use crate::object::kinds::CUSTOM_RESOURCE_DEFINITION;
 
-/// What is served unless a definition of the same name is stored.
+/// Built-in CRDs, served unless a CRD of the same name is stored.
 static BUILT_IN: LazyLock<Vec<Arc<Definition>>> =
     LazyLock::new(|| gateway::definitions().filter_map(|object| Definition::of(&object)).map(Arc::new).collect());
 
-/// What is served, as it was read last.
+/// Cache of the most recently built catalog.
 #[derive(Debug, Default)]
 pub struct Customs(ArcSwapOption<Read>);
 
-/// The catalog of a moment.
+/// The CRD catalog at one revision.
 #[derive(Debug, Default)]
 pub struct Read {
-    /// The last change of a definition that it knows of.
+    /// Revision of the last CRD change that the catalog includes.
     revision: Revision,
-    /// What is served.
+    /// The served kinds.
     pub catalog: Catalog,
-    /// Every definition, served or not: what has not changed is not read again.
+    /// Every parsed CRD, served or not, so that unchanged ones are not parsed again.
     definitions: BTreeMap<Uid, (Revision, Arc<Definition>)>,
 }
 
 impl Customs {
-    /// Returns what is served now.
+    /// Returns the current catalog, rebuilding it if a CRD has changed.
     pub fn now(&self, handle: &Handle) -> Arc<Read> {
         let snapshot = handle.snapshot();
         let revision = snapshot.last_change(&CUSTOM_RESOURCE_DEFINITION);

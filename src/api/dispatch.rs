@@ -1,4 +1,4 @@
-//! One request, one answer.
+//! Request dispatch: authenticates and authorizes a request, then routes it to its handler.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -30,12 +30,12 @@ use super::verbs::{delete, evict, read, review, token, write};
 use super::{adapters, body, discovery, forward, impersonate, logs, metrics, proxied, sessions, version};
 
 impl Api {
-    /// Answers a request of `user`, or of anybody.
+    /// Handles a request from `user`, or an anonymous one.
     pub async fn answer(&self, request: Request<Body>, user: Option<&User>) -> Response<Body> {
         self.answer_to(request, &user.map_or(Shown::Nothing, |user| Shown::Proven(user.clone()))).await
     }
 
-    /// Answers a request on a connection whose client has shown something, or nothing. Its address may be among the
+    /// Handles a request on a connection with the given client certificate. The client's address may be in the
     /// request's extensions.
     pub async fn answer_to(&self, request: Request<Body>, shown: &Shown) -> Response<Body> {
         let (method, path) = (request.method().clone(), request.uri().path().to_owned());
@@ -59,8 +59,8 @@ impl Api {
         let params = Params::parse(head.uri.query().unwrap_or_default());
         let path = head.uri.path().to_owned();
         let route = routes::parse(&path).or_else(|| routes::parse_custom(&path, &self.customs().catalog));
-        // Whoever looks after the host must be answered, whatever becomes of roles; nobody is told of that. But who shows
-        // something that proves nobody learns it on every path.
+        // Health and version checks must work whatever the state of RBAC, and are not audited. Invalid credentials are
+        // still rejected on every path.
         let open = matches!(route, Some(Route::Health(_) | Route::Version));
         let who = if open {
             authenticate::user(shown, &head.headers, self.tokens.as_ref(), &self.handle.snapshot(), now())?
@@ -71,7 +71,7 @@ impl Api {
             trace.asked = Some(asked);
             entitled?
         };
-        // What is passed on to a pod must not carry credentials with it.
+        // Requests proxied to a pod must not carry credentials.
         impersonate::forget(&mut head.headers);
         head.extensions.insert(trace.notes.clone());
         let call = Call { head, params, body, user: who.name.clone(), who };
@@ -81,7 +81,7 @@ impl Api {
         Ok(self.warn_of_version(kind, answer))
     }
 
-    /// Warns users of a version that is on its way out.
+    /// Adds the deprecation warning of a custom resource version.
     fn warn_of_version(&self, kind: Option<&Kind>, response: Response<Body>) -> Response<Body> {
         let Some(kind) = kind.filter(|kind| kind.is_custom()) else { return response };
         let version = self.customs().catalog.version(kind).cloned();
@@ -128,7 +128,7 @@ impl Api {
         }
     }
 
-    /// Tells who asks, for whom, and that they may.
+    /// Authenticates, applies impersonation and authorizes. Returns the effective user.
     fn entitled(&self, asked: &Asked, head: &Parts, shown: &Shown, trace: &mut Trace) -> Result<User, Status> {
         let view = self.handle.snapshot();
         let user = authenticate::user(shown, &head.headers, self.tokens.as_ref(), &view, now())?;
@@ -214,7 +214,7 @@ impl Api {
             (Subresource::Scale, &Method::GET) => read::scale(self, &key, &call.head.headers),
             (Subresource::Scale, &Method::PUT | &Method::PATCH) => write::change(self, &key, Part::Scale, call).await,
             (Subresource::Log, &Method::GET) => logs::log(self, &key, &call.params, now()).await,
-            // Old clients ask by POST.
+            // Old clients use POST.
             (Subresource::Exec, &Method::GET | &Method::POST) => {
                 sessions::exec(self, &key, &call.params, call.head).await
             }
@@ -230,7 +230,7 @@ impl Api {
     }
 }
 
-/// Whether the answer to a request for a part of an object goes on after it has begun.
+/// Returns whether a request for `subresource` is long-running.
 fn goes_on(subresource: Subresource, params: &Params) -> bool {
     match subresource {
         Subresource::Log => params.flag("follow"),
@@ -239,7 +239,7 @@ fn goes_on(subresource: Subresource, params: &Params) -> bool {
     }
 }
 
-/// The node's loop takes and shows; a process that answers at all is healthy.
+/// Serves a health check. A process that responds at all is considered healthy.
 fn health(name: &str, params: &Params) -> Response<Body> {
     let text = if params.tristate("verbose").is_some() {
         format!("[+]ping ok\n[+]snapshot ok\n{name} check passed\n")

@@ -1,4 +1,4 @@
-//! Which objects of a kind a list or watch is about.
+//! Label and field selectors for lists and watches.
 
 use std::sync::Arc;
 
@@ -17,15 +17,15 @@ pub struct Filter {
 }
 
 impl Filter {
-    /// Reads `labelSelector` and `fieldSelector`.
+    /// Parses `labelSelector` and `fieldSelector`.
     ///
     /// # Errors
-    /// 400 if one is malformed or names a field by which the kind cannot be selected.
+    /// 400 if one is malformed or uses a field that the kind does not support.
     pub fn parse(kind: &'static Kind, params: &Params) -> Result<Self, Status> {
         Self::with(kind, &[], params)
     }
 
-    /// As [`Filter::parse`]; `selectable` are the plain paths by which the kind can be selected besides.
+    /// Like [`Filter::parse`], with the additional field paths in `selectable`.
     ///
     /// # Errors
     /// As [`Filter::parse`].
@@ -38,13 +38,12 @@ impl Filter {
         })
     }
 
-    /// Tells whether every object matches.
+    /// Returns whether the filter matches every object.
     pub fn is_everything(&self) -> bool {
         self.labels.is_everything() && self.fields.is_everything()
     }
 
-    /// Lists the objects that match, in key order. A filter by one name, a node, what an Event is about or a label goes through
-    /// those alone.
+    /// Lists the matching objects in key order. Filters by name, node, involved object or label use an index.
     pub fn select<'a>(
         &'a self,
         snapshot: &'a Snapshot,
@@ -56,7 +55,7 @@ impl Filter {
         few.into_iter().flatten().chain(all.into_iter().flatten()).filter(|entry| self.matches(entry))
     }
 
-    /// Finds what may match by an index, if there is one for what is asked.
+    /// Returns the candidates from an index, if one applies.
     fn few<'a>(
         &'a self,
         snapshot: &'a Snapshot,
@@ -78,7 +77,7 @@ impl Filter {
         (!self.labels.is_everything()).then(|| snapshot.selected(kind, namespace, &self.labels))
     }
 
-    /// Tells whether the object matches. Parses it only if what the entry knows does not decide already.
+    /// Returns whether the object matches. Parses it only if the entry's cached fields do not decide.
     pub fn matches(&self, entry: &Entry) -> bool {
         let asked = |label: &str, has: &str| self.fields.required(label).is_none_or(|wanted| wanted == has);
         self.labels.matches(&entry.labels)

@@ -1,4 +1,5 @@
-//! Ends connections whose credentials have ended: a watch or a session would else go on for hours.
+//! Closes connections whose credentials have expired or been revoked. A watch or session would otherwise continue for
+//! hours.
 
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
@@ -14,12 +15,12 @@ use super::authenticate::Shown;
 use super::clock::now;
 use super::places::Place;
 
-/// How often all are looked at without a reason: dates pass unannounced.
+/// Interval between checks without a trust state change, since expiry produces no event.
 const LOOK: Duration = Duration::from_secs(600);
 
 type Chain = Vec<CertificateDer<'static>>;
 
-/// Who is connected, with what.
+/// The open connections and their client certificate chains.
 pub(super) struct Guests {
     verifier: Arc<Verifier>,
     handle: Handle,
@@ -31,9 +32,9 @@ impl Guests {
         Self { verifier, handle, all: Mutex::default() }
     }
 
-    /// Tells what a new connection has proven.
+    /// Registers a new connection and verifies its certificate chain.
     pub fn greet(&self, place: &Arc<Place>, chain: Chain) -> Shown {
-        // Held meanwhile, so that a revocation finds the connection if the connection has not found that.
+        // Hold the lock while verifying, so that a concurrent revocation is seen either here or by `watch`.
         let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
         let shown = self.judge(&chain, &self.handle.roll());
         if all.len() == all.capacity() {
@@ -51,12 +52,13 @@ impl Guests {
         shown
     }
 
-    /// Looks after them until the node's loop has ended.
+    /// Rechecks all connections whenever the trust state changes, until the node's event loop exits.
     pub async fn watch(&self) {
         let (mut rolls, mut removed) = (self.handle.rolls(), self.handle.roll().members.removed().count());
         while !matches!(tokio::time::timeout(LOOK, rolls.changed()).await, Ok(Err(_))) {
             let roll = self.handle.roll();
-            // Which connection carries tokens of a member that is removed is not known. Clients come again.
+            // It is unknown which connections use tokens signed by a removed member, so close all without a
+            // certificate. Clients reconnect.
             let tokens_end = std::mem::replace(&mut removed, roll.members.removed().count()) != removed;
             let all = self.all.lock().unwrap_or_else(PoisonError::into_inner).clone();
             for (place, chain) in all.iter().filter_map(|(place, chain)| Some((place.upgrade()?, chain))) {

@@ -1,4 +1,4 @@
-//! Who has a say in writes: all webhooks and policies of a moment.
+//! Cache of the configured admission webhooks and policies.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::object::kinds::{
 };
 use crate::store::Snapshot;
 
-/// The kinds that say who has a say.
+/// The kinds that configure admission.
 const SOURCES: [&Kind; 4] = [
     &MUTATING_WEBHOOK_CONFIGURATION,
     &VALIDATING_WEBHOOK_CONFIGURATION,
@@ -23,23 +23,23 @@ const SOURCES: [&Kind; 4] = [
     &VALIDATING_ADMISSION_POLICY_BINDING,
 ];
 
-/// All webhooks and policies of a moment, in the order in which they are asked.
+/// All webhooks and policies at one revision, in call order.
 #[derive(Debug, Default)]
 pub struct Configured {
-    /// The last change of each of [`SOURCES`] that this knows of.
+    /// Revision of the last included change of each of [`SOURCES`].
     at: [Revision; 4],
-    /// Webhooks that may change objects.
+    /// Mutating webhooks.
     pub mutating: Vec<Hook>,
-    /// Webhooks that judge.
+    /// Validating webhooks.
     pub validating: Vec<Hook>,
-    /// Policies, each with what has it act.
+    /// Validating policies with their bindings.
     pub policies: Vec<(Policy, Vec<Binding>)>,
 }
 
 impl Configured {
     fn of(view: &Snapshot, at: [Revision; 4]) -> Self {
         let hooks = |kind: &'static Kind| {
-            // By name, as the snapshot lists them.
+            // The snapshot lists configurations in name order.
             let configurations = view.list(kind, None).map(|entry| entry.value());
             let hooks = configurations.flat_map(|c| c["webhooks"].as_array().cloned().unwrap_or_default());
             hooks.filter_map(|hook| Hook::of(&hook)).collect()
@@ -59,12 +59,12 @@ impl Configured {
     }
 }
 
-/// Who has a say, as it was read last.
+/// Cache of the most recently built [`AdmissionConfig`].
 #[derive(Debug, Default)]
 pub struct Hooks(ArcSwapOption<Configured>);
 
 impl Hooks {
-    /// Returns who has a say now.
+    /// Returns the current configuration, rebuilding it if it has changed.
     pub fn now(&self, handle: &Handle) -> Arc<Configured> {
         let view = handle.snapshot();
         let at = SOURCES.map(|kind| view.last_change(kind));

@@ -1,4 +1,4 @@
-//! Acting for somebody else: who may, and as whom.
+//! User impersonation: the `Impersonate-*` headers and their authorization.
 
 use std::collections::BTreeMap;
 
@@ -19,10 +19,10 @@ const UID: &str = "impersonate-uid";
 const EXTRA: &str = "impersonate-extra-";
 const AUTHENTICATION: &str = "authentication.k8s.io";
 
-/// Reads whom a request acts for. `None` if it is for who sends it.
+/// Returns the user to impersonate, or `None` if the request has no impersonation headers.
 ///
 /// # Errors
-/// 400 if groups or other things are named without a user.
+/// 400 if groups, a uid or extras are given without a user.
 pub fn wanted(headers: &HeaderMap) -> Result<Option<User>, Status> {
     let values = |name: &str| -> Vec<String> {
         headers.get_all(name).iter().map(|v| String::from_utf8_lossy(v.as_bytes()).into_owned()).collect()
@@ -44,7 +44,7 @@ pub fn wanted(headers: &HeaderMap) -> Result<Option<User>, Status> {
     Err(Status::bad_request("requested groups, a uid or extras without impersonating a user"))
 }
 
-/// Takes out of a request what says who sends it, and for whom.
+/// Removes the `Authorization` and impersonation headers.
 pub fn forget(headers: &mut HeaderMap) {
     headers.remove(header::AUTHORIZATION);
     let names: Vec<_> = headers.keys().filter(|name| name.as_str().starts_with("impersonate-")).cloned().collect();
@@ -54,10 +54,10 @@ pub fn forget(headers: &mut HeaderMap) {
 }
 
 impl Api {
-    /// Checks that `user` may act for `other`, and returns who then asks.
+    /// Checks that `user` may impersonate `other`, and returns the effective user.
     ///
     /// # Errors
-    /// 403, in upstream's words.
+    /// 403 with upstream's message.
     pub(super) fn impersonate(&self, user: &User, mut other: User) -> Result<User, Status> {
         for asked in rights(&other) {
             let decision = self.decide(user, &asked.attributes());
@@ -79,7 +79,7 @@ impl Api {
     }
 }
 
-/// The rights that acting for a user takes: one for each thing that is claimed.
+/// Returns the permissions needed to impersonate `other`: one per claimed attribute.
 fn rights(other: &User) -> Vec<Asked> {
     let on = |group: &'static str, resource: &'static str, subresource: &str, namespace: &str, name: &str| Asked {
         verb: "impersonate".into(),
@@ -105,7 +105,7 @@ fn rights(other: &User) -> Vec<Asked> {
     all
 }
 
-/// Reads `system:serviceaccount:NAMESPACE:NAME`.
+/// Parses `system:serviceaccount:NAMESPACE:NAME`.
 fn service_account(name: &str) -> Option<(&str, &str)> {
     let (namespace, name) = name.strip_prefix("system:serviceaccount:")?.split_once(':')?;
     (!namespace.is_empty() && !name.is_empty() && !name.contains(':')).then_some((namespace, name))

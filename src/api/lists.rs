@@ -1,4 +1,4 @@
-//! Lists in chunks: every chunk of a list comes from the snapshot of the first.
+//! List pagination. Every page of a list is served from the snapshot of its first page.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
@@ -14,18 +14,18 @@ use crate::store::Snapshot;
 
 use super::status::Status;
 
-/// How long a list may take from its first chunk to its last; upstream compacts after as long.
+/// Maximum time from the first to the last page of a list. Matches upstream's compaction interval.
 pub const KEPT_FOR: Duration = Duration::from_secs(5 * 60);
 
-/// How many snapshots are kept for lists under way. They share what did not change.
+/// Maximum number of snapshots kept for paginated lists. They share unchanged data.
 pub const KEPT: usize = 32;
 
-/// Snapshots of lists under way, oldest first.
+/// The snapshots of paginated lists in progress, oldest first.
 #[derive(Debug, Default)]
 pub struct Lists(Mutex<VecDeque<(Instant, Snapshot)>>);
 
 impl Lists {
-    /// Keeps `snapshot` for the chunks to come.
+    /// Keeps `snapshot` for later pages.
     pub fn keep(&self, snapshot: &Snapshot, now: Instant) {
         let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         kept.retain(|(at, s)| now.duration_since(*at) < KEPT_FOR && s.revision() != snapshot.revision());
@@ -35,7 +35,7 @@ impl Lists {
         kept.push_back((now, snapshot.clone()));
     }
 
-    /// Finds the snapshot of `revision`, if it is kept still.
+    /// Returns the snapshot of `revision`, if it is still kept.
     pub fn find(&self, revision: Revision, now: Instant) -> Option<Snapshot> {
         let kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let found = kept.iter().find(|(at, s)| s.revision() == revision && now.duration_since(*at) < KEPT_FOR);
@@ -43,29 +43,29 @@ impl Lists {
     }
 }
 
-/// Where a list goes on; what a continue token says.
+/// A decoded continue token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Token {
-    /// The form of the token, as upstream names it.
+    /// The token format version, as upstream names it.
     v: String,
     /// The revision of the list's snapshot.
     rv: Revision,
-    /// The last key that was shown, as `namespace/name`.
+    /// The last key returned, as `namespace/name`.
     start: String,
 }
 
 const FORM: &str = "meta.k8s.io/v1";
 
 impl Token {
-    /// Makes the token of a list at `revision` whose last item so far is `last`.
+    /// Creates the token for a list at `revision` whose last returned item is `last`.
     pub fn new(revision: Revision, last: &Key) -> Self {
         Self { v: FORM.into(), rv: revision, start: format!("{}/{}", last.namespace, last.name) }
     }
 
-    /// Reads a token.
+    /// Decodes a token.
     ///
     /// # Errors
-    /// 400 if it is none of ours.
+    /// 400 if it is malformed.
     pub fn parse(text: &str) -> Result<Self, Status> {
         let bad = |why: &str| Status::bad_request(format!("continue key is not valid: {why}"));
         let json = URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).map_err(|e| bad(&e.to_string()))?;
@@ -73,10 +73,10 @@ impl Token {
         if token.v != FORM {
             return Err(bad(&format!("server does not recognize this encoded version {:?}", token.v)));
         }
-        token.start.contains('/').then_some(token).ok_or_else(|| bad("the start is no key"))
+        token.start.contains('/').then_some(token).ok_or_else(|| bad("the start key is malformed"))
     }
 
-    /// Writes the token.
+    /// Encodes the token.
     pub fn text(&self) -> String {
         URL_SAFE_NO_PAD.encode(serde_json::to_vec(self).expect("a token is plain data"))
     }
@@ -86,7 +86,7 @@ impl Token {
         self.rv
     }
 
-    /// Returns the last key of `kind` that was shown.
+    /// Returns the last key returned, as a key of `kind`.
     pub fn last(&self, kind: &'static Kind) -> Key {
         let (namespace, name) = self.start.split_once('/').unwrap_or_default();
         Key::new(kind, namespace, name)
@@ -118,8 +118,8 @@ mod tests {
         for i in 1..=KEPT as u64 + 1 {
             lists.keep(&Snapshot::starting_at(Revision(i)), start);
         }
-        assert!(lists.find(Revision(1), start).is_none(), "the oldest made room");
+        assert!(lists.find(Revision(1), start).is_none(), "the oldest is evicted");
         assert!(lists.find(Revision(2), start).is_some());
-        assert!(lists.find(Revision(2), start + KEPT_FOR).is_none(), "its time is up");
+        assert!(lists.find(Revision(2), start + KEPT_FOR).is_none(), "it has expired");
     }
 }

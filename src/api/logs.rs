@@ -1,4 +1,4 @@
-//! `pods/log`: which container, which run of it, which part of its log.
+//! The `pods/log` subresource.
 
 use axum::body::Body;
 use axum::http::{Response, StatusCode};
@@ -14,10 +14,10 @@ use super::params::Params;
 use super::state::Api;
 use super::status::{Cause, Details, Status};
 
-/// Answers `GET .../pods/NAME/log`.
+/// Handles `GET .../pods/NAME/log`.
 ///
 /// # Errors
-/// 404 without the pod; 400 if the container is not named where it must be, is not the pod's, or has no log yet.
+/// 404 if the pod does not exist; 400 if the container is ambiguous, unknown, or has no log yet.
 pub async fn log(api: &Api, key: &Key, params: &Params, now: Wall) -> Result<Response<Body>, Status> {
     let options = options(&key.name, params, now)?;
     let pod = api.handle.snapshot().get(key).ok_or_else(|| Status::not_found(key))?.value();
@@ -26,7 +26,7 @@ pub async fn log(api: &Api, key: &Key, params: &Params, now: Wall) -> Result<Res
     let node = pod["spec"]["nodeName"].as_str().unwrap_or_default();
     let stream = api.containers.open(node, &id, options).await.map_err(Status::internal)?;
     let logged = key.clone();
-    // An error in the middle can only end the body: the answer's head has left long ago.
+    // The response headers are already sent, so an error can only end the body.
     let stream = stream
         .inspect(move |piece| {
             if let Err(error) = piece {

@@ -1,7 +1,7 @@
-//! The group metrics.k8s.io: what nodes and pods use, for `kubectl top` and autoscalers.
+//! The `metrics.k8s.io` API: node and pod usage for `kubectl top` and autoscalers.
 //!
-//! Nothing of it is stored. Whoever asks has every node that is concerned measure itself; one that does not answer is left
-//! out, as upstream leaves out what was not scraped.
+//! Nothing is stored. Each request queries the relevant nodes. A node that does not respond is omitted, as upstream
+//! omits nodes that it could not scrape.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,10 +29,10 @@ use super::status::Status;
 use super::table::{self, Include};
 use super::unstored::NODE_METRICS;
 
-/// Answers with one, or with those that are asked for.
+/// Handles a get or list of node or pod metrics.
 ///
 /// # Errors
-/// 404 for one that is not there or was not measured, 400 for a bad selector.
+/// 404 if the named object does not exist or has no metrics, 400 for an invalid selector.
 pub async fn metrics(
     api: &Api,
     kind: &'static Kind,
@@ -75,7 +75,7 @@ pub async fn metrics(
 }
 
 impl Api {
-    /// Asks nodes and adapters what autoscalers want to know. A node that does not answer is left out.
+    /// Collects the autoscalers' metrics from nodes and adapters. A node that does not respond is omitted.
     pub async fn measure(&self, Survey { nodes, questions, rivals }: Survey) -> Measured {
         let (nodes, answers) = tokio::join!(measured(self, nodes), super::adapters::ask_all(self, questions));
         let mut pods = BTreeMap::new();
@@ -97,13 +97,13 @@ fn resources(amounts: Amounts) -> Resources {
     Resources::from([("cpu".to_owned(), cpu), ("memory".to_owned(), Quantity::binary(signed(amounts.bytes)))])
 }
 
-/// Has nodes measure themselves, all at the same time.
+/// Queries the usage of `nodes` concurrently.
 async fn measured(api: &Api, nodes: BTreeSet<String>) -> BTreeMap<String, Usage> {
     let asked = nodes.into_iter().map(|node| async move {
         match api.containers.usage(&node).await {
             Ok(usage) => Some((node, usage)),
             Err(error) => {
-                tracing::debug!(node, error, "not measured");
+                tracing::debug!(node, error, "failed to get the node's resource usage");
                 None
             }
         }
@@ -111,7 +111,7 @@ async fn measured(api: &Api, nodes: BTreeSet<String>) -> BTreeMap<String, Usage>
     join_all(asked).await.into_iter().flatten().collect()
 }
 
-/// Makes the metrics of a node or pod; `None` if it was not measured.
+/// Builds the metrics object of a node or pod, or returns `None` if there is no measurement.
 fn object(kind: &'static Kind, entry: &Entry, usages: &BTreeMap<String, Usage>) -> Option<Value> {
     let name = &entry.key.name;
     let usage = if *kind == NODE_METRICS { usages.get(&**name) } else { usages.get(entry.node.as_deref()?) }?;
@@ -139,7 +139,7 @@ fn object(kind: &'static Kind, entry: &Entry, usages: &BTreeMap<String, Usage>) 
     (!containers.is_empty()).then_some(object)
 }
 
-/// Writes amounts as upstream does: `1234567n` and `1234Ki`.
+/// Formats amounts as upstream does: `1234567n` and `1234Ki`.
 fn amounts(amounts: Amounts) -> Value {
     json!({"cpu": format!("{}n", amounts.nano_cores), "memory": format!("{}Ki", amounts.bytes / 1024)})
 }

@@ -1,56 +1,56 @@
-//! In which form the client wants its answer.
+//! Content negotiation through the `Accept` header.
 
 use axum::http::HeaderMap;
 use axum::http::header::ACCEPT;
 
 use super::status::Status;
 
-/// How a document is written.
+/// The encoding of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
     /// Compact JSON.
     Json,
-    /// YAML, for people.
+    /// YAML.
     Yaml,
 }
 
-/// What a document shows of an object.
+/// The representation of an object in a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum View {
-    /// All of it.
+    /// The full object.
     Whole,
     /// Columns, as `kubectl get` prints them.
     Table,
-    /// Its metadata.
+    /// Metadata only.
     Metadata,
     /// For discovery: all groups in one document.
     Aggregated,
 }
 
-/// The form and view that both sides can.
+/// The negotiated encoding and representation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Wanted {
-    /// How it is written.
+    /// The encoding.
     pub form: Form,
-    /// What it shows.
+    /// The representation.
     pub view: View,
 }
 
 impl Wanted {
-    /// Whole objects in JSON: what a client gets that asks for nothing.
+    /// Full objects in JSON: the default without an `Accept` header.
     pub const PLAIN: Self = Self { form: Form::Json, view: View::Whole };
 }
 
-/// What objects can be shown as.
+/// The views offered for objects.
 pub const OBJECTS: &[View] = &[View::Whole, View::Table, View::Metadata];
 
-/// What discovery can be shown as.
+/// The views offered for discovery.
 pub const DISCOVERY: &[View] = &[View::Whole, View::Aggregated];
 
-/// What everything else can be shown as.
+/// The views offered for everything else.
 pub const WHOLE: &[View] = &[View::Whole];
 
-/// Picks the first form that the client accepts, by its preference, and that is among `offered`.
+/// Picks the client's most preferred format whose view is among `offered`.
 ///
 /// # Errors
 /// 406 if there is none.
@@ -69,11 +69,11 @@ pub fn negotiate(headers: &HeaderMap, offered: &[View]) -> Result<Wanted, Status
 /// One clause of an Accept header.
 struct Range<'a> {
     media: &'a str,
-    /// What the object is shown as, with its group and version; parameter order varies between clients.
+    /// The `as`, `g` and `v` parameters, whose order varies between clients.
     convert: Option<&'a str>,
     group: &'a str,
     version: &'a str,
-    /// Thousandths.
+    /// The `q` parameter in thousandths.
     quality: u16,
 }
 

@@ -1,4 +1,4 @@
-//! Discovery of the kinds that every cluster has, plain and aggregated.
+//! Discovery of built-in kinds, plain and aggregated.
 
 use serde_json::{Map, Value, json};
 
@@ -7,7 +7,7 @@ use crate::api::unstored::{MEASURED, REVIEWS, Review};
 use crate::object::Kind;
 use crate::object::kinds::{self, NAMESPACE, SERVED, Subresource};
 
-/// Returns the answer of `/`.
+/// Returns the document for `/`.
 pub fn root() -> Value {
     let groups = group_versions().into_iter().filter(|(g, _)| !g.is_empty());
     let mut paths: Vec<String> = ["/api", "/api/v1", "/apis"].map(str::to_owned).into();
@@ -16,7 +16,7 @@ pub fn root() -> Value {
     json!({ "paths": paths })
 }
 
-/// Returns the answer of `/api`. `host` is where the client thinks the server is.
+/// Returns the document for `/api`. `host` is the address that the client used.
 pub fn core_versions(host: &str) -> Value {
     json!({
         "kind": "APIVersions",
@@ -25,7 +25,7 @@ pub fn core_versions(host: &str) -> Value {
     })
 }
 
-/// Returns the answer of `/apis`.
+/// Returns the document for `/apis`.
 pub fn groups() -> Value {
     let groups = group_versions().into_iter().filter(|(g, _)| !g.is_empty());
     let mut names: Vec<_> = groups.map(|(group, _)| group).collect();
@@ -34,7 +34,7 @@ pub fn groups() -> Value {
     json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": groups})
 }
 
-/// Returns the answer of `/apis/GROUP`.
+/// Returns the document for `/apis/GROUP`.
 pub fn group(group: &str) -> Value {
     let mut answer = group_members(group);
     answer["kind"] = json!("APIGroup");
@@ -42,7 +42,7 @@ pub fn group(group: &str) -> Value {
     answer
 }
 
-/// A group and its versions, the preferred one first.
+/// Returns a group and its versions, the preferred one first.
 fn group_members(group: &str) -> Value {
     let versions: Vec<_> = group_versions()
         .into_iter()
@@ -52,7 +52,7 @@ fn group_members(group: &str) -> Value {
     json!({"name": group, "versions": versions, "preferredVersion": versions.first()})
 }
 
-/// Returns the answer of `/api/v1` and `/apis/GROUP/VERSION`.
+/// Returns the document for `/api/v1` or `/apis/GROUP/VERSION`.
 pub fn resources(group: &str, version: &str) -> Value {
     let kinds = served(group, version);
     let mut resources: Vec<Value> = kinds.flat_map(resource).collect();
@@ -69,7 +69,7 @@ pub fn resources(group: &str, version: &str) -> Value {
     json!({"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": group_version, "resources": resources})
 }
 
-/// A kind and its subresources, as plain discovery lists them.
+/// Returns the plain discovery entries of a kind and its subresources.
 pub fn resource(kind: &Kind) -> Vec<Value> {
     let mut this = json!({
         "name": kind.plural,
@@ -110,7 +110,7 @@ pub fn resource(kind: &Kind) -> Vec<Value> {
     std::iter::once(this).chain(subresources).collect()
 }
 
-/// Returns the aggregated answer of `/api` (`core`) or `/apis`.
+/// Returns the aggregated document for `/api` (if `core`) or `/apis`.
 pub fn aggregated(core: bool) -> Value {
     let mut names: Vec<_> = group_versions().into_iter().map(|(g, _)| g).filter(|g| g.is_empty() == core).collect();
     names.dedup();
@@ -143,7 +143,7 @@ fn aggregated_version(group: &str, version: &str) -> Value {
     json!({"version": version, "resources": resources, "freshness": "Current"})
 }
 
-/// A kind and its subresources, as aggregated discovery lists them.
+/// Returns the aggregated discovery entry of a kind and its subresources.
 pub fn aggregated_resource(kind: &Kind) -> Value {
     let this = json!({"group": kind.group, "version": kind.version, "kind": kind.kind});
     let subresources = kind.subresources.iter().map(|sub| {
@@ -186,7 +186,7 @@ fn add_names(resource: &mut Value, kind: &Kind) {
     }
 }
 
-/// Returns what can be done with a kind.
+/// Returns the verbs that a kind supports.
 pub fn verbs(kind: &Kind) -> &'static [&'static str] {
     const ALL: &[&str] = &["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
     const NO_COLLECTION: &[&str] = &["create", "delete", "get", "list", "patch", "update", "watch"];
@@ -213,7 +213,7 @@ fn subresource_verbs(subresource: Subresource) -> &'static [&'static str] {
     }
 }
 
-/// The kind of the options of what is a connection, which travel in the query.
+/// Returns the options kind of a connect subresource. The options are passed in the query.
 fn options(kind: &Kind, subresource: Subresource) -> Option<String> {
     match subresource {
         Subresource::Exec => Some("PodExecOptions".to_owned()),
@@ -228,12 +228,12 @@ fn reviews(group: &str, version: &str) -> impl Iterator<Item = &'static Review> 
     REVIEWS.iter().filter(move |r| (r.group, r.version) == (group, version))
 }
 
-/// The kinds of a group version, those that are measured included.
+/// Returns the kinds of a group version, including metrics kinds.
 fn served(group: &str, version: &str) -> impl Iterator<Item = &'static Kind> {
     SERVED.iter().copied().chain(MEASURED).filter(move |k| (k.group, k.version) == (group, version))
 }
 
-/// The served group versions, in the order of the table of kinds; those of measures and questions last.
+/// Returns the served group versions in the order of the kinds table, followed by those of metrics and reviews.
 pub fn group_versions() -> Vec<(&'static str, &'static str)> {
     let mut found = kinds::group_versions();
     let measured = MEASURED.iter().map(|k| (k.group, k.version));

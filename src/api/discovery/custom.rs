@@ -1,4 +1,4 @@
-//! Discovery of users' kinds, plain and aggregated.
+//! Discovery of custom resources, plain and aggregated.
 
 use serde_json::{Value, json};
 
@@ -6,13 +6,13 @@ use crate::object::custom::{Catalog, Definition};
 
 use super::builtin::{aggregated_resource, resource};
 
-/// Adds the groups to the answer of `/apis`.
+/// Adds the custom groups to the document for `/apis`.
 pub fn add_to_groups(answer: &mut Value, catalog: &Catalog) {
     let groups = catalog.groups();
     append(answer, "groups", groups.iter().map(|(group, versions)| members(group, versions)));
 }
 
-/// Returns the answer of `/apis/GROUP`.
+/// Returns the document for `/apis/GROUP`.
 pub fn group(catalog: &Catalog, group: &str) -> Option<Value> {
     let groups = catalog.groups();
     let mut answer = members(group, groups.get(group)?);
@@ -27,7 +27,7 @@ fn members(group: &str, versions: &[&str]) -> Value {
     json!({"name": group, "versions": versions, "preferredVersion": versions.first()})
 }
 
-/// Adds the paths to the answer of `/`.
+/// Adds the custom paths to the document for `/`.
 pub fn add_to_root(answer: &mut Value, catalog: &Catalog) {
     for (group, versions) in catalog.groups() {
         append(answer, "paths", [json!(format!("/apis/{group}"))]);
@@ -35,7 +35,7 @@ pub fn add_to_root(answer: &mut Value, catalog: &Catalog) {
     }
 }
 
-/// Returns the answer of `/apis/GROUP/VERSION`, `None` if none of users' kinds are there.
+/// Returns the document for `/apis/GROUP/VERSION`, or `None` if it has no custom kinds.
 pub fn resources(catalog: &Catalog, group: &str, version: &str) -> Option<Value> {
     let mut all = Vec::new();
     for (definition, version) in catalog.in_version(group, version) {
@@ -49,7 +49,7 @@ pub fn resources(catalog: &Catalog, group: &str, version: &str) -> Option<Value>
     )
 }
 
-/// Adds the groups to the aggregated answer of `/apis`.
+/// Adds the custom groups to the aggregated document for `/apis`.
 pub fn add_to_aggregated(answer: &mut Value, catalog: &Catalog) {
     for (group, versions) in catalog.groups() {
         let versions: Vec<Value> = versions
@@ -71,7 +71,7 @@ pub fn add_to_aggregated(answer: &mut Value, catalog: &Catalog) {
     }
 }
 
-/// What a kind is called besides is its definition's to say.
+/// Sets the singular name, short names and categories from the CRD.
 fn name(resource: &mut Value, singular: &str, definition: &Definition) {
     resource[singular] = json!(definition.singular);
     if !definition.short_names.is_empty() {
@@ -82,7 +82,7 @@ fn name(resource: &mut Value, singular: &str, definition: &Definition) {
     }
 }
 
-/// Puts list items of another document behind those of this one.
+/// Appends items to the array `member` of `document`.
 fn append(document: &mut Value, member: &str, more: impl IntoIterator<Item = Value>) {
     if let Some(items) = document[member].as_array_mut() {
         items.extend(more);

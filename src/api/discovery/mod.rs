@@ -1,4 +1,4 @@
-//! What is served: groups, versions, resources, their verbs; plain and aggregated.
+//! API discovery of groups, versions, resources and verbs, in plain and aggregated form.
 
 pub mod builtin;
 mod custom;
@@ -19,10 +19,10 @@ use super::status::Status;
 
 pub use builtin::verbs;
 
-/// Answers what is served, where the client looks for it.
+/// Serves a discovery route.
 ///
 /// # Errors
-/// 406 if the client takes no form of it.
+/// 406 if the client accepts none of the offered formats.
 pub fn discover(route: &Route, head: &Parts, customs: &Catalog) -> Result<Response<Body>, Status> {
     let aggregates = matches!(route, Route::CoreVersions | Route::Groups);
     let wanted = negotiate(&head.headers, if aggregates { DISCOVERY } else { WHOLE })?;
@@ -58,7 +58,7 @@ fn with(mut value: Value, edit: impl FnOnce(&mut Value)) -> Value {
     value
 }
 
-/// The answer names what it is, or clients read it as the plain form.
+/// Builds an aggregated discovery response. Without this media type, clients would parse it as plain discovery.
 fn aggregated(value: &Value) -> Response<Body> {
     const MEDIA: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
     let mut text = json::write(value);

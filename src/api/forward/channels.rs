@@ -1,5 +1,6 @@
-//! Ports as pairs of channels: of the port that is named first, channel 0 carries its bytes and channel 1 its errors, of
-//! the next one 2 and 3. On each the server first sends the port's number, in two bytes, the lower first.
+//! The channel protocol for port forwarding. Each port uses two channels: the first port has data on channel 0 and
+//! errors on channel 1, the next uses 2 and 3, and so on. The server first sends the port number on each channel, as
+//! two little-endian bytes.
 
 use axum::extract::ws::{Message, WebSocket};
 use futures_util::{SinkExt as _, StreamExt as _};
@@ -13,15 +14,15 @@ use crate::handle::Frame;
 
 use super::target::{Failed, Target};
 
-/// How many ports one request may name, so that a channel's number fits into a byte.
+/// Maximum number of ports per request, so that a channel number fits in a byte.
 const MAX_PORTS: usize = 64;
-/// How many messages wait for the client before the pod waits.
+/// Number of queued messages at which backpressure applies.
 const WAITING: usize = 16;
 
-/// Reads which ports are wanted.
+/// Parses the requested ports.
 ///
 /// # Errors
-/// 400 if none is named, or something else than a port.
+/// 400 if there are none, too many, or an invalid one.
 pub fn ports(params: &Params) -> Result<Vec<u16>, Status> {
     let named: Vec<&str> = params.all("ports").flat_map(|list| list.split(',')).filter(|p| !p.is_empty()).collect();
     if named.is_empty() || named.len() > MAX_PORTS {
@@ -34,7 +35,7 @@ pub fn ports(params: &Params) -> Result<Vec<u16>, Status> {
     named.into_iter().map(|text| read(text).ok_or_else(|| bad(text))).collect()
 }
 
-/// Serves until the client has gone or all ports have ended.
+/// Serves the session until the client disconnects or all ports are closed.
 pub async fn serve(socket: WebSocket, target: &Target, ports: Vec<u16>) {
     let (mut sink, mut stream) = socket.split();
     let (out, mut messages) = mpsc::channel(WAITING);
@@ -55,7 +56,7 @@ pub async fn serve(socket: WebSocket, target: &Target, ports: Vec<u16>) {
                 Message::Close(_) => return,
                 Message::Ping(_) | Message::Pong(_) => continue,
             };
-            // Errors go one way only.
+            // Error channels are server-to-client only.
             let Some(channel) = bytes.first().filter(|channel| *channel % 2 == 0) else { continue };
             if let Some(say) = inputs.get(usize::from(channel / 2)) {
                 let _ = say.send(Frame::Input(bytes.slice(1..))).await;
@@ -77,7 +78,7 @@ pub async fn serve(socket: WebSocket, target: &Target, ports: Vec<u16>) {
     close(sink, stream).await;
 }
 
-/// Carries one port's bytes.
+/// Forwards one port.
 async fn carry(
     target: Target,
     port: u16,

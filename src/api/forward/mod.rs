@@ -1,5 +1,5 @@
-//! `pods/portforward` over WebSockets, in the two forms that clients speak: kubectl's, in which the messages carry a
-//! stream of SPDY frames ([`tunnel`]), and the channels of other clients ([`channels`]).
+//! `pods/portforward` over WebSockets, in both client protocols: SPDY frames tunneled in messages, as kubectl sends
+//! them ([`tunnel`]), and the channel protocol of other clients ([`channels`]).
 
 mod channels;
 mod dictionary;
@@ -22,10 +22,11 @@ use target::Target;
 const SPDY: &str = "SPDY/3.1+portforward.k8s.io";
 const CHANNELS: &str = "v4.channel.k8s.io";
 
-/// Answers `GET` and `POST .../pods/NAME/portforward`.
+/// Handles `GET` and `POST .../pods/NAME/portforward`.
 ///
 /// # Errors
-/// 404 without the pod; 400 if it does not run or the request is no such session; 503 if there are too many.
+/// 404 if the pod does not exist; 400 if it is not running or the request is not a valid upgrade; 503 if there are too
+/// many sessions.
 pub async fn forward(api: &Api, key: &Key, params: &Params, head: Parts) -> Result<Response<Body>, Status> {
     let target = Target::of(api, key)?;
     let permit = room(api)?;

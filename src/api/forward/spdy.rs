@@ -1,6 +1,6 @@
-//! SPDY/3.1 as far as `kubectl port-forward` speaks it: frames out of a stream of bytes, and back. No sockets here.
+//! A sans-IO codec for the subset of SPDY/3.1 that `kubectl port-forward` uses.
 //!
-//! Flow control is left out on both sides, as the client does: what is not taken waits in the WebSocket.
+//! Like the client, it omits flow control in both directions and relies on the WebSocket's backpressure.
 
 use std::collections::BTreeMap;
 
@@ -16,46 +16,46 @@ const RST_STREAM: u16 = 3;
 const PING: u16 = 6;
 const GOAWAY: u16 = 7;
 const FIN: u8 = 1;
-/// The most bytes of a frame.
+/// Maximum frame size in bytes.
 const MAX_FRAME: usize = 1 << 20;
-/// The most bytes of one stream's headers, unpacked.
+/// Maximum decompressed size of one stream's headers, in bytes.
 const MAX_HEADERS: usize = 16 * 1024;
 
-/// What the client said.
+/// A frame from the client.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Said {
-    /// A new stream; `fin`: the client says nothing on it.
+    /// Opens a stream (`SYN_STREAM`).
     Open {
-        /// Its number.
+        /// The stream ID.
         stream: u32,
-        /// Names in small letters.
+        /// Headers, with lowercase names.
         headers: BTreeMap<String, String>,
         /// The client's half is closed.
         fin: bool,
     },
-    /// Bytes on a stream; `fin`: no more come.
+    /// Data on a stream.
     Data {
-        /// Its number.
+        /// The stream ID.
         stream: u32,
-        /// The bytes.
+        /// The payload.
         bytes: Bytes,
         /// The client's half is closed.
         fin: bool,
     },
-    /// A stream is given up.
+    /// Aborts a stream (`RST_STREAM`).
     Reset(u32),
-    /// To be answered as it is.
+    /// A ping, to be echoed.
     Ping(u32),
-    /// The client leaves.
+    /// The client is closing the session (`GOAWAY`).
     Away,
 }
 
-/// Why a connection cannot go on.
+/// A fatal SPDY protocol error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("SPDY: {0}")]
 pub struct Nonsense(&'static str);
 
-/// Reads what a client says.
+/// Decodes the client's frames.
 pub struct Reader {
     bytes: BytesMut,
     headers: Decompress,
@@ -63,20 +63,20 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// Starts with a connection.
+    /// Creates the reader for a new connection.
     pub fn new() -> Self {
         Self { bytes: BytesMut::new(), headers: Decompress::new(true), dictionary: dictionary() }
     }
 
-    /// Takes bytes as they come.
+    /// Buffers received bytes.
     pub fn push(&mut self, bytes: &[u8]) {
         self.bytes.extend_from_slice(bytes);
     }
 
-    /// Returns the next thing that was said, if all of it is here.
+    /// Returns the next frame, if it is complete.
     ///
     /// # Errors
-    /// [`Nonsense`]: not SPDY, or more than is taken. Nothing can be read after that.
+    /// [`ProtocolError`] if the input is not SPDY or exceeds a limit. The reader is unusable afterwards.
     pub fn next(&mut self) -> Result<Option<Said>, Nonsense> {
         loop {
             let Some(head) = self.bytes.first_chunk::<8>() else { return Ok(None) };
@@ -118,14 +118,14 @@ impl Reader {
             RST_STREAM => Some(Said::Reset(number(0)? & 0x7fff_ffff)),
             PING => Some(Said::Ping(number(0)?)),
             GOAWAY => Some(Said::Away),
-            // Settings, windows and further headers say nothing that is needed here.
+            // Settings, window updates and further headers are not needed.
             _ => None,
         })
     }
 
-    /// Unpacks a block of headers. All blocks of a connection are one stream of zlib.
+    /// Decompresses a header block. All blocks of a connection form one zlib stream.
     fn unpack(&mut self, block: &[u8]) -> Result<Vec<u8>, Nonsense> {
-        let broken = Nonsense("headers cannot be unpacked");
+        let broken = Nonsense("failed to decompress headers");
         let (mut unpacked, start) = (Vec::with_capacity(1024), self.headers.total_in());
         loop {
             let at = usize::try_from(self.headers.total_in() - start).expect("a block is in memory");
@@ -142,11 +142,11 @@ impl Reader {
             match self.headers.decompress_vec(&block[at..], &mut unpacked, FlushDecompress::Sync) {
                 Ok(Status::StreamEnd) => return Err(broken),
                 Ok(_) if (self.headers.total_in(), unpacked.len()) == before && at < block.len() => return Err(broken),
-                // All is taken and nothing is left to be told.
+                // All input is consumed and no output is pending.
                 Ok(_) if (self.headers.total_in(), unpacked.len()) == before => return Ok(unpacked),
                 Ok(_) => {}
                 Err(error) if error.needs_dictionary().is_some() => {
-                    self.headers.set_dictionary(&self.dictionary).map_err(|_| Nonsense("another dictionary"))?;
+                    self.headers.set_dictionary(&self.dictionary).map_err(|_| Nonsense("wrong compression dictionary"))?;
                 }
                 Err(_) => return Err(broken),
             }
@@ -155,7 +155,7 @@ impl Reader {
 }
 
 fn parse(mut block: &[u8]) -> Result<BTreeMap<String, String>, Nonsense> {
-    let short = Nonsense("headers end too soon");
+    let short = Nonsense("headers are truncated");
     let number = |block: &mut &[u8]| block.try_get_u32().map_err(|_| short);
     let text = |block: &mut &[u8]| {
         let length = number(block)? as usize;
@@ -172,20 +172,20 @@ fn parse(mut block: &[u8]) -> Result<BTreeMap<String, String>, Nonsense> {
     Ok(headers)
 }
 
-/// Writes what the server says.
+/// Encodes the server's frames.
 pub struct Writer {
     headers: Compress,
 }
 
 impl Writer {
-    /// Starts with a connection.
+    /// Creates the writer for a new connection.
     pub fn new() -> Self {
         let mut headers = Compress::new(Compression::fast(), true);
         headers.set_dictionary(&dictionary()).expect("nothing is compressed yet");
         Self { headers }
     }
 
-    /// Accepts a stream, without headers of ours.
+    /// Encodes a `SYN_REPLY` without headers, which accepts `stream`.
     pub fn reply(&mut self, stream: u32) -> Bytes {
         let mut block = Vec::with_capacity(64);
         let none = 0_u32.to_be_bytes();
@@ -194,12 +194,12 @@ impl Writer {
     }
 }
 
-/// Bytes on a stream; `fin`: no more come. No more than [`crate::handle::PIECE`] at once.
+/// Encodes a data frame of at most [`crate::handle::PIECE`] bytes. `fin` closes the server's half of the stream.
 pub fn data(stream: u32, bytes: &[u8], fin: bool) -> Bytes {
     frame(stream, u8::from(fin), bytes)
 }
 
-/// Answers a ping.
+/// Encodes the reply to a ping.
 pub fn pong(id: u32) -> Bytes {
     control(PING, &id.to_be_bytes())
 }
@@ -221,7 +221,7 @@ fn frame(first: u32, flags: u8, payload: &[u8]) -> Bytes {
 mod tests {
     use super::*;
 
-    /// A client's stream of headers.
+    /// Encodes a client's `SYN_STREAM`.
     fn open(packer: &mut Compress, stream: u32, headers: &[(&str, &str)]) -> Bytes {
         let mut block = u32::try_from(headers.len()).unwrap().to_be_bytes().to_vec();
         for text in headers.iter().flat_map(|(name, value)| [name, value]) {

@@ -1,4 +1,4 @@
-//! The pod whose ports are wanted, and a connection to one of them.
+//! The target pod of a port-forward, and connections to its ports.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use crate::api::status::Status;
 use crate::handle::{Containers, Ended, Frame, Session, Talk};
 use crate::object::Key;
 
-/// A pod whose ports are wanted.
+/// The pod whose ports are forwarded.
 #[derive(Clone)]
 pub struct Target {
     pub(super) containers: Arc<dyn Containers>,
@@ -20,20 +20,20 @@ pub struct Target {
     pub(super) container: String,
 }
 
-/// Why a port's bytes are carried no longer, in one sentence for the client.
+/// A forwarding failure, with a message for the client.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Failed {
-    /// There is no connection: nobody listens there, or the pod or its node is gone.
+    /// The connection failed: nothing listens on the port, or the pod or its node is gone.
     Unreached(String),
     /// The connection broke.
     Broken(String),
 }
 
 impl Target {
-    /// Finds a pod that runs.
+    /// Looks up a running pod.
     ///
     /// # Errors
-    /// 404 without the pod, 400 if it does not run.
+    /// 404 if the pod does not exist, 400 if it is not running.
     pub fn of(api: &Api, key: &Key) -> Result<Self, Status> {
         let pod = api.handle.snapshot().get(key).ok_or_else(|| Status::not_found(key))?.value();
         let text = |at: &str| pod.pointer(at).and_then(|v| v.as_str()).unwrap_or_default().to_owned();
@@ -49,11 +49,11 @@ impl Target {
         Ok(Self { containers: api.containers.clone(), pod: key.clone(), uid: text("/metadata/uid"), node, container })
     }
 
-    /// Connects to a port, and carries what is said until the pod has ended it or the client has given it up. What the
-    /// pod says goes to `out`, as `wrap` makes it.
+    /// Connects to `port` and forwards data until the pod or the client closes the connection. The pod's output is
+    /// encoded by `wrap` and sent to `out`.
     ///
     /// # Errors
-    /// [`Failed`], in the kubelet's words.
+    /// [`ForwardError`] with the kubelet's message.
     pub async fn carry<T>(
         &self,
         port: u16,
@@ -67,7 +67,7 @@ impl Target {
         let up = async {
             while let Some(frame) = told.recv().await {
                 if say.send(frame).await.is_err() {
-                    // The pod has ended it; what it said last is on its way.
+                    // The pod closed the connection, but its last output may still be in transit.
                     std::future::pending::<()>().await;
                 }
             }
@@ -90,7 +90,7 @@ impl Target {
         }
     }
 
-    /// Says in the kubelet's words that a port failed.
+    /// Formats a forwarding error as the kubelet does.
     fn failed(&self, port: u16, why: &str) -> String {
         format!("error forwarding port {port} to pod {}, uid {}: {why}", self.pod.name, self.uid)
     }

@@ -1,4 +1,4 @@
-//! A port-forward session of kubectl: each connection is two streams, one for its bytes and one for its error.
+//! kubectl's port-forward session. Each connection uses two SPDY streams: one for data and one for an error.
 
 use std::collections::BTreeMap;
 
@@ -15,12 +15,12 @@ use crate::handle::Frame;
 use super::spdy::{self, Reader, Said, Writer};
 use super::target::{Failed, Target};
 
-/// How many frames wait for the client before a pod waits.
+/// Number of queued frames at which backpressure applies.
 const WAITING: usize = 16;
-/// How many streams a session may have at once; two a connection.
+/// Maximum number of concurrent streams per session; two per connection.
 const MAX_STREAMS: usize = 2_048;
 
-/// Serves until the client has gone.
+/// Serves the session until the client disconnects.
 pub async fn serve(socket: WebSocket, target: &Target) {
     let (mut sink, mut stream) = socket.split();
     let (out, mut frames) = mpsc::channel::<Bytes>(WAITING);
@@ -42,11 +42,11 @@ pub async fn serve(socket: WebSocket, target: &Target) {
 struct Session<'a> {
     target: &'a Target,
     out: mpsc::Sender<Bytes>,
-    /// The streams for errors that wait for their connection, by what both name.
+    /// Error streams that wait for their data stream, by request ID and port.
     errors: BTreeMap<String, u32>,
-    /// Where the bytes of a stream go.
+    /// The input of each forwarded connection, by stream ID.
     inputs: BTreeMap<u32, mpsc::Sender<Frame>>,
-    /// One a connection; they end with the session.
+    /// One task per connection. They are aborted with the session.
     tasks: JoinSet<u32>,
 }
 
@@ -72,7 +72,7 @@ impl Session<'_> {
         }
     }
 
-    /// Returns whether the session goes on.
+    /// Handles one frame. Returns whether the session continues.
     async fn hear(&mut self, said: Said, writer: &mut Writer) -> bool {
         while let Some(Ok(ended)) = self.tasks.try_join_next() {
             self.inputs.remove(&ended);
@@ -96,7 +96,7 @@ impl Session<'_> {
                 sent
             }
             Said::Data { stream, bytes, fin } => {
-                // Of streams for errors only the end is heard.
+                // Error streams have no input, so their frames are ignored.
                 if let Some(input) = self.inputs.get(&stream) {
                     if !bytes.is_empty() {
                         let _ = input.send(Frame::Input(bytes)).await;
@@ -125,8 +125,8 @@ impl Session<'_> {
                 Ok(port) => {
                     match target.carry(port, told, &out, |bytes| spdy::data(stream, bytes, false)).await {
                         Err(Failed::Unreached(why)) => why,
-                        // kubectl gives up the whole session at any word of an error. A connection that broke, as by a
-                        // server that resets it, is over all the same, and says nothing of the next one.
+                        // kubectl aborts the whole session on any error message. A broken connection, such as one reset
+                        // by the server, says nothing about the next one, so just close it.
                         Err(Failed::Broken(why)) => {
                             tracing::debug!(why, "a forwarded connection broke");
                             String::new()
@@ -137,7 +137,7 @@ impl Session<'_> {
                 Err(_) => format!("unable to parse {port:?} as a port"),
             };
             let _ = out.send(spdy::data(stream, &[], true)).await;
-            // The client waits for the end of the stream for errors too.
+            // The client also waits for the error stream to close.
             if let Some(error) = error {
                 let _ = out.send(spdy::data(error, failed.as_bytes(), true)).await;
             }
@@ -155,7 +155,7 @@ mod tests {
     use crate::object::Key;
     use crate::object::kinds::POD;
 
-    /// Connects to a port, says something, and returns what comes on the stream of errors.
+    /// Connects to `port`, sends some data, and returns the content of the error stream.
     async fn told_of(session: &mut Session<'_>, frames: &mut mpsc::Receiver<Bytes>, id: u32, port: &str) -> String {
         let mut writer = Writer::new();
         let (error, data, request) = (4 * id + 1, 4 * id + 3, id.to_string());

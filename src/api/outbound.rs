@@ -1,4 +1,4 @@
-//! The API as a client: one request by HTTPS to a webhook or an adapter.
+//! HTTPS client for single requests to webhooks and metrics adapters.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ use super::body::MAX_BODY;
 use super::proxied::find;
 use super::state::Api;
 
-/// Connects to a Service, through any of its ready pods wherever they run.
+/// Connects to a Service through any of its ready pods, on any node.
 pub async fn to_service(api: &Api, namespace: &str, name: &str, port: u16) -> Result<Stream, String> {
     let view = api.handle.snapshot();
     if view.get(&Key::new(&SERVICE, namespace, name)).is_none() {
@@ -31,14 +31,14 @@ pub async fn to_service(api: &Api, namespace: &str, name: &str, port: u16) -> Re
     place.connect(&api.containers).await
 }
 
-/// Speaks TLS with a host whose certificate one of these authorities, in PEM, has signed.
+/// Performs a TLS handshake, verifying `host` against the PEM certificates in `ca_bundle`.
 pub async fn verified(stream: Stream, host: &str, authorities: &[u8]) -> Result<Stream, String> {
     let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned()).map_err(|e| e.to_string())?;
     let tls = TlsConnector::from(Arc::new(trusting(authorities)?));
     Ok(Box::new(tls.connect(name, stream).await.map_err(|e| format!("tls: failed to verify certificate: {e}"))?))
 }
 
-/// Sends a request, and returns the answer's status and body.
+/// Sends a request and returns the response's status and body.
 pub async fn send(stream: Stream, request: Request<Full<Bytes>>) -> Result<(StatusCode, Vec<u8>), String> {
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(|e| e.to_string())?;
@@ -49,16 +49,16 @@ pub async fn send(stream: Stream, request: Request<Full<Bytes>>) -> Result<(Stat
     Ok((status, body.to_bytes().to_vec()))
 }
 
-/// Returns the body of an answer that is a success, and the beginning of any other as the error.
+/// Returns the body of a successful response. Any other becomes an error with the start of its body.
 pub fn successful((status, body): (StatusCode, Vec<u8>)) -> Result<Vec<u8>, String> {
     if status.is_success() {
         return Ok(body);
     }
     let shown: String = String::from_utf8_lossy(&body).trim().chars().take(256).collect();
-    Err(format!("the server answered {status}: {shown}"))
+    Err(format!("the server responded with {status}: {shown}"))
 }
 
-/// Believes what these authorities have signed.
+/// Builds a TLS client config that trusts `ca_bundle`.
 fn trusting(authorities: &[u8]) -> Result<ClientConfig, String> {
     let mut roots = RootCertStore::empty();
     for certificate in CertificateDer::pem_slice_iter(authorities) {

@@ -1,4 +1,4 @@
-//! What a URL's query says, read as Kubernetes' servers read it.
+//! URL query parameters, parsed as Kubernetes' API server does.
 
 use crate::ids::Revision;
 
@@ -9,7 +9,7 @@ use super::status::Status;
 pub struct Params(Vec<(String, String)>);
 
 impl Params {
-    /// Reads the part of a URL after the question mark.
+    /// Parses the part of a URL after the question mark.
     pub fn parse(query: &str) -> Self {
         let pairs = query.split('&').filter(|p| !p.is_empty());
         Self(
@@ -27,30 +27,30 @@ impl Params {
         self.first(name).filter(|v| !v.is_empty())
     }
 
-    /// Returns a truth value: given means true, except for `false` and `0`.
+    /// Returns a boolean parameter. Any value but `false` and `0` is true; a missing one is false.
     pub fn flag(&self, name: &str) -> bool {
         self.tristate(name).unwrap_or(false)
     }
 
-    /// Returns a truth value, `None` if it is not given.
+    /// Returns a boolean parameter, or `None` if it is missing.
     pub fn tristate(&self, name: &str) -> Option<bool> {
         self.first(name).map(|v| !matches!(v.to_ascii_lowercase().as_str(), "false" | "0"))
     }
 
-    /// Returns a whole number.
+    /// Returns an integer parameter.
     ///
     /// # Errors
-    /// 400 if it is none.
+    /// 400 if it is not an integer.
     pub fn number(&self, name: &str) -> Result<Option<i64>, Status> {
         let Some(text) = self.text(name) else { return Ok(None) };
         let bad = |_| Status::bad_request(format!("strconv.ParseInt: parsing {text:?}: invalid syntax"));
         text.parse().map(Some).map_err(bad)
     }
 
-    /// Reads the parameter `resourceVersion`.
+    /// Returns the `resourceVersion` parameter.
     ///
     /// # Errors
-    /// 422 if it is no number.
+    /// 422 if it is not a number.
     pub fn revision(&self) -> Result<Option<Revision>, Status> {
         let Some(text) = self.text("resourceVersion") else { return Ok(None) };
         let bad = |_| {
@@ -70,7 +70,7 @@ impl Params {
     }
 }
 
-/// Decodes `%2F` and its like; what is no escape stays as it is, what is no UTF-8 becomes a replacement character.
+/// Percent-decodes `text`. Invalid escapes are kept, and invalid UTF-8 becomes the replacement character.
 pub fn decode(text: &str) -> String {
     let bytes = text.as_bytes();
     let mut out = Vec::with_capacity(bytes.len());

@@ -1,8 +1,8 @@
-//! Who may keep a connection open.
+//! Connection limits.
 //!
-//! Clients that have proven who they are have places of their own. All others, and those for whom none is left, share
-//! the rest, where the oldest gives way to the newest: so whoever comes is heard, however many connections strangers
-//! leave open, and one address cannot push out another's.
+//! Authenticated clients have a pool of their own. All other connections, including authenticated ones that do not fit,
+//! share a second pool in which the oldest is evicted for the newest. A new client is therefore always served, however
+//! many idle connections unauthenticated clients hold, and one address cannot evict another's connections.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
@@ -11,30 +11,30 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-/// How many connections there may be if nothing else is said.
+/// Default limit on the total number of connections.
 pub const MAX_CONNECTIONS: usize = 4_096;
-/// How many of them may be strangers'.
+/// Maximum number of connections in the shared pool.
 pub const MAX_STRANGERS: usize = 1_024;
-/// How many may be on their way out while others come in.
+/// Maximum number of evicted connections that may still be closing while new ones are accepted.
 const LEAVING: usize = 16;
 
-/// The places of a server.
+/// The connection limiter of a server.
 #[derive(Debug)]
 pub struct Places {
     known: usize,
     strangers: usize,
     taken: Mutex<Taken>,
-    /// Told when one that had to give way is gone.
+    /// Notified when an evicted connection has closed.
     gone: Notify,
 }
 
 #[derive(Debug, Default)]
 struct Taken {
     known: usize,
-    /// By address, then by turn: the first is the oldest. Each with what ends it.
+    /// The shared pool by address, then by sequence number (oldest first). The token closes the connection.
     strangers: BTreeMap<IpAddr, BTreeMap<u64, CancellationToken>>,
     turn: u64,
-    /// How many had to give way and are not gone yet.
+    /// Number of evicted connections that have not closed yet.
     leaving: usize,
 }
 
@@ -48,7 +48,7 @@ impl Taken {
         left
     }
 
-    /// Returns the oldest of the address that has the most.
+    /// Returns the oldest connection of the address that has the most.
     fn next_to_go(&self) -> Option<(IpAddr, u64)> {
         let (from, of_one) = self.strangers.iter().max_by_key(|(_, of_one)| of_one.len())?;
         Some((*from, *of_one.keys().next()?))
@@ -56,14 +56,15 @@ impl Taken {
 }
 
 impl Places {
-    /// Makes so many places: half of them for strangers, but no more than [`MAX_STRANGERS`].
+    /// Creates a limiter for `connections` connections. Half of them form the shared pool, up to
+    /// [`MAX_UNAUTHENTICATED`].
     pub fn new(connections: usize) -> Arc<Self> {
         let strangers = (connections / 2).clamp(1, MAX_STRANGERS);
         let known = connections.saturating_sub(strangers);
         Arc::new(Self { known, strangers, taken: Mutex::default(), gone: Notify::new() })
     }
 
-    /// Takes a place for a client that has shown nothing yet. One address may have half of theirs.
+    /// Admits a new, unauthenticated connection. One address may use at most half of the shared pool.
     pub fn enter(self: &Arc<Self>, from: IpAddr) -> Arc<Place> {
         let (from, ended) = (host(from), CancellationToken::new());
         let mut taken = self.taken();
@@ -82,7 +83,7 @@ impl Places {
         Arc::new(Place { places: Arc::clone(self), from, turn, ended })
     }
 
-    /// Waits until most of those that had to give way are gone.
+    /// Waits until at most `MAX_CLOSING` evicted connections are still open.
     pub async fn settled(&self) {
         while self.taken().leaving > LEAVING {
             self.gone.notified().await;
@@ -94,7 +95,8 @@ impl Places {
     }
 }
 
-/// Returns what stands for a client's host: IPv6 gives whole networks to one customer.
+/// Returns the address by which a client is counted. IPv6 addresses are grouped by /64, since one customer gets a whole
+/// network.
 pub fn host(from: IpAddr) -> IpAddr {
     match from.to_canonical() {
         IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() >> 64 << 64).into(),
@@ -102,18 +104,18 @@ pub fn host(from: IpAddr) -> IpAddr {
     }
 }
 
-/// A place, which is free again when this is dropped.
+/// A connection's slot in the limiter, released on drop.
 #[derive(Debug)]
 pub struct Place {
     places: Arc<Places>,
     from: IpAddr,
     turn: u64,
-    /// Cancelled when the connection has to end for another.
+    /// Cancelled when the connection must be closed.
     pub ended: CancellationToken,
 }
 
 impl Place {
-    /// Gives the client, who has proven who it is, a place of its own if there is one.
+    /// Moves the connection to the authenticated pool, if that has room.
     pub fn keep(&self) {
         let mut taken = self.places.taken();
         if taken.known < self.places.known && taken.leave(self.from, self.turn).is_some() {
@@ -151,9 +153,9 @@ mod tests {
         let places = Places::new(200);
         let first = places.enter(at("192.0.2.1"));
         let many: Vec<_> = (0..1_400).map(|_| places.enter(at("192.0.2.2"))).collect();
-        assert_eq!((open(&many), many[1_399].ended.is_cancelled()), (50, false), "half of what strangers may have");
+        assert_eq!((open(&many), many[1_399].ended.is_cancelled()), (50, false), "half of the shared pool");
         let others: Vec<_> = (3..100).map(|n| places.enter(at(&format!("192.0.2.{n}")))).collect();
-        assert_eq!((open(&others), open(&many)), (97, 2), "the many are fewer");
+        assert_eq!((open(&others), open(&many)), (97, 2), "the busiest address is evicted first");
         assert!(!first.ended.is_cancelled(), "one of one address stays");
     }
 
@@ -162,13 +164,13 @@ mod tests {
         let places = Places::new(200);
         let known: Vec<_> = (0..100).map(|_| places.enter(at("192.0.2.1"))).inspect(|place| place.keep()).collect();
         let more: Vec<_> = (0..100).map(|_| places.enter(at("192.0.2.1"))).inspect(|place| place.keep()).collect();
-        assert_eq!((open(&known), open(&more)), (100, 50), "what has no place of its own is among the others");
+        assert_eq!((open(&known), open(&more)), (100, 50), "the overflow stays in the shared pool");
         drop(known);
         let place = places.enter(at("192.0.2.1"));
         place.keep();
         place.keep();
         let _strangers: Vec<_> = (0..200).map(|_| places.enter(at("192.0.2.1"))).collect();
-        assert!(!place.ended.is_cancelled(), "places that are left are given again");
+        assert!(!place.ended.is_cancelled(), "released slots are reused");
         assert_eq!(places.taken().known, 1);
     }
 

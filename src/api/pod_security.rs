@@ -1,4 +1,4 @@
-//! What the Pod Security Standards say of clients' writes.
+//! Pod Security admission for client writes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,14 +15,14 @@ use super::audit::Notes;
 use super::state::Api;
 use super::status::{Cause, Details, Status};
 
-/// How long the pods of a namespace are looked at when its level changes.
+/// Time limit for checking a namespace's existing pods when its level changes.
 const LOOKING: Duration = Duration::from_secs(1);
 
 impl Api {
-    /// Judges what a client wants to write, as it is to be stored; returns what the client is to be warned of.
+    /// Checks the object to be stored against the Pod Security Standards, and returns the warnings for the client.
     ///
     /// # Errors
-    /// 403 for a pod that its namespace does not let in, 422 for a namespace with labels that say nothing.
+    /// 403 for a pod that violates its namespace's level, 422 for a namespace with invalid labels.
     pub(super) fn secure(
         &self,
         asked: &Proposed<'_>,
@@ -51,7 +51,7 @@ impl Api {
     fn rules_of(&self, namespace: &str) -> Result<Rules, Status> {
         let view = self.handle.snapshot();
         let labels = |name: &str| Some(Arc::clone(&view.get(&Key::cluster(&NAMESPACE, name))?.labels));
-        // One that comes into being meanwhile may have labels that were not looked at.
+        // Fail if the namespace is missing: one created concurrently may have labels that were not checked.
         let missing = || Status::not_found(&Key::cluster(&NAMESPACE, namespace));
         labels(namespace).ok_or_else(missing).map(|_| Rules::of(namespace, labels))
     }
@@ -67,7 +67,7 @@ impl Api {
             let bad: Vec<_> = rules.bad().iter().cloned().chain(default).collect();
             (rules, bad)
         });
-        // What was let in once does not keep others from changing the rest.
+        // Existing invalid labels do not block unrelated updates.
         if !new.1.is_empty() && new.1 != old.1 {
             let cause = |bad: &pod_security::BadLabel| Cause {
                 reason: "FieldValueInvalid".into(),
@@ -88,7 +88,7 @@ impl Api {
     }
 }
 
-/// Lists pods so that of each controller's, which are alike, one comes before all others.
+/// Orders pods so that one pod of each controller comes before all duplicates, which are alike.
 fn one_of_each_first<'a>(pods: impl Iterator<Item = &'a Arc<Entry>>) -> Vec<&'a Arc<Entry>> {
     let mut seen = BTreeSet::new();
     let (mut first, others): (Vec<_>, Vec<_>) = pods.partition(|pod| pod.controller.is_none_or(|uid| seen.insert(uid)));

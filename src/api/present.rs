@@ -1,4 +1,4 @@
-//! Objects in the form and view that the client wants.
+//! Renders objects in the encoding and view that the client negotiated.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -20,60 +20,60 @@ use super::params::Params;
 use super::status::Status;
 use super::table::{self, Include, custom};
 
-/// How objects of one kind are to be shown.
+/// Renders the objects of one kind for one request.
 #[derive(Clone, Debug)]
 pub struct Lens {
     kind: &'static Kind,
-    /// Of a kind that users define: in which version.
+    /// The served version, for a custom kind.
     version: Option<Arc<Version>>,
     wanted: Wanted,
     include: Include,
-    /// For ages.
+    /// The current time, for age columns.
     now: Wall,
 }
 
-/// What a list says of itself.
+/// The metadata of a list response.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ListMeta {
-    /// The revision at which all items are shown.
+    /// The revision of the list's snapshot.
     pub revision: Revision,
-    /// Where to go on, if there is more.
+    /// The continue token, if there are more items.
     pub token: Option<String>,
-    /// How many more there are, if that is known.
+    /// The number of remaining items, if known.
     pub remaining: Option<usize>,
 }
 
 impl Lens {
-    /// Reads what the client wants from `Accept` and `includeObject`.
+    /// Creates a renderer from the request's `Accept` header and `includeObject` parameter.
     ///
     /// # Errors
-    /// 406 if nothing fits, 400 for a bad `includeObject`.
+    /// 406 if no format is acceptable, 400 for an invalid `includeObject`.
     pub fn of(kind: &'static Kind, headers: &HeaderMap, params: &Params, now: Wall) -> Result<Self, Status> {
         Ok(Self { kind, version: None, wanted: negotiate(headers, OBJECTS)?, include: Include::parse(params)?, now })
     }
 
-    /// Returns the lens for a version of a kind that users define.
+    /// Sets the version of a custom kind.
     #[must_use]
     pub fn of_version(self, version: Arc<Version>) -> Self {
         Self { version: Some(version), ..self }
     }
 
-    /// Returns the rules by which objects of the kind are written.
+    /// Returns the rules for writing objects of the kind.
     pub fn rules(&self) -> Rules<'_> {
         self.version.as_deref().map_or_else(|| Rules::from(self.kind), Rules::from)
     }
 
-    /// Tells whether no more objects of the kind are made, since its definition is being deleted.
+    /// Returns whether the kind's CRD is terminating, so that no more objects can be created.
     pub fn is_closed(&self) -> bool {
         self.version.as_ref().is_some_and(|version| version.terminating)
     }
 
-    /// Returns the plain paths by which objects can be selected besides what all can be.
+    /// Returns the kind's additional selectable field paths.
     pub fn selectable(&self) -> &[String] {
         self.version.as_ref().map_or(&[], |version| &version.selectable)
     }
 
-    /// Parses an object. One of a kind that users define is as it is in the lens's version.
+    /// Parses an object, converting a custom resource to the requested version.
     pub fn value(&self, entry: &Entry) -> Value {
         let mut object = entry.value();
         if let Some(version) = &self.version {
@@ -96,7 +96,7 @@ impl Lens {
         }
     }
 
-    /// Appends an object as it is kept: of another version, nothing but its name may have to change.
+    /// Appends a custom resource. Unless the version adds fields, only its type header is rewritten.
     fn write_version(&self, version: &Version, out: &mut Vec<u8>, entry: &Entry) {
         if version.completes() {
             return out.extend(json::write(&self.value(entry)));
@@ -104,31 +104,31 @@ impl Lens {
         json::write_as(out, &json::head(self.kind), &entry.json);
     }
 
-    /// Returns the kind as which objects are shown.
+    /// Returns the kind that objects are rendered as.
     pub fn kind(&self) -> &'static Kind {
         self.kind
     }
 
-    /// Returns how documents are written.
+    /// Returns the encoding.
     pub fn form(&self) -> Form {
         self.wanted.form
     }
 
-    /// Answers with one object.
+    /// Builds a response with one object.
     pub fn object(&self, code: StatusCode, entry: &Entry) -> Response<Body> {
         let mut body = Vec::with_capacity(entry.json.len() + 1);
         self.write_entry(&mut body, entry, true);
         self.respond(code, body)
     }
 
-    /// Answers with a list.
+    /// Builds a list response.
     pub fn list<'a>(&self, meta: &ListMeta, entries: impl Iterator<Item = &'a Entry>) -> Response<Body> {
         let mut body = Vec::new();
         match self.wanted.view {
             View::Table => {
                 let meta: Value = serde_json::from_str(&meta.json()).expect("list metadata is JSON");
                 body = json::write(&self.table(&meta, &[], true));
-                // The rows come last. One at a time is held besides what is written of them.
+                // `rows` is the last field, so append to it directly and hold only one row at a time.
                 body.truncate(body.len() - "]}".len());
                 write_items(&mut body, entries, |out, e| {
                     serde_json::to_writer(out, &self.row(&self.value(e))).expect("a JSON value serialises");
@@ -164,7 +164,7 @@ impl Lens {
         self.respond(StatusCode::OK, body)
     }
 
-    /// Appends one object in JSON. `columns` says whether a table describes its columns.
+    /// Appends one object as JSON. `columns` is whether a table includes its column definitions.
     pub fn write_entry(&self, out: &mut Vec<u8>, entry: &Entry, columns: bool) {
         match &self.version {
             Some(version) if self.wanted.view == View::Whole => self.write_version(version, out, entry),
@@ -173,7 +173,7 @@ impl Lens {
         }
     }
 
-    /// Appends one object that is not shown as it is.
+    /// Appends one object that needs conversion or a different view.
     pub fn write_object(&self, out: &mut Vec<u8>, object: &Value, columns: bool) {
         out.extend(match self.wanted.view {
             View::Whole if self.kind.is_view() => json::write(&view::show(self.kind, object.clone())),
@@ -186,7 +186,7 @@ impl Lens {
         });
     }
 
-    /// Notes a later time, for the ages in a watch.
+    /// Updates the time used for age columns during a watch.
     pub fn set_time(&mut self, now: Wall) {
         self.now = now;
     }

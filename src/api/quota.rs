@@ -1,5 +1,5 @@
-//! What LimitRanges and ResourceQuotas say of writes. LimitRanges complete a pod before webhooks see it, and judge it after; quotas
-//! come last, when nobody else has anything to say: what is counted is made.
+//! LimitRange and ResourceQuota admission. LimitRanges apply defaults to a pod before the webhooks and validate it
+//! afterwards. Quotas come last, so that only objects that will be created are charged.
 
 use k8s_openapi::api::core::v1::{LimitRange, ResourceQuota};
 use rand::TryRng as _;
@@ -20,12 +20,12 @@ use super::state::Api;
 use super::status::Status;
 
 impl Api {
-    /// Tells whether a LimitRange may complete such an object.
+    /// Returns whether a LimitRange may apply defaults to the object.
     pub(super) fn is_completed(&self, asked: &Proposed<'_>) -> bool {
         *asked.key.kind == POD && asked.operation == Operation::Create && !self.ranges(asked).is_empty()
     }
 
-    /// Gives a new pod what it does not say for itself.
+    /// Applies LimitRange defaults to a new pod.
     pub(super) fn complete(&self, asked: &Proposed<'_>, object: &mut Value) {
         if *asked.key.kind == POD && asked.operation == Operation::Create {
             for range in self.ranges(asked) {
@@ -34,15 +34,15 @@ impl Api {
         }
     }
 
-    /// Holds an object to the LimitRanges of its namespace.
+    /// Validates an object against the LimitRanges of its namespace.
     ///
     /// # Errors
-    /// 403, in upstream's words.
+    /// 403 with upstream's message.
     pub(super) fn limit(&self, asked: &Proposed<'_>, objects: Objects<'_>) -> Result<(), Status> {
         if !matches!(asked.part, Part::Spec | Part::Resize) || !limits::concern(asked.key.kind) {
             return Ok(());
         }
-        // A pod that is resized is held to them as a new one.
+        // A resized pod is validated like a new one.
         let old = if asked.part == Part::Resize { &Value::Null } else { objects.old };
         let breach = |range: LimitRange| limits::breach(&range, asked.key.kind, objects.new, old);
         self.ranges(asked).into_iter().find_map(breach).map_or(Ok(()), |why| Err(Status::forbidden(asked.key, &why)))
@@ -53,15 +53,15 @@ impl Api {
         view.list(&LIMIT_RANGE, Some(&asked.key.namespace)).filter_map(|entry| entry.typed()).collect()
     }
 
-    /// Counts what is about to be written against the quotas of its namespace. Returns the uid that a new object must have: by it
-    /// others know that they see what they have counted.
+    /// Charges a write against the quotas of its namespace. Returns the uid that a new object must get, by which other
+    /// nodes match it to its charge.
     ///
     /// # Errors
-    /// 403 if there is no room for it, in upstream's words; 503 if nobody can say.
+    /// 403 with upstream's message if a quota is exceeded; 503 if the ledger is unavailable.
     pub(super) async fn charge(&self, asked: &Proposed<'_>, objects: Objects<'_>) -> Result<Option<Uid>, Status> {
         let (kind, view) = (asked.key.kind.stored(), self.handle.snapshot());
         let grows = !objects.old.is_null();
-        // What a pod takes is settled when it is made or resized.
+        // A pod's usage changes only on create and resize.
         let counts = is_counted(kind) && !(grows && (*kind == POD || !may_grow(kind)));
         if !(asked.part == Part::Resize || asked.part == Part::Spec && counts)
             || view.tally(&asked.key.namespace).is_none()
@@ -84,10 +84,10 @@ impl Api {
         }
         let key = asked.key.stored();
         if !grows && !asked.dry_run && view.get(&key).is_some() {
-            // The store says so.
+            // The store will reject the duplicate.
             return Ok(None);
         }
-        // What two sides may make at once has a uid that follows from what it is, and which only the store knows.
+        // Objects that both sides of a partition may create get a derived uid, which only the store knows.
         let by_key = !grows && !has_random_uid(&key, objects.new);
         let known = match by_key {
             true => Some(Uid::derived(&[b"charge", key.to_string().as_bytes()])),
@@ -102,7 +102,7 @@ impl Api {
         Ok((!grows && !by_key).then_some(uid))
     }
 
-    /// What was charged is not made after all.
+    /// Cancels the charge of an object that was not created.
     pub(super) fn discharge(&self, key: &Key, object: &Value) {
         if let Some(uid) = object["metadata"]["uid"].as_str().and_then(|uid| uid.parse().ok()) {
             self.charges.discharge(&self.handle, &key.namespace, uid);

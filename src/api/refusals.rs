@@ -1,4 +1,4 @@
-//! What other rooms refuse, in upstream's words.
+//! Converts errors from other modules into `Status` values with upstream's messages.
 
 use crate::object::write::{self, WriteError};
 use crate::object::{Key, kinds, validation};
@@ -51,7 +51,7 @@ impl From<Rejected> for Status {
     }
 }
 
-/// Names the object, and when it is worth another try.
+/// Adds the object and a retry delay to `status`.
 fn later(status: Status, key: &Key) -> Status {
     status.about(Details { retry_after_seconds: Some(1), ..Details::of(key) })
 }
@@ -67,7 +67,7 @@ fn terminating(key: &Key, namespace: &str) -> Status {
     status
 }
 
-/// Says why an object is not written as the client has it.
+/// Converts a rejected write into a `Status`.
 pub fn of_write(error: WriteError, key: &Key) -> Status {
     match error {
         WriteError::BadRequest(message) => Status::bad_request(message),

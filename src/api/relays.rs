@@ -7,9 +7,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 /// The worker that relays a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Relay {
-    /// Its node's name.
+    /// The worker's node name.
     pub worker: String,
-    /// The address of its mesh connection. The client's own is known only to the worker, which is not trusted.
+    /// The address of the worker's mesh connection. Only the worker knows the client's address, and it is not trusted.
     pub address: Option<IpAddr>,
 }
 

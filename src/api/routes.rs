@@ -1,4 +1,4 @@
-//! What a path means.
+//! Parses request paths into routes.
 
 use crate::object::custom::Catalog;
 use crate::object::kinds::{self, SERVED, Subresource};
@@ -7,22 +7,22 @@ use crate::object::{Key, Kind};
 use super::params::decode;
 use super::unstored::{self, MEASURED, REVIEWS, Review};
 
-/// What a path asks for. The method is not looked at here.
+/// The target of a request path, regardless of the method.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Route {
-    /// `/`: which paths there are.
+    /// `/`: the list of paths.
     Root,
     /// `/healthz`, `/livez`, `/readyz`.
     Health(&'static str),
     /// `/version`.
     Version,
-    /// `/skein.dev/recover`: a new generation of the cluster, with this node as its first voter.
+    /// `/skein.dev/recover`: starts a new generation of the cluster with this node as its first voter.
     Recover,
-    /// `/skein.dev/partitions`: what this node tells of partitions.
+    /// `/skein.dev/partitions`: this node's partition history.
     Partitions,
-    /// `/.well-known/openid-configuration`: where others find what service account tokens are signed with.
+    /// `/.well-known/openid-configuration`: OIDC discovery for service account tokens.
     OpenIdConfiguration,
-    /// `/openid/v1/jwks`: what they are signed with.
+    /// `/openid/v1/jwks`: the public keys for service account tokens.
     OpenIdKeys,
     /// `/api`: the core group's versions.
     CoreVersions,
@@ -30,7 +30,7 @@ pub enum Route {
     Groups,
     /// `/apis/apps`: one group.
     Group(&'static str),
-    /// `/api/v1`, `/apis/apps/v1`: what a group version serves.
+    /// `/api/v1`, `/apis/apps/v1`: the resources of a group version.
     Resources {
         /// The group; empty for core.
         group: &'static str,
@@ -57,14 +57,14 @@ pub enum Route {
     },
     /// One object.
     Object(Key),
-    /// Part of an object, or something done to it.
+    /// A subresource of one object.
     Sub(Key, Subresource),
-    /// A question, asked in a namespace or not.
+    /// A review, such as a SubjectAccessReview, with its namespace if it has one.
     Review(&'static Review, Option<String>),
 }
 
 impl Route {
-    /// Returns the kind that it is about.
+    /// Returns the kind of the targeted objects.
     pub fn kind(&self) -> Option<&'static Kind> {
         match self {
             Self::Collection { kind, .. } => Some(kind),
@@ -74,7 +74,7 @@ impl Route {
     }
 }
 
-/// Reads a path, without its query. `None` if nothing is served there.
+/// Parses a path without its query. Returns `None` if no built-in route matches.
 pub fn parse(path: &str) -> Option<Route> {
     let segments: Vec<String> = path.split('/').filter(|s| !s.is_empty()).map(decode).collect();
     let segments: Vec<&str> = segments.iter().map(String::as_str).collect();
@@ -104,7 +104,7 @@ pub fn parse(path: &str) -> Option<Route> {
     }
 }
 
-/// Reads a path to what users define, without its query. `None` if nothing is served there.
+/// Parses a custom resource path without its query. Returns `None` if no route matches.
 pub fn parse_custom(path: &str, catalog: &Catalog) -> Option<Route> {
     let segments: Vec<String> = path.split('/').filter(|s| !s.is_empty()).map(decode).collect();
     let segments: Vec<&str> = segments.iter().map(String::as_str).collect();
@@ -131,7 +131,7 @@ pub fn parse_custom(path: &str, catalog: &Catalog) -> Option<Route> {
     }
 }
 
-/// Reads `api/v1/...` or `apis/GROUP/VERSION/...`.
+/// Parses the prefix `api/v1` or `apis/GROUP/VERSION`.
 fn group_version<'a, 'b>(segments: &'a [&'b str]) -> Option<(&'static str, &'static str, &'a [&'b str])> {
     let (group, version, rest) = match segments {
         ["api", version, rest @ ..] => ("", version, rest),
@@ -142,7 +142,7 @@ fn group_version<'a, 'b>(segments: &'a [&'b str]) -> Option<(&'static str, &'sta
     Some((group, version, rest))
 }
 
-/// Every group with its version, once for each kind in it.
+/// Returns every served group version, repeated for each of its kinds.
 fn groups() -> impl Iterator<Item = (&'static str, &'static str)> {
     let kinds = SERVED.iter().copied().chain(MEASURED);
     kinds.map(|k| (k.group, k.version)).chain(REVIEWS.iter().map(|r| (r.group, r.version)))

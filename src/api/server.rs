@@ -1,4 +1,4 @@
-//! Connections: TLS, HTTP/1.1 and HTTP/2 on one port, and how they end.
+//! The HTTPS server: TLS, HTTP/1.1 and HTTP/2 on one port, timeouts and graceful shutdown.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -28,39 +28,38 @@ use super::socket::Socket;
 use super::state::Api;
 use super::tls::{ApiError, Certificate, Tls, tls_error};
 
-/// How long a client may take over the TLS handshake.
+/// Timeout for the TLS handshake.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a client may take to send a request's head, or let an HTTP/1.1 connection idle; as upstream.
+/// Timeout for reading request headers, and for an idle HTTP/1.1 connection; as upstream.
 pub const HEAD_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// How many headers a request may have.
+/// Maximum number of headers per request.
 pub const MAX_HEADERS: usize = 100;
 
-/// How many bytes of headers an HTTP/2 request may have; HTTP/1.1 is bounded by its read buffer.
+/// Maximum header bytes of an HTTP/2 request. HTTP/1.1 is bounded by its read buffer.
 pub const MAX_HEADER_BYTES: u32 = 64 * 1024;
 
-/// How many requests may be under way on one HTTP/2 connection.
+/// Maximum number of concurrent requests on one HTTP/2 connection.
 pub const MAX_STREAMS: u32 = 100;
 
-/// How often an idle connection is asked whether its client lives, and how long the answer may take. Upstream's
-/// clients do the same in the other direction.
+/// Interval and timeout of keepalive probes on an idle connection. Upstream's clients probe the server in the same way.
 pub const KEEPALIVE: Duration = Duration::from_secs(30);
 
-/// How long what was sent may wait for a client that does not read before the connection is closed.
+/// Time after which a connection is closed if the client does not read sent data (`TCP_USER_TIMEOUT`).
 pub const UNREAD: Duration = Duration::from_secs(60);
 
-/// How much of an answer is held for a client that is slow to take it, in bytes a connection or stream. The rest is
-/// made when it is taken.
+/// Maximum bytes buffered for a slow client, per connection or stream. The rest of the response is produced as the
+/// client reads.
 pub const HELD: usize = 128 * 1024;
 
-/// How long requests under way may take to end when the server stops.
+/// Time for in-flight requests to finish at shutdown.
 pub const DRAIN: Duration = Duration::from_secs(10);
 
-/// How long to wait when the system has no room for another connection.
+/// Delay before the next accept when connections or file descriptors are exhausted.
 const NO_ROOM: Duration = Duration::from_millis(100);
 
-/// A server on a socket.
+/// The API server's connection handler.
 pub struct Server {
     api: Arc<Api>,
     acceptor: TlsAcceptor,
@@ -71,21 +70,21 @@ pub struct Server {
 }
 
 impl Server {
-    /// Makes a server of `api`.
+    /// Creates a server for `api`.
     ///
     /// # Errors
-    /// [`ApiError::Tls`] if certificates or key are not what they should be.
+    /// [`ApiError::Tls`] if the certificates or the key are invalid.
     pub fn new(api: Arc<Api>, tls: &Tls) -> Result<Self, ApiError> {
         let certificate = Certificate::default();
         certificate.set(&tls.chain, &tls.key)?;
         Self::with(api, certificate, &tls.client_ca)
     }
 
-    /// Makes a server of `api` that shows whatever `certificate` holds at the time. `client_ca`: the authority, in PEM,
-    /// whose client certificates are believed until the roll names one.
+    /// Creates a server for `api` that presents the current content of `certificate`. `client_ca` is the PEM CA for
+    /// client certificates, used until the trust state names one.
     ///
     /// # Errors
-    /// [`ApiError::Tls`] if the authority's certificate is not what it should be.
+    /// [`ApiError::Tls`] if the CA certificate is invalid.
     pub fn with(api: Arc<Api>, certificate: Certificate, client_ca: &str) -> Result<Self, ApiError> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let verifier = Arc::new(Verifier::new(client_ca, Arc::clone(&provider))?);
@@ -106,7 +105,7 @@ impl Server {
         })
     }
 
-    /// Has no more connections than these at once, a file each.
+    /// Limits the number of concurrent connections. Each uses one file descriptor.
     #[must_use]
     pub fn with_room(mut self, connections: usize) -> Self {
         self.places = Places::new(connections.min(MAX_CONNECTIONS));
@@ -120,7 +119,7 @@ impl Server {
         self
     }
 
-    /// Serves what `listener` accepts until `shutdown`, then lets requests under way end within [`DRAIN`].
+    /// Serves connections from `listener` until `shutdown`, then gives in-flight requests [`DRAIN_TIMEOUT`] to finish.
     pub async fn run(self, listener: TcpListener, shutdown: CancellationToken) {
         let server = Arc::new(self);
         let tasks = TaskTracker::new();
@@ -137,12 +136,12 @@ impl Server {
                     let from = relay.as_ref().and_then(|relay| relay.address).map_or(from, |ip| SocketAddr::new(ip, 0));
                     let place = server.places.enter(from.ip());
                     tasks.spawn(Arc::clone(&server).connection(stream, from, relay, place, shutdown.clone()));
-                    // Who had to give way must be gone before there are many more: each still has its file.
+                    // Evicted connections still hold file descriptors, so let them close before accepting many more.
                     let _ = tokio::time::timeout(NO_ROOM, server.places.settled()).await;
                 }
                 Err(error) => {
-                    // Out of file descriptors, mostly: accepting again at once would spin.
-                    tracing::warn!(%error, "cannot accept a connection");
+                    // Usually out of file descriptors. Retrying immediately would spin.
+                    tracing::warn!(%error, "failed to accept a connection");
                     tokio::time::sleep(NO_ROOM).await;
                 }
             }
@@ -168,7 +167,7 @@ impl Server {
             done = handshake => match done {
                 Ok(Ok(stream)) => stream,
                 Ok(Err(error)) => return tracing::debug!(%error, "TLS handshake failed"),
-                Err(_) => return tracing::debug!("TLS handshake took too long"),
+                Err(_) => return tracing::debug!("TLS handshake timed out"),
             },
         };
         let shown =
@@ -184,19 +183,20 @@ impl Server {
             }
             request.extensions_mut().insert(Arc::clone(&place));
             let (api, shown) = (Arc::clone(&self.api), Arc::clone(&shown));
-            // In a box, which goes with the answer: else each of thousands of watches keeps room for all that answering took.
+            // Box the future so that it is freed once the response starts. Otherwise each of thousands of watches would
+            // retain its full size.
             async move { Ok::<_, Infallible>(Box::pin(api.answer_to(request.map(Body::new), &shown)).await) }
         });
         let connection = self.connections.serve_connection_with_upgrades(TokioIo::new(socket), service);
         tokio::pin!(connection);
         let ended = tokio::select! {
             ended = connection.as_mut() => ended,
-            () = place.ended.cancelled() => return tracing::debug!(%from, "a connection gave way to another, or its credentials ended"),
+            () = place.ended.cancelled() => return tracing::debug!(%from, "connection closed: evicted, or its credentials are no longer valid"),
             () = shutdown.cancelled() => {
                 connection.as_mut().graceful_shutdown();
                 match tokio::time::timeout(DRAIN, connection).await {
                     Ok(ended) => ended,
-                    Err(_) => return tracing::warn!("a request was still under way at the end"),
+                    Err(_) => return tracing::warn!("a request was still in flight when the shutdown timeout expired"),
                 }
             }
         };
@@ -225,14 +225,14 @@ fn connections() -> auto::Builder<TokioExecutor> {
     builder
 }
 
-/// Watches may be silent for an hour; a client whose machine is gone must be noticed all the same, and one that does not
-/// read must not be waited for.
+/// Enables TCP keepalive and a send timeout. A watch may be idle for an hour, but a dead client must still be detected,
+/// and one that does not read must not block the server.
 fn keep_alive(stream: &TcpStream) {
     let keepalive = TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE);
     let socket = SockRef::from(stream);
     let set = socket.set_tcp_keepalive(&keepalive).and_then(|()| socket.set_tcp_user_timeout(Some(UNREAD)));
     let set = set.and_then(|()| stream.set_nodelay(true));
     if let Err(error) = set {
-        tracing::debug!(%error, "cannot set socket options");
+        tracing::debug!(%error, "failed to set socket options");
     }
 }

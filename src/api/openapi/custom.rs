@@ -1,4 +1,5 @@
-//! OpenAPI documents of users' kinds: one a group version, made when it is asked for, the last few kept packed.
+//! OpenAPI documents for custom resources: one per group version, built on demand, with the most recent ones cached
+//! gzipped.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -13,14 +14,14 @@ use crate::object::{Key, gateway, openapi};
 
 use super::document::Document;
 
-/// How many documents are kept: clients ask for those of a few kinds, again and again.
+/// Maximum number of cached documents. Clients request the same few repeatedly.
 const KEPT: usize = 16;
 
-/// Documents that were made, the oldest first.
+/// The cached documents, oldest first.
 #[derive(Debug, Default)]
 pub struct Documents(Mutex<Vec<Document>>);
 
-/// Names a document by what it is made of: the definitions, each as it is now, and this build.
+/// Hashes the inputs of a document: the current CRDs and this build's version.
 fn hash(catalog: &Catalog, group: &str, version: &str) -> String {
     let mut hasher = Sha256::new();
     hasher.update(format!("{}\n{group}/{version}\n", env!("CARGO_PKG_VERSION")));
@@ -41,10 +42,10 @@ impl Documents {
         }
     }
 
-    /// Returns a group version's document.
+    /// Returns the document of a group version.
     ///
     /// # Errors
-    /// 404 if none of users' kinds is served there.
+    /// 404 if it serves no custom kind.
     pub fn get(&self, handle: &Handle, catalog: &Catalog, group: &str, version: &str) -> Result<Document, Status> {
         let name = hash(catalog, group, version);
         let kept = || self.0.lock().unwrap_or_else(PoisonError::into_inner);

@@ -1,4 +1,4 @@
-//! One OpenAPI document: kept packed, as most clients take it.
+//! An OpenAPI document, stored gzipped because most clients accept that.
 
 use std::io::{Read as _, Write as _};
 
@@ -15,30 +15,30 @@ use crate::api::negotiate::{WHOLE, negotiate};
 use crate::api::params::Params;
 use crate::api::status::Status;
 
-/// A document, packed.
+/// A gzipped document.
 #[derive(Clone, Debug)]
 pub struct Document {
-    /// Its text, packed.
+    /// The compressed text.
     pub gzipped: Bytes,
-    /// What the index names as its hash.
+    /// The hash under which the index lists the document.
     pub hash: String,
 }
 
 impl Document {
-    /// Packs a document.
+    /// Compresses a document.
     ///
     /// # Errors
-    /// 500 if that fails, which it does not.
+    /// 500 if compression fails, which should not happen.
     pub fn pack(text: &str, hash: String) -> Result<Self, Status> {
         let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
         encoder.write_all(text.as_bytes()).map_err(Status::internal)?;
         Ok(Self { gzipped: encoder.finish().map_err(Status::internal)?.into(), hash })
     }
 
-    /// Answers with it. A client that names its hash may keep it for ever.
+    /// Serves the document. A response to a request with the matching hash may be cached forever.
     ///
     /// # Errors
-    /// 406 if the client does not take JSON.
+    /// 406 if the client does not accept JSON.
     pub fn answer(&self, headers: &HeaderMap, params: &Params) -> Result<Response<Body>, Status> {
         negotiate(headers, WHOLE)?;
         let document = self;

@@ -1,8 +1,8 @@
-//! OpenAPI v3: the index and one document a group version.
+//! OpenAPI v3: the index and one document per group version.
 //!
-//! `kubectl apply` and `create` read the document of each kind they send. Making them costs far more than anything
-//! else here and they never change while the process lives: they are made once, when first asked for, and kept
-//! compressed (every client accepts that), a fifteenth of their size.
+//! `kubectl apply` and `create` fetch the document of each kind they send. The documents are expensive to build and
+//! never change while the process runs. They are therefore built once, on first use, and kept gzipped at a fifteenth of
+//! their size. Every client accepts gzip.
 
 mod custom;
 mod document;
@@ -27,7 +27,7 @@ use document::Document;
 
 pub use custom::Documents;
 
-/// The documents, once somebody has asked.
+/// The lazily built documents of the built-in kinds.
 #[derive(Debug, Default)]
 pub struct OpenApi(OnceCell<Made>);
 
@@ -38,10 +38,10 @@ struct Made {
 }
 
 impl OpenApi {
-    /// Answers with the index.
+    /// Serves the index.
     ///
     /// # Errors
-    /// 406 if the client does not take JSON.
+    /// 406 if the client does not accept JSON.
     pub async fn index(&self, headers: &HeaderMap, customs: &Catalog) -> Result<Response<Body>, Status> {
         negotiate(headers, WHOLE)?;
         let made = self.made().await?;
@@ -50,10 +50,10 @@ impl OpenApi {
         Ok(answer::with_type(StatusCode::OK, "application/json", json::write(&index)))
     }
 
-    /// Answers with the document of a group version of the table of kinds.
+    /// Serves the document of a built-in group version.
     ///
     /// # Errors
-    /// 404 if the group version is not served, 406 if the client does not take JSON.
+    /// 404 if the group version is not served, 406 if the client does not accept JSON.
     pub async fn document(
         &self,
         group: &'static str,
@@ -75,7 +75,7 @@ fn make() -> Result<Made, Status> {
     let mut documents = BTreeMap::new();
     for (group, version) in openapi::group_versions() {
         let text =
-            openapi::document(group, version).ok_or_else(|| Status::internal("a served group has a document"))?;
+            openapi::document(group, version).ok_or_else(|| Status::internal("no OpenAPI document for a served group"))?;
         let Document { gzipped, .. } = Document::pack(&text, String::new())?;
         documents.insert((group, version), (text, gzipped));
     }

@@ -1,9 +1,9 @@
-//! OpenAPI v2: a document without schemas.
+//! OpenAPI v2: a stub document without schemas.
 //!
-//! kubectl asks for it when the v3 documents do not describe the kind it sends: a `v1` `List`, or a kind that is not
-//! served. It skips its own validation of what the document does not define, and goes on: the items of a list are
-//! validated here one by one, as all objects are, and of an unknown kind it says that it has no match. Without a
-//! document it fails with neither.
+//! kubectl requests it when the v3 documents do not describe the kind being sent: a `v1` `List`, or a kind that is not
+//! served. It skips client-side validation for anything that the document does not define. The items of a list are then
+//! validated by the server like any object, and an unknown kind gets kubectl's "no matches" error. Without this
+//! document, kubectl would fail before either.
 
 use axum::body::Body;
 use axum::http::header::ACCEPT;
@@ -15,16 +15,16 @@ use crate::api::status::Status;
 use crate::api::{answer, version};
 use crate::object::json;
 
-/// The form that client-go asks for.
+/// The media type that client-go requests.
 const ASKED: &str = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";
-/// How it is named in the answer: an `@` makes it no media type, and client-go refuses it.
+/// The media type of the response. With `@` it would be invalid, and client-go would reject it.
 const ANSWERED: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
 const TITLE: &str = "Kubernetes";
 
-/// Answers with the document.
+/// Serves the document.
 ///
 /// # Errors
-/// 406 if the client takes neither JSON nor gnostic's protobuf.
+/// 406 if the client accepts neither JSON nor gnostic's protobuf.
 pub fn document(headers: &HeaderMap) -> Result<Response<Body>, Status> {
     let version = version::document();
     let version = version["gitVersion"].as_str().unwrap_or_default();
@@ -43,7 +43,7 @@ fn protobuf(version: &str) -> Vec<u8> {
     [field(1, b"2.0"), field(2, &info), field(8, b"")].concat()
 }
 
-/// A length-delimited field.
+/// Encodes a length-delimited protobuf field.
 fn field(number: u8, content: &[u8]) -> Vec<u8> {
     let length = u8::try_from(content.len()).ok().filter(|l| *l < 0x80).expect("title and version are short");
     [&[number << 3 | 2, length], content].concat()
@@ -68,7 +68,7 @@ mod tests {
         let (form, bytes) = answer(ASKED).await;
         assert_eq!((form.as_str(), &bytes[..5]), (ANSWERED, &b"\x0a\x032.0"[..]));
         assert_eq!(&bytes[bytes.len() - 2..], b"\x42\0", "an empty `paths`");
-        assert_eq!(usize::from(bytes[6]), bytes.len() - 9, "`info` is all between");
+        assert_eq!(usize::from(bytes[6]), bytes.len() - 9, "`info` fills the rest");
         let (form, bytes) = answer("application/json").await;
         assert_eq!(form, "application/json");
         assert_eq!(serde_json::from_slice::<serde_json::Value>(&bytes).unwrap()["swagger"], "2.0");

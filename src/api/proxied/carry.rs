@@ -1,4 +1,4 @@
-//! Connections to what requests are passed on to.
+//! Byte streams to proxy backends.
 
 use std::io;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use tokio_rustls::TlsConnector;
 
 use crate::handle::{Frame, PIECE, Stream, Talk};
 
-/// Turns a session with a port into a stream.
+/// Adapts a port-forward session to a byte stream.
 pub fn carry(mut talk: Talk) -> Stream {
     let (here, there) = duplex(2 * PIECE);
     tokio::spawn(async move {
@@ -27,7 +27,7 @@ pub fn carry(mut talk: Talk) -> Stream {
                 piece.reserve(PIECE);
             }
             let _ = talk.say.send(Frame::InputEnd).await;
-            // The other side may go on talking to the end.
+            // Half-close: the other side may keep sending.
             std::future::pending::<()>().await;
         };
         let down = async {
@@ -48,11 +48,11 @@ pub fn carry(mut talk: Talk) -> Stream {
     Box::new(here)
 }
 
-/// Speaks TLS over a stream. Whose certificate the other side shows is not looked at, as upstream does not: it is
-/// reached by an address of the cluster, and certificates there name what they like.
+/// Performs a TLS handshake without verifying the server's certificate. Upstream does the same: the backend is reached
+/// by a cluster address, which its certificate need not name.
 ///
 /// # Errors
-/// The handshake's.
+/// Fails if the handshake does.
 pub async fn encrypted(stream: Stream) -> io::Result<Stream> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = ClientConfig::builder_with_provider(Arc::clone(&provider))
@@ -65,7 +65,7 @@ pub async fn encrypted(stream: Stream) -> io::Result<Stream> {
     Ok(Box::new(TlsConnector::from(Arc::new(config)).connect(name, stream).await?))
 }
 
-/// Believes any server that has its certificate's key.
+/// Accepts any server that has the key of its certificate.
 #[derive(Debug)]
 struct Anybody(Arc<CryptoProvider>);
 

@@ -1,7 +1,7 @@
-//! The subresources `proxy` of Pods, Services and Nodes: HTTP requests that the API passes on.
+//! The `proxy` subresource of Pods, Services and Nodes.
 //!
-//! A pod is reached as by port-forward, so from any node. Of a Service one of the ready endpoints is asked. A node is
-//! reached at its address, and only at a port that is named.
+//! A pod is reached in the same way as by port-forward, so from any node. For a Service, one of the ready endpoints is
+//! chosen. A node is reached at its address, and only with an explicit port.
 
 mod carry;
 mod place;
@@ -23,13 +23,14 @@ use super::answer;
 use super::state::Api;
 use super::status::Status;
 
-/// What belongs to one connection and not to the message, and what is between the client and us.
+/// Headers that are not forwarded: hop-by-hop headers and the client's credentials.
 const OWN: [HeaderName; 6] = [CONNECTION, TE, TRAILER, TRANSFER_ENCODING, UPGRADE, AUTHORIZATION];
 
-/// Passes a request on. The key's name may name a scheme before and a port after the object: `https:web:443`.
+/// Proxies a request. The key's name may include a scheme and a port, as in `https:web:443`.
 ///
 /// # Errors
-/// 404 without the object, 400 or 503 if it cannot be reached; what it answers is passed back, whatever it is.
+/// 404 if the object does not exist, 400 or 503 if it cannot be reached. Any response from the backend is passed
+/// through.
 pub async fn pass(api: &Api, key: &Key, head: Parts, body: Body) -> Result<Response<Body>, Status> {
     let rest = rest(head.uri.path(), key.kind.namespaced);
     if rest.is_empty() && [Method::GET, Method::HEAD].contains(&head.method) {
@@ -63,7 +64,7 @@ pub async fn pass(api: &Api, key: &Key, head: Parts, body: Body) -> Result<Respo
     Ok(Response::from_parts(answer, Body::new(body)))
 }
 
-/// Joins both connections once the client has the answer that its protocol is spoken.
+/// Completes a protocol upgrade and splices the two connections together.
 fn switch(head: Parts, response: Response<Body>) -> Response<Body> {
     let mut answer = Response::new(Body::empty());
     *answer.status_mut() = response.status();
@@ -72,14 +73,14 @@ fn switch(head: Parts, response: Response<Body>) -> Response<Body> {
     let server = hyper::upgrade::on(response);
     tokio::spawn(async move {
         if let (Ok(client), Ok(server)) = (client.await, server.await) {
-            // Whichever side ends it, the other is told; there is nobody to tell of errors.
+            // Closing either side closes the other, and there is no one to report errors to.
             let _ = copy_bidirectional(&mut TokioIo::new(client), &mut TokioIo::new(server)).await;
         }
     });
     answer
 }
 
-/// Links of a page that is asked for without a slash at its end would lead astray.
+/// Redirects to the path with a trailing slash, without which relative links would break.
 fn to_folder(uri: &Uri) -> Response<Body> {
     let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
     let mut response = answer::with_type(StatusCode::MOVED_PERMANENTLY, "text/plain", Body::empty());
@@ -89,9 +90,10 @@ fn to_folder(uri: &Uri) -> Response<Body> {
     response
 }
 
-/// Returns what comes after `proxy` in the path, as the client wrote it.
+/// Returns the raw part of the path after `proxy`.
 pub fn rest(path: &str, namespaced: bool) -> &str {
-    // /api/v1/namespaces/NAMESPACE/pods/NAME/proxy, /api/v1/nodes/NAME/proxy; slashes count once there, as in routes.
+    // /api/v1/namespaces/NAMESPACE/pods/NAME/proxy or /api/v1/nodes/NAME/proxy. As in `routes`, repeated slashes count
+    // once.
     let parts = if namespaced { 7 } else { 5 };
     (0..parts).fold(path, |rest, _| {
         let part = rest.trim_start_matches('/');

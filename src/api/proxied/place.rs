@@ -1,4 +1,4 @@
-//! Where a request is passed on to: `[SCHEME:]NAME[:PORT]`, found in the cluster.
+//! Resolves `[SCHEME:]NAME[:PORT]` in a proxy URL to a backend.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
@@ -17,28 +17,28 @@ use crate::store::Snapshot;
 
 use super::carry::{carry, encrypted};
 
-/// A place that speaks HTTP.
+/// An HTTP backend.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Place {
     way: Way,
-    /// What it is called in the request.
+    /// The value of the `Host` header.
     pub host: String,
     tls: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Way {
-    /// A port of the pod that a container on a node belongs to.
+    /// A port of the pod that `container` on `node` belongs to.
     Pod { node: String, container: String, port: u16 },
-    /// What this machine can reach.
+    /// An address that this machine can reach directly.
     Address(SocketAddrV4),
 }
 
 impl Place {
-    /// Connects to it.
+    /// Connects to the backend.
     ///
     /// # Errors
-    /// One sentence: nobody listens there, or the node does not answer.
+    /// A message if the connection is refused or the node is unreachable.
     pub async fn connect(&self, containers: &Arc<dyn Containers>) -> Result<Stream, String> {
         let stream: Stream = match &self.way {
             Way::Pod { node, container, port } => {
@@ -53,7 +53,7 @@ impl Place {
     }
 }
 
-/// What a URL names: a scheme, an object, a port.
+/// The scheme, name and port in a proxy URL.
 #[derive(Debug, PartialEq, Eq)]
 struct Named<'a> {
     tls: bool,
@@ -61,7 +61,7 @@ struct Named<'a> {
     port: &'a str,
 }
 
-/// Reads upstream's `SplitSchemeNamePort`.
+/// Parses like upstream's `SplitSchemeNamePort`.
 fn named(text: &str) -> Option<Named<'_>> {
     let parts: Vec<&str> = text.split(':').collect();
     match *parts.as_slice() {
@@ -74,10 +74,10 @@ fn named(text: &str) -> Option<Named<'_>> {
     .filter(|named| !named.name.is_empty())
 }
 
-/// Finds the place that a proxy URL means.
+/// Resolves a proxy URL to a backend.
 ///
 /// # Errors
-/// 404 without the object, 400 for a name or a pod that cannot be, 503 without an endpoint or port.
+/// 404 if the object does not exist, 400 for an invalid name or unscheduled pod, 503 without an endpoint or port.
 pub fn find(view: &Snapshot, key: &Key) -> Result<Place, Status> {
     let invalid = || Status::bad_request(format!("invalid {} request {:?}", key.kind.singular, &*key.name));
     let Named { tls, name, port } = named(&key.name).ok_or_else(invalid)?;
@@ -107,12 +107,12 @@ fn pod(key: &Key, pod: &Value, port: &str) -> Result<(Way, String), Status> {
     Ok((into(key, pod, number)?, format!("{host}:{number}")))
 }
 
-/// The way into a pod that runs.
+/// Returns the transport to a port of a running pod.
 fn into(key: &Key, pod: &Value, port: u16) -> Result<Way, Status> {
     let node = pod["spec"]["nodeName"].as_str().filter(|node| !node.is_empty());
     let node = node.ok_or_else(|| Status::bad_request(format!("pod {} does not have a host assigned", key.name)))?;
     let container =
-        running(pod, None).ok_or_else(|| Status::unavailable(format!("no container of pod {} runs", key.name)))?;
+        running(pod, None).ok_or_else(|| Status::unavailable(format!("pod {} has no running container", key.name)))?;
     Ok(Way::Pod { node: node.to_owned(), container, port })
 }
 
@@ -134,7 +134,7 @@ fn service(view: &Snapshot, key: &Key, service: &Value, port: &str) -> Result<(W
     }
 }
 
-/// The ready endpoints of a Service's port: address, port, and the pod if it is one.
+/// Returns the address, port and pod (if any) of each ready endpoint of a Service port.
 fn ready(view: &Snapshot, service: &Key, port: &str) -> Vec<(Ipv4Addr, u16, Option<Key>)> {
     let own = Selector::of_labels([(SERVICE_NAME, &service.name)]);
     let mut found = Vec::new();
@@ -155,12 +155,12 @@ fn ready(view: &Snapshot, service: &Key, port: &str) -> Vec<(Ipv4Addr, u16, Opti
 
 fn node(node: &Value, port: &str) -> Result<(Way, String), Status> {
     let name = node["metadata"]["name"].as_str().unwrap_or_default();
-    let needed = || Status::bad_request(format!("node {name:?} has no kubelet here: name a port, as in {name}:9100"));
+    let needed = || Status::bad_request(format!("node {name:?} has no kubelet endpoint: specify a port, as in {name}:9100"));
     let port = port.parse().map_err(|_| needed())?;
     let mut addresses = node["status"]["addresses"].as_array().into_iter().flatten();
     let address = addresses.find(|a| a["type"] == "InternalIP").and_then(|a| a["address"].as_str()?.parse().ok());
     let address: Ipv4Addr =
-        address.ok_or_else(|| Status::unavailable(format!("no address of node {name:?} is known")))?;
+        address.ok_or_else(|| Status::unavailable(format!("node {name:?} has no known address")))?;
     Ok((Way::Address(SocketAddrV4::new(address, port)), format!("{address}:{port}")))
 }
 

@@ -1,5 +1,5 @@
-//! `pods/exec` and `pods/attach` over WebSockets, as client-go's `remotecommand` speaks: a message is one byte that names
-//! a channel, then content.
+//! `pods/exec` and `pods/attach` over WebSockets, using client-go's `remotecommand` protocol. Each message is a channel
+//! byte followed by the payload.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use super::state::Api;
 use super::status::Status;
 use super::websocket::{close, message, room, upgrade};
 
-/// The forms that are spoken, the preferred one first. They differ in that a client of the first can end its input.
+/// Supported subprotocols in order of preference. Only v5 lets the client close stdin.
 const PROTOCOLS: [&str; 2] = ["v5.channel.k8s.io", "v4.channel.k8s.io"];
 
 const STDIN: u8 = 0;
@@ -32,11 +32,11 @@ const STATUS: u8 = 3;
 const RESIZE: u8 = 4;
 const CLOSE: u8 = 255;
 
-/// Answers `GET` and `POST .../pods/NAME/exec`.
+/// Handles `GET` and `POST .../pods/NAME/exec`.
 ///
 /// # Errors
-/// 404 without the pod or a running container; 400 if the request is no such session; 503 if there are too many. What
-/// goes wrong later is told in the session.
+/// 404 without the pod or a running container; 400 if the request is not a valid session; 503 if there are too many
+/// sessions. Later errors are reported within the session.
 pub async fn exec(api: &Api, key: &Key, params: &Params, head: Parts) -> Result<Response<Body>, Status> {
     let command: Vec<String> = params.all("command").map(str::to_owned).collect();
     if command.is_empty() {
@@ -46,7 +46,7 @@ pub async fn exec(api: &Api, key: &Key, params: &Params, head: Parts) -> Result<
     open(api, key, params, head, |container| Session::Exec { container, command, streams }).await
 }
 
-/// Answers `GET` and `POST .../pods/NAME/attach`.
+/// Handles `GET` and `POST .../pods/NAME/attach`.
 ///
 /// # Errors
 /// As [`exec`].
@@ -60,7 +60,7 @@ fn streams(params: &Params) -> Result<Streams, Status> {
     let streams = Streams {
         stdin: params.flag("stdin"),
         stdout: params.flag("stdout"),
-        // A terminal has one output.
+        // A TTY merges stderr into stdout.
         stderr: params.flag("stderr") && !tty,
         tty,
     };
@@ -75,8 +75,8 @@ async fn open(
     head: Parts,
     session: impl FnOnce(String) -> Session,
 ) -> Result<Response<Body>, Status> {
-    // kubectl asks again in a form that is not spoken here if it is refused, and shows what it is told then: so what is
-    // wrong with the pod comes first, and what goes wrong later is told within the session.
+    // If the upgrade is rejected, kubectl retries with a protocol that is not supported here and shows that second
+    // error. So check the pod before the upgrade, and report later errors within the session.
     let (node, container) = place(api, key, params.text("container"))?;
     let permit = room(api)?;
     let socket = upgrade(head, &PROTOCOLS).await?;
@@ -97,10 +97,10 @@ async fn open(
     }))
 }
 
-/// Finds the node of a pod and the id of a container that runs: the one that is named, or the only one.
+/// Returns the pod's node and the ID of the named container, or of its only container.
 ///
 /// # Errors
-/// 404 without the pod or if the container does not run; 400 if it is not the pod's.
+/// 404 if the pod does not exist or the container is not running; 400 if the pod has no such container.
 fn place(api: &Api, key: &Key, named: Option<&str>) -> Result<(String, String), Status> {
     let pod = api.handle.snapshot().get(key).ok_or_else(|| Status::not_found(key))?.value();
     let name = container(&pod, named)?;
@@ -115,7 +115,7 @@ fn place(api: &Api, key: &Key, named: Option<&str>) -> Result<(String, String), 
     Ok((node.to_owned(), id))
 }
 
-/// Carries what is said, until either side has gone.
+/// Relays frames in both directions until either side closes.
 async fn converse(socket: WebSocket, talk: Talk, node: &str) {
     let (mut sink, mut stream) = socket.split();
     tokio::select! {
@@ -135,7 +135,7 @@ async fn listen(stream: &mut SplitStream<WebSocket>, say: mpsc::Sender<Frame>) {
             Message::Ping(_) | Message::Pong(_) => None,
         };
         if let Some(frame) = frame {
-            // What nobody hears any more is no end of the session: what was said last is still on its way to the client.
+            // A closed input does not end the session, because the last output may still be in transit to the client.
             let _ = say.send(frame).await;
         }
     }
@@ -147,7 +147,7 @@ fn frame_of(message: &Bytes) -> Option<Frame> {
         STDIN => Some(Frame::Input(message.slice(1..))),
         RESIZE => {
             let size: Value = serde_json::from_slice(rest).ok()?;
-            // A client whose own terminal has no size says zero, which no program takes for a size.
+            // A client whose terminal has no size sends zero, which is not a usable size.
             let side = |name: &str| size[name].as_u64().and_then(|n| u16::try_from(n).ok()).filter(|n| *n > 0);
             Some(Frame::Resize(side("Width")?, side("Height")?))
         }
@@ -172,12 +172,12 @@ async fn tell(sink: &mut SplitSink<WebSocket, Message>, mut hear: mpsc::Receiver
     tell_end(sink, &ended).await;
 }
 
-/// Tells how a session ended.
+/// Sends the session's final status.
 async fn tell_end(sink: &mut SplitSink<WebSocket, Message>, ended: &Ended) {
     let _ = sink.send(message(STATUS, status_of(ended).to_string().as_bytes())).await;
 }
 
-/// How a process ended, as the kubelet says it (`remotecommand`).
+/// Formats a process's exit as the kubelet's `remotecommand` status.
 fn status_of(ended: &Ended) -> Value {
     match ended {
         Ended::Exit(0) => json!({"metadata": {}, "status": "Success"}),

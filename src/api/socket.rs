@@ -1,5 +1,5 @@
-//! A client's connection, wherever it is carried on: it holds its place, and ends so that the client reads all that was
-//! said to it.
+//! A client's TLS connection. It holds the connection permit, even after an upgrade, and closes with a lingering close
+//! so that the client can read everything sent to it.
 
 use std::io;
 use std::pin::Pin;
@@ -14,30 +14,30 @@ use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use super::places::Place;
 
-/// How long a client may take to end its side of a connection that this side has ended.
+/// Time that a client gets to close its side after the server has closed its own.
 const LINGER: Duration = Duration::from_secs(5);
-/// How many bytes of what it still says are passed over meanwhile.
+/// Maximum bytes read and discarded while lingering.
 const HEARD_OUT: u64 = 16 << 20;
 
-/// A connection.
+/// A client connection.
 pub struct Socket {
-    /// `None` once it is being ended.
+    /// `None` only during drop.
     stream: Option<TlsStream<TcpStream>>,
     place: Arc<Place>,
     given_up: Pin<Box<WaitForCancellationFutureOwned>>,
-    /// The client has ended it.
+    /// Whether the client has closed the connection.
     over: bool,
 }
 
 impl Socket {
-    /// Begins with a connection whose handshake is done.
+    /// Wraps a connection that has completed its handshake.
     pub fn new(stream: TlsStream<TcpStream>, place: Arc<Place>) -> Self {
         let given_up = Box::pin(place.ended.clone().cancelled_owned());
         Self { stream: Some(stream), place, given_up, over: false }
     }
 
     fn stream(&mut self) -> Pin<&mut TlsStream<TcpStream>> {
-        Pin::new(self.stream.as_mut().expect("it is there until it is dropped"))
+        Pin::new(self.stream.as_mut().expect("the stream is only taken on drop"))
     }
 }
 
@@ -80,8 +80,8 @@ impl AsyncWrite for Socket {
 }
 
 impl Drop for Socket {
-    /// A socket that is closed while the client still speaks is reset by the kernel, and the client may lose what it has
-    /// not read yet. So this side ends first, and hears the client out.
+    /// Closing a socket while the client is still sending makes the kernel reset it, and the client may lose unread
+    /// data. So shut down the write side first, then drain the client's input.
     fn drop(&mut self) {
         let Some(mut stream) = self.stream.take() else { return };
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };

@@ -1,4 +1,4 @@
-//! What requests are answered from: the [`Api`], which all of them share, and a [`Call`], which is one of them.
+//! The state of request handlers: the shared [`Api`] and the per-request [`Call`].
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -29,65 +29,66 @@ use super::present::Lens;
 use super::status::Status;
 use super::watch::{self, Hub};
 
-/// How long a request may take until its answer begins; watches and logs go on from there.
+/// Timeout for a response to start. Watches and logs may continue after that.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How many sessions may be open at a node's API; as many again those of other nodes.
+/// Maximum number of sessions open at this node's API. Sessions from other nodes have a separate limit of the same
+/// size.
 pub const MAX_SESSIONS: usize = 256;
 
-/// How many changes of controllers webhooks are asked about at once.
+/// Maximum number of controller changes under admission review at once.
 const MAX_REVIEWS: usize = 32;
 
-/// What answers requests; knows nothing of connections.
+/// The request handler, independent of connections.
 pub struct Api {
     pub(super) handle: Handle,
     pub(super) containers: Arc<dyn Containers>,
-    /// Places for sessions.
+    /// Permits for sessions.
     pub(super) sessions: Arc<Semaphore>,
-    /// Places for what controllers make, and webhooks look at.
+    /// Permits for admission reviews of controller changes.
     pub(super) reviews: Semaphore,
     pub(super) lists: Lists,
     pub(super) openapi: OpenApi,
     pub(super) customs: Customs,
     pub(super) hooks: Hooks,
-    /// What is being made where there are quotas.
+    /// Pending quota reservations.
     pub(super) charges: Charges,
     pub(super) documents: Documents,
     pub(super) hub: Arc<Hub>,
     pub(super) shutdown: CancellationToken,
-    /// What signs and checks service account tokens.
+    /// Signs and verifies service account tokens.
     pub(super) tokens: Option<Tokens>,
     pub(super) audit: Option<Audit>,
-    /// The agent's data folder, which is no pod's business.
+    /// The agent's data directory, which pods must not access.
     pub(super) folder: PathBuf,
-    /// The rules as they were read last.
+    /// Cache of the RBAC rules.
     pub(super) rules: ArcSwapOption<Indexed>,
 }
 
-/// The rules, and of which versions.
+/// The RBAC rules and the versions they were built from.
 pub(super) type Indexed = (Versions, Rules);
 
-/// What a request says besides its path.
+/// A request, apart from its route.
 pub(super) struct Call {
     pub(super) head: Parts,
     pub(super) params: Params,
     pub(super) body: Body,
-    /// The name of who asks.
+    /// The user's name.
     pub(super) user: String,
-    /// Who asks.
+    /// The effective user.
     pub(super) who: User,
 }
 
 impl Api {
-    /// Makes the API of the node behind `handle`. With `shutdown`, watches and followed logs end.
+    /// Creates the API for the node behind `handle`. Cancelling `shutdown` ends watches and followed logs.
     ///
     /// # Panics
-    /// Outside of a tokio runtime: one task of its own wakes the watches.
+    /// Outside a tokio runtime, because it spawns the task that wakes watches.
     pub fn new(handle: Handle, containers: Arc<dyn Containers>, shutdown: CancellationToken) -> Self {
         Self::with_patience(handle, containers, shutdown, watch::PATIENCE)
     }
 
-    /// Makes one that cuts off a watch which is not read for as long as `patience`.
+    /// Like [`Self::new`], but closes a watch that is not read for `stall_timeout`.
     pub(super) fn with_patience(
         handle: Handle,
         containers: Arc<dyn Containers>,
@@ -117,36 +118,36 @@ impl Api {
         }
     }
 
-    /// Has service account tokens signed and believed.
+    /// Enables signing and verification of service account tokens.
     #[must_use]
     pub fn with_tokens(mut self, tokens: Tokens) -> Self {
         self.tokens = Some(tokens);
         self
     }
 
-    /// Says where the agent keeps its data.
+    /// Sets the agent's data directory.
     #[must_use]
     pub fn with_folder(mut self, folder: &Path) -> Self {
         self.folder = std::path::absolute(folder).unwrap_or_else(|_| folder.to_owned());
         self
     }
 
-    /// Has requests told in a log.
+    /// Enables the audit log.
     #[must_use]
     pub fn with_audit(mut self, audit: Audit) -> Self {
         self.audit = Some(audit);
         self
     }
 
-    /// Returns what is served of users' kinds.
+    /// Returns the current CRD catalog.
     pub(super) fn customs(&self) -> Arc<Read> {
         self.customs.now(&self.handle)
     }
 
-    /// Reads what the client wants to see of a kind.
+    /// Returns the renderer for `kind` in the format that the client requests.
     ///
     /// # Errors
-    /// As [`Lens::of`]; 404 for a kind whose definition has just gone.
+    /// As [`Renderer::of`]; 404 if the kind's CRD has just been deleted.
     pub(super) fn lens(&self, kind: &'static Kind, headers: &HeaderMap, params: &Params) -> Result<Lens, Status> {
         let lens = Lens::of(kind, headers, params, now())?;
         if !kind.is_custom() {

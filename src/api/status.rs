@@ -1,6 +1,6 @@
-//! Errors as clients see them: `Status` objects in upstream's words, with an HTTP code.
+//! API errors: `Status` objects with upstream's messages and an HTTP code.
 //!
-//! Only here and in [`refusals`](super::refusals) are HTTP codes known for what other rooms call by name.
+//! Only this module and [`errors`](super::errors) map other modules' errors to HTTP codes.
 
 use axum::body::Body;
 use axum::http::{HeaderName, HeaderValue, Response, StatusCode, header};
@@ -8,20 +8,20 @@ use serde::Serialize;
 
 use crate::object::{Key, Kind};
 
-/// An answer that says why not.
+/// An error response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
     /// The HTTP code.
     pub code: u16,
-    /// CamelCase, what programs branch on.
+    /// The machine-readable reason, in CamelCase.
     pub reason: &'static str,
-    /// One sentence for people.
+    /// The human-readable message.
     pub message: String,
-    /// What it is about.
+    /// The affected object and the causes.
     pub details: Option<Box<Details>>,
 }
 
-/// What a [`Status`] is about.
+/// The `details` of a [`Status`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Details {
@@ -31,74 +31,74 @@ pub struct Details {
     /// The API group.
     #[serde(skip_serializing_if = "str::is_empty")]
     pub group: &'static str,
-    /// The plural name; for an invalid object the kind.
+    /// The plural resource name, or the kind for an invalid object.
     #[serde(skip_serializing_if = "str::is_empty")]
     pub kind: &'static str,
     /// The object's uid.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub uid: String,
-    /// One for each field at fault.
+    /// One cause per invalid field.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub causes: Vec<Cause>,
-    /// When to try again.
+    /// Seconds to wait before retrying.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retry_after_seconds: Option<u32>,
 }
 
-/// One thing that is wrong.
+/// One cause of a [`Status`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Cause {
-    /// What is wrong, for programs, as `FieldValueInvalid`.
+    /// The machine-readable reason, such as `FieldValueInvalid`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub reason: String,
-    /// What is wrong, for people.
+    /// The human-readable message.
     pub message: String,
-    /// Where, as `spec.ports[0].port`.
+    /// The field path, such as `spec.ports[0].port`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub field: String,
 }
 
 impl Details {
-    /// Names an object by its resource, as most errors do.
+    /// Identifies an object by its resource, as most errors do.
     pub fn of(key: &Key) -> Self {
         Self { name: key.name.clone(), group: key.kind.group, kind: key.kind.plural, ..Self::default() }
     }
 
-    /// Names an object by its kind, as validation errors do.
+    /// Identifies an object by its kind, as validation errors do.
     pub fn of_kind(kind: &Kind, name: &str) -> Self {
         Self { name: name.to_owned(), group: kind.group, kind: kind.kind, ..Self::default() }
     }
 }
 
 impl Status {
-    /// Makes one that is about nothing.
+    /// Creates a status without details.
     pub(super) fn new(code: u16, reason: &'static str, message: impl Into<String>) -> Self {
         Self { code, reason, message: message.into(), details: None }
     }
 
-    /// Says what it is about.
+    /// Sets the details.
     pub(super) fn about(mut self, details: Details) -> Self {
         self.details = Some(Box::new(details));
         self
     }
 
-    /// 400: the request makes no sense.
+    /// 400: the request is malformed.
     pub fn bad_request(message: impl Into<String>) -> Self {
         Self::new(400, "BadRequest", message)
     }
 
-    /// 401: who is asking?
+    /// 401: the credentials are invalid.
     pub fn unauthorized() -> Self {
         Self::new(401, "Unauthorized", "Unauthorized")
     }
 
-    /// 403: understood and refused.
+    /// 403: the operation on `key` is forbidden.
     pub fn forbidden(key: &Key, message: &str) -> Self {
         let text = format!("{} {:?} is forbidden: {message}", key.kind, key.name);
         Self::new(403, "Forbidden", text).about(Details::of(key))
     }
 
-    /// A policy does not let it, for one of the reasons that it may name; 422 if it names none.
+    /// A denial by an admission policy. The code follows from `reason` and defaults to 422.
     pub fn denied_by_policy(key: &Key, reason: &str, message: &str) -> Self {
         let mut status = Self::forbidden(key, message);
         (status.code, status.reason) = match reason {
@@ -111,12 +111,12 @@ impl Status {
         status.about(Details { causes: vec![cause], ..Details::of(key) })
     }
 
-    /// 403: who asks has no right to it.
+    /// 403: authorization denied the request.
     pub fn may_not(message: String, details: Details) -> Self {
         Self::new(403, "Forbidden", message).about(details)
     }
 
-    /// 405: the definition of the kind is on its way out.
+    /// 405: the kind's CRD is terminating.
     pub fn terminating_definition(verb: &str) -> Self {
         Self::new(
             405,
@@ -125,7 +125,7 @@ impl Status {
         )
     }
 
-    /// What an admission webhook says that refuses. `reason` counts if it is one of upstream's.
+    /// A denial by an admission webhook. `reason` is kept only if it is one of upstream's.
     pub fn refused_by_webhook(code: u16, reason: &str, message: String) -> Self {
         const REASONS: [&str; 17] = [
             "AlreadyExists",
@@ -149,12 +149,12 @@ impl Status {
         Self::new(code, REASONS.into_iter().find(|known| *known == reason).unwrap_or_default(), message)
     }
 
-    /// 500, in words that are whole already.
+    /// 500 with `message` used verbatim.
     pub fn internal_error(message: String) -> Self {
         Self::new(500, "InternalError", message)
     }
 
-    /// 409: refused as things are.
+    /// 409: the operation is not possible in the current state.
     pub fn not_now(why: String) -> Self {
         Self::new(409, "Conflict", why)
     }
@@ -175,7 +175,7 @@ impl Status {
             .about(Details::default())
     }
 
-    /// 406: the client takes nothing that is served here.
+    /// 406: the client accepts no supported media type.
     pub fn not_acceptable() -> Self {
         let message = "only the following media types are accepted: application/json, application/yaml";
         Self::new(406, "NotAcceptable", message)
@@ -186,7 +186,7 @@ impl Status {
         Self::new(409, "AlreadyExists", format!("{} {:?} already exists", key.kind, key.name)).about(Details::of(key))
     }
 
-    /// 409: what the client assumed does not hold.
+    /// 409: a precondition failed.
     pub fn conflict(key: &Key, why: &str) -> Self {
         let message = format!("Operation cannot be fulfilled on {} {:?}: {why}", key.kind, key.name);
         Self::new(409, "Conflict", message).about(Details::of(key))
@@ -198,27 +198,27 @@ impl Status {
         Self::conflict(key, why)
     }
 
-    /// 409: others own fields that an apply would change.
+    /// 409: a server-side apply would change fields that other managers own.
     pub fn field_conflicts(message: String, causes: Vec<Cause>) -> Self {
         Self::new(409, "Conflict", message).about(Details { causes, ..Details::default() })
     }
 
-    /// 410: what was asked for is forgotten; list again.
+    /// 410: the requested revision has been compacted; the client must relist.
     pub fn expired(message: impl Into<String>) -> Self {
         Self::new(410, "Expired", message)
     }
 
-    /// 413: a body over the limit, which is in bytes.
+    /// 413: the body exceeds `limit` bytes.
     pub fn too_large(limit: usize) -> Self {
         Self::new(413, "RequestEntityTooLarge", format!("Request entity too large: limit is {limit}"))
     }
 
-    /// 415: a body in a form that is not read here.
+    /// 415: the body's media type is not supported.
     pub fn unsupported_media_type(message: impl Into<String>) -> Self {
         Self::new(415, "UnsupportedMediaType", message)
     }
 
-    /// 422: what `details` names by its kind breaks the rules, at its causes.
+    /// 422: the object in `details` failed validation with the given causes.
     pub fn invalid(details: Details) -> Self {
         let text =
             |c: &Cause| if c.field.is_empty() { c.message.clone() } else { format!("{}: {}", c.field, c.message) };
@@ -232,42 +232,42 @@ impl Status {
         Self::new(422, "Invalid", format!("{kind}{dot}{group} {name:?} is invalid: {errors}")).about(details)
     }
 
-    /// 422: the options of a request (`ListOptions`, `CreateOptions` ...) contradict each other.
+    /// 422: the request's options (`ListOptions`, `CreateOptions`, ...) are invalid.
     pub fn invalid_options(kind: &'static str, field: &str, message: impl Into<String>) -> Self {
         let cause = Cause { reason: "FieldValueInvalid".into(), message: message.into(), field: field.into() };
         Self::invalid(Details { group: "meta.k8s.io", kind, causes: vec![cause], ..Details::default() })
     }
 
-    /// 422: an option that must be given is not.
+    /// 422: a required option is missing.
     pub fn missing_option(kind: &'static str, field: &str, message: &str) -> Self {
         let cause = Cause { reason: "FieldValueRequired".into(), message: message.into(), field: field.into() };
         Self::invalid(Details { group: "meta.k8s.io", kind, causes: vec![cause], ..Details::default() })
     }
 
-    /// 422: a patch that is well-formed and does not fit the object.
+    /// 422: a well-formed patch does not apply to the object.
     pub fn unprocessable(why: String) -> Self {
         let cause = Cause { reason: "UnexpectedServerResponse".into(), message: why, field: "patch".into() };
         let details = Details { causes: vec![cause], ..Details::default() };
         Self::new(422, "Invalid", "the server rejected our request due to an error in our request").about(details)
     }
 
-    /// 413: a patch that asks for too much.
+    /// 413: a patch exceeds a limit.
     pub fn patch_too_large(message: String) -> Self {
         Self::new(413, "RequestEntityTooLarge", message)
     }
 
-    /// 429: not now, and why.
+    /// 429: the request may succeed later.
     pub fn too_many_requests(message: &str, cause: &str, why: String) -> Self {
         let cause = Cause { reason: cause.to_owned(), message: why, field: String::new() };
         Self::new(429, "TooManyRequests", message).about(Details { causes: vec![cause], ..Details::default() })
     }
 
-    /// 500: what is asked for cannot be done here, ever.
+    /// 500: the operation is not supported.
     pub fn not_supported(message: &str) -> Self {
         Self::new(500, "InternalError", message)
     }
 
-    /// 500: our own fault, or that of what we rely on.
+    /// 500: an error in the server or one of its dependencies.
     pub fn internal(message: impl std::fmt::Display) -> Self {
         let details = Details {
             causes: vec![Cause { reason: String::new(), message: message.to_string(), field: String::new() }],
@@ -276,18 +276,18 @@ impl Status {
         Self::new(500, "InternalError", format!("Internal error occurred: {message}")).about(details)
     }
 
-    /// 503: not now.
+    /// 503: temporarily unavailable.
     pub fn unavailable(message: impl Into<String>) -> Self {
         Self::new(503, "ServiceUnavailable", message)
     }
 
-    /// 504: it took too long.
+    /// 504: the request timed out.
     pub fn timeout(message: &str) -> Self {
         let details = Details { retry_after_seconds: Some(1), ..Details::default() };
         Self::new(504, "Timeout", format!("Timeout: {message}")).about(details)
     }
 
-    /// 504: a revision from the future was asked for.
+    /// 504: the requested revision is newer than the current one.
     pub fn too_large_revision(asked: u64, current: u64) -> Self {
         let mut status = Self::timeout(&format!("Too large resource version: {asked}, current: {current}"));
         let message = "Too large resource version".into();
@@ -296,7 +296,7 @@ impl Status {
         status
     }
 
-    /// Writes the document: compact, members in upstream's order, no newline.
+    /// Serializes as compact JSON with upstream's field order and no trailing newline.
     pub fn json(&self) -> Vec<u8> {
         document(&Document {
             status: "Failure",
@@ -308,7 +308,7 @@ impl Status {
         })
     }
 
-    /// Makes the answer.
+    /// Builds the HTTP response.
     pub fn response(&self) -> Response<Body> {
         let mut body = self.json();
         body.push(b'\n');
@@ -324,19 +324,19 @@ impl Status {
     }
 }
 
-/// Writes the `Status` that tells of a success, as for a deletion.
+/// Serializes a success `Status`, as returned for a deletion.
 pub fn success(details: &Details) -> Vec<u8> {
     document(&Document { status: "Success", details: Some(details), ..Document::default() })
 }
 
-/// Writes the `Status` that tells that something was made of which there is nothing to show, with its newline.
+/// Serializes a 201 `Status`, with a trailing newline, for a create that has no object to return.
 pub fn created() -> Vec<u8> {
     let mut text = document(&Document { status: "Success", code: 201, ..Document::default() });
     text.push(b'\n');
     text
 }
 
-/// The members of a Status in the order of upstream's text; the generated type writes another order.
+/// The fields of a `Status` in upstream's order, which differs from the generated type's.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Document<'a> {

@@ -1,4 +1,4 @@
-//! Who may, and who has a say: role bindings, signing requests, webhooks, admission policies, classes.
+//! Printers for role bindings, signing requests, webhooks, admission policies, classes and APIServices.
 
 use serde_json::Value;
 
@@ -181,7 +181,7 @@ fn signing_request(object: &Value, now: Wall) -> Vec<Value> {
     ]
 }
 
-/// `Pending`, or `Approved,Issued`: a denial counts before all.
+/// Formats a CSR's state, such as `Pending` or `Approved,Issued`. A denial takes precedence.
 fn decision(status: &Value) -> String {
     let is = |kind: &str| items(&status["conditions"]).iter().any(|c| c["type"] == kind);
     let mut words = vec![match () {

@@ -1,4 +1,4 @@
-//! HorizontalPodAutoscalers.
+//! Printer for HorizontalPodAutoscalers.
 
 use serde_json::Value;
 
@@ -7,7 +7,7 @@ use crate::time::Wall;
 use super::format::{NONE, UNSET, count, items, or};
 use super::printer::{age, name};
 
-/// How many metrics are shown.
+/// Maximum number of metrics shown.
 const SHOWN: usize = 2;
 const UNKNOWN: &str = "<unknown>";
 
@@ -21,7 +21,7 @@ pub(super) fn cells(object: &Value, now: Wall) -> Vec<Value> {
     vec![name(object), target.into(), targets.into(), least.into(), most.into(), now_there.into(), age(object, now)]
 }
 
-/// `cpu: 10%/50%, 3/5 (avg)`: what is and what shall be, of the first metrics.
+/// Formats the current and target values of the first metrics, as in `cpu: 10%/50%, 3/5 (avg)`.
 fn targets(metrics: &Value, current: &Value) -> String {
     let metrics = items(metrics);
     if metrics.is_empty() {

@@ -1,4 +1,4 @@
-//! Jobs, CronJobs, DaemonSets, StatefulSets and what else makes or keeps pods.
+//! Printers for Jobs, CronJobs, DaemonSets, StatefulSets and related workload kinds.
 
 use serde_json::Value;
 

@@ -1,4 +1,4 @@
-//! Namespaces, ConfigMaps, Secrets, ServiceAccounts and Leases.
+//! Printers for Namespaces, ConfigMaps, Secrets, ServiceAccounts, CRDs and Leases.
 
 use super::format::{len, or};
 use super::printer::{AGE, NAME, Printer, age, integer, name, text};
@@ -36,7 +36,7 @@ pub(super) const SERVICE_ACCOUNTS: Printer = Printer {
 };
 
 pub(super) const CUSTOM_RESOURCE_DEFINITIONS: Printer = Printer {
-    columns: &[NAME, text("Created At", "When the definition was made.")],
+    columns: &[NAME, text("Created At", "The time at which the definition was created.")],
     cells: |o, _| vec![name(o), or(&o["metadata"]["creationTimestamp"], "<unknown>").into()],
 };
 

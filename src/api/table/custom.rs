@@ -1,4 +1,4 @@
-//! Users' kinds as tables: the columns that their definition names, else name and age.
+//! Tables for custom resources: the CRD's printer columns, or name and age by default.
 
 use serde_json::{Value, json};
 
@@ -8,7 +8,7 @@ use crate::time::Wall;
 use super::format;
 use super::printer::NAME_DESCRIPTION;
 
-/// Returns the columns.
+/// Returns the column definitions.
 pub fn columns(version: &Version) -> Value {
     let name =
         json!({"name": "Name", "type": "string", "format": "name", "description": NAME_DESCRIPTION, "priority": 0});
@@ -52,7 +52,7 @@ fn cell(column: &Column, object: &Value, now: Wall) -> Value {
                 Value::from(if text.is_empty() { "<unknown>" } else { "<invalid>" })
             }
         }
-        // Whatever it is, a text can show it.
+        // A string column can show any value.
         ("string", Value::Null) => "<nil>".into(),
         ("string", other) => other.to_string().into(),
         _ => Value::Null,
@@ -60,7 +60,7 @@ fn cell(column: &Column, object: &Value, now: Wall) -> Value {
 }
 
 fn whole(number: &serde_json::Number) -> Value {
-    #[allow(clippy::cast_possible_truncation, reason = "a cell shows the whole part")]
+    #[allow(clippy::cast_possible_truncation, reason = "an integer cell shows the integer part")]
     number.as_f64().map_or(Value::Null, |n| (n as i64).into())
 }
 

@@ -1,4 +1,4 @@
-//! Events.
+//! Printer for Events.
 
 use serde_json::Value;
 

@@ -1,4 +1,4 @@
-//! Durations, selectors and lists in kubectl's words.
+//! Formats durations, selectors and lists as kubectl does.
 
 use std::time::Duration;
 
@@ -6,23 +6,23 @@ use serde_json::Value;
 
 use crate::time::Wall;
 
-/// What stands where there is nothing.
+/// Placeholder for an empty value.
 pub const NONE: &str = "<none>";
-/// What stands where nothing is said.
+/// Placeholder for an unset value.
 pub const UNSET: &str = "<unset>";
 
-/// Reads a time in RFC 3339.
+/// Parses an RFC 3339 time.
 pub fn time(value: &Value) -> Option<Wall> {
     let time: jiff::Timestamp = value.as_str()?.parse().ok()?;
     Some(Wall(time.as_microsecond()))
 }
 
-/// Tells how long ago a time in RFC 3339 was: `3m12s`, or `<unknown>`.
+/// Formats the time since an RFC 3339 timestamp, as `3m12s` or `<unknown>`.
 pub fn since(value: &Value, now: Wall) -> String {
     time(value).map_or_else(|| "<unknown>".to_owned(), |then| elapsed(then, now))
 }
 
-/// Tells how long it is from `then` to `now` as kubectl does. A clock may differ by two seconds.
+/// Formats the time from `then` to `now` as kubectl does, tolerating less than two seconds of clock skew.
 pub fn elapsed(then: Wall, now: Wall) -> String {
     let micros = now.0.saturating_sub(then.0);
     let whole = Duration::from_micros(micros.unsigned_abs()).as_secs();
@@ -33,12 +33,12 @@ pub fn elapsed(then: Wall, now: Wall) -> String {
     }
 }
 
-/// Writes a duration in seconds.
+/// Formats a duration given in seconds.
 pub fn lasting(seconds: u64) -> String {
     human(seconds)
 }
 
-/// Two units at most, and the second only while it matters (apimachinery's `HumanDuration`).
+/// Formats with at most two units, the second only while it is significant (apimachinery's `HumanDuration`).
 fn human(seconds: u64) -> String {
     let (minutes, hours) = (seconds / 60, seconds / 3600);
     let (days, years) = (hours / 24, hours / 24 / 365);
@@ -63,7 +63,7 @@ pub fn or<'a>(value: &'a Value, absent: &'a str) -> &'a str {
     value.as_str().filter(|t| !t.is_empty()).unwrap_or(absent)
 }
 
-/// Returns a whole number, 0 if it is missing.
+/// Returns an integer, or 0 if it is missing.
 pub fn count(value: &Value) -> i64 {
     value.as_i64().unwrap_or(0)
 }
@@ -73,24 +73,24 @@ pub fn items(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
 }
 
-/// The texts of a list.
+/// Joins the strings of a list.
 pub fn texts(value: &Value, between: &str) -> String {
     items(value).iter().filter_map(Value::as_str).collect::<Vec<_>>().join(between)
 }
 
-/// Returns how many members an object or list has.
+/// Returns the length of an object or list.
 pub fn len(value: &Value) -> usize {
     value.as_object().map_or_else(|| items(value).len(), serde_json::Map::len)
 }
 
-/// `a=b,c=d`, or `<none>`.
+/// Formats labels as `a=b,c=d` or `<none>`.
 pub fn labels(value: &Value) -> String {
     let Some(labels) = value.as_object().filter(|l| !l.is_empty()) else { return NONE.to_owned() };
     let pairs: Vec<_> = labels.iter().map(|(k, v)| format!("{k}={}", v.as_str().unwrap_or_default())).collect();
     pairs.join(",")
 }
 
-/// A LabelSelector in one line: `app=web,tier in (a,b)`, or `<none>`.
+/// Formats a LabelSelector as `app=web,tier in (a,b)` or `<none>`.
 pub fn selector(value: &Value) -> String {
     let mut terms = Vec::new();
     if let Some(labels) = value["matchLabels"].as_object() {
@@ -111,7 +111,7 @@ pub fn selector(value: &Value) -> String {
     if terms.is_empty() { NONE.to_owned() } else { terms.join(",") }
 }
 
-/// `a,b,c + 2 more...`, or `<unset>`.
+/// Formats the first `shown` items as `a,b,c + 2 more...`, or `<unset>` if there are none.
 pub fn some_of(list: &[String], shown: usize) -> String {
     let text = list[..list.len().min(shown)].join(",");
     match list.len() {
@@ -121,7 +121,7 @@ pub fn some_of(list: &[String], shown: usize) -> String {
     }
 }
 
-/// The values of `field` of the containers of a pod template, joined by commas.
+/// Joins the `field` of a pod template's containers with commas.
 pub fn containers(template: &Value, field: &str) -> String {
     let values: Vec<_> = items(&template["spec"]["containers"]).iter().map(|c| or(&c[field], "")).collect();
     values.join(",")

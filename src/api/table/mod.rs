@@ -1,4 +1,4 @@
-//! Objects as the tables that `kubectl get` prints: upstream's columns, cell for cell.
+//! Server-side tables for `kubectl get`, with the same columns and cells as upstream.
 
 mod access;
 mod autoscalers;
@@ -25,13 +25,13 @@ use super::params::Params;
 use super::status::Status;
 use printer::{AGE, Column, NAME, Printer, name};
 
-/// For a kind that has no printer of its own.
+/// The default printer for kinds without their own.
 const PLAIN: Printer = Printer {
     columns: &[NAME, Column { name: "Created At", kind: "date", ..AGE }],
     cells: |o, _| vec![name(o), o["metadata"]["creationTimestamp"].clone()],
 };
 
-/// Objects are printed from what is stored, in whichever form they are asked for.
+/// Returns the printer for a kind. Objects are printed from their stored form, whichever version is requested.
 fn printer(kind: &'static Kind) -> &'static Printer {
     let kind = kind.stored();
     match (kind.group, kind.plural) {
@@ -88,23 +88,23 @@ fn printer(kind: &'static Kind) -> &'static Printer {
     }
 }
 
-/// How much of the object goes with its row.
+/// The `includeObject` policy: the part of an object included in its row.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Include {
     /// Nothing.
     None,
-    /// Its metadata, by which kubectl finds the namespace.
+    /// The metadata, from which kubectl reads the namespace.
     #[default]
     Metadata,
-    /// All of it, by which kubectl sorts.
+    /// The full object, which kubectl needs for sorting.
     Object,
 }
 
 impl Include {
-    /// Reads the parameter `includeObject`.
+    /// Parses the `includeObject` parameter.
     ///
     /// # Errors
-    /// 400 for a value that is none of upstream's.
+    /// 400 for an unknown value.
     pub fn parse(params: &Params) -> Result<Self, Status> {
         match params.text("includeObject") {
             None | Some("Metadata") => Ok(Self::Metadata),
@@ -115,13 +115,13 @@ impl Include {
     }
 }
 
-/// Makes a Table. `columns` may be left out after the first of a watch.
+/// Builds a Table. A watch sets `columns` only for its first event.
 pub fn document(kind: &'static Kind, metadata: &Value, rows: &[Value], columns: bool) -> Value {
     let columns = if columns { column_definitions(kind) } else { Value::Null };
     with_columns(&columns, metadata, rows)
 }
 
-/// Makes a Table of these columns.
+/// Builds a Table with the given column definitions.
 pub fn with_columns(columns: &Value, metadata: &Value, rows: &[Value]) -> Value {
     json!({
         "kind": "Table",
@@ -145,11 +145,11 @@ fn column_definitions(kind: &'static Kind) -> Value {
     columns.collect()
 }
 
-/// Makes the row of `object`.
+/// Builds the row of `object`.
 pub fn row(kind: &'static Kind, object: &Value, include: Include, now: Wall) -> Value {
     let printer = printer(kind);
     let cells = (printer.cells)(object, now);
-    debug_assert_eq!(cells.len(), printer.columns.len(), "a cell a column");
+    debug_assert_eq!(cells.len(), printer.columns.len(), "one cell per column");
     let mut row = of_cells(kind, cells, object, include);
     if kind == &crate::object::kinds::POD
         && let Some(conditions) = pods::row_conditions(object)
@@ -159,7 +159,7 @@ pub fn row(kind: &'static Kind, object: &Value, include: Include, now: Wall) -> 
     row
 }
 
-/// Makes a row of these cells.
+/// Builds a row from `cells`.
 pub fn of_cells(kind: &'static Kind, cells: Vec<Value>, object: &Value, include: Include) -> Value {
     let shown = match include {
         Include::None => Value::Null,
@@ -169,7 +169,7 @@ pub fn of_cells(kind: &'static Kind, cells: Vec<Value>, object: &Value, include:
     members([("cells", cells.into()), ("object", shown)])
 }
 
-/// Makes the PartialObjectMetadata of `object`.
+/// Builds the PartialObjectMetadata of `object`.
 pub fn partial_metadata(object: &Value) -> Value {
     members([
         ("kind", "PartialObjectMetadata".into()),
@@ -178,7 +178,7 @@ pub fn partial_metadata(object: &Value) -> Value {
     ])
 }
 
-/// Makes an object of what is handed over. The macro would copy it, and rows are many.
+/// Builds a JSON object by moving the values. `json!` would clone them, which adds up over many rows.
 fn members<const N: usize>(members: [(&str, Value); N]) -> Value {
     Value::Object(members.into_iter().map(|(name, value)| (name.to_owned(), value)).collect())
 }

@@ -89,24 +89,24 @@ pub type Scenario = fn(&mut dyn Driver);
 
 /// All scenarios by name.
 pub const SCENARIOS: &[(&str, Scenario)] = &[
-    ("a_pod_starts_exits_restarts_stops_and_goes", a_pod_starts_exits_restarts_stops_and_goes),
-    ("a_deaf_container_is_killed_after_its_grace", a_deaf_container_is_killed_after_its_grace),
+    ("pod_starts_exits_restarts_stops_and_is_removed", a_pod_starts_exits_restarts_stops_and_goes),
+    ("container_ignoring_sigterm_is_killed_after_grace", a_deaf_container_is_killed_after_its_grace),
     ("a_container_killed_from_outside_is_reported", a_container_killed_from_outside_is_reported),
-    ("images_that_are_not_to_be_had_say_why", images_that_are_not_to_be_had_say_why),
-    ("a_container_that_cannot_start_says_at_which_step", a_container_that_cannot_start_says_at_which_step),
+    ("image_failures_are_classified", images_that_are_not_to_be_had_say_why),
+    ("create_and_start_failures_are_distinguished", a_container_that_cannot_start_says_at_which_step),
     ("a_second_create_finds_the_same_sandbox", a_second_create_finds_the_same_sandbox),
     ("a_second_start_of_an_attempt_finds_the_same_container", a_second_start_of_an_attempt_finds_the_same_container),
     ("a_dead_sandbox_is_reported_and_replaced", a_dead_sandbox_is_reported_and_replaced),
     (
-        "a_finished_pod_leaves_its_address_and_keeps_its_containers",
+        "finished_pod_releases_address_and_keeps_containers",
         a_finished_pod_leaves_its_address_and_keeps_its_containers,
     ),
     ("removing_twice_succeeds_twice", removing_twice_succeeds_twice),
     ("files_of_volumes_are_seen_and_follow_changes", files_of_volumes_are_seen_and_follow_changes),
     ("secrets_are_seen_and_follow_changes", secrets_are_seen_and_follow_changes),
-    ("probes_say_what_they_met", probes_say_what_they_met),
+    ("probes_report_upstream_messages", probes_say_what_they_met),
     ("a_new_agent_adopts_what_runs", a_new_agent_adopts_what_runs),
-    ("a_daemon_that_goes_away_is_said_so_and_found_again", a_daemon_that_goes_away_is_said_so_and_found_again),
+    ("daemon_outage_is_reported_and_recovered", a_daemon_that_goes_away_is_said_so_and_found_again),
 ];
 
 fn a_pod_starts_exits_restarts_stops_and_goes(driver: &mut dyn Driver) {

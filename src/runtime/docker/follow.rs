@@ -90,7 +90,7 @@ fn unreachable_ending(engine: &Engine) -> Error {
     Error::Unreachable { socket, reason: "the connection was closed".into() }
 }
 
-/// One connection to the daemon.
+/// A single connection to the daemon and its event stream.
 struct Session<'a> {
     engine: &'a Engine,
     outage: &'a mut Outage,

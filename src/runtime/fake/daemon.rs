@@ -25,7 +25,7 @@ pub(super) struct Daemon {
     pub told: BTreeSet<(Uid, String, u32)>,
 }
 
-/// One start of a container.
+/// A recorded container start.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Start {
     /// The pod.

@@ -1,4 +1,4 @@
-//! A PersistentVolumeClaim: what it asks for, who uses it, and which volumes would do.
+//! PersistentVolumeClaims: their requests, the pods that use them, and the volumes that match them.
 
 use std::sync::Arc;
 
@@ -12,40 +12,40 @@ use crate::store::{Entry, Snapshot};
 use super::class::{self, Class};
 use super::{Deed, Sort, Volume, bytes, items, snapshots, text};
 
-/// The finalizer that keeps a claim while a pod has it.
+/// The finalizer that keeps a claim while a pod uses it.
 pub const CLAIM_PROTECTION: &str = "kubernetes.io/pvc-protection";
-/// The annotation by which a user has a copy take the volume's place: `true`, or the node that has the copy.
+/// The annotation that requests a failover to a replica. Its value is `true` or the name of the replica's node.
 pub const PROMOTE: &str = "skein.dev/promote";
 
-/// A claim, read.
+/// A parsed PersistentVolumeClaim.
 #[derive(Clone, Debug)]
 pub struct Claim {
-    /// As it is shown.
+    /// The snapshot entry.
     pub entry: Arc<Entry>,
-    /// The same, parsed.
+    /// The object as JSON.
     pub object: Value,
 }
 
-/// What a new volume is filled with.
+/// The data that a new volume is populated from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Source {
-    /// The name of a volume, or of a snapshot's content.
+    /// The name of a volume or of a VolumeSnapshotContent.
     pub name: String,
-    /// The volume's tenure; `None` of a snapshot.
+    /// The volume generation; `None` for a snapshot.
     pub tenure: Option<u32>,
-    /// The node that has it.
+    /// The node that holds the data.
     pub home: String,
-    /// The least size of a claim for it.
+    /// The minimum size of the new claim, in bytes.
     pub size: i64,
 }
 
 impl Claim {
-    /// Finds one.
+    /// Looks up a claim by name.
     pub fn named(view: &Snapshot, namespace: &str, name: &str) -> Option<Self> {
         view.get(&Key::new(&kinds::PERSISTENT_VOLUME_CLAIM, namespace, name)).map(Self::read)
     }
 
-    /// Finds one by its uid.
+    /// Looks up a claim by UID.
     pub fn with(view: &Snapshot, uid: Uid) -> Option<Self> {
         view.by_uid_of(&kinds::PERSISTENT_VOLUME_CLAIM, uid).map(Self::read)
     }
@@ -54,10 +54,10 @@ impl Claim {
         Self { entry: Arc::clone(entry), object: entry.value() }
     }
 
-    /// Finds the claim behind a volume of a pod; `None` if that is of another type.
+    /// Looks up the claim of a pod volume; `None` if the volume is not backed by a claim.
     ///
     /// # Errors
-    /// Upstream's sentence if it is not there, or not the pod's.
+    /// Returns upstream's message if the claim is missing or, for an ephemeral volume, not owned by the pod.
     pub fn behind(
         view: &Snapshot,
         pod: &k8s_openapi::api::core::v1::Pod,
@@ -84,27 +84,27 @@ impl Claim {
         }
     }
 
-    /// Returns how many bytes it asks for.
+    /// Returns the requested size in bytes.
     pub fn size(&self) -> i64 {
         bytes(&self.object["spec"]["resources"]["requests"]["storage"])
     }
 
-    /// Returns the name of its class; empty for none.
+    /// Returns the StorageClass name; empty if there is none.
     pub fn class_name(&self) -> &str {
         class::named_by(&self.object).unwrap_or_default()
     }
 
-    /// Finds its class.
+    /// Looks up the claim's StorageClass.
     pub fn class(&self, view: &Snapshot) -> Option<Class> {
         Class::named(view, self.class_name())
     }
 
-    /// Returns the volume that its spec names.
+    /// Returns `spec.volumeName`, if set.
     pub fn volume_name(&self) -> Option<&str> {
         Some(text(&self.object["spec"]["volumeName"])).filter(|name| !name.is_empty())
     }
 
-    /// Finds the volume that is its own.
+    /// Looks up the volume that is bound to this claim.
     pub fn volume(&self, view: &Snapshot) -> Option<Volume> {
         let is_own = |volume: &Volume| volume.claim() == Some(self.entry.uid);
         match self.volume_name() {
@@ -113,20 +113,20 @@ impl Claim {
         }
     }
 
-    /// Tells whether it asks for an access mode.
+    /// Returns whether the claim requests an access mode.
     pub fn has_mode(&self, mode: &str) -> bool {
         items(&self.object["spec"]["accessModes"]).any(|own| own == mode)
     }
 
-    /// Reads what is wished of copies. Without a class, what that said when the volume was made holds: a class is changed by deleting it,
-    /// and copies shall not go with it.
+    /// Returns the replica policy. If the class is missing, the parameters recorded at provisioning apply: a class is
+    /// changed by deleting and recreating it, which must not delete replicas.
     pub fn wish(&self, view: &Snapshot) -> Wish {
         let kept = || Some(self.volume(view)?.object["spec"]["csi"]["volumeAttributes"].clone());
         let parameters = self.class(view).map(|mut class| class.0["parameters"].take()).or_else(kept);
         Wish::of(&self.object["metadata"]["annotations"], &parameters.unwrap_or_default())
     }
 
-    /// Lists the pods that name it, have a node and have not run to their end, each with that node.
+    /// Lists the scheduled, unfinished pods that use the claim, each with its node.
     pub fn users<'a>(&'a self, view: &'a Snapshot) -> impl Iterator<Item = (&'a Arc<Entry>, &'a str)> {
         let Key { namespace, name, .. } = &self.entry.key;
         let pods = view.tied(&kinds::POD, Some(namespace), name);
@@ -134,13 +134,13 @@ impl Claim {
         pods.filter_map(|pod| Some((pod, pod.node.as_deref()?)))
     }
 
-    /// Returns how a volume names it.
+    /// Returns the `claimRef` for this claim.
     pub fn reference(&self) -> Value {
         let Entry { key, uid, .. } = &*self.entry;
         json!({"apiVersion": "v1", "kind": key.kind.kind, "namespace": key.namespace, "name": key.name, "uid": uid})
     }
 
-    /// Lists the volumes that are to be had for it: first those that are kept for it by name, then the smallest.
+    /// Lists the available volumes that match the claim: those reserved for it first, then by ascending size.
     pub fn candidates(&self, view: &Snapshot) -> Vec<Volume> {
         let selector = self.object["spec"].get("selector").and_then(|selector| Selector::of_object(selector).ok());
         let free = view.tied(&kinds::PERSISTENT_VOLUME, None, "");
@@ -152,7 +152,7 @@ impl Claim {
         all
     }
 
-    /// Tells in upstream's words why a volume will not do.
+    /// Returns upstream's message if `volume` does not match the claim.
     pub fn mismatch(&self, volume: &Volume) -> Option<&'static str> {
         let (own, its) = (&self.object["spec"], &volume.object["spec"]);
         let any_class = volume.is_reserved() || self.volume_name().is_some() && class::named_by(&self.object).is_none();
@@ -171,14 +171,14 @@ impl Claim {
         }
     }
 
-    /// Finds what a folder that is made for it is to be filled with.
+    /// Resolves the data source for a new volume of this claim.
     ///
     /// # Errors
-    /// Why no folder of that sort can be made for it, or not yet.
+    /// Returns the reason that a volume of this kind cannot be provisioned, or not yet.
     pub fn source(&self, view: &Snapshot, sort: Sort) -> Result<Option<Source>, String> {
         let (spec, namespace) = (&self.object["spec"], &self.entry.key.namespace);
         if spec["volumeMode"] == "Block" {
-            return Err("its volumes are folders: volumeMode Block is not supported".into());
+            return Err("volumes of this class are directories: volumeMode Block is not supported".into());
         }
         if spec["selector"].is_object() {
             return Err("claim.Spec.Selector is not supported for dynamic provisioning".into());
@@ -193,10 +193,10 @@ impl Claim {
                 let deed = Deed::of(view, volume.name()).filter(|deed| deed.sort == Sort::Local)?;
                 Some(Source { name: deed.volume, tenure: Some(deed.tenure), home: deed.home, size: volume.size() })
             }),
-            _ => return Err(format!("its volumes cannot be filled from {kind} {name:?}")),
+            _ => return Err(format!("volumes of this class cannot be populated from {kind} {name:?}")),
         };
         let source =
-            source.ok_or_else(|| format!("{kind} {name:?} is not there, not ready or not of a local volume"))?;
+            source.ok_or_else(|| format!("{kind} {name:?} does not exist, is not ready, or is not backed by a local volume"))?;
         if source.size > self.size() {
             let [asked, least] = [self.size(), source.size].map(Quantity::binary);
             return Err(format!("requested volume size {asked} is less than the size {least} of {kind} {name:?}"));

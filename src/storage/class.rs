@@ -1,4 +1,4 @@
-//! StorageClasses: which one a claim has, and what it says.
+//! StorageClass lookup, the default class and the built-in class.
 
 use std::collections::BTreeMap;
 
@@ -19,22 +19,22 @@ const DEFAULT: &str = "storageclass.kubernetes.io/is-default-class";
 pub struct Class(pub Value);
 
 impl Class {
-    /// Finds one.
+    /// Looks up a StorageClass by name.
     pub fn named(view: &Snapshot, name: &str) -> Option<Self> {
         Some(Self(view.get(&Key::cluster(&kinds::STORAGE_CLASS, name))?.value()))
     }
 
-    /// Tells who makes its volumes; `None` if they are written by hand.
+    /// Returns the kind of volume that the class provisions; `None` for `kubernetes.io/no-provisioner`.
     pub fn makes(&self) -> Option<Sort> {
         Some(text(&self.0["provisioner"])).filter(|name| *name != "kubernetes.io/no-provisioner").map(sort_of)
     }
 
-    /// Tells whether its claims are bound only when a pod of theirs has a node.
+    /// Returns whether the binding mode is `WaitForFirstConsumer`.
     pub fn waits(&self) -> bool {
         self.0["volumeBindingMode"] == "WaitForFirstConsumer"
     }
 
-    /// Tells whether its volumes may be made for a node with these labels.
+    /// Returns whether `allowedTopologies` admits a node with these labels.
     pub fn allows(&self, labels: &BTreeMap<String, String>) -> bool {
         let meets =
             |one: &Value| labels.get(text(&one["key"])).is_some_and(|is| items(&one["values"]).any(|v| v == is));
@@ -51,13 +51,14 @@ pub(super) fn sort_of(provisioner: &str) -> Sort {
     }
 }
 
-/// Reads which class a claim or a volume names. As upstream, the old annotation comes first.
+/// Returns the class name of a claim or volume. As upstream, the beta annotation takes precedence.
 pub fn named_by(object: &Value) -> Option<&str> {
     let old = &object["metadata"]["annotations"]["volume.beta.kubernetes.io/storage-class"];
     old.as_str().or(object["spec"]["storageClassName"].as_str())
 }
 
-/// Names the class of claims that name none: of several the newest, and any other before the built-in one.
+/// Returns the name of the default class. If several are marked, any other beats the built-in one, and then the newest
+/// wins.
 pub fn default(view: &Snapshot) -> Option<String> {
     let marked = view.list(&kinds::STORAGE_CLASS, None).filter_map(|class| {
         let (name, metadata) = (&class.key.name, class.value()["metadata"].take());
@@ -67,7 +68,7 @@ pub fn default(view: &Snapshot) -> Option<String> {
     marked.max().map(|(.., name)| name.0.clone())
 }
 
-/// Returns the built-in class as it is made.
+/// Returns the manifest of the built-in class.
 pub fn built_in(view: &Snapshot) -> Value {
     json!({"metadata": {"annotations": {DEFAULT: default(view).is_none().to_string()}}, "provisioner": LOCAL,
         "reclaimPolicy": "Delete", "volumeBindingMode": "WaitForFirstConsumer", "allowVolumeExpansion": true})

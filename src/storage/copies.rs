@@ -1,5 +1,7 @@
-//! Where the copies of a volume are and are to be. Its home says so in conditions of the claim, one a node: `CopyOn-n2` is true once
-//! that copy is whole, and its `lastProbeTime` is a moment of which it has all.
+//! Replica placement and status.
+//!
+//! A volume's primary node reports each replica in a claim condition. `CopyOn-n2` is true once the replica on `n2` is
+//! complete, and its `lastProbeTime` is the point in time that the replica reflects.
 
 use std::time::Duration;
 
@@ -14,34 +16,34 @@ use super::{Claim, Deed, items, report, text};
 
 /// The start of the message of a sync that failed because the pod could not be frozen, which is no fault of the replica.
 pub const FREEZE_FAILED: &str = "failed to freeze the pod";
-/// The reason of a replica whose syncs fail.
+/// The condition reason of a replica whose syncs fail.
 pub const BEHIND: &str = "Behind";
 const COPY_ON: &str = "CopyOn-";
 const MISSING: &str = "Missing";
-/// How long a lost node is waited for before its copy is made anew elsewhere.
+/// Time to wait for a lost node before its replica is recreated elsewhere.
 const PATIENCE: Duration = Duration::from_secs(600);
 
-/// One copy.
+/// The reported status of one replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Copy {
-    /// Where it is.
+    /// The node that holds the replica.
     pub node: String,
-    /// The moment of which it is; `None` until it is whole.
+    /// The point in time that the replica reflects; `None` until it is complete.
     pub of: Option<Wall>,
-    /// Whether its last round went well.
+    /// Whether the last sync succeeded.
     pub is_sound: bool,
-    /// Whether its node, asked to promote it, has not found it.
+    /// Whether its node was asked to promote the replica and did not find it.
     pub is_missing: bool,
-    /// Whether its syncs fail for a cause that a last sync would meet too.
+    /// Whether its syncs fail for a cause that would also fail a final sync.
     pub is_failing: bool,
 }
 
-/// Lists the copies that a claim tells of, the newest first.
+/// Lists the replicas in a claim's conditions, newest first.
 pub fn known(claim: &Claim) -> Vec<Copy> {
     told(&claim.object)
 }
 
-/// The same of a claim as the API shows it.
+/// Lists the replicas of a claim given as JSON, newest first.
 pub fn told(claim: &Value) -> Vec<Copy> {
     let read = |condition: &Value| {
         let node = text(&condition["type"]).strip_prefix(COPY_ON)?.to_owned();
@@ -55,13 +57,13 @@ pub fn told(claim: &Value) -> Vec<Copy> {
     all
 }
 
-/// Names the nodes that are to have a copy: those that have one, then others. Volumes of one namespace and home prefer the same, so that
-/// a pod with several finds them together.
+/// Returns the nodes that should hold a replica: current holders first, then new ones. Volumes with the same namespace
+/// and primary prefer the same nodes, so that a pod with several finds them together.
 pub fn wanted(view: &Snapshot, claim: &Claim, deed: &Deed, now: Wall) -> Vec<String> {
     let (wish, home) = (claim.wish(view), deed.home.as_str());
     let suits = |disk: &Disk| disk.name() != home && wish.on.matches(&disk.entry.labels);
     let mut have = Vec::from_iter(known(claim).into_iter().map(|copy| copy.node));
-    // The home before has one too, though it may not have said so yet.
+    // The previous primary has a replica too, even if it has not reported it yet.
     have.extend(deed.given_by.clone().filter(|former| !have.contains(former)));
     let have = have.iter().filter_map(|node| Disk::of(view, node));
     let have = have.filter(|disk| suits(disk) && disk.lost_since().is_none_or(|since| now < since + PATIENCE));
@@ -78,54 +80,55 @@ pub fn wanted(view: &Snapshot, claim: &Claim, deed: &Deed, now: Wall) -> Vec<Str
     have.iter().take(wish.copies).map(|disk| disk.name().to_owned()).collect()
 }
 
-/// Names the nodes whose copies may go. None does before as many others are whole as are wished for.
+/// Returns the nodes whose replicas can be deleted. None is deleted until the desired number of other replicas is
+/// healthy.
 pub fn surplus(view: &Snapshot, claim: &Claim, home: &str, wanted: &[String]) -> Vec<String> {
     let (kept, others): (Vec<_>, Vec<_>) = known(claim).into_iter().partition(|copy| wanted.contains(&copy.node));
     let enough = kept.iter().filter(|copy| copy.is_sound).count() >= claim.wish(view).copies;
     others.into_iter().map(|copy| copy.node).filter(|node| enough || node == home).collect()
 }
 
-/// Returns the change that tells of a round that has made a copy as of a moment.
+/// Returns the change that reports a successful sync and the point in time that it reflects.
 pub fn copied(claim: &Claim, node: &str, of: Wall, message: &str) -> Option<Change> {
     tell(claim, node, Some(of), "Copied", message, of)
 }
 
-/// Returns the change that tells why a copy stays as old as it is.
+/// Returns the change that reports why a replica is not being updated.
 pub fn behind(claim: &Claim, node: &str, reason: &str, message: &str, now: Wall) -> Option<Change> {
     let of = known(claim).into_iter().find(|copy| copy.node == node).and_then(|copy| copy.of);
     tell(claim, node, of, reason, message, now)
 }
 
-/// Returns the change that tells that a node's copy is being made, and is of no use until then.
+/// Returns the change that reports that a node's replica is in its first sync and not yet usable.
 pub fn begun(claim: &Claim, node: &str, now: Wall) -> Option<Change> {
-    tell(claim, node, None, "Copying", "the first round is under way", now)
+    tell(claim, node, None, "Copying", "the first sync is in progress", now)
 }
 
-/// Returns the change by which a node tells that it does not find the copy that it is to promote. The moment stays: its disk may only not
-/// be mounted yet.
+/// Returns the change that reports that a node cannot find the replica it should promote. The timestamp is kept, since
+/// the disk may just not be mounted yet.
 pub fn missing(claim: &Claim, node: &str, now: Wall) -> Option<Change> {
-    behind(claim, node, MISSING, &format!("node {node} finds no whole copy on its disk"), now)
+    behind(claim, node, MISSING, &format!("node {node} finds no complete replica on its disk"), now)
 }
 
-/// Returns the change that tells that a node has no copy.
+/// Returns the change that removes a node's replica condition.
 pub fn dropped(claim: &Claim, node: &str) -> Option<Change> {
     set(claim, &format!("{COPY_ON}{node}"), None, Wall::default())
 }
 
-/// Returns the change that reports that no node has a replica: those that a restored claim names belong to the old cluster.
+/// Returns the change that removes all replica conditions. Those of a restored claim describe the old cluster.
 pub fn all_dropped(claim: &Claim) -> Option<Change> {
     let mut status = claim.object["status"].clone();
     status.get_mut("conditions")?.as_array_mut()?.retain(|condition| !text(&condition["type"]).starts_with(COPY_ON));
     (status != claim.object["status"]).then(|| report(&claim.entry, status))
 }
 
-/// Tells whether a claim has a condition.
+/// Returns whether a claim has the named condition.
 pub fn has(claim: &Claim, name: &str) -> bool {
     items(&claim.object["status"]["conditions"]).any(|condition| condition["type"] == name)
 }
 
-/// Tells whether a change of a claim only says how another round has gone. Each volume with copies has those twice a minute, and
-/// they are nothing to wake every node for.
+/// Returns whether a claim update only reports another sync. Each replicated volume causes two of those a minute, which
+/// should not wake every node.
 pub(super) fn is_routine(event: &WatchEvent) -> bool {
     let gist = |entry: &Entry| {
         let mut claim = entry.value();
@@ -146,7 +149,7 @@ fn tell(claim: &Claim, node: &str, of: Option<Wall>, reason: &str, message: &str
     set(claim, &format!("{COPY_ON}{node}"), Some(condition), now)
 }
 
-/// `None` if the claim says so already.
+/// Returns the change that sets or removes a claim condition; `None` if nothing changes.
 pub(super) fn set(claim: &Claim, name: &str, mut new: Option<Value>, now: Wall) -> Option<Change> {
     let mut status = claim.object["status"].clone();
     let (old, others): (Vec<_>, Vec<_>) = items(&status["conditions"]).cloned().partition(|c| c["type"] == name);

@@ -1,7 +1,7 @@
 //! The claim condition `Damaged`: the volume cannot be used on its primary node.
 //!
-//! That node writes the condition. If it cannot write its log, it still lists the volume in the status of its Node, which reaches
-//! other nodes without a disk, and the leader writes the condition in its place.
+//! The primary writes the condition. If it cannot write its WAL, it still lists the volume in its Node status, which
+//! reaches other nodes without a disk write, and the leader writes the condition instead.
 
 use serde_json::{Value, json};
 
@@ -20,9 +20,9 @@ pub const DAMAGED: &str = "Damaged";
 pub enum Cause {
     /// The volume's directory is gone, or its disk has failed.
     Volume,
-    /// The data is sound, but the container runtime is down.
+    /// The data is intact, but the container runtime is down.
     Runtime,
-    /// The node cannot write its log either, so the leader has written the condition.
+    /// The node cannot write its WAL either, so the leader wrote the condition.
     Node,
 }
 
@@ -36,18 +36,18 @@ impl Cause {
     }
 }
 
-/// The condition, parsed.
+/// The parsed `Damaged` condition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Damage {
-    /// Its cause.
+    /// The cause of the damage.
     pub cause: Cause,
-    /// When it was first reported.
+    /// The time at which the damage was first reported.
     pub since: Wall,
 }
 
-/// Returns the damage of a volume on its primary node `home`.
+/// Returns the damage of a volume on its `primary` node.
 ///
-/// A node that cannot write cannot clear the condition either, so there the status of its Node must confirm it.
+/// A node that cannot write cannot clear the condition either, so in that case its Node status must confirm the damage.
 pub fn of(claim: &Claim, home: &Disk, volume: &str) -> Option<Damage> {
     reported(claim, home.name()).filter(|_| home.log_failure().is_none() || home.lists_as_damaged(volume))
 }
@@ -70,7 +70,7 @@ pub fn report(claim: &Claim, node: &str, fault: Option<(Cause, &str)>, now: Wall
     set(claim, DAMAGED, condition, now)
 }
 
-/// Returns the change by which the leader reports for a primary node that cannot write, or takes such a report back.
+/// Returns the change with which the leader reports damage for a primary that cannot write, or withdraws such a report.
 pub fn relay(claim: &Claim, home: &Disk, volume: &str, now: Wall) -> Option<Change> {
     if home.lists_as_damaged(volume) {
         let failure = home.log_failure().filter(|_| reported(claim, home.name()).is_none())?;

@@ -1,5 +1,7 @@
-//! A volume's *deed*: whose it is, and on which node. It is a Lease of `kube-system`, since a majority of the voters decides each write of
-//! those, and only if the writer has seen the one before.
+//! The *volume binding*: the record of a volume's claim and primary node.
+//!
+//! It is stored as a Lease in `kube-system`, because each Lease write is a compare-and-swap decided by a quorum of
+//! voters.
 
 use std::sync::Arc;
 
@@ -11,7 +13,7 @@ use crate::store::{Change, Entry, Snapshot};
 
 use super::{Volume, create, delete, update};
 
-/// The label that names the node with the data: of a deed, a volume, a snapshot's content.
+/// The label that names the node with the data. Set on bindings, volumes and snapshot contents.
 pub const HOME: &str = "skein.dev/home";
 
 const NAMESPACE: &str = "kube-system";
@@ -22,14 +24,14 @@ const TO: &str = "to";
 const FORCED: &str = "forced";
 const GIVEN_BY: &str = "given-by";
 
-/// Who makes and deletes a volume's data.
+/// The kind of a volume, which determines who creates and deletes its data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sort {
-    /// Its home, on its own disk.
+    /// Managed by the primary node, on its own disk.
     Local,
-    /// Its home, on an NFS server. Pods may be anywhere.
+    /// Managed by the primary node, on an NFS server. Pods may run anywhere.
     Nfs,
-    /// Somebody else. It has no home.
+    /// Managed externally. There is no primary node.
     Foreign,
 }
 
@@ -43,47 +45,48 @@ impl Sort {
     }
 }
 
-/// What is decided about one volume.
+/// The quorum-decided state of one volume.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Deed {
-    /// The volume's name. It may not be made yet.
+    /// The volume's name. The PersistentVolume may not exist yet.
     pub volume: String,
-    /// What sort it is of.
+    /// The kind of volume.
     pub sort: Sort,
-    /// Whose it is.
+    /// The UID of the bound claim.
     pub claim: Option<Uid>,
-    /// The node that has it.
+    /// The primary node.
     pub home: String,
-    /// How many homes it has had before. A folder is of one tenure, so that old data is never taken for the volume.
+    /// The number of previous primaries. Each data directory belongs to one generation, so stale data is never mistaken
+    /// for the volume.
     pub tenure: u32,
-    /// The node that is to have it next.
+    /// The target node of a pending move or failover.
     pub to: Option<String>,
-    /// Whether that is to take it without a last round.
+    /// Whether the target takes over without a final sync (a failover).
     pub forced: bool,
-    /// The home of the tenure before, if it has passed on all that it had.
+    /// The previous primary, if it handed over all its data.
     pub given_by: Option<String>,
-    /// What this was read from.
+    /// The Lease that this binding was read from.
     pub entry: Option<Arc<Entry>>,
 }
 
 impl Deed {
-    /// Begins one.
+    /// Creates a binding in generation 0.
     pub fn new(volume: &str, sort: Sort, claim: Option<Uid>, home: &str) -> Self {
         let (volume, home) = (volume.to_owned(), home.to_owned());
         Self { volume, sort, claim, home, tenure: 0, to: None, forced: false, given_by: None, entry: None }
     }
 
-    /// Finds that of a volume.
+    /// Looks up the binding of a volume.
     pub fn of(view: &Snapshot, volume: &str) -> Option<Self> {
         Self::read(view.get(&Self::key(volume))?)
     }
 
-    /// Finds the one that names a claim.
+    /// Looks up the binding of a claim.
     pub fn of_claim(view: &Snapshot, claim: Uid) -> Option<Self> {
         Self::with(view, CLAIM, &claim.to_string()).next()
     }
 
-    /// Lists those of which a node is the home, or is to be.
+    /// Lists the bindings whose primary or target is `node`.
     pub fn of_node(view: &Snapshot, node: &str) -> impl Iterator<Item = Self> {
         Self::with(view, HOME, node).chain(Self::with(view, TO, node))
     }
@@ -93,7 +96,7 @@ impl Deed {
         found.into_iter().filter_map(Self::read)
     }
 
-    /// Counts all.
+    /// Counts all bindings.
     pub fn count(view: &Snapshot) -> usize {
         view.list(&kinds::LEASE, Some(NAMESPACE)).filter(|lease| Self::is_at(&lease.key)).count()
     }
@@ -109,18 +112,18 @@ impl Deed {
         Some(Key::new(&kinds::PERSISTENT_VOLUME_CLAIM, field("namespace")?, field("name")?))
     }
 
-    /// Tells whether a key is that of a deed.
+    /// Returns whether `key` is the key of a binding.
     pub fn is_at(key: &Key) -> bool {
         *key.kind == kinds::LEASE && key.namespace == NAMESPACE && key.name.starts_with(PREFIX)
     }
 
-    /// Returns where that of a volume is. A volume's own name may be too long to put anything before it.
+    /// Returns the key of a volume's binding. The name is hashed, because it may be too long to take a prefix.
     pub fn key(volume: &str) -> Key {
         let hash = hex::encode(&Uid::derived(&[volume.as_bytes()]).0[..10]);
         Key::new(&kinds::LEASE, NAMESPACE, format!("{PREFIX}{hash}"))
     }
 
-    /// Reads a Lease; `None` if it is no deed.
+    /// Parses a Lease; `None` if it is not a binding.
     pub fn read(entry: &Arc<Entry>) -> Option<Self> {
         let label = |name: &str| entry.labels.get(name).cloned();
         let word = label(SORT).filter(|_| Self::is_at(&entry.key))?;
@@ -138,7 +141,7 @@ impl Deed {
         })
     }
 
-    /// Returns the change that makes it so, unless another was decided since it was read.
+    /// Returns the change that stores the binding, on condition that it is unchanged since it was read.
     pub fn write(&self) -> Change {
         let labels = [
             (SORT, Some(self.sort.word().to_owned())),
@@ -157,17 +160,17 @@ impl Deed {
         }
     }
 
-    /// Returns the change that ends it.
+    /// Returns the change that deletes the binding.
     pub fn end(&self) -> Option<Change> {
         self.entry.as_deref().map(delete)
     }
 
-    /// Returns the change by which its home passes it on, after a last round.
+    /// Returns the change with which the primary hands the volume to `to` after a final sync.
     pub fn give(&self, to: &str) -> Change {
         Self { given_by: Some(self.home.clone()), ..self.moved(to) }.write()
     }
 
-    /// Returns the change by which a node takes it, with the copy that it has.
+    /// Returns the change with which node `by` takes over the volume, using its replica.
     pub fn take(&self, by: &str) -> Change {
         self.moved(by).write()
     }

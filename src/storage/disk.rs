@@ -1,4 +1,4 @@
-//! A node as a place for volumes: whether it answers, and how much of its disk is not promised yet.
+//! A node as a volume host: its reachability, disk health and unallocated capacity.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,26 +13,26 @@ use crate::time::Wall;
 
 use super::{Claim, Deed, Sort, Volume, update};
 
-/// The annotation in which a Node says how large the disk for its volumes is. One without it keeps none.
+/// The Node annotation that holds the size of its volume disk. A node without it hosts no volumes.
 pub const CAPACITY: &str = "skein.dev/volume-capacity";
-/// The reason of the Node condition `DiskPressure` while the node cannot write its log.
+/// The reason of the Node condition `DiskPressure` while the node cannot write its WAL.
 pub const LOG_UNWRITABLE: &str = "DataDiskUnwritable";
 /// The start of the message of the Node condition `Ready` while the container runtime does not answer.
 pub const RUNTIME_DOWN: &str = "container runtime is down";
 /// The Node condition whose message lists the volumes that cannot be used there, separated by ", ". Absent while there are none.
 pub const VOLUMES_DAMAGED: &str = "VolumesDamaged";
 
-/// A node, read.
+/// A parsed Node, seen as a volume host.
 #[derive(Clone, Debug)]
 pub struct Disk {
-    /// As it is shown.
+    /// The snapshot entry.
     pub entry: Arc<Entry>,
-    /// The same, parsed.
+    /// The typed object.
     pub node: Node,
 }
 
 impl Disk {
-    /// Finds that of a node.
+    /// Looks up a node by name.
     pub fn of(view: &Snapshot, node: &str) -> Option<Self> {
         Self::read(view.get(&Key::cluster(&kinds::NODE, node))?)
     }
@@ -42,7 +42,8 @@ impl Disk {
         Some(Self { entry: Arc::clone(entry), node: entry.typed()? })
     }
 
-    /// Lists those that take what has no pod to choose for it: they answer, and are neither cordoned nor tainted.
+    /// Lists the nodes eligible for data that no pod places, such as replicas: reachable, writable, and neither
+    /// cordoned nor tainted.
     pub fn open(view: &Snapshot) -> impl Iterator<Item = Self> {
         let all = view.list(&kinds::NODE, None).filter_map(Self::read);
         all.filter(|disk| {
@@ -60,27 +61,28 @@ impl Disk {
         self.node.spec.iter().flat_map(|spec| spec.taints.iter().flatten())
     }
 
-    /// Tells whether it answers.
+    /// Returns whether the node is reachable.
     pub fn answers(&self) -> bool {
         self.taints().all(|taint| taint.key != UNREACHABLE)
     }
 
-    /// Returns whether it answers again and may hold records that have not arrived yet.
+    /// Returns whether the node is reachable again and may hold records that have not arrived yet.
     pub fn is_returning(&self) -> bool {
         self.taints().any(|taint| taint.key == RETURNING)
     }
 
-    /// Returns whether it can learn that a volume has become its own.
+    /// Returns whether the node can learn that it has become a volume's primary.
     pub fn can_take_volumes(&self) -> bool {
         self.answers() && self.log_failure().is_none()
     }
 
-    /// Returns why it cannot write its log, if so. It then shows no change of the cluster, and its own changes reach nobody.
+    /// Returns the error if the node cannot write its WAL. It then applies no cluster changes, and its own changes do
+    /// not propagate.
     pub fn log_failure(&self) -> Option<&str> {
         self.condition("DiskPressure").filter(|it| it.reason.as_deref() == Some(LOG_UNWRITABLE))?.message.as_deref()
     }
 
-    /// Returns why its container runtime does not answer, if so.
+    /// Returns the error if the node's container runtime is down.
     pub fn runtime_failure(&self) -> Option<&str> {
         self.condition("Ready")?.message.as_deref().filter(|message| message.starts_with(RUNTIME_DOWN))
     }
@@ -99,18 +101,19 @@ impl Disk {
         self.node.status.as_ref()?.conditions.iter().flatten().find(|condition| condition.type_ == name)
     }
 
-    /// Returns since when it counts as lost.
+    /// Returns the time since which the node has been considered lost.
     pub fn lost_since(&self) -> Option<Wall> {
         let taint = self.taints().find(|taint| taint.key == UNREACHABLE && taint.effect == "NoExecute")?;
         taint.time_added.as_ref().map(Wall::of)
     }
 
-    /// Tells whether it is cordoned.
+    /// Returns whether the node is cordoned.
     pub fn is_cordoned(&self) -> bool {
         self.node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true))
     }
 
-    /// Returns the change by which it tells its size, unless that is near enough: ZFS tells another one all the time.
+    /// Returns the change that updates the capacity annotation, unless it is within 5%. ZFS reports a different size
+    /// all the time.
     pub fn measured(&self, bytes: i64) -> Option<Change> {
         let bytes = bytes >> 20 << 20;
         let mut object = ((capacity(&self.node) - bytes).abs() > bytes / 20).then(|| self.entry.value())?;
@@ -119,7 +122,7 @@ impl Disk {
     }
 }
 
-/// Tells whether there is such a node, and it answers.
+/// Returns whether the node exists and is reachable.
 pub fn answers(view: &Snapshot, node: &str) -> bool {
     Disk::of(view, node).is_some_and(|disk| disk.answers())
 }
@@ -136,13 +139,13 @@ pub fn presumed_alive_until(view: &Snapshot, node: &str) -> Wall {
     expiry.unwrap_or_default()
 }
 
-/// Returns how many bytes a node has for volumes.
+/// Returns a node's volume capacity in bytes.
 pub fn capacity(node: &Node) -> i64 {
     let said = node.metadata.annotations.as_ref().and_then(|all| all.get(CAPACITY));
     said.and_then(|size| size.parse().ok()).map_or(0, Quantity::value).max(0)
 }
 
-/// Returns how many of them no volume has been promised.
+/// Returns the bytes of a node's capacity that are not allocated to volumes.
 pub fn free(view: &Snapshot, node: &Node) -> i64 {
     let deeds = Deed::of_node(view, node.metadata.name.as_deref().unwrap_or_default());
     let sizes = deeds.filter(|deed| deed.sort == Sort::Local).filter_map(|deed| {

@@ -1,4 +1,4 @@
-//! What the cluster and the sidecars of CSI drivers say to each other: which drivers a node has, what is attached, what has to grow.
+//! The API objects shared with CSI sidecars: a node's drivers, volume attachments and pending expansions.
 
 use std::collections::BTreeMap;
 
@@ -11,28 +11,28 @@ use crate::store::{Change, Snapshot};
 
 use super::{Claim, Sort, Volume, copies, create, items, report, text, update};
 
-/// The condition by which a driver's resizer leaves the rest to the node.
+/// The claim condition with which a driver's resizer leaves the file system expansion to the node.
 const RESIZE_PENDING: &str = "FileSystemResizePending";
 
-/// What a driver says of the node that it runs on.
+/// A CSI driver's information about the node it runs on.
 #[derive(Clone, Debug)]
 pub struct Driver {
-    /// Its own name.
+    /// The driver's name.
     pub name: String,
-    /// Its name for the node.
+    /// The driver's ID for the node.
     pub id: String,
-    /// How many volumes it can have there; 0 for any number.
+    /// Maximum number of the driver's volumes on the node; 0 for no limit.
     pub most_volumes: i64,
-    /// Labels by which its volumes name the nodes that they reach.
+    /// Topology labels that the driver's volumes use to select nodes.
     pub topology: BTreeMap<String, String>,
 }
 
-/// Returns the spec of a CSIDriver; null if there is none, which stands for the defaults.
+/// Returns the spec of a CSIDriver, or null (all defaults) if it does not exist.
 pub fn spec(view: &Snapshot, name: &str) -> Value {
     view.get(&Key::cluster(&kinds::CSI_DRIVER, name)).map(|driver| driver.value()["spec"].take()).unwrap_or_default()
 }
 
-/// Returns where the VolumeAttachment of a volume to a node is, by upstream's name; `None` if it needs none.
+/// Returns the key of the VolumeAttachment for a volume and node, named as upstream does; `None` if none is required.
 pub fn attachment(view: &Snapshot, volume: &Volume, node: &str) -> Option<Key> {
     let csi = volume.object["spec"].get("csi").filter(|_| volume.sort() == Sort::Foreign)?;
     let hash = hex::encode(Sha256::digest([text(&csi["volumeHandle"]), text(&csi["driver"]), node].concat()));
@@ -40,7 +40,7 @@ pub fn attachment(view: &Snapshot, volume: &Volume, node: &str) -> Option<Key> {
     is_needed.then(|| Key::cluster(&kinds::VOLUME_ATTACHMENT, format!("csi-{hash}")))
 }
 
-/// Returns the next change by which a node's labels and its CSINode come to tell of its drivers.
+/// Returns the next change that syncs a node's labels and CSINode with its drivers.
 pub fn announce(view: &Snapshot, node: &str, drivers: &[&Driver]) -> Option<Change> {
     let entry = view.get(&Key::cluster(&kinds::NODE, node))?;
     let mut labels = drivers
@@ -76,7 +76,7 @@ fn listed(driver: &Driver) -> Value {
     listed
 }
 
-/// Lists the running pods of a node with a volume whose file system has to grow.
+/// Lists the running pods of a node that have a volume awaiting file system expansion.
 pub fn growing(view: &Snapshot, node: &str) -> Vec<(Uid, Claim, Volume)> {
     let pods = view.on_node(node).filter(|pod| pod.phase.as_deref() == Some("Running"));
     let found = pods.flat_map(|pod| pod.ties.iter().map(move |name| (pod, name))).filter_map(|(pod, name)| {
@@ -86,7 +86,7 @@ pub fn growing(view: &Snapshot, node: &str) -> Vec<(Uid, Claim, Volume)> {
     found.collect()
 }
 
-/// Returns the change that tells that it has.
+/// Returns the change that reports a completed expansion.
 pub fn grown(claim: &Claim, volume: &Volume) -> Change {
     let mut status = claim.object["status"].clone();
     status["capacity"] = volume.object["spec"]["capacity"].clone();

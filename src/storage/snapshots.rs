@@ -1,6 +1,8 @@
-//! VolumeSnapshots of local volumes. They are custom resources, as upstream, so that other drivers' snapshots can stand beside them.
+//! VolumeSnapshots of local volumes. As upstream they are custom resources, so other drivers' snapshots can coexist
+//! with them.
 //!
-//! The volume's home takes one, makes its VolumeSnapshotContent, and deletes both folder and content after the snapshot.
+//! The volume's primary takes the snapshot and creates its VolumeSnapshotContent. When the snapshot is deleted, it
+//! deletes the directory and the content.
 
 use std::sync::Arc;
 
@@ -14,17 +16,17 @@ use crate::time::Wall;
 
 use super::{Claim, HOME, Source, Volume, is_deleted, labelled, report, text};
 
-/// Their API group.
+/// The snapshot API group.
 pub const GROUP: &str = "snapshot.storage.k8s.io";
-/// Its resources.
+/// The resources of the group.
 pub const PLURALS: [&str; 3] = ["volumesnapshots", "volumesnapshotcontents", "volumesnapshotclasses"];
 
-/// Returns where the definition of one of the [`PLURALS`] is.
+/// Returns the key of the CRD for one of the [`PLURALS`].
 pub fn definition_key(plural: &str) -> Key {
     Key::cluster(&kinds::CUSTOM_RESOURCE_DEFINITION, format!("{plural}.{GROUP}"))
 }
 
-/// Returns a definition as it is made.
+/// Returns the manifest of a snapshot CRD.
 pub fn definition(key: &Key) -> Option<Value> {
     let all: Vec<Value> = serde_yaml_ng::from_str(include_str!("snapshots.yaml")).expect("it is a list");
     all.into_iter().find(|definition| definition["metadata"]["name"] == key.name)
@@ -38,21 +40,21 @@ fn find<'a>(view: &'a Snapshot, of: &str, namespace: &str, name: &str) -> Option
     view.get(&Key::new(kind(view, of)?, namespace, name))
 }
 
-/// Tells whether an object is a VolumeSnapshot that is still to be taken.
+/// Returns whether an object is a VolumeSnapshot that has not been taken yet.
 pub fn is_wanted(entry: &Entry) -> bool {
     (entry.key.kind.group, entry.key.kind.plural) == (GROUP, PLURALS[0])
         && !entry.terminating
         && entry.value()["status"]["readyToUse"] != true
 }
 
-/// Lists those of a claim.
+/// Lists the pending snapshots of a claim.
 pub fn wanted(view: &Snapshot, claim: &Claim) -> Vec<Arc<Entry>> {
     let Key { namespace, name, .. } = &claim.entry.key;
     let all = kind(view, "VolumeSnapshot").into_iter().flat_map(|kind| view.tied(kind, Some(namespace), name));
     all.filter(|snapshot| is_wanted(snapshot)).cloned().collect()
 }
 
-/// Returns the name of a snapshot's content, and of its folder.
+/// Returns the name of a snapshot's content, which is also its directory name.
 pub fn content_name(snapshot: &Entry) -> String {
     format!("snapcontent-{}", snapshot.uid)
 }
@@ -62,10 +64,11 @@ pub fn content<'a>(view: &'a Snapshot, snapshot: &Entry) -> Option<&'a Arc<Entry
     find(view, "VolumeSnapshotContent", "", &content_name(snapshot))
 }
 
-/// Returns the change that makes a snapshot's content. It comes before the folder, so that no folder is ever forgotten.
+/// Returns the change that creates a snapshot's content. It precedes the directory, so that no directory is ever
+/// orphaned.
 ///
 /// # Errors
-/// Its class is not there, or is another driver's.
+/// Fails if the VolumeSnapshotClass is missing or belongs to another driver, or if the content's CRD is missing.
 pub fn begun(view: &Snapshot, snapshot: &Entry, volume: &Volume, home: &str) -> Result<Change, String> {
     let Entry { key, uid, .. } = snapshot;
     let mut spec = json!({"driver": LOCAL, "deletionPolicy": "Delete", "source": {"volumeHandle": volume.name()},
@@ -79,13 +82,13 @@ pub fn begun(view: &Snapshot, snapshot: &Entry, volume: &Volume, home: &str) -> 
     }
     let defined = definition_key(PLURALS[1]);
     let kind = view.get(&defined).and_then(|entry| Some(Definition::of(&entry.value())?.version("v1")?.kind.stored()));
-    let key = Key::cluster(kind.ok_or_else(|| format!("{defined} is not there"))?, content_name(snapshot));
+    let key = Key::cluster(kind.ok_or_else(|| format!("{defined} does not exist"))?, content_name(snapshot));
     let object = json!({"apiVersion": format!("{GROUP}/v1"), "kind": key.kind.kind,
         "metadata": {"name": key.name, "labels": {HOME: home}}, "spec": spec});
     Ok(Change::Create { key, object })
 }
 
-/// Returns the changes that tell that a snapshot was taken, of a volume of that size.
+/// Returns the changes that mark a snapshot as ready, with `size` as its restore size.
 pub fn taken(snapshot: &Entry, content: &Entry, size: i64, at: Wall) -> [Change; 2] {
     let name = &content.key.name;
     let nanos = at.0.saturating_mul(1_000);
@@ -102,12 +105,12 @@ pub fn taken(snapshot: &Entry, content: &Entry, size: i64, at: Wall) -> [Change;
     ]
 }
 
-/// Returns the change that tells why it was not.
+/// Returns the change that reports a failed snapshot.
 pub fn failed(snapshot: &Entry, why: &str) -> Change {
     report(snapshot, json!({"readyToUse": false, "error": {"message": why}}))
 }
 
-/// Finds a snapshot that is ready, to fill a volume with.
+/// Looks up a ready snapshot as the data source for a new volume.
 pub(super) fn source(view: &Snapshot, namespace: &str, name: &str) -> Option<Source> {
     let content = content(view, find(view, "VolumeSnapshot", namespace, name)?)?;
     let size = content.value()["status"]["restoreSize"].as_i64()?;

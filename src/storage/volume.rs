@@ -1,4 +1,4 @@
-//! A PersistentVolume: whose it is, where it can be used, and what one looks like that a node has made.
+//! PersistentVolumes: their claim, node affinity and reclaim state, and the objects that a node provisions.
 
 use std::sync::Arc;
 
@@ -14,27 +14,27 @@ use crate::store::{Change, Entry, Snapshot};
 use super::class::{self, Class};
 use super::{Claim, Deed, HOME, Sort, bytes, create, is_deleted, text};
 
-/// The finalizer that keeps a volume while it is bound, and until data that is to be deleted is.
+/// The finalizer that keeps a volume while it is bound and, if its data is to be deleted, until that is done.
 pub const VOLUME_PROTECTION: &str = "kubernetes.io/pv-protection";
 const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 const TENURE: &str = "skein.dev/tenure";
 
-/// A volume, read.
+/// A parsed PersistentVolume.
 #[derive(Clone, Debug)]
 pub struct Volume {
-    /// As it is shown.
+    /// The snapshot entry.
     pub entry: Arc<Entry>,
-    /// The same, parsed.
+    /// The object as JSON.
     pub object: Value,
 }
 
 impl Volume {
-    /// Finds one.
+    /// Looks up a volume by name.
     pub fn named(view: &Snapshot, name: &str) -> Option<Self> {
         view.get(&Key::cluster(&kinds::PERSISTENT_VOLUME, name)).map(Self::read)
     }
 
-    /// Reads one.
+    /// Parses a snapshot entry.
     pub fn read(entry: &Arc<Entry>) -> Self {
         Self { entry: Arc::clone(entry), object: entry.value() }
     }
@@ -49,39 +49,40 @@ impl Volume {
         bytes(&self.object["spec"]["capacity"]["storage"])
     }
 
-    /// Tells who has made it; `None` if it was written by hand.
+    /// Returns the kind of provisioner that created the volume; `None` if it was created manually.
     pub fn made_as(&self) -> Option<Sort> {
         self.object["metadata"]["annotations"][PROVISIONED_BY].as_str().map(class::sort_of)
     }
 
-    /// Returns its sort.
+    /// Returns the kind of volume.
     pub fn sort(&self) -> Sort {
         self.made_as().unwrap_or(Sort::Foreign)
     }
 
-    /// Returns the claim that it is bound to, or was.
+    /// Returns the UID of the claim that the volume is or was bound to.
     pub fn claim(&self) -> Option<Uid> {
         self.object["spec"]["claimRef"]["uid"].as_str()?.parse().ok()
     }
 
-    /// Tells whether it names a claim.
+    /// Returns whether `claimRef` names a claim.
     pub fn is_reserved(&self) -> bool {
         !text(&self.object["spec"]["claimRef"]["name"]).is_empty()
     }
 
-    /// Tells whether it names this claim, or none.
+    /// Returns whether `claimRef` names this claim or is unset.
     pub fn is_for(&self, claim: &Claim) -> bool {
         let (named, Entry { key, uid, .. }) = (&self.object["spec"]["claimRef"], &*claim.entry);
         let is_named = named["namespace"] == key.namespace && named["name"] == key.name;
         !self.is_reserved() || is_named && ["", &uid.to_string()].contains(&text(&named["uid"]))
     }
 
-    /// Returns what becomes of it after its claim.
+    /// Returns the reclaim policy.
     pub fn policy(&self) -> &str {
         text(&self.object["spec"]["persistentVolumeReclaimPolicy"])
     }
 
-    /// Tells whether its claim is no more. One that is merely not here may be on its way, unless that was settled before.
+    /// Returns whether the volume's claim is gone. A claim that is merely absent may not have arrived yet, so that
+    /// counts only if the volume was already released or its policy is `Retain`.
     pub fn is_released(&self, view: &Snapshot) -> bool {
         let named = &self.object["spec"]["claimRef"]["uid"];
         let is_absent = self.claim().is_none_or(|uid| view.by_uid(uid).is_none() && !view.is_displaced(uid));
@@ -89,24 +90,24 @@ impl Volume {
         !text(named).is_empty() && is_absent && (is_deleted(view, named) || is_settled || self.policy() == "Retain")
     }
 
-    /// Tells whether its home is to delete its data.
+    /// Returns whether the primary should delete the volume's data.
     pub fn is_doomed(&self, view: &Snapshot) -> bool {
         self.sort() != Sort::Foreign && self.policy() == "Delete" && self.is_released(view)
     }
 
-    /// Tells whether its node affinity allows a node.
+    /// Returns whether the volume's node affinity allows a node.
     pub fn reaches(&self, node: &Node) -> bool {
         let required = self.object["spec"]["nodeAffinity"].get("required");
         required.is_none_or(|terms| NodeSelector::deserialize(terms).is_ok_and(|terms| fit::selects(&terms, node)))
     }
 
-    /// Returns the deed that it shows: backups hold no Leases, and users can delete them.
+    /// Reconstructs the binding from the volume's metadata. Backups contain no Leases, and users can delete them.
     pub fn shown_deed(&self) -> Option<Deed> {
         let tenure = text(&self.object["metadata"]["annotations"][TENURE]).parse().ok()?;
         Some(Deed { tenure, ..Deed::new(self.name(), Sort::Local, None, self.entry.labels.get(HOME)?) })
     }
 
-    /// Writes into a local volume where its deed says it is.
+    /// Records a binding's primary and generation in a local volume's metadata and node affinity.
     pub fn show(object: &mut Value, deed: &Deed) {
         object["metadata"]["labels"][HOME] = deed.home.clone().into();
         object["metadata"]["annotations"][TENURE] = deed.tenure.to_string().into();
@@ -114,7 +115,7 @@ impl Volume {
         object["spec"]["nodeAffinity"] = json!({"required": {"nodeSelectorTerms": [{"matchExpressions": [node]}]}});
     }
 
-    /// Returns the change by which a node says that it has made the folder for a claim.
+    /// Returns the change that creates the PersistentVolume, once a node has created the directory for a claim.
     pub fn made(deed: &Deed, claim: &Claim, Class(class): &Class) -> Change {
         let asked = &claim.object["spec"];
         let mut object = json!({

@@ -1,7 +1,7 @@
-//! Backups of volumes: a folder with a copy of each, which later backups bring up to date.
+//! Volume backups: a directory with one replica per volume, which later backups update incrementally.
 //!
-//! The command asks its machine's agent for a volume by a line on a socket that only root can open. The agent connects it with the
-//! volume's home, and the command is the receiving end of a round.
+//! The CLI requests a volume by writing its name to the local agent's root-only socket. The agent connects it to the
+//! volume's primary, and the CLI acts as the receiver of a sync.
 
 use std::fs;
 use std::io::{self, Error, Write as _};
@@ -27,22 +27,22 @@ use super::transfer::refuse;
 /// The lock file in a backup directory.
 const LOCK_FILE: &str = ".lock";
 
-/// Where backups of volumes are.
+/// An open, locked backup directory.
 pub struct Vault {
-    /// The folder.
+    /// The local path of the backup.
     pub folder: PathBuf,
-    /// Two commands at once would mix their rounds.
+    /// Keeps two concurrent commands from interleaving their syncs.
     _locks: Vec<fs::File>,
     _mounted: Option<Visit>,
 }
 
 impl Vault {
-    /// Tells whether a user means one by this.
+    /// Returns whether a user-supplied location is a backup directory or URL.
     pub fn is_at(place: &Path) -> bool {
         place.is_dir() || place.to_string_lossy().contains("://")
     }
 
-    /// Opens a folder, which is made, or `nfs://SERVER/PATH`.
+    /// Opens a directory, creating it if needed, or `nfs://SERVER/PATH`.
     pub fn open(place: &Path) -> io::Result<Self> {
         let mounted = match place.to_string_lossy().split_once("://") {
             None => None,
@@ -51,18 +51,18 @@ impl Vault {
                 Some(Visit::begin(&Share { server: server.into(), path: format!("/{path}"), options: Vec::new() })?)
             }
             Some((other, _)) => {
-                return Err(Error::other(format!("{other}:// is not supported: give a folder or nfs://SERVER/PATH")));
+                return Err(Error::other(format!("{other}:// is not supported: use a directory or nfs://SERVER/PATH")));
             }
         };
         let folder = mounted.as_ref().map_or(place, |visit| &visit.0).to_owned();
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;
-        // NFS passes only locks of regular files on to the server. A read-only backup has just that of its directory.
+        // NFS forwards only locks on regular files to the server. A read-only backup gets only the directory lock.
         let mut options = fs::File::options();
         options.read(true).write(true).create(true).truncate(false).mode(0o600).custom_flags(nix::libc::O_NOFOLLOW);
         let mut locks = vec![fs::File::open(&folder)?];
         locks.extend(options.open(folder.join(LOCK_FILE)).ok());
         if locks.iter().any(|lock| matches!(lock.try_lock(), Err(fs::TryLockError::WouldBlock))) {
-            return Err(Error::other("another backup or restore is at work there"));
+            return Err(Error::other("another backup or restore is using that directory"));
         }
         Ok(Self { folder, _locks: locks, _mounted: mounted })
     }
@@ -77,7 +77,7 @@ impl Vault {
             if entry.path_is_symlink() {
                 return Err(Error::other(format!("{} is a symbolic link: remove it", entry.path().display())));
             }
-            // The second is where deleted trees of the volume go first.
+            // `data.old` is the trash directory for the volume's deleted trees.
             if entry.depth() == 1
                 && entry.file_type().is_dir()
                 && ["data", "data.old"].iter().any(|name| entry.file_name() == *name)
@@ -88,16 +88,17 @@ impl Vault {
         Ok(replica)
     }
 
-    /// Brings the copy of a volume up to date, through the agent at `socket`.
+    /// Updates the backup of a volume through the agent at `socket`.
     pub fn fetch(&self, socket: &Path, volume: &str) -> io::Result<()> {
         let replica = self.copy(volume)?;
         let mut stream = UnixStream::connect(socket)
-            .map_err(|why| Error::other(format!("no agent that runs pods answers here: {why}")))?;
+            .map_err(|why| Error::other(format!("failed to connect to a local agent that runs pods: {why}")))?;
         writeln!(stream, "{volume}")?;
         replica.receive(&stream)
     }
 
-    /// Puts a volume among those of a node, which will take it. Returns whether the backup has it.
+    /// Copies a volume into a node's volume directory, where the node will take it over. Returns whether the backup
+    /// contains it.
     pub fn restore(&self, volume: &str, volumes: &Path) -> io::Result<bool> {
         let (from, shelf) = (self.copy(volume)?, Shelf::of(volumes, volume)?);
         // The state of a first backup appears only when its committed journal has been applied.
@@ -107,7 +108,7 @@ impl Vault {
         let held = shelf.held()?;
         // A replica that the lost cluster left here is probably newer than the backup.
         if !held.tenures.is_empty() || held.copy.is_some_and(|copy| copy.is_whole && !copy.is_restored) {
-            return Err(Error::other(format!("{} is there already: move it away", shelf.0.display())));
+            return Err(Error::other(format!("{} already exists; move it away", shelf.0.display())));
         }
         from.settle()?;
         if from.state().is_none() {
@@ -119,17 +120,17 @@ impl Vault {
     }
 }
 
-/// Serves commands for ever.
+/// Serves backup requests forever.
 pub(super) async fn serve(keeper: &Keeper) {
     let listener = match listen(&keeper.config.socket) {
         Ok(listener) => listener,
         Err(error) => {
-            return tracing::warn!(%error, socket = ?keeper.config.socket, "volumes cannot be backed up from here");
+            return tracing::warn!(%error, socket = ?keeper.config.socket, "failed to listen on the backup socket; volumes cannot be backed up from this node");
         }
     };
     let commands = futures_util::stream::poll_fn(|context| listener.poll_accept(context).map(Some));
     let serve = async |accepted: io::Result<(tokio::net::UnixStream, _)>| match accepted {
-        // The command is told why.
+        // The error has already been sent to the client.
         Ok((stream, _)) => drop(connect(keeper, BufReader::new(stream)).await),
         Err(_) => tokio::time::sleep(LOOK).await,
     };
@@ -147,7 +148,7 @@ async fn connect(keeper: &Keeper, mut stream: BufReader<tokio::net::UnixStream>)
     let mut line = String::new();
     (&mut stream).take(256).read_line(&mut line).await?;
     let Some(deed) = Deed::of(&keeper.handle.snapshot(), line.trim_end()) else {
-        return refuse(stream, "no leader has said yet where it is").await;
+        return refuse(stream, "no leader has assigned the volume to a node yet").await;
     };
     if deed.home == keeper.config.node {
         return keeper.serve(&deed.volume, (&deed.home, deed.tenure), Errand::Send, Box::new(stream)).await;

@@ -1,4 +1,4 @@
-//! Watches the cluster for volumes that concern this node, and keeps a tender for each.
+//! The volume manager: watches the cluster for volumes that concern this node and runs one worker for each.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -24,14 +24,14 @@ use super::shelf::{self, Shelf};
 use super::tender::Tender;
 use super::{Config, Mounter, apart, backup};
 
-/// How often all is looked at without a reason: folders go and disks fail unannounced.
+/// Interval between periodic checks, since directories vanish and disks fail without notice.
 pub(super) const LOOK: Duration = Duration::from_secs(5);
-/// The same while nothing of any volume is here: then only the disk's size can change.
+/// Poll interval while the node has no volumes, when only the disk size can change.
 const IDLE: Duration = Duration::from_secs(600);
-/// How long changes are gathered, so that a busy cluster does not keep this busy too.
+/// Delay for batching changes, so that a busy cluster does not keep the manager busy.
 const GATHER: Duration = Duration::from_millis(10);
 
-/// What all work on volumes shares.
+/// State shared by all volume tasks of a node.
 pub struct Keeper {
     pub(super) config: Config,
     pub(super) cluster: ClusterId,
@@ -40,18 +40,18 @@ pub struct Keeper {
     pub(super) writers: Arc<dyn Writers>,
     pub(super) clock: fn() -> Wall,
     pub(super) locks: Locks,
-    /// The turns of rounds, by the node that they go to.
+    /// Semaphores that limit concurrent syncs, by destination node.
     pub(super) turns: Mutex<BTreeMap<String, Arc<Semaphore>>>,
-    /// When the bandwidth that was used is paid for.
+    /// Rate limiter state: the time by which the bytes sent so far fit the bandwidth limit.
     pub(super) paid: Mutex<Instant>,
-    /// Something about claims, volumes or deeds is new.
+    /// Notified when claims, volumes or bindings change.
     pub(super) news: watch::Sender<()>,
     /// The volumes that cannot be used here, as last reported to the node.
     damaged: Mutex<BTreeSet<String>>,
 }
 
 impl Keeper {
-    /// Makes one that does nothing before [`Keeper::run`].
+    /// Creates a manager, which does nothing until [`Self::run`].
     pub fn new(
         config: Config,
         cluster: ClusterId,
@@ -75,7 +75,7 @@ impl Keeper {
         }
     }
 
-    /// Looks after volumes and CSI drivers until `shutdown`.
+    /// Manages volumes and CSI drivers until `shutdown`.
     pub async fn run(self: Arc<Self>, mounter: Arc<Mounter>, shutdown: CancellationToken) {
         let all =
             async { tokio::join!(self.watch(), self.tend_all(), mounter.drivers.follow(&self), backup::serve(&self)) };
@@ -111,13 +111,13 @@ impl Keeper {
             }
             let told = self.write(|view| Disk::of(view, node)?.measured(capacity?)).await;
             let done = told.and(self.erase_snapshots().await);
-            let done = done.inspect_err(|error| tracing::debug!(%error, "volumes are looked after again later"));
+            let done = done.inspect_err(|error| tracing::debug!(%error, "failed to reconcile volumes; will retry"));
             let is_idle = matches!(done, Ok(0)) && tended.is_empty();
             timeout_at(Instant::now() + if is_idle { IDLE } else { LOOK }, news.changed()).await.ok();
         }
     }
 
-    /// Returns how many were to be deleted.
+    /// Deletes the data and contents of deleted snapshots. Returns how many were due for deletion.
     async fn erase_snapshots(&self) -> io::Result<usize> {
         let doomed: Vec<_> = {
             let view = self.handle.snapshot();
@@ -125,13 +125,13 @@ impl Keeper {
         };
         let mut erased = Vec::new();
         for content in &doomed {
-            // A volume may be being filled with it.
+            // A new volume may be being populated from this snapshot.
             let Ok(_lock) = tokio::time::timeout(GATHER, self.locks.lock(&content.key.name)).await else { continue };
             let shelf = self.shelf(&content.key.name)?;
             apart(move || shelf.erase()).await?;
             erased.push(content);
         }
-        // The log may have room again only after all of them are erased.
+        // Commit only after erasing all of them: the WAL may need the freed space.
         for content in erased {
             self.commit(storage::delete(content)).await?;
         }
@@ -151,7 +151,7 @@ impl Keeper {
         Shelf::of(&self.config.folder, name)
     }
 
-    /// Makes a change. That somebody was faster is no error: there will be news.
+    /// Commits a change and returns whether it applied. Losing a race is not an error, because a notification follows.
     pub(super) async fn commit(&self, change: Change) -> io::Result<bool> {
         match self.handle.commit(change, false).await {
             Ok(_) => Ok(true),
@@ -160,7 +160,7 @@ impl Keeper {
         }
     }
 
-    /// Makes the change that `plan` wants, if any, and has it thought out again if somebody was faster.
+    /// Commits the change that `plan` returns, if any, and replans after a conflict.
     pub(super) async fn write(&self, plan: impl Fn(&Snapshot) -> Option<Change>) -> io::Result<()> {
         for _ in 0..20 {
             let Some(change) = plan(&self.handle.snapshot()) else { return Ok(()) };
@@ -169,7 +169,7 @@ impl Keeper {
             }
             sleep(5 * GATHER).await;
         }
-        Err(io::Error::other("others change the object all the time"))
+        Err(io::Error::other("failed to update the object: too many conflicts"))
     }
 
     pub(super) fn tell(&self, about: &Entry, kind: NoteType, reason: &'static str, message: String) {

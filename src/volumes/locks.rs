@@ -1,4 +1,4 @@
-//! A lock for each name, kept as long as somebody has it or waits.
+//! Per-name async locks. An entry lives as long as its lock is held or awaited.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};

@@ -1,12 +1,13 @@
-//! This node's part in volumes: does on its disk what `storage::chores` says, makes rounds for copies, snapshots and backups, and mounts
-//! what pods are to have, of its own disk, NFS servers and CSI drivers.
+//! The node's volume I/O layer. It executes the actions from `storage::actions` on disk, runs syncs for replicas,
+//! snapshots and backups, and mounts local, NFS and CSI volumes for pods.
 //!
 //! ```text
-//! snapshots -> keeper -> a tender for each volume that is here or is to be -> shelf (folders), transfer (rounds) -> changes, notes
-//! runtime -> mounter -> shelf, nfs, csi
+//! snapshots -> VolumeManager -> one VolumeWorker per volume -> VolumeDir, transfer (syncs) -> changes, Events
+//! runtime -> Mounter -> VolumeDir, nfs, csi
 //! ```
 //!
-//! Whoever works on a volume's folders holds its lock. Nothing is remembered that a restart could lose: the folders' names say all.
+//! All work on a volume's directories holds that volume's lock. No state depends on memory: the directory names encode
+//! it.
 
 #![allow(clippy::disallowed_methods)]
 
@@ -32,22 +33,22 @@ use std::path::PathBuf;
 pub use keeper::Keeper;
 pub use mounter::Mounter;
 
-/// What a machine's owner says about volumes.
+/// Volume settings of a node.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// This node's name.
     pub node: String,
-    /// Where volumes are kept.
+    /// The directory that holds the volumes.
     pub folder: PathBuf,
-    /// Bytes a second that all rounds together may send; 0 for no limit.
+    /// Bandwidth limit for all syncs together, in bytes per second; 0 for no limit.
     pub bandwidth: u64,
-    /// Where CSI drivers expect a kubelet's files.
+    /// The kubelet root directory that CSI drivers expect.
     pub kubelet: PathBuf,
-    /// Where `agent backup` asks for volumes.
+    /// The socket on which `agent backup` requests volumes.
     pub socket: PathBuf,
 }
 
-/// Does work on files in a thread of its own, for which an agent that stops does not wait: it may take hours.
+/// Runs file I/O on a detached thread. It may take hours, so agent shutdown does not wait for it.
 fn apart<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> impl Future<Output = io::Result<T>> {
@@ -55,6 +56,6 @@ fn apart<T: Send + 'static>(
     let spawned = std::thread::Builder::new().name("volumes".into()).spawn(move || drop(answer.send(work())));
     async move {
         spawned?;
-        answered.await.map_err(|_| io::Error::other("work on a volume's files was lost"))?
+        answered.await.map_err(|_| io::Error::other("the volume I/O thread died"))?
     }
 }

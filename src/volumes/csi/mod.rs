@@ -1,7 +1,8 @@
-//! The kubelet's side of CSI drivers: has them stage a volume once for the node and publish it for each pod, at the paths that upstream
-//! has, since drivers' manifests mount those.
+//! The kubelet side of CSI: stages a volume once per node and publishes it for each pod. It uses upstream's paths,
+//! because driver manifests mount those.
 //!
-//! What is asked of a driver is written down first, beside the pod's link, so that an agent that comes back can undo it.
+//! Each publication is recorded next to the pod's symlink before the driver is called, so that a restarted agent can
+//! undo it.
 
 mod registry;
 mod wire;
@@ -32,11 +33,11 @@ const SINGLE_NODE_MULTI_WRITER: i64 = 5;
 
 /// The drivers of this node.
 pub struct Drivers {
-    /// What they take for the kubelet's folder.
+    /// The directory that drivers treat as the kubelet root.
     root: PathBuf,
-    /// Their sockets, by their names.
+    /// Socket paths by driver name.
     sockets: watch::Sender<BTreeMap<String, PathBuf>>,
-    /// A driver is asked one thing at a time about a volume.
+    /// Serializes the driver calls for each volume.
     locks: Locks,
 }
 
@@ -50,7 +51,7 @@ struct Published {
 }
 
 impl Published {
-    /// Returns the folder that has a file for each user of what is staged, and this one's file.
+    /// Returns the directory with one reference file per user of the staged volume, and this publication's file.
     fn user(&self) -> Option<(PathBuf, PathBuf)> {
         let users = self.staging.as_ref()?.with_file_name("users");
         Some((users.clone(), users.join(hash(&text(&self.target)))))
@@ -79,7 +80,7 @@ impl Drivers {
         legacy.unwrap_or_else(|| dir(&format!("{driver}\0{handle}"))).join("mount")
     }
 
-    /// Has a volume mounted for a pod, whose link will be at `place`. Returns where.
+    /// Stages and publishes a volume for a pod whose symlink will be at `link`. Returns the target path.
     pub async fn publish(&self, pod: Uid, csi: &Csi, place: &Path) -> io::Result<PathBuf> {
         let (socket, _lock) = (self.socket(&csi.driver)?, self.locks.lock(&csi.handle).await);
         let Capabilities { all } = call(&socket, "/csi.v1.Node/NodeGetCapabilities", ()).await?;
@@ -106,16 +107,16 @@ impl Drivers {
             let stage = Stage { volume, attached, staging, access, secrets: csi.stage_secret.clone(), context };
             call::<_, ()>(&socket, "/csi.v1.Node/NodeStageVolume", stage).await?;
         }
-        create_private(record.target.parent().expect("it is in a folder of its own"))?;
+        create_private(record.target.parent().expect("the target has a parent directory"))?;
         call::<_, ()>(&socket, "/csi.v1.Node/NodePublishVolume", publish).await?;
         Ok(record.target)
     }
 
-    /// Has all unmounted that was for the places in a folder.
+    /// Unpublishes all volumes recorded in a pod's directory.
     pub async fn unpublish(&self, folder: &Path) -> io::Result<()> {
         let files = unless_gone(fs::read_dir(folder))?.into_iter().flatten().flatten().map(|entry| entry.path());
         for file in files.filter(|path| path.extension() == Some("csi".as_ref())) {
-            // One that is cut short was being written when the power went, and the mounts with it.
+            // A truncated record means that power failed while it was written, so the mounts are gone too.
             if let Ok(record) = serde_json::from_slice(&fs::read(&file)?) {
                 self.undo(&record).await?;
             }
@@ -127,7 +128,7 @@ impl Drivers {
     async fn undo(&self, record: &Published) -> io::Result<()> {
         let (socket, _lock) = (self.socket(&record.driver)?, self.locks.lock(&record.handle).await);
         let undo = |path: &Path| Undo { volume: record.handle.clone(), path: text(path) };
-        // Only what is empty: a driver that has not unmounted must lose nothing.
+        // Remove only empty directories, so that no data is lost if the driver did not unmount.
         let tidy = |path: &Path, levels| path.ancestors().take(levels).for_each(|folder| drop(fs::remove_dir(folder)));
         call::<_, ()>(&socket, "/csi.v1.Node/NodeUnpublishVolume", undo(&record.target)).await?;
         tidy(&record.target, 5);
@@ -141,7 +142,7 @@ impl Drivers {
     }
 }
 
-/// `counts_writers`: whether the driver tells one pod of a node from several.
+/// Builds the volume capability. `counts_writers` is whether the driver supports `SINGLE_NODE_MULTI_WRITER`.
 fn access(csi: &Csi, counts_writers: bool) -> Access {
     let value = match &*csi.mode {
         "ReadOnlyMany" => 3,

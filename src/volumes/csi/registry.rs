@@ -1,4 +1,5 @@
-//! Finds drivers by the sockets that their registrars make, tells the cluster of them, and has them grow what has to.
+//! CSI plugin registration: discovers drivers by their registrar sockets, announces them to the cluster, and runs
+//! pending expansions.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -18,26 +19,26 @@ use super::super::keeper::{Keeper, LOOK};
 use super::wire::{Expand, NodeInfo, Number, PluginInfo, RegistrationStatus, call};
 use super::{Drivers, text};
 
-/// How often the folder of registrars is looked at, if there is one.
+/// Poll interval for the plugin registry directory, if it exists.
 const OFTEN: Duration = Duration::from_secs(1);
 
 /// Upstream's limits on the name of a driver and on its id for a node.
 const MAX_NAME_BYTES: usize = 63;
 const MAX_NODE_ID_BYTES: usize = 256;
 
-/// A registrar's socket, and when it was made: one that starts again makes another at the same path.
+/// A registrar's socket path and ctime. A restarted registrar creates a new socket at the same path.
 type Socket = (PathBuf, i64, i64);
 
 impl Drivers {
-    /// Keeps up with drivers that come and go, for ever.
+    /// Tracks drivers as they register and disappear. Never returns.
     pub async fn follow(&self, keeper: &Keeper) {
         let (mut news, mut known) = (keeper.news.subscribe(), BTreeMap::<Socket, (Driver, PathBuf)>::new());
         let (registry, node) = (self.root.join("plugins_registry"), &keeper.config.node);
         loop {
-            // Drivers' manifests insist that these are there. A machine without drivers is spared them.
+            // Driver manifests require these directories. They are created only once a CSIDriver exists.
             if !registry.exists() && keeper.handle.snapshot().list(&kinds::CSI_DRIVER, None).next().is_some() {
                 let made = ["pods", "plugins", "plugins_registry"].map(|name| fs::create_dir_all(self.root.join(name)));
-                tracing::debug!(?made, "folders for CSI drivers");
+                tracing::debug!(?made, "created the directories for CSI drivers");
             }
             let Ok(there) = sockets(&registry) else {
                 timeout(LOOK, news.changed()).await.ok();
@@ -47,7 +48,7 @@ impl Drivers {
             for socket in Vec::from_iter(there.into_iter().filter(|socket| !known.contains_key(socket))) {
                 match timeout(LOOK, register(&socket.0)).await.unwrap_or_else(|late| Err(late.into())) {
                     Ok(found) => drop(known.insert(socket, found)),
-                    Err(error) => tracing::debug!(socket = ?socket.0, ?error, "no CSI driver is registered by it"),
+                    Err(error) => tracing::debug!(socket = ?socket.0, ?error, "failed to register a CSI driver"),
                 }
             }
             self.sockets
@@ -55,14 +56,14 @@ impl Drivers {
             let all: BTreeMap<_, _> = known.values().map(|(driver, _)| (&driver.name, driver)).collect();
             let all = Vec::from_iter(all.into_values());
             if let Err(error) = keeper.write(|view| drivers::announce(view, node, &all)).await {
-                tracing::debug!(%error, "CSI drivers are announced later");
+                tracing::debug!(%error, "failed to announce CSI drivers; will retry");
             }
             self.expand(keeper).await;
             tokio::time::sleep(OFTEN).await;
         }
     }
 
-    /// Has file systems grown whose volumes have.
+    /// Expands the file systems of volumes that were resized.
     async fn expand(&self, keeper: &Keeper) {
         let pending = drivers::growing(&keeper.handle.snapshot(), &keeper.config.node);
         for (pod, claim, volume) in pending {
@@ -96,7 +97,7 @@ fn sockets(registry: &Path) -> io::Result<Vec<Socket>> {
         .collect())
 }
 
-/// Asks a registrar for its driver, and tells it whether that is taken. Returns the driver and its socket.
+/// Queries a registrar and notifies it of the result. Returns the driver and its socket.
 async fn register(registrar: &Path) -> io::Result<(Driver, PathBuf)> {
     let info: PluginInfo = call(registrar, "/pluginregistration.Registration/GetInfo", ()).await?;
     let socket = if info.endpoint.is_empty() { registrar.to_owned() } else { info.endpoint.clone().into() };
@@ -104,7 +105,7 @@ async fn register(registrar: &Path) -> io::Result<(Driver, PathBuf)> {
     let error = found.as_ref().err().map(ToString::to_string).unwrap_or_default();
     let status = RegistrationStatus { registered: found.is_ok(), error };
     call::<_, ()>(registrar, "/pluginregistration.Registration/NotifyRegistrationStatus", status).await?;
-    tracing::info!(?registrar, ?found, "a CSI driver registers");
+    tracing::info!(?registrar, ?found, "CSI driver registration");
     Ok((found?, socket))
 }
 
@@ -113,10 +114,10 @@ pub(super) async fn ask(PluginInfo { kind, name, versions, .. }: PluginInfo, soc
         return Err(Error::other(format!("only CSIPlugin 1.x is supported, not {kind} {versions:?}")));
     }
     if name.len() > MAX_NAME_BYTES || !names::dns_subdomain(&name.to_lowercase()).is_empty() {
-        return Err(Error::other(format!("{name:?} is no name of a driver")));
+        return Err(Error::other(format!("{name:?} is not a valid driver name")));
     }
     let NodeInfo { id, most_volumes, topology } = call(socket, "/csi.v1.Node/NodeGetInfo", ()).await?;
-    // All drivers of a node share its labels and its CSINode, so one invalid value would keep the others out too.
+    // All drivers of a node share its labels and its CSINode, so one invalid value would block the others too.
     if id.is_empty() || id.len() > MAX_NODE_ID_BYTES {
         let why = format!("driver {name} returned a node id of {} bytes, not 1 to {MAX_NODE_ID_BYTES}", id.len());
         return Err(Error::other(why));

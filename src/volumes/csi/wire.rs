@@ -1,4 +1,4 @@
-//! What is used of the Container Storage Interface (`csi.v1`) and of the kubelet's plugin registration, and a call of either.
+//! The messages that Skein uses from CSI (`csi.v1`) and the kubelet plugin registration API, and a unary gRPC client.
 
 use std::io::{self, Error};
 use std::path::Path;
@@ -12,17 +12,18 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::beneath;
 use crate::kubelet::lasting::Texts;
 
-/// As long as the kubelet waits for a driver.
+/// Timeout for a driver call, the same as the kubelet's.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// Calls a method at a socket, on a connection of its own: calls are rare, and drivers come and go.
+/// Calls a method on a Unix socket. Each call opens a new connection, since calls are rare and drivers restart.
 pub async fn call<Q: Message + 'static, A: Message + Default + 'static>(
     socket: &Path,
     method: &'static str,
     question: Q,
 ) -> io::Result<A> {
     let asked = async {
-        // The address of a socket has 107 bytes at most, and the driver has made it by a shorter path.
+        // Connect through a file descriptor: a socket address is limited to 107 bytes, and the driver bound it under a
+        // shorter path.
         let found = rustix::fs::open(
             socket,
             rustix::fs::OFlags::PATH | rustix::fs::OFlags::CLOEXEC,
@@ -45,7 +46,7 @@ pub async fn call<Q: Message + 'static, A: Message + Default + 'static>(
     tokio::time::timeout(PATIENCE, asked).await?
 }
 
-/// What a registrar says of its driver.
+/// A registrar's description of its driver.
 #[derive(Clone, PartialEq, Message)]
 pub struct PluginInfo {
     #[prost(string, tag = "1")]
@@ -58,7 +59,7 @@ pub struct PluginInfo {
     pub versions: Vec<String>,
 }
 
-/// What it is answered.
+/// The registration result sent back to the registrar.
 #[derive(Clone, PartialEq, Message)]
 pub struct RegistrationStatus {
     #[prost(bool, tag = "1")]
@@ -78,7 +79,7 @@ pub struct NodeInfo {
     pub topology: Option<Topology>,
 }
 
-/// Labels for the node.
+/// The node's topology labels.
 #[derive(Clone, PartialEq, Message)]
 pub struct Topology {
     #[prost(btree_map = "string, string", tag = "1")]
@@ -99,7 +100,7 @@ pub struct Capability {
     pub rpc: Option<Number>,
 }
 
-/// A message that is one number: a capability, an access mode, a size.
+/// A message with a single number: a capability, an access mode or a size.
 #[derive(Clone, PartialEq, Message)]
 pub struct Number {
     #[prost(int64, tag = "1")]

@@ -1,4 +1,4 @@
-//! Does steps to a copy. Nobody else touches that meanwhile.
+//! Applies file operations to a replica. Requires exclusive access to it.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -17,17 +17,17 @@ use crate::beneath::{self, unless_gone};
 use super::item::Shape;
 use super::wire::{Step, at, nonsense};
 
-/// Up to so many files and folders are brought to the disk one by one.
+/// Maximum number of files and directories that are fsynced individually.
 const FEW: usize = 64;
 
-/// A copy's files.
+/// The file tree of a replica.
 pub struct Tree {
     root: Dir,
-    /// Where what is deleted goes first.
+    /// The trash directory, through which deleted trees are moved.
     heap: PathBuf,
-    /// The file that was written last.
+    /// The most recently written file.
     open: Option<(Vec<u8>, File)>,
-    /// The paths of steps and their folders, until they are more than [`FEW`].
+    /// The touched paths and their directories. Stops growing beyond [`MAX_INDIVIDUAL_FSYNCS`].
     touched: BTreeSet<Vec<u8>>,
 }
 
@@ -45,8 +45,8 @@ impl Tree {
         self.try_apply(path, step).map_err(at(path))
     }
 
-    /// Returns when all steps are on the disk. A sync of the whole file system also writes out what the node's own pods have written,
-    /// and holds those up; so that is only for many files, and for links and sockets, which cannot be opened.
+    /// Flushes all applied operations to disk. `syncfs` also flushes the writes of the node's own pods and stalls them.
+    /// It is used only for many files, and for symlinks and sockets, which cannot be opened.
     pub fn sync(&self) -> io::Result<()> {
         if self.touched.len() > FEW {
             return self.sync_all();
@@ -62,7 +62,7 @@ impl Tree {
         Ok(())
     }
 
-    /// Returns when all of its file system is on the disk, also what an earlier round has left that was cut off.
+    /// Flushes the whole file system, including the writes of an earlier, interrupted sync.
     pub fn sync_all(&self) -> io::Result<()> {
         Ok(rustix::fs::syncfs(File::open(beneath::itself(&self.root))?)?)
     }
@@ -78,7 +78,8 @@ impl Tree {
         }
     }
 
-    /// Returns the folder of a path, and a way to its last step that holds while that is open.
+    /// Opens the parent directory of `path`. Returns it with a path to the last component that is valid while it stays
+    /// open.
     fn find(&self, path: &[u8]) -> io::Result<(Dir, PathBuf)> {
         let (parent, name) = path.split_at(path.iter().rposition(|byte| *byte == b'/').ok_or_else(nonsense)? + 1);
         if name.is_empty() || name == b".." {

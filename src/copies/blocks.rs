@@ -1,4 +1,4 @@
-//! Finds the blocks of a file that are not as the copy has them.
+//! Finds the blocks of a file that differ from the replica.
 
 use std::fs::File;
 use std::io;
@@ -11,32 +11,32 @@ use super::cores;
 use super::index::{Rows, key};
 use super::wire::Step;
 
-/// What is compared and sent as one: a page of PostgreSQL. Its hash takes a five-hundredth of that.
+/// The unit of comparison and transfer: one PostgreSQL page. Its hash takes about 1/500 of that.
 const BLOCK: usize = 8 << 10;
-/// What is read as one, and has a row in the index.
+/// The unit of reading. Each segment has one row in the index.
 const SEGMENT: u64 = 1 << 20;
-/// How many segments threads share out at a time. What has changed in them is in memory together.
+/// Number of segments per parallel batch. The changed data of a batch is held in memory.
 const BATCH: usize = 16;
 
 /// Half of a BLAKE3 hash.
 type Hash = [u8; 16];
-/// Stands for a block of zeros, and so for a hole and for what lies beyond the end.
+/// The hash of an all-zero block, which includes holes and anything past the end of the file.
 const ZEROS: Hash = [0; 16];
 
-/// A segment, and the hashes that the index has of it.
+/// A segment number and its block hashes from the index.
 struct Segment {
     number: u64,
     known: Vec<u8>,
 }
 
-/// What has become of one.
+/// The operations and new hashes for one segment.
 struct Difference {
     steps: Vec<Step>,
     hashes: Vec<u8>,
 }
 
-/// Compares the first `size` bytes of a file with the index, and brings that up to date. The copy's file has that size already.
-/// So many threads read it.
+/// Compares the first `size` bytes of a file with the index on `threads` threads, sends the differences and updates the
+/// index. The replica's file must already have that size.
 pub fn compare(
     rows: &mut Rows<'_>,
     path: &[u8],
@@ -74,14 +74,14 @@ impl Segment {
         let length = usize::try_from(size.saturating_sub(start).min(SEGMENT)).expect("a segment fits in memory");
         read(file, start, length, bytes)?;
         let hashes = Vec::from_iter(bytes.chunks(BLOCK).map(hash));
-        // For each block that differs, whether it has become zeros.
+        // For each changed block, whether it is now all zeros.
         let had = self.known.as_chunks().0.iter().chain(std::iter::repeat(&ZEROS));
         let news: Vec<_> = hashes.iter().zip(had).map(|(is, was)| (is != was).then_some(*is == ZEROS)).collect();
         let (mut steps, mut at) = (Vec::new(), 0);
         for run in news.chunk_by(PartialEq::eq) {
             let (piece, offset) = (&bytes[at..length.min(at + run.len() * BLOCK)], start + at as u64);
             match run[0] {
-                Some(true) => steps.push(Step::Clear(offset, piece.len().try_into().expect("it is of a segment"))),
+                Some(true) => steps.push(Step::Clear(offset, piece.len().try_into().expect("a run is no longer than a segment"))),
                 Some(false) => steps.push(Step::Write(offset, piece.to_vec().into())),
                 None => {}
             }
@@ -92,7 +92,7 @@ impl Segment {
     }
 }
 
-/// Finds the next segment in which the file or its copy has anything: holes may be terabytes.
+/// Finds the next segment in which the file or its replica has data. Holes are skipped, since they may span terabytes.
 fn next(rows: &Rows<'_>, path: &[u8], file: &File, size: u64, from: u64) -> io::Result<Option<u64>> {
     let start = Some(from.saturating_mul(SEGMENT)).filter(|start| *start < size);
     let data = match start.map(|start| seek(file, SeekFrom::Data(start))).transpose() {
@@ -106,7 +106,7 @@ fn next(rows: &Rows<'_>, path: &[u8], file: &File, size: u64, from: u64) -> io::
     Ok(known.and_then(|number| number.try_into().ok()).map(u64::from_be_bytes).into_iter().chain(data).min())
 }
 
-/// Reads whole blocks, with zeros for what the file lacks: it may shrink meanwhile.
+/// Reads whole blocks and pads with zeros, since the file may shrink concurrently.
 fn read(file: &File, start: u64, length: usize, bytes: &mut Vec<u8>) -> io::Result<()> {
     let (blocks, mut have) = (length.next_multiple_of(BLOCK), 0);
     if bytes.len() != blocks || length != blocks {

@@ -1,8 +1,8 @@
-//! Spares the frozen pass the folders in which nothing has happened since the pass before.
+//! Directory digests, which let the frozen pass skip directories that are unchanged since the previous pass.
 //!
-//! Most of a pass goes into asking the index about each file. So the pass before leaves a sum for each folder that the index knows
-//! exactly: of the names in it and their stamps. While the writers are frozen all cores work those sums out again, which needs no
-//! index. Every file is still looked at; notifications of the kernel would be quicker, but miss what is written through a mapping.
+//! Most of a pass is spent on index lookups. So each pass records a digest of the names and stamps in every directory
+//! that the index describes exactly. During the freeze, all cores recompute these digests without the index. Every file
+//! is still stat'ed: kernel notifications would be faster, but miss writes through `mmap`.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -18,32 +18,32 @@ use crate::beneath;
 use super::cores;
 use super::item::Stamp;
 
-/// How much memory the sums may take. Folders beyond that are compared with the index.
+/// Memory limit for the digests. Further directories are compared with the index.
 const MOST_BYTES: usize = 4 << 20;
-/// What a folder takes beside its path.
+/// Memory used per directory in addition to its path.
 const EACH: usize = 64;
 
-/// Folders in which a pass would find nothing to do, each with the paths of the folders in it, in order.
+/// Directories that a pass can skip, each with the sorted paths of its subdirectories.
 pub type Unchanged = BTreeMap<Vec<u8>, Vec<Vec<u8>>>;
 
-/// The sums that a pass leaves.
+/// The directory digests recorded by one pass.
 #[derive(Default)]
 pub struct Calm {
-    /// Drawn anew for each pass, so that nobody can make two sums equal on purpose.
+    /// A random key per pass, so that collisions cannot be crafted.
     key: RandomState,
     sums: Vec<(Vec<u8>, u64)>,
     bytes: usize,
 }
 
 impl Calm {
-    /// Adds a name to its folder's sum; the folder itself is `.`. The order does not matter.
+    /// Adds an entry to a directory's digest, with `.` for the directory itself. The order does not matter.
     pub fn add(&self, sum: u64, name: &[u8], found: &Metadata) -> u64 {
-        // A folder within has a sum of its own.
+        // A subdirectory has its own digest.
         let state = (name == b"." || !found.is_dir()).then(|| (Stamp::of(found), found.len()));
         sum.wrapping_add(self.key.hash_one((name, state)))
     }
 
-    /// Keeps the sum of a folder.
+    /// Stores the digest of a directory.
     pub fn keep(&mut self, path: &[u8], sum: u64) {
         self.bytes += path.len() + EACH;
         if self.bytes <= MOST_BYTES {
@@ -51,7 +51,8 @@ impl Calm {
         }
     }
 
-    /// Finds those that have the same sum now. One that cannot be read is left to the pass, which says why.
+    /// Returns the directories whose digest is unchanged. Unreadable ones are left to the pass, which reports the
+    /// error.
     pub fn unchanged(&self, root: &Dir) -> Unchanged {
         let found = cores::map(&self.sums, &mut vec![(); cores::count()], |(path, was), ()| {
             self.look(root, path).ok().filter(|(is, _)| is == was).map(|(_, within)| (path.clone(), within))

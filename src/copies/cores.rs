@@ -1,24 +1,25 @@
-//! Spreads work over the machine's cores. That is for while a pod is frozen: it waits for the work, and uses none of them.
+//! A parallel map over all cores, used while a pod is frozen: the pod waits for the work and uses no CPU.
 
 use std::panic::resume_unwind;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
-/// More threads than these would only wait for memory.
+/// Maximum number of threads. More would be limited by memory bandwidth.
 const MOST: usize = 8;
 
-/// Returns how many threads are worth it.
+/// Returns the number of threads to use.
 pub fn count() -> usize {
     thread::available_parallelism().map_or(1, usize::from).min(MOST)
 }
 
-/// Does `work` for all items, and returns the results in their order. Each of `tools` is lent to one thread, the first to this one.
+/// Applies `work` to all items and returns the results in order. Each thread gets one element of `states`; the calling
+/// thread gets the first.
 pub fn map<Item: Sync, Tool: Send, Done: Send>(
     items: &[Item],
     tools: &mut [Tool],
     work: impl Fn(&Item, &mut Tool) -> Done + Sync,
 ) -> Vec<Done> {
-    let (own, others) = tools.split_first_mut().expect("there is a tool for this thread");
+    let (own, others) = tools.split_first_mut().expect("there is a state for the calling thread");
     if others.is_empty() {
         return items.iter().map(|item| work(item, own)).collect();
     }
@@ -28,7 +29,7 @@ pub fn map<Item: Sync, Tool: Send, Done: Send>(
         Vec::from_iter(taken.map_while(|at| Some((at, work(items.get(at)?, tool)))))
     };
     let mut all = thread::scope(|scope| {
-        // If a thread cannot be had, the others take its share.
+        // If a thread cannot be spawned, the others take over its share.
         let spawned = others.iter_mut().take(items.len().saturating_sub(1));
         let spawned = spawned.filter_map(|tool| thread::Builder::new().spawn_scoped(scope, move || share(tool)).ok());
         let (spawned, mut all) = (Vec::from_iter(spawned), share(own));

@@ -1,7 +1,7 @@
-//! What a copy holds, as the original's side knows it: on the disk, so that memory does not grow with the volume.
+//! The sender's index of a replica's contents. It is stored on disk, so that memory use does not grow with the volume.
 //!
-//! One table. `FOLDER 0 NAME` has an [`Item`], the folder's own attributes under the name `.`; `FILE 0 SEGMENT` has the hashes of a
-//! segment's blocks; the empty key has the number of the round.
+//! There is one table. `DIR 0 NAME` maps to an [`IndexEntry`], with the directory's own attributes under the name `.`.
+//! `FILE 0 SEGMENT` maps to the hashes of a segment's blocks. The empty key holds the sync ID.
 
 use std::fs::{self, File};
 use std::io::{self, Error};
@@ -12,20 +12,20 @@ use redb::{Database, ReadableTable as _, Table, TableDefinition};
 use super::item::Item;
 
 const TABLE: TableDefinition<&[u8], &[u8]> = TableDefinition::new("rows-1");
-/// Bytes of it that are kept in memory. The kernel caches the rest.
+/// Size of the in-process cache. The kernel caches the rest.
 const CACHE: usize = 1 << 20;
 
-/// An index. Keep it between rounds: opening one writes to the disk.
+/// The index of one replica. Keep it open between syncs, because opening writes to disk.
 pub struct Index(Database);
 
 impl Index {
-    /// Opens one, or begins anew.
+    /// Opens an index, or recreates it if it is unreadable.
     pub fn open(path: &Path) -> io::Result<Self> {
         let open = || Self::of(File::options().read(true).write(true).create(true).truncate(false).open(path)?);
         open().or_else(|error| fs::remove_file(path).map_err(|_| error).and_then(|()| open()))
     }
 
-    /// Makes one for a single round.
+    /// Creates a temporary index for a single sync.
     pub fn passing(folder: &Path) -> io::Result<Self> {
         Self::of(nameless(folder)?)
     }
@@ -38,7 +38,7 @@ impl Index {
             .map_err(Error::other)
     }
 
-    /// Lends the rows. What is done to them counts only if `work` succeeds.
+    /// Runs `work` in a transaction, which is committed only if `work` succeeds.
     pub(super) fn with<T>(&self, work: impl FnOnce(&mut Rows<'_>) -> io::Result<T>) -> io::Result<T> {
         let transaction = self.0.begin_write().map_err(Error::other)?;
         let mut rows = Rows { table: transaction.open_table(TABLE).map_err(Error::other)?, changed: false };
@@ -51,14 +51,14 @@ impl Index {
     }
 }
 
-/// Makes a file that goes when it is closed.
+/// Creates an unlinked temporary file.
 pub(super) fn nameless(folder: &Path) -> io::Result<File> {
     let path = folder.join(format!("spool-{:x}", rand::random::<u64>()));
     let file = File::create_new(&path)?;
     fs::remove_file(path).map(|()| file)
 }
 
-/// The rows of an index, within a round.
+/// The rows of an index within a transaction.
 pub(super) struct Rows<'a> {
     table: Table<'a, &'static [u8], &'static [u8]>,
     changed: bool,
@@ -73,7 +73,7 @@ impl Rows<'_> {
         Ok(self.table.get(key).map_err(Error::other)?.map(|row| row.value().to_vec()).unwrap_or_default())
     }
 
-    /// An empty value takes the row away.
+    /// Sets a row. An empty value deletes it.
     pub fn set(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
         self.changed = true;
         if value.is_empty() { self.table.remove(key) } else { self.table.insert(key, value) }
@@ -90,7 +90,7 @@ impl Rows<'_> {
         self.set(key, &minicbor::to_vec(item).map_err(Error::other)?)
     }
 
-    /// Lists the names in a folder, or the segments of a file, from one on.
+    /// Lists the names in a directory or the segments of a file, starting at `from`.
     pub fn within<'s>(
         &'s self,
         path: &[u8],
@@ -101,13 +101,13 @@ impl Rows<'_> {
         Ok(rows.map(move |row| Ok(row.map_err(Error::other)?.0.value()[end.len()..].to_vec())))
     }
 
-    /// Goes through all rows.
+    /// Visits all rows.
     pub fn each(&self, mut take: impl FnMut(&[u8], &[u8]) -> io::Result<()>) -> io::Result<()> {
         let mut rows = self.table.iter().map_err(Error::other)?;
         rows.try_for_each(|row| row.map_err(Error::other).and_then(|(key, value)| take(key.value(), value.value())))
     }
 
-    /// Forgets all that is in a file or below a folder.
+    /// Deletes the rows for a file's contents, or for everything below a directory.
     pub fn empty(&mut self, path: &[u8]) -> io::Result<()> {
         self.changed = true;
         [0, b'/'].into_iter().try_for_each(|step| {

@@ -1,4 +1,4 @@
-//! What there is to know of a file, a folder or a link, but for its content.
+//! Metadata of files, directories and links, as stored in the index.
 
 use std::collections::BTreeMap;
 use std::fs::{self, Metadata};
@@ -14,25 +14,25 @@ use rustix::buffer::spare_capacity;
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, XattrFlags, lgetxattr, llistxattr, lremovexattr, lsetxattr};
 use rustix::io::Errno;
 
-/// The most bytes of a list of extended attributes, of one's value, and here of all values of a file.
+/// Size limit of an xattr name list and of one value. Here it also limits the sum of a file's values.
 const MOST_ATTRIBUTES: usize = 64 << 10;
-/// For how many nanoseconds after a change another may leave the same time: some file systems count whole seconds.
+/// Time in nanoseconds within which two changes may get the same ctime. Some file systems count whole seconds.
 const BLUR: i128 = 1_100_000_000;
 
-/// What something is.
+/// The type of a directory entry.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Shape {
     #[n(0)]
     Folder,
-    /// A file of that size.
+    /// A regular file of the given size.
     #[n(1)]
     File(#[n(0)] u64),
     #[n(2)]
     Symlink(#[n(0)] ByteVec),
-    /// Another name of the file at that path.
+    /// A hard link to the file at the given path.
     #[n(3)]
     Link(#[n(0)] ByteVec),
-    /// A socket, pipe or device: the type's bits of the mode, and the device's number.
+    /// A socket, pipe or device: the file type bits of the mode, and the device number.
     #[n(4)]
     Special(#[n(0)] u32, #[n(1)] u64),
 }
@@ -48,7 +48,7 @@ impl Shape {
     }
 }
 
-/// Owner, permissions, time and extended attributes, ACLs among them.
+/// Owner, permissions, mtime and extended attributes, including ACLs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Attributes {
     #[n(0)]
@@ -78,7 +78,8 @@ impl Attributes {
         Ok(Self { owner: (found.uid(), found.gid()), mode: found.mode() & 0o7777, modified, extended })
     }
 
-    /// Gives them to something that nobody else can touch. The owner comes first: that takes capabilities and set-user-ID away.
+    /// Applies the attributes to a path that nothing else can modify. The owner is set first, because `chown` clears
+    /// capabilities and set-user-ID.
     pub fn write(&self, path: &Path) -> io::Result<()> {
         lchown(path, Some(self.owner.0), Some(self.owner.1))?;
         for name in names(path)?.iter().filter(|name| !self.extended.contains_key(*name)) {
@@ -96,7 +97,7 @@ impl Attributes {
     }
 }
 
-/// Lists extended attributes, but for the label of SELinux, which is each machine's own, and what NFS makes up for every file.
+/// Lists extended attributes, except for the host-specific SELinux label and those that NFS synthesizes.
 fn names(path: &Path) -> io::Result<Vec<ByteVec>> {
     let mut list = Vec::with_capacity(MOST_ATTRIBUTES);
     match llistxattr(path, spare_capacity(&mut list)) {
@@ -109,7 +110,7 @@ fn names(path: &Path) -> io::Result<Vec<ByteVec>> {
     Ok(names.map(|name| name.to_vec().into()).collect())
 }
 
-/// What stays the same until a file is changed in any way: its number, and the time that no program can set.
+/// A file's inode number and ctime. Any change to the file alters them, and no program can set the ctime.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Encode, Decode)]
 pub struct Stamp(#[n(0)] pub u64, #[n(1)] pub i64, #[n(2)] pub i64);
 
@@ -118,29 +119,29 @@ impl Stamp {
         Self(found.ino(), found.ctime(), found.ctime_nsec())
     }
 
-    /// Tells whether a change from now on would show in it.
+    /// Returns whether the ctime is old enough that any further change would alter it.
     pub fn is_settled(&self) -> bool {
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos().cast_signed();
         (now - i128::from(self.1) * 1_000_000_000 - i128::from(self.2)).abs() > BLUR
     }
 }
 
-/// What the index knows of one name.
+/// The index entry for one name.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Item {
     #[n(0)]
     pub shape: Shape,
-    /// `None` of a folder's name, and of a file's second.
+    /// `None` for a directory's entry in its parent, and for additional hard links.
     #[n(1)]
     pub attributes: Option<Attributes>,
-    /// The original's when it was read; `None`: it has to be read again.
+    /// The source's stamp when it was read; `None` if it must be read again.
     #[n(2)]
     pub stamp: Option<Stamp>,
 }
 
 impl Item {
-    /// Tells whether it need not be read again. The stamp alone does not tell: a write sets the time when it begins, and a long one goes
-    /// on making the file larger for seconds.
+    /// Returns whether the entry is unchanged. The stamp alone is not enough: a write sets the ctime when it starts,
+    /// and a long one keeps growing the file for seconds.
     pub fn is_as(&self, found: &Metadata) -> bool {
         self.stamp == Some(Stamp::of(found)) && (!found.is_file() || self.shape == Shape::File(found.len()))
     }

@@ -1,21 +1,26 @@
-//! Keeps a folder the same as another that is being written to, by *rounds* over a stream. Copies of volumes, moves, snapshots, clones
-//! and backups are all that.
+//! Asynchronous, block-level replication of a directory that is being written to. Volume replicas, moves, snapshots,
+//! clones and backups all use it.
+//!
+//! Each *sync* works like pre-copy live migration. The sender scans the directory against an index of what the replica
+//! holds and streams the differences. It repeats this while writers are active, then freezes them for one short final
+//! pass. The receiver journals the operations and applies them only after the commit.
 //!
 //! ```text
-//! folder -> scan against the index -> steps ~~> journal -> commit -> apply -> copy
-//!           passes while it is written to, then one while its writers are frozen
+//! directory -> scan against the index -> operations ~~> journal -> commit -> apply -> replica
+//!              live passes, then one pass with the writers frozen
 //! ```
 //!
-//! A copy is a plain folder, so it becomes the volume by a rename, whatever its size, and can be read without this program. That is why
-//! it is no repository of chunks, as restic's. Files are compared in blocks at fixed places, since databases write pages in place.
+//! A replica is a plain directory rather than a chunk repository like restic's. So a rename promotes it regardless of
+//! size, and it can be read without Skein. Files are compared in blocks at fixed offsets, because databases update
+//! pages in place.
 //!
 //! Invariants:
-//! * *Of one moment*: a round ends with a pass that found nothing changed, or during which nobody could write.
-//! * *Whole or as before*: a copy that is whole changes only by a committed journal, which is applied again after a crash.
-//! * *The index is a cache*: if it is not of the copy's last round, the copy is read and the index made anew.
-//! * *Beneath*: no link that a pod has made, and no path that a peer sends, leads out of either folder.
+//! * *Point-in-time consistency*: a sync ends with a pass that found no change, or during which nothing could write.
+//! * *Atomicity*: a complete replica changes only through a committed journal, which is replayed after a crash.
+//! * *The index is a cache*: if it does not match the replica's last sync, it is rebuilt by reading the replica.
+//! * *Confinement*: no symlink made by a pod and no path sent by a peer can escape either directory.
 //!
-//! All of it blocks: it is for threads of its own.
+//! All functions block, so they must run on dedicated threads.
 
 #![allow(clippy::disallowed_methods)]
 

@@ -1,14 +1,15 @@
-//! The end of a round that receives.
+//! The receiving end of a sync, and the on-disk format of a replica.
 //!
 //! ```text
 //! data/        the files
-//! state        there once they are whole: of which round, and in which format
-//! journal/     a round that is coming: a file of steps for each pass
-//! committed/   the same once all has come, until it is applied
-//! stage/       for a moment: where it is tried whether this disk can do a step
+//! state        present once they are complete: the sync ID and format version
+//! journal/     an incoming sync: one file of operations per pass
+//! committed/   the journal after its commit, until it is applied
+//! stage/       temporary: used to test whether this disk supports an operation
 //! ```
 //!
-//! Until it is whole there is nothing to keep safe, so steps are done as they come, and a first round that is cut off goes on later.
+//! An incomplete replica has nothing to protect, so operations are applied directly, and an interrupted first sync
+//! resumes later.
 
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, BufWriter, ErrorKind, Write};
@@ -26,52 +27,53 @@ use super::item::Shape;
 use super::scan::{Mode, Scan};
 use super::wire::{Message, Step, VERSION, at, check_version, nonsense, refusal};
 
-/// After so many bytes it is looked again whether there is room.
+/// Number of bytes between free space checks.
 const STRETCH: u64 = 1 << 20;
-/// What a file takes at least.
+/// Minimum disk usage of a file.
 const PAGE: u64 = 4 << 10;
-/// A tenth of a disk is left to others, and at most so much: more than that at which a node evicts pods.
+/// Upper bound on the tenth of a disk that is kept free. It is above the threshold at which a node evicts pods.
 const RESERVE: u64 = 2 << 30;
-/// At least so much, or a copy that has filled a small disk could not even make the index by which it learns what to delete.
+/// Lower bound on the reserve. Without it, a replica that filled a small disk could not build the index needed to learn
+/// what to delete.
 const LEAST_RESERVE: u64 = 4 * STRETCH;
-/// A size that not every file system takes.
+/// A file size that some file systems do not support.
 const HUGE: u64 = 1 << 40;
 
-/// What a copy that is whole says of itself.
+/// The state file of a complete replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct State {
-    /// Its last round; `None` if it was a volume before.
+    /// The ID of the last sync; `None` for a demoted primary.
     pub round: Option<u64>,
-    /// The format of the copy and its journal.
+    /// The format version of the replica and its journal.
     version: Option<u32>,
 }
 
-/// A copy, by its folder.
+/// A replica, identified by its directory.
 #[derive(Clone, Debug)]
 pub struct Replica(pub PathBuf);
 
-/// A round that is coming.
+/// State of an incoming sync.
 #[derive(Default)]
 struct Coming {
     pass: Option<BufWriter<File>>,
     passes: usize,
-    /// Bytes that its steps may take, and as many when room was last looked at.
+    /// Bytes that the operations may need, and that value at the last free space check.
     bytes: u64,
     looked: u64,
 }
 
 impl Replica {
-    /// Returns where its files are.
+    /// Returns the directory of the replica's files.
     pub fn data(&self) -> PathBuf {
         self.0.join("data")
     }
 
-    /// Reads its state; `None` unless it is whole.
+    /// Reads the state; `None` unless the replica is complete.
     pub fn state(&self) -> Option<State> {
         read_state(&self.0).filter(|_| self.data().is_dir())
     }
 
-    /// Makes its folders. Returns whether they are new.
+    /// Creates the replica's directories. Returns whether they are new.
     pub fn prepare(&self) -> io::Result<bool> {
         if self.data().is_dir() {
             return Ok(false);
@@ -80,22 +82,22 @@ impl Replica {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(self.data()).map(|()| true)
     }
 
-    /// Makes a folder the copy, of which there is none.
+    /// Turns a directory into the replica, which must not exist yet.
     pub fn adopt(&self, folder: &Path) -> io::Result<()> {
         fs::create_dir_all(&self.0)?;
         write_state(&self.0, None)?;
         beneath::rename(folder, &self.data())
     }
 
-    /// Applies a round that is committed, and drops one that is not.
+    /// Replays a committed journal and discards an uncommitted one.
     pub fn settle(&self) -> io::Result<()> {
         let committed = self.0.join("committed");
-        // Else a later build's journal would be taken for damaged, and dropped.
+        // Check the version first, or a newer build's journal would be discarded as corrupt.
         [&self.0, &committed]
             .into_iter()
             .filter_map(|folder| read_state(folder))
             .try_for_each(|state| check_version(state.version))?;
-        // A backup may be on a disk that is only read.
+        // A backup may be on a read-only disk.
         if self.0.join("journal").exists() {
             fs::remove_dir_all(self.0.join("journal"))?;
         }
@@ -116,14 +118,15 @@ impl Replica {
         fs::remove_dir(committed)
     }
 
-    /// Marks it as not whole, without needing space. A crash in the deletion that follows then leaves nothing that could be promoted.
+    /// Marks the replica incomplete without needing free space. A crash in the deletion that follows then leaves
+    /// nothing that could be promoted.
     pub fn invalidate(&self) -> io::Result<()> {
         ["committed/state", "state"]
             .iter()
             .try_for_each(|file| unless_gone(fs::remove_file(self.0.join(file))).map(drop))
     }
 
-    /// Somebody has been at the files, or the journal cannot be applied: it is not whole until the next round has read all of it.
+    /// Marks the replica incomplete after tampering or an unusable journal, until the next sync has reread all of it.
     fn doubt(&self) -> io::Result<()> {
         unless_gone(fs::remove_file(self.0.join("state")))?;
         unless_gone(fs::remove_dir_all(self.0.join("committed"))).map(drop)
@@ -138,14 +141,14 @@ impl Replica {
         tree.sync()
     }
 
-    /// Takes one round.
+    /// Receives one sync.
     ///
     /// # Errors
-    /// Why it has not come about. The other end is told too.
+    /// Fails if the sync does not complete. The sender is sent the reason too.
     pub fn receive(&self, mut stream: &UnixStream) -> io::Result<()> {
         self.converse(&mut BufReader::with_capacity(64 << 10, stream), stream).inspect_err(|error| {
             fs::remove_dir_all(self.0.join("journal")).ok();
-            // The other end hangs up when it has read why; were this the first to, that might be lost on the way.
+            // Wait for the sender to close after reading the error. Closing first could lose it in transit.
             stream.write_all(&refusal(&error.to_string())).and_then(|()| io::copy(&mut stream, &mut io::sink())).ok();
         })
     }
@@ -195,7 +198,7 @@ impl Replica {
         Ok(coming.pass.insert(pass?))
     }
 
-    /// Refuses a round while that is harmless: one that ran out of room while it is applied would leave no copy at all.
+    /// Rejects a sync early if space is short. Running out while the journal is applied would leave no usable replica.
     fn mind_room(&self, coming: &mut Coming, step: &Step, is_deferred: bool) -> io::Result<()> {
         coming.bytes += match step {
             Step::Write(_, bytes) => bytes.len() as u64,
@@ -211,7 +214,7 @@ impl Replica {
             (disk.f_bavail * disk.f_frsize, (disk.f_blocks * disk.f_frsize / 10).clamp(LEAST_RESERVE, RESERVE));
         if left < reserve + if is_deferred { coming.bytes } else { 0 } {
             let why = format!(
-                "the disk of the copy is too full: {} MiB are left, of which {} are kept free",
+                "the replica's disk is too full: {} MiB are left, of which {} are kept free",
                 left >> 20,
                 reserve >> 20
             );
@@ -220,7 +223,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Refuses what this disk cannot hold although the original's can, such as a large extended attribute, before any file is touched.
+    /// Rejects an operation that this disk does not support although the source's does, such as a large xattr, before
+    /// any file is touched.
     fn rehearse(&self, step: &Step) -> io::Result<()> {
         let tried = match step {
             Step::Resize(size) | Step::Make(Shape::File(size)) if *size >= HUGE => nameless(&self.0)?.set_len(*size),
@@ -232,7 +236,7 @@ impl Replica {
             _ => Ok(()),
         };
         tried.map_err(|why| {
-            io::Error::other(format!("the disk of the copy cannot hold its size or extended attributes: {why}"))
+            io::Error::other(format!("the replica's disk cannot hold its size or extended attributes: {why}"))
         })
     }
 
@@ -246,8 +250,8 @@ impl Replica {
     }
 }
 
-/// Tells whether a journal would fail in the same way each time, and so keep out the rounds that could mend the copy. A disk that is
-/// full or cannot be written just now is not such a reason: there the journal is what makes the copy whole again.
+/// Returns whether a journal would fail the same way on every replay, and so block the syncs that could repair the
+/// replica. A full or temporarily unwritable disk does not count: there the journal is what completes the replica.
 fn is_for_good(error: &io::Error) -> bool {
     use ErrorKind as Is;
     let is_tampered_with =

@@ -1,4 +1,4 @@
-//! Gives the runtime the volumes that outlive pods.
+//! Mounts persistent volumes for the container runtime.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -16,14 +16,14 @@ use super::csi::Drivers;
 use super::shelf::Shelf;
 use super::{Config, apart, nfs};
 
-/// What mounts.
+/// The mounter for local, NFS and CSI volumes.
 pub struct Mounter {
     folder: PathBuf,
     pub(super) drivers: Arc<Drivers>,
 }
 
 impl Mounter {
-    /// Makes one. It knows of CSI drivers once a [`Keeper`](super::Keeper) runs with it.
+    /// Creates a mounter. It discovers CSI drivers once a [`VolumeManager`](super::VolumeManager) runs with it.
     pub fn new(config: &Config) -> Self {
         Self { folder: config.folder.clone(), drivers: Arc::new(Drivers::new(config.kubelet.clone())) }
     }
@@ -33,7 +33,7 @@ impl Mounter {
             Lasting::Local { volume, tenure } => local(&Shelf::of(&self.folder, volume)?, *tenure).await?,
             Lasting::Folder(path) if Path::new(path).is_dir() => path.into(),
             Lasting::Folder(path) => {
-                return Err(io::Error::other(format!("path {path:?} does not exist or is no folder")));
+                return Err(io::Error::other(format!("path {path:?} does not exist or is not a directory")));
             }
             Lasting::Csi(volume) => self.drivers.publish(pod, volume, place).await?,
             Lasting::Nfs(share) => {
@@ -49,9 +49,10 @@ impl Mounter {
     }
 }
 
-/// A folder that is gone is never made again: a database would begin anew in it, and its copies would follow.
+/// Returns the data directory of a local volume. A missing one is never recreated: a database would start empty in it,
+/// and the replicas would follow.
 async fn local(shelf: &Shelf, tenure: u32) -> io::Result<PathBuf> {
-    // The keeper hears at the same moment as the kubelet that the copy here is the volume now.
+    // Wait for a promotion: the manager learns of the failover at the same moment as the kubelet.
     for _ in 0..100 {
         if shelf.data(tenure).exists() || !shelf.copy().0.exists() {
             break;
@@ -83,6 +84,6 @@ mod tests {
         let data = local(&shelf, 0).await.unwrap();
         std::fs::remove_dir(&data).unwrap();
         let said = local(&shelf, 0).await.unwrap_err().to_string();
-        assert_eq!((said, data.exists()), (format!("the volume's folder {} is gone", data.display()), false));
+        assert_eq!((said, data.exists()), (format!("the volume's directory {} is gone", data.display()), false));
     }
 }

@@ -1,4 +1,5 @@
-//! Mounts folders of NFS servers with `mount`, which uses the helper of nfs-utils if that is installed, and else asks the kernel itself.
+//! Mounts NFS shares with `mount`, which uses the nfs-utils helper if installed and otherwise calls the kernel
+//! directly.
 
 use std::fs;
 use std::io::{self, Error};
@@ -12,12 +13,13 @@ use nix::mount::{MntFlags, umount2};
 use crate::beneath;
 use crate::kubelet::lasting::Share;
 
-/// What is tried where neither the user nor the helper chooses. Locks of version 3 need a daemon that comes with the helper.
+/// NFS versions to try if neither the user nor the helper picks one. Version 3 locking needs a daemon that ships with
+/// the helper.
 const VERSIONS: [&str; 3] = ["vers=4.1", "vers=4.0", "vers=3,tcp,nolock"];
-/// Seconds that one try may take.
+/// Timeout of one mount attempt, in seconds.
 const PATIENCE: &str = "20";
 
-/// Mounts a share at `place`, which is made, unless something is mounted there.
+/// Mounts a share at `target`, which is created. Does nothing if something is already mounted there.
 pub fn mount(share: &Share, place: &Path) -> io::Result<()> {
     fs::create_dir_all(place)?;
     if fs::metadata(place)?.dev() != fs::metadata(place.join(".."))?.dev() {
@@ -41,14 +43,14 @@ pub fn mount(share: &Share, place: &Path) -> io::Result<()> {
             None => break,
         }
     }
-    Err(Error::other(format!("cannot mount {source}: {}", first.as_deref().unwrap_or("the server does not answer"))))
+    Err(Error::other(format!("failed to mount {source}: {}", first.as_deref().unwrap_or("the server does not answer"))))
 }
 
 fn is_in_kernel() -> bool {
     fs::read_to_string("/proc/filesystems").is_ok_and(|all| all.split_whitespace().any(|name| name == "nfs"))
 }
 
-/// Lists the options to try.
+/// Returns the mount option sets to try, in order.
 fn tries(share: &Share, host: &str) -> io::Result<Vec<String>> {
     let with =
         |ours: String| share.options.iter().fold(format!("nosuid,nodev,{ours}"), |all, own| format!("{all},{own}"));
@@ -63,17 +65,17 @@ fn tries(share: &Share, host: &str) -> io::Result<Vec<String>> {
     Ok(VERSIONS.map(|version| with(format!("addr={address},{version}"))).into())
 }
 
-/// A share that is mounted for a while.
+/// A temporarily mounted NFS share, unmounted on drop.
 pub struct Visit(pub PathBuf);
 
 impl Visit {
-    /// Mounts it where nobody tidies up, should a crash leave it there.
+    /// Mounts the share under /run, where no cleanup would delete its contents if a crash left it mounted.
     pub fn begin(share: &Share) -> io::Result<Self> {
         let visit = Self(format!("/run/skein-nfs-{:x}", rand::random::<u64>()).into());
         mount(share, &visit.0).map(|()| visit)
     }
 
-    /// Makes a volume's folder, open to any user.
+    /// Creates a volume's directory, writable by any user.
     pub fn make(&self, volume: &str) -> io::Result<()> {
         // Any client of the server can put a symlink there, which this node would resolve in its own file system.
         let dir = beneath::create_and_open(&self.0.join(volume))?;

@@ -1,6 +1,6 @@
-//! Limits a folder's size by a project quota: on XFS and ext4 that are mounted with `prjquota`, from Linux 5.14 on.
+//! Directory size limits through project quotas. Requires XFS or ext4 mounted with `prjquota`, and Linux 5.14 or later.
 //!
-//! The calls are those of quotactl(2) and ioctl_xfs_fsgetxattr(2); no crate in use has them for projects.
+//! Uses quotactl(2) and ioctl_xfs_fsgetxattr(2) directly, because no existing dependency wraps them for projects.
 
 #![allow(unsafe_code)]
 
@@ -14,7 +14,7 @@ use nix::errno::Errno;
 use nix::libc;
 use rustix::ioctl::{Getter, Opcode, Setter, ioctl, opcode};
 
-/// `struct fsxattr`: the flags come first, the project fourth.
+/// `struct fsxattr`. The flags are the first field, the project ID the fourth.
 type Attributes = [u32; 7];
 const GET: Opcode = opcode::read::<Attributes>(b'X', 31);
 const SET: Opcode = opcode::write::<Attributes>(b'X', 32);
@@ -25,35 +25,35 @@ const Q_SETQUOTA: u32 = 0x80_0008;
 const Q_XGETQSTAT: u32 = 0x5805;
 const FS_QUOTA_PDQ_ENFD: u16 = 1 << 5;
 
-/// Our projects are from this number on, far from those of people and of Docker.
+/// First project ID used by Skein, far above those of administrators and Docker.
 const OURS: u32 = 1 << 30;
 
-/// Makes an empty folder a project of its own, without a limit.
+/// Assigns an empty directory its own project, with no limit.
 pub fn make_project(folder: &Path) -> io::Result<()> {
     let opened = enforcing(folder)?;
     let (mut attributes, number) = (attributes(&opened)?, opened.metadata()?.ino());
     attributes[0] |= FS_XFLAG_PROJINHERIT;
-    // By a prime, since XFS numbers its groups in the upper bits.
-    attributes[3] = OURS + u32::try_from(number % 1_073_741_789).expect("it is less than that");
+    // Reduce modulo a prime, because XFS puts the allocation group in the upper bits of the inode number.
+    attributes[3] = OURS + u32::try_from(number % 1_073_741_789).expect("the remainder fits in 32 bits");
     // SAFETY: this call reads a `struct fsxattr`.
     unsafe { ioctl(&opened, Setter::<SET, Attributes>::new(attributes)) }?;
     limit(folder, 0)
 }
 
-/// Sets how many bytes a folder may hold; 0 for any number.
+/// Sets a directory's size limit in bytes; 0 for no limit.
 pub fn limit(folder: &Path, bytes: u64) -> io::Result<()> {
     let opened = enforcing(folder)?;
     let project = Some(attributes(&opened)?[3]).filter(|project| *project >= OURS);
     let project =
-        project.ok_or_else(|| io::Error::other("its folder was made before the file system had project quotas"))?;
-    // SAFETY: it consists of numbers.
+        project.ok_or_else(|| io::Error::other("its directory was created before the file system had project quotas"))?;
+    // SAFETY: `dqblk` consists of integers, so all zeros is a valid value.
     let none: libc::dqblk = unsafe { std::mem::zeroed() };
     let mut limits = libc::dqblk { dqb_bhardlimit: bytes.div_ceil(1_024), dqb_valid: libc::QIF_BLIMITS, ..none };
     // SAFETY: this command reads a `struct dqblk`.
     unsafe { control(&opened, Q_SETQUOTA, project, &mut limits) }
 }
 
-/// Opens a folder if its file system holds projects to their limits.
+/// Opens a directory if its file system enforces project quotas.
 fn enforcing(folder: &Path) -> io::Result<File> {
     let (opened, mut state) = (File::open(folder)?, [0_u16; 64]);
     // SAFETY: this command writes a `struct fs_quota_stat`, 80 bytes at most, with the flags in the third and fourth.
@@ -73,7 +73,7 @@ fn attributes(opened: &File) -> io::Result<Attributes> {
 /// `T` must be what `command` reads or writes.
 unsafe fn control<T>(opened: &File, command: u32, project: u32, data: &mut T) -> io::Result<()> {
     let (descriptor, data) = (opened.as_raw_fd(), std::ptr::from_mut(data));
-    // SAFETY: by the caller's word.
+    // SAFETY: the caller guarantees that `T` matches `command`.
     let done = unsafe { libc::syscall(libc::SYS_quotactl_fd, descriptor, command << 8 | PRJQUOTA, project, data) };
     Ok(Errno::result(done).map(drop)?)
 }

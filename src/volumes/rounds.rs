@@ -1,4 +1,4 @@
-//! Keeps the copies of one volume on its home: when each has its next round, and what the claim says of it.
+//! Schedules the syncs of one volume's replicas on its primary, and reports their results in the claim.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,24 +19,25 @@ use super::keeper::Keeper;
 use super::shelf::Shelf;
 use super::transfer::FROZEN_IN_VAIN;
 
-/// How often it is said again that a copy is up to date, or that one is missing. The former is a write on every node.
+/// Interval for repeating the reports that a replica is current or that replicas are missing. The former is a write on
+/// every node.
 const REMINDER: Duration = Duration::from_secs(600);
-/// A pod runs at least so many times as long as it was frozen.
+/// Minimum ratio of a pod's running time to the time that it was frozen.
 const RESPITE: u32 = 20;
 
-/// The copies of one volume.
+/// Sync state of all replicas of one volume.
 #[derive(Default)]
 pub struct Rounds {
     copies: BTreeMap<String, Course>,
-    /// When it was said that there are too few.
+    /// The time of the last `TooFewCopies` warning.
     warned: Option<Instant>,
 }
 
-/// How it goes with one copy.
+/// Sync state of one replica.
 #[derive(Default)]
 struct Course {
     index: Option<Arc<Index>>,
-    /// When its last round ended, and how long it is to the next at least.
+    /// End time of the last sync, and the minimum delay before the next.
     last: Option<(Instant, Duration)>,
     failures: u32,
 }
@@ -50,7 +51,7 @@ impl Course {
 }
 
 impl Rounds {
-    /// Makes the rounds that are due, and has copies deleted that nobody wants. Returns how long it is until the next.
+    /// Runs the syncs that are due and deletes surplus replicas. Returns the time until the next sync.
     pub async fn keep(&mut self, keeper: &Keeper, shelf: &Shelf, deed: &Deed, claim: &Claim) -> io::Result<Duration> {
         let view = keeper.handle.snapshot();
         let (wish, wanted) = (claim.wish(&view), copies::wanted(&view, claim, deed, (keeper.clock)()));
@@ -61,7 +62,7 @@ impl Rounds {
         if wanted.len() < wish.copies && self.warned.is_none_or(|at| at.elapsed() > REMINDER) {
             self.warned = Some(Instant::now());
             let message = format!(
-                "{} of {} copies can be kept: no other node answers, takes pods and has room",
+                "{} of {} replicas can be kept: no other node is reachable, schedulable and has enough capacity",
                 wanted.len(),
                 wish.copies
             );
@@ -79,7 +80,7 @@ impl Rounds {
         let mut next = Duration::MAX;
         for node in wanted {
             if self.copies.entry(node.clone()).or_default().wait(wish.every).is_zero() {
-                // The claim says why it has failed.
+                // A failure is reported in the claim.
                 self.make(keeper, shelf, deed, &node).await.ok();
             }
             next = next.min(self.copies[&node].wait(wish.every));
@@ -87,7 +88,7 @@ impl Rounds {
         Ok(next)
     }
 
-    /// Makes one round, and has the claim tell of it.
+    /// Runs one sync to `node` and reports the result in the claim.
     pub async fn make(&mut self, keeper: &Keeper, shelf: &Shelf, deed: &Deed, node: &str) -> io::Result<()> {
         let course = self.copies.entry(node.to_owned()).or_default();
         let known = |claim: &Claim| copies::known(claim).into_iter().find(|copy| copy.node == node);
@@ -132,12 +133,12 @@ async fn send(
         return Err(io::Error::other(format!("node {node} does not answer")));
     }
     if deed.to.is_some() && shelf.is_full() {
-        // The last sync does without the stored index, so that a full node can be drained.
+        // The final sync runs without the stored index, so that a node with a full disk can be drained.
         *kept = None;
         std::fs::remove_file(shelf.index(node)).ok();
         return keeper.copy_to(deed, node, None).await;
     }
-    // After an error of its disk an index has to be opened again.
+    // Take the index out, so that it is reopened after a disk error.
     let (open, path) = (kept.take(), shelf.index(node));
     let index = apart(move || open.map_or_else(|| Index::open(&path).map(Arc::new), Ok)).await?;
     let done = keeper.copy_to(deed, node, Some(Arc::clone(&index))).await?;

@@ -1,14 +1,14 @@
-//! What a node's disk holds of one volume.
+//! The on-disk layout of one volume on a node.
 //!
 //! ```text
-//! VOLUME/data-TENURE/   the volume itself, on its home
-//! VOLUME/claim          there: whose it is, for people
-//! VOLUME/cluster        the id of the cluster that these directories belong to
-//! VOLUME/index-NODE     there: what that node's copy holds
-//! VOLUME/copy/          a copy, with the volume's uid in `of`, and `restored` if it came out of a backup
-//! VOLUME/new/           a volume that is being filled
-//! VOLUME/kept-TENURE/   what a home had when a copy took its place. Only people delete it
-//! VOLUME/kept-copy/     the same for a replica that another cluster has left
+//! VOLUME/data-N/        the volume in generation N, on its primary
+//! VOLUME/claim          on the primary: the claim's name, for administrators
+//! VOLUME/cluster        the ID of the cluster that these directories belong to
+//! VOLUME/index-NODE     on the primary: the index of that node's replica
+//! VOLUME/copy/          a replica, with the volume's UID in `of`, and `restored` if it came from a backup
+//! VOLUME/new/           a volume that is being populated
+//! VOLUME/kept-N/        a former primary's data after a failover; never deleted automatically
+//! VOLUME/kept-copy/     the same for a replica left by another cluster
 //! snapcontent-UID/copy/ a snapshot
 //! ```
 
@@ -27,14 +27,14 @@ use crate::storage::chores::{Held, HeldCopy};
 
 use super::quota;
 
-/// With fewer free bytes a disk may not hold the index of a sync.
+/// Free space below which a disk may not fit the index of a sync.
 const MIN_SYNC_BYTES: u64 = 32 << 20;
 
-/// A volume's folder.
+/// The directory of one volume.
 #[derive(Clone, Debug)]
 pub struct Shelf(pub PathBuf);
 
-/// Lists the volumes of which a folder has anything.
+/// Lists the volumes that have a subdirectory in the given directory.
 pub fn volumes(folder: &Path) -> BTreeSet<String> {
     names(folder).unwrap_or_default().into_iter().filter(|name| name.starts_with("pvc-")).collect()
 }
@@ -44,7 +44,7 @@ fn names(folder: &Path) -> io::Result<Vec<String>> {
     entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
 }
 
-/// Returns the size of the disk that a folder is on, or would be.
+/// Returns the size of the disk that holds a directory, or its nearest existing ancestor.
 pub fn capacity(folder: &Path) -> Option<i64> {
     let disk = folder.ancestors().find_map(|path| rustix::fs::statvfs(path).ok())?;
     (disk.f_blocks * disk.f_frsize).try_into().ok()
@@ -53,7 +53,7 @@ pub fn capacity(folder: &Path) -> Option<i64> {
 impl Shelf {
     pub fn of(folder: &Path, volume: &str) -> io::Result<Self> {
         if Path::new(volume).file_name() != Some(volume.as_ref()) {
-            return Err(io::Error::other(format!("volume name {volume:?} is no file name")));
+            return Err(io::Error::other(format!("volume name {volume:?} is not a valid file name")));
         }
         Ok(Self(folder.join(volume)))
     }
@@ -100,7 +100,7 @@ impl Shelf {
         rustix::fs::statvfs(&self.0).is_ok_and(|disk| disk.f_bavail * disk.f_frsize < MIN_SYNC_BYTES)
     }
 
-    /// Makes the folders of a copy, unless they are there.
+    /// Creates the replica's directories if needed, and records the volume's UID.
     pub fn begin_copy(&self, of: Option<Uid>) -> io::Result<Replica> {
         let (copy, label) = (prepared(self.copy())?, self.copy().0.join("of"));
         if let Some(uid) =
@@ -116,7 +116,7 @@ impl Shelf {
         File::open(self.copy().0)?.sync_all()
     }
 
-    /// Makes the folders of a new volume, open to any user as an emptyDir is.
+    /// Creates the directories of a new volume, world-writable like an `emptyDir`.
     pub fn begin_new(&self) -> io::Result<Replica> {
         let new = prepared(Replica(self.0.join("new")))?;
         fs::set_permissions(new.data(), fs::Permissions::from_mode(0o777))?;
@@ -124,7 +124,7 @@ impl Shelf {
         Ok(new)
     }
 
-    /// Makes a copy, or what is new, the volume.
+    /// Turns a replica or a newly populated directory into the primary data.
     pub fn promote(&self, from: &Replica, tenure: u32) -> io::Result<()> {
         from.settle()?;
         beneath::rename(&from.data(), &self.data(tenure))?;
@@ -133,20 +133,20 @@ impl Shelf {
 
     pub fn demote(&self, tenure: u32, of: Option<Uid>) -> io::Result<()> {
         self.delete(|name| name.starts_with("index-") || name == "copy")?;
-        // The volume may grow while this is its copy.
+        // Remove the quota, since the volume may be expanded while this is its replica.
         quota::limit(&self.data(tenure), 0).ok();
         self.copy().adopt(&self.data(tenure))?;
         self.begin_copy(of).map(drop)
     }
 
-    /// Returns where it is kept.
+    /// Sets aside the data of a generation and returns its new path.
     pub fn set_aside(&self, tenure: u32) -> io::Result<PathBuf> {
         let kept = self.unused(&format!("kept-{tenure}"));
         self.delete(|name| name.starts_with("index-"))?;
         beneath::rename(&self.data(tenure), &kept).map(|()| kept)
     }
 
-    /// Keeps a whole replica aside, and returns where.
+    /// Sets aside a complete replica and returns its new path.
     pub fn set_copy_aside(&self) -> io::Result<PathBuf> {
         let (copy, kept) = (self.copy(), self.unused("kept-copy"));
         copy.settle()?;
@@ -172,43 +172,47 @@ impl Shelf {
         self.delete(|name| !name.starts_with("kept-"))
     }
 
-    /// Deletes a volume that was passed on. It loses its name first, so that the rest after a crash cannot become a replica.
+    /// Deletes a volume that was handed over. It is renamed first, so that the remains after a crash cannot become a
+    /// replica.
     pub fn erase_given(&self, tenure: u32) -> io::Result<()> {
         self.delete(|name| name == "new")?;
         unless_gone(beneath::rename(&self.data(tenure), &self.0.join("new")))?;
         self.erase()
     }
 
-    /// Deletes what `goes`, and the folder if that was all.
+    /// Deletes the entries selected by the predicate, and the directory itself if it is then empty.
     fn delete(&self, goes: impl Fn(&str) -> bool) -> io::Result<()> {
         if goes("copy") && self.copy().0.exists() {
-            // On a full disk it is deleted in place. Its label goes last, so that the deletion is resumed after a crash.
+            // On a full disk the replica is deleted in place. Its label goes last, so that the deletion resumes after a
+            // crash.
             self.copy().invalidate()?;
             beneath::delete(&self.copy().data(), &self.0.join("heap"))?;
         }
         for name in names(&self.0)?.iter().filter(|name| *name == "heap" || goes(name)) {
-            // What a crash has left on the heap goes with anything, even with nothing.
+            // Every delete also empties the trash directory, so deleting a nonexistent name clears what a crash left
+            // there.
             beneath::delete(&self.0.join(if name == "heap" { "nothing" } else { name }), &self.0.join("heap"))?;
         }
         fs::remove_dir(&self.0).ok();
         Ok(())
     }
 
-    /// Writes down whose it is.
+    /// Writes the claim's name to the `claim` file.
     pub fn label(&self, claim: &str) -> io::Result<()> {
         let (path, line) = (self.0.join("claim"), format!("{claim}\n"));
         if fs::read_to_string(&path).is_ok_and(|known| known == line) { Ok(()) } else { fs::write(path, line) }
     }
 
-    /// Says why the volume cannot be used, if so.
+    /// Returns the reason that the volume is unusable, if any.
     pub fn fault(&self, tenure: u32) -> Option<String> {
         let data = self.data(tenure);
         if let Err(error) = fs::metadata(&data) {
             let why =
                 if error.kind() == ErrorKind::NotFound { "is gone".into() } else { format!("cannot be read: {error}") };
-            return Some(format!("the volume's folder {} {why}", data.display()));
+            return Some(format!("the volume's directory {} {why}", data.display()));
         }
-        // ext4 that has given up after errors does not show that in the flags of its mount.
+        // Probe with a write open: an ext4 file system that went read-only after errors does not show it in its mount
+        // flags.
         let error = File::options().append(true).open(self.0.join("claim")).err()?;
         match Errno::from_io_error(&error)? {
             Errno::ROFS => Some(format!("the disk of {} has become read-only", data.display())),
@@ -218,7 +222,8 @@ impl Shelf {
     }
 }
 
-/// Files count for a quota only if their folder was a project when they were made.
+/// Prepares a replica and assigns a quota project to a new one. Files count only if their directory had a project when
+/// they were created.
 fn prepared(replica: Replica) -> io::Result<Replica> {
     if replica.prepare()? {
         quota::make_project(&replica.data()).ok();

@@ -1,4 +1,4 @@
-//! Does the chores of one volume, one after the other.
+//! The volume worker, which executes the actions of one volume sequentially.
 
 use std::io::{self, Error, ErrorKind};
 use std::sync::Arc;
@@ -22,24 +22,24 @@ use super::rounds::Rounds;
 use super::shelf::Shelf;
 use super::{apart, quota};
 
-/// How soon it is looked again whether containers have ended.
+/// Poll interval while waiting for containers to exit. Also the initial backoff.
 const SOON: Duration = Duration::from_millis(250);
-/// How long it is after a failure at most.
+/// Maximum backoff after a failure.
 const LONGEST: Duration = Duration::from_secs(30);
-/// How long the container runtime may be down before the volume counts as damaged. A restart of Docker takes less.
+/// Runtime downtime after which the volume counts as damaged. A Docker restart takes less.
 const RUNTIME_GRACE: Duration = Duration::from_secs(10);
 
-/// Who looks after one volume.
+/// The task that manages one volume on this node.
 pub struct Tender {
     keeper: Arc<Keeper>,
     name: String,
     shelf: Shelf,
     rounds: Rounds,
-    /// The tenure and size for which the quota was set.
+    /// The generation and size for which the quota was set.
     limited: Option<(u32, i64)>,
-    /// When snapshots are tried again after one has failed.
+    /// The earliest time to retry snapshots after a failure.
     snapshots_at: Instant,
-    /// When the container runtime was first seen to be down.
+    /// The time at which the container runtime was first seen to be down.
     runtime_down_since: Option<Instant>,
 }
 
@@ -56,7 +56,7 @@ impl Tender {
         }
     }
 
-    /// Works until there is nothing to do and nothing of the volume here.
+    /// Runs until there is nothing to do and the node holds no data of the volume.
     pub async fn run(mut self) {
         let (mut news, mut pause) = (self.keeper.news.subscribe(), SOON);
         loop {
@@ -69,7 +69,7 @@ impl Tender {
                     timeout(wait, own_news).await.ok();
                 }
                 Err((reason, error)) => {
-                    // At first another node may just not have heard yet what this one has.
+                    // Do not report the first failure: another node may just not have seen the latest change yet.
                     if pause > SOON {
                         self.tell(Warning, reason, format!("On node {}: {error}", self.keeper.config.node));
                     }
@@ -84,7 +84,7 @@ impl Tender {
         chores::grounds(&self.keeper.handle.snapshot(), &self.name)
     }
 
-    /// Does the next chore. Returns how long it may be until the next look.
+    /// Executes the next action. Returns the maximum time until the next check.
     async fn step(&mut self) -> Result<Option<Duration>, (&'static str, Error)> {
         let _lock = self.keeper.locks.lock(&self.name).await;
         let cluster = self.keeper.cluster;
@@ -94,7 +94,7 @@ impl Tender {
         };
         let (held, is_here) = match self.on_shelf(look).await {
             Ok(found) => found,
-            // Of a disk that cannot be read nothing is of any use.
+            // Treat an unreadable disk as holding no usable data.
             Err(_) => (chores::Held::default(), true),
         };
         let chore = chores::next(&self.keeper.handle.snapshot(), &self.keeper.config.node, &self.name, &held);
@@ -251,7 +251,7 @@ impl Tender {
             self.tell(
                 Normal,
                 "Moved",
-                format!("The volume has moved from node {} to node {to}, with all that was written", deed.home),
+                format!("The volume has moved from node {} to node {to}, with no data lost", deed.home),
             );
         }
         Ok(())
@@ -267,7 +267,7 @@ impl Tender {
             self.tell(
                 Warning,
                 "Promoted",
-                format!("The copy on node {me} has taken the place of the volume on node {}", deed.home),
+                format!("The replica on node {me} has replaced the volume on node {}", deed.home),
             );
         }
         Ok(())
@@ -281,8 +281,8 @@ impl Tender {
         let (me, now) = (&self.keeper.config.node, (self.keeper.clock)());
         let of = Volume::named(&self.keeper.handle.snapshot(), &self.name).map(|volume| volume.entry.uid);
         match self.on_shelf(move |shelf| shelf.demote(tenure, of)).await {
-            Ok(()) => self.report(|claim| copies::copied(claim, me, now, "it was the volume until then")).await,
-            // All was passed on, and a disk without room for the replica's label could take no sync either.
+            Ok(()) => self.report(|claim| copies::copied(claim, me, now, "this node was the primary until then")).await,
+            // All data was handed over, and a disk too full for the replica's label could not receive a sync either.
             Err(error) if error.kind() == ErrorKind::StorageFull => {
                 self.on_shelf(move |shelf| shelf.erase_given(tenure)).await
             }
@@ -294,10 +294,11 @@ impl Tender {
         let kept = self.on_shelf(move |shelf| shelf.set_aside(tenure)).await?;
         let (me, kept) = (&self.keeper.config.node, kept.display());
         let message = format!(
-            "What node {me} had of the volume may be newer than the copy that took its place: it is kept there in {kept} until you delete it"
+            "The data on node {me} may be newer than the replica that replaced it: it is kept there in {kept} \
+             until you delete it"
         );
         self.tell(Warning, "NewerDataKept", message);
-        // A restored claim may name a replica here that has long become something else.
+        // A restored claim may still list a replica on this node that no longer exists.
         if self.shelf.copy().state().is_none() {
             self.report(|claim| copies::dropped(claim, me)).await?;
         }
@@ -309,7 +310,7 @@ impl Tender {
             let (spec, name) = (&volume.object["spec"], self.name.clone());
             let share = Share::of(&spec["nfs"], &spec["mountOptions"]);
             let above =
-                share.path.strip_suffix(&name).ok_or_else(|| Error::other("its folder is not called after it"))?;
+                share.path.strip_suffix(&name).ok_or_else(|| Error::other("the NFS path does not end with the volume's name"))?;
             let share = Share { path: above.to_owned(), ..share };
             apart(move || Visit::begin(&share)?.erase(&name)).await?;
         } else {
@@ -335,7 +336,7 @@ impl Tender {
         self.keeper.write(|_| plan(&self.claim()?)).await
     }
 
-    /// Tells the claim, or the volume if it has none.
+    /// Emits an Event on the claim, or on the volume if it has no claim.
     fn tell(&self, kind: NoteType, reason: &'static str, message: String) {
         let volume = || Some(Volume::named(&self.keeper.handle.snapshot(), &self.name)?.entry);
         match self.claim().map(|claim| claim.entry).or_else(volume) {

@@ -1,4 +1,4 @@
-//! What takes a kernel with project quotas and NFS: `tests/kernel/run` boots one.
+//! Tests that need a kernel with project quotas and NFS. `tests/kernel/run` boots one.
 
 use std::fs;
 use std::os::unix::process::CommandExt as _;
@@ -20,7 +20,7 @@ fn kernel_holds_a_volume_to_its_size_which_can_grow() {
         let shelf = Shelf::of(Path::new(disk), "pvc-1").unwrap();
         shelf.promote(&shelf.begin_new().unwrap(), 0).unwrap();
         fs::create_dir(shelf.data(0).join("below")).unwrap();
-        // Root may pass the limits of ext4; a container's root may not.
+        // On ext4 the host's root may exceed quotas, but a container's root may not.
         let takes = |size: &str| {
             let file = fs::File::create(shelf.data(0).join("below/file")).unwrap();
             Command::new("head").args(["-c", size, "/dev/zero"]).uid(1).stdout(file).output().unwrap().status.success()
@@ -51,7 +51,7 @@ fn kernel_mounts_nfs_for_claims_and_backups() {
     fs::write(reader.join("note"), "two").unwrap_err();
     assert_eq!(fs::read("/mnt/xfs/pvc-2/note").unwrap(), b"one");
     let refused = nfs::mount(&share("/none", "hard"), Path::new("/run/none")).unwrap_err().to_string();
-    assert!(refused.starts_with("cannot mount 127.0.0.1:/none: "), "{refused}");
+    assert!(refused.starts_with("failed to mount 127.0.0.1:/none: "), "{refused}");
 
     let (vault, run) = (Vault::open(Path::new("nfs://127.0.0.1/")).unwrap(), Path::new("/run"));
     for word in ["six", "ten"] {

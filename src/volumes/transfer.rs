@@ -1,4 +1,5 @@
-//! Rounds between threads and the mesh: at low priority, within the bandwidth, and only as long as the volume's deed stays as it is.
+//! Connects sync threads to mesh streams. Syncs run at low priority, within the bandwidth limit, and only while the
+//! volume's binding is unchanged.
 
 use std::io::{self, Error, ErrorKind};
 use std::os::unix::net::UnixStream;
@@ -21,29 +22,30 @@ use super::apart;
 use super::keeper::{Keeper, LOOK};
 use super::shelf::Shelf;
 
-/// The kind of error of a round for which a pod has stood still.
+/// The error kind of a sync that failed after it had frozen a pod.
 pub(super) const FROZEN_IN_VAIN: ErrorKind = ErrorKind::ResourceBusy;
-/// The niceness of rounds, which also gives them the last of the usual ranks at the disk. The class "idle" would be lower still, but a
-/// pod that waits for a page which a round is reading or writing back would then wait as long as the round.
+/// Niceness of sync threads, which also gives them the lowest best-effort I/O priority. The idle class would be lower
+/// still, but a pod that needs a page under sync I/O would then wait as long as the sync.
 const LOW: i32 = 19;
-/// How many rounds go to one node at once. They are counted for each, so that one with a slow disk holds up no copies elsewhere.
+/// Maximum concurrent syncs per destination node. The limit is per node, so that one slow disk does not delay other
+/// replicas.
 const ROUNDS: usize = 2;
-/// For how long bandwidth that was not used may be made up for.
+/// Burst allowance of the bandwidth limiter.
 const BURST: Duration = Duration::from_millis(50);
-/// A round is cut off if the other end takes nothing for so long. It holds the volume's lock, and so holds up all other rounds. Silence
-/// is no such sign: either end may be reading a large file.
+/// A sync is aborted if the peer accepts no data for this long, since it holds the volume's lock and blocks its other
+/// syncs. There is no read timeout: either end may be silent while it reads a large file.
 const STALL: Duration = Duration::from_secs(120);
 
 impl Keeper {
-    /// Makes a round to a folder of this machine.
+    /// Syncs a directory to a replica on this machine.
     pub(super) async fn copy_here(&self, folder: PathBuf, to: Replica) -> io::Result<Report> {
         apart(self.round(folder, None, None, move |round| round.copy(&to))).await
     }
 
-    /// Makes a round to the copy on another node.
+    /// Syncs a volume to its replica on another node.
     pub(super) async fn copy_to(&self, deed: &Deed, node: &str, index: Option<Arc<Index>>) -> io::Result<Report> {
         let _turn = self.turn(deed, node).await;
-        // While a round waits or goes to another node, the volume could not begin its move.
+        // Yield to a pending move, which cannot start while a sync to another node is waiting or running.
         let holds = |now: &Deed| stands(deed, now) && now.to.as_ref().is_none_or(|to| to == node);
         if !self.holds(deed, &holds) {
             return Err(Error::other("the volume is about to move"));
@@ -52,7 +54,7 @@ impl Keeper {
         self.send(deed, index, stream, holds).await
     }
 
-    /// Waits for a round's turn, but not once the volume is to move: then a pod waits for it.
+    /// Waits for a sync permit. Stops waiting once the volume is to move, because a pod is then waiting for it.
     async fn turn(&self, deed: &Deed, node: &str) -> Option<OwnedSemaphorePermit> {
         let new = || Arc::new(Semaphore::new(ROUNDS));
         let turns = Arc::clone(self.turns.lock().await.entry(node.to_owned()).or_insert_with(new));
@@ -62,10 +64,10 @@ impl Keeper {
         }
     }
 
-    /// Has another node delete its copy.
+    /// Asks another node to delete its replica.
     pub(super) async fn have_discarded(&self, deed: &Deed, node: &str) -> io::Result<()> {
         let answer = timeout(LOOK, async { self.call(deed, node, Errand::Discard).await?.read_u8().await }).await??;
-        if answer == 1 { Ok(()) } else { Err(Error::other("it keeps its copy")) }
+        if answer == 1 { Ok(()) } else { Err(Error::other("the node did not delete its replica")) }
     }
 
     pub(super) async fn call(&self, deed: &Deed, node: &str, errand: Errand) -> io::Result<Stream> {
@@ -73,10 +75,10 @@ impl Keeper {
         self.calls.call(node, Call::Volume { volume, home, tenure, errand }).await
     }
 
-    /// Serves a call about a volume that has this home and tenure, as far as the caller knows.
+    /// Serves a peer's request for a volume, given the primary and generation that the peer believes it has.
     ///
     /// # Errors
-    /// Why it is not done. The caller is told too.
+    /// Fails if the request is refused or the sync fails. The peer is sent the reason too.
     pub async fn serve(
         &self,
         volume: &str,
@@ -90,7 +92,7 @@ impl Keeper {
             let deed = Deed::of(&view, volume).ok_or("it does not know the volume");
             let deed = match errand {
                 Errand::Send => deed.and_then(|deed| {
-                    (deed.home == self.config.node).then_some(deed).ok_or("it is not the volume's home")
+                    (deed.home == self.config.node).then_some(deed).ok_or("it is not the volume's primary")
                 }),
                 _ => chores::accepts(&view, volume, &shelf.held()?, home, tenure).and(deed),
             };
@@ -103,7 +105,7 @@ impl Keeper {
                 let copy = match self.begin_copy(&deed, shelf, of).await {
                     Ok(copy) => copy,
                     Err(why) => {
-                        return refuse(stream, &format!("node {} cannot keep a copy: {why}", self.config.node)).await;
+                        return refuse(stream, &format!("node {} failed to create a replica: {why}", self.config.node)).await;
                     }
                 };
                 let (here, there) = UnixStream::pair()?;
@@ -121,8 +123,8 @@ impl Keeper {
         }
     }
 
-    /// Makes the folders of a copy. If it is not whole, as on a new disk, the claim must not go on saying that it is: others would be
-    /// deleted for its sake.
+    /// Creates a replica's directories. If the replica is incomplete, as on a new disk, corrects the claim's condition.
+    /// Otherwise other replicas could be deleted on the strength of this one.
     async fn begin_copy(&self, deed: &Deed, shelf: Shelf, of: Option<Uid>) -> io::Result<Replica> {
         let cluster = self.cluster;
         let (kept, copy, state) = apart(move || {
@@ -140,7 +142,7 @@ impl Keeper {
             self.tell(&claim.entry, Warning, "NewerDataKept", message);
         }
         if state.is_none() {
-            // It needs a tender, and a keeper without volumes does not look.
+            // Wake the manager to start a worker: without volumes it rarely polls.
             self.news.send_replace(());
             let me = &self.config.node;
             let is_told =
@@ -153,7 +155,7 @@ impl Keeper {
         Ok(copy)
     }
 
-    /// Makes a round of the volume, as long as its deed `holds`.
+    /// Sends one sync of the volume, and aborts it if its binding stops satisfying `holds`.
     async fn send(
         &self,
         deed: &Deed,
@@ -163,14 +165,15 @@ impl Keeper {
     ) -> io::Result<Report> {
         let (here, there) = UnixStream::pair()?;
         let shelf = self.shelf(&deed.volume)?;
-        // That directory is in memory. No pod writes during a move, so only the index goes there.
+        // The socket's directory is in memory. No pod writes during a move, so only the index goes there.
         let spool = self.config.socket.parent().filter(|_| index.is_none() && deed.to.is_some() && shelf.is_full());
         let work =
             self.round(shelf.data(deed.tenure), spool.map(PathBuf::from), index, move |round| round.send(&there));
         self.carry(self.as_long_as(deed, holds), here, stream, apart(work)).await
     }
 
-    /// Returns the work of a thread that makes a round of a folder. Temporary files go into `spool`, or else beside the folder.
+    /// Returns a closure that runs one sync of a directory on a thread. Temporary files go into `spool`, or else beside
+    /// the directory.
     fn round<F: FnOnce(&Round<'_>) -> io::Result<Report>>(
         &self,
         folder: PathBuf,
@@ -181,7 +184,7 @@ impl Keeper {
         let (writers, executor) = (Arc::clone(&self.writers), tokio::runtime::Handle::current());
         move || {
             let freeze = || -> io::Result<Thaw> {
-                // A pod waits for this thread now.
+                // Raise the priority, since a frozen pod now waits for this thread.
                 be_nice(0);
                 let frozen = executor.block_on(async { writers.freeze(folder.clone()).await });
                 let frozen = frozen.map_err(|why| Error::other(format!("{FREEZE_FAILED}: {why}")))?;
@@ -200,7 +203,8 @@ impl Keeper {
         }
     }
 
-    /// Connects a thread's socket with a stream, until `end`. Returns only when the thread has ended, since that works under the caller's lock.
+    /// Relays between a thread's socket and a stream until `end`. Returns only after the thread has finished, because
+    /// it works under the caller's lock.
     async fn carry<T>(
         &self,
         end: impl Future<Output = ()>,
@@ -225,7 +229,7 @@ impl Keeper {
         };
         tokio::join!(work, carried).0.map_err(|error| match error.kind() {
             ErrorKind::UnexpectedEof | ErrorKind::BrokenPipe | ErrorKind::ConnectionReset => {
-                Error::other("the round was cut off")
+                Error::other("the sync was interrupted")
             }
             _ => error,
         })
@@ -249,7 +253,7 @@ impl Keeper {
         }
     }
 
-    /// Returns when something is true of a volume's deed no more.
+    /// Waits until the volume's binding no longer satisfies `holds`.
     async fn as_long_as(&self, deed: &Deed, holds: impl Fn(&Deed) -> bool) {
         let mut news = self.news.subscribe();
         while self.holds(deed, &holds) && news.changed().await.is_ok() {}
@@ -265,12 +269,12 @@ async fn hand_over(piece: &[u8], to: &mut (impl AsyncWrite + Unpin), patience: D
     timeout(patience, to.flush()).await?
 }
 
-/// Tells whether a volume has the same home and claim as it had, and is not to be taken by force.
+/// Returns whether a volume still has the same generation and claim, and no failover is pending.
 fn stands(was: &Deed, now: &Deed) -> bool {
     (now.tenure, now.claim) == (was.tenure, was.claim) && !now.forced
 }
 
-/// Tells the other end of a round why that does not begin.
+/// Sends the peer the reason for refusing a sync, and returns it as an error.
 pub(super) async fn refuse(mut stream: impl AsyncRead + AsyncWrite + Unpin, why: &str) -> io::Result<()> {
     stream.write_all(&copies::refusal(why)).await?;
     stream.shutdown().await?;
@@ -278,7 +282,7 @@ pub(super) async fn refuse(mut stream: impl AsyncRead + AsyncWrite + Unpin, why:
     Err(Error::other(why.to_owned()))
 }
 
-/// On Linux each thread has a niceness of its own.
+/// Sets the niceness of the current thread. On Linux it is per thread.
 fn be_nice(niceness: i32) {
     rustix::process::setpriority_process(None, niceness).ok();
 }

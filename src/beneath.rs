@@ -1,9 +1,9 @@
-//! Folders that pods write to, worked on as root: no link that a pod has made leads out of them, at no moment, and no
-//! tree is too deep.
+//! Symlink-safe file operations, as root, on directories that pods can write to. No symlink can escape them, even in a
+//! race, and trees may be arbitrarily deep.
 //!
-//! Nothing in such a folder is reached by its path on the host. Paths start at the opened folder and the kernel keeps
-//! them beneath it (`cap-std`, which goes step by step where the kernel is older than 5.6). Modes and owners are set on
-//! what was opened: its name may be a link by then.
+//! Nothing in such a directory is accessed by its host path. Paths are resolved from the opened directory, and the
+//! kernel keeps them beneath it (`cap-std`, which resolves component by component before Linux 5.6). Modes and owners
+//! are set through the opened file descriptor, because its name may have become a symlink.
 
 use std::ffi::{OsStr, OsString};
 use std::fs;
@@ -18,7 +18,7 @@ use nix::fcntl::OFlag;
 use rustix::fs::{AtFlags, Mode, OFlags, openat, unlinkat};
 use rustix::io::Errno;
 
-/// Opens a folder by its path on the host, which no pod can change.
+/// Opens a directory by a host path that no pod can modify.
 pub fn enter(folder: &Path) -> io::Result<Dir> {
     Dir::open_ambient_dir(folder, ambient_authority())
 }
@@ -33,19 +33,20 @@ pub fn create_and_open(dir: &Path) -> io::Result<fs::File> {
     std::os::unix::fs::OpenOptionsExt::custom_flags(fs::File::options().read(true), flags.bits()).open(dir)
 }
 
-/// Opens a path below `root` only to look at it or to mount it: nothing happens to a device or pipe, as reading one might.
+/// Opens a path beneath `root` with `O_PATH`, for inspecting or mounting. Unlike a normal open, this has no effect on a
+/// device or pipe.
 pub fn find(root: &Dir, path: &Path) -> io::Result<File> {
     root.open_with(path, OpenOptions::new().read(true).custom_flags(OFlag::O_PATH.bits()))
 }
 
-/// The same, and if its last step is a link, that link.
+/// Like [`open_path`], but does not follow a symlink in the last component.
 pub fn find_itself(root: &Dir, path: &Path) -> io::Result<fs::File> {
     let flags = OFlag::O_PATH | OFlag::O_NOFOLLOW;
     Ok(root.open_with(path, OpenOptions::new().read(true).custom_flags(flags.bits()))?.into_std())
 }
 
-/// Gives a folder and all in it to a group, to read and write, as `fsGroup` asks. The folder itself comes last, so that with
-/// `trusts_root` nothing more is looked at once that is done.
+/// Recursively gives a group ownership and read-write access, as `fsGroup` requires. The root directory is changed
+/// last, so that with `trusts_root` a matching root proves that the rest is done.
 pub fn give_to_group(folder: &Path, group: u32, trusts_root: bool) -> io::Result<()> {
     let bits = |found: &fs::Metadata| found.mode() | if found.is_dir() { 0o2770 } else { 0o660 };
     let is_given = |found: &fs::Metadata| found.is_symlink() || found.gid() == group && found.mode() == bits(found);
@@ -63,11 +64,11 @@ pub fn give_to_group(folder: &Path, group: u32, trusts_root: bool) -> io::Result
         io::Result::Ok(())
     };
     let mut all = walkdir::WalkDir::new(folder).contents_first(true).into_iter();
-    // Another pod may be at work there.
+    // Another pod may be deleting files concurrently.
     all.try_for_each(|entry| unless_gone(entry.map_err(io::Error::from).and_then(|entry| give(entry.path()))).map(drop))
 }
 
-/// Takes it for no error that something is not there.
+/// Converts a `NotFound` error into `Ok(None)`.
 pub fn unless_gone<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
@@ -75,18 +76,18 @@ pub fn unless_gone<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// Renames something, and returns when the disk knows.
+/// Renames a path and fsyncs both parent directories.
 pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     fs::rename(from, to)?;
     [to, from].iter().filter_map(|path| path.parent()).try_for_each(|folder| fs::File::open(folder)?.sync_all())
 }
 
-/// Returns a path that is what was opened, whatever has become of its name.
+/// Returns the `/proc/self/fd` path of an open file, which stays valid whatever happens to its name.
 pub fn itself(opened: &impl AsFd) -> PathBuf {
     PathBuf::from(format!("/proc/self/fd/{}", opened.as_fd().as_raw_fd()))
 }
 
-/// Makes the folders of `path` that are not there, and has `finish` see to each that it made.
+/// Creates the missing directories of `path` and calls `finish` on each new one.
 pub fn make_folders(root: &Dir, path: &Path, finish: impl Fn(&Path) -> io::Result<()>) -> io::Result<()> {
     let mut folder = PathBuf::new();
     for part in path.components() {
@@ -100,12 +101,13 @@ pub fn make_folders(root: &Dir, path: &Path, finish: impl Fn(&Path) -> io::Resul
     Ok(())
 }
 
-/// Deletes a file, or a folder and all that is in it; nothing may be mounted there. Needs no free space.
+/// Deletes a file or a directory tree, which must contain no mounts. Needs no free space.
 ///
-/// If there is room, `path` first moves into `heap`, so that it disappears at once. That is a place on the same file system that no pod
-/// sees and nobody else uses: what a crash leaves there goes with the next call. On a full disk `path` is deleted in place.
+/// If there is space, `path` is first moved into `trash`, so that it disappears atomically. `trash` must be on the same
+/// file system, hidden from pods and otherwise unused; the next call removes what a crash left there. On a full disk,
+/// `path` is deleted in place.
 pub fn delete(path: &Path, heap: &Path) -> io::Result<()> {
-    // On an NFS export others can replace the heap with a symlink.
+    // On an NFS export, other clients can replace the trash directory with a symlink.
     let moved = create_and_open(heap).and_then(|opened| {
         let target = itself(&opened).join("0");
         delete_in_place(&target)?;
@@ -120,19 +122,19 @@ pub fn delete(path: &Path, heap: &Path) -> io::Result<()> {
     delete_in_place(heap)
 }
 
-/// A directory on the way down from the one that is being deleted.
+/// One directory on the stack of a recursive delete.
 struct Level {
-    /// Its device and inode.
+    /// The directory's device and inode numbers.
     id: (u64, u64),
-    /// Its subdirectories that are not empty.
+    /// The non-empty subdirectories that remain to be deleted.
     pending: Vec<OsString>,
 }
 
-/// Deletes a tree depth first, and only removes entries.
+/// Deletes a tree depth first, without creating anything.
 ///
-/// `std::fs::remove_dir_all` has a file open and takes stack for each level, and how deep folders are is up to the pod: by
-/// 2,000 levels one could keep itself from being deleted, by 20,000 end the agent. Here one directory is open, and the way back up
-/// is `..`, checked against the way down.
+/// `std::fs::remove_dir_all` uses a file descriptor and stack space per level, and pods control the depth: 2,000 levels
+/// could block a pod's deletion, and 20,000 could crash the agent. This function keeps one directory open and ascends
+/// through `..`, checking it against the path taken down.
 fn delete_in_place(path: &Path) -> io::Result<()> {
     let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
         return Err(ErrorKind::InvalidInput.into());
@@ -174,7 +176,7 @@ fn remove_entries(directory: &fs::File) -> io::Result<Vec<OsString>> {
             rest.push(name);
         }
     }
-    // It could not be removed, yet lists nothing: trying again would never end.
+    // The directory could not be removed yet lists no entries, so retrying would loop forever.
     if is_empty { Err(ErrorKind::DirectoryNotEmpty.into()) } else { Ok(rest) }
 }
 
@@ -210,10 +212,10 @@ mod tests {
         }
         symlink(&other, tree.join("link")).unwrap();
         fs::write(tree.join("file"), "x").unwrap();
-        // As a crash leaves it.
+        // Simulate the leftovers of a crash.
         fs::create_dir_all(heap.join("7/0")).unwrap();
 
-        // Too little stack for a call a level.
+        // The stack is too small for one call per level.
         let small = std::thread::Builder::new().stack_size(64 << 10);
         std::thread::scope(|scope| small.spawn_scoped(scope, || delete(&tree, &heap)).unwrap().join())
             .unwrap()

@@ -1,4 +1,4 @@
-//! The end of a round that sends.
+//! The sending end of a sync.
 
 use std::io::{self, BufReader, BufWriter, Seek as _, Write};
 use std::net::Shutdown;
@@ -18,62 +18,62 @@ use super::replica::Replica;
 use super::scan::{Mode, Scan};
 use super::wire::{Message, check_version, nonsense, refusal};
 
-/// How many passes are made at most before the writers are frozen.
+/// Maximum number of live passes before the writers are frozen.
 const PASSES: usize = 3;
-/// After a pass so short, another would not leave less.
+/// After a pass shorter than this, another live pass would not shorten the freeze.
 const SHORT: Duration = Duration::from_secs(2);
 
-/// Stops all who write to the folder.
+/// A callback that freezes all writers of the directory.
 pub type Freeze<'a> = &'a dyn Fn() -> io::Result<Thaw>;
-/// Lets them go on. Returns for how long they stood still, or why they have not done so all the time.
+/// A callback that thaws the writers. Returns the duration of the freeze, or an error if it did not hold throughout.
 pub type Thaw = Box<dyn FnOnce() -> io::Result<Duration>>;
 
-/// A [`Freeze`] for a folder that nobody has.
+/// A no-op [`Freeze`] for a directory without writers.
 pub fn nobody_writes() -> io::Result<Thaw> {
     Ok(Box::new(|| Ok(Duration::ZERO)))
 }
 
-/// What a round has done.
+/// The result of a sync.
 #[derive(Clone, Copy, Debug)]
 pub struct Report {
-    /// The moment of which the copy is.
+    /// The point in time that the replica reflects.
     pub of: Instant,
-    /// Whether the copy had to be changed.
+    /// Whether the replica had to be changed.
     pub changed: bool,
     /// Bytes that were sent.
     pub sent: u64,
-    /// For how long the writers stood still.
+    /// The duration of the freeze.
     pub frozen: Duration,
 }
 
-/// A round that is about to be made.
+/// The parameters of one sync.
 pub struct Round<'a> {
-    /// What is copied.
+    /// The source directory.
     pub folder: &'a Path,
-    /// Where nameless files are made; best on the same file system.
+    /// The directory for temporary files, ideally on the same file system.
     pub spool: &'a Path,
-    /// What is known of the copy.
+    /// The index of the replica.
     pub index: &'a Index,
-    /// Called at most once.
+    /// Freezes the writers. Called at most once.
     pub freeze: Freeze<'a>,
 }
 
 impl Round<'_> {
-    /// Makes it, to a [`Replica::receive`] at the other end.
+    /// Runs the sync against a [`Replica::receive`] at the other end of `stream`.
     ///
     /// # Errors
-    /// Why it has not come about, at either end.
+    /// Fails if either end fails.
     pub fn send(&self, mut stream: &UnixStream) -> io::Result<Report> {
         let done = self.index.with(|rows| self.converse(rows, stream));
         if let Err(error) = &done {
-            // It may be busy writing itself.
+            // Do not block: the receiver may itself be blocked in a write.
             stream.set_nonblocking(true).and_then(|()| stream.write_all(&refusal(&error.to_string()))).ok();
         }
         stream.shutdown(Shutdown::Both).ok();
         done
     }
 
-    /// Makes it to a copy on this machine.
+    /// Runs the sync to a replica on this machine.
     pub fn copy(&self, to: &Replica) -> io::Result<Report> {
         let (here, there) = UnixStream::pair()?;
         std::thread::scope(|scope| {
@@ -100,7 +100,7 @@ impl Round<'_> {
                 break;
             }
         }
-        // Who deletes the folder by hand shall not delete its copy with it.
+        // Fail if the source directory was deleted manually, rather than emptying the replica too.
         std::fs::metadata(self.folder)?;
         let round = had.filter(|_| !report.changed).unwrap_or_else(rand::random);
         out.write_all(&Message::Commit(round).frame())?;
@@ -112,7 +112,7 @@ impl Round<'_> {
         Ok(Report { sent: out.get_ref().bytes, ..report })
     }
 
-    /// Makes a pass while nobody writes. It goes to a file first, so that the writers do not wait for the network.
+    /// Runs the frozen pass. Its output is spooled to a file, so that the writers do not wait for the network.
     fn last_pass(
         &self,
         rows: &mut Rows<'_>,
@@ -133,7 +133,7 @@ impl Round<'_> {
     }
 }
 
-/// Makes sure that the index tells of what the copy has. Returns the round that it is of.
+/// Ensures that the index matches the replica, rebuilding it if needed. Returns the replica's sync ID.
 fn learn(rows: &mut Rows<'_>, mut stream: &UnixStream) -> io::Result<Option<u64>> {
     let mut input = BufReader::new(stream);
     let (Message::Has(had, version), _) = Message::read(&mut input)? else { return Err(nonsense()) };
@@ -152,7 +152,7 @@ fn learn(rows: &mut Rows<'_>, mut stream: &UnixStream) -> io::Result<Option<u64>
     }
 }
 
-/// Counts what is sent, and stops as soon as the other end says anything: that can only be why it gives up.
+/// A writer that counts bytes and fails as soon as the receiver sends anything, which can only be an error.
 struct Counted<'a> {
     stream: &'a UnixStream,
     bytes: u64,

@@ -1,4 +1,4 @@
-//! One pass through a folder: the steps that make a copy, of which the index tells, the same.
+//! One scan pass over a directory. Produces the operations that bring the indexed replica up to date.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -18,45 +18,45 @@ use super::item::{Attributes, Item, Shape, Stamp};
 use super::wire::{Message, Step, at};
 use super::{blocks, cores};
 
-/// From so many bytes on a clone is quicker than reading.
+/// File size from which a reflink clone is faster than reading.
 const LARGE: u64 = 4 << 20;
-/// How many clones are kept open.
+/// Maximum number of clones kept open.
 const MOST_CLONES: usize = 64;
 
-/// Under which conditions a folder is read.
+/// The conditions under which a directory is scanned.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Mode<'a> {
-    /// It is being written to.
+    /// Writers are active.
     Live,
-    /// Its writers wait. Large files are only cloned, into this folder, where the file system can do that.
+    /// Writers are frozen. Where the file system supports it, large files are only cloned, into the given directory.
     Frozen(&'a Path),
-    /// It is a copy, and nothing is wanted but the index.
+    /// The directory is a replica, and only the index is built.
     Describe,
 }
 
-/// What a pass has come to.
+/// The result of a pass.
 #[derive(Default)]
 pub struct Found {
-    /// Whether anything had to be looked at. If not, the copy is as the folder was when the pass began.
+    /// Whether anything had to be reread. If not, the replica matches the directory as of the start of the pass.
     pub touched: bool,
-    /// How many steps were sent.
+    /// Number of operations sent.
     pub steps: u64,
-    /// What spares the next pass work, if that is a frozen one.
+    /// Directory digests that speed up a following frozen pass.
     pub calm: Calm,
-    /// Files that are still to be compared.
+    /// Cloned files that still have to be compared.
     clones: Vec<(Vec<u8>, File, Attributes)>,
 }
 
-/// A pass.
+/// One pass over a directory tree.
 pub struct Scan<'a, 'r> {
     rows: &'a mut Rows<'r>,
     out: &'a mut dyn Write,
     mode: Mode<'a>,
     found: Found,
-    /// The first names of files that have several, by their numbers.
+    /// The first path of each hard-linked file, by device and inode number.
     linked: BTreeMap<(u64, u64), Vec<u8>>,
     folders: Vec<Vec<u8>>,
-    /// How many threads read a file.
+    /// Number of threads that read a file.
     threads: usize,
 }
 
@@ -74,12 +74,12 @@ impl<'a, 'r> Scan<'a, 'r> {
         }
     }
 
-    /// Goes through all, in an order that depends on the names alone.
+    /// Scans the whole tree, in an order that depends only on the names.
     pub fn run(self, root: &Dir) -> io::Result<Found> {
         self.run_past(root, Unchanged::new())
     }
 
-    /// The same, but for folders in which there is nothing to do.
+    /// Scans the tree, skipping the `unchanged` directories.
     pub fn run_past(mut self, root: &Dir, mut unchanged: Unchanged) -> io::Result<Found> {
         while let Some(path) = self.folders.pop() {
             match unchanged.remove(&path) {
@@ -90,7 +90,7 @@ impl<'a, 'r> Scan<'a, 'r> {
         Ok(self.found)
     }
 
-    /// Compares what a pass has only cloned. Returns the steps of both.
+    /// Compares the files that the frozen pass only cloned. Returns the number of operations of both passes.
     pub fn finish(mut self, before: Found) -> io::Result<u64> {
         for (path, file, attributes) in before.clones {
             self.content(&path, &file, file.metadata()?.len())?;
@@ -120,7 +120,7 @@ impl<'a, 'r> Scan<'a, 'r> {
             self.found.touched = true;
             return Ok(());
         };
-        // `None` from the first name on that has to be looked at again.
+        // Becomes `None` at the first entry that the next pass must recheck.
         let mut sum = Some(0);
         for (name, entry) in entries {
             let looked = entry.metadata().and_then(|found| Ok((self.name(&folder, path, &name, &found)?, found)));
@@ -139,8 +139,8 @@ impl<'a, 'r> Scan<'a, 'r> {
         Ok(())
     }
 
-    /// A folder's attributes come after its names, each of which gives the copy another time. Returns what was found, if a change would
-    /// show in that.
+    /// Syncs a directory's attributes. This follows its entries, because each of them changes the replica's mtime.
+    /// Returns the metadata if a further change would be visible in it.
     fn folder_itself(&mut self, folder: &Dir, path: &[u8], is_changed: bool) -> io::Result<Option<Metadata>> {
         let (place, key) = (beneath::itself(folder).join("."), key(path, b"."));
         let (found, known) = (fs::metadata(&place)?, self.rows.item(&key)?);
@@ -155,8 +155,8 @@ impl<'a, 'r> Scan<'a, 'r> {
         Ok(stamp.map(|_| found))
     }
 
-    /// Returns whether the next pass has nothing to do for it as long as it is found the same. A file with several names is never so:
-    /// which is its first depends on other folders.
+    /// Syncs one entry. Returns whether the next pass can skip it while its metadata is unchanged. That never holds for
+    /// a hard-linked file, whose first path depends on other directories.
     fn name(&mut self, folder: &Dir, parent: &[u8], name: &[u8], found: &Metadata) -> io::Result<bool> {
         let (key, path) = (key(parent, name), [parent, b"/", name].concat());
         let known = self.rows.item(&key)?;
@@ -183,7 +183,7 @@ impl<'a, 'r> Scan<'a, 'r> {
         Ok(found.is_dir())
     }
 
-    /// Reads what may have changed.
+    /// Reads an entry that may have changed, and sends the differences.
     fn read(
         &mut self,
         folder: &Dir,
@@ -195,14 +195,14 @@ impl<'a, 'r> Scan<'a, 'r> {
         let (place, before) = (beneath::itself(folder).join(name), self.found.steps);
         let (stamp, shape, attributes) =
             (self.stamp(found), Shape::read(&place, found)?, Attributes::read(&place, found)?);
-        // Opened before any step is sent. If it is gone it is removed, and a pass that first changes and then removes a file cannot be
-        // applied again after a crash.
+        // Open the file before sending any operation. If it has vanished it gets removed, and a pass that modifies and
+        // then removes a file cannot be replayed after a crash.
         let file = found.is_file().then(|| open(folder, name)).transpose()?;
         self.reshape(path, known, &shape)?;
         if let Some(file) = file {
             let size = found.len();
             if stamp.is_some() {
-                // A write through a mapping gives the file a new time only if the page was on the disk before.
+                // Start writeback: a write through `mmap` updates the ctime only if the page was clean.
                 write_back(&file)?;
             }
             match self.clone_of(&file, size) {
@@ -263,19 +263,19 @@ fn send(out: &mut dyn Write, mode: Mode<'_>, found: &mut Found, path: &[u8], ste
     if mode == Mode::Describe { Ok(()) } else { out.write_all(&Message::Step(path.to_vec().into(), step).frame()) }
 }
 
-/// Opens a file to read it. It is looked at first: a pod may have put a device in its place.
+/// Opens a regular file for reading. Its type is checked first, since a pod may have replaced it with a device.
 fn open(folder: &Dir, name: &Path) -> io::Result<File> {
     let found = beneath::find_itself(folder, name)?;
     if found.metadata()?.is_file() { File::open(beneath::itself(&found)) } else { Err(ErrorKind::NotFound.into()) }
 }
 
-/// Begins to write all changed pages of a file. Unlike `fdatasync` it waits neither for them nor for the disk's cache, which for many
-/// small files would take minutes.
+/// Starts writeback of a file's dirty pages. Unlike `fdatasync`, it waits neither for them nor for the disk cache,
+/// which would take minutes for many small files.
 #[allow(unsafe_code)]
 fn write_back(file: &File) -> io::Result<()> {
     use nix::libc::{SYNC_FILE_RANGE_WAIT_BEFORE, SYNC_FILE_RANGE_WRITE, sync_file_range};
     let descriptor = std::os::fd::AsRawFd::as_raw_fd(file);
-    // SAFETY: it takes numbers only, and the file is open.
+    // SAFETY: the call takes only integers, and the file is open.
     let done = unsafe { sync_file_range(descriptor, 0, 0, SYNC_FILE_RANGE_WAIT_BEFORE | SYNC_FILE_RANGE_WRITE) };
     Ok(nix::errno::Errno::result(done).map(drop)?)
 }

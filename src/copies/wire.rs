@@ -1,7 +1,9 @@
-//! What the two ends of a round say, on a stream and in journals. A frame is its length and its CRC-32, four bytes each and big-endian,
-//! then a message: CBOR, compressed as a block of LZ4 behind its own length.
+//! The sync protocol's wire format, also used for journals.
 //!
-//! Fields may be added at the end of a message: who does not know them passes over them. Any other change needs a new [`VERSION`].
+//! A frame is a length and a CRC-32, each four bytes big-endian, followed by a message: CBOR, compressed as an LZ4
+//! block with its uncompressed length prepended.
+//!
+//! Fields may be appended to a message, since older readers skip them. Any other change needs a new [`VERSION`].
 
 use std::io::{self, BufRead, ErrorKind};
 
@@ -10,51 +12,51 @@ use minicbor::{Decode, Encode};
 
 use super::item::{Attributes, Item, Shape};
 
-/// The most bytes of a message: a segment of a file, and room to spare.
+/// Maximum message size: one file segment plus headroom.
 const MOST: usize = 2 << 20;
-/// The format of rounds and journals. The first builds did not name it.
+/// The format version of syncs and journals. The earliest builds did not send it.
 pub const VERSION: u32 = 1;
 
-/// One message.
+/// A message of the sync protocol.
 #[derive(Clone, Debug, PartialEq, Encode, Decode)]
 pub enum Message {
-    /// The copy begins: which round it is of, if it knows, and the format that it speaks.
+    /// The receiver's greeting: its last sync ID, if known, and its format version.
     #[n(0)]
     Has(#[n(0)] Option<u64>, #[n(1)] Option<u32>),
-    /// It is to tell what it holds: rows of an index, then `Done`.
+    /// Asks the receiver for its contents. It responds with index rows, then `Done`.
     #[n(1)]
     Describe,
     #[n(2)]
     Row(#[n(0)] ByteVec, #[n(1)] ByteVec),
-    /// It is to do something at a path, which begins with `./`.
+    /// An operation at a path, which starts with `./`.
     #[n(3)]
     Step(#[n(0)] ByteVec, #[n(1)] Step),
-    /// A pass is over. The steps of one can be done again from its beginning, those of several cannot.
+    /// Ends a pass. The operations of one pass can be replayed from its start; those of several passes together cannot.
     #[n(4)]
     Pass,
-    /// The round is over and has this number. Answered by `Done` once all is on the disk.
+    /// Ends the sync and gives its ID. The receiver responds with `Done` once everything is on disk.
     #[n(5)]
     Commit(#[n(0)] u64),
     #[n(6)]
     Done,
-    /// Either end gives up.
+    /// Aborts the sync. Either end may send it.
     #[n(7)]
     Failed(#[n(0)] String),
 }
 
-/// What to do at a path.
+/// An operation on one path of the replica.
 #[derive(Clone, Debug, PartialEq, Encode, Decode)]
 pub enum Step {
     #[n(0)]
     Remove,
-    /// Make it anew, in place of whatever is there; a file of zeros.
+    /// Creates the entry, replacing whatever is there. A file starts as all zeros.
     #[n(1)]
     Make(#[n(0)] Shape),
     #[n(2)]
     Resize(#[n(0)] u64),
     #[n(3)]
     Write(#[n(0)] u64, #[n(1)] ByteVec),
-    /// Make so many bytes at an offset zeros.
+    /// Zeroes a range, given as offset and length.
     #[n(4)]
     Clear(#[n(0)] u64, #[n(1)] u32),
     #[n(5)]
@@ -66,7 +68,7 @@ impl Message {
         framed(&lz4_flex::compress_prepend_size(&minicbor::to_vec(self).expect("a vector takes any number of bytes")))
     }
 
-    /// Reads the next one, and returns it with its frame. `Failed` becomes an error.
+    /// Reads the next message and returns it with its raw frame. `Failed` becomes an error.
     pub fn read(from: &mut impl BufRead) -> io::Result<(Self, Vec<u8>)> {
         let mut head = [[0; 4]; 2];
         from.read_exact(head.as_flattened_mut())?;
@@ -90,7 +92,8 @@ fn framed(body: &[u8]) -> Vec<u8> {
     [&length.to_be_bytes()[..], &crc32fast::hash(body).to_be_bytes(), body].concat()
 }
 
-/// Reads bytes as frames and, since a fuzzer guesses no checksum, as what is in a frame: compressed and not.
+/// Fuzz entry point. Parses `bytes` as frames and, because a fuzzer cannot guess checksums, also as a compressed and an
+/// uncompressed frame body.
 pub fn fuzz(bytes: &[u8]) {
     for stream in [bytes, &framed(bytes), &framed(&lz4_flex::compress_prepend_size(bytes))] {
         let mut rest = stream;
@@ -107,22 +110,22 @@ pub fn fuzz(bytes: &[u8]) {
 pub fn check_version(named: Option<u32>) -> io::Result<()> {
     match named.filter(|named| *named != VERSION) {
         Some(other) => {
-            Err(io::Error::other(format!("the copy is of format {other}, and this build knows {VERSION}: upgrade it")))
+            Err(io::Error::other(format!("the replica has format {other}, but this build supports only {VERSION}; upgrade this node")))
         }
         None => Ok(()),
     }
 }
 
-/// Returns what to send to either end of a round that does not begin.
+/// Returns the frame that refuses a sync, for either end.
 pub fn refusal(why: &str) -> Vec<u8> {
     Message::Failed(why.to_owned()).frame()
 }
 
 pub fn nonsense() -> io::Error {
-    io::Error::new(ErrorKind::InvalidData, "a message of the round is damaged or out of place")
+    io::Error::new(ErrorKind::InvalidData, "a sync message is corrupt or unexpected")
 }
 
-/// Returns what adds a path to an error.
+/// Returns a closure that adds `path` to an error.
 pub fn at(path: &[u8]) -> impl Fn(io::Error) -> io::Error {
     move |error| {
         io::Error::new(error.kind(), format!("{:?}: {error}", String::from_utf8_lossy(&path[..path.len().min(200)])))

@@ -1,4 +1,4 @@
-//! Drives the Docker runtime for the contract.
+//! The contract suite's driver for the Docker runtime.
 
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -31,9 +31,9 @@ pub struct DockerDriver {
 }
 
 impl DockerDriver {
-    /// Begins on the daemon of this place.
+    /// Starts a runtime on the test host's daemon.
     pub fn new() -> Self {
-        let folder = PathBuf::from(std::env::var(place::FOLDER).expect("the outer test says where we are"));
+        let folder = PathBuf::from(std::env::var(place::FOLDER).expect("the outer test sets the directory"));
         import_busybox(&folder);
         let (runtime, docker, observations) = start_agent(&folder);
         let mut driver = Self { folder, runtime: Some(runtime), docker, observations, daemon: None, addresses: 1 };
@@ -43,10 +43,10 @@ impl DockerDriver {
     }
 
     pub fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
-        self.runtime.as_ref().expect("there is one between restarts").block_on(future)
+        self.runtime.as_ref().expect("the tokio runtime exists outside restarts").block_on(future)
     }
 
-    /// Describes a container through the API, as jq would read it.
+    /// Inspects a container through the Docker API.
     pub fn inspect(&self, id: &str) -> bollard::models::ContainerInspectResponse {
         let found = place::with_docker(&place::socket(&self.folder), async |docker| {
             docker.inspect_container(id, None).await.expect("the container is there")
@@ -59,7 +59,7 @@ impl DockerDriver {
         i32::try_from(pid).expect("a pid")
     }
 
-    /// Names all containers of the daemon.
+    /// Lists the names of all the daemon's containers.
     pub fn containers(&self) -> Vec<String> {
         let all = bollard::query_parameters::ListContainersOptionsBuilder::default().all(true).build();
         let listed = place::with_docker(&place::socket(&self.folder), async |docker| {
@@ -68,7 +68,7 @@ impl DockerDriver {
         listed.expect("the daemon answers").into_iter().flat_map(|c| c.names.unwrap_or_default()).collect()
     }
 
-    /// Names what a run should not leave: containers, ports, mounts, folders.
+    /// Lists leaked resources: containers, veth ports, mounts and directories.
     pub fn leftovers(&self) -> Vec<String> {
         let mut left = self.containers();
         let links = Command::new("ip").args(["-o", "link"]).output().expect("ip runs").stdout;
@@ -112,7 +112,7 @@ pub fn busybox() -> Vec<u8> {
         let mut header = tar::Header::new_gnu();
         header.set_size(bytes.len() as u64);
         header.set_mode(mode);
-        archive.append_data(&mut header, path, bytes).expect("room in memory");
+        archive.append_data(&mut header, path, bytes).expect("writing to memory succeeds");
     };
     add("bin/busybox", 0o755, &busybox);
     add("etc/passwd", 0o644, b"root:x:0:0:root:/:/bin/sh\n");
@@ -122,9 +122,9 @@ pub fn busybox() -> Vec<u8> {
         header.set_entry_type(tar::EntryType::Symlink);
         header.set_size(0);
         header.set_mode(0o777);
-        archive.append_link(&mut header, format!("bin/{applet}"), "busybox").expect("room in memory");
+        archive.append_link(&mut header, format!("bin/{applet}"), "busybox").expect("writing to memory succeeds");
     }
-    archive.into_inner().expect("room in memory")
+    archive.into_inner().expect("writing to memory succeeds")
 }
 
 fn import_busybox(folder: &std::path::Path) {
@@ -149,7 +149,7 @@ impl Driver for DockerDriver {
     }
 
     fn next(&mut self, patience: Duration) -> Option<Observation> {
-        let runtime = self.runtime.as_ref().expect("there is one between restarts");
+        let runtime = self.runtime.as_ref().expect("the tokio runtime exists outside restarts");
         let next = async { tokio::time::timeout(patience, self.observations.recv()).await };
         runtime.block_on(next).ok().flatten()
     }
@@ -192,8 +192,8 @@ impl Driver for DockerDriver {
     }
 
     fn restart_agent(&mut self) {
-        // As kill -9 does: nothing gets to end well.
-        self.runtime.take().expect("there is one between restarts").shutdown_background();
+        // Like `kill -9`: no task gets to shut down cleanly.
+        self.runtime.take().expect("the tokio runtime exists outside restarts").shutdown_background();
         let (runtime, docker, observations) = start_agent(&self.folder);
         (self.runtime, self.docker, self.observations) = (Some(runtime), docker, observations);
     }

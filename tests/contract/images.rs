@@ -1,4 +1,4 @@
-//! Images from a registry: a small one of our own, on the loopback address that every daemon trusts.
+//! Image pulls from a small test registry on the loopback address, which every daemon trusts.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -17,7 +17,7 @@ use crate::driver::{DockerDriver, busybox, shell};
 pub const SCENARIOS: &[(&str, Play)] = &[
     ("images_are_pulled_as_the_policy_says", images_are_pulled_as_the_policy_says),
     ("command_and_args_replace_the_images_own", command_and_args_replace_the_images_own),
-    ("a_pull_is_cut_short_when_its_pod_goes", a_pull_is_cut_short_when_its_pod_goes),
+    ("pull_is_cancelled_when_its_pod_is_removed", a_pull_is_cut_short_when_its_pod_goes),
 ];
 
 fn images_are_pulled_as_the_policy_says(driver: &mut DockerDriver) {
@@ -38,15 +38,15 @@ fn images_are_pulled_as_the_policy_says(driver: &mut DockerDriver) {
     let never =
         Err((ImageError::NeverPull, format!("Container image {image:?} is not present with pull policy of Never")));
     assert_eq!(pull(&image, false, true), never);
-    assert_eq!(pull(&image, false, false), Ok(true), "what is missing is pulled");
-    assert_eq!(pull(&image, false, false), Ok(false), "what is there is not");
+    assert_eq!(pull(&image, false, false), Ok(true), "a missing image is pulled");
+    assert_eq!(pull(&image, false, false), Ok(false), "a present image is not pulled");
     assert_eq!(pull(&image, false, true), Ok(false));
-    assert_eq!(pull(&image, true, false), Ok(true), "always is always");
+    assert_eq!(pull(&image, true, false), Ok(true), "policy Always pulls a present image");
     let unknown = pull(&image.replace(":1", ":2"), false, false);
     assert!(unknown.is_err_and(|(kind, said)| kind == ImageError::PullFailed && said.contains("manifest unknown")));
     registry.answers.store(false, Ordering::Relaxed);
     let gone = pull(&image, true, false);
-    assert!(gone.is_err_and(|(kind, _)| kind == ImageError::PullFailed), "a local image does not make up for it");
+    assert!(gone.is_err_and(|(kind, _)| kind == ImageError::PullFailed), "policy Always does not fall back to the local image");
     assert_eq!(pull(&image, false, false), Ok(false));
     pod.remove();
 }
@@ -91,7 +91,7 @@ fn a_pull_is_cut_short_when_its_pod_goes(driver: &mut DockerDriver) {
     assert!(began.elapsed() < Duration::from_secs(5));
 }
 
-/// Serves one image, to be pulled.
+/// A registry that serves one image.
 struct Registry {
     name: &'static str,
     port: u16,
@@ -130,7 +130,8 @@ impl Registry {
 }
 
 impl Blobs {
-    /// `name` makes its image and layer differ from all others: layers that are there are not asked for.
+    /// Builds the blobs. `name` makes the image and its layer unique, since the daemon does not fetch layers it already
+    /// has.
     fn new(name: &str) -> Self {
         let mut layer = busybox();
         let end = layer.len() - 1_024;
@@ -138,8 +139,8 @@ impl Blobs {
         let mut header = tar::Header::new_gnu();
         header.set_size(name.len() as u64);
         header.set_mode(0o644);
-        more.append_data(&mut header, "etc/name", name.as_bytes()).expect("room in memory");
-        let layer = more.into_inner().expect("room in memory");
+        more.append_data(&mut header, "etc/name", name.as_bytes()).expect("writing to memory succeeds");
+        let layer = more.into_inner().expect("writing to memory succeeds");
         let config = json!({
             "architecture": "amd64",
             "os": "linux",
@@ -208,7 +209,7 @@ fn read_head(stream: &mut TcpStream) -> Option<String> {
         if stream.read(&mut byte).ok()? == 0 {
             return None;
         }
-        // The daemon tries TLS first, and would wait 10 s for an answer to that.
+        // The daemon tries TLS first and would wait 10 s for a response.
         if head.is_empty() && !byte[0].is_ascii_alphabetic() {
             return None;
         }

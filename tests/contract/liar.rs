@@ -1,4 +1,4 @@
-//! Daemons that are not there, say nothing, or say nonsense: each becomes one sentence, none a panic.
+//! Absent, silent and misbehaving daemons: each yields a one-line error and none causes a panic.
 
 use std::io::{Read, Write};
 use std::os::unix::net::{UnixListener, UnixStream};
@@ -17,9 +17,9 @@ use crate::Play;
 use crate::driver::DockerDriver;
 
 pub const SCENARIOS: &[(&str, Play)] = &[
-    ("an_absent_daemon_is_told", an_absent_daemon_is_told),
-    ("a_lying_daemon_is_told", a_lying_daemon_is_told),
-    ("a_list_of_nonsense_is_survived", a_list_of_nonsense_is_survived),
+    ("absent_daemon_is_reported", an_absent_daemon_is_told),
+    ("misbehaving_daemon_is_reported", a_lying_daemon_is_told),
+    ("malformed_listing_is_tolerated", a_list_of_nonsense_is_survived),
 ];
 
 const VERSION: &str = r#"{"ApiVersion": "1.41"}"#;
@@ -39,9 +39,9 @@ fn a_lying_daemon_is_told(driver: &mut DockerDriver) {
         ("silent", "no answer within 10 s", |_| None),
         ("mute", "cannot reach Docker", |_| Some(String::new())),
         ("garbage", "cannot reach Docker", |_| Some("\u{0}\u{1}honk honk\r\n\r\n".into())),
-        ("unversioned", "makes no sense", |_| Some(json(r#"{"ApiVersion": "goose"}"#))),
-        ("typed", "makes no sense", |_| Some(json(r#"["ApiVersion"]"#))),
-        ("uninformed", "makes no sense", |path| Some(json(if path.ends_with("/version") { VERSION } else { "7" }))),
+        ("unversioned", "invalid response from Docker", |_| Some(json(r#"{"ApiVersion": "goose"}"#))),
+        ("typed", "invalid response from Docker", |_| Some(json(r#"["ApiVersion"]"#))),
+        ("uninformed", "invalid response from Docker", |path| Some(json(if path.ends_with("/version") { VERSION } else { "7" }))),
         ("refusing", "no entry", |path| match path {
             p if p.ends_with("/version") => Some(json(VERSION)),
             _ => Some("HTTP/1.1 403 No\r\nContent-Length: 22\r\n\r\n{\"message\":\"no entry\"}".into()),
@@ -91,7 +91,7 @@ fn json(body: &str) -> String {
     format!("HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}", body.len())
 }
 
-/// Answers each request by its path; `None` keeps the client waiting.
+/// Answers each request according to its path. `None` makes the client hang.
 fn serve(socket: &Path, reply: impl Fn(&str) -> Option<String> + Send + Sync + 'static) {
     let listener = UnixListener::bind(socket).expect("a socket");
     let reply = Arc::new(reply);
@@ -116,11 +116,11 @@ fn answer(mut stream: UnixStream, reply: &dyn Fn(&str) -> Option<String>) {
     }
 }
 
-/// Returns how a runtime words that there is no daemon at `socket`, and shows that it answers actions all the same.
+/// Returns the runtime's `Down` message for `socket`, and checks that actions still get a response.
 fn down(driver: &DockerDriver, socket: &Path) -> String {
     let pod = PodRef { namespace: "contract".into(), name: "liar".into(), uid: Uid::derived(&[b"liar"]) };
     let step = Step::PullImage { image: "x".into(), always: false, never: false, logins: vec![] };
-    // Which of the two is told first is open: the runtime looks for its daemon while it acts.
+    // The two reports can come in either order, because the runtime connects while it acts.
     let of_a_pod = |seen: &Observation| matches!(seen, Observation::Pod { .. });
     let answer = observe(driver, socket, |docker| docker.act(Action { pod, step }), of_a_pod);
     let failed = |event: &PodEvent| matches!(event, PodEvent::ImageFailed { message, .. } if message.contains("cannot reach Docker"));
@@ -131,7 +131,7 @@ fn down(driver: &DockerDriver, socket: &Path) -> String {
     }
 }
 
-/// Runs a runtime on `socket` until its first observation that is `wanted`.
+/// Runs a runtime on `socket` until the first observation that is `wanted`.
 fn observe(
     driver: &DockerDriver,
     socket: &Path,

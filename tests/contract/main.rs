@@ -1,7 +1,7 @@
-//! The Docker runtime against the contract, on a real dockerd in a network namespace of its own.
+//! Runs the runtime contract suite against a real dockerd in its own network namespace.
 //!
-//! Needs root, dockerd and a static busybox. The outer test makes the place and runs the inner one there, since a
-//! process changes its namespace best before it has threads.
+//! Needs root, dockerd and a static busybox. Each outer test sets up the namespace and runs an inner test in it as a
+//! new process, because a namespace is best entered before a process has threads.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -21,7 +21,7 @@ use skein::runtime::contract::{SCENARIOS, Scenario};
 use driver::DockerDriver;
 use place::Place;
 
-/// A scenario for Docker alone.
+/// A Docker-specific scenario.
 type Play = fn(&mut DockerDriver);
 
 #[test]
@@ -34,7 +34,7 @@ fn docker_connects_and_equips_pods() {
     Place::new().run("pods_inside");
 }
 
-/// Not a part of the gate: other work on the machine decides the figures.
+/// Not part of CI, because the results depend on the machine's load.
 #[test]
 #[ignore = "a measurement: run it on a quiet machine"]
 fn a_pod_starts_about_as_fast_as_by_hand() {
@@ -64,7 +64,7 @@ fn speed_inside() {
     run(&[("speed", speed::compare as Play)], |driver, scenario| scenario(driver));
 }
 
-/// Runs scenarios one after the other on one daemon. `SCENARIO=word` runs those whose name has it.
+/// Runs scenarios sequentially on one daemon. `SCENARIO=word` selects those whose name contains `word`.
 fn run<S: Copy>(scenarios: &[(&str, S)], play: impl Fn(&mut DockerDriver, S)) {
     let only = std::env::var("SCENARIO").unwrap_or_default();
     let mut driver = DockerDriver::new();
@@ -80,5 +80,5 @@ fn run<S: Copy>(scenarios: &[(&str, S)], play: impl Fn(&mut DockerDriver, S)) {
     assert_eq!(driver.leftovers(), Vec::<String>::new(), "something was left behind");
 }
 
-// The suite's scenarios take any driver; this says that ours is one.
+// Compile-time check that `DockerDriver` works with the generic scenarios.
 const _: fn(Scenario, &mut DockerDriver) = |scenario, driver| scenario(driver);

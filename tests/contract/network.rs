@@ -1,4 +1,4 @@
-//! Pods reach each other, the host and the world, and are reached.
+//! Connectivity between pods, the host and the outside network.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
@@ -15,7 +15,7 @@ use crate::place::{ADDRESSES, OUTSIDE};
 
 pub const SCENARIOS: &[(&str, Play)] = &[
     ("pods_reach_each_other_the_host_and_the_world", pods_reach_each_other_the_host_and_the_world),
-    ("the_firewall_is_mended_when_the_daemon_comes_back", the_firewall_is_mended_when_the_daemon_comes_back),
+    ("firewall_is_repaired_after_daemon_restart", the_firewall_is_mended_when_the_daemon_comes_back),
     ("pods_survive_a_deleted_bridge", pods_survive_a_deleted_bridge),
     ("a_sandbox_without_its_network_is_not_adopted", a_sandbox_without_its_network_is_not_adopted),
     ("a_host_network_pod_is_on_the_hosts_network", a_host_network_pod_is_on_the_hosts_network),
@@ -23,7 +23,7 @@ pub const SCENARIOS: &[(&str, Play)] = &[
 
 const SOON: Duration = Duration::from_secs(5);
 
-/// Writes the table, as the data path does beside a runtime.
+/// Installs the nftables table that the data path normally provides.
 fn translate_addresses() {
     let config = serde_json::json!({"table": "contract", "bridge": "skbr0", "link": "skv0", "proxy": "169.254.77.2", "tunnel": "skt0",
         "pods": "10.240.0.0/12", "own_pods": "10.240.7.0/24", "services": "10.96.0.0/16", "dns": "10.96.0.10"});
@@ -42,7 +42,7 @@ fn pods_reach_each_other_the_host_and_the_world(driver: &mut DockerDriver) {
     let (host, world) = ADDRESSES;
     tell_callers(None, 9091);
     tell_callers(Some(OUTSIDE), 9090);
-    // The world knows the way to Services, as the proxy's namespace does, and the way back.
+    // The outside namespace stands in for the proxy's: it accepts Service addresses and has a route back to the pods.
     ip(&format!("route replace 10.96.0.0/16 via {world}"));
     outside(&["ip", "route", "replace", "local", "10.96.0.0/16", "dev", "lo"]);
     outside(&["ip", "route", "replace", "10.240.7.0/24", "via", host]);
@@ -59,7 +59,7 @@ fn pods_reach_each_other_the_host_and_the_world(driver: &mut DockerDriver) {
     assert_eq!(fetch("10.96.0.10", 9090), own, "services see a pod's own address");
 
     assert_eq!(dial(None, server.address), "HTTP/1.0 200 OK", "the host reaches a pod");
-    assert_eq!(dial(Some(OUTSIDE), server.address), "HTTP/1.0 200 OK", "who knows the way reaches a pod");
+    assert_eq!(dial(Some(OUTSIDE), server.address), "HTTP/1.0 200 OK", "an outside host with a route reaches a pod");
     client.remove();
     Pod::again(driver, &server).remove();
 }
@@ -70,7 +70,7 @@ fn the_firewall_is_mended_when_the_daemon_comes_back(driver: &mut DockerDriver) 
         let words = format!("-D FORWARD {rule}");
         assert!(Command::new("iptables").args(words.split(' ')).status().expect("iptables runs").success());
     }
-    assert_eq!(dial(Some(OUTSIDE), server.address), "", "the policy is to drop, or this test says nothing");
+    assert_eq!(dial(Some(OUTSIDE), server.address), "", "the FORWARD policy must be DROP for this test to be meaningful");
     driver.stop_daemon();
     driver.start_daemon();
     let mut pod = Pod::again(driver, &server);
@@ -84,8 +84,8 @@ fn pods_survive_a_deleted_bridge(driver: &mut DockerDriver) {
     ip("link del skbr0");
     driver.restart_agent();
     let mut pod = Pod::again(driver, &server);
-    assert!(pod.listed().is_some_and(|p| p.sandbox.is_some()), "it is mended, not made again");
-    // A bridge needs a moment to see that it has a carrier.
+    assert!(pod.listed().is_some_and(|p| p.sandbox.is_some()), "the sandbox is reattached, not recreated");
+    // A bridge needs a moment to detect its carrier.
     await_server(&server);
     pod.remove();
 }
@@ -117,7 +117,7 @@ fn a_host_network_pod_is_on_the_hosts_network(driver: &mut DockerDriver) {
     pod.remove();
 }
 
-/// Makes a pod that serves HTTP on port 8080.
+/// Starts a pod that serves HTTP on port 8080.
 fn serving(driver: &mut DockerDriver, name: &str) -> Plan {
     let mut pod = Pod::new(driver, name);
     pod.sandbox();
@@ -136,7 +136,7 @@ fn await_server(plan: &Plan) {
     panic!("{} does not serve", plan.pod.name);
 }
 
-/// Asks a pod's server, and returns the first line of its answer, or nothing.
+/// Sends a request to a pod's server. Returns the status line, or an empty string on failure.
 fn dial(namespace: Option<&'static str>, to: Ipv4Addr) -> String {
     let dial = move || {
         let mut stream = TcpStream::connect_timeout(&(to, 8080).into(), Duration::from_secs(1)).ok()?;
@@ -148,7 +148,7 @@ fn dial(namespace: Option<&'static str>, to: Ipv4Addr) -> String {
     within(namespace, dial).join().expect("it does not panic").unwrap_or_default()
 }
 
-/// Tells all who call what their address is.
+/// Starts a server that replies with each client's address.
 fn tell_callers(namespace: Option<&'static str>, port: u16) {
     let (ready_in, ready) = std::sync::mpsc::channel();
     within(namespace, move || {
@@ -164,14 +164,14 @@ fn tell_callers(namespace: Option<&'static str>, port: u16) {
     ready.recv().expect("it listens");
 }
 
-/// Runs something on a thread of its own, in another network namespace if one is named.
+/// Runs a closure on a new thread, optionally in another network namespace.
 fn within<T: Send + 'static>(
     namespace: Option<&'static str>,
     what: impl FnOnce() -> T + Send + 'static,
 ) -> std::thread::JoinHandle<T> {
     std::thread::spawn(move || {
         if let Some(variable) = namespace {
-            let path = std::env::var(variable).expect("the outer test says where the world is");
+            let path = std::env::var(variable).expect("the outer test sets the outside namespace");
             let namespace = std::fs::File::open(path).expect("a namespace");
             setns(namespace, CloneFlags::CLONE_NEWNET).expect("we are root");
         }
@@ -180,7 +180,7 @@ fn within<T: Send + 'static>(
 }
 
 fn outside(words: &[&str]) {
-    let path = std::env::var(OUTSIDE).expect("the outer test says where the world is");
+    let path = std::env::var(OUTSIDE).expect("the outer test sets the outside namespace");
     let status = Command::new("nsenter").arg(format!("--net={path}")).args(words).status().expect("nsenter runs");
     assert!(status.success(), "{words:?}: {status}");
 }

@@ -1,10 +1,10 @@
-//! No change is missed, whatever is done to keep the freeze short.
+//! The optimizations that shorten the freeze miss no change.
 
 use super::super::index::key;
 use super::super::item::{Item, Stamp};
 use super::*;
 
-/// Longer than it takes a stamp to settle.
+/// Longer than the ctime granularity, after which a stamp is trusted.
 const SETTLE: Duration = Duration::from_millis(1_200);
 
 #[test]
@@ -74,7 +74,7 @@ fn a_write_that_goes_on_after_it_has_set_the_time_is_copied_to_its_end() {
     fs::write(pair.from.join("file"), "the beginning").unwrap();
     pair.sync();
     fs::write(pair.from.join("file"), "the beginning and the end").unwrap();
-    // The index as a pass leaves it that has read the file in the midst of that write.
+    // Set the index to what a pass would record after reading the file in the middle of that write.
     let (key, stamp) = (key(b".", b"file"), Some(Stamp::of(&pair.from.join("file").metadata().unwrap())));
     pair.index
         .with(|rows| rows.item(&key).and_then(|item| rows.set_item(&key, &Item { stamp, ..item.unwrap() })))

@@ -1,4 +1,4 @@
-//! Disks of copies that are slow, or cannot do what the original's can.
+//! Replica disks that are slow or support less than the source's disk.
 
 use std::process::Command;
 
@@ -16,7 +16,7 @@ fn what_the_disk_cannot_hold_is_refused_before_the_copy_is_touched() {
             [Step::Write(0, b"two".to_vec().into()), odd].map(|step| Message::Step(b"./file".to_vec().into(), step));
         let round: Vec<_> = steps.iter().chain(&[Message::Pass, Message::Commit(1)]).flat_map(Message::frame).collect();
         let said = receive(&pair.to, &round).0.unwrap_err().to_string();
-        assert!(said.starts_with("\"./file\": the disk of the copy cannot hold"), "{said}");
+        assert!(said.starts_with("\"./file\": the replica's disk cannot hold"), "{said}");
         pair.to.settle().unwrap();
         assert!(pair.to.state().is_some());
         assert_eq!(listing(&pair.to.data()), listing(&pair.from));

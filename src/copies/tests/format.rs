@@ -1,4 +1,5 @@
-//! What builds of the first format have sent and left on disks must mean the same for good. It is in `tests/golden/copies-1`.
+//! Compatibility with format 1, whose frames and journals must keep their meaning. The golden files are in
+//! `tests/golden/copies-1`.
 
 use super::super::item::{Attributes, Item, Stamp};
 use super::*;
@@ -12,7 +13,7 @@ fn attributes(mode: u32) -> Attributes {
     Attributes { owner: (1, 2), mode, modified: (1_700_000_000, 5), extended }
 }
 
-/// The file `journal`: every kind of step.
+/// The contents of the golden file `journal`: every kind of operation.
 fn journal() -> Vec<Message> {
     let steps = [
         ("./gone", Step::Remove),
@@ -29,7 +30,7 @@ fn journal() -> Vec<Message> {
     steps.map(|(path, step)| Message::Step(path.as_bytes().to_vec().into(), step)).into()
 }
 
-/// The file `talk`: all other messages.
+/// The contents of the golden file `talk`: all other messages.
 fn talk() -> Vec<Message> {
     let item = Item { shape: Shape::File(3), attributes: Some(attributes(0o600)), stamp: Some(Stamp(7, 8, 9)) };
     let row = Message::Row(b".\0file".to_vec().into(), minicbor::to_vec(item).unwrap().into());
@@ -54,7 +55,7 @@ fn read_all(mut bytes: &[u8]) -> Vec<Message> {
     all
 }
 
-/// A copy whose node went down with a round committed, of which that is the state.
+/// Returns a replica whose node crashed with a committed journal that has the given state file.
 fn interrupted(state: &str) -> Pair {
     let pair = Pair::new();
     pair.to.prepare().and_then(|_| fs::create_dir(pair.to.0.join("committed"))).unwrap();
@@ -99,7 +100,7 @@ fn a_journal_that_an_earlier_build_has_left_is_applied() {
 #[test]
 fn a_later_format_is_refused_and_left_as_it_is() {
     let (pair, refusal) =
-        (interrupted(r#"{"round":8,"version":2}"#), "the copy is of format 2, and this build knows 1: upgrade it");
+        (interrupted(r#"{"round":8,"version":2}"#), "the replica has format 2, but this build supports only 1; upgrade this node");
     let before = listing(&pair.to.0);
     assert_eq!(pair.round(&nobody_writes).unwrap_err().to_string(), refusal);
     assert_eq!(listing(&pair.to.0), before);
@@ -114,7 +115,7 @@ fn a_later_format_is_refused_and_left_as_it_is() {
 }
 
 #[test]
-#[ignore = "writes tests/golden, for a format that has none yet, and the seeds of the fuzz target"]
+#[ignore = "writes the golden files of a new format and the fuzz seeds"]
 fn regenerate() {
     let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests");
     let (golden, seeds) = (tests.join(format!("golden/copies-{}", wire::VERSION)), tests.join("fuzz/corpus/round"));

@@ -1,4 +1,4 @@
-//! Rounds between real folders, compared by a walk that knows nothing of them.
+//! Syncs between real directories, verified by an independent directory walk.
 
 mod changes;
 mod disks;
@@ -67,13 +67,13 @@ fn listing(root: &Path) -> Vec<String> {
     all.collect()
 }
 
-/// A [`Freeze`] that only measures.
+/// A [`Freeze`] that only measures its duration.
 fn stopwatch() -> io::Result<Thaw> {
     let began = std::time::Instant::now();
     Ok(Box::new(move || Ok(began.elapsed())))
 }
 
-/// Has a copy take bytes as a round. Returns what came of it, and the stream with its answers.
+/// Feeds `bytes` to a replica as a sync. Returns the result and the stream with the replica's responses.
 fn receive(copy: &Replica, bytes: &[u8]) -> (io::Result<()>, UnixStream) {
     let (mut here, there) = UnixStream::pair().unwrap();
     here.write_all(bytes).and_then(|()| here.shutdown(std::net::Shutdown::Write)).unwrap();
@@ -86,7 +86,8 @@ fn noise(random: &mut StdRng, length: usize) -> Vec<u8> {
     bytes
 }
 
-/// Does what programs do, among so few names that each is a file, a folder and a link in turn. What cannot be done is left.
+/// Applies random file operations to a few names, so that each becomes a file, a directory and a link in turn. Failures
+/// are ignored.
 fn stir(random: &mut StdRng, root: &Path) {
     const NAMES: [&str; 8] = ["a", "b", "c", "a-", "a/a", "a/b", "b/a", "a/a/ü\n"];
     for _ in 0..12 {
@@ -249,5 +250,5 @@ fn a_damaged_frame_is_refused_and_its_sender_told() {
     taken.unwrap_err();
     let mut said = BufReader::new(here);
     assert_eq!(Message::read(&mut said).unwrap().0, Message::Has(None, Some(1)));
-    assert_eq!(Message::read(&mut said).unwrap_err().to_string(), "a message of the round is damaged or out of place");
+    assert_eq!(Message::read(&mut said).unwrap_err().to_string(), "a sync message is corrupt or unexpected");
 }

@@ -1,4 +1,4 @@
-//! A host of its own for a test: a network namespace with a dockerd, and a second namespace as the world outside.
+//! An isolated test host: a network namespace with its own dockerd, and a second namespace as the outside network.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -6,16 +6,16 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-/// Tells the inner test where it is.
+/// Environment variable that passes the test directory to the inner test.
 pub const FOLDER: &str = "SKEIN_CONTRACT_FOLDER";
-/// Tells the inner test where the world is.
+/// Environment variable that passes the outside namespace's path to the inner test.
 pub const OUTSIDE: &str = "SKEIN_CONTRACT_OUTSIDE";
-/// The host's address, and the one of the world outside.
+/// The addresses of the host and of the outside peer.
 pub const ADDRESSES: (&str, &str) = ("10.203.0.1", "10.203.0.254");
 
 const LIMIT: Duration = Duration::from_secs(600);
 
-/// A place; taken down when dropped.
+/// A test host, torn down on drop.
 pub struct Place {
     name: String,
     folder: tempfile::TempDir,
@@ -23,11 +23,11 @@ pub struct Place {
 }
 
 impl Place {
-    /// Makes namespaces, links and the daemon.
+    /// Creates the namespaces and links, and starts the daemon.
     pub fn new() -> Self {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let name = format!("skc{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
-        let folder = tempfile::Builder::new().prefix("skc").tempdir().expect("a temporary folder");
+        let folder = tempfile::Builder::new().prefix("skc").tempdir().expect("a temporary directory");
         let mut place = Self { name, folder, daemon: None };
         place.make_network();
         place.daemon = Some(start_daemon(place.folder.path(), &["nsenter", &place.enter()]));
@@ -52,7 +52,7 @@ impl Place {
         ip(&format!("-n {n} route add default via {there}"));
     }
 
-    /// Runs an ignored test of this file in the namespace.
+    /// Runs an ignored test of this binary in the namespace.
     pub fn run(self, test: &str) {
         let program = std::env::current_exe().expect("the path of this test");
         let mut inner = Command::new("nsenter")
@@ -61,19 +61,19 @@ impl Place {
             .args(["--exact", test, "--ignored", "--nocapture", "--test-threads=1"])
             .env(FOLDER, self.folder.path())
             .env(OUTSIDE, format!("/run/netns/{}-out", self.name))
-            // Its harness counts its tests there, which are ours; what scenarios say goes to stderr.
+            // Hide the inner harness's test counts on stdout. Scenarios write to stderr.
             .stdout(Stdio::null())
             .spawn()
             .expect("nsenter runs");
         let status = wait(&mut inner, LIMIT);
         let passed = status.is_some_and(|s| s.success());
-        assert!(passed, "{test} failed; the daemon's last words:\n{}", last_words(self.folder.path()));
+        assert!(passed, "{test} failed; the end of the daemon's log:\n{}", last_words(self.folder.path()));
     }
 }
 
 impl Drop for Place {
     fn drop(&mut self) {
-        // Containers outlive their daemon. The inner test may have replaced it: its pid file tells which one runs.
+        // Containers outlive their daemon. The inner test may have replaced the daemon, so use the PID file to find it.
         if !answers(&socket(self.folder.path())) {
             self.daemon = Some(spawn_daemon(self.folder.path(), &["nsenter", &self.enter()]));
             let _ = await_daemon(self.folder.path());
@@ -134,7 +134,7 @@ fn answers(socket: &Path) -> bool {
     with_docker(socket, async |docker| docker.ping().await.is_ok()).unwrap_or(false)
 }
 
-/// Asks a dockerd something, if it is there.
+/// Runs a closure with a Docker client; `None` if the daemon is unreachable.
 pub fn with_docker<T>(socket: &Path, ask: impl AsyncFnOnce(bollard::Docker) -> T) -> Option<T> {
     let docker =
         bollard::Docker::connect_with_unix(&socket.display().to_string(), 60, bollard::API_DEFAULT_VERSION).ok()?;
@@ -142,7 +142,7 @@ pub fn with_docker<T>(socket: &Path, ask: impl AsyncFnOnce(bollard::Docker) -> T
     runtime.block_on(async { Some(ask(docker.negotiate_version().await.ok()?).await) })
 }
 
-/// Ends the daemon that the pid file names, and its containerd; containers run on.
+/// Stops the daemon named by the PID file, and waits for it and its containerd to exit. Containers keep running.
 pub fn stop_daemon(folder: &Path, signal: nix::sys::signal::Signal) {
     let of = |file: &str| {
         let text = fs::read_to_string(folder.join(file)).unwrap_or_default();
@@ -152,7 +152,7 @@ pub fn stop_daemon(folder: &Path, signal: nix::sys::signal::Signal) {
     if let Some(pid) = daemon {
         let _ = nix::sys::signal::kill(pid, signal);
     }
-    // The next daemon would take one that is just dying for its own.
+    // The next daemon would otherwise try to reuse a containerd that is still exiting.
     for pid in [daemon, containerd].into_iter().flatten() {
         let patience = Instant::now() + Duration::from_secs(20);
         while is_alive(pid) && Instant::now() < patience {
@@ -164,7 +164,7 @@ pub fn stop_daemon(folder: &Path, signal: nix::sys::signal::Signal) {
     }
 }
 
-/// A zombie is dead: its parent may be another process than ours.
+/// Returns whether a process is alive. A zombie counts as dead, since its parent may be another process.
 fn is_alive(pid: nix::unistd::Pid) -> bool {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     stat.rsplit(") ").next().is_some_and(|rest| !rest.is_empty() && !rest.starts_with('Z'))

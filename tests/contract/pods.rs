@@ -1,4 +1,4 @@
-//! What containers are given, what their logs say, and what happens behind the runtime's back.
+//! Container configuration, volumes, logs, and changes made behind the runtime's back.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -19,19 +19,19 @@ use crate::driver::{DockerDriver, shell};
 use crate::place;
 
 pub const SCENARIOS: &[(&str, Play)] = &[
-    ("mounts_are_passed_on_as_asked", mounts_are_passed_on_as_asked),
-    ("a_container_finds_what_its_pod_promises", a_container_finds_what_its_pod_promises),
-    ("whatever_kubernetes_allows_is_made", whatever_kubernetes_allows_is_made),
+    ("mounts_propagate_as_requested", mounts_are_passed_on_as_asked),
+    ("container_gets_its_pod_configuration", a_container_finds_what_its_pod_promises),
+    ("extreme_names_and_limits_are_accepted", whatever_kubernetes_allows_is_made),
     ("volumes_are_shared_kept_and_cleaned_up", volumes_are_shared_kept_and_cleaned_up),
-    ("the_agents_own_folder_is_for_few_to_mount", the_agents_own_folder_is_for_few_to_mount),
+    ("mounting_the_data_dir_needs_permission", the_agents_own_folder_is_for_few_to_mount),
     ("only_logs_are_left_of_a_finished_pod", only_logs_are_left_of_a_finished_pod),
-    ("a_container_killed_for_memory_says_so", a_container_killed_for_memory_says_so),
+    ("oom_kill_is_reported", a_container_killed_for_memory_says_so),
     ("commands_probe_containers", commands_probe_containers),
     ("logs_are_read_in_parts_and_followed", logs_are_read_in_parts_and_followed),
-    ("what_somebody_else_removes_is_noticed", what_somebody_else_removes_is_noticed),
-    ("what_died_while_the_daemon_was_away_is_listed_dead", what_died_while_the_daemon_was_away_is_listed_dead),
+    ("external_removal_is_detected", what_somebody_else_removes_is_noticed),
+    ("exits_during_daemon_outage_are_listed", what_died_while_the_daemon_was_away_is_listed_dead),
     ("a_hanging_daemon_is_noticed", a_hanging_daemon_is_noticed),
-    ("an_agent_killed_at_any_moment_goes_on_where_it_was", an_agent_killed_at_any_moment_goes_on_where_it_was),
+    ("agent_resumes_after_crash_at_any_point", an_agent_killed_at_any_moment_goes_on_where_it_was),
     ("many_pods_start_at_once", many_pods_start_at_once),
 ];
 
@@ -50,7 +50,7 @@ fn a_container_finds_what_its_pod_promises(driver: &mut DockerDriver) {
             memory_limit: Some(64 << 20),
             nano_cpus: Some(250_000_000),
             cpu_shares: Some(256),
-            // A daemon without the right to lower it has to run the container all the same.
+            // A daemon that cannot lower OOM scores must still run the container.
             oom_score_adj: Some(-997),
         },
         security: SecuritySpec {
@@ -106,7 +106,7 @@ fn whatever_kubernetes_allows_is_made(driver: &mut DockerDriver) {
 
 fn volumes_are_shared_kept_and_cleaned_up(driver: &mut DockerDriver) {
     let own = driver.folder.join("of-the-host");
-    fs::create_dir_all(&own).expect("a folder");
+    fs::create_dir_all(&own).expect("a directory");
     fs::write(own.join("precious"), "x").expect("a file");
     let volume = |name: &str, source| VolumeSpec { name: name.into(), source, group: None };
     let mount = |volume: &str, sub_path: &str| MountSpec {
@@ -129,10 +129,10 @@ fn volumes_are_shared_kept_and_cleaned_up(driver: &mut DockerDriver) {
     let mut said = |script: &str| pod.probe(&writer, ProbeHandler::Exec { command: shell(script) }, SOON);
     assert_eq!(said("echo kept > /data/a; echo seen > /host/b"), (true, String::new()));
     assert!(said("mount").1.contains("tmpfs on /memory type tmpfs"));
-    assert!(!said("dd if=/dev/zero of=/memory/big bs=1M count=2").0, "memory ends at its limit");
+    assert!(!said("dd if=/dev/zero of=/memory/big bs=1M count=2").0, "the tmpfs enforces its size limit");
     assert_eq!(fs::read_to_string(own.join("made/here/b")).expect("the sub path was made"), "seen\n");
 
-    // Another container, and a second sandbox as after a reboot, find what was written.
+    // The data is visible to another container, and in a second sandbox as after a reboot.
     let mut spec = pod.container("reader", 0, &Behaviour::AwaitFile { path: "/data/a".into(), content: "kept".into() });
     spec.mounts = vec![mount("data", "")];
     let (reader, _) = pod.start_spec(spec.clone());
@@ -153,12 +153,12 @@ fn volumes_are_shared_kept_and_cleaned_up(driver: &mut DockerDriver) {
     });
     assert_eq!(message, "hostPath type check failed: /no/such is not a file");
     pod.remove();
-    assert!(own.join("precious").exists() && own.join("made/here/b").exists(), "the host's files are the host's");
+    assert!(own.join("precious").exists() && own.join("made/here/b").exists(), "host files survive the pod's removal");
 }
 
 fn the_agents_own_folder_is_for_few_to_mount(driver: &mut DockerDriver) {
     let (agents, own) = (driver.folder.join("agent"), driver.folder.join("with-a-link"));
-    fs::create_dir_all(&own).expect("a folder");
+    fs::create_dir_all(&own).expect("a directory");
     std::os::unix::fs::symlink(&agents, own.join("link")).expect("a link");
     let volume = |name: &str, path: &std::path::Path| {
         let source = VolumeSource::Host { path: path.display().to_string(), kind: String::new() };
@@ -191,13 +191,13 @@ fn the_agents_own_folder_is_for_few_to_mount(driver: &mut DockerDriver) {
         );
     }
     let table = fs::read_to_string("/proc/self/mountinfo").expect("the kernel's table");
-    assert!(!table.contains("/parts/"), "nothing of the host stays mounted in the data folder: {table}");
+    assert!(!table.contains("/parts/"), "nothing of the host stays mounted in the data directory: {table}");
     pod.remove();
 }
 
 fn mounts_are_passed_on_as_asked(driver: &mut DockerDriver) {
     let shared = driver.folder.join("shared");
-    fs::create_dir_all(shared.join("disk")).expect("a folder");
+    fs::create_dir_all(shared.join("disk")).expect("a directory");
     let mut pod = Pod::new(driver, "mounting");
     let source = VolumeSource::Host { path: shared.display().to_string(), kind: String::new() };
     pod.plan.volumes = vec![VolumeSpec { name: "shared".into(), source, group: None }];
@@ -243,7 +243,7 @@ fn a_container_killed_for_memory_says_so(driver: &mut DockerDriver) {
     let mut pod = Pod::new(driver, "hungry");
     pod.sandbox();
     let spec = pod.container("web", 0, &Behaviour::Run);
-    // Docker watches for it only from shortly after the start: what dies at once is not always said to be.
+    // Docker starts watching for OOM kills shortly after the start, so an immediate one is not always reported.
     let resources = ResourceSpec { memory_limit: Some(16 << 20), ..ResourceSpec::default() };
     let (id, _) = pod.start_spec(ContainerSpec {
         resources,
@@ -271,7 +271,7 @@ fn commands_probe_containers(driver: &mut DockerDriver) {
 fn logs_are_read_in_parts_and_followed(driver: &mut DockerDriver) {
     let mut pod = Pod::new(driver, "talks");
     pod.sandbox();
-    // Docker reads the two streams side by side: written at once, their order is anyone's.
+    // Docker reads stdout and stderr concurrently, so simultaneous writes have no defined order.
     let stops = "trap 'exit 0' TERM; while [ ! -e /go ]; do sleep 0.1; done";
     let script = format!("echo one; sleep 0.3; echo two >&2; sleep 0.3; echo three; {stops}; echo four");
     let spec = pod.container("web", 0, &Behaviour::Run);
@@ -330,14 +330,14 @@ fn what_somebody_else_removes_is_noticed(driver: &mut DockerDriver) {
     let (id, _) = pod.start("web", 0, &Behaviour::Run);
     place::with_docker(&place::socket(&pod.driver.folder), async |docker| {
         let force = RemoveContainerOptionsBuilder::default().force(true).build();
-        docker.remove_container(&id, Some(force)).await.expect("it goes");
+        docker.remove_container(&id, Some(force)).await.expect("the removal succeeds");
     });
     let listed = pod.listed().expect("its sandbox is still there");
     assert!(listed.sandbox.is_some() && listed.containers.is_empty(), "{listed:?}");
     pod.remove();
 }
 
-/// As after a restart of a daemon without live-restore, or of the machine.
+/// Simulates a reboot, or a restart of a daemon without live-restore.
 fn what_died_while_the_daemon_was_away_is_listed_dead(driver: &mut DockerDriver) {
     let mut pod = Pod::new(driver, "rebooted");
     let sandbox = pod.sandbox();
@@ -385,7 +385,7 @@ fn many_pods_start_at_once(driver: &mut DockerDriver) {
     while started < MANY {
         let (pod, event) = match driver.next(Duration::from_secs(60)) {
             Some(Observation::Pod { pod, event }) => (pod, event),
-            other => panic!("our own work is no reason to list: {other:?}"),
+            other => panic!("the runtime's own actions must not trigger a listing: {other:?}"),
         };
         let plan = plans.iter().find(|p| p.pod == pod).expect("it is one of ours");
         match event {
@@ -404,12 +404,12 @@ fn many_pods_start_at_once(driver: &mut DockerDriver) {
     }
     let mut removed = 0;
     while removed < MANY {
-        let observation = driver.next(Duration::from_secs(60)).expect("the pods go");
+        let observation = driver.next(Duration::from_secs(60)).expect("the pods are removed");
         removed += usize::from(matches!(observation, Observation::Pod { event: PodEvent::PodRemoved, .. }));
     }
 }
 
-/// The daemon goes on with calls whose caller is gone: the next agent meets what they made.
+/// The daemon completes calls whose caller has died, so the next agent must handle their results.
 fn an_agent_killed_at_any_moment_goes_on_where_it_was(driver: &mut DockerDriver) {
     for (round, delay) in [0, 10, 40, 80, 120, 160, 200, 240, 300].into_iter().enumerate() {
         let delay = Duration::from_millis(delay);
@@ -433,7 +433,7 @@ fn an_agent_killed_at_any_moment_goes_on_where_it_was(driver: &mut DockerDriver)
             std::thread::sleep(Duration::from_millis(20));
             pod.probe(&id, tcp.clone(), SOON).0
         });
-        assert!(serves, "round {round}: it runs, but nobody reaches it");
+        assert!(serves, "round {round}: the container is running but unreachable");
         let mut names = pod.driver.containers();
         names.sort();
         let uid = pod.plan.pod.uid;

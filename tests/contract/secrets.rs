@@ -1,4 +1,4 @@
-//! Volumes whose files the agent writes: containers read them, and what containers do to volumes harms nobody else.
+//! Volumes that the agent writes: containers can read them, and cannot use volumes to reach the host.
 
 use std::fs;
 use std::time::Duration;
@@ -16,13 +16,13 @@ pub const SCENARIOS: &[(&str, Play)] = &[
         "secrets_are_in_memory_and_follow_changes_after_a_restart",
         secrets_are_in_memory_and_follow_changes_after_a_restart,
     ),
-    ("secrets_that_were_on_the_disk_leave_it", secrets_that_were_on_the_disk_leave_it),
+    ("legacy_secrets_are_removed_from_disk", secrets_that_were_on_the_disk_leave_it),
     ("links_in_a_volume_do_not_lead_to_the_host", links_in_a_volume_do_not_lead_to_the_host),
 ];
 
 const SOON: Duration = Duration::from_secs(5);
 
-/// A volume of one file that its group may read.
+/// Returns a volume with one group-readable file.
 fn key(text: &str, secret: bool) -> VolumeSpec {
     let file = FileSpec { path: "word".into(), bytes: text.into(), mode: 0o440 };
     VolumeSpec { name: "key".into(), source: VolumeSource::Files { files: vec![file], secret }, group: Some(2000) }
@@ -67,7 +67,7 @@ fn secrets_that_were_on_the_disk_leave_it(driver: &mut DockerDriver) {
     let on_disk = driver.folder.join("agent/pods");
     let mut pod = Pod::new(driver, "once");
     let on_disk = on_disk.join(pod.plan.pod.uid.to_string()).join("volumes/key");
-    // As agents did it once: on the disk, and the container may write there.
+    // Simulate an older agent: the files are on disk and writable by the container.
     pod.plan.volumes = vec![key("hush", false)];
     pod.sandbox();
     let mut spec = pod.container("web", 0, &Behaviour::Run);
@@ -75,30 +75,30 @@ fn secrets_that_were_on_the_disk_leave_it(driver: &mut DockerDriver) {
     let (old, _) = pod.start_spec(spec.clone());
 
     write(&mut pod, key("hush again", true));
-    assert_eq!(said(&mut pod, &old, "cat /key/word"), "hush again", "who saw them there sees them there still");
+    assert_eq!(said(&mut pod, &old, "cat /key/word"), "hush again", "the old container still sees updates on disk");
     spec.name = "other".into();
     spec.mounts = vec![mount("key", "", true)];
     let (new, _) = pod.start_spec(spec);
     assert_eq!(said(&mut pod, &new, "cat /key/word"), "hush again");
-    assert!(on_disk.exists(), "one container sees them there");
+    assert!(on_disk.exists(), "a running container still mounts the on-disk files");
 
     pod.act(Step::StopContainer { id: old.clone(), name: "web".into(), grace: SOON });
     pod.exited(&old);
     write(&mut pod, key("hush for ever", true));
     assert_eq!(said(&mut pod, &new, "cat /key/word"), "hush for ever");
-    // That happens after the step, and Docker's lists lag behind.
+    // The deletion happens after a step, and Docker's listings lag.
     let gone = (0..50).any(|_| {
         write(&mut pod, key("hush for ever", true));
         std::thread::sleep(Duration::from_millis(100));
         !on_disk.exists()
     });
-    assert!(gone, "nobody sees them there any more");
+    assert!(gone, "the on-disk files are deleted once no container mounts them");
     pod.remove();
 }
 
 fn links_in_a_volume_do_not_lead_to_the_host(driver: &mut DockerDriver) {
     let host = driver.folder.join("behind-links");
-    fs::create_dir_all(&host).expect("a folder");
+    fs::create_dir_all(&host).expect("a directory");
     let mut pod = Pod::new(driver, "links");
     let data = VolumeSource::Empty { memory: false, limit: None };
     pod.plan.volumes = vec![VolumeSpec { name: "data".into(), source: data, group: None }];
@@ -114,6 +114,6 @@ fn links_in_a_volume_do_not_lead_to_the_host(driver: &mut DockerDriver) {
         let (created, message) = pod.fails_to_start(spec.clone());
         assert_eq!((created, message), (false, format!("subPath {sub_path:?} leads out of its volume")));
     }
-    assert_eq!(fs::read_dir(&host).expect("a folder").count(), 0);
+    assert_eq!(fs::read_dir(&host).expect("a directory").count(), 0);
     pod.remove();
 }

@@ -1,4 +1,4 @@
-//! What the runtime costs beside what Docker itself costs.
+//! Measures the runtime's overhead over plain Docker calls.
 
 use std::collections::HashMap;
 use std::net::TcpStream;
@@ -14,7 +14,8 @@ use crate::place;
 
 const ROUNDS: usize = 20;
 
-/// Starts a sandbox and a container by the runtime and by hand, turn by turn, and compares the medians.
+/// Alternately starts a sandbox and a container through the runtime and through direct Docker calls, and compares the
+/// medians.
 pub fn compare(driver: &mut DockerDriver) {
     let (mut ours, mut by_hand, mut reached) = (Vec::new(), Vec::new(), Vec::new());
     for round in 0..=ROUNDS {
@@ -68,7 +69,7 @@ fn start_by_hand(driver: &mut DockerDriver, round: usize) -> Duration {
             }),
             ..Default::default()
         };
-        let pause = docker.create_container(Some(name("pause")), pause).await.expect("it is made").id;
+        let pause = docker.create_container(Some(name("pause")), pause).await.expect("creation succeeds").id;
         docker.start_container(&pause, None).await.expect("it starts");
         let joined = Some(format!("container:{pause}"));
         let web = ContainerCreateBody {
@@ -78,12 +79,12 @@ fn start_by_hand(driver: &mut DockerDriver, round: usize) -> Duration {
             host_config: Some(HostConfig { network_mode: joined.clone(), ipc_mode: joined, ..Default::default() }),
             ..Default::default()
         };
-        let web = docker.create_container(Some(name("web")), web).await.expect("it is made").id;
+        let web = docker.create_container(Some(name("web")), web).await.expect("creation succeeds").id;
         docker.start_container(&web, None).await.expect("it starts");
         let taken = began.elapsed();
         for id in [web, pause] {
             let force = RemoveContainerOptionsBuilder::default().force(true).build();
-            docker.remove_container(&id, Some(force)).await.expect("it goes");
+            docker.remove_container(&id, Some(force)).await.expect("the removal succeeds");
         }
         taken
     });

@@ -1,4 +1,4 @@
-//! The log as the agent has it.
+//! The agent's write-ahead log, compiled from its own sources.
 
 #![allow(dead_code, unreachable_pub)]
 

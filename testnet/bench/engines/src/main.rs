@@ -1,10 +1,12 @@
-//! The same writes through Skein's log, redb, fjall and SQLite: bytes written, time, memory, and time to open again.
+//! Benchmarks the same writes on Skein's WAL, redb, fjall and SQLite: bytes written, time, memory and reopen time.
 //!
-//!     cargo run --release --manifest-path testnet/bench/engines/Cargo.toml -- FOLDER
+//! ```text
+//! cargo run --release --manifest-path testnet/bench/engines/Cargo.toml -- DIR
+//! ```
 //!
-//! 10,000 objects of about 1 kB are written, then each once more, all durably: in groups of 100, and 2,000 of them one by
-//! one. FOLDER should be on the disk that is asked about. Bytes are what the kernel charges the process for
-//! (`write_bytes` in /proc/self/io), journals of the file system not counted. Each run is a process of its own.
+//! 10,000 objects of about 1 kB are written durably and then overwritten once, in groups of 100. A second run writes
+//! 2,000 objects one at a time. `DIR` should be on the disk under test. Bytes are the kernel's accounting for the
+//! process (`write_bytes` in /proc/self/io), which excludes file system journals. Each run is a separate process.
 
 mod disk;
 
@@ -23,13 +25,13 @@ const SINGLE: usize = 2_000;
 const ENGINES: [&str; 4] = ["log", "redb", "fjall", "sqlite"];
 const TABLE: redb::TableDefinition<&[u8], &[u8]> = redb::TableDefinition::new("records");
 
-/// One way to keep records by key.
+/// A key-value storage engine under test.
 trait Engine {
-    /// Writes records durably, all or none of them seen before it returns.
+    /// Writes a batch of records durably.
     fn write(&mut self, records: &[(Vec<u8>, Vec<u8>)]);
-    /// Rewrites what is there without what is superseded, where the engine does so by order.
+    /// Drops superseded records, for engines that compact on request.
     fn tidy(&mut self, _live: &[(Vec<u8>, Vec<u8>)]) {}
-    /// Reads everything; returns how many bytes.
+    /// Reads all records and returns their total size in bytes.
     fn read(&mut self) -> usize;
 }
 
@@ -132,7 +134,7 @@ fn open(engine: &str, folder: &Path) -> Box<dyn Engine> {
     }
 }
 
-/// Records of 900 to 1,100 bytes that no compression makes smaller; `round` makes other values of the same keys.
+/// Generates incompressible records of 1,000 bytes. Each `round` gives new values for the same keys.
 fn records(count: usize, round: u64) -> Vec<(Vec<u8>, Vec<u8>)> {
     let mut random = StdRng::seed_from_u64(round);
     let mut keys = StdRng::seed_from_u64(77);
@@ -197,6 +199,6 @@ fn main() {
             }
         }
         [folder, engine, group] => run(engine, group.parse().expect("a number"), &Path::new(folder).join("engines")),
-        _ => eprintln!("usage: engines FOLDER"),
+        _ => eprintln!("usage: engines DIR"),
     }
 }

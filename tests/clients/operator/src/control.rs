@@ -1,4 +1,4 @@
-//! A controller as they are written with kube-runtime: a watch with a cache, owned objects, a finalizer, a status.
+//! A typical kube-runtime controller: a cached watch, owned objects, a finalizer and a status.
 
 use std::sync::Arc;
 use std::time::Duration;

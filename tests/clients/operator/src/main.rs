@@ -1,5 +1,5 @@
-//! A stock client library against real nodes: `operator control` keeps a ConfigMap for every Widget until it is killed;
-//! `operator use` tries what clients do and says what it has seen, a line each.
+//! Runs a stock client library against real nodes. `operator control` maintains a ConfigMap for every Widget until it
+//! is killed. `operator use` exercises common client operations and prints one line for each.
 
 mod control;
 mod using;

@@ -1,4 +1,4 @@
-//! What clients do, each with what it must find.
+//! Common client operations, each with its expected result.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use tokio::time::timeout;
 
 const SOON: Duration = Duration::from_secs(10);
 
-/// Tries everything; the first that fails ends it.
+/// Runs all checks and stops at the first failure.
 pub async fn run() -> anyhow::Result<()> {
     let client = Client::try_default().await?;
     objects(&client).await.context("objects")?;
@@ -105,7 +105,7 @@ async fn watches(client: &Client) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The library's informer, by a list and by a watch that begins with everything.
+/// Tests the library's watcher with an initial list and with a streaming list.
 async fn caches(client: &Client) -> anyhow::Result<()> {
     let maps = Api::<ConfigMap>::default_namespaced(client.clone());
     for (name, config) in [("listed", watcher::Config::default()), ("streamed", watcher::Config::default().streaming_lists())] {
@@ -168,7 +168,7 @@ async fn scales(client: &Client) -> anyhow::Result<()> {
 
 async fn identities(client: &Client) -> anyhow::Result<()> {
     let me: SelfSubjectReview = Api::all(client.clone()).create(&PostParams::default(), &SelfSubjectReview::default()).await?;
-    ensure!(me.status.and_then(|s| s.user_info).and_then(|u| u.username).is_some(), "I am somebody");
+    ensure!(me.status.and_then(|s| s.user_info).and_then(|u| u.username).is_some(), "the review has a username");
     let accounts = Api::<ServiceAccount>::default_namespaced(client.clone());
     let request: TokenRequest = serde_json::from_value(json!({"metadata": {}, "spec": {"audiences": [], "expirationSeconds": 600}}))?;
     let token = accounts.create_token_request("default", &PostParams::default(), &request).await?;

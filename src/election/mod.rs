@@ -213,7 +213,7 @@ pub struct Timing {
 
 /// A heartbeat on every 100 ms tick and an election timeout of 330 ms, so a dead leader is replaced in 0.3 to 0.6 s.
 /// Two lost heartbeats are harmless, and more matter only if a majority misses them all. On busy or slow machines the
-/// timeout adapts (see `pace`).
+/// timeout adapts (see the `timeout` module).
 impl Default for Timing {
     fn default() -> Self {
         Self { beat: std::time::Duration::from_millis(90), patience: std::time::Duration::from_millis(330) }

@@ -1,4 +1,4 @@
-//! Leading: taking over, beating, writing registers, and stepping down when no majority answers.
+//! The leader role: takeover, heartbeats, register replication, and stepping down without a quorum (check-quorum).
 
 use std::collections::BTreeMap;
 
@@ -13,27 +13,27 @@ use super::transfer::{MAX_TRANSFERS, Transfer, payload};
 use super::voters::VotersId;
 use super::{Output, ProposalId, Undecided};
 
-/// One that leads its term.
+/// The state of the leader of a term.
 #[derive(Clone, Debug)]
 pub(super) struct Leader {
-    /// Whether it has taken over: what it decides from now on stands on all that was decided before.
+    /// Whether the takeover is committed, so that new writes build on everything committed before.
     pub established: bool,
-    /// Its last write of the take-over; 0 while it still reads.
+    /// Sequence number of the takeover's last write. 0 while the leader is still reading.
     base: u64,
-    /// Its last write.
+    /// Sequence number of the last write.
     pub seq: u64,
-    /// Up to which write all is in effect.
+    /// The commit index: all writes up to this one are committed.
     commit: u64,
-    /// Writes that are not in effect yet, by number.
+    /// Uncommitted writes, by sequence number.
     writes: BTreeMap<u64, Write>,
-    /// What is known of the others.
+    /// Replication progress of the other members.
     pub peers: BTreeMap<NodeId, Peer>,
     pub next_beat: Mono,
-    /// Whom it has asked to lead in its place, and when first.
+    /// The target of a leadership transfer, and the time at which it was first asked.
     pub asked: Option<(NodeId, Mono)>,
 }
 
-/// A write on its way, and the proposal that it came from.
+/// An uncommitted write, and the proposal that it came from.
 #[derive(Clone, Debug)]
 struct Write {
     key: String,
@@ -41,44 +41,44 @@ struct Write {
     proposal: Option<ProposalId>,
 }
 
-/// What a leader knows of a member.
+/// The leader's view of one member.
 #[derive(Clone, Debug)]
 pub(super) struct Peer {
-    /// When it answered last.
+    /// The time of the member's last response.
     pub heard: Mono,
-    /// Whether its connection was reset since.
+    /// Whether its connection was reset since then.
     pub gone: bool,
-    /// Its seat, once it has said it.
+    /// The member's voter incarnation, once it has reported it.
     pub seat: Option<u64>,
-    /// The configuration that it has on disk.
+    /// The configuration on the member's disk.
     pub voters: VotersId,
-    /// The state that it has on disk, said in this term.
+    /// The register state on the member's disk, as reported in this term.
     pub held: Option<Stamp>,
-    /// Up to which write it was sent since the last beat.
+    /// The last write sent to the member since the last heartbeat.
     sent: u64,
-    /// The last write that it was sent, if that was large.
+    /// The last write message sent to the member, if it was large.
     pub transfer: Option<Transfer>,
 }
 
 impl Peer {
-    /// Makes one that is new: it counts as if it had just answered.
+    /// Creates the state for a new peer, which counts as having just responded.
     fn new(now: Mono) -> Self {
         Self { heard: now, gone: false, seat: None, voters: VotersId::default(), held: None, sent: 0, transfer: None }
     }
 
-    /// Returns up to which write of a term it has all on disk.
+    /// Returns the sequence number up to which the peer has the writes of `term` on disk.
     pub fn seq(&self, term: Term) -> u64 {
         self.held.filter(|held| held.term == term).map_or(0, |held| held.seq)
     }
 }
 
 impl Leader {
-    /// Lists the proposals that are not decided.
+    /// Lists the pending proposals.
     pub fn proposals(&self) -> Vec<ProposalId> {
         self.writes.values().filter_map(|write| write.proposal).collect()
     }
 
-    /// Returns whether a member that does not vote must wait for the whole state. Voters come first in a take-over.
+    /// Returns whether a learner must wait for its copy of the full state. Voters come first during a takeover.
     fn is_link_busy(&self, now: Mono, term: Term) -> bool {
         let is_active = |peer: &&Peer| peer.transfer.is_some_and(|transfer| transfer.holds_a_turn(now, peer.seq(term)));
         self.peers.values().filter(is_active).count() >= if self.established { MAX_TRANSFERS } else { 1 }
@@ -86,7 +86,7 @@ impl Leader {
 }
 
 impl Election {
-    /// Has won: restamps the configuration, tells everybody, and takes over.
+    /// Becomes the leader after winning the vote: restamps the configuration, sends heartbeats and starts the takeover.
     pub(super) fn lead(&mut self, granted: &BTreeMap<NodeId, Stamp>) {
         self.ballot.voters.term = self.ballot.term;
         self.saver.ballot_changed();
@@ -114,7 +114,7 @@ impl Election {
         self.advance();
     }
 
-    /// Returns what is known of a voter, unless the member of that name has left its seat: such a one counts for nothing.
+    /// Returns the state of a voter, or `None` if the member now has another voter incarnation and so does not count.
     pub(super) fn voter<'a>(&self, leader: &'a Leader, voter: &NodeId) -> Option<&'a Peer> {
         let seated = |peer: &&Peer| {
             peer.seat.is_none_or(|seat| seat == self.ballot.voters.seat(voter)) || !self.obeys(Rule::OwnSeat)
@@ -122,7 +122,7 @@ impl Election {
         leader.peers.get(voter).filter(seated)
     }
 
-    /// Keeps a record of each member and voter, and of nobody else.
+    /// Keeps exactly one peer entry for each member and voter.
     fn meet_peers(&mut self) {
         let Part::Leader(leader) = &mut self.part else { return };
         let all = self.members.union(&self.ballot.voters.members).copied().filter(|node| *node != self.me);
@@ -135,7 +135,8 @@ impl Election {
         self.advance();
     }
 
-    /// Re-stamps the newest state among a majority in its own term, once it has it. Until then asks for it.
+    /// Runs the takeover: restamps the newest state among a majority with this term. Until this node has that state,
+    /// requests it.
     fn take_over(&mut self) {
         let Part::Leader(leader) = &self.part else { return };
         if leader.base > 0 {
@@ -187,7 +188,7 @@ impl Election {
         self.advance();
     }
 
-    /// Learns what a voter held when it voted.
+    /// Records the state that a voter held when it voted.
     pub(super) fn note_held(&mut self, from: NodeId, held: Stamp) {
         let Part::Leader(leader) = &mut self.part else { return };
         if let Some(peer) = leader.peers.get_mut(&from) {
@@ -205,7 +206,7 @@ impl Election {
             return;
         }
         if peer.seat.replace(seat).is_some_and(|former| former != seat) {
-            // What it had on its disk under the former seat may be lost.
+            // Whatever the former voter incarnation had on disk may be lost.
             *peer = Peer { seat: Some(seat), transfer: peer.transfer, ..Peer::new(self.now) };
         }
         if !std::mem::take(&mut peer.gone) {
@@ -219,7 +220,7 @@ impl Election {
         self.advance();
     }
 
-    /// Sends a member the writes that it lacks, unless they are on their way.
+    /// Sends a member the writes that it lacks, unless they are in flight.
     fn supply(&mut self, node: NodeId) {
         let (now, term) = (self.now, self.ballot.term);
         let Part::Leader(leader) = &mut self.part else { return };
@@ -233,7 +234,7 @@ impl Election {
             return;
         }
         let registers = if after > 0 && after >= leader.commit {
-            // The same as `Holding::after`, without a pass over all registers for each member and write.
+            // Equivalent to `RegisterSet::after`, without scanning all registers for each member and write.
             let writes = leader.writes.range(after + 1..);
             writes.map(|(_, write)| (write.key.clone(), write.register.clone())).collect()
         } else {
@@ -277,7 +278,7 @@ impl Election {
         if is_key(key) && fits { Ok(()) } else { Err(Undecided::OutOfBounds) }
     }
 
-    /// Does what has become possible: puts writes in effect, takes office, changes the voters.
+    /// Advances the commit index as far as a majority allows, and then changes the voters if that is due.
     pub(super) fn advance(&mut self) {
         let term = self.ballot.term;
         let own = if self.obeys(Rule::OwnDisk) { self.saver.durable().held } else { self.holding.stamp() };
@@ -296,7 +297,7 @@ impl Election {
         self.change_voters();
     }
 
-    /// Puts the writes up to `seq` in effect, answers for them, and tells everybody.
+    /// Commits the writes up to `seq`, answers their proposals and broadcasts the new commit index.
     fn put_in_effect(&mut self, seq: u64) {
         let Part::Leader(leader) = &mut self.part else { return };
         leader.commit = seq;
@@ -315,7 +316,7 @@ impl Election {
         self.beat();
     }
 
-    /// Tells every member that it leads.
+    /// Sends a heartbeat to every member.
     pub(super) fn beat(&mut self) {
         let Part::Leader(leader) = &self.part else { return };
         let beat = Message::Beat { term: self.ballot.term, voters: self.ballot.voters.clone(), commit: leader.commit };
@@ -325,8 +326,9 @@ impl Election {
         }
     }
 
-    /// Beats when it is time to, and steps down when no majority has answered for longer than its followers are patient:
-    /// they know sooner than it does that it is dead, and a busy machine shall not cost an office.
+    /// Sends heartbeats when they are due, and steps down if no majority has responded in time. That limit is longer
+    /// than the followers' election timeout: they detect a dead leader first anyway, and a busy machine should not cost
+    /// the leadership.
     pub(super) fn leader_waits(&mut self) {
         let patience = self.patience() + self.timing.patience;
         let Part::Leader(leader) = &self.part else { return };
@@ -342,7 +344,7 @@ impl Election {
         let Part::Leader(leader) = &mut self.part else { return };
         leader.next_beat = self.now + self.timing.beat;
         for peer in leader.peers.values_mut() {
-            // What was sent and not answered may be lost: the answer to this beat shows it.
+            // Unacknowledged writes may be lost. The response to this heartbeat will show it.
             peer.sent = 0;
         }
         self.beat();

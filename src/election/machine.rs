@@ -1,4 +1,4 @@
-//! The machine: takes inputs to where they belong, and lets out what may leave.
+//! The election state machine: dispatches inputs, runs the timers and releases outputs once they are safe to send.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,23 +19,23 @@ use super::save::{Durable, Saver};
 use super::voters::{Ballot, FORMER_VOTERS, Voters};
 use super::{Input, Output, Role, SaveId, Timing};
 
-/// By how much longer a voter waits than the one before it.
+/// Additional election timeout per rank among the voters.
 const RANK: Duration = Duration::from_millis(150);
-/// By how much longer it waits when it knows that the leader's agent is dead.
+/// Delay per rank when the leader's agent is known to be dead.
 const RANK_GONE: Duration = Duration::from_millis(100);
-/// Up to how much each adds by chance.
+/// Maximum random jitter added to a timeout.
 const CHANCE: Duration = Duration::from_millis(60);
-/// For how long one that would vote for another does not stand itself: as long as votes take.
+/// Time for which a node does not campaign after granting a pre-vote: about as long as a vote takes.
 pub(super) const WAY: Duration = Duration::from_millis(50);
-/// How soon a question without an answer is asked again.
+/// Interval at which an unanswered request is sent again.
 pub(super) const AGAIN: Duration = Duration::from_millis(100);
 
-/// The machine of one node.
+/// The election state machine of one node.
 #[derive(Debug)]
 pub struct Election {
     pub(super) me: NodeId,
     pub(super) timing: Timing,
-    /// How many voters there may be.
+    /// Maximum number of voters.
     pub(super) most: usize,
     /// Whether this node could do a leader's work.
     pub(super) able: bool,
@@ -43,40 +43,40 @@ pub struct Election {
     pub(super) pace: Pace,
     pub(super) ballot: Ballot,
     pub(super) holding: Holding,
-    /// Bytes up to which proposals may fill the registers.
+    /// Maximum total size of the registers, in bytes.
     pub(super) capacity: usize,
-    /// Members that were sent a large state on request: in which term, and until when it is not sent again.
+    /// Members that were sent a large state on request: the term, and the time until which it is not sent again.
     pub(super) state_sent: BTreeMap<NodeId, (Term, Mono)>,
-    /// All members and those that can be reached, once they are known.
+    /// All members, and the reachable ones, once they are known.
     pub(super) members: BTreeSet<NodeId>,
     pub(super) reachable: BTreeSet<NodeId>,
     pub(super) witnesses: BTreeSet<NodeId>,
     pub(super) workers: BTreeSet<NodeId>,
-    /// Whether it leads and is to leave its office.
+    /// Whether this node is the leader and must transfer leadership.
     pub(super) retiring: bool,
     pub(super) part: Part,
     pub(super) saver: Saver,
     pub(super) recall: Recall,
-    /// What others say to have on their disks, as far as they have said it in this run.
+    /// The durable state that each peer has reported since this node started.
     pub(super) told: BTreeMap<NodeId, Told>,
     pub(super) rng: StdRng,
     pub(super) shown: Role,
     pub(super) out: Vec<Output>,
-    /// The rule that a test breaks.
+    /// The rule that a test has disabled.
     #[cfg(test)]
     pub(super) broken: Option<Rule>,
 }
 
-/// What this node does about leading.
+/// The node's Raft role and its state.
 #[derive(Clone, Debug)]
 pub(super) enum Part {
     Follower(Follower),
-    /// It asks who would vote for it.
+    /// Runs a pre-vote: asks whether the voters would vote for it.
     Asking {
         granted: BTreeSet<NodeId>,
         again: Mono,
     },
-    /// It asks for votes in its term. Each vote comes with the state that the voter holds.
+    /// Requests votes in its term. Each vote comes with the stamp of the voter's register state.
     Candidate {
         granted: BTreeMap<NodeId, Stamp>,
         again: Mono,
@@ -85,27 +85,27 @@ pub(super) enum Part {
     Leader(Box<Leader>),
 }
 
-/// One that follows, or waits for somebody to follow.
+/// The state of a follower, which may not know a leader yet.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Follower {
     pub leader: Option<NodeId>,
-    /// When the leader was heard last.
+    /// The time of the leader's last message.
     pub heard: Option<Mono>,
     /// Whether the leader's agent is known to be dead.
     pub gone: bool,
-    /// When it waits no longer; none before the first input.
+    /// The election deadline. `None` before the first input.
     pub deadline: Option<Mono>,
 }
 
 impl Election {
-    /// Makes the machine of node `me` from what its disk holds. `seed`: where its randomness comes from.
+    /// Creates the state machine of node `me` from its persisted state. `seed` seeds its randomness.
     ///
-    /// `registers`: what the newest [`Output::Save`] had, or what a founder or joiner starts with; all of the latter
-    /// is taken to be in effect. Empty `ballot`: a joiner; it follows until a leader makes it a voter. A founder's
-    /// ballot names itself as the only voter.
+    /// `registers` is the contents of the newest [`Output::Save`], or the initial registers of a new node, which all
+    /// count as committed. A joining node has an empty `ballot` and follows until a leader makes it a voter. The ballot
+    /// of the node that creates the cluster names it as the only voter.
     pub fn new(me: NodeId, seed: u64, timing: Timing, mut ballot: Ballot, registers: Registers) -> Self {
         let holding = Holding::of_disk(registers);
-        // A register of a term is as good a memory of it as the ballot.
+        // A register stamped with a term proves participation in that term just as the hard state does.
         if holding.stamp().term > ballot.term {
             ballot.term = holding.stamp().term;
             ballot.voted_for = None;
@@ -139,7 +139,7 @@ impl Election {
         }
     }
 
-    /// Takes an input and returns what is to be done, in order.
+    /// Handles one input and returns the outputs to execute, in order.
     pub fn handle(&mut self, now: Mono, input: Input) -> Vec<Output> {
         self.now = self.now.max(now);
         let stood_still = self.pace.turn(self.now);
@@ -168,48 +168,48 @@ impl Election {
         self.finish()
     }
 
-    /// Says which members never vote. Comes before the [`Input::Members`] that names them.
+    /// Sets the members that never vote. Call it before the [`Input::Members`] that includes them.
     pub fn set_workers(&mut self, workers: BTreeSet<NodeId>) {
         self.workers = workers;
     }
 
-    /// Raises the limit of all registers from [`MAX_ALL`] to [`MAX_STATE`]. All members must be able to take that.
+    /// Raises the total size limit from [`MAX_ALL`] to [`MAX_STATE`]. All members must support that.
     pub fn allow_large_state(&mut self) {
         self.capacity = MAX_STATE;
     }
 
-    /// Returns all registers, writes under way included.
+    /// Returns all registers, including uncommitted writes.
     pub fn held(&self) -> &Registers {
         self.holding.all()
     }
 
-    /// Returns the bytes of all registers, writes under way included.
+    /// Returns the total size of the registers in bytes, including uncommitted writes.
     pub fn state_bytes(&self) -> usize {
         size(self.holding.all())
     }
 
-    /// Returns the registers that are in effect as far as this node knows. What it knew before a restart, it knows
-    /// after it; what was written and not known to be in effect is not among it.
+    /// Returns the registers that this node knows to be committed. What was saved as committed survives a restart.
+    /// Writes that are not known to be committed are excluded.
     pub fn committed(&self) -> &Registers {
         self.holding.committed()
     }
 
-    /// Returns up to which write all is in effect, as far as this node knows in this run.
+    /// Returns the stamp up to which all writes are known to be committed in this run.
     pub fn in_effect(&self) -> Stamp {
         self.holding.known()
     }
 
-    /// Returns the newest ballot, saved or being saved.
+    /// Returns the newest hard state, which may not be durable yet.
     pub fn ballot(&self) -> &Ballot {
         &self.ballot
     }
 
-    /// Tells whether this node is a voter.
+    /// Returns whether this node is a voter.
     pub fn is_voter(&self) -> bool {
         self.votes()
     }
 
-    /// Returns the part this node plays.
+    /// Returns this node's role.
     pub fn role(&self) -> Role {
         let leader = match &self.part {
             Part::Leader(leader) if leader.established => return Role::Leader(self.ballot.term),
@@ -219,7 +219,7 @@ impl Election {
         Role::Follower { term: self.ballot.term, leader }
     }
 
-    /// Leaves out of account the time in which this node could hear nobody: what was said meanwhile comes now.
+    /// Moves the deadlines forward by the time this node was stalled. Messages sent in that time are only arriving now.
     fn excuse(&mut self, time: Duration) {
         match &mut self.part {
             Part::Follower(follower) if !follower.gone => {
@@ -232,7 +232,7 @@ impl Election {
         }
     }
 
-    /// Tells whether somebody else than `node` leads here.
+    /// Returns whether this node knows a leader other than `node`.
     fn is_led_by_another(&self, node: NodeId) -> bool {
         match &self.part {
             Part::Leader(_) => true,
@@ -277,7 +277,7 @@ impl Election {
         }
     }
 
-    /// Answers a question or order of an old term; other answers are of no use to anybody.
+    /// Answers a request from an old term with the current one. Stale responses are dropped.
     fn tell_newer(&mut self, to: NodeId, message: &Message) {
         let answers = matches!(
             message,
@@ -290,7 +290,7 @@ impl Election {
         if answers {
             return;
         }
-        // Who has been told of the term only may not vote in it any more: a candidate asks instead.
+        // A node that only learns of the term can no longer vote in it, so a candidate requests its vote instead.
         let asks = matches!(&self.part, Part::Candidate { granted, .. } if !granted.contains_key(&to));
         let term = self.ballot.term;
         let voters = &self.ballot.voters;
@@ -309,7 +309,7 @@ impl Election {
         self.advance();
     }
 
-    /// Does what is due at `now`.
+    /// Runs the timers that are due.
     fn pass_time(&mut self) {
         self.ask_what_was_told();
         match &self.part {
@@ -327,7 +327,8 @@ impl Election {
         }
     }
 
-    /// Shows a new role and begins the save that is due; what waits for it is kept.
+    /// Reports a changed role, starts a save if one is due, and returns the outputs. Messages that wait for the save
+    /// stay queued.
     fn finish(&mut self) -> Vec<Output> {
         let role = self.role();
         if role != self.shown {
@@ -349,7 +350,7 @@ impl Election {
         self.out.push(output);
     }
 
-    /// Sends a message once what it depends on is durable.
+    /// Sends a message once the state that it depends on is durable.
     pub(super) fn send(&mut self, to: NodeId, message: Message) {
         if !self.obeys(Rule::SaveFirst) {
             return self.out.push(Output::Send { to, message });
@@ -367,28 +368,28 @@ impl Election {
         }
     }
 
-    /// Tells whether this node is a voter as far as it knows.
+    /// Returns whether this node is a voter in the newest configuration that it knows.
     pub fn votes(&self) -> bool {
         self.is_seated(&self.ballot.voters)
     }
 
-    /// Tells whether this node is a voter of a configuration, and not only one that has lost that voter's memory.
+    /// Returns whether this node, in its current voter incarnation, is a voter in `voters`.
     pub(super) fn is_seated(&self, voters: &Voters) -> bool {
         let own = voters.seat(&self.me) == self.ballot.seat || !self.obeys(Rule::OwnSeat);
         voters.members.contains(&self.me) && own
     }
 
-    /// Tells whether this node is the only voter.
+    /// Returns whether this node is the only voter.
     pub(super) fn is_sole(&self) -> bool {
         self.ballot.voters.only(&self.me) && self.votes()
     }
 
-    /// Draws a seat that nobody has had.
+    /// Draws a random new voter incarnation.
     pub(super) fn draw_seat(&mut self) -> u64 {
         self.rng.random_range(1..u64::MAX)
     }
 
-    /// Returns how long to wait for a beat of `leader`. A sole voter has nobody to wait for.
+    /// Returns the time to wait for a heartbeat from `leader`. A sole voter does not wait.
     pub(super) fn wait(&mut self, leader: Option<&NodeId>) -> Duration {
         if self.is_sole() {
             return Duration::ZERO;
@@ -396,23 +397,23 @@ impl Election {
         self.patience() + self.unable() + RANK * self.rank(leader) + self.chance()
     }
 
-    /// Returns for how long one that lives may be silent here.
+    /// Returns the current adaptive election timeout.
     pub(super) fn patience(&self) -> Duration {
         self.pace.patience(self.timing.patience)
     }
 
-    /// Returns by how much longer one waits that lets others stand first.
+    /// Returns the extra delay of an ineligible node, which lets others campaign first.
     fn unable(&self) -> Duration {
         if self.able { Duration::ZERO } else { self.timing.patience }
     }
 
-    /// Returns how long to wait when `leader` is known to be dead.
+    /// Returns the delay before campaigning when `leader` is known to be dead.
     pub(super) fn wait_gone(&self, leader: &NodeId) -> Duration {
         self.unable() + RANK_GONE * self.rank(Some(leader))
     }
 
-    /// Returns how long to wait for votes when there is another candidate: long enough for slow disks to answer, and for
-    /// no two so nearly the same that one tick ends both.
+    /// Returns the time to wait for votes when there is a rival candidate. It is long enough for slow disks to respond,
+    /// and differs enough between candidates that one tick does not end two waits.
     pub(super) fn wait_for_rival(&self) -> Duration {
         self.patience() / 2 + RANK * self.rank(None)
     }
@@ -421,7 +422,7 @@ impl Election {
         Duration::from_millis(self.rng.random_range(0..=CHANCE.as_millis() as u64))
     }
 
-    /// Takes part in a newer term, in which nobody is known to lead.
+    /// Adopts a newer term, whose leader is not known yet.
     pub(super) fn observe(&mut self, term: Term) {
         self.ballot.term = term;
         self.ballot.voted_for = None;

@@ -1,4 +1,4 @@
-//! What members say to each other about leading, and how it is written.
+//! Election messages and their wire format.
 
 use minicbor::{Decode, Encode};
 
@@ -10,91 +10,91 @@ use super::transfer::{LARGE_PAYLOAD, payload};
 use super::voters::{Voters, VotersId};
 use super::wire;
 
-/// How many bytes a message may have: all registers, and what is around them.
+/// Maximum size of a message in bytes: all registers plus framing.
 pub const MAX_MESSAGE: usize = MAX_STATE + 64 * 1024;
-/// How many voters a message may name.
+/// Maximum number of voters in a message.
 const MAX_NAMED: usize = 64;
-/// The greatest term, version or number in a message: far above what a cluster can reach by counting, and far below
-/// where counting on would overflow.
+/// Maximum term, version or sequence number in a message. Far above what a cluster can reach by counting, and far
+/// enough below overflow.
 pub(super) const MAX_NUMBER: u64 = 1 << 60;
 
-/// What members say to each other about leading. The wire form is minicbor; numbers are never used again.
+/// An election message, encoded with minicbor. Field and variant numbers are never reused.
 ///
-/// There are no refusals: who is not to get what it asks for gets [`Message::Newer`] if it asks in an old term, else
-/// nothing.
+/// There are no negative responses. A request from an old term gets [`Message::Newer`], and any other denied request
+/// gets no response.
 #[derive(Clone, Debug, PartialEq, Encode, Decode)]
 #[cbor(map)]
 pub enum Message {
-    /// Would you vote for me in this term? Binds nobody.
+    /// Asks whether the receiver would vote for the sender. Changes no term or vote.
     #[n(0)]
     PreVote {
-        /// The term it would be.
+        /// The term in which the sender would campaign.
         #[cbor(n(0), with = "wire::term")]
         term: Term,
         /// The candidate's configuration.
         #[n(1)]
         voters: Voters,
     },
-    /// I would.
+    /// Grants a pre-vote.
     #[n(1)]
     PreVoted {
-        /// The term that was asked about.
+        /// The term of the request.
         #[cbor(n(0), with = "wire::term")]
         term: Term,
     },
-    /// Vote for me in this term.
+    /// Requests a vote.
     #[n(2)]
     Vote {
-        /// The term.
+        /// The candidate's term.
         #[cbor(n(0), with = "wire::term")]
         term: Term,
         /// The candidate's configuration.
         #[n(1)]
         voters: Voters,
     },
-    /// I have; and what I hold will not change before you write.
+    /// Grants a vote, and promises that the voter's registers will not change until the candidate writes.
     #[n(3)]
     Voted {
-        /// The term.
+        /// The candidate's term.
         #[cbor(n(0), with = "wire::term")]
         term: Term,
-        /// Names the state that the voter holds.
+        /// The stamp of the voter's register state.
         #[n(1)]
         held: Stamp,
-        /// The voter's seat.
+        /// The voter's incarnation.
         #[cbor(n(2), default)]
         seat: u64,
     },
-    /// I lead. Answered by [`Message::Ack`].
+    /// The leader's heartbeat. Answered by [`Message::Ack`].
     #[n(4)]
     Beat {
         /// The leader's term.
         #[cbor(n(0), with = "wire::term")]
         term: Term,
-        /// Its configuration.
+        /// The leader's configuration.
         #[n(1)]
         voters: Voters,
-        /// Up to which of its writes all is in effect.
+        /// The leader's commit index.
         #[n(2)]
         commit: u64,
     },
-    /// I follow, and have this on disk.
+    /// A follower's report of its durable state.
     #[n(5)]
     Ack {
         /// The leader's term.
         #[cbor(n(0), with = "wire::term")]
         term: Term,
-        /// Names the configuration.
+        /// The ID of the follower's configuration.
         #[n(1)]
         voters: VotersId,
-        /// Names the state of the registers.
+        /// The stamp of the follower's register state.
         #[n(2)]
         held: Stamp,
-        /// The sender's seat.
+        /// The sender's voter incarnation.
         #[cbor(n(3), default)]
         seat: u64,
     },
-    /// A new leader asks a voter that has a newer state than its own for it. Answered by [`Message::Held`].
+    /// A new leader's request for the registers of a voter with a newer state. Answered by [`Message::Held`].
     #[n(6)]
     Read {
         /// The leader's term.
@@ -111,85 +111,86 @@ pub enum Message {
         #[n(1)]
         registers: Registers,
     },
-    /// Take these writes, which lead from state `after` to state `upto` of this term. Answered by [`Message::Ack`].
+    /// Replicates the writes that lead from state `after` to state `upto` of this term. Answered by [`Message::Ack`].
     #[n(8)]
     Write {
         /// The leader's term.
         #[cbor(n(0), with = "wire::term")]
         term: Term,
-        /// The write that they follow; 0: they are the whole set.
+        /// The sequence number that the writes follow. 0 means that they are the full state.
         #[n(1)]
         after: u64,
-        /// The last of them.
+        /// The sequence number of the last write.
         #[n(2)]
         upto: u64,
-        /// The registers written since; of one written twice only the last.
+        /// The written registers, with only the last value of each.
         #[n(3)]
         registers: Registers,
     },
-    /// What you said is of an old term.
+    /// Rejects a request from an old term.
     #[n(9)]
     Newer {
-        /// The newest the sender knows.
+        /// The sender's current term.
         #[cbor(n(0), with = "wire::term")]
         term: Term,
     },
-    /// The leader leaves: campaign now.
+    /// Transfers leadership: the receiver should campaign now (Raft's `TimeoutNow`).
     #[n(10)]
     HandOver {
         /// The leader's term.
         #[cbor(n(0), with = "wire::term")]
         term: Term,
     },
-    /// I have just started: what have I told you? Binds nobody. Answered by [`Message::Recalled`].
+    /// Asks, after a restart, which state the sender has acknowledged to the receiver. Changes no term or vote.
+    /// Answered by [`Message::Recalled`].
     #[n(11)]
     Recall {
-        /// The newest the sender knows.
+        /// The sender's current term.
         #[cbor(n(0), with = "wire::term")]
         term: Term,
-        /// Names the state that it holds.
+        /// The stamp of the sender's register state.
         #[n(1)]
         held: Stamp,
     },
-    /// This. Binds nobody.
+    /// The response to [`Message::Recall`]. Does not make the receiver adopt its term.
     #[n(12)]
     Recalled {
-        /// The newest the sender knows.
+        /// The sender's current term.
         #[cbor(n(0), with = "wire::term")]
         term: Term,
-        /// What it has been told, if anything.
+        /// The newest state that the requester has acknowledged to the sender, if any.
         #[n(1)]
         told: Option<Told>,
-        /// All its registers, if the one that asks is the only voter and holds an older state; else none.
+        /// All of the sender's registers if the requester is the only voter and has an older state; otherwise empty.
         #[n(2)]
         registers: Registers,
     },
 }
 
-/// Why bytes are no message.
+/// An error in decoding an election message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadMessage {
-    /// They are too many.
+    /// The message is too long.
     #[error("an election message of {0} bytes is over {MAX_MESSAGE}")]
     TooLong(usize),
-    /// They cannot be read.
+    /// The message is not valid CBOR of the expected shape.
     #[error("malformed election message: {0}")]
     Malformed(String),
-    /// Something in it is out of bounds.
+    /// A field is out of bounds.
     #[error("election message with {0} out of bounds")]
     OutOfBounds(&'static str),
 }
 
 impl Message {
-    /// Writes it.
+    /// Encodes the message.
     pub fn to_bytes(&self) -> Vec<u8> {
-        minicbor::to_vec(self).expect("a vector takes any number of bytes")
+        minicbor::to_vec(self).expect("writing to a Vec cannot fail")
     }
 
-    /// Reads it. Fields that are not known are skipped.
+    /// Decodes a message, skipping unknown fields.
     ///
     /// # Errors
-    /// [`BadMessage`] if the bytes are too many, no message, or hold something out of bounds.
+    /// [`BadMessage`] if the input is too long or malformed, or a field is out of bounds.
     pub fn of_bytes(bytes: &[u8]) -> Result<Self, BadMessage> {
         if bytes.len() > MAX_MESSAGE {
             return Err(BadMessage::TooLong(bytes.len()));
@@ -199,7 +200,7 @@ impl Message {
         Ok(message)
     }
 
-    /// Returns the term it is about.
+    /// Returns the message's term.
     pub fn term(&self) -> Term {
         match self {
             Self::PreVote { term, .. }
@@ -218,12 +219,13 @@ impl Message {
         }
     }
 
-    /// Returns whether it carries more than [`LARGE_PAYLOAD`] bytes of registers, and would hold up heartbeats.
+    /// Returns whether the message carries more than [`LARGE_PAYLOAD`] bytes of registers, and would delay heartbeats.
     pub fn is_large(&self) -> bool {
         self.registers().is_some_and(|registers| payload(registers) > LARGE_PAYLOAD)
     }
 
-    /// Returns whether it carries more than [`MAX_ALL`], which proves that all members can take a large state.
+    /// Returns whether the message carries more than [`MAX_ALL`] bytes, which proves that all members support a large
+    /// state.
     pub fn needs_large_state(&self) -> bool {
         self.registers().is_some_and(|registers| size(registers) > MAX_ALL)
     }

@@ -1,39 +1,41 @@
-//! How long a leader that lives may be silent: learnt from beats, and from how long this node itself stood still.
+//! The adaptive election timeout, learned from heartbeat gaps and from this node's own stalls.
 //!
-//! A machine that is busy, or slow, takes its turns late. Its silence then says nothing about its health, and a new leader on
-//! a machine like it would be no better. So whoever has seen a longer silence of somebody who lived waits longer from then on, for
-//! an hour or two. What a dead leader costs grows with it, and no more than that: nobody waits for one whose connection was reset.
+//! A busy or slow machine runs its event loop late. Its silence then says nothing about its health, and a new leader on
+//! a similar machine would do no better. So a node that has seen a live peer stay silent for longer raises its timeout,
+//! for one to two hours. This slows the detection of a dead leader by the same amount and no more, and does not apply
+//! to a leader whose connection was reset.
 
 use std::time::Duration;
 
 use crate::ids::NodeId;
 use crate::time::Mono;
 
-/// How often an input comes at least, and a beat is sent: with the tick.
+/// The tick interval: the longest expected gap between inputs and between heartbeats.
 const TICK: Duration = Duration::from_millis(100);
-/// A node that had no input for so much longer than that stood still.
+/// A node whose inputs are this much further apart than [`TICK`] was stalled.
 const STANDSTILL: Duration = Duration::from_millis(50);
-/// Who is silent for longer was cut off, suspended or dead, and not busy.
+/// A peer that is silent for longer was partitioned, suspended or dead, and not just busy.
 const LONGEST: Duration = Duration::from_secs(3);
-/// Who has replaced a leader that lived takes this for its silence at least: the next one may be longer, and would cost an office again.
+/// Minimum silence recorded after a live leader was replaced. The next one may be longer, and would cost another
+/// election.
 const LESSON: Duration = Duration::from_secs(2);
-/// For how long a silence is remembered at least; at most twice as long.
+/// A silence is remembered for at least this long, and at most twice as long.
 const MEMORY: Duration = Duration::from_secs(3_600);
 
-/// What one node has seen.
+/// The longest recent silences that one node has observed.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Pace {
-    /// When the last input came.
+    /// The time of the last input.
     last: Option<Mono>,
-    /// The longest silence in this stretch of [`MEMORY`] and in the one before, and when this one began.
+    /// The longest silence in the current and the previous [`WINDOW`], and the start of the current one.
     longest: [Duration; 2],
     since: Mono,
-    /// The leader that this node gave up last, and when it had heard it.
+    /// The last leader that this node timed out, and the time of its last message.
     given_up: Option<(NodeId, Mono)>,
 }
 
 impl Pace {
-    /// An input has come. Returns for how long this node stood still, if it is to be excused: time in which it could hear nobody.
+    /// Records an input. Returns the time for which this node was stalled, and so could not receive anything.
     pub fn turn(&mut self, now: Mono) -> Duration {
         let gap = self.last.map_or(Duration::ZERO, |last| now.since(last));
         self.last = Some(now);
@@ -44,7 +46,7 @@ impl Pace {
         gap - TICK
     }
 
-    /// Notes that somebody was silent for so long and lived.
+    /// Records the silence of a peer that turned out to be alive.
     pub fn silence(&mut self, now: Mono, silence: Duration) {
         if now.since(self.since) >= MEMORY {
             let forgotten = now.since(self.since) >= 2 * MEMORY;
@@ -56,17 +58,19 @@ impl Pace {
         }
     }
 
-    /// This node takes a leader for dead, or hears that others do. One that was heard just now hands its office over.
+    /// Records that this node, or others, consider `leader` dead. A leader that was heard just now is transferring
+    /// leadership instead.
     pub fn gives_up(&mut self, now: Mono, leader: NodeId, heard: Mono) {
         self.given_up = Some((leader, heard)).filter(|_| now.since(heard) > TICK + STANDSTILL);
     }
 
-    /// A member's agent has died.
+    /// Records that a member's agent has died.
     pub fn died(&mut self, node: NodeId) {
         self.given_up.take_if(|(given_up, _)| *given_up == node);
     }
 
-    /// A member says something, and another leads: if it is the leader that was given up, it was only slow.
+    /// Records a message from `node` while another node leads. If it is the leader that was timed out, it was only
+    /// slow.
     pub fn lives(&mut self, now: Mono, node: NodeId) {
         if let Some((_, heard)) = self.given_up.take_if(|(given_up, _)| *given_up == node)
             && now.since(heard) <= LONGEST
@@ -75,12 +79,12 @@ impl Pace {
         }
     }
 
-    /// Whoever led before leads nobody here any more.
+    /// Forgets the timed-out leader, on entering a new generation.
     pub fn begins_anew(&mut self) {
         self.given_up = None;
     }
 
-    /// Returns how long to wait for one that may be dead, `least` at least.
+    /// Returns the election timeout, which is at least `least`.
     pub fn patience(&self, least: Duration) -> Duration {
         let [this, before] = self.longest;
         least.max(this.max(before) * 3 / 2)

@@ -1,9 +1,10 @@
-//! Recalling: a voter that starts may have been given an older copy of its disk, on which a vote or an acknowledgement is
-//! missing. So it asks the others what it has told them before it votes again.
+//! Disk rollback detection. A voter may restart from an older copy of its disk that lacks a vote or an acknowledgment.
+//! So before it votes again, it asks the other voters what it has acknowledged to them.
 //!
-//! Who finds that it has told more than it knows is like one that has lost its ballot: it leaves its seat, and a
-//! leader makes it a voter anew. Nobody can tell what only those know who do not answer; a voter waits for them for the
-//! election timeout and no longer, for else a second dead node would keep a third one from voting.
+//! A node that has acknowledged more than its disk holds is treated like one that has lost its hard state: it takes a
+//! new voter incarnation, and a leader must add it again. A rollback that only unreachable peers know of cannot be
+//! detected. A voter waits for them for one election timeout and no longer, or else a second dead node would keep a
+//! third from voting.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,40 +22,40 @@ use super::rule::Rule;
 use super::voters::VotersId;
 use super::wire;
 
-/// How soon one is asked again that has not answered in time.
+/// Interval at which a peer that did not respond in time is asked again.
 const LATER: Duration = Duration::from_secs(1);
 
-/// The most that a node has told this one to have on its disk.
+/// The newest durable state that a peer has reported to this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct Told {
-    /// On which seat it was.
+    /// The peer's voter incarnation.
     #[n(0)]
     pub seat: u64,
-    /// The newest term it took part in.
+    /// The newest term that the peer took part in.
     #[cbor(n(1), with = "wire::term")]
     pub term: Term,
     /// The newest configuration.
     #[n(2)]
     pub voters: VotersId,
-    /// The newest state of the registers.
+    /// The stamp of the newest register state.
     #[n(3)]
     pub held: Stamp,
 }
 
-/// How far a voter that has just started is with asking.
+/// Progress of the rollback check after a restart.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Recall {
-    /// Who has answered.
+    /// The peers that have responded.
     pub heard: BTreeSet<NodeId>,
-    /// Until when it waits for answers; none while there is nobody to ask.
+    /// Deadline for the responses. `None` while there is no peer to ask.
     pub until: Option<Mono>,
     pub again: Mono,
 }
 
 impl Election {
-    /// Tells whether this node may vote as far as its memory goes: all other voters have said what they know, or have had
-    /// their time. A sole voter listens to all members: the others may be voters by now.
+    /// Returns whether the rollback check allows this node to vote: all other voters have responded, or the deadline
+    /// has passed. A sole voter waits for all members, because they may have become voters.
     pub(super) fn has_recalled(&self) -> bool {
         let heard = |node: &NodeId| *node == self.me || self.recall.heard.contains(node);
         let asked = if self.is_sole() { &self.members } else { &self.ballot.voters.members };
@@ -63,9 +64,9 @@ impl Election {
             || asked.iter().all(heard)
     }
 
-    /// Asks whoever can be reached and has not answered.
+    /// Sends the request to each reachable member that has not responded.
     pub(super) fn ask_what_was_told(&mut self) {
-        // The time runs from when there is somebody to be asked; a sole voter waits for nobody longer than that.
+        // The deadline starts once there is a voter to ask. For a sole voter it starts at once.
         let others = self.reachable.iter().any(|node| *node != self.me && self.ballot.voters.members.contains(node));
         if others || self.is_sole() {
             self.recall.until.get_or_insert(self.now + self.timing.patience);
@@ -82,7 +83,7 @@ impl Election {
         }
     }
 
-    /// Keeps what a member says to have on its disk.
+    /// Records the durable state that a member's message reports.
     pub(super) fn note_told(&mut self, from: NodeId, message: &Message) {
         let told = match message {
             Message::Voted { term, held, seat } => {
@@ -125,12 +126,12 @@ impl Election {
         if !self.is_sole() || told.voters.version > durable.voters.version {
             self.leave_seat();
         } else if told.term > self.ballot.term {
-            // Nobody else could make it a voter again: it goes on above all that it may have said.
+            // No other node could add it as a voter again, so it continues above every term that it may have used.
             self.observe(told.term);
         }
     }
 
-    /// A sole voter that finds with another member what it has decided and forgotten takes it over once more.
+    /// Restores a sole voter's lost registers from another member, and then repeats the takeover.
     fn take_back(&mut self, registers: Registers) {
         let stamp = newest(&registers);
         if !self.is_sole() || stamp <= self.holding.stamp() {
@@ -145,7 +146,7 @@ impl Election {
         self.saver.registers_changed();
     }
 
-    /// Is no voter any more until a leader makes it one.
+    /// Takes a new voter incarnation, and so stops voting until a leader adds this node again.
     fn leave_seat(&mut self) {
         self.ballot.seat = self.draw_seat();
         self.ballot.voted_for = None;

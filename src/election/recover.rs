@@ -1,10 +1,10 @@
-//! Recovery: when more than half of the voters are gone for good, a human makes one member the only voter of a new
-//! *generation* of the cluster (`agent recover`).
+//! Recovery from a permanent loss of quorum: an operator makes one member the only voter of a new *generation* of the
+//! cluster (`agent recover`).
 //!
-//! To the protocol each generation is a cluster of its own: whoever drives this machine hands it only what members of the
-//! same generation say. A member that hears of a newer one leaves its own: it votes no more until a leader of the new one
-//! makes it a voter, and what it holds is no state of theirs. So the proofs hold within a generation, and what was
-//! decided in a former one stands as far as the first voter of the new one knows it.
+//! To the protocol each generation is a separate cluster: the caller passes in only messages from members of the same
+//! generation. A member that learns of a newer generation leaves its own. It does not vote until a leader of the new
+//! one adds it, and its registers do not count as a state of the new generation. The safety proofs therefore hold
+//! within a generation, and a decision of a former one survives if the first voter of the new one knows it.
 
 use crate::ids::{NodeId, Term};
 
@@ -13,23 +13,23 @@ use super::message::MAX_NUMBER;
 use super::recall::Recall;
 use super::voters::Voters;
 
-/// The quorum register with what proves the generation.
+/// The quorum register that holds the proof of the generation.
 pub const RECOVERY: &str = "recovery";
 
-/// By how much the terms of a generation are above those of the one before: what those who are gone may have begun
-/// elections for, and decided in, must not come again.
+/// Minimum gap between the terms of two generations. Terms in which the lost voters may have campaigned or committed
+/// must not be reused.
 const JUMP: u64 = 1 << 20;
 
 /// A generation of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Generation {
-    /// Which. A newer one is greater; the first is 0.
+    /// The generation number. The first is 0, and a newer one is greater.
     pub number: u64,
-    /// A term below all of its own.
+    /// A term below all terms of this generation.
     pub term: Term,
-    /// Its first voter.
+    /// The generation's first voter.
     pub first: NodeId,
-    /// What proves it to members; opaque here.
+    /// The proof shown to other members. Opaque to the election.
     pub proof: Vec<u8>,
 }
 
@@ -39,18 +39,18 @@ impl Election {
         self.ballot.voters.generation
     }
 
-    /// Returns a term to begin a generation with. `chance`: any number; two that begin one at once shall not lead in the
-    /// same terms.
+    /// Returns the term with which to start a generation. `entropy` is an arbitrary number that keeps two concurrent
+    /// recoveries from leading in the same terms.
     pub fn next_generations_term(&self, chance: u64) -> Term {
         Term(self.ballot.term.0 + JUMP + chance % JUMP)
     }
 
-    /// Leaves its own generation for a newer one.
+    /// Switches to a newer generation.
     pub(super) fn begin_generation(&mut self, Generation { number, term, first, proof }: Generation) {
         if number <= self.generation() || term.0 > MAX_NUMBER {
             return;
         }
-        // What was said in the former one is not heard any more, and what was told there binds nobody here.
+        // Queued messages and acknowledgments of the former generation no longer apply.
         self.saver.forget_what_waits();
         self.told.clear();
         self.recall = Recall::default();

@@ -1,11 +1,13 @@
-//! Quorum registers, and how a node keeps them.
+//! Quorum registers, and a node's copy of them.
 //!
-//! A leader's writes are numbered, and the set of all registers after its write (term, seq) is a *state*, named by
-//! that stamp. A voter's registers are always exactly one such state: it takes writes without a gap, and the first it
-//! takes of a term is the whole set. So what a voter has is told by one stamp, and the newest state among a majority
-//! holds all that was ever in effect, and nothing that an earlier leader of a newer term had passed over. (Were
-//! registers taken one by one, the newest of each, a write that never came into effect could rise again after a
-//! leader has decided on the ground that it was not there.)
+//! A leader numbers its writes, and the set of all registers after write (term, seq) is a *state*, identified by that
+//! stamp. A voter's registers are always exactly one such state: it accepts writes only without gaps, and the first
+//! write that it accepts in a term is the full set. One stamp therefore describes everything that a voter has. The
+//! newest state among a majority contains every committed write, and no write that a leader of a later term has
+//! skipped.
+//!
+//! Merging register by register, taking the newest of each, would be unsafe: an uncommitted write could reappear after
+//! a leader had made a decision based on its absence.
 
 use std::collections::BTreeMap;
 
@@ -16,31 +18,32 @@ use crate::ids::Term;
 
 use super::wire;
 
-/// How many bytes a register's key may have.
+/// Maximum length of a register's key, in bytes.
 pub const MAX_KEY: usize = 256;
-/// How many bytes a register's value may have.
+/// Maximum size of a register's value, in bytes.
 pub const MAX_VALUE: usize = 64 * 1024;
-/// Bytes that all registers may have together, counting [`OVERHEAD`] for each, while older builds may be members.
+/// Maximum total size of the registers in bytes, including [`OVERHEAD`] for each, while older builds may be members.
 pub const MAX_ALL: usize = 1024 * 1024;
-/// The same limit after [`allow_large_state`](super::Election::allow_large_state). The state travels in one message,
-/// which must fit a frame of 5 MiB.
+/// Maximum total size after [`allow_large_state`](super::Election::allow_large_state). The state is sent in one
+/// message, which must fit into a frame of 5 MiB.
 pub const MAX_STATE: usize = 4_992 * 1024;
-/// What a register costs beside its key and value.
+/// Bytes charged for a register in addition to its key and value.
 pub const OVERHEAD: usize = 64;
 
-/// The register that a leader writes last when it takes over. Its stamp names the state even where there is no other.
+/// The register that a leader writes last in a takeover. Its stamp identifies the state even if there is no other
+/// register.
 const TAKE_OVER: &str = "";
-/// Begins the names under which the disk has registers that are not known to be in effect.
+/// Name prefix under which the disk stores registers that are not known to be committed.
 const PENDING: &str = "~";
 
-/// When a register was written: compares as (term, seq).
+/// The position of a register write. Ordered by (term, seq).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Encode, Decode)]
 #[cbor(map)]
 pub struct Stamp {
     /// The leader's term.
     #[cbor(n(0), with = "wire::term")]
     pub term: Term,
-    /// Its number among the leader's writes, from 1.
+    /// The sequence number among the leader's writes, starting at 1.
     #[n(1)]
     pub seq: u64,
 }
@@ -49,10 +52,10 @@ pub struct Stamp {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, Encode, Decode)]
 #[cbor(map)]
 pub struct Register {
-    /// When it was written.
+    /// The stamp of the last write.
     #[n(0)]
     pub stamp: Stamp,
-    /// What it says; opaque here.
+    /// The value. Opaque to the election.
     #[cbor(n(1), with = "minicbor::bytes")]
     pub value: Vec<u8>,
 }
@@ -60,12 +63,12 @@ pub struct Register {
 /// Quorum registers by name, such as `member/<node id>`.
 pub type Registers = BTreeMap<String, Register>;
 
-/// Tells whether a proposal may have this key: 1 to [`MAX_KEY`] bytes, not beginning with `~`, which is the room's own.
+/// Returns whether `key` is valid for a proposal: 1 to [`MAX_KEY`] bytes, and not starting with the reserved `~`.
 pub(super) fn is_key(key: &str) -> bool {
     !key.is_empty() && key.len() <= MAX_KEY && !key.starts_with(PENDING)
 }
 
-/// Returns how much of [`MAX_ALL`] or [`MAX_STATE`] registers take.
+/// Returns the size of `registers` as counted against [`MAX_ALL`] or [`MAX_STATE`].
 pub(super) fn size(registers: &Registers) -> usize {
     registers.iter().map(|(key, register)| OVERHEAD + key.len() + register.value.len()).sum()
 }
@@ -92,30 +95,31 @@ pub fn paired<'a>(
     })
 }
 
-/// What a node holds: the newest state it has taken, and what of it is in effect.
+/// A node's registers: the newest state that it has accepted, and the committed part of it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Holding {
-    /// The state, in effect or not.
+    /// The newest state, committed or not.
     all: Registers,
-    /// Its name.
+    /// The stamp of that state.
     stamp: Stamp,
-    /// What is known to be in effect.
+    /// The registers known to be committed.
     committed: Registers,
-    /// Up to which write that is applied.
+    /// The stamp up to which commits have been applied.
     known: Stamp,
 }
 
-/// What a node has learnt to be in effect.
+/// The changes to the committed registers in one commit.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Learnt {
-    /// What says something that was not in effect before; empty values for what is no more.
+    /// Registers whose committed value has changed. Dropped registers have empty values.
     pub new: Registers,
-    /// Whether there is more in it than other values of registers that were in effect before.
+    /// Whether a register was added or dropped, and not just given a new value.
     pub is_first: bool,
 }
 
 impl Holding {
-    /// Reads what [`Holding::to_disk`] wrote, or what a founder or joiner was given: all of that is in effect.
+    /// Loads the output of [`RegisterSet::to_disk`], or the initial registers of a new node, which all count as
+    /// committed.
     pub fn of_disk(disk: Registers) -> Self {
         let mut holding = Self::default();
         let mut pending = Registers::new();
@@ -131,8 +135,8 @@ impl Holding {
         holding
     }
 
-    /// Returns what the disk shall have: what is in effect under its own name, and what is not known to be, apart. So
-    /// a node that starts again shows at once what was in effect, and nothing else.
+    /// Returns the registers to persist: committed ones under their own names, and the others under a prefix. A
+    /// restarted node thus sees at once exactly what was committed.
     pub fn to_disk(&self) -> Registers {
         let mut disk = self.committed.clone();
         for (key, register, committed) in paired(&self.all, &self.committed) {
@@ -140,7 +144,7 @@ impl Holding {
                 disk.insert(format!("{PENDING}{key}"), register.clone());
             }
         }
-        // What the new leader has forgotten must not be part of the state again after a restart.
+        // Registers that the new leader has dropped must not return to the state after a restart.
         let stamp = self.all.get(TAKE_OVER).map(|register| register.stamp).unwrap_or_default();
         for (key, ..) in paired(&self.committed, &self.all).filter(|(.., held)| held.is_none()) {
             disk.insert(format!("{PENDING}{key}"), Register { stamp, value: Vec::new() });
@@ -160,18 +164,18 @@ impl Holding {
         &self.committed
     }
 
-    /// Returns up to which write of a term it has all, 0 if it has no state of that term.
+    /// Returns the sequence number up to which it has all writes of `term`, or 0 if its state is of another term.
     pub fn seq(&self, term: Term) -> u64 {
         if self.stamp.term == term { self.stamp.seq } else { 0 }
     }
 
-    /// Takes a whole state in place of its own.
+    /// Replaces the whole state.
     pub fn replace(&mut self, registers: Registers) {
         self.stamp = newest(&registers);
         self.all = registers;
     }
 
-    /// Makes what is in effect no state of any leader, in a cluster that begins anew.
+    /// Keeps only the committed registers and clears their stamps, for a new generation of the cluster.
     pub fn begin_anew(&mut self) {
         for register in self.committed.values_mut() {
             register.stamp = Stamp::default();
@@ -179,26 +183,26 @@ impl Holding {
         *self = Self { all: self.committed.clone(), committed: std::mem::take(&mut self.committed), ..Self::default() };
     }
 
-    /// Keeps a register that no leader has written.
+    /// Inserts a register that no leader has written.
     pub fn note(&mut self, key: &str, value: Vec<u8>) {
         let register = Register { stamp: Stamp::default(), value };
         self.all.insert(key.to_owned(), register.clone());
         self.committed.insert(key.to_owned(), register);
     }
 
-    /// Takes the writes that lead from its own state to a newer one of the same term.
+    /// Applies the writes that lead from the current state to a newer one of the same term.
     pub fn extend(&mut self, registers: Registers) {
         self.stamp = self.stamp.max(newest(&registers));
         self.all.extend(registers);
     }
 
-    /// Returns up to which write all is in effect, as far as it knows.
+    /// Returns the stamp up to which all writes are known to be committed.
     pub fn known(&self) -> Stamp {
         self.known
     }
 
-    /// Re-stamps all registers in a new leader's term, the take-over register last, and returns the writes in order.
-    /// An empty value says as much as no register, and is left out.
+    /// Restamps all registers with a new leader's term and returns the writes in order, with the takeover register
+    /// last. An empty value is equivalent to no register, and is dropped.
     pub fn restamp(&mut self, term: Term) -> Vec<(String, Register)> {
         let all = std::mem::take(&mut self.all);
         let values = all
@@ -215,13 +219,13 @@ impl Holding {
         writes
     }
 
-    /// Returns the writes of its state after `seq`.
+    /// Returns the writes of the current state after `seq`.
     pub fn after(&self, seq: u64) -> Registers {
         let newer = self.all.iter().filter(|(_, register)| register.stamp.seq > seq);
         newer.map(|(key, register)| (key.clone(), register.clone())).collect()
     }
 
-    /// Puts a write of its state in effect, as [`Learnt`] tells.
+    /// Commits one write of the current state, and records the change in `delta`.
     fn commit(&mut self, key: &str, register: &Register, learnt: &mut Learnt) {
         if key == TAKE_OVER {
             return self.forget(register.stamp, learnt);
@@ -233,7 +237,7 @@ impl Holding {
         }
     }
 
-    /// The leader has taken over: what it has left out is no more.
+    /// Drops the committed registers that the takeover has omitted.
     fn forget(&mut self, stamp: Stamp, learnt: &mut Learnt) {
         let all = &self.all;
         for (key, register) in self.committed.extract_if(.., |key, _| !all.contains_key(key)) {
@@ -244,7 +248,7 @@ impl Holding {
         }
     }
 
-    /// Puts the leader's own writes in effect, in order.
+    /// Commits the leader's own writes, in order.
     pub fn put_in_effect<'a>(
         &mut self,
         known: Stamp,
@@ -258,8 +262,8 @@ impl Holding {
         learnt
     }
 
-    /// Learns that all writes of its own state's term up to `seq` are in effect, as far as it has them. Returns what
-    /// says something that was not in effect before, or nothing if it knew already.
+    /// Commits the writes of the current state's term up to `seq`, as far as this node has them. Returns the changes,
+    /// or `None` if the commit index did not advance.
     pub fn learn(&mut self, seq: u64) -> Option<Learnt> {
         let known = Stamp { term: self.stamp.term, seq: seq.min(self.stamp.seq) };
         if known <= self.known || known.seq == 0 {
@@ -279,10 +283,10 @@ impl Holding {
     }
 }
 
-/// Moves what a disk has as not known to be in effect to where what is in effect is, up to a write: so that a journal
-/// can say it in a word. `disk`: registers as [`super::Output::Save`] has them.
+/// Marks the pending registers up to `known` as committed, so that a journal can record a commit with one stamp. `disk`
+/// has the layout used in [`super::Output::Save`].
 pub fn settle(disk: &mut Registers, known: Stamp) {
-    // The take-over register says nothing, and stays where it is.
+    // The takeover register has no value and stays pending.
     let is_settled = |key: &str, register: &Register| {
         key.strip_prefix(PENDING).is_some_and(|key| key != TAKE_OVER) && register.stamp <= known
     };
@@ -291,12 +295,12 @@ pub fn settle(disk: &mut Registers, known: Stamp) {
     disk.extend(settled);
 }
 
-/// Returns the name that a register on disk has once it is known to be in effect, if it is not yet.
+/// Returns the name that a pending register on disk has once it is committed, or `None` if it is not pending.
 pub fn settled_name(name: &str) -> Option<&str> {
     name.strip_prefix(PENDING)
 }
 
-/// Returns up to which write what the disk had as not known to be in effect (`before`) is known to be (`now`).
+/// Returns the newest stamp among the registers that were pending in `before` and are committed in `now`.
 pub fn settled(before: &Registers, now: &Registers) -> Option<Stamp> {
     let pending =
         before.range(PENDING.to_owned()..).filter_map(|(key, register)| Some((key.strip_prefix(PENDING)?, register)));

@@ -1,38 +1,38 @@
-//! The rules that safety rests on, each named where it is obeyed.
+//! The protocol's safety rules. Each is named at the place that enforces it.
 
-/// A rule. Tests break one at a time and expect to see the harm.
+/// A safety rule. Tests disable one at a time and expect an invariant violation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Rule {
-    /// A voter votes once in a term.
+    /// A voter votes at most once per term.
     VoteOnce,
-    /// A voter votes only for one whose configuration is not older than its own.
+    /// A voter votes only for a candidate whose configuration is not older than its own.
     NewerVoters,
-    /// Who has the votes of more than half leads, and nobody else.
+    /// A candidate leads only with the votes of a majority.
     VoteMajority,
-    /// Who hears of a newer term leads no more.
+    /// A leader steps down when it learns of a newer term.
     StepDown,
-    /// Nothing that depends on a save is said before it is durable.
+    /// A message that depends on a save is not sent before the save is durable.
     SaveFirst,
     /// A new leader reads the registers of a majority.
     ReadMajority,
-    /// A write is in effect when a majority has it, not before.
+    /// A write is committed only once a majority has it.
     WriteMajority,
-    /// The leader's own write counts once its own disk has it.
+    /// The leader counts toward a write's majority only once the write is on its own disk.
     OwnDisk,
-    /// What a voter held before this term counts for none of its writes.
+    /// A voter's state from an earlier term counts toward no write of this term.
     AcksOfTerm,
-    /// What a leader says to be in effect is of its own state, not of one of an earlier leader.
+    /// A leader's commit index applies only to that leader's state, not to an earlier leader's.
     OwnState,
-    /// The voters change only when a majority holds the configuration before, and all writes.
+    /// The voters change only when a majority holds the previous configuration and all writes.
     SettledFirst,
-    /// Who has lost its ballot is another voter than before.
+    /// A node that has lost its hard state is a different voter.
     OwnSeat,
-    /// Who starts asks what it has told before it votes.
+    /// A restarted node checks for a disk rollback before it votes.
     RecallFirst,
 }
 
 impl super::Election {
-    /// Tells whether a rule is obeyed: always, but in tests that break it.
+    /// Returns whether `rule` is enforced. Always true outside of tests.
     #[cfg(not(test))]
     pub(super) fn obeys(&self, _rule: Rule) -> bool {
         true

@@ -1,6 +1,7 @@
-//! What must be on disk before what: one save at a time, and messages that wait for theirs.
+//! Orders persistence and messages: runs one save at a time, and holds back each message until the state that it
+//! depends on is durable.
 //!
-//! While a save is on its way, what changes further is gathered and saved together once it is done.
+//! Changes made while a save is in flight are batched into the next one.
 
 use std::collections::VecDeque;
 
@@ -11,7 +12,7 @@ use super::register::Stamp;
 use super::voters::VotersId;
 use super::{Output, SaveId};
 
-/// What of a node's state is on disk.
+/// The part of a node's state that is on disk.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Durable {
     pub term: Term,
@@ -23,16 +24,16 @@ pub(super) struct Durable {
 pub(super) struct Saver {
     ballot_changed: bool,
     registers_changed: bool,
-    /// Whether more is known to be in effect than the disk says.
+    /// Whether more registers are known to be committed than the disk records.
     knowledge_changed: bool,
-    /// The save that is on its way, and what will then be durable.
+    /// The state that will be durable once the save in flight completes.
     saving: Option<Durable>,
     durable: Durable,
     issued: u64,
-    /// The saves that hold the newest ballot, and the newest of all.
+    /// The ID of the save that contains the newest hard state, and of the one that contains all changes.
     ballot_gate: u64,
     gate: u64,
-    /// In the order in which they were said.
+    /// Held-back messages, in send order.
     waiting: VecDeque<Waiting>,
 }
 
@@ -44,7 +45,7 @@ struct Waiting {
 }
 
 impl Saver {
-    /// Starts with what the disk holds.
+    /// Creates a saver for the state on disk.
     pub fn new(durable: Durable) -> Self {
         Self { durable, ..Self::default() }
     }
@@ -64,19 +65,20 @@ impl Saver {
         self.gate = self.issued + 1;
     }
 
-    /// What is known to be in effect has changed, and nothing else: the next save, whatever it is for, will say it. Lost
-    /// in a crash, it comes again with the next leader.
+    /// Records that only the commit index has changed. The next save includes it. If a crash loses it, the next leader
+    /// restores it.
     pub fn knowledge_changed(&mut self) {
         self.knowledge_changed = true;
     }
 
-    /// Returns the number of the last save.
+    /// Returns the ID of the last save.
     #[cfg(test)]
     pub fn issued(&self) -> SaveId {
         SaveId(self.issued)
     }
 
-    /// Counts anew, so that two machines that have saved differently often are equal if they are else.
+    /// Normalizes the save IDs, so that the model checker treats machines that differ only in their number of saves as
+    /// equal.
     #[cfg(test)]
     pub fn renumber(&mut self) {
         let (issued, durable) = (self.issued, self.issued - u64::from(self.saving.is_some()));
@@ -89,9 +91,10 @@ impl Saver {
         self.issued = 2;
     }
 
-    /// Begins a save if one is due: its number, and whether it has the ballot and the registers in it.
+    /// Starts a save if one is due. Returns its ID, and whether it includes the hard state and the registers.
     ///
-    /// A ballot goes first and by itself: all that a new leader says waits for it, and not for the registers.
+    /// The hard state is saved first and alone, because every message of a new leader waits for it and need not wait
+    /// for the registers.
     pub fn begin(&mut self, state: Durable) -> Option<(SaveId, bool, bool)> {
         if self.saving.is_some() || !(self.ballot_changed || self.registers_changed) {
             return None;
@@ -110,7 +113,7 @@ impl Saver {
         Some((SaveId(self.issued), false, registers))
     }
 
-    /// Lets what depends on the registers wait for the save after this one, which has them.
+    /// Makes the messages that depend on the registers wait for the next save, which will contain them.
     fn wait_for_the_next(&mut self) {
         self.gate = self.issued + 1;
         for waiting in self.waiting.iter_mut().filter(|w| w.gate == self.issued && depends_on_registers(&w.message)) {
@@ -118,7 +121,7 @@ impl Saver {
         }
     }
 
-    /// Learns that saves are durable, and returns the messages that waited for them.
+    /// Records that the save `id` is durable, and returns the messages that waited for it.
     pub fn saved(&mut self, id: SaveId) -> Vec<Output> {
         if id.0 != self.issued {
             return Vec::new();
@@ -131,15 +134,16 @@ impl Saver {
         free.into_iter().map(|w| Output::Send { to: w.to, message: w.message }).collect()
     }
 
-    /// Says nothing of what waits.
+    /// Drops all held-back messages.
     pub fn forget_what_waits(&mut self) {
         self.waiting.clear();
     }
 
-    /// Returns the message if it may leave now, else keeps it until what it depends on is durable.
+    /// Returns the message if it can be sent now. Otherwise holds it back until the state that it depends on is
+    /// durable.
     ///
-    /// What answers for registers waits for both; all else for the ballot: a leader's writes go to others while its
-    /// own disk is still at work.
+    /// A message that vouches for the registers waits for both them and the hard state. Any other waits only for the
+    /// hard state, so a leader replicates its writes in parallel with its own disk.
     pub fn admit(&mut self, to: NodeId, message: Message) -> Option<Output> {
         let gate = if depends_on_registers(&message) { self.gate } else { self.ballot_gate };
         let durable = if self.saving.is_some() { self.issued - 1 } else { self.issued };
@@ -147,7 +151,7 @@ impl Saver {
             return Some(Output::Send { to, message });
         }
         if matches!(message, Message::Ack { .. } | Message::Beat { .. }) {
-            // A later one of the same kind says all that the earlier would; so a slow disk heaps up nothing.
+            // A later message of the same kind supersedes the earlier one, so a slow disk builds no backlog.
             let kind = std::mem::discriminant(&message);
             self.waiting.retain(|w| w.gate != gate || w.to != to || std::mem::discriminant(&w.message) != kind);
         }
@@ -156,7 +160,7 @@ impl Saver {
     }
 }
 
-/// Tells whether a message answers for registers as well as for the ballot.
+/// Returns whether a message vouches for the registers as well as for the hard state.
 fn depends_on_registers(message: &Message) -> bool {
     matches!(message, Message::Ack { .. } | Message::Voted { .. } | Message::Held { .. })
 }

@@ -1,7 +1,8 @@
 //! Flow control for messages that carry a large register state.
 //!
-//! Small messages are simply sent again with every heartbeat until they are acknowledged. With megabytes that would fill
-//! the link with copies. This module only delays messages, which the network may do too, so it is no part of the rules.
+//! Small messages are simply sent again with every heartbeat until they are acknowledged. With megabytes that would
+//! fill the link with duplicates. This module only delays messages, which the network may do too, so it does not affect
+//! safety.
 
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use super::register::Registers;
 
 /// Bytes of keys and values above which a message counts as large.
 pub const LARGE_PAYLOAD: usize = 128 * 1024;
-/// Number of large transfers under way at which members that do not vote wait for their turn.
+/// Number of concurrent large transfers at which learners have to wait.
 pub(super) const MAX_TRANSFERS: usize = 4;
 /// Time after which an unacknowledged transfer no longer makes others wait.
 const TURN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -21,7 +22,7 @@ const TURN_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_PER_MIB: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
 
-/// Returns the bytes of keys and values, a lower bound of the size on the wire.
+/// Returns the total bytes of keys and values, a lower bound of the size on the wire.
 pub(super) fn payload(registers: &Registers) -> usize {
     registers.iter().map(|(key, register)| key.len() + register.value.len()).sum()
 }
@@ -29,15 +30,15 @@ pub(super) fn payload(registers: &Registers) -> usize {
 /// A large [`Message::Write`](super::Message::Write) that the leader has sent to one member.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Transfer {
-    /// The last write in it.
+    /// Sequence number of the last write in the message.
     upto: u64,
     started: Mono,
     timeout: Duration,
 }
 
 impl Transfer {
-    /// Starts a transfer of `bytes`, or returns `None` if they are few. The timeout doubles if the member, which has
-    /// acknowledged the writes up to `acked`, never confirmed the `previous` transfer.
+    /// Starts a transfer of `bytes`, or returns `None` if the message is small. The timeout doubles if the member,
+    /// which has acknowledged the writes up to `acked`, never confirmed the `previous` transfer.
     pub fn start(now: Mono, bytes: usize, upto: u64, acked: u64, previous: Option<Self>) -> Option<Self> {
         let backoff = previous.filter(|previous| acked < previous.upto).map(|previous| previous.timeout * 2);
         let timeout = backoff.unwrap_or_default().max(first_timeout(bytes)).min(MAX_BACKOFF);
@@ -49,7 +50,7 @@ impl Transfer {
         acked < self.upto && now < self.started + self.timeout
     }
 
-    /// Returns whether it counts toward [`MAX_TRANSFERS`].
+    /// Returns whether the transfer counts toward [`MAX_TRANSFERS`].
     pub fn holds_a_turn(&self, now: Mono, acked: u64) -> bool {
         acked < self.upto && now < self.started + TURN_TIMEOUT
     }
@@ -60,8 +61,8 @@ fn first_timeout(bytes: usize) -> Duration {
 }
 
 impl Election {
-    /// Returns whether to send all registers to a member that asks for them. It asks several times a second, and a
-    /// large answer may still be on its way.
+    /// Returns whether to send all registers to a member that requests them. It asks several times a second, and a
+    /// large response may still be in flight.
     pub(super) fn may_send_state(&mut self, to: NodeId) -> bool {
         let (now, term) = (self.now, self.ballot.term);
         self.state_sent.retain(|_, (sent_in, until)| *sent_in == term && now < *until);

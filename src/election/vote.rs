@@ -1,4 +1,4 @@
-//! Voting: asking first (pre-vote), then campaigning, and granting.
+//! Voting: the pre-vote, the campaign, and granting votes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use super::rule::Rule;
 use super::voters::Voters;
 
 impl Election {
-    /// Asks who would vote for this node; no term is raised before a majority would.
+    /// Starts a pre-vote. The term is incremented only once a majority would vote for this node.
     pub(super) fn ask(&mut self) {
         if self.is_sole() {
             return self.campaign();
@@ -24,7 +24,7 @@ impl Election {
 
     pub(super) fn on_pre_vote(&mut self, from: NodeId, term: Term, voters: &Voters) {
         if term == self.ballot.term {
-            // It would be a vote in a term that has begun.
+            // That term has already started.
             self.send(from, Message::Newer { term });
         } else if self.may_vote(&from, voters) && !self.is_led() {
             self.give_way();
@@ -32,7 +32,7 @@ impl Election {
         }
     }
 
-    /// Does not stand at the same moment as one that it would vote for.
+    /// Delays this node's own campaign after granting a pre-vote, to avoid a split vote.
     fn give_way(&mut self) {
         let later = self.now + WAY;
         match &mut self.part {
@@ -53,7 +53,7 @@ impl Election {
         }
     }
 
-    /// Begins a term and votes for itself in it; asks for votes once that is durable.
+    /// Starts a new term and votes for itself. The vote requests are sent once that is durable.
     pub(super) fn campaign(&mut self) {
         self.ballot.term = self.ballot.term.next();
         self.ballot.voted_for = Some(self.me);
@@ -71,7 +71,7 @@ impl Election {
         }
     }
 
-    /// Asks those voters that have not answered.
+    /// Requests votes from the voters that have not responded.
     pub(super) fn ask_for_votes(&mut self) {
         let Part::Candidate { granted, again, .. } = &mut self.part else { return };
         *again = self.now + AGAIN;
@@ -83,9 +83,10 @@ impl Election {
         }
     }
 
-    /// Judges a request for a vote; `before`: the term in which this node took part before it came.
+    /// Handles a vote request. `before` is this node's term before the request arrived.
     ///
-    /// A vote is given only in a new term; the one that was given is said again, since the answer may have been lost.
+    /// A vote is granted only in a new term. A vote already granted is confirmed again, because the response may have
+    /// been lost.
     pub(super) fn on_vote(&mut self, from: NodeId, term: Term, voters: &Voters, before: Term) {
         let again = self.ballot.voted_for == Some(from);
         if term == before {
@@ -104,7 +105,8 @@ impl Election {
         self.send(from, Message::Voted { term, held: self.holding.stamp(), seat: self.ballot.seat });
     }
 
-    /// Another stands in the same term: if neither has a majority soon, it is not worth waiting for as long as for a leader.
+    /// Shortens the election deadline when another candidate runs in the same term: a split vote is not worth a full
+    /// timeout.
     fn meet_rival(&mut self) {
         let soon = self.now + self.wait_for_rival();
         if let Part::Candidate { deadline, .. } = &mut self.part {
@@ -112,11 +114,12 @@ impl Election {
         }
     }
 
-    /// Tells whether a candidate could have this node's vote: both are voters of its configuration, which is not older.
+    /// Returns whether this node may vote for a candidate: both are voters in the candidate's configuration, which is
+    /// not older than this node's.
     ///
-    /// It is the candidate's configuration that counts: a voter that was just added may not have heard of it, and
-    /// where there are two, the other could not lead without it. Who knows no configuration at all is new here, or has
-    /// lost its ballot and must not vote twice.
+    /// The candidate's configuration is the one that counts. A newly added voter may not know of it yet, and with two
+    /// voters the other could not lead without it. A node that knows no configuration is either new or has lost its
+    /// hard state, and must not vote twice.
     fn may_vote(&self, candidate: &NodeId, voters: &Voters) -> bool {
         !self.ballot.voters.members.is_empty()
             && (voters.id() >= self.ballot.voters.id() || !self.obeys(Rule::NewerVoters))
@@ -135,13 +138,13 @@ impl Election {
                 granted.insert(from, held);
                 self.tally();
             }
-            // A late vote tells what its voter holds: it may be the one that the take-over waits for.
+            // A late vote reports its voter's state, which the takeover may be waiting for.
             Part::Leader(_) => self.note_held(from, held),
             _ => {}
         }
     }
 
-    /// Leads if a majority has voted for it, its own durable vote counted.
+    /// Becomes the leader if a majority has voted for this node, counting its own vote once that is durable.
     pub(super) fn tally(&mut self) {
         let Part::Candidate { granted, .. } = &self.part else { return };
         let own = self.saver.durable().term == self.ballot.term || !self.obeys(Rule::SaveFirst);
@@ -152,7 +155,8 @@ impl Election {
         }
     }
 
-    /// The leader asks this node to follow it in office: without asking first, for all others still hear the leader.
+    /// Handles a leadership transfer. Skips the pre-vote, which would fail because the other voters still hear the
+    /// leader.
     pub(super) fn on_hand_over(&mut self, from: NodeId, term: Term) {
         let led = matches!(&self.part, Part::Follower(follower) if follower.leader == Some(from));
         if led && self.able && term == self.ballot.term && self.votes() && self.has_recalled() {

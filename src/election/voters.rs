@@ -1,4 +1,4 @@
-//! Who votes, and what a voter must not forget.
+//! The voter configuration and the hard state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,29 +9,29 @@ use crate::ids::{NodeId, Term};
 
 use super::wire;
 
-/// How many voters a cluster has at most.
+/// Maximum number of voters in a cluster.
 pub const MOST_VOTERS: usize = 5;
-/// How many builds before feature level 4 make.
+/// Maximum number of voters for builds before feature level 4.
 pub const FORMER_VOTERS: usize = 3;
 
-/// Who votes. Compares as (term, version) (the paper's configTerm, configVersion).
+/// A voter configuration. Ordered by (term, version), the paper's `configTerm` and `configVersion`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, Encode, Decode)]
 #[cbor(map)]
 pub struct Voters {
-    /// The term of the leader that made or restamped it.
+    /// The term of the leader that created or restamped the configuration.
     #[cbor(n(0), with = "wire::term")]
     pub term: Term,
-    /// Grows by one with every change.
+    /// Incremented with every change.
     #[n(1)]
     pub version: u64,
     /// The voters.
     #[cbor(n(2), with = "wire::nodes")]
     pub members: BTreeSet<NodeId>,
-    /// The seats of those voters that have another than 0.
+    /// The incarnations of the voters for which that is not 0. See [`Ballot::seat`].
     #[cbor(n(3), with = "wire::seats", default)]
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub seats: BTreeMap<NodeId, u64>,
-    /// The generation of the cluster; all of one generation compare.
+    /// The cluster generation. Only configurations of the same generation are comparable.
     #[cbor(n(4), default)]
     #[serde(default, skip_serializing_if = "is_first")]
     pub generation: u64,
@@ -42,53 +42,53 @@ fn is_first(generation: &u64) -> bool {
     *generation == 0
 }
 
-/// Names one configuration; a newer one is greater.
+/// Identifies a configuration. A newer one is greater.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 #[cbor(map)]
 pub struct VotersId {
-    /// The term of the leader that made or restamped it.
+    /// The term of the leader that created or restamped the configuration.
     #[cbor(n(0), with = "wire::term")]
     pub term: Term,
-    /// Grows by one with every change.
+    /// Incremented with every change.
     #[n(1)]
     pub version: u64,
 }
 
 impl Voters {
-    /// Returns its name. Two configurations of one name have the same members.
+    /// Returns the configuration's ID. Configurations with the same ID have the same members.
     pub fn id(&self) -> VotersId {
         VotersId { term: self.term, version: self.version }
     }
 
-    /// Returns how many voters are more than half: 1 of 1, 2 of 2 or 3, 3 of 4 or 5. Of no voters, 1: nobody ever has it.
+    /// Returns the quorum size: 1 of 1, 2 of 2 or 3, 3 of 4 or 5. For no voters it is 1, which is never reached.
     pub fn majority(&self) -> usize {
         self.members.len() / 2 + 1
     }
 
-    /// Tells whether more than half of the voters are as `has` says. Any two majorities of one configuration share a
-    /// voter, and so do those of two configurations that differ by one voter: this is what all safety rests on.
+    /// Returns whether `has` holds for a majority of the voters. Any two majorities of one configuration share a voter,
+    /// and so do majorities of two configurations that differ by one voter. All safety rests on this.
     pub fn most(&self, has: impl Fn(&NodeId) -> bool) -> bool {
         self.members.iter().filter(|node| has(node)).count() >= self.majority()
     }
 
-    /// Returns the greatest value that more than half of the voters have reached, where `value` says what each has.
+    /// Returns the greatest value that a majority of the voters has reached, where `value` gives each voter's.
     pub fn reached<T: Ord + Default>(&self, value: impl Fn(&NodeId) -> T) -> T {
         let mut values: Vec<T> = self.members.iter().map(value).collect();
         values.sort_unstable_by(|a, b| b.cmp(a));
         values.into_iter().nth(self.majority() - 1).unwrap_or_default()
     }
 
-    /// Returns the place of a voter among those that could follow `leader`, from 0. Who is no voter comes last.
+    /// Returns the rank of a voter, starting at 0, among the possible successors of `leader`, in order of node ID.
     pub fn rank(&self, node: &NodeId, leader: Option<&NodeId>) -> usize {
         self.members.iter().filter(|voter| Some(*voter) != leader && *voter < node).count()
     }
 
-    /// Returns the seat that a voter must have to be one: see [`Ballot::seat`].
+    /// Returns the incarnation that `node` must have to count as a voter. See [`Ballot::seat`].
     pub fn seat(&self, node: &NodeId) -> u64 {
         self.seats.get(node).copied().unwrap_or_default()
     }
 
-    /// Makes a member a voter, on this seat.
+    /// Adds a voter with the given incarnation.
     pub fn add(&mut self, node: NodeId, seat: u64) {
         self.members.insert(node);
         self.seats.retain(|known, _| *known != node);
@@ -97,20 +97,20 @@ impl Voters {
         }
     }
 
-    /// Takes a voter's vote.
+    /// Removes a voter.
     pub fn remove(&mut self, node: &NodeId) {
         self.members.remove(node);
         self.seats.remove(node);
     }
 
-    /// Tells whether `node` is the only voter.
+    /// Returns whether `node` is the only voter.
     pub fn only(&self, node: &NodeId) -> bool {
         self.members.len() == 1 && self.members.contains(node)
     }
 }
 
-/// Returns how many voters a cluster of so many members wants: 1 for one or two, else the greatest odd number that
-/// is not above `members` and `most`. (An even set bears no more losses than the odd one below it.)
+/// Returns the target number of voters: 1 for one or two members, otherwise the greatest odd number that exceeds
+/// neither `members` nor `max_voters`. An even set tolerates no more failures than the odd one below it.
 pub fn wanted(members: usize, most: usize) -> usize {
     match members.min(most) {
         0..=2 => 1,
@@ -118,17 +118,18 @@ pub fn wanted(members: usize, most: usize) -> usize {
     }
 }
 
-/// What a voter must not forget: durable before any answer that depends on it.
+/// A node's hard state, as Raft calls it: the term, the vote and the configuration. It is durable before any message
+/// that depends on it is sent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ballot {
     /// The newest term this node takes part in.
     pub term: Term,
-    /// For whom it voted in that term.
+    /// The candidate that this node voted for in that term.
     pub voted_for: Option<NodeId>,
-    /// The newest configuration it has seen.
+    /// The newest configuration that this node has seen.
     pub voters: Voters,
-    /// Which ballot this is. One that takes the place of a lost one is another voter than the one before, and so has
-    /// another seat: it votes only once a leader has put the former out and this one in. 0: the node's first.
+    /// The voter incarnation. Hard state that replaces a lost one gets a new value and counts as a different voter,
+    /// which votes only once a leader has removed the former incarnation and added this one. 0 for the node's first.
     #[serde(default)]
     pub seat: u64,
 }

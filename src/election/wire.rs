@@ -1,6 +1,6 @@
-//! How ids and sets of them are written in minicbor, for the fields of messages.
+//! minicbor encodings of IDs and sets of IDs, for message fields.
 
-/// A term: a number.
+/// A term, encoded as a number.
 pub(super) mod term {
     use minicbor::decode::{Decoder, Error};
     use minicbor::encode::{self, Encoder, Write};
@@ -16,7 +16,7 @@ pub(super) mod term {
     }
 }
 
-/// Node ids: an array of 32 bytes each.
+/// Node IDs, encoded as an array of 32-byte strings.
 pub(super) mod nodes {
     use std::collections::BTreeSet;
 
@@ -47,7 +47,7 @@ pub(super) mod nodes {
     }
 }
 
-/// Seats: a map of node ids to numbers.
+/// Voter incarnations, encoded as a map from node IDs to numbers.
 pub(super) mod seats {
     use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The room's tests: every order of few steps, a simulator with faults, and stories.
+//! Election tests: exhaustive model checking, a simulator with fault injection, and scenarios.
 
 mod check;
 mod large;

@@ -1,10 +1,11 @@
-//! The shipped machine, checked message by message: every order of what can happen, up to a bound.
+//! Model checking of the production state machine: explores every order of events, up to a bound.
 //!
-//! Messages may be lost, doubled and overtake each other; a save may be torn by a crash at each of its points; a timeout may come
-//! at any moment. What is looked for: two leaders of a term, two values of one unique decision, a leader that lacks what was decided.
+//! Messages may be lost, duplicated and reordered. A crash may tear a save at any of its points, and a timeout may fire
+//! at any moment. The checker looks for two leaders in one term, two values for one unique decision, and a leader that
+//! lacks a committed write.
 //!
-//! A machine is a function of its state and an input, and three machines have far fewer states each than all three together. So
-//! each step is computed once and remembered (`local`), and a state of the cluster (`cluster`) is a few numbers.
+//! A machine is a function of its state and an input, and one machine has far fewer states than three together. So each
+//! step is computed once and memoized (`local`), and a cluster state (`cluster`) is just a few numbers.
 
 mod cluster;
 mod local;
@@ -14,15 +15,15 @@ use stateright::{Checker, HasDiscoveries, Model};
 
 use cluster::{Bounds, Cluster};
 
-/// Three that vote, and nobody comes or goes.
+/// Three voters and no membership change.
 const STEADY: Bounds =
     Bounds { voters: 3, members: 3, elections: 1, versions: 1, crashes: 0, asks: false, slow: false, broken: None };
-/// Two that vote, and a third that is to.
+/// Two voters, and a third member to be added.
 const GROWING: Bounds = Bounds { voters: 2, versions: 2, ..STEADY };
-/// Three that vote, of whom one is no member any more, and then another one too many.
+/// Three voters, one of which is no longer a member. Removing it leaves a surplus voter.
 const SHRINKING: Bounds = Bounds { members: 2, elections: 2, versions: 3, ..STEADY };
 
-/// Checks a cluster, in all its states if they are no more than so many steps lead to. Returns how many it has looked at.
+/// Checks a cluster exhaustively, or until `max_states` states are generated. Returns the number of unique states.
 fn count(bounds: Bounds, most: usize) -> usize {
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let checker = Cluster::new(bounds).checker().finish_when(HasDiscoveries::AnyFailures).threads(threads);

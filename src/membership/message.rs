@@ -1,47 +1,47 @@
-//! What members say to each other about being alive, and its wire form.
+//! Failure detector messages and their wire format.
 
 use minicbor::decode::Error as Bad;
 use minicbor::{Decode, Encode};
 
 use crate::ids::NodeId;
 
-/// The most rumours of a message.
+/// Maximum number of rumors in a message.
 pub(super) const MOST_RUMOURS: usize = 32;
-/// The most accusers that are told of: more change nothing.
+/// Maximum number of accusers in a rumor. More would not shorten the timeout.
 pub(super) const MOST_ACCUSERS: usize = 3;
 
-/// What members say to each other about being alive. Numbers of the wire form are never used again; who does not know
-/// one passes the message over.
+/// A failure detector message. Variant and field numbers are never reused, and a node skips messages that it does not
+/// know.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Message {
-    /// Are you there? To be answered at once.
+    /// A probe (SWIM's ping) with its sequence number. Must be acked at once.
     #[n(0)]
     Probe(#[n(0)] u64),
-    /// I am; with the number of the probe.
+    /// The response to the probe with this number.
     #[n(1)]
     Ack(#[n(0)] u64),
-    /// Does a third member answer you? To be answered when that is known.
+    /// A request to probe a third member (SWIM's ping-req). Answered when the result is known.
     #[n(2)]
     Ask {
-        /// Comes back with the answer.
+        /// The request number, echoed in the response.
         #[n(0)]
         number: u64,
-        /// Which member.
+        /// The member to probe.
         #[n(1)]
         #[cbor(with = "node")]
         about: NodeId,
     },
-    /// What has become of an [`Message::Ask`].
+    /// The result of a [`Message::IndirectProbe`].
     #[n(3)]
     Told {
-        /// The ask's.
+        /// The request number.
         #[n(0)]
         number: u64,
-        /// Whether that member answered.
+        /// Whether the member responded.
         #[n(1)]
         answers: bool,
     },
-    /// What is said of members.
+    /// Gossip about members.
     #[n(4)]
     News(
         #[n(0)]
@@ -50,44 +50,44 @@ pub enum Message {
     ),
 }
 
-/// What is said of one member. Of two the one of the higher incarnation holds; of two of one incarnation the accusers of
-/// both do.
+/// A claim that a member is alive or suspected. A higher incarnation overrides a lower one, and within one incarnation
+/// the accusers are merged.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Rumour {
-    /// Of whom.
+    /// The member.
     #[n(0)]
     #[cbor(with = "node")]
     pub about: NodeId,
-    /// Which of its lives. Only the member itself begins another, to refute who accuse it in this one.
+    /// The member's incarnation number. Only the member itself increments it, to refute a suspicion.
     #[n(1)]
     pub incarnation: u64,
-    /// Who found it silent. None: it is alive.
+    /// The nodes that suspect the member. Empty if it is alive.
     #[n(2)]
     #[cbor(with = "nodes")]
     pub accusers: Vec<NodeId>,
 }
 
-/// Bytes that are no message.
+/// An error in decoding a membership message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed membership message: {0}")]
 pub struct Malformed(pub String);
 
 impl Message {
-    /// Returns the wire form.
+    /// Encodes the message.
     pub fn to_bytes(&self) -> Vec<u8> {
-        minicbor::to_vec(self).expect("a vector takes any number of bytes")
+        minicbor::to_vec(self).expect("writing to a Vec cannot fail")
     }
 
-    /// Reads the wire form.
+    /// Decodes a message.
     ///
     /// # Errors
-    /// [`Malformed`] says what is wrong.
+    /// [`Malformed`] if `bytes` is not a valid message.
     pub fn of_bytes(bytes: &[u8]) -> Result<Self, Malformed> {
         minicbor::decode(bytes).map_err(|e| Malformed(e.to_string()))
     }
 }
 
-/// 32 bytes.
+/// A node ID, encoded as 32 bytes.
 mod node {
     use minicbor::encode::{Error, Write};
     use minicbor::{Decoder, Encoder};
@@ -104,7 +104,7 @@ mod node {
     }
 }
 
-/// All ids as one string of bytes.
+/// Node IDs, concatenated into one byte string.
 mod nodes {
     use minicbor::encode::{Error, Write};
     use minicbor::{Decoder, Encoder};
@@ -125,7 +125,7 @@ mod nodes {
     }
 }
 
-/// A list that is not too long.
+/// A list of rumors with a bounded length.
 mod rumours {
     use minicbor::encode::{Error, Write};
     use minicbor::{Decode, Decoder, Encode, Encoder};

@@ -1,42 +1,59 @@
-//! Who is alive. In a cluster of few every member probes every other; in one of many each probes some and
-//! tells what it finds (SWIM). What does not answer is unreachable, then lost.
+//! Failure detection: SWIM with the Lifeguard extensions, and all-to-all probing in small clusters.
+//!
+//! In SWIM (Das, Gupta, Motivala), each node periodically *probes* one member and expects an ack. If none comes, it
+//! asks a few helpers to probe the member for it (an *indirect probe*), which tells a dead member from a bad link. If
+//! that fails too, the node *suspects* the member and gossips the suspicion. A live member that hears of it *refutes*
+//! it by incrementing its *incarnation number*, which only it may do; news about a higher incarnation overrides all
+//! older news. An unrefuted suspicion times out and the member is declared failed. The load on each node is thus
+//! independent of the cluster size. Lifeguard (Dadgar, Phillips, Currey) cuts the false positives caused by a slow
+//! observer: a node that sees signs of its own bad health lengthens its timeouts, and a suspicion expires sooner the
+//! more nodes confirm it.
+//!
+//! Skein has two stages of failure. An *unreachable* member is taken out of routing, but no pod moves. The pods of a
+//! *lost* member are replaced.
 //!
 //! ```text
 //!          silent for 2 s                5 s more
 //! alive ------------------> unreachable ----------> lost
-//!   ^------ an answer ----------'----------------------'
+//!   ^------ an ack -------------'----------------------'
 //! ```
 //!
-//! Unreachable: out of routing, no pod moves. Lost: its pods are replaced.
+//! # Small clusters
+//! With up to [`Config::direct`] peers, each node probes all of them. Only an ack to a node's own probe counts, so a
+//! one-way link counts as cut for both ends. Silence is measured from the first unanswered probe, so a cut is detected
+//! after 2.0 to 2.5 s regardless of when the last ack came. A silent member is probed indirectly: while any two helpers
+//! reach it, it is unreachable from here but not lost, so one bad link moves no pod. If the link fails repeatedly, the
+//! member stays unreachable until the link has been stable for a while.
 //!
-//! *A host that refuses* lives, and its agent does not: nobody listens where a member was dialled, and the kernel there says
-//! so. Its pods go on. So it is unreachable as soon as a probe is not answered either, and lost only when it has not answered for 30 s: an agent that is
-//! started again by then has moved nothing. That counts as long as refusals come, which is every second; a host that falls
-//! silent is lost like any other. Each node goes by what it finds itself, as with probes: what is replaced is decided by one.
+//! # Large clusters
+//! A node probes ten members a second, in a new random order each round. After 0.3 s without an ack it asks three
+//! helpers, and if they fail too it suspects the member; the code calls it the member's *accuser*. Each node that
+//! learns of the suspicion forwards it to four others at once, and piggybacks it on probes and acks. Unless it is
+//! refuted, the member becomes unreachable after a timeout that shrinks with the number of accusers. Each node thus
+//! applies its own clock to the findings of all, and a member behind one bad link is not even suspected while helpers
+//! reach it.
 //!
-//! *Few* (up to [`Config::direct`] others). Only an answer to a probe of one's own counts, so a link that carries one way
-//! only counts as cut for both. Silence counts from when the first probe was sent that is not answered, so a cut is
-//! noticed between 2.0 and 2.5 s after it, whenever the last answer came. Others are asked about who is silent: as long
-//! as any two of them reach it, it is unreachable from here and not lost, so no pod moves because of one link. If
-//! that happens again and again it stays unreachable until the link has been steady for a while.
+//! # Refused connections
+//! A host that refuses connections is up while its agent is not: the kernel reports that nothing listens on the mesh
+//! port. Its pods keep running. Such a member is unreachable as soon as it also misses a probe, but lost only after 30
+//! s without an ack, so an agent that restarts by then moves no pod. This applies while refusals keep coming, once a
+//! second; a host that falls silent is lost like any other. As with probes, each node acts on its own observations, and
+//! a single node decides which pods are replaced.
 //!
-//! *Many.* A node probes ten members a second, each round in a new order. Of who does not answer in 0.3 s it asks three
-//! others; if they do not reach it either it is accused, and all are told: at once, each that hears it passes it on to
-//! four, and with probes and answers. An accused member that lives refutes that, by a next incarnation of its own. If it
-//! does not it is unreachable, after the longer the fewer accuse it. So each node judges by its own clock on what all
-//! have found, and a member behind one bad link is not even accused, as long as others reach it.
+//! # Workers
+//! Workers are not trusted. A worker's rumor only makes the receiver probe the member that it is about, unless it says
+//! that the worker itself is alive. So workers send their suspicions to trusted members, and those send theirs to many
+//! workers. A suspicion at the highest incarnation, which cannot be refuted, counts no more than a worker's. An ack to
+//! a node's own probe clears all suspicions of that member on that node.
 //!
-//! *Workers* are not believed. A worker's rumour only makes its receiver probe the member that it is about, unless it says
-//! that the worker itself is alive. So workers send their accusations to trusted members, and those send theirs to many
-//! workers. An accusation at the highest incarnation, which cannot be refuted, counts no more than a worker's. An answer to
-//! a node's own probe clears all accusations there.
+//! # Local health
+//! A node that was itself stalled (suspended or starved of CPU) does not count the missed time against any member. A
+//! node whose helpers are silent too, or that had to refute a suspicion, gives others more time. A lone accuser is
+//! believed late, and the suspect is the first to be notified.
 //!
-//! *Local health* (Lifeguard). A node that stood still itself (suspended, starved) doubts itself first: the time it missed
-//! does not count against anybody. One whose helpers are silent too, or that had to refute, gives others more time. An
-//! accuser alone is believed late, and whoever is accused is told so first of all.
-//!
-//! Files: `peer` is one of few, `standing` one of many, `swim` the machine for many, `relays` probes on behalf of others,
-//! `message` what is said.
+//! # Modules
+//! `peer` tracks a member of a small cluster and `suspicion` one of a large cluster. `swim` is the state machine for
+//! large clusters, `relays` runs indirect probes for other nodes, and `message` defines the wire format.
 
 mod message;
 mod peer;
@@ -64,68 +81,68 @@ use swim::Swim;
 
 pub use message::{Malformed, Message, Rumour};
 
-/// How a member is, seen from here.
+/// A member's state as seen from this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum State {
-    /// It answers.
+    /// The member responds.
     Alive,
-    /// It has not answered for 2 s, or its host refuses connections.
+    /// The member has not responded for 2 s, or its host refuses connections.
     Unreachable,
-    /// It has not answered for 7 s, or for 30 s if its host refuses connections.
+    /// The member has not responded for 7 s, or for 30 s if its host refuses connections.
     Lost,
 }
 
-/// Something that happened.
+/// An event for the failure detector to handle.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Input {
-    /// A member says something.
+    /// A message from a member.
     Received {
-        /// Who.
+        /// The sender.
         from: NodeId,
-        /// What.
+        /// The message.
         message: Message,
     },
-    /// A member's host refuses connections: it lives, and its agent does not.
+    /// A member's host refused a connection: the host is up but its agent is not.
     Refused(NodeId),
-    /// Who the other members are. One that is new counts from now on as if it had just answered.
+    /// Sets the other members. A new one counts as having just responded.
     Members(BTreeSet<NodeId>),
-    /// Time has passed. Comes every 100 ms or so.
+    /// A timer tick, sent about every 100 ms.
     Tick,
 }
 
-/// Something to do or know.
+/// A message to send, or a state change to report.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
-    /// Send a message; it may be lost.
+    /// Sends a message. It may be lost.
     Send {
-        /// To whom.
+        /// The recipient.
         to: NodeId,
-        /// What.
+        /// The message.
         message: Message,
     },
-    /// A member is in another state now.
+    /// A member's state has changed.
     Changed {
-        /// Which.
+        /// The member.
         peer: NodeId,
-        /// How it is now.
+        /// The new state.
         state: State,
     },
 }
 
-/// How long things take.
+/// The failure detector's timeouts and options.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// How often each member is probed.
+    /// Interval between probes of each member in a small cluster.
     pub probe: Duration,
-    /// How long without an answer until it is unreachable.
+    /// Time without an ack until a member is unreachable.
     pub unreachable: Duration,
-    /// How much longer until it is lost.
+    /// Additional time until it is lost.
     pub lost: Duration,
-    /// How long without an answer until it is lost, if its host refuses connections.
+    /// Time without an ack until a member is lost, if its host refuses connections.
     pub grace: Duration,
-    /// Up to so many others are few: all are probed.
+    /// Maximum number of peers that are all probed directly. Larger clusters use SWIM.
     pub direct: usize,
-    /// Whether a node doubts itself first. Off only to see what that is worth.
+    /// Whether Lifeguard's local health awareness is on. Turned off only to measure its benefit.
     pub local_health: bool,
 }
 
@@ -136,34 +153,34 @@ impl Default for Config {
     }
 }
 
-/// With no input for longer than this, this node itself stood still; where there are many a probe may take less time than
-/// that.
+/// A longer gap between inputs means that this node itself was stalled. Large clusters use [`SWIM_STALL_THRESHOLD`],
+/// because their probes time out sooner.
 const STANDSTILL: Duration = Duration::from_secs(1);
 const STANDSTILL_OF_MANY: Duration = Duration::from_millis(300);
-/// For how long a refusal counts: a member is dialled every second, which may take two.
+/// Time for which a refused connection counts. A member is dialed every second, and a dial may take two.
 const REFUSED: Duration = Duration::from_secs(3);
-/// How many others are asked about a silent member.
+/// Number of helpers for an indirect probe.
 const HELPERS: usize = 3;
 
-/// The machine of one node.
+/// The failure detector of one node.
 #[derive(Debug)]
 pub struct Membership {
     config: Config,
     random: StdRng,
     me: NodeId,
-    /// The others, where they are few.
+    /// The peers of a small cluster.
     peers: BTreeMap<NodeId, Peer>,
-    /// The same where they are many.
+    /// The peers of a large cluster.
     swim: Swim,
     relays: Relays,
-    /// The last probe's number: no run of this node gives out one twice while the machine is up.
+    /// Sequence number of the last probe. Numbers are not reused, even across restarts, while the machine stays up.
     probe: u64,
-    /// When the last input came.
+    /// The time of the last input.
     last: Option<Mono>,
 }
 
 impl Membership {
-    /// Makes the machine of node `me` that knows no other member. `seed`: where its randomness comes from.
+    /// Creates the failure detector of node `me`, without any peers. `seed` seeds its randomness.
     pub fn new(me: NodeId, config: Config, seed: u64) -> Self {
         let seed = seed ^ me.0.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes));
         Self {
@@ -178,7 +195,7 @@ impl Membership {
         }
     }
 
-    /// Takes an input and returns what is to be done, in order.
+    /// Handles one input and returns the outputs, in order.
     pub fn handle(&mut self, now: Mono, input: Input) -> Vec<Output> {
         self.doubt_self(now);
         match input {
@@ -189,25 +206,25 @@ impl Membership {
         }
     }
 
-    /// Sets which members are workers, this node included. Their rumours are checked, not believed.
+    /// Sets which members are workers, possibly including this node. Their rumors are verified by probing.
     pub fn set_workers(&mut self, workers: BTreeSet<NodeId>) {
         self.swim.set_workers(workers);
     }
 
-    /// Returns how a member is; one that is not known is lost.
+    /// Returns a member's state. An unknown node is lost.
     pub fn state(&self, peer: &NodeId) -> State {
         let few = self.peers.get(peer).map(|peer| peer.state);
         few.or_else(|| self.swim.state(peer)).unwrap_or(State::Lost)
     }
 
-    /// Shifts all deadlines if this node itself stood still: nobody is lost because of that.
+    /// Shifts all deadlines if this node was stalled, so that the stall makes no member lost.
     fn doubt_self(&mut self, now: Mono) {
         let gap = self.last.map_or(Duration::ZERO, |last| now.since(last));
         self.last = Some(now);
         if !self.config.local_health {
             return;
         }
-        // Something must count, or a node that is always this slow would never notice anything.
+        // Part of each gap still counts, or a node that is always this slow would never detect a failure.
         let missed = gap.saturating_sub(self.config.probe);
         if gap > STANDSTILL {
             self.peers.values_mut().for_each(|peer| peer.shift(missed));
@@ -286,13 +303,13 @@ impl Membership {
         self.peers.retain(|id, _| members.contains(id));
         let count = u32::try_from(members.len()).unwrap_or(u32::MAX);
         for (place, id) in (1..).zip(members) {
-            // First probes are spread over a period, and so are all that follow.
+            // Spread the first probes, and thus all later ones, over one period.
             let wait = self.config.probe * place / count;
             self.peers.entry(*id).or_insert_with(|| Peer::new(now + wait));
         }
     }
 
-    /// What is known of members while they were few is not forgotten.
+    /// Switches to SWIM, carrying over the state known from direct probing.
     fn set_many(&mut self, members: &BTreeSet<NodeId>) {
         let peers = std::mem::take(&mut self.peers);
         let standing = |id: &NodeId| match peers.get(id).map(|peer| (peer, peer.silent_since())) {
@@ -321,7 +338,7 @@ impl Membership {
         outputs
     }
 
-    /// Asks others about those that are silent: they may be alive behind a link that is not.
+    /// Probes silent members indirectly: they may be alive behind a broken link.
     fn ask_about_silent(&mut self, now: Mono, outputs: &mut Vec<Output>) {
         let well: Vec<NodeId> =
             self.peers.iter().filter(|(_, peer)| peer.state == State::Alive).map(|(id, _)| *id).collect();
@@ -338,17 +355,17 @@ impl Membership {
     }
 }
 
-/// Gives out numbers that rise, over restarts too as long as the machine is up.
+/// Returns increasing probe numbers. They also increase across restarts while the machine stays up.
 fn next_number(last: &mut u64, now: Mono) -> u64 {
     *last = u64::try_from(now.0.as_micros()).unwrap_or(0).max(*last + 1);
     *last
 }
 
-/// Sets the state of one of few to what it is now; returns the change, if it is one.
+/// Recomputes the state of a directly probed peer, and returns the change if there is one.
 fn changed(id: NodeId, peer: &mut Peer, now: Mono, config: &Config) -> Option<Output> {
     let silence = peer.silence(now);
     let refuses = peer.refusal().is_some_and(|at| now.since(at) < REFUSED);
-    // Who is lost already is not found again by its host.
+    // A refused connection does not bring back a member that is already lost.
     let patience = if refuses && peer.state != State::Lost { config.grace } else { config.unreachable + config.lost };
     let is_degraded = peer.is_degraded(now, silence >= config.unreachable);
     let state = if silence >= patience && !peer.is_vouched_for(now) {

@@ -1,4 +1,4 @@
-//! A register state of megabytes on slow links, and the new term that drops tombstones.
+//! Tests of a multi-megabyte register state on slow links, and of the new term that drops tombstones.
 
 use crate::election::{Ballot, Input, MAX_ALL, MAX_VALUE, Registers};
 
@@ -8,7 +8,7 @@ fn large_messages(world: &World) -> u64 {
     world.count.get("large").copied().unwrap_or_default()
 }
 
-/// Proposes `count` registers of the largest size, one after the other.
+/// Proposes `count` registers of the maximum size, one after the other.
 fn fill(world: &mut World, leader: u8, count: usize) {
     for n in 0..count {
         world.propose_value(leader, &format!("big/{n}"), |_| vec![b'x'; MAX_VALUE]);
@@ -16,7 +16,7 @@ fn fill(world: &mut World, leader: u8, count: usize) {
     }
 }
 
-/// Three voters that hold 2.5 MiB, which take `delay` milliseconds to send.
+/// Returns three voters that hold 2.5 MiB, which take `delay` milliseconds to send.
 fn loaded(seed: u64, delay: u64) -> (World, u8) {
     let mut world = World::settled(seed, FINE, 3);
     world.run(2000);

@@ -1,4 +1,4 @@
-//! Registers that are let go of, and what is saved when.
+//! Tests of register deletion, and of when state is saved.
 
 use super::world::{FINE, World, nodes};
 use crate::election::{Register, Registers, Stamp, settle, settled};
@@ -6,11 +6,11 @@ use crate::ids::Term;
 
 const KEY: &str = "lease/a";
 
-/// Three voters, of which all but those have seen a register come and go.
+/// Returns three voters, all of which except `absent` have seen a register created and deleted.
 fn let_go(seed: u64, absent: Option<u8>) -> (World, u8) {
     let mut world = World::settled(seed, FINE, 3);
     world.run(2000);
-    let leader = world.leader().expect("somebody leads");
+    let leader = world.leader().expect("there is a leader");
     world.propose(leader, KEY);
     world.run(500);
     if let Some(absent) = absent.filter(|absent| *absent != leader) {
@@ -34,7 +34,7 @@ fn what_was_let_go_of_is_forgotten_by_the_next_leader_and_never_comes_back() {
             }
         }
         assert!(world.run_until(20_000, |world| world.leader().is_some_and(|next| next != leader)));
-        // Whatever was on whose disk by then.
+        // Restart the followers at varying points of their saves.
         for n in (1..=3).filter(|n| *n != leader) {
             world.run(seed * 7 % 60);
             world.crash(n);
@@ -42,7 +42,7 @@ fn what_was_let_go_of_is_forgotten_by_the_next_leader_and_never_comes_back() {
         }
         world.start(leader);
         world.run(4000);
-        let leads = world.leader().expect("somebody leads");
+        let leads = world.leader().expect("there is a leader");
         world.propose(leads, "another");
         world.run(2000);
         for n in 1..=3 {
@@ -50,7 +50,7 @@ fn what_was_let_go_of_is_forgotten_by_the_next_leader_and_never_comes_back() {
             assert!(committed.get(KEY).is_none_or(|register| register.value.is_empty()), "seed {seed}, node {n}");
             assert!(committed.contains_key("another"), "seed {seed}, node {n}");
         }
-        // The next take-over forgets also what a restart had to keep.
+        // The next takeover also drops what a restart had to keep.
         world.isolate(&nodes([leads]));
         assert!(world.run_until(60_000, |world| world.leader().is_some_and(|next| next != leads)));
         world.cut.clear();
@@ -89,9 +89,9 @@ fn a_journal_can_say_what_is_known_in_a_word() {
     };
     let mut disk = registers(&[("a", 1), ("~", 2), ("~a", 3), ("~b", 4)]);
     let now = registers(&[("a", 3), ("~", 2), ("~b", 4)]);
-    let known = settled(&disk, &now).expect("something is");
+    let known = settled(&disk, &now).expect("a register was committed");
     assert_eq!(known, Stamp { term: Term(3), seq: 3 });
     settle(&mut disk, known);
-    assert_eq!(disk, now, "the take-over stays where it is");
+    assert_eq!(disk, now, "the takeover register stays pending");
     assert_eq!(settled(&now, &now), None);
 }

@@ -1,8 +1,9 @@
-//! Generations: what becomes of a cluster of which most voters are gone for good.
+//! Tests of recovery into a new generation after most voters are permanently lost.
 
 use super::world::{FINE, World, nodes};
 
-/// Five members, of whom three vote; two of those are gone. Returns the voter that is left.
+/// Builds five members with three voters, two of which are lost. Returns the world, the remaining voter and the lost
+/// ones.
 fn crippled(seed: u64) -> (World, u8, [u8; 2]) {
     let mut world = World::settled(seed, FINE, 3);
     world.run(2000);
@@ -10,7 +11,7 @@ fn crippled(seed: u64) -> (World, u8, [u8; 2]) {
         assert!(world.join(n));
     }
     world.run(1000);
-    let leader = world.leader().expect("one leads");
+    let leader = world.leader().expect("there is a leader");
     world.propose(leader, "key");
     world.run(500);
     let left = 1 + (seed % 3) as u8;
@@ -27,10 +28,10 @@ fn one_that_is_left_leads_and_others_become_voters() {
         let (mut world, left, gone) = crippled(seed);
         world.recover(left);
         assert!(world.run_until(world.now + 1000, |world| world.leader() == Some(left)), "seed {seed}");
-        assert!(world.machine(left).committed().contains_key("key"), "it keeps what it has");
+        assert!(world.machine(left).committed().contains_key("key"), "the survivor keeps its registers");
         world.run(3000);
         assert_eq!(world.machine(left).ballot().voters.members, nodes([left, 4, 5]));
-        // Who comes back follows, is no voter, and changes nothing.
+        // Returning nodes follow as learners and change nothing.
         let before = world.leading();
         gone.iter().for_each(|n| world.start(*n));
         world.run(5000);
@@ -41,7 +42,7 @@ fn one_that_is_left_leads_and_others_become_voters() {
             assert_eq!(machine.ballot().voters.members, nodes([left, 4, 5]), "node {n}");
             assert_eq!(machine.committed(), world.machine(left).committed(), "node {n}");
         }
-        // The new voters bear a loss as any do, and a start anew.
+        // The new voters tolerate a crash and a restart like any others.
         world.crash(left);
         assert!(world.run_until(world.now + 3000, |world| world.leader().is_some()), "seed {seed}");
         world.start(left);

@@ -1,4 +1,5 @@
-//! Random runs: faults while it grows and decides, then a heal; the rest is invariants.
+//! Randomized simulation: injects faults while the cluster grows and commits, then heals it. Invariants are checked
+//! throughout.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -7,10 +8,10 @@ use rand::RngExt;
 use super::world::{FINE, Faults, ROUGH, World, node};
 use crate::election::rule::Rule;
 
-/// So slow that a voter stands before it hears that another one does.
+/// Delays so long that a voter campaigns before it hears of another candidate.
 const SLOW: Faults = Faults { delay: 300, ..ROUGH };
 
-/// One run: up to five members, random faults, then all is well again for a while.
+/// Runs one simulation: up to five members, random faults, then a fault-free period.
 fn run(seed: u64, broken: Option<Rule>) -> World {
     let mut world = World::new(seed, if broken == Some(Rule::VoteOnce) { SLOW } else { ROUGH });
     world.broken = broken;
@@ -30,7 +31,7 @@ fn run(seed: u64, broken: Option<Rule>) -> World {
     world
 }
 
-/// Lets something happen. `forgets`: disks may lose what they have held.
+/// Performs one random action. With `forgets`, disks may lose their contents.
 fn act(world: &mut World, forgets: bool) {
     let members = world.nodes.len() as u8;
     let any = world.rng.random_range(1..=members);
@@ -65,7 +66,8 @@ fn act(world: &mut World, forgets: bool) {
     }
 }
 
-/// Gives a voter an older disk. What the others cannot tell it in time it cannot know: so they can.
+/// Rolls a voter's disk back. The network is healthy meanwhile, because the rollback is detected only if the peers
+/// respond in time.
 fn restore(world: &mut World, n: u8) {
     world.cut.clear();
     world.faults = FINE;
@@ -86,7 +88,7 @@ fn heal(world: &mut World) {
     }
     world.run(6000);
     let leading = world.leading();
-    assert_eq!(leading.len(), 1, "exactly one leads");
+    assert_eq!(leading.len(), 1, "there is exactly one leader");
     let leader = leading[0].1;
     let voters = &world.machine(leader).ballot().voters;
     assert_eq!(voters.members.len(), crate::election::voters::wanted(usize::from(members), world.most), "voters");
@@ -96,7 +98,7 @@ fn heal(world: &mut World) {
     }
     let saves = world.saves;
     world.run(2000);
-    assert_eq!(world.saves, saves, "who has nothing to do saves nothing");
+    assert_eq!(world.saves, saves, "an idle cluster saves nothing");
 }
 
 #[test]

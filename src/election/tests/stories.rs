@@ -1,4 +1,4 @@
-//! Stories: one thing at a time.
+//! Election scenarios, each with a single fault or change.
 
 use std::time::Duration;
 
@@ -45,7 +45,7 @@ fn a_witness_votes_where_it_makes_the_number_odd() {
             world.witnesses = nodes([witness]);
             world.start(1);
             world.run(50);
-            // All are there before the first of them is made a voter.
+            // All members are present before the first is made a voter.
             world.members = nodes(1..=others + 1);
             world.cut = (1..=others + 1).flat_map(|n| [(node(1), node(n)), (node(n), node(1))]).collect();
             let registers = world.machine(1).committed().clone();
@@ -88,11 +88,11 @@ fn a_voter_that_is_gone_for_good_is_replaced() {
         let gone = (1..=voters).find(|n| *n != leader).unwrap();
         world.crash(gone);
         world.run(100_000);
-        assert!(world.machine(leader).ballot().voters.members.contains(&node(gone)), "its place is kept for a while");
+        assert!(world.machine(leader).ballot().voters.members.contains(&node(gone)), "the voter is not replaced at once");
         world.run(100_000);
         let now = world.machine(leader).ballot().voters.members.clone();
         assert!(now.len() == usize::from(voters) && !now.contains(&node(gone)), "{now:?}");
-        // So it bears the loss of another one, and whoever comes back changes nothing.
+        // The cluster now tolerates another failure, and the returning node changes nothing.
         let second = (1..=voters).find(|n| *n != leader && *n != gone).unwrap();
         world.crash(second);
         world.start(gone);
@@ -121,13 +121,13 @@ fn a_leader_that_resigns_is_followed_at_once() {
     assert!(times[99] <= 50, "{times:?}");
 }
 
-/// Returns for how long nobody leads when the leader resigns.
+/// Returns the milliseconds without a leader when the leader resigns.
 fn hand_over(seed: u64) -> u64 {
     let mut world = World::settled(seed, FINE, 5);
     world.run(3000 + seed * 7);
-    let leader = world.leader().expect("one leads");
+    let leader = world.leader().expect("there is a leader");
     world.input(node(leader), Input::Resign);
-    assert!(world.run_until(world.now + 1000, |world| world.leader() != Some(leader)), "it leads on");
+    assert!(world.run_until(world.now + 1000, |world| world.leader() != Some(leader)), "the leader did not step down");
     let left = world.now;
     assert!(world.run_until(left + 1000, |world| world.leader().is_some()), "seed {seed}");
     world.now - left
@@ -169,7 +169,7 @@ fn long_a_killed_leader_of_five_voters_is_replaced_in_time() {
     }
 }
 
-/// Watches five voters on a network that loses one of twenty messages. Returns how often the leader changed.
+/// Runs five voters on a network that loses one message in twenty. Returns the number of leader changes.
 fn changes_on_a_bad_network(seconds: u64) -> u64 {
     let mut world = World::settled(7, Faults { lost: 5, delay: 20, disk: 30, ..FINE }, 5);
     world.run(5000);
@@ -198,11 +198,11 @@ fn time_to_next(seed: u64, voters: u8, reset: bool) -> u64 {
 fn time_to_next_with(seed: u64, voters: u8, reset: bool, faults: Faults) -> u64 {
     let mut world = World::settled(seed, faults, voters);
     world.run(3000 + seed * 7);
-    let leader = world.leader().expect("one leads");
+    let leader = world.leader().expect("there is a leader");
     world.crash(leader);
     let killed = world.now;
     if reset {
-        // What the leader said before it died comes first, as it does on a connection.
+        // The leader's last messages arrive before the reset, as on a real connection.
         world.run(5);
         for n in (1..=voters).filter(|n| *n != leader) {
             world.input(node(n), Input::Gone(node(leader)));
@@ -268,7 +268,7 @@ fn a_leader_that_leaves_hands_over() {
     assert!(world.leader().is_some_and(|now| now != leader));
 }
 
-/// A voter that alone knows with the leader what was decided is given its disk of before. Then the leader dies.
+/// Rolls back, or with `lose` wipes, the disk of the only follower that has a committed write. Then kills the leader.
 fn forget(lose: bool, broken: Option<Rule>) -> World {
     let mut world = World::settled(5, FINE, 3);
     world.broken = broken;
@@ -287,7 +287,7 @@ fn forget(lose: bool, broken: Option<Rule>) -> World {
         world.restore(forgetful);
     }
     world.start(forgetful);
-    // The rule is broken in all or none.
+    // A disabled rule is disabled on all nodes.
     world.run(100);
     world.crash(leader);
     world.cut.clear();
@@ -295,9 +295,9 @@ fn forget(lose: bool, broken: Option<Rule>) -> World {
     let meanwhile = world.leader();
     world.start(leader);
     world.run(3000);
-    assert!(meanwhile.is_none(), "those who are left have not all that was decided");
+    assert!(meanwhile.is_none(), "the remaining voters lack a committed write");
     assert_eq!(world.machine(world.leader().unwrap()).ballot().voters.members, nodes([1, 2, 3]));
-    assert!(world.machine(forgetful).ballot().seat != 0, "it has another seat");
+    assert!(world.machine(forgetful).ballot().seat != 0, "the voter has a new incarnation");
     world
 }
 
@@ -361,7 +361,7 @@ fn one_that_was_the_only_voter_long_ago_leads_nobody_now() {
 
 #[test]
 fn a_member_that_does_not_answer_holds_nobody_up() {
-    // As one of the release before, which does not know the question.
+    // Like a node of the previous release, which does not know the request.
     let mut world = World::settled(5, FINE, 3);
     world.run(2000);
     for n in 1..=3 {

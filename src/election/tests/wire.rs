@@ -1,4 +1,4 @@
-//! How messages are written.
+//! Tests of the election's wire format.
 
 use proptest::prelude::*;
 
@@ -59,7 +59,8 @@ fn unknown_fields_are_skipped() {
 
 #[test]
 fn what_the_release_before_says_has_seat_nought() {
-    // Voted { term: 5, held: (2, 8) } and Beat with voters { term: 3, version: 4, members: [] }, as it wrote them.
+    // Voted { term: 5, held: (2, 8) } and a heartbeat with voters { term: 3, version: 4, members: [] }, as the previous
+    // release encoded them.
     let voted = [0x82, 3, 0xa2, 0, 5, 1, 0xa2, 0, 2, 1, 8];
     let held = Stamp { term: Term(2), seq: 8 };
     assert_eq!(Message::of_bytes(&voted), Ok(Message::Voted { term: Term(5), held, seat: 0 }));

@@ -1,4 +1,5 @@
-//! A cluster of election machines on virtual time: a seed fixes everything.
+//! A deterministic simulator for a cluster of election state machines on virtual time. The seed determines the whole
+//! run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,13 +15,13 @@ use crate::election::{
 use crate::ids::{NodeId, Term};
 use crate::time::Mono;
 
-/// How bad the network and the disks are.
+/// Fault rates of the network and the disks.
 #[derive(Clone, Copy)]
 pub struct Faults {
-    /// Of a hundred messages, how many are lost, and how many come twice.
+    /// Percentage of messages that are lost, and that are duplicated.
     pub lost: u32,
     pub doubled: u32,
-    /// How long a message and a save take at most, in milliseconds.
+    /// Maximum duration of a message and of a save, in milliseconds.
     pub delay: u64,
     pub disk: u64,
 }
@@ -36,7 +37,7 @@ enum Event {
         generation: u64,
         bytes: Vec<u8>,
     },
-    /// The disk has the ballot, then the registers, then says so.
+    /// A disk write: first the hard state, then the registers, then the completion.
     Write {
         ballot: Option<Ballot>,
         registers: Option<Registers>,
@@ -48,10 +49,10 @@ pub struct Node {
     pub machine: Option<Election>,
     ballot: Ballot,
     registers: Registers,
-    /// Which of its runs: events of earlier ones are void.
+    /// The number of the node's run. Events of earlier runs are dropped.
     run: u64,
     disk_free: u64,
-    /// A copy of its disk that somebody has made.
+    /// A backup of the node's disk.
     copy: Option<(Ballot, Registers)>,
 }
 
@@ -62,7 +63,7 @@ pub struct World {
     pub faults: Faults,
     pub cut: BTreeSet<(NodeId, NodeId)>,
     pub rng: StdRng,
-    /// All generations that were begun, by number.
+    /// All generations that were started, by number.
     generations: BTreeMap<u64, Generation>,
     pub most: usize,
     pub witnesses: BTreeSet<NodeId>,
@@ -71,15 +72,15 @@ pub struct World {
     number: u64,
     next_proposal: u64,
     proposals: BTreeMap<u64, (String, Vec<u8>)>,
-    /// Who was ever established in a term.
+    /// The established leader of each term.
     pub leaders: BTreeMap<Term, NodeId>,
-    /// What was ever in effect, by key and stamp, as any node has shown it.
+    /// Every value that any node reported as committed, by key and stamp.
     shown: BTreeMap<(String, Stamp), Vec<u8>>,
-    /// The newest stamp of each key of which a proposal was answered with yes.
+    /// For each key, the newest stamp of an acknowledged proposal.
     pub decided: BTreeMap<String, Stamp>,
     pub count: BTreeMap<&'static str, u64>,
     pub saves: u64,
-    /// Milliseconds that a large message takes beyond the others, which pass it.
+    /// Extra delay of a large message, in milliseconds. Other messages overtake it.
     pub large_delay: u64,
 }
 
@@ -92,7 +93,7 @@ pub fn nodes(n: impl IntoIterator<Item = u8>) -> BTreeSet<NodeId> {
 }
 
 impl World {
-    /// A founder, node 1, that is not started.
+    /// Creates a cluster with only node 1, which is not started.
     pub fn new(seed: u64, faults: Faults) -> Self {
         let mut world = Self {
             now: 1000,
@@ -123,7 +124,7 @@ impl World {
         world
     }
 
-    /// A cluster that has `voters` from the start, all of them started.
+    /// Creates a cluster with `voters` voters, all started.
     pub fn settled(seed: u64, faults: Faults, voters: u8) -> Self {
         let mut world = Self::new(seed, faults);
         world.members = nodes(1..=voters);
@@ -151,7 +152,7 @@ impl World {
         machine.broken = broken;
         at.machine = Some(machine);
         if at.run > 1 {
-            // At the latest now others know that its former run has ended: it answers on none of their connections.
+            // By now the others know that the previous run has ended: it responds on none of their connections.
             let others = self.nodes.keys().copied().filter(|other| *other != node(n) && self.reaches(other, &node(n)));
             for other in others.collect::<Vec<_>>() {
                 self.input(other, Input::Gone(node(n)));
@@ -159,7 +160,7 @@ impl World {
         }
         self.tell_members(n);
         self.input(node(n), Input::Tick);
-        // No two agents tick together.
+        // Agents do not tick in phase.
         let phase = self.rng.random_range(1..=100);
         self.later(n, phase, Event::Tick);
     }
@@ -168,7 +169,7 @@ impl World {
         self.nodes.get_mut(&node(n)).unwrap().machine = None;
     }
 
-    /// Says who is a member to a node.
+    /// Passes the member list to a node.
     pub fn tell_members(&mut self, n: u8) {
         let reachable = self.members.iter().filter(|peer| self.reaches(&node(n), peer)).copied().collect();
         self.input(
@@ -188,14 +189,14 @@ impl World {
         self.queue.insert((self.now + delay, self.number), (node(n), run, event));
     }
 
-    /// Runs for so many milliseconds.
+    /// Runs for `millis` milliseconds.
     pub fn run(&mut self, millis: u64) {
         let until = self.now + millis;
         self.run_until(until, |_| false);
         self.now = until;
     }
 
-    /// Runs until `done` or the time is over. Returns whether it was done.
+    /// Runs until `done` holds or the time `until` is reached. Returns whether `done` holds.
     pub fn run_until(&mut self, until: u64, done: impl Fn(&Self) -> bool) -> bool {
         while let Some(entry) = self.queue.first_entry() {
             if entry.key().0 > until {
@@ -310,7 +311,7 @@ impl World {
         }
     }
 
-    /// A new leader has all that was ever answered with yes, or something newer of the same key.
+    /// Checks that a new leader has every acknowledged write, or a newer one to the same key.
     fn check_leader(&self, leader: NodeId) {
         let machine = self.nodes[&leader].machine.as_ref().unwrap();
         for (key, stamp) in &self.decided {
@@ -326,8 +327,8 @@ impl World {
         self.shown.get(&(key.to_owned(), stamp)).cloned()
     }
 
-    /// Values are unique and begin with the number of their proposal; a later one of its key has a greater number only
-    /// if it was proposed later, which is all that can be asked here.
+    /// Returns whether `value` was proposed after the write at `stamp`. Values are unique and are the numbers of their
+    /// proposals, so a greater number means a later proposal, which is all that can be checked here.
     fn written_after(&self, key: &str, value: &[u8], stamp: Stamp) -> bool {
         let number = |value: &[u8]| String::from_utf8_lossy(value).parse::<u64>().unwrap_or(0);
         self.value_of(key, stamp).is_some_and(|decided| number(value) > number(&decided))
@@ -339,12 +340,12 @@ impl World {
             Ok(()) => {
                 *self.count.entry("decided").or_default() += 1;
                 let machine = self.nodes[&by].machine.as_ref().unwrap();
-                let register = machine.committed().get(&key).expect("what is decided is in effect").clone();
+                let register = machine.committed().get(&key).expect("an acknowledged write is committed").clone();
                 self.shown.insert((key.clone(), register.stamp), register.value.clone());
                 let number = |value: &[u8]| String::from_utf8_lossy(value).parse::<u64>().unwrap_or(0);
-                assert!(number(&register.value) >= number(&value), "{key}: an earlier write stands");
+                assert!(number(&register.value) >= number(&value), "{key}: an earlier write has won");
                 if value.is_empty() {
-                    // That it is no more is what the next leader must know, and it may know it by having nothing.
+                    // The next leader must know of the deletion, which it may do by not having the register.
                     self.decided.remove(&key);
                     return;
                 }
@@ -355,29 +356,29 @@ impl World {
         }
     }
 
-    /// Proposes at a node; values are the numbers of the proposals.
+    /// Proposes a write at node `n`. The value is the proposal's number.
     pub fn propose(&mut self, n: u8, key: &str) -> u64 {
         self.propose_value(n, key, |id| id.to_string().into_bytes())
     }
 
-    /// Lets go of a register.
+    /// Proposes the deletion of a register.
     pub fn let_go(&mut self, n: u8, key: &str) -> u64 {
         self.propose_value(n, key, |_| Vec::new())
     }
 
-    /// Proposes the value that `value` makes of the proposal's number.
+    /// Proposes the value that `value` computes from the proposal's number.
     pub fn propose_value(&mut self, n: u8, key: &str, value: impl FnOnce(u64) -> Vec<u8>) -> u64 {
         self.next_proposal += 1;
         let id = self.next_proposal;
         let value = value(id);
         self.proposals.insert(id, (key.to_owned(), value.clone()));
         let up = self.nodes[&node(n)].machine.is_some();
-        assert!(up, "one proposes at nodes that run");
+        assert!(up, "proposals go to running nodes");
         self.input(node(n), Input::Propose { id: ProposalId(id), key: key.to_owned(), value });
         id
     }
 
-    /// A human begins a new generation at a node. What it does not know is given up.
+    /// Starts a new generation at node `n`, as an operator would. Writes that it does not know are discarded.
     pub fn recover(&mut self, n: u8) {
         let machine = self.machine(n);
         let (known, term) = (machine.generation(), machine.next_generations_term(u64::from(n) << 10));
@@ -389,7 +390,7 @@ impl World {
         self.input(node(n), Input::Begin(generation));
     }
 
-    /// Tells a node once more of the generation that it is in.
+    /// Passes a node its current generation again.
     pub fn begin_again(&mut self, n: u8) {
         let generation = self.generations[&self.machine(n).generation()].clone();
         self.input(node(n), Input::Begin(generation));
@@ -399,7 +400,7 @@ impl World {
         self.generations.keys().next_back().copied().unwrap_or_default()
     }
 
-    /// Two of different generations have met: the newer is proven to the one that is behind.
+    /// Handles contact between two generations: passes the newer one to the node that is behind.
     fn prove(&mut self, a: NodeId, b: NodeId) {
         let of = |n: &NodeId| self.nodes[n].machine.as_ref().map(Election::generation);
         let (Some(first), Some(second)) = (of(&a), of(&b)) else { return };
@@ -410,7 +411,7 @@ impl World {
         }
     }
 
-    /// The established leaders, newest term last.
+    /// Returns the established leaders, newest term last.
     pub fn leading(&self) -> Vec<(Term, u8)> {
         let mut leading: Vec<_> = self
             .nodes
@@ -424,7 +425,7 @@ impl World {
         leading
     }
 
-    /// Tells whether one leads that a majority of the voters can hear and answer.
+    /// Returns whether there is a leader that is connected to a majority of the voters.
     pub fn leads_majority(&self) -> bool {
         let Some(leader) = self.leader() else { return false };
         self.machine(leader).ballot().voters.most(|voter| *voter == node(leader) || self.reaches(&node(leader), voter))
@@ -442,7 +443,7 @@ impl World {
         self.nodes[&node(n)].machine.is_some()
     }
 
-    /// Lets a new member join: the leader decides its record, and gives it what is in effect.
+    /// Joins a new member: the leader proposes its record and gives it the committed registers.
     pub fn join(&mut self, n: u8) -> bool {
         let Some(leader) = self.leader() else { return false };
         self.propose(leader, &format!("member/{n}"));
@@ -459,7 +460,7 @@ impl World {
         at.copy = Some((at.ballot.clone(), at.registers.clone()));
     }
 
-    /// Crashes a node and gives it back the copy of its disk, if there is one.
+    /// Crashes a node and restores the backup of its disk, if there is one.
     pub fn restore(&mut self, n: u8) {
         self.crash(n);
         let at = self.nodes.get_mut(&node(n)).unwrap();
@@ -469,7 +470,8 @@ impl World {
         }
     }
 
-    /// Crashes a node and takes its ballot, as its agent does when the file is damaged; `all`: its registers too.
+    /// Crashes a node and discards its hard state, as the agent does when the file is damaged. With `all`, also
+    /// discards its registers.
     pub fn lose_ballot(&mut self, n: u8, all: bool) {
         self.crash(n);
         let seat = self.rng.random_range(1..u64::MAX);
@@ -482,8 +484,8 @@ impl World {
         *self.count.entry("ballots lost").or_default() += 1;
     }
 
-    /// Tells whether the cluster can bear that a node's disk forgets: three voters or more have all the same
-    /// configuration on disk, and nobody's seat is lost.
+    /// Returns whether the cluster tolerates data loss on node `n`: three or more voters have the same configuration on
+    /// disk, and none has lost its hard state.
     pub fn can_spare(&self, n: u8) -> bool {
         let Some(leader) = self.leader().filter(|leader| *leader != n) else { return false };
         let voters = &self.machine(leader).ballot().voters;
@@ -492,7 +494,7 @@ impl World {
         voters.members.len() >= 3 && voters.members.contains(&node(n)) && voters.members.iter().all(sound)
     }
 
-    /// Tells whether the leader knows all that a node has promised.
+    /// Returns whether the leader knows everything that node `n` has acknowledged.
     pub fn leader_knows(&self, n: u8) -> bool {
         let Some(leader) = self.leader() else { return false };
         let (at, told) = (&self.nodes[&node(n)], self.machine(leader).told.get(&node(n)));
@@ -503,7 +505,7 @@ impl World {
         })
     }
 
-    /// Cuts `side` off from all others, both ways.
+    /// Partitions `side` from all other nodes, in both directions.
     pub fn isolate(&mut self, side: &BTreeSet<NodeId>) {
         for a in self.nodes.keys() {
             for b in self.nodes.keys() {

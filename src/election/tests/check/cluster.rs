@@ -1,4 +1,4 @@
-//! Three nodes and all that they have ever said to each other.
+//! The cluster model: three nodes and every message that they have ever sent.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, RwLock};
@@ -12,29 +12,29 @@ use crate::ids::NodeId;
 
 use super::local::{Event, Local};
 
-/// How many nodes there are.
+/// Number of nodes.
 const NODES: u8 = 3;
 
-/// How far is looked, and what may happen.
+/// The bounds of the search, and the faults that it includes.
 #[derive(Clone, Copy, Debug)]
 pub struct Bounds {
-    /// How many of the nodes vote at first, and how many are members.
+    /// Initial number of voters, and number of members.
     pub voters: u8,
     pub members: u8,
-    /// How many terms there may be after the first.
+    /// Maximum number of terms after the first.
     pub elections: u8,
-    /// The greatest version of the configuration.
+    /// Maximum configuration version.
     pub versions: u8,
-    /// How many crashes there may be.
+    /// Maximum number of crashes.
     pub crashes: u8,
-    /// Whether a node asks who would vote for it before it campaigns; if not, they would always.
+    /// Whether a node runs a pre-vote before it campaigns. If not, the pre-vote is assumed to succeed.
     pub asks: bool,
-    /// Whether anything may happen while a save is on its way, a crash among it; if not, a save is done at once.
+    /// Whether other events, including a crash, can happen while a save is in flight. If not, saves are instant.
     pub slow: bool,
     pub broken: Option<Rule>,
 }
 
-/// What must not be.
+/// An invariant violation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Harm {
     TwoLeaders,
@@ -43,7 +43,7 @@ pub enum Harm {
     WentBack,
 }
 
-/// What each is called when it is looked for.
+/// The name of each invariant, with its violation.
 pub const HARMS: [(&str, Harm); 4] = [
     ("one leader a term", Harm::TwoLeaders),
     ("one value of a decision", Harm::TwoValues),
@@ -51,23 +51,23 @@ pub const HARMS: [(&str, Harm); 4] = [
     ("what is in effect stays", Harm::WentBack),
 ];
 
-/// A state: numbers of what is remembered in [`Memory`].
+/// A cluster state, as indexes into [`Memo`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct State {
     nodes: [u32; NODES as usize],
-    /// All that was ever sent, in order: it may arrive at any time and as often as you like, or never. Only what
-    /// is of an older term than the one on its receiver's disk is left out: it could do no more than be answered with
-    /// the newer term, and that is an event of its own.
+    /// All messages ever sent, sorted. Each may arrive at any time, any number of times, or never. Only messages from a
+    /// term older than the one on the receiver's disk are omitted: they could only be answered with the newer term,
+    /// which is a separate event.
     sent: Vec<u32>,
-    /// Who has led each term, from 1; 0: nobody.
+    /// The leader of each term, numbered from 1, or 0 for none.
     leaders: [u8; 8],
-    /// What the register has said in effect; 0: nothing.
+    /// The register's committed value, or 0 for none.
     value: u8,
     crashes: u8,
     harm: Option<Harm>,
 }
 
-/// An action: the node, from 0, and what happens to it.
+/// An action: a node, numbered from 0, and the event that happens to it.
 pub type Action = (u8, Event);
 
 /// The model.
@@ -76,11 +76,11 @@ pub struct Cluster {
     memory: RwLock<Memory>,
 }
 
-/// All nodes' states and messages that have been met, and what comes of what.
+/// All node states and messages seen so far, and the memoized transitions.
 #[derive(Default)]
 struct Memory {
     locals: Vec<Arc<Local>>,
-    /// The terms that the nodes in those states are in, and those on their disks.
+    /// For each node state, the term in memory and the term on disk.
     terms: Vec<(u8, u8)>,
     local_numbers: BTreeMap<String, u32>,
     messages: Vec<(NodeId, NodeId, Message)>,
@@ -88,14 +88,14 @@ struct Memory {
     steps: BTreeMap<(u32, Event), Option<Arc<Outcome>>>,
 }
 
-/// What comes of a step.
+/// The result of a transition.
 struct Outcome {
     local: u32,
     sent: Vec<u32>,
     shown: Vec<u8>,
-    /// The term it leads.
+    /// The term that the node leads.
     leads: Option<u8>,
-    /// What a new leader knows of the register.
+    /// The register value known to a newly established leader.
     established: Option<Option<u8>>,
     regressed: bool,
     within: bool,
@@ -106,19 +106,19 @@ impl Cluster {
         Self { bounds, memory: RwLock::default() }
     }
 
-    /// Returns how many states of one node, messages and steps were met.
+    /// Returns the numbers of node states, messages and transitions seen.
     pub fn sizes(&self) -> [usize; 3] {
-        let memory = self.memory.read().expect("no thread panics with it");
+        let memory = self.memory.read().expect("the lock is not poisoned");
         [memory.locals.len(), memory.messages.len(), memory.steps.len()]
     }
 
     fn term_of(&self, state: &State, n: u8) -> u8 {
-        self.memory.read().expect("no thread panics with it").terms[state.nodes[usize::from(n)] as usize].0
+        self.memory.read().expect("the lock is not poisoned").terms[state.nodes[usize::from(n)] as usize].0
     }
 
     /// Drops messages that are too old for their receivers.
     fn forget_old(&self, state: &mut State) {
-        let memory = self.memory.read().expect("no thread panics with it");
+        let memory = self.memory.read().expect("the lock is not poisoned");
         let nodes = state.nodes;
         state.sent.retain(|number| {
             let (_, to, message) = &memory.messages[*number as usize];
@@ -128,10 +128,10 @@ impl Cluster {
     }
 
     fn outcome(&self, local: u32, event: Event) -> Option<Arc<Outcome>> {
-        if let Some(known) = self.memory.read().expect("no thread panics with it").steps.get(&(local, event)) {
+        if let Some(known) = self.memory.read().expect("the lock is not poisoned").steps.get(&(local, event)) {
             return known.clone();
         }
-        let mut memory = self.memory.write().expect("no thread panics with it");
+        let mut memory = self.memory.write().expect("the lock is not poisoned");
         let outcome = memory.compute(local, event, &self.bounds).map(Arc::new);
         memory.steps.insert((local, event), outcome.clone());
         outcome
@@ -163,14 +163,14 @@ impl Memory {
         if let Some(number) = self.local_numbers.get(&name) {
             return *number;
         }
-        let number = u32::try_from(self.locals.len()).expect("fewer than four thousand million states of one node");
+        let number = u32::try_from(self.locals.len()).expect("fewer than 2^32 states of one node");
         self.local_numbers.insert(name, number);
         self.terms.push((local.term(), local.disk_term()));
         self.locals.push(Arc::new(local));
         number
     }
 
-    /// Returns the number of a message, unless nobody would hear it.
+    /// Returns the index of a message, or `None` if no node would receive it.
     fn message_number(&mut self, from: NodeId, to: NodeId, message: Message) -> Option<u32> {
         if to == from || to > node(NODES) {
             return None;
@@ -179,7 +179,7 @@ impl Memory {
         if let Some(number) = self.message_numbers.get(&key) {
             return Some(*number);
         }
-        let number = u32::try_from(self.messages.len()).expect("fewer than four thousand million messages");
+        let number = u32::try_from(self.messages.len()).expect("fewer than 2^32 messages");
         self.message_numbers.insert(key, number);
         self.messages.push((from, to, message));
         Some(number)
@@ -187,7 +187,7 @@ impl Memory {
 }
 
 impl State {
-    /// Takes a step of a node into account.
+    /// Applies a node's transition and checks the invariants.
     fn apply(&mut self, n: u8, outcome: &Outcome) {
         self.nodes[usize::from(n)] = outcome.local;
         for message in &outcome.sent {
@@ -222,7 +222,7 @@ impl Model for Cluster {
     type Action = Action;
 
     fn init_states(&self) -> Vec<State> {
-        let mut memory = self.memory.write().expect("no thread panics with it");
+        let mut memory = self.memory.write().expect("the lock is not poisoned");
         let nodes = [1, 2, 3].map(|n| memory.local_number(Local::new(n, &self.bounds)));
         vec![State { nodes, sent: Vec::new(), leaders: [0; 8], value: 0, crashes: 0, harm: None }]
     }
@@ -238,7 +238,7 @@ impl Model for Cluster {
                 actions.extend((0..3).map(|part| (n, Event::Crash(part))));
             }
         }
-        let memory = self.memory.read().expect("no thread panics with it");
+        let memory = self.memory.read().expect("the lock is not poisoned");
         let to = |number: u32| memory.messages[number as usize].1.0[0] - 1;
         actions.extend(state.sent.iter().map(|number| (to(*number), Event::Hears(*number))));
     }

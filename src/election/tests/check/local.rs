@@ -1,6 +1,6 @@
-//! One node: the shipped machine, its disk, and the save that is on its way.
+//! One node of the model: the production state machine, its disk, and the save in flight.
 //!
-//! The machine's clock stands still. What it waits for comes when the model says so: as the next beat, or as a timeout.
+//! The machine's clock is frozen. Heartbeats and timeouts fire only when the model chooses them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,30 +21,31 @@ use crate::time::Mono;
 
 use super::cluster::Bounds;
 
-/// The register that is to be decided once.
+/// The register that must be decided only once.
 const KEY: &str = "key";
-/// The moment at which all happens, and those at which a beat and everything else is due.
+/// The frozen time. The constants below are the times at which a heartbeat and all other timers are due.
 const NOW: Mono = Mono(Duration::from_secs(1000));
 const BEAT: Mono = Mono(Duration::from_secs(1001));
 const LATE: Mono = Mono(Duration::from_secs(5000));
 const NEVER: Mono = Mono(Duration::from_secs(1_000_000));
 
-/// Something that happens to a node.
+/// An event at one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Event {
-    /// It hears the message of this number.
+    /// The node receives the message with this index.
     Hears(u32),
-    /// It learns of the term that this node, from 0, is in; within a step: of this term.
+    /// The node learns the term of the given node, numbered from 0. Within a transition, the value is the term itself.
     Learns(u8),
-    /// Its save is done.
+    /// The node's save completes.
     Saved,
-    /// It waits no longer.
+    /// The node's timeout fires.
     Timeout,
-    /// It leads, and the next beat is due.
+    /// The node is the leader, and its next heartbeat is due.
     Beat,
-    /// It leads, and finds the register free.
+    /// The node is the leader, finds the register empty and proposes a value.
     Propose,
-    /// It crashes when so much of the save is on its disk (nothing, the ballot, all), and starts again.
+    /// The node crashes with this much of the save on disk (0: nothing, 1: the hard state, 2: everything), and
+    /// restarts.
     Crash(u8),
 }
 
@@ -57,21 +58,21 @@ pub struct Local {
     saving: Option<(Option<Ballot>, Option<Registers>)>,
 }
 
-/// What comes of an event.
+/// The observable effects of an event.
 #[derive(Debug, Default)]
 pub struct Step {
-    /// What is sent.
+    /// The messages sent.
     pub sent: Vec<(NodeId, Message)>,
-    /// What the register says, as far as it was shown to be in effect.
+    /// The register values reported as committed.
     pub shown: Vec<u8>,
-    /// Whether it took office in this step.
+    /// Whether the node became the established leader.
     pub established: bool,
-    /// Whether something that was in effect went back.
+    /// Whether a committed register went back to an older stamp.
     pub regressed: bool,
 }
 
 impl Local {
-    /// Makes node `n`, from 1, of a cluster that begins.
+    /// Creates node `n`, numbered from 1, of a new cluster.
     pub fn new(n: u8, bounds: &Bounds) -> Self {
         let voters = Voters { term: Term(1), version: 1, members: nodes(1..=bounds.voters), ..Voters::default() };
         let first = Register { stamp: Stamp { term: Term(1), seq: 1 }, value: vec![9] };
@@ -80,7 +81,7 @@ impl Local {
         Self::start(n, bounds, ballot, Registers::from([("first".into(), first)])).0
     }
 
-    /// Starts a node with what its disk has.
+    /// Starts a node from the contents of its disk.
     fn start(n: u8, bounds: &Bounds, ballot: Ballot, registers: Registers) -> (Self, Step) {
         let mut machine = Election::new(node(n), 0, Timing::default(), ballot.clone(), registers.clone());
         machine.broken = bounds.broken;
@@ -127,7 +128,7 @@ impl Local {
         Self { machine, ballot, registers, saving }
     }
 
-    /// Lets something happen. Returns nothing if it cannot, or does nothing.
+    /// Applies an event. Returns `None` if the event is impossible or has no effect.
     pub fn step(mut self, event: Event, message: Option<(NodeId, Message)>, bounds: &Bounds) -> Option<(Self, Step)> {
         let mut step = Step::default();
         match event {
@@ -139,7 +140,7 @@ impl Local {
                 if term <= self.term() {
                     return None;
                 }
-                // Who said it is of no account.
+                // The sender does not matter.
                 let (from, message) = (node(9), Message::Newer { term: Term(term.into()) });
                 self.input(NOW, Input::Received { from, message }, &mut step);
             }
@@ -171,7 +172,7 @@ impl Local {
                 return None;
             }
             if !bounds.asks {
-                // As when the others have said that they would vote: they always may have.
+                // As if the pre-vote had succeeded, which is always possible.
                 self.machine.campaign();
                 self.input(NOW, Input::Tick, step);
                 return Some(());
@@ -181,7 +182,7 @@ impl Local {
         Some(())
     }
 
-    /// The save is on the disk.
+    /// Completes the save in flight.
     fn save(&mut self, step: &mut Step) -> Option<()> {
         let (ballot, registers) = self.saving.take()?;
         self.ballot = ballot.unwrap_or_else(|| self.ballot.clone());
@@ -219,7 +220,7 @@ impl Local {
         self.stand_still();
     }
 
-    /// Puts everything that only has to do with time, chance and counting where it is always.
+    /// Normalizes the timers, the random generator and the counters, so that equivalent states compare equal.
     fn stand_still(&mut self) {
         let machine = &mut self.machine;
         machine.now = NOW;
@@ -229,7 +230,7 @@ impl Local {
         machine.recall = recalled();
         machine.saver.renumber();
         match &mut machine.part {
-            // That it has just heard a leader keeps it from no vote: the vote might come later.
+            // A recent heartbeat prevents no vote, because the request could just as well arrive later.
             Part::Follower(follower) => {
                 *follower = Follower { leader: follower.leader, heard: None, gone: false, deadline: Some(LATE) };
             }
@@ -265,13 +266,13 @@ impl Local {
         }
     }
 
-    /// Returns what the register says that is in effect.
+    /// Returns the register's committed value.
     pub fn value(&self) -> Option<u8> {
         self.machine.committed().get(KEY).map(|register| register.value[0])
     }
 }
 
-/// Nobody has been given an older disk.
+/// Returns a completed rollback check. The model has no disk rollbacks.
 fn recalled() -> Recall {
     Recall { heard: nodes(1..=9), until: None, again: NEVER }
 }

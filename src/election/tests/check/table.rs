@@ -1,6 +1,7 @@
-//! Rules left out of the shipped machine one at a time: each must be caught, or the check has no teeth.
+//! Mutation tests: disables the production machine's rules one at a time. The checker must catch each, or it proves
+//! nothing.
 
-#![allow(clippy::disallowed_methods, reason = "it is measured how soon a harm is found")]
+#![allow(clippy::disallowed_methods, reason = "measures how soon a violation is found")]
 
 use std::time::{Duration, Instant};
 
@@ -11,16 +12,16 @@ use crate::election::rule::Rule;
 use super::cluster::{Bounds, Cluster, HARMS};
 use super::{SHRINKING, STEADY};
 
-/// How long a harm may take to be found.
+/// Time limit for finding a violation.
 const SOON: Duration = Duration::from_secs(60);
 
 const AGAIN: Bounds = Bounds { elections: 2, ..STEADY };
 const SLOW: Bounds = Bounds { slow: true, crashes: 1, ..STEADY };
 
-/// A rule, what happens without it, and where that is found.
+/// A rule, the invariant that fails without it, and the bounds that expose the failure.
 type Row = (Rule, &'static str, Bounds);
 
-/// Those that are found at once.
+/// Mutants that are caught at once.
 const QUICK: [Row; 5] = [
     (Rule::VoteOnce, "one leader a term", STEADY),
     (Rule::VoteMajority, "one leader a term", STEADY),
@@ -29,7 +30,7 @@ const QUICK: [Row; 5] = [
     (Rule::WriteMajority, "a leader has what was decided", AGAIN),
 ];
 
-/// Those that take a million states.
+/// Mutants that take a million states to catch.
 const DEAR: [Row; 5] = [
     (Rule::NewerVoters, "a leader has what was decided", Bounds { crashes: 1, ..AGAIN }),
     (Rule::ReadMajority, "a leader has what was decided", AGAIN),
@@ -38,7 +39,7 @@ const DEAR: [Row; 5] = [
     (Rule::SettledFirst, "a leader has what was decided", SHRINKING),
 ];
 
-/// Leaves a rule out. Returns what is found to be wrong, and in how many steps.
+/// Disables a rule. Returns the violated invariant and the length of the counterexample.
 fn harm(rule: Rule, bounds: Bounds) -> Option<(&'static str, usize)> {
     let cluster = Cluster::new(Bounds { broken: Some(rule), ..bounds });
     let checker = cluster.checker().finish_when(HasDiscoveries::AnyFailures).timeout(SOON);

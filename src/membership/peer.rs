@@ -1,4 +1,4 @@
-//! One other member: the probes that it has not answered yet.
+//! The state of one directly probed member in a small cluster.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -8,43 +8,45 @@ use crate::time::Mono;
 
 use super::State;
 
-/// After so long without an answer others are asked, so often, and what they say counts for so long.
+/// Silence after which a member is probed indirectly. That repeats every [`INDIRECT_PROBE_INTERVAL`], and a helper's
+/// confirmation is valid for [`VOUCH_TTL`].
 const ASK_AFTER: Duration = Duration::from_millis(1_500);
 const ASK_AGAIN: Duration = Duration::from_secs(1);
 const VOUCHED: Duration = Duration::from_millis(3_500);
-/// So many others must reach it for it not to be lost.
+/// Number of helpers that must reach a member to keep it from being lost.
 const VOUCHERS: usize = 2;
-/// A link that has failed so often while others reached the member, each time within [`STEADY`] of the last, is a bad one.
+/// A link is flapping once it has failed this often while helpers reached the member, each time within
+/// [`STABLE_PERIOD`] of the last.
 const FAILURES: u32 = 3;
-/// It is used again when it has not failed for so long.
+/// Time without a failure after which a flapping link is used again.
 const STEADY: Duration = Duration::from_secs(30);
-/// How many probes wait for an answer; an answer to an older one does not count any more.
+/// Maximum number of outstanding probes. An ack to an older one is ignored.
 const MOST_WAITING: usize = 32;
 
-/// A member as seen from here.
+/// A directly probed member.
 #[derive(Debug)]
 pub(super) struct Peer {
-    /// How it is, as last told.
+    /// The last reported state.
     pub state: State,
-    /// When it is probed next.
+    /// The time of the next probe.
     next: Mono,
-    /// Numbers of probes without an answer, and when they were sent, oldest first.
+    /// Number and send time of each unanswered probe, oldest first.
     waiting: VecDeque<(u64, Mono)>,
-    /// When the first of all probes since the last answer was sent.
+    /// The send time of the first probe since the last ack.
     silent_since: Option<Mono>,
-    /// When its host last refused a connection, since the last answer.
+    /// The time of the last refused connection since the last ack.
     refused: Option<Mono>,
-    /// When others were last asked about it, and the numbers of that and of the time before.
+    /// The time of the last indirect probe, and the numbers of the last two.
     asked: Option<Mono>,
     asks: [u64; 2],
-    /// Who said that it answers, and when.
+    /// The helpers that reached the member, and when.
     vouchers: BTreeMap<NodeId, Mono>,
-    /// How often the link has failed of late, when it was last found so, and whether it is just now.
+    /// The number of recent link failures, the time of the last, and whether the link is failing now.
     failures: (u32, Mono, bool),
 }
 
 impl Peer {
-    /// One that has just answered and is first probed at `next`.
+    /// Creates a peer that counts as having just responded and is first probed at `next`.
     pub fn new(next: Mono) -> Self {
         let (waiting, vouchers) = (VecDeque::new(), BTreeMap::new());
         let (silent_since, refused) = (None, None);
@@ -61,18 +63,18 @@ impl Peer {
         }
     }
 
-    /// Tells whether it is time for a probe, and if so sets the time of the next.
+    /// Returns whether a probe is due, and if so schedules the next one.
     pub fn is_due(&mut self, now: Mono, period: Duration) -> bool {
         if now < self.next {
             return false;
         }
-        // Late by less than a period: the next one is in time again, and probes stay spread.
+        // If less than a period late, keep the original schedule so that probes stay spread out.
         let due = if now.since(self.next) < period { self.next } else { now };
         self.next = due + period;
         true
     }
 
-    /// Notes a probe.
+    /// Records a sent probe.
     pub fn probed(&mut self, now: Mono, number: u64) {
         if self.waiting.len() == MOST_WAITING {
             self.waiting.pop_front();
@@ -81,7 +83,7 @@ impl Peer {
         self.silent_since.get_or_insert(now);
     }
 
-    /// Notes an answer. One to no probe that waits says nothing.
+    /// Records an ack. An ack that matches no outstanding probe is ignored.
     pub fn answered(&mut self, number: u64) {
         if self.waiting.iter().any(|(waiting, _)| *waiting == number) {
             self.waiting.retain(|(waiting, _)| *waiting > number);
@@ -90,54 +92,54 @@ impl Peer {
         }
     }
 
-    /// Its host refuses connections.
+    /// Records that the member's host refused a connection.
     pub fn refused(&mut self, now: Mono) {
         self.refused = Some(now);
     }
 
-    /// When its host last refused a connection, if it has not answered since.
+    /// Returns the time of the last refused connection, if there was no ack since.
     pub fn refusal(&self) -> Option<Mono> {
         self.refused
     }
 
-    /// Returns for how long it has not answered.
+    /// Returns the time for which the member has not responded.
     pub fn silence(&self, now: Mono) -> Duration {
         self.silent_since.map_or(Duration::ZERO, |since| now.since(since))
     }
 
-    /// Since when it has not answered.
+    /// Returns the send time of the first unanswered probe.
     pub fn silent_since(&self) -> Option<Mono> {
         self.silent_since
     }
 
-    /// Tells whether it is time to ask others about it.
+    /// Returns whether an indirect probe is due.
     pub fn is_to_be_asked_about(&self, now: Mono) -> bool {
         self.silence(now) >= ASK_AFTER && self.asked.is_none_or(|asked| now.since(asked) >= ASK_AGAIN)
     }
 
-    /// Notes that others are asked.
+    /// Records a sent indirect probe.
     pub fn asked(&mut self, now: Mono, number: u64) {
         self.asked = Some(now);
         self.asks = [number, self.asks[0]];
         self.vouchers.retain(|_, at| now.since(*at) < VOUCHED);
     }
 
-    /// Tells whether this is the number of one of the last asks about it.
+    /// Returns whether `number` belongs to one of the last two indirect probes.
     pub fn is_asked(&self, number: u64) -> bool {
         number != 0 && self.asks.contains(&number)
     }
 
-    /// Notes that somebody reaches it.
+    /// Records that a helper reached the member.
     pub fn vouched(&mut self, voucher: NodeId, now: Mono) {
         self.vouchers.insert(voucher, now);
     }
 
-    /// Tells whether enough others reach it.
+    /// Returns whether enough helpers reach the member.
     pub fn is_vouched_for(&self, now: Mono) -> bool {
         self.vouchers.values().filter(|at| now.since(**at) < VOUCHED).count() >= VOUCHERS
     }
 
-    /// Notes whether it is `silent`, and tells whether the link to it comes and goes: then it is better left alone.
+    /// Records whether the member is `silent`, and returns whether the link is flapping and should not be used.
     pub fn is_degraded(&mut self, now: Mono, silent: bool) -> bool {
         let (mut count, mut last, was_failing) = self.failures;
         let fails = silent && (was_failing || self.is_vouched_for(now));
@@ -151,7 +153,7 @@ impl Peer {
         count >= FAILURES
     }
 
-    /// Takes `missed` out of the account: it passed without this node being there.
+    /// Moves all timers forward by `missed`, the time for which this node was stalled.
     pub fn shift(&mut self, missed: Duration) {
         self.next = self.next + missed;
         self.silent_since = self.silent_since.map(|since| since + missed);

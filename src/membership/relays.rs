@@ -1,4 +1,4 @@
-//! Asking others whether a member answers them, and finding out for others.
+//! Indirect probes that this node runs on behalf of other members (SWIM's ping-req).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,18 +9,18 @@ use crate::time::Mono;
 use super::Output;
 use super::message::Message;
 
-/// How long a member is given to answer when it is probed for somebody else.
+/// Timeout for the ack to a relayed probe.
 const PATIENCE: Duration = Duration::from_millis(300);
-/// The most probes that are under way for others.
+/// Maximum number of relayed probes in flight.
 const MOST: usize = 256;
 
-/// Probes for others.
+/// The relayed probes in flight.
 #[derive(Debug, Default)]
 pub(super) struct Relays {
     waiting: BTreeMap<u64, Relay>,
 }
 
-/// One of them.
+/// One relayed probe.
 #[derive(Debug)]
 struct Relay {
     about: NodeId,
@@ -30,7 +30,7 @@ struct Relay {
 }
 
 impl Relays {
-    /// Probes `about` for `asker`; `probe` is the number of the probe. Too many at once are passed over.
+    /// Probes `about` for `requester`, using the probe number `probe`. Ignores the request if too many are in flight.
     pub fn ask(&mut self, now: Mono, asker: NodeId, number: u64, about: NodeId, probe: u64) -> Option<Output> {
         if self.waiting.len() >= MOST {
             return None;
@@ -39,7 +39,7 @@ impl Relays {
         Some(Output::Send { to: about, message: Message::Probe(probe) })
     }
 
-    /// Takes an answer. Returns what the asker is told, if it is one to such a probe.
+    /// Handles an ack. Returns the reply to the requester if it answers a relayed probe.
     pub fn answered(&mut self, from: NodeId, probe: u64) -> Option<Output> {
         if self.waiting.get(&probe).is_none_or(|relay| relay.about != from) {
             return None;
@@ -47,7 +47,7 @@ impl Relays {
         self.waiting.remove(&probe).map(|relay| relay.told(true))
     }
 
-    /// Tells askers of whom nothing was heard.
+    /// Returns negative replies for the relayed probes that have timed out.
     pub fn tick(&mut self, now: Mono) -> Vec<Output> {
         let late: BTreeSet<u64> = self
             .waiting
@@ -58,7 +58,7 @@ impl Relays {
         late.iter().filter_map(|probe| self.waiting.remove(probe)).map(|relay| relay.told(false)).collect()
     }
 
-    /// Takes `missed` out of the account: it passed without this node being there.
+    /// Moves all timers forward by `missed`, the time for which this node was stalled.
     pub fn shift(&mut self, missed: Duration) {
         self.waiting.values_mut().for_each(|relay| relay.since = relay.since + missed);
     }

@@ -1,4 +1,4 @@
-//! What is said of one member of many, and what follows from it.
+//! SWIM's suspicion mechanism: the incarnation, accusers and resulting state of one member of a large cluster.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,30 +9,30 @@ use crate::time::Mono;
 use super::message::{MOST_ACCUSERS, Rumour};
 use super::{Config, REFUSED, State};
 
-/// How long an accused member has to refute, by how many accuse it: the word of one alone, who may be the one that is
-/// ill, counts less than that of many.
+/// Time that a suspect has to refute, by number of accusers. A lone accuser may itself be the unhealthy node, so it
+/// counts for less (Lifeguard).
 const REFUTE: [Duration; MOST_ACCUSERS] =
     [Duration::from_millis(4_000), Duration::from_millis(2_500), Duration::from_millis(1_200)];
 
-/// A member as it is told of.
+/// The gossiped state of one member.
 #[derive(Clone, Debug)]
 pub(super) struct Standing {
-    /// How it is, as last told.
+    /// The last reported state.
     pub state: State,
     incarnation: u64,
     accusers: BTreeSet<NodeId>,
-    /// Since when it is accused in this life.
+    /// The time at which the member was first suspected in this incarnation.
     accused: Option<Mono>,
-    /// Since when it is unreachable.
+    /// The time at which the member became unreachable.
     unreachable: Option<Mono>,
-    /// When its host last refused a connection of this node's, in this life.
+    /// The time at which its host last refused a connection from this node, in this incarnation.
     refused: Option<Mono>,
-    /// When something new was last heard of it.
+    /// The time of the last change to this record.
     news: Option<Mono>,
 }
 
 impl Standing {
-    /// One that is well.
+    /// Creates the record of an unsuspected member.
     pub fn well() -> Self {
         Self {
             state: State::Alive,
@@ -45,28 +45,29 @@ impl Standing {
         }
     }
 
-    /// One that this node itself has found silent, or has last been refused by its host.
+    /// Creates the record of a member that this node has itself found silent. `refused` is the time of the last refused
+    /// connection.
     pub fn silent(me: NodeId, state: State, since: Mono, refused: Option<Mono>, config: &Config) -> Self {
         let unreachable = (state != State::Alive).then(|| since + config.unreachable);
         Self { state, accusers: [me].into(), accused: Some(since), unreachable, refused, ..Self::well() }
     }
 
-    /// Tells whether nobody accuses it.
+    /// Returns whether no node suspects the member.
     pub fn is_well(&self) -> bool {
         self.accusers.is_empty()
     }
 
-    /// What may be told of it.
+    /// Returns the rumor to gossip about the member.
     pub fn rumour(&self, about: NodeId) -> Rumour {
         Rumour { about, incarnation: self.incarnation, accusers: self.accusers.iter().copied().collect() }
     }
 
-    /// Tells whether a rumour accuses it in a life that it has left behind.
+    /// Returns whether `rumour` suspects an incarnation that the member has already left.
     pub fn is_stale(&self, rumour: &Rumour) -> bool {
         rumour.incarnation < self.incarnation && !rumour.accusers.is_empty()
     }
 
-    /// Takes a rumour. Returns whether it says something new.
+    /// Merges a rumor. Returns whether it contained anything new.
     pub fn hear(&mut self, now: Mono, rumour: &Rumour) -> bool {
         if rumour.incarnation < self.incarnation {
             return false;
@@ -88,7 +89,7 @@ impl Standing {
         new
     }
 
-    /// Accuses it. Returns whether that is new.
+    /// Adds an accuser. Returns whether it is new.
     pub fn accuse(&mut self, now: Mono, accuser: NodeId) -> bool {
         let new = self.add(now, accuser);
         if new {
@@ -97,7 +98,7 @@ impl Standing {
         new
     }
 
-    /// Tells whether a probe by `me` could change this standing, should the rumour be true.
+    /// Returns whether a probe by `me` could change this record if `rumour` is true.
     pub fn is_questioned_by(&self, rumour: &Rumour, me: NodeId) -> bool {
         if rumour.accusers.is_empty() {
             !self.is_well()
@@ -106,7 +107,7 @@ impl Standing {
         }
     }
 
-    /// Drops all accusations: it has answered a probe of this node's.
+    /// Clears all suspicions because the member has acked a probe from this node.
     pub fn acquit(&mut self) {
         if !self.is_well() {
             (self.accused, self.unreachable, self.refused) = (None, None, None);
@@ -114,7 +115,7 @@ impl Standing {
         }
     }
 
-    /// Its host refuses connections.
+    /// Records that the member's host refused a connection.
     pub fn refused(&mut self, now: Mono) {
         self.refused = Some(now);
     }
@@ -127,11 +128,11 @@ impl Standing {
         new
     }
 
-    /// Looks at the clock. Returns its state, if it is another now.
+    /// Applies the timeouts. Returns the new state if it has changed.
     pub fn judge(&mut self, now: Mono, config: &Config) -> Option<State> {
         let count = if config.local_health { self.accusers.len().min(MOST_ACCUSERS) } else { MOST_ACCUSERS };
         let refuses = self.refused.is_some_and(|at| now.since(at) < REFUSED);
-        // Nobody is there to refute it.
+        // If connections are refused, there is no agent that could refute.
         let late = self.accused.is_some_and(|since| refuses || now.since(since) >= REFUTE[count.saturating_sub(1)]);
         if late {
             self.unreachable.get_or_insert(now);
@@ -149,13 +150,14 @@ impl Standing {
         (before != state).then_some(state)
     }
 
-    /// Says whether it is to be told of, and how new that is: while it is accused, and for a while when that is over.
+    /// Returns the time of the last change if the record should be gossiped: while the member is suspected, and for
+    /// `ttl` after the last change.
     pub fn told(&self, now: Mono, most: Duration) -> Option<Mono> {
         let news = self.news.or(self.accused)?;
         (!self.is_well() || now.since(news) < most).then_some(news)
     }
 
-    /// Takes `missed` out of the account.
+    /// Moves all timers forward by `missed`, the time for which this node was stalled.
     pub fn shift(&mut self, missed: Duration) {
         self.accused = self.accused.map(|since| since + missed);
         self.unreachable = self.unreachable.map(|since| since + missed);

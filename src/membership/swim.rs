@@ -1,5 +1,7 @@
-//! Clusters of many: each node probes a few members a second, and what it finds is told to all (SWIM, with Lifeguard's
-//! local health; see the module's text for what is taken from either).
+//! SWIM with Lifeguard's local health awareness, for large clusters.
+//!
+//! Each node probes a few members per second, falls back to indirect probes, and gossips its suspicions to all members.
+//! The parent module describes the protocol and what is taken from each paper.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -15,58 +17,59 @@ use super::message::{MOST_RUMOURS, Message, Rumour};
 use super::standing::Standing;
 use super::{Config, Output, State};
 
-/// How often some member is probed.
+/// Interval between probes (SWIM's protocol period).
 const PERIOD: Duration = Duration::from_millis(100);
-/// After a pause of the loop at most so many are probed at once.
+/// Maximum number of probes sent at once after a pause of the event loop.
 const MOST_AT_ONCE: u32 = 4;
-/// How long a probe may take until others are asked, and how long they may then take. Each times the health's factor.
+/// Timeout of a direct probe. The indirect probes then have [`INDIRECT_TIMEOUT`]. Both are scaled by the local health
+/// multiplier.
 const ACK: Duration = Duration::from_millis(300);
 const HELP: Duration = Duration::from_millis(600);
-/// How many others are asked.
+/// Number of helpers for an indirect probe.
 const HELPERS: usize = 3;
-/// To how many news is passed on at once; with probes and answers it goes to others.
+/// Number of members to which a new rumor is forwarded at once. Others get it piggybacked on probes and acks.
 const FANOUT: usize = 4;
-/// From how many trusted members a worker is to hear each rumour, on average. It believes no other worker.
+/// Average number of trusted members from which a worker should receive each rumor. It does not trust other workers.
 const SOURCES_PER_WORKER: usize = 3;
-/// How long what has changed is told along with probes and answers.
+/// Time for which a change is piggybacked on probes and acks.
 const TOLD: Duration = Duration::from_secs(10);
-/// How ill a node may find itself.
+/// Maximum local health score.
 const ILLEST: u32 = 4;
 
-/// The machine of one node for many members.
+/// The SWIM state machine of one node.
 #[derive(Debug)]
 pub(super) struct Swim {
     me: NodeId,
     random: StdRng,
-    /// This node's own life, and when it last had to begin another.
+    /// This node's incarnation number, and the time of its last refutation.
     incarnation: u64,
     refuted: Option<Mono>,
-    /// How ill this node finds itself: its own probes are given more time.
+    /// Lifeguard's local health score. 0 is healthy, and a higher score lengthens this node's probe timeouts.
     illness: u32,
     local_health: bool,
     standings: BTreeMap<NodeId, Standing>,
     workers: BTreeSet<NodeId>,
-    /// Members to probe out of turn, oldest first, because a rumour that is not believed contradicts their standing.
+    /// Members to probe out of turn, oldest first, because an untrusted rumor contradicts their record.
     questioned: VecDeque<NodeId>,
-    /// Who is to be probed, the next one last.
+    /// The members still to probe in this round, the next one last.
     order: Vec<NodeId>,
     next: Mono,
     trials: Vec<Trial>,
 }
 
-/// A probe that is not answered yet.
+/// A probe in flight.
 #[derive(Debug)]
 struct Trial {
     peer: NodeId,
     number: u64,
     sent: Mono,
-    /// Who is asked, and since when.
+    /// The helpers that have not replied, and the time at which they were asked.
     helpers: BTreeSet<NodeId>,
     asked: Option<Mono>,
 }
 
 impl Swim {
-    /// Knows nobody.
+    /// Creates the state machine without any peers.
     pub fn new(me: NodeId, seed: u64, local_health: bool) -> Self {
         Self {
             me,
@@ -84,7 +87,7 @@ impl Swim {
         }
     }
 
-    /// Sets who the others are, and what is known of those that are new here.
+    /// Sets the other members. The given records are used only for new ones.
     pub fn set_members(&mut self, members: BTreeMap<NodeId, Standing>) {
         self.standings.retain(|id, _| members.contains_key(id));
         for (id, standing) in members {
@@ -100,13 +103,12 @@ impl Swim {
         self.workers = workers;
     }
 
-    /// How a member is, if it is one.
+    /// Returns the state of `peer`, if it is a member.
     pub fn state(&self, peer: &NodeId) -> Option<State> {
         self.standings.get(peer).map(|standing| standing.state)
     }
 
-    /// Probes who is next, asks others about who does not answer, and looks at the clock for all that are accused.
-    /// `number` gives out the numbers of probes.
+    /// Sends the due direct and indirect probes, and applies the suspicion timeouts. `number` allocates probe numbers.
     pub fn tick(&mut self, now: Mono, config: &Config, mut number: impl FnMut() -> u64) -> Vec<Output> {
         let mut out = Vec::new();
         self.judge_trials(now, &mut out);
@@ -118,7 +120,7 @@ impl Swim {
         }
         for _ in 0..MOST_AT_ONCE {
             let Some(peer) = self.questioned.pop_front() else { break };
-            // An older probe may have been lost, and takes seconds to fail while this node doubts itself.
+            // An older probe may have been lost, and takes seconds to time out while the local health is poor.
             if !self.trials.iter().any(|trial| trial.peer == peer && now.since(trial.sent) < ACK + HELP) {
                 self.probe(now, peer, number(), &mut out);
             }
@@ -135,7 +137,8 @@ impl Swim {
         out.extend(self.news_for(now, peer));
     }
 
-    /// All members in turn, in a new order each round, but those that are being tried.
+    /// Returns the next member to probe: round-robin in a new random order each round, skipping those with a probe in
+    /// flight.
     fn next_peer(&mut self) -> Option<NodeId> {
         for _ in 0..=self.standings.len() {
             if self.order.is_empty() {
@@ -162,7 +165,7 @@ impl Swim {
                     out.extend(trial.helpers.iter().map(|to| Output::Send { to: *to, message: message.clone() }));
                 }
                 Some(asked) if now.since(asked) >= HELP * patience => {
-                    // Who hears nothing of the helpers either has itself to blame, perhaps.
+                    // If the helpers are silent too, this node may be the one at fault.
                     lone |= !trial.helpers.is_empty();
                     failed.push(trial.peer);
                     continue;
@@ -179,13 +182,13 @@ impl Swim {
         }
     }
 
-    /// Draws some that are not accused.
+    /// Samples `count` unsuspected members.
     fn some_well(&mut self, but: &[NodeId], count: usize) -> Vec<NodeId> {
         let well = self.standings.iter().filter(|(id, s)| s.is_well() && !but.contains(id));
         well.map(|(id, _)| *id).sample(&mut self.random, count)
     }
 
-    /// Draws the members to whom a rumour is sent at once.
+    /// Samples the members to which a rumor is sent at once.
     fn audience(&mut self, but: &[NodeId]) -> Vec<NodeId> {
         if self.workers.is_empty() {
             return self.some_well(but, FANOUT);
@@ -206,32 +209,32 @@ impl Swim {
         }
     }
 
-    /// A probe of ours is answered. Returns whether it was.
+    /// Handles an ack. Returns whether it matches a probe from this node.
     pub fn answered(&mut self, from: NodeId, number: u64) -> bool {
         let answered = self.trials.iter().any(|trial| trial.number == number && trial.peer == from);
         if answered {
-            // Earlier probes of it that were lost say nothing any more.
+            // Earlier probes to this member that were lost no longer matter.
             self.trials.retain(|trial| trial.peer != from || trial.number > number);
             self.illness = self.illness.saturating_sub(1);
             let was_away = self.state(&from).is_some_and(|state| state != State::Alive);
             self.standings.entry(from).and_modify(Standing::acquit);
             if was_away && !self.workers.is_empty() && self.questioned.is_empty() {
-                // A partition may have healed, and what only workers accused no refutation will clear.
+                // A partition may have healed, and no refutation will clear suspicions that only workers raised.
                 self.questioned.extend(self.standings.iter().filter(|(_, s)| !s.is_well()).map(|(id, _)| *id));
             }
         }
         answered
     }
 
-    /// A member's host refuses connections. One that nobody accuses yet is not unreachable because of that: it may have
-    /// gone to another address. Returns its state, if it is another now.
+    /// Records that a member's host refused a connection. That alone does not make an unsuspected member unreachable:
+    /// it may have moved to another address. Returns the state change, if any.
     pub fn refused(&mut self, now: Mono, peer: NodeId, config: &Config) -> Option<Output> {
         let standing = self.standings.get_mut(&peer)?;
         standing.refused(now);
         standing.judge(now, config).map(|state| Output::Changed { peer, state })
     }
 
-    /// A helper says what it found.
+    /// Handles a helper's result of an indirect probe.
     pub fn told(&mut self, now: Mono, from: NodeId, number: u64, answers: bool, out: &mut Vec<Output>) {
         let Some(at) = self.trials.iter().position(|trial| trial.number == number) else { return };
         if !self.trials[at].helpers.remove(&from) {
@@ -246,7 +249,7 @@ impl Swim {
         }
     }
 
-    /// Takes what a member says of others, and of this node. Who is behind the times is told.
+    /// Handles a member's rumors about others and about this node. Replies to stale suspicions with the newer record.
     pub fn heard(&mut self, now: Mono, from: NodeId, rumours: Vec<Rumour>, config: &Config) -> Vec<Output> {
         let (mut out, mut stale) = (Vec::new(), Vec::new());
         for rumour in rumours {
@@ -261,7 +264,7 @@ impl Swim {
                 if is_believed {
                     self.refute(now, from, &rumour, &mut out);
                 } else if is_accusation {
-                    // This makes the sender probe, and the answer to that clears the accusation.
+                    // This makes the sender probe, and the ack clears the suspicion.
                     stale.push(self.own());
                 }
                 continue;
@@ -274,7 +277,7 @@ impl Swim {
             let was_well = standing.is_well();
             if is_believed && standing.hear(now, &rumour) {
                 out.extend(standing.judge(now, config).map(|state| Output::Changed { peer: about, state }));
-                // A worker can raise its own incarnation at will, and must not flood the cluster with that.
+                // A worker can raise its own incarnation at will, and must not flood the cluster that way.
                 let is_idle_talk = is_from_worker && was_well;
                 if !is_idle_talk && !self.workers.contains(&self.me) {
                     self.pass_on(about, &[from], &mut out);
@@ -292,7 +295,7 @@ impl Swim {
         out
     }
 
-    /// Says that this node is alive, in a life of its own that nobody has accused.
+    /// Refutes a suspicion of this node by announcing a higher incarnation.
     fn refute(&mut self, now: Mono, from: NodeId, rumour: &Rumour, out: &mut Vec<Output>) {
         let accused = !rumour.accusers.is_empty();
         if rumour.incarnation >= self.incarnation && accused {
@@ -302,7 +305,7 @@ impl Swim {
             let to = self.audience(&[from]);
             out.extend(to.into_iter().map(|to| self.said(to, vec![self.own()])));
         } else if rumour.incarnation > self.incarnation {
-            // Said in a former run.
+            // An incarnation from an earlier run of this node.
             self.incarnation = rumour.incarnation;
         }
         if accused {
@@ -323,7 +326,7 @@ impl Swim {
     fn pass_on(&mut self, about: NodeId, but: &[NodeId], out: &mut Vec<Output>) {
         let Some(rumour) = self.standings.get(&about).map(|standing| standing.rumour(about)) else { return };
         let mut to = self.audience(but);
-        // Whom it concerns can best say that it is not so.
+        // Notify the suspect too, which is best placed to refute (Lifeguard's buddy system).
         if self.local_health && !rumour.accusers.is_empty() {
             to.push(about);
         }
@@ -334,8 +337,8 @@ impl Swim {
         Output::Send { to, message: Message::News(rumours) }
     }
 
-    /// What a member is told along with a probe or an answer, if there is anything: first what is said of itself, then
-    /// what is newest.
+    /// Returns the rumors to piggyback on a probe or an ack, if there are any: those about the recipient first, then
+    /// the newest.
     pub fn news_for(&self, now: Mono, to: NodeId) -> Option<Output> {
         let standings = self.standings.iter();
         let mut news: Vec<_> = standings.filter_map(|(id, s)| s.told(now, TOLD).map(|at| (at, *id, s))).collect();
@@ -346,7 +349,7 @@ impl Swim {
         (!rumours.is_empty()).then(|| self.said(to, rumours))
     }
 
-    /// Takes `missed` out of the account: it passed without this node being there, which is then not well.
+    /// Moves all timers forward by `missed`, the time for which this node was stalled, and worsens its health score.
     pub fn shift(&mut self, missed: Duration) {
         self.feel_worse();
         for trial in &mut self.trials {

@@ -1,6 +1,8 @@
-//! What the election rests on, checked in every state that can be reached: the rules for a voter set without a log.
+//! Exhaustive model checking of the protocol behind the election: the rules for reconfiguring a voter set without a
+//! log.
 //!
-//! The shipped machine is checked message by message where its inside can be seen: `src/election/tests/check`.
+//! The production state machine is checked message by message in `src/election/tests/check`, where its internals are
+//! visible.
 
 mod mutants;
 mod rules;
@@ -9,7 +11,7 @@ mod state;
 use rules::{Broken, Rules};
 use stateright::{Checker, HasDiscoveries, Model};
 
-/// Returns how many states there are, all of which must be as they should be.
+/// Checks the invariants in every reachable state, and returns the number of states.
 fn count(rules: Rules) -> usize {
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let checker = rules.checker().finish_when(HasDiscoveries::AnyFailures).threads(threads).spawn_bfs().join();
@@ -27,7 +29,7 @@ fn four_servers_are_sound_in_every_state_of_two_terms() {
     assert_eq!(count(Rules { servers: 4, terms: 2, versions: 2, earlier: false, broken: Broken::Nothing }), 10_663);
 }
 
-/// For the rules as they were then, the authors of the protocol logged as many from TLC.
+/// For the earlier form of the rules, the protocol's authors logged the same number of states from TLC.
 #[test]
 #[ignore = "long: 13 million states"]
 fn long_four_servers_are_sound_in_every_state_of_four_terms() {

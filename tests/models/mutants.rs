@@ -1,6 +1,6 @@
-//! Rules left out one at a time: each must be missed, or the check has no teeth.
+//! Mutation tests: disables the rules one at a time. The checker must catch each, or it proves nothing.
 
-#![allow(clippy::disallowed_methods, reason = "it is measured how soon a harm is found")]
+#![allow(clippy::disallowed_methods, reason = "measures how soon a violation is found")]
 
 use std::time::{Duration, Instant};
 
@@ -8,17 +8,17 @@ use stateright::{Checker, HasDiscoveries, Model};
 
 use crate::rules::{Broken, Rules};
 
-/// How long a harm may take to be found.
+/// Time limit for finding a violation.
 const SOON: Duration = Duration::from_secs(60);
 
-/// Those that are found at once.
+/// Mutants that are caught at once.
 const QUICK: [Broken; 5] =
     [Broken::VoteInNewTerm, Broken::VotesOfMajority, Broken::VoterStepsDown, Broken::NewTermStepsDown, Broken::Overlap];
-/// Those that take many thousand states.
+/// Mutants that take many thousands of states to catch.
 const DEAR: [Broken; 4] =
     [Broken::VoteForNewerConfig, Broken::ConfigOnMajority, Broken::TermOnMajority, Broken::OnlyNewer];
 
-/// Leaves a rule out. Returns what is found to be wrong, and in how many steps.
+/// Disables a rule. Returns the violated invariant and the length of the counterexample.
 fn harm(broken: Broken) -> Option<(&'static str, usize)> {
     let rules = Rules { servers: 4, terms: 4, versions: 4, earlier: false, broken };
     let checker = rules.checker().finish_when(HasDiscoveries::AnyFailures).timeout(SOON).spawn_bfs().join();
@@ -33,7 +33,7 @@ fn is_missed(rules: &[Broken]) {
         let begun = Instant::now();
         let harm = harm(*broken);
         println!("without {broken:?}: {harm:?} after {:?}", begun.elapsed());
-        assert!(harm.is_some(), "nothing comes of it that {broken:?} is left out");
+        assert!(harm.is_some(), "disabling {broken:?} violates no invariant");
     }
 }
 

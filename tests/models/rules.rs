@@ -1,56 +1,61 @@
-//! The rules of `MongoLoglessDynamicRaft` (Schultz, Dardik, Tripakis), and the model that tries them in every order.
+//! A model of `MongoLoglessDynamicRaft` (Schultz, Dardik, Tripakis), Raft's election with logless reconfiguration.
+//!
+//! Each server has a term and a configuration, which is versioned by (term, version). Four actions are explored in
+//! every order: a server is elected by a quorum, a leader changes the configuration, a server adopts a newer
+//! configuration, and a server adopts a newer term. A leader may reconfigure only when a majority holds its
+//! configuration in its term, and only to a set whose quorums overlap the old ones. That keeps each term to one leader.
 
 use stateright::{Model, Property};
 
 use crate::state::{Server, State};
 
-/// A rule that is left out, to see that the check has teeth.
+/// A rule to disable, to verify that the checker catches its absence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Broken {
     Nothing,
-    /// A vote is given in a new term only.
+    /// A vote is granted only in a new term.
     VoteInNewTerm,
-    /// A vote is given only to one whose configuration is not older.
+    /// A vote is granted only to a candidate whose configuration is not older.
     VoteForNewerConfig,
-    /// More than half of the candidate's voters vote for it.
+    /// A candidate needs the votes of a majority of its voters.
     VotesOfMajority,
-    /// Who votes for another leads no more.
+    /// A leader that votes for another server steps down.
     VoterStepsDown,
-    /// Who hears of a newer term leads no more.
+    /// A leader that learns of a newer term steps down.
     NewTermStepsDown,
     /// Only a newer configuration is adopted.
     OnlyNewer,
-    /// It changes only when a majority holds exactly it.
+    /// The configuration changes only when a majority holds exactly the current one.
     ConfigOnMajority,
-    /// It changes only when a majority is in the leader's term.
+    /// The configuration changes only when a majority is in the leader's term.
     TermOnMajority,
-    /// Any majority of the old configuration meets any majority of the new one.
+    /// Every majority of the old configuration intersects every majority of the new one.
     Overlap,
 }
 
-/// The rules, and how far they are followed.
+/// The model and its bounds.
 #[derive(Clone, Copy, Debug)]
 pub struct Rules {
     pub servers: usize,
-    /// The greatest term and version; beyond them nothing is looked at.
+    /// The maximum term and version that are explored.
     pub terms: u8,
     pub versions: u8,
-    /// Whether the rules are those of an earlier form, which let one majority hold the configuration and another the term,
-    /// and did not ask whether the configuration is of the leader's term.
+    /// Whether to use an earlier form of the rules. It allowed one majority to hold the configuration and another the
+    /// term, and did not require the configuration to be of the leader's term.
     pub earlier: bool,
     pub broken: Broken,
 }
 
-/// What can happen. Servers are numbered in the order of the state.
+/// The model's actions. Servers are numbered by their position in the state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     /// A leader changes the voters.
     Reconfig { leader: usize, config: u8 },
-    /// One learns another's configuration.
+    /// A server adopts another's configuration.
     SendConfig { from: usize, to: usize },
-    /// One is elected by these voters.
+    /// A server is elected by `quorum`.
     BecomeLeader { leader: usize, quorum: u8 },
-    /// One learns another's term.
+    /// A server adopts another's term.
     UpdateTerms { from: usize, to: usize },
 }
 
@@ -65,7 +70,7 @@ impl Rules {
 
     fn may_vote(&self, servers: &[Server], voter: usize, candidate: usize) -> bool {
         let (voter, candidate) = (&servers[voter], &servers[candidate]);
-        // Without the first rule a vote is given again in the term in which it was given.
+        // Without the first rule, a server may vote again in a term in which it has voted.
         let again = !self.obeys(Broken::VoteInNewTerm) && voter.term == candidate.term + 1;
         (voter.term <= candidate.term || again)
             && (candidate.config_id() >= voter.config_id() || !self.obeys(Broken::VoteForNewerConfig))
@@ -81,7 +86,7 @@ impl Rules {
             && each(quorum).all(|voter| self.may_vote(servers, voter, leader))
     }
 
-    /// Tells whether a majority of the leader's voters hold its configuration and are in its term.
+    /// Returns whether a majority of the leader's voters holds its configuration and is in its term.
     fn is_settled(&self, servers: &[Server], leader: usize) -> bool {
         let own = servers[leader];
         let same_config =
@@ -129,7 +134,7 @@ impl Model for Rules {
     type State = State;
     type Action = Action;
 
-    /// All follow, in term 0, with one same configuration of any voters.
+    /// All servers start as followers in term 0, sharing any non-empty configuration.
     fn init_states(&self) -> Vec<State> {
         let start = |config| vec![Server { version: 1, config, ..Server::default() }; self.servers];
         self.sets().skip(1).map(|config| State::of(&start(config))).collect()
@@ -207,7 +212,7 @@ fn is_quorum(set: u8, of: u8) -> bool {
     set & !of == 0 && set.count_ones() * 2 > of.count_ones()
 }
 
-/// Tells whether any majority of one configuration meets any of another.
+/// Returns whether every majority of one configuration intersects every majority of the other.
 fn overlap(a: u8, b: u8) -> bool {
     let quorums = |of: u8| (0..16_u8).filter(move |set| is_quorum(*set, of));
     quorums(a).all(|one| quorums(b).all(|other| one & other != 0))

@@ -1,27 +1,27 @@
-//! A state of the model: what each server knows, packed into one number, and the same for all orders of the servers.
+//! The model's state: all servers packed into one number, with symmetry reduction over their order.
 
-/// How many servers there are at most.
+/// Maximum number of servers.
 pub const MOST: usize = 4;
-/// How many bits a server takes.
+/// Bits per server.
 const WIDTH: usize = 14;
 
-/// What a server knows.
+/// The state of one server.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Server {
-    /// The newest term it takes part in.
+    /// The server's current term.
     pub term: u8,
-    /// Whether it leads that term.
+    /// Whether the server leads that term.
     pub primary: bool,
     /// The version of its configuration.
     pub version: u8,
     /// The term of its configuration.
     pub config_term: u8,
-    /// Who votes, a bit each.
+    /// The voters, one bit each.
     pub config: u8,
 }
 
 impl Server {
-    /// Returns the name of its configuration; a newer one is greater.
+    /// Returns the ID of the server's configuration. A newer one is greater.
     pub fn config_id(&self) -> (u8, u8) {
         (self.config_term, self.version)
     }
@@ -43,12 +43,12 @@ impl Server {
     }
 }
 
-/// All servers, in the order that makes the number the least.
+/// All servers, in the order that gives the smallest number.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct State(u64);
 
 impl State {
-    /// Makes the state of these servers, whose order is of no account.
+    /// Creates the canonical state of `servers`, which is independent of their order.
     pub fn of(servers: &[Server]) -> Self {
         let mut least = u64::MAX;
         for order in orders(servers.len()) {
@@ -79,12 +79,12 @@ impl std::fmt::Debug for State {
     }
 }
 
-/// Returns a set of servers after they are put in another order: server `order[i]` becomes server i.
+/// Permutes a set of servers: server `order[i]` becomes server `i`.
 fn permute(set: u8, order: &[usize]) -> u8 {
     order.iter().enumerate().fold(0, |new, (to, from)| new | (set >> from & 1) << to)
 }
 
-/// Lists all orders of so many servers.
+/// Lists all permutations of `count` servers.
 fn orders(count: usize) -> &'static [Vec<usize>] {
     static ORDERS: std::sync::OnceLock<Vec<Vec<Vec<usize>>>> = std::sync::OnceLock::new();
     &ORDERS.get_or_init(|| (0..=MOST).map(all_orders).collect())[count]

@@ -1,4 +1,4 @@
-//! Pods that fail by the thousand: the node and their neighbours go on, and their user is told why.
+//! Pods that fail by the thousand: the node and other pods keep running, and Events give the reason.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -31,7 +31,7 @@ fn a_thousand_pods_that_crash_or_find_no_room_harm_no_neighbour() {
     let waits = |pod: &&Value| pod["containerStatuses"][0]["state"]["waiting"]["reason"] == "CrashLoopBackOff";
     let has_no_room = |pod: &&Value| pod["conditions"][0]["message"].to_string().contains("1 Too many pods");
     let counts = (pods.len(), pods.iter().filter(waits).count(), pods.iter().filter(has_no_room).count());
-    assert_eq!(counts, (1_002, 108, 892), "a node takes 110");
+    assert_eq!(counts, (1_002, 108, 892), "a node runs 110 pods");
     let told: BTreeSet<String> =
         view.list(&kinds::EVENT, None).map(|event| event.value()["reason"].to_string()).collect();
     assert!(told.contains("\"BackOff\"") && told.contains("\"FailedScheduling\""), "{told:?}");

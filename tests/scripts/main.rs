@@ -1,12 +1,14 @@
-//! Golden scripts: stories of a node, told by commands and what comes of them.
+//! Golden-file tests: scripted scenarios of one node, written as commands and their expected output.
 //!
-//!     cargo test --test scripts               compares
-//!     UPDATE=1 cargo test --test scripts      writes what comes of them into the scripts; read the difference
+//! ```text
+//! cargo test --test scripts               compares the output
+//! UPDATE=1 cargo test --test scripts      writes the output into the scripts; review the diff
+//! ```
 //!
-//! A script is blocks of a command, `---` and what came of it, with a blank line after. Lines that are indented go on
-//! with the command (its manifest), lines with `#` are remarks. Names that hold hashes are replaced by short ones:
-//! `web-A`, `web-B` are the ReplicaSets of `web` in the order of their appearance, `web-A-1` is the first one's first
-//! pod. The commands are described at [`story::Story::tell`].
+//! A script consists of blocks: a command, `---`, its output and a blank line. Indented lines continue the command with
+//! its manifest, and lines that start with `#` are comments. Names that contain hashes are replaced by short ones:
+//! `web-A` and `web-B` are the ReplicaSets of `web` in order of appearance, and `web-A-1` is the first pod of the
+//! first. The commands are described at `Scenario::execute`.
 
 mod failing;
 #[path = "../harness/mod.rs"]
@@ -21,7 +23,7 @@ mod writes;
 
 use std::path::{Path, PathBuf};
 
-/// Makes a test of every script, and one that none was forgotten.
+/// Generates a test for each script, and one that checks that the list is complete.
 macro_rules! scripts {
     ($($name:ident)*) => {
         $(#[test]

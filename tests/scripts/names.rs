@@ -1,21 +1,21 @@
-//! Short names for what has a hash in its name.
+//! Stable short names for objects whose names contain a hash.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use skein::object::{Key, kinds};
 use skein::store::Entry;
 
-/// Which short name stands for which real one. Longer real names come first, so that none hides another.
+/// Maps real names to short ones. Longer real names come first, so that no name shadows another.
 #[derive(Default)]
 pub struct Names {
     pairs: Vec<(String, String)>,
     uids: BTreeSet<String>,
-    /// How many children of a kind an owner has had.
+    /// Number of children of each kind that an owner has had.
     children: BTreeMap<(String, &'static str), u8>,
 }
 
 impl Names {
-    /// Gives an object a short name if it needs one.
+    /// Assigns an object a short name if it needs one.
     pub fn notice(&mut self, entry: &Entry) {
         self.uids.insert(entry.uid.to_string());
         let object = entry.value();
@@ -33,19 +33,19 @@ impl Names {
         self.pairs.sort_by_key(|(real, _)| std::cmp::Reverse(real.len()));
     }
 
-    /// Replaces real names by short ones.
+    /// Replaces real names with short ones.
     pub fn short(&self, text: &str) -> String {
         let text = self.pairs.iter().fold(text.to_owned(), |text, (real, short)| text.replace(real, short));
         self.uids.iter().fold(text, |text, uid| text.replace(uid, "UID"))
     }
 
-    /// Replaces a short name by the real one.
+    /// Returns the real name for a short one.
     pub fn real(&self, name: &str) -> String {
         self.pairs.iter().find(|(_, short)| short == name).map_or(name, |(real, _)| real).to_owned()
     }
 }
 
-/// A letter for a ReplicaSet or a revision, a number for a pod or a slice.
+/// Returns a letter for a ReplicaSet or a revision, and a number for a pod or an EndpointSlice.
 fn name_of(key: &Key, taken: u8) -> Option<String> {
     if [&kinds::REPLICA_SET, &kinds::CONTROLLER_REVISION].contains(&key.kind) {
         Some(char::from(b'A' + taken).to_string())

@@ -1,6 +1,6 @@
-//! How many pods the scheduler places in a second, by itself.
+//! Benchmark of the scheduler alone, in pods per second.
 
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "it is timed")]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "the benchmark measures wall time")]
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -36,7 +36,7 @@ fn node(n: usize) -> Value {
             "conditions": conditions.map(|(name, status)| json!({"type": name, "status": status}))}})
 }
 
-/// Every pod wants a kind of node, a node without its siblings, and its app spread over the zones.
+/// Builds a pod with a node selector, anti-affinity to its siblings, and a spread constraint over the zones.
 fn pod(n: usize, node: Option<usize>) -> Value {
     const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
     let app = format!("app-{}", n / REPLICAS);

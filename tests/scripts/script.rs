@@ -1,14 +1,14 @@
-//! Reads a script, runs it, and compares or rewrites what came of it.
+//! Parses and runs a script, and compares or updates its expected output.
 
 use std::fs;
 use std::path::Path;
 
 use crate::story::Story;
 
-/// A command and what is said to come of it.
+/// A command and its expected output.
 #[derive(Default)]
 struct Block {
-    /// Remarks and blank lines before it, as they are.
+    /// The comments and blank lines before the command, verbatim.
     head: Vec<String>,
     command: Vec<String>,
     expected: Vec<String>,
@@ -17,7 +17,7 @@ struct Block {
 /// Runs a script.
 ///
 /// # Panics
-/// If something else comes of it than it says, unless it is to be rewritten.
+/// If the output differs from the expected one, unless `UPDATE` is set.
 pub fn check(path: &Path) {
     let text = fs::read_to_string(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
     let (mut story, mut written, mut wrong) = (Story::begin(), Vec::new(), None);

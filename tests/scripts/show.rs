@@ -1,10 +1,10 @@
-//! One line for what is to be known of an object.
+//! One-line summaries of objects for the scripts' output.
 
 use serde_json::Value;
 use skein::object::kinds;
 use skein::store::Entry;
 
-/// Describes an object; `None` for what no story is about.
+/// Describes an object, or returns `None` for kinds that scenarios ignore.
 pub fn line(entry: &Entry) -> Option<String> {
     let object = entry.value();
     let kind = entry.key.kind;
@@ -29,7 +29,7 @@ pub fn line(entry: &Entry) -> Option<String> {
     Some(format!("{}: {said}{terminating}", title(entry)))
 }
 
-/// Describes what was told of an object.
+/// Describes an Event.
 pub fn event(entry: &Entry) -> String {
     let event = entry.value();
     let about = &event["involvedObject"];
@@ -41,7 +41,7 @@ pub fn event(entry: &Entry) -> String {
     format!("  {kind} {name}: {}: {}{times}", text(&event["reason"]), text(&event["message"]))
 }
 
-/// Names an object: its kind, its namespace if that is not the usual one, its name.
+/// Returns an object's kind, its namespace unless that is `default`, and its name.
 pub fn title(entry: &Entry) -> String {
     let (kind, key) = (entry.key.kind.singular, &entry.key);
     match &*key.namespace {

@@ -1,5 +1,5 @@
-//! Many machines on one clock: links of 1 to 20 ms that lose messages, members that die, stall, or are cut off from one
-//! another. A stalled member does nothing; what came meanwhile waits, and its clock is the first that it looks at after.
+//! A simulator for many failure detectors on one clock. Links take 1 to 20 ms and lose messages, and members die, stall
+//! or are partitioned. A stalled member does nothing and its messages queue up. When it wakes, it handles a tick first.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +19,7 @@ enum Event {
     Wakes,
 }
 
-/// How often and how long a member stalls, in milliseconds.
+/// Ranges for the interval between a member's stalls and for their duration, in milliseconds.
 #[derive(Clone, Copy)]
 pub struct Stalls {
     pub every: (u64, u64),
@@ -30,7 +30,7 @@ struct Member {
     id: NodeId,
     machine: Membership,
     dead: bool,
-    /// Since when it does nothing, and what waits.
+    /// The start of the current stall, and the messages queued during it.
     stalled: Option<Mono>,
     waiting: Vec<(usize, Message)>,
     stalls: Option<Stalls>,
@@ -43,11 +43,11 @@ pub struct Flock {
     queue: BTreeMap<(Mono, u64), (usize, Event)>,
     serial: u64,
     random: StdRng,
-    /// Of a thousand messages so many are lost.
+    /// Message loss, per thousand.
     lost: u32,
-    /// From whom to whom nothing comes.
+    /// The cut links, as (from, to).
     pub cut: BTreeSet<(usize, usize)>,
-    /// When who came to see whom how.
+    /// State changes, as (time, observer, member, state).
     pub changes: Vec<(Duration, usize, usize, State)>,
     pub sent: usize,
 }
@@ -97,7 +97,7 @@ impl Flock {
         self.members.iter_mut().for_each(|member| member.machine.set_workers(workers.clone()));
     }
 
-    /// Has a member tell all others a rumour.
+    /// Makes a member send a rumor to all others.
     pub fn spread(&mut self, from: usize, about: usize, incarnation: u64, accusers: &[usize]) {
         let accusers = accusers.iter().map(|at| self.members[*at].id).collect();
         let message = Message::News(vec![Rumour { about: self.members[about].id, incarnation, accusers }]);
@@ -108,7 +108,7 @@ impl Flock {
         self.members[at].dead = true;
     }
 
-    /// From now on a member stalls now and then.
+    /// Makes a member stall periodically from now on.
     pub fn stalls(&mut self, at: usize, stalls: Stalls) {
         self.members[at].stalls = Some(stalls);
         let wait = self.draw((0, stalls.every.1));
@@ -184,7 +184,7 @@ impl Flock {
         if self.cut.contains(&(from, to)) || self.random.random_ratio(self.lost, 1_000) {
             return;
         }
-        let message = Message::of_bytes(&message.to_bytes()).expect("it reads what it writes");
+        let message = Message::of_bytes(&message.to_bytes()).expect("the message round-trips");
         let hash = (from.min(to) * 7_919 + from.max(to) * 104_729) as u64 % 19_000;
         let arrives = self.now + Duration::from_micros(1_000 + hash);
         self.post(arrives, to, Event::Arrives { from, message });

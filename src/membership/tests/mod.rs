@@ -1,4 +1,4 @@
-//! Stories of two to five members on a clock.
+//! Failure detector scenarios on virtual time.
 
 use super::*;
 
@@ -16,18 +16,18 @@ fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
 }
 
-/// One machine whose peers answer or not.
+/// One failure detector with scripted peers.
 struct Rig {
     machine: Membership,
     now: Mono,
     start: Mono,
-    /// Who answers.
+    /// The peers that ack probes.
     answering: BTreeSet<NodeId>,
-    /// Whether members that are asked about another say that it answers.
+    /// Whether indirect probes succeed.
     helpers_reach_all: bool,
-    /// Time since the start and what changed.
+    /// The state changes, with their time since the start.
     changes: Vec<(Duration, NodeId, State)>,
-    /// How many probes each tick sent.
+    /// Number of probes sent in each tick.
     probes: Vec<usize>,
 }
 
@@ -97,7 +97,7 @@ fn a_cut_member_is_unreachable_after_two_seconds_and_lost_after_seven() {
     }
 }
 
-/// Runs for so many seconds while the hosts of some are dialled every second, and refuse.
+/// Runs for `seconds` while the hosts of `refusing` refuse a connection every second.
 fn refuse(rig: &mut Rig, refusing: &[u8], seconds: u64) {
     for _ in 0..seconds {
         for peer in refusing {
@@ -108,7 +108,7 @@ fn refuse(rig: &mut Rig, refusing: &[u8], seconds: u64) {
     }
 }
 
-/// When a member came to be how, in seconds since the start.
+/// Returns the state changes of `peer`, in seconds since the start.
 fn history(rig: &Rig, peer: u8) -> Vec<(u64, State)> {
     let changes = rig.changes.iter().filter(|(_, of, _)| *of == id(peer));
     changes.map(|(at, _, state)| (at.as_secs(), *state)).collect()
@@ -124,7 +124,7 @@ fn one_whose_host_refuses_is_unreachable_at_once_and_lost_after_thirty_seconds()
         let [(first, State::Unreachable), (second, State::Lost)] = history(&rig, 2)[..] else {
             panic!("of {peers}: {:?}", rig.changes)
         };
-        // Of many it takes a while until it is its turn.
+        // In a large cluster it takes a while until the member is probed.
         assert!((10..if peers == 3 { 12 } else { 15 }).contains(&first), "of {peers}: {first}");
         assert!((first + 28..=41).contains(&second), "of {peers}: {first} and {second}");
         refuse(&mut rig, &[2], 5);
@@ -148,7 +148,7 @@ fn a_host_that_falls_silent_has_no_grace() {
         rig.run(ms(3_000));
         assert_eq!(rig.machine.state(&id(2)), State::Lost, "of {peers}");
         refuse(&mut rig, &[2], 3);
-        assert_eq!(rig.machine.state(&id(2)), State::Lost, "it comes up again, and what was lost stays so");
+        assert_eq!(rig.machine.state(&id(2)), State::Lost, "a lost member stays lost when its host comes back");
     }
 }
 
@@ -158,8 +158,8 @@ fn a_refusal_says_nothing_of_one_that_answers() {
         let mut rig = Rig::new(peers);
         rig.run(ms(3_000));
         refuse(&mut rig, &[1, 9], 20);
-        assert_eq!(rig.changes, [], "of {peers}: answers come another way");
-        assert_eq!(rig.machine.handle(rig.now, Input::Refused(id(99))), [], "a stranger");
+        assert_eq!(rig.changes, [], "of {peers}: acks arrive over another connection");
+        assert_eq!(rig.machine.handle(rig.now, Input::Refused(id(99))), [], "an unknown node");
     }
 }
 
@@ -212,18 +212,18 @@ fn an_answer_to_no_probe_of_ours_says_nothing() {
         rig.receive(id(9), Message::Ack(number));
     }
     assert_eq!(rig.machine.state(&id(1)), State::Lost);
-    assert_eq!(rig.machine.state(&id(9)), State::Lost, "a stranger is lost");
+    assert_eq!(rig.machine.state(&id(9)), State::Lost, "an unknown node is lost");
 }
 
 #[test]
 fn a_node_that_was_suspended_declares_nobody_lost() {
     let mut rig = Rig::new(4);
     rig.run(ms(3_000));
-    // A probe is on its way when the lid closes.
+    // A probe is in flight when the machine is suspended.
     rig.answering.clear();
     rig.run(ms(500));
     rig.now = rig.now + ms(30_000);
-    // An answer that is not to the oldest probe comes before the first tick.
+    // An ack that is not for the oldest probe arrives before the first tick.
     rig.receive(id(1), Message::Ack(1));
     rig.answering = (1..=4).map(id).collect();
     rig.run(ms(5_000));
@@ -287,12 +287,13 @@ fn who_is_lost_stays_lost_when_few_become_many() {
     rig.machine.handle(rig.now, Input::Members((1..=40).map(id).collect()));
     rig.run(ms(10_000));
     assert_eq!((rig.changes.len(), rig.machine.state(&id(7))), (2, State::Lost), "{:?}", rig.changes);
-    // It hears of it and says that it lives.
+    // The member learns of the suspicion and refutes it.
     rig.receive(id(7), news(7, 1, &[]));
     assert_eq!(rig.machine.state(&id(7)), State::Alive);
 }
 
-/// One of many falls silent. Returns who is asked about it and who is told, if one of three helpers reaches it or none.
+/// Silences one member of a large cluster. Returns the helpers asked and the members notified. With `reached`, one of
+/// three helpers reaches it.
 fn silence(reached: bool) -> (Vec<NodeId>, Vec<NodeId>) {
     let mut rig = Rig::new(20);
     rig.run(ms(1_000));
@@ -339,7 +340,7 @@ fn the_accused_refutes_and_who_is_behind_the_times_is_told() {
     assert!(outputs.contains(&Output::Send { to: id(3), message: news(0, 5, &[]) }), "{outputs:?}");
     assert_eq!(outputs.len(), 5, "and four others: {outputs:?}");
     let outputs = rig.machine.handle(rig.now, input(id(4), news(0, 4, &[6])));
-    assert_eq!(outputs, [Output::Send { to: id(4), message: news(0, 5, &[]) }], "that is over");
+    assert_eq!(outputs, [Output::Send { to: id(4), message: news(0, 5, &[]) }], "the suspicion is already refuted");
 
     rig.receive(id(9), news(8, 3, &[]));
     let outputs = rig.machine.handle(rig.now, input(id(4), news(8, 2, &[6])));
@@ -354,7 +355,7 @@ fn the_accused_of_many_has_less_time_than_the_accused_of_one() {
     rig.run(ms(1_000));
     rig.receive(id(1), news(8, 0, &[1]));
     rig.receive(id(1), news(9, 0, &[1, 2, 3]));
-    // Their own answers would clear them. Others reach them, so this node adds no accusation.
+    // Their own acks would clear the suspicion. Helpers reach them, so this node does not become an accuser.
     rig.answering.retain(|peer| ![id(8), id(9)].contains(peer));
     rig.helpers_reach_all = true;
     rig.run(ms(20_000));

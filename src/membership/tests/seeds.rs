@@ -1,9 +1,9 @@
-//! What flocks of many seeds keep to.
+//! Properties of the failure detector over many simulation seeds.
 
 use super::flock::{Flock, Stalls};
 use super::*;
 
-/// A death: how long until the last of the others sees it as unreachable, and as lost.
+/// Kills one member. Returns the time until all others see it as unreachable, and as lost.
 fn death(count: usize, seed: u64) -> (Duration, Duration) {
     let mut flock = Flock::new(count, seed, 10, Config::default());
     flock.run(ms(5_000 + seed * 37 % 400));
@@ -18,7 +18,7 @@ fn death(count: usize, seed: u64) -> (Duration, Duration) {
         times.push(flock.now.since(died));
     }
     let others = flock.changes.iter().filter(|(_, _, of, state)| *of != dead && *state == State::Lost).count();
-    assert_eq!(others, 0, "seed {seed}: somebody else is lost");
+    assert_eq!(others, 0, "seed {seed}: a live member is lost");
     (times[0], times[1])
 }
 
@@ -53,8 +53,8 @@ fn long_a_death_is_seen_by_all_of_few_in_three_seconds_and_of_many_in_five() {
     deaths(100, 1_000, ms(5_000));
 }
 
-/// Runs a flock of which every tenth member stalls. Returns how often a member that never did was held for dead, by
-/// anybody. Nobody is ever silent for as long as it takes to be lost.
+/// Runs a cluster in which every tenth member stalls. Returns how often any node saw a member that never stalled as
+/// unreachable. No stall is long enough to make a member lost.
 fn false_deaths(count: usize, seed: u64, long: (u64, u64), time: Duration, local_health: bool) -> usize {
     let stalling = count.div_ceil(10);
     let mut flock = Flock::new(count, seed, 10, Config { local_health, ..Config::default() });
@@ -68,13 +68,13 @@ fn false_deaths(count: usize, seed: u64, long: (u64, u64), time: Duration, local
     flock.changes.iter().filter(|(_, _, of, state)| *of >= stalling && *state == State::Unreachable).count()
 }
 
-/// Returns how many deaths of that kind many seeds show: with stalls to 1.5 s, to 5 s, and to 5 s without local health.
+/// Returns the false positives over many seeds: with stalls up to 1.5 s, up to 5 s, and up to 5 s without local health.
 fn stalls(count: usize, seeds: u64, time: Duration) -> [usize; 3] {
     let deaths = [(1_500, true), (5_000, true), (5_000, false)]
         .map(|(long, health)| (0..seeds).map(|seed| false_deaths(count, seed, (100, long), time, health)).sum());
     println!(
-        "{count} members, a tenth stalls, {seeds} seeds of {time:?}: no pod moved; false deaths of who never stalled: {} \
-         with stalls to 1.5 s; to 5 s {}, without local health {}",
+        "{count} members, a tenth stalls, {seeds} seeds of {time:?}: no pod moved; false positives among healthy \
+         members: {} with stalls to 1.5 s; to 5 s {}, without local health {}",
         deaths[0], deaths[1], deaths[2]
     );
     deaths
@@ -82,9 +82,9 @@ fn stalls(count: usize, seeds: u64, time: Duration) -> [usize; 3] {
 
 fn doubt(few: (u64, Duration), many: (usize, u64, Duration)) {
     let [short, with, without] = stalls(10, few.0, few.1);
-    assert!(without >= 100, "the test does not strain it: {without}");
+    assert!(without >= 100, "too few false positives without local health: {without}");
     assert!(without >= 100 * short.max(with), "{short} and {with} against {without}");
-    // What many have found outweighs one that stalls, even if it does not doubt itself.
+    // In a large cluster the findings of many outweigh one stalling node, even without local health.
     let [short, with, _] = stalls(many.0, many.1, many.2);
     assert_eq!((short, with), (0, 0));
 }
@@ -108,7 +108,7 @@ fn a_member_behind_one_bad_link_is_degraded_and_not_lost_while_two_others_reach_
         few.run(ms(120_000));
         assert_eq!((few.state(0, 1), few.state(1, 0)), (State::Unreachable, State::Unreachable));
         assert_eq!(few.changes.len(), 2, "{:?}", few.changes);
-        // With the last but one of those that reach it, it is lost.
+        // Once only one helper reaches the member, it is lost.
         few.cut.extend([(2, 1), (3, 1)]);
         few.run(ms(12_000));
         assert_eq!(few.state(0, 1), State::Lost);
@@ -125,7 +125,7 @@ fn a_member_behind_one_bad_link_is_degraded_and_not_lost_while_two_others_reach_
 
 #[test]
 fn a_link_that_comes_and_goes_is_left_alone_until_it_is_steady() {
-    // So a connection does that loses half of its packets: nothing for seconds, then all again.
+    // A connection that loses half of its packets behaves like this: nothing for seconds, then everything again.
     let mut few = Flock::new(5, 1, 10, Config::default());
     for _ in 0..40 {
         few.cut.insert((0, 1));
@@ -160,7 +160,7 @@ fn halves_that_are_cut_lose_each_other_and_are_back_at_once() {
     println!("40 members, halves: all alive {:?} after the heal", flock.now.since(healed));
 }
 
-/// Lets a flock lose one message in twenty. Nobody may be lost.
+/// Runs a cluster that loses one message in twenty. No member may be declared lost.
 fn lossy(count: usize, seed: u64, time: Duration) {
     let mut flock = Flock::new(count, seed, 50, Config::default());
     flock.run(time);

@@ -1,4 +1,4 @@
-//! Failure detection in a large cluster in which most members are workers, whose rumours are not believed.
+//! Failure detection in a large cluster in which most members are workers, whose rumors are not trusted.
 
 use super::flock::Flock;
 use super::*;

@@ -152,7 +152,7 @@ fn written() -> u64 {
     number("/proc/self/io", "write_bytes")
 }
 
-/// One engine, one size of group; in this process.
+/// Benchmarks one engine with one batch size in this process.
 fn run(engine: &str, group: usize, folder: &Path) {
     let _ = std::fs::remove_dir_all(folder);
     std::fs::create_dir_all(folder).expect("makes");

@@ -39,13 +39,13 @@ fn with_payload(mut message: Message, payload: u16) -> Message {
 }
 
 fn ask(message: &Message) -> Outcome {
-    decide(&routes(), DOMAIN, &message.to_vec().expect("it encodes"), false)
+    decide(&routes(), DOMAIN, &message.to_vec().expect("encoding succeeds"), false)
 }
 
 fn sent(outcome: Outcome) -> (Message, usize) {
     let Outcome::Send(reply) = outcome else { panic!("not an answer: {outcome:?}") };
-    let bytes = reply.encode().expect("it encodes");
-    (Message::from_vec(&bytes).expect("it decodes"), bytes.len())
+    let bytes = reply.encode().expect("encoding succeeds");
+    (Message::from_vec(&bytes).expect("decoding succeeds"), bytes.len())
 }
 
 #[test]
@@ -89,7 +89,7 @@ fn an_answer_is_cut_to_what_the_client_takes() {
         (plain, true, 65_535, false),
     ];
     for (query, stream, limit, cut) in table {
-        let packet = query.to_vec().expect("it encodes");
+        let packet = query.to_vec().expect("encoding succeeds");
         let (answer, length) = sent(decide(&routes(), DOMAIN, &packet, stream));
         assert!(length <= limit, "{length} > {limit}");
         assert_eq!(answer.metadata.truncation, cut);
@@ -168,7 +168,7 @@ fn what_is_no_query_is_ignored_and_what_is_garbled_is_said_to_be() {
     let mut response = query(WEB, RecordType::A);
     response.metadata.message_type = MessageType::Response;
     assert!(matches!(ask(&response), Outcome::Ignore));
-    let packet = query(WEB, RecordType::A).to_vec().expect("it encodes");
+    let packet = query(WEB, RecordType::A).to_vec().expect("encoding succeeds");
     let mut ignored = 0;
     for length in 0..packet.len() {
         match decide(&routes(), DOMAIN, &packet[..length], false) {
@@ -183,7 +183,7 @@ proptest::proptest! {
     #[test]
     fn no_packet_is_too_much(packet in proptest::collection::vec(proptest::prelude::any::<u8>(), 0..64), at in 0..40usize) {
         decide(&routes(), DOMAIN, &packet, false);
-        let mut query = query(WEB, RecordType::A).to_vec().expect("it encodes");
+        let mut query = query(WEB, RecordType::A).to_vec().expect("encoding succeeds");
         for (byte, noise) in query.iter_mut().skip(at).zip(&packet) {
             *byte ^= noise;
         }

@@ -16,7 +16,7 @@ fn question() -> Query {
 fn packet() -> Vec<u8> {
     let mut message = Message::new(4_711, MessageType::Query, OpCode::Query);
     message.add_query(question());
-    message.to_vec().expect("it encodes")
+    message.to_vec().expect("encoding succeeds")
 }
 
 fn forwarder(servers: Vec<SocketAddr>) -> Forwarder {
@@ -24,7 +24,7 @@ fn forwarder(servers: Vec<SocketAddr>) -> Forwarder {
 }
 
 fn answer(query: &[u8], last: u8) -> Message {
-    let query = Message::from_vec(query).expect("it decodes");
+    let query = Message::from_vec(query).expect("decoding succeeds");
     let mut answer = Message::response(query.metadata.id, OpCode::Query);
     answer.add_queries(query.queries.iter().cloned());
     answer.add_answer(Record::from_rdata(query.queries[0].name().clone(), 60, RData::A(A::new(192, 0, 2, last))));
@@ -39,7 +39,7 @@ async fn server(behave: fn(&[u8]) -> Vec<Vec<u8>>) -> SocketAddr {
         let mut buffer = [0; 2_048];
         while let Ok((length, client)) = socket.recv_from(&mut buffer).await {
             for packet in behave(&buffer[..length]) {
-                socket.send_to(&packet, client).await.expect("it is sent");
+                socket.send_to(&packet, client).await.expect("send succeeds");
             }
         }
     });
@@ -47,7 +47,7 @@ async fn server(behave: fn(&[u8]) -> Vec<Vec<u8>>) -> SocketAddr {
 }
 
 fn honest(query: &[u8]) -> Vec<Vec<u8>> {
-    vec![answer(query, 1).to_vec().expect("it encodes")]
+    vec![answer(query, 1).to_vec().expect("encoding succeeds")]
 }
 
 fn silent(_: &[u8]) -> Vec<Vec<u8>> {
@@ -58,12 +58,12 @@ fn failing(query: &[u8]) -> Vec<Vec<u8>> {
     let mut answer = answer(query, 1);
     answer.answers.clear();
     answer.metadata.response_code = ResponseCode::ServFail;
-    vec![answer.to_vec().expect("it encodes")]
+    vec![answer.to_vec().expect("encoding succeeds")]
 }
 
 async fn forwarded(servers: Vec<SocketAddr>) -> Result<Message, ForwardError> {
     let bytes = forwarder(servers).forward(&packet(), &question(), false).await?;
-    Ok(Message::from_vec(&bytes).expect("it decodes"))
+    Ok(Message::from_vec(&bytes).expect("decoding succeeds"))
 }
 
 #[tokio::test]
@@ -107,13 +107,13 @@ async fn without_an_answer_there_is_an_error() {
 #[tokio::test]
 async fn forged_answers_are_passed_over() {
     let forging = server(|query| {
-        let real = answer(query, 1).to_vec().expect("it encodes");
-        let mut other_id = answer(query, 66).to_vec().expect("it encodes");
+        let real = answer(query, 1).to_vec().expect("encoding succeeds");
+        let mut other_id = answer(query, 66).to_vec().expect("encoding succeeds");
         other_id[0] ^= 0xff;
         let mut other_name = answer(query, 67);
         other_name.queries[0].set_name(Name::from_ascii("example.org.").expect("a name"));
         let no_answer = query.to_vec();
-        vec![vec![], vec![0; 5], other_id, other_name.to_vec().expect("it encodes"), no_answer, real]
+        vec![vec![], vec![0; 5], other_id, other_name.to_vec().expect("encoding succeeds"), no_answer, real]
     });
     let answer = forwarded(vec![forging.await]).await.expect("an answer");
     assert_eq!(answer.answers[0].to_string(), "Example.com. 60 IN A 192.0.2.1");
@@ -131,13 +131,13 @@ async fn a_cut_answer_is_asked_for_again_over_tcp() {
         let mut cut = answer(&buffer[..length], 1);
         cut.answers.clear();
         cut.metadata.truncation = true;
-        udp.send_to(&cut.to_vec().expect("it encodes"), client).await.expect("it is sent");
+        udp.send_to(&cut.to_vec().expect("encoding succeeds"), client).await.expect("send succeeds");
     });
     tokio::spawn(async move {
         let (mut stream, _) = tcp.accept().await.expect("a client");
         let mut query = vec![0; usize::from(stream.read_u16().await.expect("a length"))];
         stream.read_exact(&mut query).await.expect("a query");
-        let whole = answer(&query, 2).to_vec().expect("it encodes");
+        let whole = answer(&query, 2).to_vec().expect("encoding succeeds");
         stream.write_u16(u16::try_from(whole.len()).expect("it fits")).await.expect("sent");
         stream.write_all(&whole).await.expect("sent");
     });
@@ -164,7 +164,7 @@ async fn the_file_is_read_and_ourselves_left_out() {
     let file = folder.path().join("resolv.conf");
     let text = "# by hand\nsearch lan\nnameserver 10.96.0.10\nnameserver 192.0.2.53\n nameserver\t2001:db8::53 \n\
         nameserver fe80::1%eth0\nnameserver\noptions ndots:5\nnameserver 192.0.2.54\nnameserver 192.0.2.55\n";
-    std::fs::write(&file, text).expect("it is written");
+    std::fs::write(&file, text).expect("write succeeds");
     let own = Ipv4Addr::new(10, 96, 0, 10).into();
     let forwarder = Forwarder::new(Upstreams::File(file), own, PATIENCE, 1);
     let servers: Vec<_> = forwarder.servers().await.iter().map(ToString::to_string).collect();

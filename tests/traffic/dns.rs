@@ -214,15 +214,15 @@ fn one_pod_cannot_take_all_room() {
             while let Ok((length, client)) = upstream.recv_from(&mut packet).await {
                 packet[2] |= 0x80;
                 if packet[13..].starts_with(b"known") {
-                    upstream.send_to(&packet[..length], client).await.expect("it is sent");
+                    upstream.send_to(&packet[..length], client).await.expect("send succeeds");
                 }
             }
         });
         let _held = flooder.within(move || {
             let socket = std::net::UdpSocket::bind("0.0.0.0:0").expect("a socket");
-            socket.set_read_timeout(Some(LONG)).expect("it is set");
+            socket.set_read_timeout(Some(LONG)).expect("socket option is set");
             for _ in 0..9 {
-                socket.send_to(b"id\x01\0\0\x01\0\0\0\0\0\0\x04slow\0\0\x01\0\x01", at).expect("it is sent");
+                socket.send_to(b"id\x01\0\0\x01\0\0\0\0\0\0\x04slow\0\0\x01\0\x01", at).expect("send succeeds");
             }
             socket.recv(&mut [0; 512]).expect("the flooding client gets an error response");
             [(); 9].map(|()| std::net::TcpStream::connect(at).expect("a connection"))
@@ -242,10 +242,10 @@ async fn send_back(echo: UdpSocket, to: SocketAddrV4) {
         let (echo, packet) = (Arc::clone(&echo), buffer[..length].to_vec());
         tokio::spawn(async move {
             let back = UdpSocket::bind("0.0.0.0:0").await.expect("a socket");
-            back.send_to(&packet, to).await.expect("it is sent");
+            back.send_to(&packet, to).await.expect("send succeeds");
             let mut answer = [0; 2_048];
             let (length, _) = back.recv_from(&mut answer).await.expect("an answer");
-            echo.send_to(&answer[..length], client).await.expect("it is sent");
+            echo.send_to(&answer[..length], client).await.expect("send succeeds");
         });
     }
 }

@@ -107,7 +107,7 @@ impl Pod {
             mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>)
                 .expect("a mount namespace of its own");
             let file = tempfile::NamedTempFile::new().expect("a file");
-            std::fs::write(file.path(), text).expect("it is written");
+            std::fs::write(file.path(), text).expect("write succeeds");
             mount(Some(file.path()), "/etc/resolv.conf", None::<&str>, MsFlags::MS_BIND, None::<&str>)
                 .expect("it is mounted");
         });
@@ -144,7 +144,7 @@ pub struct Server {
 impl Server {
     fn new(listener: TcpListener, behave: fn(TcpStream, &str), name: String) -> Self {
         let accepted = Arc::new(AtomicUsize::new(0));
-        let (count, incoming) = (Arc::clone(&accepted), listener.try_clone().expect("it is cloned"));
+        let (count, incoming) = (Arc::clone(&accepted), listener.try_clone().expect("clone succeeds"));
         std::thread::spawn(move || {
             while let Ok((stream, _)) = incoming.accept() {
                 count.fetch_add(1, Ordering::SeqCst);
@@ -190,7 +190,7 @@ pub fn parrot(mut stream: TcpStream, name: &str) {
 
 /// Echoes until end of stream.
 pub fn mirror(mut stream: TcpStream, _: &str) {
-    let mut back = stream.try_clone().expect("it is cloned");
+    let mut back = stream.try_clone().expect("clone succeeds");
     std::io::copy(&mut stream, &mut back).expect("it is copied");
 }
 
@@ -198,9 +198,9 @@ pub fn mirror(mut stream: TcpStream, _: &str) {
 pub fn there_and_back(address: SocketAddrV4) {
     let mut stream = TcpStream::connect(address).expect("a connection");
     let sent: Vec<u8> = (0..20_000_000_u32).map(|i| (i.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
-    let (mut writer, copy) = (stream.try_clone().expect("it is cloned"), sent.clone());
+    let (mut writer, copy) = (stream.try_clone().expect("clone succeeds"), sent.clone());
     let sender = std::thread::spawn(move || {
-        writer.write_all(&copy).expect("it is sent");
+        writer.write_all(&copy).expect("send succeeds");
         writer.shutdown(Shutdown::Write).expect("the client finishes");
     });
     let mut received = Vec::new();
@@ -265,7 +265,7 @@ pub fn assert_refused<T: std::fmt::Debug>(what: impl FnOnce() -> std::io::Result
 pub fn eventually(what: &str, mut is_so: impl FnMut() -> bool) {
     let deadline = Instant::now() + LONG;
     while !tokio::task::block_in_place(&mut is_so) {
-        assert!(Instant::now() < deadline, "never: {what}");
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
         tokio::task::block_in_place(|| std::thread::sleep(Duration::from_millis(10)));
     }
 }

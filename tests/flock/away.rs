@@ -54,7 +54,7 @@ impl Away {
     }
 
     fn change(&mut self, host: usize, name: &str, to: &str) {
-        let mut object = self.get(host, name).expect("it is there");
+        let mut object = self.get(host, name).expect("object exists");
         object["data"]["k"] = to.into();
         self.ask(host, Change::Update { key: key(name), object, when: Precondition::default() });
     }
@@ -132,7 +132,7 @@ fn sleep_past_the_horizon(seed: u64) {
     away.delete(sleeper, "old-1");
     away.run(10);
     assert!(away.get(sleeper, "alone").is_some() && away.get(sleeper, "old-1").is_none());
-    away.world.kill(sleeper).expect("it dies");
+    away.world.kill(sleeper).expect("kill succeeds");
     away.world.network.mend(cut);
     for n in 2..10 {
         away.delete(awake[0], &format!("old-{n}"));
@@ -145,7 +145,7 @@ fn sleep_past_the_horizon(seed: u64) {
     let horizon = away.horizon(awake[0]);
     assert!(horizon.floor > 5, "the watermark advanced without the offline node: {horizon:?}");
 
-    away.world.start_agent(sleeper).expect("it starts");
+    away.world.start_agent(sleeper).expect("start succeeds");
     assert!(away.get(sleeper, "old-5").is_some(), "it does not know yet");
     // Kill the node as soon as it learns of the watermark. It must still know it after the restart.
     while away.horizon(sleeper).floor == 0 {
@@ -153,8 +153,8 @@ fn sleep_past_the_horizon(seed: u64) {
         away.world.run_until(soon).expect("invariants hold");
     }
     assert!(away.world.hosts[sleeper].displaced.is_empty(), "it has not taken the cluster's state yet");
-    away.world.kill(sleeper).expect("it dies");
-    away.world.start_agent(sleeper).expect("it starts");
+    away.world.kill(sleeper).expect("kill succeeds");
+    away.world.start_agent(sleeper).expect("start succeeds");
     away.run(30);
     let check = |away: &Away| {
         invariants::same(&away.world.hosts).unwrap_or_else(|broken| panic!("seed {seed}: {broken}"));
@@ -162,7 +162,7 @@ fn sleep_past_the_horizon(seed: u64) {
         let maps = view.list(&kinds::CONFIG_MAP, Some("default")).map(|entry| entry.key.name.clone());
         let names: BTreeSet<String> = maps.filter(|name| name != skein::store::class::ROOT_CA).collect();
         assert_eq!(names, ["old-0".to_owned(), "old-1".to_owned()].into());
-        assert_eq!(away.get(sleeper, "old-0").expect("it is there")["data"]["k"], "0");
+        assert_eq!(away.get(sleeper, "old-0").expect("object exists")["data"]["k"], "0");
     };
     check(&away);
     let files = &away.world.hosts[sleeper].displaced;
@@ -178,17 +178,17 @@ fn sleep_past_the_horizon(seed: u64) {
     away.run(5);
     assert!((0..count).all(|host| away.get(host, "fresh").is_some()));
     away.delete(awake[0], "fresh");
-    away.world.kill(sleeper).expect("it dies");
-    away.world.start_agent(sleeper).expect("it starts");
+    away.world.kill(sleeper).expect("kill succeeds");
+    away.world.start_agent(sleeper).expect("start succeeds");
     away.run(60);
     check(&away);
     assert_eq!(away.world.hosts[sleeper].displaced.len(), 1);
 
     // A node that has lost its log displaces nothing either, since all records are new to it.
-    away.world.kill(sleeper).expect("it dies");
+    away.world.kill(sleeper).expect("kill succeeds");
     away.world.hosts[sleeper].disk.durable.clear();
     away.world.hosts[sleeper].newest = skein::ids::Revision(0);
-    away.world.start_agent(sleeper).expect("it starts");
+    away.world.start_agent(sleeper).expect("start succeeds");
     away.run(20);
     check(&away);
     assert_eq!(away.world.hosts[sleeper].displaced.len(), 1, "the node had no unshared writes");

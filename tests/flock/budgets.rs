@@ -18,7 +18,7 @@ use crate::stories::{ask, make, pass, world};
 use crate::world::{OURS, Plan, World};
 
 fn leader(world: &World) -> usize {
-    world.hosts.iter().position(|host| host.node.as_ref().and_then(Node::leads).is_some()).expect("one leads")
+    world.hosts.iter().position(|host| host.node.as_ref().and_then(Node::leads).is_some()).expect("a leader exists")
 }
 
 /// Submits all changes at once and returns the rejections.
@@ -39,7 +39,7 @@ fn create(key: Key, mut object: Value) -> Change {
     object["apiVersion"] = key.kind.api_version().into();
     object["kind"] = key.kind.kind.into();
     object["metadata"]["name"] = key.name.clone().into();
-    let object = write::create_value(key.kind, &key.namespace, object).expect("it is valid").object;
+    let object = write::create_value(key.kind, &key.namespace, object).expect("valid object").object;
     Change::Create { key, object }
 }
 

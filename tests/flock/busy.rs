@@ -16,7 +16,7 @@ fn term(world: &World) -> Option<Term> {
 /// changes.
 fn slow(seed: u64, seconds: u64) -> u64 {
     let mut world = with_pods(seed, 3);
-    let (before, started) = (pods(&world, 0), term(&world).expect("one leads").0);
+    let (before, started) = (pods(&world, 0), term(&world).expect("a leader exists").0);
     let end = world.now + Duration::from_secs(seconds);
     while world.now < end {
         let host = world.random.random_range(0..world.hosts.len());
@@ -29,7 +29,7 @@ fn slow(seed: u64, seconds: u64) -> u64 {
     for host in 0..world.hosts.len() {
         assert_eq!(pods(&world, host), before, "seed {seed}, as n{} shows it", host + 1);
     }
-    term(&world).expect("one leads").0 - started
+    term(&world).expect("a leader exists").0 - started
 }
 
 #[test]

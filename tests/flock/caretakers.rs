@@ -21,12 +21,12 @@ fn apply(world: &mut World, host: usize, name: &str, replicas: u32) {
         "spec": {"replicas": replicas, "selector": {"matchLabels": {"app": name}}, "template": {
             "metadata": {"labels": {"app": name}}, "spec": {"containers": [{"name": "main", "image": "app:1"}]}}},
     });
-    let written = write::create_value(&kinds::DEPLOYMENT, "default", object).expect("it is valid");
+    let written = write::create_value(&kinds::DEPLOYMENT, "default", object).expect("valid object");
     ask(world, host, Change::Create { key: deployment(name), object: written.object });
 }
 
 fn edit(world: &mut World, host: usize, name: &str, edit: impl FnOnce(&mut serde_json::Value)) {
-    let entry = world.hosts[host].view.get(&deployment(name)).expect("it is there").clone();
+    let entry = world.hosts[host].view.get(&deployment(name)).expect("object exists").clone();
     let mut object = entry.value();
     edit(&mut object);
     ask(world, host, Change::Update { key: deployment(name), object, when: Precondition::default() });
@@ -45,7 +45,7 @@ fn started(world: &World) -> usize {
 
 pub fn leader(world: &World) -> usize {
     let leads = |host: &crate::host::Host| host.node.as_ref().and_then(Node::leads).is_some();
-    world.hosts.iter().position(leads).expect("somebody leads")
+    world.hosts.iter().position(leads).expect("a leader exists")
 }
 
 /// Returns the node of each pod of `app` that `host` sees as ready.
@@ -62,7 +62,7 @@ fn ready(world: &World, host: usize, app: &str) -> Vec<String> {
 }
 
 fn counted(world: &World, host: usize, app: &str) -> serde_json::Value {
-    world.hosts[host].view.get(&deployment(app)).expect("it is there").value()["status"]["readyReplicas"].clone()
+    world.hosts[host].view.get(&deployment(app)).expect("object exists").value()["status"]["readyReplicas"].clone()
 }
 
 #[test]
@@ -218,7 +218,7 @@ fn nothing_is_bound_that_a_leader_may_have_bound() {
     let pod = |name: &str| {
         let object = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "namespace": "default"},
             "spec": {"containers": [{"name": "main", "image": "app:1"}]}});
-        let written = write::create_value(&kinds::POD, "default", object).expect("it is valid");
+        let written = write::create_value(&kinds::POD, "default", object).expect("valid object");
         Change::Create { key: Key::new(&kinds::POD, "default", name), object: written.object }
     };
     world.isolate(alone);
@@ -227,7 +227,7 @@ fn nothing_is_bound_that_a_leader_may_have_bound() {
     ask(&mut world, alone, pod("late"));
     pass(&mut world, 5);
     let node = |world: &World, name: &str| {
-        world.hosts[alone].view.get(&Key::new(&kinds::POD, "default", name)).expect("it is there").node.clone()
+        world.hosts[alone].view.get(&Key::new(&kinds::POD, "default", name)).expect("object exists").node.clone()
     };
     assert_eq!(node(&world, "early"), None, "it may have reached the leader");
     assert_eq!(node(&world, "late"), Some(format!("n{}", alone + 1)));

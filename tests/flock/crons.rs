@@ -20,7 +20,7 @@ fn apply(world: &mut World, name: &str) {
         "apiVersion": "batch/v1", "kind": "CronJob", "metadata": {"name": name, "namespace": "default"},
         "spec": {"schedule": "* * * * *", "jobTemplate": {"spec": {"suspend": true, "template": pods}}},
     });
-    let written = write::create_value(key.kind, &key.namespace, object).expect("it is valid");
+    let written = write::create_value(key.kind, &key.namespace, object).expect("valid object");
     ask(world, 0, Change::Create { key, object: written.object });
 }
 
@@ -52,7 +52,7 @@ fn a_run_is_made_once_whoever_leads() {
     let moments = [50, 110, 190, 300];
     for millis in moments {
         pass_minute(&mut world, millis);
-        let leader = leader(&world).expect("one leads");
+        let leader = leader(&world).expect("a leader exists");
         world.isolate(leader);
         pass(&mut world, 20);
         world.heal();

@@ -19,7 +19,7 @@ fn apply(world: &mut World) {
             "metadata": {"labels": {"app": "log"}},
             "spec": {"terminationGracePeriodSeconds": 1, "containers": [{"name": "main", "image": "app:1"}]}}},
     });
-    let written = write::create_value(&kinds::DAEMON_SET, "default", object).expect("it is valid");
+    let written = write::create_value(&kinds::DAEMON_SET, "default", object).expect("valid object");
     ask(world, 0, Change::Create { key: key(), object: written.object });
 }
 
@@ -70,7 +70,7 @@ fn a_node_that_is_cut_off_keeps_its_daemon_and_has_one_when_it_is_back() {
         pods(&world, alone).iter().any(|(_, name, ready)| *name == substitute && *ready),
         "it runs without a leader"
     );
-    let edited = world.hosts[other].view.get(&key()).expect("it is there").clone();
+    let edited = world.hosts[other].view.get(&key()).expect("object exists").clone();
     let mut object = edited.value();
     object["spec"]["template"]["metadata"]["labels"]["tier"] = "gold".into();
     ask(&mut world, other, Change::Update { key: key(), object, when: Precondition::default() });
@@ -87,6 +87,6 @@ fn a_node_that_is_cut_off_keeps_its_daemon_and_has_one_when_it_is_back() {
         assert!(
             view.list(&kinds::POD, None).all(|pod| !pod.labels.contains_key("app") || pod.labels.contains_key("tier"))
         );
-        assert_eq!(view.get(&key()).expect("it is there").value()["status"]["numberAvailable"], 3);
+        assert_eq!(view.get(&key()).expect("object exists").value()["status"]["numberAvailable"], 3);
     }
 }

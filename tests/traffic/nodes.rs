@@ -97,7 +97,7 @@ fn what_the_client_says_is_held_until_a_pod_has_answered() {
         open(vip(1, 80));
         blocking(|| {
             let mut stream = TcpStream::connect(vip(1, 80)).expect("a connection");
-            stream.write_all(b"hello").expect("it is sent");
+            stream.write_all(b"hello").expect("send succeeds");
             stream.shutdown(Shutdown::Write).expect("the client finishes");
             let mut answer = String::new();
             stream.read_to_string(&mut answer).expect("the answer comes");
@@ -124,7 +124,7 @@ fn each_side_finishes_on_its_own_and_a_reset_passes_through_both_ways() {
             let _ = stream.read(&mut [0]);
             let _ = stream.write_all(b"half an answer");
             std::thread::sleep(Duration::from_millis(50));
-            socket2::SockRef::from(&stream).set_linger(Some(Duration::ZERO)).expect("it is set");
+            socket2::SockRef::from(&stream).set_linger(Some(Duration::ZERO)).expect("socket option is set");
         });
         let mesh = Mesh::of(&[("n2", AT_ONCE)]);
         let traffic = Traffic::on(Config::default(), mesh).await;
@@ -133,7 +133,7 @@ fn each_side_finishes_on_its_own_and_a_reset_passes_through_both_ways() {
         open(vip(1, 81));
         blocking(|| {
             let mut stream = TcpStream::connect(vip(1, 80)).expect("a connection");
-            stream.write_all(&vec![7; 3_000_000]).expect("it is sent");
+            stream.write_all(&vec![7; 3_000_000]).expect("send succeeds");
             stream.shutdown(Shutdown::Write).expect("the client finishes");
             let mut answer = String::new();
             stream.read_to_string(&mut answer).expect("the server answers after that");
@@ -142,8 +142,8 @@ fn each_side_finishes_on_its_own_and_a_reset_passes_through_both_ways() {
             // The pod resets.
             let (mut stream, half) = {
                 let mut stream = TcpStream::connect(vip(1, 81)).expect("a connection");
-                stream.write_all(b"x").expect("it is sent");
-                stream.set_read_timeout(Some(LONG)).expect("it is set");
+                stream.write_all(b"x").expect("send succeeds");
+                stream.set_read_timeout(Some(LONG)).expect("socket option is set");
                 let mut buffer = [0; 64];
                 let length = stream.read(&mut buffer).expect("half an answer");
                 (stream, buffer[..length].to_vec())
@@ -154,9 +154,9 @@ fn each_side_finishes_on_its_own_and_a_reset_passes_through_both_ways() {
 
             // The client resets.
             let mut stream = TcpStream::connect(vip(1, 80)).expect("a connection");
-            stream.write_all(b"half a question").expect("it is sent");
+            stream.write_all(b"half a question").expect("send succeeds");
             std::thread::sleep(Duration::from_millis(100));
-            socket2::SockRef::from(&stream).set_linger(Some(Duration::ZERO)).expect("it is set");
+            socket2::SockRef::from(&stream).set_linger(Some(Duration::ZERO)).expect("socket option is set");
             drop(stream);
         });
         eventually("the pod was reset", || {
@@ -220,10 +220,10 @@ fn datagrams_cross_too_and_find_another_node_when_one_is_gone() {
         }
         blocking(|| {
             let socket = UdpSocket::bind("0.0.0.0:0").expect("a socket");
-            socket.set_read_timeout(Some(LONG)).expect("it is set");
+            socket.set_read_timeout(Some(LONG)).expect("socket option is set");
             socket.connect(vip(1, 53)).expect("connected");
             let exchange = || {
-                socket.send(&[b'x'; 40_000]).expect("it is sent");
+                socket.send(&[b'x'; 40_000]).expect("send succeeds");
                 socket.recv(&mut vec![0; 65_536]).expect("an answer")
             };
             assert_eq!(exchange(), 40_000 + "10.240.0.5 ".len());
@@ -254,7 +254,7 @@ fn pods_of_other_nodes_are_reached_by_their_addresses() {
         let check = || {
             let (mut stream, name) = call(far(6, 8080)).expect("the pod answers");
             assert_eq!(name, "10.240.0.6");
-            stream.write_all(b"hello").expect("it is sent");
+            stream.write_all(b"hello").expect("send succeeds");
             stream.shutdown(Shutdown::Write).expect("the client finishes");
             let mut answer = String::new();
             stream.read_to_string(&mut answer).expect("the answer comes");

@@ -46,7 +46,7 @@ async fn two_nodes() -> Mesh {
         let config = mesh::Config { key: key(n), listen: at(n), discover: false };
         let directory: Directory = BTreeMap::from([(id(other), peer)]);
         async move {
-            (Mesh::start(config, directory, events_in, CancellationToken::new()).await.expect("it starts"), events)
+            (Mesh::start(config, directory, events_in, CancellationToken::new()).await.expect("start succeeds"), events)
         }
     };
     let ((first, mut quiet), (second, mut events)) = (start(1, 2).await, start(2, 1).await);
@@ -150,7 +150,7 @@ fn beside_haproxy() {
             text.replace("GW", &GATEWAY.to_string()).replace("NEAR", &pod.address.to_string()).replace("PEM", &pem)
         };
         for (name, text) in [("nginx", NGINX), ("near", HAPROXY), ("far", HAPROXY_FAR)] {
-            std::fs::write(path(name), fill(text)).expect("it is written");
+            std::fs::write(path(name), fill(text)).expect("write succeeds");
         }
         let nginx = std::env::var("NGINX").unwrap_or_else(|_| "nginx".into());
         let (near, far, conf) = (path("near"), path("far"), path("nginx"));

@@ -190,7 +190,7 @@ fn without_a_ready_endpoint_connections_are_refused_at_once() {
         // Established connections survive any route change.
         let mut echo = |text: &[u8]| {
             blocking(|| {
-                kept.write_all(text).expect("it is sent");
+                kept.write_all(text).expect("send succeeds");
                 let mut answer = vec![0; text.len()];
                 kept.read_exact(&mut answer).expect("it comes back");
                 assert_eq!(answer, text);
@@ -262,7 +262,7 @@ fn each_side_finishes_on_its_own_and_a_reset_passes_through() {
         });
         let _resetting = a.serve(8081, |mut stream, _| {
             let _ = stream.read(&mut [0]);
-            socket2::SockRef::from(&stream).set_linger(Some(Duration::ZERO)).expect("it is set");
+            socket2::SockRef::from(&stream).set_linger(Some(Duration::ZERO)).expect("socket option is set");
         });
         let traffic = Traffic::start().await;
         let resetting = SocketAddrV4::new(a.address, 8081);
@@ -273,15 +273,15 @@ fn each_side_finishes_on_its_own_and_a_reset_passes_through() {
         blocking(|| {
             let mut stream = TcpStream::connect(vip(1, 80)).expect("a connection");
             let much = vec![7; 3_000_000];
-            stream.write_all(&much).expect("it is sent");
+            stream.write_all(&much).expect("send succeeds");
             stream.shutdown(Shutdown::Write).expect("the client finishes");
             let mut answer = String::new();
             stream.read_to_string(&mut answer).expect("the server answers after that");
             assert_eq!(answer, "3000000");
 
             let mut stream = TcpStream::connect(vip(1, 81)).expect("a connection");
-            stream.write_all(b"x").expect("it is sent");
-            stream.set_read_timeout(Some(LONG)).expect("it is set");
+            stream.write_all(b"x").expect("send succeeds");
+            stream.set_read_timeout(Some(LONG)).expect("socket option is set");
             let error = stream.read(&mut [0]).expect_err("a reset must not look like end of stream");
             assert_eq!(error.kind(), ErrorKind::ConnectionReset);
         });
@@ -312,11 +312,11 @@ fn beyond_the_limit_clients_wait_for_their_turn() {
             let first = call(vip(1, 80)).expect("one");
             let _second = call(vip(1, 80)).expect("two");
             let mut third = TcpStream::connect(vip(1, 80)).expect("the kernel takes it in");
-            third.set_read_timeout(Some(Duration::from_millis(300))).expect("it is set");
+            third.set_read_timeout(Some(Duration::from_millis(300))).expect("socket option is set");
             let error = third.read(&mut [0; 64]).expect_err("not its turn yet");
             assert_eq!(error.kind(), ErrorKind::WouldBlock);
             drop(first);
-            third.set_read_timeout(Some(LONG)).expect("it is set");
+            third.set_read_timeout(Some(LONG)).expect("socket option is set");
             assert!(third.read(&mut [0; 64]).expect("its turn") > 0);
         });
     });
@@ -373,7 +373,7 @@ fn open_connections_may_finish_when_the_proxy_stops_but_not_for_ever() {
         traffic.shutdown.cancel();
         eventually("the port is closed", || call(vip(1, 80)).is_err());
         blocking(|| {
-            stream.write_all(b"bye").expect("it is sent");
+            stream.write_all(b"bye").expect("send succeeds");
             assert_eq!(stream.read(&mut [0; 64]).expect("it comes back"), 3);
         });
         traffic.running.await.expect("the proxy ends");

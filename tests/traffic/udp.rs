@@ -36,7 +36,7 @@ fn a_virtual_address_answers_host_and_pods_beside_what_the_host_listens_on() {
         }
         blocking(|| assert_refused(|| ask(vip(1, 54), "?")));
         b.within(|| assert_refused(|| ask(vip(2, 53), "?")));
-        host.set_nonblocking(true).expect("it is set");
+        host.set_nonblocking(true).expect("socket option is set");
         assert!(host.recv(&mut [0; 9]).is_err(), "the host's own socket saw nothing of it");
     });
 }
@@ -52,10 +52,10 @@ fn a_client_stays_with_its_endpoint_until_that_goes() {
         open(vip(1, 53));
         blocking(|| {
             let socket = UdpSocket::bind("0.0.0.0:0").expect("a socket");
-            socket.set_read_timeout(Some(LONG)).expect("it is set");
+            socket.set_read_timeout(Some(LONG)).expect("socket option is set");
             socket.connect(vip(1, 53)).expect("connected");
             let exchange = || {
-                socket.send(b"").expect("it is sent");
+                socket.send(b"").expect("send succeeds");
                 let mut buffer = [0; 64];
                 let length = socket.recv(&mut buffer).expect("an answer");
                 String::from_utf8_lossy(&buffer[..length]).trim().to_owned()
@@ -85,13 +85,13 @@ fn an_endpoint_that_is_not_there_is_passed_over() {
         traffic.route(&[(udp(vip(1, 53)), &[at(&a), at(&b)])]);
         blocking(|| {
             let socket = UdpSocket::bind("0.0.0.0:0").expect("a socket");
-            socket.set_read_timeout(Some(Duration::from_millis(300))).expect("it is set");
+            socket.set_read_timeout(Some(Duration::from_millis(300))).expect("socket option is set");
             eventually("answered", || {
                 let _ = socket.send_to(b"?", vip(1, 53));
                 socket.recv(&mut [0; 64]).is_ok()
             });
             let lost = (0..50).filter(|_| {
-                socket.send_to(b"?", vip(1, 53)).expect("it is sent");
+                socket.send_to(b"?", vip(1, 53)).expect("send succeeds");
                 socket.recv(&mut [0; 64]).is_err()
             });
             assert_eq!(lost.count(), 0, "a client that found its endpoint keeps it");
@@ -110,12 +110,12 @@ fn flows_are_bounded_and_the_oldest_gives_way() {
         blocking(|| {
             let socket = || {
                 let socket = UdpSocket::bind("0.0.0.0:0").expect("a socket");
-                socket.set_read_timeout(Some(LONG)).expect("it is set");
+                socket.set_read_timeout(Some(LONG)).expect("socket option is set");
                 socket
             };
             let clients: Vec<_> = std::iter::repeat_with(socket).take(12).collect();
             for client in &clients {
-                client.send_to(b"?", vip(1, 53)).expect("it is sent");
+                client.send_to(b"?", vip(1, 53)).expect("send succeeds");
                 client.recv(&mut [0; 64]).expect("every new client is answered");
             }
         });
@@ -138,7 +138,7 @@ fn a_flood_ends_no_flow_of_another_client_and_leaves_room_for_other_services() {
         traffic.route(&[(udp(vip(1, 53)), &[to]), (udp(vip(2, 53)), &[to])]);
         open(vip(1, 53));
         let quiet = UdpSocket::bind("0.0.0.0:0").expect("a socket");
-        quiet.set_read_timeout(Some(LONG)).expect("it is set");
+        quiet.set_read_timeout(Some(LONG)).expect("socket option is set");
         let seen_as = || {
             let mut answer = [0; 64];
             quiet.send_to(b"?", vip(1, 53)).and_then(|_| quiet.recv(&mut answer)).expect("an answer");

@@ -1,5 +1,5 @@
-//! A data path for each host. It outlives its agent and runs the real decisions: standby endpoints, fencing, and the election
-//! of a LAN address's holder. The sockets and the firewall are modelled.
+//! A simulated data path per host. It outlives its agent and runs the real logic for standby endpoints, fencing and LAN
+//! address election. Sockets and the firewall are modelled.
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -18,15 +18,15 @@ use skein::time::Mono;
 
 use crate::world::World;
 
-/// The one LAN address, with the port of its Service.
+/// The only LAN address, with its Service's port.
 pub const LAN: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(192, 0, 2, 240), 80);
 
-/// Behaviour of the released build, planted to show that the invariants catch it.
+/// Bugs injected to show that the invariants catch them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bug {
-    /// A data path hears of promotions only from its own agent.
+    /// A data path learns of promotions only from its own agent.
     NobodyIsAsked,
-    /// A pod whose agent is silent gets no traffic from other nodes.
+    /// A pod whose agent is unreachable gets no traffic from other nodes.
     NoStandby,
     /// No node relays the holder's claim.
     NoRelay,
@@ -37,7 +37,7 @@ struct DataPath {
     standby: Standby,
     fence: Fence,
     seat: Option<Seat>,
-    /// When its agent was last there.
+    /// The last time that its agent updated it.
     fed: Duration,
 }
 
@@ -45,7 +45,7 @@ struct DataPath {
 pub struct DataPaths {
     paths: Vec<DataPath>,
     bug: Option<Bug>,
-    /// The host that the client's ARP cache names.
+    /// The host in the client's ARP cache.
     pub holder: Option<usize>,
 }
 
@@ -61,14 +61,14 @@ impl DataPaths {
         Self { paths: world.hosts.iter().map(|host| path(host.name())).collect(), bug, holder: None }
     }
 
-    /// Lets agents feed their data paths, and those talk to each other.
+    /// Lets the agents update their data paths, and the data paths exchange messages.
     pub fn step(&mut self, world: &World) {
         let hosts = 0..self.paths.len();
         hosts.clone().filter(|host| has_agent(world, *host)).for_each(|host| self.feed(world, host));
         for host in hosts.clone().filter(|_| self.bug != Some(Bug::NobodyIsAsked)) {
             let path = &self.paths[host];
             let query = path.fence.query(Mono(world.now), &path.routes, self.agent_away(world, host));
-            // The port at which a member is dialled is its agent's.
+            // A member can only be dialled while its agent is up, since the agent owns the port.
             for member in hosts.clone().filter(|member| linked(world, host, *member) && has_agent(world, *member)) {
                 let answer = fence::answer(&self.paths[member].routes, true, &query);
                 self.paths[host].fence.hear(&answer);
@@ -77,7 +77,8 @@ impl DataPaths {
         hosts.for_each(|host| self.elect(world, host));
     }
 
-    /// Returns the host whose pod a request reaches that comes to `host` at the LAN address or a NodePort, and its address.
+    /// Returns the host and address of the pod that serves a request arriving at `host` on the LAN address or a
+    /// NodePort.
     pub fn route(&self, world: &World, host: usize) -> Option<(usize, Ipv4Addr)> {
         let backends = self.paths[host].routes.backends(Listen::Outer { protocol: Protocol::Tcp, address: LAN })?;
         backends.endpoints.iter().find_map(|endpoint| {
@@ -86,7 +87,7 @@ impl DataPaths {
         })
     }
 
-    /// Returns whether a host's firewall lets packets through to a pod, on a new connection or an open one.
+    /// Returns whether a host's firewall lets packets through to a pod, on new and open connections alike.
     pub fn admits(&self, host: usize, pod: Ipv4Addr) -> bool {
         !self.paths[host].fence.addresses().contains(&pod)
     }
@@ -146,7 +147,7 @@ impl DataPaths {
     }
 }
 
-/// Returns whether a host's agent runs and is not stalled.
+/// Returns whether a host's agent is running and not stalled.
 pub fn has_agent(world: &World, host: usize) -> bool {
     world.hosts[host].node.is_some() && world.hosts[host].stalled.is_none()
 }

@@ -1,4 +1,4 @@
-//! What agents have done: to their Docker, and to what their host shows.
+//! Executes a node's effects on its simulated host.
 
 use std::time::Duration;
 
@@ -14,11 +14,11 @@ use crate::invariants;
 use crate::users::Told;
 use crate::world::{Bug, Due, OURS, World};
 
-/// How long webhooks take.
+/// Latency of webhooks.
 const REVIEW: Duration = Duration::from_millis(1_500);
 
 impl World {
-    /// The wardens look: what runs without a lease is killed.
+    /// Simulates the pod fencer: kills pods whose run-lease has expired.
     pub fn look_at_leases(&mut self, index: usize) {
         if self.plan.bug == Some(Bug::SleepingWarden) {
             return;
@@ -94,10 +94,10 @@ impl World {
                     containers.iter().for_each(|id| host.docker.kill(now, id));
                     self.give(index, Input::Observed(Observation::Pod { pod, event: PodEvent::Killed }))?;
                 }
-                // No machine here runs out of anything, and nobody makes a Secret that waits for a token.
+                // Simulated machines never run out of resources, and no Secret waits for a token.
                 Effect::Chore(_) | Effect::Sign(_) => {}
                 Effect::Done { done, .. } => self.hosts[index].done = Some(done),
-                // No mesh and no API here lets anybody in, and what a log holds beyond what lives nobody reads.
+                // The simulator has no mesh or API authentication, and nothing reads obsolete log records.
                 Effect::Roll(_) | Effect::Scrub => {}
                 Effect::Admit { id, result } => self.admitted(id, result)?,
                 Effect::Recovered { result, .. } => self.line(format!("n{} recovers: {result:?}", index + 1)),
@@ -169,7 +169,7 @@ fn tells_of_a_loss(event: &skein::store::Entry) -> bool {
     event.value()["reason"] == "MergeConflict"
 }
 
-/// Tells whether a pod is shown as lost with its node.
+/// Returns whether a pod is marked as lost with its node.
 pub fn is_lost(pod: &skein::store::Entry) -> bool {
     pod.json.windows(10).any(|text| text == b"\"NodeLost\"")
 }

@@ -1,4 +1,5 @@
-//! Long histories are cut by the leader, while members write on; and a quiet cluster cuts nothing.
+//! History compaction: the leader compacts long histories while members keep writing, and an idle cluster compacts
+//! nothing.
 
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use skein::store::{Change, Precondition};
 use crate::world::{Plan, World};
 
 fn pass(world: &mut World, time: Duration) {
-    world.run_until(world.now + time).expect("keeps its promises");
+    world.run_until(world.now + time).expect("invariants hold");
 }
 
 fn key() -> Key {
@@ -22,10 +23,10 @@ fn key() -> Key {
 
 fn ask(world: &mut World, host: usize, number: u64, change: Change) {
     let request = Request { change, dry_run: false, user: None };
-    world.give(host, Input::Request { id: RequestId((1 << 40) + number), request }).expect("keeps its promises");
+    world.give(host, Input::Request { id: RequestId((1 << 40) + number), request }).expect("invariants hold");
 }
 
-/// What a host holds of the object: how many changes, and of which epoch.
+/// Returns the number of changes that a host stores for the object, and its epoch.
 fn held(world: &World, host: usize) -> (usize, u64) {
     let uid = world.hosts[host].view.get(&key()).expect("the object").uid;
     let node = world.hosts[host].node.as_ref().expect("its agent");
@@ -71,8 +72,8 @@ fn a_long_history_is_cut_and_a_quiet_cluster_cuts_nothing() {
     let before: Vec<_> = (0..3).map(|host| held(&world, host)).collect();
     pass(&mut world, Duration::from_secs(300));
     assert_eq!((0..3).map(|host| held(&world, host)).collect::<Vec<_>>(), before);
-    // Whoever starts again has the same.
-    world.crash(1).expect("keeps its promises");
+    // A restarted node has the same data.
+    world.crash(1).expect("invariants hold");
     pass(&mut world, Duration::from_secs(30));
     assert_eq!(data(&world, 1), data(&world, 0));
 }

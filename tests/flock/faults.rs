@@ -1,4 +1,4 @@
-//! What goes wrong during the storm.
+//! Fault injection.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::network::Way;
 use crate::world::{Bug, Due, World};
 
 impl World {
-    /// Lets something go wrong, and the next thing later.
+    /// Injects a random fault and schedules the next one.
     pub fn fault(&mut self) -> Result<(), String> {
         if !self.storm {
             return Ok(());
@@ -23,7 +23,8 @@ impl World {
         self.at(pause, Due::Fault);
         let host = self.random.random_range(0..self.hosts.len());
         if self.plan.bug == Some(Bug::SleepingWarden) {
-            // One at a time, and nothing else: the others are to go on without it. It has to run what the bug is about.
+            // Stall one host at a time and inject nothing else, so that the others carry on. It must run a pod with a
+            // run-lease.
             let holds = (0..self.hosts.len()).find(|host| self.runs_what_holds(*host));
             if let Some(host) = holds.filter(|_| self.hosts.iter().all(|host| host.stalled.is_none())) {
                 self.stall(host, Duration::from_secs(30));
@@ -54,7 +55,7 @@ impl World {
         Ok(())
     }
 
-    /// What can befall a host that has no others: it has no links that break, and is no voter that can be spared.
+    /// Injects a fault into a single-node cluster, which has no links to break and no spare voter.
     fn fault_of_one(&mut self) -> Result<(), String> {
         match self.random.random_range(0..13) {
             0..=3 => self.crash(0)?,
@@ -69,13 +70,13 @@ impl World {
         Ok(())
     }
 
-    /// Draws how long a part of a host is out of order, in milliseconds. Half as long again if there is no other host whose patience
-    /// would end before.
+    /// Draws the length of an outage between `from` and `to` milliseconds. The upper bound is 50% higher on a single
+    /// node, where no other host would time out first.
     fn outage(&mut self, from: u64, to: u64) -> Duration {
         self.pause(from, if self.is_alone() { to * 3 / 2 } else { to })
     }
 
-    /// Draws a time, in milliseconds.
+    /// Draws a duration between `from` and `to` milliseconds.
     pub fn pause(&mut self, from: u64, to: u64) -> Duration {
         Duration::from_micros(self.random.random_range(from * 1_000..to * 1_000))
     }
@@ -120,13 +121,13 @@ impl World {
         self.at(pause, Due::CleanAir);
     }
 
-    /// All agents die at once.
+    /// Crashes all agents at once.
     fn blackout(&mut self) -> Result<(), String> {
         self.trace.count("blackouts");
         (0..self.hosts.len()).try_for_each(|host| self.crash(host))
     }
 
-    /// Ends an agent without warning; it is started again later.
+    /// Crashes an agent and schedules its restart.
     pub fn crash(&mut self, index: usize) -> Result<(), String> {
         if self.hosts[index].node.is_none() {
             return Ok(());
@@ -136,8 +137,8 @@ impl World {
         Ok(())
     }
 
-    /// Ends an agent like [`World::crash`], and nothing answers on its host any more. What it runs is not stopped here:
-    /// others must do with as little knowledge of that as if it went on.
+    /// Crashes an agent like [`World::crash`], and makes its host stop responding. Its containers keep running, since
+    /// the other nodes cannot know whether they have stopped.
     pub fn lose_power(&mut self, index: usize) -> Result<(), String> {
         self.crash(index)?;
         self.hosts[index].dark = true;
@@ -145,7 +146,7 @@ impl World {
         Ok(())
     }
 
-    /// Lets an agent die. Returns a time after which it may start again.
+    /// Kills an agent without scheduling a restart. Returns a random delay for one.
     pub fn kill(&mut self, index: usize) -> Result<Duration, String> {
         self.note_crash(index);
         let (now, bug) = (self.now, self.plan.bug);
@@ -155,7 +156,7 @@ impl World {
         self.trace.count("agent crashes");
         self.trace.line(now, format!("{} crashes", host.name()));
         host.peers.clear();
-        // Some of what was written but not synced has reached the disk all the same, in order.
+        // A prefix of the unsynced writes reaches the disk anyway.
         let kept = self.random.random_range(0..=host.disk.pending.len());
         for (number, (_, records)) in std::mem::take(&mut host.disk.pending).into_iter().enumerate() {
             if number < kept {
@@ -184,30 +185,30 @@ impl World {
         Ok(pause)
     }
 
-    /// Keeps a crashed agent from being started again.
+    /// Prevents a crashed agent from restarting.
     pub fn keep_down(&mut self, index: usize) {
         self.hosts[index].kept_down = true;
     }
 
-    /// Starts one that was kept down.
+    /// Starts an agent that was kept down.
     pub fn bring_back(&mut self, index: usize) -> Result<(), String> {
         self.hosts[index].kept_down = false;
         self.start_agent(index)
     }
 
-    /// Cuts a host off from all others, for good.
+    /// Partitions a host from all others until the network is healed.
     pub fn isolate(&mut self, host: usize) {
         let others = (0..self.hosts.len()).filter(|other| *other != host);
         let ways = others.flat_map(|other| [(host, other), (other, host)]).collect();
         self.network.cut(ways);
     }
 
-    /// Mends all cuts.
+    /// Heals all partitions.
     pub fn heal(&mut self) {
         self.network.calm_down();
     }
 
-    /// Has every host's clocks drift, and be set wrong now and then.
+    /// Makes every host's clocks drift, and schedules random wall clock jumps.
     pub fn let_clocks_go_wrong(&mut self, seed: u64) {
         let mut random = StdRng::seed_from_u64(seed ^ 0xC10C);
         for host in &mut self.hosts {
@@ -218,7 +219,8 @@ impl World {
         self.at(Duration::from_secs(1), Due::Clock);
     }
 
-    /// Somebody sets a host's wall clock: wrong by a second to a week, or right. Wrong ones stay wrong in the calm.
+    /// Sets a random host's wall clock, either correctly or off by a second to a week. Wrong clocks stay wrong after
+    /// faults stop.
     pub fn set_a_clock(&mut self) {
         let Some(mut random) = self.clocks.take().filter(|_| self.storm) else { return };
         let index = random.random_range(0..self.hosts.len());
@@ -234,7 +236,7 @@ impl World {
         self.line(format!("the clock of n{} is set {ahead} s ahead", index + 1));
     }
 
-    /// A voter's files with its vote and the registers are lost, and it starts again as its agent does then.
+    /// Crashes a voter and wipes its hard state and registers, as its agent would find them on restart.
     fn lose_ballot(&mut self, index: usize) -> Result<(), String> {
         if !self.can_spare(index) {
             return Ok(());
@@ -244,7 +246,8 @@ impl World {
         let seat = self.random.random_range(1..u64::MAX);
         let host = &mut self.hosts[index];
         host.disk.ballot = Ballot { seat, ..Ballot::default() };
-        // The members it learns anew; that it is one, and those it came by, its identity says.
+        // Member records survive unstamped: the identity file holds its own and those that it joined through. It
+        // relearns the rest.
         host.disk.registers.retain(|key, _| !key.starts_with('~'));
         for register in host.disk.registers.values_mut() {
             register.stamp = Stamp::default();
@@ -253,7 +256,8 @@ impl World {
         Ok(())
     }
 
-    /// Tells whether the voters are several, and all the others have what the newest leader has on its disk.
+    /// Returns whether a voter can lose its state: there are at least three, it does not lead, and all have the newest
+    /// leader's configuration on disk.
     fn can_spare(&self, index: usize) -> bool {
         let leads = |host: &Host| host.node.as_ref().and_then(Node::leads);
         let Some(leader) = self.hosts.iter().filter(|host| leads(host).is_some()).max_by_key(|host| leads(host)) else {
@@ -285,7 +289,7 @@ impl World {
         self.at(pause, Due::DockerBack(index));
     }
 
-    /// Has a host's Docker come back.
+    /// Restarts a host's Docker daemon.
     pub fn docker_back(&mut self, index: usize) {
         let host = &mut self.hosts[index];
         if !std::mem::replace(&mut host.docker_up, true) {
@@ -316,7 +320,7 @@ impl World {
         self.at(pause, Due::FastDisk(index));
     }
 
-    /// Ends all faults.
+    /// Stops all faults and restarts everything that is down.
     pub fn calm_down(&mut self) -> Result<(), String> {
         self.line("-- calm --");
         self.storm = false;

@@ -1,4 +1,4 @@
-//! What agents send each other, and what becomes of their connections.
+//! Message delivery between agents, and connection events.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use skein::node::message::Message;
 use crate::network::{self, Frame, LOOK};
 use crate::world::{Bug, Due, World};
 
-/// How many messages are kept as they were read.
+/// Maximum number of cached decoded messages.
 const READ: usize = 256;
 
 impl World {
@@ -23,7 +23,7 @@ impl World {
             messages.retain(|message| !matches!(message, Message::Clock(_)));
         }
         if self.hosts[index].level == skein::features::FIRST {
-            // Builds of the first level know nothing of levels.
+            // Builds at the first feature level do not send levels.
             messages.retain(|message| !matches!(message, Message::Level(_)));
         }
         let Some(connection) = self.network.connection((index, to)) else { return };
@@ -61,8 +61,8 @@ impl World {
         self.give(frame.way.1, Input::Received { from, messages: frame.messages })
     }
 
-    /// Reads what somebody says about records as the mesh reads it: what is in it is verified then. That is most of the work,
-    /// so what several are told is read once.
+    /// Decodes a gossip message as the mesh does, which verifies its records. That dominates the run time, so a message
+    /// sent to several nodes is decoded once.
     fn read(&mut self, said: &gossip::Message) -> Result<gossip::Message, String> {
         let bytes = said.to_bytes();
         if let Some(known) = self.heard_already.get(&bytes) {
@@ -86,7 +86,7 @@ impl World {
         self.refuse()
     }
 
-    /// Hosts whose agent is dead refuse those that dial it; one without power says nothing.
+    /// A host whose agent is dead refuses connections. A host without power does not respond.
     fn refuse(&mut self) -> Result<(), String> {
         let hosts = &self.hosts;
         let dead = |b: &usize| hosts[*b].node.is_none() && !hosts[*b].dark;
@@ -101,7 +101,7 @@ impl World {
         Ok(())
     }
 
-    /// Tells agents what became of their connections.
+    /// Reports connection changes to the agents.
     pub fn connections(&mut self, changes: Vec<network::Change>) -> Result<(), String> {
         for change in changes {
             self.line(format!("{change:?}"));

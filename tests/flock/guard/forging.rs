@@ -1,4 +1,4 @@
-//! Records, Events and rumours that are forged with the key of a worker or of a removed member.
+//! Records, Events and rumours forged with the key of a worker or a removed member.
 
 use skein::gossip::{self, Batch, Origin, Records};
 use skein::ids::{Term, Uid};
@@ -15,7 +15,7 @@ use super::*;
 use crate::config::config_of;
 use crate::stories::ask;
 
-/// A second worker, which passes on what a removed member signs.
+/// A second worker, which relays records signed by a removed member.
 pub(super) const ACCOMPLICE: usize = 4;
 
 /// Starts `count` hosts, of which `workers` are workers. The pod `mine` runs on n4 and the pod `other` on n1.
@@ -30,11 +30,11 @@ pub(super) fn cluster(seed: u64, count: usize, workers: &[usize], level: u32) ->
         }
     }
     pass(&mut world, 5);
-    // A host asks a random member, and workers admit nobody.
+    // A joining host contacts a random member, and workers admit nobody, so retry.
     while let Some(host) = world.hosts.iter().position(|host| host.member.is_none()) {
         assert!(world.now.as_secs() < 120, "n{} has not joined", host + 1);
-        world.ask_to_join(host).expect("keeps its promises");
-        world.run_until(world.now + std::time::Duration::from_millis(50)).expect("keeps its promises");
+        world.ask_to_join(host).expect("invariants hold");
+        world.run_until(world.now + std::time::Duration::from_millis(50)).expect("invariants hold");
     }
     pass(&mut world, 12);
     for (name, node) in [("mine", "n4"), ("other", "n1")] {
@@ -51,7 +51,7 @@ fn five(seed: u64) -> World {
     cluster(seed, 5, &[WORKER, ACCOMPLICE], skein::features::LEVEL)
 }
 
-/// Returns the records that a host's key makes of `changes`, in a store that has no regard for roles.
+/// Returns `changes` as records signed with a host's key, using a store that ignores roles.
 pub(super) fn forge(world: &World, index: usize, changes: Vec<(Author, Change)>) -> Vec<Verified> {
     let host = &world.hosts[index];
     let config = config_of(host.member.as_ref().expect("a member"), host.key.clone(), 1_000, [9; 32]).store;
@@ -77,11 +77,11 @@ pub(super) fn admin_binding() -> (Author, Change) {
     let object = json!({"apiVersion": key.kind.api_version(), "kind": key.kind.kind, "metadata": {"name": key.name},
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"},
         "subjects": [{"kind": "ServiceAccount", "namespace": "default", "name": "default"}]});
-    let object = write::create_value(key.kind, "", object).expect("it is valid").object;
+    let object = write::create_value(key.kind, "", object).expect("valid object").object;
     (Author::Client, Change::Create { key, object })
 }
 
-/// Returns the binding, signed by a host under a run that is older than any of its real ones.
+/// Returns the admin binding, signed by a host with an incarnation older than any of its real ones.
 fn backdated_binding(world: &World, index: usize) -> Vec<Verified> {
     let mut scribe = scribe_of(world, index, 0);
     let records = forge(world, index, vec![admin_binding()]);
@@ -103,20 +103,20 @@ pub(super) fn batch(origin: Origin, number: u64, records: Vec<Verified>) -> Mess
 
 pub(super) fn send(world: &mut World, from: usize, to: usize, messages: Vec<Message>) {
     let from = world.hosts[from].id();
-    world.give(to, Input::Received { from, messages }).expect("keeps its promises");
+    world.give(to, Input::Received { from, messages }).expect("invariants hold");
 }
 
-/// Sends records as the first batch of a new run of their author.
+/// Sends records as the first batch of a new incarnation of their author.
 fn send_records(world: &mut World, from: usize, to: usize, records: Vec<Verified>) {
     let origin = Origin { node: records[0].record().author, incarnation: 1_000 + world.turn };
     world.turn += 1;
     send(world, from, to, vec![batch(origin, 1, records)]);
 }
 
-/// Removes a host. One that is not `lost` is switched off first, so that it need not be drained.
+/// Removes a host. Unless it is `lost`, it is powered off first so that it need not be drained.
 pub(super) fn remove(world: &mut World, host: usize, lost: bool) {
     if !lost {
-        world.lose_power(host).expect("keeps its promises");
+        world.lose_power(host).expect("invariants hold");
         world.keep_down(host);
         pass(world, 10);
     }
@@ -138,7 +138,7 @@ fn a_removed_worker_writes_no_object_through_another_worker() {
     send_records(&mut world, ACCOMPLICE, 0, records.clone());
     pass(&mut world, 15);
     assert_eq!(showing(&world, &admin_key(), &[0, 1, 2, ACCOMPLICE]), [0; 0]);
-    // A member of an older build passes on what it has not checked.
+    // A member with an older build relays records unchecked.
     send_records(&mut world, 1, 2, records);
     pass(&mut world, 5);
     assert_eq!(showing(&world, &admin_key(), &[0, 1, 2, ACCOMPLICE]), [0; 0]);
@@ -165,7 +165,7 @@ fn a_removed_voters_key_writes_no_object_through_a_worker() {
     }
 }
 
-/// Has the voter n6 write `honest`, cuts it off together with the voter n5, and removes it as lost.
+/// Lets the voter n6 write `honest`, partitions it off together with the voter n5, and removes it as lost.
 fn lose_a_voter(level: u32) -> (World, Key) {
     let mut world = cluster(4, 6, &[WORKER], level);
     let honest = Key::new(&kinds::CONFIG_MAP, "default", "honest");
@@ -184,9 +184,9 @@ fn a_backdated_record_of_a_lost_voter_is_given_up_and_reaches_nobody_else() {
     send_records(&mut world, 5, 4, records);
     pass(&mut world, 2);
     assert_eq!(showing(&world, &admin_key(), &[0, 1, 2, 3, 4]), [4]);
-    // The list of the records that count is read from the disk again.
-    world.lose_power(1).expect("keeps its promises");
-    world.start_agent(1).expect("keeps its promises");
+    // After a restart, the manifest of valid records is reloaded from disk.
+    world.lose_power(1).expect("invariants hold");
+    world.start_agent(1).expect("invariants hold");
     world.heal();
     for _ in 0..40 {
         pass(&mut world, 1);
@@ -215,7 +215,7 @@ fn a_member_that_missed_a_lost_voters_records_gets_them_after_the_removal() {
     }
 }
 
-/// Sends an Event of the worker to all voters; without an object, its deletion.
+/// Sends an Event from the worker to all voters, or its deletion if `object` is `None`.
 fn send_event(world: &mut World, key: &Key, uid: Uid, object: Option<&serde_json::Value>) {
     let time = world.hosts[WORKER].clock(world.now).wall.0.unsigned_abs();
     let json = object.map(|object| object.to_string().into_bytes());
@@ -245,7 +245,7 @@ pub(super) fn make_workload(world: &mut World) -> [Key; 2] {
     let spec = json!({"resources": {"requests": size}, "accessModes": modes, "storageClassName": "manual"});
     make(world, 0, &claim, json!({"spec": spec}));
     pass(world, 10);
-    assert_eq!(world.hosts[0].view.get(&claim).expect("it is there").phase.as_deref(), Some("Bound"));
+    assert_eq!(world.hosts[0].view.get(&claim).expect("object exists").phase.as_deref(), Some("Bound"));
     [web, claim]
 }
 
@@ -256,7 +256,7 @@ fn an_event_with_the_uid_of_another_object_changes_nothing() {
     let (before, running) = (revisions(&world), world.hosts[0].docker.running().count());
     let event = Key::new(&kinds::EVENT, "default", "impostor");
     for victim in [pod("other"), web, claim] {
-        let uid = world.hosts[0].view.get(&victim).expect("it is there").uid;
+        let uid = world.hosts[0].view.get(&victim).expect("object exists").uid;
         let owner =
             json!({"apiVersion": "v1", "kind": victim.kind.kind, "name": victim.name, "uid": uid, "controller": true});
         let metadata = json!({"deletionTimestamp": "2027-01-15T08:00:00Z", "finalizers": ["foregroundDeletion"],
@@ -273,7 +273,7 @@ fn an_event_with_the_uid_of_another_object_changes_nothing() {
     }
 }
 
-/// Returns guesses at the encrypted `data` of a Secret, cut from its first record. One of them is right.
+/// Returns candidates for the encrypted `data` of a Secret, sliced from its first record. One of them is correct.
 pub(super) fn ciphertexts(world: &World, uid: Uid) -> Vec<serde_json::Value> {
     let mut records = node(world, 0).records().into_iter().filter_map(|raw| Record::read(raw).ok());
     let record = records.find(|record| matches!(record.body, Body::Change { uid: of, .. } if of == uid));
@@ -287,7 +287,7 @@ pub(super) fn ciphertexts(world: &World, uid: Uid) -> Vec<serde_json::Value> {
 #[test]
 fn an_event_with_the_uid_of_a_secret_is_not_decrypted() {
     let mut world = five(11);
-    let uid = world.hosts[0].view.get(&secret("other")).expect("it is there").uid;
+    let uid = world.hosts[0].view.get(&secret("other")).expect("object exists").uid;
     let (time, mut scribe) = (world.hosts[WORKER].clock(world.now).wall.0.unsigned_abs(), scribe_of(&world, WORKER, 1));
     let guesses = ciphertexts(&world, uid);
     assert!(guesses.len() > 8);
@@ -320,7 +320,7 @@ fn a_status_or_event_that_clients_could_not_decode_is_refused() {
     let before = revisions(&world);
     let node = Key::cluster(&kinds::NODE, "n4");
     for (key, status) in [(pod("mine"), json!({"conditions": 7})), (node, json!({"capacity": {"cpu": "many"}}))] {
-        let (uid, status) = (world.hosts[0].view.get(&key).expect("it is there").uid, status.to_string());
+        let (uid, status) = (world.hosts[0].view.get(&key).expect("object exists").uid, status.to_string());
         let draft = Draft::Register(uid, Slot::Observation, (9, 9), status.as_bytes());
         let record = verified(scribe_of(&world, WORKER, 9).write(draft));
         send_records(&mut world, WORKER, 0, vec![record]);

@@ -1,4 +1,4 @@
-//! The keys that workers are granted: how many, for how long, and what a removal reports about them.
+//! Key grants to workers: their number, their lifetime, and what a removal reports about them.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::stories::ask;
 
 const NEW_WORD: &str = "bmV3";
 
-/// Three voters and a worker at a feature level, without pods.
+/// Creates three voters and a worker at a feature level, without pods.
 fn empty_world(seed: u64, level: u32) -> World {
     let mut world = World::of(seed, Plan::default(), 4);
     world.storm = false;
@@ -57,7 +57,8 @@ fn set_word(world: &mut World, host: usize, name: &str) {
     pass(world, 2);
 }
 
-/// Rotates the key and waits until the old one is dropped. Returns every grant that was on the worker's disk meanwhile.
+/// Rotates the key and waits until the old one is dropped. Returns every grant that was on the worker's disk in the
+/// meantime.
 fn rotate(world: &mut World) -> Vec<Grant> {
     let seals = |world: &World| node(world, leader(world)).roll().summary.seals.clone();
     let (before, mut grants) = (seals(world), Vec::new());

@@ -1,4 +1,4 @@
-//! Three trusted members and a worker: who holds which keys, who is removed, and what a worker tries.
+//! Security scenarios with three trusted members and a worker: key distribution, removals and a hostile worker.
 
 mod forging;
 mod grants;
@@ -19,7 +19,8 @@ use crate::world::{Plan, World};
 const WORKER: usize = 3;
 const WORD: &str = "Y2FuYXJ5LWNhbmFyeQ==";
 
-/// The worker has the pod `mine` with the Secret of that name; n1 has `other`.
+/// Creates a cluster in which the worker runs the pod `mine` and n1 the pod `other`, each with a Secret of the same
+/// name.
 fn world(seed: u64) -> World {
     let mut world = World::of(seed, Plan::default(), 4);
     world.storm = false;
@@ -51,21 +52,21 @@ fn node(world: &World, host: usize) -> &Node {
 }
 
 fn leader(world: &World) -> usize {
-    world.hosts.iter().position(|host| host.node.as_ref().and_then(Node::leads).is_some()).expect("one leads")
+    world.hosts.iter().position(|host| host.node.as_ref().and_then(Node::leads).is_some()).expect("a leader exists")
 }
 
-/// What a host shows of a Secret.
+/// Returns a Secret's value as `host` sees it.
 fn word(world: &World, host: usize, name: &str) -> Option<String> {
     Some(world.hosts[host].view.get(&secret(name))?.value()["data"]["word"].as_str()?.to_owned())
 }
 
-/// Gives an order, and again while it is declined for now, as the command does.
+/// Submits an admin command, and retries on temporary errors as the CLI does.
 fn order(world: &mut World, host: usize, order: &Order) -> Result<String, String> {
     let mut last = None;
     for _ in 0..20 {
         world
             .give(host, Input::Order { id: RequestId(1), order: Box::new(order.clone()) })
-            .expect("keeps its promises");
+            .expect("invariants hold");
         pass(world, 1);
         last = world.hosts[host].done.take();
         if last.as_ref().is_some_and(|done| !done.as_ref().is_err_and(|declined| declined.passing)) {
@@ -75,7 +76,7 @@ fn order(world: &mut World, host: usize, order: &Order) -> Result<String, String
     last.expect("an answer").map_err(|declined| declined.reason)
 }
 
-/// Tells whether a host shows an Event that says so.
+/// Returns whether `host` has an Event whose message contains `text`.
 fn is_told(world: &World, host: usize, text: &str) -> bool {
     let mut events = world.hosts[host].view.list(&kinds::EVENT, None);
     events.any(|event| event.value()["message"].as_str().is_some_and(|message| message.contains(text)))

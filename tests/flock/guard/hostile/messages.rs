@@ -56,7 +56,7 @@ impl Attacker {
                 let standing =
                     HorizonProgress { acked: number, floor: self.pick(&[0, 0, 0, number]), cleared: self.number() };
                 let lie = Message::Standing { said: Said { standing, blank: self.chance(0.3) }, ask: self.chance(0.5) };
-                // A high floor keeps its own records out, so most often the truth follows.
+                // A high floor would block the worker's own records, so usually follow up with the truth.
                 let truth = self.chance(0.9).then_some(Message::Standing { said: Said::default(), ask: false });
                 [lie].into_iter().chain(truth).collect()
             }
@@ -95,7 +95,7 @@ impl Attacker {
         };
         assert_eq!(MessageKind::of(&frame[0]), kind);
         self.sent.extend([kind, MessageKind::Level].map(|kind| format!("message {kind:?}")));
-        // Without it the sender is taken for an old build, and ignored.
+        // Without a level, the sender is treated as an old build and ignored.
         frame.push(Message::Level(skein::features::LEVEL));
         frame
     }
@@ -118,7 +118,7 @@ impl Attacker {
 
     fn membership(&mut self, world: &World) -> membership::Message {
         // Probes are numbered by the time at which they are sent.
-        let recent = u64::try_from(world.now.as_micros()).expect("no long ages");
+        let recent = u64::try_from(world.now.as_micros()).expect("time fits in the integer");
         let number = if self.chance(0.5) { recent } else { self.number() };
         let kind = if self.chance(0.5) { MembershipKind::News } else { self.pick(MembershipKind::ALL) };
         let message = match kind {
@@ -171,7 +171,7 @@ impl Attacker {
 
     fn gossip(&mut self, world: &World, kind: GossipKind) -> Vec<Message> {
         let serial = self.next_serial();
-        // The first batch of a new run is one that other members pull.
+        // Other members pull the first batch of a new incarnation.
         let (origin, number) = if self.chance(0.8) {
             (Origin { node: world.hosts[WORKER].id(), incarnation: serial }, 1)
         } else {
@@ -206,7 +206,7 @@ impl Attacker {
             Succession { after: "first".into(), certificate: "own".into(), key: key.clone(), bridge: String::new() };
         let kind = if self.chance(0.5) { OrderKind::Petition } else { self.pick(OrderKind::ALL) };
         let order = match kind {
-            // It may remove itself, and the scenario does that.
+            // The worker may remove itself, which the scenario does separately.
             OrderKind::Remove => Order::Remove {
                 node: self.pick(&["n1", "n3", "n5"]).into(),
                 lost: self.chance(0.5).then_some(succession),

@@ -1,11 +1,13 @@
-//! Property test of the boundary around a worker.
+//! Property test of the trust boundary around a worker.
 //!
-//! Each seed runs one scenario twice. In one run the worker n4 also sends arbitrary well-formed messages to arbitrary subsets
-//! of the other hosts: before its removal, during it, and afterwards through another worker. The two runs may differ only in
-//! what `docs/security.md` grants a worker: Events, its own Node, and its own pods.
+//! Each seed runs one scenario twice. In one run, the worker n4 also sends arbitrary well-formed messages to arbitrary
+//! subsets of the other hosts: before its removal, during it, and afterwards through another worker. The two runs may
+//! differ only in what `docs/security.md` grants a worker: Events, its own Node and its own pods.
 //!
-//!     SKEIN_SEEDS=200 cargo test --test flock guard::hostile
-//!     SKEIN_SEED=42 cargo test --test flock guard::hostile
+//! ```text
+//! SKEIN_SEEDS=200 cargo test --test sim guard::hostile
+//! SKEIN_SEED=42 cargo test --test sim guard::hostile
+//! ```
 
 mod messages;
 mod records;
@@ -28,11 +30,11 @@ use messages::MessageKind;
 use records::RecordKind;
 use state::State;
 
-/// Number of seeds in the gate.
+/// Number of seeds in a default run.
 const SEEDS: u64 = 4;
-/// Pause between two attacks. Much shorter, and the worker would be cut off for most of the run.
+/// Interval between attacks. If it were much shorter, the worker would be disconnected for most of the run.
 const STEP: Duration = Duration::from_millis(200);
-/// Number of hosts at which members gossip about liveness and forward batches. Too slow for the gate's seeds.
+/// Cluster size at which members gossip about liveness and forward batches. Too slow for the default seeds.
 const MANY: usize = 19;
 
 /// The part of a run that does not depend on the attacker.
@@ -93,9 +95,9 @@ impl Attacker {
             }
         }
         if self.chance(0.05) {
-            // The mesh refuses a call that a worker may not make, and the node only hears of that.
+            // The mesh rejects a call that a worker may not make, and only notifies the node.
             let call = Input::Overstepped { worker: world.hosts[WORKER].id(), what: "read logs elsewhere" };
-            world.give(self.random.random_range(0..WORKER), call).expect("keeps its promises");
+            world.give(self.random.random_range(0..WORKER), call).expect("invariants hold");
         }
     }
 }
@@ -111,7 +113,7 @@ impl Scenario {
         let spec = |node: &str| json!({"nodeSelector": {"kubernetes.io/hostname": node}, "containers": [{"name": "c", "image": "app:1"}]});
         make(&mut world, 0, &pod("waits"), json!({"spec": spec("none")}));
         make(&mut world, 0, &pod("neighbour"), json!({"spec": spec("n5")}));
-        // Controllers and routing read the statuses that the worker makes up.
+        // Controllers and routing read the statuses that the worker fabricates.
         let template = json!({"metadata": {"labels": {"app": "mine"}}, "spec": spec("n4")});
         let set = json!({"spec": {"selector": {"matchLabels": {"app": "mine"}}, "template": template}});
         make(&mut world, 0, &Key::new(&kinds::DEPLOYMENT, "default", "mine"), set);
@@ -138,7 +140,7 @@ impl Scenario {
                     let key = Key::new(&kinds::CONFIG_MAP, "default", format!("written-{step}"));
                     make(world, step % 3, &key, json!({"data": {"step": step.to_string()}}));
                 }
-                world.run_until(world.now + STEP).expect("keeps its promises");
+                world.run_until(world.now + STEP).expect("invariants hold");
                 state::check_indexes(world);
             }
         };
@@ -179,8 +181,8 @@ fn a_hostile_worker_changes_only_what_it_is_granted() {
     }
 }
 
-/// Defines an enum with one unit variant for each variant of `$source`, a list `ALL` of them, and the exhaustive function
-/// `of`. A new variant of `$source` does not compile until it is listed, and then not until it has a generator.
+/// Defines an enum with one unit variant per variant of `$source`, a list `ALL` of them, and the exhaustive function
+/// `of`. A new variant of `$source` fails to compile until it is listed and has a generator.
 macro_rules! kinds_of {
     ($source:ident as $name:ident: $($variant:ident),+ $(,)?) => {
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -16,7 +16,7 @@ kinds_of!(Body as RecordKind: Change, Epoch, Register, Told, Mark, Tombstone, Ce
 pub fn valid_changes(world: &World) -> Vec<Verified> {
     let when = Precondition::default();
     let patched = |key: Key, patch| {
-        let mut object = world.hosts[0].view.get(&key).expect("it is there").value();
+        let mut object = world.hosts[0].view.get(&key).expect("object exists").value();
         json_patch::merge(&mut object, &patch);
         (Author::Client, Change::Update { key, object, when })
     };
@@ -37,7 +37,7 @@ impl Attacker {
         let raw = match self.random.random_range(0..20) {
             0..=6 => self.event(world, &mut scribe),
             7..=11 => self.own_status(world, &mut scribe),
-            // Another member's record, as it is.
+            // Another member's record, unchanged.
             12 => Arc::clone(&self.held_record().raw),
             13 | 14 => {
                 let index = self.random.random_range(0..self.forged.len());
@@ -133,7 +133,7 @@ impl Attacker {
         scribe.write(Draft::Event(victim.uid, &key, time, json.as_deref()))
     }
 
-    /// Writes a status of the worker's Node or of one of its pods, or now and then of a neighbour's.
+    /// Writes a status of the worker's Node or one of its pods, or occasionally of another node's.
     fn own_status(&mut self, world: &World, scribe: &mut Scribe) -> Arc<[u8]> {
         let (view, name) = (&world.hosts[0].view, if self.chance(0.8) { "n4" } else { self.pick(&["n1", "n5"]) });
         let own: Vec<_> = view.on_node(name).chain(view.get(&Key::cluster(&kinds::NODE, name))).collect();

@@ -1,5 +1,5 @@
-//! What a heal costs in pods: none is made that is not needed once both sides are known, and none of before the cut ends
-//! that is still wanted. Who is new on this side does not wait for that.
+//! Pod churn when a partition heals. No unneeded pod is created, and no wanted pod from before the partition is
+//! stopped. New workloads do not wait for the heal to finish.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,22 +18,22 @@ use crate::stories::{ask, pass};
 use crate::users::look;
 use crate::world::{Plan, World};
 
-/// How many seeds the gate runs.
+/// Number of seeds in a default run.
 const SEEDS: u64 = 16;
-/// How often it is looked which pods there are while a cut heals, and every how manieth time whether they are exact.
+/// Interval at which pods are sampled during a heal. Replica counts are checked on every `CHECK_EVERY`th sample.
 const LOOK: Duration = Duration::from_millis(20);
 const COUNT: u32 = 10;
-/// Within how much time they must be.
+/// Maximum time until the replica counts are exact.
 const EXACT: Duration = Duration::from_secs(5);
 
-/// What heals have cost.
+/// The churn caused by heals.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Cost {
-    /// Pods that were made although there were enough.
+    /// Pods created although there were enough.
     made: usize,
-    /// Pods of before the cut that ended although they were wanted.
+    /// Pods from before the partition that were stopped although still wanted.
     ended: usize,
-    /// How long it took at most until there were as many as wanted.
+    /// Longest time until the replica counts were exact.
     exact: Duration,
 }
 
@@ -51,12 +51,12 @@ fn apply(world: &mut World, host: usize, name: &str, replicas: u32) {
             "metadata": {"labels": {"app": name}},
             "spec": {"terminationGracePeriodSeconds": 2, "containers": [{"name": "main", "image": "app:1"}]}}},
     });
-    let written = write::create_value(&kinds::DEPLOYMENT, "default", object).expect("it is valid");
+    let written = write::create_value(&kinds::DEPLOYMENT, "default", object).expect("valid object");
     ask(world, host, Change::Create { key: deployment(name), object: written.object });
 }
 
 fn scale(world: &mut World, host: usize, name: &str, replicas: u32) {
-    let mut object = world.hosts[host].view.get(&deployment(name)).expect("it is there").value();
+    let mut object = world.hosts[host].view.get(&deployment(name)).expect("object exists").value();
     object["spec"]["replicas"] = replicas.into();
     ask(world, host, Change::Update { key: deployment(name), object, when: Precondition::default() });
 }
@@ -64,17 +64,17 @@ fn scale(world: &mut World, host: usize, name: &str, replicas: u32) {
 fn write_note(world: &mut World, host: usize, name: &str) {
     let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name},
         "data": {"text": name.repeat(50)}});
-    let written = write::create_value(&kinds::CONFIG_MAP, "default", object).expect("it is valid");
+    let written = write::create_value(&kinds::CONFIG_MAP, "default", object).expect("valid object");
     ask(world, host, Change::Create { key: Key::new(&kinds::CONFIG_MAP, "default", name), object: written.object });
 }
 
-/// Cuts some hosts off from the others.
+/// Partitions the hosts `one` from the hosts `other`.
 fn split(world: &mut World, one: &[usize], other: &[usize]) {
     let ways = one.iter().flat_map(|a| other.iter().flat_map(move |b| [(*a, *b), (*b, *a)]));
     world.network.cut(ways.collect());
 }
 
-/// The pods that run, wherever that is, and are not to stop as their own host knows.
+/// Returns the running pods that are not terminating according to their own host.
 fn running(world: &World) -> Apps {
     let mut apps = Apps::new();
     for host in &world.hosts {
@@ -87,7 +87,7 @@ fn running(world: &World) -> Apps {
     apps
 }
 
-/// Adds all pods that anybody shows.
+/// Adds every pod that any host sees to `seen`.
 fn notice(world: &World, seen: &mut BTreeMap<Uid, String>) {
     for pod in world.hosts.iter().flat_map(|host| host.view.list(&kinds::POD, None)) {
         seen.entry(pod.uid).or_insert_with(|| pod.labels["app"].clone());
@@ -98,7 +98,7 @@ fn wanted(world: &World, app: &str) -> usize {
     usize::try_from(look(&world.hosts[0].view, &deployment(app)).unwrap_or(0)).expect("few")
 }
 
-/// A cluster without faults, of so many hosts.
+/// Creates a cluster of `count` hosts without faults.
 fn calm(seed: u64, count: usize) -> World {
     let mut world = World::of(seed, Plan::default(), count);
     world.storm = false;
@@ -107,7 +107,7 @@ fn calm(seed: u64, count: usize) -> World {
     world
 }
 
-/// Cuts a cluster in two, lets both sides work, and heals the cut.
+/// Partitions a cluster in two, lets both sides work, and heals the partition.
 fn heal(seed: u64) -> Cost {
     let mut random = StdRng::seed_from_u64(seed);
     let count = random.random_range(3..=5);
@@ -123,7 +123,7 @@ fn heal(seed: u64) -> Cost {
     (0..count).for_each(|at| hosts.swap(at, random.random_range(0..count)));
     let (one, other) = hosts.split_at(random.random_range(1..count));
     split(&mut world, one, other);
-    // Of small sides some replace what is lost, and some do not yet.
+    // Depending on the duration, a minority side has or has not yet replaced the lost pods.
     pass(&mut world, random.random_range(12..=80));
     for (side, hosts) in [one, other].into_iter().enumerate() {
         for n in 0..3 {
@@ -132,7 +132,7 @@ fn heal(seed: u64) -> Cost {
         for n in 0..random.random_range(0..60) {
             write_note(&mut world, hosts[n % hosts.len()], &format!("note-{side}-{n}"));
         }
-        // One is scaled here and not there, one on both sides, and one is left alone.
+        // One Deployment is scaled on each side only, one on both sides, and one is left alone.
         for _ in 0..2 {
             for name in [&old[side], &old[2]] {
                 scale(&mut world, hosts[0], name, random.random_range(1..=6));
@@ -149,7 +149,7 @@ fn heal(seed: u64) -> Cost {
     let since = world.now;
     let mut cost = Cost::default();
     for turn in 1..=1_500 {
-        world.run_until(since + LOOK * turn).expect("keeps its promises");
+        world.run_until(since + LOOK * turn).expect("invariants hold");
         notice(&world, &mut seen);
         if turn.is_multiple_of(COUNT) && running(&world).iter().any(|(app, pods)| pods.len() != wanted(&world, app)) {
             cost.exact = world.now - since;
@@ -161,7 +161,7 @@ fn heal(seed: u64) -> Cost {
         let (wanted, there, after) = (wanted(&world, app), of(&there), of(&after));
         let made = seen.iter().filter(|(uid, of)| *of == app && !at_heal.contains_key(*uid)).count();
         cost.made += made.saturating_sub(wanted.saturating_sub(there.len()));
-        // Where somebody wanted fewer, which ones go is as good as chance.
+        // After a scale-down, the choice of stopped pods is arbitrary.
         if wanted >= there.values().collect::<BTreeSet<_>>().len() {
             cost.ended += of(&before).keys().filter(|pod| there.contains_key(pod) && !after.contains_key(pod)).count();
         }
@@ -193,13 +193,13 @@ fn what_is_new_does_not_wait_for_who_comes_back() {
         let mut world = calm(seed, 5);
         apply(&mut world, 0, "old", 5);
         pass(&mut world, 10);
-        let leads = leader(&world).expect("somebody leads");
+        let leads = leader(&world).expect("a leader exists");
         let away = [(leads + 1) % 5, (leads + 2) % 5];
         let here: Vec<usize> = (0..5).filter(|host| !away.contains(host)).collect();
         split(&mut world, &here, &away);
         pass(&mut world, 20);
-        // Of the two only one comes back, so that the other is hoped for.
-        world.kill(away[1]).expect("it dies");
+        // Only one of the two returns, so the leader keeps waiting for the other.
+        world.kill(away[1]).expect("kill succeeds");
         world.keep_down(away[1]);
         world.heal();
         let back = Key::cluster(&kinds::NODE, world.hosts[away[0]].name());

@@ -1,4 +1,4 @@
-//! What a node tells of a partition: who was apart, what each side did, what merged and what was displaced.
+//! Partition history: which nodes were separated, what each side did, what merged and what was displaced.
 
 use serde_json::{Value, json};
 use skein::node::Node;
@@ -16,17 +16,17 @@ fn map(name: &str) -> Key {
 fn create(world: &mut World, host: usize, key: Key, mut object: Value) {
     (object["apiVersion"], object["kind"]) = (key.kind.api_version().into(), key.kind.kind.into());
     object["metadata"] = json!({"name": key.name, "namespace": "default"});
-    let written = write::create_value(key.kind, "default", object).expect("it is valid");
+    let written = write::create_value(key.kind, "default", object).expect("valid object");
     ask(world, host, Change::Create { key, object: written.object });
 }
 
 fn edit(world: &mut World, host: usize, key: &Key, edit: impl FnOnce(&mut Value)) {
-    let mut object = world.hosts[host].view.get(key).expect("it is there").value();
+    let mut object = world.hosts[host].view.get(key).expect("object exists").value();
     edit(&mut object);
     ask(world, host, Change::Update { key: key.clone(), object, when: Precondition::default() });
 }
 
-/// Cuts some hosts off from all others.
+/// Partitions the hosts `one` from all others.
 fn split(world: &mut World, one: &[usize]) {
     let others = (0..world.hosts.len()).filter(|host| !one.contains(host));
     let ways = others.flat_map(|other| one.iter().flat_map(move |host| [(*host, other), (other, *host)]));
@@ -34,10 +34,10 @@ fn split(world: &mut World, one: &[usize]) {
 }
 
 fn told(world: &World, host: usize) -> &Partition {
-    world.hosts[host].partitions.last().expect("it tells of one")
+    world.hosts[host].partitions.last().expect("a partition was recorded")
 }
 
-/// Who tells of a heal in an Event, as a host shows it.
+/// Returns the nodes that reported a heal in an Event, as `host` sees them.
 fn speakers(world: &World, host: usize) -> Vec<String> {
     let events = world.hosts[host].view.list(&kinds::EVENT, Some("default")).map(|event| event.value());
     let healed = events.filter(|event| event["reason"] == "PartitionHealed");
@@ -112,12 +112,12 @@ fn each_side_tells_what_both_have_done() {
 fn a_short_silence_is_not_told_and_a_long_one_is_by_whoever_saw_it() {
     let mut world = world(3);
     let leads = |host: &crate::host::Host| host.node.as_ref().and_then(Node::leads).is_some();
-    let alone = (world.hosts.iter().position(leads).expect("somebody leads") + 1) % 3;
+    let alone = (world.hosts.iter().position(leads).expect("a leader exists") + 1) % 3;
     world.isolate(alone);
     pass(&mut world, 5);
     world.heal();
     pass(&mut world, 20);
-    assert!((0..3).all(|host| world.hosts[host].partitions.is_empty()), "nothing has come of it");
+    assert!((0..3).all(|host| world.hosts[host].partitions.is_empty()), "a short partition is not recorded");
     for round in 1..=10 {
         world.isolate(alone);
         pass(&mut world, 12);

@@ -1,4 +1,4 @@
-//! Pods that must never run twice: through cuts, stalls, crashes and changes of leader.
+//! Pods with run-leases, which must never run twice, under partitions, stalls, crashes and leader changes.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::quiet;
 use crate::stories::{ask, pass};
 use crate::world::{Plan, World};
 
-/// A world without faults and users, of so many hosts, all up, with a Deployment `db` that holds.
+/// Creates a fault-free cluster of `hosts` running hosts with a Deployment `db` that uses run-leases.
 fn world(hosts: usize, replicas: u32) -> World {
     let mut world = World::of(1, Plan::default(), hosts);
     world.storm = false;
@@ -25,7 +25,7 @@ fn world(hosts: usize, replicas: u32) -> World {
             "metadata": {"labels": {"app": "db"}}, "spec": {
                 "terminationGracePeriodSeconds": 2, "containers": [{"name": "main", "image": "app:1"}]}}},
     });
-    let written = write::create_value(&kinds::DEPLOYMENT, "default", object).expect("it is valid");
+    let written = write::create_value(&kinds::DEPLOYMENT, "default", object).expect("valid object");
     ask(&mut world, 0, Change::Create { key: db(), object: written.object });
     pass(&mut world, 20);
     assert_eq!(running(&world).len(), replicas as usize);
@@ -37,15 +37,15 @@ fn db() -> Key {
 }
 
 fn pass_for(world: &mut World, time: Duration) {
-    world.run_until(world.now + time).expect("keeps its promises");
+    world.run_until(world.now + time).expect("invariants hold");
 }
 
 fn leader(world: &World) -> usize {
     let leads = |host: &crate::host::Host| host.node.as_ref().and_then(Node::leads).is_some();
-    world.hosts.iter().position(leads).expect("somebody leads")
+    world.hosts.iter().position(leads).expect("a leader exists")
 }
 
-/// What runs, and where.
+/// Returns the running pods and their hosts.
 fn running(world: &World) -> Vec<(Uid, usize)> {
     let hosts = world.hosts.iter().enumerate();
     let mut found: Vec<_> = hosts.flat_map(|(i, host)| host.docker.running().map(move |pod| (pod, i))).collect();
@@ -53,12 +53,12 @@ fn running(world: &World) -> Vec<(Uid, usize)> {
     found
 }
 
-/// How often containers were started in all.
+/// Returns the total number of container starts.
 fn starts(world: &World) -> usize {
     world.hosts.iter().map(|host| host.docker.starts().len()).sum()
 }
 
-/// A host that runs a pod and does not lead.
+/// Returns a host that runs a pod and is not the leader.
 fn follower_with_a_pod(world: &World) -> usize {
     let leader = leader(world);
     running(world)
@@ -69,7 +69,7 @@ fn follower_with_a_pod(world: &World) -> usize {
 }
 
 fn edit(world: &mut World, host: usize, edit: impl FnOnce(&mut serde_json::Value)) {
-    let mut object = world.hosts[host].view.get(&db()).expect("it is there").value();
+    let mut object = world.hosts[host].view.get(&db()).expect("object exists").value();
     edit(&mut object);
     ask(world, host, Change::Update { key: db(), object, when: Precondition::default() });
 }
@@ -81,7 +81,7 @@ fn a_side_that_is_cut_off_stops_before_the_other_one_starts() {
     let there = running(&world).iter().filter(|(_, host)| *host == alone).count();
     world.isolate(alone);
     pass(&mut world, 6);
-    assert_eq!(running(&world).len(), 3, "a short cut costs nothing");
+    assert_eq!(running(&world).len(), 3, "a short partition stops no pod");
     pass_for(&mut world, Duration::from_millis(5_500));
     assert_eq!(running(&world).len(), 3 - there, "two thirds of a lease later nothing runs there any more");
     pass(&mut world, 10);
@@ -90,11 +90,12 @@ fn a_side_that_is_cut_off_stops_before_the_other_one_starts() {
     assert!(now.iter().all(|(_, host)| *host != alone));
     world.heal();
     pass(&mut world, 30);
-    assert_eq!(running(&world), now, "who runs goes on running");
+    assert_eq!(running(&world), now, "running pods are undisturbed");
 }
 
-/// Seed 41 with clocks that go wrong: a node had joined and crashed before it heard the leader. It came back on a side without
-/// one, took the cluster's level for the first, in which nothing needs a lease, and started what ran elsewhere.
+/// Regression test for seed 41 with clock faults. A node joined and crashed before hearing from the leader. It
+/// restarted on a leaderless side, assumed the first feature level, at which nothing needs a lease, and started a pod
+/// that ran elsewhere.
 #[test]
 fn a_node_that_has_heard_no_leader_yet_starts_nothing_that_must_never_run_twice() {
     let mut world = world(5, 1);
@@ -110,7 +111,7 @@ fn a_node_that_has_heard_no_leader_yet_starts_nothing_that_must_never_run_twice(
     world.heal();
     let boot = |world: &mut World, host: usize| {
         world.docker_back(host);
-        world.bring_back(host).expect("keeps its promises");
+        world.bring_back(host).expect("invariants hold");
     };
     boot(&mut world, there);
     pass(&mut world, 30);
@@ -127,7 +128,7 @@ fn a_cut_shorter_than_a_lease_moves_nothing() {
     let mut world = world(3, 3);
     let (before, started) = (running(&world), starts(&world));
     world.isolate(follower_with_a_pod(&world));
-    // Two thirds of a lease, less the pause between renewals and the time to be connected again.
+    // Two thirds of a lease, minus the renewal interval and the time to reconnect.
     pass(&mut world, 6);
     world.heal();
     pass(&mut world, 30);
@@ -162,10 +163,10 @@ fn a_change_of_leader_and_a_quick_restart_disturb_nobody() {
     let (before, started) = (running(&world), starts(&world));
     for _ in 0..3 {
         let host = leader(&world);
-        world.crash(host).expect("keeps its promises");
+        world.crash(host).expect("invariants hold");
         world.keep_down(host);
         pass(&mut world, 2);
-        world.bring_back(host).expect("keeps its promises");
+        world.bring_back(host).expect("invariants hold");
         pass(&mut world, 15);
     }
     assert_eq!((running(&world), starts(&world)), (before, started));
@@ -175,15 +176,15 @@ fn a_change_of_leader_and_a_quick_restart_disturb_nobody() {
 fn a_dead_agents_pods_are_stopped_and_replaced() {
     let mut world = world(3, 3);
     let dead = follower_with_a_pod(&world);
-    world.crash(dead).expect("keeps its promises");
+    world.crash(dead).expect("invariants hold");
     world.keep_down(dead);
     pass(&mut world, 20);
     assert!(running(&world).iter().all(|(_, host)| *host != dead), "without a lease nothing runs there");
-    // Its host is there, so it is given time.
+    // The host still responds, so the agent gets a grace period.
     pass(&mut world, 25);
     let now = running(&world);
     assert!(now.len() == 3 && now.iter().all(|(_, host)| *host != dead), "{now:?}");
-    world.bring_back(dead).expect("keeps its promises");
+    world.bring_back(dead).expect("invariants hold");
     pass(&mut world, 30);
     assert_eq!(running(&world), now);
 }
@@ -210,7 +211,7 @@ fn a_rollout_goes_from_slot_to_slot() {
     let now = running(&world);
     assert_eq!(now.len(), 3);
     assert!(now.iter().all(|pod| !before.contains(pod)), "all are new");
-    assert_eq!(world.hosts[0].view.get(&db()).expect("it is there").value()["status"]["updatedReplicas"], 3);
+    assert_eq!(world.hosts[0].view.get(&db()).expect("object exists").value()["status"]["updatedReplicas"], 3);
 }
 
 #[test]
@@ -221,12 +222,12 @@ fn a_pod_of_its_own_waits_for_the_end_of_the_one_before() {
         let object = json!({"apiVersion": "v1", "kind": "Pod",
             "metadata": {"name": "only", "namespace": "default", "annotations": {hold::PARTITION: hold::HOLD}},
             "spec": {"containers": [{"name": "main", "image": "app:1"}]}});
-        let written = write::create_value(&kinds::POD, "default", object).expect("it is valid");
+        let written = write::create_value(&kinds::POD, "default", object).expect("valid object");
         Change::Create { key: Key::new(&kinds::POD, "default", "only"), object: written.object }
     };
     ask(&mut world, 0, create());
     pass(&mut world, 10);
-    let node = world.hosts[0].view.get(&key).expect("it is there").node.clone().expect("it is bound");
+    let node = world.hosts[0].view.get(&key).expect("object exists").node.clone().expect("it is bound");
     let home = world.hosts.iter().position(|host| host.name() == node).expect("a host");
     let elsewhere = (home + 1) % 3;
     world.isolate(home);

@@ -1,4 +1,4 @@
-//! One host: its key, its agent or none, its disk, its Docker, its users.
+//! One simulated host: its key, agent, disk, Docker daemon and users.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -18,62 +18,62 @@ use skein::trust::{Admission, Member, Role};
 use crate::config;
 use crate::users::Users;
 
-/// The wall clock at the start.
+/// The wall clock at the start of a run.
 pub const WALL: Wall = Wall(1_800_000_000_000_000);
 
-/// A host, on which an agent runs or does not.
+/// A host, with or without a running agent.
 pub struct Host {
     pub key: SigningKey,
-    /// Who it is, once it is a member.
+    /// The membership record, once the host has joined.
     pub member: Option<Member>,
     pub node: Option<Node>,
-    /// Which start of the agent this is.
+    /// Number of times that the agent has started.
     pub incarnation: u64,
     pub disk: Disk,
     pub docker: FakeRuntime,
     pub docker_up: bool,
-    /// Users whose objects nobody writes but they, here.
+    /// Users whose objects are written only on this host.
     pub users: Users,
-    /// Users whose objects are written everywhere.
+    /// Users whose objects are written on all hosts.
     pub crowd: Users,
-    /// As last published.
+    /// The last published snapshot.
     pub view: Snapshot,
-    /// The highest version ever shown.
+    /// The highest revision ever published.
     pub newest: Revision,
-    /// What its proxy was told.
+    /// The last routes sent to the proxy.
     pub routes: Arc<Routes>,
-    /// To whom the mesh is to connect.
+    /// The peers to which the mesh connects.
     pub peers: BTreeSet<NodeId>,
-    /// What it alone had held when it came back too late.
+    /// The displaced files, written when the node returned after the GC watermark had passed it.
     pub displaced: Vec<Vec<u8>>,
-    /// What it tells of partitions.
+    /// The node's partition history.
     pub partitions: Vec<Partition>,
-    /// How much its wall clock was set ahead, in microseconds.
+    /// Offset of the wall clock, in microseconds.
     pub ahead: i64,
-    /// How much faster its clocks go than time does, the monotonic one and the wall clock, in millionths.
+    /// Drift of the monotonic clock and the wall clock, in parts per million.
     pub drift: (i64, i64),
     /// The feature level of the agent's next start.
     pub level: u32,
-    /// What its warden was told: it outlives the agent.
+    /// The run-lease deadlines held by the pod fencer, which outlives the agent.
     pub deadlines: BTreeMap<Uid, Mono>,
-    /// While its agent is stalled: what happens meanwhile.
+    /// The inputs queued while the agent is stalled.
     pub stalled: Option<Vec<Input>>,
-    /// When it last said something to anybody, and its longest silence.
+    /// Time of the last message sent, and the longest gap between messages.
     pub said: Duration,
     pub longest_silence: Duration,
-    /// Whether it runs no pods.
+    /// Whether the host is a witness, which runs no pods.
     pub witness: bool,
-    /// What it is let in for.
+    /// The role with which the host joins.
     pub role: Role,
-    /// The answer to the last order that was given here.
+    /// The result of the last admin command submitted here.
     pub done: Option<node::Done>,
-    /// Whether it has no power, so that nothing answers there.
+    /// Whether the host has no power and responds to nothing.
     pub dark: bool,
-    /// Whether it stays down, whatever was to start it.
+    /// Whether restarts of the agent are suppressed.
     pub kept_down: bool,
 }
 
-/// What outlives the agent.
+/// The state that outlives the agent.
 #[derive(Default)]
 pub struct Disk {
     pub durable: Vec<Vec<u8>>,
@@ -84,16 +84,16 @@ pub struct Disk {
     /// A worker's key grant.
     pub grant: Option<skein::trust::ring::Parcel>,
     pub slow: bool,
-    /// Whether the log takes no writes.
+    /// Whether the WAL rejects writes.
     pub full: bool,
-    /// When the last batch will be done: batches are done in order.
+    /// Completion time of the last batch. Batches complete in order.
     pub busy_until: Duration,
-    /// When the last save will be done.
+    /// Completion time of the last save.
     pub saving_until: Duration,
 }
 
 impl Disk {
-    /// Writes a save into its files.
+    /// Persists the hard state and registers of a save.
     pub fn keep(&mut self, ballot: Option<Ballot>, registers: Option<Registers>) {
         if let Some(ballot) = ballot {
             self.ballot = ballot;
@@ -105,7 +105,7 @@ impl Disk {
 }
 
 impl Host {
-    /// Makes the `index`th host, with nothing on its disk.
+    /// Creates the `index`th host with an empty disk.
     pub fn new(index: usize, docker: FakeRuntime) -> Self {
         let number = u8::try_from(index + 1).expect("few hosts");
         Self {
@@ -139,41 +139,41 @@ impl Host {
         }
     }
 
-    /// Returns its key's name.
+    /// Returns the node id.
     pub fn id(&self) -> NodeId {
         NodeId(self.key.verifying_key().to_bytes())
     }
 
-    /// Returns its name in the cluster.
+    /// Returns the node name.
     pub fn name(&self) -> &str {
         self.member.as_ref().map_or("", |member| &member.name)
     }
 
     /// Returns the time as this host sees it.
     pub fn clock(&self, now: Duration) -> Now {
-        let drift = |millionths: i64| i64::try_from(now.as_micros()).expect("no long ages") * millionths / 1_000_000;
+        let drift = |millionths: i64| i64::try_from(now.as_micros()).expect("time fits in the integer") * millionths / 1_000_000;
         let (mono, wall) = (drift(self.drift.0), drift(self.drift.1));
         let faster = Duration::from_micros(mono.unsigned_abs());
         let mono = if mono < 0 { now.saturating_sub(faster) } else { now + faster };
         Now { mono: Mono(mono), wall: Wall((WALL + now).0 + wall + self.ahead) }
     }
 
-    /// Returns how much its wall clock is ahead now, in microseconds.
+    /// Returns the current error of the wall clock, in microseconds.
     pub fn error(&self, now: Duration) -> i64 {
         self.clock(now).wall.0 - (WALL + now).0
     }
 
-    /// Returns when its monotonic clock shows that, or just after.
+    /// Returns the simulated time at, or just after, which the monotonic clock reads `mono`.
     pub fn moment(&self, mono: Mono) -> Duration {
         if self.drift.0 == 0 {
             return mono.0;
         }
         let rate = u128::try_from(1_000_000 + self.drift.0).expect("no clock goes backwards");
         let nanos = mono.0.as_nanos() * 1_000_000 / rate;
-        Duration::from_nanos(u64::try_from(nanos).expect("no long ages")) + Duration::from_micros(2)
+        Duration::from_nanos(u64::try_from(nanos).expect("time fits in the integer")) + Duration::from_micros(2)
     }
 
-    /// Makes it the founder of a cluster.
+    /// Makes this host the first member of a new cluster.
     pub fn found(&mut self) {
         let config = config::config(1, [0; 32]);
         let record = config.registers.values().next().map(|register| register.value.clone());
@@ -181,7 +181,7 @@ impl Host {
         self.disk.keep(Some(config.ballot), Some(config.registers));
     }
 
-    /// Makes it a member of a cluster.
+    /// Makes this host a member of an existing cluster.
     pub fn join(&mut self, admission: &Admission) {
         self.member = Member::read(&admission.member).ok();
         let register = |raw: &Vec<u8>| {
@@ -191,7 +191,7 @@ impl Host {
         self.disk.keep(None, Some(admission.members.iter().map(register).collect()));
     }
 
-    /// Says how the agent's next start is configured.
+    /// Returns the configuration for the agent's next start.
     pub fn config(&mut self, seed: [u8; 32]) -> node::Config {
         self.incarnation += 1;
         let member = self.member.as_ref().expect("it is a member");
@@ -207,7 +207,7 @@ impl Host {
         config
     }
 
-    /// Returns the cluster it is in.
+    /// Returns the id of the host's cluster.
     pub fn cluster(&self) -> Option<ClusterId> {
         self.member.as_ref().map(|member| member.cluster)
     }

@@ -1,4 +1,4 @@
-//! Who opens which Secret while keys turn, machines fail, and members speak seldom.
+//! Access to Secrets during key rotation, machine failures and the slow probe rate.
 
 use std::time::Duration;
 
@@ -38,13 +38,13 @@ fn no_secret_is_lost_when_the_key_turns_through_cuts_and_power_cuts() {
             let [asked, hit, writer] = [3, 4, 3].map(|hosts| world.random.random_range(0..hosts));
             world
                 .give(asked, Input::Order { id: RequestId(1), order: Box::new(Order::Turn) })
-                .expect("keeps its promises");
+                .expect("invariants hold");
             let pause = world.pause(0, 1_500);
-            world.run_until(world.now + pause).expect("keeps its promises");
+            world.run_until(world.now + pause).expect("invariants hold");
             if round % 2 == 0 {
                 world.isolate(hit);
             } else {
-                world.lose_power(hit).expect("keeps its promises");
+                world.lose_power(hit).expect("invariants hold");
             }
             make(&mut world, writer, &secret(&format!("s{round}")), json!({"data": {"word": WORD}}));
             pass(&mut world, 6);
@@ -53,7 +53,7 @@ fn no_secret_is_lost_when_the_key_turns_through_cuts_and_power_cuts() {
             pass(&mut world, seed % 3 * 5 + 1);
         }
         pass(&mut world, 120);
-        (0..4).for_each(|host| world.lose_power(host).expect("keeps its promises"));
+        (0..4).for_each(|host| world.lose_power(host).expect("invariants hold"));
         pass(&mut world, 60);
         assert!(seals(&world).len() == 1 && seals(&world) != first, "seed {seed}: {:?}", seals(&world));
         for (host, name) in
@@ -68,14 +68,14 @@ fn no_secret_is_lost_when_the_key_turns_through_cuts_and_power_cuts() {
 fn a_machine_that_was_off_for_sixty_days_reads_what_was_sealed_meanwhile() {
     let mut world = world(2);
     let (first, away) = (seals(&world), (leader(&world) + 1) % 3);
-    world.lose_power(away).expect("keeps its promises");
+    world.lose_power(away).expect("invariants hold");
     world.keep_down(away);
     world.hosts.iter_mut().for_each(|host| host.ahead += 60 * 86_400 * 1_000_000);
     pass(&mut world, 30);
     let writer = leader(&world);
     make(&mut world, writer, &secret("late"), json!({"data": {"word": WORD}}));
-    assert_eq!(seals(&world).len(), 2, "the former key waits for it");
-    world.bring_back(away).expect("keeps its promises");
+    assert_eq!(seals(&world).len(), 2, "the old key is kept for the offline node");
+    world.bring_back(away).expect("invariants hold");
     pass(&mut world, 60);
     assert!(seals(&world).len() == 1 && seals(&world) != first);
     assert_eq!(["late", "other"].map(|name| word(&world, away, name)), [Some(WORD.into()), Some(WORD.into())]);
@@ -96,7 +96,7 @@ fn what_stood_in_clear_is_sealed_when_the_last_member_is_upgraded() {
     assert!(stands(&world, 1));
     for host in [0, 2] {
         world.hosts[host].level = LEVEL;
-        world.crash(host).expect("keeps its promises");
+        world.crash(host).expect("invariants hold");
         pass(&mut world, 60);
     }
     for host in 0..3 {
@@ -117,7 +117,7 @@ fn at_the_slow_pace_writes_spread_at_once_and_a_dead_leader_is_replaced() {
     make(&mut world, 1, &secret("new"), json!({"data": {"word": WORD}}));
     pass(&mut world, 1);
     assert!(word(&world, 2, "new").is_some());
-    world.lose_power(first).expect("keeps its promises");
+    world.lose_power(first).expect("invariants hold");
     world.keep_down(first);
     pass(&mut world, 150);
     let next = leader(&world);

@@ -1,4 +1,4 @@
-//! A worker in wrong hands: it has its key, and says what it likes.
+//! A compromised worker, which has its own key and sends arbitrary messages.
 
 use serde_json::Value;
 use skein::election::{self, Register, Stamp};
@@ -13,7 +13,7 @@ use skein::trust::{JoinRequest, Member, Removal};
 use super::*;
 use crate::config::config_of;
 
-/// Signs a change as a build would that knows no bounds.
+/// Signs a change as a build without permission checks would.
 fn signed(world: &World, author: Author, change: Change) -> Message {
     signed_on(WORKER, world, author, change)
 }
@@ -37,20 +37,20 @@ fn signed_on(index: usize, world: &World, author: Author, change: Change) -> Mes
 fn create(key: Key, mut object: Value) -> Change {
     (object["apiVersion"], object["kind"]) = (key.kind.api_version().into(), key.kind.kind.into());
     object["metadata"] = json!({"name": key.name});
-    Change::Create { object: write::create_value(key.kind, &key.namespace, object).expect("it is valid").object, key }
+    Change::Create { object: write::create_value(key.kind, &key.namespace, object).expect("valid object").object, key }
 }
 
 fn ordered(order: Order) -> Message {
     Message::Order { id: 1, order: Box::new(order) }
 }
 
-/// What it tries, and what the Event says of that.
+/// Returns each attack, with the text expected in the resulting Event.
 fn attempts(world: &World) -> Vec<(Message, &'static str)> {
     let (view, when) = (&world.hosts[WORKER].view, Precondition::default());
     let (own, another) = (Key::cluster(&kinds::NODE, "n4"), Key::cluster(&kinds::NODE, "n1"));
-    let uid = |key: &Key| view.get(key).expect("it is there").uid;
+    let uid = |key: &Key| view.get(key).expect("object exists").uid;
     let patched = |key: &Key, patch: Value| {
-        let mut object = view.get(key).expect("it is there").value();
+        let mut object = view.get(key).expect("object exists").value();
         json_patch::merge(&mut object, &patch);
         Change::Update { key: key.clone(), object, when }
     };
@@ -120,10 +120,10 @@ fn attempts(world: &World) -> Vec<(Message, &'static str)> {
 
 fn say(world: &mut World, to: usize, message: Message) {
     let from = world.hosts[WORKER].id();
-    world.give(to, Input::Received { from, messages: vec![message] }).expect("keeps its promises");
+    world.give(to, Input::Received { from, messages: vec![message] }).expect("invariants hold");
 }
 
-/// All that the trusted hosts show, and their terms and registers.
+/// Returns the trusted hosts' objects, terms and registers.
 fn state(world: &World) -> Vec<String> {
     let of = |host: &crate::host::Host| {
         let objects = host.view.all().filter(|entry| ![&kinds::EVENT, &kinds::LEASE].contains(&entry.key.kind));
@@ -133,7 +133,7 @@ fn state(world: &World) -> Vec<String> {
     world.hosts[..WORKER].iter().map(of).collect()
 }
 
-/// How often Events have said so.
+/// Counts the Events about n4 that contain `text`.
 fn told(world: &World, text: &str) -> u64 {
     let events = world.hosts[0].view.list(&kinds::EVENT, None).map(|event| event.value());
     let saying =
@@ -191,7 +191,7 @@ fn calls_that_it_may_not_make_are_told_of_a_few_times_and_do_not_cut_it_off() {
     let mut world = world(4);
     let (worker, what) = (world.hosts[WORKER].id(), "upgrade other nodes");
     for _ in 0..100 {
-        world.give(0, Input::Overstepped { worker, what }).expect("keeps its promises");
+        world.give(0, Input::Overstepped { worker, what }).expect("invariants hold");
     }
     pass(&mut world, 30);
     assert!((1..=10).contains(&told(&world, "a worker may not upgrade other nodes")));
@@ -199,7 +199,7 @@ fn calls_that_it_may_not_make_are_told_of_a_few_times_and_do_not_cut_it_off() {
 }
 
 #[test]
-#[ignore = "long: a figure"]
+#[ignore = "long: benchmark"]
 #[allow(clippy::disallowed_methods)]
 fn long_a_workers_record_costs_a_tenth_more_at_most() {
     let (mut world, mut times) = (world(4), [Vec::new(), Vec::new()]);
@@ -210,7 +210,7 @@ fn long_a_workers_record_costs_a_tenth_more_at_most() {
             let Message::Gossip(said) = signed_on(host, &world, Author::Kubelet, change) else { unreachable!() };
             let (bytes, from, began) = (said.to_bytes(), world.hosts[host].id(), std::time::Instant::now());
             let messages = vec![Message::Gossip(gossip::Message::of_bytes(&bytes).unwrap())];
-            world.give(1, Input::Received { from, messages }).expect("keeps its promises");
+            world.give(1, Input::Received { from, messages }).expect("invariants hold");
             times.push(began.elapsed());
             assert_eq!(world.hosts[1].view.get(&pod(name)).unwrap().value()["status"]["message"], round.to_string());
         }

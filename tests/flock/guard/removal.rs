@@ -1,4 +1,4 @@
-//! Members are taken out: drained, gone, or in wrong hands.
+//! Removal of members that are drained, dead or compromised.
 
 use skein::node::Succession;
 use skein::trust::ring::Private;
@@ -17,7 +17,7 @@ fn a_voter_that_is_gone_gives_its_seat_back_and_hears_no_more() {
     let mut world = world(1);
     assert!(order(&mut world, 1, &remove(0, false)).unwrap_err().contains("kubectl drain n1"));
     assert!(order(&mut world, 1, &remove(8, false)).unwrap_err().contains("has no node \"n9\""));
-    world.lose_power(0).expect("keeps its promises");
+    world.lose_power(0).expect("invariants hold");
     world.keep_down(0);
     pass(&mut world, 10);
     assert!(order(&mut world, 1, &remove(2, false)).unwrap_err().contains("bring back or remove n1 first"));
@@ -30,7 +30,7 @@ fn a_voter_that_is_gone_gives_its_seat_back_and_hears_no_more() {
                 && !host.disk.ballot.voters.members.contains(&world.hosts[0].id())
         );
     }
-    assert_eq!(node(&world, 1).roll().summary.seals.len(), 1, "no key waits for it");
+    assert_eq!(node(&world, 1).roll().summary.seals.len(), 1, "no key is kept for the removed node");
     let last = 3 - leader(&world);
     order(&mut world, last, &remove(3 - last, false)).unwrap();
     assert!(order(&mut world, last, &remove(last, false)).unwrap_err().contains("the last that can vote"));

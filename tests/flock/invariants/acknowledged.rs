@@ -1,4 +1,4 @@
-//! What was acknowledged is so, unless somebody asked for something else since.
+//! Invariant: an acknowledged write stays in effect until a later request changes it.
 
 use skein::store::Snapshot;
 

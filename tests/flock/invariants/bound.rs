@@ -1,4 +1,4 @@
-//! In one term a pod is bound to one node.
+//! Invariant: within one term, a pod is bound to at most one node.
 
 use crate::ledger::Ledger;
 

@@ -1,5 +1,7 @@
-//! An object whose tombstone is on a disk is not shown there any more; after a heal, nowhere. But for Leases: the document
-//! of one makes way for its register, which goes on with the uid. And for Events, whose uids are their authors' choice.
+//! Invariant: a host does not serve an object whose tombstone is on its disk, and after a heal no host does.
+//!
+//! Leases are exempt because their document is replaced by a register with the same uid. Events are exempt because
+//! their authors choose their uids.
 
 use skein::object::kinds::{EVENT, LEASE};
 use skein::store::Entry;
@@ -9,7 +11,7 @@ use crate::ledger::Ledger;
 
 pub const NAME: &str = "no uid lives after its tombstone";
 
-/// On host `index`.
+/// Checks the host with index `index`.
 pub fn check(ledger: &Ledger, index: usize, host: &Host) -> Result<(), String> {
     let buried = |entry: &&std::sync::Arc<Entry>| {
         !is_exempt(entry) && ledger.buried.get(&entry.uid).is_some_and(|hosts| hosts.contains(&index))
@@ -20,7 +22,7 @@ pub fn check(ledger: &Ledger, index: usize, host: &Host) -> Result<(), String> {
     }
 }
 
-/// When all is healed.
+/// Checks all hosts after a heal.
 pub fn at_rest(ledger: &Ledger, hosts: &[Host]) -> Result<(), String> {
     for host in hosts {
         let mut buried = host.view.all().filter(|entry| !is_exempt(entry) && ledger.buried.contains_key(&entry.uid));

@@ -1,5 +1,5 @@
-//! Nobody is called for nothing: webhooks are asked only where somebody has configured one, and a sole member never hears that it
-//! came back too late.
+//! Invariant: no spurious effects. Webhooks are called only if one is configured, and a sole member is never found to
+//! be behind the GC watermark.
 
 use skein::object::kinds::{
     MUTATING_WEBHOOK_CONFIGURATION, VALIDATING_ADMISSION_POLICY, VALIDATING_WEBHOOK_CONFIGURATION,
@@ -8,17 +8,17 @@ use skein::store::Snapshot;
 
 use crate::host::Host;
 
-/// Checked when a host that shows this asks webhooks.
+/// Checks a host that calls webhooks while serving `view`.
 pub fn webhooks(view: &Snapshot) -> Result<(), String> {
     let who = [&MUTATING_WEBHOOK_CONFIGURATION, &VALIDATING_WEBHOOK_CONFIGURATION, &VALIDATING_ADMISSION_POLICY];
     if who.iter().any(|kind| view.list(kind, None).next().is_some()) {
         Ok(())
     } else {
-        Err("webhooks are asked if there are any: nobody has configured one".into())
+        Err("no spurious webhook calls: none is configured".into())
     }
 }
 
-/// Checked when one of these hosts is told that it came back too late.
+/// Checks a cluster in which one host was found to be behind the GC watermark.
 pub fn too_late(hosts: &[Host]) -> Result<(), String> {
-    if hosts.len() > 1 { Ok(()) } else { Err("a sole member is never too old: it is told so".into()) }
+    if hosts.len() > 1 { Ok(()) } else { Err("a sole member is never behind the GC watermark: it displaced its state".into()) }
 }

@@ -1,4 +1,5 @@
-//! A node whose clock is far from the median of all goes by the others' and says so, and no other node does.
+//! Invariant: a node whose clock is far from the median follows the cluster's time and reports it, and no other node
+//! does.
 
 use std::time::Duration;
 
@@ -9,15 +10,15 @@ use skein::time::Wall;
 use crate::host::{Host, WALL};
 use crate::rare::{WRONG, goes_by_the_others};
 
-/// How far a clock that nobody complains of may be off, in microseconds.
+/// Clock error below which no node may report skew, in microseconds.
 const RIGHT: i64 = 4_000_000;
 
-/// How old what a Lease shows may be, in microseconds.
+/// Maximum age of a node Lease's renewal time, in microseconds.
 const RENEWED: i64 = 15_000_000;
 
-const NAME: &str = "a wrong clock gives way";
+const NAME: &str = "skewed clocks follow the cluster";
 
-/// Checks all hosts, of which all have heard of all.
+/// Checks all hosts, which must all have heard from each other.
 pub fn check(now: Duration, hosts: &[Host]) -> Result<(), String> {
     let mut errors: Vec<i64> = hosts.iter().map(|host| host.error(now)).collect();
     errors.sort_unstable();
@@ -28,8 +29,8 @@ pub fn check(now: Duration, hosts: &[Host]) -> Result<(), String> {
         if (off > WRONG && !says) || (off < RIGHT && says) {
             return Err(format!("{NAME}: {} is {off} us off, and says so: {says}", host.name()));
         }
-        // Its Lease shows what time it goes by.
-        let right = WALL.0 + i64::try_from(now.as_micros()).expect("no long ages") + median;
+        // The node's Lease reveals which time it uses.
+        let right = WALL.0 + i64::try_from(now.as_micros()).expect("time fits in the integer") + median;
         let shown = renewed(host).map(|time| (time.0 - right).abs());
         if shown.is_none_or(|off| off > WRONG + RENEWED) {
             return Err(format!("{NAME}: {} renews its Lease {shown:?} us off", host.name()));
@@ -38,7 +39,7 @@ pub fn check(now: Duration, hosts: &[Host]) -> Result<(), String> {
     Ok(())
 }
 
-/// When a host has last renewed its own Lease, by the time it goes by.
+/// Returns when a host last renewed its own Lease, by the time that it uses.
 fn renewed(host: &Host) -> Option<Wall> {
     let lease = host.view.get(&Key::new(&kinds::LEASE, "kube-node-lease", host.name()))?;
     let time = serde_json::from_value::<MicroTime>(lease.value()["spec"]["renewTime"].take()).ok()?;

@@ -1,4 +1,4 @@
-//! What was deleted stays deleted: its uid is never shown again.
+//! Invariant: the uid of a deleted object never reappears.
 
 use skein::store::Snapshot;
 

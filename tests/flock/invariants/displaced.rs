@@ -1,5 +1,5 @@
-//! Nothing that was acknowledged is lost: what users made is shown, or they deleted it, or a copy of it is kept because
-//! an older object has its name.
+//! Invariant: no acknowledged object is lost. Each one still exists, was deleted by a user, or was saved as a copy
+//! because an older object has its name.
 
 use skein::object::{Key, kinds};
 use skein::store::{Snapshot, displaced};
@@ -7,9 +7,9 @@ use skein::store::{Snapshot, displaced};
 use crate::host::Host;
 use crate::ledger::Ledger;
 
-pub const NAME: &str = "what gives its name away is kept";
+pub const NAME: &str = "displaced objects are kept";
 
-/// When all is healed.
+/// Checks all hosts after a heal.
 pub fn check(ledger: &Ledger, hosts: &[Host]) -> Result<(), String> {
     for host in hosts {
         for (uid, key) in &ledger.made {

@@ -1,4 +1,4 @@
-//! After a heal every host shows the same, but for Events, projections and resourceVersions.
+//! Invariant: after a heal, all hosts serve the same objects, apart from Events, projections and resourceVersions.
 
 use std::collections::BTreeMap;
 

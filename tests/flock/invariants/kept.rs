@@ -1,6 +1,7 @@
-//! No original is needlessly dead: a leader does not delete a pod that is ready while a younger one in the same slot
-//! lives on, unless a third one, older still, holds the slot. Which is older nodes know by the dates on them alone: a pod that
-//! was dated by a wrong clock is left out.
+//! Invariant: a leader does not delete a ready pod while a newer pod in the same slot survives, unless a third, even
+//! older pod holds the slot.
+//!
+//! Nodes judge age by timestamps alone, so pods stamped by a wrong clock are excluded.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,10 +15,10 @@ use crate::ledger::Ledger;
 
 pub const NAME: &str = "the older healthy pod is kept";
 
-/// The annotation of a pod that says which replica it is.
+/// The pod annotation that identifies its replica slot.
 const SLOT: &str = "skein.dev/slot";
 
-/// Checks what `me`, who leads, showed before and shows now.
+/// Compares the snapshots that the leader `me` published before and now.
 pub fn check(now: Duration, ledger: &Ledger, me: NodeId, before: &Snapshot, after: &Snapshot) -> Result<(), String> {
     for old in before.list(&kinds::POD, None).filter(|pod| !pod.terminating) {
         let new = after.get(&old.key).filter(|new| new.uid == old.uid);
@@ -31,21 +32,21 @@ pub fn check(now: Duration, ledger: &Ledger, me: NodeId, before: &Snapshot, afte
             continue;
         };
         let value = old.value();
-        // What came to be ready just now was not when it was decided.
+        // A pod that only just became ready was not ready when the decision was made.
         let ripe = ledger.ready.get(&old.uid).is_some_and(|since| now > *since + Duration::from_secs(1));
         if !ripe || !is_ready(&value) || ledger.misdated.contains(&old.uid) {
             continue;
         }
         let slot = |pod: &Value| pod["metadata"]["annotations"][SLOT].clone();
         if slot(&value).is_null() {
-            // Each of a DaemonSet's has a node of its own.
+            // DaemonSet pods have no slot: each has its own node.
             continue;
         }
         let shares = |pod: &&Arc<Entry>| !pod.terminating && slot(&pod.value()) == slot(&value);
         let siblings: Vec<_> = after.controlled_by(set, &kinds::POD).filter(shares).collect();
         let age = born(ledger, old);
         let elder = siblings.iter().any(|pod| born(ledger, pod) <= age && is_ready(&pod.value()));
-        // One that is lost does not count for the leader, so it is none that another goes for.
+        // The leader ignores lost pods, so it never deletes another pod in favour of one.
         let counts = |pod: &Arc<Entry>| !crate::effects::is_lost(pod) && !ledger.misdated.contains(&pod.uid);
         let younger = siblings.iter().find(|pod| born(ledger, pod) > age + Duration::from_secs(2) && counts(pod));
         if let (false, Some(younger)) = (elder, younger) {
@@ -55,7 +56,7 @@ pub fn check(now: Duration, ledger: &Ledger, me: NodeId, before: &Snapshot, afte
     Ok(())
 }
 
-/// Tells whether a pod is shown as ready.
+/// Returns whether a pod's status is ready.
 pub fn is_ready(pod: &Value) -> bool {
     let conditions = pod["status"]["conditions"].as_array();
     conditions.is_some_and(|all| all.iter().any(|c| c["type"] == "Ready" && c["status"] == "True"))

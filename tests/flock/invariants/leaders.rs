@@ -1,12 +1,12 @@
-//! Each term has one leader, and one run of it.
+//! Invariant (election safety): each term has at most one leader, and one incarnation of it.
 
 use skein::ids::Term;
 
 use crate::ledger::Ledger;
 
-pub const NAME: &str = "one leader a term";
+pub const NAME: &str = "one leader per term";
 
-/// Notes that a run of a host leads. Returns whether that is new.
+/// Records that an incarnation of a host leads `term`. Returns whether that is new.
 pub fn check(ledger: &mut Ledger, host: usize, incarnation: u64, term: Term) -> Result<bool, String> {
     let known = ledger.leaders.insert(term, (host, incarnation));
     match known.filter(|known| *known != (host, incarnation)) {

@@ -1,4 +1,4 @@
-//! After a heal every host knows the feature level that all of them have.
+//! Invariant: after a heal, every host is at the highest feature level that all support.
 
 use crate::host::Host;
 

@@ -1,4 +1,5 @@
-//! What must be true: always, of everything shown, and after a heal. One invariant a file.
+//! The simulator's invariants, one per file. They are checked after every event, on every published snapshot, or after
+//! convergence.
 
 mod acknowledged;
 mod bound;
@@ -25,7 +26,7 @@ use crate::host::Host;
 use crate::ledger::Ledger;
 use crate::world::Bug;
 
-/// Which bug must be caught by which invariant.
+/// Each injected bug, with the invariant that must catch it.
 pub const PLANTED: &[(Bug, &str)] = &[
     (Bug::SleepingWarden, twice::NAME),
     (Bug::ForgottenBallots, leaders::NAME),
@@ -40,7 +41,7 @@ pub const PLANTED: &[(Bug, &str)] = &[
     (Bug::TidyUser, displaced::NAME),
 ];
 
-/// The same for one host alone.
+/// Like [`PLANTED`], for a single-node cluster.
 pub const PLANTED_ALONE: &[(Bug, &str)] = &[
     (Bug::LyingDisk, acknowledged::NAME),
     (Bug::LostTombstones, deleted::NAME),
@@ -49,25 +50,25 @@ pub const PLANTED_ALONE: &[(Bug, &str)] = &[
     (Bug::ForgottenCeiling, versions::NAME),
 ];
 
-/// Checked after every event of a host.
+/// Checks the invariants that hold after every event on a host.
 pub fn always(host: &Host) -> Result<(), String> {
     once::check(&host.docker)
 }
 
-/// Notes that a run of a host leads. Returns whether that is new.
+/// Records that an incarnation of a host leads `term`. Returns whether that is new.
 pub fn leads(ledger: &mut Ledger, index: usize, host: &Host, term: Term) -> Result<bool, String> {
     leaders::check(ledger, index, host.incarnation, term)
 }
 
-/// Checked once a second.
+/// Checks the invariants that are evaluated once per second.
 pub fn now_and_then(hosts: &[Host], ledger: &Ledger) -> Result<(), String> {
     bound::check(ledger)?;
-    // While an agent is stalled its disk goes on without it.
+    // Skip stalled agents: their disk makes progress without them.
     let mut seeing = hosts.iter().enumerate().filter(|(_, host)| host.node.is_some() && host.stalled.is_none());
     seeing.try_for_each(|(i, h)| buried::check(ledger, i, h))
 }
 
-/// Checked of every snapshot that a host shows, before it takes the place of the one before.
+/// Checks a snapshot that a host publishes, before it replaces the previous one.
 pub fn on_publish(now: Duration, host: &Host, ledger: &Ledger, view: &Snapshot, leads: bool) -> Result<(), String> {
     versions::check(view, host.newest)?;
     deleted::check(view, &host.users)?;
@@ -76,12 +77,12 @@ pub fn on_publish(now: Duration, host: &Host, ledger: &Ledger, view: &Snapshot, 
     if leads { kept::check(now, ledger, host.id(), &host.view, view) } else { Ok(()) }
 }
 
-/// Checked when nothing happens any more: all show the same.
+/// Checks that all hosts have converged on the same state.
 pub fn same(hosts: &[Host]) -> Result<(), String> {
     equal::check(hosts)
 }
 
-/// Checked when all is calm.
+/// Checks the invariants that hold once faults have stopped and the cluster has settled.
 pub fn at_rest(now: Duration, hosts: &[Host], ledger: &Ledger) -> Result<(), String> {
     equal::check(hosts)?;
     if hosts.len() % 2 == 1 {

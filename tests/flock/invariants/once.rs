@@ -1,4 +1,4 @@
-//! No container is started for a slot whose container still runs.
+//! Invariant: a container is not started while its previous instance is still running.
 
 use skein::runtime::fake::FakeRuntime;
 

@@ -1,5 +1,5 @@
-//! When all is calm, every Deployment has exactly its replicas, ready and running where they are bound, and nothing else
-//! runs anywhere.
+//! Invariant: once the cluster has settled, every Deployment has exactly its replicas, ready and running where they are
+//! bound, and nothing else runs.
 
 use std::collections::BTreeMap;
 
@@ -42,7 +42,7 @@ fn check_view(view: &Snapshot) -> Result<(), String> {
     }
 }
 
-/// Docker runs what the view shows on this node, no more and no less.
+/// Checks that Docker runs exactly the pods that are bound to this node.
 fn check_docker(host: &Host) -> Result<(), String> {
     let name = host.name();
     let listed = host.docker.listed();

@@ -1,11 +1,11 @@
-//! Of the pods of one slot at most one runs, in the whole cluster, at any moment.
+//! Invariant: at any moment, at most one pod per slot runs in the whole cluster.
 
 use std::collections::BTreeMap;
 
 use crate::host::Host;
 use crate::ledger::Ledger;
 
-pub const NAME: &str = "what must never run twice does not";
+pub const NAME: &str = "at most one pod runs per slot";
 
 pub fn check(hosts: &[Host], ledger: &Ledger) -> Result<(), String> {
     let mut running = BTreeMap::new();

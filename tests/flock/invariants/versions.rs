@@ -1,4 +1,4 @@
-//! resourceVersions grow, over restarts too, and no two objects shown have the same.
+//! Invariant: resourceVersions increase, even across restarts, and no two objects share one.
 
 use std::collections::BTreeSet;
 

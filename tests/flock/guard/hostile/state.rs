@@ -1,4 +1,4 @@
-//! The part of a cluster's state over which a worker has no say.
+//! The part of a cluster's state that a worker must not be able to influence.
 
 use serde_json::Value;
 use skein::ids::Revision;
@@ -9,10 +9,10 @@ use super::*;
 /// The revision of each object on each host.
 pub type Revisions = BTreeMap<(usize, Key), Revision>;
 
-/// What the honest hosts show, store and run, by a name for each fact.
+/// Named facts about what the honest hosts serve, store and run.
 pub struct State {
     facts: BTreeMap<String, String>,
-    /// Objects that were written since the start, even if they are as before again.
+    /// Objects written since the start, even if they were changed back.
     written: BTreeSet<String>,
 }
 
@@ -25,10 +25,11 @@ pub fn revisions(world: &World) -> Revisions {
     hosts.flat_map(|(index, host)| host.view.all().map(move |it| ((index, it.key.clone()), it.revision))).collect()
 }
 
-/// Returns the part of an object that the worker must not change, or `None` if all of it follows from what it may report.
+/// Returns the part of an object that the worker must not change, or `None` if all of it depends on what the worker may
+/// report.
 fn protected(entry: &Entry) -> Option<Value> {
     let (kind, name) = (entry.key.kind, entry.key.name.as_str());
-    // Its pods are evicted and replaced if it has itself cut off.
+    // The worker's pods are evicted and replaced if it gets itself disconnected.
     let is_its_pods =
         name.starts_with("mine") && [&kinds::POD, &kinds::ENDPOINT_SLICE, &kinds::ENDPOINTS].contains(&kind);
     // Each host renews its own copy of the nodes' Leases.
@@ -38,7 +39,7 @@ fn protected(entry: &Entry) -> Option<Value> {
     }
     let mut object = entry.value();
     if name.starts_with("written-") {
-        // Its uid and date differ from run to run.
+        // The uid and timestamp differ between runs.
         return Some(object["data"].take());
     }
     object["metadata"]["resourceVersion"].take();
@@ -46,7 +47,7 @@ fn protected(entry: &Entry) -> Option<Value> {
         object["status"].take();
     }
     if name == "kubernetes" {
-        // It is one of the API's endpoints, under the address that it reports.
+        // The worker is one of the API's endpoints, at the address that it reports.
         for list in ["/endpoints", "/subsets/0/addresses"] {
             if let Some(Value::Array(endpoints)) = object.pointer_mut(list) {
                 endpoints.retain(|endpoint| endpoint["nodeName"] != "n4");
@@ -54,13 +55,14 @@ fn protected(entry: &Entry) -> Option<Value> {
         }
     }
     if name == "n4" {
-        // The rest is the annotations that it sets, and the taints of a node that does not answer.
+        // The rest consists of the worker's own annotations and the unreachable taints.
         return Some(json!([object["metadata"]["labels"], object["spec"]["podCIDR"], object["metadata"]["uid"]]));
     }
     Some(object)
 }
 
-/// The scheduler's reasons for the pod `waits` count the worker's Node.
+/// Returns whether the worker may influence an object's status. The scheduler's message for the pod `waits` counts the
+/// worker's Node.
 fn has_granted_status(entry: &Entry) -> bool {
     let name = entry.key.name.as_str();
     name.starts_with("mine") && *entry.key.kind != kinds::SECRET || ["n4", "waits"].contains(&name)
@@ -110,7 +112,7 @@ impl State {
     }
 }
 
-/// Checks that no Event stands in for an object, is owned by one, or shows the value of a Secret.
+/// Checks that no Event impersonates an object, is owned by one, or reveals a Secret's value.
 pub fn check_indexes(world: &World) {
     for host in &world.hosts[..WORKER] {
         for event in host.view.list(&kinds::EVENT, None) {

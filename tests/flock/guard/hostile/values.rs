@@ -106,7 +106,8 @@ impl Attacker {
         }
     }
 
-    /// Returns an object that claims to be `victim`, to be deleted in the foreground, or to be owned by another object.
+    /// Returns an object that impersonates `victim`, and may claim to be under foreground deletion or owned by another
+    /// object.
     pub fn impostor(&mut self, world: &World, victim: &Entry) -> Value {
         let mut object = victim.value();
         if *victim.key.kind == kinds::SECRET {

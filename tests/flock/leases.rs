@@ -1,5 +1,5 @@
-//! Leader elections by Leases, as client-go does them, on different nodes of a stormy cluster: there are never two
-//! holders at once. Besides: what a user of Leases sees on either side of a cut, and how documents become registers.
+//! Lease-based leader election as client-go does it, on different nodes of a cluster under faults: there are never two
+//! holders at once. Also covers Leases during a partition, and their migration from documents to registers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,18 +23,18 @@ use crate::world::{OURS, Plan, World};
 const LEASE: Duration = Duration::from_secs(15);
 const DEADLINE: Duration = Duration::from_secs(10);
 const RETRY: Duration = Duration::from_secs(2);
-/// How often it is looked what the candidates do.
+/// Interval at which the candidates are stepped.
 const LOOK: Duration = Duration::from_millis(100);
-/// How long an answer is waited for.
+/// Timeout for a response.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// How many seeds the gate runs.
+/// Number of seeds in a default run.
 const SEEDS: u64 = 24;
 
 fn key(name: &str) -> Key {
     Key::new(&kinds::LEASE, "default", name)
 }
 
-/// Makes what is asked of a leader fit what its disk says, whatever the member had shown.
+/// Injected bug: rewrites a Lease write to expect the version on the leader's disk, which defeats the compare-and-swap.
 pub fn agree(asked: &mut LeaseWrite, disk: &Registers) {
     let there = [format!("~{}", asked.register), asked.register.clone()];
     let Some(is) = there.iter().find_map(|name| version_of(&disk.get(name)?.value)) else { return };
@@ -45,22 +45,22 @@ pub fn agree(asked: &mut LeaseWrite, disk: &Registers) {
     }
 }
 
-/// One candidate, as client-go's `leaderelection` has it.
+/// One candidate, modelled on client-go's `leaderelection`.
 struct Candidate {
     name: String,
     host: usize,
-    /// The spec it saw last, and when it first saw it.
+    /// The last observed spec, and when it was first observed.
     observed: Option<(Value, Duration)>,
-    /// Until when it is sure to hold the Lease.
+    /// Time until which the candidate is certain to hold the Lease.
     sure: Duration,
-    /// The object as its last write was answered, on that host.
+    /// The host and result of the candidate's last successful write.
     own: Option<(usize, Committed)>,
-    /// What it waits for: the request, when it was sent, and whether it is a release.
+    /// The pending request, its send time, and whether it is a release.
     asked: Option<(RequestId, Duration, bool)>,
     next: Duration,
 }
 
-/// Candidates on a stormy cluster.
+/// Candidates competing on a cluster under faults.
 struct Contest {
     world: World,
     random: StdRng,
@@ -73,7 +73,7 @@ struct Contest {
 impl Contest {
     fn new(seed: u64) -> Self {
         let mut world = World::new(seed, Plan::default());
-        // Nobody but the candidates.
+        // The candidates are the only users.
         world.idle = true;
         let candidate = |n: usize| Candidate {
             name: format!("candidate-{n}"),
@@ -98,7 +98,7 @@ impl Contest {
         *self.counts.entry(what).or_default() += 1;
     }
 
-    /// Lets time pass.
+    /// Advances the simulation by `time`.
     fn run(&mut self, time: Duration) -> Result<(), String> {
         let end = self.world.now + time;
         while self.world.now < end {
@@ -122,14 +122,14 @@ impl Contest {
         if candidate.asked.is_some() || now < candidate.next {
             return Ok(());
         }
-        // All look at the same moments, so that they are often in each other's way.
+        // All candidates act at the same moments, so that they often conflict.
         let round = u32::try_from(now.as_millis() / RETRY.as_millis()).expect("short") + 1;
         candidate.next = RETRY * round + LOOK * self.random.random_range(0..2);
         if self.world.hosts[candidate.host].node.is_none() || self.random.random_bool(0.03) {
-            // Its connection is gone: another node answers as well.
+            // The connection is lost, so switch to another node.
             candidate.host = self.random.random_range(0..self.world.hosts.len());
         }
-        // Below that level Leases are documents, which promise nothing.
+        // Below that level, Leases are documents and give no guarantees.
         let level = self.world.hosts[candidate.host].node.as_ref().map_or(0, Node::level);
         if level < Feature::Leases.level() && !self.counts.contains_key("acquisitions") {
             return Ok(());
@@ -150,7 +150,7 @@ impl Contest {
         Ok(())
     }
 
-    /// What client-go would write now; and whether it lets go.
+    /// Returns the write that client-go would make now, and whether it releases the Lease.
     fn wish(&mut self, n: usize) -> Option<(Change, bool)> {
         let now = self.world.now;
         let candidate = &mut self.candidates[n];
@@ -163,7 +163,7 @@ impl Contest {
         let holds = now < candidate.sure;
         let own = candidate.own.as_ref().filter(|(host, _)| holds && *host == candidate.host);
         if let Some((_, committed)) = own {
-            // The fast path: renewed without a look.
+            // Fast path: renew without reading first.
             let mut object = committed.entry.value();
             let releases = self.random.random_bool(0.08);
             if releases {
@@ -178,7 +178,7 @@ impl Contest {
         let Some(entry) = self.world.hosts[candidate.host].view.get(&key("contest")).cloned() else {
             let object = json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
                 "metadata": {"name": "contest", "namespace": "default"}, "spec": spec(0, &time)});
-            let written = write::create_value(&kinds::LEASE, "default", object).expect("it is valid");
+            let written = write::create_value(&kinds::LEASE, "default", object).expect("valid object");
             return Some((Change::Create { key: key("contest"), object: written.object }, false));
         };
         let mut object = entry.value();
@@ -221,7 +221,7 @@ impl Contest {
         Ok(())
     }
 
-    /// A candidate is told that it holds the Lease: nobody else may be sure of it.
+    /// Records that a candidate holds the Lease, and checks that no other is certain to hold it too.
     fn holds(&mut self, n: usize, host: usize, sent: Duration, committed: Committed) -> Result<(), String> {
         let now = self.world.now;
         let candidate = &mut self.candidates[n];
@@ -248,14 +248,14 @@ impl Contest {
     }
 }
 
-/// One run: a storm, and then some calm, in which somebody must come to hold the Lease and go on holding it.
+/// Runs a fault phase and then a fault-free phase, in which some candidate must acquire and keep renewing the Lease.
 fn contest(seed: u64, agreeable: bool) -> Result<BTreeMap<&'static str, u64>, String> {
     let mut contest = Contest::new(seed);
     contest.world.agreeable = agreeable;
     contest.run(Duration::from_secs(60))?;
     contest.world.calm_down()?;
     contest.run(Duration::from_secs(45))?;
-    // Whoever lets go is followed by another.
+    // After a release, another candidate takes over.
     let writes = |contest: &Contest| {
         ["acquisitions", "renewals"].iter().filter_map(|what| contest.counts.get(what)).sum::<u64>()
     };
@@ -277,7 +277,7 @@ fn contests(seeds: std::ops::Range<u64>) {
     }
     println!("{total:?}");
     for what in ["acquisitions", "renewals", "releases", "conflicts", "no leader", "unknown outcomes"] {
-        assert!(total.get(what).is_some_and(|n| *n > 0), "nothing of this kind ever happened: {what}");
+        assert!(total.get(what).is_some_and(|n| *n > 0), "counter is zero: {what}");
     }
 }
 
@@ -298,9 +298,9 @@ fn a_leader_that_compares_nothing_is_caught() {
     println!("{}", caught.expect("some seed shows it"));
 }
 
-// -- one thing at a time --------------------------------------------------------------------------------------
+// Deterministic scenarios.
 
-/// A world without faults and users, of three hosts, all up.
+/// A cluster of three running hosts, without faults or users.
 struct Calm {
     world: World,
     asks: u64,
@@ -317,20 +317,20 @@ impl Calm {
     }
 
     fn pass(&mut self, seconds: u64) {
-        self.world.run_until(self.world.now + Duration::from_secs(seconds)).expect("keeps its promises");
+        self.world.run_until(self.world.now + Duration::from_secs(seconds)).expect("invariants hold");
     }
 
-    /// Asks a host, and waits for its answer.
+    /// Submits a change to a host and waits for the response.
     fn ask(&mut self, host: usize, change: Change) -> Result<Committed, Rejected> {
         self.asks += 1;
         let id = RequestId(self.asks);
         let request = Request { change, dry_run: false, user: None };
-        self.world.give(host, Input::Request { id, request }).expect("keeps its promises");
+        self.world.give(host, Input::Request { id, request }).expect("invariants hold");
         for _ in 0..100 {
             if let Some(at) = self.world.heard.iter().position(|(_, heard, _)| *heard == id) {
                 return self.world.heard.remove(at).2;
             }
-            self.world.run_until(self.world.now + LOOK).expect("keeps its promises");
+            self.world.run_until(self.world.now + LOOK).expect("invariants hold");
         }
         panic!("no answer in ten seconds");
     }
@@ -341,7 +341,7 @@ impl Calm {
         for (field, value) in more.as_object().into_iter().flatten() {
             object["metadata"][field] = value.clone();
         }
-        let written = write::create_value(&kinds::LEASE, "default", object).expect("it is valid");
+        let written = write::create_value(&kinds::LEASE, "default", object).expect("valid object");
         self.ask(host, Change::Create { key: key(name), object: written.object })
     }
 
@@ -350,7 +350,7 @@ impl Calm {
     }
 
     fn hold(&mut self, host: usize, name: &str, holder: &str) -> Result<Committed, Rejected> {
-        let entry = self.world.hosts[host].view.get(&key(name)).expect("it is there").clone();
+        let entry = self.world.hosts[host].view.get(&key(name)).expect("object exists").clone();
         let mut object = entry.value();
         object["spec"]["holderIdentity"] = holder.into();
         self.ask(host, Change::Update { key: key(name), object, when: Precondition::unchanged(&entry) })
@@ -362,7 +362,7 @@ impl Calm {
 
     fn leader(&self) -> usize {
         let leads = |host: &crate::host::Host| host.node.as_ref().and_then(Node::leads).is_some();
-        self.world.hosts.iter().position(leads).expect("somebody leads")
+        self.world.hosts.iter().position(leads).expect("a leader exists")
     }
 }
 
@@ -373,8 +373,8 @@ fn meta(object: &Value, field: &str) -> Value {
 #[test]
 fn a_lease_is_written_and_read_at_any_node_and_stays_itself() {
     let mut calm = Calm::new(skein::features::LEVEL);
-    let made = calm.create(1, "a", &json!({"labels": {"app": "x"}, "annotations": {"y": "z"}})).expect("it is made");
-    assert!(calm.shown(1, "a").is_some(), "what is answered is shown");
+    let made = calm.create(1, "a", &json!({"labels": {"app": "x"}, "annotations": {"y": "z"}})).expect("create succeeds");
+    assert!(calm.shown(1, "a").is_some(), "an acknowledged write is visible");
     calm.pass(1);
     let entries: Vec<Value> = (0..3).map(|host| calm.shown(host, "a").expect("it is everywhere")).collect();
     for host in 0..3 {
@@ -382,7 +382,7 @@ fn a_lease_is_written_and_read_at_any_node_and_stays_itself() {
         calm.pass(1);
     }
     for (host, before) in entries.iter().enumerate() {
-        let now = calm.shown(host, "a").expect("it is there");
+        let now = calm.shown(host, "a").expect("object exists");
         assert_eq!(now["spec"]["holderIdentity"], "h2");
         for field in ["uid", "creationTimestamp", "labels", "annotations"] {
             assert_eq!(meta(&now, field), meta(before, field), "{field}");
@@ -392,7 +392,7 @@ fn a_lease_is_written_and_read_at_any_node_and_stays_itself() {
     }
     assert_eq!(made.entry.value()["metadata"]["uid"], meta(&entries[0], "uid"));
     assert!(matches!(calm.create(2, "a", &json!({})), Err(Rejected::AlreadyExists { .. })));
-    assert!(calm.delete(0, "a").expect("it goes").removed);
+    assert!(calm.delete(0, "a").expect("delete succeeds").removed);
     calm.pass(1);
     assert!((0..3).all(|host| calm.shown(host, "a").is_none()));
     assert!(matches!(calm.delete(1, "a"), Err(Rejected::NotFound { .. })));
@@ -403,16 +403,16 @@ fn a_lease_is_written_and_read_at_any_node_and_stays_itself() {
 #[test]
 fn of_two_writes_on_the_same_state_one_is_refused() {
     let mut calm = Calm::new(skein::features::LEVEL);
-    calm.create(0, "a", &json!({})).expect("it is made");
+    calm.create(0, "a", &json!({})).expect("create succeeds");
     calm.pass(1);
-    let stale = calm.world.hosts[2].view.get(&key("a")).expect("it is there").clone();
-    calm.hold(0, "a", "first").expect("it is written");
+    let stale = calm.world.hosts[2].view.get(&key("a")).expect("object exists").clone();
+    calm.hold(0, "a", "first").expect("write succeeds");
     calm.pass(1);
     let change = Change::Update { key: key("a"), object: stale.value(), when: Precondition::unchanged(&stale) };
     assert!(matches!(calm.ask(2, change), Err(Rejected::Stale { .. })));
-    // Both at once, so that neither node can know of the other's.
+    // Write concurrently, so that no node knows of the others' writes.
     let all: Vec<_> =
-        (0..3).map(|host| calm.world.hosts[host].view.get(&key("a")).expect("it is there").clone()).collect();
+        (0..3).map(|host| calm.world.hosts[host].view.get(&key("a")).expect("object exists").clone()).collect();
     for (host, entry) in all.into_iter().enumerate() {
         let mut object = entry.value();
         object["spec"]["holderIdentity"] = format!("at-once-{host}").into();
@@ -431,10 +431,10 @@ fn of_two_writes_on_the_same_state_one_is_refused() {
 #[test]
 fn a_side_without_a_majority_says_so_and_the_other_goes_on_through_the_leaders_death() {
     let mut calm = Calm::new(skein::features::LEVEL);
-    calm.create(0, "a", &json!({})).expect("it is made");
+    calm.create(0, "a", &json!({})).expect("create succeeds");
     calm.pass(1);
     let former = calm.leader();
-    calm.world.crash(former).expect("keeps its promises");
+    calm.world.crash(former).expect("invariants hold");
     calm.world.keep_down(former);
     calm.pass(5);
     let (next, third) = (calm.leader(), 3 - former - calm.leader());
@@ -448,41 +448,41 @@ fn a_side_without_a_majority_says_so_and_the_other_goes_on_through_the_leaders_d
     assert_eq!(calm.shown(third, "a").expect("it is read")["spec"]["holderIdentity"], "through-another");
     calm.world.heal();
     calm.pass(5);
-    calm.hold(third, "a", "healed").expect("it is written");
-    calm.world.bring_back(former).expect("keeps its promises");
+    calm.hold(third, "a", "healed").expect("write succeeds");
+    calm.world.bring_back(former).expect("invariants hold");
     calm.pass(10);
-    assert!((0..3).all(|host| calm.shown(host, "a").expect("it is there")["spec"]["holderIdentity"] == "healed"));
+    assert!((0..3).all(|host| calm.shown(host, "a").expect("object exists")["spec"]["holderIdentity"] == "healed"));
 }
 
 #[test]
 fn finalizers_owners_and_namespaces_hold_for_leases_too() {
     let mut calm = Calm::new(skein::features::LEVEL);
-    calm.create(0, "held", &json!({"finalizers": ["x.dev/held"]})).expect("it is made");
+    calm.create(0, "held", &json!({"finalizers": ["x.dev/held"]})).expect("create succeeds");
     let marked = calm.delete(0, "held").expect("it is marked");
     assert!(!marked.removed && marked.entry.terminating);
     let mut object = marked.entry.value();
     object["metadata"]["finalizers"] = json!([]);
     let change = Change::Update { key: key("held"), object, when: Precondition::unchanged(&marked.entry) };
     assert!(calm.ask(0, change).expect("the last finalizer goes").removed);
-    // What belongs to something goes with it.
+    // A Lease is garbage-collected with its owner.
     let owner = Key::new(&kinds::CONFIG_MAP, "default", "owner");
     let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "owner"}});
-    let written = write::create_value(&kinds::CONFIG_MAP, "default", object).expect("it is valid");
-    let made = calm.ask(1, Change::Create { key: owner.clone(), object: written.object }).expect("it is made");
+    let written = write::create_value(&kinds::CONFIG_MAP, "default", object).expect("valid object");
+    let made = calm.ask(1, Change::Create { key: owner.clone(), object: written.object }).expect("create succeeds");
     let reference = json!([{"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": made.entry.uid}]);
-    calm.create(1, "owned", &json!({"ownerReferences": reference})).expect("it is made");
-    calm.ask(1, Change::Delete { key: owner, options: DeleteOptions::default() }).expect("it goes");
+    calm.create(1, "owned", &json!({"ownerReferences": reference})).expect("create succeeds");
+    calm.ask(1, Change::Delete { key: owner, options: DeleteOptions::default() }).expect("delete succeeds");
     calm.pass(10);
     assert!((0..3).all(|host| calm.shown(host, "owned").is_none()));
-    // And with its namespace.
+    // A Lease is deleted with its namespace.
     let shop = Key::cluster(&kinds::NAMESPACE, "shop");
     let object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop"}});
-    let written = write::create_value(&kinds::NAMESPACE, "", object).expect("it is valid");
-    calm.ask(2, Change::Create { key: shop.clone(), object: written.object }).expect("it is made");
+    let written = write::create_value(&kinds::NAMESPACE, "", object).expect("valid object");
+    calm.ask(2, Change::Create { key: shop.clone(), object: written.object }).expect("create succeeds");
     let inside = Key::new(&kinds::LEASE, "shop", "inside");
     let object = json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": "inside"}});
-    let written = write::create_value(&kinds::LEASE, "shop", object).expect("it is valid");
-    calm.ask(2, Change::Create { key: inside.clone(), object: written.object }).expect("it is made");
+    let written = write::create_value(&kinds::LEASE, "shop", object).expect("valid object");
+    calm.ask(2, Change::Create { key: inside.clone(), object: written.object }).expect("create succeeds");
     calm.ask(2, Change::Delete { key: shop.clone(), options: DeleteOptions::default() }).expect("it is marked");
     calm.pass(10);
     for host in &calm.world.hosts {
@@ -499,23 +499,23 @@ fn what_is_too_large_is_refused_and_there_is_always_room_for_members() {
         (0..40).map(|n| calm.create(n % 3, &format!("l{n}"), &json!({"annotations": {"x": "y".repeat(15_000)}})));
     let outcomes: Vec<_> = outcomes.collect();
     let made = outcomes.iter().take_while(|outcome| outcome.is_ok()).count();
-    assert_eq!(made, 8, "so many of 15 kB each fit into a namespace's 128 KiB");
+    assert_eq!(made, 8, "eight Leases of 15 kB fit into a namespace's 128 KiB");
     assert!(outcomes[made..].iter().all(|outcome| matches!(outcome, Err(Rejected::NoRoom { .. }))));
     calm.hold(1, "l0", "b").expect("what is there can be renewed");
-    calm.delete(1, "l1").expect("it goes");
+    calm.delete(1, "l1").expect("delete succeeds");
     calm.create(2, "l1", &json!({"annotations": {"x": "y".repeat(15_000)}})).expect("there is room again");
 }
 
 #[test]
 fn documents_become_registers_and_stay_what_they_were() {
     let mut calm = Calm::new(3);
-    calm.create(0, "old", &json!({"labels": {"app": "x"}})).expect("it is made");
-    calm.create(1, "gone", &json!({})).expect("it is made");
+    calm.create(0, "old", &json!({"labels": {"app": "x"}})).expect("create succeeds");
+    calm.create(1, "gone", &json!({})).expect("create succeeds");
     calm.delete(1, "gone").expect("it goes at once");
     calm.pass(2);
     let before = calm.shown(2, "old").expect("it is everywhere");
     for host in 0..3 {
-        calm.world.crash(host).expect("keeps its promises");
+        calm.world.crash(host).expect("invariants hold");
         calm.world.hosts[host].level = skein::features::LEVEL;
         calm.pass(20);
     }
@@ -523,15 +523,15 @@ fn documents_become_registers_and_stay_what_they_were() {
     for host in 0..3 {
         let disk = &calm.world.hosts[host].disk.registers;
         assert!(disk.keys().any(|name| name.ends_with("lease/default/old")), "it is a register on n{}", host + 1);
-        let now = calm.shown(host, "old").expect("it is there");
+        let now = calm.shown(host, "old").expect("object exists");
         for field in ["uid", "creationTimestamp", "labels", "name"] {
             assert_eq!(meta(&now, field), meta(&before, field), "{field}");
         }
         assert_eq!(now["spec"], before["spec"]);
         assert!(calm.shown(host, "gone").is_none());
     }
-    calm.hold(2, "old", "b").expect("it is written");
-    assert!(calm.delete(0, "old").expect("it goes").removed);
+    calm.hold(2, "old", "b").expect("write succeeds");
+    assert!(calm.delete(0, "old").expect("delete succeeds").removed);
     calm.pass(10);
     assert!((0..3).all(|host| calm.shown(host, "old").is_none()), "nothing of the document is left");
 }

@@ -1,4 +1,4 @@
-//! What the world has seen of all hosts, for invariants that no single host can tell.
+//! Observations across all hosts, for invariants that no single host can check.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -13,56 +13,56 @@ use skein::time::Wall;
 
 use crate::host::WALL;
 
-/// By how many microseconds a right date differs from when the object is first shown: dates are whole seconds, and
-/// clocks that differ by a second are right enough.
+/// Allowed difference between a correct creation timestamp and the time of first publication, in microseconds.
+/// Timestamps are whole seconds, and a second of clock skew is tolerated.
 const DATED: RangeInclusive<i64> = -3_000_000..=1_000_000;
 
-/// What was seen.
+/// The global record of a run.
 #[derive(Default)]
 pub struct Ledger {
-    /// Who has led each term: host and run.
+    /// The leader of each term: host and incarnation.
     pub leaders: BTreeMap<Term, (usize, u64)>,
-    /// To which node each pod was bound in each term, first and otherwise.
+    /// The nodes to which each pod was bound in each term.
     pub bound: BTreeMap<(Uid, u64), BTreeSet<String>>,
-    /// Objects that are gone for good, and on which hosts' disks that is written.
+    /// Deleted objects, and the hosts that have their tombstone on disk.
     pub buried: BTreeMap<Uid, BTreeSet<usize>>,
-    /// Of those, the ones that an older one of their name displaced, with their keys.
+    /// The deleted objects that were displaced by an older one of the same name, with their keys.
     pub displaced: BTreeMap<Uid, Key>,
-    /// What users made, as they were told.
+    /// Objects whose creation was acknowledged to a user.
     pub made: BTreeMap<Uid, Key>,
-    /// What users asked to be deleted, whether they were answered or not.
+    /// Objects that users asked to delete, whether or not that was acknowledged.
     pub asked_to_go: BTreeSet<Uid>,
-    /// When each pod was first shown.
+    /// Time at which each pod was first published.
     pub born: BTreeMap<Uid, Duration>,
     /// Pods whose creationTimestamp is wrong.
     pub misdated: BTreeSet<Uid>,
-    /// Since when each pod is shown as ready.
+    /// Time since which each pod has been ready.
     pub ready: BTreeMap<Uid, Duration>,
-    /// Who has marked what for deletion, each on its own.
+    /// The nodes that independently marked each object for deletion.
     pub marked: BTreeMap<Uid, BTreeSet<NodeId>>,
-    /// What each pod holds that must never run twice.
+    /// The slot of each pod that must never run twice.
     pub slots: BTreeMap<Uid, hold::Slot>,
-    /// Pods that users asked to be deleted.
+    /// Pods that users asked to delete.
     pub unwanted: BTreeSet<Uid>,
 }
 
-/// What a record tells that counts.
+/// The significance of a written record for the simulation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Seen {
-    /// This host binds a pod, with a stamp.
+    /// This host binds a pod, with the given stamp.
     Binding(Uid, (u64, u64)),
     /// This host binds a pod as caretaker.
     CaretakerBinding,
-    /// This host buries what an older object of its name displaced.
+    /// This host writes the tombstone of an object displaced by an older one of the same name.
     Displaced,
-    /// It is somebody else's.
+    /// The record is from another author.
     Merged,
-    /// Nothing of note.
+    /// Anything else.
     Nothing,
 }
 
 impl Ledger {
-    /// Reads a record that host `me` is about to write.
+    /// Inspects a record that the host `me` is about to write.
     pub fn written(&mut self, me: NodeId, raw: &[u8]) -> Seen {
         let Ok(record) = Record::read(raw) else { return Seen::Nothing };
         let merged = record.author != me;
@@ -86,7 +86,7 @@ impl Ledger {
         }
     }
 
-    /// Notes that a pod is shown for the first time. Tells whether its creationTimestamp is far from then.
+    /// Records the first publication of a pod. Returns whether its creationTimestamp is far from that time.
     pub fn bear(&mut self, now: Duration, pod: &Entry) -> bool {
         self.born.insert(pod.uid, now);
         let dated = pod.typed::<Pod>().and_then(|pod| pod.metadata.creation_timestamp);
@@ -94,7 +94,7 @@ impl Ledger {
         wrong && self.misdated.insert(pod.uid)
     }
 
-    /// Notes which tombstones are on a host's disk.
+    /// Records which tombstones are on a host's disk.
     pub fn durable<'a>(&mut self, host: usize, records: impl Iterator<Item = &'a Vec<u8>>) {
         for raw in records {
             if let Ok(Body::Tombstone { uid, birth, displaced }) = Record::read(raw.as_slice()).map(|r| r.body) {

@@ -1,4 +1,4 @@
-//! Agents of different feature levels in one cluster.
+//! Agents with different feature levels in one cluster.
 
 use skein::features::{FIRST, LEVEL};
 use skein::object::{Key, kinds};
@@ -6,7 +6,7 @@ use skein::object::{Key, kinds};
 use crate::stories::pass;
 use crate::world::{Plan, World};
 
-/// A world without faults and users, of three hosts with these levels.
+/// Creates a cluster of three hosts with these levels, without faults or users.
 fn world(levels: [u32; 3]) -> World {
     let mut world = World::new(0, Plan::default());
     world.storm = false;
@@ -20,14 +20,14 @@ fn levels(world: &World) -> Vec<Option<u32>> {
     world.hosts.iter().map(|host| host.node.as_ref().map(skein::node::Node::level)).collect()
 }
 
-/// Starts a host's agent again as a build of another level.
+/// Restarts a host's agent as a build of another level.
 fn replace(world: &mut World, host: usize, level: u32) {
-    world.crash(host).expect("keeps its promises");
+    world.crash(host).expect("invariants hold");
     world.hosts[host].level = level;
     pass(world, 30);
 }
 
-/// Whether a host shows another as one that does not answer.
+/// Returns whether `seen_from` considers the node `name` unreachable.
 fn is_lost(world: &World, seen_from: usize, name: &str) -> bool {
     let node = world.hosts[seen_from].view.get(&Key::cluster(&kinds::NODE, name)).expect("a Node");
     node.value()["spec"]["taints"].to_string().contains("node.kubernetes.io/unreachable")
@@ -45,7 +45,7 @@ fn the_level_rises_when_the_last_member_has_it_and_never_falls() {
     assert_eq!(levels(&world), [Some(LEVEL); 3]);
     assert!((0..3).all(|host| !is_lost(&world, 0, &format!("n{}", host + 1))));
     replace(&mut world, 1, FIRST);
-    assert!(is_lost(&world, 0, "n2") && is_lost(&world, 2, "n2"), "who is too old is not listened to");
+    assert!(is_lost(&world, 0, "n2") && is_lost(&world, 2, "n2"), "a node below the cluster's level is ignored");
     assert_eq!(world.hosts[0].node.as_ref().map(skein::node::Node::level), Some(LEVEL));
     replace(&mut world, 1, LEVEL);
     assert!(!is_lost(&world, 0, "n2") && !is_lost(&world, 2, "n2"));

@@ -1,13 +1,15 @@
-//! The simulator: clusters of one, three or five nodes on virtual time, the network between them, disks that lose what was
-//! not synced, Dockers that lie, and users on all nodes. A seed fixes everything.
+//! The deterministic simulator: clusters of one, three or five nodes on virtual time, with a faulty network, disks that
+//! lose unsynced writes, unreliable Docker daemons, and users on all nodes. A seed determines the whole run.
 //!
-//!     cargo test --test flock                       the gate's seeds
-//!     SKEIN_SEEDS=1000 cargo test --test flock      more of them
-//!     SKEIN_SEED=42 cargo test --test flock replay -- --nocapture
-//!     SKEIN_NODES=1 SKEIN_SEED=42 cargo test --test flock replay -- --nocapture
+//! ```text
+//! cargo test --test sim                       the default seeds
+//! SKEIN_SEEDS=1000 cargo test --test sim      more seeds
+//! SKEIN_SEED=42 cargo test --test sim replay -- --nocapture
+//! SKEIN_NODES=1 SKEIN_SEED=42 cargo test --test sim replay -- --nocapture
+//! ```
 //!
-//! Each run founds a cluster, joins the others, and has a stormy phase with faults; then all faults stop, and all nodes
-//! must come to show the same, as their users want it.
+//! Each run creates a cluster, joins the other nodes and injects faults. Then all faults stop, and all nodes must
+//! converge on the state that their users requested.
 
 mod alone;
 mod asking;
@@ -62,7 +64,7 @@ mod writing;
 use seeds::Outcome;
 use world::{Plan, World};
 
-/// How many seeds the gate runs.
+/// Number of seeds in a default run.
 const SEEDS: u64 = 200;
 
 #[test]
@@ -74,12 +76,12 @@ fn every_seed_keeps_every_promise() {
         slowest = slowest.max(world.calm_seconds());
         Outcome { kept, counts: world.counts(), node_seconds: world.node_seconds() }
     });
-    println!("at rest after {slowest:.0} s of calm at the latest");
+    println!("converged at most {slowest:.0} s after faults stopped");
 }
 
 fn history(seed: u64) -> String {
     let mut world = World::new(seed, Plan::default());
-    world.run().expect("keeps its promises");
+    world.run().expect("invariants hold");
     world.trace()
 }
 
@@ -103,7 +105,7 @@ fn every_invariant_catches_its_planted_bug() {
 #[test]
 fn replay() {
     let Some(seed) = seeds::replayed() else { return };
-    // What the nodes log goes between the lines of the history.
+    // Interleave the nodes' logs with the trace.
     tracing_subscriber::fmt().with_max_level(tracing::Level::DEBUG).with_ansi(false).without_time().init();
     let nodes = seeds::number("SKEIN_NODES").and_then(|count| usize::try_from(count).ok());
     let mut world = World::new(seed, Plan { nodes, print: true, ..Plan::default() });

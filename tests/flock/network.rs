@@ -1,4 +1,4 @@
-//! The network between the hosts: cuts, loss, and connections as a mesh would keep them.
+//! The simulated network: partitions, packet loss, and connections that behave like the mesh's.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -7,31 +7,31 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 use skein::node::message::Message;
 
-/// How often connections are looked after.
+/// Interval at which connections are updated.
 pub const LOOK: Duration = Duration::from_millis(50);
 
-/// How often a member without a connection is dialled.
+/// Interval at which a disconnected member is dialled.
 const REDIAL: Duration = Duration::from_secs(1);
 
-/// From whom to whom.
+/// One direction of a link: sender and receiver.
 pub type Way = (usize, usize);
 
-/// Something in flight.
+/// A frame in flight.
 #[derive(Clone)]
 pub struct Frame {
     pub way: Way,
-    /// Of which connection.
+    /// The connection on which it was sent.
     pub connection: u64,
-    /// Later ones have higher numbers.
+    /// Sequence number in send order.
     pub number: u64,
     pub messages: Vec<Message>,
 }
 
-/// What a connection does to its ends.
+/// A connection event for one end.
 #[derive(Clone, Copy, Debug)]
 pub enum Change {
     Connected(Way),
-    /// The first can reach the second no more, which was reset or not.
+    /// The first host has lost its connection to the second. The flag indicates a reset.
     Gone(Way, bool),
 }
 
@@ -40,57 +40,57 @@ pub enum Change {
 pub struct Network {
     cuts: BTreeMap<u64, BTreeSet<Way>>,
     links: BTreeMap<Way, Link>,
-    /// When hosts without an agent were last dialled.
+    /// Time at which each host without an agent was last dialled.
     refusals: BTreeMap<Way, Duration>,
     made: u64,
-    /// Of a thousand frames so many are lost.
+    /// Frames lost per thousand.
     pub loss: u32,
-    /// Of a thousand frames so many come twice.
+    /// Frames duplicated per thousand.
     pub twice: u32,
 }
 
-/// Between two hosts, the smaller one first.
+/// The connection between two hosts, keyed with the lower index first.
 #[derive(Default)]
 struct Link {
     connection: u64,
-    /// Whether each end holds the connection for good.
+    /// Whether each end considers the connection up.
     up: [bool; 2],
-    /// Since when it carries nothing, or not both ways, and how long that is borne.
+    /// Time since which the link has been broken in either direction, and the timeout for detecting that.
     dark: Option<(Duration, Duration)>,
-    /// When it is made anew.
+    /// Time at which the connection is re-established.
     dial: Option<Duration>,
 }
 
 impl Network {
-    /// Cuts some ways until the cut is mended.
+    /// Blocks these directions until the partition is healed. Returns the partition's id.
     pub fn cut(&mut self, ways: BTreeSet<Way>) -> u64 {
         self.made += 1;
         self.cuts.insert(self.made, ways);
         self.made
     }
 
-    /// Mends a cut.
+    /// Heals one partition. Returns whether it existed.
     pub fn mend(&mut self, cut: u64) -> bool {
         self.cuts.remove(&cut).is_some()
     }
 
-    /// Mends everything.
+    /// Heals all partitions, and stops loss and duplication.
     pub fn calm_down(&mut self) {
         self.cuts.clear();
         (self.loss, self.twice) = (0, 0);
     }
 
-    /// Returns how many cuts there are.
+    /// Returns the number of active partitions.
     pub fn cuts(&self) -> usize {
         self.cuts.len()
     }
 
-    /// Tells whether nothing is cut between two hosts.
+    /// Returns whether two hosts can reach each other in both directions.
     pub fn is_open(&self, a: usize, b: usize) -> bool {
         self.carries((a, b)) && self.carries((b, a))
     }
 
-    /// Tells whether some connection is there for one of its ends only.
+    /// Returns whether any connection is up at only one end.
     pub fn has_half_open(&self) -> bool {
         self.links.values().any(|link| link.up[0] != link.up[1])
     }
@@ -99,19 +99,19 @@ impl Network {
         !self.cuts.values().any(|ways| ways.contains(&way))
     }
 
-    /// Returns the connection on which something can be sent, as far as the sender knows.
+    /// Returns the connection that the sender considers up, if any.
     pub fn connection(&self, (from, to): Way) -> Option<u64> {
         let link = self.links.get(&(from.min(to), from.max(to)))?;
         link.up[usize::from(from > to)].then_some(link.connection)
     }
 
-    /// Tells whether a frame arrives.
+    /// Returns whether `frame` arrives.
     pub fn delivers(&self, frame: &Frame) -> bool {
         let (from, to) = frame.way;
         self.carries(frame.way) && self.connection((to, from)) == Some(frame.connection)
     }
 
-    /// An agent is gone: whom the news can reach hears of it at once.
+    /// Handles an agent crash: reachable peers see a reset immediately.
     pub fn crashed(&mut self, host: usize) -> Vec<Change> {
         let open: BTreeSet<usize> =
             self.links.keys().map(|way| other(*way, host)).filter(|peer| self.carries((host, *peer))).collect();
@@ -128,7 +128,7 @@ impl Network {
         changes
     }
 
-    /// Dials a host on which no agent runs, every second. Returns whether it is heard to refuse.
+    /// Dials a host without an agent, at most once per second. Returns whether the refusal arrives.
     pub fn refuses(&mut self, now: Duration, way: Way) -> bool {
         let last = self.refusals.entry(way).or_default();
         if now < *last + REDIAL {
@@ -138,7 +138,7 @@ impl Network {
         self.is_open(way.0, way.1)
     }
 
-    /// Makes and ends connections. `wanted` tells whether both hosts are there and know each other.
+    /// Opens and closes connections. `wanted` returns whether both hosts are up and know each other.
     pub fn look(
         &mut self,
         now: Duration,

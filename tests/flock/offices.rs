@@ -1,4 +1,4 @@
-//! Leaders that leave, because they do not work or are about to stop; and voters that are gone for good.
+//! Leaders that step down because they are unhealthy or about to stop, and voters that are permanently gone.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use skein::store::Change;
 
 use crate::world::{Plan, World};
 
-/// A world without faults and users, of so many hosts of a level, which have had the time to become voters.
+/// Creates a cluster of `count` hosts at `level`, without faults or users, and waits until the voters are chosen.
 fn world(count: usize, level: u32) -> World {
     let mut world = World::of(0, Plan::default(), count);
     world.storm = false;
@@ -23,16 +23,16 @@ fn world(count: usize, level: u32) -> World {
 }
 
 fn pass(world: &mut World, millis: u64) {
-    world.run_until(world.now + Duration::from_millis(millis)).expect("keeps its promises");
+    world.run_until(world.now + Duration::from_millis(millis)).expect("invariants hold");
 }
 
 fn leader(world: &World) -> Option<usize> {
     world.hosts.iter().position(|host| host.node.as_ref().is_some_and(|node| node.leads().is_some()))
 }
 
-/// Tells which hosts vote, as the leader's disk has it.
+/// Returns the voting hosts according to the leader's disk.
 fn voters(world: &World) -> Vec<usize> {
-    let members = &world.hosts[leader(world).expect("one leads")].disk.ballot.voters.members;
+    let members = &world.hosts[leader(world).expect("a leader exists")].disk.ballot.voters.members;
     (0..world.hosts.len()).filter(|host| members.contains(&world.hosts[*host].id())).collect()
 }
 
@@ -40,7 +40,7 @@ fn term(world: &World) -> Option<skein::ids::Term> {
     world.hosts.iter().filter_map(|host| host.node.as_ref()?.leads()).max()
 }
 
-/// Has a user of a host make a pod.
+/// Creates a pod as a user on `host`.
 fn make_pod(world: &mut World, host: usize) -> Key {
     let key = Key::new(&kinds::POD, "default", "wanted");
     let manifest = json!({
@@ -50,19 +50,19 @@ fn make_pod(world: &mut World, host: usize) -> Key {
     let object = write::create_value(key.kind, &key.namespace, manifest).expect("a good manifest").object;
     let change = Change::Create { key: key.clone(), object };
     let request = Request { change, dry_run: false, user: None };
-    world.give(host, Input::Request { id: RequestId(u64::MAX), request }).expect("keeps its promises");
+    world.give(host, Input::Request { id: RequestId(u64::MAX), request }).expect("invariants hold");
     key
 }
 
 #[test]
 fn a_leader_whose_disk_hangs_leaves_its_office_to_one_that_works() {
     let mut world = world(3, LEVEL);
-    let before = leader(&world).expect("one leads");
+    let before = leader(&world).expect("a leader exists");
     world.hosts[before].disk.full = true;
     let other = (before + 1) % 3;
     let pod = make_pod(&mut world, other);
     pass(&mut world, 4_000);
-    assert_eq!(leader(&world), Some(before), "it is given its time");
+    assert_eq!(leader(&world), Some(before), "the leader gets a grace period");
     pass(&mut world, 8_000);
     assert!(leader(&world).is_some_and(|now| now != before), "another leads");
     let entry = world.hosts[other].view.get(&pod).expect("the pod is there");
@@ -72,9 +72,9 @@ fn a_leader_whose_disk_hangs_leaves_its_office_to_one_that_works() {
 #[test]
 fn a_leader_that_is_about_to_stop_is_followed_at_once() {
     let mut world = world(3, LEVEL);
-    let before = leader(&world).expect("one leads");
+    let before = leader(&world).expect("a leader exists");
     assert!(world.hosts[before].node.as_ref().is_some_and(Node::is_in_office));
-    world.give(before, Input::Leave).expect("keeps its promises");
+    world.give(before, Input::Leave).expect("invariants hold");
     pass(&mut world, 300);
     assert!(leader(&world).is_some_and(|now| now != before), "another leads");
     assert!(!world.hosts[before].node.as_ref().is_some_and(Node::is_in_office));
@@ -83,13 +83,13 @@ fn a_leader_that_is_about_to_stop_is_followed_at_once() {
 #[test]
 fn a_leader_on_a_full_disk_leaves_its_office_and_takes_none_over() {
     let mut world = world(3, LEVEL);
-    let before = leader(&world).expect("one leads");
-    world.fill_disk(before, true).expect("keeps its promises");
+    let before = leader(&world).expect("a leader exists");
+    world.fill_disk(before, true).expect("invariants hold");
     pass(&mut world, 10_000);
-    let next = leader(&world).expect("one leads");
+    let next = leader(&world).expect("a leader exists");
     assert_ne!(next, before);
-    // The third is the only one that can take over from it.
-    world.give(next, Input::Leave).expect("keeps its promises");
+    // Only the third node can take over.
+    world.give(next, Input::Leave).expect("invariants hold");
     pass(&mut world, 2_500);
     assert!(leader(&world).is_some_and(|now| now != before && now != next), "{:?}", leader(&world));
 }
@@ -98,7 +98,7 @@ fn a_leader_on_a_full_disk_leaves_its_office_and_takes_none_over() {
 fn where_every_disk_is_full_one_leads_all_the_same() {
     let mut world = world(3, LEVEL);
     for host in 0..3 {
-        world.fill_disk(host, true).expect("keeps its promises");
+        world.fill_disk(host, true).expect("invariants hold");
     }
     pass(&mut world, 10_000);
     let before = term(&world);
@@ -111,7 +111,7 @@ fn five_vote_once_all_builds_know_that() {
     let mut world = world(5, 3);
     assert_eq!(voters(&world).len(), 3);
     for host in 0..5 {
-        world.crash(host).expect("keeps its promises");
+        world.crash(host).expect("invariants hold");
         world.hosts[host].level = LEVEL;
         pass(&mut world, 15_000);
         assert_eq!(voters(&world).len(), if host == 4 { 5 } else { 3 });
@@ -124,15 +124,15 @@ fn five_vote_once_all_builds_know_that() {
 #[test]
 fn a_voter_that_is_gone_for_good_is_replaced_and_raises_no_term_when_it_comes_back() {
     let mut world = world(5, 3);
-    let lead = leader(&world).expect("one leads");
+    let lead = leader(&world).expect("a leader exists");
     let before = (term(&world), voters(&world));
     let gone = before.1.iter().copied().find(|host| *host != lead).expect("three vote");
-    world.crash(gone).expect("keeps its promises");
+    world.crash(gone).expect("invariants hold");
     world.keep_down(gone);
     pass(&mut world, 150_000);
     let now = voters(&world);
     assert!(now.len() == 3 && !now.contains(&gone), "{now:?}");
-    world.bring_back(gone).expect("keeps its promises");
+    world.bring_back(gone).expect("invariants hold");
     pass(&mut world, 60_000);
     assert_eq!((term(&world), voters(&world)), (before.0, now));
 }

@@ -1,4 +1,4 @@
-//! Hosts that lose their power: one, and all at once.
+//! Power loss on one host, and on all hosts at once.
 
 use std::time::Duration;
 
@@ -9,13 +9,13 @@ use crate::quiet::{
 };
 use crate::world::Due;
 
-/// From the last boot to full service.
+/// Maximum time from the last boot to full service.
 const SERVICE: Duration = Duration::from_secs(15);
-/// From a power cut to all replicas running elsewhere, of 99 in a hundred.
+/// Maximum time from a power cut until all replicas run elsewhere, at the 99th percentile.
 const REPLACED: Duration = Duration::from_secs(10);
 
-/// All hosts lose their power and boot in some order, some at once and some late. Returns how long full service took from
-/// the last boot.
+/// Cuts the power of all hosts and boots them in random order with random delays. Returns the time from the last boot
+/// to full service.
 fn power_cycle(seed: u64, count: usize) -> Duration {
     let mut world = with_pods(seed, count);
     for host in 0..count {
@@ -29,7 +29,7 @@ fn power_cycle(seed: u64, count: usize) -> Duration {
         pass(&mut world, pause);
         let docker = world.pause(0, 3_000);
         world.at(docker, Due::DockerBack(host));
-        world.bring_back(host).expect("keeps its promises");
+        world.bring_back(host).expect("invariants hold");
     }
     wait_for_good(&mut world, 60_000, |world| in_full_service(world, 2 * count))
 }
@@ -53,12 +53,13 @@ fn long_all_that_are_powered_up_at_once_are_in_full_service_soon() {
     power_cycles(5, 50);
 }
 
-/// One host loses its power. Returns how long until all others show it, and until all replicas run elsewhere.
+/// Cuts one host's power. Returns the time until all others see it as unreachable, and until all replicas run
+/// elsewhere.
 fn power_cut(seed: u64, count: usize) -> (Duration, Duration) {
     let mut world = with_pods(seed, count);
     let phase = world.pause(0, 1_000);
     pass(&mut world, u64::try_from(phase.as_millis()).expect("short"));
-    // The leader every other time.
+    // Pick the leader for every other seed.
     let led = leader(&world).filter(|_| seed.is_multiple_of(2));
     let host = led.unwrap_or((seed / 2) as usize % count);
     let since = world.now;

@@ -1,4 +1,4 @@
-//! More important pods and faults: nobody makes room in vain, whoever leads, and nobody does where no leader is heard.
+//! Preemption under faults: no pod is preempted needlessly across leader changes, and none without a leader.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use crate::quiet::{leader, wait};
 use crate::stories::{make, pass, world};
 use crate::world::World;
 
-/// Makes a Deployment whose pods take three of a node's four processors each.
+/// Creates a Deployment whose pods each request three of a node's four CPUs.
 fn deploy(world: &mut World, host: usize, name: &str, replicas: usize, class: &str) {
     let labels = json!({ "app": name });
     let spec = json!({"replicas": replicas, "selector": {"matchLabels": labels}, "template": {
@@ -19,14 +19,14 @@ fn deploy(world: &mut World, host: usize, name: &str, replicas: usize, class: &s
     make(world, host, &Key::new(&kinds::DEPLOYMENT, "default", name), json!({ "spec": spec }));
 }
 
-/// The pods of an app that run, as a host sees it.
+/// Returns the running pods of an app, as `host` sees them.
 fn running(world: &World, host: usize, app: &str) -> BTreeSet<Uid> {
     let pods =
         world.hosts[host].view.list(&kinds::POD, None).filter(|pod| pod.labels.get("app").is_some_and(|a| a == app));
     pods.filter(|pod| pod.phase.as_deref() == Some("Running") && !pod.terminating).map(|pod| pod.uid).collect()
 }
 
-/// Three hosts that are full of unimportant pods.
+/// Creates three hosts that are full of low-priority pods.
 fn full() -> (World, BTreeSet<Uid>) {
     let mut world = world(3);
     make(&mut world, 0, &Key::cluster(&kinds::PRIORITY_CLASS, "high"), json!({"value": 100}));
@@ -40,7 +40,7 @@ fn full() -> (World, BTreeSet<Uid>) {
 #[test]
 fn a_leader_that_dies_while_room_is_made_has_nobody_else_go() {
     let (mut world, low) = full();
-    let lead = leader(&world).expect("one leads");
+    let lead = leader(&world).expect("a leader exists");
     let other = (lead + 1) % 3;
     deploy(&mut world, other, "high", 1, "high");
     let gone = |world: &World| low.difference(&running(world, other, "low")).count();
@@ -49,8 +49,8 @@ fn a_leader_that_dies_while_room_is_made_has_nobody_else_go() {
         high.any(|pod| pod.value()["status"]["nominatedNodeName"].is_string())
     };
     wait(&mut world, 10_000, |world| gone(world) == 1 && is_nominated(world));
-    // Its own pods go on: an agent that dies ends none.
-    world.crash(lead).expect("keeps its promises");
+    // The leader's pods keep running: an agent crash stops none.
+    world.crash(lead).expect("invariants hold");
     wait(&mut world, 60_000, |world| running(world, other, "high").len() == 1);
     pass(&mut world, 20);
     assert_eq!(gone(&world), 1, "nobody else had to go");
@@ -59,7 +59,7 @@ fn a_leader_that_dies_while_room_is_made_has_nobody_else_go() {
 #[test]
 fn a_side_without_a_leader_has_nobody_make_room() {
     let (mut world, low) = full();
-    let lead = leader(&world).expect("one leads");
+    let lead = leader(&world).expect("a leader exists");
     let alone = (lead + 1) % 3;
     let others = (0..3).filter(|host| *host != alone);
     let cut = world.network.cut(others.flat_map(|host| [(host, alone), (alone, host)]).collect());
@@ -67,7 +67,7 @@ fn a_side_without_a_leader_has_nobody_make_room() {
     deploy(&mut world, alone, "high", 1, "high");
     pass(&mut world, 30);
     let here: BTreeSet<Uid> = world.hosts[alone].docker.running().collect();
-    assert_eq!(low.intersection(&here).count(), 1, "who runs here goes on");
+    assert_eq!(low.intersection(&here).count(), 1, "the local pod keeps running");
     assert!(running(&world, alone, "high").is_empty());
     world.network.mend(cut);
     wait(&mut world, 60_000, |world| running(world, lead, "high").len() == 1);

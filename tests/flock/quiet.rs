@@ -1,4 +1,4 @@
-//! Worlds without users and storms, in which one thing happens that is measured.
+//! Helpers for scenarios without users or random faults, in which a single event is measured.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,13 +14,13 @@ use skein::store::{Change, Entry};
 use crate::invariants::kept::is_ready;
 use crate::world::{Plan, World};
 
-/// The app that runs.
+/// Name of the test app.
 const APP: &str = "web";
 
-/// Which pods there are, and where.
+/// All pods, with their nodes.
 pub type Pods = BTreeMap<Uid, Option<String>>;
 
-/// A world of so many hosts on which an app with a Service runs, two replicas a host, all ready.
+/// Creates a cluster of `count` hosts that runs an app with a Service and two ready replicas per host.
 pub fn with_pods(seed: u64, count: usize) -> World {
     let mut world = World::of(seed, Plan::default(), count);
     world.storm = false;
@@ -37,7 +37,7 @@ pub fn with_pods(seed: u64, count: usize) -> World {
     let spec = json!({"selector": labels, "ports": [{"port": 80}]});
     make(&mut world, &Key::new(&kinds::SERVICE, "default", APP), json!({"spec": spec}));
     wait(&mut world, 30_000, |world| in_full_service(world, 2 * count));
-    // All that is left to be told of the start.
+    // Let the remaining startup writes replicate.
     pass(&mut world, 10_000);
     world
 }
@@ -46,21 +46,21 @@ fn make(world: &mut World, key: &Key, mut object: Value) {
     object["apiVersion"] = key.kind.api_version().into();
     object["kind"] = key.kind.kind.into();
     object["metadata"] = json!({"name": key.name, "namespace": key.namespace});
-    let written = write::create_value(key.kind, &key.namespace, object).expect("it is valid");
+    let written = write::create_value(key.kind, &key.namespace, object).expect("valid object");
     let request =
         Request { change: Change::Create { key: key.clone(), object: written.object }, dry_run: false, user: None };
-    world.give(0, Input::Request { id: RequestId(1 << 40), request }).expect("keeps its promises");
+    world.give(0, Input::Request { id: RequestId(1 << 40), request }).expect("invariants hold");
 }
 
-/// Lets time pass, in milliseconds.
+/// Advances the simulation by `millis` milliseconds.
 pub fn pass(world: &mut World, millis: u64) {
-    world.run_until(world.now + Duration::from_millis(millis)).expect("keeps its promises");
+    world.run_until(world.now + Duration::from_millis(millis)).expect("invariants hold");
 }
 
-/// Waits until something is so; returns how long that took.
+/// Waits until `condition` holds and returns how long that took.
 ///
 /// # Panics
-/// If it is not within so many milliseconds.
+/// Panics if it does not hold within `timeout_ms` milliseconds.
 pub fn wait(world: &mut World, most: u64, is_so: impl Fn(&World) -> bool) -> Duration {
     let since = world.now;
     while !is_so(world) {
@@ -70,10 +70,10 @@ pub fn wait(world: &mut World, most: u64, is_so: impl Fn(&World) -> bool) -> Dur
     world.now - since
 }
 
-/// Returns how long until something is so for good: for half a minute.
+/// Returns the time until `condition` holds continuously for 30 seconds.
 ///
 /// # Panics
-/// If it is not within so many milliseconds.
+/// Panics if that does not start within `timeout_ms` milliseconds.
 pub fn wait_for_good(world: &mut World, most: u64, is_so: impl Fn(&World) -> bool) -> Duration {
     let (since, mut last) = (world.now, world.now);
     while world.now < last + Duration::from_secs(30) {
@@ -86,8 +86,8 @@ pub fn wait_for_good(world: &mut World, most: u64, is_so: impl Fn(&World) -> boo
     last - since
 }
 
-/// Tells whether every host that is up shows every such host as ready, so many ready replicas on them that really run, and
-/// routes to all of these and to nothing else.
+/// Returns whether every live host sees all live hosts as ready, sees `replicas` ready pods on them that really run,
+/// and routes to exactly those pods.
 pub fn in_full_service(world: &World, replicas: usize) -> bool {
     let containers: BTreeSet<Uid> = world.hosts.iter().flat_map(|host| host.docker.running()).collect();
     let up: Vec<&str> = world.hosts.iter().filter(|host| host.node.is_some()).map(|host| host.name()).collect();
@@ -113,26 +113,26 @@ fn runs(pod: &Entry, up: &[&str]) -> bool {
     !pod.terminating && pod.node.as_deref().is_some_and(|node| up.contains(&node)) && is_ready(&pod.value())
 }
 
-/// Returns which pods a host shows, and where.
+/// Returns the pods that `host` sees, with their nodes.
 pub fn pods(world: &World, host: usize) -> Pods {
     world.hosts[host].view.list(&kinds::POD, None).map(|pod| (pod.uid, pod.node.clone())).collect()
 }
 
-/// Cuts a host's power: nobody hears of its end, and what it runs ends with it.
+/// Cuts a host's power. Peers get no reset, and its containers stop.
 pub fn cut_power(world: &mut World, host: usize) {
     world.isolate(host);
-    world.kill(host).expect("keeps its promises");
+    world.kill(host).expect("invariants hold");
     world.keep_down(host);
     let machine = &mut world.hosts[host];
     machine.dark = true;
     let now = machine.clock(world.now);
     machine.docker.stop_daemon(now, false);
     machine.docker_up = false;
-    // A warden's deadlines do not outlive the kernel.
+    // The pod fencer's deadlines do not survive a reboot.
     machine.deadlines.clear();
 }
 
-/// Tells whether all hosts that are up show another as one that does not answer.
+/// Returns whether all live hosts see `host` as unreachable.
 pub fn is_unreachable(world: &World, host: usize) -> bool {
     let node = Key::cluster(&kinds::NODE, world.hosts[host].name());
     let dark = |other: &crate::host::Host| {
@@ -143,7 +143,7 @@ pub fn is_unreachable(world: &World, host: usize) -> bool {
     world.hosts.iter().filter(|other| other.node.is_some()).all(dark)
 }
 
-/// Draws an order.
+/// Returns the host indexes in random order.
 pub fn shuffled(world: &mut World) -> Vec<usize> {
     let mut order: Vec<usize> = (0..world.hosts.len()).collect();
     for last in (1..order.len()).rev() {
@@ -152,12 +152,12 @@ pub fn shuffled(world: &mut World) -> Vec<usize> {
     order
 }
 
-/// Who leads.
+/// Returns the leader's host index.
 pub fn leader(world: &World) -> Option<usize> {
     world.hosts.iter().position(|host| host.node.as_ref().and_then(Node::leads).is_some())
 }
 
-/// Prints how long something took, in a sentence: the middle, the 99th of a hundred, and the worst.
+/// Prints and returns the median, 99th percentile and maximum of `times`.
 pub fn print(what: &str, times: &mut [Duration]) -> [Duration; 3] {
     times.sort_unstable();
     let at = |share: usize| times[(times.len() - 1) * share / 100];

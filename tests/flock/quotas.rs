@@ -1,4 +1,4 @@
-//! What a quota says of two sides of a cut, and once they have met again.
+//! ResourceQuota usage on both sides of a partition, and after it heals.
 
 use serde_json::{Value, json};
 use skein::object::{Key, Kind, kinds, write};
@@ -11,13 +11,13 @@ fn make(world: &mut World, host: usize, kind: &'static Kind, name: &str, mut obj
     object["apiVersion"] = kind.api_version().into();
     object["kind"] = kind.kind.into();
     object["metadata"]["name"] = name.into();
-    let object = write::create_value(kind, "default", object).expect("it is valid").object;
+    let object = write::create_value(kind, "default", object).expect("valid object").object;
     ask(world, host, Change::Create { key: Key::new(kind, "default", name), object });
 }
 
-/// How many ConfigMaps a host's quota says there are, besides the one that every namespace has.
+/// Returns the number of ConfigMaps in a host's quota status, excluding the one that every namespace has.
 fn counted(world: &World, host: usize) -> i64 {
-    let quota = world.hosts[host].view.get(&Key::new(&kinds::RESOURCE_QUOTA, "default", "few")).expect("it is there");
+    let quota = world.hosts[host].view.get(&Key::new(&kinds::RESOURCE_QUOTA, "default", "few")).expect("object exists");
     let used = quota.value()["status"]["used"]["configmaps"].as_str().and_then(|used| used.parse::<i64>().ok());
     used.expect("it is counted") - 1
 }

@@ -1,7 +1,7 @@
-//! Rare states: corners of the world in which bugs hide. Each has a name and is counted whenever a run is in it; the
-//! gate's seeds must have been in every one of them.
+//! Coverage of rare states, in which bugs tend to hide. Each state has a counter, and the default seeds must reach all
+//! of them.
 //!
-//! They are looked for once a second, and when something happens that makes them: nothing here draws from the seed.
+//! States are checked once per second and on relevant events. Nothing here consumes randomness.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,16 +14,16 @@ use crate::host::Host;
 use crate::network::Frame;
 use crate::world::World;
 
-/// How soon after its start a crash is early.
+/// A crash within this time after an agent's start counts as early.
 const EARLY: Duration = Duration::from_secs(1);
-/// Within how much time caretakers of two hosts act at once.
+/// Two caretakers that act within this time count as concurrent.
 const AT_ONCE: Duration = Duration::from_secs(5);
-/// From how many microseconds on a clock is wrong.
+/// Error above which a clock counts as wrong, in microseconds.
 pub const WRONG: i64 = 15_000_000;
-/// How many batches wait for a disk that is behind.
+/// Number of pending batches at which a disk counts as far behind.
 const BEHIND: usize = 5;
 
-/// What must not be zero over a gate's run: a fault that never strikes proves nothing, nor does a corner where nobody was.
+/// Counters that must be non-zero after a default run. A fault or state that never occurs proves nothing.
 pub const NAMES: &[&str] = &[
     "acknowledged while cut off from most",
     "acknowledged while nobody leads",
@@ -88,16 +88,16 @@ pub const NAMES: &[&str] = &[
     "unsynced records lost",
 ];
 
-/// What is remembered to know such a state.
+/// History needed to detect rare states.
 #[derive(Default)]
 pub struct Rare {
-    /// When each host's agent was last started.
+    /// Time of each agent's last start.
     started: BTreeMap<usize, Duration>,
-    /// Who was elected last, to which term.
+    /// The last elected host and its term.
     elected: Option<(usize, Term)>,
-    /// Which caretaker bound something last, and when.
+    /// The last caretaker that bound a pod, and when.
     bound: Option<(usize, Duration)>,
-    /// The last frame that came each way.
+    /// The highest frame number delivered in each direction.
     came: BTreeMap<(usize, usize), u64>,
 }
 
@@ -106,7 +106,7 @@ fn leads(host: &Host) -> bool {
 }
 
 impl World {
-    /// Counts the rare states that the world is in now. They are states of several hosts.
+    /// Counts the rare states that currently hold. All of them involve several hosts.
     pub fn look_for_rare_states(&mut self) {
         if self.is_alone() {
             return;
@@ -147,14 +147,14 @@ impl World {
         }
     }
 
-    /// Tells whether a host cannot talk with most hosts, itself counted.
+    /// Returns whether `host` cannot reach a majority of hosts, counting itself.
     fn is_cut_off(&self, host: usize) -> bool {
         let count = self.hosts.len();
         let reached = (0..count).filter(|other| *other == host || self.network.is_open(host, *other)).count();
         2 * reached <= count
     }
 
-    /// Notes that an agent was started.
+    /// Records that an agent has started.
     pub fn note_start(&mut self, host: usize) {
         self.rare.started.insert(host, self.now);
         if !self.hosts[host].docker_up {
@@ -162,7 +162,7 @@ impl World {
         }
     }
 
-    /// Notes that an agent is about to die.
+    /// Records that an agent is about to crash.
     pub fn note_crash(&mut self, host: usize) {
         let early = self.rare.started.get(&host).is_some_and(|at| self.now < *at + EARLY);
         let states = [
@@ -176,12 +176,12 @@ impl World {
         }
     }
 
-    /// Notes that a host was elected.
+    /// Records that a host was elected.
     pub fn note_election(&mut self, host: usize, term: Term) {
         let before = self.rare.elected.replace((host, term));
         let others = self.hosts.iter().enumerate().filter(|(at, other)| *at != host && leads(other)).count();
         let states = [
-            // Of a term between nobody was elected: the votes were split, or lost.
+            // A term in between had no leader: the votes were split or lost.
             ("split vote", before.is_some_and(|(_, last)| term.0 > last.0 + 1)),
             ("same leader in the next term", before.is_some_and(|(last, _)| last == host)),
             ("elected while another still leads", others > 0),
@@ -191,7 +191,7 @@ impl World {
         }
     }
 
-    /// Notes that a caretaker binds a pod.
+    /// Records that a caretaker binds a pod.
     pub fn note_caretaker(&mut self, host: usize) {
         let before = self.rare.bound.replace((host, self.now));
         if before.is_some_and(|(other, at)| other != host && self.now < at + AT_ONCE) {
@@ -202,7 +202,7 @@ impl World {
         }
     }
 
-    /// Notes that a user was answered.
+    /// Records a response to a user.
     pub fn note_answer(&mut self, host: usize, acknowledged: bool) {
         let states = [
             ("answered with a refusal", !acknowledged),
@@ -214,7 +214,7 @@ impl World {
         }
     }
 
-    /// Notes that a frame comes, if it does.
+    /// Records a frame if it is delivered.
     pub fn note_frame(&mut self, frame: &Frame) {
         if !self.network.delivers(frame) {
             return;
@@ -231,7 +231,7 @@ fn has_pod_to_stop(host: &Host) -> bool {
     host.view.list(&kinds::POD, None).any(|pod| pod.terminating && pod.node.as_deref() == Some(host.name()))
 }
 
-/// Tells whether a node shows that its own clock does not count.
+/// Returns whether a node reports that its clock is skewed and that it follows the cluster's time.
 pub fn goes_by_the_others(host: &Host) -> bool {
     let node = host.view.get(&Key::cluster(&kinds::NODE, host.name()));
     node.is_some_and(|node| node.json.windows(13).any(|text| text == b"\"ClockSkewed\""))

@@ -1,4 +1,4 @@
-//! A node that comes back gets its share of what was placed without it.
+//! Rebalancing: a returning node gets its share of the pods that were scheduled without it.
 
 use serde_json::json;
 use skein::object::{Key, kinds};
@@ -7,7 +7,7 @@ use crate::quiet::leader;
 use crate::stories::{make, pass, world};
 use crate::world::World;
 
-/// How many pods of an app run on each host, as the first sees it.
+/// Returns the number of running pods of an app on each host, as the first host sees them.
 fn shares(world: &World, app: &str) -> [usize; 3] {
     ["n1", "n2", "n3"].map(|node| {
         let pods = world.hosts[0].view.on_node(node).filter(|pod| pod.labels["app"] == app && !pod.terminating);

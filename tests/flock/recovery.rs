@@ -1,4 +1,4 @@
-//! Most voters are gone for good, and a human makes one that is left go on.
+//! Disaster recovery: most voters are permanently lost, and an administrator recovers the cluster on a remaining one.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use skein::store::{Change, Precondition};
 use crate::world::{Plan, World};
 
 fn pass(world: &mut World, seconds: u64) {
-    world.run_until(world.now + Duration::from_secs(seconds)).expect("keeps its promises");
+    world.run_until(world.now + Duration::from_secs(seconds)).expect("invariants hold");
 }
 
 fn leaders(world: &World) -> Vec<usize> {
@@ -25,7 +25,7 @@ fn generations(world: &World) -> Vec<u64> {
 
 fn ask(world: &mut World, host: usize, change: Change) {
     let request = Request { change, dry_run: false, user: None };
-    world.give(host, Input::Request { id: RequestId(1 << 40), request }).expect("keeps its promises");
+    world.give(host, Input::Request { id: RequestId(1 << 40), request }).expect("invariants hold");
 }
 
 fn web() -> Key {
@@ -40,7 +40,7 @@ fn apply(world: &mut World, host: usize, replicas: u32) {
     });
     match world.hosts[host].view.get(&web()).cloned() {
         None => {
-            let written = write::create_value(&kinds::DEPLOYMENT, "default", object).expect("it is valid");
+            let written = write::create_value(&kinds::DEPLOYMENT, "default", object).expect("valid object");
             ask(world, host, Change::Create { key: web(), object: written.object });
         }
         Some(entry) => {
@@ -52,24 +52,24 @@ fn apply(world: &mut World, host: usize, replicas: u32) {
 }
 
 fn ready(world: &World, host: usize) -> serde_json::Value {
-    world.hosts[host].view.get(&web()).expect("it is there").value()["status"]["readyReplicas"].clone()
+    world.hosts[host].view.get(&web()).expect("object exists").value()["status"]["readyReplicas"].clone()
 }
 
 fn recover(world: &mut World, host: usize, force: bool) {
-    world.give(host, Input::Recover { id: RequestId(7), force }).expect("keeps its promises");
+    world.give(host, Input::Recover { id: RequestId(7), force }).expect("invariants hold");
 }
 
-/// Takes so many voters away that nobody leads.
+/// Takes down the hosts `gone` and checks that no leader remains.
 fn lose<const N: usize>(world: &mut World, gone: [usize; N]) {
     for host in gone {
-        world.crash(host).expect("keeps its promises");
+        world.crash(host).expect("invariants hold");
         world.keep_down(host);
     }
     pass(world, 15);
     assert_eq!(leaders(world), [0; 0]);
 }
 
-/// Which hosts vote, as the leader's disk has it.
+/// Returns the voting hosts according to the leader's disk.
 fn voters(world: &World) -> Vec<usize> {
     let members = &world.hosts[leaders(world)[0]].disk.ballot.voters.members;
     (0..world.hosts.len()).filter(|host| members.contains(&world.hosts[*host].id())).collect()
@@ -96,18 +96,18 @@ fn one_that_is_left_goes_on_and_who_comes_back_follows() {
     assert!(world.trace().contains("leads generation 1 of the cluster"));
     apply(&mut world, learner, 5);
     pass(&mut world, 30);
-    assert_eq!(ready(&world, left), 5, "what those ran who are gone is replaced");
+    assert_eq!(ready(&world, left), 5, "the pods of the lost nodes are replaced");
 
-    world.bring_back(gone[0]).expect("keeps its promises");
+    world.bring_back(gone[0]).expect("invariants hold");
     pass(&mut world, 30);
     assert_eq!((leaders(&world), generations(&world)), (vec![left], vec![1; 3]));
-    // Now three vote, and one of them may be lost.
-    world.crash(left).expect("keeps its promises");
+    // There are three voters now, so one may be lost.
+    world.crash(left).expect("invariants hold");
     world.keep_down(left);
     pass(&mut world, 10);
     assert_eq!(leaders(&world).len(), 1);
-    world.bring_back(gone[1]).expect("keeps its promises");
-    world.bring_back(left).expect("keeps its promises");
+    world.bring_back(gone[1]).expect("invariants hold");
+    world.bring_back(left).expect("invariants hold");
     pass(&mut world, 60);
     assert_eq!((leaders(&world).len(), generations(&world)), (1, vec![1; 4]));
     assert!((0..4).all(|host| ready(&world, host) == 5));
@@ -129,7 +129,7 @@ fn of_five_voters_two_go_on_without_the_others() {
     pass(&mut world, 30);
     assert_eq!(ready(&world, 1), 4);
     for host in [0, 2, 4] {
-        world.bring_back(host).expect("keeps its promises");
+        world.bring_back(host).expect("invariants hold");
     }
     pass(&mut world, 60);
     assert_eq!((voters(&world).len(), generations(&world)), (5, vec![1; 5]));

@@ -1,4 +1,4 @@
-//! What controllers make while admission webhooks look at it.
+//! Admission webhooks for objects that controllers create.
 
 use serde_json::{Value, json};
 use skein::node::Node;
@@ -14,7 +14,7 @@ fn make(world: &mut World, host: usize, kind: &'static Kind, namespace: &str, ob
     ask(world, host, Change::Create { key: Key::new(kind, namespace, name), object });
 }
 
-/// Has a webhook look at all new pods, and then asks for three.
+/// Registers a webhook for new pods, and creates a ReplicaSet of three.
 fn ask_for_pods(world: &mut World) {
     let rule = json!({"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods"]});
     let hook = json!({"name": "looks.test.dev", "admissionReviewVersions": ["v1"], "sideEffects": "None", "rules": [rule],
@@ -33,7 +33,7 @@ fn pods(world: &World, host: usize) -> Vec<Value> {
     world.hosts[host].view.list(&kinds::POD, Some("default")).map(|entry| entry.value().clone()).collect()
 }
 
-/// Lists why pods of the set were not made, with how often that was said.
+/// Returns the `FailedCreate` messages with their counts.
 fn refusals(world: &World, host: usize) -> Vec<(String, u64)> {
     let events =
         world.hosts[host].view.list(&kinds::EVENT, Some("default")).map(|entry: &std::sync::Arc<Entry>| entry.value());
@@ -54,12 +54,12 @@ fn what_webhooks_make_of_a_pod_is_made_and_no_pod_too_many() {
     };
     ask_for_pods(&mut world);
     pass(&mut world, 1);
-    assert!(pods(&world, 1).is_empty(), "it is being looked at");
+    assert!(pods(&world, 1).is_empty(), "the webhook has not answered yet");
     pass(&mut world, 20);
     let pods = pods(&world, 1);
     assert_eq!(pods.len(), 3);
     assert!(pods.iter().all(|pod| pod["metadata"]["labels"]["seen"] == "yes"), "{pods:?}");
-    assert_eq!(world.counts()["reviews"], 3, "each is asked about once");
+    assert_eq!(world.counts()["reviews"], 3, "each pod is reviewed once");
     assert!(refusals(&world, 1).is_empty());
 }
 
@@ -77,7 +77,7 @@ fn a_refused_pod_is_told_of_and_tried_again_ever_more_rarely() {
     assert!((9..=60).contains(&asked), "{asked} questions in a minute");
     world.webhook = |change| Some(Ok(change));
     pass(&mut world, 60);
-    assert_eq!(pods(&world, 0).len(), 3, "once they let it");
+    assert_eq!(pods(&world, 0).len(), 3, "pods are created once the webhook allows them");
 }
 
 #[test]
@@ -99,9 +99,9 @@ fn an_answer_to_a_leader_that_is_none_any_more_counts_for_nothing() {
     ask_for_pods(&mut world);
     pass(&mut world, 1);
     let leader = |world: &World| world.hosts.iter().position(|h| h.node.as_ref().is_some_and(|n| n.leads().is_some()));
-    let before = leader(&world).expect("one leads");
+    let before = leader(&world).expect("a leader exists");
     assert!(world.hosts[before].node.as_ref().is_some_and(Node::is_in_office) && pods(&world, before).is_empty());
-    world.give(before, skein::node::Input::Leave).expect("keeps its promises");
+    world.give(before, skein::node::Input::Leave).expect("invariants hold");
     pass(&mut world, 30);
     assert_ne!(leader(&world), Some(before));
     assert_eq!(pods(&world, before).len(), 3, "those of the next leader, and no more");

@@ -1,4 +1,4 @@
-//! Autoscalers and faults: only a leader scales, and a new one is in no hurry to scale down.
+//! Autoscaling under faults: only a leader scales, and a new leader waits before scaling down.
 
 use serde_json::json;
 use skein::object::{Key, kinds};
@@ -23,7 +23,7 @@ fn workers_follow_their_queue_whoever_leads() {
     world.load = 40;
     wait(&mut world, 30_000, |world| running(world) == 4);
 
-    let former = leader(&world).expect("one leads");
+    let former = leader(&world).expect("a leader exists");
     let other = (former + 1) % 3;
     world.isolate(former);
     world.load = 0;

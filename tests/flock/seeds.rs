@@ -1,23 +1,24 @@
-//! What is done with seeds: runs them all, runs one twice, and plants bugs.
+//! Seed runners: run many seeds, check determinism, and check that injected bugs are caught.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 
-/// How many seeds a planted bug has to show itself.
+/// Number of seeds within which an injected bug must be caught.
 const CHANCES: u64 = 40;
 
-/// What came of one seed's run.
+/// The result of one seed's run.
 pub struct Outcome {
-    /// The promise that was broken, if one was.
+    /// The violated invariant, if any.
     pub kept: Result<(), String>,
-    /// How often what happened.
+    /// Event counters.
     pub counts: BTreeMap<&'static str, u64>,
-    /// How much time passed, added up over the nodes.
+    /// Simulated time, summed over all nodes.
     pub node_seconds: f64,
 }
 
-/// Runs `gate` seeds, or as many as SKEIN_SEEDS says. `settings` are the variables that [`replay`](crate::replay) needs besides the seed.
-/// `counted` are the kinds of happenings that must not be zero: a fault that never strikes proves nothing.
+/// Runs `default_seeds` seeds, or as many as `SKEIN_SEEDS` specifies. `settings` are the variables that
+/// [`replay`](crate::replay) needs besides the seed. The `counted` counters must end up non-zero, since a fault that
+/// never occurs proves nothing.
 pub fn all_keep_every_promise(settings: &str, gate: u64, counted: &[&str], mut run: impl FnMut(u64) -> Outcome) {
     let seeds = number("SKEIN_SEEDS").unwrap_or(gate);
     let mut counts: BTreeMap<&'static str, u64> = BTreeMap::new();
@@ -38,18 +39,18 @@ pub fn all_keep_every_promise(settings: &str, gate: u64, counted: &[&str], mut r
     let speed = simulated / took;
     println!("{seeds} seeds, {simulated:.0} node-seconds in {took:.1} CPU-seconds: {speed:.0} a second; {counts:?}");
     for what in counted {
-        assert!(counts.get(what).is_some_and(|n| *n > 0), "nothing of this kind ever happened: {what}");
+        assert!(counts.get(what).is_some_and(|n| *n > 0), "counter is zero: {what}");
     }
 }
 
-/// Runs each of the first `seeds` twice; `run` returns the run's trace.
+/// Runs each of the first `seeds` seeds twice and compares the traces that `run` returns.
 pub fn each_fixes_everything(seeds: u64, run: impl Fn(u64) -> String) {
     for seed in 0..seeds {
-        assert_eq!(run(seed), run(seed), "seed {seed} has two histories");
+        assert_eq!(run(seed), run(seed), "seed {seed} is not deterministic");
     }
 }
 
-/// The invariants have teeth: with a bug planted, some seed must be caught by the very invariant.
+/// Checks that the invariants are effective: for each injected bug, some seed must violate the expected invariant.
 pub fn planted_bugs_are_caught<B: Copy + Debug>(
     planted: &[(B, &str)],
     mut run: impl FnMut(u64, B) -> Result<(), String>,
@@ -61,17 +62,17 @@ pub fn planted_bugs_are_caught<B: Copy + Debug>(
     }
 }
 
-/// Returns the seed that is to be told in full, if one is.
+/// Returns the seed to replay from `SKEIN_SEED`, if set.
 pub fn replayed() -> Option<u64> {
     number("SKEIN_SEED")
 }
 
-/// Reads a number that is asked for by a variable.
+/// Parses a number from an environment variable.
 pub fn number(variable: &str) -> Option<u64> {
     std::env::var(variable).ok()?.parse().ok()
 }
 
-/// How much of a processor this thread has used.
+/// Returns the CPU time that this thread has used, in seconds.
 fn cpu_seconds() -> f64 {
     let text = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
     text.split(' ').next().and_then(|ns| ns.parse::<f64>().ok()).unwrap_or_default() / 1e9

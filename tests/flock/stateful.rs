@@ -1,4 +1,4 @@
-//! StatefulSets through cuts: no name has two pods, and who holds run-leases is replaced without a hand.
+//! StatefulSets under partitions: no name has two pods, and pods with run-leases are replaced automatically.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,7 +18,7 @@ fn db() -> Key {
     Key::new(&kinds::STATEFUL_SET, "default", "db")
 }
 
-/// Three hosts with a StatefulSet of three pods, and what else is said of it.
+/// Creates three hosts with a three-pod StatefulSet that has these annotations.
 fn running_set(annotations: &Value) -> World {
     let mut world = world(3);
     let object = json!({
@@ -28,14 +28,14 @@ fn running_set(annotations: &Value) -> World {
             "metadata": {"labels": {"app": "db"}}, "spec": {
                 "terminationGracePeriodSeconds": 2, "containers": [{"name": "main", "image": "app:1"}]}}},
     });
-    let written = write::create_value(&kinds::STATEFUL_SET, "default", object).expect("it is valid");
+    let written = write::create_value(&kinds::STATEFUL_SET, "default", object).expect("valid object");
     ask(&mut world, 0, Change::Create { key: db(), object: written.object });
     pass(&mut world, 40);
     assert_eq!(pods(&world, 0).len(), SIZE);
     world
 }
 
-/// The pods that a host shows: name, uid, node, and whether it is ready.
+/// Returns the pods that `host` sees: name, uid, node and readiness.
 fn pods(world: &World, host: usize) -> BTreeMap<String, (Uid, String, bool)> {
     let pods = world.hosts[host].view.list(&kinds::POD, Some("default"));
     let shown = pods.map(|pod| {
@@ -47,7 +47,7 @@ fn pods(world: &World, host: usize) -> BTreeMap<String, (Uid, String, bool)> {
     shown.collect()
 }
 
-/// A host that runs a pod, and another one.
+/// Returns a host that runs a pod, and another host.
 fn one_with_a_pod(world: &World) -> (usize, usize) {
     let node = pods(world, 0)["db-1"].1.clone();
     let there = world.hosts.iter().position(|host| host.name() == node).expect("it is bound");
@@ -55,7 +55,7 @@ fn one_with_a_pod(world: &World) -> (usize, usize) {
 }
 
 fn resize(world: &mut World, host: usize, replicas: usize) {
-    let mut object = world.hosts[host].view.get(&db()).expect("it is there").value();
+    let mut object = world.hosts[host].view.get(&db()).expect("object exists").value();
     object["spec"]["replicas"] = replicas.into();
     ask(world, host, Change::Update { key: db(), object, when: Precondition::default() });
 }
@@ -83,7 +83,7 @@ fn one_that_holds_is_replaced_when_it_can_run_no_more() {
     let (alone, other) = one_with_a_pod(&world);
     let before = pods(&world, other);
     world.isolate(alone);
-    // At every moment it is checked that nothing runs twice.
+    // The simulator continuously checks that nothing runs twice.
     pass(&mut world, 60);
     let now = pods(&world, other);
     assert!(now.values().all(|(_, node, ready)| *ready && node != world.hosts[alone].name()), "{now:?}");
@@ -93,7 +93,7 @@ fn one_that_holds_is_replaced_when_it_can_run_no_more() {
     assert_eq!((pods(&world, alone), pods(&world, other)), (now.clone(), now));
 }
 
-/// The hosts on which a pod of each name runs.
+/// Returns the hosts on which a pod of each name is running.
 fn running(world: &World) -> BTreeMap<String, Vec<usize>> {
     let mut running: BTreeMap<String, Vec<usize>> = BTreeMap::new();
     for (index, host) in world.hosts.iter().enumerate() {
@@ -105,21 +105,22 @@ fn running(world: &World) -> BTreeMap<String, Vec<usize>> {
     running
 }
 
-/// Without run-leases too: what a leader does that is cut off at that moment is never done again by the next one while it runs.
+/// Even without run-leases, the next leader does not duplicate a running pod that a partitioned leader was just
+/// creating.
 #[test]
 fn who_is_cut_off_while_it_makes_pods_makes_none_that_others_make_too() {
     let mut world = running_set(&json!({}));
     let mut bad = Vec::new();
     for millis in (0..800).step_by(40) {
-        let leader = leader(&world).expect("one leads");
+        let leader = leader(&world).expect("a leader exists");
         for replicas in [0, SIZE] {
             resize(&mut world, leader, replicas);
             let pause = if replicas == 0 { Duration::from_secs(10) } else { Duration::from_millis(millis) };
-            world.run_until(world.now + pause).expect("keeps its promises");
+            world.run_until(world.now + pause).expect("invariants hold");
         }
         world.isolate(leader);
         for _ in 0..100 {
-            world.run_until(world.now + Duration::from_millis(200)).expect("keeps its promises");
+            world.run_until(world.now + Duration::from_millis(200)).expect("invariants hold");
             let twice = running(&world).into_iter().find(|(_, hosts)| hosts.len() > 1);
             if let Some(twice) = twice {
                 bad.push((millis, twice));

@@ -1,4 +1,4 @@
-//! Networks that lose messages and nodes that stand still for a moment move no pod.
+//! Stability: packet loss and short stalls move no pods.
 
 use std::time::Duration;
 
@@ -7,17 +7,17 @@ use rand::RngExt;
 use crate::quiet::{Pods, pass, pods, with_pods};
 use crate::world::World;
 
-/// How long a node must have been silent before its pods may be replaced.
+/// Time for which a node must be silent before its pods may be replaced.
 const LOST: Duration = Duration::from_secs(7);
 
-/// Which pods were there at the start.
+/// Asserts that every host still sees exactly the pods in `before`.
 fn same_everywhere(world: &World, before: &Pods) {
     for host in 0..world.hosts.len() {
         assert_eq!(pods(world, host), *before, "as n{} shows it after {:?}", host + 1, world.now);
     }
 }
 
-/// Loses one frame in twenty for so many seconds.
+/// Runs with 5% frame loss for `seconds`.
 fn lossy(seed: u64, seconds: u64) {
     let mut world = with_pods(seed, 5);
     let before = pods(&world, 0);
@@ -41,7 +41,7 @@ fn long_one_frame_in_twenty_lost_moves_no_pod_in_a_day() {
     lossy(1, 86_400);
 }
 
-/// One of five nodes stands still again and again, for so many milliseconds at most.
+/// Repeatedly stalls one of five nodes for up to `longest` milliseconds.
 fn stalling(seed: u64, longest: u64, seconds: u64) {
     let mut world = with_pods(seed, 5);
     let before = pods(&world, 0);
@@ -60,7 +60,7 @@ fn stalling(seed: u64, longest: u64, seconds: u64) {
             let stays = |(uid, node): (&_, &Option<String>)| {
                 *node == Some(world.hosts[at].name().to_owned()) || moved.get(uid) == Some(node)
             };
-            assert!(before.iter().all(stays), "n{} never stood still, and has lost a pod", host + 1);
+            assert!(before.iter().all(stays), "n{} never stalled but has lost a pod", host + 1);
         }
     }
     let silent = world.hosts[at].longest_silence;

@@ -1,4 +1,4 @@
-//! What stories of a few hosts begin and go on with.
+//! Shared helpers for scenarios with a few hosts.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use skein::store::Change;
 
 use crate::world::{Plan, World};
 
-/// A world without faults and users, of so many hosts, all up.
+/// Creates a cluster of `hosts` running hosts, without faults or users.
 pub fn world(hosts: usize) -> World {
     let mut world = World::of(1, Plan::default(), hosts);
     world.storm = false;
@@ -19,22 +19,22 @@ pub fn world(hosts: usize) -> World {
     world
 }
 
-/// Lets so many seconds pass.
+/// Advances the simulation by `seconds`.
 pub fn pass(world: &mut World, seconds: u64) {
-    world.run_until(world.now + Duration::from_secs(seconds)).expect("keeps its promises");
+    world.run_until(world.now + Duration::from_secs(seconds)).expect("invariants hold");
 }
 
-/// Asks a host for a change, whatever it answers.
+/// Submits a change to a host and ignores the response.
 pub fn ask(world: &mut World, host: usize, change: Change) {
     let request = Request { change, dry_run: false, user: None };
-    world.give(host, Input::Request { id: RequestId(1 << 40), request }).expect("keeps its promises");
+    world.give(host, Input::Request { id: RequestId(1 << 40), request }).expect("invariants hold");
 }
 
-/// Asks a host to make an object.
+/// Creates an object on a host.
 pub fn make(world: &mut World, host: usize, key: &Key, mut object: Value) {
     object["apiVersion"] = key.kind.api_version().into();
     object["kind"] = key.kind.kind.into();
     object["metadata"] = json!({"name": key.name, "namespace": key.namespace});
-    let written = write::create_value(key.kind, &key.namespace, object).expect("it is valid");
+    let written = write::create_value(key.kind, &key.namespace, object).expect("valid object");
     ask(world, host, Change::Create { key: key.clone(), object: written.object });
 }

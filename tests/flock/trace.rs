@@ -1,4 +1,4 @@
-//! What happened, line by line, and how often.
+//! The trace of a run: log lines and event counters.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,7 +12,7 @@ pub struct Trace {
 }
 
 impl Trace {
-    /// Begins a history, printed as it comes if so wished.
+    /// Creates an empty trace. With `print`, lines are also printed as they are added.
     pub fn new(print: bool) -> Self {
         Self { print, ..Self::default() }
     }
@@ -26,7 +26,7 @@ impl Trace {
         self.lines.push(line);
     }
 
-    /// Counts something.
+    /// Increments the counter `what`.
     pub fn count(&mut self, what: &'static str) {
         *self.counts.entry(what).or_default() += 1;
     }
@@ -36,7 +36,7 @@ impl Trace {
         &self.counts
     }
 
-    /// Returns the whole history.
+    /// Returns the whole trace.
     pub fn text(&self) -> String {
         self.lines.join("\n")
     }

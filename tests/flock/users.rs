@@ -1,4 +1,4 @@
-//! Users who make, scale, break and delete things, and remember what they were told.
+//! Simulated users, who create, scale and delete objects and remember which writes were acknowledged.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,20 +11,20 @@ use skein::node::Request;
 use skein::object::{Key, hold, kinds, write};
 use skein::store::{Change, Committed, DeleteOptions, Precondition, Rejected, Snapshot};
 
-/// What a user wants of one object: a number in it (a ConfigMap's value, a Deployment's replicas), or its absence.
+/// The desired state of an object: a number (a ConfigMap's value or a Deployment's replicas), or `None` for absence.
 pub type Wish = Option<i64>;
 
-/// What is known of one object.
+/// The values that one object may have.
 #[derive(Clone, Debug, Default)]
 pub struct Known {
-    /// The last wish that was acknowledged.
+    /// The last acknowledged value.
     pub acknowledged: Wish,
-    /// Later wishes that were never answered: they may hold or not.
+    /// Later values whose requests got no response, and may or may not have been applied.
     pub unanswered: Vec<Wish>,
 }
 
 impl Known {
-    /// Whether the object may look so.
+    /// Returns whether the object may have the value `found`.
     pub fn allows(&self, found: Wish) -> bool {
         self.acknowledged == found || self.unanswered.contains(&found)
     }
@@ -33,28 +33,28 @@ impl Known {
 /// All users of a run.
 #[derive(Default)]
 pub struct Users {
-    /// What the names of all that they touch begin with.
+    /// Name prefix of all objects that these users write.
     pub home: String,
-    /// What is known of every object ever touched.
+    /// The expected state of every object ever written.
     pub known: BTreeMap<Key, Known>,
     /// Uids of objects whose deletion was acknowledged.
     pub dead: BTreeSet<Uid>,
-    /// What was asked and is not answered yet.
+    /// Requests that have no response yet.
     pub in_flight: BTreeMap<RequestId, (Key, Wish)>,
-    /// The last number given out.
+    /// The last request id used.
     pub next: RequestId,
 }
 
-/// What became of an answered request.
+/// The outcome of a request.
 pub enum Told {
-    /// It is done.
+    /// The write was applied.
     Acknowledged,
-    /// It was refused, and nothing has changed.
+    /// The write was rejected and changed nothing.
     Refused,
 }
 
 impl Users {
-    /// Lets a user do something. `None` if the object picked is busy.
+    /// Generates a random request. Returns `None` if the picked object is busy or there is nothing to do.
     pub fn act(&mut self, random: &mut StdRng, view: &Snapshot) -> Option<(RequestId, Request, String)> {
         let key = pick_key(random, &self.home);
         if self.is_busy(&key) {
@@ -80,7 +80,7 @@ impl Users {
         Some((self.next, Request { change, dry_run: false, user: None }, format!("user: {key} = {wish:?}")))
     }
 
-    /// Deletes a random pod, as users do.
+    /// Generates a request to delete a random pod.
     pub fn delete_pod(&mut self, random: &mut StdRng, view: &Snapshot) -> Option<(RequestId, Request, String)> {
         let pods: Vec<_> = view.list(&kinds::POD, None).filter(|p| !p.terminating).collect();
         let pod = pods.get(random.next_u32() as usize % pods.len().max(1))?;
@@ -90,7 +90,7 @@ impl Users {
         Some((self.next, Request { change, dry_run: false, user: None }, format!("user: delete {}", pod.key)))
     }
 
-    /// Takes an answer. `None` if it is not one that users remember.
+    /// Records a response. Returns `None` if the request is not tracked.
     pub fn told(&mut self, id: RequestId, result: &Result<Committed, Rejected>) -> Option<Told> {
         let (key, wish) = self.in_flight.remove(&id)?;
         let known = self.known.entry(key).or_default();
@@ -106,12 +106,12 @@ impl Users {
         }
     }
 
-    /// Whether a request about an object is under way: what is shown may be ahead of its answer.
+    /// Returns whether a request for `key` is in flight, in which case the snapshot may be ahead of the response.
     pub fn is_busy(&self, key: &Key) -> bool {
         self.in_flight.values().any(|(k, _)| k == key)
     }
 
-    /// The agent is gone: what was not answered may have been done.
+    /// Handles an agent crash: requests without a response may have been applied.
     pub fn agent_died(&mut self) {
         for (_, (key, wish)) in std::mem::take(&mut self.in_flight) {
             self.known.entry(key).or_default().unanswered.push(wish);
@@ -119,14 +119,14 @@ impl Users {
     }
 }
 
-/// Reads what a user would see of an object.
+/// Reads an object's current value.
 pub fn look(view: &Snapshot, key: &Key) -> Wish {
     let entry = view.get(key).filter(|e| !e.terminating)?;
     let Shown { spec, data } = serde_json::from_slice(&entry.json).ok()?;
     if key.kind == &kinds::DEPLOYMENT { spec.replicas } else { data.n?.parse().ok() }
 }
 
-/// What users look at; all else is passed over, since they look all the time.
+/// The fields that users read. Parsing only these is faster, and reads are frequent.
 #[derive(Deserialize)]
 struct Shown {
     #[serde(default)]
@@ -172,7 +172,7 @@ fn config_map(name: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": {}})
 }
 
-/// One in three Deployments is of pods that must never run twice.
+/// Builds a Deployment. One in three has pods that must never run twice.
 fn deployment(name: &str) -> Value {
     let partition = if name.ends_with("d2") { hold::HOLD } else { hold::RUN };
     json!({

@@ -1,7 +1,7 @@
-//! Clients watch on every node while turns are slow, leaders come and go, and others write everywhere: each holds what
-//! its node shows, and has seen every step to it once and in order.
+//! Watch consistency: clients watch on every node during stalls, leader changes and concurrent writes. Each must end
+//! with its node's state, having seen every event once and in order.
 //!
-//! The watches are those of the API: in front of every host runs one, on the snapshots that the host's agent shows.
+//! The watches are the real API's: each host runs an API server on the snapshots that its agent publishes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,18 +22,18 @@ use crate::quiet::leader;
 use crate::watchers::{Broken, NoLogs, Scope, Truth, Watcher, Way};
 use crate::world::{OURS, Plan, World};
 
-/// How many seeds the gate runs.
+/// Number of seeds in a default run.
 const SEEDS: u64 = 2;
-/// How long leaders come and go in a run.
+/// Duration of the leader changes in a run.
 const STORM: Duration = Duration::from_secs(45);
-/// How often clients do something.
+/// Interval between client actions.
 const LOOK: Duration = Duration::from_millis(100);
-/// How often everybody else may run before watches are read: more than it takes to wake one.
+/// Number of yields before watches are read, more than it takes to wake one.
 const HOPS: u32 = 4;
 
 const SCOPES: [Scope; 4] = [Scope::All, Scope::Namespace("default"), Scope::Label("x"), Scope::Name("c1")];
 
-/// What must have happened in the gate's runs.
+/// Counters that must be non-zero after a default run.
 const COUNTED: &[&str] = &[
     "deletions",
     "elections",
@@ -49,7 +49,7 @@ const COUNTED: &[&str] = &[
     "writes",
 ];
 
-/// Bugs that must be caught, and the words by which they are.
+/// Injected bugs, with the error prefixes that must report them.
 const PLANTED: &[(Bug, &[&str])] = &[
     (Bug::LostEvents, &["something is missed", "a bookmark of"]),
     (Bug::RepeatedEvents, &["something is repeated", "something is missed or repeated"]),
@@ -60,28 +60,28 @@ const PLANTED: &[(Bug, &[&str])] = &[
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Bug {
-    /// One in fifty events does not arrive.
+    /// One in fifty events is dropped.
     LostEvents,
-    /// One in fifty events arrives twice.
+    /// One in fifty events is duplicated.
     RepeatedEvents,
     /// One in fifty events arrives after the next.
     SwappedEvents,
-    /// Who resumes does so after the next event.
+    /// A resumed watch skips the next event.
     LeapingResume,
-    /// A version from before a restart, or of another node, is taken for the newest.
+    /// A version from before a restart, or from another node, is treated as the newest.
     ForgivenVersions,
 }
 
-/// A host's API, and who uses it.
+/// A host's API server and its clients.
 struct Seat {
-    /// The start of the agent that it belongs to, and its sides; `None` while the agent is down.
+    /// The agent's incarnation, its inbox and its API. `None` while the agent is down.
     api: Option<(u64, Door, Api)>,
     truth: Truth,
     watchers: Vec<Watcher>,
 }
 
 impl Seat {
-    /// A snapshot is shown by the agent's `incarnation`th start.
+    /// Publishes a snapshot from the agent's `incarnation`th start.
     fn show(&mut self, incarnation: u64, view: Snapshot) -> Result<(), Broken> {
         if let Some((_, door, _)) = self.api.as_ref().filter(|(of, ..)| *of == incarnation) {
             self.truth.published(&view)?;
@@ -95,7 +95,7 @@ impl Seat {
         Ok(())
     }
 
-    /// The agent is gone.
+    /// Closes all watches after the agent has stopped.
     fn close(&mut self) {
         self.api = None;
         self.watchers.iter_mut().for_each(Watcher::hang_up);
@@ -104,7 +104,7 @@ impl Seat {
 
 struct Story {
     world: World,
-    /// Of the clients: what they read has no bearing on what happens.
+    /// Randomness for the clients. What they read does not affect the simulation.
     random: StdRng,
     bug: Option<Bug>,
     seats: Vec<Seat>,
@@ -123,7 +123,7 @@ impl Story {
     }
 
     async fn run(&mut self) -> Result<(), Broken> {
-        // All join.
+        // Let all hosts join.
         self.pass(Duration::from_secs(10)).await?;
         let (end, mut next) = (self.world.now + STORM, self.world.now);
         while self.world.now < end {
@@ -147,9 +147,9 @@ impl Story {
         *self.counts.entry(what).or_default() += 1;
     }
 
-    /// Something happens to who leads. Returns whether it did.
+    /// Crashes, stalls or partitions the leader. Returns whether there was one to disturb.
     fn depose(&mut self) -> Result<bool, Broken> {
-        // The end of a slow turn would be the end of a pause too.
+        // Skip a stalled leader: the end of its stall would also end the pause.
         let leader = leader(&self.world).filter(|leader| self.world.hosts[*leader].stalled.is_none());
         let Some(leader) = leader else { return Ok(false) };
         match self.random.random_range(0..3) {
@@ -169,7 +169,7 @@ impl Story {
         Ok(true)
     }
 
-    /// A turn takes long on some hosts.
+    /// Stalls the event loop of random hosts.
     fn slow_down(&mut self) {
         for host in 0..self.seats.len() {
             if self.random.random_bool(0.1) {
@@ -179,7 +179,7 @@ impl Story {
         }
     }
 
-    /// A user writes or deletes something through some node.
+    /// Writes or deletes a random object through a random node.
     fn write(&mut self) -> Result<(), Broken> {
         let host = self.random.random_range(0..self.seats.len());
         let namespace = if self.random.random_bool(0.7) { "default" } else { "kube-public" };
@@ -197,7 +197,7 @@ impl Story {
             None => {
                 let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "data": data,
                     "metadata": {"name": key.name, "labels": labels}});
-                let written = write::create_value(key.kind, namespace, object).expect("it is valid");
+                let written = write::create_value(key.kind, namespace, object).expect("valid object");
                 Change::Create { key, object: written.object }
             }
         };
@@ -206,17 +206,17 @@ impl Story {
         self.world.give(host, Input::Request { id: RequestId(self.asks), request })
     }
 
-    /// Lets time pass, and what the hosts show reach those who watch.
+    /// Advances time and delivers the published snapshots to the watchers.
     async fn pass(&mut self, time: Duration) -> Result<(), Broken> {
         self.world.run_until(self.world.now + time)?;
         for (host, incarnation, view) in self.world.shown.replace(Vec::new()).into_iter().flatten() {
             self.seats[host].show(incarnation, view)?;
-            // Now and then somebody reads between two snapshots.
+            // Occasionally read between two snapshots.
             if self.random.random_bool(0.2) {
                 self.read(host).await?;
             }
         }
-        // What is answered is shown by then.
+        // An acknowledged write must have been published by now.
         for (host, _, answer) in std::mem::take(&mut self.world.heard) {
             match answer {
                 Ok(committed) if committed.removed => self.count("deletions"),
@@ -236,7 +236,7 @@ impl Story {
         Ok(())
     }
 
-    /// Who watches at a host reads what has come.
+    /// Lets the watchers on `host` read their pending events.
     async fn read(&mut self, host: usize) -> Result<(), Broken> {
         for _ in 0..HOPS {
             tokio::task::yield_now().await;
@@ -260,7 +260,7 @@ impl Story {
         Ok(())
     }
 
-    /// Some break off their watch or look away, others list or go on.
+    /// Randomly closes or pauses watches, and starts or resumes others.
     async fn watch(&mut self) -> Result<(), Broken> {
         for host in 0..self.seats.len() {
             for which in 0..SCOPES.len() {
@@ -279,7 +279,7 @@ impl Story {
         Ok(())
     }
 
-    /// Lists, or watches from where it was.
+    /// Lists, or resumes a watch from its last version.
     async fn begin(&mut self, host: usize, which: usize) -> Result<(), Broken> {
         let other = self.random.random_range(0..self.seats.len());
         let elsewhere = self.seats[other].watchers[which].at();
@@ -317,9 +317,9 @@ impl Story {
         Ok(())
     }
 
-    /// All go on until they know all that there is.
+    /// Continues until every watcher has caught up.
     async fn agree(&mut self) -> Result<(), Broken> {
-        // Who is told to list again needs three rounds, and more if it moves.
+        // A watcher that must relist needs three rounds, and more if it switches nodes.
         for _ in 0..20 {
             for host in 0..self.seats.len() {
                 for which in 0..SCOPES.len() {
@@ -334,7 +334,7 @@ impl Story {
                 return Ok(());
             }
         }
-        Err("somebody cannot watch in the calm".into())
+        Err("a client cannot watch after faults have stopped".into())
     }
 }
 
@@ -354,7 +354,7 @@ async fn runs(seeds: u64) {
     }
     println!("{seeds} runs: {total:?}");
     for what in COUNTED {
-        assert!(total.get(what).is_some_and(|n| *n > 0), "nothing of this kind ever happened: {what}");
+        assert!(total.get(what).is_some_and(|n| *n > 0), "counter is zero: {what}");
     }
     assert!(total["elections"] > 2 * seeds, "leaders change");
 }
@@ -370,7 +370,7 @@ async fn long_a_watch_misses_nothing_while_leaders_change_and_turns_are_slow() {
     runs(500).await;
 }
 
-/// The checker has teeth, in runs that are whole without the bug.
+/// Checks that the checker is effective, using seeds that pass without the bug.
 #[tokio::test]
 async fn a_planted_bug_breaks_a_watch() {
     for (bug, words) in PLANTED {

@@ -13,10 +13,10 @@ use crate::world::{Plan, World};
 const WITNESS: usize = 1;
 
 fn pass(world: &mut World, seconds: u64) {
-    world.run_until(world.now + Duration::from_secs(seconds)).expect("keeps its promises");
+    world.run_until(world.now + Duration::from_secs(seconds)).expect("invariants hold");
 }
 
-/// Three hosts, of which one is a witness.
+/// Creates three hosts, one of which is a witness.
 fn world() -> World {
     let mut world = World::of(6, Plan::default(), 3);
     world.storm = false;
@@ -27,7 +27,7 @@ fn world() -> World {
 
 fn ask(world: &mut World, host: usize, change: Change) {
     let request = Request { change, dry_run: false, user: None };
-    world.give(host, Input::Request { id: RequestId(1 << 40), request }).expect("keeps its promises");
+    world.give(host, Input::Request { id: RequestId(1 << 40), request }).expect("invariants hold");
 }
 
 /// Applies a Deployment whose pods tolerate every taint.
@@ -39,7 +39,7 @@ fn apply(world: &mut World, host: usize, name: &str, replicas: u32) {
                 "tolerations": [{"operator": "Exists", "effect": "NoSchedule"}],
                 "containers": [{"name": "main", "image": "app:1"}]}}},
     });
-    let written = write::create_value(&kinds::DEPLOYMENT, "default", object).expect("it is valid");
+    let written = write::create_value(&kinds::DEPLOYMENT, "default", object).expect("valid object");
     ask(world, host, Change::Create { key: Key::new(&kinds::DEPLOYMENT, "default", name), object: written.object });
 }
 
@@ -48,7 +48,7 @@ fn is_ready(value: &serde_json::Value) -> bool {
     conditions.is_some_and(|all| all.iter().any(|c| c["type"] == "Ready" && c["status"] == "True"))
 }
 
-/// On which nodes the ready pods of an app are, as a host shows it.
+/// Returns the node of each ready pod of an app, as `host` sees them.
 fn places(world: &World, host: usize, app: &str) -> Vec<String> {
     let pods = world.hosts[host].view.list(&kinds::POD, None);
     let ready = pods.filter(|pod| pod.labels.get("app").is_some_and(|value| value == app) && is_ready(&pod.value()));
@@ -69,7 +69,7 @@ fn a_witness_is_ready_and_votes_and_runs_nothing() {
     assert!(is_ready(&node), "{node}");
     assert_eq!(node["metadata"]["labels"]["node-role.kubernetes.io/witness"], "");
     assert_eq!(node["spec"]["taints"][0], json!({"key": "skein.dev/witness", "effect": "NoSchedule"}));
-    let lead = leader(&world).expect("one leads");
+    let lead = leader(&world).expect("a leader exists");
     assert_eq!(world.hosts[lead].disk.ballot.voters.members.len(), 3);
     apply(&mut world, WITNESS, "web", 4);
     pass(&mut world, 60);
@@ -83,7 +83,7 @@ fn with_a_witness_either_of_two_nodes_may_be_lost() {
         let left = 2 - lost;
         apply(&mut world, left, "web", 2);
         pass(&mut world, 10);
-        world.crash(lost).expect("keeps its promises");
+        world.crash(lost).expect("invariants hold");
         world.keep_down(lost);
         pass(&mut world, 3);
         assert_eq!(leader(&world), Some(left), "the witness lets the other node lead");
@@ -94,7 +94,7 @@ fn with_a_witness_either_of_two_nodes_may_be_lost() {
         apply(&mut world, left, "new", 2);
         pass(&mut world, 60);
         assert_eq!(places(&world, left, "new").len(), 2, "it schedules");
-        world.bring_back(lost).expect("keeps its promises");
+        world.bring_back(lost).expect("invariants hold");
         pass(&mut world, 60);
         assert_eq!(places(&world, lost, "web").len(), 2);
     }

@@ -1,4 +1,4 @@
-//! All hosts and the network on one queue of events, ordered by virtual time.
+//! The simulated cluster: all hosts and the network on one event queue, ordered by virtual time.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -22,73 +22,73 @@ use crate::network::{Frame, LOOK, Network};
 use crate::rare::Rare;
 use crate::trace::Trace;
 
-/// How long faults go on.
+/// Duration of the fault phase.
 const STORM: Duration = Duration::from_secs(45);
-/// How long they go on for one host alone, of which there is less to see at a time.
+/// Duration of the fault phase for a single node, on which less happens at a time.
 const LONG_STORM: Duration = Duration::from_secs(120);
-/// How long the world has to come to rest afterwards: longer than the longest restart back-off, five minutes.
+/// Time allowed for convergence after faults stop. Longer than the maximum restart backoff of five minutes.
 const CALM: Duration = Duration::from_secs(420);
-/// How long a world with a planted bug has.
+/// Time allowed for convergence with an injected bug.
 const SHORT_CALM: Duration = Duration::from_secs(60);
-/// How often wardens look.
+/// Interval at which the pod fencers check run-leases.
 const WARDENS: Duration = Duration::from_millis(200);
-/// How often it is looked whether the world is at rest; it must be twice in turn.
+/// Interval between convergence checks. Two in a row must pass.
 const REST: Duration = Duration::from_secs(5);
 
-/// What kind of run.
+/// The settings of a run.
 #[derive(Clone, Copy, Default)]
 pub struct Plan {
-    /// How many hosts, if not three or five.
+    /// Number of hosts. Defaults to three or five, depending on the seed.
     pub nodes: Option<usize>,
-    /// A bug planted on purpose.
+    /// The injected bug, if any.
     pub bug: Option<Bug>,
-    /// How long a horizon takes, if not a day.
+    /// Interval at which the GC watermark advances. Defaults to a day.
     pub horizon: Option<Duration>,
-    /// How many tombstones do not wait for its end, if not thousands.
+    /// Number of tombstones that advances the watermark early. Defaults to thousands.
     pub tombstones: Option<usize>,
-    /// Whether the trace is printed as it comes.
+    /// Whether to print the trace while running.
     pub print: bool,
 }
 
-/// Bugs that the invariants must catch.
+/// Injected bugs that the invariants must catch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bug {
-    /// Ballots do not reach the disk.
+    /// The hard state does not reach the disk.
     ForgottenBallots,
-    /// Something else writes bindings to the leader's disk.
+    /// A second scheduler writes bindings to the leader's disk.
     SecondScheduler,
-    /// No records reach one node.
+    /// One node receives no records.
     DeafNode,
-    /// One in five orders to stop a pod is lost.
+    /// One in five pod removals is lost.
     LostRemovals,
-    /// The wall clocks go backwards from start to start of an agent, and nobody hears of the others' clocks.
+    /// The wall clock jumps back on every agent start, and nodes do not exchange their clocks.
     WrongClock,
     /// Tombstones do not reach the disk.
     LostTombstones,
-    /// An agent starts on a disk that has pods as they were before they were deleted.
+    /// An agent starts on a disk that lacks the tombstones of deleted pods.
     OldDisk,
-    /// The disk says that it is done before it is.
+    /// The disk acknowledges writes that it then loses.
     LyingDisk,
-    /// A start is handed to Docker under another name once more.
+    /// A container start is sent to Docker a second time under another name.
     DoubleStart,
-    /// Somebody deletes the copies of what gave its name away.
+    /// A user deletes the copies of displaced objects.
     TidyUser,
-    /// The wardens kill nothing.
+    /// The pod fencers kill nothing.
     SleepingWarden,
     /// The ceiling of resourceVersions does not reach the disk, and the wall clock stands still.
     ForgottenCeiling,
 }
 
-/// Something that is due.
+/// A scheduled event.
 pub enum Due {
     Tick(usize),
     Disk(usize, u64, PersistId),
     Saved(usize, u64, SaveId),
-    /// A worker's disk has written its key grant, unless that run of its agent has ended.
+    /// A worker's disk has written its key grant. Ignored if that incarnation of the agent has ended.
     GrantSaved(usize, u64, Box<skein::trust::ring::Parcel>),
     Frame(Box<Frame>),
     Links,
-    /// A stalled agent goes on.
+    /// A stalled agent resumes.
     Wake(usize),
     Wardens,
     Look,
@@ -102,9 +102,9 @@ pub enum Due {
     FastDisk(usize),
     Mend(u64),
     CleanAir,
-    /// Webhooks have looked at what a controller of a host wants to make.
+    /// Webhooks have reviewed an object that a host's controller wants to create.
     Reviewed(usize, u64, Box<Review>),
-    /// Adapters have answered a host.
+    /// Metrics adapters have answered a host.
     Measured(usize, Survey),
 }
 
@@ -112,7 +112,7 @@ pub enum Due {
 pub struct World {
     pub plan: Plan,
     pub random: StdRng,
-    /// What adapters say of any metric.
+    /// The value that metrics adapters report for every metric.
     pub load: i64,
     pub now: Duration,
     due: BTreeMap<(Duration, u64), Due>,
@@ -120,36 +120,36 @@ pub struct World {
     pub hosts: Vec<Host>,
     pub network: Network,
     pub ledger: Ledger,
-    /// Requests to make something that are not answered yet.
+    /// Create requests that have no response yet.
     pub ledger_makes: std::collections::BTreeSet<(usize, RequestId)>,
     pub trace: Trace,
     pub rare: Rare,
     pub storm: bool,
-    /// The longest pause between two faults, in milliseconds.
+    /// Maximum interval between two faults, in milliseconds.
     pub respite: u64,
-    /// The longest pause between two wishes of users, in milliseconds.
+    /// Maximum interval between two user requests, in milliseconds.
     pub leisure: u64,
-    /// What was answered to requests from [`OURS`] on.
+    /// Responses to requests with ids from [`SCENARIO_REQUEST_BASE`] on.
     pub heard: Vec<(usize, RequestId, Result<skein::store::Committed, skein::store::Rejected>)>,
-    /// All that was shown since somebody looked, by host and start of its agent; `None` while nobody does.
+    /// Snapshots published since they were last taken, with host and incarnation. `None` disables recording.
     pub shown: Option<Vec<(usize, u64, Snapshot)>>,
-    /// Whether users do nothing, while faults go on.
+    /// Whether users are idle while faults continue.
     pub idle: bool,
-    /// What the clocks do, if they go wrong: drawn by itself, so that all else is as with good clocks.
+    /// Randomness for clock faults, if enabled. It is separate so that everything else matches a run with good clocks.
     pub clocks: Option<StdRng>,
-    /// What was read of late.
+    /// Cache of recently decoded gossip messages.
     pub heard_already: BTreeMap<Vec<u8>, gossip::Message>,
-    /// A planted bug: what members ask the leader about Leases always fits what is there.
+    /// Injected bug: Lease writes sent to the leader always pass its version check.
     pub agreeable: bool,
-    /// What webhooks say of a change, if they answer.
+    /// The webhooks' verdict on a change, or `None` if they do not answer.
     pub webhook: fn(Change) -> Option<Result<Change, String>>,
 }
 
-/// Requests from this on are a story's own, and their answers are kept for it.
+/// Request ids from this value on belong to the scenario, and their responses are kept for it.
 pub const OURS: u64 = 1 << 50;
 
 impl World {
-    /// Makes a world of a seed. Of every other one the clocks go wrong.
+    /// Creates the world for `seed`. Odd seeds have clock faults.
     pub fn new(seed: u64, plan: Plan) -> Self {
         let mut world = Self::of(seed, plan, plan.nodes.unwrap_or(if seed % 3 == 2 { 5 } else { 3 }));
         if seed % 2 == 1 && plan.bug.is_none() {
@@ -164,7 +164,7 @@ impl World {
         world
     }
 
-    /// Makes a world of so many hosts.
+    /// Creates a world of `count` hosts.
     pub fn of(seed: u64, plan: Plan, count: usize) -> Self {
         let mut random = StdRng::seed_from_u64(seed);
         let hosts = (0..count).map(|index| {
@@ -217,17 +217,17 @@ impl World {
         self.at(Duration::from_secs(4), Due::Fault);
     }
 
-    /// Runs storm and calm.
+    /// Runs the fault phase and then waits for convergence.
     ///
     /// # Errors
-    /// The name of the broken invariant, and how.
+    /// Returns the name of the violated invariant and the details.
     pub fn run(&mut self) -> Result<(), String> {
         self.run_until(self.storm_end())?;
         self.calm_down()?;
         let short = self.plan.bug.is_some() && !self.is_alone();
         let last = self.storm_end() + if short { SHORT_CALM } else { CALM };
         if self.is_alone() {
-            // Nothing may happen later either.
+            // Run to the end, to check that nothing goes wrong later either.
             self.run_until(last - REST)?;
         }
         let mut rests = 0;
@@ -239,7 +239,7 @@ impl World {
                 Err(broken) if self.now >= last => return Err(broken),
                 Err(broken) => {
                     rests = 0;
-                    self.line(format!("not at rest: {broken}"));
+                    self.line(format!("not converged: {broken}"));
                 }
             }
         }
@@ -248,7 +248,7 @@ impl World {
         Ok(())
     }
 
-    /// Tells whether there is but one host.
+    /// Returns whether there is only one host.
     pub fn is_alone(&self) -> bool {
         self.hosts.len() == 1
     }
@@ -257,7 +257,7 @@ impl World {
         if self.is_alone() { LONG_STORM } else { STORM }
     }
 
-    /// Returns how often things happened.
+    /// Returns the event counters.
     pub fn counts(&self) -> BTreeMap<&'static str, u64> {
         let mut counts = self.trace.counts().clone();
         let restarts = |host: &Host| host.docker.starts().iter().filter(|start| start.attempt > 0).count() as u64;
@@ -265,37 +265,37 @@ impl World {
         counts
     }
 
-    /// Returns how much time was simulated, times the nodes.
+    /// Returns the simulated time multiplied by the number of nodes.
     pub fn node_seconds(&self) -> f64 {
         self.now.as_secs_f64() * self.hosts.len() as f64
     }
 
-    /// Returns how long the calm was.
+    /// Returns the time since faults stopped, in seconds.
     pub fn calm_seconds(&self) -> f64 {
         self.now.saturating_sub(self.storm_end()).as_secs_f64()
     }
 
-    /// Returns the history.
+    /// Returns the trace.
     pub fn trace(&self) -> String {
         self.trace.text()
     }
 
-    /// Adds a line to the history.
+    /// Adds a line to the trace.
     pub fn line(&mut self, text: impl AsRef<str>) {
         self.trace.line(self.now, text);
     }
 
-    /// Lets happen what is due until then.
+    /// Processes all events before `end`.
     ///
     /// # Errors
-    /// The name of the broken invariant, and how.
+    /// Returns the name of the violated invariant and the details.
     pub fn run_until(&mut self, end: Duration) -> Result<(), String> {
         while let ControlFlow::Continue(()) = self.step(end)? {}
         self.now = end;
         Ok(())
     }
 
-    /// Lets the next thing happen.
+    /// Processes the next event.
     fn step(&mut self, end: Duration) -> Result<ControlFlow<()>, String> {
         let dockers =
             self.hosts.iter().enumerate().filter_map(|(i, h)| Some((h.moment(h.docker.next_due()?).max(self.now), i)));
@@ -351,7 +351,7 @@ impl World {
                 self.at(Duration::from_secs(1), Due::Look);
                 self.look_for_rare_states();
                 return if self.plan.horizon.is_some() {
-                    // A node that slept too long may take back its deletions.
+                    // A node that was offline past the GC watermark may undo its deletions.
                     Ok(())
                 } else {
                     invariants::now_and_then(&self.hosts, &self.ledger)
@@ -366,7 +366,7 @@ impl World {
             Due::FastDisk(host) => self.hosts[host].disk.slow = false,
             Due::Mend(cut) => {
                 if self.network.mend(cut) {
-                    self.line(format!("cut {cut} is mended"));
+                    self.line(format!("partition {cut} is healed"));
                 }
             }
             Due::Reviewed(host, incarnation, review) => {
@@ -386,22 +386,22 @@ impl World {
         Ok(())
     }
 
-    /// Has something happen later.
+    /// Schedules an event after `delay`.
     pub fn at(&mut self, delay: Duration, due: Due) {
         self.turn += 1;
         self.due.insert((self.now + delay, self.turn), due);
     }
 
-    /// Hands a host's agent an input, if it runs.
+    /// Delivers an input to a host's agent, if it is running.
     ///
     /// # Errors
-    /// The name of the broken invariant, and how.
+    /// Returns the name of the violated invariant and the details.
     pub fn give(&mut self, index: usize, input: Input) -> Result<(), String> {
         let host = &mut self.hosts[index];
         let now = host.clock(self.now);
         let Some(node) = &mut host.node else { return Ok(()) };
         if let Some(meanwhile) = &mut host.stalled {
-            // A timer does not count how often it was missed.
+            // Missed ticks are not queued.
             if !matches!(input, Input::Tick) {
                 meanwhile.push(input);
             }
@@ -415,7 +415,7 @@ impl World {
         Ok(())
     }
 
-    /// Keeps what a host shows for whoever looks.
+    /// Records a host's current snapshot, if recording is enabled.
     pub fn note_shown(&mut self, index: usize) {
         let host = &self.hosts[index];
         if let Some(shown) = &mut self.shown {
@@ -423,7 +423,7 @@ impl World {
         }
     }
 
-    /// Stops an agent in its tracks; what happens meanwhile it is told afterwards.
+    /// Stalls an agent for `time`. Its inputs are queued and delivered afterwards.
     pub fn stall(&mut self, index: usize, time: Duration) {
         if self.hosts[index].node.is_some() && self.hosts[index].stalled.is_none() {
             self.trace.count("stalls");
@@ -433,12 +433,12 @@ impl World {
         }
     }
 
-    /// Tells whether a host runs a pod that must never run twice.
+    /// Returns whether a host runs a pod that must never run twice.
     pub fn runs_what_holds(&self, index: usize) -> bool {
         self.hosts[index].docker.running().any(|pod| self.ledger.slots.contains_key(&pod))
     }
 
-    /// A stalled agent goes on.
+    /// Resumes a stalled agent.
     pub fn wake(&mut self, index: usize) -> Result<(), String> {
         let meanwhile = self.hosts[index].stalled.take().into_iter().flatten();
         for input in meanwhile.collect::<Vec<_>>() {
@@ -447,7 +447,7 @@ impl World {
         Ok(())
     }
 
-    /// Starts an agent on what its disk holds, if it is a member and none runs.
+    /// Starts a host's agent from its disk, if the host is a member and no agent is running.
     pub fn start_agent(&mut self, index: usize) -> Result<(), String> {
         let seed = self.random.random();
         let host = &mut self.hosts[index];
@@ -459,7 +459,7 @@ impl World {
             host.ahead -= 3_600_000_000;
         }
         if self.plan.bug == Some(Bug::OldDisk) {
-            // Of pods, since for what users have written other invariants would speak first.
+            // Only pod tombstones: for users' objects, other invariants would fail first.
             let buries_pod = |record: Record| matches!(record.body, Body::Tombstone { uid, .. } if self.ledger.born.contains_key(&uid));
             host.disk.durable.retain(|raw| !Record::read(raw.as_slice()).is_ok_and(buries_pod));
         }
@@ -468,7 +468,7 @@ impl World {
         config.tombstones = self.plan.tombstones.unwrap_or(config.tombstones);
         let now = host.clock(self.now);
         let (mut node, report) = Node::new(config, host.disk.durable.clone(), now);
-        // A disk that lies loses parents of what it keeps; the store names those.
+        // A lying disk loses the parents of records that it keeps, and the store reports those.
         assert!(self.plan.bug.is_some() || report.refused.is_empty(), "{:?}", report.refused);
         if let Some(envelope) = &host.disk.grant {
             node.load_grant(now, envelope);
@@ -486,7 +486,7 @@ impl World {
 }
 
 impl Plan {
-    /// Whether a planted bug keeps a record from the disk.
+    /// Returns whether the injected bug keeps `record` from reaching the disk.
     pub fn loses(&self, record: &[u8]) -> bool {
         let Some(bug) = self.bug else { return false };
         matches!(

@@ -1,7 +1,8 @@
-//! What the real controllers, chores and kubelet's check say about a view of eight objects, worked out once for each view.
+//! Memoized results of the real controllers, volume actions and kubelet check for a snapshot of eight objects.
 //!
-//! They are pure functions, and most of their time goes into reading JSON. Schedules come through the same views again and again, so
-//! here each text of an object gets a number, and answers are kept by those numbers. Revisions and uids are the schedule's own matter.
+//! These are pure functions that spend most of their time parsing JSON, and schedules revisit the same snapshots often.
+//! Each distinct object text therefore gets an id, and results are cached by those ids. Revisions and uids are tracked
+//! by the schedule.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,21 +20,21 @@ use skein::time::{Mono, Now, Wall};
 
 use super::shelves::{self, NODES, Task};
 
-/// The places of the objects. The three before these are the nodes.
+/// Indexes of the objects. Indexes 0 to 2 are the nodes.
 pub const CLASS: usize = 3;
 pub const CLAIM: usize = 4;
 pub const POD: usize = 5;
 pub const VOLUME: usize = 6;
 pub const DEED: usize = 7;
 
-/// The number of an object's text.
+/// The id of an interned object text.
 pub type Text = u32;
-/// What a node sees.
+/// The objects that a node sees.
 pub type Sight = [Option<Text>; 8];
-/// What a disk holds: a bit for each tenure, and whether it has a copy.
+/// A disk's contents: one bit per volume generation, and whether it has a replica.
 type Holding = (u128, bool);
 
-/// What must be true of an object for a write to count.
+/// The precondition of a write.
 #[derive(Clone, Copy, PartialEq)]
 pub enum Needs {
     Absent,
@@ -42,16 +43,16 @@ pub enum Needs {
     Nothing,
 }
 
-/// A change of the store.
+/// A change to the store.
 #[derive(Clone, Copy)]
 pub struct Write {
     pub place: usize,
-    /// `None`: it is deleted.
+    /// The new text, or `None` for a deletion.
     pub text: Option<Text>,
     pub needs: Needs,
 }
 
-/// All texts that objects have had.
+/// The interned texts of all object versions.
 struct Texts {
     keys: [Key; 8],
     entries: Vec<Arc<Entry>>,
@@ -73,12 +74,12 @@ impl Texts {
     }
 
     fn made(&mut self, place: usize, object: Value) -> Text {
-        self.write(&[None; 8], storage::create(self.keys[place].clone(), object)).text.expect("it is made")
+        self.write(&[None; 8], storage::create(self.keys[place].clone(), object)).text.expect("create succeeds")
     }
 
     fn view(&self, sight: &Sight) -> Snapshot {
         let mut view = Snapshot::default();
-        // As a new leader's, which knows that it may not have heard of everything.
+        // Mark the snapshot as incomplete, like that of a new leader.
         view.set_complete(false);
         for entry in sight.iter().flatten().map(|text| &self.entries[*text as usize]) {
             view.show(&entry.key, Some(entry.clone()), view.revision().next());
@@ -102,20 +103,20 @@ impl Texts {
                 (Some(object), Needs::Unchanged)
             }
             Change::Delete { options, .. } => (None, needs(options.when)),
-            other => panic!("schedules know no {other:?}"),
+            other => panic!("schedules do not support {other:?}"),
         };
         Write { place, text: object.map(|object| self.number(place, object)), needs }
     }
 }
 
-/// The answers so far.
+/// The cache of results.
 pub struct Answers {
     texts: Texts,
-    /// Whether each is shown only the objects that it reads, which makes many views the same.
+    /// Whether each function sees only the objects that it reads, which makes many snapshots identical.
     is_narrow: bool,
-    /// The cluster at the start.
+    /// The initial cluster state.
     pub first: Sight,
-    /// Each node as it answers and as it does not, and the pod on each.
+    /// Each node in its reachable and unreachable form, and the pod as bound to each node.
     pub nodes: [[Text; 2]; 3],
     pub pods: [Text; 3],
     plans: [BTreeMap<Sight, Vec<Write>>; 2],
@@ -157,21 +158,21 @@ impl Answers {
         Self { texts, is_narrow, first, nodes, pods, plans, tasks, starts, rounds, words, deeds }
     }
 
-    /// Counts those that had to be worked out.
+    /// Returns the number of cached results of each kind.
     pub fn count(&self) -> [usize; 5] {
         [self.plans[0].len(), self.plans[1].len(), self.tasks.len(), self.starts.len(), self.rounds.len()]
     }
 
-    /// Leaves out objects. A test holds that this changes no schedule.
+    /// Hides objects from a view. A test checks that this changes no schedule.
     fn without(&self, mut sight: Sight, places: &[usize]) -> Sight {
         places.iter().filter(|_| self.is_narrow).for_each(|place| sight[*place] = None);
         sight
     }
 
-    /// Returns what the controllers of claims and of volumes plan.
+    /// Returns the writes planned by the claim and volume controllers.
     pub fn plan(&mut self, sight: Sight) -> Vec<Write> {
         let now = Now { mono: Mono::default(), wall: Wall(0) };
-        // Once there is a volume, a claim's controller has no more choices to make.
+        // Once the volume exists, the claim controller has no more choices to make.
         let of_claim = if sight[VOLUME].is_some() && sight[DEED].is_some() {
             self.without(sight, &[0, 1, 2, POD, DEED])
         } else {
@@ -189,21 +190,21 @@ impl Answers {
         all
     }
 
-    /// Returns a host's next chore.
+    /// Returns a host's next volume action.
     pub fn task(&mut self, sight: Sight, host: usize, held: &Held, fault: Option<Cause>) -> Task<Write> {
         let (sight, texts) = (self.without(sight, &[0, 1, 2]), &mut self.texts);
         let task = || Task::of(&texts.view(&sight), host, held, (fault, Wall(0)), |change| texts.write(&sight, change));
         *self.tasks.entry((sight, host, holding(held), fault.is_some())).or_insert_with(task)
     }
 
-    /// Tells whether a host takes a round from another, which is in that tenure.
+    /// Returns whether a host accepts a sync from the host `from` at the given generation.
     pub fn accepts(&mut self, sight: Sight, held: &Held, from: usize, tenure: u32) -> bool {
         let sight = self.without(sight, &[0, 1, 2, CLASS, POD, VOLUME]);
         let accepts = || shelves::accepts(&self.texts.view(&sight), held, from, tenure);
         *self.rounds.entry((sight, holding(held), from, tenure)).or_insert_with(accepts)
     }
 
-    /// Returns the tenure on which a host's kubelet would start the pod, if it would.
+    /// Returns the generation on which a host's kubelet would start the pod, if it would.
     pub fn start(&mut self, sight: Sight, host: usize) -> Option<u32> {
         sight[POD].filter(|pod| *pod == self.pods[host])?;
         let sight = self.without(sight, &[0, 1, 2]);
@@ -215,7 +216,7 @@ impl Answers {
         })
     }
 
-    /// Returns a claim with the word to promote a copy.
+    /// Returns the claim with the promotion annotation added.
     pub fn with_word(&mut self, claim: Text) -> Text {
         *self.words.entry(claim).or_insert_with(|| {
             let mut object = self.texts.entries[claim as usize].value();

@@ -25,7 +25,7 @@ fn node(host: usize) -> Key {
 }
 
 impl Story {
-    /// Returns a scenario whose volume is on `home`, behind a Service, and a host on which the user works.
+    /// Creates a scenario whose volume is on `primary`, behind a Service. Also returns the host that the user talks to.
     fn with_home(home: usize, partition: &str) -> (Self, usize) {
         let (mut story, user) = (Self::new(partition), (home + 1) % 3);
         let spec = json!({"selector": {"app": "db"}, "ports": [{"port": 80}]});
@@ -59,14 +59,14 @@ impl Story {
         self.edit(user, &claim(), &json!({"metadata": {"annotations": {name: value}}}));
     }
 
-    /// Fails the one disk that holds a host's volumes, log and votes.
+    /// Fails the single disk that holds a host's volumes, WAL and hard state.
     fn fail_disk(&mut self, host: usize) {
         self.shelves.disks[host] = DiskState::Failed;
         self.world.hosts[host].disk.saving_until = self.world.now + Duration::from_secs(86_400);
-        self.world.fill_disk(host, true).expect("keeps its promises");
+        self.world.fill_disk(host, true).expect("invariants hold");
     }
 
-    /// Kills a host's Docker daemon. Its containers run on.
+    /// Kills a host's Docker daemon. Its containers keep running.
     fn kill_docker(&mut self, host: usize) {
         let host = &mut self.world.hosts[host];
         host.docker_up = false;
@@ -85,7 +85,7 @@ impl Story {
         backends.flat_map(|it| it.endpoints.iter().filter_map(|endpoint| endpoint.node.clone())).collect()
     }
 
-    /// Asserts that the pod runs on one other node only, and that no node routes to `former`.
+    /// Asserts that the pod runs on exactly one other node, and that no node routes to `former`.
     fn assert_left(&self, user: usize, former: usize) {
         assert!(matches!(self.writers()[..], [now] if now != former), "{:?} write", self.writers());
         assert!((0..3).all(|host| !self.routed_by(host).contains(&NODES[former].to_owned())));
@@ -143,7 +143,7 @@ fn long_a_node_that_has_dropped_records_still_stops_a_superseded_pod() {
 fn a_full_log_beside_a_sound_volume_gives_up_no_write() {
     let (mut story, user) = Story::with_home(1, "run");
     story.annotate(user, "skein.dev/when-lost", "promote-after=5s");
-    story.world.fill_disk(1, true).expect("keeps its promises");
+    story.world.fill_disk(1, true).expect("invariants hold");
     story.pass(40, None);
     assert!(story.writers() == [1] && story.shelves.has_all(1) && !story.is_damaged(user, 1));
 }
@@ -180,14 +180,14 @@ fn the_drain_of_a_node_whose_docker_is_dead_loses_nothing() {
 
 #[test]
 fn deleting_the_node_of_a_live_machine_gives_up_no_write() {
-    // The second machine cannot create its Node again while its log is full.
+    // In the second case, the machine cannot recreate its Node while its WAL is full.
     for is_log_full in [false, true] {
         let (mut story, user) = Story::with_home(1, "run");
         story.annotate(user, "skein.dev/when-lost", "promote-after=1s");
-        story.world.fill_disk(1, is_log_full).expect("keeps its promises");
+        story.world.fill_disk(1, is_log_full).expect("invariants hold");
         story.delete(user, node(1));
         story.pass(60, None);
-        story.world.fill_disk(1, false).expect("keeps its promises");
+        story.world.fill_disk(1, false).expect("invariants hold");
         story.pass(30, None);
         assert!(story.writers() == [1] && story.shelves.has_all(1) && story.shelves.set_aside == 0, "{is_log_full}");
     }
@@ -237,7 +237,7 @@ fn a_node_whose_log_is_full_erases_a_deleted_volume_unless_it_is_retained() {
     for policy in ["Delete", "Retain"] {
         let (mut story, user) = Story::with_home(1, "run");
         let volume = Deed::of_node(&story.world.hosts[user].view, NODES[1]).next().expect("it has one").volume;
-        story.world.fill_disk(1, true).expect("keeps its promises");
+        story.world.fill_disk(1, true).expect("invariants hold");
         let patch = json!({"spec": {"persistentVolumeReclaimPolicy": policy}});
         story.edit(user, &Key::cluster(&kinds::PERSISTENT_VOLUME, &volume), &patch);
         story.delete(user, Key::new(&kinds::STATEFUL_SET, "default", "db"));

@@ -1,4 +1,5 @@
-//! A volume with copies through cuts, crashes, drains and promotions: on whole nodes here, and in many more orders in `schedules`.
+//! A replicated volume under partitions, crashes, drains and promotions. These scenarios run full nodes; `schedules`
+//! explores many more interleavings.
 
 mod answers;
 mod faults;
@@ -26,12 +27,12 @@ use shelves::{NODES, Shelves};
 struct Story {
     world: World,
     shelves: Shelves,
-    /// For how many more half seconds two pods may run: a promotion does not wait for the old one to stop.
+    /// Remaining half-second steps in which two pods may run, since a promotion does not wait for the old pod to stop.
     overlap: u32,
 }
 
 impl Story {
-    /// A StatefulSet of one with two copies.
+    /// Creates a single-pod StatefulSet whose volume has two replicas.
     fn new(partition: &str) -> Self {
         let mut story = Self { world: world(3), shelves: Shelves::default(), overlap: 0 };
         let labels = json!({"app": "db"});
@@ -49,10 +50,10 @@ impl Story {
         (0..3).filter(|host| self.world.hosts[*host].docker.running().next().is_some()).collect()
     }
 
-    /// Lets pods write and keepers work. `alone`: who is cut off.
+    /// Lets the pods write and the volume managers work. `alone` is the partitioned host, if any.
     fn pass(&mut self, seconds: u64, alone: Option<usize>) {
         for _ in 0..seconds * 2 {
-            self.world.run_until(self.world.now + Duration::from_millis(500)).expect("keeps its promises");
+            self.world.run_until(self.world.now + Duration::from_millis(500)).expect("invariants hold");
             let (writers, views) = (self.writers(), [0, 1, 2].map(|host| self.world.hosts[host].view.clone()));
             if writers.len() > 1 {
                 assert!(self.overlap > 0, "at {:?} {writers:?} write", self.world.now);
@@ -78,7 +79,7 @@ impl Story {
         }
     }
 
-    /// Returns what a host finds wrong with its volume, and has the status of its Node say so.
+    /// Returns the fault that a host detects on its volume, and reports it in the Node's status.
     fn report_fault(&mut self, host: usize) -> Option<Cause> {
         let (view, me) = (&self.world.hosts[host].view, NODES[host]);
         let disk = Disk::of(view, me)?;
@@ -86,13 +87,13 @@ impl Story {
         let own = Deed::of_node(view, me).filter(|deed| deed.home == me && fault.is_some());
         let damaged: BTreeSet<String> = own.map(|deed| deed.volume).collect();
         if damaged.is_empty() == disk.damaged_volumes().is_some() {
-            self.world.give(host, Input::DamagedVolumes(damaged)).expect("keeps its promises");
+            self.world.give(host, Input::DamagedVolumes(damaged)).expect("invariants hold");
         }
         fault
     }
 
     fn edit(&mut self, host: usize, key: &Key, patch: &Value) {
-        let entry = self.world.hosts[host].view.get(key).expect("it is there").clone();
+        let entry = self.world.hosts[host].view.get(key).expect("object exists").clone();
         let mut object = entry.value();
         json_patch::merge(&mut object, patch);
         ask(&mut self.world, host, storage::update(&entry, object));
@@ -105,7 +106,7 @@ fn the_disk_is_the_lock_with_or_without_a_leader() {
     let home = story.writers()[0];
     story.world.isolate(home);
     story.pass(30, Some(home));
-    story.world.lose_power(home).expect("keeps its promises");
+    story.world.lose_power(home).expect("invariants hold");
     let host = &mut story.world.hosts[home];
     let pod = host.docker.running().next().expect("it has run on");
     host.docker.kill_pod(host.clock(story.world.now), pod);

@@ -1,7 +1,9 @@
-//! The real controllers, chores and kubelet's check in random orders, without the nodes around them, so that the orders can be many.
+//! Runs the real controllers, volume actions and kubelet check in random orders. Leaving out the surrounding nodes
+//! allows many more schedules.
 //!
-//! Harsher than a cluster: every node takes itself for the leader, each sees deeds and other objects late by amounts of their own, what
-//! a keeper asks for arrives late, and users put pods anywhere and delete them by force. Milder: objects have one history.
+//! This is harsher than a cluster: every node acts as leader, each sees volume bindings and other objects with
+//! independent delays, a volume manager's writes arrive late, and users place pods anywhere and force-delete them. It
+//! is milder in that objects have a single history.
 
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -18,12 +20,12 @@ enum Bug {
     NobodyWaitsForContainers,
 }
 
-/// An object at one moment.
+/// One version of an object.
 #[derive(Clone, Copy, PartialEq)]
 struct Version {
     text: Text,
     revision: u32,
-    /// The revision at which it was made, which stands for its uid.
+    /// The revision at which it was created, which stands in for its uid.
     born: u32,
 }
 
@@ -39,11 +41,11 @@ struct Run<'a> {
     revision: u32,
     truth: View,
     views: [View; 3],
-    /// What each keeper has asked for, and how it saw the object then.
+    /// Each volume manager's pending write, with the version of the object that it saw.
     asked: [Option<(Write, Option<Version>)>; 3],
-    /// The pod that runs on each node, and on which tenure.
+    /// The pod running on each node, and its volume generation.
     running: [Option<(u32, u32)>; 3],
-    /// The last tenure that began with a promotion.
+    /// The latest generation that started with a promotion.
     promoted: u32,
     shelves: Shelves,
 }
@@ -123,7 +125,8 @@ fn run(answers: &mut Answers, seed: u64, bug: Option<Bug>) -> Result<Shelves, St
     run_on_disks(answers, seed, bug, false)
 }
 
-/// With `disks_fail`, all nodes answer: disks fill up, fail and recover instead, and users ask for a promotion when one has failed.
+/// Runs one schedule. With `disks_fail`, all nodes stay reachable, but disks fill up, fail and recover, and users
+/// request a promotion when one has failed.
 fn run_on_disks(answers: &mut Answers, seed: u64, bug: Option<Bug>, disks_fail: bool) -> Result<Shelves, String> {
     let (mut run, mut random) = (Run::new(answers, bug), StdRng::seed_from_u64(seed));
     for step in 0..STEPS {
@@ -152,7 +155,7 @@ fn run_on_disks(answers: &mut Answers, seed: u64, bug: Option<Bug>, disks_fail: 
         if let Some((write, seen)) = run.asked[host].take_if(|_| random.random_bool(0.7)) {
             run.apply(write, seen);
         }
-        // Who was given up writes to a folder that is the volume no more.
+        // A superseded pod writes to a directory that is no longer the volume, so it does not count.
         if run.running.iter().flatten().filter(|(_, tenure)| *tenure >= run.promoted).count() > 1 {
             return Err(format!("two writers at step {step}"));
         }
@@ -164,7 +167,7 @@ fn all_keep_the_volume(answers: &mut Answers, seeds: u64) {
     let runs = (0..seeds).map(|seed| run(answers, seed, None).unwrap_or_else(|broken| panic!("seed {seed}: {broken}")));
     let (moves, promotions) =
         runs.fold((0, 0), |(moves, kept), shelves| (moves + shelves.moves(), kept + shelves.set_aside));
-    println!("{seeds} schedules: {moves} moves, {promotions} folders set aside; {:?} answers", answers.count());
+    println!("{seeds} schedules: {moves} moves, {promotions} directories set aside; {:?} answers", answers.count());
     assert!(moves as u64 > seeds && promotions as u64 > seeds / 10);
 }
 
@@ -180,7 +183,7 @@ fn a_volume_never_has_two_writers() {
     let mut answers = Answers::new(true);
     all_keep_the_volume(&mut answers, number("SKEIN_SEEDS").unwrap_or(100));
     nothing_that_is_left_out_is_read(&mut answers, 20);
-    let planted = [(Bug::DeedsMerge, "two homes"), (Bug::NobodyWaitsForContainers, "writes of tenure")];
+    let planted = [(Bug::DeedsMerge, "two primaries"), (Bug::NobodyWaitsForContainers, "writes of generation")];
     planted_bugs_are_caught(&planted, |seed, bug| run(&mut answers, seed, Some(bug)).map(drop));
 }
 

@@ -1,4 +1,4 @@
-//! Three disks in memory, on which the chores of one volume are done.
+//! Three in-memory disks on which the actions for one volume are executed.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,8 @@ use skein::time::Wall;
 
 pub const NODES: [&str; 3] = ["n1", "n2", "n3"];
 
-/// What a folder holds. Each write has a number and goes to one folder, so the last one stands for all that came before it there.
+/// The contents of a directory. Each write has a number and goes to one directory, so the last write identifies its
+/// whole history.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 struct Content {
     writes: usize,
@@ -23,13 +24,13 @@ struct Content {
 pub enum DiskState {
     #[default]
     Sound,
-    /// It takes no write and no sync, and can be read.
+    /// Readable, but rejects writes and syncs.
     Full,
-    /// Nothing can be done on it.
+    /// Rejects all operations.
     Failed,
 }
 
-/// A chore, with all that a keeper may ask of the cluster for it.
+/// A volume action, with every change that a volume manager may request for it.
 #[derive(Clone, Copy)]
 pub enum Task<C> {
     Rest,
@@ -44,8 +45,8 @@ pub enum Task<C> {
 }
 
 impl<C> Task<C> {
-    /// Works out the next one of a host. `keep` makes of a change what the caller wants to have of it.
-    /// `fault` is what the host finds wrong with the volume, and when.
+    /// Computes a host's next action. `keep` converts each change to the caller's representation. `fault` is the fault
+    /// that the host detects on the volume, and `now` the time of detection.
     pub fn of(
         view: &Snapshot,
         host: usize,
@@ -94,7 +95,7 @@ fn claim(view: &Snapshot) -> Option<Claim> {
     Claim::with(view, view.list(&kinds::PERSISTENT_VOLUME_CLAIM, None).next()?.uid)
 }
 
-/// Tells whether a host takes a round from another, which is in that tenure.
+/// Returns whether a host accepts a sync from the host `from` at the given generation.
 pub fn accepts(view: &Snapshot, held: &Held, from: usize, tenure: u32) -> bool {
     let claim = view.list(&kinds::PERSISTENT_VOLUME_CLAIM, None).next();
     claim.is_some_and(|claim| chores::accepts(view, &format!("pvc-{}", claim.uid), held, NODES[from], tenure).is_ok())
@@ -105,12 +106,12 @@ pub struct Shelves {
     volumes: [BTreeMap<u32, Content>; 3],
     copies: [Option<Content>; 3],
     writes: usize,
-    /// What each tenure has begun with, and what those that were passed on have ended with.
+    /// The initial contents of each generation, and the final contents of those that were handed over.
     begun: BTreeMap<u32, Content>,
     ended: BTreeMap<u32, Content>,
     pub set_aside: usize,
     pub disks: [DiskState; 3],
-    /// How many syncs a disk has refused.
+    /// Number of syncs that a disk has rejected.
     pub refused: usize,
 }
 
@@ -120,7 +121,7 @@ impl Shelves {
             return;
         }
         self.writes += 1;
-        let content = self.volumes[host].values_mut().next().expect("who writes has the volume");
+        let content = self.volumes[host].values_mut().next().expect("the writer has the volume");
         *content = Content { writes: content.writes + 1, last: self.writes };
     }
 
@@ -128,7 +129,7 @@ impl Shelves {
         self.volumes[host].values().any(|content| content.writes == self.writes)
     }
 
-    /// Returns what a host finds wrong with its disk.
+    /// Returns the fault that a host detects on its disk.
     pub fn fault(&self, host: usize) -> Option<Cause> {
         (self.disks[host] == DiskState::Failed).then_some(Cause::Volume)
     }
@@ -142,7 +143,7 @@ impl Shelves {
         Held { tenures: self.volumes[host].keys().copied().collect(), copy, ..Held::default() }
     }
 
-    /// Does a host's next chore; it can reach `other`. Returns what it asks of the cluster.
+    /// Executes a host's next action, with `other` as the reachable peer. Returns the change that it requests.
     pub fn chore(
         &mut self,
         views: &[Snapshot; 3],
@@ -153,7 +154,7 @@ impl Shelves {
         self.chore_despite(views, host, other, runs, (None, Wall(0)))
     }
 
-    /// The same on a host that finds a fault with the volume at that time.
+    /// Like [`Self::step`], on a host that detects a volume fault at the given time.
     pub fn chore_despite(
         &mut self,
         views: &[Snapshot; 3],
@@ -166,7 +167,7 @@ impl Shelves {
         self.work(task, host, other, runs, |to, held, tenure| accepts(&views[to], held, host, tenure))
     }
 
-    /// The same, with the decisions made by the caller.
+    /// Executes `task`, with the decisions supplied by the caller.
     pub fn work<C>(
         &mut self,
         task: Task<C>,
@@ -227,13 +228,13 @@ impl Shelves {
             _ => return Ok(None),
         }
         match self.ended.iter().find(|(tenure, was)| self.begun.get(&(*tenure + 1)).is_some_and(|is| is != *was)) {
-            Some((tenure, _)) => Err(format!("writes of tenure {tenure} are lost")),
+            Some((tenure, _)) => Err(format!("writes of generation {tenure} are lost")),
             None => Ok(None),
         }
     }
 
     fn begin(&mut self, host: usize, tenure: u32, content: Content) -> Result<(), String> {
         self.volumes[host].insert(tenure, content);
-        self.begun.insert(tenure, content).map_or(Ok(()), |_| Err(format!("two homes in tenure {tenure}")))
+        self.begun.insert(tenure, content).map_or(Ok(()), |_| Err(format!("two primaries in generation {tenure}")))
     }
 }

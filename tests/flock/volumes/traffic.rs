@@ -1,5 +1,8 @@
-//! Clients that write to a replicated volume through the data paths, in seeded schedules of dead and stalled agents, cuts and
-//! promotions. The invariant: no write is acknowledged by a superseded volume while its node is reachable.
+//! Fencing scenarios: clients write to a replicated volume through the data paths, under seeded agent crashes, stalls,
+//! partitions and promotions.
+//!
+//! The invariant is that a superseded volume acknowledges no write while its node can reach a member that knows of the
+//! promotion.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -25,14 +28,14 @@ struct Run {
     world: World,
     shelves: Shelves,
     paths: DataPaths,
-    /// Each pod that a client has reached, and keeps a connection to: its host, its address and its volume's generation.
+    /// Each pod to which a client keeps a connection: its host, address and volume generation.
     connections: BTreeMap<Uid, (usize, Ipv4Addr, u32)>,
-    /// The steps in which a superseded pod ran, was reachable, and was fenced.
+    /// Number of steps in which a superseded pod was running, reachable and fenced.
     fenced: usize,
 }
 
 impl Run {
-    /// A StatefulSet of one with two copies, behind a LAN address.
+    /// Creates a single-pod StatefulSet with two volume replicas, behind a LAN address.
     fn new(partition: &str, when_lost: &str, bug: Option<Bug>) -> Result<Self, String> {
         let mut world = world(3);
         let labels = json!({"app": "db"});
@@ -51,7 +54,8 @@ impl Run {
         Ok(run)
     }
 
-    /// Returns the hosts whose pods answered at the LAN address, with `None` if a request there failed.
+    /// Advances by `seconds`. Returns the hosts whose pods answered at the LAN address, including `None` if a request
+    /// failed.
     fn pass(&mut self, seconds: u64) -> Result<BTreeSet<Option<usize>>, String> {
         let mut answered = BTreeSet::new();
         for step in 0..seconds * 10 {
@@ -97,7 +101,7 @@ impl Run {
         Some(to)
     }
 
-    /// The generation that `agent volume promote` would report on a host.
+    /// Returns the generation that `agent volume promote` would report on a host.
     fn reported(&self, host: usize) -> Option<u32> {
         let volume = self.world.hosts[host].view.list(&kinds::PERSISTENT_VOLUME, None).next()?;
         Some(Volume::read(volume).shown_deed()?.tenure)
@@ -140,14 +144,15 @@ impl Run {
 
     fn annotate_claim(&mut self, host: usize, annotations: &Value) {
         let key = Key::new(&kinds::PERSISTENT_VOLUME_CLAIM, "default", "data-db-0");
-        let entry = self.world.hosts[host].view.get(&key).expect("it is there").clone();
+        let entry = self.world.hosts[host].view.get(&key).expect("object exists").clone();
         let mut object = entry.value();
         json_patch::merge(&mut object["metadata"]["annotations"], annotations);
         ask(&mut self.world, host, storage::update(&entry, object));
     }
 }
 
-/// The pod's agent fails, links may break, and the volume is promoted by hand or by itself. Returns [`Run::fenced`].
+/// Runs one schedule: the pod's agent fails, links may break, and the volume is promoted manually or automatically.
+/// Returns [`Run::fenced`].
 fn schedule(seed: u64, bug: Option<Bug>) -> Result<usize, String> {
     let mut random = StdRng::seed_from_u64(seed);
     let (is_automatic, partition) = (seed % 2 == 1, if seed % 3 == 2 { "hold" } else { "run" });
@@ -178,7 +183,7 @@ fn schedule(seed: u64, bug: Option<Bug>) -> Result<usize, String> {
         }
         run.pass(1)?;
     }
-    // Well before the minute after which a data path without an agent gives its addresses up anyway.
+    // Well under the minute after which a data path without an agent gives up its addresses anyway.
     run.pass(5)?;
     match Vec::from_iter(run.pass(2)?)[..] {
         [Some(host)] if host != home => Ok(run.fenced),
@@ -197,33 +202,33 @@ fn no_write_is_acknowledged_by_a_superseded_volume_while_its_node_is_reachable()
 
 #[test]
 fn the_address_leaves_a_node_that_cannot_write_and_so_misses_the_new_pod() {
-    let mut run = Run::new("run", "wait", None).expect("it starts");
+    let mut run = Run::new("run", "wait", None).expect("start succeeds");
     let (home, holder) = (run.home(), run.paths.holder.expect("it is held"));
     let user = (holder + 1) % 3;
-    run.world.fill_disk(holder, true).expect("keeps its promises");
-    run.pass(12).expect("keeps its promises");
+    run.world.fill_disk(holder, true).expect("invariants hold");
+    run.pass(12).expect("invariants hold");
     assert_eq!(run.paths.holder, Some(holder), "it serves as well as any");
     let key = Key::new(&kinds::POD, "default", "db-0");
     ask(&mut run.world, user, skein::store::Change::Delete { key, options: Default::default() });
-    run.pass(5).expect("keeps its promises");
+    run.pass(5).expect("invariants hold");
     if home == holder {
         run.annotate_claim(user, &json!({PROMOTE: "true"}));
     }
-    run.pass(15).expect("keeps its promises");
-    assert_eq!(run.pass(1).expect("keeps its promises"), [Some(run.home())].into());
+    run.pass(15).expect("invariants hold");
+    assert_eq!(run.pass(1).expect("invariants hold"), [Some(run.home())].into());
 }
 
 #[test]
 fn the_only_pod_answers_through_every_node_while_its_agent_is_away() {
     let always_answers = |bug| {
-        let mut run = Run::new("run", "wait", bug).expect("it starts");
+        let mut run = Run::new("run", "wait", bug).expect("start succeeds");
         let home = run.home();
-        run.kill(home).expect("keeps its promises");
+        run.kill(home).expect("invariants hold");
         (0..90).all(|second| {
             if second == 80 {
-                run.world.bring_back(home).expect("keeps its promises");
+                run.world.bring_back(home).expect("invariants hold");
             }
-            run.pass(1).expect("keeps its promises");
+            run.pass(1).expect("invariants hold");
             (0..3).all(|host| run.request(host) == Some(home))
         })
     };
@@ -234,16 +239,16 @@ fn the_only_pod_answers_through_every_node_while_its_agent_is_away() {
 #[test]
 fn whichever_link_breaks_the_address_ends_on_a_node_that_reaches_the_pod() {
     let moves_and_answers = |one, other, bug| {
-        let mut run = Run::new("run", "wait", bug).expect("it starts");
+        let mut run = Run::new("run", "wait", bug).expect("start succeeds");
         let (home, holder) = (run.home(), run.paths.holder.expect("it is held"));
         run.cut(one, other);
         let mut has_moved = false;
         for _ in 0..7 {
-            run.pass(1).expect("keeps its promises");
+            run.pass(1).expect("invariants hold");
             has_moved |= run.paths.holder != Some(holder);
         }
         let must_move = holder != home && [one, other].contains(&holder) && [one, other].contains(&home);
-        has_moved == must_move && run.pass(10).expect("keeps its promises") == [Some(home)].into()
+        has_moved == must_move && run.pass(10).expect("invariants hold") == [Some(home)].into()
     };
     let links = [(0, 1), (0, 2), (1, 2)];
     assert_eq!(links.map(|(one, other)| moves_and_answers(one, other, None)), [true; 3]);

@@ -1,4 +1,4 @@
-//! What agents write on their disks, which lose what was not synced.
+//! Simulated disk writes. A crash loses whatever was not synced.
 
 use std::time::Duration;
 
@@ -55,10 +55,10 @@ impl World {
         Duration::from_micros(self.random.random_range(base) + slow)
     }
 
-    /// Lets a host's log take no writes, or take them again.
+    /// Makes a host's WAL reject writes, or accept them again.
     ///
     /// # Errors
-    /// The name of the broken invariant, and how.
+    /// Returns the name of the violated invariant and the details.
     pub fn fill_disk(&mut self, index: usize, full: bool) -> Result<(), String> {
         self.hosts[index].disk.full = full;
         if let (false, Some((id, _))) = (full, self.hosts[index].disk.pending.back()) {

@@ -1,27 +1,27 @@
-//! The Kubernetes API over HTTPS: discovery, verbs, watch, tables, logs, sessions.
+//! The Kubernetes API server: discovery, verbs, watches, tables, logs and sessions over HTTPS.
 //!
-//! Reads come from the newest snapshot, writes go through the door to the node's loop, and a watch is a cursor into
-//! the snapshots' history. The room holds no state of the cluster of its own, so that any number of connections
-//! agree, and a restart loses nothing.
+//! Reads are served from the latest snapshot, writes go through the inbox of the node's event loop, and a watch is a
+//! cursor into the snapshot history. The module keeps no cluster state of its own, so all connections agree and a
+//! restart loses nothing.
 //!
-//! - [`Server`]: TLS and connections; [`Api`]: one request, one answer, also without TLS
-//! - a path becomes a [`routes::Route`], a method and a route become a verb
-//! - an error is a [`status::Status`] everywhere; HTTP codes are known here and nowhere else in the house
+//! - [`Server`] handles TLS and connections. [`Api`] handles single requests, with or without TLS.
+//! - A path is parsed into a [`routes::Route`], and a method and a route select a verb.
+//! - Every error is a [`status::Status`]. No other part of the crate deals with the API's HTTP codes.
 //!
-//! Its files and folders stand in layers, and each names only those of lower ones:
+//! The submodules form layers, and each imports only from lower ones:
 //!
 //! ```text
 //! server                                                           connections
-//! dispatch                                                         one request, one answer
-//! verbs, classes, pod_security, quota                              what is done with objects
+//! dispatch                                                         request routing
+//! verbs, classes, pod_security, quota                              operations on objects
 //! admission, forward, impersonate, sessions
-//! authorize, logs, metrics, proxied, websocket                     what needs an Api to answer
-//! state                                                            the Api, and a Call
+//! authorize, logs, metrics, proxied, websocket                     handlers that need an Api
+//! state                                                            Api and Call
 //! audit, watch
-//! asked, discovery, openapi, present                               answers, and what they are made of
-//! answer, auth, body, filter, routes, table
-//! authenticate, charges, containers, lists, negotiate, params, refusals, socket
-//! clock, customs, hooks, places, relays, status, tls, unstored, version    words
+//! request_info, discovery, openapi, present                        responses and their parts
+//! respond, auth, body, filter, routes, table
+//! authenticate, charges, containers, lists, negotiate, params, errors, socket
+//! clock, crds, hooks, conn_limits, relays, status, tls, unstored, version    basic types
 //! ```
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]

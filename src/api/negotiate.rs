@@ -66,7 +66,7 @@ pub fn negotiate(headers: &HeaderMap, offered: &[View]) -> Result<Wanted, Status
     wanted.find(|w| offered.contains(&w.view)).ok_or_else(Status::not_acceptable)
 }
 
-/// One clause of an Accept header.
+/// One media range of an `Accept` header.
 struct Range<'a> {
     media: &'a str,
     /// The `as`, `g` and `v` parameters, whose order varies between clients.

@@ -55,7 +55,7 @@ pub enum Route {
         /// The namespace; `None` for a cluster-scoped kind, or for all namespaces.
         namespace: Option<String>,
     },
-    /// One object.
+    /// A single object.
     Object(Key),
     /// A subresource of one object.
     Sub(Key, Subresource),

@@ -1,4 +1,4 @@
-//! How the server proves who it is: certificates and keys.
+//! The server's TLS certificate and key.
 
 use std::sync::Arc;
 
@@ -8,22 +8,22 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 
-/// The API cannot be served.
+/// An error that prevents the API server from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum ApiError {
-    /// A certificate or key is not what it should be.
-    #[error("the API's certificates: {0}")]
+    /// A certificate or key is invalid.
+    #[error("failed to load the API server's certificates: {0}")]
     Tls(String),
 }
 
-/// How the server proves who it is, and whom it believes. All in PEM.
+/// The server's TLS configuration, all in PEM.
 #[derive(Clone, Debug)]
 pub struct Tls {
-    /// The server's certificate, then what leads to its authority.
+    /// The server's certificate, followed by the chain to its CA.
     pub chain: String,
-    /// The server's key.
+    /// The server's private key.
     pub key: String,
-    /// The authority whose client certificates are believed.
+    /// The CA that signs client certificates.
     pub client_ca: String,
 }
 
@@ -32,10 +32,10 @@ pub struct Tls {
 pub struct Certificate(Arc<ArcSwapOption<CertifiedKey>>);
 
 impl Certificate {
-    /// Shows this certificate (and what leads to its authority) from the next handshake on. Both in PEM.
+    /// Sets the PEM certificate chain and key for subsequent handshakes.
     ///
     /// # Errors
-    /// [`ApiError::Tls`] if they are not what they should be, or do not belong together.
+    /// [`ApiError::Tls`] if they are invalid or do not match.
     pub fn set(&self, chain: &str, key: &str) -> Result<(), ApiError> {
         let chain = certificates(chain)?;
         let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(tls_error)?;
@@ -52,17 +52,17 @@ impl ResolvesServerCert for Certificate {
     }
 }
 
-/// Reads certificates in PEM.
+/// Parses PEM certificates.
 ///
 /// # Errors
-/// [`ApiError::Tls`] if there is none, or one that is none.
+/// [`ApiError::Tls`] if there is none or one is malformed.
 pub fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, ApiError> {
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
     let all = all.map_err(tls_error)?;
     if all.is_empty() { Err(ApiError::Tls("no certificate in the PEM text".into())) } else { Ok(all) }
 }
 
-/// Says in one sentence what is wrong with them.
+/// Wraps an error in [`ApiError::Tls`].
 pub fn tls_error(error: impl std::fmt::Display) -> ApiError {
     ApiError::Tls(error.to_string())
 }

@@ -1,9 +1,9 @@
-//! Kinds that are served though nobody keeps an object of them: measures, and questions that are their own answers.
+//! Kinds that are served but never stored: metrics and reviews.
 
 use crate::object::Kind;
 use crate::object::kinds::KIND;
 
-/// What a node uses.
+/// Resource usage of a node.
 pub static NODE_METRICS: Kind = Kind {
     group: "metrics.k8s.io",
     version: "v1beta1",
@@ -14,55 +14,55 @@ pub static NODE_METRICS: Kind = Kind {
     ..KIND
 };
 
-/// What a pod's containers use.
+/// Resource usage of a pod's containers.
 pub static POD_METRICS: Kind = Kind { kind: "PodMetrics", plural: "pods", namespaced: true, ..NODE_METRICS };
 
-/// The kinds of the group. They can be got and listed, nothing else.
+/// The kinds of `metrics.k8s.io`. They support only get and list.
 pub static MEASURED: [&Kind; 2] = [&NODE_METRICS, &POD_METRICS];
 
-/// Finds a kind of measures by its place in a URL.
+/// Looks up a metrics kind by its URL segments.
 pub fn by_plural(group: &str, version: &str, plural: &str) -> Option<&'static Kind> {
     MEASURED.iter().copied().find(|k| (k.group, k.version, k.plural) == (group, version, plural))
 }
 
-/// A kind that can only be created, and is the answer to itself.
+/// A create-only kind whose response is the request object with its status filled in.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Review {
     /// API group.
     pub group: &'static str,
-    /// Its version.
+    /// API version.
     pub version: &'static str,
-    /// CamelCase.
+    /// The kind, in CamelCase.
     pub kind: &'static str,
-    /// The resource's name in URLs.
+    /// The plural resource name, as in URLs.
     pub plural: &'static str,
-    /// The name for one.
+    /// The singular resource name.
     pub singular: &'static str,
-    /// Whether it is asked in a namespace.
+    /// Whether the kind is namespaced.
     pub namespaced: bool,
     /// The key of its definition in the schema.
     pub definition: &'static str,
-    /// What is asked.
+    /// The type of review.
     pub question: Question,
 }
 
-/// What a review asks.
+/// The type of a [`Review`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Question {
-    /// Who am I?
+    /// Returns the requester's identity.
     Who,
-    /// Whose token is this?
+    /// Authenticates a token.
     Whose,
-    /// May I, or may the one that is named?
+    /// Checks a permission of the requester or of a named subject.
     May {
-        /// Whether the object names somebody.
+        /// Whether the object names the subject.
         named: bool,
     },
-    /// What may I?
+    /// Lists the requester's permissions.
     What,
 }
 
-/// Every one of them.
+/// All review kinds.
 pub static REVIEWS: &[Review] = &[
     Review {
         group: "authentication.k8s.io",

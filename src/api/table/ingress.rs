@@ -1,4 +1,4 @@
-//! Ingresses and their classes, NetworkPolicies, Endpoints, and addresses that are taken.
+//! Printers for Ingresses, IngressClasses, NetworkPolicies, Endpoints, IPAddresses and ServiceCIDRs.
 
 use serde_json::Value;
 
@@ -92,7 +92,7 @@ fn ingress(object: &Value, now: Wall) -> Vec<Value> {
     ]
 }
 
-/// The hosts of an Ingress's rules, a few of them.
+/// Formats the first few hosts of an Ingress's rules.
 fn hosts(rules: &Value) -> String {
     const SHOWN: usize = 3;
     let hosts: Vec<_> = items(rules).iter().map(|rule| or(&rule["host"], "")).filter(|host| !host.is_empty()).collect();
@@ -124,7 +124,7 @@ fn ip_address(object: &Value, now: Wall) -> Vec<Value> {
     vec![name(object), parent.into(), age(object, now)]
 }
 
-/// `10.0.0.1:80,10.0.0.2:80`: a few of the addresses that are ready, with each port.
+/// Formats the first few ready addresses with each port, as in `10.0.0.1:80,10.0.0.2:80`.
 fn endpoints(subsets: &Value) -> String {
     const SHOWN: usize = 3;
     let of_subset = |subset: &Value| -> Vec<String> {

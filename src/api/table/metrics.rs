@@ -1,13 +1,13 @@
-//! What nodes and pods use.
+//! Printers for node and pod metrics.
 
 use serde_json::Value;
 
 use super::printer::{Column, NAME, Printer, name, text};
 use crate::object::Quantity;
 
-const CPU: Column = text("CPU", "Processor time used, in cores.");
+const CPU: Column = text("CPU", "CPU used, in cores.");
 const MEMORY: Column = text("Memory", "Memory used.");
-const WINDOW: Column = text("Window", "How long was measured.");
+const WINDOW: Column = text("Window", "Length of the measurement window.");
 
 pub(super) const NODES: Printer = Printer {
     columns: &[NAME, CPU, MEMORY, WINDOW],
@@ -19,7 +19,7 @@ pub(super) const PODS: Printer = Printer {
     cells: |o, _| vec![name(o), sum(o, "cpu"), sum(o, "memory"), o["window"].clone()],
 };
 
-/// Adds up what the containers use.
+/// Sums the usage of a pod's containers.
 fn sum(pod: &Value, of: &str) -> Value {
     let used = pod["containers"].as_array().into_iter().flatten().filter_map(|c| c["usage"][of].as_str()?.parse().ok());
     let mut all = Quantity::ZERO;

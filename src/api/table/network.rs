@@ -1,4 +1,4 @@
-//! Services and EndpointSlices.
+//! Printers for Services and EndpointSlices.
 
 use std::collections::BTreeSet;
 
@@ -69,7 +69,7 @@ fn ports(ports: &Value) -> String {
     if texts.is_empty() { NONE.to_owned() } else { texts.join(",") }
 }
 
-/// How many ports and addresses of a slice are shown.
+/// Maximum number of ports and addresses shown for a slice.
 const SHOWN: usize = 3;
 
 pub(super) const ENDPOINT_SLICES: Printer = Printer {

@@ -1,4 +1,4 @@
-//! Nodes.
+//! Printer for Nodes.
 
 use std::collections::BTreeSet;
 
@@ -27,9 +27,9 @@ const COLUMNS: &[Column] = &[
     )),
 ];
 
-/// The label whose suffix names a role.
+/// Prefix of the labels whose suffix is a role.
 const ROLE_PREFIX: &str = "node-role.kubernetes.io/";
-/// The older label whose value does.
+/// Legacy label whose value is a role.
 const ROLE: &str = "kubernetes.io/role";
 
 fn cells(node: &Value, now: Wall) -> Vec<Value> {

@@ -1,4 +1,4 @@
-//! Pods: the status column sums up phase, containers and deletion in one word.
+//! Printer for Pods. The status column summarizes phase, container states and deletion in one word.
 
 use serde_json::{Value, json};
 
@@ -53,7 +53,7 @@ fn cells(pod: &Value, now: Wall) -> Vec<Value> {
     ]
 }
 
-/// Old clients hide rows of finished pods by these.
+/// Returns the row conditions by which old clients hide finished pods.
 pub(super) fn row_conditions(pod: &Value) -> Option<Value> {
     let (reason, message) = match pod["status"]["phase"].as_str()? {
         "Succeeded" => ("Succeeded", "The pod has completed successfully."),
@@ -63,7 +63,7 @@ pub(super) fn row_conditions(pod: &Value) -> Option<Value> {
     Some(json!([{"type": "Completed", "status": "True", "reason": reason, "message": message}]))
 }
 
-/// Ready containers, restarts and the one word, as upstream's printer finds them.
+/// Ready containers, restarts and status, computed as in upstream's printer.
 struct Summary {
     ready: usize,
     total: usize,
@@ -95,7 +95,7 @@ impl Summary {
         summary
     }
 
-    /// Counts init containers up to the first that is not done. Returns whether there is one.
+    /// Processes init containers up to the first unfinished one. Returns whether there is one.
     fn add_init_containers(&mut self, pod: &Value) -> bool {
         let declared = items(&pod["spec"]["initContainers"]);
         for (at, container) in items(&pod["status"]["initContainerStatuses"]).iter().enumerate() {
@@ -125,7 +125,7 @@ impl Summary {
 
     fn add_containers(&mut self, pod: &Value) {
         let status = &pod["status"];
-        // Restarts of plain init containers are history now; those of sidecars go on.
+        // Restarts of regular init containers no longer count; those of sidecars do.
         (self.restarts, self.last_restart) = (0, None);
         let declared = items(&pod["spec"]["initContainers"]);
         for container in items(&status["initContainerStatuses"]) {
@@ -182,7 +182,7 @@ fn is_sidecar(container: &Value) -> bool {
     container["restartPolicy"] == "Always"
 }
 
-/// The word for a container that ended.
+/// Returns the status text for a terminated container.
 fn ended(terminated: &Value) -> String {
     let signal = count(&terminated["signal"]);
     match or(&terminated["reason"], "") {
@@ -211,7 +211,7 @@ mod tests {
 
     const NOW: Wall = Wall(1_763_882_730_000_000);
 
-    /// Prints a pod of two containers: ready, status, restarts.
+    /// Returns the ready, status and restarts cells of a pod.
     fn print(pod: &Value) -> [String; 3] {
         let cells = cells(pod, NOW);
         [1, 2, 3].map(|i| cells[i].as_str().unwrap().to_owned())

@@ -1,4 +1,4 @@
-//! What a printer is made of: columns, and the cells that all kinds have.
+//! Building blocks of printers: columns, and the cells common to all kinds.
 
 use serde_json::Value;
 
@@ -9,56 +9,56 @@ use super::format;
 /// One column of a table.
 #[derive(Clone, Copy, Debug)]
 pub struct Column {
-    /// What stands above it.
+    /// The column header.
     pub name: &'static str,
     /// `string`, `integer`, `boolean` or `date`.
     pub kind: &'static str,
     /// `name` for the column that identifies the row.
     pub format: &'static str,
-    /// What it shows, for people.
+    /// The human-readable description.
     pub description: &'static str,
     /// 0 is always shown, 1 only by `-o wide`.
     pub priority: u8,
 }
 
-/// How a kind is printed.
+/// The table definition of a kind.
 pub struct Printer {
-    /// What is shown.
+    /// The column definitions.
     pub columns: &'static [Column],
-    /// Makes the row of an object, a cell a column.
+    /// Builds the row of an object, one cell per column.
     pub cells: fn(&Value, Wall) -> Vec<Value>,
 }
 
-/// A column of texts.
+/// Creates a string column.
 pub const fn text(name: &'static str, description: &'static str) -> Column {
     Column { name, kind: "string", format: "", description, priority: 0 }
 }
 
-/// A column of whole numbers.
+/// Creates an integer column.
 pub const fn integer(name: &'static str, description: &'static str) -> Column {
     Column { name, kind: "integer", format: "", description, priority: 0 }
 }
 
-/// A column of truth values.
+/// Creates a boolean column.
 pub const fn boolean(name: &'static str, description: &'static str) -> Column {
     Column { name, kind: "boolean", format: "", description, priority: 0 }
 }
 
-/// A column that only `-o wide` shows.
+/// Marks a column as shown only by `-o wide`.
 pub const fn wide(column: Column) -> Column {
     Column { priority: 1, ..column }
 }
 
-/// The column that names an object.
+/// The name column.
 pub const NAME: Column =
     Column { name: "Name", kind: "string", format: "name", description: NAME_DESCRIPTION, priority: 0 };
 
-/// What the column that names an object is.
+/// Description of the name column.
 pub const NAME_DESCRIPTION: &str = "Name must be unique within a namespace. Is required when creating resources, although some resources \
                   may allow a client to request the generation of an appropriate name automatically. Name is primarily \
                   intended for creation idempotence and configuration definition. Cannot be updated.";
 
-/// The column that says how old an object is.
+/// The age column.
 pub const AGE: Column = text(
     "Age",
     "CreationTimestamp is a timestamp representing the server time when this object was created. It is not guaranteed \
@@ -66,12 +66,12 @@ pub const AGE: Column = text(
      in RFC3339 form and is in UTC.",
 );
 
-/// Returns the cell that names an object.
+/// Returns the name cell of an object.
 pub fn name(object: &Value) -> Value {
     object["metadata"]["name"].clone()
 }
 
-/// Returns the cell that says how old an object is.
+/// Returns the age cell of an object.
 pub fn age(object: &Value, now: Wall) -> Value {
     format::since(&object["metadata"]["creationTimestamp"], now).into()
 }

@@ -1,4 +1,4 @@
-//! Volumes, claims on them, and what else is about storage and quotas.
+//! Printers for volumes, claims, other storage kinds and quotas.
 
 use serde_json::Value;
 
@@ -226,13 +226,13 @@ fn phase(object: &Value) -> &str {
     if object["metadata"]["deletionTimestamp"].is_null() { or(&object["status"]["phase"], "") } else { "Terminating" }
 }
 
-/// The annotation is older than the field.
+/// Returns the storage class. The legacy annotation takes precedence over the field.
 fn class(object: &Value) -> &str {
     let annotation = &object["metadata"]["annotations"]["volume.beta.kubernetes.io/storage-class"];
     or(annotation, or(&object["spec"]["storageClassName"], ""))
 }
 
-/// `RWO,ROX`, in upstream's order.
+/// Formats access modes as `RWO,ROX`, in upstream's order.
 fn access_modes(modes: &Value) -> String {
     const SHORT: [(&str, &str); 4] =
         [("ReadWriteOnce", "RWO"), ("ReadOnlyMany", "ROX"), ("ReadWriteMany", "RWX"), ("ReadWriteOncePod", "RWOP")];

@@ -1,4 +1,4 @@
-//! Deployments and ReplicaSets.
+//! Printers for Deployments and ReplicaSets.
 
 use serde_json::Value;
 
@@ -64,7 +64,7 @@ fn replica_set(object: &Value, now: Wall) -> Vec<Value> {
     cells
 }
 
-/// The containers and images of a pod template, and whom the workload selects.
+/// Returns the containers, images and selector cells of a workload.
 pub(super) fn template(template: &Value, of: &Value) -> [Value; 3] {
     [containers(template, "name").into(), containers(template, "image").into(), selector(of).into()]
 }

@@ -1,4 +1,4 @@
-//! Writes of clients, once admission webhooks have had their say.
+//! The admission chain for client writes: mutation, then validation, then quota.
 
 use serde_json::Value;
 
@@ -15,23 +15,23 @@ use crate::trust::User;
 
 use super::options::{Options, shown_options};
 
-/// What a mutated object is read as.
+/// The media type in which a mutated object is decoded again.
 const JSON: &str = "application/json";
 
-/// Who writes, and how.
+/// The context of a client's write.
 #[derive(Clone, Copy)]
 pub struct Request<'a> {
-    /// The API.
+    /// The API state.
     pub api: &'a Api,
-    /// As what the client sees the kind.
+    /// The kind and version that the client uses.
     pub lens: &'a Lens,
-    /// Who asks.
+    /// The requesting user.
     pub who: &'a User,
     /// The request's options.
     pub options: &'a Options,
-    /// The same as webhooks see them.
+    /// The options as sent to webhooks.
     pub shown_options: &'a Value,
-    /// Where goes what the audit log is to tell besides.
+    /// The request's audit annotations.
     pub notes: Option<&'a Notes>,
 }
 
@@ -41,7 +41,7 @@ impl Request<'_> {
         Proposed { operation, key, part, action: None, who: self.who, dry_run, options }
     }
 
-    /// An object in the form of the request; of a part that is a Scale, that.
+    /// Converts an object to the request's version, or to a Scale for that subresource.
     fn shown(&self, part: Part, object: &Value) -> Value {
         match part {
             _ if object.is_null() => Value::Null,
@@ -50,10 +50,10 @@ impl Request<'_> {
         }
     }
 
-    /// Makes what a POST asks for.
+    /// Computes and admits the object that a POST creates.
     ///
     /// # Errors
-    /// What is wrong with it, or what a webhook says.
+    /// A validation error or an admission denial.
     pub async fn created(&self, namespace: &str, body: &[u8], media: &str, suffix: &str) -> Result<Written, Status> {
         let (kind, rules, validation) = (self.lens.kind(), self.lens.rules(), self.options.validation);
         let unnamed = Key::new(kind, namespace, "");
@@ -80,10 +80,10 @@ impl Request<'_> {
         Ok(written)
     }
 
-    /// Makes what a PUT or PATCH asks `current` to become.
+    /// Computes and admits the result of a PUT or PATCH on `current`.
     ///
     /// # Errors
-    /// What is wrong with it, or what a webhook says.
+    /// A validation error or an admission denial.
     pub async fn changed(
         &self,
         key: &Key,
@@ -100,7 +100,8 @@ impl Request<'_> {
             let make = |object: &[u8]| write::update(rules, current, object, JSON, part, FieldValidation::Ignore);
             written = self.mutated(&asked, written, current, make).await?;
         }
-        // A status is a register of its own, and said often: to note each time who did would change the object with it.
+        // The status is a separate, frequently written register. Recording its field manager would rewrite the object
+        // each time.
         if !part.is_status() {
             write::note(rules, Some(current), &mut written.object, &self.options.by(part));
         }
@@ -108,10 +109,10 @@ impl Request<'_> {
         Ok(written)
     }
 
-    /// Makes what an apply asks for.
+    /// Computes and admits the result of a server-side apply.
     ///
     /// # Errors
-    /// What is wrong with it, or what a webhook says.
+    /// A validation error or an admission denial.
     pub async fn applied(
         &self,
         key: &Key,
@@ -138,19 +139,19 @@ impl Request<'_> {
                 return Err(Status::bad_request("admission webhooks may not change the name of an applied object"));
             }
             self.api.classify(&asked, &mut written.object)?;
-            // What webhooks add is nobody's.
+            // Fields added by webhooks have no manager.
             written.object["metadata"]["managedFields"] = owners;
         }
         self.judged(&asked, &mut written, old).await?;
         Ok(written)
     }
 
-    /// Tells whether somebody may change what the client sent.
+    /// Returns whether a webhook or LimitRange may mutate the object.
     fn is_mutated(&self, asked: &Proposed<'_>) -> bool {
         self.api.is_mutated(asked) || self.api.is_completed(asked)
     }
 
-    /// Asks those who change objects, and makes of what they say what the client could have sent.
+    /// Runs mutating admission, then decodes and validates the result as if the client had sent it.
     async fn mutated(
         &self,
         asked: &Proposed<'_>,
@@ -161,7 +162,7 @@ impl Request<'_> {
         let (mut new, old) = (self.shown(asked.part, &first.object), self.shown(asked.part, current));
         self.api.complete(asked, &mut new);
         let mut mutated = self.api.mutate(asked, Objects { new: &new, old: &old }).await?;
-        // Containers that webhooks have added ask for something too.
+        // Containers added by webhooks need LimitRange defaults too.
         self.api.complete(asked, &mut mutated.object);
         let again = make(mutated.object.to_string().as_bytes()).map_err(|e| refusals::of_write(e, asked.key))?;
         let mut warnings = first.warnings;
@@ -169,7 +170,7 @@ impl Request<'_> {
         Ok(Written { object: again.object, warnings, revision: first.revision })
     }
 
-    /// Asks those who only judge, quotas last: what they have counted is made.
+    /// Runs validating admission. Quota comes last, so that only objects that will be created are charged.
     async fn judged(&self, asked: &Proposed<'_>, written: &mut Written, current: &Value) -> Result<(), Status> {
         self.api.limit(asked, Objects { new: &written.object, old: current })?;
         let warnings = self.api.secure(asked, Objects { new: &written.object, old: current }, self.notes)?;
@@ -187,10 +188,10 @@ impl Request<'_> {
     }
 }
 
-/// Asks about the deletion of an object; returns the warnings, or `None` if no webhook or policy has a rule for it.
+/// Admits the deletion of an object. Returns the warnings, or `None` if no webhook or policy has a rule for it.
 ///
 /// # Errors
-/// What a webhook says.
+/// An admission denial.
 pub async fn deleted(
     api: &Api,
     key: &Key,

@@ -1,4 +1,4 @@
-//! Server-side apply: changes what is there, or makes what is not.
+//! Server-side apply: updates an object, or creates it if it is missing.
 
 use axum::body::Body;
 use axum::http::{Response, StatusCode};
@@ -16,11 +16,11 @@ use super::admitted::Request;
 use super::commit::{ATTEMPTS, SHOWN_WITHIN, change_of, commit_new, open, shown};
 use super::options::{Options, shown_options};
 
-/// Applies an object or a part of it.
+/// Applies an object or subresource.
 ///
 /// # Errors
-/// 409 with a cause for each field that another manager owns, 404 for a part of what is not there, 422 if nobody says
-/// who applies, and what is wrong with the body.
+/// 409 with a cause for each field that another manager owns, 404 for a subresource of a missing object, 422 without
+/// `fieldManager`, or an error for an invalid body.
 pub async fn apply(api: &Api, key: &Key, part: Part, call: Call) -> Result<Response<Body>, Status> {
     let (headers, params) = (&call.head.headers, &call.params);
     let lens = api.lens(key.kind, headers, params)?;
@@ -44,7 +44,7 @@ pub async fn apply(api: &Api, key: &Key, part: Part, call: Call) -> Result<Respo
         let current = entry.map(|entry| lens.value(entry));
         if current.is_none() {
             open(&lens)?;
-            // What is patched into being is created.
+            // An apply that creates the object needs the create permission.
             api.authorize(&call.who, &Asked::of_key("create", key))?;
         }
         let written = request.applied(key, current.as_ref(), &bytes, how).await?;
@@ -58,7 +58,7 @@ pub async fn apply(api: &Api, key: &Key, part: Part, call: Call) -> Result<Respo
         let warnings = written.warnings.clone();
         match commit(api, &call.user, key, part, entry.map(|e| &**e), written, options.dry_run).await {
             Ok(committed) => return Ok(warn(shown(&lens, part, code, &committed), &warnings)),
-            // Somebody else changed, or made, or deleted it: what is shown then is looked at.
+            // A concurrent write won. Retry on the next snapshot.
             Err(Rejected::Stale { .. } | Rejected::AlreadyExists { .. }) => {
                 drop(tokio::time::timeout(SHOWN_WITHIN, snapshots.changed()).await);
             }

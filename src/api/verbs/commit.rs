@@ -1,4 +1,4 @@
-//! From a computed object to the answer: how often it is tried, what change it comes to, what is shown of it.
+//! Commit helpers shared by the write verbs: retry limits, building the `Change`, and the response.
 
 use std::time::Duration;
 
@@ -14,21 +14,22 @@ use crate::object::write::{self, Part};
 use crate::object::{Key, json};
 use crate::store::{Change, Committed, Entry, Precondition, Rejected};
 
-/// How often a write is computed anew because the object was changed meanwhile.
+/// Maximum number of attempts of a write that conflicts with concurrent changes.
 pub const ATTEMPTS: usize = 20;
 
-/// How long a stale write waits for the change that made it so to be shown.
+/// Maximum time that a stale write waits for the conflicting change to become visible.
 pub const SHOWN_WITHIN: Duration = Duration::from_secs(1);
 
-/// How long a new object waits for the cluster's feature level.
+/// Maximum time that a create waits for the cluster's feature level.
 const LEVEL_WITHIN: Duration = Duration::from_secs(3);
 
-/// Refuses to make objects of a kind whose definition is being deleted.
+/// Rejects a create if the kind's CRD is terminating.
 pub fn open(lens: &Lens) -> Result<(), Status> {
     if lens.is_closed() { Err(Status::terminating_definition("create")) } else { Ok(()) }
 }
 
-/// Makes an object once all members can read it: a cluster that has just begun does not know its feature level for a moment.
+/// Commits a create, retrying until all members can read the object. A new cluster briefly does not know its feature
+/// level.
 pub async fn commit_new(api: &Api, user: &str, change: Change, dry_run: bool) -> Result<Committed, Rejected> {
     let begun = tokio::time::Instant::now();
     loop {
@@ -48,7 +49,7 @@ pub async fn commit_new(api: &Api, user: &str, change: Change, dry_run: bool) ->
     }
 }
 
-/// Makes the change that a written part of an object comes to.
+/// Builds the change that writes `part` of an object.
 pub fn change_of(key: Key, part: Part, entry: &Entry, mut object: Value) -> Change {
     let when = Precondition::unchanged(entry);
     if !part.is_status() {
@@ -56,7 +57,7 @@ pub fn change_of(key: Key, part: Part, entry: &Entry, mut object: Value) -> Chan
         return Change::Update { key, object, when };
     }
     let (status, metadata) = (object["status"].take(), object["metadata"].take());
-    // A status is said often and on its own; what else was said is looked at as a change of the object as it is kept.
+    // The status is usually written alone. If the metadata changed too, it is applied to the stored object.
     let mut object = entry.value();
     if object["metadata"] == metadata {
         return Change::Status { key, status, when };
@@ -66,7 +67,7 @@ pub fn change_of(key: Key, part: Part, entry: &Entry, mut object: Value) -> Chan
     Change::Whole { key, object, status, when }
 }
 
-/// Answers a write of a part with what that part is.
+/// Builds the response to a write of `part`.
 pub fn shown(lens: &Lens, part: Part, code: StatusCode, committed: &Committed) -> Response<Body> {
     match part {
         Part::Spec | Part::Status | Part::Approval | Part::EphemeralContainers | Part::Resize | Part::Finalize => {

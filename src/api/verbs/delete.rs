@@ -1,4 +1,4 @@
-//! delete and deletecollection.
+//! The delete and deletecollection verbs.
 
 use axum::body::Body;
 use axum::http::{HeaderMap, Response, StatusCode};
@@ -21,18 +21,18 @@ use crate::trust::User;
 use super::admitted::deleted;
 use super::commit::{ATTEMPTS, SHOWN_WITHIN};
 
-/// How many deletions of a collection are under way at once, so that they share a write to disk.
+/// Number of concurrent deletions in a deletecollection, so that they share disk writes.
 const AT_ONCE: usize = 32;
 
-/// Namespaces that stay: the cluster itself lives in them (upstream: the NamespaceLifecycle admission plugin).
+/// System namespaces that cannot be deleted (upstream's NamespaceLifecycle admission plugin).
 const IMMORTAL: &[&str] = &["default", "kube-public", "kube-system"];
 
-/// What the client asked for.
+/// The client's `DeleteOptions`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Options {
     grace_seconds: Option<i64>,
     propagation: Option<Propagation>,
-    /// The old way to say it: its only trace is a 202 where there would be a 200.
+    /// Deprecated form of `propagation`. Its only other effect is a 202 instead of a 200.
     orphan_dependents: Option<bool>,
     uid: Option<String>,
     revision: Option<String>,
@@ -40,16 +40,16 @@ pub struct Options {
 }
 
 impl Options {
-    /// Reads `DeleteOptions` from the body, or where that is silent from the query.
+    /// Parses `DeleteOptions` from the body, falling back to the query for missing fields.
     ///
     /// # Errors
-    /// 400, 415 or 422 for what cannot be read.
+    /// 400, 415 or 422 for invalid options.
     pub fn parse(headers: &HeaderMap, params: &Params, bytes: &[u8]) -> Result<Self, Status> {
         let given = if bytes.is_empty() { Value::Null } else { body::options("DeleteOptions", headers, bytes)? };
         Self::of(&given, params)
     }
 
-    /// As [`Options::parse`], of options that are read already.
+    /// Like [`Options::parse`], for an already decoded body.
     pub(super) fn of(given: &Value, params: &Params) -> Result<Self, Status> {
         if let Some(kind) = given["kind"].as_str().filter(|k| *k != "DeleteOptions") {
             let message = format!("invalid object: expected DeleteOptions, got {kind:?}");
@@ -77,7 +77,7 @@ impl Options {
         })
     }
 
-    /// Checks the client's preconditions against what is there, and turns all into the store's words.
+    /// Checks the client's preconditions against `entry` and converts to the store's options.
     pub(super) fn against(&self, entry: &Entry) -> Result<DeleteOptions, Status> {
         let mut when = Precondition::default();
         if let Some(uid) = &self.uid {
@@ -97,12 +97,12 @@ impl Options {
             }
             when.revision = Some(entry.revision);
         }
-        // A negative grace period means one second, as upstream has it.
+        // A negative grace period means one second, as upstream.
         let grace_seconds = self.grace_seconds.map(|s| if s < 0 { 1 } else { s });
         Ok(DeleteOptions { when, grace_seconds, propagation: self.propagation })
     }
 
-    /// The same of an object that was changed meanwhile for the client's own sake.
+    /// Returns the options with the revision precondition advanced to `changed`, which this request wrote itself.
     pub(super) fn after(&self, changed: &Entry) -> Self {
         Self { revision: self.revision.as_ref().map(|_| changed.revision.to_string()), ..self.clone() }
     }
@@ -133,7 +133,7 @@ fn propagation(text: &str) -> Result<Propagation, Status> {
 /// Deletes one object.
 ///
 /// # Errors
-/// 403 for what must stay, 404 if it is not there, 409 if it is not as the client assumed.
+/// 403 for a protected object, 404 if it does not exist, 409 if a precondition fails.
 pub async fn delete(
     api: &Api,
     key: &Key,
@@ -157,10 +157,10 @@ pub async fn delete(
     Ok(warn(lens.object(code, &committed.entry), &warnings))
 }
 
-/// Deletes all objects of a kind that match; answers with their list.
+/// Deletes all matching objects of a kind and responds with their list.
 ///
 /// # Errors
-/// The first that cannot be deleted ends it; those before it are deleted.
+/// Stops at the first failure. Earlier deletions remain in effect.
 pub async fn collection(
     api: &Api,
     kind: &'static Kind,
@@ -183,7 +183,7 @@ pub async fn collection(
     Ok(warn(lens.list(&meta, deleted.iter().map(|c| &*c.entry)), &warnings.concat()))
 }
 
-/// What is gone meanwhile is deleted enough.
+/// Like `commit`, but treats an object that is already gone as success.
 async fn commit_if_there(
     api: &Api,
     key: &Key,
@@ -196,7 +196,7 @@ async fn commit_if_there(
     }
 }
 
-/// Deletes what is shown, and looks again if something came between.
+/// Deletes the currently visible object, retrying after a concurrent change.
 pub(super) async fn commit(
     api: &Api,
     key: &Key,
@@ -213,12 +213,12 @@ pub(super) async fn commit(
         let mut deletion = options.against(entry)?;
         let reviewed = deleted(api, key, who, options.dry_run, &entry.value()).await?;
         if reviewed.is_some() {
-            // Admission allowed the deletion of this revision, not of whatever has replaced it since.
+            // Admission allowed the deletion of this revision, not of any later one.
             deletion.when = Precondition::unchanged(entry);
         }
         let (change, warnings) = (Change::Delete { key: key.clone(), options: deletion }, reviewed.unwrap_or_default());
         match api.handle.commit(change, options.dry_run).await {
-            // Another change, perhaps another deletion, is accepted and not shown yet.
+            // Another change, perhaps another deletion, is accepted but not visible yet.
             Err(Rejected::Stale { .. }) => drop(tokio::time::timeout(SHOWN_WITHIN, snapshots.changed()).await),
             other => return other.map(|committed| (committed, warnings)).map_err(Status::from),
         }

@@ -1,8 +1,8 @@
-//! Eviction: a pod is deleted if its disruption budget allows that.
+//! The eviction subresource: deletes a pod if its disruption budget allows that.
 //!
-//! What a budget allows is spent by an entry in its ledger (`object::disruption`), a Lease, which a majority decides: of two
-//! nodes that evict at once one finds the other's entry. Without a leader no budget can be spent; a pod that has none is
-//! deleted all the same.
+//! An eviction spends the budget by adding an entry to its ledger (`object::disruption`), a Lease that a quorum
+//! decides. If two nodes evict concurrently, one of them sees the other's entry. Without a leader no budget can be
+//! spent, but a pod without a budget is still deleted.
 
 use std::sync::Arc;
 
@@ -27,13 +27,14 @@ use super::delete;
 
 const EVICTION: Action = Action { subresource: "eviction", group: "policy", kind: "Eviction" };
 
-/// Why a pod stays.
+/// Message for a denied eviction.
 const REFUSED: &str = "Cannot evict pod as it would violate the pod's disruption budget.";
 
 /// Evicts a pod.
 ///
 /// # Errors
-/// 404 if it is not there, 429 if its budget allows no disruption now, 500 if it has several, 503 without a leader.
+/// 404 if it does not exist, 429 if its budget allows no disruption now, 500 if it has several budgets, 503 without a
+/// leader.
 pub async fn evict(api: &Api, key: &Key, call: Call) -> Result<Response<Body>, Status> {
     let bytes = body::read(&call.head.headers, call.body).await?;
     let eviction = read(key, &bytes, &body::media_type(&call.head.headers))?;
@@ -58,7 +59,7 @@ pub async fn evict(api: &Api, key: &Key, call: Call) -> Result<Response<Body>, S
                 let created = answer::with_type(StatusCode::CREATED, "application/json", status::created());
                 return Ok(answer::warn(created, &[admitted.warnings, warnings].concat()));
             }
-            // Somebody else has evicted meanwhile, by this budget.
+            // A concurrent eviction used this budget.
             Err(Spent::Before) => drop(tokio::time::timeout(SHOWN_WITHIN, snapshots.changed()).await),
             Err(Spent::Not(status)) => return Err(status),
         }
@@ -66,7 +67,7 @@ pub async fn evict(api: &Api, key: &Key, call: Call) -> Result<Response<Body>, S
     Err(Status::modified(key))
 }
 
-/// Tells a pod why it has to go: the policy of its Job may ask for that. Returns the pod after.
+/// Sets the pod's `DisruptionTarget` condition, which a Job's failure policy may match. Returns the updated pod.
 async fn tell(api: &Api, pod: &Entry) -> Result<Option<Arc<Entry>>, Status> {
     let Some(status) = Disruption::Eviction.told(&pod.value(), now()) else { return Ok(None) };
     let change = Change::Status { key: pod.key.clone(), status, when: Precondition::same(pod) };
@@ -92,7 +93,7 @@ fn read(key: &Key, bytes: &[u8], media: &str) -> Result<Value, Status> {
     Ok(eviction.object)
 }
 
-/// Finds the budget that covers a pod, if its going disturbs anybody at all.
+/// Returns the budget that covers a pod, or `None` if there is none or the pod is not running.
 fn budget<'a>(snapshot: &'a Snapshot, pod: &'a Entry) -> Result<Option<&'a Arc<Entry>>, Status> {
     let runs = !pod.terminating && !matches!(pod.phase.as_deref(), Some("Pending" | "Succeeded" | "Failed"));
     if !runs {
@@ -112,7 +113,7 @@ fn budget<'a>(snapshot: &'a Snapshot, pod: &'a Entry) -> Result<Option<&'a Arc<E
     Ok(first)
 }
 
-/// Tells whether a pod that is not ready may go without spending anything.
+/// Returns whether an unready pod may be evicted without spending the budget.
 fn may_go_unasked(pod: &Entry, budget: &Entry) -> bool {
     let conditions = pod.typed::<Pod>().and_then(|pod| pod.status?.conditions).unwrap_or_default();
     if conditions.iter().any(|c| c.type_ == "Ready" && c.status == "True") {
@@ -124,9 +125,9 @@ fn may_go_unasked(pod: &Entry, budget: &Entry) -> bool {
     enough || budget["spec"]["unhealthyPodEvictionPolicy"] == "AlwaysAllow"
 }
 
-/// Why a disruption is not spent.
+/// The reason why the budget could not be spent.
 enum Spent {
-    /// What was looked at is no more.
+    /// The ledger changed concurrently. Retry.
     Before,
     Not(Status),
 }
@@ -140,7 +141,7 @@ impl From<Rejected> for Spent {
     }
 }
 
-/// Writes the pod into the budget's ledger, if there is anything left.
+/// Adds the pod to the budget's ledger, if the budget allows a disruption.
 async fn spend(api: &Api, snapshot: &Snapshot, pod: &Entry, budget: &Entry, dry_run: bool) -> Result<(), Spent> {
     let at = disruption::key(&budget.key);
     let lease = snapshot.get(&at);
@@ -159,7 +160,7 @@ async fn spend(api: &Api, snapshot: &Snapshot, pod: &Entry, budget: &Entry, dry_
     Ok(())
 }
 
-/// Says why a budget allows no disruption now.
+/// Returns the reason why a budget allows no disruption now, if any.
 fn why_not(budget: &Value, ledger: &Ledger) -> Option<String> {
     let (name, status) = (budget["metadata"]["name"].as_str().unwrap_or_default(), &budget["status"]);
     let count = |name: &str| status[name].as_i64().unwrap_or_default();

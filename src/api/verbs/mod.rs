@@ -1,4 +1,4 @@
-//! What can be done with objects.
+//! Handlers for the API verbs.
 
 mod admitted;
 mod apply;

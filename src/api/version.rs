@@ -1,4 +1,4 @@
-//! Which version is served.
+//! The `/version` endpoint.
 
 use serde_json::{Value, json};
 
@@ -6,12 +6,12 @@ use serde_json::{Value, json};
 const MAJOR: &str = "1";
 const MINOR: &str = "33";
 
-/// Returns the version as clients and `kubectl get nodes` show it: of the API served, and ours.
+/// Returns the version that clients and `kubectl get nodes` show: the Kubernetes version with Skein's appended.
 pub fn git_version() -> String {
     format!("v{MAJOR}.{MINOR}.0+skein{}", env!("CARGO_PKG_VERSION"))
 }
 
-/// Returns the answer of `/version`. Clients decide by `gitVersion` which of their builds to run.
+/// Returns the `/version` document. Clients use `gitVersion` to choose which of their builds to run.
 pub fn document() -> Value {
     json!({
         "major": MAJOR,
@@ -30,7 +30,7 @@ pub fn document() -> Value {
     })
 }
 
-/// `linux/amd64`, in Go's words.
+/// Returns the platform in Go's notation, such as `linux/amd64`.
 fn platform() -> String {
     let arch = match std::env::consts::ARCH {
         "x86_64" => "amd64",

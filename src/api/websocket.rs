@@ -1,4 +1,4 @@
-//! The WebSockets of sessions: how many there may be, how they begin and end.
+//! WebSocket helpers for sessions: the session limit, the upgrade and the closing handshake.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,36 +14,36 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::state::{Api, MAX_SESSIONS};
 use super::status::Status;
 
-/// The most bytes of a message; client-go sends 32 KiB and one.
+/// Maximum message size in bytes. client-go sends up to 32 KiB plus one byte.
 const MAX_MESSAGE: usize = 4 << 20;
-/// How long a client may take to answer that a WebSocket is closed.
+/// Time that a client gets to reply to a Close frame.
 const FAREWELL: Duration = Duration::from_secs(5);
 
-/// Takes a place among the sessions.
+/// Acquires a session permit.
 ///
 /// # Errors
-/// 503 if all are taken.
+/// 503 if none is left.
 pub fn room(api: &Api) -> Result<OwnedSemaphorePermit, Status> {
     let busy = |_| Status::unavailable(format!("this node has {MAX_SESSIONS} sessions already"));
     Arc::clone(&api.sessions).try_acquire_owned().map_err(busy)
 }
 
-/// Makes the answer to a request that wants a WebSocket in one of these forms.
+/// Prepares a WebSocket upgrade with one of `protocols`.
 ///
 /// # Errors
-/// 400 if it does not.
+/// 400 if the request is not an upgrade or offers none of them.
 pub async fn upgrade(mut head: Parts, protocols: &[&'static str]) -> Result<WebSocketUpgrade, Status> {
     let socket = WebSocketUpgrade::from_request_parts(&mut head, &()).await;
     let socket = socket.map_err(|_| Status::bad_request("Upgrade request required"))?;
     let socket = socket.protocols(protocols.iter().copied());
     if socket.selected_protocol().is_none() {
-        let message = format!("the client and the server have no protocol in common; offered are {protocols:?}");
+        let message = format!("the client and the server have no protocol in common; the server supports {protocols:?}");
         return Err(Status::bad_request(message));
     }
     Ok(socket.max_message_size(MAX_MESSAGE).max_frame_size(MAX_MESSAGE))
 }
 
-/// Makes a message on a channel.
+/// Builds a message for `channel`.
 pub fn message(channel: u8, bytes: &[u8]) -> Message {
     let mut whole = BytesMut::with_capacity(1 + bytes.len());
     whole.put_u8(channel);
@@ -51,11 +51,11 @@ pub fn message(channel: u8, bytes: &[u8]) -> Message {
     Message::Binary(whole.freeze())
 }
 
-/// Ends a WebSocket (RFC 6455, 7.1.1): each side says Close, and only then is the connection closed. What a client says
-/// until then is read, or it would find its connection reset before it has read to the end.
+/// Performs the closing handshake (RFC 6455, 7.1.1): both sides send Close before the connection is closed. The
+/// client's messages are drained meanwhile, or it could get a reset before reading all output.
 pub async fn close(mut sink: SplitSink<WebSocket, Message>, mut stream: SplitStream<WebSocket>) {
     let close = CloseFrame { code: close_code::NORMAL, reason: "".into() };
-    // Where the client was the first to say it, it has its answer once the stream has ended.
+    // If the client sent Close first, it has its reply once the stream ends.
     let said = async { drop(sink.send(Message::Close(Some(close))).await) };
     let answered = async { while let Some(Ok(_)) = stream.next().await {} };
     let _ = tokio::time::timeout(FAREWELL, async { tokio::join!(said, answered) }).await;

@@ -1,4 +1,5 @@
-//! Who may: every route and verb with no, bad and too narrow credentials; tokens; acting for others; giving away rights.
+//! Tests of access control: every route and verb with missing, invalid and insufficient credentials; tokens;
+//! impersonation; privilege escalation.
 
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ fn jane() -> User {
 }
 
 impl Cluster {
-    /// Makes a ClusterRole of these rules, or changes it.
+    /// Creates or updates a ClusterRole with these rules.
     pub(super) async fn role(&self, name: &str, rules: &Value) {
         let role = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole",
             "metadata": {"name": name}, "rules": rules});
@@ -26,7 +27,7 @@ impl Cluster {
         }
     }
 
-    /// Binds a ClusterRole to a user, everywhere.
+    /// Binds a ClusterRole to a user cluster-wide.
     pub(super) async fn bind(&self, user: &str, role: &str) {
         let group = "rbac.authorization.k8s.io";
         let binding = json!({"apiVersion": format!("{group}/v1"), "kind": "ClusterRoleBinding",
@@ -43,7 +44,7 @@ impl Cluster {
         self.bind(user, "view").await;
     }
 
-    /// Makes a ServiceAccount and returns a token of it that lives so long, counted from `age` ago.
+    /// Creates a ServiceAccount and returns a token for it, issued `age` ago and valid for `life`.
     async fn token(&self, name: &str, age: Duration, life: Duration) -> String {
         let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": name}});
         self.post("/api/v1/namespaces/default/serviceaccounts", &account).await;
@@ -61,7 +62,7 @@ impl Cluster {
     }
 }
 
-/// A request that can be made of the API: method, path, and the right that it takes.
+/// An API endpoint: method, path, and the RBAC rule that it requires.
 struct Door {
     method: Method,
     path: String,
@@ -78,7 +79,7 @@ fn method(verb: &str) -> Method {
     }
 }
 
-/// All that discovery lists, and every path that is no resource.
+/// Returns every endpoint in discovery, and every non-resource path.
 fn doors() -> Vec<Door> {
     let mut doors = Vec::new();
     for (group, version) in builtin::group_versions() {
@@ -116,7 +117,7 @@ fn doors() -> Vec<Door> {
     doors
 }
 
-/// Paths that are no resources.
+/// Non-resource paths.
 const PATHS: &[(&str, &str)] = &[
     ("GET", "/"),
     ("GET", "/api"),
@@ -134,7 +135,7 @@ const PATHS: &[(&str, &str)] = &[
     ("GET", "/nothing/is/here"),
 ];
 
-/// Paths that anybody may see.
+/// Paths that need no authentication.
 const OPEN: &[&str] = &["/healthz", "/livez", "/readyz", "/version"];
 
 fn request(door: &Door) -> axum::http::request::Builder {
@@ -152,7 +153,7 @@ async fn every_door_opens_to_its_own_right_and_to_no_other() {
     cluster.bind("jane", "key").await;
     let expired = cluster.token("robot", Duration::from_secs(7200), Duration::from_secs(3600)).await;
     let doors = doors();
-    assert!(doors.len() > 120, "{} doors", doors.len());
+    assert!(doors.len() > 120, "{} endpoints", doors.len());
     for door in &doors {
         let name = format!("{} {}", door.method, door.path);
         let plain = || request(door).body(Body::from("{}")).unwrap();
@@ -161,11 +162,11 @@ async fn every_door_opens_to_its_own_right_and_to_no_other() {
         assert!(nobody.1["message"].as_str().unwrap().contains("\"system:anonymous\" cannot"), "{}", nobody.1);
         assert_eq!(cluster.ask_as(None, with_token(door, &expired)).await.0, 401, "{name}, expired");
         assert_eq!(cluster.ask_as(None, with_token(door, "rubbish")).await.0, 401, "{name}, rubbish");
-        // Made anew: some of the doors have deleted all accounts, or all bindings.
+        // Recreate these, since some endpoints delete all accounts or bindings.
         cluster.bind("jane", "key").await;
         let robot = cluster.token("robot", Duration::ZERO, Duration::from_secs(3600)).await;
         assert_eq!(cluster.ask_as(None, with_token(door, &robot)).await.0, 403, "{name}, without a role");
-        // A right to something else.
+        // A permission for something else.
         let mut other = door.rule.clone();
         other[0]["verbs"] = json!(["other"]);
         cluster.role("key", &other).await;
@@ -298,7 +299,7 @@ async fn a_token_is_made_and_proves_its_account_until_that_is_gone() {
         (&json!(true), &cluster.get(&format!("{accounts}/robot")).await.1["metadata"]["uid"])
     );
     assert_eq!(review(json!({"token": token, "audiences": ["else"]})).await["authenticated"], false);
-    // One for somebody else does not open this API.
+    // A token for another audience is not accepted by this API.
     let (_, made) = cluster.post(&path, &ask(json!({"audiences": ["vault"]}))).await;
     let elsewhere = made["status"]["token"].as_str().unwrap().to_owned();
     assert_eq!(cluster.ask_as(None, as_robot(&elsewhere)).await.0, 401);
@@ -306,7 +307,7 @@ async fn a_token_is_made_and_proves_its_account_until_that_is_gone() {
 
     assert_eq!(cluster.delete(&format!("{accounts}/robot"), &Value::Null).await.0, 200);
     assert_eq!(cluster.ask_as(None, as_robot(&token)).await.0, 401);
-    // Another account of the name is another account.
+    // Recreating the account does not revive the token.
     assert_eq!(cluster.post(accounts, &account).await.0, 201);
     assert_eq!(cluster.ask_as(None, as_robot(&token)).await.0, 401);
 }
@@ -353,7 +354,7 @@ async fn acting_for_others_is_a_right_of_its_own() {
     cluster.bind_view("jane").await;
     let bob = User { name: "bob".into(), ..User::default() };
     assert_eq!(ask(&admin(), &[("impersonate-user", "jane")]).await.0, 200);
-    assert_eq!(ask(&admin(), &[("impersonate-user", "john")]).await.0, 403, "as little as john may");
+    assert_eq!(ask(&admin(), &[("impersonate-user", "john")]).await.0, 403, "limited to john's permissions");
     assert_eq!(ask(&admin(), &[("impersonate-user", "john"), ("impersonate-group", ADMINS)]).await.0, 200);
     let (code, status) = ask(&bob, &[("impersonate-user", "jane")]).await;
     let words = "users \"jane\" is forbidden: User \"bob\" cannot impersonate resource \"users\" in API group \"\" at \
@@ -367,7 +368,7 @@ async fn acting_for_others_is_a_right_of_its_own() {
     for (name, value) in [("impersonate-group", ADMINS), ("impersonate-uid", "7"), ("impersonate-extra-scopes", "all")]
     {
         assert_eq!(ask(&bob, &[("impersonate-user", "jane"), (name, value)]).await.0, 403, "{name}");
-        assert_eq!(ask(&admin(), &[(name, value)]).await.0, 400, "{name} of nobody");
+        assert_eq!(ask(&admin(), &[(name, value)]).await.0, 400, "{name} without a user");
     }
     let robot = [("impersonate-user", "system:serviceaccount:default:robot")];
     assert_eq!(ask(&bob, &robot).await.0, 403);

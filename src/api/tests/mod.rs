@@ -1,4 +1,4 @@
-//! The API over a node's loop that does only what these tests look at. The real node's are in `tests/`.
+//! Tests of the API against a minimal fake event loop. Tests against a real node are in `tests/`.
 
 mod access;
 mod admission;
@@ -37,14 +37,14 @@ use crate::trust::{ADMINS, Issuer, User};
 
 use super::{Api, Tokens};
 
-/// An API and the loop behind it.
+/// An API and its fake event loop.
 struct Cluster {
     api: Arc<Api>,
     handle: Handle,
     shutdown: CancellationToken,
 }
 
-/// Logs that tell what was asked for.
+/// Fake logs that echo the request.
 pub(super) struct FakeLogs;
 
 impl Logs for FakeLogs {
@@ -68,7 +68,7 @@ impl Sessions for FakeLogs {
     }
 }
 
-/// The member whose API it is.
+/// Returns the token issuer of the member under test.
 fn issuer() -> Issuer {
     Issuer::new(SigningKey::from_bytes(&[7; 32]))
 }
@@ -78,12 +78,12 @@ fn admin() -> User {
 }
 
 impl Cluster {
-    /// Makes a cluster with the namespace `default`.
+    /// Creates a cluster with the namespace `default`.
     async fn new() -> Self {
         Self::with_patience(super::watch::PATIENCE).await
     }
 
-    /// Makes one that cuts off watches which are not read for so long.
+    /// Creates a cluster that closes watches that are not read for `stall_timeout`.
     async fn with_patience(patience: Duration) -> Self {
         let (handle, door) = door(fake::empty());
         tokio::spawn(fake::run(door));
@@ -101,7 +101,7 @@ impl Cluster {
         self.api.answer(request, Some(&admin())).await
     }
 
-    /// Sends a request as a user of a certificate, or as nobody; returns code and document, of a watch the code alone.
+    /// Sends a request as `user` or anonymously. Returns the status code and JSON body, or only the code for a watch.
     async fn ask_as(&self, user: Option<&User>, request: Request<Body>) -> (u16, Value) {
         let endless = request.uri().query().is_some_and(|query| query.contains("watch"));
         let response = self.api.answer(request, user).await;
@@ -114,7 +114,7 @@ impl Cluster {
         (code, serde_json::from_slice(&bytes).unwrap_or_default())
     }
 
-    /// Sends a request with headers and returns code and text.
+    /// Sends a request with headers and returns the status code and body.
     async fn send(&self, method: Method, path: &str, headers: &[(&str, &str)], body: &str) -> (u16, String) {
         let mut request = Request::builder().method(method).uri(path);
         for (name, value) in headers {
@@ -143,7 +143,7 @@ impl Cluster {
         self.json(Method::PUT, path, &[("content-type", "application/json")], &body.to_string()).await
     }
 
-    /// Patches; `form` is `merge`, `json` or `strategic-merge`.
+    /// Sends a PATCH. `form` is `merge`, `json` or `strategic-merge`.
     async fn patch(&self, form: &str, path: &str, body: &Value) -> (u16, Value) {
         let media = format!("application/{}+json", if form == "json" { "json-patch" } else { form });
         let media = media.replace("merge+json", "merge-patch+json");
@@ -155,7 +155,7 @@ impl Cluster {
         self.json(Method::DELETE, path, &[("content-type", "application/json")], &body).await
     }
 
-    /// Makes a ConfigMap in `default`, labelled `app: LABEL`.
+    /// Creates a ConfigMap in `default` with the label `app: LABEL`.
     async fn config_map(&self, name: &str, label: &str) -> Value {
         let (code, made) = self.post(MAPS, &config_map(name, label)).await;
         assert_eq!(code, 201, "{made}");

@@ -1,4 +1,4 @@
-//! The options that all writes share, as they are read and as webhooks see them.
+//! The options common to all writes: parsing, and their form for webhooks.
 
 use axum::http::{HeaderMap, header};
 use jiff::Timestamp;
@@ -10,22 +10,22 @@ use crate::api::params::Params;
 use crate::api::status::Status;
 use crate::object::write::{By, FieldValidation, Part};
 
-/// The most bytes of a field manager's name.
+/// Maximum length of a field manager's name in bytes.
 const MAX_MANAGER: usize = 128;
 
-/// The options that all writes share.
+/// The options common to all writes.
 pub struct Options {
     pub(super) dry_run: bool,
     pub(super) validation: FieldValidation,
-    /// Who writes, for the object's managed fields.
+    /// The field manager, for `managedFields`.
     manager: String,
 }
 
 impl Options {
-    /// Reads them; `kind` is what `meta.k8s.io/v1` calls them.
+    /// Parses the options. `kind` is their type in `meta.k8s.io/v1`.
     ///
     /// # Errors
-    /// 422 for what is none of upstream's.
+    /// 422 for an invalid value.
     pub fn parse(kind: &'static str, headers: &HeaderMap, params: &Params) -> Result<Self, Status> {
         let validation = match params.text("fieldValidation") {
             None | Some("Warn") => FieldValidation::Warn,
@@ -52,20 +52,20 @@ impl Options {
         Ok(Self { dry_run: body::dry_run(kind, params, &[])?, validation, manager })
     }
 
-    /// Says who writes a part, for the object's managed fields.
+    /// Returns the `managedFields` attribution for a write of `part`.
     pub fn by(&self, part: Part) -> By<'_> {
         let now = Timestamp::from_microsecond(now().0).unwrap_or_default();
         By { manager: &self.manager, subresource: part.subresource(), now }
     }
 }
 
-/// Returns the start of a client's name for itself, who is the manager if it names none.
+/// Returns the product name in `User-Agent`, which is the default field manager.
 fn user_agent(headers: &HeaderMap) -> String {
     let agent = headers.get(header::USER_AGENT).and_then(|v| v.to_str().ok()).unwrap_or_default();
     agent.split('/').next().unwrap_or_default().chars().take(MAX_MANAGER).collect()
 }
 
-/// Returns the options of a request as `meta.k8s.io/v1` has them.
+/// Builds a request's options in `meta.k8s.io/v1` format, for webhooks.
 pub fn shown_options(kind: &str, dry_run: bool, manager: Option<&str>) -> Value {
     let mut options = json!({"kind": kind, "apiVersion": "meta.k8s.io/v1"});
     if dry_run {

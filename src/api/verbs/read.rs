@@ -1,4 +1,4 @@
-//! get, list and watch, all from a snapshot.
+//! The get, list and watch verbs, all served from snapshots.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,13 +19,13 @@ use crate::ids::Revision;
 use crate::object::{Key, Kind, json};
 use crate::store::{Entry, Snapshot};
 
-/// How long a read waits for a revision that is not shown yet.
+/// Maximum time that a read waits for a requested revision to become visible.
 const FRESH_WITHIN: Duration = Duration::from_secs(3);
 
-/// Answers with one object.
+/// Serves one object.
 ///
 /// # Errors
-/// 404 if it is not there.
+/// 404 if it does not exist.
 pub async fn get(api: &Api, key: &Key, headers: &HeaderMap, params: &Params) -> Result<Response<Body>, Status> {
     let lens = api.lens(key.kind, headers, params)?;
     let snapshot = fresh(api, params.revision()?).await?;
@@ -33,10 +33,10 @@ pub async fn get(api: &Api, key: &Key, headers: &HeaderMap, params: &Params) -> 
     Ok(lens.object(StatusCode::OK, entry))
 }
 
-/// Answers with an object's replica count, as a Scale.
+/// Serves an object's Scale.
 ///
 /// # Errors
-/// 404 if the object is not there.
+/// 404 if the object does not exist.
 pub fn scale(api: &Api, key: &Key, headers: &HeaderMap) -> Result<Response<Body>, Status> {
     let form = negotiate(headers, WHOLE)?.form;
     let lens = api.lens(key.kind, &HeaderMap::new(), &Params::default())?;
@@ -45,10 +45,10 @@ pub fn scale(api: &Api, key: &Key, headers: &HeaderMap) -> Result<Response<Body>
     Ok(answer::document(form, StatusCode::OK, json::write(&lens.rules().scale(&lens.value(entry)))))
 }
 
-/// Answers with a list, or with a watch if that is asked for.
+/// Serves a list, or a watch if requested.
 ///
 /// # Errors
-/// 400 and 422 for parameters that make no sense, 410 if the asked revision is forgotten.
+/// 400 or 422 for invalid parameters, 410 if the requested revision has been compacted.
 pub async fn collection(
     api: &Api,
     kind: &'static Kind,
@@ -83,7 +83,7 @@ async fn list(api: &Api, scope: &Scope, lens: Lens, params: &Params) -> Result<R
     Ok(lens.list(&chunk.meta, chunk.entries.iter().map(|e| &**e)))
 }
 
-/// Some items of a list, and where it goes on.
+/// One page of a list and its continue metadata.
 struct Chunk {
     entries: Vec<Arc<Entry>>,
     meta: ListMeta,
@@ -93,7 +93,7 @@ fn chunk(snapshot: &Snapshot, scope: &Scope, last: Option<&Key>, limit: Option<u
     let all = scope.filter.select(snapshot, scope.kind, scope.namespace.as_deref());
     let mut rest = all.skip_while(|e| last.is_some_and(|last| e.key <= *last));
     let entries: Vec<_> = rest.by_ref().take(limit.unwrap_or(usize::MAX)).cloned().collect();
-    // With a selector upstream does not count; and to look for one more is enough.
+    // Upstream omits the count when there is a selector, so one more item is enough to check.
     let remaining = if scope.filter.is_everything() { rest.count() } else { usize::from(rest.next().is_some()) };
     let mut meta = ListMeta { revision: snapshot.revision(), ..ListMeta::default() };
     if remaining > 0 {
@@ -103,7 +103,7 @@ fn chunk(snapshot: &Snapshot, scope: &Scope, last: Option<&Key>, limit: Option<u
     Chunk { entries, meta }
 }
 
-/// The snapshot of the list that is to go on.
+/// Returns the snapshot that a continue token refers to.
 fn continued(api: &Api, token: &Token, params: &Params) -> Result<Snapshot, Status> {
     if params.revision()?.is_some_and(|r| r.0 > 0) {
         return Err(Status::bad_request("specifying resource version is not allowed when using continue"));
@@ -117,7 +117,7 @@ fn continued(api: &Api, token: &Token, params: &Params) -> Result<Snapshot, Stat
     api.lists.find(token.revision(), Instant::now()).ok_or_else(|| Status::expired(gone))
 }
 
-/// The snapshot that `resourceVersion` and `resourceVersionMatch` ask for.
+/// Returns the snapshot selected by `resourceVersion` and `resourceVersionMatch`.
 async fn asked(api: &Api, params: &Params) -> Result<Snapshot, Status> {
     let invalid = |message: &str| Err(Status::invalid_options("ListOptions", "resourceVersionMatch", message));
     let asked = params.revision()?;
@@ -144,8 +144,8 @@ fn exact(api: &Api, revision: Revision) -> Result<Snapshot, Status> {
     api.lists.find(revision, Instant::now()).ok_or_else(gone)
 }
 
-/// A snapshot that is at least as new as `asked`, waiting a little for it. Another node's number says nothing of what
-/// this one has: whoever brings one reads anew.
+/// Returns a snapshot at least as new as `requested`, waiting briefly for it. Revisions from different nodes are not
+/// comparable, so a client that sends another node's gets a 410 and must relist.
 async fn fresh(api: &Api, asked: Option<Revision>) -> Result<Snapshot, Status> {
     let asked = asked.unwrap_or_default();
     let mut snapshots = api.handle.snapshots();

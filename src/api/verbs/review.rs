@@ -1,6 +1,6 @@
-//! Questions that are asked by creating an object which nobody keeps: who am I, may I, and whose token is this?
+//! Review kinds: SelfSubjectReview, TokenReview, and the access and rules reviews. They are created but never stored.
 //!
-//! They are answered by the rules that requests are held to.
+//! They are evaluated by the same rules as real requests.
 
 use std::collections::BTreeMap;
 
@@ -24,10 +24,10 @@ use crate::trust::service_account::ISSUER;
 
 use super::options::Options;
 
-/// Answers a question of `user`.
+/// Evaluates a review.
 ///
 /// # Errors
-/// What is wrong with the body.
+/// Fails if the body is invalid.
 pub async fn create(
     api: &Api,
     review: &'static Review,
@@ -36,7 +36,7 @@ pub async fn create(
 ) -> Result<Response<Body>, Status> {
     let form = negotiate(&call.head.headers, WHOLE)?.form;
     let options = Options::parse("CreateOptions", &call.head.headers, &call.params)?;
-    let shape = schema::definition(review.definition).expect("every review is in the schema; a test looks");
+    let shape = schema::definition(review.definition).expect("every review is in the schema; a test checks this");
     let target = Target { group: review.group, version: review.version, kind: review.kind, shape };
     let user = call.who.clone();
     let decoded = read(&target, &options, call).await?;
@@ -49,7 +49,7 @@ pub async fn create(
     Ok(warn(answer::document(form, StatusCode::CREATED, text::write(&object)), &decoded.warnings))
 }
 
-/// Reads a body that is no object of the store.
+/// Decodes the body of a kind that is not stored.
 pub(super) async fn read(target: &Target, options: &Options, call: Call) -> Result<Decoded, Status> {
     let headers = &call.head.headers;
     let bytes = body::read(headers, call.body).await?;
@@ -111,7 +111,7 @@ fn whose(api: &Api, spec: &Value) -> Result<Value, Status> {
     })
 }
 
-/// Whom a token is for: the API, unless others are named.
+/// Returns the given audiences, defaulting to the API server's.
 pub(super) fn audiences(given: &Value) -> Vec<String> {
     let given = given.as_array().into_iter().flatten().filter_map(Value::as_str).map(str::to_owned);
     let given: Vec<String> = given.collect();

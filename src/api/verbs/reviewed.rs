@@ -1,4 +1,4 @@
-//! What the cluster's own controllers make, once admission webhooks, LimitRanges and quotas have had their say.
+//! Admission of objects created by built-in controllers: webhooks, LimitRanges and quotas.
 
 use serde_json::Value;
 
@@ -14,16 +14,16 @@ use crate::trust::User;
 
 use super::options::shown_options;
 
-/// The groups of the controllers' ServiceAccounts, all of one namespace.
+/// The groups of the controllers' ServiceAccounts, which are all in `kube-system`.
 const GROUPS: [&str; 3] = ["system:serviceaccounts", "system:serviceaccounts:kube-system", "system:authenticated"];
 
 impl Api {
-    /// Has admission webhooks look at what one of the cluster's own controllers wants to make. Returns it as they want it.
+    /// Runs admission on an object that a built-in controller creates. Returns the change with any mutations.
     ///
     /// # Errors
-    /// What one of them says, or that one does not answer: one sentence, as a client is told.
+    /// The message that a client would get for the denial or webhook failure.
     pub async fn review(&self, review: Review) -> Result<Change, String> {
-        // One controller may want hundreds of pods at once.
+        // Limit concurrency, since one controller may create hundreds of pods at once.
         let _place = self.reviews.acquire().await.map_err(|_| "the agent is shutting down".to_owned())?;
         let late = || Status::timeout("request did not complete within the allotted timeout");
         let answer = tokio::time::timeout(REQUEST_TIMEOUT, reviewed(self, review)).await;

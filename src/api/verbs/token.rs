@@ -1,4 +1,4 @@
-//! `serviceaccounts/token`: a token for whoever may ask for it.
+//! The `serviceaccounts/token` subresource (TokenRequest).
 
 use std::time::Duration;
 
@@ -26,11 +26,11 @@ const GROUP: &str = "authentication.k8s.io";
 const KIND: &str = "TokenRequest";
 const TOKEN: Action = Action { subresource: "token", group: GROUP, kind: KIND };
 
-/// Makes a token for the ServiceAccount at `key`.
+/// Issues a token for the ServiceAccount at `key`.
 ///
 /// # Errors
-/// 404 without the account, or what the token shall be bound to; 422 for a life that is too short; 503 if this API makes
-/// no tokens.
+/// 404 if the account or the bound object does not exist; 422 for an invalid lifetime; 503 if this API has no token
+/// issuer.
 pub async fn create(api: &Api, key: &Key, call: Call) -> Result<Response<Body>, Status> {
     let form = negotiate(&call.head.headers, WHOLE)?.form;
     let options = Options::parse("CreateOptions", &call.head.headers, &call.params)?;
@@ -50,7 +50,7 @@ pub async fn create(api: &Api, key: &Key, call: Call) -> Result<Response<Body>, 
     let account = view.get(key).ok_or_else(|| Status::not_found(key))?;
     let mut object = admitted.object;
     let life = life(&object["spec"]["expirationSeconds"], key)?;
-    let tokens = api.tokens.as_ref().ok_or_else(|| Status::unavailable("this API makes no tokens"))?;
+    let tokens = api.tokens.as_ref().ok_or_else(|| Status::unavailable("this API server does not issue tokens"))?;
     let kubernetes = bound(&view, account, &object["spec"]["boundObjectRef"])?;
     let audiences = audiences(&object["spec"]["audiences"]);
     let claims = Claims::new(tokens.issuer.id(), kubernetes, audiences.clone(), now, Some(life));
@@ -85,7 +85,7 @@ fn life(asked: &Value, key: &Key) -> Result<Duration, Status> {
     Ok(life.min(LONGEST))
 }
 
-/// Reads what the token shall be bound to, and writes who it is for.
+/// Resolves `boundObjectRef` and builds the token's `kubernetes.io` claims.
 fn bound(view: &Snapshot, account: &Entry, reference: &Value) -> Result<Kubernetes, Status> {
     let of = |entry: &Entry| Bound { name: entry.key.name.clone(), uid: entry.uid.to_string() };
     let mut kubernetes = Kubernetes {

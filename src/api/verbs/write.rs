@@ -1,4 +1,5 @@
-//! create, update and patch: read what is there, compute what shall be, commit it if nothing came between.
+//! The create, update and patch verbs, with optimistic concurrency: read the object, compute the new one, and commit it
+//! if nothing changed in between.
 
 use axum::body::Body;
 use axum::http::{Method, Response, StatusCode};
@@ -20,13 +21,13 @@ use super::apply::apply;
 use super::commit::{ATTEMPTS, SHOWN_WITHIN, change_of, commit_new, open, shown};
 use super::options::{Options, shown_options};
 
-/// How often a generated name is drawn anew because it is taken.
+/// Maximum number of attempts to generate an unused name.
 const NAMES: usize = 8;
 
-/// Makes an object.
+/// Creates an object.
 ///
 /// # Errors
-/// What is wrong with the body, or why the store refuses.
+/// Fails if the body is invalid or the store rejects the object.
 pub async fn create(api: &Api, kind: &'static Kind, namespace: &str, call: Call) -> Result<Response<Body>, Status> {
     let (headers, params) = (&call.head.headers, &call.params);
     let lens = api.lens(kind, headers, params)?;
@@ -54,11 +55,11 @@ pub async fn create(api: &Api, kind: &'static Kind, namespace: &str, call: Call)
     unreachable!("the last attempt returns")
 }
 
-/// Replaces (PUT) or patches (PATCH) an object or a part of it.
+/// Replaces (PUT) or patches (PATCH) an object or subresource.
 ///
 /// # Errors
-/// 404 if it is not there, 409 if it is not as the client assumed, 415 for a form that is not read, and what is wrong
-/// with the body.
+/// 404 if it does not exist, 409 if a precondition fails, 415 for an unsupported media type, or an error for an invalid
+/// body.
 pub async fn change(api: &Api, key: &Key, part: Part, call: Call) -> Result<Response<Body>, Status> {
     let (headers, params) = (&call.head.headers, &call.params);
     let media = body::media_type(headers);
@@ -95,8 +96,8 @@ fn patch_type(media: &str) -> Result<PatchType, Status> {
     })
 }
 
-/// Changes an object by computing it anew from what is shown, until nothing comes between. A client that names a
-/// revision is told when it is not the object's; one that does not never notices.
+/// Recomputes the update from the latest snapshot until it commits without a conflict. A client that specifies a stale
+/// revision gets a 409; for others, the retries are invisible.
 async fn modify(
     request: &Request<'_>,
     key: &Key,
@@ -117,8 +118,8 @@ async fn modify(
         let change = change_of(key.stored(), part, entry, written.object);
         match api.handle.commit_for(&who.name, change, options.dry_run).await {
             Ok(committed) => return Ok((committed, written.warnings)),
-            // What came between may be accepted but not durable yet, hence not shown: wait for it, if only for a
-            // while. Then the object is looked at again.
+            // The conflicting change may be accepted but not yet durable, and so not visible. Wait briefly for it, then
+            // retry.
             Err(Rejected::Stale { .. }) => drop(tokio::time::timeout(SHOWN_WITHIN, snapshots.changed()).await),
             Err(other) => return Err(other.into()),
         }

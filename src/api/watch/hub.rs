@@ -1,7 +1,7 @@
-//! Looks at what happens once for all watchers and wakes those it concerns.
+//! Dispatches events to watchers from a single task.
 //!
-//! A thousand watchers that all woke at each of five hundred writes a second would keep a core busy to find that nothing
-//! concerns them. Here one task tries each event on each watcher's scope, some hundred nanoseconds each.
+//! Waking a thousand watchers for each of five hundred writes per second would use a whole core just to discard events.
+//! Instead, one task tests each event against each watcher's scope, at a few hundred nanoseconds per test.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -17,7 +17,7 @@ use crate::store::Snapshot;
 use super::options::{Scope, Start};
 use super::watcher::Watcher;
 
-/// Watchers by what they watch.
+/// Watchers by kind.
 type Watchers = BTreeMap<&'static Kind, Vec<Weak<Watcher>>>;
 
 /// All watches of an API.
@@ -28,26 +28,26 @@ pub struct Hub {
 }
 
 impl Hub {
-    /// Makes a hub that cuts off who reads nothing for as long as `patience`.
+    /// Creates a hub that closes watches that are not read for `stall_timeout`.
     pub fn new(snapshots: Receiver<Snapshot>, patience: Duration) -> Self {
         Self { snapshots, watchers: Mutex::default(), patience }
     }
 
-    /// Begins a watch.
+    /// Registers a new watch.
     pub fn begin(&self, scope: Scope, start: Start, mark_initial_end: bool) -> Arc<Watcher> {
         let kind = scope.kind;
         let watcher = Arc::new(Watcher::new(scope, start, mark_initial_end, self.snapshots.clone()));
         let mut watchers = self.watchers();
         let of_kind = watchers.entry(kind).or_default();
         if of_kind.len() == of_kind.capacity() {
-            // Before it takes more room, what is gone makes some.
+            // Drop dead entries before the vector grows.
             of_kind.retain(|watcher| watcher.strong_count() > 0);
         }
         of_kind.push(Arc::downgrade(&watcher));
         watcher
     }
 
-    /// Wakes watchers until `shutdown` or the last snapshot.
+    /// Wakes watchers until `shutdown` or until the snapshot channel closes.
     pub async fn run(self: Arc<Self>, shutdown: CancellationToken) {
         let mut snapshots = self.snapshots.clone();
         let mut seen = snapshots.borrow_and_update().revision();
@@ -87,7 +87,7 @@ impl Hub {
     fn cut_off(&self) {
         self.each(|watcher| {
             if watcher.cut_off(self.patience) {
-                tracing::info!(kind = %watcher.scope.kind, "a watch that is not read is cut off");
+                tracing::info!(kind = %watcher.scope.kind, "closed a watch that the client stopped reading");
             }
         });
     }
@@ -102,7 +102,7 @@ impl Hub {
         self.watchers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns all watches that there are.
+    /// Returns all live watches.
     #[cfg(test)]
     pub fn all(&self) -> Vec<Arc<Watcher>> {
         self.watchers().values().flatten().filter_map(Weak::upgrade).collect()

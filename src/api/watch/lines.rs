@@ -1,4 +1,4 @@
-//! What an event is to a watch, and how it is written.
+//! Converts store events into watch lines and serializes them.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::store::{Entry, Snapshot, TooOld, WatchEvent};
 
 use super::options::Scope;
 
-/// What a line says of an object.
+/// The type of a watch event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Type {
     Added,
@@ -39,7 +39,7 @@ pub enum Line {
 }
 
 impl Line {
-    /// Appends it. `columns` says whether a table describes its columns.
+    /// Appends the line to `out`. `columns` is whether a table includes its column definitions.
     pub(super) fn write(&self, out: &mut Vec<u8>, lens: &Lens, columns: bool) {
         let word = match self {
             Self::Object { kind, .. } => kind.word(),
@@ -65,20 +65,20 @@ impl Line {
     }
 }
 
-/// Returns the objects in `scope` that are there, as added.
+/// Returns an ADDED line for each existing object in `scope`.
 pub(super) fn initial<'a>(scope: &'a Scope, snapshot: &'a Snapshot) -> impl Iterator<Item = Line> + 'a {
     let there = scope.filter.select(snapshot, scope.kind, scope.namespace.as_deref());
     there.map(|e| Line::Object { kind: Type::Added, entry: Arc::clone(e), revision: e.revision })
 }
 
-/// What happened to the objects in `scope` after `cursor`: an object that comes to match is added, one that ceases to
-/// is deleted.
+/// Returns the lines for the events in `scope` after `cursor`. An object that starts to match is ADDED, and one that
+/// stops matching is DELETED.
 pub(super) fn lines(scope: &Scope, snapshot: &Snapshot, cursor: Revision) -> Result<Vec<Line>, TooOld> {
     let events = snapshot.events_since(scope.kind, cursor)?;
     Ok(events.filter(|event| is_here(scope, event)).flat_map(|event| step(scope, event)).collect())
 }
 
-/// Tells whether an event of the scope's kind says anything to it.
+/// Returns whether an event of the scope's kind produces any line for it.
 pub(super) fn concerns(scope: &Scope, event: &WatchEvent) -> bool {
     let matches = |side: &Option<Arc<Entry>>| side.as_ref().is_some_and(|entry| scope.filter.matches(entry));
     is_here(scope, event) && (matches(&event.new) || matches(&event.old))
@@ -95,19 +95,19 @@ fn step(scope: &Scope, event: &WatchEvent) -> Vec<Line> {
         (None, None) => Vec::new(),
         (None, Some(new)) => vec![line(Type::Added, new)],
         (Some(old), None) => vec![line(Type::Deleted, old)],
-        // Another object has taken the name.
+        // The object was replaced by another of the same name.
         (Some(old), Some(new)) if old.uid != new.uid => vec![line(Type::Deleted, old), line(Type::Added, new)],
         (Some(_), Some(new)) => vec![line(Type::Modified, new)],
     }
 }
 
-/// The object as it was last, but with the revision at which it went: clients go on watching from there.
+/// Sets the `resourceVersion` of a deleted object to the revision of its deletion, from which clients resume.
 fn at_revision(mut object: Value, revision: Revision) -> Value {
     object["metadata"]["resourceVersion"] = Value::String(revision.to_string());
     object
 }
 
-/// An object of nothing but a revision: all before it has been sent.
+/// Builds a bookmark: an object with only a revision, up to which everything has been sent.
 fn bookmark(kind: &Kind, revision: Revision, initial_end: bool) -> Value {
     let mut metadata = json!({"resourceVersion": revision.to_string(), "creationTimestamp": null});
     if initial_end {

@@ -1,15 +1,15 @@
-//! Watches: what happens to the objects of a kind, one JSON object a line.
+//! Watches: a stream of changes to the objects of a kind, one JSON object per line.
 //!
-//! A watch keeps no events of its own. It holds a cursor, a revision, and reads on from there in the newest snapshot;
-//! a client that is too slow finds its place forgotten and is told to list again (410). So a thousand idle watches
-//! cost a thousand cursors, and no client can make the server remember for it.
+//! A watch has no event queue of its own. It holds a cursor (a revision) and reads the history from there in the latest
+//! snapshot. If a client is too slow, its cursor is compacted away and it gets a 410 and must relist. A thousand idle
+//! watches therefore cost only a thousand cursors, and no client can make the server buffer for it.
 //!
 //! ```text
-//! snapshot -> hub: whose scope is it in? -> wakes those watchers -> each reads on from its cursor, writes lines
+//! snapshot -> hub: match events to scopes -> wake those watchers -> each reads from its cursor and writes lines
 //! ```
 //!
-//! [`hub`] looks at each event once for all watchers and wakes those it concerns; [`watcher`] is the state of one;
-//! [`lines`] says what an event is to a scope; [`options`] is what was asked for.
+//! [`hub`] examines each event once and wakes the affected watchers. [`watcher`] holds the state of one watch,
+//! [`lines`] converts events for a scope, and [`options`] parses the request.
 
 mod hub;
 mod lines;
@@ -35,17 +35,17 @@ use watcher::{Next, Watcher};
 pub use hub::Hub;
 pub use options::{Options, Scope};
 
-/// How long a watch lasts if the client does not say: between this and twice this, so that clients that came together
-/// do not come back together.
+/// Minimum duration of a watch without `timeoutSeconds`. The actual duration is jittered up to twice this, so that
+/// clients do not reconnect together.
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
-/// How long a watcher may leave unread what waits for it before it is cut off.
+/// Time for which a client may leave events unread before its watch is closed.
 pub const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Events are sent together up to about so many bytes.
+/// Approximate maximum size of a batch of events, in bytes.
 const FRAME: usize = 64 * 1024;
 
-/// Answers with a watch. It ends at its timeout or with `shutdown`, always between two events.
+/// Serves a watch. It ends at its timeout or on `shutdown`, always between two events.
 pub fn watch(hub: &Hub, scope: Scope, options: Options, lens: Lens, shutdown: CancellationToken) -> Response<Body> {
     let reader = Reader::new(hub, scope, options, lens, shutdown);
     let frames = futures_util::stream::unfold(reader, |mut reader| async move {
@@ -55,7 +55,7 @@ pub fn watch(hub: &Hub, scope: Scope, options: Options, lens: Lens, shutdown: Ca
     answer::with_type(StatusCode::OK, "application/json", Body::from_stream(frames))
 }
 
-/// The client's side of a watch: takes lines as fast as they can be sent.
+/// The response side of a watch. Pulls lines as fast as they can be sent.
 struct Reader {
     watcher: Arc<Watcher>,
     lens: Lens,
@@ -64,7 +64,7 @@ struct Reader {
     bookmark_every: Duration,
     next_bookmark: Instant,
     deadline: Instant,
-    /// Whether a table has described its columns yet.
+    /// Whether a table's column definitions have been sent.
     described: bool,
 }
 
@@ -83,7 +83,7 @@ impl Reader {
         }
     }
 
-    /// Waits for the next lines. `None` at the end.
+    /// Waits for the next batch of lines. Returns `None` at the end.
     async fn frame(&mut self) -> Option<Bytes> {
         loop {
             let mut frame = Vec::new();

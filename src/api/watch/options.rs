@@ -1,4 +1,4 @@
-//! What a client asks a watch for: of which objects, from when on, for how long.
+//! Watch parameters: scope, start and timeout.
 
 use std::time::Duration;
 
@@ -8,47 +8,47 @@ use crate::api::status::Status;
 use crate::ids::Revision;
 use crate::object::Kind;
 
-/// How often a watch that allows them gets a bookmark.
+/// Interval between bookmarks for watches that allow them.
 pub const BOOKMARK_EVERY: Duration = Duration::from_secs(60);
 
-/// Where a watch begins.
+/// The starting point of a watch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Start {
-    /// With the objects that are there, each as ADDED.
+    /// The existing objects, each as ADDED.
     Initial,
-    /// With what happens from now on.
+    /// The next change.
     Now,
-    /// With what happened after a revision.
+    /// The first change after a revision.
     After(Revision),
 }
 
-/// What a watch is about.
+/// The objects that a watch covers.
 #[derive(Clone, Debug)]
 pub struct Scope {
     /// The kind.
     pub kind: &'static Kind,
     /// The namespace; `None` for all.
     pub namespace: Option<String>,
-    /// Which objects.
+    /// The label and field selectors.
     pub filter: Filter,
 }
 
-/// What the client asked for.
+/// The parsed watch options.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Options {
     pub(super) start: Start,
     pub(super) bookmarks: bool,
-    /// A bookmark tells when all that was there has been sent.
+    /// Whether a bookmark marks the end of the initial events.
     pub(super) mark_initial_end: bool,
     pub(super) timeout: Option<Duration>,
     pub(super) bookmark_every: Duration,
 }
 
 impl Options {
-    /// Reads the parameters of a watch.
+    /// Parses the parameters of a watch.
     ///
     /// # Errors
-    /// 400 for a malformed value, 422 for values that contradict each other.
+    /// 400 for a malformed value, 422 for conflicting values.
     pub fn parse(params: &Params) -> Result<Self, Status> {
         let invalid = |field, message: &str| Err(Status::invalid_options("ListOptions", field, message));
         let send_initial = params.tristate("sendInitialEvents");
@@ -82,13 +82,13 @@ impl Options {
         })
     }
 
-    /// Has bookmarks sent so often.
+    /// Sets the bookmark interval.
     #[cfg(test)]
     pub fn with_bookmarks_every(self, bookmark_every: Duration) -> Self {
         Self { bookmark_every, ..self }
     }
 
-    /// Tells whether the watch begins with a state that must not be older than the asked revision.
+    /// Returns whether the watch starts with a state that must be at least as new as the requested revision.
     pub fn needs_fresh(&self) -> bool {
         self.start == Start::Initial
     }

@@ -1,4 +1,4 @@
-//! One watch: where it is, what waits for it, whether it is read at all.
+//! The state of one watch: its cursor, pending lines and stall detection.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -17,7 +17,7 @@ use super::options::{Scope, Start};
 
 /// A watch, shared by its reader and the hub.
 pub struct Watcher {
-    /// What it is about.
+    /// The objects that the watch covers.
     pub scope: Scope,
     snapshots: Receiver<Snapshot>,
     state: Mutex<State>,
@@ -25,30 +25,30 @@ pub struct Watcher {
 }
 
 struct State {
-    /// Up to here everything is in `pending`, sent, or of no concern.
+    /// All events up to this revision are in `pending`, sent, or out of scope.
     cursor: Revision,
-    /// Something after the cursor may concern it.
+    /// Whether there may be relevant events after the cursor.
     behind: bool,
-    /// What was read and not sent: at most one reading of the history, or what was there at the beginning.
+    /// Lines not sent yet: at most one read of the history, or the initial objects.
     pending: VecDeque<Line>,
-    /// Since when something waits that nobody takes.
+    /// The time since which lines have been waiting unread.
     waits_since: Option<Instant>,
-    /// No line comes after those pending.
+    /// Whether the watch ends after the pending lines.
     ended: bool,
 }
 
-/// What comes next.
+/// The result of [`Watcher::next`].
 pub enum Next {
     /// A line.
     Line(Line),
-    /// Nothing for now.
+    /// No line is available yet.
     Nothing,
-    /// Nothing ever.
+    /// The watch has ended.
     End,
 }
 
 impl Watcher {
-    /// Makes a watch that begins at `start`.
+    /// Creates a watch that begins at `start`.
     pub fn new(scope: Scope, start: Start, mark_initial_end: bool, snapshots: Receiver<Snapshot>) -> Self {
         let snapshot = snapshots.borrow().clone();
         let mut pending = VecDeque::new();
@@ -77,7 +77,7 @@ impl Watcher {
             self.read_on(&mut state);
         }
         let next = state.pending.pop_front();
-        // Whoever comes is not slow; whether more waits is to be seen.
+        // The client is reading, so restart the stall timer.
         state.waits_since = (!state.pending.is_empty()).then(Instant::now);
         match next {
             Some(line) => Next::Line(line),
@@ -86,7 +86,7 @@ impl Watcher {
         }
     }
 
-    /// Reads what happened between the cursor and now.
+    /// Reads the events between the cursor and the latest snapshot.
     fn read_on(&self, state: &mut State) {
         state.behind = false;
         let snapshot = self.snapshots.borrow().clone();
@@ -99,18 +99,18 @@ impl Watcher {
         }
     }
 
-    /// Waits until it is worth to ask for the next line.
+    /// Waits until a line may be available.
     pub async fn woken(&self) {
         self.wake.notified().await;
     }
 
-    /// Lets no line come after those pending.
+    /// Ends the watch after the pending lines.
     pub fn end(&self) {
         self.state().ended = true;
         self.wake.notify_one();
     }
 
-    /// Says up to where everything was sent.
+    /// Queues a bookmark for the current cursor.
     pub fn bookmark(&self) {
         let mut state = self.state();
         if state.ended {
@@ -121,11 +121,11 @@ impl Watcher {
         state.pending.push_back(Line::Bookmark { revision, initial_end: false });
     }
 
-    /// Takes note of what happened to its kind up to `now`; `None`: more than is remembered.
+    /// Notifies the watch of its kind's events up to `now`. `None` means that the history has been compacted.
     pub fn notice<'a>(&self, mut events: Option<impl Iterator<Item = &'a WatchEvent>>, now: Revision) {
         let mut state = self.state();
         if state.behind || state.ended {
-            // It reads on from where it is anyway.
+            // The watch will read from its cursor anyway, or has ended.
             return;
         }
         if events.as_mut().is_some_and(|events| !events.any(|event| concerns(&self.scope, event))) {
@@ -137,7 +137,7 @@ impl Watcher {
         self.wake.notify_one();
     }
 
-    /// Cuts it off if nobody has taken anything for as long as `patience`, and lets go of what waited. Returns whether
+    /// Ends the watch and drops its pending lines if the client has read nothing for `stall_timeout`. Returns whether
     /// it did.
     pub fn cut_off(&self, patience: Duration) -> bool {
         let mut state = self.state();
@@ -150,13 +150,13 @@ impl Watcher {
         true
     }
 
-    /// Tells whether no line comes after those pending.
+    /// Returns whether the watch ends after the pending lines.
     #[cfg(test)]
     pub fn is_ended(&self) -> bool {
         self.state().ended
     }
 
-    /// Tells how many lines were read for it and not sent.
+    /// Returns the number of pending lines.
     #[cfg(test)]
     pub fn waiting(&self) -> usize {
         self.state().pending.len()

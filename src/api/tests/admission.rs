@@ -1,4 +1,4 @@
-//! Admission fails closed: malformed selectors, missing parameters, and requests that store no object.
+//! Tests that admission fails closed: malformed selectors, missing parameters, and requests that store no object.
 
 use super::*;
 use crate::object::{Key, kinds};
@@ -21,7 +21,7 @@ fn binding() -> Value {
     json!({"metadata": {"name": "guard"}, "spec": {"policyName": "guard", "validationActions": ["Deny"]}})
 }
 
-/// Its Service does not exist, so a call fails without opening a socket.
+/// Builds a webhook configuration. Its Service does not exist, so a call fails without opening a socket.
 fn webhooks(rule: &Value) -> Value {
     json!({"metadata": {"name": "guard"}, "webhooks": [{"name": "guard.test.dev", "admissionReviewVersions": ["v1"],
         "sideEffects": "None", "rules": [rule], "clientConfig": {"service": {"namespace": "default", "name": "none"}}}]})

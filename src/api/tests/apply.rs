@@ -1,4 +1,4 @@
-//! Server-side apply, and who is noted to own what.
+//! Tests of server-side apply and managed fields.
 
 use axum::http::Method;
 use serde_json::json;
@@ -19,7 +19,7 @@ fn map(data: &Value) -> Value {
     json!({"kind": "ConfigMap", "apiVersion": "v1", "metadata": {"name": "a"}, "data": data})
 }
 
-/// Each manager with its operation, and the subresource if there is one.
+/// Returns each manager with its operation and subresource, if any.
 fn managers(object: &Value) -> Vec<String> {
     let entries = object["metadata"]["managedFields"].as_array().into_iter().flatten();
     let text = |v: &Value| v.as_str().unwrap_or_default().to_owned();
@@ -40,7 +40,7 @@ async fn an_apply_makes_then_changes_then_does_nothing() {
         "{made}"
     );
     let (code, again) = cluster.apply(MAP, "fieldManager=me", &map(&json!({"x": "1", "y": "1"}))).await;
-    assert_eq!((code, &again), (200, &made), "not even another version");
+    assert_eq!((code, &again), (200, &made), "the resourceVersion is unchanged too");
     let (code, less) = cluster.apply(MAP, "fieldManager=me", &map(&json!({"x": "2"}))).await;
     assert_eq!((code, &less["data"], &less["metadata"]["uid"]), (200, &json!({"x": "2"}), &made["metadata"]["uid"]));
     assert_eq!(cluster.get(MAP).await.1, less);
@@ -72,7 +72,7 @@ async fn every_write_is_noted_under_its_manager() {
     let cluster = Cluster::new().await;
     let agent = [("content-type", "application/json"), ("user-agent", "curl/8.1 (linux)")];
     let (_, made) = cluster.json(Method::POST, DEPLOYMENTS, &agent, &deployment("web").to_string()).await;
-    assert_eq!(managers(&made), ["curl Update"], "by default what the client calls itself");
+    assert_eq!(managers(&made), ["curl Update"], "the manager defaults to the user agent");
     let put = |query: &str| format!("{WEB}{query}");
     let mut body = made.clone();
     body["spec"]["template"]["spec"]["containers"][0]["image"] = "nginx:2".into();
@@ -145,7 +145,7 @@ async fn what_is_missing_or_stale_is_refused() {
     assert_eq!(cluster.apply(&missing, "fieldManager=me", &map(&json!({}))).await.0, 404, "no such namespace");
 }
 
-/// What kubectl does when an object that it applied on the client's side is applied on the server's.
+/// Replays kubectl's migration of an object from client-side to server-side apply.
 #[tokio::test]
 async fn kubectl_goes_over_from_the_clients_side() {
     let cluster = Cluster::new().await;
@@ -155,7 +155,7 @@ async fn kubectl_goes_over_from_the_clients_side() {
     assert_eq!(cluster.post(&format!("{MAPS}?fieldManager=kubectl-client-side-apply"), &body).await.0, 201);
     let (code, after) = cluster.apply(MAP, "fieldManager=kubectl", &map(&json!({"x": "2"}))).await;
     assert_eq!((code, &after["data"]), (200, &json!({"x": "2", "y": "1"})), "{after}");
-    // It rewrites the entries: what it owned by updates it owns by applies.
+    // kubectl rewrites the entries so that its Update fields become Apply fields.
     let mut entries = after["metadata"]["managedFields"].clone();
     entries[1]["operation"] = "Apply".into();
     entries[1]["manager"] = "kubectl".into();
@@ -164,6 +164,6 @@ async fn kubectl_goes_over_from_the_clients_side() {
     let (code, migrated) = cluster.patch("json", MAP, &merged).await;
     assert_eq!((code, managers(&migrated)), (200, vec!["kubectl Apply".to_owned()]), "{migrated}");
     let (code, last) = cluster.apply(MAP, "fieldManager=kubectl", &map(&json!({"x": "2"}))).await;
-    assert_eq!((code, &last["data"]), (200, &json!({"x": "2"})), "what it applied then and does not now is gone");
+    assert_eq!((code, &last["data"]), (200, &json!({"x": "2"})), "fields that are no longer applied are removed");
     assert_eq!(managers(&last), ["kubectl Apply"]);
 }

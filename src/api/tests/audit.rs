@@ -1,4 +1,4 @@
-//! A client can neither avoid the audit log nor flush it without rights.
+//! Tests that a client can neither evade the audit log nor flush it without permissions.
 
 use super::*;
 use crate::api::Audit;
@@ -23,7 +23,7 @@ async fn a_write_is_logged_although_its_client_disconnects() {
     let (api, admin) = (audited(handle, dir.path()), admin());
     // The server drops the handler when the connection closes, but the node has the write by then.
     tokio::select! {
-        _ = api.answer(create_namespace(), Some(&admin)) => panic!("nobody answers"),
+        _ = api.answer(create_namespace(), Some(&admin)) => panic!("the write should stay pending"),
         write = door.requests.recv() => assert!(write.is_some()),
     }
     drop(api);

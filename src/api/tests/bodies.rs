@@ -1,4 +1,4 @@
-//! Bodies of protobuf, which typed clients send.
+//! Tests of protobuf request bodies, which typed clients send.
 
 use axum::http::Method;
 use serde_json::json;
@@ -10,11 +10,11 @@ const PROTOBUF: &[(&str, &str)] = &[
     ("accept", "application/vnd.kubernetes.protobuf,application/json"),
 ];
 
-/// What `kubectl create configmap cap2 --from-literal=a=b` sends.
+/// The body that `kubectl create configmap cap2 --from-literal=a=b` sends.
 const CONFIG_MAP: &str = "k8s\0\n\x0f\n\x02v1\x12\tConfigMap\x12\x1e\n\x14\n\x04cap2\x12\0\x1a\0\"\0*\x002\08\0B\0\
     \x12\x06\n\x01a\x12\x01b\x1a\0\"\0";
 
-/// DeleteOptions for a group's version: in the background, and only for show.
+/// DeleteOptions tagged `apps/v1`, with background propagation and dry run.
 const DELETE_OPTIONS: &str = "k8s\0\n\x18\n\x07apps/v1\x12\rDeleteOptions\x12\x11\"\nBackground*\x03All";
 
 #[tokio::test]
@@ -23,7 +23,7 @@ async fn an_object_is_made_and_replaced_from_protobuf_and_answered_in_json() {
     let (code, made) = cluster.json(Method::POST, MAPS, PROTOBUF, CONFIG_MAP).await;
     assert_eq!((code, &made["data"], &made["kind"]), (201, &json!({"a": "b"}), &json!("ConfigMap")), "{made}");
     let names: Vec<_> = made["metadata"].as_object().unwrap().keys().cloned().collect();
-    assert!(!names.contains(&"generateName".to_owned()), "what Go leaves out of JSON is not there: {names:?}");
+    assert!(!names.contains(&"generateName".to_owned()), "fields that Go omits from JSON must be absent: {names:?}");
 
     let other = CONFIG_MAP.replace("\x01b", "\x01c");
     let (code, put) = cluster.json(Method::PUT, &format!("{MAPS}/cap2"), PROTOBUF, &other).await;

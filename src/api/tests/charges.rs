@@ -1,5 +1,5 @@
-//! Two nodes that are asked at the same moment, where each hears late of what the other makes: together they never make more than
-//! the quota lets them.
+//! Tests that two nodes serving concurrent creates never exceed a quota together, although each sees the other's
+//! objects late.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::object::quota::{Cost, ledger_of};
 use crate::object::{Key, kinds};
 use crate::store::{Change, Committed, Entry, Precondition, Rejected, Snapshot};
 
-/// What one node shows.
+/// One node's view and quota state.
 struct Node {
     view: Mutex<Snapshot>,
     shown: watch::Sender<Snapshot>,
@@ -38,7 +38,7 @@ impl Node {
     }
 }
 
-/// Decides about Leases, in one order for both nodes, or says that no leader is heard.
+/// Applies Lease writes in one order for both nodes, or rejects them if there is no leader.
 async fn decide(
     mut requests: tokio::sync::mpsc::Receiver<crate::handle::Letter>,
     at: usize,
@@ -71,7 +71,7 @@ async fn decide(
     }
 }
 
-/// Makes two nodes with a quota of so many pods.
+/// Creates two nodes with a quota of `pods` pods.
 fn nodes(pods: usize, leads: bool) -> Arc<[Node; 2]> {
     let mut requests = Vec::new();
     let node = |_| {
@@ -91,7 +91,7 @@ fn nodes(pods: usize, leads: bool) -> Arc<[Node; 2]> {
     nodes
 }
 
-/// Asks a node for a pod, which the other hears of after a while.
+/// Creates a pod through one node. The other node sees it after a delay.
 async fn make(nodes: &[Node; 2], at: usize, number: u8) -> bool {
     let (key, uid) = (Key::new(&POD, "shop", format!("p{number}")), Uid::random([number; 16]));
     let pod = json!({"metadata": {"name": key.name, "uid": uid}, "spec": {"containers": [{"name": "a"}]}});
@@ -113,7 +113,7 @@ async fn two_nodes_never_spend_the_same() {
     let nodes = nodes(10, true);
     let made = join_all((0..60).map(|n| make(&nodes, usize::from(n % 2), n))).await;
     assert_eq!(made.iter().filter(|made| **made).count(), 10);
-    // What goes makes room at once, though its charge is still there.
+    // A deletion frees quota immediately, although its charge is still in the ledger.
     let gone = made.iter().position(|made| *made).unwrap();
     let gone = Key::new(&POD, "shop", format!("p{gone}"));
     assert!(!make(&nodes, 0, 100).await);
@@ -130,5 +130,5 @@ async fn without_a_leader_each_node_goes_by_what_it_sees() {
     nodes.iter().for_each(|node| drop(node.show(&lease, Some(&caretaker))));
     let made = join_all((0..40).map(|n| make(&nodes, 0, n))).await;
     assert_eq!(made.iter().filter(|made| **made).count(), 10, "one node alone does not exceed it either");
-    assert!(!make(&nodes, 1, 100).await, "the other has heard of them");
+    assert!(!make(&nodes, 1, 100).await, "the other node has seen the pods");
 }

@@ -1,4 +1,4 @@
-//! Real sockets on loopback: TLS with and without client certificates, HTTP/1.1 and HTTP/2, and the end.
+//! Tests over real loopback sockets: TLS with and without client certificates, HTTP/1.1 and HTTP/2, and shutdown.
 
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ use super::{Cluster, FakeLogs, MAPS, PODS};
 
 const NAME: &str = "kubernetes";
 
-/// A served cluster and its authority.
+/// A running server and its CA.
 pub(super) struct Served {
     pub(super) cluster: Cluster,
     address: std::net::SocketAddr,
@@ -40,12 +40,12 @@ pub(super) struct Served {
     server: JoinHandle<()>,
 }
 
-/// How a client connects.
+/// A client's TLS settings.
 #[derive(Clone, Copy)]
 struct Client<'a> {
     versions: &'static [&'static SupportedProtocolVersion],
     alpn: &'static [&'static str],
-    /// Who signed the client's certificate; `None` for a client without one.
+    /// The CA that signed the client's certificate; `None` for a client without one.
     signed_by: Option<&'a Authority>,
 }
 
@@ -57,7 +57,7 @@ pub(super) async fn serving(cluster: Cluster) -> Served {
     serving_many(cluster, usize::MAX).await
 }
 
-/// Serves so many connections at once.
+/// Starts a server with a limit of `max_connections`.
 async fn serving_many(cluster: Cluster, room: usize) -> Served {
     let authority = Authority::new(KeyPair::generate().unwrap(), "skein", now()).unwrap();
     let key = KeyPair::generate().unwrap();
@@ -72,7 +72,7 @@ async fn serving_many(cluster: Cluster, room: usize) -> Served {
 }
 
 impl Served {
-    /// Connects as administrator with HTTP/1.1 and asks for a path; what is answered is the caller's to read.
+    /// Connects as admin over HTTP/1.1 and sends a GET. The caller reads the response.
     pub(super) async fn ask(&self, path: &str) -> TlsStream<TcpStream> {
         let client = Client { alpn: &[], signed_by: Some(&self.authority), ..ANYBODY };
         let mut stream = self.connect(client).await.unwrap();
@@ -103,7 +103,7 @@ impl Served {
         TlsConnector::from(Arc::new(config)).connect(name, stream).await
     }
 
-    /// Sends one request on a connection of its own.
+    /// Sends one request on a new connection.
     async fn get(&self, client: Client<'_>, path: &str) -> Response<Incoming> {
         let stream = self.connect(client).await.unwrap();
         let http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
@@ -189,7 +189,7 @@ async fn the_server_ends_watches_cleanly_and_then_itself() {
     }
     let ended = tokio::time::timeout(Duration::from_secs(5), served.server).await;
     ended.expect("the server ends soon").unwrap();
-    assert!(TcpStream::connect(served.address).await.is_err(), "nobody listens any more");
+    assert!(TcpStream::connect(served.address).await.is_err(), "the listener is closed");
 }
 
 #[tokio::test]
@@ -205,14 +205,14 @@ async fn strangers_that_stay_keep_nobody_out() {
     assert_eq!(served.get(ANYBODY, "/version").await.status(), 200);
     served.cluster.config_map("a", "x").await;
     let event = watch.frame().await.unwrap().unwrap().into_data().unwrap();
-    assert!(event.starts_with(b"{\"type\":\"ADDED\""), "who has proven who it is stays");
+    assert!(event.starts_with(b"{\"type\":\"ADDED\""), "an authenticated connection is not evicted");
     let ended = |stream: &TcpStream| !matches!(stream.try_read(&mut [0]), Err(e) if e.kind() == ErrorKind::WouldBlock);
     let gone = async {
         while idle.iter().filter(|stream| ended(stream)).count() < 190 {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(10), gone).await.expect("one address has ten of them");
+    tokio::time::timeout(Duration::from_secs(10), gone).await.expect("one address keeps at most ten connections");
 }
 
 #[tokio::test]
@@ -225,7 +225,7 @@ async fn who_still_speaks_reads_the_answer_to_its_end() {
         "POST {MAPS} HTTP/1.1\r\nhost: {NAME}\r\ncontent-type: application/json\r\ncontent-length: {length}\r\n\r\n"
     );
     stream.write_all(head.as_bytes()).await.unwrap();
-    stream.write_all(&vec![b' '; length]).await.expect("it is heard out");
+    stream.write_all(&vec![b' '; length]).await.expect("the body is drained");
     let mut answer = String::new();
     stream.read_to_string(&mut answer).await.expect("it ends without a reset");
     assert!(answer.starts_with("HTTP/1.1 413"), "{answer}");
@@ -260,5 +260,5 @@ async fn broken_certificates_are_one_sentence() {
     let tls = Tls { chain: "rubbish".into(), key: "rubbish".into(), client_ca: "rubbish".into() };
     let cluster = Cluster::new().await;
     let served = serve(Config { listener, tls }, cluster.handle.clone(), Arc::new(FakeLogs), cluster.shutdown.clone());
-    assert_eq!(served.await.unwrap_err().to_string(), "the API's certificates: no certificate in the PEM text");
+    assert_eq!(served.await.unwrap_err().to_string(), "failed to load the API server's certificates: no certificate in the PEM text");
 }

@@ -1,4 +1,4 @@
-//! Only administrators point addresses at a Service.
+//! Tests that only admins can add external IPs to a Service.
 
 use serde_json::json;
 
@@ -11,7 +11,7 @@ fn service(name: &str, addresses: &[&str]) -> Value {
         "spec": {"type": "LoadBalancer", "ports": [{"port": 80}], "externalIPs": addresses}})
 }
 
-/// A cluster in which `jane` may write Services, as the role `edit` allows.
+/// Creates a cluster in which `jane` may write Services, as the role `edit` allows.
 async fn with_editor() -> Cluster {
     let cluster = Cluster::new().await;
     cluster.role("own", &json!([{"apiGroups": [""], "resources": ["services"], "verbs": ["*"]}])).await;

@@ -1,6 +1,6 @@
-//! A loop that commits at once and keeps nothing.
+//! A fake event loop that commits immediately and persists nothing.
 
-#![allow(clippy::result_large_err, reason = "the answer is the door's")]
+#![allow(clippy::result_large_err, reason = "the error type is defined by the inbox")]
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ pub fn empty() -> Snapshot {
     Snapshot::starting_at(Revision(100 << 16))
 }
 
-/// Takes requests until every handle is gone.
+/// Serves requests until every handle is dropped.
 pub async fn run(mut door: Door) {
     let mut shown = empty();
     let mut recoveries = door.recoveries;
@@ -34,7 +34,7 @@ pub async fn run(mut door: Door) {
             shown = next;
             door.snapshot.send_replace(shown.clone());
         }
-        // Whoever asked may have gone away.
+        // The requester may have disconnected.
         drop(answer.send(result));
     }
 }
@@ -87,7 +87,7 @@ fn apply(snapshot: &mut Snapshot, request: &Request) -> Answer {
             holds(&entry, &options.when)?;
             let mut object = entry.value();
             if object["metadata"]["annotations"]["unsettled"].is_string() {
-                // A change that was accepted before and is shown only now.
+                // Simulate an earlier accepted change that only now becomes visible.
                 object["metadata"]["annotations"] = Value::Null;
                 show(snapshot, &key, object);
                 return Err(Rejected::Stale { key });

@@ -1,4 +1,4 @@
-//! list: selectors, chunks, views.
+//! Tests of list: selectors, pagination and views.
 
 use axum::http::Method;
 use serde_json::{Value, json};
@@ -126,7 +126,7 @@ async fn a_revision_may_be_asked_for() {
         ("resourceVersionMatch=Roughly&resourceVersion=5".to_owned(), 422),
         ("resourceVersion=old".to_owned(), 422),
         (format!("resourceVersion={}", now + (1 << 16)), 504),
-        // The number of another node says nothing of what this one has.
+        // Another node's revision is not comparable.
         (format!("resourceVersion={}", now - 1), 410),
     ] {
         let (found, answer) = cluster.get(&format!("{MAPS}?{query}")).await;

@@ -1,4 +1,4 @@
-//! What nodes and pods use.
+//! Tests of the `metrics.k8s.io` API.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::time::Wall;
 
 use super::{Cluster, PODS, pod};
 
-/// What the nodes of these tests use: n1 measures itself, the others do not answer.
+/// Returns fake usage for n1. Other nodes do not respond.
 pub fn usage(node: &str) -> Result<Usage, String> {
     if node != "n1" {
         return Err(format!("node {node} does not answer"));
@@ -70,7 +70,7 @@ async fn nodes_that_measure_themselves_are_listed() {
 async fn pods_are_measured_where_they_run() {
     let cluster = cluster().await;
     let list = cluster.get(&format!("{METRICS}/namespaces/default/pods")).await.1;
-    assert_eq!(names(&list), ["web"], "one of which no container runs is left out, and those of a silent node");
+    assert_eq!(names(&list), ["web"], "pods without running containers or on an unresponsive node are omitted");
     let containers = &list["items"][0]["containers"];
     assert_eq!(containers[1], json!({"name": "side", "usage": {"cpu": "100000000n", "memory": "5120Ki"}}));
     assert_eq!(names(&cluster.get(&format!("{METRICS}/pods?labelSelector=app%3Dother")).await.1), [""; 0]);

@@ -1,4 +1,4 @@
-//! create, get, update, patch, delete, and their subresources.
+//! Tests of create, get, update, patch, delete and subresources.
 
 use axum::body::Body;
 use axum::http::{Method, Request};
@@ -192,7 +192,7 @@ async fn a_workload_is_scaled() {
     let (code, mut scale) = cluster.get(&path).await;
     assert_eq!((code, &scale["kind"], &scale["spec"]["replicas"]), (200, &json!("Scale"), &json!(3)));
     assert_eq!(scale["status"]["selector"], "app=web");
-    // kubectl names no Content-Type here.
+    // kubectl sends no Content-Type here.
     scale["spec"]["replicas"] = json!(5);
     let (code, answer) = cluster.json(Method::PUT, &path, &[], &scale.to_string()).await;
     assert_eq!((code, &answer["spec"]["replicas"]), (200, &json!(5)), "{answer}");
@@ -212,13 +212,13 @@ async fn a_deletion_is_answered_as_upstream_does() {
     let cluster = Cluster::new().await;
     assert_eq!(cluster.post(PODS, &pod("web")).await.0, 201);
     let (code, answer) = cluster.delete(&at(PODS, "web"), &json!({"gracePeriodSeconds": 0})).await;
-    assert_eq!((code, &answer["kind"]), (200, &json!("Pod")), "a pod is answered with the pod");
+    assert_eq!((code, &answer["kind"]), (200, &json!("Pod")), "deleting a pod returns the pod");
 
     let mut held = config_map("held", "x");
     held["metadata"]["finalizers"] = json!(["example.org/hold"]);
     cluster.post(MAPS, &held).await;
     let (code, answer) = cluster.delete(&at(MAPS, "held"), &Value::Null).await;
-    assert_eq!((code, &answer["kind"]), (200, &json!("ConfigMap")), "marked only: the object");
+    assert_eq!((code, &answer["kind"]), (200, &json!("ConfigMap")), "an object that is only marked is returned");
     assert!(answer["metadata"]["deletionTimestamp"].is_string());
     let path = format!("{}?orphanDependents=false", at(MAPS, "held"));
     assert_eq!(cluster.delete(&path, &Value::Null).await.0, 202);
@@ -273,7 +273,7 @@ async fn a_deletion_that_races_with_another_change_is_tried_again() {
     let made = cluster.post(MAPS, &unsettled("b")).await.1;
     let when = json!({"preconditions": {"resourceVersion": made["metadata"]["resourceVersion"]}});
     let (code, answer) = cluster.delete(&at(MAPS, "b"), &when).await;
-    assert_eq!((code, &answer["reason"]), (409, &json!("Conflict")), "it is not what the client knew: {answer}");
+    assert_eq!((code, &answer["reason"]), (409, &json!("Conflict")), "the precondition is stale: {answer}");
 }
 
 #[tokio::test]
@@ -376,7 +376,7 @@ async fn a_log_is_that_of_the_container_in_the_status() {
     assert_eq!(cluster.get(&format!("{log}?previous=true")).await.0, 400);
     assert_eq!(cluster.get(&format!("{PODS}/none/log")).await.0, 404);
 
-    // A followed log ends with the server.
+    // A followed log ends at shutdown.
     let follow = Request::get(format!("{log}?follow=true")).body(Body::empty()).unwrap();
     let mut pieces = cluster.answer(follow).await.into_body().into_data_stream();
     assert_eq!(&*pieces.next().await.unwrap().unwrap(), b"abc None\n");

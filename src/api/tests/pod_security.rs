@@ -1,4 +1,4 @@
-//! What the audit log is told of pods that break a standard.
+//! Tests of the audit annotations for Pod Security violations.
 
 use super::*;
 use crate::api::Audit;

@@ -1,4 +1,4 @@
-//! Who am I, and may I?
+//! Tests of identity, access and rules reviews.
 
 use serde_json::json;
 

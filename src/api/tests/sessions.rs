@@ -1,4 +1,4 @@
-//! Sessions as clients speak them: WebSockets over a connection of their own.
+//! Tests of exec, attach and port-forward sessions over real WebSocket connections.
 
 use axum::http::HeaderValue;
 use futures_util::SinkExt as _;
@@ -17,9 +17,9 @@ const PODS: &str = "/api/v1/namespaces/default/pods";
 const V5: &str = "v5.channel.k8s.io";
 const V4: &str = "v4.channel.k8s.io";
 
-/// What the pods' processes do: a command says its first argument and its streams, then echoes its input until that
-/// ends, and exits with the number that its second argument is; port 80 echoes, 82 resets the connection at the first
-/// word, and at others nobody listens.
+/// Starts a fake session. A command prints its first argument and its session details, echoes its input until EOF, and
+/// exits with its second argument as the code. Port 80 echoes, port 82 resets the connection on the first input, and
+/// other ports refuse the connection.
 pub(super) fn begin(node: &str, session: Session) -> BoxFuture<'static, Result<Talk, String>> {
     let node = node.to_owned();
     Box::pin(async move {
@@ -49,7 +49,7 @@ pub(super) fn begin(node: &str, session: Session) -> BoxFuture<'static, Result<T
                     _ => break,
                 }
             }
-            // Without a code the node is gone.
+            // Without an exit code, simulate a lost node.
             match code {
                 Some(code) => there.say.send(Frame::Ended(Ended::Exit(code))).await,
                 None => Ok(()),
@@ -59,7 +59,7 @@ pub(super) fn begin(node: &str, session: Session) -> BoxFuture<'static, Result<T
     })
 }
 
-/// A connection that is reset as soon as something is said.
+/// Returns a connection that is reset on its first input.
 fn resets() -> Talk {
     let (here, mut there) = talk();
     tokio::spawn(async move {
@@ -69,7 +69,7 @@ fn resets() -> Talk {
     here
 }
 
-/// Makes a pod whose container `c` runs as `run-1` on n2.
+/// Creates a cluster with a pod whose container `c` runs as `run-1` on n2.
 pub(super) async fn with_pod() -> Cluster {
     let cluster = Cluster::new().await;
     let pod = json!({"kind": "Pod", "apiVersion": "v1", "metadata": {"name": "web"},
@@ -88,7 +88,7 @@ pub(super) async fn with_pod() -> Cluster {
 
 type Socket = WebSocketStream<DuplexStream>;
 
-/// Opens a WebSocket; a refusal is its code and message.
+/// Opens a WebSocket. A rejection is returned as its code and message.
 async fn open(cluster: &Cluster, path: &str, protocols: &'static str) -> Result<Socket, (u16, String)> {
     let (client, server) = tokio::io::duplex(64 * 1024);
     let api = Arc::clone(&cluster.api);
@@ -112,7 +112,7 @@ async fn open(cluster: &Cluster, path: &str, protocols: &'static str) -> Result<
     }
 }
 
-/// Reads messages until the server closes, as channel and text.
+/// Reads `(channel, text)` messages until the server closes.
 async fn all(socket: &mut Socket) -> Vec<(u8, String)> {
     let mut messages = Vec::new();
     while let Some(message) = socket.next().await {
@@ -136,7 +136,7 @@ async fn a_command_is_talked_to_until_it_ends() {
     let mut socket = open(&cluster, path, V5).await.unwrap();
     socket.send(say(b"\x04{\"Width\":80,\"Height\":24}")).await.unwrap();
     socket.send(say(b"\0typed")).await.unwrap();
-    // So does the Python client.
+    // The Python client sends input as text messages.
     socket.send(Message::Text("\0text".into())).await.unwrap();
     socket.send(say(b"\xff\0")).await.unwrap();
     let mut said = all(&mut socket).await;
@@ -152,7 +152,7 @@ async fn a_command_is_talked_to_until_it_ends() {
 async fn input_that_nobody_reads_any_more_costs_no_output() {
     let cluster = with_pod().await;
     let mut socket = open(&cluster, "web/exec?command=hello&command=0&stdin=1&stdout=1", V5).await.unwrap();
-    // More than fits into the connection: the answer waits there until it is read.
+    // More than the connection can buffer, so the output waits until it is read.
     let big = [&[0][..], &vec![b'x'; 500_000]].concat();
     socket.send(say(&big)).await.unwrap();
     socket.send(say(b"\xff\0")).await.unwrap();

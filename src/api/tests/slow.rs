@@ -1,4 +1,4 @@
-//! Watchers that do not read, or have nothing to read: what they cost, and how far they know.
+//! Tests of stalled and idle watches: their memory cost and their bookmarks.
 
 use std::time::{Duration, Instant};
 
@@ -20,7 +20,7 @@ use super::watches::Lines;
 use super::{Cluster, MAPS};
 
 impl Cluster {
-    /// Begins a watch of ConfigMaps that is told every 10 ms how far it is.
+    /// Starts a ConfigMap watch with a bookmark every 10 ms.
     fn watch_with_bookmarks(&self, query: &str) -> Lines {
         let params = Params::parse(&format!("allowWatchBookmarks=true&{query}"));
         let options = Options::parse(&params).unwrap().with_bookmarks_every(Duration::from_millis(10));
@@ -29,7 +29,7 @@ impl Cluster {
         Lines::reading(watch::watch(&self.api.hub, scope, options, lens, self.shutdown.clone()))
     }
 
-    /// Makes or changes a ConfigMap of some size.
+    /// Patches a ConfigMap with about 20 kB of data.
     async fn large_map(&self, name: &str, round: usize) {
         let text = "x".repeat(20_000);
         let data = json!({"data": {"round": round.to_string(), "text": text}});
@@ -44,7 +44,7 @@ async fn bookmarks_tell_a_quiet_watch_how_far_it_is_and_can_be_gone_on_from() {
     cluster.config_map("a", "x").await;
     let mut quiet = cluster.watch_with_bookmarks("labelSelector=app%3Dnone");
     for round in 0..3 {
-        // Of the kind, but not in the scope; then of another kind.
+        // One change of the same kind but out of scope, then one of another kind.
         cluster.config_map(&format!("b{round}"), "x").await;
         let namespace = json!({"kind": "Namespace", "apiVersion": "v1", "metadata": {"name": format!("n{round}")}});
         cluster.post("/api/v1/namespaces", &namespace).await;
@@ -67,7 +67,7 @@ async fn a_socket_that_does_not_read_is_cut_off_and_holds_nothing() {
     slow.read_exact(&mut first).await.unwrap();
     assert!(first.starts_with(b"HTTP/1.1 200"));
     let watcher = cluster.api.hub.all().pop().expect("a watch");
-    // More than sockets and buffers take: the watcher stands still.
+    // Write more than the sockets and buffers hold, so that the watch stalls.
     let began = Instant::now();
     let (mut round, mut most) = (0, 0);
     while began.elapsed() < Duration::from_secs(30) && !watcher.is_ended() {
@@ -76,9 +76,9 @@ async fn a_socket_that_does_not_read_is_cut_off_and_holds_nothing() {
     }
     assert!(watcher.is_ended(), "cut off after {round} events");
     assert!(most <= HISTORY_PER_KIND, "{most} lines were held");
-    assert_eq!(watcher.waiting(), 1, "the word that it is cut off");
+    assert_eq!(watcher.waiting(), 1, "only the error line remains");
     drop(watcher);
-    // Whoever reads at last finds what was sent, then the error, and the end.
+    // A client that finally reads gets the sent data, then the error, then the end of the stream.
     let mut rest = Vec::new();
     let read = tokio::time::timeout(Duration::from_secs(20), async {
         let mut piece = vec![0; 1 << 16];
@@ -93,7 +93,7 @@ async fn a_socket_that_does_not_read_is_cut_off_and_holds_nothing() {
     assert!(tail.contains(r#""type":"ERROR""#) && tail.contains("\"code\":410"), "{tail}");
 }
 
-/// What the process has in memory, in bytes, without what is read from files.
+/// Returns the process's anonymous resident memory in bytes.
 fn resident() -> usize {
     let text = std::fs::read_to_string("/proc/self/status").expect("Linux");
     let line = text.lines().find_map(|line| line.strip_prefix("RssAnon:")).expect("Linux");
@@ -124,7 +124,7 @@ async fn long_two_hundred_sockets_that_do_not_read_cost_little_and_are_closed() 
     assert!(most < 200 << 20, "{most} bytes");
     tokio::time::sleep(Duration::from_secs(6)).await;
     assert!(cluster.api.hub.all().iter().all(|watcher| watcher.is_ended() && watcher.waiting() <= 1));
-    // The kernel gives up on who does not read, or its own probes take a little longer.
+    // Wait for the kernel's send timeout. Its probes can take a little longer.
     tokio::time::sleep(UNREAD * 2).await;
     assert_eq!(cluster.api.hub.all().len(), 0, "their connections are closed");
 }

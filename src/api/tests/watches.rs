@@ -1,4 +1,4 @@
-//! watch: what comes, in which order, and how it ends.
+//! Tests of watch events, their order, and how a watch ends.
 
 use std::time::Duration;
 
@@ -26,13 +26,13 @@ impl Lines {
         Self::reading(response)
     }
 
-    /// Reads the lines of an answer.
+    /// Reads the lines of a response.
     pub(super) fn reading(response: Response<Body>) -> Self {
         assert_eq!(response.status(), 200);
         Self { stream: response.into_body().into_data_stream(), rest: Vec::new() }
     }
 
-    /// The next line; `None` at the clean end.
+    /// Returns the next line, or `None` at a clean end.
     pub(super) async fn next(&mut self) -> Option<Value> {
         loop {
             if let Some(end) = self.rest.iter().position(|b| *b == b'\n') {
@@ -50,7 +50,7 @@ impl Lines {
         }
     }
 
-    /// The next line as type and name.
+    /// Returns the type and object name of the next line.
     async fn step(&mut self) -> (String, String) {
         let line = self.next().await.expect("a line");
         let text = |v: &Value| v.as_str().unwrap_or_default().to_owned();
@@ -98,7 +98,7 @@ async fn a_watch_from_a_list_misses_and_repeats_nothing() {
     let line = lines.next().await.unwrap();
     assert_eq!(line["type"], "DELETED");
     let shown = line["object"]["metadata"]["resourceVersion"].as_str().unwrap();
-    assert_eq!(shown, cluster.handle.snapshot().revision().to_string(), "the revision at which it went");
+    assert_eq!(shown, cluster.handle.snapshot().revision().to_string(), "the revision of the deletion");
 }
 
 #[tokio::test]
@@ -116,7 +116,7 @@ async fn what_comes_to_match_is_added_and_what_ceases_to_is_deleted() {
     let line = labels.next().await.unwrap();
     assert_eq!((&line["type"], &line["object"]["metadata"]["labels"]["app"]), (&json!("DELETED"), &json!("x")));
     cluster.config_map("b", "z").await;
-    assert_eq!(name.step().await, step("ADDED", "b"), "of the watch by name, nothing of the other");
+    assert_eq!(name.step().await, step("ADDED", "b"), "the watch by name sees no other object");
 }
 
 #[tokio::test]

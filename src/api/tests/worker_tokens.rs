@@ -1,4 +1,4 @@
-//! A worker signs only the tokens that its pods mount.
+//! Tests that a worker can sign only the tokens that its pods mount.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,8 @@ use crate::trust::{Issuer, Member, Members, Role, Roll};
 const NOW: Wall = Wall(1_800_000_000_000_000);
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// Checks a token that worker n2 signs at `issued` for its pod, which has these sources in a projected volume.
+/// Returns whether a token is accepted that worker n2 signs at `issued` for its pod, whose projected volume has these
+/// `sources`.
 fn is_accepted(sources: &Value, audiences: &[&str], issued: Wall, life: Option<Duration>) -> bool {
     let mut view = Snapshot::starting_at(Revision(1));
     let spec =

@@ -1,4 +1,4 @@
-//! Roles and bindings of a Snapshot, by whom they are about.
+//! An index of a `Snapshot`'s roles and bindings by subject.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,18 +15,18 @@ use super::{Attributes, Decision, rule};
 
 static KINDS: [&Kind; 4] = [&CLUSTER_ROLE, &CLUSTER_ROLE_BINDING, &ROLE, &ROLE_BINDING];
 
-/// When the kinds that rules are read from were last changed: rules of the same versions are the same.
+/// The revisions at which the RBAC kinds last changed. Equal versions imply equal [`Rules`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Versions([Revision; 4]);
 
 impl Versions {
-    /// Reads them.
+    /// Reads the versions from a snapshot.
     pub fn of(view: &Snapshot) -> Self {
         Self(KINDS.map(|kind| view.last_change(kind)))
     }
 }
 
-/// What all bindings grant.
+/// The permissions granted by all bindings.
 #[derive(Debug, Default)]
 pub struct Rules {
     everywhere: Grants,
@@ -37,7 +37,7 @@ pub struct Rules {
 /// A role's namespace (empty for a ClusterRole) and name.
 type RoleName = (String, String);
 
-/// Whom a binding names.
+/// The subject of a binding.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Who {
     User(String),
@@ -46,25 +46,25 @@ pub(super) enum Who {
 
 type Grants = BTreeMap<Who, Vec<Grant>>;
 
-/// What one binding grants to one subject.
+/// The rules that one binding grants to one subject.
 #[derive(Debug)]
 struct Grant {
-    /// `None` if the role is not there.
+    /// The role's rules; `None` if the role does not exist.
     rules: Option<Arc<[PolicyRule]>>,
-    /// The binding, as `ClusterRoleBinding "admins"`.
+    /// The binding, formatted like `ClusterRoleBinding "admins"`.
     binding: String,
     /// The role's kind and name.
     role: (String, String),
-    /// The subject, as the binding writes it.
+    /// The subject, formatted for messages.
     subject: String,
 }
 
-/// What somebody may do in a namespace.
+/// A user's permissions in a namespace.
 #[derive(Debug, Default)]
 pub struct Listed {
     /// The rules.
     pub rules: Vec<PolicyRule>,
-    /// What could not be looked at; empty if nothing.
+    /// The errors in resolving bindings; empty if there are none.
     pub trouble: String,
 }
 
@@ -111,13 +111,13 @@ impl Rules {
         }
     }
 
-    /// Returns the rules of a role that a binding in `namespace` names.
+    /// Returns the rules of the role that a binding in `namespace` refers to.
     pub fn role(&self, namespace: &str, role: &RoleRef) -> Option<Arc<[PolicyRule]>> {
         let namespace = if role.kind == "Role" { namespace } else { "" };
         self.roles.get(&(namespace.to_owned(), role.name.clone())).cloned()
     }
 
-    /// Tells whether `user` may do what is asked.
+    /// Decides whether `user` may perform a request.
     pub fn decide(&self, user: &User, asked: &Attributes<'_>) -> Decision {
         if user.is_admin() {
             return Decision { allowed: true, reason: String::new() };
@@ -136,7 +136,7 @@ impl Rules {
         Decision { allowed: false, reason: trouble(missing) }
     }
 
-    /// Lists what `user` may do in a namespace, and with paths.
+    /// Lists the rules that apply to `user` in `namespace`, including non-resource rules.
     pub fn list(&self, user: &User, namespace: &str) -> Listed {
         let mut listed = Listed::default();
         if user.is_admin() {
@@ -157,7 +157,7 @@ impl Rules {
         listed
     }
 
-    /// Everything that is granted to a user, cluster-wide first.
+    /// Returns all grants to a user, cluster-wide ones first.
     fn grants<'a>(&'a self, user: &'a User, namespace: &str) -> impl Iterator<Item = &'a Grant> + 'a {
         let within = self.within.get(namespace);
         let places = [Some(&self.everywhere), within].into_iter().flatten();
@@ -191,7 +191,8 @@ fn trouble(mut missing: Vec<String>) -> String {
     }
 }
 
-/// Reads a subject: whom it names, and how upstream writes it. A ServiceAccount is the user that its tokens name.
+/// Returns a subject's principal and its description in Kubernetes' format. A ServiceAccount maps to the user name in
+/// its tokens.
 pub(super) fn who(subject: &Subject, namespace: &str) -> Option<(Who, String)> {
     let name = &subject.name;
     let text = format!("{} {name:?}", subject.kind);

@@ -1,4 +1,4 @@
-//! The pods whose credentials reach beyond their namespace.
+//! Identifies the pods whose credentials reach beyond their namespace.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ const SYSTEM: &str = "kube-system";
 #[derive(Clone, Debug, Default)]
 pub struct PrivilegedAccounts {
     subjects: BTreeSet<Who>,
-    /// The last changes of both kinds of binding when `subjects` was read.
+    /// The revisions of both binding kinds when `subjects` was read.
     read_at: Option<[Revision; 2]>,
 }
 
@@ -56,7 +56,7 @@ impl PrivilegedAccounts {
     /// Returns whether a pod is in `kube-system` or runs as one of the subjects. Groups that contain every pod do not count: a
     /// node that runs any pod has their rights.
     pub fn includes(&self, namespace: &str, pod: &PodSpec) -> bool {
-        // A template keeps the deprecated field, which the pod then takes over.
+        // A template may have only the deprecated field, which the pod then inherits.
         let names = [&pod.service_account_name, &pod.service_account];
         let account = names.into_iter().flatten().find(|name| !name.is_empty()).map_or("default", String::as_str);
         namespace == SYSTEM

@@ -1,4 +1,4 @@
-//! One rule of a role: what it allows, and whether others cover it.
+//! Matching and coverage of RBAC policy rules.
 
 use k8s_openapi::api::rbac::v1::PolicyRule;
 
@@ -6,7 +6,7 @@ use super::Attributes;
 
 const ALL: &str = "*";
 
-/// Tells whether a rule allows what is asked.
+/// Returns whether a rule allows a request.
 pub(super) fn allows(rule: &PolicyRule, asked: &Attributes<'_>) -> bool {
     if !has(&rule.verbs, asked.verb) {
         return false;
@@ -30,7 +30,8 @@ fn is_name(rule: &PolicyRule, name: &str) -> bool {
     names.is_empty() || names.iter().any(|one| one == name)
 }
 
-/// `*` is all, `*/scale` the part of all, anything else itself.
+/// Matches a resource pattern: `*` matches everything, `*/scale` that subresource of any resource, and anything else
+/// only itself.
 fn is_resource(pattern: &str, asked: &Attributes<'_>) -> bool {
     if pattern == ALL {
         return true;
@@ -39,7 +40,7 @@ fn is_resource(pattern: &str, asked: &Attributes<'_>) -> bool {
     sub == asked.subresource && (resource == asked.resource || resource == ALL && !sub.is_empty())
 }
 
-/// A path, or with a trailing `*` all that begin so.
+/// Matches a path exactly, or by prefix if the pattern ends with `*`.
 fn is_path(pattern: &str, path: &str) -> bool {
     match pattern.strip_suffix('*') {
         Some(start) => path.starts_with(start),
@@ -47,13 +48,14 @@ fn is_path(pattern: &str, path: &str) -> bool {
     }
 }
 
-/// Returns what of `wanted` is not covered by `held`, taken apart to one verb of one thing each: empty if all is.
+/// Returns the parts of `wanted` that `held` does not cover, split into one verb and one target per rule. Empty if
+/// everything is covered.
 pub fn covers(held: &[PolicyRule], wanted: &[PolicyRule]) -> Vec<PolicyRule> {
     let apart = wanted.iter().flat_map(take_apart);
     apart.filter(|one| !held.iter().any(|rule| covers_one(rule, one))).collect()
 }
 
-/// Takes a rule apart, as upstream does before it compares.
+/// Splits a rule into single-verb, single-target rules, as Kubernetes does before comparing.
 fn take_apart(rule: &PolicyRule) -> Vec<PolicyRule> {
     let mut all = Vec::new();
     let one = |text: &String| Some(vec![text.clone()]);
@@ -86,7 +88,7 @@ fn take_apart(rule: &PolicyRule) -> Vec<PolicyRule> {
     all
 }
 
-/// Tells whether a rule covers one that was taken apart.
+/// Returns whether `held` covers a rule produced by `break_down`.
 fn covers_one(held: &PolicyRule, wanted: &PolicyRule) -> bool {
     let verbs = wanted.verbs.iter().all(|verb| has(&held.verbs, verb));
     if let Some(paths) = &wanted.non_resource_urls {
@@ -106,7 +108,7 @@ fn covers_one(held: &PolicyRule, wanted: &PolicyRule) -> bool {
         && (names.is_empty() || !wanted_names.is_empty() && wanted_names.iter().all(|name| names.contains(name)))
 }
 
-/// Puts what was taken apart together again: one rule for all verbs on one thing.
+/// Merges rules for the same target into one rule with all their verbs.
 pub fn compact(rules: Vec<PolicyRule>) -> Vec<PolicyRule> {
     let mut all: Vec<PolicyRule> = Vec::new();
     for rule in rules {
@@ -125,7 +127,7 @@ pub fn compact(rules: Vec<PolicyRule>) -> Vec<PolicyRule> {
     all
 }
 
-/// Writes a rule in one line, as upstream's refusals do.
+/// Formats a rule on one line, as Kubernetes' denial messages do.
 pub(super) fn one_line(rule: &PolicyRule) -> String {
     let list = |name: &str, list: Option<&[String]>| {
         let quoted: Vec<String> = list?.iter().map(|text| format!("{text:?}")).collect();

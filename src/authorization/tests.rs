@@ -1,4 +1,4 @@
-//! What roles and bindings allow, in upstream's words.
+//! Tests of RBAC decisions and of their messages, which match Kubernetes'.
 
 use std::sync::Arc;
 
@@ -227,14 +227,14 @@ fn nobody_gives_away_more_than_they_have() {
     let Err(Refused::Escalation(text)) =
         escalation::check(&plain, &jane_is, &key, None, &made(json!(["get", "delete", "watch"])))
     else {
-        panic!("jane gives away what she does not have");
+        panic!("jane granted permissions that she lacks");
     };
     assert_eq!(
         text,
         "user \"jane\" (groups=[\"system:authenticated\"]) is attempting to grant RBAC permissions not currently \
          held:\n{APIGroups:[\"\"], Resources:[\"pods\"], Verbs:[\"delete\" \"watch\"]}"
     );
-    // What was there already may be written again.
+    // Unchanged rules may be written again.
     let before = made(json!(["*"]));
     assert_eq!(escalation::check(&plain, &jane_is, &key, Some(&before), &before), Ok(()));
     let root = user("root", &["system:masters"]);

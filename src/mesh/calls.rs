@@ -1,4 +1,5 @@
-//! Calls: a stream with a head that says what it is for (two bytes of length, big-endian, then JSON).
+//! Calls: streams that start with a header stating their purpose. The header is a two-byte big-endian length followed
+//! by JSON.
 
 use std::io;
 use std::pin::Pin;
@@ -16,10 +17,10 @@ use super::limits;
 use super::link::{Link, Purpose, Slot};
 use crate::handle::{Call, Stream};
 
-/// Calls the far side of a connection. The head travels with the stream's negotiation: nothing is waited for.
+/// Opens a call on a connection. The header is sent with the stream's negotiation, without waiting for a round trip.
 ///
 /// # Errors
-/// The connection has ended, or has too many calls.
+/// Fails if the connection has closed or has too many open calls.
 pub(super) async fn open(link: &Arc<Link>, call: &Call) -> io::Result<Stream> {
     let busy = || io::Error::new(io::ErrorKind::QuotaExceeded, "too many calls to this node are open");
     let head = head_of(call)?;
@@ -33,13 +34,13 @@ pub(super) async fn open(link: &Arc<Link>, call: &Call) -> io::Result<Stream> {
 fn head_of(call: &Call) -> io::Result<Vec<u8>> {
     let json = serde_json::to_vec(call)?;
     if json.len() > limits::CALL_HEAD {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, "the head of a call is too long"));
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, "the call header is too long"));
     }
     let length = u16::try_from(json.len()).map_err(io::Error::other)?;
     Ok([length.to_be_bytes().as_slice(), &json].concat())
 }
 
-/// Takes a call that comes in, if it is well-formed and allowed to who calls.
+/// Accepts an incoming call if it is well-formed and the caller may make it.
 pub(super) async fn accept(link: Arc<Link>, slot: Slot, stream: Raw, events: mpsc::Sender<Event>) {
     let (from, address) = (link.node, link.address);
     let mut stream = Carried { stream: stream.compat(), link, _slot: slot, broken: None };
@@ -49,27 +50,28 @@ pub(super) async fn accept(link: Arc<Link>, slot: Slot, stream: Raw, events: mps
             let stream = Box::new(stream);
             let _ = events.send(Event::Call { from, address, call, stream }).await;
         }
-        Ok(_) => debug!(peer = ?from, "a stranger's call is refused"),
-        Err(error) => debug!(peer = ?from, %error, "a call without a proper head is dropped"),
+        Ok(_) => debug!(peer = ?from, "refused a call from an unknown peer"),
+        Err(error) => debug!(peer = ?from, %error, "dropped a call with an invalid header"),
     }
 }
 
 async fn read_head(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Call> {
     let length = usize::from(stream.read_u16().await?);
     if length > limits::CALL_HEAD {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, "the head of a call is too long"));
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "the call header is too long"));
     }
     let mut json = vec![0; length];
     stream.read_exact(&mut json).await?;
     Ok(serde_json::from_slice(&json)?)
 }
 
-/// The stream of a call: what comes on it is a sign of life of its connection.
+/// The stream of a call. Received data counts as activity on its connection.
 struct Carried {
     stream: Compat<Raw>,
     link: Arc<Link>,
     _slot: Slot,
-    /// How reading has failed. multistream-select panics at any use of a stream whose negotiation has, which shows in the first read.
+    /// The first read error. A failed negotiation shows up in the first read, and multistream-select panics if the
+    /// stream is used after that.
     broken: Option<io::ErrorKind>,
 }
 

@@ -1,4 +1,4 @@
-//! Whom to dial, where and when. Knows no socket.
+//! The sans-IO dial scheduler: decides which members to dial, at which addresses, and when.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -26,7 +26,7 @@ struct Try {
 }
 
 impl Dialer {
-    /// Sets where members are. Those whose addresses changed are dialled at once.
+    /// Sets the members' addresses. Members whose addresses changed become due immediately.
     pub(super) fn set_directory(&mut self, directory: Arc<Directory>) {
         self.tries.retain(|id, _| directory.contains_key(id));
         for (id, peer) in directory.iter() {
@@ -39,7 +39,7 @@ impl Dialer {
         self.directory = directory;
     }
 
-    /// Notes where a node was found on the local network. Strangers are ignored.
+    /// Records an address discovered on the local network. Unknown peers are ignored.
     pub(super) fn found(&mut self, node: NodeId, address: SocketAddrV4) {
         let Some(entry) = self.tries.get_mut(&node) else { return };
         if !entry.found.contains(&address) {
@@ -48,7 +48,7 @@ impl Dialer {
         }
     }
 
-    /// Returns the members to dial now, and where; each counts as dialled from now on.
+    /// Returns the members that are due for a dial, with their addresses, and records the attempt.
     pub(super) fn due(&mut self, now: Instant, connected: impl Fn(NodeId) -> bool) -> Vec<(NodeId, Vec<SocketAddrV4>)> {
         let mut due = Vec::new();
         for (id, entry) in &mut self.tries {
@@ -71,14 +71,14 @@ impl Dialer {
         due
     }
 
-    /// Notes that a dial is under way: there is one at a time to each member.
+    /// Records a dial in progress. Each member has at most one at a time.
     pub(super) fn dialling(&mut self, node: NodeId, dial: ConnectionId) {
         if let Some(entry) = self.tries.get_mut(&node) {
             entry.dialling = Some(dial);
         }
     }
 
-    /// Notes that a dial has ended, well or not. Returns whom it was to reach, if it was a member.
+    /// Records that a dial has succeeded or failed. Returns its target, if that was a member.
     pub(super) fn ended(&mut self, dial: ConnectionId) -> Option<NodeId> {
         let mut ended = None;
         for (id, entry) in &mut self.tries {
@@ -89,8 +89,8 @@ impl Dialer {
         ended
     }
 
-    /// Tells whether a dial has failed since nobody listens where a member is listed. Where it was found besides says
-    /// nothing: an address of a bridge is there on many hosts, this one among them.
+    /// Returns whether a dial was refused at all of a member's listed addresses. Discovered addresses prove nothing,
+    /// because a bridge address exists on many hosts, including this one.
     pub(super) fn is_refused(&self, node: NodeId, error: &DialError) -> bool {
         let (Some(peer), DialError::Transport(tries)) = (self.directory.get(&node), error) else { return false };
         let refused = |at: &SocketAddrV4| {
@@ -100,7 +100,7 @@ impl Dialer {
     }
 }
 
-/// Says why a dial failed, in words of our own.
+/// Formats a dial error concisely.
 pub(super) fn reason(error: &DialError) -> String {
     match error {
         DialError::LocalPeerId { .. } => "it is this node itself".into(),
@@ -116,7 +116,7 @@ pub(super) fn reason(error: &DialError) -> String {
     }
 }
 
-/// Tells whether an error says that a host refuses connections.
+/// Returns whether an error is caused by a refused connection.
 fn is_refusal(error: &(dyn std::error::Error + 'static)) -> bool {
     let mut next = Some(error);
     while let Some(error) = next {
@@ -124,14 +124,14 @@ fn is_refusal(error: &(dyn std::error::Error + 'static)) -> bool {
         if io.is_some_and(|io| io.kind() == io::ErrorKind::ConnectionRefused) {
             return true;
         }
-        // What an error of the system wraps is not its source.
+        // `io::Error::source` skips the error that it wraps.
         let wrapped = io.and_then(|io| io.get_ref()).map(|inner| inner as &(dyn std::error::Error + 'static));
         next = wrapped.or_else(|| error.source());
     }
     false
 }
 
-/// The innermost error says most in the fewest words.
+/// Returns the message of the innermost error, which is the most specific.
 fn deepest(error: &(dyn std::error::Error + 'static)) -> String {
     let mut error = error;
     while let Some(source) = error.source() {

@@ -1,4 +1,5 @@
-//! Who gets in: members, and a few strangers for a short while. Everything about connections is decided here.
+//! Connection admission control. Admits members, and a few unknown peers for a short time. All decisions to accept or
+//! close a connection are made here.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
@@ -30,17 +31,17 @@ use crate::ids::NodeId;
 /// The other members.
 pub(super) type Members = BTreeMap<NodeId, Arc<Member>>;
 
-/// Where the outcome of a call to a stranger goes.
+/// The channel that receives the outcome of a dial by address.
 pub(super) type Reached = oneshot::Sender<Result<Arc<Link>, String>>;
 
-/// The gate.
+/// The libp2p behaviour that admits and closes connections.
 pub(super) struct Gate {
     me: NodeId,
     members: Members,
     events: mpsc::Sender<Event>,
     tasks: TaskTracker,
     shutdown: CancellationToken,
-    /// Connections in their handshake that others have dialled.
+    /// Inbound connections that are still in their handshake.
     pending: BTreeMap<ConnectionId, Option<IpAddr>>,
     links: BTreeMap<ConnectionId, Arc<Link>>,
     errands: BTreeMap<ConnectionId, Reached>,
@@ -71,7 +72,8 @@ impl Gate {
         }
     }
 
-    /// Sets who the members are: closes connections of those that were, keeps those of strangers that are now.
+    /// Sets the members. Closes the connections of former members, and promotes those of peers that have become
+    /// members.
     pub(super) fn set_members(&mut self, members: Members) {
         self.members = members;
         for link in self.links.values().cloned().collect::<Vec<_>>() {
@@ -80,17 +82,17 @@ impl Gate {
                 (Some(former), Some(member)) if Arc::ptr_eq(&former, &member) => {}
                 (None, None) => {}
                 (None, Some(member)) => self.attach(&link, &member),
-                (Some(_), _) => self.close(&link, "it is no member any more"),
+                (Some(_), _) => self.close(&link, "no longer a member"),
             }
         }
     }
 
-    /// Lets a dial to a stranger through.
+    /// Allows an outbound dial to a peer that may not be a member.
     pub(super) fn expect(&mut self, dial: ConnectionId, reached: Reached) {
         self.errands.insert(dial, reached);
     }
 
-    /// Closes what has been silent or has stayed for too long.
+    /// Closes connections that have been silent, and unknown peers that have stayed too long.
     pub(super) fn look(&mut self, now: Instant, silence: std::time::Duration) {
         let stalled = now.duration_since(self.looked) > limits::STALL;
         self.looked = now;
@@ -99,9 +101,9 @@ impl Gate {
             if stalled {
                 link.hear();
             } else if member && link.silent_for() >= silence {
-                self.close(&link, "nothing has come for too long");
+                self.close(&link, "silent for too long");
             } else if !member && !link.dialled && now.duration_since(link.since) >= limits::STRANGER_STAY {
-                self.close(&link, "a stranger may stay no longer");
+                self.close(&link, "unknown peer reached its time limit");
             }
         }
         for member in self.members.values().cloned().collect::<Vec<_>>() {
@@ -119,15 +121,15 @@ impl Gate {
         if others().filter(|l| l.address == address).count() >= limits::STRANGERS_PER_ADDRESS {
             return Err("its address has too many unauthenticated connections");
         }
-        if others().count() < limits::STRANGERS { Ok(()) } else { Err("there is no room for strangers") }
+        if others().count() < limits::STRANGERS { Ok(()) } else { Err("too many unauthenticated connections") }
     }
 
-    /// Closes the earlier connections of a non-member, so that its retries do not use up the share of its address.
+    /// Closes a non-member's earlier connections, so that its retries do not use up its address's quota.
     fn close_earlier(&mut self, node: NodeId) {
         let earlier: Vec<_> =
             self.links.values().filter(|l| l.node == node && is_unauthenticated(l)).cloned().collect();
         for link in earlier {
-            self.close(&link, "it has connected again");
+            self.close(&link, "the peer reconnected");
         }
     }
 
@@ -155,14 +157,15 @@ impl Gate {
         member.attach(link, link.dialled == (self.me < member.id));
     }
 
-    /// Leaves one connection to a member, the one that both sides use. Only the lesser of the two nodes decides, so that
-    /// they never close each other's, and only when the far side has had time to end its handshake of the one that
-    /// stays: it would stand without any until then.
+    /// Closes duplicate connections to a member, keeping the one that both sides use.
+    ///
+    /// Only the node with the lower id does this, so the two never close each other's choice. It waits until the peer
+    /// has had time to finish the handshake of the surviving connection, or the peer would briefly have none.
     fn settle(&mut self, member: &Member, now: Instant) {
         let links = member.links();
         let (true, [others @ .., kept]) = (self.me < member.id, links.as_slice()) else { return };
         if others.iter().chain([kept]).all(|link| now.duration_since(link.since) >= limits::SETTLE) {
-            others.iter().for_each(|link| self.close(link, "there is another one"));
+            others.iter().for_each(|link| self.close(link, "duplicate connection"));
         }
     }
 
@@ -187,9 +190,9 @@ impl Gate {
         let Some(link) = self.links.remove(&id) else { return };
         let reset = matches!(cause, Some(ConnectionError::IO(error)) if transport::ended_by_peer(error));
         if link.member.load().is_some() {
-            info!(peer = ?link.node, connection = %id, reset, "a connection to a member has ended");
+            info!(peer = ?link.node, connection = %id, reset, "a connection to a member closed");
         }
-        // No-op if this side closed it: that is told already.
+        // A no-op if this side closed the connection, which has been reported already.
         self.end(&link, reset);
     }
 
@@ -242,7 +245,7 @@ impl NetworkBehaviour for Gate {
         _: &Multiaddr,
         remote: &Multiaddr,
     ) -> Result<Handler, ConnectionDenied> {
-        let node = identity::node_of(&peer).ok_or_else(|| denied("its key is no Ed25519 key"))?;
+        let node = identity::node_of(&peer).ok_or_else(|| denied("its key is not an Ed25519 key"))?;
         self.admit_inbound(node, host_of(remote)).map_err(denied)?;
         if !self.members.contains_key(&node) {
             self.close_earlier(node);
@@ -258,9 +261,9 @@ impl NetworkBehaviour for Gate {
         _: Endpoint,
         _: PortUse,
     ) -> Result<Handler, ConnectionDenied> {
-        let node = identity::node_of(&peer).ok_or_else(|| denied("its key is no Ed25519 key"))?;
+        let node = identity::node_of(&peer).ok_or_else(|| denied("its key is not an Ed25519 key"))?;
         if !self.members.contains_key(&node) && !self.errands.contains_key(&id) {
-            return Err(denied("it is no member any more"));
+            return Err(denied("no longer a member"));
         }
         Ok(self.link(id, peer, node, (true, host_of(remote))))
     }

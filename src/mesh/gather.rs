@@ -1,6 +1,8 @@
-//! Gathers what the muxer writes: it flushes after each of its frames, of 16 KiB at most, and each flush would be a
-//! message of its own to encrypt and a call of the kernel. Here flushes wait until the muxer has nothing more to write just
-//! now, so that bulk leaves in messages of nearly 64 KiB, and nothing leaves later than it would have to.
+//! Write coalescing for the muxer.
+//!
+//! yamux flushes after each frame of at most 16 KiB, and every flush would cost an encrypted message and a system call.
+//! This wrapper defers flushes until the muxer has nothing more to write, so bulk data leaves in messages of nearly 64
+//! KiB without added latency.
 
 use std::io;
 use std::pin::Pin;
@@ -13,7 +15,7 @@ use libp2p::futures::future::Ready;
 use libp2p::futures::{AsyncRead, AsyncWrite, future};
 use libp2p::yamux;
 
-/// The muxer, over a connection of which flushes are gathered.
+/// The upgrade that runs yamux over a connection with coalesced flushes.
 #[derive(Clone)]
 pub(super) struct Gathering(pub(super) yamux::Config);
 
@@ -52,7 +54,7 @@ fn over<C>(muxer: Ready<io::Result<yamux::Muxer<Shared<C>>>>, io: Shared<C>) -> 
     future::ready(muxer.into_inner().map(|muxer| Gathered { muxer, io }))
 }
 
-/// A connection that the muxer writes to and [`Gathered`] flushes, both in one task.
+/// A connection that the muxer writes to and [`CoalescingMuxer`] flushes, both from the same task.
 pub(super) struct Shared<C>(Arc<Mutex<C>>);
 
 impl<C> Clone for Shared<C> {
@@ -67,7 +69,7 @@ impl<C> Shared<C> {
     }
 
     fn lock(&self) -> MutexGuard<'_, C> {
-        // A connection whose task has panicked is polled no more.
+        // Poisoning is harmless: a connection whose task panicked is never polled again.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -92,26 +94,25 @@ impl<C: AsyncWrite + Unpin> AsyncWrite for Shared<C> {
     }
 }
 
-/// What ended a connection.
+/// The error that closed a connection.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum GatherError {
-    /// The muxer says so.
+    /// yamux failed.
     #[error("{0}")]
     Muxer(#[source] yamux::Error),
-    /// What was gathered could not be sent.
+    /// Flushing the buffered data failed.
     #[error("{0}")]
     Flush(#[source] io::Error),
 }
 
-/// A muxer that flushes when it has done what there was to do.
+/// A muxer that flushes once after each poll.
 pub(super) struct Gathered<C> {
     muxer: yamux::Muxer<Shared<C>>,
     io: Shared<C>,
 }
 
 impl<C: AsyncRead + AsyncWrite + Unpin + 'static> Gathered<C> {
-    /// Lets the muxer work, then flushes. What does not leave now leaves when the connection takes more, of which this
-    /// task is told.
+    /// Polls the muxer, then flushes. If the flush is pending, this task is woken when the connection can take more.
     fn work<T>(
         &mut self,
         cx: &mut Context<'_>,
@@ -134,12 +135,12 @@ impl<C: AsyncRead + AsyncWrite + Unpin + 'static> StreamMuxer for Gathered<C> {
     }
 
     fn poll_outbound(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<yamux::Stream, GatherError>> {
-        // Makes a stream, and writes nothing.
+        // Opening a stream writes nothing, so no flush is needed.
         Pin::new(&mut self.muxer).poll_outbound(cx).map_err(GatherError::Muxer)
     }
 
-    /// Ends at once. A polite end waits for a peer that may not be there: a full socket to a dead host would hold up the
-    /// news of its death until TCP gives up.
+    /// Closes immediately. A graceful close waits for the peer, and a full socket to a dead host would delay reporting
+    /// its death until TCP gives up.
     fn poll_close(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Result<(), GatherError>> {
         Poll::Ready(Ok(()))
     }

@@ -1,4 +1,5 @@
-//! What runs inside a connection's own task: opens streams that are asked for, hands on those that come.
+//! The per-connection handler, which runs in the connection's task. Opens requested streams and dispatches incoming
+//! ones.
 
 use std::convert::Infallible;
 use std::future::{Ready, ready};
@@ -46,7 +47,7 @@ impl Handler {
         }
     }
 
-    /// Reads a lane, in place of a former one. A stranger's is dropped unread.
+    /// Starts reading a lane, replacing its previous reader. A lane from an unknown peer is dropped unread.
     fn take_lane(&mut self, stream: Stream, lane: Lane) {
         let Some(member) = self.link.member.load_full() else { return };
         let link = self.link.clone();
@@ -64,7 +65,7 @@ impl Handler {
 
     fn take_call(&mut self, stream: Stream) {
         let Some(slot) = self.link.room_in() else {
-            debug!(peer = ?self.link.node, "a peer has too many calls open: one is dropped");
+            debug!(peer = ?self.link.node, "a peer has too many open calls; dropping one");
             return;
         };
         let (link, events) = (self.link.clone(), self.events.clone());
@@ -139,7 +140,7 @@ fn io_error(error: StreamUpgradeError<Infallible>) -> io::Error {
     }
 }
 
-/// The streams that are taken.
+/// The inbound upgrade that accepts the mesh's stream protocols.
 pub(super) struct Accepts;
 
 impl UpgradeInfo for Accepts {

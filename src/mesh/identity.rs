@@ -1,4 +1,4 @@
-//! A node's key as libp2p knows it, and back.
+//! Conversions between node keys and addresses and their libp2p forms.
 
 use std::net::SocketAddrV4;
 
@@ -13,25 +13,25 @@ pub(super) fn keypair(key: &ed25519_dalek::SigningKey) -> Keypair {
     Keypair::ed25519_from_bytes(key.to_bytes()).expect("32 bytes are an Ed25519 secret key")
 }
 
-/// Returns whom a peer id names; nothing if its key is of another kind.
+/// Returns the node id of a peer, or `None` if its key is not Ed25519.
 pub(super) fn node_of(peer: &PeerId) -> Option<NodeId> {
-    // An Ed25519 key is short enough to be in its peer id as it is.
+    // An Ed25519 key is short enough to be embedded in its peer id.
     let key = PublicKey::try_decode_protobuf(peer.as_ref().digest()).ok()?;
     Some(NodeId(key.try_into_ed25519().ok()?.to_bytes()))
 }
 
-/// Returns the peer id of a node; nothing if its id is no point of the curve.
+/// Returns the peer id of a node, or `None` if its id is not a valid curve point.
 pub(super) fn peer_of(node: NodeId) -> Option<PeerId> {
     let key = ed25519::PublicKey::try_from_bytes(&node.0).ok()?;
     Some(PublicKey::from(key).to_peer_id())
 }
 
-/// Writes an address the way libp2p does.
+/// Converts a socket address to a multiaddr.
 pub(super) fn multiaddr(address: SocketAddrV4) -> Multiaddr {
     Multiaddr::empty().with(Protocol::Ip4(*address.ip())).with(Protocol::Tcp(address.port()))
 }
 
-/// Reads an address of libp2p; nothing if it is not IPv4 and TCP.
+/// Converts a multiaddr to a socket address. Returns `None` unless it is IPv4 and TCP.
 pub(super) fn socket_address(address: &Multiaddr) -> Option<SocketAddrV4> {
     let mut parts = address.iter();
     match (parts.next(), parts.next()) {

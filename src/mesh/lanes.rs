@@ -1,7 +1,8 @@
-//! Frames on a stream: four bytes of length, big-endian, then so many bytes. The opener writes, the accepter reads.
+//! Lanes: one-way streams of frames, each a four-byte big-endian length followed by that many bytes. The opener writes
+//! and the acceptor reads.
 //!
-//! The accepter first sends one byte, which says that it holds the opener for a member and reads. Only then is the lane
-//! up: a stream that negotiates says nothing about who reads it.
+//! The acceptor first sends one byte to confirm that it regards the opener as a member and is reading. Only then is the
+//! lane up, because a successful negotiation does not prove that anything reads the stream.
 
 use std::io;
 
@@ -17,10 +18,10 @@ use super::member::Member;
 use super::queue::longest;
 use crate::node::message::Lane;
 
-/// What the accepter of a lane sends first.
+/// The confirmation byte sent by a lane's acceptor.
 const ACCEPTED: u8 = 1;
 
-/// Keeps both lanes to a member open on a connection and writes what waits. Does not end.
+/// Keeps both lanes to a member open on a connection and writes the queued frames. Never returns.
 pub(super) async fn carry(member: &Member, link: &Link) {
     tokio::join!(keep(member, link, Lane::Control), keep(member, link, Lane::Bulk));
 }
@@ -38,7 +39,7 @@ async fn write(member: &Member, link: &Link, lane: Lane) -> io::Result<()> {
     let mut stream = link.open(Purpose::Lane(lane)).await?.compat();
     let accepted = tokio::time::timeout(limits::OPEN_PATIENCE, stream.read_u8()).await??;
     if accepted != ACCEPTED {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, "the far side does not accept the lane"));
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "the peer did not accept the lane"));
     }
     if lane == Lane::Control {
         member.up().await;
@@ -47,7 +48,7 @@ async fn write(member: &Member, link: &Link, lane: Lane) -> io::Result<()> {
     loop {
         tokio::select! {
             () = member.outbox.ready(lane) => write_waiting(member, lane, &mut stream, &mut buffer).await?,
-            // Nothing ever comes back on a lane but its end.
+            // The acceptor sends nothing more, so a completed read means that the lane has closed.
             _ = stream.read_u8() => return Err(io::ErrorKind::BrokenPipe.into()),
         }
     }
@@ -60,7 +61,7 @@ async fn write_waiting(
     buffer: &mut BytesMut,
 ) -> io::Result<()> {
     while let Some(frame) = member.outbox.pop(lane) {
-        // The outbox keeps no frame that is longer than a lane's.
+        // The outbox rejects frames above the lane's limit, so the length fits.
         buffer.put_u32(u32::try_from(frame.len()).unwrap_or(u32::MAX));
         if frame.len() < limits::WRITE_BUFFER {
             buffer.extend_from_slice(&frame);
@@ -78,7 +79,7 @@ async fn write_waiting(
     stream.flush().await
 }
 
-/// Reads a lane that a member has opened, until it ends or the peer breaks the rules.
+/// Reads a lane opened by a member, until it closes or the peer violates the protocol.
 pub(super) async fn read(member: &Member, link: &Link, lane: Lane, stream: Stream) {
     if let Err(error) = read_all(member, link, lane, stream.compat()).await {
         debug!(peer = ?member.id, ?lane, %error, "a lane from a peer has ended");
@@ -96,12 +97,12 @@ async fn read_all(member: &Member, link: &Link, lane: Lane, mut stream: Compat<S
     }
 }
 
-/// Reads one frame. Memory grows with what comes, not with what the length promises.
+/// Reads one frame. Allocates as data arrives instead of trusting the length prefix.
 async fn read_frame(stream: &mut (impl AsyncRead + Unpin), longest: usize, heard: impl Fn()) -> io::Result<Bytes> {
     let length = stream.read_u32().await? as usize;
     heard();
     if length > longest {
-        let what = format!("a frame of {length} bytes, at most {longest} are allowed");
+        let what = format!("a frame of {length} bytes exceeds the limit of {longest}");
         return Err(io::Error::new(io::ErrorKind::InvalidData, what));
     }
     let mut frame = BytesMut::with_capacity(length.min(limits::WRITE_BUFFER));

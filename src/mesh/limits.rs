@@ -1,83 +1,85 @@
-//! Every limit of the mesh, by name. Nothing a peer does makes this node wait or keep more than these say.
+//! All limits and timeouts of the mesh. No peer can make this node wait longer or buffer more than these allow.
 
 use std::time::Duration;
 
-/// The longest frame on the control lane, in bytes.
+/// Maximum size of a frame on the control lane.
 pub const CONTROL_FRAME: usize = 2 * 1024 * 1024;
-/// The longest frame on the bulk lane, in bytes.
+/// Maximum size of a frame on the bulk lane.
 pub const BULK_FRAME: usize = 5 * 1024 * 1024;
-/// How many frames wait for one peer on the control lane before the oldest are dropped.
+/// Maximum number of control frames queued per peer. Beyond it, the oldest are dropped.
 pub const CONTROL_QUEUE: usize = 256;
-/// How many frames wait for one peer on the bulk lane before new ones are dropped.
+/// Maximum number of bulk frames queued per peer. Beyond it, new ones are dropped.
 pub const BULK_QUEUE: usize = 64;
-/// How many bytes wait for one peer on the bulk lane before new frames are dropped.
+/// Maximum bytes of bulk frames queued per peer. Beyond it, new frames are dropped.
 pub const BULK_QUEUE_BYTES: usize = 16 * 1024 * 1024;
-/// Small frames are gathered into writes of about so many bytes.
+/// Approximate size of the writes into which small frames are batched.
 pub const WRITE_BUFFER: usize = 64 * 1024;
-/// So many bytes are read from a connection at once.
+/// Size of a connection's read buffer.
 pub const READ_BUFFER: usize = 64 * 1024;
-/// Blocks of memory up to this size, and twice as much of what is free, are kept for the next frame.
+/// Size up to which the allocator keeps freed blocks for the next frame. It keeps twice as much free memory in total.
 pub const KEPT: usize = 2 * 1024 * 1024;
 
-/// The longest head of a call (its JSON), in bytes.
+/// Maximum size of a call's JSON header.
 pub const CALL_HEAD: usize = 4 * 1024;
-/// How long a caller may take to send the head of its call.
+/// Timeout for a caller to send its call's header.
 pub const CALL_HEAD_PATIENCE: Duration = Duration::from_secs(5);
-/// How many streams of calls are open on one connection, in each direction. Both directions and what is on its way
-/// must stay below [`STREAMS`]: the muxer closes the whole connection beyond it.
+/// Maximum number of open calls per connection and direction. Both directions plus streams in flight must stay below
+/// [`MAX_STREAMS`], beyond which the muxer closes the whole connection.
 pub const CALLS: usize = 1_800;
-/// How many calls a stranger has open on its connection.
+/// Maximum number of open calls on an unknown peer's connection.
 pub const STRANGER_CALLS: usize = 2;
-/// How many streams the muxer carries on one connection. It lets a peer send 1 GiB in all, of which 256 KiB are each
-/// stream's. The 8 MiB that are left go to streams that carry more than that in the time of two round trips.
+/// Maximum number of muxer streams per connection. The muxer's total receive window is 1 GiB, of which each stream
+/// reserves 256 KiB. The remaining 8 MiB go to streams that carry more than that in two round trips.
 pub const STREAMS: usize = 4_064;
-/// How many streams of one connection are being negotiated at the same time.
+/// Maximum number of streams per connection that are negotiated concurrently.
 pub const NEGOTIATING: usize = 256;
-/// How many requests for a stream wait for one connection before callers wait.
+/// Capacity of a connection's queue of requests to open a stream. Callers wait when it is full.
 pub const OPENS: usize = 64;
-/// How long opening a stream may take.
+/// Timeout for opening a stream.
 pub const OPEN_PATIENCE: Duration = Duration::from_secs(5);
 
-/// How many connections that others have dialled are in their handshake at the same time.
+/// Maximum number of inbound connections in their handshake.
 pub const PENDING: usize = 32;
-/// How many of those come from one address, so that one host cannot take all the room.
+/// Maximum number of inbound handshakes from one address, so that one host cannot take all slots.
 pub const PENDING_OF_ONE: usize = 8;
-/// How many connections one member has: two when both dial at the same time, one more while a dead one is not noticed.
+/// Maximum number of connections per member: two when both sides dial at once, plus one while a dead one is undetected.
 pub const OF_ONE_MEMBER: usize = 3;
-/// How many strangers are connected at the same time.
+/// Maximum number of connected unknown peers.
 pub const STRANGERS: usize = 4;
-/// Most of those from one address, so that one host cannot keep all others from joining.
+/// Maximum number of unknown peers from one address, so that one host cannot keep all others from joining.
 pub const STRANGERS_PER_ADDRESS: usize = 2;
-/// How long a stranger that has dialled us may stay.
+/// Maximum lifetime of an inbound connection from an unknown peer.
 pub const STRANGER_STAY: Duration = Duration::from_secs(15);
-/// How long a stranger's connection without a stream is kept.
+/// Time after which an unknown peer's connection is closed if it has no stream.
 pub const STRANGER_IDLE: Duration = Duration::from_secs(3);
 
-/// How long a dial and the handshake after it may take.
+/// Timeout for a dial, including its handshake.
 pub const DIAL_PATIENCE: Duration = Duration::from_secs(2);
-/// How often a member without a connection is dialled.
+/// Interval between dials of a disconnected member.
 pub const REDIAL: Duration = Duration::from_secs(1);
-/// How many addresses of one member are dialled.
+/// Maximum number of addresses dialed per member.
 pub const ADDRESSES: usize = 16;
-/// How many of them may have been found on the local network.
+/// Maximum number of those addresses that come from discovery on the local network.
 pub const FOUND: usize = 4;
-/// How many calls to strangers wait for the swarm's task.
+/// Capacity of the swarm task's queue of dials by address.
 pub const ERRANDS: usize = 16;
 
-/// After how long without a byte from a member its connection is closed: nothing else notices a cut for tens of seconds.
+/// Time without a byte from a member after which its connection is closed. Nothing else detects a partition for tens of
+/// seconds.
 pub const SILENCE: Duration = Duration::from_secs(2);
-/// The same at the slow pace.
+/// Replaces [`SILENCE_TIMEOUT`] while the slow probe rate is on.
 pub const SLOW_SILENCE: Duration = Duration::from_secs(60);
-/// How often deadlines are looked at.
+/// Interval between timeout checks.
 pub const TICK: Duration = Duration::from_millis(250);
-/// A look that comes so late says that this process has been held up: silence before it proves nothing.
+/// A longer gap between checks means that this process was stalled, so silence before it proves nothing.
 pub const STALL: Duration = Duration::from_secs(1);
-/// A second connection within this time of the first comes from both having dialled at the same time.
+/// Two connections opened within this time count as both sides having dialed simultaneously.
 pub const TOGETHER: Duration = Duration::from_secs(1);
-/// How long there may be two connections to a member before one is closed: the far side may need so long for the end of
-/// a handshake that this side has ended already.
+/// Time before a duplicate connection is closed. The peer may need this long to finish a handshake that is already
+/// complete on this side.
 pub const SETTLE: Duration = Duration::from_secs(1);
-/// How long a lane that broke waits before it is opened again.
+/// Delay before reopening a broken lane.
 pub const LANE_REOPEN: Duration = Duration::from_millis(100);
-/// How many bytes may wait unsent in the kernel: more would only hold up heartbeats behind bulk on a slow line.
+/// Maximum unsent bytes in the kernel (`TCP_NOTSENT_LOWAT`). More would only delay heartbeats behind bulk data on a
+/// slow link.
 pub const UNSENT: u32 = 256 * 1024;

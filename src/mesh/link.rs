@@ -1,4 +1,4 @@
-//! One connection, as the rest of the mesh holds it: streams are opened here, and signs of life are noted.
+//! The shared handle to one connection, which opens streams and tracks activity.
 
 use std::io;
 use std::net::IpAddr;
@@ -17,10 +17,10 @@ use super::member::Member;
 use crate::ids::NodeId;
 use crate::node::message::Lane;
 
-/// What a stream is for.
+/// The purpose of a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
-    /// Frames, from the opener to the accepter.
+    /// Carries frames from the opener to the acceptor.
     Lane(Lane),
     /// A call.
     Call,
@@ -42,7 +42,7 @@ impl Purpose {
     }
 }
 
-/// A request to the connection's handler for a stream.
+/// A request to the connection's handler to open a stream.
 #[derive(Debug)]
 pub(super) struct Open {
     pub(super) purpose: Purpose,
@@ -54,26 +54,26 @@ pub(super) struct Link {
     pub(super) id: ConnectionId,
     pub(super) peer: PeerId,
     pub(super) node: NodeId,
-    /// Whether this side dialled.
+    /// Whether this side dialed.
     pub(super) dialled: bool,
-    /// The far side's address.
+    /// The peer's address.
     pub(super) address: Option<IpAddr>,
     pub(super) since: Instant,
-    /// The member whose connection this is; none for a stranger's.
+    /// The member that this connection belongs to; `None` for an unknown peer.
     pub(super) member: ArcSwapOption<Member>,
-    /// Ends with the connection; whatever belongs to it ends then.
+    /// Cancelled when the connection closes, which stops all of its tasks.
     pub(super) ended: CancellationToken,
     opens: mpsc::Sender<Open>,
-    /// When something last came, in milliseconds after `since`.
+    /// The time of the last received data, in milliseconds after `since`.
     heard: AtomicU64,
-    /// How many readers wait for this node's own loop: their silence is not the peer's.
+    /// Number of readers blocked on this node's own event loop. Silence during that time is not the peer's fault.
     held_up: AtomicUsize,
     calls_in: Arc<AtomicUsize>,
     calls_out: Arc<AtomicUsize>,
 }
 
 impl Link {
-    /// Makes the link of a connection, and where its handler gets requests for streams.
+    /// Creates a link, and the channel on which its handler receives requests to open streams.
     pub(super) fn new(
         id: ConnectionId,
         peer: PeerId,
@@ -100,7 +100,7 @@ impl Link {
         (Arc::new(link), requests)
     }
 
-    /// Opens a stream. Its first bytes travel with its negotiation: nothing is waited for.
+    /// Opens a stream. Its first bytes are sent with the negotiation, without waiting for a round trip.
     pub(super) async fn open(&self, purpose: Purpose) -> io::Result<Stream> {
         let (answer, stream) = oneshot::channel();
         let gone = || io::Error::from(io::ErrorKind::NotConnected);
@@ -114,13 +114,13 @@ impl Link {
         }
     }
 
-    /// Notes that something came.
+    /// Records that data was received.
     pub(super) fn hear(&self) {
         let now = u64::try_from(self.since.elapsed().as_millis()).unwrap_or(u64::MAX);
         self.heard.store(now, Ordering::Relaxed);
     }
 
-    /// Returns for how long nothing has come through the peer's fault.
+    /// Returns the time since the last received data, or zero while a reader is blocked on this node.
     pub(super) fn silent_for(&self) -> Duration {
         if self.held_up.load(Ordering::Relaxed) > 0 {
             return Duration::ZERO;
@@ -128,25 +128,25 @@ impl Link {
         self.since.elapsed().saturating_sub(Duration::from_millis(self.heard.load(Ordering::Relaxed)))
     }
 
-    /// Marks a reader as waiting for this node, until the mark is dropped.
+    /// Marks a reader as blocked on this node until the guard is dropped.
     pub(super) fn hold_up(&self) -> HeldUp<'_> {
         self.held_up.fetch_add(1, Ordering::Relaxed);
         HeldUp(self)
     }
 
-    /// Takes room for a call that comes in.
+    /// Reserves a slot for an incoming call.
     pub(super) fn room_in(&self) -> Option<Slot> {
         let bound = if self.member.load().is_some() { limits::CALLS } else { limits::STRANGER_CALLS };
         Slot::take(&self.calls_in, bound)
     }
 
-    /// Takes room for a call that goes out.
+    /// Reserves a slot for an outgoing call.
     pub(super) fn room_out(&self) -> Option<Slot> {
         Slot::take(&self.calls_out, limits::CALLS)
     }
 }
 
-/// A reader waits; see [`Link::hold_up`].
+/// The guard returned by [`Link::mark_blocked`].
 pub(super) struct HeldUp<'a>(&'a Link);
 
 impl Drop for HeldUp<'_> {
@@ -156,7 +156,7 @@ impl Drop for HeldUp<'_> {
     }
 }
 
-/// Room for one call, given back when dropped.
+/// A slot for one call, released on drop.
 pub(super) struct Slot(Arc<AtomicUsize>);
 
 impl Slot {

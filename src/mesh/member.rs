@@ -1,7 +1,7 @@
-//! One other member: its connections, what waits for it, and the order of what is told about it.
+//! The state of one other member: its connections, its outbox, and the ordering of its events.
 //!
-//! Its session is the one task that says [`Event::Connected`] and [`Event::Gone`]; readers deliver frames between the
-//! two only. All of them take turns, so that a member's events come in order.
+//! Only the member's session task emits [`Event::Connected`] and [`Event::Gone`], and readers deliver frames only
+//! between the two. They all share one lock, so a member's events arrive in order.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use crate::node::message::Lane;
 pub(super) struct Member {
     pub(super) id: NodeId,
     pub(super) outbox: Outbox,
-    /// Ends when it is no member any more.
+    /// Cancelled when the node stops being a member.
     pub(super) removed: CancellationToken,
     links: watch::Sender<Links>,
     connected: watch::Sender<bool>,
@@ -33,12 +33,12 @@ pub(super) struct Member {
 /// The live connections to a member.
 #[derive(Default)]
 struct Links {
-    /// The one to use last: the newest, since a new connection is a sign of life and an old one may be dead; of those
-    /// dialled at the same time the preferred one.
+    /// The connections, with the one to use last. That is the newest, since an older one may be dead, or the preferred
+    /// one of two that were dialed simultaneously.
     live: Vec<Arc<Link>>,
-    /// How often the last connection has ended.
+    /// Number of times that the last connection has closed.
     outages: u64,
-    /// Whether it was the far side that ended it the last time.
+    /// Whether the peer closed it the last time.
     reset: bool,
 }
 
@@ -55,9 +55,10 @@ impl Member {
         })
     }
 
-    /// Adds a connection; it is the one that is used from now on, unless a preferred one came at the same time.
-    /// `preferred`: the lesser of the two nodes has dialled it. So both sides use the same one, and what is open on it
-    /// stays when the other is closed.
+    /// Adds a connection and starts using it, unless a preferred one was opened simultaneously.
+    ///
+    /// A connection is `preferred` if the node with the lower id dialed it. Both sides therefore pick the same one, and
+    /// its streams survive when the other is closed.
     pub(super) fn attach(&self, link: &Arc<Link>, preferred: bool) {
         self.links.send_modify(|links| {
             let together = |other: &&Arc<Link>| link.since.duration_since(other.since) < limits::TOGETHER;
@@ -68,7 +69,7 @@ impl Member {
         });
     }
 
-    /// Takes a connection away. `reset`: the far side ended it.
+    /// Removes a connection. `reset` means that the peer closed it.
     pub(super) fn detach(&self, id: ConnectionId, reset: bool) {
         self.links.send_if_modified(|links| {
             let before = links.live.len();
@@ -84,7 +85,7 @@ impl Member {
         });
     }
 
-    /// Returns the live connections, the one to use last.
+    /// Returns the live connections, with the one to use last.
     pub(super) fn links(&self) -> Vec<Arc<Link>> {
         self.links.borrow().live.clone()
     }
@@ -94,7 +95,7 @@ impl Member {
         self.links.borrow().live.last().cloned()
     }
 
-    /// Runs the lanes to the member, and says when it comes and goes, until it is removed.
+    /// Runs the member's lanes and emits its connection events, until it is removed.
     pub(super) async fn session(self: Arc<Self>) {
         self.removed.run_until_cancelled(self.keep()).await;
         self.gone(false).await;
@@ -128,7 +129,7 @@ impl Member {
         *self.connected.borrow()
     }
 
-    /// Says that the member can be sent to, if that is news.
+    /// Emits [`Event::Connected`], unless the member is already connected.
     pub(super) async fn up(&self) {
         let _turn = self.turn.lock().await;
         if *self.connected.borrow() {
@@ -149,7 +150,7 @@ impl Member {
         let _ = self.events.send(Event::Gone { peer: self.id, reset }).await;
     }
 
-    /// Delivers a frame, after [`Event::Connected`]. Returns false if nobody takes frames any more.
+    /// Delivers a frame once [`Event::Connected`] has been emitted. Returns `false` if the event receiver is gone.
     pub(super) async fn deliver(&self, link: &Link, lane: Lane, frame: Bytes) -> bool {
         loop {
             if !*self.connected.borrow() && self.connected.subscribe().wait_for(|c| *c).await.is_err() {

@@ -1,11 +1,28 @@
 //! The mesh: encrypted, authenticated connections between members, over libp2p (TCP, TLS, yamux).
 //!
-//! It knows who is a member and where, keeps a connection to each, carries frames both ways on two lanes, and opens
-//! streams on call. What frames say is the node's business. Strangers are let in only to ask for admission; every
-//! number of connections, streams, bytes and frames that wait is bounded and named in [`limits`].
+//! The mesh keeps a connection to every member, carries opaque frames in both directions on two lanes (control and
+//! bulk), and opens streams for calls. An unknown peer may connect only to ask to join. All connections, streams,
+//! buffers and queues are bounded; see [`limits`].
 //!
-//! A connection on which nothing has come for 2 s is closed, and members are redialled every second: TCP by itself
-//! takes tens of seconds to notice that a cable is back.
+//! A connection that receives nothing for 2 s is closed, and disconnected members are redialed every second. TCP alone
+//! takes tens of seconds to notice that a link is back.
+//!
+//! ```text
+//!   send ──> Outbox ──> lane ──┐                                ┌──> lane ──> deliver ──> Event::Frame
+//!   call ──> header + stream ──┤ Link ══ TCP, TLS, yamux ══ Link ├──> header ──> Event::Call
+//!   directory ──> swarm task ──┘  (gate: admission control)     └──> up, gone ──> Connected, Gone
+//! ```
+//!
+//! One task (`swarm`) owns libp2p's swarm. The [`gate`] admits and closes connections, and a [`handler`] in each
+//! connection opens and accepts streams. Each [`member`] has a session task that writes its lanes and reports when it
+//! connects and disconnects.
+//!
+//! Invariants:
+//!
+//! * A member's frames are delivered only between its `Connected` and `Gone` events.
+//! * Nothing from an unknown peer is read except the header of a call.
+//! * Sending never blocks.
+//! * A slow event consumer stalls only the readers of its peers.
 
 //!
 //! ```text
@@ -65,91 +82,91 @@ use crate::handle::{Call, Calls, Stream};
 use crate::ids::NodeId;
 use crate::node::message::Lane;
 
-/// How a mesh is set up.
+/// The configuration of a mesh.
 pub struct Config {
     /// This node's key.
     pub key: ed25519_dalek::SigningKey,
-    /// Where to listen.
+    /// The address to listen on.
     pub listen: SocketAddrV4,
-    /// Whether members are looked for on the local network (mDNS).
+    /// Whether to discover members on the local network with mDNS.
     pub discover: bool,
 }
 
-/// The other members: their names, and where each was last known to be.
+/// The other members, with their names and last known addresses.
 pub type Directory = BTreeMap<NodeId, Peer>;
 
-/// One other member.
+/// Another member of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Peer {
-    /// Its node's name.
+    /// The member's node name.
     pub name: String,
-    /// Where it may be dialled.
+    /// The addresses to dial.
     pub addresses: Vec<SocketAddrV4>,
 }
 
-/// Something that happened on the mesh.
+/// An event on the mesh.
 pub enum Event {
-    /// A member can be sent to.
+    /// A member is connected and can receive frames.
     Connected {
-        /// Which.
+        /// The member.
         peer: NodeId,
     },
-    /// The last connection to a member has ended.
+    /// The last connection to a member has closed.
     Gone {
-        /// Which.
+        /// The member.
         peer: NodeId,
-        /// Whether it was the far side that ended it (its agent has died or been stopped; its host is there).
+        /// Whether the peer closed it, which means that its host is up but its agent died or stopped.
         reset: bool,
     },
-    /// A member was dialled and its host has refused: it lives, and nobody listens there. May be left out.
+    /// A member's host refused a dial: the host is up, but no agent is listening. This event may be dropped.
     Refused {
-        /// Which.
+        /// The member.
         peer: NodeId,
     },
     /// A member sent a frame.
     Frame {
-        /// Which.
+        /// The sender.
         from: NodeId,
-        /// On which lane.
+        /// The lane that the frame arrived on.
         lane: Lane,
-        /// What.
+        /// The frame's payload.
         frame: Bytes,
     },
-    /// Somebody has dialled the mesh's port for a [`trunk`]. Nothing is read or proven yet.
+    /// An incoming [`tunnel`] connection on the mesh port. Nothing has been read or authenticated yet.
     Trunk(tokio::net::TcpStream),
-    /// A member calls, or, for [`Call::Join`], a stranger.
+    /// A call from a member or, for [`Call::Join`], from an unknown peer.
     Call {
-        /// Who: the connection has proven its key.
+        /// The caller, authenticated by the connection.
         from: NodeId,
-        /// The address at the far end of its connection.
+        /// The caller's IP address.
         address: Option<std::net::IpAddr>,
-        /// What for.
+        /// The call's header.
         call: Call,
-        /// The stream, behind the call.
+        /// The stream, positioned after the header.
         stream: Stream,
     },
 }
 
-/// Why the mesh cannot start.
+/// An error starting the mesh.
 #[derive(Debug, thiserror::Error)]
 pub enum MeshError {
-    /// The port cannot be listened on.
-    #[error("port {port} cannot be listened on: {reason}")]
+    /// Listening on the port failed.
+    #[error("failed to listen on port {port}: {reason}")]
     Listen {
         /// The port.
         port: u16,
-        /// Why not.
+        /// The underlying error.
         reason: String,
     },
 }
 
-/// A door to the mesh. Cheap to clone. Implements `handle::Calls`.
+/// A handle to the mesh. Cheap to clone. Implements `handle::Calls`.
 #[derive(Clone)]
 pub struct Mesh {
     shared: Arc<Shared>,
 }
 
-/// What the doors and the swarm's task share.
+/// State shared between the handles and the swarm task.
 struct Shared {
     me: NodeId,
     roster: ArcSwap<Roster>,
@@ -158,7 +175,7 @@ struct Shared {
     slow: AtomicBool,
 }
 
-/// The members as doors see them.
+/// The members, as seen by the handles.
 #[derive(Default)]
 struct Roster {
     members: Members,
@@ -166,10 +183,10 @@ struct Roster {
 }
 
 impl Mesh {
-    /// Starts a mesh that ends with `shutdown`. Events come in order for each peer.
+    /// Starts a mesh that runs until `shutdown`. Events are ordered per peer.
     ///
     /// # Errors
-    /// [`MeshError`].
+    /// Fails if the mesh cannot listen on its port.
     pub async fn start(
         config: Config,
         directory: Directory,
@@ -188,25 +205,25 @@ impl Mesh {
         Ok(Self { shared })
     }
 
-    /// Sets who the other members are. Connections to those that are not are closed.
+    /// Sets the other members. Connections to former members are closed.
     pub fn set_directory(&self, directory: Arc<Directory>) {
         self.shared.directory.send_replace(directory);
     }
 
-    /// Sends a frame to a member, never waits. Without a connection it is dropped.
+    /// Sends a frame to a member without blocking. The frame is dropped if there is no connection.
     pub fn send(&self, to: NodeId, lane: Lane, frame: Bytes) {
         let length = frame.len();
         let roster = self.shared.roster.load();
         if !roster.members.get(&to).is_some_and(|m| m.outbox.push(lane, frame)) {
-            debug!(peer = ?to, ?lane, length, "a frame is dropped");
+            debug!(peer = ?to, ?lane, length, "dropped a frame");
         }
     }
 
-    /// Calls whoever listens at one of `addresses` and proves to be `expected` (if given), member or not, within
-    /// `patience`. Returns whom it reached.
+    /// Calls the first peer that answers at one of `addresses` within `time_limit`, whether or not it is a member. If
+    /// `expected` is given, the peer must have that id. Returns the peer's id and the stream.
     ///
     /// # Errors
-    /// One sentence an address.
+    /// Returns a message with the failure of each address.
     pub async fn call_stranger(
         &self,
         addresses: &[SocketAddrV4],
@@ -223,7 +240,7 @@ impl Mesh {
         let mut failures = Vec::new();
         for address in addresses {
             let reached = timeout_at(deadline, self.reach(*address, expected, &call)).await;
-            match reached.unwrap_or_else(|_| Err("it does not answer in time".into())) {
+            match reached.unwrap_or_else(|_| Err("timed out waiting for an answer".into())) {
                 Ok(reached) => return Ok(reached),
                 Err(reason) => failures.push(format!("{address}: {reason}")),
             }
@@ -242,16 +259,16 @@ impl Mesh {
         let errand = Errand { address, expected, reached };
         self.shared.errands.send(errand).await.map_err(|_| stopping())?;
         let link = link.await.map_err(|_| stopping())??;
-        let stream = calls::open(&link, call).await.map_err(|e| format!("it answers and hangs up: {e}"))?;
+        let stream = calls::open(&link, call).await.map_err(|e| format!("connected, but failed to open the call: {e}"))?;
         Ok((link.node, stream))
     }
 
-    /// Says whether members speak seldom, so that silence takes longer to mean anything.
+    /// Sets whether the slow probe rate is on, which lengthens the silence timeout.
     pub fn set_slow(&self, slow: bool) {
         self.shared.slow.store(slow, Ordering::Relaxed);
     }
 
-    /// Tells whether a member is connected, and takes this node for one.
+    /// Returns whether a member is connected and accepts this node as a member.
     pub fn is_up(&self, node: &NodeId) -> bool {
         self.shared.roster.load().members.get(node).is_some_and(|member| member.is_up())
     }

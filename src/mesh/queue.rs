@@ -1,4 +1,4 @@
-//! Frames that wait for a peer: bounded, and what is too much is dropped, never waited for.
+//! Bounded per-peer queues of outgoing frames. When a queue is full, frames are dropped instead of blocking.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -9,7 +9,7 @@ use tokio::sync::Notify;
 use super::limits;
 use crate::node::message::Lane;
 
-/// The frames that wait for one peer.
+/// The outgoing frames of one peer.
 #[derive(Default)]
 pub(super) struct Outbox {
     control: Queue,
@@ -29,7 +29,7 @@ struct Waiting {
     bytes: usize,
 }
 
-/// Returns the longest frame of a lane, in bytes.
+/// Returns the maximum frame size of a lane.
 pub(super) fn longest(lane: Lane) -> usize {
     match lane {
         Lane::Control => limits::CONTROL_FRAME,
@@ -38,14 +38,14 @@ pub(super) fn longest(lane: Lane) -> usize {
 }
 
 impl Outbox {
-    /// Takes frames from now on, or drops all and takes none.
+    /// Discards all queued frames, and sets whether new ones are accepted.
     pub(super) fn set_open(&self, open: bool) {
         for queue in [&self.control, &self.bulk] {
             *queue.lock() = Waiting { open, ..Waiting::default() };
         }
     }
 
-    /// Puts a frame in its queue. Returns whether it, and not another, was kept.
+    /// Queues a frame and returns whether it was accepted. An older control frame may be dropped to make space.
     pub(super) fn push(&self, lane: Lane, frame: Bytes) -> bool {
         if frame.len() > longest(lane) {
             return false;
@@ -64,7 +64,7 @@ impl Outbox {
         Some(frame)
     }
 
-    /// Waits until a lane has a frame. For one waiter at a time.
+    /// Waits until a lane has a frame. Supports only one waiter at a time.
     pub(super) async fn ready(&self, lane: Lane) {
         while self.queue(lane).lock().frames.is_empty() {
             self.queue(lane).ready.notified().await;
@@ -89,7 +89,7 @@ impl Waiting {
     fn push(&mut self, lane: Lane, frame: Bytes) -> bool {
         let full = match lane {
             Lane::Control => {
-                // What is oldest is what matters least: a newer heartbeat says all of an older one.
+                // Drop the oldest: a newer heartbeat supersedes an older one.
                 if self.frames.len() >= limits::CONTROL_QUEUE {
                     self.bytes -= self.frames.pop_front().map_or(0, |f| f.len());
                 }

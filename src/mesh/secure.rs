@@ -1,4 +1,4 @@
-//! How both ends of a connection prove their keys and encrypt: by TLS, or by noise with members of builds that know nothing else.
+//! Connection security: TLS, with a fallback to Noise for members whose builds support nothing else.
 
 use std::io;
 
@@ -11,21 +11,21 @@ use libp2p::{PeerId, noise};
 
 use super::tls::{PROTOCOL, Tls};
 
-/// Offers TLS first.
+/// The security upgrade, which offers TLS first.
 #[derive(Clone)]
 pub(super) struct Secure {
     tls: Tls,
     noise: noise::Config,
 }
 
-/// A connection by either, and who is at its far end.
+/// An authenticated peer and its encrypted connection.
 type Safe<C> = (PeerId, Either<TlsStream<C>, noise::Output<C>>);
 
 impl Secure {
-    /// Proves to be `key`.
+    /// Creates an upgrade that authenticates with `key`.
     ///
     /// # Errors
-    /// The key cannot sign.
+    /// Fails if the key cannot sign.
     pub(super) fn new(key: &Keypair) -> io::Result<Self> {
         Ok(Self { tls: Tls::new(key)?, noise: noise::Config::new(key).map_err(io::Error::other)? })
     }

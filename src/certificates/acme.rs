@@ -1,4 +1,4 @@
-//! One order at an ACME server (RFC 8555).
+//! Runs one order against an ACME server (RFC 8555).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::routing::http::{Pair, data};
 use super::clerk::{Clerk, ours};
 use super::client::{Client, Error};
 
-/// Until every node that the server may ask has heard of a challenge.
+/// Time for a challenge to reach every node that the server may contact.
 const SPREAD: Duration = Duration::from_secs(2);
 const POLLING: RetryPolicy = RetryPolicy::new().timeout(Duration::from_secs(70));
 const ACCOUNT_DOES_NOT_EXIST: &str = "urn:ietf:params:acme:error:accountDoesNotExist";
@@ -28,7 +28,7 @@ pub(super) async fn obtain(clerk: &Clerk, server: &str, hosts: &[String]) -> Res
     let obtained = async {
         let names: Vec<_> = hosts.iter().cloned().map(Identifier::Dns).collect();
         let mut refusals = Vec::new();
-        // Many homes have only one of the ports 80 and 443 open.
+        // Many home networks have only one of ports 80 and 443 open.
         for (name, kind) in [("HTTP-01", ChallengeType::Http01), ("TLS-ALPN-01", ChallengeType::TlsAlpn01)] {
             let mut order = new_order(clerk, server, client.clone(), &names).await?;
             match prove(clerk, &mut order, &kind).await {
@@ -73,7 +73,7 @@ async fn prove(clerk: &Clerk, order: &mut Order, kind: &ChallengeType) -> Result
     let (mut answers, mut all) = (BTreeMap::new(), order.authorizations());
     while let Some(mut authorization) = all.next().await.transpose()? {
         if authorization.status != AuthorizationStatus::Valid {
-            let challenge = authorization.challenge(kind.clone()).ok_or("it is not offered")?;
+            let challenge = authorization.challenge(kind.clone()).ok_or("the server does not offer this challenge")?;
             answers.insert(challenge.identifier().to_string(), challenge.key_authorization().as_str().to_owned());
         }
     }
@@ -82,7 +82,7 @@ async fn prove(clerk: &Clerk, order: &mut Order, kind: &ChallengeType) -> Result
     let mut all = order.authorizations();
     while let Some(mut authorization) = all.next().await.transpose()? {
         if authorization.status != AuthorizationStatus::Valid {
-            authorization.challenge(kind.clone()).ok_or("it is not offered")?.set_ready().await?;
+            authorization.challenge(kind.clone()).ok_or("the server does not offer this challenge")?.set_ready().await?;
         }
     }
     if order.poll_ready(&POLLING).await? == OrderStatus::Ready {
@@ -96,7 +96,7 @@ async fn prove(clerk: &Clerk, order: &mut Order, kind: &ChallengeType) -> Result
             return Err(problem.into());
         }
     }
-    Err("the server does not say why".into())
+    Err("the server gave no reason".into())
 }
 
 async fn finish(mut order: Order, hosts: &[String]) -> Result<Pair, Error> {
@@ -108,7 +108,7 @@ async fn finish(mut order: Order, hosts: &[String]) -> Result<Pair, Error> {
     Ok(Pair { chain, key: key.serialize_pem() })
 }
 
-/// Refuses a certificate that lacks one of the ordered names: it would replace one that works.
+/// Rejects a certificate that lacks one of the ordered names, because it would replace a working one.
 fn check_names(chain: &str, hosts: &[String]) -> Result<(), Error> {
     let (_, pem) = x509_parser::pem::parse_x509_pem(chain.as_bytes()).map_err(|error| error.to_string())?;
     let leaf = pem.parse_x509().map_err(|error| error.to_string())?;

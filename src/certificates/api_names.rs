@@ -11,12 +11,13 @@ use crate::routing::certificates::SERVED_API_NAMES;
 use crate::routing::members;
 use crate::store::Snapshot;
 
-/// The pause after a write, and before a failed one is repeated.
+/// Delay after a write, and before retrying a failed one.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// The host's name can change without any change in the cluster.
+/// Interval between checks of the host's name, which can change without any change in the cluster.
 const POLL_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Keeps the annotation [`SERVED_API_NAMES`] of `node` equal to the host names among `names`. Ends with the node's loop.
+/// Keeps the [`SERVED_API_NAMES`] annotation of `node` equal to the host names among `names`. Returns when the event
+/// loop stops.
 pub async fn publish_api_names(handle: Handle, node: String, names: impl Fn(&Snapshot) -> Vec<String>) -> Option<()> {
     let key = Key::cluster(&kinds::NODE, node);
     loop {

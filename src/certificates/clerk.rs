@@ -1,4 +1,4 @@
-//! Takes the orders that are due, one after the other, and writes down how they end.
+//! Runs due certificate orders one at a time and records their outcomes.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -20,29 +20,29 @@ use super::queue::Queue;
 use super::signing::Issued;
 use super::{acme, signing};
 
-/// The longest that an order takes. The Lease is held for a minute more, since clocks differ.
+/// Timeout of one order. The Lease is held a minute longer, to allow for clock skew.
 const LONGEST: Duration = Duration::from_secs(240);
-/// For so long after an order nobody else begins one, so that all have heard how it has ended.
+/// Time after an order during which no other node starts one, so that its outcome reaches all nodes first.
 const AFTER: Duration = Duration::from_secs(5);
-/// Between two looks, at least: the routes of one manifest are to get one certificate.
+/// Minimum interval between scans for orders, so that the routes of one manifest share one certificate.
 const REST: Duration = Duration::from_secs(1);
-/// And at most, in case the clock is set.
+/// Maximum interval between scans, in case the clock changes.
 const LOOK: Duration = Duration::from_secs(3_600);
 
-/// A node's part in it. The leader asks ACME servers; whoever has the authority's key signs.
+/// Issues certificates on one node. The leader handles ACME orders, and nodes with the CA key sign the others.
 pub struct Clerk {
-    /// The node.
+    /// The handle to the node's event loop.
     pub handle: Handle,
-    /// Its name.
+    /// The node's name.
     pub node: String,
-    /// The cluster's, if the node has its key.
+    /// Returns the cluster CA, if this node has its key.
     pub authority: Box<dyn Fn() -> Option<Arc<Authority>> + Send + Sync>,
-    /// Tells the time.
+    /// Returns the wall time.
     pub clock: fn() -> Wall,
 }
 
 impl Clerk {
-    /// Ends with the node's loop.
+    /// Runs until the event loop stops.
     pub async fn run(self) -> Option<()> {
         let (mut rest, mut queue) = (REST, Queue::default());
         loop {
@@ -58,7 +58,7 @@ impl Clerk {
             match queue.next(ours, (self.clock)()) {
                 Some((order, Duration::ZERO)) => {
                     if let Err(why) = self.carry_out(order, &mut queue).await {
-                        tracing::debug!(secret = order.name(), why, "a certificate has to wait");
+                        tracing::debug!(secret = order.name(), why, "postponed a certificate order");
                         rest += AFTER;
                     }
                 }
@@ -80,14 +80,14 @@ impl Clerk {
                 .await
                 .unwrap_or_else(|late| Err(failed(late.to_string())))
                 .map(|pair| (pair, None)),
-            // No server's rate limit is at stake, so it is tried again soon.
+            // No server's rate limit is at stake, so it can be retried soon.
             None => signing::issue(self, order).await.map_err(|why| Failure { reached: false, ..failed(why) }),
         };
         let failure = match issued {
             Ok(issued) => self.deliver(order, &issued).await.err().map(failed),
             Err(failure) => Some(failure),
         };
-        // Without this on the desk the server would be asked again at once.
+        // The outcome must be recorded, or the order would be repeated immediately.
         let mut close = |desk: &mut Desk| {
             desk.close(order, failure.as_ref(), (self.clock)());
             queue.trim(desk, (self.clock)());
@@ -95,7 +95,7 @@ impl Clerk {
         while self.at_desk(&mut close).await.is_err() {
             sleep(AFTER).await;
         }
-        // Other failures become Events by way of their record.
+        // Other failures become Events through their record.
         if let Some(failure) = failure.filter(|_| queue.is_evicted(order)) {
             let message =
                 format!("failed to issue a certificate for Secret {}: {:.512}", order.secret.name, failure.why);
@@ -105,17 +105,18 @@ impl Clerk {
     }
 
     async fn deliver(&self, order: &Order, (pair, gateway_ca): &Issued) -> Result<(), String> {
-        // Else it would be ordered again at once, and for ever.
+        // Otherwise it would be reordered immediately, forever.
         certificates::renewal(pair)
             .filter(|due| *due > (self.clock)())
-            .ok_or("what was issued is unusable, or a clock is wrong")?;
+            .ok_or("the issued certificate is unusable, or a clock is wrong")?;
         if order.is_free(&self.handle.snapshot()) {
             self.edit(order.secret.clone(), |secret| order.fill(secret, pair, gateway_ca.as_deref())).await?;
             let message = format!("Secret {} has a new certificate for {}", order.secret.name, order.hosts.join(", "));
             self.handle.note(Note { kind: NoteType::Normal, ..warning(&order.by, "CertificateIssued", message) });
             if let Some(name) = &order.exposes {
                 let why = format!(
-                    "its former certificate is valid for {name}, a name of the API, until it expires; to end that, run `agent access rotate`"
+                    "its previous certificate is valid for {name}, a name of the API, until it expires; to end \
+                     that, run `agent access rotate`"
                 );
                 self.handle.note(warning(&order.by, "CertificateReplaced", why));
             }
@@ -123,7 +124,7 @@ impl Clerk {
         Ok(())
     }
 
-    /// Takes the Lease unless another has it.
+    /// Acquires the Lease for `time`, unless another node holds it.
     async fn hold(&self, time: Duration) -> Result<(), String> {
         let (now, mut is_free) = ((self.clock)(), true);
         let take = |lease: &mut Value| {
@@ -136,7 +137,7 @@ impl Clerk {
             }
         };
         self.edit(ours(&kinds::LEASE), take).await?;
-        if is_free { Ok(()) } else { Err("another node is at work".into()) }
+        if is_free { Ok(()) } else { Err("another node is running an order".into()) }
     }
 
     pub(super) async fn at_desk(&self, edit: impl FnOnce(&mut Desk)) -> Result<(), String> {
@@ -148,7 +149,7 @@ impl Clerk {
         .await
     }
 
-    /// Changes an object, or makes it.
+    /// Updates an object, creating it if needed.
     pub(super) async fn edit(&self, key: Key, edit: impl FnOnce(&mut Value)) -> Result<(), String> {
         let entry = self.handle.snapshot().get(&key).cloned();
         let mut object = entry.as_ref().map_or_else(|| json!({}), |entry| entry.value());

@@ -1,4 +1,5 @@
-//! HTTPS to an ACME server. The library's own client bounds neither time nor size, and does not tell a refusal's `Retry-After`.
+//! The HTTPS client for ACME servers. The library's own client has no time or size limits and does not expose
+//! `Retry-After`.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -21,7 +22,7 @@ use crate::time::Wall;
 
 const PATIENCE: Duration = Duration::from_secs(40);
 const LONGEST: usize = 256 * 1024;
-/// The longest `Retry-After` that is honoured. It is stored, so one absurd value would otherwise end all renewals.
+/// Maximum `Retry-After` that is honored. The value is stored, so one absurd value would otherwise stop all renewals.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(7 * 86_400);
 
 pub(super) type Error = Box<dyn std::error::Error + Send + Sync>;
@@ -48,7 +49,7 @@ impl Client {
 
     async fn send(self, request: Request<BodyWrapper<Bytes>>) -> Result<BytesResponse, Error> {
         if let Some(time) = self.not_before.get() {
-            return Err(format!("the server wants to be left alone until {time}").into());
+            return Err(format!("the server asked not to retry until {time}").into());
         }
         let (mut head, body) = request.into_parts();
         let authority = head.uri.authority().ok_or("the URL has no host")?.clone();
@@ -83,7 +84,7 @@ impl HttpClient for Client {
     }
 }
 
-/// Reads seconds, or a date.
+/// Parses a `Retry-After` value, which is either seconds or a date.
 fn retry_after(value: &str, now: Wall) -> Option<Wall> {
     let date = || {
         jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(value).ok().map(|time| Wall(time.as_microsecond()))

@@ -1,7 +1,7 @@
-//! Gets the certificates that `routing::certificates` asks for: from an ACME server, or from the gateway CA.
+//! Issues the certificates that `routing::certificates` requests, from an ACME server or from the gateway CA.
 //!
-//! There is one order at a time in the whole cluster. Who makes it holds a Lease, which takes a majority; so no two sides of a cut
-//! use up a server's limits.
+//! Only one order runs at a time in the whole cluster. The issuing node holds a Lease, which requires a majority, so
+//! two sides of a partition cannot both use up a server's rate limits.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 

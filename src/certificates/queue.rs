@@ -8,13 +8,13 @@ use serde_json::json;
 use crate::routing::certificates::{Desk, Order};
 use crate::time::Wall;
 
-/// The size of all failure records. They share one ConfigMap, without which no order can start or finish.
+/// Maximum total size of the failure records. They share one ConfigMap, without which no order can start or finish.
 const MAX_RECORD_BYTES: usize = 256 * 1024;
 /// The back-off of an order whose failure record did not fit.
 const EVICTED_BACKOFF: Duration = Duration::from_secs(3_600);
 
-/// Picks the next order. Orders run one at a time and a failing one takes minutes, so without turns one namespace could
-/// keep all other certificates from being renewed.
+/// Picks the next order. Orders run one at a time and a failing one takes minutes, so without round-robin one namespace
+/// could block all other renewals.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
     last_namespace: String,
@@ -38,7 +38,8 @@ impl Queue {
         Some((order, wait))
     }
 
-    /// Evicts failure records, the largest of the namespace that has most first, until all fit.
+    /// Evicts failure records until all fit, starting with the largest record of the namespace that uses the most
+    /// space.
     pub fn trim(&mut self, desk: &mut Desk, now: Wall) {
         let mut namespaces = BTreeMap::<String, Vec<(usize, String)>>::new();
         for (name, record) in &desk.refusals {
@@ -60,7 +61,7 @@ impl Queue {
         }
     }
 
-    /// Tells whether the failure record of an order was evicted.
+    /// Returns whether the failure record of an order was evicted.
     pub fn is_evicted(&self, order: &Order) -> bool {
         self.evicted.contains_key(&order.name())
     }

@@ -16,7 +16,7 @@ use crate::trust::Authority;
 
 use super::clerk::Clerk;
 
-/// A certificate with its key, and the certificate of the gateway CA if that has signed it.
+/// A certificate with its key, plus the gateway CA's certificate if that CA signed it.
 pub(super) type Issued = (Pair, Option<String>);
 
 /// Issues the certificate of an order, and creates the gateway CA when it is first needed.
@@ -56,8 +56,10 @@ fn sign(ca: &Authority, hosts: &[String], now: Wall) -> Result<Pair, String> {
     Ok(Pair { chain, key: key.serialize_pem() })
 }
 
-/// Tells whether the cluster's CA has signed `current` for all of `hosts` and for no IP address. A tenant can write anything
-/// into a Secret, so only the signature counts; and it can copy the API's certificate, which has addresses.
+/// Returns whether the cluster CA signed `current` for all of `hosts` and for no IP address.
+///
+/// A tenant can write anything into a Secret, so only the signature counts. A tenant can also copy the API's
+/// certificate, which is recognizable by its addresses.
 fn keeps_cluster_ca(cluster: &Authority, current: Option<&str>, hosts: &[String]) -> bool {
     use x509_parser::extensions::GeneralName;
     let check = || {

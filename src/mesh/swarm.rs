@@ -1,4 +1,4 @@
-//! The one task that owns the swarm: dials, listens, and applies what the rest of the agent asks for.
+//! The task that owns the libp2p swarm. It dials, listens, and applies requests from the rest of the agent.
 
 use std::net::SocketAddrV4;
 use std::sync::Arc;
@@ -22,21 +22,21 @@ use super::member::Member;
 use super::{Config, Directory, Event, MeshError, Roster, Shared, identity, limits, transport};
 use crate::ids::NodeId;
 
-/// A call to a stranger.
+/// A request to dial a peer by address, whether or not it is a member.
 pub(super) struct Errand {
     pub(super) address: SocketAddrV4,
     pub(super) expected: Option<NodeId>,
     pub(super) reached: Reached,
 }
 
-/// All that speaks on connections.
+/// The combined libp2p behaviour.
 #[derive(NetworkBehaviour)]
 pub(super) struct Behaviour {
     gate: Gate,
     mdns: Toggle<mdns::tokio::Behaviour>,
 }
 
-/// The task's state.
+/// The state of the swarm task.
 pub(super) struct Task {
     swarm: Swarm<Behaviour>,
     shared: Arc<Shared>,
@@ -48,10 +48,10 @@ pub(super) struct Task {
 }
 
 impl Task {
-    /// Listens.
+    /// Creates the swarm and starts listening.
     ///
     /// # Errors
-    /// The port is taken, or the key is of no use.
+    /// Fails if the port is in use or the key is unusable.
     pub(super) fn new(
         config: &Config,
         shared: Arc<Shared>,
@@ -59,7 +59,8 @@ impl Task {
         shutdown: CancellationToken,
     ) -> Result<Self, MeshError> {
         let failed = |reason: String| MeshError::Listen { port: config.listen.port(), reason };
-        // libp2p's listener shares its port with others of this user: another agent there would go unnoticed.
+        // libp2p's listener sets `SO_REUSEPORT`, so another agent on this port would go unnoticed. Check with a plain
+        // bind first.
         drop(std::net::TcpListener::bind(config.listen).map_err(|e| failed(e.to_string()))?);
         let key = identity::keypair(&config.key);
         let transport = transport::build(&key, events.clone()).map_err(|e| failed(e.to_string()))?;
@@ -75,7 +76,7 @@ impl Task {
         Ok(Self { swarm, shared, dialer: Dialer::default(), members: Members::new(), events, tasks, shutdown })
     }
 
-    /// Runs until the shutdown.
+    /// Runs until shutdown.
     pub(super) async fn run(
         mut self,
         mut directory: watch::Receiver<Arc<Directory>>,
@@ -101,12 +102,12 @@ impl Task {
                 }
             }
         }
-        // What waits for a full channel of events ends when its receiver goes: it is not waited for.
+        // Do not wait for the tasks: any that are blocked on a full event channel stop when its receiver is dropped.
         self.tasks.close();
         self.shared.roster.store(Arc::default());
     }
 
-    /// Applies a directory.
+    /// Applies a new member directory.
     pub(super) fn set_directory(&mut self, directory: &Directory) {
         let mut others = directory.clone();
         others.remove(&self.shared.me);
@@ -141,7 +142,7 @@ impl Task {
             let dial = options.connection_id();
             match self.swarm.dial(options) {
                 Ok(()) => self.dialer.dialling(node, dial),
-                Err(error) => debug!(?node, %error, "a member cannot be dialled"),
+                Err(error) => debug!(?node, %error, "failed to dial a member"),
             }
         }
     }
@@ -156,14 +157,14 @@ impl Task {
                 .allocate_new_port()
                 .build(),
             Some(None) => {
-                let _ = errand.reached.send(Err("the expected node's id is no key".into()));
+                let _ = errand.reached.send(Err("the expected node's id is not a valid key".into()));
                 return;
             }
         };
-        // A dial that fails at once is told to the gate like any other.
+        // A dial that fails immediately is reported to the gate like any other.
         self.swarm.behaviour_mut().gate.expect(options.connection_id(), errand.reached);
         if let Err(error) = self.swarm.dial(options) {
-            debug!(address = %errand.address, reason = dial::reason(&error), "a stranger cannot be dialled");
+            debug!(address = %errand.address, reason = dial::reason(&error), "failed to dial a peer by address");
         }
     }
 
@@ -171,16 +172,16 @@ impl Task {
         match event {
             SwarmEvent::ConnectionEstablished { connection_id, .. } => drop(self.dialer.ended(connection_id)),
             SwarmEvent::OutgoingConnectionError { connection_id, error, .. } => {
-                debug!(reason = dial::reason(&error), "a dial has failed");
+                debug!(reason = dial::reason(&error), "a dial failed");
                 let member = self.dialer.ended(connection_id);
                 if let Some(peer) = member.filter(|node| self.dialer.is_refused(*node, &error)) {
-                    // The next one will be told if this one cannot be.
+                    // Best effort: if the channel is full, the next refusal is reported instead.
                     let _ = self.events.try_send(Event::Refused { peer });
                 }
             }
-            SwarmEvent::IncomingConnectionError { error, .. } => debug!(%error, "a connection is refused"),
-            SwarmEvent::ListenerClosed { reason, .. } => warn!(?reason, "the mesh listens no more"),
-            SwarmEvent::ListenerError { error, .. } => debug!(%error, "a connection cannot be accepted"),
+            SwarmEvent::IncomingConnectionError { error, .. } => debug!(%error, "refused an incoming connection"),
+            SwarmEvent::ListenerClosed { reason, .. } => warn!(?reason, "the mesh listener closed"),
+            SwarmEvent::ListenerError { error, .. } => debug!(%error, "failed to accept a connection"),
             SwarmEvent::Behaviour(BehaviourEvent::Mdns(mdns::Event::Discovered(found))) => {
                 for (peer, address) in found {
                     if let (Some(node), Some(at)) = (identity::node_of(&peer), identity::socket_address(&address)) {
@@ -198,5 +199,5 @@ fn discovery(config: &Config, me: PeerId) -> Option<mdns::tokio::Behaviour> {
         return None;
     }
     let made = mdns::tokio::Behaviour::new(mdns::Config::default(), me);
-    made.inspect_err(|error| warn!(%error, "members are not looked for on the local network")).ok()
+    made.inspect_err(|error| warn!(%error, "failed to start mDNS; members are not discovered on the local network")).ok()
 }

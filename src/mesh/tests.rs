@@ -1,4 +1,4 @@
-//! Meshes that meet over loopback: what members, strangers, restarts and dead lines do.
+//! Mesh tests over loopback: members, unknown peers, restarts and dead links.
 
 mod calls;
 mod faults;

@@ -1,7 +1,7 @@
-//! TLS 1.3 between members, as libp2p specifies it: each side shows one certificate that its node's key has signed.
+//! TLS 1.3 between members, as specified by libp2p: each side presents one certificate signed by its node key.
 //!
-//! libp2p's own upgrade always takes ChaCha20. Most machines have instructions for AES, by which bulk between nodes is a
-//! third faster; so here the machine decides, and what judges certificates is libp2p's.
+//! libp2p's own upgrade always picks ChaCha20. Most machines have AES instructions, which make bulk transfers a third
+//! faster, so this upgrade picks the cipher by CPU. Certificates are still verified by libp2p's code.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -27,12 +27,12 @@ use rustls::{
 };
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
-/// The protocol's name, as libp2p negotiates it.
+/// The protocol name that libp2p negotiates.
 pub(super) const PROTOCOL: &str = "/tls/1.0.0";
-/// The same within TLS.
+/// The ALPN protocol name.
 const ALPN: &[u8] = b"libp2p";
 
-/// What both sides of a connection need.
+/// The TLS configurations for both sides of a connection.
 #[derive(Clone)]
 pub(super) struct Tls {
     pub(super) client: Arc<ClientConfig>,
@@ -40,10 +40,10 @@ pub(super) struct Tls {
 }
 
 impl Tls {
-    /// Proves to be `key`.
+    /// Creates configurations that authenticate with `key`.
     ///
     /// # Errors
-    /// The key cannot certify itself.
+    /// Fails if a certificate cannot be generated for the key.
     pub(super) fn new(key: &Keypair) -> io::Result<Self> {
         let (certificate, secret) = certificate::generate(key).map_err(io::Error::other)?;
         let mut provider = ring::default_provider();
@@ -58,22 +58,22 @@ impl Tls {
         let server = server.map_err(io::Error::other)?.with_client_cert_verifier(Arc::new(Judge));
         let mut server = server.with_cert_resolver(own);
         (client.alpn_protocols, server.alpn_protocols) = (vec![ALPN.to_vec()], vec![ALPN.to_vec()]);
-        // Connections last, and each proves its keys.
+        // No session resumption: connections are long-lived, and each one must prove its keys.
         (client.resumption, server.send_tls13_tickets) = (Resumption::disabled(), 0);
         Ok(Self { client: Arc::new(client), server: Arc::new(server) })
     }
 
-    /// Makes a connection safe that this side has dialled; returns who is there.
+    /// Performs the handshake on an outbound connection and returns the authenticated peer.
     pub(super) async fn connect<C>(self, io: C) -> io::Result<(PeerId, TlsStream<C>)>
     where
         C: AsyncRead + AsyncWrite + Unpin,
     {
-        // An address is never sent as the name of a server, which libp2p forbids.
+        // An IP address is never sent as SNI, which libp2p forbids.
         let nobody = ServerName::from(std::net::IpAddr::V4(Ipv4Addr::UNSPECIFIED));
         proven(TlsConnector::from(self.client).connect(nobody, io).await?.into())
     }
 
-    /// The same for one that the other side has dialled.
+    /// Performs the handshake on an inbound connection and returns the authenticated peer.
     pub(super) async fn accept<C>(self, io: C) -> io::Result<(PeerId, TlsStream<C>)>
     where
         C: AsyncRead + AsyncWrite + Unpin,
@@ -92,7 +92,7 @@ pub(super) fn peer_of(certificate: &CertificateDer<'_>) -> Result<PeerId, Error>
     Ok(certificate::parse(certificate).map_err(|_| CertificateError::BadEncoding)?.peer_id())
 }
 
-/// Lists ciphers, the fastest on this machine first. Who dials chooses.
+/// Returns the cipher suites, fastest on this machine first. The dialer's order decides.
 fn ciphers() -> Vec<SupportedCipherSuite> {
     let mut ciphers = vec![TLS13_AES_128_GCM_SHA256, TLS13_AES_256_GCM_SHA384, TLS13_CHACHA20_POLY1305_SHA256];
     if !has_aes() {
@@ -116,14 +116,14 @@ fn has_aes() -> bool {
     false
 }
 
-/// Takes any certificate that the node's key in it has signed: who may stay is the gate's to say.
+/// Accepts any certificate signed by the node key that it contains. The gate decides which nodes may stay.
 #[derive(Debug)]
 struct Judge;
 
 impl Judge {
     fn judge(certificate: &CertificateDer<'_>, others: &[CertificateDer<'_>]) -> Result<(), Error> {
         if !others.is_empty() {
-            return Err(Error::General("a member shows one certificate".into()));
+            return Err(Error::General("a member must present exactly one certificate".into()));
         }
         peer_of(certificate).map(drop)
     }
@@ -161,7 +161,7 @@ impl ServerCertVerifier for Judge {
         _: &CertificateDer<'_>,
         _: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        Err(Error::General("members speak TLS 1.3".into()))
+        Err(Error::General("members must use TLS 1.3".into()))
     }
 
     fn verify_tls13_signature(
@@ -198,7 +198,7 @@ impl ClientCertVerifier for Judge {
         _: &CertificateDer<'_>,
         _: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        Err(Error::General("members speak TLS 1.3".into()))
+        Err(Error::General("members must use TLS 1.3".into()))
     }
 
     fn verify_tls13_signature(

@@ -1,4 +1,4 @@
-//! TCP, TLS, yamux: how bytes get from one node to another.
+//! The libp2p transport stack: TCP, TLS and yamux.
 
 use std::io;
 
@@ -17,17 +17,17 @@ use super::{Event, limits, trunk};
 /// Builds the transport.
 ///
 /// # Errors
-/// The key cannot sign.
+/// Fails if the key cannot sign.
 pub(super) fn build(key: &Keypair, events: mpsc::Sender<Event>) -> io::Result<Boxed<(PeerId, StreamMuxerBox)>> {
     keep_memory();
     let mut streams = yamux::Config::default();
     streams.set_max_num_streams(limits::STREAMS);
     let transport = tcp::tokio::Transport::new(tcp::Config::new().nodelay(true))
         .and_then(move |stream, end| sort_out(stream, end.is_listener(), events))
-        // Further out an error is known by its source alone.
+        // Outer layers expose only an error's source, so wrap it.
         .map_err(|error| Unreached(error.into_inner()))
-        // The codecs read 4 KiB at a time and write 16, each of which would be a call of the kernel. What is written waits
-        // for a flush: see `gather`.
+        // The codecs read 4 KiB and write 16 KiB at a time, and unbuffered each would be a system call. Writes wait for
+        // a flush; see `coalesce`.
         .map(|stream, _| BufWriter::with_capacity(limits::WRITE_BUFFER, reader(stream)))
         .upgrade(Version::V1Lazy)
         .authenticate(Secure::new(key)?)
@@ -38,7 +38,7 @@ pub(super) fn build(key: &Keypair, events: mpsc::Sender<Event>) -> io::Result<Bo
     Ok(transport)
 }
 
-/// Hands on a connection that is for a trunk, so that members need one open port only.
+/// Diverts incoming tunnel connections, identified by their first byte, so that members need only one open port.
 async fn sort_out(
     stream: tcp::tokio::TcpStream,
     is_incoming: bool,
@@ -49,17 +49,18 @@ async fn sort_out(
         return Ok(stream);
     }
     events.try_send(Event::Trunk(stream.0)).ok();
-    Err(io::Error::other("it is for a trunk"))
+    Err(io::Error::other("diverted as a tunnel connection"))
 }
 
-/// Why a host cannot be dialled.
+/// An error connecting to a host.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 struct Unreached(#[source] io::Error);
 
-/// Makes the allocator keep what is freed for the next frame. At first glibc gives more than 128 KiB back to the kernel at
-/// once, and with frames of 64 KiB that costs a seventh of all CPU time of bulk traffic. It learns from the largest block
-/// that is given back.
+/// Makes the allocator keep freed blocks for the next frame.
+///
+/// glibc initially returns blocks above 128 KiB to the kernel right away, which with 64 KiB frames costs a seventh of
+/// the CPU time of bulk traffic. It raises that threshold to the largest block freed, so this frees one large block.
 fn keep_memory() {
     drop(std::hint::black_box(Vec::<u8>::with_capacity(limits::KEPT)));
 }
@@ -68,14 +69,14 @@ fn reader(stream: tcp::tokio::TcpStream) -> BufReader<tcp::tokio::TcpStream> {
     BufReader::with_capacity(limits::READ_BUFFER, tuned(stream))
 }
 
-/// Sets what libp2p does not: a failure only costs speed.
+/// Sets the socket options that libp2p does not. Errors are ignored, since they only cost speed.
 fn tuned(stream: tcp::tokio::TcpStream) -> tcp::tokio::TcpStream {
     let _ = stream.0.set_nodelay(true);
     let _ = socket2::SockRef::from(&stream.0).set_tcp_notsent_lowat(limits::UNSENT);
     stream
 }
 
-/// Returns whether an error of a connection says that the far side ended it, and not that the network lost it.
+/// Returns whether a connection error means that the peer closed it, as opposed to a network failure.
 pub(super) fn ended_by_peer(error: &io::Error) -> bool {
     let mut next: Option<&(dyn std::error::Error + 'static)> = Some(error);
     while let Some(error) = next {

@@ -40,7 +40,7 @@ impl HttpClient for Server {
     }
 }
 
-/// Stores whatever is written.
+/// A fake event loop that commits every write.
 async fn store(mut door: Door, mut view: Snapshot) {
     while let Some((request, answer)) = door.requests.recv().await {
         let (Change::Create { key, mut object } | Change::Update { key, mut object, .. }) = request.change else {

@@ -1,4 +1,4 @@
-//! Calls between members, many at a time.
+//! Tests of calls between members, including many concurrent ones.
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,7 @@ fn target() -> Call {
     Call::Tcp("10.240.0.2:80".parse().unwrap())
 }
 
-/// Answers every call with what it says, until it has said it.
+/// Echoes the data of every call until the caller closes it.
 fn echo(node: &mut Node) {
     let events = std::mem::replace(&mut node.events, mpsc::channel(1).1);
     tokio::spawn(serve(events));
@@ -89,7 +89,7 @@ async fn too_many_calls_are_refused_and_the_connection_lives() {
     assert_eq!(error.kind(), std::io::ErrorKind::QuotaExceeded);
     assert_eq!(open.len(), crate::mesh::limits::CALLS);
     open.clear();
-    // The far side has to notice first that they have ended.
+    // The peer must first notice that the calls have closed.
     let until = Instant::now() + PATIENCE;
     let mut heard = None;
     while heard != Some(b'x') && Instant::now() < until {
@@ -101,9 +101,9 @@ async fn too_many_calls_are_refused_and_the_connection_lives() {
     assert_eq!(heard, Some(b'x'));
 }
 
-/// Prints figures; judges nothing. Worth running in an optimised build.
+/// Prints latency and throughput without asserting on them. Run it in a release build.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "prints figures, judges nothing"]
+#[ignore = "benchmark: prints results and asserts nothing"]
 async fn figures() {
     let (one, mut two) = pair().await;
     let mut events = std::mem::replace(&mut two.events, mpsc::channel(1).1);

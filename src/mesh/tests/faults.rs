@@ -1,4 +1,4 @@
-//! Restarts, dead lines, and dials that cross.
+//! Tests of restarts, dead links and simultaneous dials.
 
 use std::time::{Duration, Instant};
 
@@ -19,7 +19,7 @@ async fn a_restarted_peer_is_gone_by_reset_and_back_within_two_seconds() {
     assert!(one.gone(peer).await);
     assert!(start.elapsed() < Duration::from_millis(500), "{:?}", start.elapsed());
     tokio::time::sleep(Duration::from_millis(100)).await;
-    // It knows no address of the first, which must dial it.
+    // The second node has no address for the first, which must therefore dial.
     let mut two = Node::start(2, address, directory(&[(1, None)])).await;
     let start = Instant::now();
     one.connected(peer).await;
@@ -29,7 +29,7 @@ async fn a_restarted_peer_is_gone_by_reset_and_back_within_two_seconds() {
     assert_eq!(two.frame(one.id).await.as_ref(), b"again");
 }
 
-/// Returns whether a refusal of `peer` comes within so many seconds.
+/// Returns whether node 2 refuses a dial within `seconds`.
 async fn is_refused(node: &mut Node, seconds: u64) -> bool {
     let refusal = async {
         loop {
@@ -52,11 +52,11 @@ async fn a_host_without_an_agent_refuses_and_one_that_does_not_answer_or_is_anot
     let address = two.address;
     drop(two);
     assert!(is_refused(&mut one, 5).await);
-    assert!(is_refused(&mut one, 5).await, "again and again");
-    // Another agent listens there now: of the one that is looked for its host says nothing.
+    assert!(is_refused(&mut one, 5).await, "every dial is reported");
+    // Another agent listens there now, which says nothing about the wanted member.
     let _three = Node::start(3, address, directory(&[])).await;
     while is_refused(&mut one, 2).await {}
-    // One that listens and never says a word.
+    // A listener that never responds.
     let mute = free();
     let _listens = std::net::TcpListener::bind(mute).unwrap();
     let mut alone = Node::start(1, free(), directory(&[(2, Some(mute))])).await;
@@ -72,7 +72,7 @@ async fn a_silent_peer_is_gone_without_reset_and_redialled_when_the_line_is_mend
     one.connected(two.id).await;
     two.connected(one.id).await;
     let _beats = (one.beat(two.id), two.beat(one.id));
-    // As long as something comes, the connection stays.
+    // The connection stays open while data arrives.
     let quiet = tokio::time::sleep(Duration::from_millis(2_500));
     tokio::pin!(quiet);
     loop {
@@ -126,5 +126,5 @@ async fn a_taken_port_is_refused_in_a_sentence() {
     let config = crate::mesh::Config { key: super::world::key(2), listen: one.address, discover: false };
     let (events, _keep) = tokio::sync::mpsc::channel(1);
     let refused = crate::mesh::Mesh::start(config, directory(&[]), events, one.stop.child_token()).await;
-    assert!(refused.err().unwrap().to_string().contains("cannot be listened on"));
+    assert!(refused.err().unwrap().to_string().contains("failed to listen on port"));
 }

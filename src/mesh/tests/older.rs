@@ -1,4 +1,4 @@
-//! Members of builds that know noise and no TLS.
+//! Compatibility with members whose builds support Noise but not TLS.
 
 use std::future::poll_fn;
 
@@ -16,7 +16,7 @@ use crate::mesh::{identity, transport};
 
 type Built = Boxed<(PeerId, StreamMuxerBox)>;
 
-/// What builds up to feature level 5 speak.
+/// Builds the transport used up to feature level 5.
 fn older(key: &Keypair) -> Built {
     tcp::tokio::Transport::default()
         .upgrade(Version::V1Lazy)
@@ -25,7 +25,7 @@ fn older(key: &Keypair) -> Built {
         .boxed()
 }
 
-/// Connects two; returns whom each finds at the far end.
+/// Connects two transports and returns the peer that each one sees.
 async fn meet(mut listener: Built, mut dialer: Built) -> [PeerId; 2] {
     listener.listen_on(ListenerId::next(), "/ip4/127.0.0.1/tcp/0".parse().unwrap()).unwrap();
     let address = loop {
@@ -42,7 +42,7 @@ async fn meet(mut listener: Built, mut dialer: Built) -> [PeerId; 2] {
         }
     });
     let (found, mut connection) = dial.await.unwrap();
-    // What was negotiated leaves with the first poll.
+    // The negotiation is sent on the first poll.
     tokio::spawn(async move { poll_fn(|cx| connection.poll_unpin(cx)).await.map(drop) });
     [taken.await.unwrap(), found]
 }

@@ -1,4 +1,4 @@
-//! What strangers get: nothing, but a call to ask for admission.
+//! Tests that unknown peers can do nothing except ask to join.
 
 use std::net::SocketAddrV4;
 use std::sync::Arc;
@@ -89,7 +89,7 @@ async fn another_key_than_the_expected_one_is_refused_in_a_sentence() {
     let nobody = free();
     let addresses = [nobody, one.address];
     let Err(why) = two.mesh.call_stranger(&addresses, Some(id(9)), Call::Join, PATIENCE).await else {
-        panic!("another node is not taken for the expected one")
+        panic!("another node was accepted as the expected one")
     };
     assert!(why.contains(&format!("{nobody}: ")) && why.contains("refused"), "{why}");
     assert!(why.contains(&format!("another node answers there, {}", one.id)), "{why}");

@@ -1,4 +1,4 @@
-//! Nodes for tests, and a line between two that can be cut.
+//! Test fixtures: mesh nodes, and a link between two of them that can be interrupted.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::ids::NodeId;
 use crate::mesh::{Config, Directory, Event, Mesh, Peer};
 use crate::node::message::Lane;
 
-/// How long a test waits for what must come.
+/// Timeout for events that a test expects.
 pub const PATIENCE: Duration = Duration::from_secs(5);
 
 /// A node of a test.
@@ -40,12 +40,12 @@ pub fn id(n: u8) -> NodeId {
     NodeId(key(n).verifying_key().to_bytes())
 }
 
-/// Returns the numbers of two nodes, that with the lesser id first.
+/// Returns the numbers of two nodes, the one with the lower id first.
 pub fn ordered() -> (u8, u8) {
     if id(1) < id(2) { (1, 2) } else { (2, 1) }
 }
 
-/// Returns a free port of loopback.
+/// Returns a free loopback address.
 pub fn free() -> SocketAddrV4 {
     let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     match listener.local_addr().unwrap() {
@@ -70,12 +70,12 @@ impl Node {
         Self { id: id(n), mesh, events, address, stop, beats: Vec::new() }
     }
 
-    /// Waits for the next event that is no heartbeat.
+    /// Waits for the next event that is not a heartbeat.
     pub async fn next(&mut self) -> Event {
         loop {
             match timeout(PATIENCE, self.events.recv()).await.expect("an event comes in time").expect("the mesh runs") {
                 Event::Frame { frame, .. } if frame == BEAT => {}
-                // Hosts refuse whenever a node is not started yet.
+                // Dials are refused whenever a node has not started yet.
                 Event::Refused { .. } => {}
                 event => return event,
             }
@@ -90,7 +90,7 @@ impl Node {
         }
     }
 
-    /// Waits until `peer` is gone; returns whether it ended the connection. Frames before it are passed over.
+    /// Waits until `peer` is gone and returns whether it closed the connection. Skips frames.
     pub async fn gone(&mut self, peer: NodeId) -> bool {
         loop {
             match self.next().await {
@@ -132,7 +132,7 @@ impl Drop for Node {
     }
 }
 
-/// Names an event.
+/// Describes an event for failure messages.
 pub fn name(event: &Event) -> String {
     match event {
         Event::Connected { peer } => format!("Connected {peer:?}"),
@@ -144,8 +144,8 @@ pub fn name(event: &Event) -> String {
     }
 }
 
-/// Starts two nodes that know each other, and waits until both are connected. Only the first dials, so there is one
-/// connection. They send each other heartbeats, as nodes do: held up, they would else part for lack of words.
+/// Starts two nodes that know each other and waits until both are connected. Only the first dials, so there is one
+/// connection. They exchange heartbeats like real nodes, so that a slow test does not hit the silence timeout.
 pub async fn pair() -> (Node, Node) {
     let (a, b) = (free(), free());
     let mut one = Node::start(1, a, directory(&[(1, Some(a)), (2, Some(b))])).await;
@@ -157,14 +157,14 @@ pub async fn pair() -> (Node, Node) {
     (one, two)
 }
 
-/// A line to an address that stops carrying bytes, without a word, when it is cut.
+/// A TCP proxy that silently stops forwarding while it is interrupted.
 pub struct Line {
     pub address: SocketAddrV4,
     flows: Arc<watch::Sender<bool>>,
 }
 
 impl Line {
-    /// Lays a line to `to`.
+    /// Starts a proxy to `to`.
     pub async fn to(to: SocketAddrV4) -> Self {
         let address = free();
         let listener = TcpListener::bind(address).await.unwrap();
@@ -184,7 +184,7 @@ impl Line {
         Self { address, flows }
     }
 
-    /// Cuts or mends the line.
+    /// Interrupts (`false`) or restores (`true`) forwarding.
     pub fn set(&self, flows: bool) {
         self.flows.send_replace(flows);
     }

@@ -1,11 +1,13 @@
-//! Trunks: connections between the data paths of two members, which go on when either's agent ends.
+//! Tunnel connections between the data paths of two members, which keep working when either agent exits.
 //!
-//! One is HTTP/2 in the mesh's TLS, dialled at the mesh's port when there is something to carry, and used by who has dialled it.
-//! A call is a request with its JSON in the header `call`; the two bodies are the stream.
+//! A tunnel connection is HTTP/2 inside the mesh's TLS. It is dialed on demand at the mesh port, and carries the
+//! dialer's calls. A call is a request with its JSON in the `call` header, and the request and response bodies form the
+//! stream.
 //!
-//! The mesh's port is the agent's, so a node without an agent cannot be dialled. Its data path dials *reverse trunks* instead:
-//! the dialler is the HTTP/2 server, and the other end uses the connection as if it had dialled it. A request without a call
-//! says that the other end is being replaced, and that its successor needs a reverse trunk too.
+//! The agent owns the mesh port, so a node without an agent cannot be dialed. Its data path dials *reverse tunnels*
+//! instead: the dialer is the HTTP/2 server, and the other end uses the connection as if it had dialed. A request
+//! without a `call` header means that the other end is being replaced, and that its successor needs a reverse tunnel
+//! too.
 
 mod stream;
 
@@ -34,27 +36,27 @@ use super::tls::{Tls, peer_of};
 use super::{Directory, identity, limits};
 use stream::Bodies;
 
-/// A record of TLS's handshake begins so; libp2p's negotiation never does.
+/// The first byte of a TLS handshake record. libp2p's negotiation never starts with it.
 pub(super) const FIRST_BYTE: u8 = 0x16;
 const PROTOCOL: &[u8] = b"skein-trunk/1";
 const REVERSE_PROTOCOL: &[u8] = b"skein-trunk-reverse/1";
-/// What one stream may have under way, which is what a client costs that does not read.
+/// The flow control window of one stream, which bounds the memory used by a client that does not read.
 const WINDOW: u32 = 1 << 20;
-/// As much as HTTP/2 allows, so that such clients hold up no others.
+/// The connection's flow control window: the HTTP/2 maximum, so that stalled clients do not block others.
 const ALL_WINDOWS: u32 = (1 << 31) - 1;
 const FRAME: u32 = 128 << 10;
 const STREAMS: u32 = 32_768;
-/// A trunk ends when the far kernel has confirmed nothing for so long.
+/// Time without a TCP acknowledgement after which a tunnel connection is closed.
 const SILENCE: Duration = Duration::from_secs(3);
-/// How long calls wait for a trunk that is being dialled.
+/// Maximum time that calls wait for a tunnel connection that is being dialed.
 const WAIT: Duration = Duration::from_millis(200);
 
 type Dialled = Shared<BoxFuture<'static, Option<SendRequest<Bytes>>>>;
 type DialledStream = tokio_rustls::client::TlsStream<BufReader<TcpStream>>;
-/// The number of open trunks by which each member can be called.
+/// The number of open tunnel connections over which each member can be called.
 type OpenTrunks = watch::Sender<BTreeMap<NodeId, usize>>;
 
-/// All trunks of a node.
+/// All tunnel connections of a node.
 pub struct Trunks {
     client: TlsConnector,
     reverse_client: TlsConnector,
@@ -68,18 +70,18 @@ pub struct Trunks {
 #[derive(Clone)]
 struct Trunk {
     since: Instant,
-    /// Nobody waits for a node that was not reached the last time.
+    /// Maximum time for calls to wait. Zero if the last dial of this node failed.
     wait: Duration,
     sender: Dialled,
-    /// For a reverse trunk, the task that releases it when this process retires.
+    /// For a reverse tunnel, the task that releases it when this process retires.
     _release: Option<Arc<AbortOnDropHandle<Option<()>>>>,
 }
 
 impl Trunks {
-    /// Proves to be `key`.
+    /// Creates an empty pool that authenticates with `key`.
     ///
     /// # Errors
-    /// The key cannot certify itself.
+    /// Fails if a certificate cannot be generated for the key.
     pub fn new(key: &ed25519_dalek::SigningKey) -> io::Result<Self> {
         let Tls { mut client, mut server } = Tls::new(&identity::keypair(key))?;
         Arc::make_mut(&mut client).alpn_protocols = vec![PROTOCOL.to_vec()];
@@ -98,7 +100,7 @@ impl Trunks {
         })
     }
 
-    /// Sets who the other members are.
+    /// Sets the other members.
     pub fn set_directory(&self, directory: Arc<Directory>) {
         self.directory.send_replace(directory);
     }
@@ -108,7 +110,7 @@ impl Trunks {
         self.directory.borrow().get(&node).map(|peer| peer.name.clone())
     }
 
-    /// Waits until the members to which a trunk is open are others than `known`, and returns their names.
+    /// Waits until the set of members with an open tunnel connection differs from `known`, and returns their names.
     pub async fn connected(&self, known: Option<&BTreeSet<String>>) -> BTreeSet<String> {
         let mut open = self.open.subscribe();
         loop {
@@ -121,9 +123,9 @@ impl Trunks {
         }
     }
 
-    /// Calls a node; `None` if there is no trunk to it just now.
+    /// Calls a node. Returns `None` if there is currently no tunnel connection to it.
     pub async fn call(&self, node: &str, call: &Call) -> Option<Stream> {
-        // The far process may be leaving just now, and its successor takes the second try.
+        // The remote process may be retiring, in which case its successor takes the second attempt.
         for _ in 0..2 {
             let Trunk { since, wait, sender, .. } = self.trunk(node)?;
             let request = hyper::Request::post("https://trunk/")
@@ -135,15 +137,15 @@ impl Trunks {
             };
             match answer.await {
                 Ok(answer) => return Some(Box::new(Bodies::of_caller(answer.into_body(), out))),
-                // It was dropped there, which a caller learns from a stream that ends at once.
+                // The peer dropped the call. Callers expect a stream that ends immediately in that case.
                 Err(error) if error.is_reset() => return Some(Box::new(tokio::io::duplex(1).0)),
-                Err(error) => tracing::debug!(node, %error, "a trunk has ended"),
+                Err(error) => tracing::debug!(node, %error, "a tunnel connection closed"),
             }
         }
         None
     }
 
-    /// Returns when a node is a member no more. Its trunks end then, with all that they carry.
+    /// Resolves when `node` stops being a member. Its tunnel connections and all their streams are then closed.
     fn removed(&self, node: NodeId) -> impl Future<Output = ()> + Send + use<> {
         let mut directory = self.directory.subscribe();
         async move { drop(directory.wait_for(|members| !members.contains_key(&node)).await) }
@@ -178,11 +180,11 @@ impl Trunks {
         Some((*id, peer.addresses.iter().take(limits::ADDRESSES).copied().collect()))
     }
 
-    /// Serves a trunk that a member has dialled. After `leaving` it lasts until its calls have ended. A reverse trunk is kept
-    /// for calls to that member, and this returns at once.
+    /// Serves a tunnel connection dialed by a member. After `leaving` is cancelled, it stays open until its calls
+    /// finish. A reverse tunnel is instead kept for calls to that member, and this returns immediately.
     ///
     /// # Errors
-    /// It is no member's, or has broken.
+    /// Fails if the peer is not a member or the connection breaks.
     pub async fn serve(
         &self,
         socket: TcpStream,
@@ -204,10 +206,11 @@ impl Trunks {
         self.accept(from, connection, leaving, &CancellationToken::new(), callee).await
     }
 
-    /// Dials a reverse trunk to a member and serves it like [`Trunks::serve`]. Cancels `released` when the member needs another.
+    /// Dials a reverse tunnel to a member and serves it like [`Self::serve`]. Cancels `released` when the member needs
+    /// another.
     ///
     /// # Errors
-    /// The member cannot be dialled, or the trunk has broken.
+    /// Fails if the member cannot be dialed or the connection breaks.
     pub async fn offer(
         &self,
         node: &str,
@@ -225,7 +228,7 @@ impl Trunks {
         self.accept(id, connection, leaving, released, callee).await
     }
 
-    /// Uses a reverse trunk for all further calls to a member.
+    /// Uses a reverse tunnel for all further calls to a member.
     fn adopt(&self, node: NodeId, sender: SendRequest<Bytes>, leaving: &CancellationToken) {
         let Some(name) = self.name_of(node) else { return };
         let (mut own, leaving) = (sender.clone(), leaving.clone());
@@ -282,7 +285,7 @@ async fn start_server<S: AsyncRead + AsyncWrite + Unpin>(stream: S) -> io::Resul
     let mut settings = h2::server::Builder::new();
     settings.initial_window_size(WINDOW).initial_connection_window_size(ALL_WINDOWS).max_frame_size(FRAME);
     settings.max_concurrent_streams(STREAMS).max_header_list_size(limits::CALL_HEAD as u32);
-    // Clients that reset their connections by the thousand must not end everybody's trunk.
+    // Clients that reset connections by the thousand must not close the shared tunnel connection.
     settings.max_pending_accept_reset_streams(STREAMS as usize).max_local_error_reset_streams(None);
     settings.handshake(stream).await.map_err(io::Error::other)
 }
@@ -305,12 +308,12 @@ async fn start_client(
             open.retain(|_, count| *count > 0);
         });
     }));
-    // Only an answer shows that the far side takes this one for a member.
+    // Only a response proves that the peer accepts this node as a member.
     pings.ping(h2::Ping::opaque()).await.map_err(io::Error::other)?;
     Ok(sender)
 }
 
-/// Returns who is at the far end, and lets a whole frame be written at once.
+/// Returns the authenticated peer, and raises the TLS buffer limit so that a whole frame can be written at once.
 fn proven<Side>(connection: &mut rustls::ConnectionCommon<Side>) -> Option<NodeId> {
     connection.set_buffer_limit(Some(2 * FRAME as usize));
     identity::node_of(&peer_of(connection.peer_certificates()?.first()?).ok()?)

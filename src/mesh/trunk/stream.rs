@@ -1,4 +1,4 @@
-//! The two bodies of a request as one stream of bytes.
+//! Adapts the request and response bodies of an HTTP/2 exchange into one byte stream.
 
 use std::io;
 use std::pin::Pin;
@@ -10,7 +10,7 @@ use h2::server::SendResponse;
 use h2::{RecvStream, SendStream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// How long what was written may take to leave after the stream is dropped.
+/// Maximum time for written data to be sent after the stream is dropped.
 const LINGER: Duration = Duration::from_secs(600);
 
 pub(super) struct Bodies {
@@ -21,7 +21,7 @@ pub(super) struct Bodies {
 }
 
 enum Out {
-    /// The answer's head goes out at the first use, in one packet with the first bytes.
+    /// The response headers are sent on first use, in one packet with the first bytes.
     Owed(SendResponse<Bytes>),
     Open(SendStream<Bytes>),
 }
@@ -68,7 +68,7 @@ impl AsyncWrite for Bodies {
         while out.capacity() == 0 && !bytes.is_empty() {
             ready!(out.poll_capacity(cx)).ok_or(io::ErrorKind::BrokenPipe)?.map_err(broken)?;
         }
-        // h2 keeps what is beyond the capacity, and has none until that has left.
+        // h2 buffers data beyond the capacity, and grants no more until it has been sent.
         let length = bytes.len().min(super::FRAME as usize);
         Poll::Ready(out.send_data(Bytes::copy_from_slice(&bytes[..length]), false).map(|()| length).map_err(broken))
     }
@@ -79,13 +79,14 @@ impl AsyncWrite for Bodies {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.finished = true;
-        // The far side may have all that it waits for, and have gone.
+        // Ignore the error: the peer may have received all it needs and closed the stream.
         Poll::Ready(self.out().map(|out| drop(out.send_data(Bytes::new(), true))))
     }
 }
 
 impl Drop for Bodies {
-    /// h2 resets a stream that is dropped before both sides have ended it, and with it what is still to be sent.
+    /// Keeps the stream alive in the background. h2 resets a stream that is dropped before both sides have ended it,
+    /// which discards unsent data.
     fn drop(&mut self) {
         if let Some(mut incoming) = self.incoming.take().filter(|incoming| self.finished && !incoming.is_end_stream()) {
             tokio::spawn(tokio::time::timeout(LINGER, async move { incoming.data().await }));

@@ -30,7 +30,7 @@ impl Type {
     }
 }
 
-/// One line to send.
+/// One line of a watch response.
 #[derive(Clone, Debug)]
 pub enum Line {
     Object { kind: Type, entry: Arc<Entry>, revision: Revision },

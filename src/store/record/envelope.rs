@@ -49,7 +49,7 @@ pub struct Record {
 /// The contents of a record.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Body {
-    /// One change of an object's document.
+    /// A single change to an object's document.
     Change {
         /// The object.
         uid: Uid,

@@ -1,4 +1,4 @@
-//! Crashes, restarts, revisions.
+//! Durability across crashes and restarts, and revision numbering.
 
 use proptest::prelude::*;
 
@@ -46,7 +46,7 @@ fn revisions_grow_over_any_number_of_crashes_and_are_never_shown_twice() {
         rig.create(config_map(&format!("a{round}"), json!({})));
         for entry in rig.store.snapshot().all() {
             let same = revisions.entry(entry.revision).or_insert_with(|| (entry.key.clone(), entry.json.clone()));
-            assert_eq!(*same, (entry.key.clone(), entry.json.clone()), "a revision shown twice");
+            assert_eq!(*same, (entry.key.clone(), entry.json.clone()), "a revision was reused");
         }
         assert!(rig.store.snapshot().revision() > highest);
         highest = rig.store.snapshot().revision();
@@ -55,7 +55,7 @@ fn revisions_grow_over_any_number_of_crashes_and_are_never_shown_twice() {
         let too_old = rig.store.snapshot().events_since(&kinds::CONFIG_MAP, highest).map(|_| ());
         assert!(too_old.is_err(), "a watch from before the crash has to list again");
         if round % 2 == 0 {
-            // Twice in a row, with nothing durable in between: the same objects have the same revisions.
+            // After two crashes with no durable write in between, the same objects have the same revisions.
             let before: Vec<_> = rig.store.snapshot().all().cloned().collect();
             rig.crash();
             assert_eq!(before, rig.store.snapshot().all().cloned().collect::<Vec<_>>());
@@ -72,7 +72,7 @@ fn a_run_with_an_old_number_writes_as_a_new_one() {
     rig.done_as(Author::Kubelet, status(&pod_key("a"), json!({"phase": "Running"}))).unwrap();
     rig.flush();
     for phase in ["Failed", "Unknown"] {
-        // The clock that numbers runs went back.
+        // The clock that run numbers come from has gone backwards.
         rig.store = Store::open(config(1, 1), rig.disk.clone(), rig.now).0;
         rig.flush();
         rig.update(
@@ -103,7 +103,7 @@ fn a_store_opened_from_its_live_records_is_the_same() {
     let mut rig = busy();
     let visible = rig.visible();
     let live: Vec<_> = rig.store.records().collect();
-    assert!(live.len() < rig.disk.len(), "what is superseded is not live");
+    assert!(live.len() < rig.disk.len(), "superseded records are not live");
     rig.disk = live;
     let report = rig.crash();
     assert_eq!(report.refused, []);
@@ -111,7 +111,7 @@ fn a_store_opened_from_its_live_records_is_the_same() {
     rig.flush();
     let live: Vec<_> = rig.store.records().skip(1).collect();
     let disk: std::collections::BTreeSet<_> = rig.disk.iter().collect();
-    assert!(live.iter().all(|record| disk.contains(record)), "and so again");
+    assert!(live.iter().all(|record| disk.contains(record)), "the live records are the same after reopening");
 }
 
 #[test]
@@ -132,10 +132,10 @@ fn live_records_hold_what_is_not_written_yet() {
     rig.try_as(Author::Kubelet, status(&pod_key("a"), json!({"phase": "Running"}))).unwrap();
     let early: Vec<_> = rig.store.records().collect();
     let batch = rig.store.take_batch().unwrap();
-    assert!(early.contains(&batch.records[0]), "signed alike, whenever");
+    assert!(early.contains(&batch.records[0]), "the record has the same bytes whenever it is signed");
 }
 
-/// A node with some of everything.
+/// Returns a node with records of many kinds.
 fn busy() -> Rig {
     let mut rig = Rig::new(1);
     for name in ["a", "b", "c"] {
@@ -189,7 +189,7 @@ fn what_a_disk_has_lost_comes_back_from_a_peer() {
     peer.take_all(&rig);
     let (visible, disk) = (rig.visible(), rig.disk.clone());
     for at in 0..disk.len() {
-        // One record, or it and the next: as a damaged sector takes them.
+        // Drop one record, or two adjacent ones as a bad sector would.
         for width in [1, 2] {
             rig.disk = disk.clone();
             rig.disk.drain(at..(at + width).min(disk.len()));
@@ -197,7 +197,7 @@ fn what_a_disk_has_lost_comes_back_from_a_peer() {
             rig.take_all(&peer);
             assert_eq!(rig.visible(), visible, "without {width} records from {at} on");
             let report = rig.crash();
-            assert_eq!(report.refused, [], "without {width} records from {at} on, at the start after");
+            assert_eq!(report.refused, [], "without {width} records from {at} on, after the next restart");
             assert_eq!(rig.visible(), visible);
         }
     }
@@ -232,8 +232,8 @@ fn any_op() -> impl Strategy<Value = Op> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 150, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// Whatever was shown as durable before a crash is there after it, unless it was lazily kept; every ticket is
-    /// answered once.
+    /// Everything published before a crash survives it, except for lazily persisted status. Every ticket is answered
+    /// exactly once.
     #[test]
     fn any_crash_keeps_what_was_acknowledged(ops in prop::collection::vec(any_op(), 1..60)) {
         let mut rig = Rig::new(1);
@@ -294,7 +294,7 @@ proptest! {
     }
 }
 
-/// What is visible but for lazily kept status.
+/// Returns the published objects without their status, which may be persisted lazily.
 fn acknowledged(rig: &Rig) -> Vec<Value> {
     let mut visible = rig.visible();
     for object in &mut visible {
@@ -316,7 +316,7 @@ fn a_lease_that_is_not_shown_yet_after_a_start_is_there_all_the_same() {
     assert!(matches!(ask(&mut rig), Err(Rejected::NotFound { .. })));
     rig.crash();
     rig.store.show_decided(rig.now, &key, Some(&lease));
-    assert!(rig.store.snapshot().get(&key).is_none(), "the disk has taken no version for it yet");
+    assert!(rig.store.snapshot().get(&key).is_none(), "no revision ceiling is durable yet");
     assert!(matches!(ask(&mut rig), Err(Rejected::Stale { .. })));
     rig.flush();
     assert!(ask(&mut rig).is_ok());

@@ -1,4 +1,4 @@
-//! Events.
+//! Events: in-memory storage, replication and expiry.
 
 use super::super::record::{Draft, Scribe};
 use super::*;
@@ -33,7 +33,7 @@ fn events_are_shown_at_once_and_never_written() {
     assert_eq!(rig.get(&key("e")), None);
 }
 
-/// What a node tells at once.
+/// Takes the records that a node broadcasts immediately.
 fn told(rig: &mut Rig) -> Vec<Verified> {
     rig.store.take_news().into_iter().filter(|news| news.after.is_none()).flat_map(|news| news.records).collect()
 }
@@ -66,12 +66,12 @@ fn events_are_told_once_and_shown_by_peers_alike() {
         value
     };
     assert_eq!(same(a.get(&key("e"))), same(b.get(&key("e"))));
-    assert!(told(&mut b).is_empty(), "what peers said is no news");
+    assert!(told(&mut b).is_empty(), "records from peers are not rebroadcast");
     let event_ids: Vec<RecordId> = first.iter().chain(&second).map(Verified::id).collect();
     assert!(b.store.record_ids().iter().all(|id| !event_ids.contains(id)));
     b.flush();
     assert!(b.disk.iter().all(|raw| !event_ids.contains(&RecordId::of(raw))));
-    // The other goes on with it.
+    // The other node continues to update the Event.
     b.try_as(Author::Kubelet, update(event("e", 4))).unwrap();
     let third = told(&mut b);
     tell(&mut a, &third);
@@ -93,7 +93,7 @@ fn a_deleted_event_stays_deleted_everywhere() {
     assert_eq!(b.store.merge(b.now, made[0].clone()).unwrap(), Merged::Known);
     a.try_as(Author::Kubelet, create(event("e", 1))).unwrap();
     tell(&mut b, &told(&mut a));
-    assert!(b.get(&key("e")).is_some(), "made again");
+    assert!(b.get(&key("e")).is_some(), "the Event was re-created");
 }
 
 #[test]
@@ -135,7 +135,7 @@ fn a_peers_event_that_cannot_be_one_is_refused_or_made_readable() {
     assert_eq!(rig.get(&key).unwrap()["metadata"]["name"], "e");
     assert!(rig.entry(&key).typed::<k8s_openapi::api::core::v1::Event>().is_none());
     let raw = scribe.write(Draft::Event(uid, &map_key("x"), time, Some(b"{}")));
-    assert!(rig.merge(&raw).is_err(), "only what lives in memory");
+    assert!(rig.merge(&raw).is_err(), "only ephemeral kinds are accepted");
     rig.try_as(Author::Client, update(event("e", 5))).unwrap();
     assert_eq!(rig.get(&key).unwrap()["count"], 5);
 }

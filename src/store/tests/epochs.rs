@@ -1,4 +1,4 @@
-//! Histories begin anew: nothing is lost by it, and all nodes come to the same.
+//! History compaction loses nothing, and all nodes converge.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use super::super::record::{Body, Draft, Record, RecordId, Scribe};
 use super::merge::pair;
 use super::*;
 
-/// Gives `b` what it lacks of what `a` holds, in order.
+/// Merges into `b` the records of `a` that it lacks, in dependency order.
 pub fn give(a: &Rig, b: &mut Rig) {
     let has: BTreeSet<RecordId> = b.store.record_ids().into_iter().collect();
     let lacks = a.store.record_ids().into_iter().filter(|id| !has.contains(id)).collect();
@@ -18,7 +18,7 @@ pub fn give(a: &Rig, b: &mut Rig) {
     b.flush();
 }
 
-/// Lets all give each other what they hold until nothing changes.
+/// Syncs all pairs of nodes until nothing changes.
 pub fn converge(rigs: &mut [Rig]) {
     loop {
         let before: Vec<_> = rigs.iter().map(ids).collect();
@@ -35,7 +35,7 @@ pub fn converge(rigs: &mut [Rig]) {
     }
 }
 
-/// What a store tells peers that it holds.
+/// Returns the ids that a store advertises to peers.
 pub fn ids(rig: &Rig) -> BTreeSet<RecordId> {
     rig.store.record_ids().into_iter().collect()
 }
@@ -47,7 +47,7 @@ pub fn same(rigs: &[Rig]) {
     }
 }
 
-/// Cuts an object's history as it is now.
+/// Compacts the current history of a ConfigMap.
 pub fn cut(rig: &mut Rig, name: &str) -> bool {
     cut_of(rig, &map_key(name))
 }
@@ -91,14 +91,14 @@ fn a_long_history_is_cut_and_nobody_sees_it() {
     let at = a.store.overgrown(8);
     assert_eq!(at.len(), 1);
     assert!(a.store.cut(a.now, at[0]));
-    assert!(!a.store.cut(a.now, at[0]), "its epoch has begun");
+    assert!(!a.store.cut(a.now, at[0]), "the new epoch has already started");
     a.flush();
     assert_eq!(*a.entry(&deployment_key("web")), before, "also its resourceVersion");
     assert_eq!(a.store.overgrown(8), []);
     give(&a, &mut b);
     assert_eq!(b.visible(), a.visible());
     assert_eq!(ids(&b), ids(&a));
-    // The former document goes when the next epoch begins.
+    // The previous epoch's records are dropped when the next epoch starts.
     for n in 1..=100 {
         b.update(deployment("web", n, "w"));
     }
@@ -133,8 +133,8 @@ fn what_writes_of_a_large_object_leave_is_let_go_of_everywhere() {
         converge(&mut rigs);
         cuts += 1;
     }
-    assert_eq!(cuts, 2, "once for the writes, once for what is kept of them");
-    // The object, and the one epoch before.
+    assert_eq!(cuts, 2, "once for the writes, once for their retained records");
+    // Only the object and the previous epoch remain.
     assert!(rigs.iter().all(|rig| bytes(rig) < 500_000), "{:?}", rigs.iter().map(bytes).collect::<Vec<_>>());
     same(&rigs);
 }
@@ -187,7 +187,7 @@ fn late_changes_are_taken_over_alike_whatever_the_order() {
     let mut c = Rig::bare(3);
     b.take_all(&a);
     c.take_all(&a);
-    // Not known where the cut is decided: a chain of changes, one of them of two writers.
+    // A chain of changes by two writers that the compacting node does not know about.
     set(&mut b, "x", "b", "1");
     set(&mut b, "x", "b", "2");
     give(&b, &mut c);
@@ -198,7 +198,7 @@ fn late_changes_are_taken_over_alike_whatever_the_order() {
     set(&mut a, "x", "k", "2");
     assert!(cut(&mut a, "x"));
     set(&mut a, "x", "a", "after");
-    // One hears of the epoch last, one gets it in the wrong order.
+    // Node `d` receives the records in reverse order first.
     let mut d = Rig::bare(4);
     let records: Vec<_> = [&c, &a].iter().flat_map(|r| r.store.records_of(&ids(r))).collect();
     for record in records.iter().rev().chain(&records) {
@@ -226,7 +226,7 @@ fn of_two_decisions_one_stands_and_the_changes_of_the_other_are_late() {
         b.take_all(&a);
         let mut c = Rig::bare(3);
         c.take_all(&a);
-        // Each side knows what the other does not, decides, and goes on.
+        // Each side has a change that the other lacks, compacts, and keeps writing.
         set(&mut a, "x", "a", &seed.to_string());
         set(&mut b, "x", "b", &seed.to_string());
         assert!(cut(&mut a, "x") && cut(&mut b, "x"));
@@ -284,11 +284,11 @@ fn a_wrong_decision_is_refused_and_does_not_last() {
     a.create(config_map("x", json!({"k": "1"})));
     b.take_all(&a);
     let uid = a.entry(&map_key("x")).uid;
-    // A member says that the first epoch ended otherwise than it did.
+    // A member sends a decision that does not match the first epoch's history.
     let head = a.store.objects[&uid].changes[0].serial();
     let record = lie(&a, "x", 7, head, head);
     assert!(matches!(a.merge(&record), Err(MergeError::Epoch { number: 7, .. })));
-    // Who has nothing cannot know; who has is asked to put it right.
+    // A node without the history cannot detect it. A node with the history is asked to correct it.
     assert_eq!(c.merge(&record), Ok(Merged::New));
     c.flush();
     assert_eq!(data(&c, "x")["k"], "lie");
@@ -303,7 +303,7 @@ fn a_wrong_decision_is_refused_and_does_not_last() {
     assert_eq!(epoch(&nodes[2], "x"), 8);
 }
 
-/// A member's decision about an object of `rig`: it counts up to `last`, and says that `k` was "lie" then.
+/// Forges a decision for an object of `rig` that covers up to `last` and claims that `k` was "lie".
 fn lie(rig: &Rig, name: &str, number: u64, head: Serial, last: Serial) -> std::sync::Arc<[u8]> {
     let uid = rig.entry(&map_key(name)).uid;
     let object = &rig.store.objects[&uid];
@@ -325,7 +325,7 @@ fn who_is_misquoted_puts_a_decision_right_that_nobody_can_check() {
     b.take_all(&a);
     set(&mut b, "x", "b", "1");
     give(&b, &mut a);
-    // It counts all that `a` will ever write, and begins at something that was never written.
+    // The decision covers everything that `a` will ever write, and its head was never written.
     let mut never = a.store.objects[&a.entry(&map_key("x")).uid].changes[0].serial();
     let nobody = Serial { author: config(9, 1).node, incarnation: 1, seq: 1_000 };
     never.seq = u64::MAX;
@@ -357,7 +357,7 @@ fn the_last_epoch_of_all_stands_and_can_be_written_to() {
     assert_eq!((a.merge(&record), b.merge(&record)), (Ok(Merged::New), Ok(Merged::New)));
     a.flush();
     b.flush();
-    assert!(!cut(&mut a, "x"), "there is none after it");
+    assert!(!cut(&mut a, "x"), "there is no higher epoch");
     set(&mut a, "x", "k", "right again");
     assert!(matches!(a.merge(&lie(&b, "x", MOST_EPOCHS + 1, head, head)), Err(MergeError::Document { .. })));
     let mut nodes = [a, b];
@@ -387,7 +387,7 @@ fn what_a_change_claims_to_build_on_must_be_so() {
     }
     assert_eq!(a.merge(&sign(&mut scribe, &[first])), Ok(Merged::New));
     a.flush();
-    // Signed again by another, it is the same change: both records are kept, on every node.
+    // The same change signed by another member: every node keeps both records.
     let mut other = Scribe::new(config(8, 1).node, 1, config(8, 1).key);
     let again = sign(&mut other, &[first]);
     assert_eq!((b.merge(&again), a.merge(&again)), (Ok(Merged::New), Ok(Merged::New)));
@@ -456,7 +456,7 @@ fn what_was_refused_in_one_epoch_is_looked_at_again_in_the_next() {
     a.create(config_map("x", json!({"k": "1"})));
     b.take_all(&a);
     let uid = a.entry(&map_key("x")).uid;
-    // One actor says two things under one number: in the first epoch one of them goes.
+    // One actor reuses a sequence number. In the first epoch, one of the two changes is evicted.
     let mut scribe = Scribe::new(config(9, 1).node, 1, config(9, 1).key);
     let first = a.store.objects[&uid].changes[0].serial();
     let two: Vec<_> = ["one", "two"]
@@ -480,7 +480,7 @@ fn what_was_refused_in_one_epoch_is_looked_at_again_in_the_next() {
     same(&nodes);
 }
 
-/// Loses what was not durable, at every point of a cut and of what follows it.
+/// Crashes at every write during and after a compaction, losing whatever was not durable.
 #[test]
 fn a_crash_at_any_write_leaves_the_old_history_or_the_new_one() {
     let life = |stop: usize| {
@@ -505,7 +505,7 @@ fn a_crash_at_any_write_leaves_the_old_history_or_the_new_one() {
                 while let Some(batch) = a.store.take_batch() {
                     for record in batch.records {
                         if written == stop {
-                            // Part of a batch may have come to the disk.
+                            // Part of a batch may have reached the disk.
                             assert_eq!(a.crash().refused, []);
                             return (a, b, acknowledged, true);
                         }
@@ -555,7 +555,7 @@ fn what_is_told_of_a_history_begins_with_its_epoch() {
     let told: Vec<_> = a.store.history(&map_key("x")).unwrap();
     let fields: Vec<_> = told.iter().map(|edit| (edit.birth, edit.fields[0].field(), edit.fields[0].was())).collect();
     assert_eq!(fields, [(false, "data.k".into(), Some(json!("1"))), (false, "data.late".into(), None)]);
-    // A late change keeps its name.
+    // A late change keeps its name in the history.
     let before = b.store.history(&map_key("x")).unwrap();
     assert_eq!(before.last().unwrap().name(), told[1].name());
 }
@@ -591,7 +591,7 @@ fn a_decision_survives_a_crash_at_any_record() {
 
 #[test]
 fn changes_of_an_older_version_go_on_being_read() {
-    // The fields that today's records have and theirs have not.
+    // Strip the fields that records of the older version do not have.
     let (mut a, mut b) = pair();
     a.create(config_map("x", json!({"k": "1"})));
     b.take_all(&a);
@@ -611,14 +611,14 @@ fn changes_of_an_older_version_go_on_being_read() {
     }
     c.flush();
     assert_eq!(data(&c, "x"), json!({"k": "1", "l": "1"}));
-    assert!(cut(&mut c, "x"), "and cut");
-    // Of a late one it cannot be told what it builds on.
+    assert!(cut(&mut c, "x"), "and they can be compacted");
+    // The dependencies of a late change in the old format cannot be determined.
     assert!(cut(&mut a, "x"));
     assert!(matches!(a.merge(&late[1]), Err(MergeError::TooLate { .. })));
     assert!(a.store.take_notes().iter().any(|note| note.reason == "ChangeTooLate" && note.uid == uid));
 }
 
-/// Writes a change record as the first version did: without fields 8 and 9.
+/// Re-encodes a change record in the first version's format, without fields 8 and up.
 fn without_parents(config: &Config, record: &[u8]) -> std::sync::Arc<[u8]> {
     use ed25519_dalek::Signer;
     use minicbor::data::Type;

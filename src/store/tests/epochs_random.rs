@@ -1,4 +1,4 @@
-//! Random lives of replicas whose histories are cut: whatever the order, they come to the same and lose nothing.
+//! Property tests of history compaction: replicas converge and lose nothing, in any order of events.
 
 use std::collections::BTreeMap;
 
@@ -7,18 +7,18 @@ use proptest::prelude::*;
 use super::epochs::{converge, give, same, set};
 use super::*;
 
-/// What happens next.
+/// One step of a random scenario.
 #[derive(Clone, Debug)]
 enum Step {
-    /// A node writes a field of its own, and one that all write.
+    /// A node writes a new field of its own and the shared field.
     Edit { node: usize },
-    /// A node takes a field away that all write.
+    /// A node removes the shared field.
     Drop { node: usize },
-    /// A node gives another some of what it holds, shuffled, some of it twice.
+    /// A node sends another a shuffled subset of its records, with duplicates.
     Send { from: usize, to: usize, seed: u64 },
-    /// A node exchanges all with a majority and notes how long the history is.
+    /// A node syncs with a majority and records the length of the history.
     Note { node: usize, offset: usize },
-    /// A node decides to cut it as noted.
+    /// A node compacts the history up to the recorded length.
     Cut { node: usize },
     /// A node crashes.
     Crash { node: usize },
@@ -39,10 +39,10 @@ fn step(nodes: usize) -> impl Strategy<Value = Step> {
 struct World {
     nodes: Vec<Rig>,
     notes: BTreeMap<usize, Overgrown>,
-    /// What was acknowledged and is never taken back.
+    /// The acknowledged writes that are never overwritten.
     written: Vec<(String, String)>,
     cuts: usize,
-    /// Whether deciders keep to the rule that a majority holds what they decide on.
+    /// Whether a node compacts only changes that a majority holds.
     by_the_rule: bool,
 }
 
@@ -137,7 +137,8 @@ impl World {
             assert!(node.store.waiting() == 0 || !self.by_the_rule);
         }
         if !self.by_the_rule {
-            // A log that is not rewritten yet may hold what decisions on both sides of a cut have dropped.
+            // A WAL that has not been rewritten yet may hold changes that decisions on both sides of a partition
+            // dropped.
             converge(&mut self.nodes);
         }
         same(&self.nodes);
@@ -182,20 +183,21 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 1_500, ..ProptestConfig::default() })]
 
     #[test]
-    #[ignore = "long: thousands of lives"]
+    #[ignore = "long: thousands of scenarios"]
     fn long_replicas_come_to_the_same_and_lose_nothing((nodes, steps) in lives(200)) {
         life(nodes, true, steps);
     }
 
     #[test]
-    #[ignore = "long: thousands of lives"]
+    #[ignore = "long: thousands of scenarios"]
     fn long_replicas_come_to_the_same_whoever_decides_what((nodes, steps) in lives(120)) {
         life(nodes, false, steps);
     }
 }
 
-/// What a long run found: node 0 loses an epoch, and with it sight of what it has just written, which builds on what counts
-/// only there. What it writes next does not build on that, and no clock that counts it may count the other.
+/// Regression test. Node 0's epoch loses, so its latest change has to wait, because it depends on a change that only
+/// the losing epoch covers. The node's next change does not depend on the waiting one, so a clock that covers the next
+/// change must not also cover the waiting one.
 #[test]
 fn what_waits_for_another_epoch_is_not_counted_with_what_its_author_writes_next() {
     use Step::{Crash, Cut, Edit, Note};
@@ -222,7 +224,7 @@ fn what_waits_for_another_epoch_is_not_counted_with_what_its_author_writes_next(
     ];
     let mut world = World::new(3, false);
     steps.into_iter().for_each(|step| world.take(step));
-    assert!(world.cuts > 1, "two sides decide, and one decides again");
+    assert!(world.cuts > 1, "both sides compact, and one compacts again");
     let (written, mut nodes) = (world.written.clone(), Vec::new());
     std::mem::swap(&mut nodes, &mut world.nodes);
     converge(&mut nodes);

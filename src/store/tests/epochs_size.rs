@@ -1,15 +1,15 @@
-//! What is kept of many edits: by as many nodes, over as many days, as a cluster sees.
+//! Storage growth under a realistic number of edits, nodes and days.
 
 use std::time::Duration;
 
 use super::epochs::{converge, give, ids, same};
 use super::*;
 
-/// How often a day the leader looks for long histories here. A real one looks every minute.
+/// The number of compaction checks per simulated day. A real leader checks every minute.
 const LOOKS: usize = 10;
 
-/// A cluster whose last node is away from the first day to the last. On each day the leader and two more are there, and
-/// write; the others come back after days.
+/// A cluster whose last node is offline from the first day to the last. Each day the leader and two other nodes are
+/// online and write; the rest return days later.
 struct Years {
     nodes: Vec<Rig>,
     there: [usize; 3],
@@ -17,7 +17,7 @@ struct Years {
     objects: usize,
     cuts: usize,
     edits: usize,
-    /// Bytes of all records that were ever written.
+    /// The total size of all records ever written, in bytes.
     written: usize,
 }
 
@@ -39,7 +39,7 @@ impl Years {
         Self { nodes, there: [0; 3], days: 0, objects, cuts: 0, edits: 0, written: 0 }
     }
 
-    /// Two nodes come in the place of two others, and take what they have missed.
+    /// Replaces two online nodes with two others, which catch up on what they missed.
     fn change_shifts(&mut self) {
         let others = self.nodes.len() - 2;
         self.there = [0, 1 + self.days % others, 1 + (self.days + others / 2) % others];
@@ -50,7 +50,7 @@ impl Years {
         }
     }
 
-    /// Hands what a node has just written to the others that are there.
+    /// Sends a node's new records to the other online nodes.
     fn tell(&mut self, from: usize) {
         let records = std::mem::take(&mut self.nodes[from].disk);
         self.written += records.iter().map(Vec::len).sum::<usize>();
@@ -65,7 +65,7 @@ impl Years {
         }
     }
 
-    /// Lets a day pass: `edits` of each object, each on another node, and the leader's upkeep.
+    /// Simulates a day: `edits` edits per object on rotating nodes, and the leader's compaction.
     fn day(&mut self, edits: usize) {
         self.change_shifts();
         self.days += 1;
@@ -100,7 +100,7 @@ impl Years {
         rig.store.records().map(|record| record.len()).sum()
     }
 
-    /// What the same objects take when they are made today.
+    /// Returns the size of the same objects when freshly created.
     fn fresh(&self) -> usize {
         let mut rig = Rig::new(99);
         for n in 0..self.objects {
@@ -110,8 +110,8 @@ impl Years {
         Self::held(&rig)
     }
 
-    /// Brings back who was away, with an edit of its own, and weighs what is held. Returns how many bytes more than
-    /// fresh, and how many there would be without cuts.
+    /// Brings the offline node back with an edit of its own, and measures the stored size. Returns the excess over
+    /// freshly created objects and the size without compaction, in bytes.
     fn end(mut self) -> (usize, usize) {
         let last = self.nodes.len() - 1;
         let mut value = self.nodes[last].get(&map_key("m0")).unwrap();
@@ -126,15 +126,15 @@ impl Years {
         let fresh = self.fresh();
         let held = self.nodes.iter().map(Self::held).max().unwrap();
         println!(
-            "{} edits on {} nodes, {} cuts: {held} bytes held (what a rewritten log has), {fresh} afresh, {} more; all \
-             that was written: {}",
+            "{} edits on {} nodes, {} compactions: {held} bytes stored (the size of a rewritten WAL), {fresh} if \
+             freshly created, {} more; total written: {}",
             self.edits,
             self.nodes.len(),
             self.cuts,
             held - fresh,
             self.written
         );
-        // What is on disk after a rewrite makes the same store.
+        // A rewritten WAL reopens to the same store.
         let disk: Vec<Vec<u8>> = self.nodes[0].store.records().collect();
         let all = ids(&self.nodes[0]);
         self.nodes[0].disk = disk;
@@ -144,7 +144,7 @@ impl Years {
     }
 }
 
-/// Makes everything durable; the index is not counted again each time.
+/// Makes everything durable, without rechecking the index each time.
 fn persist(rig: &mut Rig) {
     while let Some(batch) = rig.store.take_batch() {
         rig.disk.extend(batch.records);
@@ -152,7 +152,7 @@ fn persist(rig: &mut Rig) {
     }
 }
 
-/// Fewer objects than in the long run below.
+/// Uses fewer objects than the long test below.
 #[test]
 fn thirty_days_of_edits_on_ten_nodes_take_little_more_than_their_objects() {
     let mut years = Years::new(10, 10);
@@ -160,7 +160,7 @@ fn thirty_days_of_edits_on_ten_nodes_take_little_more_than_their_objects() {
     let (more, written) = years.end();
     // 5 MB for 200 objects.
     assert!(more < 10 * 5_000_000 / 200, "{more} bytes more");
-    assert!(written > 4 * more, "{written} bytes were written: cuts are what keeps it small");
+    assert!(written > 4 * more, "{written} bytes were written: compaction keeps the store small");
 }
 
 #[test]

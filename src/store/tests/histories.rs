@@ -1,8 +1,9 @@
-//! Long histories of several replicas: merging commutes, associates and is idempotent, and what it makes is valid.
+//! Randomized histories on several replicas: the merge is commutative, associative and idempotent, and its results are
+//! valid.
 //!
-//! Users on 3 to 5 replicas make, patch, delete and make again objects of all kinds, each on what its replica shows;
-//! records travel late and in any order; now and then all meet, and a leader brings names in order. What users write is
-//! what the API would let through, so what merges make of it must be valid too.
+//! Users on 3 to 5 replicas create, patch, delete and re-create objects of several kinds, each based on their own
+//! replica's state. Records arrive late and in any order. Occasionally all replicas sync and a leader resolves
+//! conflicts. Every write would pass API validation, so the merged results must be valid too.
 
 use std::collections::BTreeMap;
 
@@ -15,14 +16,14 @@ use super::super::document::{Shape, flatten, inflate};
 use super::*;
 use crate::object::{defaults, schema, validation, write};
 
-/// Operations of one history.
+/// The number of operations in one history.
 const LENGTH: usize = 250;
-/// Operations of all histories in the gate.
+/// The total number of operations in the default (non-long) test.
 const GATE: usize = 10_000;
 
 type Counts = BTreeMap<&'static str, u64>;
 
-/// One replica, and how much of the others' disks it has.
+/// A replica, and how much of each other replica's disk it has received.
 struct Replica {
     rig: Rig,
     taken: Vec<usize>,
@@ -37,7 +38,7 @@ impl Replica {
         Self { rig, taken: vec![0; of] }
     }
 
-    /// Starts again from the disk.
+    /// Reopens the store from its disk.
     fn reopened(&self) -> Rig {
         let mut own = config(self.rig.n, 7);
         own.list_keys = schema::list_map_keys;
@@ -51,7 +52,7 @@ struct History {
     random: StdRng,
     replicas: Vec<Replica>,
     counts: Counts,
-    /// Histories as they were when all met, and who leads since.
+    /// The leader and the compaction candidates as of the last full sync.
     noted: (usize, Vec<Overgrown>),
 }
 
@@ -94,14 +95,15 @@ impl History {
         }
     }
 
-    /// Notes how long histories are that everybody has.
+    /// Picks a leader and records the current histories, which all replicas have.
     fn note(&mut self) {
         let leader = self.random.random_range(0..self.replicas.len());
         let objects = &self.replicas[leader].rig.store.objects;
         self.noted = (leader, objects.iter().filter_map(|(uid, object)| Overgrown::of(*uid, object)).collect());
     }
 
-    /// Has the leader begin a history anew, whatever has been written since all met. The others hear of it later.
+    /// Has the leader compact a recorded history, whatever was written since the last full sync. The others learn of it
+    /// later.
     fn cut(&mut self) {
         let (leader, noted) = &mut self.noted;
         if noted.is_empty() {
@@ -115,7 +117,7 @@ impl History {
         }
     }
 
-    /// Gives `to` what it has not got of `from`'s disk, in any order, some of it twice.
+    /// Delivers the new records on `from`'s disk to `to`, shuffled and with duplicates.
     fn deliver(&mut self, from: usize, to: usize) {
         if from == to {
             return;
@@ -144,7 +146,7 @@ impl History {
         }
     }
 
-    /// Lets everybody have everything.
+    /// Delivers all records to all replicas.
     fn meet(&mut self) {
         let all = self.replicas.len();
         for _ in 0..2 {
@@ -160,7 +162,7 @@ impl History {
         }
     }
 
-    /// Has one of them, as leader, bring names in order, and tell the others.
+    /// Has a random replica resolve conflicts as the leader, and delivers the result to the others.
     fn lead(&mut self) {
         let leader = self.random.random_range(0..self.replicas.len());
         for _ in 0..10 {
@@ -174,7 +176,7 @@ impl History {
                 self.count(note.reason);
             }
         }
-        assert!(self.replicas[leader].rig.store.in_disorder_since().is_none(), "it comes to rest");
+        assert!(self.replicas[leader].rig.store.in_disorder_since().is_none(), "conflict resolution finishes");
         for to in 0..self.replicas.len() {
             self.deliver(leader, to);
         }
@@ -211,7 +213,7 @@ impl History {
         let rig = &self.replicas[at].rig;
         match rig.get(&key) {
             None => self.done(at, "namespaces made", Author::Client, create(namespace("extra"))),
-            // Its leader sees it empty, others may not.
+            // This replica sees the namespace as empty, but others may not.
             Some(_) if rig.store.snapshot().all().all(|e| e.key.namespace != "extra") => {
                 self.done(at, "namespaces ended", Author::Leader, remove(&key));
             }
@@ -260,7 +262,7 @@ impl History {
         self.done(at, "statuses", author, status(key, value));
     }
 
-    /// Edits an object as a user may: what validation refuses is not written.
+    /// Edits an object as a user would. An edit that fails validation is not written.
     fn patch(&mut self, at: usize, key: &Key, old: Value) {
         let mut new = old.clone();
         edit(key.kind, &mut new, &mut self.random);
@@ -277,7 +279,7 @@ impl History {
         self.done(at, "patched", Author::Client, update(new));
     }
 
-    /// All are equal, valid, and as if read from any disk at once.
+    /// Asserts that all replicas are equal and valid, and stay the same when reopened from disk.
     fn check(&mut self, seed: u64) {
         for _ in 0..3 {
             self.meet();
@@ -296,7 +298,7 @@ impl History {
             assert_eq!(held(rig), ids, "seed {seed}: replica {}", rig.n);
             assert_same(&replica.reopened().visible(), &shown, seed, "started again");
         }
-        // One that takes everything at once, in another order: merging commutes and associates.
+        // A new replica receives everything in a different order, which checks commutativity and associativity.
         let mut last = Replica::new(9, 0);
         let mut records: Vec<Vec<u8>> = self.replicas[1].rig.store.records().skip(1).collect();
         records.shuffle(&mut self.random);
@@ -343,7 +345,7 @@ fn fresh(key: &Key, random: &mut StdRng) -> Value {
     object
 }
 
-/// Changes something, of lists above all.
+/// Applies a random edit, usually to a list.
 fn edit(kind: &Kind, object: &mut Value, random: &mut StdRng) {
     let (n, m) = (random.random_range(0..4_u16), random.random_range(0..4_u16));
     if random.random_range(0..6) == 0 {
@@ -369,7 +371,7 @@ fn edit_map(map: &mut Value, n: u16, value: Value, random: &mut StdRng) {
     }
 }
 
-/// Puts in, changes or takes out the element whose `by` is `id`.
+/// Inserts, replaces or removes the element that matches `element` on the field `by`.
 fn edit_list(list: &mut Value, by: &str, element: Value, random: &mut StdRng) {
     if !list.is_array() {
         *list = json!([]);
@@ -410,7 +412,7 @@ fn edit_deployment(object: &mut Value, n: u16, m: u16, random: &mut StdRng) {
             let variable = json!({"name": format!("E{n}"), "value": m.to_string()});
             edit_list(&mut pod["containers"][0]["env"], "name", variable, random);
         }
-        // Another side may keep another one.
+        // Another replica may keep a different container.
         8 => {
             let containers = pod["containers"].as_array_mut().unwrap();
             let kept = containers.swap_remove(random.random_range(0..containers.len()));

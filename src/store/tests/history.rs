@@ -1,4 +1,4 @@
-//! Histories, undoing, and a cluster restored from another's records.
+//! Edit history, undo, and restoring a cluster from another's records.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,7 +34,7 @@ fn deployment() -> Value {
         "spec": {"replicas": 1, "template": {"spec": {"containers": [{"name": "web", "image": "web:1"}]}}}})
 }
 
-/// A Deployment that two users have changed: first the image, then the replicas.
+/// Returns a rig with a Deployment that two users have changed: first the image, then the replicas.
 fn changed() -> Rig {
     let mut rig = Rig::new(1);
     rig.create(deployment());
@@ -109,7 +109,7 @@ fn an_undone_change_leaves_what_came_after_it() {
     shown["spec"]["template"]["spec"]["containers"][0]["image"] = "web:1".into();
     assert_eq!(wanted, shown, "nothing else is touched");
     by(&mut rig, "bob", Change::Update { key: web(), object: wanted, when: Precondition::default() });
-    assert_eq!(history(&mut rig).len(), 4, "it is a change of its own");
+    assert_eq!(history(&mut rig).len(), 4, "the undo is a new change");
     assert_eq!(try_undo(&mut rig, &image, false), Err(CannotUndo::Nothing(image)));
 }
 
@@ -144,7 +144,7 @@ fn an_undo_is_refused_where_it_would_take_back_more_or_means_nothing() {
 
 #[test]
 fn what_a_newer_build_says_besides_survives_untouched() {
-    // A change's body of a newer version: all of today's fields, and one more.
+    // A change body from a newer version: the current fields plus an unknown one.
     let rig = changed();
     let raw = rig.disk.iter().rfind(|raw| matches!(Record::read(raw.as_slice()).unwrap().body, Body::Change { .. }));
     let record = Record::read(raw.unwrap().as_slice()).unwrap();
@@ -161,7 +161,7 @@ fn what_a_newer_build_says_besides_survives_untouched() {
     let mut bytes = envelope.into_writer();
     let signature = ed25519_dalek::Signer::sign(&config(1, 1).key, &[b"skein record 1\0", bytes.as_slice()].concat());
     bytes.extend(signature.to_bytes());
-    // On a node that has all but this change, it goes to disk and to others as it came.
+    // A node that has everything but this change persists and forwards it byte for byte.
     let mut other = Rig::bare(2);
     for known in rig.disk.iter().filter(|known| **known != *record.raw) {
         other.store.merge(other.now, Verified::read(known.clone()).unwrap()).unwrap();
@@ -220,7 +220,7 @@ fn a_restored_cluster_has_the_objects_and_histories_but_no_machines_of_the_old_o
     let (mut store, report) = Store::open(config(9, 2), restored.records.clone(), old.now);
     assert!(report.refused.is_empty() && report.tombstones == 0, "{report:?}");
     let mut after = store.snapshot().get(&web()).unwrap().value();
-    assert!(store.snapshot().revision() > old.store.snapshot().revision(), "versions go on");
+    assert!(store.snapshot().revision() > old.store.snapshot().revision(), "revisions keep increasing");
     after["metadata"]["resourceVersion"] = before["metadata"]["resourceVersion"].clone();
     assert_eq!(after, before, "uid, creation, generation and status too");
     let bare = store.snapshot().get(&key("bare")).unwrap().value();
@@ -230,7 +230,7 @@ fn a_restored_cluster_has_the_objects_and_histories_but_no_machines_of_the_old_o
     let new = config(9, 1).node;
     assert_eq!(told, [(new, Some("n1"), None), (new, Some("n1"), Some(ANN)), (new, Some("n1"), Some("bob"))]);
 
-    // Somebody who joins the new cluster takes all of it: it is signed by a member.
+    // A node that joins the new cluster accepts all records, because a member signed them.
     let mut joiner = Rig::bare(8);
     for raw in &restored.records {
         let record = Verified::read(raw.clone()).unwrap();

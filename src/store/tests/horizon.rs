@@ -1,7 +1,8 @@
-//! Tombstones are collected, nothing that is gone comes back, and whoever slept too long takes the cluster's state.
+//! Tombstone garbage collection: deleted objects never return, and a node that was away too long adopts the cluster's
+//! state.
 //!
-//! A small world: stores that exchange records as nodes do, a register that they learn late, frames that are late and come
-//! twice, and a node that sleeps.
+//! The tests use a small simulation: stores that sync as nodes do, a register that they learn about late, delayed and
+//! duplicated frames, and one node that is offline.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +15,7 @@ use super::epochs::{cut, set};
 use super::*;
 use crate::ids::Uid;
 
-/// Records on their way: from whom, and how far that one was.
+/// Records in transit, with their sender and its GC progress.
 struct Frame {
     to: usize,
     from: usize,
@@ -25,16 +26,16 @@ struct Frame {
 struct World {
     random: StdRng,
     rigs: Vec<Rig>,
-    /// What the quorum register says.
+    /// The value of the quorum register.
     register: Horizon,
-    /// What was sealed by the batches that it names.
+    /// The uids in the batches that the register names.
     sealed: BTreeMap<u64, Vec<Uid>>,
-    /// Who sleeps.
+    /// The node that is offline.
     asleep: Option<usize>,
     flying: Vec<Frame>,
-    /// What was deleted.
+    /// The deleted objects.
     deleted: BTreeSet<Uid>,
-    /// Names of what only the sleeper held, as it said.
+    /// The number of local-only changes that rejoining nodes reported.
     displaced: usize,
     number: u64,
 }
@@ -83,7 +84,7 @@ impl World {
         }
     }
 
-    /// A user does something on a node, the sleeping one too.
+    /// Performs a random user write on a node, which may be the offline one.
     fn write(&mut self, index: usize) {
         let name = format!("x{}", self.random.random_range(0..6));
         let what = self.random.random_range(0..10);
@@ -107,13 +108,13 @@ impl World {
         rig.done(change).expect("a plain change");
     }
 
-    /// Tells whether `to` takes what `from`, standing so, says.
+    /// Returns whether node `to` accepts records from a sender with this `progress`.
     fn hears(&self, to: usize, progress: HorizonProgress) -> bool {
         let own = self.rigs[to].store.required_progress();
         progress.acked >= own.floor && progress.cleared >= own.cleared
     }
 
-    /// Sends what a node has written, late and perhaps twice.
+    /// Broadcasts a node's new records. They arrive late, and possibly twice.
     fn tell(&mut self, from: usize) {
         let news: Vec<Vec<u8>> = self.rigs[from]
             .store
@@ -161,7 +162,7 @@ impl World {
         self.rigs[index].store.record_ids().into_iter().collect()
     }
 
-    /// A full exchange, unless one of them is too old in the other's eyes.
+    /// Runs a full anti-entropy session, or a rejoin if one of the nodes is too old.
     fn exchange(&mut self, a: usize, b: usize) {
         let all = [self.rigs[a].store.horizon_progress(), self.rigs[b].store.horizon_progress()];
         let blank = [a, b].map(|index| self.rigs[index].store.is_too_old());
@@ -201,7 +202,7 @@ impl World {
         self.rigs[old].store.ack(progress.acked);
         self.rigs[old].flush();
         assert_eq!(self.rigs[old].visible(), self.rigs[other].visible());
-        // What was deleted while only those heard it that slept too long is not deleted.
+        // A deletion that only nodes beyond the watermark knew about is discarded.
         let sealed: BTreeSet<Uid> = self.sealed.values().flatten().copied().collect();
         let store = &self.rigs[old].store;
         let forgotten = gone.iter().filter(|uid| !store.tombstones.has(**uid) && !sealed.contains(*uid));
@@ -210,7 +211,7 @@ impl World {
         }
     }
 
-    /// A leader does what is due.
+    /// Has a random node perform the leader's next GC step.
     fn lead(&mut self) {
         let leader = self.someone();
         self.learn(leader);
@@ -223,7 +224,7 @@ impl World {
             let Some(batch) = rig.store.seal(now) else { return };
             rig.flush();
             assert!(rig.store.is_durable(batch));
-            // Now and then it is never decided.
+            // Sometimes the batch is never committed.
             if self.random.random_bool(0.2) {
                 return;
             }
@@ -238,7 +239,7 @@ impl World {
         }
     }
 
-    /// Has the next horizon decided.
+    /// Commits the next watermark.
     fn decide(&mut self, leader: usize, batch: RecordId) {
         let acked = self.rigs[leader].store.horizon_progress().acked;
         self.register = self.register.advanced(acked, batch);
@@ -280,7 +281,7 @@ impl World {
                 let report = rig.crash();
                 assert!(report.refused.is_empty(), "{report:?}");
                 rig.flush();
-                // It reads the register's file, which may be behind.
+                // The node reads the register's file, which may be stale.
                 if self.random.random_bool(0.5) {
                     self.learn(index);
                 }
@@ -295,7 +296,7 @@ impl World {
         self.nothing_comes_back();
     }
 
-    /// Of what was deleted, and of which somebody holds or held a tombstone, nobody that has heard of it shows anything.
+    /// Asserts that no node publishes a deleted object whose tombstone it holds or has collected.
     fn nothing_comes_back(&self) {
         for (index, rig) in self.rigs.iter().enumerate() {
             let store = &rig.store;
@@ -329,7 +330,7 @@ impl World {
         assert!(back.is_none(), "{:?}", back.map(|entry| (&entry.key, entry.uid)));
     }
 
-    /// Lets a leader collect all that can be collected.
+    /// Has a leader collect everything that can be collected.
     fn collect_all(&mut self) {
         for _ in 0..3 {
             self.learn(0);
@@ -359,7 +360,7 @@ fn play(seed: u64) -> usize {
     for _ in 0..120 {
         world.step();
     }
-    // One falls asleep and writes alone; the others go on, past the horizon or not.
+    // One node goes offline and writes alone. The others continue, and for some seeds move the watermark past it.
     let sleeper = world.random.random_range(0..world.rigs.len());
     world.asleep = Some(sleeper);
     for _ in 0..5 {
@@ -390,7 +391,7 @@ fn play(seed: u64) -> usize {
     world.collect_all();
     let left: Vec<_> =
         world.rigs[0].store.tombstones.iter().map(|(_, tombstone)| tombstone.birth.key.kind.kind).collect();
-    assert!(left.iter().all(|kind| *kind == "Namespace") && left.len() <= 6, "kept for their turn: {left:?}");
+    assert!(left.iter().all(|kind| *kind == "Namespace") && left.len() <= 6, "kept for their incarnation: {left:?}");
     assert_eq!(world.rigs[0].store.batches.records().count(), 0, "no batch is left");
     for rig in &mut world.rigs {
         rig.crash();
@@ -401,8 +402,8 @@ fn play(seed: u64) -> usize {
     world.displaced
 }
 
-/// A cluster of two in which a deletion reached both, then one slept, and the other has collected and forgotten the
-/// tombstone. Returns who slept and who did not, with what the register says.
+/// Builds a cluster of two in which a deletion reached both nodes. One then went offline while the other collected the
+/// tombstone. Returns the offline node, the online node and the register.
 fn slept() -> (Rig, Rig, Horizon) {
     let (mut awake, mut sleeper) = (Rig::new(1), Rig::bare(2));
     awake.create(config_map("x", json!({"k": "0"})));
@@ -436,7 +437,7 @@ fn the_disk_of_who_slept_too_long_does_not_bring_back_what_a_forgotten_tombstone
     assert_eq!(
         sleeper.store.horizon_progress(),
         HorizonProgress { acked: 1, floor: 1, cleared: 1 },
-        "it needs no register to know"
+        "the progress is restored without the register"
     );
 }
 
@@ -454,7 +455,7 @@ fn what_a_history_was_cut_to_meanwhile_is_nothing_that_the_sleeper_alone_had() {
     let cluster = awake.store.records_of(&ids).into_iter().map(|raw| Verified::read(raw).unwrap()).collect();
     let displaced = sleeper.store.rejoin(sleeper.now, cluster);
     let told: Vec<_> = displaced.iter().filter(|d| d.how != How::Deleted).map(|d| d.key.name.as_str()).collect();
-    assert_eq!(told, ["z"], "what the decision counts the cluster has");
+    assert_eq!(told, ["z"], "the cluster has the changes that the decision covers");
 }
 
 #[test]
@@ -479,7 +480,7 @@ fn a_disk_that_has_lost_records_takes_its_ack_back() {
     sleeper.flush();
     sleeper.store.lost_records();
     assert_eq!(sleeper.store.horizon_progress().acked, 0);
-    assert!(!sleeper.store.is_too_old(), "its floor is none yet");
+    assert!(!sleeper.store.is_too_old(), "the floor is still 0");
     sleeper.flush();
     sleeper.store.ack(1);
     sleeper.flush();
@@ -489,7 +490,7 @@ fn a_disk_that_has_lost_records_takes_its_ack_back() {
 #[test]
 fn nothing_that_is_gone_comes_back_whatever_is_collected() {
     let displaced: usize = (0..12).map(seed_of).sum();
-    assert!(displaced > 0, "nobody slept past the horizon");
+    assert!(displaced > 0, "no node fell behind the watermark");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! A member gone mad: validly signed records whose changes are garbage.
+//! A faulty member: validly signed records with invalid contents.
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -13,12 +13,12 @@ use super::super::record::{Draft, Scribe};
 use super::*;
 use crate::ids::Uid;
 
-/// Where a chunk's body begins: behind magic, checksum, type and length.
+/// Returns the offset of a chunk's body, after the magic bytes, checksum, type and length.
 fn body_start(chunk: &[u8]) -> usize {
     9 + chunk[9..].iter().position(|byte| byte & 0x80 == 0).unwrap() + 1
 }
 
-/// Changes some bytes of a chunk and makes its checksum right again.
+/// Mutates some bytes of a chunk and fixes its checksum.
 fn mutated(chunk: &[u8], random: &mut StdRng) -> Vec<u8> {
     let mut chunk = chunk.to_vec();
     let start = body_start(&chunk);
@@ -30,13 +30,13 @@ fn mutated(chunk: &[u8], random: &mut StdRng) -> Vec<u8> {
     chunk
 }
 
-/// Makes a chunk's checksum right.
+/// Recomputes a chunk's checksum.
 fn correct(chunk: &mut [u8]) {
     let checksum = Sha256::digest(&chunk[8..]);
     chunk[4..8].copy_from_slice(&checksum[..4]);
 }
 
-/// A member that signs what it likes.
+/// A member that signs arbitrary records.
 struct Mad {
     actor: Actor,
     scribe: Scribe,
@@ -116,7 +116,7 @@ fn a_refused_record_is_named_and_not_asked_for_again() {
     assert_eq!((told[0].id, told[0].author, told[0].uid), (id, config(3, 1).node, Some(uid)));
     assert!(rig.store.take_refused().is_empty());
     rig.merge(&mad.sign(uid, Some(&birth), &first)).unwrap();
-    // What builds on a refused change is refused like it, whichever comes first.
+    // A change that depends on a refused one is refused too, in either arrival order.
     let mut bad = mad.write(&mut document, "/data/a", "second");
     let at = body_start(&bad) + 1 + 32 + 1 + 16 + 1;
     bad[at] = 99;
@@ -131,7 +131,7 @@ fn a_refused_record_is_named_and_not_asked_for_again() {
     assert!(rig.store.is_refused(RecordId::of(&child)));
     assert_eq!(rig.store.waiting(), 0);
     assert!(!rig.store.record_ids().contains(&RecordId::of(&bad)));
-    // The chunk of a record that was refused for its name is not to blame.
+    // A chunk is not blamed when its record was refused only for its name.
     let other_child = mad.write(&mut Document::of(&[Chunk::read(&first).unwrap()]), "/data/b", "good");
     rig.merge(&mad.sign(uid, None, &other_child)).unwrap();
 }
@@ -145,7 +145,7 @@ fn who_writes_in_anothers_name_gives_way_to_that_one() {
         let mut document = Document::default();
         let first = owner.write(&mut document, "/data/a", "first");
         rig.merge(&owner.sign(uid, Some(&birth), &first)).unwrap();
-        // Among so many one has a lower hash.
+        // With this many, one probably has a lower hash than the owner's change.
         let stolen: Vec<Vec<u8>> =
             (0..9).map(|n| owner.write(&mut document.clone(), "/data/a", &format!("stolen {n}"))).collect();
         let stolen: Vec<Vec<u8>> = stolen.iter().map(|chunk| squatter.sign(uid, None, chunk)).collect();
@@ -248,7 +248,7 @@ fn numbers_cannot_be_driven_to_where_they_overflow() {
     let first = mad.write(&mut document, "/data/a", "first");
     rig.merge(&mad.sign(uid, Some(&birth), &first)).unwrap();
     let second = mad.write(&mut document, "/data/a", "second");
-    // Behind parents (one, 32 bytes) and actor (16 bytes): the change's number, and its first operation's.
+    // The sequence number and the first operation number follow the parents (one, 32 bytes) and the actor (16 bytes).
     let at = body_start(&second) + 1 + 32 + 1 + 16;
     assert_eq!(&second[at..at + 2], [2, 2]);
     for (seq, op) in [(2, 3), (2, 1), (1, 2), (3, 2), (0, 2), (2, 0), (2, 127), (127, 2)] {
@@ -287,7 +287,7 @@ fn a_change_that_is_dear_to_apply_is_refused_and_none_of_ours_is() {
     assert!(matches!(refused, Err(Rejected::Invalid { .. })), "{refused:?}");
 }
 
-/// Leaves in places where something else belongs.
+/// Returns leaves of the wrong type for their path.
 fn odd_leaves() -> Vec<(&'static str, Leaf)> {
     let json = |text: &str| Leaf::Json(text.as_bytes().to_vec());
     let text = |text: &str| Leaf::Text(text.into());
@@ -320,7 +320,7 @@ fn odd_leaves() -> Vec<(&'static str, Leaf)> {
     ]
 }
 
-/// Contents of registers that nothing of ours writes.
+/// Register values that Skein never writes.
 const ODD_VALUES: [&str; 8] = [
     "",
     "7",
@@ -373,7 +373,7 @@ fn nothing_a_member_says_of_an_object_makes_showing_or_changing_it_panic() {
         assert_eq!((&object["kind"], &object["metadata"]["name"]), (&json!(key.kind.kind), &json!(key.name)));
         drop(rig.entry(key).typed::<k8s_openapi::api::core::v1::Pod>());
         for author in [Author::Client, Author::Leader, Author::Kubelet] {
-            // Refusals are fine.
+            // The writes may be rejected, but must not panic.
             drop(rig.done_as(author, status(key, object["status"].clone())));
             drop(rig.done_as(author, bind(key, "n1")));
             drop(rig.done_as(
@@ -425,7 +425,7 @@ fn of_two_first_changes_that_give_one_uid_two_names_the_same_stands_whichever_co
             }
             rig.flush();
             assert_eq!(rig.get(&map_key("odd")), None, "{order:?}");
-            let shown = rig.get(&map_key("elder")).expect("it is there");
+            let shown = rig.get(&map_key("elder")).expect("the object exists");
             assert_eq!(shown["data"], json!({"a": "first", "b": "second"}), "{order:?}");
             outcomes.insert((format!("{:?}", rig.visible()), format!("{:?}", rig.store.held().sum())));
             let before = rig.visible();
@@ -436,7 +436,7 @@ fn of_two_first_changes_that_give_one_uid_two_names_the_same_stands_whichever_co
     assert_eq!(outcomes.len(), 1);
 }
 
-/// Lists all orders of so many things.
+/// Lists all permutations of `count` items.
 fn orders(count: usize) -> Vec<Vec<usize>> {
     let mut orders = vec![Vec::new()];
     for n in 0..count {
@@ -458,7 +458,7 @@ fn a_user_who_waits_while_an_object_loses_its_name_is_answered() {
     rig.flush();
     let Receipt::Pending(ticket) = rig.try_as(Author::Client, update(config_map("odd", json!({"a": "mine"})))).unwrap()
     else {
-        panic!("it is to be written")
+        panic!("expected a pending write")
     };
     let mut other = Mad::new(3, 1);
     let chunk = other.write(&mut two, "/data/a", "elder");
@@ -489,7 +489,7 @@ fn a_machine_that_was_set_back_while_it_ran_writes_under_other_numbers_once_it_h
     ran.create(config_map("note", json!({"a": "0"})));
     let (mut witness, disk) = (Rig::bare(3), ran.disk.clone());
     witness.take_all(&ran);
-    // Both go on from here with the same numbers.
+    // Both copies continue from here with the same run and sequence numbers.
     let mut resumed = Rig::bare(1);
     (resumed.store, _) = Store::open(config(1, 9), disk.clone(), start());
     (ran.store, _) = Store::open(config(1, 9), disk, start());
@@ -506,8 +506,8 @@ fn a_machine_that_was_set_back_while_it_ran_writes_under_other_numbers_once_it_h
         let _ = witness.merge(record);
     }
     witness.flush();
-    let data = witness.get(&map_key("note")).expect("it is there")["data"].clone();
-    assert_eq!(data, json!({"a": "3", "b": "4"}), "what it wrote after it heard of it is lost to nobody");
+    let data = witness.get(&map_key("note")).expect("the object exists")["data"].clone();
+    assert_eq!(data, json!({"a": "3", "b": "4"}), "writes after the detection are not lost");
     let count = resumed.disk.len();
     for record in &resumed.disk.clone() {
         let _ = resumed.merge(record);
@@ -516,10 +516,10 @@ fn a_machine_that_was_set_back_while_it_ran_writes_under_other_numbers_once_it_h
     let runs: BTreeSet<u64> = [&resumed.disk[count - 1], resumed.disk.last().expect("a record")]
         .map(|raw| Verified::read(&raw[..]).expect("signed").record().incarnation)
         .into();
-    assert_eq!(runs.len(), 1, "its own echo is nobody else's");
+    assert_eq!(runs.len(), 1, "the node's own records do not start another run");
 }
 
-/// Drafts a change that says nothing of what it builds on.
+/// Drafts a change record without a parent list.
 fn change<'a>(uid: crate::ids::Uid, birth: Option<&'a Birth>, spec: bool, chunk: &'a [u8]) -> Draft<'a> {
     Draft::Change { uid, birth, spec, chunk, base: None, parents: None }
 }

@@ -1,4 +1,4 @@
-//! Creating and updating.
+//! Creating and updating objects.
 
 use super::*;
 
@@ -181,7 +181,7 @@ fn a_stale_revision_or_another_uid_is_refused() {
         object: config_map("a", json!({"x": "3"})),
         when: Precondition::unchanged(&seen),
     };
-    assert_eq!(rig.try_as(Author::Client, next.clone()), stale, "another change is on its way");
+    assert_eq!(rig.try_as(Author::Client, next.clone()), stale, "another change is pending");
     rig.flush();
     assert_eq!(rig.try_as(Author::Client, next), stale, "another change was made");
     let other = crate::ids::Uid([9; 16]);
@@ -211,7 +211,7 @@ fn namespaced_objects_need_a_living_namespace() {
     let refused = rig.try_as(Author::Client, create(config_map("a", json!({}))));
     assert_eq!(refused, Err(Rejected::NoNamespace { key: map_key("a"), namespace: "shop".into() }));
     rig.try_as(Author::Client, create(namespace("shop"))).unwrap();
-    rig.try_as(Author::Client, create(config_map("a", json!({})))).expect("a namespace on its way counts");
+    rig.try_as(Author::Client, create(config_map("a", json!({})))).expect("a pending namespace is enough");
     rig.flush();
     rig.done(delete(&Key::cluster(&kinds::NAMESPACE, "shop"))).unwrap();
     let refused = rig.try_as(Author::Client, create(config_map("b", json!({}))));
@@ -290,7 +290,7 @@ fn a_pods_node_is_not_for_an_update_to_say() {
     assert_eq!(object["spec"]["nodeName"], "n1");
     let before = rig.disk.len();
     rig.update(object);
-    assert_eq!(rig.disk.len(), before, "as it was read, so it is");
+    assert_eq!(rig.disk.len(), before, "writing back the same object is a no-op");
     let mut placed = pod("b");
     placed["spec"]["nodeName"] = "n7".into();
     rig.create(placed);

@@ -1,4 +1,4 @@
-//! Objects taken apart and put together.
+//! Flattening objects into leaves and inflating them again.
 
 use proptest::prelude::*;
 
@@ -10,7 +10,7 @@ fn shape(kind: &'static Kind) -> Shape {
     Shape { kind, list_keys }
 }
 
-/// Objects that look a bit like Kubernetes', and a bit like nothing.
+/// Generates arbitrary JSON with some Kubernetes field names.
 fn any_value() -> impl Strategy<Value = Value> {
     let names = prop::sample::select(vec![
         "name",
@@ -39,7 +39,7 @@ fn any_value() -> impl Strategy<Value = Value> {
         any::<bool>().prop_map(Value::from),
         any::<i64>().prop_map(Value::from),
         any::<u64>().prop_map(Value::from),
-        // Not any: the JSON parser is off by a bit for some.
+        // Restricted, because the JSON parser is off by one bit for some floats.
         (-1_000_000..1_000_000).prop_map(|n| Value::from(f64::from(n) / 4.0)),
         prop::sample::select(vec!["web", "", "a,b", "{}", "[]", "TCP", "x/y"]).prop_map(Value::from),
     ];
@@ -89,7 +89,7 @@ proptest! {
     ) {
         let shape = shape(&kinds::DEPLOYMENT);
         let flat = |object: &Value| flatten(shape, object);
-        // Each side's delta onto the other side: what a merge can come to.
+        // Simulate a merge by applying one side's delta to the other side.
         let mut merged = flat(&left);
         leaves::apply(&mut merged, diff(&flat(&base), &flat(&right)));
         let object = inflate(shape, &merged);
@@ -108,7 +108,7 @@ fn keyed_lists_merge_by_element_and_keep_their_order() {
     let base = flatten(shape, &list(&["b", "a"]));
     let mut merged = flatten(shape, &list(&["c", "b", "a"]));
     leaves::apply(&mut merged, diff(&base, &flatten(shape, &list(&["b"]))));
-    assert_eq!(inflate(shape, &merged), list(&["b", "c"]), "a went, c came and is not in the order that won");
+    assert_eq!(inflate(shape, &merged), list(&["b", "c"]), "a was removed; c was added and is missing from the winning order");
     let gone = "/spec/template/spec/containers#\"a\"/image".to_owned();
     merged.insert(gone, Leaf::Text("edited".into()));
     assert_eq!(inflate(shape, &merged), list(&["b", "c"]), "a container of which one leaf is left is gone");

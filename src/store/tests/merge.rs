@@ -1,4 +1,4 @@
-//! Stores that exchange records in any order come to the same.
+//! Stores converge, whatever the order in which they exchange records.
 
 use proptest::prelude::*;
 
@@ -31,7 +31,7 @@ fn replicas_edited_here_and_image_edited_there_both_survive() {
     let merged = a.get(&deployment_key("web")).unwrap();
     assert_eq!(merged["spec"]["replicas"], 5);
     assert_eq!(merged["spec"]["template"]["spec"]["containers"][0]["image"], "b");
-    assert_eq!(merged["metadata"]["generation"], 3, "above both");
+    assert_eq!(merged["metadata"]["generation"], 3, "the generation counts both edits");
     b.crash();
     assert_eq!(a.visible(), b.visible());
 }
@@ -76,7 +76,7 @@ fn of_two_objects_of_one_name_the_older_stays() {
     exchange(&mut a, &mut b);
     assert_eq!(b.get(&map_key("x")).unwrap()["metadata"]["uid"], older["metadata"]["uid"]);
     let events: Vec<_> = b.store.snapshot().events_since(&kinds::CONFIG_MAP, from).unwrap().collect();
-    assert_eq!(events.len(), 2, "one goes, the other comes");
+    assert_eq!(events.len(), 2, "one deletion and one creation");
     assert!(events[0].new.is_none() && events[1].old.is_none());
     let hidden: crate::ids::Uid = younger["metadata"]["uid"].as_str().unwrap().parse().unwrap();
     assert!(b.store.objects.contains_key(&hidden), "kept for its user");
@@ -151,7 +151,7 @@ fn what_every_node_makes_for_itself_is_one() {
     }
     let merged = a.get(&Key::cluster(&kinds::NODE, "n1")).unwrap();
     assert_eq!(merged["metadata"]["labels"], json!({"a": "x", "b": "x"}));
-    // A node that comes back after its object was deleted gets a new one, the same on both sides again.
+    // A node that returns after its object was deleted gets a new one, again the same on both sides.
     a.done(remove(&Key::cluster(&kinds::NODE, "n1"))).unwrap();
     exchange(&mut a, &mut b);
     a.create(node("a"));
@@ -181,7 +181,7 @@ fn marks_that_add_nothing_are_kept_by_nobody() {
     assert_eq!(ids(&a), ids(&b));
 }
 
-/// ConfigMap x with finalizers.
+/// Returns ConfigMap `x` with the given finalizers.
 fn held_by(finalizers: &[&str]) -> Value {
     let mut object = config_map("x", json!({}));
     object["metadata"]["finalizers"] = json!(finalizers);
@@ -215,7 +215,7 @@ fn a_deletion_that_comes_before_the_finalizer_it_names_does_not_end_the_object()
     b.flush();
     assert!(b.get(&map_key("x")).is_some());
     b.crash();
-    assert!(b.get(&map_key("x")).is_some(), "nor does it at the next start");
+    assert!(b.get(&map_key("x")).is_some(), "the object also survives a restart");
     b.merge(finalizer).unwrap();
     b.flush();
     b.store.put_in_order(b.now, Term(1));
@@ -340,7 +340,7 @@ fn a_record_is_taken_once_and_waits_for_what_it_builds_on() {
         assert!(matches!(b.merge(record), Ok(Merged::Waiting { .. })));
     }
     assert_eq!(b.store.waiting(), 3);
-    assert_eq!(b.store.take_batch(), None, "what waits is not kept");
+    assert_eq!(b.store.take_batch(), None, "waiting records are not persisted");
     assert_eq!(b.merge(&records[0]), Ok(Merged::New));
     assert_eq!(b.store.waiting(), 0);
     for record in &records {
@@ -373,7 +373,7 @@ fn forged_and_damaged_records_are_refused() {
             assert!(Verified::read(bad).is_err());
         }
     }
-    // Signed by a member, but not what it says it is: a namespace's first change with another's body.
+    // The unmodified record verifies and is already known.
     let forged = Record::read(a.disk[1].clone()).unwrap();
     assert!(forged.verify().is_ok());
     assert_eq!(b.merge(&forged.raw), Ok(Merged::Known));
@@ -480,13 +480,13 @@ pub fn act(rig: &mut Rig, op: &Op) {
         Op::EndNamespace => (Author::Leader, Some(remove(&extra))),
     };
     if let Some(change) = change {
-        // Refusals are part of it.
+        // Some operations are expected to be rejected.
         drop(rig.done_as(author, change));
     }
     rig.flush();
 }
 
-/// Hands a node the records of all others, in an order of `seed`'s, some of them twice, now and then crashing it.
+/// Delivers all other nodes' records to one node, shuffled by `seed`, with duplicates and occasional flushes.
 fn deliver(rigs: &mut [Rig], to: usize, seed: u64) {
     let mut records: Vec<Vec<u8>> =
         rigs.iter().enumerate().filter(|(i, _)| *i != to).flat_map(|(_, rig)| rig.disk.clone()).collect();
@@ -528,11 +528,11 @@ proptest! {
                 rigs[*at].wait(Duration::from_millis(300));
                 act(&mut rigs[*at], op);
             }
-            // One of them hears of it before the next round, in any order.
+            // One node receives all records before the next round, in random order.
             let seed = seeds.next().unwrap();
             deliver(&mut rigs, usize::try_from(seed % 3).unwrap(), seed);
         }
-        // Until nobody has anything new to say.
+        // Repeat until no node writes new records.
         for _ in 0..20 {
             let before: Vec<usize> = rigs.iter().map(|rig| rig.disk.len()).collect();
             for to in 0..3 {

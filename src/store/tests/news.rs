@@ -1,4 +1,4 @@
-//! What peers are told, and what they compare and give each other.
+//! The records that a store broadcasts, and those it offers for anti-entropy.
 
 use std::collections::BTreeSet;
 
@@ -16,14 +16,14 @@ fn raws(news: &[News]) -> Vec<Vec<u8>> {
     news.iter().flat_map(|news| &news.records).map(|record| record.record().raw.to_vec()).collect()
 }
 
-/// Gives a node what it lacks of what another holds. Returns how many records that were.
+/// Merges into `to` the records of `from` that it lacks, and returns their number.
 fn repair(to: &mut Rig, from: &Rig) -> usize {
     let lacks: BTreeSet<RecordId> = ids(from).difference(&ids(to)).copied().collect();
     let records = from.store.records_of(&lacks);
     assert_eq!(records.len(), lacks.len());
     for record in &records {
         let merged = to.merge(record).unwrap();
-        assert!(!matches!(merged, Merged::Waiting { .. }), "in an order in which they can be merged");
+        assert!(!matches!(merged, Merged::Waiting { .. }), "records come in dependency order");
     }
     to.flush();
     records.len()
@@ -43,7 +43,7 @@ fn own_changes_are_news_once_their_batch_is_durable() {
         assert_eq!(news[0].after, Some(batch.id));
         assert_eq!(raws(&news), batch.records);
         rig.store.persisted(batch.id);
-        assert!(rig.store.take_news().is_empty(), "idle is silent");
+        assert!(rig.store.take_news().is_empty(), "an idle store broadcasts nothing");
     }
 }
 
@@ -82,7 +82,7 @@ fn observations_are_told_at_once_each_newest_value_once_in_the_bytes_that_go_to_
     let news = rig.store.take_news();
     assert_eq!((news.len(), news[0].after, news[0].records.len()), (1, None, 1));
     assert!(rig.store.take_news().is_empty());
-    assert!(ids(&rig).contains(&news[0].records[0].id()), "peers have it: so it is held");
+    assert!(ids(&rig).contains(&news[0].records[0].id()), "a broadcast observation is indexed");
     let batch = rig.store.take_batch().unwrap();
     assert!(!batch.urgent);
     assert_eq!(batch.records, raws(&news));
@@ -137,15 +137,15 @@ fn what_another_lacks_is_given_in_an_order_that_merges() {
     assert_eq!(a.store.records_of(&BTreeSet::new()).len(), 0);
 }
 
-/// Something that happens to one of three nodes.
+/// An event on one of three nodes.
 #[derive(Clone, Debug)]
 enum Turn {
     Act(Op),
-    /// It thinks this of node n0 or n1.
+    /// The node sets the reachability of n0 or n1.
     Reach(u8, Reach),
-    /// It gets up to so many of the records on their way to it, in any order.
+    /// The node receives up to this many of its in-flight records, in any order.
     Hear(u8),
-    /// It loses those.
+    /// Some of the node's in-flight records are lost.
     Miss(u8),
     Crash,
 }

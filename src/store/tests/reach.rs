@@ -1,4 +1,4 @@
-//! How nodes are, projected onto Nodes and their pods.
+//! Node reachability, projected onto Nodes and their pods.
 
 use super::super::view::{RETURNING, UNREACHABLE};
 use super::*;
@@ -18,7 +18,7 @@ fn ready(kind: &str) -> Value {
         "lastHeartbeatTime": "2025-01-01T00:00:00Z"})
 }
 
-/// A cluster with node n2 and a running pod on it.
+/// Returns a cluster with node n2 and a running pod on it.
 fn rig() -> Rig {
     let mut rig = Rig::new(1);
     rig.create(node(json!([{"key": "mine", "effect": "NoSchedule"}])));
@@ -141,8 +141,8 @@ fn projected_taints_are_not_stored_and_a_users_own_stays() {
     object["spec"]["unschedulable"] = true.into();
     object["spec"]["taints"].as_array_mut().unwrap().push(json!({"key": "more", "effect": "NoExecute"}));
     let updated = rig.update(object);
-    assert_eq!(updated["spec"]["taints"].as_array().unwrap().len(), 4, "shown with what is projected");
-    // A user's own taint of our key.
+    assert_eq!(updated["spec"]["taints"].as_array().unwrap().len(), 4, "the response includes the projected taints");
+    // A user's taint with the same key as the projected one.
     let mut object = updated;
     let list = object["spec"]["taints"].as_array_mut().unwrap();
     list.push(json!({"key": UNREACHABLE, "effect": "PreferNoSchedule"}));

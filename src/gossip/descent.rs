@@ -1,5 +1,9 @@
-//! How the beginner of an exchange finds what differs: ranges that differ are divided until they hold few ids, and then
-//! listed. Each round goes two levels down, one on either side.
+//! Range-based set reconciliation, as run by the initiator of an anti-entropy session.
+//!
+//! Each side can summarize any range of record ids with a short sum. A range with equal sums on both sides is skipped.
+//! A range with different sums is split into 16 subranges, which are compared in turn, until it holds so few ids that
+//! listing them is cheaper. Each round trip descends two levels, one on each side, so a few differences are found in a
+//! logarithmic number of rounds.
 
 use std::collections::BTreeSet;
 
@@ -10,36 +14,36 @@ use super::fingerprint::{Difference, Probe, bucket};
 use super::message::{FRAME_IDS, FRAME_RANGES, MOST_RANGES};
 use super::transfer::MOST_IDS;
 
-/// A range of so few ids is listed: dividing it would cost as much.
+/// A range with at most this many ids is listed, because splitting it would cost as much.
 const FEW: u64 = 16;
-/// If ranges hold no more ids than this together, all are listed.
+/// If the differing ranges hold at most this many ids in total, all of them are listed.
 const FEW_IN_ALL: u64 = 256;
-/// The most ranges that are listed.
+/// Maximum number of listed ranges.
 const MOST_LISTED: usize = 16 << 10;
 
-/// A search for differences.
+/// The state of a search for differing ranges.
 #[derive(Debug)]
 pub(super) struct Descent {
-    /// To be listed.
+    /// The ranges whose ids will be listed.
     listed: Vec<Range>,
-    /// Being divided.
+    /// The ranges that are being split.
     asked: BTreeSet<Range>,
-    /// Whether more differs than is followed up.
+    /// Whether some differences were left out because of a limit.
     rest: bool,
     watch: Watch,
 }
 
-/// Ids to list, as far as they go into a message.
+/// The ids listed in one message.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Frame {
-    /// Of which ranges.
+    /// The listed ranges.
     pub ranges: Vec<super::Range>,
-    /// All ids of them.
+    /// All ids in those ranges.
     pub ids: Vec<super::RecordId>,
 }
 
 impl Descent {
-    /// Begins one; what differs is made of parts of `found`.
+    /// Starts a search within the differing ranges in `found`.
     pub fn new(found: &[Difference], holdings: &dyn Holdings) -> Self {
         let mut watch = Watch::new(holdings);
         watch.add(found.iter().map(|found| found.range));
@@ -48,13 +52,13 @@ impl Descent {
         descent
     }
 
-    /// Goes on with what the other side found of what was asked.
+    /// Continues the search with the peer's answer to the last probes.
     pub fn go_on(&mut self, probes: &[Probe], rest: bool, holdings: &dyn Holdings) {
         let mut asked = std::mem::take(&mut self.asked);
         self.rest |= rest;
         let mut found = Vec::new();
         for probe in probes {
-            // Each part of what was asked may be answered once; the rest is somebody's mistake.
+            // Accept one answer per subrange of a probed range, and ignore anything else.
             let within = probe.range.whole().is_some_and(|whole| asked.contains(&whole));
             if within && !asked.contains(&probe.range) {
                 asked.insert(probe.range);
@@ -81,12 +85,12 @@ impl Descent {
         }
     }
 
-    /// Returns what is to be asked now, nothing if all is found.
+    /// Returns the next probes to send. An empty result means that the search is complete.
     pub fn probes(&self, holdings: &dyn Holdings) -> Vec<Probe> {
         self.asked.iter().map(|range| Probe::of(*range, holdings)).collect()
     }
 
-    /// Lists what was found. Returns whether more differs than that, too.
+    /// Lists the ids in the differing ranges. Also returns whether further differences may remain.
     pub fn list(mut self, holdings: &dyn Holdings) -> (Vec<Frame>, bool) {
         self.listed.sort_unstable();
         self.listed.reverse();
@@ -114,27 +118,27 @@ impl Descent {
     }
 }
 
-/// Looks out for records that are taken out of what is held while it is compared: what replaced them may lie where
-/// nobody looks any more, so that the other side gets neither.
+/// Detects records that are removed from the set during a comparison. Their replacements may be in a range that is no
+/// longer examined, so the peer would get neither.
 #[derive(Debug)]
 pub(super) struct Watch {
     removed: Box<[u64; 256]>,
-    /// Where it matters.
+    /// The watched buckets.
     parts: BTreeSet<usize>,
 }
 
 impl Watch {
-    /// Begins to look.
+    /// Starts watching from the set's current removal counters.
     pub fn new(holdings: &dyn Holdings) -> Self {
         Self { removed: Box::new(*holdings.removed()), parts: BTreeSet::new() }
     }
 
-    /// What is in these ranges, or near them, matters too.
+    /// Also watches the buckets that contain these ranges.
     pub fn add(&mut self, ranges: impl Iterator<Item = Range>) {
         self.parts.extend(ranges.map(bucket));
     }
 
-    /// Tells whether anything went since.
+    /// Returns whether a record was removed from a watched bucket since the start.
     pub fn has_seen(&self, holdings: &dyn Holdings) -> bool {
         self.parts.iter().any(|part| self.removed.get(*part) != holdings.removed().get(*part))
     }

@@ -1,4 +1,4 @@
-//! When exchanges begin, and with whom; at most one at a time with a peer, and a few in all.
+//! Schedules anti-entropy sessions: at most one at a time per peer, and a few in total.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,57 +13,58 @@ use super::message::{Message, SessionId, Step};
 use super::session::{Context, Outcome, Session};
 use super::{Origin, Output, first_bytes};
 
-/// The most exchanges at a time.
+/// Maximum number of concurrent sessions.
 const AT_A_TIME: usize = 4;
-/// The most peers that are remembered: connected ones always are.
+/// The number of tracked peers at which disconnected ones are dropped. Connected peers are always kept.
 const PEERS: usize = 64;
-/// How often an exchange is made with somebody, and by how much more at random.
+/// The interval between periodic sessions, and its maximum random jitter.
 const PERIOD: Duration = Duration::from_secs(15);
 const PERIOD_SPREAD: Duration = Duration::from_secs(15);
-/// How soon one may follow another with the same peer, on the beginner's side.
+/// Minimum interval between sessions that this node initiates with one peer.
 const SPACING: Duration = Duration::from_millis(100);
-/// How soon a peer may begin one again: its spacing, less what the way may take off it.
+/// Minimum interval between sessions accepted from one peer: `MIN_INITIATE_INTERVAL` less an allowance for network
+/// jitter.
 const MIN_SPACING: Duration = Duration::from_millis(20);
-/// How long to wait for one that is busy, and by how much more at random.
+/// The delay before retrying a busy peer, and also the maximum random jitter added to it.
 const BUSY: Duration = Duration::from_millis(200);
 
-/// All exchanges of one node.
+/// The anti-entropy sessions of one node.
 #[derive(Debug)]
 pub(super) struct Exchanges {
     me: Origin,
     random: StdRng,
-    /// How many this node has begun.
+    /// The number of sessions that this node has initiated.
     begun: u64,
     peers: BTreeMap<NodeId, Peer>,
-    /// When the next is due.
+    /// The time of the next periodic session.
     next: Option<Mono>,
-    /// With whom the last was that was due.
+    /// The peer of the last periodic session.
     last: Option<NodeId>,
 }
 
-/// One peer.
+/// The anti-entropy state for one peer.
 #[derive(Debug)]
 struct Peer {
     connected: bool,
     wish: Option<Wish>,
     session: Option<Session>,
-    /// The newest that it began; older ones are late.
+    /// The newest session that the peer initiated. Older ones are stale.
     newest: SessionId,
-    /// When it last began one, and when this node did.
+    /// The times at which the peer and this node last initiated a session.
     they_began: Option<Mono>,
     we_began: Option<Mono>,
     failures: Backoff,
-    /// Gaps may ask for an exchange from then on, and how much later each time.
+    /// The earliest time at which a gap may trigger a session, and the backoff for repeated gaps.
     gaps_from: Mono,
     gaps: Backoff,
 }
 
-/// An exchange that is asked for.
+/// A pending request for a session.
 #[derive(Clone, Copy, Debug)]
 struct Wish {
-    /// When; one that began before does not fulfil it.
+    /// The time of the request. A session that started earlier does not satisfy it.
     asked: Mono,
-    /// When it may begin.
+    /// The earliest time at which the session may start.
     from: Mono,
 }
 
@@ -85,26 +86,26 @@ impl Default for Peer {
 }
 
 impl Peer {
-    /// Wants an exchange that begins from `asked` on, not before `from`; an earlier wish is not put off.
+    /// Requests a session that starts after `requested_at` and not before `from`. Does not delay an earlier request.
     fn wish(&mut self, asked: Mono, from: Mono) {
         let from = self.wish.map_or(from, |wish| wish.from.min(from));
         self.wish = Some(Wish { asked, from });
     }
 
-    /// Has an exchange begin again, not before `from`.
+    /// Requests another session, not before `from`.
     fn again(&mut self, asked: Mono, from: Mono) {
         self.wish = Some(Wish { asked: self.wish.map_or(asked, |wish| wish.asked.max(asked)), from });
     }
 }
 
 impl Exchanges {
-    /// Of a run.
+    /// Creates the scheduler for the run `me`.
     pub fn new(me: Origin, seed: u64) -> Self {
         let random = StdRng::seed_from_u64(seed ^ first_bytes(me.node));
         Self { me, random, begun: 0, peers: BTreeMap::new(), next: None, last: None }
     }
 
-    /// Notes that a peer is connected: of the two the smaller one begins.
+    /// Handles a new connection. The node with the smaller id initiates a session.
     pub fn connected(&mut self, peer: NodeId, cx: &mut Context<'_>) {
         self.forget_some();
         let state = self.peers.entry(peer).or_default();
@@ -117,7 +118,7 @@ impl Exchanges {
         self.begin_wished(cx);
     }
 
-    /// Notes that a peer is not connected any more. What was asked for stays asked for.
+    /// Handles a disconnect. A pending request stays pending.
     pub fn gone(&mut self, peer: NodeId) {
         if let Some(state) = self.peers.get_mut(&peer) {
             state.connected = false;
@@ -125,7 +126,7 @@ impl Exchanges {
         }
     }
 
-    /// Lets go of all exchanges under way; those that this node began begin again.
+    /// Aborts all running sessions. Those that this node initiated are restarted.
     pub fn interrupt(&mut self) {
         for state in self.peers.values_mut() {
             if let Some(session) = state.session.take_if(|session| session.mine) {
@@ -135,14 +136,14 @@ impl Exchanges {
         }
     }
 
-    /// Wants an exchange now, or as soon as the peer is connected.
+    /// Requests a session now, or as soon as the peer connects.
     pub fn ask(&mut self, peer: NodeId, cx: &mut Context<'_>) {
         self.forget_some();
         self.peers.entry(peer).or_default().wish(cx.now, cx.now);
         self.begin_wished(cx);
     }
 
-    /// Wants an exchange because of a gap that nobody fills: later and later if it does not help.
+    /// Requests a session for a gap that no pull can fill, backing off if the gap persists.
     pub fn gap(&mut self, now: Mono, peer: NodeId) {
         let Some(state) = self.peers.get_mut(&peer) else { return };
         if state.session.is_none() && state.wish.is_none() {
@@ -152,12 +153,12 @@ impl Exchanges {
         }
     }
 
-    /// Tells whether an exchange with a peer goes on or is about to begin.
+    /// Returns whether a session with `peer` is running or requested.
     pub fn is_busy(&self, peer: NodeId) -> bool {
         self.peers.get(&peer).is_some_and(|state| state.session.is_some() || state.wish.is_some())
     }
 
-    /// Gives up what is stuck and begins what is due.
+    /// Aborts stuck sessions and starts those that are due.
     pub fn tick(&mut self, cx: &mut Context<'_>) {
         for state in self.peers.values_mut() {
             if state.session.take_if(|session| session.is_stuck(cx.now)).is_some_and(|s| s.outcome().is_none()) {
@@ -203,7 +204,7 @@ impl Exchanges {
         self.peers.values().filter(|state| state.session.is_some()).count()
     }
 
-    /// Takes a step of a connected peer.
+    /// Handles a session message from a connected peer.
     pub fn received(&mut self, from: NodeId, id: SessionId, step: Step, cx: &mut Context<'_>) {
         if let Step::Begin { fingerprint, numbers } = step {
             if self.admits(from, id, cx)
@@ -218,8 +219,8 @@ impl Exchanges {
         let Some(state) = self.peers.get_mut(&from) else { return };
         let Some(session) = state.session.as_mut().filter(|session| session.id == id) else {
             if matches!(step, Step::Reply { .. }) {
-                // This node gave it up for one that the peer had begun, which is done: else the peer would wait in vain for
-                // what comes next, and begin none meanwhile.
+                // This node abandoned the session for one that the peer initiated, which has finished. Without an
+                // answer the peer would keep waiting and start no other session.
                 cx.out.push(Output::Send { to: from, message: Message::Exchange { session: id, step: Step::Busy {} } });
             }
             return;
@@ -251,7 +252,7 @@ impl Exchanges {
         state.session.take_if(|session| session.is_over());
     }
 
-    /// Tells whether a peer may begin an exchange now; if not, answers what is to be answered.
+    /// Returns whether a peer may start a session now. If not, sends the appropriate reply, if any.
     fn admits(&mut self, from: NodeId, id: SessionId, cx: &mut Context<'_>) -> bool {
         let running = self.running();
         let Some(state) = self.peers.get_mut(&from) else { return false };
@@ -261,7 +262,7 @@ impl Exchanges {
             return false;
         }
         let busy = match &state.session {
-            // Both have begun: the smaller one's stands, and is said again should it have been lost.
+            // Both sides initiated. The smaller node's session wins, and its `Begin` is resent in case it was lost.
             Some(session) if session.mine && session.is_fresh() && self.me.node < from => {
                 session.say_again(from, cx);
                 return false;
@@ -276,7 +277,7 @@ impl Exchanges {
         !busy
     }
 
-    /// Forgets peers that are not connected, should there be many.
+    /// Drops disconnected peers if too many are tracked.
     fn forget_some(&mut self) {
         if self.peers.len() >= PEERS {
             self.peers.retain(|_, state| state.connected);
@@ -284,7 +285,7 @@ impl Exchanges {
     }
 }
 
-/// Draws a time shorter than `most`.
+/// Returns a random duration below `max`.
 fn spread(random: &mut StdRng, most: Duration) -> Duration {
     most.mul_f64(random.random_range(0.0..1.0))
 }

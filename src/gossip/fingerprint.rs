@@ -1,5 +1,5 @@
-//! What a node holds, in a few bytes: sums of record ids, of all, of each of 256 parts by an id's first byte, and of
-//! the parts of any range. What the sums are worth says [`crate::store::Index`].
+//! Fingerprints of a record set: the sum of all ids, the sums of 256 buckets by an id's first byte, and the sums of the
+//! subranges of any range. See [`crate::store::Index`] for their collision resistance.
 
 use minicbor::{Decode, Encode};
 
@@ -7,53 +7,53 @@ use crate::store::{PARTS, Range, Sum};
 
 use super::Holdings;
 
-/// How many parts there are that are compared first.
+/// The number of buckets in the first comparison.
 pub(super) const BUCKETS: usize = 256;
 
-/// Of all that is held.
+/// The fingerprint of a whole record set.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Fingerprint {
-    /// How many records.
+    /// The number of records.
     #[n(0)]
     pub count: u64,
-    /// The sum of their ids, high and low half.
+    /// The high half of the sum of their ids.
     #[n(1)]
     pub high: u64,
-    /// See `high`.
+    /// The low half of the sum of their ids.
     #[n(2)]
     pub low: u64,
 }
 
-/// The sums of all parts, each of the ids' last 8 bytes.
+/// The low 8 bytes of each bucket's sum.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Buckets(#[cbor(n(0), with = "minicbor::bytes")] Vec<u8>);
 
-/// A set of parts.
+/// A set of buckets, as a bitmap.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Mask(#[cbor(n(0), with = "minicbor::bytes")] [u8; BUCKETS / 8]);
 
-/// The sums of a range's parts, each of the ids' last 8 bytes.
+/// The low 8 bytes of the sum of each subrange of a range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Probe {
     /// The range.
     pub range: Range,
-    /// Its parts' sums.
+    /// The sums of its subranges.
     pub sums: [u64; PARTS],
 }
 
-/// A range that differs.
+/// A range whose contents differ between the two sides.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Difference {
-    /// Which.
+    /// The range.
     pub range: Range,
-    /// How many ids this side holds of it.
+    /// The number of ids that this side holds in the range.
     pub count: u64,
-    /// Whether the other side seems to hold none.
+    /// Whether the other side appears to hold none.
     pub lacking: bool,
 }
 
 impl Fingerprint {
-    /// Sums up all that is held.
+    /// Computes the fingerprint of a record set.
     pub fn of(holdings: &dyn Holdings) -> Self {
         let sum = holdings.sum();
         Self { count: sum.count, high: low(sum.total >> 64), low: low(sum.total) }
@@ -61,12 +61,12 @@ impl Fingerprint {
 }
 
 impl Buckets {
-    /// Sums up the parts of what is held.
+    /// Computes the bucket sums of a record set.
     pub fn of(holdings: &dyn Holdings) -> Self {
         Self(sums(holdings).flat_map(|(_, sum)| low(sum.total).to_be_bytes()).collect())
     }
 
-    /// Returns the parts that differ from what is held now. A list of another length differs in all.
+    /// Returns the buckets that differ from the local set. If the list has the wrong length, all of them differ.
     pub(super) fn differing(&self, holdings: &dyn Holdings) -> Vec<Difference> {
         let (theirs, _) = self.0.as_chunks::<8>();
         let whole = self.0.len() == BUCKETS * 8;
@@ -79,12 +79,12 @@ impl Buckets {
 }
 
 impl Probe {
-    /// Sums up the parts of a range.
+    /// Computes the sums of the subranges of `range`.
     pub fn of(range: Range, holdings: &dyn Holdings) -> Self {
         Self { range, sums: holdings.sums(range).map(|sum| low(sum.total)) }
     }
 
-    /// Returns the parts that differ from what is held now.
+    /// Returns the subranges that differ from the local set.
     pub(super) fn differing(&self, holdings: &dyn Holdings) -> impl Iterator<Item = Difference> {
         let sums = holdings.sums(self.range).into_iter().zip(self.sums);
         let parts = self.range.parts().into_iter().flatten().zip(sums);
@@ -92,24 +92,24 @@ impl Probe {
     }
 }
 
-/// Compares sums of a range; of the other side's nothing may be known.
+/// Compares the two sums of a range. An unknown remote sum counts as different.
 fn difference(range: Range, ours: Sum, theirs: Option<u64>) -> Option<Difference> {
     let differs = theirs != Some(low(ours.total));
     differs.then_some(Difference { range, count: ours.count, lacking: theirs == Some(0) })
 }
 
-/// Sums up the parts that are compared first.
+/// Returns each bucket's range and sum.
 fn sums(holdings: &dyn Holdings) -> impl Iterator<Item = (Range, Sum)> {
     let halves = Range::ALL.parts().into_iter().flatten();
     halves.flat_map(|half| half.parts().into_iter().flatten().zip(holdings.sums(half)))
 }
 
 fn low(value: u128) -> u64 {
-    u64::try_from(value & u128::from(u64::MAX)).expect("64 bits are left")
+    u64::try_from(value & u128::from(u64::MAX)).expect("the value was masked to 64 bits")
 }
 
 impl Mask {
-    /// Of parts that are compared first; `None` if others are among the ranges.
+    /// Creates a mask from bucket ranges. Returns `None` if any range is not a bucket.
     pub fn of(ranges: &[Range]) -> Option<Self> {
         let mut mask = Self::default();
         for range in ranges {
@@ -120,14 +120,14 @@ impl Mask {
         Some(mask)
     }
 
-    /// Returns the parts.
+    /// Returns the ranges of the buckets in the mask.
     pub fn ranges(self) -> Vec<Range> {
         let set = |part: &u8| self.0[usize::from(part / 8)] & (1 << (part % 8)) != 0;
         (0..=255).filter(set).filter_map(|part| Range::new(u64::from(part) << 56, 2)).collect()
     }
 }
 
-/// Returns which of the parts that are compared first a range lies in.
+/// Returns the index of the bucket that contains `range`.
 pub(super) fn bucket(range: Range) -> usize {
     usize::from(range.path().to_be_bytes()[0])
 }
@@ -138,7 +138,7 @@ mod tests {
     use super::*;
     use crate::store::RecordId;
 
-    /// Records whose ids begin with these bytes.
+    /// Returns a set of records whose ids start with these bytes.
     fn held(firsts: &[u8]) -> Held {
         let mut held = Held::default();
         for first in firsts {

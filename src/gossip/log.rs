@@ -1,4 +1,4 @@
-//! The batches of one run of a node: which have come, and the newest of them to pass on.
+//! The batch log of one origin: tracks which batches have arrived, and retains the latest for pulls.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,52 +9,52 @@ use crate::time::Mono;
 
 use super::message::PULL_NUMBERS;
 
-/// The most batches that are kept to be pulled by others.
+/// Maximum number of batches retained for pulls.
 pub(super) const KEPT: usize = 256;
-/// How far ahead of the first missing number numbers are remembered. A gap that is wider is an exchange's business.
+/// The number of batches past the first missing one that are tracked. A wider gap needs an anti-entropy session.
 const WINDOW: u64 = 1_024;
-/// How long a missing batch may still be on its way before it is pulled.
+/// The time to wait for a missing batch, which may still be in transit, before pulling it.
 const GRACE: Duration = Duration::from_millis(200);
-/// How long a pull may take until the next.
+/// The time to wait for the answer to a pull before sending the next one.
 const PATIENCE: Duration = Duration::from_millis(300);
 
-/// A batch's records.
+/// The encoded records of a batch.
 pub(super) type Raws = Arc<[Arc<[u8]>]>;
 
-/// One run's batches.
+/// The batches of one run of a node.
 #[derive(Debug)]
 pub(super) struct Log {
     /// The run.
     pub incarnation: u64,
-    /// When something of it was last heard.
+    /// The last time that this origin was mentioned.
     pub heard: Mono,
-    /// All batches up to this one have come.
+    /// All batches up to this number have arrived.
     upto: u64,
-    /// Those after `upto` that have come.
+    /// The numbers above `upto` that have arrived.
     held: BTreeSet<u64>,
     kept: BTreeMap<u64, Raws>,
     kept_bytes: usize,
-    /// Up to where connected peers have it all, of those that have more than this node.
+    /// The number up to which each connected peer has all batches, for peers that are ahead of this node.
     told: BTreeMap<NodeId, u64>,
-    /// Since when something is missing.
+    /// The time at which the current gap was first noticed.
     missing_since: Option<Mono>,
-    /// When batches were last pulled, and the highest number of them.
+    /// The time of the last pull, and the highest number requested.
     pulled: Option<(Mono, u64)>,
-    /// Counts pulls, so that each asks somebody else.
+    /// The number of pulls so far, used to rotate through the peers.
     turn: usize,
 }
 
-/// What a gap asks for.
+/// The action needed to fill a gap.
 #[derive(Debug, PartialEq)]
 pub(super) enum Remedy {
-    /// Pull these numbers from that peer.
+    /// Pulls these batch numbers from the peer.
     Pull(NodeId, Vec<u64>),
-    /// Too much is missing: an exchange with that peer.
+    /// Runs an anti-entropy session with the peer, because too much is missing.
     Exchange(NodeId),
 }
 
 impl Log {
-    /// Of a run of which nothing has come.
+    /// Creates an empty log for a run.
     pub fn new(incarnation: u64, now: Mono) -> Self {
         Self {
             incarnation,
@@ -70,12 +70,12 @@ impl Log {
         }
     }
 
-    /// Returns the number up to which all have come.
+    /// Returns the number up to which all batches have arrived.
     pub fn upto(&self) -> u64 {
         self.upto
     }
 
-    /// Notes that a batch has come. Returns whether it is new.
+    /// Records the arrival of a batch. Returns whether it is new.
     pub fn take(&mut self, number: u64) -> bool {
         if self.has(number) {
             return false;
@@ -83,13 +83,13 @@ impl Log {
         if number - self.upto <= WINDOW {
             self.held.insert(number);
             self.advance();
-            // Should this be a pull's answer that was cut short, the next pull need not wait.
+            // If this is a truncated answer to a pull, the next pull need not wait.
             self.pulled.take_if(|(_, highest)| number <= *highest);
         }
         true
     }
 
-    /// Keeps a batch for others, as long as it is among the newest, of so many bytes.
+    /// Retains a batch for pulls, and drops the oldest ones beyond `MAX_RETAINED_BATCHES` or `max_bytes`.
     pub fn keep(&mut self, number: u64, raws: &Raws, most: usize) {
         self.kept_bytes += bytes(raws);
         if let Some(former) = self.kept.insert(number, Arc::clone(raws)) {
@@ -101,35 +101,35 @@ impl Log {
         }
     }
 
-    /// Returns how many bytes are kept.
+    /// Returns the total size of the retained batches, in bytes.
     pub fn kept_bytes(&self) -> usize {
         self.kept_bytes
     }
 
-    /// Keeps a batch no longer.
+    /// Drops a retained batch.
     pub fn drop_kept(&mut self, number: u64) {
         if let Some(raws) = self.kept.remove(&number) {
             self.kept_bytes -= bytes(&raws);
         }
     }
 
-    /// Tells whether it is remembered that a batch has come.
+    /// Returns whether a batch is recorded as having arrived.
     pub fn has(&self, number: u64) -> bool {
         number <= self.upto || self.held.contains(&number)
     }
 
-    /// Forgets the batches that are kept.
+    /// Drops all retained batches.
     pub fn forget_kept(&mut self) {
         self.kept.clear();
         self.kept_bytes = 0;
     }
 
-    /// Returns a batch that is kept.
+    /// Returns a retained batch.
     pub fn kept(&self, number: u64) -> Option<&Raws> {
         self.kept.get(&number)
     }
 
-    /// Takes all up to `number` as known.
+    /// Marks all batches up to `number` as arrived.
     pub fn cover(&mut self, number: u64) {
         self.upto = self.upto.max(number);
         self.advance();
@@ -139,11 +139,11 @@ impl Log {
         while self.held.first().is_some_and(|first| *first <= self.upto.saturating_add(1)) {
             self.upto = self.held.pop_first().map_or(self.upto, |number| number.max(self.upto));
         }
-        // Where all is known nobody needs to be remembered: in a large cluster that would be everybody, for every origin.
+        // Drop peers that are no longer ahead. Otherwise a large cluster would store every peer for every origin.
         self.told.retain(|_, told| *told > self.upto);
     }
 
-    /// Notes up to where a connected peer has it all.
+    /// Records that a connected peer has all batches up to `number`.
     pub fn told(&mut self, peer: NodeId, number: u64) {
         if number > self.upto {
             let told = self.told.entry(peer).or_default();
@@ -151,22 +151,22 @@ impl Log {
         }
     }
 
-    /// Forgets what a peer said.
+    /// Forgets what a peer has reported.
     pub fn forget(&mut self, peer: &NodeId) {
         self.told.remove(peer);
     }
 
-    /// Notes that a peer keeps nothing of what was pulled.
+    /// Records that a peer no longer has any of the pulled batches.
     pub fn lacks(&mut self, now: Mono) {
         self.pulled = Some((now, 0));
     }
 
-    /// Returns what is to be done about missing batches, if it is time. `first`: whom to ask first. `busy`: with whom
-    /// an exchange goes on.
+    /// Returns the action for the missing batches, if one is due. `first` is the peer to ask first. `busy` returns
+    /// whether a session with a peer is running.
     pub fn remedy(&mut self, now: Mono, first: Option<NodeId>, busy: impl Fn(NodeId) -> bool) -> Option<Remedy> {
         let ahead = self.held.last().copied().unwrap_or(0);
         let mut holders: BTreeMap<NodeId, u64> = self.told.clone();
-        // Whose batches they are has them, whatever it told.
+        // The origin has its own batches, whatever it has reported.
         if let Some(origin) = first {
             holders.entry(origin).and_modify(|told| *told = ahead.max(*told)).or_insert(ahead);
         }
@@ -177,7 +177,7 @@ impl Log {
         }
         let since = *self.missing_since.get_or_insert(now);
         let waits = self.pulled.is_some_and(|(at, _)| now.since(at) < PATIENCE);
-        // To one that knows nothing yet an exchange brings most of it.
+        // If nothing has arrived yet, the running session will bring most of it.
         let soon = self.upto == 0 && holders.keys().any(|peer| busy(*peer));
         if now.since(since) < GRACE || waits || soon {
             return None;
@@ -197,7 +197,7 @@ impl Log {
     }
 }
 
-/// Returns how many bytes a batch has.
+/// Returns the size of a batch in bytes.
 pub(super) fn bytes(raws: &Raws) -> usize {
     raws.iter().map(|raw| raw.len()).sum()
 }

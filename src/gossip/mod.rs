@@ -1,29 +1,52 @@
-//! How records reach every member: numbered batches sent at once, gaps pulled at once, and a comparison of all that
-//! both sides hold, which repairs whatever else was missed.
+//! Gossip replication: best-effort broadcast, backed by anti-entropy.
 //!
-//! *Batches.* A node numbers the batches that it tells within one run (origin = node and incarnation), from 1, and
-//! sends them to every member it is connected to; where these are many, to a few at random, and so does each that gets
-//! one first and accepts all its records ([`Input::Accepted`]). Each member keeps the newest accepted ones of every origin, and tells in
-//! passing ([`Numbers`], with every probe) up to which number it has all. Who sees that it lacks some pulls them from
-//! whoever has them.
+//! The store converges once every member has every record, in any order. Broadcasting new records gets them there
+//! quickly, but messages are lost, nodes restart and networks partition. *Anti-entropy* repairs this without knowing
+//! what went wrong: two members compare their full sets of records, and each sends the other what it lacks. Repeating
+//! that between pairs of members spreads every record to all of them, as long as they are connected at least
+//! indirectly. So anti-entropy provides correctness, and broadcast only lowers latency.
 //!
-//! *Exchange.* With every peer that is (again) connected, on a gap that nobody can fill, and every so often,
-//! two members compare fingerprints of all records; if they differ, of parts of what differs until little is left; then
-//! lists of record ids, and send each other what the other lacks. So it costs what differs, not what is held. [`Output::Exchanged`] says that all the peer held when it began is here.
+//! # Broadcast
 //!
-//! Correctness is the exchange's; batches are for speed. So a member that lies about batches (numbers that are not,
-//! another's number with other records) delays what it lied about until the next exchange, and no more. A batch that
-//! comes from its origin is delivered whatever was said of its number.
+//! A node numbers its batches of new records from 1 within each run (an [`Origin`]) and sends them to every connected
+//! member. In a large cluster it sends them to a few random members, and each member forwards a new batch in the same
+//! way once it has accepted all its records ([`Input::Accepted`]). Members retain the latest accepted batches of each
+//! origin, and piggyback a version vector ([`VersionVector`]) on every probe. A member that sees a gap pulls the
+//! missing batches from a peer that has them.
 //!
-//! Files: `message` is what is said, `wire` its form; `log` keeps one origin's batches, `logs` all of them and says
-//! what is to be pulled; `fingerprint` sums up what is held, `session` is one exchange with one peer,
-//! `descent` how it finds what differs, `refused` what is known and not wanted, `transfer` what it carries in parts, `exchanges` begins and ends them.
+//! # Anti-entropy
 //!
-//! Invariants, each with its tests:
-//! - *convergence*: members that stay connected come to hold the same records, whatever was lost;
-//! - *an exchange is no promise before it is kept*: `Exchanged` comes after the last delivery, on either side;
-//! - *quiet is cheap*: equal holdings cost three small messages;
-//! - *bounded*: what a peer says is held only up to the limits beside each type; strangers' frames begin nothing.
+//! An anti-entropy session (an *exchange* in this module) runs when a peer connects or reconnects, when a gap cannot be
+//! filled by a pull, and periodically. Listing every record id would cost as much as the data set, so it uses
+//! range-based set reconciliation:
+//!
+//! 1. The members compare a fingerprint of all their record ids. If it matches, they are done.
+//! 2. Otherwise they split the id space into ranges and compare a fingerprint per range. Equal ranges are skipped, and
+//!    differing ones are split again until they are small.
+//! 3. They compare the ids in the remaining ranges and send each other the missing records.
+//!
+//! The cost therefore depends on the size of the difference, not on the size of the store. [`Output::Exchanged`]
+//! reports that everything the peer held at the start has been delivered.
+//!
+//! A member that lies about batches, with made-up numbers or other records under another's number, can only delay those
+//! records until the next session. A batch that comes directly from its origin is always delivered, whatever was
+//! claimed about its number.
+//!
+//! # Layout
+//!
+//! `message` defines the protocol and `wire` its encoding. `batch_log` tracks one origin's batches, and `batch_logs`
+//! tracks all origins and decides what to pull. `anti_entropy` schedules sessions, and `session` runs one.
+//! `fingerprint` summarizes records, `reconcile` finds the differing ranges, `transfer` sends data in parts, and
+//! `refused` remembers rejected records.
+//!
+//! # Invariants
+//!
+//! Each of these has tests.
+//!
+//! - Members that stay connected converge on the same records, whatever was lost.
+//! - On both sides, `Exchanged` comes only after the last delivery.
+//! - A session between equal stores costs three small messages.
+//! - State kept for a peer is bounded by the limits next to each type, and frames from unknown peers start nothing.
 
 mod descent;
 mod exchanges;
@@ -59,80 +82,82 @@ use session::Context;
 pub use message::{Batch, Malformed, Message, Part, Records, SessionId, Step};
 pub use wire::{numbers_of_bytes, numbers_to_bytes};
 
-/// A node's run.
+/// One run of a node: the source of a numbered sequence of batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Origin {
     /// The node.
     pub node: NodeId,
-    /// Which of its runs. A later run has a higher number.
+    /// The run. A later run has a higher number.
     pub incarnation: u64,
 }
 
-/// Up to which batch a node has everything of each origin: node to incarnation and number.
+/// A version vector of batches. Maps each origin node to its incarnation and the number up to which all batches were
+/// received.
 pub type Numbers = BTreeMap<NodeId, (u64, u64)>;
 
-/// Something that happened.
+/// An input to the gossip state machine.
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// A member can be sent to from now on.
+    /// A member has connected.
     Connected(NodeId),
-    /// It cannot any more.
+    /// A member has disconnected.
     Gone(NodeId),
-    /// A member says something.
+    /// A message from a member.
     Received {
-        /// Who.
+        /// The sender.
         from: NodeId,
-        /// What.
+        /// The message.
         message: Message,
     },
-    /// A member tells, in passing, what it has.
+    /// A member's version vector, piggybacked on a probe.
     Heard {
-        /// Who.
+        /// The sender.
         from: NodeId,
-        /// What.
+        /// The batches that the sender has.
         numbers: Numbers,
     },
-    /// This node has something to tell everybody: durable already, where that matters.
+    /// Local records to broadcast. Those that must be durable first already are.
     Publish(Vec<Verified>),
     /// All records of a delivered batch passed the node's checks, so it may be kept for pulls and forwarded.
     Accepted(Relay),
-    /// A record that came is not taken: it is not to be asked for again, and not to make for a difference for ever.
+    /// The node rejected a record. It is not requested again, and no longer counts as a difference.
     Refused(RecordId),
-    /// Begin an exchange with a member now, or as soon as it is connected.
+    /// Starts an anti-entropy session with a member now, or as soon as it connects.
     Exchange(NodeId),
-    /// Time has passed. Comes every 100 ms or so.
+    /// A timer tick, about every 100 ms.
     Tick,
 }
 
-/// Something to do.
+/// An action requested by the gossip state machine.
 #[derive(Clone, Debug)]
 pub enum Output {
-    /// Send a message; it may be lost.
+    /// Sends a message. Delivery is not guaranteed.
     Send {
-        /// To whom.
+        /// The recipient.
         to: NodeId,
-        /// What.
+        /// The message.
         message: Message,
     },
-    /// Merge these records.
+    /// Merges records into the store.
     Deliver {
-        /// Who sent them.
+        /// The sender.
         from: NodeId,
-        /// What.
+        /// The records.
         records: Vec<Verified>,
-        /// The way in which they came.
+        /// The path by which the records arrived.
         source: Source,
     },
-    /// All that `peer` held at the beginning of an exchange is delivered. Comes after its deliveries.
+    /// Everything that `peer` held at the start of an anti-entropy session has been delivered. Follows those
+    /// deliveries.
     Exchanged {
-        /// With whom.
+        /// The peer.
         peer: NodeId,
-        /// When it began, by this node's clock.
+        /// The start of the session, on this node's clock.
         began: Mono,
     },
 }
 
-/// The way in which records came from a peer.
+/// The path by which records arrived from a peer.
 #[derive(Clone, Debug)]
 pub enum Source {
     /// In an anti-entropy exchange: the peer holds them in its own store.
@@ -150,36 +175,36 @@ pub struct Relay {
     records: log::Raws,
 }
 
-/// What this node holds of what peers should have, asked for by an exchange. Nothing here may cost a walk over it all.
+/// The set of local records that anti-entropy compares. No method may scan the whole set.
 pub trait Holdings {
-    /// Sums up all ids.
+    /// Returns the sum of all ids.
     fn sum(&self) -> Sum;
-    /// Sums up each part of a range.
+    /// Returns the sum of each subrange of `range`.
     fn sums(&self, range: Range) -> [Sum; PARTS];
-    /// Lists the ids of a range.
+    /// Lists the ids in `range`.
     fn ids(&self, range: Range) -> Vec<RecordId>;
-    /// Tells whether a record is held.
+    /// Returns whether the set contains a record.
     fn has(&self, id: &RecordId) -> bool;
-    /// Tells how many records were held once and are not any more, by the first byte of their ids.
+    /// Returns the number of records removed so far, by the first byte of their id.
     fn removed(&self) -> &[u64; 256];
-    /// Returns the records that are held of `ids`, in an order in which they can be merged.
+    /// Returns the records in the set among `ids`, in an order in which they can be merged.
     fn records(&self, ids: &BTreeSet<RecordId>) -> Vec<Arc<[u8]>>;
 }
 
-/// How long a batch may be on its way to the disk after it was delivered. Numbers that an exchange vouches for are at
-/// least this old, since what is not durable yet is not among the holdings that are compared.
+/// The time allowed for a delivered batch to become durable. A session vouches only for batch numbers at least this
+/// old, because records that are not durable yet are not compared.
 const SETTLING: Duration = Duration::from_secs(5);
-/// How often it is noted which numbers are how old.
+/// Minimum interval between the samples of the version vector that are used to determine its age.
 const NOTING: Duration = Duration::from_secs(1);
-/// The most bytes and records of a batch; a record that is larger travels alone.
+/// Maximum size of a batch, in bytes and in records. A larger record is sent in a batch of its own.
 const BATCH_BYTES: usize = 32 << 10;
 const BATCH_RECORDS: usize = 64;
-/// Up to so many connected members a batch is sent to each by its origin. Of more, each member that gets it first passes
-/// it on to so many at random: what chance leaves out is pulled.
+/// With up to `MAX_DIRECT_PEERS` connected members, the origin sends a batch to each of them. With more, each member
+/// forwards a new batch to `FANOUT` random peers, and members that were missed pull it.
 const DIRECT: usize = 16;
 const FANOUT: usize = 8;
 
-/// The machine of one node.
+/// The sans-IO gossip state machine of one node.
 #[derive(Debug)]
 pub struct Gossip {
     connected: BTreeSet<NodeId>,
@@ -187,13 +212,13 @@ pub struct Gossip {
     logs: Logs,
     exchanges: Exchanges,
     refused: Refused,
-    /// What [`Logs::numbers`] said at least [`SETTLING`] ago.
+    /// The value of [`BatchLogs::numbers`] at least [`SETTLE_DELAY`] ago.
     settled: Numbers,
     settling: VecDeque<(Mono, Numbers)>,
 }
 
 impl Gossip {
-    /// Makes the machine of a run. `seed`: where its randomness comes from.
+    /// Creates the state machine for the run `me`. `seed` seeds its random choices.
     pub fn new(me: Origin, seed: u64) -> Self {
         Self {
             connected: BTreeSet::new(),
@@ -206,7 +231,7 @@ impl Gossip {
         }
     }
 
-    /// Takes an input and returns what is to be done, in order.
+    /// Handles an input and returns the resulting actions, in order.
     pub fn handle(&mut self, now: Mono, input: Input, holdings: &dyn Holdings) -> Vec<Output> {
         let mut out = Vec::new();
         match input {
@@ -235,14 +260,14 @@ impl Gossip {
         out
     }
 
-    /// Forgets the batches that are kept to be pulled, and lets go of exchanges under way: what they hold may be gone for
-    /// good now. Peers have to exchange instead.
+    /// Drops the batches retained for pulls and aborts running sessions, because their records may have been collected
+    /// by now. Peers fall back to a new anti-entropy session.
     pub fn forget_batches(&mut self) {
         self.logs.forget_kept();
         self.exchanges.interrupt();
     }
 
-    /// Returns what this node has, to be told with every probe.
+    /// Returns this node's version vector, to be sent with every probe.
     pub fn numbers(&self) -> &Numbers {
         self.logs.numbers()
     }
@@ -264,7 +289,7 @@ impl Gossip {
         }
     }
 
-    /// Picks members at random to whom a batch is passed, none of those that have it.
+    /// Picks random peers to forward a batch to, excluding those in `but`.
     fn some(&mut self, but: &[NodeId]) -> Vec<NodeId> {
         let others = self.connected.iter().filter(|peer| !but.contains(peer)).copied();
         others.sample(&mut self.random, FANOUT)
@@ -280,11 +305,11 @@ impl Gossip {
                     out.extend((!records.is_empty()).then_some(Output::Deliver { from, records, source }));
                 }
             }
-            // Its words were quicker than the news of its connection: with that an exchange begins from here.
+            // The message overtook the connection event. Start a session from this side once that arrives.
             Message::Exchange { step: Step::Begin { .. }, .. } if !self.connected.contains(&from) => {
                 self.exchange(now, holdings, out, |exchanges, cx| exchanges.ask(from, cx));
             }
-            // An answer to who is not connected would reach nobody.
+            // A reply to a disconnected peer could not be delivered.
             _ if !self.connected.contains(&from) => {}
             Message::Pull { origin, numbers } => {
                 out.push(Output::Send { to: from, message: self.logs.answer(origin, &numbers) });
@@ -313,7 +338,7 @@ impl Gossip {
         }
     }
 
-    /// Lets exchanges go on, and takes as known what those that ended were told.
+    /// Runs `go` on the sessions, then applies the version vectors of those that completed.
     fn exchange(
         &mut self,
         now: Mono,
@@ -329,11 +354,11 @@ impl Gossip {
         for numbers in learnt {
             self.logs.cover(now, &numbers, &self.connected);
         }
-        // Should it come after all, it is refused again.
+        // If such a record arrives later, it is refused again.
         self.refused.forget(&unheard);
     }
 
-    /// Notes which numbers are so old that what they stand for is among the holdings.
+    /// Tracks which batch numbers are old enough for their records to be in the compared set.
     fn settle(&mut self, now: Mono) {
         while self.settling.front().is_some_and(|(at, _)| now.since(*at) >= SETTLING) {
             self.settled = self.settling.pop_front().map(|(_, numbers)| numbers).unwrap_or_default();
@@ -346,7 +371,7 @@ impl Gossip {
     }
 }
 
-/// Sends a batch to some members.
+/// Sends a batch to the given members.
 fn pass(origin: Origin, number: u64, records: &Arc<[Arc<[u8]>]>, to: &[NodeId], out: &mut Vec<Output>) {
     for to in to {
         let batches = vec![Batch { number, records: Records::Raw(Arc::clone(records)) }];
@@ -354,7 +379,7 @@ fn pass(origin: Origin, number: u64, records: &Arc<[Arc<[u8]>]>, to: &[NodeId], 
     }
 }
 
-/// Were all nodes given one seed, they would all draw the same.
+/// Mixed into the seed, so that nodes with the same seed make different random choices.
 fn first_bytes(node: NodeId) -> u64 {
     node.0.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
 }

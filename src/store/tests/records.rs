@@ -1,4 +1,4 @@
-//! The format: signatures, versions, bounds.
+//! The record format: signatures, versions and size limits.
 
 use std::sync::Arc;
 
@@ -62,7 +62,7 @@ fn truncated_and_oversized_records_are_refused() {
     assert!(matches!(Record::read(huge), Err(RecordError::Size(_))));
 }
 
-/// A record of a node that runs a newer version: an unknown field, and whatever version and kind.
+/// Builds a record as a newer version would write it: with unknown fields and the given version and kind.
 fn newer(version: u8, kind: u8) -> Vec<u8> {
     let config = config(1, 1);
     let mut body = Encoder::new(Vec::new());

@@ -1,4 +1,4 @@
-//! Secrets are sealed in records, open to who has their key, and lost with it.
+//! Secrets are encrypted in records, readable with their key, and unreadable once it is destroyed.
 
 use super::merge::{exchange, pair};
 use super::*;
@@ -27,7 +27,7 @@ fn give(rig: &mut Rig, seals: &[Seal]) {
     rig.store.set_keys(rig.now, keys(seals));
 }
 
-/// Does what a leader does until no Secret needs anything.
+/// Runs the leader's maintenance until no Secret needs any.
 fn tend(rig: &mut Rig) {
     for uid in rig.store.secrets() {
         for _ in 0..10 {
@@ -38,7 +38,7 @@ fn tend(rig: &mut Rig) {
     }
 }
 
-/// What somebody with these records and keys sees of a Secret.
+/// Returns a Secret's `word` as seen by a store with these records and keys.
 fn found(records: &[Vec<u8>], keys: Keys, name: &str) -> Option<Value> {
     let (store, _) = Store::open_with(config(9, 1), keys, false, records.to_vec(), start());
     Some(store.snapshot().get(&key(name))?.value()["data"]["word"].take())

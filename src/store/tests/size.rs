@@ -1,17 +1,17 @@
-//! How much memory objects take. Run by hand, optimised, alone in its process:
+//! Measures the memory used by objects. Run it manually, optimized and alone in its process:
 //! `CARGO_PROFILE_DEV_OPT_LEVEL=3 cargo test --lib store::tests::size -- --ignored --nocapture --test-threads=1`.
-//! `SKEIN_OBJECTS` says how many.
+//! `SKEIN_OBJECTS` sets the number of objects.
 
 use super::*;
 use crate::ids::Uid;
 
-/// What the process has in memory, in bytes.
+/// Returns the resident memory of this process, in bytes.
 fn resident() -> usize {
     let text = std::fs::read_to_string("/proc/self/statm").expect("Linux");
     4096 * text.split(' ').nth(1).and_then(|pages| pages.parse::<usize>().ok()).expect("a number of pages")
 }
 
-/// A pod as a Deployment's are, bound and running: about 2 KB of JSON, of which its status is a third.
+/// Creates a typical Deployment pod, bound and running: about 2 KB of JSON, a third of it status.
 fn grown_pod(rig: &mut Rig, i: usize) {
     let mut object = pod(&format!("web-5d4f8c7b9d-{i:06}"));
     let owner = Uid([7; 16]);
@@ -56,7 +56,7 @@ fn how_much_memory_pods_take() {
         grown_pod(&mut rig, i);
         if i % 50 == 49 {
             rig.flush();
-            // The disk is not what is measured.
+            // Don't count the simulated disk.
             rig.disk = Vec::new();
         }
         if i == 999 {

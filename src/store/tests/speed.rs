@@ -1,4 +1,4 @@
-//! How long things take. Run by hand, optimised:
+//! Micro-benchmarks of the store. Run them manually, optimized:
 //! `CARGO_PROFILE_DEV_OPT_LEVEL=3 cargo test --lib store::tests::speed -- --ignored --nocapture`.
 #![allow(clippy::disallowed_methods)]
 
@@ -22,13 +22,13 @@ fn how_long_things_take() {
     report("create a pod", from, N);
     let from = Instant::now();
     rig.flush();
-    report("show it", from, N);
+    report("publish it", from, N);
     let from = Instant::now();
     for i in 0..N {
         rig.try_as(Author::Leader, bind(&pod_key(&format!("p{i}")), "n1")).unwrap();
     }
     rig.flush();
-    report("bind and show it", from, N);
+    report("bind and publish it", from, N);
     let from = Instant::now();
     for i in 0..N {
         rig.try_as(

@@ -1,4 +1,4 @@
-//! Who says what of a status, and what of it is shown.
+//! Status written by kubelets, controllers and clients, and how the layers combine.
 
 use super::*;
 
@@ -53,7 +53,7 @@ fn a_nodes_first_status_comes_with_it() {
     let mut other = node;
     other["metadata"]["name"] = "n2".into();
     let made = rig.create(other);
-    assert_eq!(made["status"], json!({}), "a client's is not kept");
+    assert_eq!(made["status"], json!({}), "a client's status is not kept");
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn the_builtin_writer_wins_field_by_field_and_conditions_merge() {
     )
     .unwrap();
     let now = shown(&rig, &key);
-    assert_eq!(now.get("message"), None, "what the client read and wrote back is not frozen");
+    assert_eq!(now.get("message"), None, "fields that the client wrote back are not frozen");
     assert_eq!(now["conditions"], json!([condition("example.com/gate", "True"), condition("Ready", "False")]));
 
     rig.flush();
@@ -96,7 +96,7 @@ fn the_builtin_writer_wins_field_by_field_and_conditions_merge() {
     assert_eq!(shown(&rig, &key)["conditions"], json!([condition("Ready", "False")]));
     rig.crash();
     rig.flush();
-    assert_eq!(shown(&rig, &key)["conditions"], json!([condition("Ready", "False")]), "taken back for good");
+    assert_eq!(shown(&rig, &key)["conditions"], json!([condition("Ready", "False")]), "the condition stays cleared after a restart");
 }
 
 #[test]
@@ -165,7 +165,7 @@ fn what_a_client_says_against_a_controller_stands_until_that_counts_again() {
         rig.done_as(counter, status(&key, counted.clone())).unwrap();
         let again = rig.try_as(Author::Client, status(&key, counted.clone())).unwrap();
         assert!(matches!(again, Receipt::Unchanged(_)));
-        // One field is changed, one taken away and one added, and the condition is gone.
+        // Change one field, remove one, add one, and drop the condition.
         let said = json!({"replicas": 3, "unavailableReplicas": 3});
         assert_eq!(rig.done(status(&key, said.clone())).unwrap().entry.value()["status"], said);
         rig.crash();
@@ -189,7 +189,7 @@ fn a_clients_condition_stays_its_own_though_a_controller_writes_it_back() {
     rig.done_as(Author::Leader, status(&key, json!({"replicas": 0}))).unwrap();
     rig.done(with(0, "False")).unwrap();
     rig.done_as(Author::Leader, with(1, "False")).unwrap();
-    // The controller has not seen the client's next word when it writes again.
+    // The controller writes again before it has seen the client's update.
     rig.try_as(Author::Client, with(1, "True")).unwrap();
     rig.try_as(Author::Leader, with(2, "False")).unwrap();
     rig.flush();
@@ -249,7 +249,7 @@ fn a_status_and_what_is_asked_for_are_changed_in_one_step() {
 
     rig.done(delete(&key)).unwrap();
     let last = rig.done(whole(&rig, 0, |meta| meta["finalizers"] = json!([]))).unwrap();
-    assert!(last.removed, "nothing holds it any more");
+    assert!(last.removed, "no finalizer is left");
     assert_eq!(rig.get(&key), None);
     rig.crash();
     assert_eq!(rig.get(&key), None);

@@ -1,4 +1,4 @@
-//! Every ticket is answered, whatever becomes of its object meanwhile.
+//! Every ticket is answered, whatever happens to its object in the meantime.
 
 use super::merge::pair;
 use super::*;
@@ -14,7 +14,7 @@ fn with_finalizers(finalizers: &[&str], data: &str) -> Value {
     object
 }
 
-/// Flushes and returns the answers to `tickets`, in their order.
+/// Flushes and returns the responses for `tickets`, in the same order.
 fn answers(rig: &mut Rig, tickets: &[Ticket]) -> Vec<Committed> {
     let given = rig.flush();
     let find = |ticket: &Ticket| given.iter().find(|(t, _)| t == ticket).expect("every ticket is answered").1.clone();
@@ -74,7 +74,7 @@ fn what_is_taken_away_in_between_is_answered_as_removed() {
     let mut rig = Rig::new(1);
     let made = ticket(rig.try_as(Author::Client, create(config_map("x", json!({"k": "1"})))).unwrap());
     let look = ticket(rig.try_as(Author::Client, update(config_map("x", json!({"k": "1"})))).unwrap());
-    // As if it were gone before it was ever shown.
+    // Simulate removal before the object was ever published.
     let uid = rig.store.holder(&map_key("x")).unwrap().0;
     rig.store.objects.remove(&uid);
     let given = answers(&mut rig, &[made, look]);

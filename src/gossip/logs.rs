@@ -1,4 +1,4 @@
-//! The batches of all origins: taken, kept, told of, pulled.
+//! The batch logs of all origins, the version vector derived from them, and pulls of missing batches.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -11,69 +11,69 @@ use super::log::{self, KEPT, Log, Raws, Remedy};
 use super::message::{Batch, FRAME_BYTES, FRAME_RECORDS, Message, PULL_NUMBERS, Records};
 use super::{Numbers, Origin};
 
-/// The most other origins whose batches are counted: twice as many as peers are connected, within these bounds. Others'
-/// records are delivered all the same.
+/// Bounds on the number of other origins that are tracked, which is otherwise twice the number of connected peers.
+/// Records from untracked origins are still delivered.
 const ORIGINS: std::ops::RangeInclusive<usize> = 16..=2_048;
-/// The most bytes of batches that are kept for others: of one origin, and of all together. Few origins may have all of it:
-/// a share for each of a thousand would be less than a batch.
+/// Maximum size of the batches retained for pulls, per origin and in total. A few origins may use the whole budget,
+/// because an equal share among a thousand would be less than one batch.
 const KEPT_BYTES: usize = 1 << 20;
 const KEPT_BYTES_OF_ALL: usize = 16 << 20;
-/// The most origins whose numbers are told: those of which something came last.
+/// Maximum number of origins in the version vector. The most recently active ones are included.
 const TOLD: usize = 64;
 
-/// What is missing asks for.
+/// An action needed to obtain missing batches.
 #[derive(Debug)]
 pub(super) enum Wish {
-    /// Pull batches.
+    /// Pulls batches.
     Pull {
-        /// From whom.
+        /// The peer to pull from.
         from: NodeId,
-        /// Whose.
+        /// The origin of the batches.
         origin: Origin,
-        /// Which.
+        /// The batch numbers.
         numbers: Vec<u64>,
     },
-    /// An exchange with a peer.
+    /// Runs an anti-entropy session with a peer.
     Exchange(NodeId),
 }
 
-/// The batches of all origins, this node's own included; one run of each, the latest.
+/// The batch logs of all origins, including this node. Only the latest run of each node is tracked.
 #[derive(Debug)]
 pub(super) struct Logs {
     me: Origin,
     logs: BTreeMap<NodeId, Log>,
     numbers: Numbers,
-    /// Whose numbers are told, the newest last.
+    /// The origins in the version vector, most recently active last.
     recent: VecDeque<NodeId>,
-    /// Batches in the order in which they were kept; some are not kept any more.
+    /// The batches in the order in which they were retained. Some may have been dropped since.
     kept: VecDeque<(NodeId, u64)>,
-    /// How many bytes are kept.
+    /// The total size of the retained batches, in bytes.
     kept_bytes: usize,
 }
 
-/// A batch that was taken.
+/// The result of receiving a batch.
 #[derive(Debug, Default)]
 pub(super) struct Taken {
-    /// Its records; none if it came before and this copy is not from its origin.
+    /// The records to deliver. Empty for a duplicate that did not come from its origin.
     pub records: Vec<Verified>,
-    /// The same as they came, if it came for the first time and none was left out: what may be passed on.
+    /// The encoded records for forwarding, if the batch is new and no record was dropped.
     pub whole: Option<Raws>,
 }
 
 impl Logs {
-    /// Knows nothing yet.
+    /// Creates empty logs for the run `me`.
     pub fn new(me: Origin) -> Self {
         let logs = [(me.node, Log::new(me.incarnation, Mono::default()))].into();
         let numbers = [(me.node, (me.incarnation, 0))].into();
         Self { me, logs, numbers, recent: [me.node].into(), kept: VecDeque::new(), kept_bytes: 0 }
     }
 
-    /// Returns what this node has.
+    /// Returns this node's version vector.
     pub fn numbers(&self) -> &Numbers {
         &self.numbers
     }
 
-    /// Numbers and keeps a batch of this node's own.
+    /// Assigns the next number to a local batch and retains it.
     pub fn publish(&mut self, raws: &Raws) -> (Origin, u64) {
         let own = self.logs.get_mut(&self.me.node).expect("a node's own log is never dropped");
         let number = own.upto() + 1;
@@ -83,7 +83,7 @@ impl Logs {
         (self.me, number)
     }
 
-    /// Keeps a batch, and of all that are kept no more than there is room for: the oldest go.
+    /// Retains a batch, and drops the oldest ones while the total limits are exceeded.
     fn keep(&mut self, node: NodeId, number: u64, raws: &Raws) {
         let Some(log) = self.logs.get_mut(&node) else { return };
         let before = log.kept_bytes();
@@ -99,7 +99,7 @@ impl Logs {
         }
     }
 
-    /// Takes a batch that came from `from`.
+    /// Handles a batch received from `from`.
     pub fn take(
         &mut self,
         now: Mono,
@@ -110,13 +110,13 @@ impl Logs {
     ) -> Taken {
         let number = batch.number;
         let (records, whole) = batch.records.into_verified();
-        // What is not counted may be new: better twice than never.
+        // A batch from an untracked origin may be new. Delivering it twice is better than never.
         let Some(log) = self.log(now, origin, connected) else { return Taken { records, whole: None } };
         if !log.take(number) {
-            // Numbers are not signed: another member may have used this one for other records.
+            // Batch numbers are not signed, so another member may have used this one for other records.
             return if from == origin.node { Taken { records, whole: None } } else { Taken::default() };
         }
-        // Passed on only as it was sent.
+        // Forward a batch only if it is complete.
         let whole = whole.then(|| records.iter().map(|record| Arc::clone(&record.record().raw)).collect::<Raws>());
         if from == origin.node && connected.contains(&from) {
             log.told(from, number.max(log.upto()));
@@ -125,8 +125,8 @@ impl Logs {
         Taken { records, whole }
     }
 
-    /// Keeps a batch whose records were all accepted. Returns whether it may be forwarded: only if a second copy would be
-    /// recognised, or it could circle for ever.
+    /// Retains a batch whose records were all accepted. Returns whether it may be forwarded, which requires that a
+    /// second copy would be recognized. Otherwise it could circulate forever.
     pub fn accept(&mut self, origin: Origin, number: u64, raws: &Raws) -> bool {
         let log = self.logs.get(&origin.node).filter(|log| log.incarnation == origin.incarnation);
         let Some(is_remembered) = log.map(|log| log.has(number)) else { return false };
@@ -134,7 +134,7 @@ impl Logs {
         is_remembered
     }
 
-    /// Notes what a connected peer has.
+    /// Records the version vector of a connected peer.
     pub fn heard(&mut self, now: Mono, from: NodeId, numbers: &Numbers, connected: &BTreeSet<NodeId>) {
         for (node, (incarnation, number)) in numbers {
             let origin = Origin { node: *node, incarnation: *incarnation };
@@ -144,7 +144,7 @@ impl Logs {
         }
     }
 
-    /// Takes as known what an exchange vouches for.
+    /// Marks the batches that a completed session vouches for as arrived.
     pub fn cover(&mut self, now: Mono, numbers: &Numbers, connected: &BTreeSet<NodeId>) {
         for (node, (incarnation, number)) in numbers {
             let origin = Origin { node: *node, incarnation: *incarnation };
@@ -155,17 +155,17 @@ impl Logs {
         }
     }
 
-    /// Forgets the batches that are kept for others.
+    /// Drops the batches retained for pulls.
     pub fn forget_kept(&mut self) {
         self.logs.values_mut().for_each(Log::forget_kept);
     }
 
-    /// Forgets what a peer said that cannot be asked any more.
+    /// Forgets what a disconnected peer has reported.
     pub fn gone(&mut self, peer: NodeId) {
         self.logs.values_mut().for_each(|log| log.forget(&peer));
     }
 
-    /// Answers a pull, as far as it goes into a message.
+    /// Answers a pull with as many batches as fit into one message.
     pub fn answer(&self, origin: Origin, numbers: &[u64]) -> Message {
         let log = self.logs.get(&origin.node).filter(|log| log.incarnation == origin.incarnation);
         let (mut batches, mut bytes, mut count) = (Vec::new(), 0, 0);
@@ -180,7 +180,7 @@ impl Logs {
         if batches.is_empty() { Message::Lacking { origin } } else { Message::Batches { origin, batches } }
     }
 
-    /// Notes that a peer cannot fill a gap. Returns whether that matters.
+    /// Records that a peer cannot fill a gap. Returns whether the origin is another node's tracked run.
     pub fn lacks(&mut self, now: Mono, from: NodeId, origin: Origin) -> bool {
         let log = self.logs.get_mut(&origin.node).filter(|log| log.incarnation == origin.incarnation);
         let Some(log) = log.filter(|_| origin.node != self.me.node) else { return false };
@@ -189,7 +189,7 @@ impl Logs {
         true
     }
 
-    /// Returns what is to be done about all that is missing. `busy`: with whom an exchange goes on.
+    /// Returns the actions that are due for all gaps. `busy` returns whether a session with a peer is running.
     pub fn wishes(&mut self, now: Mono, connected: &BTreeSet<NodeId>, busy: impl Fn(NodeId) -> bool) -> Vec<Wish> {
         let me = self.me.node;
         let others = self.logs.iter_mut().filter(|(node, _)| **node != me);
@@ -203,7 +203,8 @@ impl Logs {
         wishes.collect()
     }
 
-    /// Finds or makes the log of another node's run; an older run than the known one has none.
+    /// Returns the log of another node's run, creating it if necessary. Returns `None` for a run older than the known
+    /// one.
     fn log(&mut self, now: Mono, origin: Origin, connected: &BTreeSet<NodeId>) -> Option<&mut Log> {
         if origin.node == self.me.node {
             return None;
@@ -225,7 +226,7 @@ impl Logs {
         Some(log)
     }
 
-    /// Drops the log of the origin that was not heard of for longest, never a connected one's.
+    /// Evicts the log of the longest-idle origin that is not connected.
     fn make_room(&mut self, connected: &BTreeSet<NodeId>) -> Option<()> {
         let others = self.logs.iter().filter(|(node, _)| **node != self.me.node && !connected.contains(*node));
         let oldest = *others.min_by_key(|(_, log)| log.heard)?.0;
@@ -240,7 +241,7 @@ impl Logs {
         self.recent.retain(|recent| *recent != node);
     }
 
-    /// Brings the numbers that are told in step with a log.
+    /// Updates the version vector from a node's log.
     fn note(&mut self, node: NodeId) {
         let Some(log) = self.logs.get(&node).filter(|log| log.upto() > 0) else { return };
         let newest = (log.incarnation, log.upto());
@@ -290,10 +291,10 @@ mod tests {
         assert!(all(&logs) > KEPT_BYTES_OF_ALL - (64 << 10), "{}", all(&logs));
         assert!(!kept(&logs, me, 8), "the oldest went first");
         assert!(kept(&logs, Origin { node: node(999), incarnation: 1 }, 30));
-        // Another run's batches take the place of the former's.
+        // A new run's batches replace those of the previous run.
         logs.log(Mono::default(), Origin { node: node(999), incarnation: 2 }, &connected).unwrap();
         assert_eq!(logs.kept_bytes, all(&logs));
-        // Small ones are counted too.
+        // The number of batches is bounded too.
         (0..600_000_u64).for_each(|n| logs.keep(node(2), n, &raws(1)));
         assert!(logs.kept.len() <= KEPT * 1_000 && logs.kept_bytes == all(&logs));
     }

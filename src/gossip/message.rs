@@ -1,4 +1,4 @@
-//! What members say to each other about records.
+//! The messages of the gossip protocol.
 
 use std::sync::Arc;
 
@@ -9,58 +9,58 @@ use crate::store::{MAX_RECORD_BYTES, Range, RecordId, Verified};
 use super::fingerprint::{Buckets, Fingerprint, Mask, Probe};
 use super::{Numbers, Origin, wire};
 
-/// The most bytes of records, or of ids, in one message; a record that is larger travels alone.
+/// Maximum size of the records or ids in one message, in bytes. A larger record is sent alone.
 pub(super) const FRAME_BYTES: usize = 256 << 10;
-/// The most ids of one message.
+/// Maximum number of ids in one message.
 pub(super) const FRAME_IDS: usize = FRAME_BYTES / 16;
-/// The most ranges of which one message lists ids.
+/// Maximum number of ranges whose ids one message lists.
 pub(super) const FRAME_RANGES: usize = 1_024;
-/// The most ranges of which one message gives the sums of parts.
+/// Maximum number of probes in one message.
 pub(super) const MOST_RANGES: usize = 1_792;
-/// The most records of one message.
+/// Maximum number of records in one message.
 pub(super) const FRAME_RECORDS: usize = 2_048;
-/// The most numbers that are pulled at once.
+/// Maximum number of batches requested by one pull.
 pub(super) const PULL_NUMBERS: usize = 256;
-/// What a message's form may cost on top.
+/// Allowance for a message's encoding overhead, in bytes.
 const SLACK: usize = 16 << 10;
 
-/// What members say to each other about records. Numbers of the wire form are never used again.
+/// A gossip message. Wire numbers are never reused.
 #[derive(Clone, Debug, Encode, Decode)]
 pub enum Message {
-    /// Batches of one origin: new ones, or an answer to a pull.
+    /// Batches of one origin: a broadcast, or the answer to a pull.
     #[n(0)]
     Batches {
-        /// Whose.
+        /// The origin of the batches.
         #[cbor(n(0), with = "wire::origin")]
         origin: Origin,
-        /// Which.
+        /// The batches.
         #[n(1)]
         batches: Vec<Batch>,
     },
-    /// Send me these, as far as they go into a message.
+    /// Requests batches. The peer sends as many as fit into one message.
     #[n(1)]
     Pull {
-        /// Whose.
+        /// The origin of the batches.
         #[cbor(n(0), with = "wire::origin")]
         origin: Origin,
-        /// Which, at most 256.
+        /// The batch numbers, at most 256.
         #[n(1)]
         numbers: Vec<u64>,
     },
-    /// None of the pulled ones is kept here any more.
+    /// The sender no longer has any of the pulled batches.
     #[n(2)]
     Lacking {
-        /// Whose.
+        /// The origin of the batches.
         #[cbor(n(0), with = "wire::origin")]
         origin: Origin,
     },
-    /// A step of an exchange.
+    /// A message of an anti-entropy session.
     #[n(3)]
     Exchange {
-        /// Of which.
+        /// The session.
         #[n(0)]
         session: SessionId,
-        /// What.
+        /// The protocol step.
         #[n(1)]
         step: Step,
     },
@@ -69,170 +69,170 @@ pub enum Message {
 /// One numbered batch.
 #[derive(Clone, Debug, Encode, Decode)]
 pub struct Batch {
-    /// Its number.
+    /// The batch's number within its origin.
     #[n(0)]
     pub number: u64,
-    /// What it carries.
+    /// The batch's records.
     #[cbor(n(1), with = "wire::records")]
     pub records: Records,
 }
 
-/// Records on their way.
+/// Records in transit.
 #[derive(Clone, Debug)]
 pub enum Records {
-    /// As they are sent: bytes.
+    /// Encoded records, as sent.
     Raw(Arc<[Arc<[u8]>]>),
-    /// As they came: those whose signatures are right.
+    /// Received records whose signatures were verified.
     Verified {
         /// The records.
         records: Vec<Verified>,
-        /// How many others there were: not signed rightly, or of a kind that this version does not know.
+        /// The number of records dropped for an invalid signature or a kind unknown to this version.
         left_out: usize,
     },
 }
 
-/// Names an exchange. A node never begins two of one name.
+/// Identifies an anti-entropy session. A node never reuses an id.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct SessionId {
-    /// The beginner's run.
+    /// The initiator's run.
     #[n(0)]
     pub incarnation: u64,
-    /// Counts within that run, from 1.
+    /// The session's number within that run, starting at 1.
     #[n(1)]
     pub number: u64,
 }
 
-/// Which part of a list or of records a message carries.
+/// The position of a message within a multi-part list or record transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Part {
-    /// Counts from 0.
+    /// The zero-based part number.
     #[n(0)]
     pub number: u32,
-    /// Whether none follows.
+    /// Whether this is the last part.
     #[n(1)]
     pub last: bool,
 }
 
-/// A step of an exchange.
+/// A step of an anti-entropy session.
 ///
 /// ```text
-/// beginner                      answerer
-/// Begin: fingerprint    -->
-///                       <--     Reply: fingerprints of parts, if they differ (or Busy)
-/// Probes: those of      -->              (as long as what differs holds many ids)
-///   parts of those parts
-///                       <--     Probes: those of parts of what differs
-/// Listed: what differs  -->              (Ids, if nothing was probed; of no part: both hold the same, the end)
-///                       <--     Want: ids       Records: what the beginner lacks
-/// Records: those        -->
+/// initiator                      responder
+/// Begin: fingerprint     -->
+///                        <--     Reply: bucket sums, if the fingerprints differ (or Busy)
+/// Probes: subrange sums  -->              (repeated while the differing ranges hold many ids)
+///                        <--     Probes: subrange sums of the ranges that differ
+/// Listed: ids            -->              (Ids if nothing was probed; with no buckets, the sets are equal: done)
+///                        <--     Want: ids       Records: those that the initiator lacks
+/// Records: those wanted  -->
 /// ```
-/// Each part of records is acknowledged, and only a few are on their way at a time.
+///
+/// Each `Records` part is acknowledged, and only a few are in flight at a time.
 #[derive(Clone, Debug, Encode, Decode)]
 pub enum Step {
-    /// Let us compare.
+    /// Starts a session.
     #[n(0)]
     Begin {
-        /// What the sender holds.
+        /// The fingerprint of the sender's records.
         #[n(0)]
         fingerprint: Fingerprint,
-        /// What the sender has of each origin.
+        /// The sender's version vector.
         #[cbor(n(1), with = "wire::numbers")]
         numbers: Numbers,
     },
-    /// This is what I hold.
+    /// Accepts a session.
     #[n(1)]
     Reply {
-        /// Fingerprints of parts, `None` if I hold what you do.
+        /// The sender's bucket sums, or `None` if the fingerprints are equal.
         #[n(0)]
         buckets: Option<Buckets>,
-        /// What the sender has of each origin.
+        /// The sender's version vector.
         #[cbor(n(1), with = "wire::numbers")]
         numbers: Numbers,
     },
-    /// Too many exchanges: try again soon.
+    /// Declines a session because too many are running. The initiator retries shortly.
     #[n(2)]
     Busy {},
-    /// All ids that I hold of the parts that differ.
+    /// The sender's ids in the differing buckets.
     #[n(3)]
     Ids {
-        /// Which frame of them.
+        /// The position in the list.
         #[n(0)]
         part: Part,
-        /// The parts that differ, the same in every frame.
+        /// The differing buckets, repeated in every part.
         #[n(1)]
         mask: Mask,
-        /// Whether more parts differ than fit into one exchange.
+        /// Whether more differs than fits into one session.
         #[n(2)]
         rest: bool,
         /// The ids.
         #[cbor(n(3), with = "wire::ids")]
         ids: Vec<RecordId>,
     },
-    /// Of these I lack the records.
+    /// Requests the records with these ids.
     #[n(4)]
     Want {
-        /// Which frame of them.
+        /// The position in the list.
         #[n(0)]
         part: Part,
         /// The ids.
         #[cbor(n(1), with = "wire::ids")]
         ids: Vec<RecordId>,
     },
-    /// Records that you lack.
+    /// Records that the recipient lacks.
     #[n(5)]
     Records {
-        /// Which frame of them.
+        /// The position in the transfer.
         #[n(0)]
         part: Part,
-        /// Whether some that were wanted are not held any more.
+        /// Whether some of the wanted records are no longer held.
         #[n(1)]
         gone: bool,
         /// The records.
         #[cbor(n(2), with = "wire::records")]
         records: Records,
     },
-    /// That part of your records is here.
+    /// Acknowledges a `Records` part.
     #[n(6)]
     Ack {
-        /// Its number.
+        /// The part's number.
         #[n(0)]
         number: u32,
     },
-    /// This is what I hold of parts of ranges that differ.
+    /// The sender's subrange sums for ranges that differ.
     #[n(7)]
     Probes {
-        /// Whether more differs than is told.
+        /// Whether more ranges differ than are included.
         #[n(0)]
         rest: bool,
-        /// The ranges.
+        /// The ranges and their sums.
         #[cbor(n(1), with = "wire::probes")]
         probes: Vec<Probe>,
     },
-    /// All ids that I hold of ranges that differ.
+    /// The sender's ids in the differing ranges.
     #[n(8)]
     Listed {
-        /// Which frame of them.
+        /// The position in the list.
         #[n(0)]
         part: Part,
         /// Whether more differs than is listed.
         #[n(1)]
         rest: bool,
-        /// The ranges, whole ones.
+        /// The ranges, each listed completely.
         #[cbor(n(2), with = "wire::ranges")]
         ranges: Vec<Range>,
-        /// Their ids.
+        /// The ids in those ranges.
         #[cbor(n(3), with = "wire::ids")]
         ids: Vec<RecordId>,
     },
 }
 
-/// Bytes that are no message.
+/// Error returned for bytes that are not a valid gossip message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed gossip message: {0}")]
 pub struct Malformed(pub String);
 
 impl Message {
-    /// Tells whether it carries records.
+    /// Returns whether the message carries any records.
     pub fn has_records(&self) -> bool {
         match self {
             Self::Batches { batches, .. } => batches.iter().any(|batch| batch.records.count() > 0),
@@ -241,16 +241,16 @@ impl Message {
         }
     }
 
-    /// Returns the wire form.
+    /// Encodes the message.
     pub fn to_bytes(&self) -> Vec<u8> {
-        minicbor::to_vec(self).expect("a vector takes any number of bytes")
+        minicbor::to_vec(self).expect("writing to a Vec cannot fail")
     }
 
-    /// Reads the wire form and verifies the signatures of all records in it, which takes some 50 us each: up to 0.1 s.
-    /// Records that are not signed rightly, or of a kind that this version does not know, are left out.
+    /// Decodes a message and verifies the signatures of its records, which takes about 50 us each and up to 0.1 s in
+    /// total. Records with an invalid signature or of an unknown kind are dropped.
     ///
     /// # Errors
-    /// [`Malformed`] says what is wrong with the message as a whole.
+    /// [`Malformed`] if the message as a whole is invalid or too large.
     pub fn of_bytes(bytes: &[u8]) -> Result<Self, Malformed> {
         if bytes.len() > MAX_RECORD_BYTES + SLACK {
             return Err(Malformed(format!("{} bytes", bytes.len())));
@@ -288,17 +288,17 @@ impl Records {
         for raw in raws.iter() {
             match Verified::read(Arc::clone(raw)) {
                 Ok(record) => records.push(record),
-                Err(error) => tracing::debug!(%error, "a peer's record is left out"),
+                Err(error) => tracing::debug!(%error, "dropped an invalid record from a peer"),
             }
         }
         let left_out = raws.len() - records.len();
         *self = Self::Verified { records, left_out };
     }
 
-    /// Returns the records that were verified, and whether these are all.
+    /// Returns the verified records, and whether none was dropped.
     pub(super) fn into_verified(self) -> (Vec<Verified>, bool) {
         match self {
-            // What nobody has checked is not taken.
+            // Unverified records are never accepted.
             Self::Raw(raws) => (Vec::new(), raws.is_empty()),
             Self::Verified { records, left_out } => (records, left_out == 0),
         }

@@ -1,5 +1,5 @@
-//! Records that this node knows and does not take: they count as held when it compares with others, so that two that
-//! differ in nothing else are quiet.
+//! Records that this node has rejected. They count as held during anti-entropy, so that two nodes which differ only in
+//! those have nothing to transfer.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -8,19 +8,19 @@ use crate::store::{PARTS, Range, RecordId, Sum};
 
 use super::Holdings;
 
-/// The most that are remembered; of more the oldest are asked for again.
+/// Maximum number of remembered ids. Beyond that, the oldest are forgotten and requested again.
 const MOST: usize = 1_024;
 
-/// The ids of such records.
+/// The ids of rejected records.
 #[derive(Debug, Default)]
 pub(super) struct Refused {
     ids: BTreeSet<RecordId>,
-    /// The same, oldest first.
+    /// The same ids, oldest first.
     order: VecDeque<RecordId>,
 }
 
 impl Refused {
-    /// Remembers one.
+    /// Adds an id.
     pub fn add(&mut self, id: RecordId) {
         if !self.ids.insert(id) {
             return;
@@ -33,7 +33,7 @@ impl Refused {
         }
     }
 
-    /// Forgets some.
+    /// Removes the given ids.
     pub fn forget(&mut self, ids: &BTreeSet<RecordId>) {
         if !ids.is_empty() {
             self.ids.retain(|id| !ids.contains(id));
@@ -42,20 +42,20 @@ impl Refused {
     }
 }
 
-/// What is held, and what is known and refused.
+/// The union of the held and the rejected records.
 pub(super) struct Known<'a> {
     pub holdings: &'a dyn Holdings,
     pub refused: &'a Refused,
 }
 
 impl Known<'_> {
-    /// Lists what is refused of a range.
+    /// Lists the rejected ids in a range.
     pub fn refused(&self, range: Range) -> impl Iterator<Item = &RecordId> {
-        // What was refused once may have been taken since.
+        // A record that was rejected once may have been accepted since.
         self.refused.ids.range(range.ends()).filter(|id| !self.holdings.has(id))
     }
 
-    /// Counts those of `ids` that are held.
+    /// Counts `ids`, excluding those that are only known as rejected.
     pub fn count_held(&self, ids: &BTreeSet<RecordId>) -> usize {
         ids.len() - ids.iter().filter(|id| self.refused.ids.contains(*id) && !self.holdings.has(id)).count()
     }

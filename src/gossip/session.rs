@@ -1,4 +1,4 @@
-//! One exchange with one peer, seen from either side ([`Step`] says how it goes).
+//! One anti-entropy session with one peer, as initiator or responder. See [`SessionStep`] for the message flow.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,76 +14,76 @@ use super::refused::Known;
 use super::transfer::{List, Outgoing, Parts};
 use super::{Holdings, Numbers, Output, Source};
 
-/// The most parts of records that one exchange takes.
+/// Maximum number of `Records` parts accepted in one session.
 const MOST_PARTS: u32 = 1 << 16;
-/// How long a peer may say nothing.
+/// A session is aborted if the peer sends nothing for this long.
 const SILENCE: Duration = Duration::from_secs(3);
-/// How long an exchange may take; another goes on where it ended.
+/// Maximum duration of a session. The next session transfers whatever remains.
 const MOST_TIME: Duration = Duration::from_secs(120);
 
-/// What a step needs to see and where it leaves what comes of it.
+/// The inputs and outputs of a session step.
 pub(super) struct Context<'a> {
     pub now: Mono,
     pub holdings: &'a Known<'a>,
-    /// What this node vouches for.
+    /// The version vector that this node vouches for.
     pub numbers: &'a Numbers,
     pub out: &'a mut Vec<Output>,
-    /// What peers vouch for with whom an exchange is done.
+    /// The version vectors of peers whose session has completed.
     pub learnt: Vec<Numbers>,
-    /// What this node refuses and a peer does not hold.
+    /// Rejected ids that the peer does not hold, which can be forgotten.
     pub unheard: BTreeSet<RecordId>,
 }
 
-/// What became of this side's half.
+/// The outcome of this side's receiving half.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// All that the peer held is delivered.
+    /// Everything that the peer held was delivered.
     Complete,
-    /// Some of it: another exchange is needed.
+    /// Only part of it was delivered, so another session is needed.
     Partial,
 }
 
-/// What is waited for.
+/// The message that a session is waiting for.
 #[derive(Debug)]
 enum Stage {
-    /// As beginner: how the peer's holdings differ from these.
+    /// Initiator: the peer's reply to this fingerprint and these buckets.
     Reply(Fingerprint, Buckets),
-    /// As beginner: how the peer's holdings differ from these in what was probed.
+    /// Initiator: the peer's answer to the last probes.
     Descent(Box<Descent>),
-    /// As answerer: what the beginner probes or lists first.
+    /// Responder: the initiator's first probes or id list.
     Ids,
-    /// As answerer: what it probes or lists then.
+    /// Responder: further probes, or the id list.
     Probed,
-    /// Records, and as beginner first what the peer wants.
+    /// Records. The initiator also waits for the peer's `Want` list.
     Records,
 }
 
-/// One exchange.
+/// One anti-entropy session.
 #[derive(Debug)]
 pub(super) struct Session {
     pub id: SessionId,
-    /// Whether this node began it.
+    /// Whether this node is the initiator.
     pub mine: bool,
-    /// When it began here.
+    /// The local start time.
     pub began: Mono,
-    /// When the peer last said something.
+    /// The time of the peer's last message.
     heard: Mono,
-    /// What the peer vouches for.
+    /// The version vector that the peer vouches for.
     pub told: Numbers,
     stage: Stage,
     list: List,
     /// Whether more differs than is listed.
     rest: bool,
-    /// As answerer: what goes while it is compared.
+    /// Responder only: detects records that are removed during the comparison.
     watch: Option<Watch>,
     incoming: Parts,
     outgoing: Option<Outgoing>,
-    /// Set once this side's half is done.
+    /// Set once this side has received everything.
     outcome: Option<Outcome>,
 }
 
 impl Session {
-    /// Begins one.
+    /// Starts a session as the initiator.
     pub fn begin(id: SessionId, peer: NodeId, cx: &mut Context<'_>) -> Self {
         let (fingerprint, buckets) = (Fingerprint::of(cx.holdings), Buckets::of(cx.holdings));
         let session = Self::new(id, true, Stage::Reply(fingerprint, buckets), Numbers::new(), cx.now);
@@ -91,7 +91,7 @@ impl Session {
         session
     }
 
-    /// Answers one.
+    /// Accepts a session as the responder.
     pub fn answer(id: SessionId, peer: NodeId, fingerprint: Fingerprint, told: Numbers, cx: &mut Context<'_>) -> Self {
         let mut session = Self::new(id, false, Stage::Ids, told, cx.now);
         session.watch = Some(Watch::new(cx.holdings));
@@ -117,34 +117,34 @@ impl Session {
         }
     }
 
-    /// Says the beginning again: the first may have been lost.
+    /// Sends `Begin`, or resends it in case it was lost.
     pub fn say_again(&self, peer: NodeId, cx: &mut Context<'_>) {
         if let Stage::Reply(fingerprint, _) = &self.stage {
             self.say(peer, Step::Begin { fingerprint: *fingerprint, numbers: cx.numbers.clone() }, cx);
         }
     }
 
-    /// Tells whether the peer has not said anything yet.
+    /// Returns whether the session is still waiting for the peer's first answer.
     pub fn is_fresh(&self) -> bool {
         matches!(self.stage, Stage::Reply(..) | Stage::Ids)
     }
 
-    /// Returns what became of this side's half, once it is done.
+    /// Returns the outcome of this side's receiving half, once it is done.
     pub fn outcome(&self) -> Option<Outcome> {
         self.outcome
     }
 
-    /// Tells whether both halves are done.
+    /// Returns whether both receiving and sending are done.
     pub fn is_over(&self) -> bool {
         self.outcome.is_some() && self.outgoing.as_ref().is_some_and(Outgoing::is_done)
     }
 
-    /// Tells whether it has come to nothing.
+    /// Returns whether the session has timed out.
     pub fn is_stuck(&self, now: Mono) -> bool {
         now.since(self.heard) > SILENCE || now.since(self.began) > MOST_TIME
     }
 
-    /// Takes a step of the peer. One that does not fit is passed over.
+    /// Handles a step from the peer. A step that does not fit the current stage is ignored.
     pub fn step(&mut self, peer: NodeId, step: Step, cx: &mut Context<'_>) {
         self.heard = cx.now;
         match step {
@@ -159,7 +159,7 @@ impl Session {
             Step::Listed { part, rest, ranges, ids } if self.takes_ids() && self.list.take(part, &ranges, &ids) => {
                 let mut ranges = std::mem::take(&mut self.list.ranges);
                 ranges.sort_unstable();
-                // Else a few of them could stand for the same ids again and again.
+                // Reject overlapping ranges, or a short list could make this node enumerate the same ids many times.
                 if ranges.is_sorted_by(|one, next| one.ends().end() < next.ends().start()) {
                     self.listed(peer, &ranges, rest, cx);
                 }
@@ -189,11 +189,11 @@ impl Session {
         self.mine && matches!(self.stage, Stage::Records) && self.outgoing.is_none()
     }
 
-    /// The beginner compares parts, and begins to look for what differs in them.
+    /// Initiator: compares the buckets and starts searching those that differ.
     fn compare(&mut self, peer: NodeId, theirs: Option<&Buckets>, told: Numbers, cx: &mut Context<'_>) {
         let Stage::Reply(_, at_beginning) = &self.stage else { return };
         let theirs = theirs.unwrap_or(at_beginning);
-        // As it is now: what has come since the beginning counts too.
+        // Compare with the current set, so that records received since the start count too.
         let found = theirs.differing(cx.holdings);
         self.told = told;
         self.search(peer, Descent::new(&found, cx.holdings), cx);
@@ -203,7 +203,7 @@ impl Session {
         }
     }
 
-    /// The beginner goes on to look for what differs.
+    /// Initiator: continues the search with the peer's probes.
     fn descend(&mut self, peer: NodeId, probes: &[Probe], rest: bool, cx: &mut Context<'_>) {
         if let Stage::Descent(mut descent) = std::mem::replace(&mut self.stage, Stage::Records) {
             descent.go_on(probes, rest, cx.holdings);
@@ -211,7 +211,7 @@ impl Session {
         }
     }
 
-    /// The beginner asks for what differs in more detail, or lists what it holds of it.
+    /// Initiator: sends the next probes, or lists its ids in the differing ranges.
     fn search(&mut self, peer: NodeId, descent: Descent, cx: &mut Context<'_>) {
         let probes = descent.probes(cx.holdings);
         if !probes.is_empty() {
@@ -222,7 +222,7 @@ impl Session {
         self.stage = Stage::Records;
         let (frames, rest) = descent.list(cx.holdings);
         self.rest = rest;
-        // Every version understands a list of the parts that were compared first.
+        // Every version understands `Ids`, so use it if only whole buckets are listed.
         let ranges: Vec<Range> = frames.iter().flat_map(|frame| frame.ranges.iter().copied()).collect();
         if let Some(mask) = Mask::of(&ranges) {
             let ids: Vec<RecordId> = frames.into_iter().flat_map(|frame| frame.ids).collect();
@@ -236,7 +236,7 @@ impl Session {
         }
     }
 
-    /// The answerer tells in which parts of what is probed it differs, and gives the sums of theirs.
+    /// Responder: finds the probed subranges that differ, and replies with their subrange sums.
     fn probed(&mut self, peer: NodeId, probes: &[Probe], cx: &mut Context<'_>) {
         self.stage = Stage::Probed;
         if let Some(watch) = &mut self.watch {
@@ -249,7 +249,8 @@ impl Session {
         self.say(peer, Step::Probes { rest, probes }, cx);
     }
 
-    /// The answerer has the list: says what it wants and sends what the beginner lacks.
+    /// Responder: given the complete id list, requests the records that it lacks and sends those that the initiator
+    /// lacks.
     fn listed(&mut self, peer: NodeId, ranges: &[Range], rest: bool, cx: &mut Context<'_>) {
         let theirs = std::mem::take(&mut self.list.ids);
         self.rest = rest;
@@ -278,8 +279,10 @@ impl Session {
         }
     }
 
-    /// Starts to send records; `seen`: others went while it was compared. The answerer sends at least one part, since the beginner does not know how many; the
-    /// beginner none if none is wanted, since the answerer knows.
+    /// Starts sending records. `saw_removal` is set if records were removed during the comparison.
+    ///
+    /// The responder always sends at least one part, because the initiator does not know how many to expect. The
+    /// initiator sends nothing if nothing is wanted, because the responder knows that.
     fn send_records(&mut self, peer: NodeId, ids: &BTreeSet<RecordId>, seen: bool, cx: &mut Context<'_>) {
         if self.mine && ids.is_empty() {
             self.outgoing = Some(Outgoing::default());
@@ -320,7 +323,7 @@ impl Session {
     }
 }
 
-/// Numbers the messages of a list; there is at least one.
+/// Numbers the frames of a list. An empty list yields one empty frame.
 fn parts<T: Default>(mut frames: Vec<T>) -> impl Iterator<Item = (Part, T)> {
     if frames.is_empty() {
         frames.push(T::default());

@@ -1,4 +1,4 @@
-//! What an exchange carries in parts: lists of ids that come in, records that come in and go out.
+//! Multi-part transfers in a session: incoming id lists, and incoming and outgoing records.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -7,14 +7,14 @@ use crate::store::{Range, RecordId};
 
 use super::message::{FRAME_BYTES, FRAME_RECORDS, Part, Records, Step};
 
-/// The most ids that one exchange lists; if more differ, another follows.
+/// Maximum number of ids listed in one session. If more differ, another session follows.
 pub(super) const MOST_IDS: usize = 128 << 10;
-/// The most messages of one list: each but the last is half full at least, of ids or of ranges.
+/// Maximum number of frames in one list. Every frame but the last is at least half full of ids or ranges.
 const MOST_FRAMES: u32 = 48;
-/// How many parts of records are on their way at a time.
+/// Maximum number of unacknowledged `Records` parts.
 const IN_FLIGHT: usize = 4;
 
-/// Which parts have come.
+/// Tracks which parts of a transfer have arrived.
 #[derive(Debug, Default)]
 pub(super) struct Parts {
     come: BTreeSet<u32>,
@@ -22,7 +22,7 @@ pub(super) struct Parts {
 }
 
 impl Parts {
-    /// Notes a part. Returns whether all have come, `None` if this one came before or cannot be.
+    /// Records a part. Returns whether the transfer is complete, or `None` if the part is a duplicate or invalid.
     pub fn take(&mut self, part: Part, most: u32) -> Option<bool> {
         let beyond = self.last.is_some_and(|last| part.number > last || part.last && part.number != last);
         let early = part.last && self.come.last().is_some_and(|come| *come > part.number);
@@ -36,7 +36,7 @@ impl Parts {
     }
 }
 
-/// A list of ids that comes in parts.
+/// An id list that arrives in parts.
 #[derive(Debug, Default)]
 pub(super) struct List {
     parts: Parts,
@@ -45,8 +45,8 @@ pub(super) struct List {
 }
 
 impl List {
-    /// Takes a part: all ids of some ranges, or some ids of ranges known otherwise. Returns whether the list is complete
-    /// now.
+    /// Adds a part: either all ids of `ranges`, or some ids of ranges that are given elsewhere. Returns whether the
+    /// list is now complete.
     pub fn take(&mut self, part: Part, ranges: &[Range], ids: &[RecordId]) -> bool {
         if self.ids.len() + ids.len() > MOST_IDS {
             return false;
@@ -60,35 +60,35 @@ impl List {
     }
 }
 
-/// Records that are sent.
+/// The records that are being sent.
 #[derive(Debug, Default)]
 pub(super) struct Outgoing {
     queue: VecDeque<Arc<[u8]>>,
-    /// Whether some are not held any more.
+    /// Whether some of the wanted records are no longer held.
     gone: bool,
     in_flight: BTreeSet<u32>,
     next: u32,
-    /// Whether the last part is not sent yet.
+    /// Whether the last part has yet to be sent.
     unfinished: bool,
 }
 
 impl Outgoing {
-    /// Sends records; `gone`: some that were wanted are not held any more. There is at least one part.
+    /// Starts a transfer of at least one part. `gone` is set if some of the wanted records are no longer held.
     pub fn new(records: Vec<Arc<[u8]>>, gone: bool) -> Self {
         Self { queue: records.into(), gone, unfinished: true, ..Self::default() }
     }
 
-    /// Tells whether all has been sent and has come.
+    /// Returns whether all parts have been sent and acknowledged.
     pub fn is_done(&self) -> bool {
         !self.unfinished && self.in_flight.is_empty()
     }
 
-    /// Notes that a part has come.
+    /// Records the acknowledgement of a part.
     pub fn acked(&mut self, number: u32) {
         self.in_flight.remove(&number);
     }
 
-    /// Returns the next part, if it may go now.
+    /// Returns the next part, unless the transfer is finished or too many parts are in flight.
     pub fn next(&mut self) -> Option<Step> {
         if !self.unfinished || self.in_flight.len() == IN_FLIGHT {
             return None;

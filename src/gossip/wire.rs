@@ -1,4 +1,4 @@
-//! The wire form of what has none of its own.
+//! CBOR codecs for the types in gossip messages that have no encoding of their own.
 
 use minicbor::decode::Error as Bad;
 use minicbor::{Decoder, Encoder};
@@ -8,20 +8,20 @@ use crate::ids::NodeId;
 use super::Numbers;
 use super::message::Malformed;
 
-/// The most origins that numbers are told of.
+/// Maximum number of origins in a version vector.
 const MOST_NUMBERS: u64 = 64;
 
-/// Returns the wire form of numbers.
+/// Encodes a version vector.
 pub fn numbers_to_bytes(told: &Numbers) -> Vec<u8> {
     let mut encoder = Encoder::new(Vec::new());
-    numbers::encode(told, &mut encoder, &mut ()).expect("a vector takes any number of bytes");
+    numbers::encode(told, &mut encoder, &mut ()).expect("writing to a Vec cannot fail");
     encoder.into_writer()
 }
 
-/// Reads the wire form of numbers.
+/// Decodes a version vector.
 ///
 /// # Errors
-/// [`Malformed`] says what is wrong.
+/// [`Malformed`] if the bytes are invalid or list too many origins.
 pub fn numbers_of_bytes(bytes: &[u8]) -> Result<Numbers, Malformed> {
     numbers::decode(&mut Decoder::new(bytes), &mut ()).map_err(|e| Malformed(e.to_string()))
 }
@@ -89,7 +89,7 @@ pub(super) mod origin {
     }
 }
 
-/// All ids as one string of bytes.
+/// Ids, concatenated into one byte string.
 pub(super) mod ids {
     use minicbor::decode::Error as Bad;
     use minicbor::encode::{Error, Write};
@@ -115,7 +115,7 @@ pub(super) mod ids {
     }
 }
 
-/// All ranges as one string of bytes: of each its digits and how many there are.
+/// Ranges, concatenated into one byte string. Each is its prefix followed by its depth.
 pub(super) mod ranges {
     use minicbor::decode::Error as Bad;
     use minicbor::encode::{Error, Write};
@@ -152,7 +152,7 @@ pub(super) mod ranges {
     }
 }
 
-/// All probes as one string of bytes: of each its range and its parts' sums.
+/// Probes, concatenated into one byte string. Each is its range followed by its subrange sums.
 pub(super) mod probes {
     use minicbor::decode::Error as Bad;
     use minicbor::encode::{Error, Write};
@@ -195,7 +195,7 @@ pub(super) mod probes {
     }
 }
 
-/// A list of strings of bytes.
+/// Records, as an array of byte strings.
 pub(super) mod records {
     use std::sync::Arc;
 

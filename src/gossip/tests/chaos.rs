@@ -1,4 +1,5 @@
-//! Chance: loss, delay, repetition, reorder, cuts and restarts; then all heals and all must agree.
+//! Randomized faults: loss, delay, duplication, reordering, partitions and restarts. After healing, all nodes must
+//! converge.
 
 use rand::RngExt;
 
@@ -41,7 +42,7 @@ fn storm(seed: u64) -> (World, Faults) {
     (world, faults)
 }
 
-/// What a node has of all origins that have told something in their present run.
+/// Returns a node's version vector, without the origins that have sent nothing in their current run.
 fn numbers(world: &World, at: usize) -> Numbers {
     let numbers = world.nodes[at].gossip.numbers().iter();
     numbers.filter(|(_, (_, number))| *number > 0).map(|(node, number)| (*node, *number)).collect()
@@ -55,7 +56,7 @@ fn all_agree_after_a_storm() {
         for (a, b) in world.pairs() {
             world.connect(a, b);
         }
-        // Still bad weather.
+        // The links are still lossy.
         let took = world.settle(ms(40_000));
         worst = worst.max(took);
         world.weather = FAIR;

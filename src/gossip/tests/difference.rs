@@ -1,16 +1,16 @@
-//! What an exchange costs: what differs, not what is held.
+//! The cost of anti-entropy depends on the size of the difference, not of the store.
 
 use proptest::prelude::*;
 
 use super::world::*;
 use crate::gossip::*;
 
-/// Records that nobody ever sends: nothing but their number, where the signature is.
+/// Returns fake records that are never sent. Only a number in the signature bytes distinguishes them.
 fn stand_ins(count: u32) -> impl Iterator<Item = Arc<[u8]>> {
     (0..count).map(|n| [[7; 64].as_slice(), &n.to_be_bytes()].concat().into())
 }
 
-/// Two nodes that hold the same so many records, connected.
+/// Returns two connected nodes that hold the same `count` records.
 fn two_that_hold(count: u32) -> World {
     let mut world = World::new(2, 1);
     for node in &mut world.nodes {
@@ -24,7 +24,7 @@ fn two_that_hold(count: u32) -> World {
 
 #[test]
 fn ten_differences_in_100_000_objects_are_found_in_a_few_rounds_and_50_kilobytes() {
-    // Three records each: what is asked, where it runs, how it is.
+    // Three records per object: intent, binding and status.
     let mut world = two_that_hold(300_000);
     for n in 0..10 {
         world.write(n % 2, 1, 1_000);
@@ -57,7 +57,7 @@ fn many_differences_cost_a_few_hundred_bytes_each() {
     world.input(1, Input::Exchange(world.nodes[0].id));
     let took = world.settle(ms(2_000));
     let form = (world.bytes - raws) / records;
-    println!("1,000 differences in 100,000 records: {took:?}, {form} bytes a difference beside it, {:?}", world.sent);
+    println!("1,000 differences in 100,000 records: {took:?}, {form} bytes a difference in overhead, {:?}", world.sent);
     assert!(form < 500, "{form} bytes a difference, {:?}", world.sent);
 }
 
@@ -78,7 +78,7 @@ fn a_newcomer_is_given_all_without_a_search() {
 
 #[test]
 fn what_replaces_a_record_while_it_is_looked_for_is_not_missed() {
-    // Between each two messages of an exchange.
+    // Replace the record between each pair of messages in turn.
     for pause in 0..8 {
         let mut world = two_that_hold(5_000);
         let old = world.write(1, 60, 10)[59].id();
@@ -114,23 +114,23 @@ fn a_record_that_is_refused_makes_no_difference() {
     assert_eq!(exchange(&mut world, 0), quiet);
     assert_eq!(exchange(&mut world, 1), quiet);
     assert!(!world.nodes[1].held.has(&bad));
-    // Others are exchanged as ever, and it is neither asked for nor missed.
+    // Other records sync as usual, and the refused one is neither requested nor missed.
     world.write(0, 200, 10);
     world.write(1, 200, 10);
     assert_eq!(exchange(&mut world, 0)["want"], 1);
     assert_eq!((exchange(&mut world, 0), world.counts()), (quiet.clone(), vec![401, 400]));
-    // It goes where it came from: it is forgotten, and both are equal again.
+    // Once the sender drops the record, the refusal is forgotten and both sides are equal again.
     world.nodes[0].held.remove(&bad);
     exchange(&mut world, 0);
     assert_eq!(exchange(&mut world, 0), quiet);
-    // A third one lacks it: who refuses it cannot give it, and is not waited for.
+    // A node that refused a record cannot send it, and a peer that lacks it does not wait for it.
     world.refuse(1, bad);
     world.nodes[0].exchanged.clear();
     exchange(&mut world, 1);
     exchange(&mut world, 0);
     assert_eq!(world.nodes[0].exchanged.len(), 2);
     assert_eq!(exchange(&mut world, 1), quiet);
-    // Taken after all, it counts once.
+    // A record that is accepted after all counts only once.
     let late = world.write(0, 1, 10);
     world.refuse(1, late[0].id());
     let now = world.now;
@@ -169,7 +169,7 @@ proptest! {
         let sets = [0, 1].map(|at: usize| world.nodes[at].held.ids().into_iter().collect::<BTreeSet<_>>());
         let mut union: BTreeSet<_> = sets[0].union(&sets[1]).copied().collect();
         world.input(beginner, Input::Exchange(world.nodes[1 - beginner].id));
-        // What both hold may go on both sides while they compare.
+        // Records that both sides hold may be removed on both during the comparison.
         for (at, n) in gone.iter().filter(|_| common > 0) {
             world.run(ms(1));
             let id = RecordId::of(&stand_ins(common).nth((n % common) as usize).unwrap());

@@ -1,4 +1,4 @@
-//! Bytes that are no message, and messages that no honest peer sends.
+//! Malformed messages, and messages that no honest peer sends.
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -7,7 +7,7 @@ use super::world::*;
 use crate::gossip::message::{FRAME_BYTES, FRAME_RECORDS};
 use crate::gossip::*;
 
-/// One of each message that two nodes say to each other while they differ.
+/// Returns a sample of each kind of message that two differing nodes exchange.
 fn messages() -> Vec<Message> {
     let mut world = World::new(2, 3);
     world.write(0, 3, 30);
@@ -130,7 +130,7 @@ fn messages_that_are_too_large_are_refused() {
     assert!(of(FRAME_RECORDS + 1, &raw).is_err());
     let large: Arc<[u8]> = vec![0; FRAME_BYTES].into();
     assert!(of(2, &large).is_err());
-    assert!(of(1, &large).is_ok(), "one record may be larger; this one is not signed and left out");
+    assert!(of(1, &large).is_ok(), "one record may be larger; this one is unsigned and dropped");
     assert!(Message::of_bytes(&vec![0; 6 << 20]).is_err());
     let many: Numbers = (0..65).map(|n| (NodeId([n; 32]), (1, 1))).collect();
     assert!(numbers_of_bytes(&numbers_to_bytes(&many)).is_err());
@@ -154,7 +154,7 @@ fn absurd_counts_are_refused_by_name() {
     let ids = |count| Step::Want { part, ids: vec![RecordId([0; 16]); count] };
     assert_eq!(refusal(ids(16_384)), "read");
     assert!(refusal(ids(16_385)).contains("16385 ids are listed, at most 16384 may be"));
-    // A range with digits that no id has.
+    // A range that is deeper than the maximum.
     let mut bytes = Message::Exchange { session, step: ranges(1) }.to_bytes();
     let depth = bytes.windows(9).position(|bytes| bytes == [0; 9]).unwrap() + 8;
     bytes[depth] = 17;

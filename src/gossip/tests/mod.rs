@@ -1,4 +1,4 @@
-//! Tests of gossip by stories and by chance, over toy holdings of real, signed records.
+//! Scenario and randomized tests of gossip, using simple record sets with real signed records.
 
 mod chaos;
 mod difference;

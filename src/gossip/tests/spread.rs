@@ -1,7 +1,7 @@
-//! How long a write takes to all members of a large cluster: batches, passed on, and pulls of what chance left out.
+//! Measures how long a write takes to reach all members of a large cluster, through forwarded batches and pulls.
 //!
-//! Links of 1 to 20 ms, one message in a hundred lost, 100 Mbit/s a member upwards, 5 ms for a disk. Members tell their
-//! numbers to eight others every 0.4 s. Exchanges find nothing: they take no part.
+//! Links have 1 to 20 ms of latency and 1% loss. Each member has a 100 Mbit/s uplink and a disk with 5 ms of latency,
+//! and sends its version vector to eight others every 0.4 s. Anti-entropy is stubbed out.
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -24,7 +24,7 @@ struct Member {
     id: NodeId,
     gossip: Gossip,
     held: Held,
-    /// Until when its uplink is taken.
+    /// The time until which the member's uplink is busy.
     busy: Mono,
 }
 
@@ -36,7 +36,7 @@ struct Cluster {
     serial: u64,
     random: StdRng,
     writes: BTreeMap<RecordId, (Mono, Verified)>,
-    /// How long after its publication a record was on a disk, the last of all members' counted.
+    /// For each record, the time from its publication until the last member had it on disk.
     slowest: BTreeMap<RecordId, Duration>,
     shown: usize,
     sent: usize,
@@ -74,7 +74,7 @@ impl Cluster {
                 cluster.input(at, Input::Connected(*id));
             }
         }
-        // Until all have compared.
+        // Run until all initial sessions are done.
         cluster.run(TICK * u32::try_from(count / 4 + 5).unwrap());
         cluster
     }
@@ -128,13 +128,13 @@ impl Cluster {
         }
     }
 
-    /// How long a link is, the same in both directions and at all times.
+    /// Returns a link's latency, which is constant and the same in both directions.
     fn link(&self, one: usize, other: usize) -> Duration {
         let hash = (one.min(other) * 7_919 + one.max(other) * 104_729) as u64 % 19_000;
         Duration::from_micros(1_000 + hash)
     }
 
-    /// What the other side reads; signatures are not checked a thousand times over.
+    /// Returns the message as the recipient decodes it, without verifying each signature a thousand times.
     fn read(&self, message: Message) -> Message {
         let Message::Batches { origin, mut batches } = message else { return message };
         for batch in &mut batches {
@@ -178,7 +178,7 @@ impl Cluster {
         self.ticks += 1;
         for at in 0..self.members.len() {
             self.input(at, Input::Tick);
-            // Each at a time of its own, every fourth tick.
+            // Every fourth tick, staggered by member.
             for _ in 0..if (self.ticks + at as u64).is_multiple_of(4) { 8 } else { 0 } {
                 let to = self.random.random_range(0..self.members.len());
                 if to != at && !self.random.random_ratio(1, 100) {
@@ -206,7 +206,7 @@ impl Cluster {
         self.input(at, Input::Publish(records));
     }
 
-    /// Runs until everything is everywhere; says how long each write took.
+    /// Runs until every member has every record, and returns the sorted latencies.
     fn times(&mut self) -> Vec<Duration> {
         while self.shown < self.writes.len() * (self.members.len() - 1) {
             self.run(ms(10));
@@ -217,7 +217,7 @@ impl Cluster {
     }
 }
 
-/// Writes one by one, each somewhere else, and then many at once. Returns p99 of either.
+/// Writes single records on different members, then a burst on one. Returns the p99 latency of each phase.
 fn spread(count: usize, writes: usize, burst: usize) -> (Duration, Duration) {
     let mut cluster = Cluster::new(count, 1);
     for n in 0..writes {

@@ -1,4 +1,4 @@
-//! What gossip does, one story at a time.
+//! Scenario tests of broadcast, pulls and anti-entropy.
 
 use super::world::*;
 use crate::gossip::*;
@@ -54,7 +54,7 @@ fn a_lost_batch_is_pulled_within_a_second() {
     world.swallow = |_, _, _| false;
     let took = world.settle(ms(1_000));
     println!("a lost batch: {took:?}");
-    // In the middle of others.
+    // Lose a batch that is followed by another one.
     world.swallow = |_, to, message| to == 2 && matches!(message, Message::Batches { .. });
     world.publish(0, 1, 100);
     world.swallow = |_, _, _| false;
@@ -100,7 +100,7 @@ fn what_nobody_keeps_any_more_is_exchanged() {
     world.run(ms(12_000));
     world.sent.clear();
     world.run(ms(2_000));
-    assert_eq!(world.count("pull"), 0, "all is known to be known");
+    assert_eq!(world.count("pull"), 0, "the version vector has caught up");
 }
 
 #[test]
@@ -185,7 +185,7 @@ fn of_two_that_begin_at_once_neither_waits_for_what_the_other_gave_up() {
 fn an_exchange_asked_for_before_the_connection_begins_with_it() {
     let mut world = World::new(2, 1);
     world.write(0, 1, 100);
-    // The larger one, which does not begin by itself; and the smaller one's words are lost.
+    // The request is on the larger node, which does not initiate by itself. The smaller node's `Begin` is lost.
     world.input(1, Input::Exchange(world.nodes[0].id));
     world.run(ms(500));
     assert_eq!(world.count("begin"), 0);
@@ -287,13 +287,13 @@ fn a_wanted_record_that_is_gone_makes_for_another_exchange() {
     let mut world = World::new(2, 1);
     world.write(0, 3, 100);
     world.connect(0, 1);
-    // Begin, Reply, Ids are on their way; then a register is replaced.
+    // `Begin`, `Reply` and `Ids` have been sent. Now a register's record is replaced.
     world.run(ms(2));
     let gone = world.nodes[0].held.ids()[0];
     world.nodes[0].held.remove(&gone);
     world.write(0, 1, 100);
     world.run(ms(20));
-    assert_eq!(world.nodes[1].exchanged, [], "what the peer held is not all here");
+    assert_eq!(world.nodes[1].exchanged, [], "the session is incomplete");
     world.run(ms(300));
     assert_eq!(world.nodes[1].exchanged.len(), 1);
     assert!(world.agree());
@@ -307,7 +307,7 @@ fn a_quiet_flock_compares_fingerprints_and_no_more() {
     (world.sent, world.bytes) = (BTreeMap::new(), 0);
     world.run(ms(600_000));
     let rounds = world.count("begin");
-    // Each of three every 15 to 30 s.
+    // Each of the three nodes initiates a session every 15 to 30 s.
     assert!((60..=120).contains(&rounds), "{:?}", world.sent);
     assert_eq!(world.sent, [("begin", rounds), ("reply", rounds), ("ids", rounds)].into());
     println!("idle: {} bytes a second a node, numbers in probes included", world.bytes / 600 / 3);
@@ -321,7 +321,7 @@ fn an_exchange_vouches_only_for_what_can_be_durable() {
     world.run(ms(1_000));
     world.publish(0, 1, 100);
     world.run(ms(10));
-    // What 1 was told is on its way to its disk: not among its holdings yet.
+    // The batch that node 1 received is not durable yet, so it is not in its record set.
     let held = std::mem::take(&mut world.nodes[1].held);
     world.connect(1, 2);
     world.run(ms(100));
@@ -345,7 +345,7 @@ fn what_is_not_signed_rightly_is_left_out_and_not_passed_on() {
     let node = &mut world.nodes[1];
     let outputs = node.gossip.handle(world.now, input, &held);
     assert!(matches!(&outputs[..], [Output::Deliver { records, .. }] if records.len() == 1));
-    assert_eq!(node.gossip.numbers()[&origin.node], (1, 1), "it has come, and is not asked for again");
+    assert_eq!(node.gossip.numbers()[&origin.node], (1, 1), "the batch counts as received and is not pulled again");
     let pull = Input::Received { from: origin.node, message: Message::Pull { origin, numbers: vec![1] } };
     let answer = node.gossip.handle(world.now, pull, &held);
     assert!(matches!(&answer[..], [Output::Send { message: Message::Lacking { .. }, .. }]));
@@ -377,5 +377,5 @@ fn frames_of_strangers_and_of_other_exchanges_do_nothing() {
     world.now = world.now + ms(5_000);
     assert!(world.nodes[1].gossip.handle(world.now, Input::Tick, &held).len() <= 1);
     let late = world.nodes[1].gossip.handle(world.now + ms(5_000), member, &held);
-    assert!(late.is_empty(), "one that was begun before is late: {late:?}");
+    assert!(late.is_empty(), "a replayed session is stale: {late:?}");
 }

@@ -1,7 +1,7 @@
-//! The fuzz targets: every decoder of what peers, disks and clients of the API give, as a function of bytes.
+//! Fuzz targets: each decoder of input from peers, disks and API clients, wrapped as a function of bytes.
 //!
-//! `tests/fuzz` gives each of them to libFuzzer, `tests/hostile` replays their corpora as ordinary tests. A target may do
-//! what it likes with the bytes but panic, hang, or take memory out of proportion.
+//! `tests/fuzz` runs them under libFuzzer, and `tests/hostile` replays their corpora as ordinary tests. A target must
+//! not panic, hang, or allocate memory out of proportion to its input.
 
 use serde_json::{Value, json};
 
@@ -16,10 +16,10 @@ use crate::object::{Key, Kind, Quantity, Selector, kinds};
 use crate::trust::{Member, Token, User};
 use crate::{election, gossip, membership, store};
 
-/// Reads bytes; must not panic.
+/// A fuzz target. It must not panic on any input.
 pub type Target = fn(&[u8]);
 
-/// Every target, by the name of its corpus.
+/// All targets, by corpus name.
 pub const TARGETS: [(&str, Target); 23] = [
     ("frame", frame),
     ("gossip", |bytes| again(gossip::Message::of_bytes(bytes).ok(), gossip::Message::to_bytes)),
@@ -51,16 +51,16 @@ pub const TARGETS: [(&str, Target); 23] = [
     ("round", crate::copies::fuzz),
 ];
 
-/// Runs a target.
+/// Runs the target with the given name.
 ///
 /// # Panics
-/// If there is none of that name, or the target finds something.
+/// If there is no such target, or the target finds a bug.
 pub fn run(target: &str, bytes: &[u8]) {
-    let (_, run) = TARGETS.iter().find(|(name, _)| *name == target).expect("a target of that name");
+    let (_, run) = TARGETS.iter().find(|(name, _)| *name == target).expect("unknown fuzz target");
     run(bytes);
 }
 
-/// What was read can be written, and that be read again.
+/// Checks that a decoded message can be encoded again.
 fn again<T>(message: Option<T>, to_bytes: impl Fn(&T) -> Vec<u8>) {
     drop(message.map(|message| to_bytes(&message)));
 }
@@ -73,7 +73,7 @@ fn frame(bytes: &[u8]) {
     }
 }
 
-/// A segment of the log, as it is and behind the mark that begins one.
+/// Opens the bytes as a WAL segment, both with and without the segment's magic prefix.
 fn log(bytes: &[u8]) {
     for bytes in [bytes.to_vec(), [b"SKEINLG1", bytes].concat()] {
         let mut files = MemoryFiles::default();
@@ -84,7 +84,7 @@ fn log(bytes: &[u8]) {
     }
 }
 
-/// One of the small files, its checksum made right: the first byte says which.
+/// Reads the bytes as a checksummed file with a valid checksum. The first byte selects the file.
 fn sealed_file(bytes: &[u8]) {
     let Some((which, body)) = bytes.split_first() else { return };
     let name = [identity::IDENTITY, identity::VOTE, identity::REGISTERS, identity::JOINING][usize::from(which % 4)];
@@ -99,7 +99,7 @@ fn sealed_file(bytes: &[u8]) {
     }
 }
 
-/// A body of a POST, for a kind that the first byte picks.
+/// Parses the bytes as the body of a POST. The first byte selects the kind.
 fn create(bytes: &[u8], media: &str) {
     let Some((which, body)) = bytes.split_first() else { return };
     let kind = kinds::KINDS[usize::from(*which) % kinds::KINDS.len()];
@@ -111,7 +111,8 @@ fn create(bytes: &[u8], media: &str) {
     }
 }
 
-/// A body of protobuf of a POST, and a message that is put into such a body, so that a fuzzer need not guess the envelope.
+/// Parses the bytes as a protobuf POST body, and again wrapped in a valid envelope so that the fuzzer need not guess
+/// one.
 fn message(bytes: &[u8]) {
     create(bytes, protobuf::MEDIA_TYPE);
     let Some((which, message)) = bytes.split_first() else { return };
@@ -121,7 +122,7 @@ fn message(bytes: &[u8]) {
     create(&body, protobuf::MEDIA_TYPE);
 }
 
-/// A body of a PATCH of one of four forms, on a Deployment.
+/// Applies the bytes to a Deployment as a PATCH body. The first byte selects one of the four patch types.
 fn patch(bytes: &[u8]) {
     let Some((which, body)) = bytes.split_first() else { return };
     let form = [PatchType::Json, PatchType::Merge, PatchType::Strategic][usize::from(which % 3)];
@@ -152,11 +153,11 @@ fn deployment() -> Value {
 fn quantity(bytes: &[u8]) {
     if let Ok(quantity) = String::from_utf8_lossy(bytes).parse::<Quantity>() {
         let again = quantity.to_string().parse::<Quantity>();
-        assert!(again.is_ok(), "what was read is written so that it can be read");
+        assert!(again.is_ok(), "a parsed quantity round-trips");
     }
 }
 
-/// An expression about a Deployment, computed as far as its steps go.
+/// Evaluates the bytes as a CEL expression on a Deployment, within a step budget.
 fn expression(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     if let Ok(program) = Program::compile(&text, &[("self", Shape::Any)], None) {

@@ -1,4 +1,4 @@
-//! The fuzz targets' corpora, replayed. `UPDATE=1 cargo test --test hostile corpora` writes the seeds anew.
+//! Replays the corpora of the fuzz targets. `UPDATE=1 cargo test --test hostile corpora` regenerates the seeds.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -30,10 +30,10 @@ fn every_target_takes_its_corpus() {
     assert_eq!(counted.len(), TARGETS.len(), "every target has seeds");
 }
 
-/// Gives every target mutants of its corpus, each made of one or two of its inputs: what a fuzzer does that cannot see
-/// which way they take. Run by others in a process of its own.
+/// Feeds each target mutants built from one or two of its corpus inputs, like a fuzzer without coverage feedback. Other
+/// tests run this in a separate process.
 #[test]
-#[ignore = "run by others in a process of its own"]
+#[ignore = "run by other tests in a separate process"]
 fn child() {
     let each = crate::frames();
     for (n, (target, _)) in TARGETS.iter().enumerate() {
@@ -96,7 +96,7 @@ fn seeds_are_as_committed_or_are_written() {
         let folder = corpus(target);
         fs::create_dir_all(&folder).unwrap();
         for (n, seed) in seeds.into_iter().enumerate() {
-            assert!(target != "journal" || skein::disk::registry::fuzz(&seed) > 0, "a journal that is read");
+            assert!(target != "journal" || skein::disk::registry::fuzz(&seed) > 0, "the journal seed is readable");
             fs::write(folder.join(format!("seed{n:02}")), seed).unwrap();
         }
     }
@@ -108,7 +108,7 @@ fn seeds() -> Vec<(&'static str, Vec<Vec<u8>>)> {
         let body = |record: &&Vec<u8>| skein::store::record::Record::read(&record[..]).unwrap().body;
         let wanted = |record: &&Vec<u8>| {
             let name = format!("{:?}", body(record));
-            name.starts_with(["Change", "Register", "Told", "Mark", "Event"][kind])
+            name.starts_with(["Change", "Register", "ClientStatus", "Mark", "Event"][kind])
         };
         records.iter().filter(wanted).take(3).cloned().collect::<Vec<_>>()
     };
@@ -192,7 +192,8 @@ const PATCHES: &[&str] = &[
     "\u{2}{\"metadata\":{\"$deleteFromPrimitiveList/finalizers\":[\"a.b/c\"],\"$retainKeys\":[\"name\"]}}",
 ];
 
-/// The saves of a journal of registers, one edit each: which key, how much of head and tail stays, what is between.
+/// Encodes a register journal with one edit per save: the key, the lengths of the kept head and tail, and the bytes in
+/// between.
 fn journal(saves: &[(&str, u64, u64, &str)]) -> Vec<u8> {
     let save = |(key, head, tail, middle): &(&str, u64, u64, &str)| {
         let mut e = Encoder::new(Vec::new());
@@ -206,7 +207,7 @@ fn journal(saves: &[(&str, u64, u64, &str)]) -> Vec<u8> {
     saves.iter().flat_map(save).collect()
 }
 
-/// The gossip message in a frame.
+/// Extracts the gossip message from a frame.
 fn inner(frame: &[u8]) -> Vec<u8> {
     match &decode_on(Lane::Bulk, frame).unwrap()[..] {
         [Message::Gossip(message)] => message.to_bytes(),

@@ -1,4 +1,4 @@
-//! Records, chunks and frames put together byte by byte, as no writer of ours would.
+//! Builds records, chunks and frames byte by byte, in ways that Skein's own writers never would.
 
 use minicbor::Encoder;
 use skein::store::fuzzing;
@@ -8,17 +8,17 @@ use crate::member::{MAD, id, key};
 
 const SIGNATURE: usize = 64;
 
-/// A record without its signature.
+/// Returns a record without its signature.
 pub fn envelope(record: &[u8]) -> &[u8] {
     &record[..record.len() - SIGNATURE]
 }
 
-/// Signs an envelope as the mad member.
+/// Signs an envelope as the faulty member.
 pub fn sign(envelope: &[u8]) -> Vec<u8> {
     fuzzing::sign(envelope, &key(MAD))
 }
 
-/// Returns the change chunk in a record, if it is a change's.
+/// Returns the chunk of a change record, or `None` for other records.
 pub fn chunk(record: &[u8]) -> Option<&[u8]> {
     match Record::read(record).ok()?.body {
         Body::Change { chunk, .. } => Some(&record[chunk]),
@@ -26,12 +26,12 @@ pub fn chunk(record: &[u8]) -> Option<&[u8]> {
     }
 }
 
-/// Puts another chunk into a change's record and signs it.
+/// Replaces the chunk in a change record and signs the result.
 pub fn with_chunk(record: &[u8], other: &[u8]) -> Vec<u8> {
     let chunk = chunk(record).unwrap();
     let at = chunk.as_ptr() as usize - record.as_ptr() as usize;
     let envelope = envelope(record);
-    // The chunk is the last field of the body, and the body the last of the envelope: lengths go before each.
+    // The chunk is in the body, which is the envelope's last field. Both have a length prefix that must be updated.
     let (before, behind) = (&envelope[..at - head(chunk.len()).len()], &envelope[at + chunk.len()..]);
     let begins = |body_at: &usize| {
         let head = head(envelope.len() - body_at);
@@ -43,14 +43,14 @@ pub fn with_chunk(record: &[u8], other: &[u8]) -> Vec<u8> {
     sign(&[prefix, &head(body.len()), &body].concat())
 }
 
-/// What goes before so many bytes in CBOR.
+/// Returns the CBOR header for a byte string of this length.
 fn head(length: usize) -> Vec<u8> {
     let mut encoder = Encoder::new(Vec::new());
     encoder.bytes_len(length as u64).unwrap();
     encoder.into_writer()
 }
 
-/// A record of any kind and body, signed by the mad member.
+/// Builds a record with any kind and body, signed by the faulty member.
 pub fn record(seq: u64, kind: u8, body: &[u8]) -> Vec<u8> {
     let mut e = Encoder::new(Vec::new());
     e.map(7).unwrap().u8(0).unwrap().u8(1).unwrap().u8(1).unwrap().bytes(&id(MAD).0).unwrap();
@@ -59,7 +59,7 @@ pub fn record(seq: u64, kind: u8, body: &[u8]) -> Vec<u8> {
     sign(&e.into_writer())
 }
 
-/// The first change of a made-up ConfigMap.
+/// Builds the first change of a made-up ConfigMap.
 pub fn birth(seq: u64, uid: [u8; 16], name: &str, chunk: &[u8]) -> Vec<u8> {
     let mut e = Encoder::new(Vec::new());
     e.map(4).unwrap().u8(0).unwrap().bytes(&uid).unwrap();
@@ -70,7 +70,7 @@ pub fn birth(seq: u64, uid: [u8; 16], name: &str, chunk: &[u8]) -> Vec<u8> {
     record(seq, 1, &e.into_writer())
 }
 
-/// A frame of messages: kinds and bytes.
+/// Builds a frame from messages, each given as its kind and bytes.
 pub fn frame(messages: &[(u8, Vec<u8>)]) -> Vec<u8> {
     let mut e = Encoder::new(vec![1]);
     e.array(messages.len() as u64).unwrap();
@@ -80,7 +80,7 @@ pub fn frame(messages: &[(u8, Vec<u8>)]) -> Vec<u8> {
     e.into_writer()
 }
 
-/// A frame that carries records in a batch of the mad member's.
+/// Builds a frame with one gossip batch from the faulty member.
 pub fn batch(number: u64, records: &[Vec<u8>]) -> Vec<u8> {
     let mut e = Encoder::new(Vec::new());
     e.array(2).unwrap().u8(0).unwrap().array(2).unwrap();
@@ -92,7 +92,7 @@ pub fn batch(number: u64, records: &[Vec<u8>]) -> Vec<u8> {
     frame(&[(3, e.into_writer())])
 }
 
-/// LEB128.
+/// Encodes an unsigned LEB128 number.
 pub fn leb(mut number: u64) -> Vec<u8> {
     let mut bytes = Vec::new();
     while number > 0x7f {
@@ -103,7 +103,7 @@ pub fn leb(mut number: u64) -> Vec<u8> {
     bytes
 }
 
-/// LEB128 of a positive number, two's complement.
+/// Encodes a positive number as signed LEB128.
 pub fn signed_leb(number: u64) -> Vec<u8> {
     let mut bytes = leb(number);
     if bytes.last().unwrap() & 0x40 != 0 {
@@ -113,7 +113,7 @@ pub fn signed_leb(number: u64) -> Vec<u8> {
     bytes
 }
 
-/// A chunk's body: no parents; `head` is sequence number and first operation.
+/// Builds a chunk body without parents. `head` is the sequence number and the first operation number.
 pub fn body(actor: &[u8], head: [u64; 2], columns: &[(u8, Vec<u8>)]) -> Vec<u8> {
     let mut body = vec![0];
     body.extend(leb(actor.len() as u64));

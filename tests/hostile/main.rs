@@ -1,10 +1,11 @@
-//! Hostile bytes: what a buggy or hostile member, a broken disk or a bad client may give, through the real receive path.
+//! Hostile-input tests: feeds the real receive path what a buggy or malicious member, a broken disk or a bad client may
+//! send.
 //!
-//! `mutants` are frames of a member that writes well, mutated before they are signed; `named` is every input that was
-//! ever found to do harm; `corpora` replays what fuzzing has found. All but the corpora run in a process of their own
-//! whose memory is bounded, so that an exit, a hang or a hoard is seen.
+//! `mutants` mutates a well-behaved member's records before signing them. `named` has every input that was ever found
+//! to be harmful. `corpora` replays the fuzzing corpora. Everything but the corpus replay runs in a separate process
+//! with a memory limit, so that crashes, hangs and excessive allocations are detected.
 
-#![allow(clippy::unwrap_used, reason = "a test that fails says so")]
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 #[path = "../harness/config.rs"]
 mod config;
@@ -18,10 +19,10 @@ mod victim;
 use std::path::PathBuf;
 use std::process::Command;
 
-/// How much address space a process of these tests may have, in KiB.
+/// The address space limit of a test subprocess, in KiB.
 const ADDRESS_SPACE: usize = 1 << 20;
 
-/// Runs one of this binary's ignored tests in a process of its own, and prints what it says.
+/// Runs one of this binary's ignored tests in a subprocess and prints its output.
 fn in_a_bounded_process(test: &str, frames: usize) {
     let me = std::env::current_exe().unwrap();
     let command = format!("ulimit -v {ADDRESS_SPACE} && exec {} {test} --exact --ignored --nocapture", me.display());
@@ -30,16 +31,16 @@ fn in_a_bounded_process(test: &str, frames: usize) {
     let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     print!("{out}");
     assert!(output.status.success() && out.contains("1 passed"), "{test}: {}\n{err}", output.status);
-    // What Automerge panics at is refused like anything else: it fills no log, and costs no backtrace.
-    assert_eq!(err, "", "nothing is said about it");
+    // Input that makes Automerge panic must be rejected silently, without log output or a backtrace.
+    assert_eq!(err, "", "nothing is written to stderr");
 }
 
-/// How many frames the parent wants.
+/// Returns the number of frames that the parent process requested.
 fn frames() -> usize {
     std::env::var("FRAMES").ok().and_then(|n| n.parse().ok()).unwrap_or(1_000)
 }
 
-/// Where the fuzz targets' corpora are.
+/// Returns the corpus directory of a fuzz target.
 fn corpus(target: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/fuzz/corpus").join(target)
 }

@@ -1,4 +1,4 @@
-//! A member that writes well: where all mutants come from.
+//! Generates valid records, from which all mutants are derived.
 
 use ed25519_dalek::SigningKey;
 use serde_json::{Value, json};
@@ -10,7 +10,7 @@ use skein::trust::Member;
 
 use crate::config::config_of;
 
-/// The member that founds the cluster, and the one that goes mad.
+/// The member that creates the cluster, and the faulty member.
 pub const FOUNDER: u8 = 1;
 pub const MAD: u8 = 2;
 
@@ -36,14 +36,14 @@ pub fn member(n: u8) -> Member {
     }
 }
 
-/// The name under which a run of the mad member writes changes.
+/// Returns the Automerge actor id of a run of the faulty member.
 pub fn actor(incarnation: u64) -> [u8; 16] {
     let digest =
         Sha256::new_with_prefix(b"skein actor").chain_update(id(MAD).0).chain_update(incarnation.to_be_bytes());
     digest.finalize().first_chunk().copied().unwrap()
 }
 
-/// Writes objects of all sorts, changes, marks and buries them: the records of one run, in order.
+/// Creates, updates and deletes objects of several kinds. Returns the records of that run, in order.
 pub fn records(incarnation: u64) -> Vec<Vec<u8>> {
     let config = config_of(&member(MAD), key(MAD), incarnation, [7; 32]).store;
     let (mut store, _) = Store::open(config, [], fuzzing::now());
@@ -135,7 +135,7 @@ fn event(n: u32) -> Value {
         "involvedObject": {"kind": "Pod", "name": "pod0", "namespace": "shop"}, "reason": "Testing", "count": 1})
 }
 
-/// The uid of an object that the mad member makes up.
+/// Returns the uid of an object that the faulty member makes up.
 pub fn made_up(n: u64) -> Uid {
     Uid::derived(&[b"made up", &n.to_be_bytes()])
 }

@@ -1,4 +1,4 @@
-//! Frames mutated before they are signed, as a buggy member's would be.
+//! Frames that are mutated before they are signed, as a buggy member would produce them.
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -10,26 +10,26 @@ use crate::craft::{batch, chunk, envelope, sign, with_chunk};
 use crate::member;
 use crate::victim::{MOST, Victim, resident};
 
-/// After so many frames the node is stopped and started again, and the mad member begins another run.
+/// The number of frames after which the node restarts and the faulty member starts a new run.
 const RUN: usize = 10_000;
-/// How much memory may grow after the first frames, in KiB.
+/// Maximum memory growth after the warm-up, in KiB.
 const GROWTH: u64 = 64 << 10;
 
-/// How far mutants have come.
+/// Counts how far the mutants get along the receive path.
 #[derive(Debug, Default)]
 struct Stages {
     frames: u64,
-    /// Signed rightly and of a known kind: a decoder behind the signature sees what was mutated.
+    /// Mutants with a valid signature and a known kind, which reach the decoders behind the signature check.
     reached: u64,
     changes: u64,
-    /// Changes that Automerge is given to apply.
+    /// Changes that pass the scan and are given to Automerge.
     scanned: u64,
-    /// Mutated after signing.
+    /// Frames that were mutated after signing.
     broken: u64,
 }
 
 #[test]
-#[ignore = "run by others in a process of its own"]
+#[ignore = "run by other tests in a separate process"]
 fn child() {
     let frames = crate::frames();
     let (mut random, mut stages) = (StdRng::seed_from_u64(11), Stages::default());
@@ -37,7 +37,7 @@ fn child() {
     let mut floor = 0;
     for n in 0..frames {
         if n % RUN == 0 {
-            // Every other time the log is as it was written, with all that was taken out of objects since.
+            // Every other restart uses the WAL as written, including records that were evicted from objects since.
             if n > 0 {
                 victim.restart((n / RUN).is_multiple_of(2));
             }
@@ -55,7 +55,7 @@ fn child() {
     let report = victim.restart(true);
     println!("{stages:?}\n{:?}\ngrown by {grown} KiB to {} KiB", victim.counts, resident());
     println!("{} objects live", report.objects);
-    assert_eq!(report.refused, [], "what lives is taken at the next start");
+    assert_eq!(report.refused, [], "all live records load on restart");
     assert!(stages.reached * 2 >= stages.frames, "at least half reach a decoder");
     assert!(stages.scanned * 50 >= stages.changes, "some are good enough to be applied");
     assert!(victim.counts.slowest_turn < MOST && victim.counts.slowest_decode < MOST);
@@ -116,7 +116,7 @@ fn mutant(base: &[Vec<u8>], number: u64, random: &mut StdRng, stages: &mut Stage
     batch(number, &[record])
 }
 
-/// Changes a few bytes.
+/// Mutates a few bytes.
 pub fn flip(bytes: &mut [u8], random: &mut StdRng) {
     for _ in 0..random.random_range(1..4) {
         let at = random.random_range(0..bytes.len());
@@ -129,7 +129,7 @@ pub fn flip(bytes: &mut [u8], random: &mut StdRng) {
     }
 }
 
-/// Takes out a piece, doubles one or puts in noise.
+/// Removes or duplicates a slice, overwrites one with noise, or truncates.
 pub fn cut_and_paste(bytes: &mut Vec<u8>, random: &mut StdRng) {
     let at = random.random_range(0..bytes.len());
     let end = (at + random.random_range(1..12)).min(bytes.len());
@@ -147,7 +147,7 @@ pub fn cut_and_paste(bytes: &mut Vec<u8>, random: &mut StdRng) {
     }
 }
 
-/// Messages about leading.
+/// Returns a sample of encoded election messages.
 pub fn elections() -> Vec<Vec<u8>> {
     use skein::election::{Message, Register, Registers, Stamp, Voters, VotersId};
     use skein::ids::Term;

@@ -1,4 +1,4 @@
-//! Every input that was found to do harm, or was feared to, by name. A new find goes here.
+//! Regression inputs: every input that was found or suspected to be harmful, each with a name. Add new findings here.
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -14,11 +14,11 @@ use crate::craft::{batch, birth, body, frame, leb, record, signed_leb};
 use crate::member::{actor, made_up};
 use crate::victim::{MOST, Victim, resident};
 
-/// A frame, its lane, and its name.
+/// A named frame and its lane.
 type Named = (&'static str, Lane, Vec<u8>);
 
 #[test]
-#[ignore = "run by others in a process of its own"]
+#[ignore = "run by other tests in a separate process"]
 fn child() {
     let mut victim = Victim::new();
     let mut worst: BTreeMap<&str, (usize, Duration)> = BTreeMap::new();
@@ -34,7 +34,7 @@ fn child() {
         assert!(grown < 64 << 10, "{name}: grown by {grown} KiB");
     }
     worst.iter().for_each(|(name, (count, longest))| println!("{name}: {count} inputs, {longest:?} at most"));
-    assert!(fuzzing::guarded::<()>(|| panic!("as Automerge does")).is_err(), "and nothing of it on stderr");
+    assert!(fuzzing::guarded::<()>(|| panic!("as Automerge does")).is_err(), "the panic is caught silently");
     victim.wait(Duration::from_secs(1));
     assert!(victim.node.refused_records() > 10, "{:?}", victim.counts);
     for compact in [false, true] {
@@ -53,34 +53,34 @@ fn all() -> Vec<Named> {
         bulk(name, batch(100 + n as u64, &[record]));
     }
     for message in absurd() {
-        bulk("an exchange with an absurd count", frame(&[(3, message)]));
+        bulk("an anti-entropy message with an absurd count", frame(&[(3, message)]));
     }
-    bulk("a batch of the most records", batch(200, &vec![vec![7; 80]; 2_048]));
+    bulk("a batch with the maximum number of records", batch(200, &vec![vec![7; 80]; 2_048]));
     bulk("a frame of noise", vec![0xff; 1 << 20]);
     bulk("a frame over the limit", vec![1; MAX_FRAME_BYTES + 1]);
-    bulk("nested deep in a field that nobody knows", frame(&[(3, [vec![0x9f; 500_000], vec![0xff]].concat())]));
+    bulk("deep nesting in an unknown field", frame(&[(3, [vec![0x9f; 500_000], vec![0xff]].concat())]));
     let deep = |open: &str| [&[0; 8], open.repeat(100_000).as_bytes()].concat();
     for (lane, kind) in [(Lane::Control, 4), (Lane::Control, 5), (Lane::Control, 6)] {
-        all.push(("an ask of deep JSON", lane, frame(&[(kind, deep("["))])));
-        all.push(("an ask of deep JSON", lane, frame(&[(kind, deep("{\"a\":"))])));
+        all.push(("a request with deeply nested JSON", lane, frame(&[(kind, deep("["))])));
+        all.push(("a request with deeply nested JSON", lane, frame(&[(kind, deep("{\"a\":"))])));
     }
     for message in absurd() {
         all.push(("an election message with an absurd count", Lane::Control, frame(&[(2, message.clone())])));
         all.push(("a probe with an absurd count", Lane::Control, frame(&[(1, message)])));
     }
-    all.push(("records on the lane of heartbeats", Lane::Control, batch(300, &vec![vec![7; 80]; 2_048])));
+    all.push(("records on the control lane", Lane::Control, batch(300, &vec![vec![7; 80]; 2_048])));
     all.push(("a hundred thousand small messages", Lane::Control, frame(&vec![(1, vec![0x82, 0x40, 0x40]); 100_000])));
     all
 }
 
-/// Messages of every number whose list is said to have 2^63 elements, or a string so many bytes.
+/// Returns messages of every kind with a list, map or byte string that claims a length of about 2^63.
 fn absurd() -> Vec<Vec<u8>> {
     let mut all = Vec::new();
     let huge = [0x7f, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff];
     for kind in 0..12_u8 {
         for step in 0..12_u8 {
             for head in [0x9b, 0x5b, 0xbb] {
-                // A message of a list; an exchange's step of a list; a step whose third field is one.
+                // The list is a message's first field, a session step's first field, or a later field of a step.
                 let list = [&[head][..], &huge].concat();
                 all.push([&[0x82, kind, 0x81][..], &list].concat());
                 all.push([&[0x82, kind, 0x82, 0x82, 1, 1, 0x82, step, 0x81][..], &list].concat());
@@ -97,7 +97,7 @@ fn run(length: u64, value: &[u8]) -> Vec<u8> {
     [&signed_leb(length)[..], value].concat()
 }
 
-/// Columns of so many puts of nothing; each key is spelled out.
+/// Builds the columns for one put of null per key, with the keys as a literal run.
 fn puts(keys: &[String], replaced: Option<u64>) -> Vec<(u8, Vec<u8>)> {
     let count = keys.len() as u64;
     let mut names = signed_literal(count);
@@ -119,7 +119,7 @@ fn puts(keys: &[String], replaced: Option<u64>) -> Vec<(u8, Vec<u8>)> {
     columns
 }
 
-/// The head of a literal run.
+/// Encodes the header of a literal run of `count` values.
 fn signed_literal(count: u64) -> Vec<u8> {
     let mut number = -i64::try_from(count).unwrap();
     let mut bytes = Vec::new();
@@ -150,15 +150,15 @@ fn chunks() -> Vec<(&'static str, Vec<u8>)> {
     let keys = |count: usize| (0..count).map(|n| format!("/data/{n:06}")).collect::<Vec<_>>();
     let mut all = vec![
         ("run lengths of ten million operations", bomb([1, 1], &columns(MANY))),
-        ("run lengths beyond numbers", bomb([1, 1], &columns(1 << 62))),
+        ("run lengths near overflow", bomb([1, 1], &columns(1 << 62))),
         ("one key a thousand times", bomb([1, 1], &columns(1_000))),
-        ("a new object that is as dear as may be", bomb([1, 1], &puts(&keys(12_288), None))),
-        ("a new object that is too dear", bomb([1, 1], &puts(&keys(12_289), None))),
-        ("operations that replace what is not there", bomb([1, 1], &puts(&keys(2_000), Some(1)))),
-        ("operations at the end of numbers", bomb([1, u64::MAX], &columns(1))),
-        ("operations near the end of numbers", bomb([1, u64::from(u32::MAX) - 1], &columns(1))),
-        ("a change at the end of numbers", bomb([u64::MAX, 1], &columns(1))),
-        ("columns of nothing", bomb([1, 1], &[])),
+        ("a new object at the cost limit", bomb([1, 1], &puts(&keys(12_288), None))),
+        ("a new object over the cost limit", bomb([1, 1], &puts(&keys(12_289), None))),
+        ("operations with missing predecessors", bomb([1, 1], &puts(&keys(2_000), Some(1)))),
+        ("the maximum operation number", bomb([1, u64::MAX], &columns(1))),
+        ("an operation number near u32::MAX", bomb([1, u64::from(u32::MAX) - 1], &columns(1))),
+        ("the maximum sequence number", bomb([u64::MAX, 1], &columns(1))),
+        ("no columns", bomb([1, 1], &[])),
         ("a map", bomb([1, 1], &[(0x15, run(1, b"\x01a")), (0x34, vec![1]), (0x42, vec![1, 0]), (0x56, vec![1, 0])])),
     ];
     assert!(all[0].1.len() <= 69, "{} bytes", all[0].1.len());
@@ -194,7 +194,7 @@ fn records() -> Vec<(&'static str, Vec<u8>)> {
         e.u8(4).unwrap().bytes(value).unwrap();
         e.into_writer()
     };
-    // The first of the chunks above that is taken.
+    // The object created by the "no columns" chunk above, which is accepted.
     let known = made_up(9).0;
     let deep = |depth: usize| format!("{}{}", "{\"a\":".repeat(depth - 1) + "{", "}".repeat(depth)).into_bytes();
     let told = |fields: u64| {
@@ -213,18 +213,18 @@ fn records() -> Vec<(&'static str, Vec<u8>)> {
     nested.map(1).unwrap().u8(99).unwrap();
     let nested = [nested.into_writer(), vec![0x81; 1 << 20]].concat();
     vec![
-        ("a status that cannot be read again once it is shown", record(1, 2, &register(known, &deep(127)))),
+        ("a status too deep to parse once published", record(1, 2, &register(known, &deep(127)))),
         ("a status of a hundred thousand levels", record(2, 2, &register(known, &deep(100_000)))),
-        ("a status of an object that nobody knows", record(3, 2, &register([0xee; 16], b"{}"))),
+        ("a status of an unknown object", record(3, 2, &register([0xee; 16], b"{}"))),
         ("a hundred thousand fields", record(4, 3, &told(100_000))),
         ("an absurd count of fields", record(5, 3, &told(1 << 62))),
-        ("fields nested a million deep that nobody knows", record(6, 1, &nested)),
+        ("unknown fields nested a million deep", record(6, 1, &nested)),
         ("a name of a megabyte", birth(7, made_up(70).0, &"x".repeat(1 << 20), &chunk)),
         ("a name with a slash", birth(8, made_up(71).0, "../../etc", &chunk)),
-        ("a name that is none", birth(9, made_up(72).0, "", &chunk)),
-        ("a body that is none", record(10, 1, b"")),
+        ("an empty name", birth(9, made_up(72).0, "", &chunk)),
+        ("an empty body", record(10, 1, b"")),
         ("a body of noise", record(11, 2, &[0xff; 4_096])),
-        ("a record of the most bytes", record(12, 1, &vec![0; (4 << 20) - 200])),
-        ("a kind that nobody knows", record(13, 250, b"\xa0")),
+        ("a record of almost the maximum size", record(12, 1, &vec![0; (4 << 20) - 200])),
+        ("an unknown record kind", record(13, 250, b"\xa0")),
     ]
 }

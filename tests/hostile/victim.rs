@@ -1,4 +1,4 @@
-//! A whole node that takes frames of the mad member, and what they cost it.
+//! A complete node that receives the faulty member's frames, and measures what they cost it.
 
 use std::fs::{File, OpenOptions};
 use std::io::{BufReader, Read, Write};
@@ -17,11 +17,11 @@ use skein::trust::Member;
 use crate::config;
 use crate::member::{FOUNDER, MAD, id, key, member};
 
-/// What a frame may hold the loop up, or the thread that reads it: the processor's time. Our own code unoptimised takes
-/// some four times as long.
+/// Maximum CPU time that one frame may take in the event loop or in the decoding thread. Unoptimized builds take about
+/// four times as long.
 pub const MOST: Duration = Duration::from_millis(if cfg!(debug_assertions) { 400 } else { 100 });
 
-/// The node, its disk, and what was counted.
+/// The node, its disk and its counters.
 pub struct Victim {
     pub node: Node,
     now: Now,
@@ -30,7 +30,7 @@ pub struct Victim {
     pub counts: Counts,
 }
 
-/// What became of frames.
+/// Counters for the received frames.
 #[derive(Debug, Default)]
 pub struct Counts {
     pub frames: u64,
@@ -44,12 +44,12 @@ pub struct Counts {
     pub slowest_turn: Duration,
 }
 
-/// How much of a processor this thread has used.
+/// Returns the CPU time used by this thread.
 pub fn cpu() -> Duration {
     clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).unwrap().into()
 }
 
-/// How much memory this process has resident, in KiB.
+/// Returns the resident memory of this process, in KiB.
 pub fn resident() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find(|line| line.starts_with("VmRSS:")).unwrap();
@@ -75,7 +75,7 @@ impl Victim {
         self.turn(Input::Connected(id(MAD)));
     }
 
-    /// Gives the node a frame, on the thread that reads frames and then in its loop.
+    /// Decodes a frame as the reader thread would, then runs it through the node's event loop.
     pub fn frame(&mut self, lane: Lane, frame: &[u8]) {
         self.counts.frames += 1;
         self.now =
@@ -96,7 +96,7 @@ impl Victim {
         }
     }
 
-    /// Lets time pass.
+    /// Advances the clock and ticks the node.
     pub fn wait(&mut self, time: Duration) {
         self.now = Now { mono: Mono(self.now.mono.0 + time), wall: self.now.wall + time };
         self.turn(Input::Tick);
@@ -138,7 +138,7 @@ impl Victim {
         inputs
     }
 
-    /// Stops the node and starts it on its disk; with `compact` the disk holds no more than is live.
+    /// Restarts the node from its disk. With `compact`, the disk is first rewritten to hold only the live records.
     pub fn restart(&mut self, compact: bool) -> OpenReport {
         use std::io::{Seek, SeekFrom};
         self.counts.refused += self.node.refused_records();
@@ -167,7 +167,7 @@ impl Victim {
 
 fn open(incarnation: u64, records: Vec<Vec<u8>>, now: Now) -> (Node, OpenReport) {
     let mut config = config::config(incarnation, [1; 32]);
-    // Of two voters one cannot lead: nobody acts on what is written.
+    // One of two voters cannot become leader, so no controller acts on the written objects.
     config.ballot.voters =
         Voters { term: Term(0), version: 1, members: [id(FOUNDER), id(MAD)].into(), ..Voters::default() };
     let register = |n| {

@@ -1,4 +1,5 @@
-//! A few nodes on one clock. Every message goes over the wire form and back. Always checked: `Exchanged` is true.
+//! A simulated network of a few nodes with one clock. Every message is encoded and decoded, and every `Exchanged` is
+//! verified.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,7 +22,7 @@ pub fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
 }
 
-/// What a node holds, and since when.
+/// A node's records, and the time at which each arrived.
 #[derive(Default)]
 pub struct Held {
     pub index: Index,
@@ -78,19 +79,19 @@ pub struct Node {
     pub held: Held,
     pub scribe: Scribe,
     pub incarnation: u64,
-    /// With whom exchanges were done.
+    /// The start time and peer of each completed session.
     pub exchanged: Vec<(Mono, usize)>,
     key: SigningKey,
 }
 
-/// How links treat messages.
+/// The fault model of the links.
 #[derive(Clone, Copy)]
 pub struct Weather {
-    /// Of a thousand messages so many are lost, and so many come twice.
+    /// The number of messages per thousand that are lost, and that are duplicated.
     pub lost: u32,
     pub twice: u32,
     pub delay: Duration,
-    /// By how much more at random.
+    /// Maximum random extra delay.
     pub jitter: Duration,
 }
 
@@ -106,21 +107,21 @@ pub struct World {
     pub nodes: Vec<Node>,
     pub weather: Weather,
     pub random: StdRng,
-    /// Connected pairs, smaller first, and the connection's number.
+    /// The connected pairs, smaller index first, with their connection number.
     links: BTreeMap<(usize, usize), u64>,
     queue: BTreeMap<(Mono, u64), (u64, Event)>,
     serial: u64,
     next_tick: Mono,
     next_probe: Mono,
-    /// Messages sent by kind, and bytes of all of them.
+    /// The number of messages sent by kind, and their total size in bytes.
     pub sent: BTreeMap<&'static str, usize>,
     pub bytes: usize,
-    /// What is lost whatever the weather.
+    /// Selects messages that are always dropped, regardless of the fault model.
     pub swallow: fn(usize, usize, &Message) -> bool,
 }
 
 impl World {
-    /// Nodes whose ids grow with their index, not connected.
+    /// Creates unconnected nodes whose ids increase with their index.
     pub fn new(count: u8, seed: u64) -> Self {
         let mut keys: Vec<_> = (1..=count).map(|n| SigningKey::from_bytes(&[n; 32])).collect();
         keys.sort_by_key(|key| key.verifying_key().to_bytes());
@@ -153,7 +154,7 @@ impl World {
         }
     }
 
-    /// All connected, exchanged and quiet.
+    /// Creates nodes that are fully connected, synced and idle.
     pub fn flock(count: u8, seed: u64) -> Self {
         let mut world = Self::new(count, seed);
         for (a, b) in world.pairs() {
@@ -182,7 +183,7 @@ impl World {
         }
     }
 
-    /// Kills a node and starts it again from its disk.
+    /// Kills a node and restarts it with its records.
     pub fn restart(&mut self, at: usize) {
         for other in 0..self.nodes.len() {
             if other != at {
@@ -196,7 +197,7 @@ impl World {
         node.scribe = Scribe::new(node.id, node.incarnation, node.key.clone());
     }
 
-    /// Writes records at a node, told to nobody.
+    /// Writes records on a node without broadcasting them.
     pub fn write(&mut self, at: usize, count: usize, bytes: usize) -> Vec<Verified> {
         let now = self.now;
         let node = &mut self.nodes[at];
@@ -210,13 +211,13 @@ impl World {
         (0..count).map(write).collect()
     }
 
-    /// Writes records at a node and tells them to all.
+    /// Writes records on a node and broadcasts them.
     pub fn publish(&mut self, at: usize, count: usize, bytes: usize) {
         let records = self.write(at, count, bytes);
         self.input(at, Input::Publish(records));
     }
 
-    /// Has a node refuse a record.
+    /// Makes a node reject a record.
     pub fn refuse(&mut self, at: usize, id: RecordId) {
         self.nodes[at].held.refused.insert(id);
         self.input(at, Input::Refused(id));
@@ -258,7 +259,7 @@ impl World {
         }
     }
 
-    /// Counts what `of` held at a time and `at` does not hold now.
+    /// Counts the records that node `of` held at time `then` and that node `at` does not have now.
     fn missing(&self, at: usize, of: usize, then: Mono) -> usize {
         let held = self.nodes[of].held.since.iter().filter(|(_, since)| **since <= then);
         let known = |id| self.nodes[at].held.has(id) || self.nodes[at].held.refused.contains(id);
@@ -280,10 +281,10 @@ impl World {
     }
 
     fn index(&self, id: NodeId) -> usize {
-        self.nodes.iter().position(|node| node.id == id).expect("it is one of them")
+        self.nodes.iter().position(|node| node.id == id).expect("the node is part of the simulation")
     }
 
-    /// Lets time pass.
+    /// Advances the simulation by `time`.
     pub fn run(&mut self, time: Duration) {
         let until = self.now + time;
         loop {
@@ -332,11 +333,11 @@ impl World {
         self.input(*to, input);
     }
 
-    /// Runs until all hold the same, at most for `most`. Returns how long it took.
+    /// Runs until all nodes have the same records, and returns the elapsed time. Panics after `timeout`.
     pub fn settle(&mut self, most: Duration) -> Duration {
         let start = self.now;
         while !self.agree() {
-            assert!(self.now.since(start) < most, "not the same after {most:?}: {:?}", self.counts());
+            assert!(self.now.since(start) < most, "not converged after {most:?}: {:?}", self.counts());
             self.run(ms(10));
         }
         self.now.since(start)

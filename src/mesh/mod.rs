@@ -8,9 +8,9 @@
 //! takes tens of seconds to notice that a link is back.
 //!
 //! ```text
-//!   send ──> Outbox ──> lane ──┐                                ┌──> lane ──> deliver ──> Event::Frame
+//!   send ──> Outbox ──> lane ──┐                                 ┌──> lane ──> deliver ──> Event::Frame
 //!   call ──> header + stream ──┤ Link ══ TCP, TLS, yamux ══ Link ├──> header ──> Event::Call
-//!   directory ──> swarm task ──┘  (gate: admission control)     └──> up, gone ──> Connected, Gone
+//!   directory ──> swarm task ──┘  (gate: admission control)      └──> up, gone ──> Connected, Gone
 //! ```
 //!
 //! One task (`swarm`) owns libp2p's swarm. The [`gate`] admits and closes connections, and a [`handler`] in each

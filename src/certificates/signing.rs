@@ -39,7 +39,7 @@ async fn gateway_ca(clerk: &Clerk, now: Wall) -> Result<Authority, String> {
     }
     let failed = |error: String| format!("failed to create Secret kube-system/{GATEWAY_CA}: {error}");
     let pair = KeyPair::generate().map_err(|error| failed(error.to_string()))?;
-    // Clients tell CAs apart by name, and may trust those of several clusters.
+    // Clients distinguish CAs by name, and may trust those of several clusters.
     let name = format!("skein-gateway-{}", &blake3::hash(pair.public_key_pem().as_bytes()).to_hex()[..8]);
     let ca = Authority::new(pair, &name, now).map_err(|error| failed(error.to_string()))?;
     let data = json!({"tls.crt": STANDARD.encode(ca.pem()), "tls.key": STANDARD.encode(ca.key_pem())});

@@ -6,6 +6,7 @@
 //!
 //! A connection that receives nothing for 2 s is closed, and disconnected members are redialed every second. TCP alone
 //! takes tens of seconds to notice that a link is back.
+
 //!
 //! ```text
 //!   send ──> Outbox ──> lane ──┐                                 ┌──> lane ──> deliver ──> Event::Frame
@@ -23,19 +24,6 @@
 //! * Nothing from an unknown peer is read except the header of a call.
 //! * Sending never blocks.
 //! * A slow event consumer stalls only the readers of its peers.
-
-//!
-//! ```text
-//!   send ──> Outbox ──> lane ──┐                                ┌──> lane ──> deliver ──> Event::Frame
-//!   call ──> head + stream ────┤ Link ══ TCP, TLS, yamux ═══ Link ├──> head ──> Event::Call
-//!   directory ──> swarm task ──┘  (gate: who gets in)           └──> up, gone ──> Connected, Gone
-//! ```
-//!
-//! One task (`swarm`) owns libp2p's swarm. The [`gate`] decides about connections; a [`handler`] in each connection
-//! opens and takes streams; each [`member`] has a session that writes its lanes and says when it comes and goes.
-//!
-//! Invariants: frames of a member come only between its Connected and its Gone; nothing of a stranger is read but the
-//! head of a call; no send ever waits; a slow reader of events holds up its peers' readers and nothing else.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 

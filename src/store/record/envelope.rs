@@ -46,7 +46,7 @@ pub struct Record {
     pub body: Body,
 }
 
-/// The contents of a record.
+/// The contents of a record. The variant names are also the file names of the corpus in `tests/golden`.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Body {
     /// A single change to an object's document.
@@ -269,7 +269,7 @@ pub enum Draft<'a> {
     Epoch(Uid, &'a Birth, &'a Decision, &'a [u8]),
     /// See [`Body::Register`].
     Register(Uid, Slot, (u64, u64), &'a [u8]),
-    /// See [`Body::ClientStatus`].
+    /// Status fields written by a client. See [`Body::Told`].
     Told(Uid, u64, &'a [(String, Option<Arc<[u8]>>)]),
     /// See [`Body::Mark`].
     Mark(Uid, &'a Mark),
@@ -279,7 +279,7 @@ pub enum Draft<'a> {
     Displaced(Uid, &'a Birth),
     /// See [`Body::Ceiling`].
     Ceiling(u64),
-    /// See [`Body::GcBatch`].
+    /// A tombstone batch for garbage collection. See [`Body::Sealed`].
     Sealed(u64, &'a [Uid]),
     /// See [`Body::Acked`].
     Acked(u64, &'a Horizon),

@@ -66,7 +66,7 @@ pub enum Message {
     },
 }
 
-/// One numbered batch.
+/// A numbered batch of records.
 #[derive(Clone, Debug, Encode, Decode)]
 pub struct Batch {
     /// The batch's number within its origin.

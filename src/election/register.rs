@@ -48,7 +48,7 @@ pub struct Stamp {
     pub seq: u64,
 }
 
-/// One quorum register.
+/// A quorum register: a value and the stamp of its last write.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, Encode, Decode)]
 #[cbor(map)]
 pub struct Register {

@@ -1,4 +1,4 @@
-//! Workloads that follow their load.
+//! HorizontalPodAutoscaler tests.
 
 use serde_json::json;
 
@@ -18,7 +18,7 @@ async fn a_deployment_grows_with_its_load_and_shrinks_when_that_is_over() {
     cluster.create(SCALERS, &scaler).await;
     cluster.set_load(2_000);
     let (deployment, scaler) = (format!("{DEPLOYMENTS}/web"), format!("{SCALERS}/web"));
-    // By default each is to use 80 % of what it asks for.
+    // The default target is 80 % of the CPU request.
     cluster.until(&deployment, |web| web["status"]["readyReplicas"] == 5).await;
     let is_calm = |scaler: &serde_json::Value| {
         let shown = &scaler["status"]["currentMetrics"][0]["resource"]["current"]["averageUtilization"];

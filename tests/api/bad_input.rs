@@ -1,4 +1,4 @@
-//! Bodies that nobody should send: refused with the field or the reason, nothing stored, no memory kept.
+//! Malformed and oversized request bodies are rejected with the field or the reason, store nothing and leak no memory.
 
 use axum::body::Body;
 use axum::http::{Method, Request};
@@ -14,7 +14,7 @@ const YAML: &str = "application/yaml";
 const MERGE: &str = "application/merge-patch+json";
 const JSON_PATCH: &str = "application/json-patch+json";
 
-/// A request, the code that it must get, and what the answer must name.
+/// A bad request, its expected status code, and the text that the response must contain.
 struct Bad {
     method: Method,
     path: String,
@@ -39,7 +39,7 @@ fn map(name: &str, data: &Value) -> Vec<u8> {
     json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": data}).to_string().into_bytes()
 }
 
-/// A body with so many levels of lists in a field that any kind has.
+/// Returns a ConfigMap whose `data` is `levels` nested lists.
 fn deep(levels: usize) -> Vec<u8> {
     let (open, close) = ("[".repeat(levels), "]".repeat(levels));
     format!(r#"{{"apiVersion":"v1","kind":"ConfigMap","metadata":{{"name":"a"}},"data":{open}{close}}}"#).into_bytes()
@@ -52,7 +52,7 @@ fn deep_yaml(levels: usize) -> Vec<u8> {
     text.into_bytes()
 }
 
-/// Aliases that unfold to 10^9 strings.
+/// Returns a "billion laughs" document: aliases that expand to 10^9 strings.
 fn laughing_yaml() -> Vec<u8> {
     let mut text = String::from("apiVersion: v1\nkind: ConfigMap\nmetadata: {name: a}\nx0: &x0 [lol]\n");
     for at in 1..10 {
@@ -144,7 +144,7 @@ async fn long_bad_input_leaves_no_memory_behind() {
     assert!(grown < 32 << 20, "{grown} bytes");
 }
 
-/// What the process has in memory, in bytes, without what is read from files.
+/// Returns the process's anonymous resident memory in bytes.
 fn resident() -> usize {
     let text = std::fs::read_to_string("/proc/self/status").expect("Linux");
     let line = text.lines().find_map(|line| line.strip_prefix("RssAnon:")).expect("Linux");

@@ -1,4 +1,4 @@
-//! The node's loop behind its door, and clients of the API in front of it.
+//! The test cluster: the node's event loop behind its inbox, and API client helpers.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,25 +25,25 @@ use crate::harness::Machine;
 
 pub use crate::watchers::{NoLogs, admin, version};
 
-/// How much virtual time passes in a millisecond.
+/// Virtual time that passes per real millisecond.
 const PACE: Duration = Duration::from_millis(50);
-/// How long a test waits for something to become so.
+/// Timeout for a test's wait on a condition.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// A cluster of one node and its API.
 pub struct Cluster {
-    /// The API of the agent that runs now.
+    /// The API of the currently running agent.
     pub api: Arc<Api>,
     machine: Arc<Mutex<Machine>>,
     driver: JoinHandle<()>,
     load: Load,
 }
 
-/// How many thousandths of a core are used by all pods that run, each as much as the others.
+/// Total CPU usage of all running pods in millicores, divided equally among them.
 pub type Load = Arc<AtomicU64>;
 
 impl Cluster {
-    /// Starts a cluster that has the image `app:1` and waits until its namespaces are there and its node is ready.
+    /// Starts a cluster that has the image `app:1`, and waits until its namespaces exist and its node is ready.
     pub async fn new() -> Self {
         let mut machine = Machine::new();
         machine.docker.set_image("app:1", Image::default());
@@ -55,7 +55,7 @@ impl Cluster {
         cluster
     }
 
-    /// As [`Cluster::new`], once such objects may be made: the leader has heard that every member knows them.
+    /// Like [`Cluster::new`], but also waits until the feature level allows creating `probe` at `path`.
     pub async fn that_takes(path: &str, probe: &Value) -> Self {
         let cluster = Self::new().await;
         let dry = format!("{path}?dryRun=All");
@@ -68,20 +68,20 @@ impl Cluster {
         cluster
     }
 
-    /// Has all pods together use so many thousandths of a core from now on.
+    /// Sets the total CPU usage of all pods, in millicores.
     pub fn set_load(&self, millis: u64) {
         self.load.store(millis, Ordering::Relaxed);
     }
 
-    /// Looks at the host itself. Time stands still meanwhile.
+    /// Locks the simulated host. Virtual time stops while the guard is held.
     pub fn machine(&self) -> MutexGuard<'_, Machine> {
-        self.machine.lock().expect("nobody panics with it")
+        self.machine.lock().expect("the lock is not poisoned")
     }
 
-    /// Kills the agent, loses all that was not synced but `torn` bytes of it, and starts it anew.
+    /// Kills the agent and restarts it. Unsynced data is lost, except for `torn` bytes.
     pub async fn crash(&mut self, torn: usize) {
         self.driver.abort();
-        // It holds requests that must die unanswered.
+        // The driver holds requests that must be dropped unanswered.
         (&mut self.driver).await.ok();
         self.machine().crash(torn);
         self.machine().start();
@@ -93,7 +93,7 @@ impl Cluster {
         self.api.answer(request, Some(&admin())).await
     }
 
-    /// Sends a body of some media type; returns code and document.
+    /// Sends a body with the given media type. Returns the status code and the JSON response.
     pub async fn send(&self, method: Method, path: &str, media: &str, body: &Value) -> (u16, Value) {
         let body = if body.is_null() { Body::empty() } else { Body::from(body.to_string()) };
         let request = Request::builder().method(method).uri(path).header("content-type", media);
@@ -103,39 +103,39 @@ impl Cluster {
         (code, serde_json::from_slice(&bytes).expect("a JSON document"))
     }
 
-    /// Reads.
+    /// Sends a GET request.
     pub async fn get(&self, path: &str) -> (u16, Value) {
         self.send(Method::GET, path, "", &Value::Null).await
     }
 
-    /// Creates.
+    /// Sends a POST request.
     pub async fn post(&self, path: &str, body: &Value) -> (u16, Value) {
         self.send(Method::POST, path, "application/json", body).await
     }
 
-    /// Replaces.
+    /// Sends a PUT request.
     pub async fn put(&self, path: &str, body: &Value) -> (u16, Value) {
         self.send(Method::PUT, path, "application/json", body).await
     }
 
-    /// Patches; `form` is `merge`, `json` or `strategic-merge`.
+    /// Sends a PATCH request. `form` is `merge`, `json` or `strategic-merge`.
     pub async fn patch(&self, form: &str, path: &str, body: &Value) -> (u16, Value) {
         self.send(Method::PATCH, path, &format!("application/{form}-patch+json"), body).await
     }
 
-    /// Deletes.
+    /// Sends a DELETE request.
     pub async fn delete(&self, path: &str) -> (u16, Value) {
         self.send(Method::DELETE, path, "application/json", &Value::Null).await
     }
 
-    /// Creates what must be accepted, and returns it.
+    /// Creates an object, asserts success and returns it.
     pub async fn create(&self, path: &str, body: &Value) -> Value {
         let (code, made) = self.post(path, body).await;
         assert_eq!(code, 201, "{path}: {made}");
         made
     }
 
-    /// Reads again and again until it is so, and returns what was read.
+    /// Polls `path` until `predicate` holds, and returns the last response.
     pub async fn until(&self, path: &str, so: impl Fn(&Value) -> bool) -> Value {
         let mut last = Value::Null;
         let found = async {
@@ -148,11 +148,11 @@ impl Cluster {
             }
         };
         let found = tokio::time::timeout(PATIENCE, found).await;
-        assert!(found.is_ok(), "{path} never became so: {last}");
+        assert!(found.is_ok(), "{path} never met the condition: {last}");
         last
     }
 
-    /// Waits until there is nothing at a path.
+    /// Waits until `path` returns 404.
     pub async fn until_gone(&self, path: &str) {
         self.until(path, |answer| answer["code"] == 404).await;
     }
@@ -171,7 +171,7 @@ pub fn condition<'a>(object: &'a Value, name: &str) -> &'a str {
     found.and_then(|c| c["status"].as_str()).unwrap_or_default()
 }
 
-/// A Deployment of the image `app:1`.
+/// Returns a Deployment of the image `app:1`.
 pub fn deployment(name: &str, replicas: u32) -> Value {
     json!({
         "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": name},
@@ -182,12 +182,12 @@ pub fn deployment(name: &str, replicas: u32) -> Value {
     })
 }
 
-/// What a pod of the image `app:1` asks for.
+/// Returns the spec of a pod of the image `app:1`.
 pub fn pod_spec() -> Value {
     json!({"containers": [{"name": "main", "image": "app:1", "imagePullPolicy": "IfNotPresent"}]})
 }
 
-/// Containers that say nothing and share the load.
+/// Fake containers that have no logs and share the CPU load equally.
 struct Busy {
     machine: Arc<Mutex<Machine>>,
     load: Load,
@@ -207,7 +207,7 @@ impl Sessions for Busy {
 
 impl Meters for Busy {
     fn usage(&self, node: &str) -> BoxFuture<'static, Result<Usage, String>> {
-        let machine = self.machine.lock().expect("nobody panics with it");
+        let machine = self.machine.lock().expect("the lock is not poisoned");
         let (view, at) = (machine.view(), machine.clock().wall);
         let pods: Vec<_> = view.on_node(node).filter(|pod| pod.phase.as_deref() == Some("Running")).collect();
         let each = self.load.load(Ordering::Relaxed) * 1_000_000 / pods.len().max(1) as u64;
@@ -223,7 +223,7 @@ impl Meters for Busy {
 }
 
 fn serve(machine: &Arc<Mutex<Machine>>, load: &Load) -> (Arc<Api>, JoinHandle<()>) {
-    let view = machine.lock().expect("nobody panics with it").view();
+    let view = machine.lock().expect("the lock is not poisoned").view();
     let (handle, door) = door(view);
     let containers = Busy { machine: Arc::clone(machine), load: Arc::clone(load) };
     let api = Arc::new(Api::new(handle, Arc::new(containers), CancellationToken::new()));
@@ -231,7 +231,7 @@ fn serve(machine: &Arc<Mutex<Machine>>, load: &Load) -> (Arc<Api>, JoinHandle<()
     (api, driver)
 }
 
-/// Does what the agent's driver does.
+/// Runs the event loop, as the agent's driver does.
 async fn drive(mut door: Door, machine: Arc<Mutex<Machine>>, api: Arc<Api>) {
     let mut waiting: BTreeMap<RequestId, oneshot::Sender<Answer>> = BTreeMap::new();
     let mut next = RequestId::default();
@@ -248,7 +248,7 @@ async fn drive(mut door: Door, machine: Arc<Mutex<Machine>>, api: Arc<Api>) {
             }
             _ = tick.tick() => None,
         };
-        let mut machine = machine.lock().expect("nobody panics with it");
+        let mut machine = machine.lock().expect("the lock is not poisoned");
         match letter {
             Some((request, answer)) => {
                 next = next.next();
@@ -267,7 +267,7 @@ async fn drive(mut door: Door, machine: Arc<Mutex<Machine>>, api: Arc<Api>) {
                 Effect::Route(routes) => drop(door.routes.send_replace(routes)),
                 Effect::Answer { id, result } => drop(waiting.remove(&id).map(|answer| answer.send(result))),
                 Effect::Persist { .. } | Effect::Save { .. } | Effect::Act(_) => {
-                    unreachable!("the machine keeps those")
+                    unreachable!("the simulated host executes these effects")
                 }
                 Effect::Review(review) => {
                     let api = Arc::clone(&api);

@@ -1,4 +1,4 @@
-//! What upstream's conformance tests ask of workloads, quotas and the scheduler, where no other test here asks the same.
+//! Checks from upstream's conformance tests for workloads, quotas and the scheduler that no other test here covers.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ fn items(list: &Value) -> &[Value] {
     list["items"].as_array().map_or(&[], Vec::as_slice)
 }
 
-/// A pod whose container has some more fields.
+/// Returns a pod whose container has the additional fields in `container`.
 fn pod(name: &str, container: &Value) -> Value {
     let mut spec = pod_spec();
     json_patch::merge(&mut spec["containers"][0], container);
@@ -83,7 +83,7 @@ async fn a_quota_follows_the_life_of_all_that_it_counts() {
         "resourcequotas": "9", "services.loadbalancers": "9", "ephemeral-storage": "50Gi", "requests.example.com/dongle": "3"});
     cluster.create(&quotas, &json!({"metadata": {"name": "all"}, "spec": {"hard": hard}})).await;
     let path = format!("{quotas}/all");
-    // The root certificates are a ConfigMap.
+    // The CA bundle counts as a ConfigMap.
     let idle = json!({"configmaps": "1", "secrets": "0", "replicationcontrollers": "0", "count/replicasets.apps": "0",
         "resourcequotas": "1", "services.loadbalancers": "0", "ephemeral-storage": "0", "requests.example.com/dongle": "0"});
     cluster.until(&path, |quota| quota["status"] == json!({"hard": hard, "used": idle})).await;
@@ -117,7 +117,7 @@ async fn a_limit_range_fills_in_what_a_pod_leaves_open_of_each_resource() {
         "default": amounts("500m", 500), "defaultRequest": amounts("100m", 200), "maxLimitRequestRatio": {}});
     let range = json!({"metadata": {"name": "sizes"}, "spec": {"limits": [item]}});
     cluster.create(&format!("{HERE}/limitranges"), &range).await;
-    // A limit without a request is the request, whatever the range would give.
+    // A limit without a request becomes the request, regardless of the LimitRange's default.
     let some = json!({"requests": {"memory": "150Mi", "ephemeral-storage": "150Gi"}, "limits": {"cpu": "300m"}});
     let made = cluster.create(PODS, &pod("some", &json!({"resources": some}))).await;
     let filled = json!({"requests": amounts("300m", 150), "limits": amounts("300m", 500)});
@@ -170,7 +170,7 @@ async fn who_finds_a_port_of_the_host_taken_says_so_and_runs_when_it_is_free() {
     assert!(told["message"].to_string().contains("didn't have free ports"), "{told}");
     cluster.delete(&format!("{PODS}/second")).await;
 
-    // The pod of a StatefulSet that names the node is refused there, and made again.
+    // A StatefulSet's pod with a `nodeName` is rejected by the kubelet and recreated.
     let mut set = workload(SETS, "db");
     set["spec"]["template"]["spec"] = pod("", &port("0.0.0.0", "TCP"))["spec"].take();
     set["spec"]["template"]["spec"]["nodeName"] = "n1".into();

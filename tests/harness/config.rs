@@ -1,4 +1,4 @@
-//! How the tests' nodes are told to be.
+//! Node configurations for tests.
 
 use std::net::Ipv4Addr;
 
@@ -10,7 +10,7 @@ use skein::time::Wall;
 use skein::trust::{ClusterSettings, Issuer, Member};
 use skein::{kubelet, node, routing, store};
 
-/// Makes the configuration of the founder `n1` at its `incarnation`th start.
+/// Builds the configuration of `n1`, the cluster's first node, for its start number `incarnation`.
 pub fn config(incarnation: u64, seed: [u8; 32]) -> node::Config {
     let key = SigningKey::from_bytes(&[1; 32]);
     let id = NodeId(key.verifying_key().to_bytes());
@@ -33,7 +33,7 @@ pub fn config(incarnation: u64, seed: [u8; 32]) -> node::Config {
     config
 }
 
-/// Makes the configuration of any member, which has heard of no ballot and no register yet.
+/// Builds the configuration of any member, with an empty hard state and no registers.
 pub fn config_of(member: &Member, key: SigningKey, incarnation: u64, seed: [u8; 32]) -> node::Config {
     let service_range = "10.96.0.0/16".parse().expect("a range");
     let [high, low] = member.tag.to_be_bytes();

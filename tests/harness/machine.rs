@@ -1,4 +1,4 @@
-//! The real node with a disk in memory and a fake Docker, on virtual time that moves only when told to.
+//! The real node with an in-memory disk and a fake Docker, on virtual time that the test advances.
 
 use std::time::Duration;
 
@@ -16,29 +16,29 @@ use skein::time::{Mono, Now, Wall};
 
 use super::config::config;
 
-/// The wall clock at the start.
+/// The wall time at the start.
 const WALL: Wall = Wall(1_800_000_000_000_000);
-/// How long a write that somebody waits for is on its way to the disk.
+/// Delay until an urgent write is synced.
 const URGENT: Duration = Duration::from_millis(2);
-/// How long any other may be.
+/// Delay until any other write is synced.
 const LAZY: Duration = Duration::from_secs(2);
 
-/// A host: its clock, its disk, its Docker, and the agent that runs on it or does not.
+/// A simulated host: its clock, its disk, its Docker, and the agent if it is running.
 pub struct Machine {
-    /// What the agent drives; tests break it.
+    /// The fake container runtime, into which tests inject faults.
     pub docker: FakeRuntime,
-    /// A planted bug: ceilings of versions do not reach the disk, and the wall clock stands still.
+    /// An injected bug: version ceilings are not persisted, and the wall clock is frozen.
     pub forgets_ceilings: bool,
-    /// Its disk.
+    /// The disk.
     pub files: MemoryFiles,
-    /// Where the registers are written, for the sake of counting.
+    /// The files to which the registers are written, only to count the bytes.
     pub votes: MemoryFiles,
     ledger: Ledger,
     now: Duration,
     next_tick: Duration,
     incarnation: u64,
-    /// What the agent has saved: durable at once.
-    /// The level of `--pod-security` from the next start on.
+    /// The `--pod-security` level for the next start. The hard state and registers below are durable as soon as they
+    /// are saved.
     pub pod_security: Option<Level>,
     ballot: Option<Ballot>,
     registers: Option<Registers>,
@@ -46,17 +46,17 @@ pub struct Machine {
     told: Vec<(Duration, Effect)>,
 }
 
-/// All that dies with the process.
+/// The state that is lost when the process dies.
 struct Agent {
     node: Node,
     log: Log<MemoryFiles>,
-    /// The last batch appended but not synced, and when it will be.
+    /// The last batch appended but not synced, and its sync time.
     unsynced: Option<(PersistId, Duration)>,
-    /// The log's size that calls for a rewrite.
+    /// The log size that triggers a compaction.
     limit: u64,
 }
 
-/// What happens next.
+/// The next event of the simulation.
 enum Next {
     Synced(PersistId),
     Docker,
@@ -64,7 +64,7 @@ enum Next {
 }
 
 impl Machine {
-    /// Makes a host with an empty disk, and starts the agent.
+    /// Creates a host with an empty disk and starts the agent.
     pub fn new() -> Self {
         let mut machine = Self {
             docker: FakeRuntime::new(1, Knobs::default()),
@@ -85,18 +85,18 @@ impl Machine {
         machine
     }
 
-    /// Returns this moment.
+    /// Returns the current virtual time.
     pub fn clock(&self) -> Now {
         let wall = if self.forgets_ceilings { WALL } else { WALL + self.now };
         Now { mono: Mono(self.now), wall }
     }
 
-    /// Returns the cluster as the agent shows it; nothing without an agent.
+    /// Returns the agent's snapshot, or an empty one if it is not running.
     pub fn view(&self) -> Snapshot {
         self.agent.as_ref().map(|agent| agent.node.snapshot().clone()).unwrap_or_default()
     }
 
-    /// Hands the agent an input, if there is one.
+    /// Passes an input to the agent, if it is running.
     pub fn give(&mut self, input: Input) {
         let now = self.clock();
         let Some(agent) = &mut self.agent else { return };
@@ -107,7 +107,7 @@ impl Machine {
         }
     }
 
-    /// Lets the next thing happen that happens within `limit`; `false` if there was none and `limit` has passed.
+    /// Runs the next event due by `limit`. If there is none, advances the time to `limit` and returns `false`.
     pub fn step(&mut self, limit: Duration) -> bool {
         let (at, next) = self.next();
         if at > limit {
@@ -130,25 +130,25 @@ impl Machine {
         true
     }
 
-    /// Lets time pass.
+    /// Advances the time by `time`.
     pub fn run(&mut self, time: Duration) {
         let limit = self.now + time;
         while self.step(limit) {}
     }
 
-    /// Takes what the agent told the world since it was last asked, oldest first.
+    /// Takes the effects that the host has not executed itself since the last call, oldest first.
     pub fn take_told(&mut self) -> Vec<(Duration, Effect)> {
         std::mem::take(&mut self.told)
     }
 
-    /// Kills the agent and pulls the plug of its disk: what was not synced is lost but for `torn` bytes.
+    /// Kills the agent and cuts the disk's power. Unsynced data is lost, except for `torn` bytes.
     pub fn crash(&mut self, torn: usize) {
         self.agent = None;
         self.files.crash(torn);
         self.docker.kill_agent(self.clock());
     }
 
-    /// Starts the agent on what the disk holds.
+    /// Starts the agent from the disk's contents.
     pub fn start(&mut self) {
         let now = self.clock();
         self.incarnation += 1;
@@ -182,7 +182,7 @@ impl Machine {
     fn synced(&mut self, id: PersistId) {
         let Some(agent) = &mut self.agent else { return };
         agent.log.sync().expect("memory can be written");
-        // As the writer's thread does.
+        // Compact as the real writer thread does.
         if agent.log.bytes() > agent.limit {
             agent.log.compact(agent.node.records()).expect("memory can be written");
             agent.limit = COMPACT_BYTES.max(agent.log.bytes() * 4);

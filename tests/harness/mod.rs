@@ -1,4 +1,4 @@
-//! What groups of tests share: a whole node on virtual time.
+//! Shared test harness: a complete node on virtual time.
 
 mod config;
 mod machine;

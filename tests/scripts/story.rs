@@ -1,4 +1,4 @@
-//! A host, a user who commands, and the record of what came of it.
+//! Runs a script's commands against one simulated host and records their effects.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,26 +18,27 @@ use crate::harness::Machine;
 use crate::names::Names;
 use crate::show;
 
-/// How long the agent has to be up and its namespaces and node to be there before a story begins.
+/// Time for the agent to start and create its namespaces and Node before a scenario begins.
 const PROLOGUE: Duration = Duration::from_secs(5);
 
-/// How long a command's consequences are told with it: until those that have a hash in their name have a short one.
+/// Time for which a command's effects are recorded with it: until the objects with a hash in their name have a short
+/// one.
 const AFTERMATH: Duration = Duration::from_millis(10);
 
-/// A story as far as it has been told.
+/// A scenario in progress.
 pub struct Story {
     machine: Machine,
     names: Names,
-    /// What was last said of each object.
+    /// The last line recorded for each object.
     said: BTreeMap<Key, String>,
-    /// Up to where the agent's changes have been recorded.
+    /// The last revision recorded.
     seen: Revision,
     next: RequestId,
     record: Vec<String>,
 }
 
 impl Story {
-    /// Begins with a node that is ready and has the image `app:1`.
+    /// Starts a scenario with a ready node that has the image `app:1`.
     pub fn begin() -> Self {
         let mut machine = Machine::new();
         machine.docker.set_image("app:1", Image::default());
@@ -55,21 +56,21 @@ impl Story {
         story
     }
 
-    /// Obeys a command and returns what came of it.
+    /// Executes a command and returns its output.
     ///
     /// ```text
-    /// create MANIFEST                  makes an object
-    /// patch KIND NAMESPACE NAME PATCH  strategic merge; NAMESPACE is `-` for what is in none
+    /// create MANIFEST                  creates an object
+    /// patch KIND NAMESPACE NAME PATCH  strategic merge patch; NAMESPACE is `-` for cluster-scoped objects
     /// delete KIND NAMESPACE NAME [grace=SECONDS] [orphan|foreground]
-    /// wait TIME                        lets time pass: 500ms, 10s, 5m
-    /// show KIND [NAMESPACE]            what is there
-    /// crash                            kills the agent; what was not synced is lost
-    /// start                            starts it again
+    /// wait TIME                        advances time: 500ms, 10s, 5m
+    /// show KIND [NAMESPACE]            lists objects
+    /// crash                            kills the agent; unsynced data is lost
+    /// start                            restarts the agent
     /// docker: image NAME [exits AFTER CODE | stubborn | missing | absent | PULL ERROR...]
-    /// docker: sick NAME, docker: well NAME     probes of the image's containers fail, or succeed again
-    /// docker: kill POD                 the pod's container, with signal 9
+    /// docker: sick NAME, docker: well NAME     makes probes of the image's containers fail, or succeed again
+    /// docker: kill POD                 kills the pod's container with signal 9
     /// docker: down [live-restore], docker: up
-    /// docker: ps                       what runs
+    /// docker: ps                       lists containers
     /// ```
     pub fn tell(&mut self, command: &str, body: &str) -> Vec<String> {
         let words: Vec<&str> = command.split_whitespace().collect();
@@ -132,13 +133,13 @@ impl Story {
                 (_, Some(seconds)) => options.grace_seconds = seconds.parse().ok(),
                 ("orphan", _) => options.propagation = Some(Propagation::Orphan),
                 ("foreground", _) => options.propagation = Some(Propagation::Foreground),
-                (other, _) => panic!("no such way to delete: {other}"),
+                (other, _) => panic!("unknown delete option: {other}"),
             }
         }
         self.ask(Change::Delete { key: key.clone(), options });
     }
 
-    /// Asks the agent, and goes on until a little after it has answered.
+    /// Sends a request to the agent, and runs until shortly after its response.
     fn ask(&mut self, change: Change) {
         self.next = self.next.next();
         let answers = self.record.len();
@@ -174,7 +175,7 @@ impl Story {
 
     fn start(&mut self) {
         self.machine.start();
-        // The new agent's history begins with what the disk held; that was told before.
+        // The restarted agent's history begins with the disk's contents, which are already recorded.
         self.seen = Revision(0);
         self.hear();
     }
@@ -194,7 +195,7 @@ impl Story {
             ["down", "live-restore"] => docker.stop_daemon(now, true),
             ["up"] => docker.start_daemon(now),
             ["ps"] => self.ps(),
-            _ => panic!("no such thing to do to Docker: {words:?}"),
+            _ => panic!("unknown docker command: {words:?}"),
         }
     }
 
@@ -216,8 +217,8 @@ impl Story {
         self.record.sort_by_key(|line| self.names.short(line));
     }
 
-    /// Turns a wall time into seconds of the story.
-    #[allow(clippy::cast_precision_loss, reason = "a story is short")]
+    /// Converts a wall time to seconds since the start of the scenario.
+    #[allow(clippy::cast_precision_loss, reason = "scenarios are short")]
     fn since_the_start(&self, wall: i64) -> f64 {
         let now = self.machine.clock();
         now.mono.0.as_secs_f64() - (now.wall.0 - wall) as f64 / 1e6
@@ -225,7 +226,7 @@ impl Story {
 
     // -- the record -------------------------------------------------------------------------------------------
 
-    /// Writes down what the agent told the world.
+    /// Records the agent's snapshots and responses.
     fn hear(&mut self) {
         for (at, effect) in self.machine.take_told() {
             match effect {
@@ -242,7 +243,7 @@ impl Story {
         for kind in KINDS {
             match view.events_since(kind, self.seen) {
                 Ok(fresh) => events.extend(fresh.cloned()),
-                // A new agent: its history is the present.
+                // A restarted agent has no history before the present.
                 Err(_) => return self.compare(at, view),
             }
         }
@@ -269,7 +270,7 @@ impl Story {
         }
     }
 
-    /// Records how the cluster differs from what was last said of it.
+    /// Records how the cluster differs from the last recorded state.
     fn compare(&mut self, at: Duration, view: &Snapshot) {
         self.seen = view.revision();
         let mut before = std::mem::take(&mut self.said);

@@ -1,5 +1,5 @@
-//! Work costs what it touches: how many entries the node's rooms go through for one change, with few objects and with ten times
-//! as many.
+//! Scalability tests: the cost of a change must not grow with the cluster. Counts the entries that the node visits for
+//! one change, with few objects and with ten times as many.
 
 use std::time::Duration;
 
@@ -12,17 +12,18 @@ use skein::store::{Change, Precondition, visits};
 
 use crate::harness::Machine;
 
-/// How many more may be visited with ten times the objects: trees are deeper, and what is done now and then falls elsewhere.
+/// Extra visits allowed with ten times the objects: trees are deeper, and periodic work falls at other times.
 const SLACK: u64 = 40;
 
-/// A node on which other things are than those that change.
+/// A node with many objects that are unrelated to the change under test.
 struct Crowd {
     machine: Machine,
     next: RequestId,
 }
 
 impl Crowd {
-    /// Makes `sets` times ten objects and some: Deployments with their ReplicaSets and pods, Services with their slices, ConfigMaps, budgets.
+    /// Creates `sets` groups of about ten objects: Deployments with their ReplicaSets and pods, Services with their
+    /// slices, ConfigMaps and disruption budgets.
     fn new(sets: usize) -> Self {
         let mut machine = Machine::new();
         machine.docker.set_image("app:1", Image::default());
@@ -30,7 +31,7 @@ impl Crowd {
         let mut crowd = Self { machine, next: RequestId(1) };
         for n in 0..sets {
             let name = format!("crowd-{n}");
-            // Their pods fit nowhere, and wait.
+            // Their pods are unschedulable and stay pending.
             let spec = json!({"nodeSelector": {"there": "none"}});
             crowd.create(&kinds::DEPLOYMENT, &name, deployment(&name, spec));
             crowd.create(&kinds::SERVICE, &name, service(&name));
@@ -62,7 +63,7 @@ impl Crowd {
         self.ask(Change::Update { key: entry.key.clone(), object, when: Precondition::unchanged(&entry) });
     }
 
-    /// Lets something happen, and all that follows within five seconds. Returns how many entries were visited.
+    /// Runs an action and the following five seconds. Returns the number of entries visited.
     fn cost(&mut self, what: impl FnOnce(&mut Self)) -> u64 {
         let before = visits();
         what(self);
@@ -89,7 +90,7 @@ fn service(app: &str) -> Value {
     json!({"spec": {"selector": {"app": app}, "ports": [{"port": 80}]}})
 }
 
-/// What each change costs beside `sets` others of everything.
+/// Returns the cost of each change in the presence of `sets` groups of other objects.
 fn costs(sets: usize) -> Vec<(&'static str, u64)> {
     let mut crowd = Crowd::new(sets);
     let running = |crowd: &Crowd| {
@@ -146,7 +147,7 @@ fn costs(sets: usize) -> Vec<(&'static str, u64)> {
 fn are_the_same(few: usize, many: usize) {
     let (few, many) = (costs(few), costs(many));
     let grown: Vec<_> = few.iter().zip(&many).filter(|(few, many)| many.1 > few.1 + few.1 / 4 + SLACK).collect();
-    assert!(grown.is_empty(), "these go through more the more there is: {grown:#?}\nof {few:#?}\n{many:#?}");
+    assert!(grown.is_empty(), "these costs grow with the number of objects: {grown:#?}\nof {few:#?}\n{many:#?}");
     println!("{few:?}\n{many:?}");
 }
 
@@ -155,7 +156,7 @@ fn one_change_costs_the_same_whatever_else_there_is() {
     are_the_same(10, 100);
 }
 
-/// As above, with a thousand objects and ten thousand. Visits are counted in unoptimised builds only.
+/// Compares a thousand objects with ten thousand. Visits are counted only in unoptimized builds.
 #[cfg(debug_assertions)]
 #[test]
 #[ignore = "long: ten thousand objects"]
@@ -163,7 +164,8 @@ fn long_one_change_costs_the_same_with_ten_thousand_objects() {
     are_the_same(100, 1_000);
 }
 
-/// The death of a leader changes why pods fit nowhere, so its successor would else write to all of them at once.
+/// A leader's death changes why pods are unschedulable. Without a rate limit, its successor would write to all of them
+/// at once.
 #[test]
 fn a_new_leader_tells_pods_another_reason_bit_by_bit() {
     const PODS: usize = 300;
@@ -188,7 +190,7 @@ fn a_new_leader_tells_pods_another_reason_bit_by_bit() {
         reasons.filter(|reason| reason.contains("were unschedulable")).count()
     };
     crowd.machine.run(Duration::from_secs(2));
-    assert!((1..PODS).contains(&told(&crowd)), "{} are told", told(&crowd));
+    assert!((1..PODS).contains(&told(&crowd)), "{} are updated", told(&crowd));
     crowd.machine.run(Duration::from_secs(90));
     assert_eq!(told(&crowd), PODS);
 }

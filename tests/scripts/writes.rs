@@ -1,4 +1,5 @@
-//! How much the real node writes to its disk: records, frames and rewrites of the log, on virtual time.
+//! Measures how much the real node writes to its disk, on virtual time: records, frames and rewrites of the write-ahead
+//! log.
 
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use crate::harness::Machine;
 
 const DAY: f64 = 86_400.0;
 
-/// A settled node whose user asks for things.
+/// A settled node that takes API requests.
 pub struct Bench {
     pub machine: Machine,
     next: RequestId,
@@ -48,7 +49,7 @@ impl Bench {
         self.ask(Change::Update { key: key.clone(), object, when: Precondition::unchanged(&entry) });
     }
 
-    /// Runs something and returns how many bytes were written meanwhile.
+    /// Runs an action and returns the bytes written during it.
     pub fn written(&mut self, what: impl FnOnce(&mut Self)) -> u64 {
         let written = |bench: &Self| bench.machine.files.written() + bench.machine.votes.written();
         let before = written(self);
@@ -73,7 +74,7 @@ impl Bench {
             }
             self.machine.run(Duration::from_secs(1));
         }
-        panic!("waited in vain: {what}; ready: {} and {}", self.ready("app:1"), self.ready("app:2"));
+        panic!("timed out waiting for {what}; ready: {} and {}", self.ready("app:1"), self.ready("app:2"));
     }
 }
 
@@ -113,7 +114,7 @@ fn while_the_disk_refuses_writes_are_refused_and_the_node_says_so() {
     };
     assert_eq!(pressure(&bench), Some("False".into()));
     answers(&mut bench);
-    // One is on its way when the trouble begins, one comes later.
+    // One write is in flight when the disk fails, and one comes later.
     bench.ask(map("on-its-way"));
     bench.machine.give(Input::Disk { trouble: Some("it is full".into()) });
     bench.ask(map("later"));
@@ -151,7 +152,7 @@ fn long_a_rolling_update_of_a_hundred_pods_writes_under_5_mb() {
     rolling_update(100);
 }
 
-/// At most 50 kB a pod, which makes 5 MB for 100.
+/// Checks that a rolling update writes at most 50 kB per pod, which is 5 MB for 100.
 fn rolling_update(pods: usize) {
     let mut bench = Bench::new();
     let key = Key::new(&kinds::DEPLOYMENT, "default", "web");
@@ -177,7 +178,7 @@ fn long_a_lease_renewed_for_a_day_writes_under_10_mb() {
     assert!(renew(43_200) < 10e6);
 }
 
-/// Returns how many bytes a day of renewals writes.
+/// Renews a Lease `times` times, and returns the bytes that a day of renewals would write.
 fn renew(times: u32) -> f64 {
     let mut bench = Bench::new();
     let key = Key::new(&kinds::LEASE, "default", "operator");

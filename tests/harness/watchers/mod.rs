@@ -1,4 +1,4 @@
-//! Clients of the API that list ConfigMaps and watch them, and know what they must see: what the node has shown.
+//! API clients that list and watch ConfigMaps, and check what they see against the node's published snapshots.
 
 mod truth;
 pub mod watcher;
@@ -12,7 +12,7 @@ use skein::trust::{ADMINS, User};
 pub use truth::{Broken, Truth};
 pub use watcher::{Scope, Watcher, Way};
 
-/// Containers that say nothing.
+/// A stub for containers without logs, metrics or sessions.
 pub struct NoLogs;
 
 impl Logs for NoLogs {
@@ -29,12 +29,12 @@ impl Sessions for NoLogs {
     }
 }
 
-/// Who may do everything.
+/// Returns a cluster administrator.
 pub fn admin() -> User {
     User { name: "admin".into(), groups: vec![ADMINS.into()], ..User::default() }
 }
 
-/// Returns the revision that an object is at.
+/// Returns an object's `resourceVersion`.
 pub fn version(object: &Value) -> u64 {
     let text = object["metadata"]["resourceVersion"].as_str().expect("a version");
     text.parse().expect("a number")

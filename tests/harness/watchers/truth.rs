@@ -1,4 +1,4 @@
-//! What the node has shown, and what follows for whoever reads it.
+//! The oracle: everything that the node has published, against which clients' observations are checked.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,35 +9,35 @@ use skein::store::{Entry, Snapshot};
 
 use super::version;
 
-/// The ConfigMaps of one moment, by `namespace/name`.
+/// The ConfigMaps at one revision, by `namespace/name`.
 pub type Objects = BTreeMap<String, Value>;
 
-/// Why a run is wrong: which promise is broken, and how.
+/// A description of a violated guarantee.
 pub type Broken = String;
 
-/// All that was shown, over all processes of the node.
+/// Everything that the node has published, across restarts.
 #[derive(Default)]
 pub struct Truth {
-    /// What each version was: one object as it was then.
+    /// The object at each resource version.
     versions: BTreeMap<u64, Value>,
-    /// The newest version of each uid that anybody was told.
+    /// The newest version of each UID that any client has seen.
     told: BTreeMap<String, u64>,
-    /// What each snapshot of this process showed.
+    /// The contents of each snapshot of the current process.
     shown: BTreeMap<u64, Arc<Objects>>,
-    /// What the newest snapshot holds.
+    /// The entries of the newest snapshot.
     entries: Vec<Arc<Entry>>,
-    /// The newest version shown.
+    /// The newest version published.
     pub newest: u64,
 }
 
 impl Truth {
-    /// A new process shows `view` first.
+    /// Records the first snapshot of a restarted process.
     pub fn restarted(&mut self, view: &Snapshot) -> Result<(), Broken> {
         self.shown.clear();
         self.published(view)
     }
 
-    /// The node shows `view`.
+    /// Records a published snapshot.
     pub fn published(&mut self, view: &Snapshot) -> Result<(), Broken> {
         let now = view.revision().0;
         if now < self.newest {
@@ -45,7 +45,7 @@ impl Truth {
         }
         self.newest = now;
         let entries: Vec<Arc<Entry>> = view.list(&CONFIG_MAP, None).cloned().collect();
-        // Most snapshots are about something else, and parsing is slow.
+        // Most snapshots change no ConfigMap, and parsing is slow.
         let is_same = entries.len() == self.entries.len()
             && entries.iter().zip(&self.entries).all(|(new, old)| Arc::ptr_eq(new, old));
         let last = self.shown.values().next_back().filter(|_| is_same).cloned();
@@ -68,7 +68,7 @@ impl Truth {
         Ok(objects)
     }
 
-    /// A version belongs to one object in one state, for ever.
+    /// Checks that a resource version always denotes the same object in the same state.
     pub fn is_version(&mut self, object: &Value) -> Result<(), Broken> {
         let known = self.versions.entry(version(object)).or_insert_with(|| object.clone());
         if known == object {
@@ -77,7 +77,7 @@ impl Truth {
         Err(format!("a version is given twice: {known} and {object}"))
     }
 
-    /// Somebody was told that an object is so now.
+    /// Records that a client has seen `object` as current, and checks that its version has not gone back.
     pub fn told(&mut self, object: &Value) -> Result<(), Broken> {
         self.is_version(object)?;
         let (uid, now) = (object["metadata"]["uid"].to_string(), version(object));
@@ -89,22 +89,22 @@ impl Truth {
         Ok(())
     }
 
-    /// Returns what was shown at exactly a revision of this process.
+    /// Returns the objects published at exactly `revision` of the current process.
     pub fn at(&self, revision: u64) -> Option<&Objects> {
         self.shown.get(&revision).map(|objects| &**objects)
     }
 
-    /// Returns all that was shown or acknowledged after a version: who watches since then must have seen it.
+    /// Returns all versions published or acknowledged after `version`. A watch from there must have seen them.
     pub fn after(&self, version: u64) -> impl Iterator<Item = (&u64, &Value)> {
         self.versions.range(version + 1..)
     }
 
-    /// Whether a revision is one of this process.
+    /// Returns whether `revision` belongs to the current process.
     pub fn is_of_this_process(&self, revision: u64) -> bool {
         self.shown.keys().next().is_some_and(|first| revision >= *first)
     }
 
-    /// Returns what is shown now.
+    /// Returns the currently published objects.
     pub fn now(&self) -> &Objects {
         self.shown.values().next_back().expect("a process shows something first")
     }

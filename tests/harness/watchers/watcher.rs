@@ -1,4 +1,4 @@
-//! A client that lists once and then watches, and knows what it must see.
+//! A client that lists and then watches, and checks what it receives against the oracle.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use skein::api::Api;
 use super::truth::{Broken, Objects, Truth, name};
 use super::{admin, version};
 
-/// Which ConfigMaps it is about.
+/// The ConfigMaps that a watcher selects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
     All,
@@ -46,42 +46,42 @@ impl Scope {
     }
 }
 
-/// What becomes of a line on its way from the server to the client.
+/// The fault injected into a watch event on its way to the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Way {
     Whole,
     Lost,
     Twice,
-    /// After the next one.
+    /// Delivered after the next event.
     Late,
 }
 
-/// What a watcher knows.
+/// The state of one watching client.
 pub struct Watcher {
     scope: Scope,
-    /// What there is, as far as it was told.
+    /// The client's cache of the objects.
     held: Objects,
-    /// The version from which it would go on.
+    /// The version from which a new watch would resume.
     at: u64,
-    /// The version of its list.
+    /// The version of the last list.
     base: u64,
-    /// Versions that it was told since.
+    /// The versions received since the list.
     seen: BTreeSet<u64>,
-    /// Whether it must list before it can watch.
+    /// Whether the client must list before it can watch.
     pub unlisted: bool,
     session: Option<Session>,
-    /// For how many turns it does not read.
+    /// Number of steps for which the client does not read.
     pub asleep: u32,
 }
 
 struct Session {
     stream: BodyDataStream,
     rest: Vec<u8>,
-    /// It began at a version that this process has not given.
+    /// Whether the watch started at a version that this process has not issued.
     must_expire: bool,
-    /// So much happened that the server may have forgotten where it is.
+    /// Whether the watch may have fallen out of the server's history.
     may_expire: bool,
-    /// The objects that are there come first, in no order of versions.
+    /// Whether the initial objects are still being sent. They come in no order of versions.
     initial: bool,
 }
 
@@ -109,13 +109,13 @@ impl Watcher {
         self.session.is_some()
     }
 
-    /// Ends the watch from the client's side, or with the server.
+    /// Ends the watch, from the client's side or because the server has stopped.
     pub fn hang_up(&mut self) {
-        // Half a list is none.
+        // A partial initial list is useless.
         self.unlisted |= self.session.take().is_some_and(|session| session.initial);
     }
 
-    /// More has happened than the server remembers.
+    /// Notes that more events have happened than the server's history holds.
     #[allow(dead_code, reason = "in the simulator that never happens")]
     pub fn overrun(&mut self) {
         if let Some(session) = &mut self.session {
@@ -123,7 +123,7 @@ impl Watcher {
         }
     }
 
-    /// Lists; the list must be what was shown at its version.
+    /// Lists in pages of `limit`, and checks the result against the snapshot at its version.
     pub async fn list(&mut self, api: &Api, truth: &mut Truth, limit: usize) -> Result<(), Broken> {
         let (mut held, mut at, mut token) = (Objects::new(), None, String::new());
         loop {
@@ -150,7 +150,7 @@ impl Watcher {
         self.must_be(truth, "a list")
     }
 
-    /// Begins to watch from a version.
+    /// Starts a watch from version `from`.
     pub async fn watch(&mut self, api: &Api, truth: &Truth, from: u64) -> Result<(), Broken> {
         let path = format!("{}watch=true&allowWatchBookmarks=true&resourceVersion={from}", self.scope.path());
         let must_expire = !truth.is_of_this_process(from) || from & 0xffff != truth.newest & 0xffff;
@@ -159,7 +159,7 @@ impl Watcher {
         Ok(())
     }
 
-    /// Begins to watch with all that is there, instead of a list.
+    /// Starts a watch with `sendInitialEvents`, instead of a list.
     pub async fn watch_list(&mut self, api: &Api) -> Result<(), Broken> {
         let initial = "sendInitialEvents=true&resourceVersionMatch=NotOlderThan";
         let path = format!("{}watch=true&allowWatchBookmarks=true&{initial}", self.scope.path());
@@ -169,12 +169,12 @@ impl Watcher {
         Ok(())
     }
 
-    /// Returns where it would go on.
+    /// Returns the version from which a new watch would resume.
     pub fn at(&self) -> u64 {
         self.at
     }
 
-    /// Reads all that is there to be read, and compares when there is no more. Returns how many lines there were.
+    /// Reads all available events, then compares the cache with the oracle. Returns the number of lines read.
     pub async fn read(&mut self, truth: &mut Truth, mut way: impl FnMut() -> Way) -> Result<u64, Broken> {
         let (mut count, mut late) = (0, None);
         while let Some(session) = &mut self.session {
@@ -196,7 +196,7 @@ impl Watcher {
                 late.take().map_or(Ok(()), |late| self.take(truth, &late))?;
                 continue;
             }
-            // What is ready is ready: the turn has let everybody run.
+            // Nothing more can become ready: all other tasks have already run in this step.
             match tokio::task::unconstrained(session.stream.next()).now_or_never() {
                 Some(Some(piece)) => session.rest.extend_from_slice(&piece.map_err(|e| e.to_string())?),
                 Some(None) if session.must_expire => return Err("an unknown version ends in silence".into()),
@@ -211,7 +211,7 @@ impl Watcher {
         Ok(count)
     }
 
-    /// Nothing more comes: it must know all that is shown.
+    /// Checks that a watcher with no pending events has seen everything published.
     fn caught_up(&mut self, truth: &Truth) -> Result<(), Broken> {
         let Some(session) = &self.session else { return Ok(()) };
         if session.must_expire {
@@ -284,7 +284,7 @@ impl Watcher {
     }
 }
 
-/// Reads a document.
+/// Sends a GET request and returns the JSON response.
 pub async fn get(api: &Api, path: &str) -> Result<Value, Broken> {
     let request = Request::get(path).body(Body::empty()).expect("a request");
     let response = api.answer(request, Some(&admin())).await;

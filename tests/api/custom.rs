@@ -1,4 +1,4 @@
-//! Kinds that users define, from their definition to their end.
+//! CustomResourceDefinitions and custom resources, from creation to deletion.
 
 use std::time::Duration;
 
@@ -16,14 +16,14 @@ const DEFINITION: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinition
 const WIDGETS: &str = "/apis/example.com/v1/namespaces/default/widgets";
 const FIRST: &str = "/apis/example.com/v1/namespaces/default/widgets/first";
 
-/// The definition and the object of the fixture.
+/// Returns the fixture's CRD and object.
 fn fixture() -> (Value, Value) {
     let documents = serde_yaml_ng::Deserializer::from_str(include_str!("../fixtures/widgets.yaml"));
     let mut all = documents.map(|d| Value::deserialize(d).expect("valid YAML"));
     (all.next().expect("a definition"), all.next().expect("an object"))
 }
 
-/// A cluster in which all kinds may be made: its leader has heard that every member knows them.
+/// Starts a cluster and waits until its feature level allows CRDs.
 async fn started() -> Cluster {
     Cluster::that_takes(DEFINITIONS, &fixture().0).await
 }
@@ -114,11 +114,11 @@ async fn openapi_follows_the_definition() {
     let edit = json!([{"op": "add", "path": "/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties/new", "value": {"type": "string"}}]);
     assert_eq!(cluster.patch("json", DEFINITION, &edit).await.0, 200);
     let after = url(&cluster.get("/openapi/v3").await.1);
-    assert_ne!(before, after, "clients keep a document by its hash");
+    assert_ne!(before, after, "clients cache a document by its hash");
     let document = cluster.get(&after).await.1;
     let spec = &document["components"]["schemas"]["com.example.v1.Widget"]["properties"]["spec"];
     assert_eq!(spec["properties"]["new"]["type"], "string");
-    assert!(cluster.get("/openapi/v3").await.1["paths"]["api/v1"].is_object(), "the others are there still");
+    assert!(cluster.get("/openapi/v3").await.1["paths"]["api/v1"].is_object(), "the built-in groups are still listed");
 }
 
 #[tokio::test]
@@ -258,7 +258,7 @@ async fn every_version_shows_every_object() {
 async fn an_object_is_changed_through_a_version_that_is_not_its_own() {
     let cluster = started().await;
     let (mut definition, first) = fixture();
-    // What a schema fills in is written anew for each reader; without that, objects are told as they are kept.
+    // With schema defaults, an object is re-encoded for each reader. Without them it is served as stored.
     for version in definition["spec"]["versions"].as_array_mut().unwrap() {
         let spec = &mut version["schema"]["openAPIV3Schema"]["properties"]["spec"]["properties"];
         spec["replicas"].as_object_mut().unwrap().remove("default");
@@ -365,7 +365,7 @@ async fn who_applies_owns_fields_by_the_schema() {
     assert_eq!(
         (code, both["spec"]["ports"].as_array().unwrap().len()),
         (200, 2),
-        "elements are told apart by name: {both}"
+        "list elements are keyed by name: {both}"
     );
     let (code, conflict) = apply("b", false, &object(json!({"color": "blue"}))).await;
     assert_eq!((code, &conflict["details"]["causes"][0]["field"]), (409, &json!(".spec.color")));
@@ -374,7 +374,7 @@ async fn who_applies_owns_fields_by_the_schema() {
     assert_eq!(
         forced["spec"]["ports"],
         json!([{"name": "http", "port": 80, "protocol": "TCP"}]),
-        "what b does not say any more is gone"
+        "fields that b no longer applies are removed"
     );
     let (code, unknown) = apply("b", true, &object(json!({"colour": "blue"}))).await;
     assert_eq!(code, 400);
@@ -459,7 +459,7 @@ async fn of_two_definitions_with_one_name_the_older_is_served() {
     let (mut other, _) = fixture();
     other["metadata"]["name"] = json!("wodgets.example.com");
     other["spec"]["names"] = json!({"plural": "wodgets", "kind": "Wodget", "shortNames": ["wd"]});
-    // Virtual time passes meanwhile, so that it is younger by a second at least.
+    // Let virtual time pass, so that the second CRD is at least a second younger.
     tokio::time::sleep(Duration::from_millis(100)).await;
     cluster.create(DEFINITIONS, &other).await;
     let path = format!("{DEFINITIONS}/wodgets.example.com");
@@ -477,7 +477,7 @@ async fn of_two_definitions_with_one_name_the_older_is_served() {
     assert_eq!(cluster.get("/apis/example.com/v1/wodgets").await.0, 200);
 }
 
-/// The definition of the fixture, whose `spec` has these rules.
+/// Returns the fixture's CRD with these CEL validation rules on its `spec`.
 fn ruled(rules: &Value) -> Value {
     let (mut definition, _) = fixture();
     for version in [0, 1] {

@@ -1,4 +1,4 @@
-//! Jobs and evictions, from the request to what runs on the host.
+//! Jobs and evictions, from the API request to the containers on the host.
 
 use std::time::Duration;
 
@@ -65,7 +65,7 @@ async fn evict(cluster: &Cluster, pod: &str, options: &Value) -> (u16, Value) {
     cluster.send(Method::POST, &format!("{PODS}/{pod}/eviction"), "application/json", &body).await
 }
 
-/// Runs two pods of which one must stay, and returns the names of both.
+/// Runs two pods under a disruption budget that requires one, and returns their names.
 async fn guarded(cluster: &Cluster) -> Vec<String> {
     cluster.create("/apis/apps/v1/namespaces/default/deployments", &deployment("web", 2)).await;
     let selector = json!({"matchLabels": {"app": "web"}});
@@ -172,7 +172,7 @@ async fn a_job_may_ignore_that_its_pod_was_evicted() {
     let cluster = Cluster::new().await;
     let rule = json!({"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget", "status": "True"}]});
     let patient = json!({"backoffLimit": 0, "podFailurePolicy": {"rules": [rule]}});
-    // Who ends with 0 when asked to has succeeded.
+    // A container that exits with 0 on SIGTERM would count as succeeded.
     cluster.machine().docker.set_image("deaf:1", Image { life: Life::Stubborn, ..Image::default() });
     let mut long = job("long", "deaf:1", &patient);
     long["spec"]["template"]["spec"]["terminationGracePeriodSeconds"] = 1.into();

@@ -1,4 +1,4 @@
-//! Every kind that can be written, through its whole life; and those that cannot.
+//! The full lifecycle of every writable kind, and the rejection of writes to the others.
 
 use axum::http::Method;
 use serde_json::{Value, json};
@@ -15,7 +15,7 @@ const REQUEST: &str = "LS0tLS1CRUdJTiBDRVJUSUZJQ0FURSBSRVFVRVNULS0tLS0KTUlISU1IQ
     NhdEN2SjNTVFZpVDdidkcrUUlnZEprTEJ2UDlCZUdpZmFoVGJuNHlpTXRkbStXMApMdjdCSm53ODJLMmlTek09Ci0tLS0tRU5EIENFUlRJRklD\
     QVRFIFJFUVVFU1QtLS0tLQo=";
 
-/// An object of a kind, and the field that the tests change.
+/// A sample object of a kind, and the field that the tests change.
 struct Sample {
     manifest: Value,
     /// A JSON pointer.
@@ -23,7 +23,7 @@ struct Sample {
     values: [Value; 5],
 }
 
-/// What the sample is called.
+/// Returns the name of the sample for `kind`.
 fn name(kind: &Kind) -> &'static str {
     match kind.kind {
         "IPAddress" => "192.0.2.9",
@@ -51,7 +51,7 @@ fn sample(kind: &Kind) -> Sample {
         }
         "Namespace" => (label, text(), json!({})),
         "Node" => (label, text(), json!({"spec": {"unschedulable": true}})),
-        // It fits nowhere, so that nothing happens to it.
+        // The pod is unschedulable, so it stays unchanged.
         "Pod" => (label, text(), json!({"spec": merged(pod_spec(), &json!({"nodeSelector": {"disk": "none"}}))})),
         "Secret" => ("/data/k", ["djA=", "djE=", "djI=", "djM=", "djQ="].map(Value::from), json!({"type": "Opaque"})),
         "ServiceAccount" => (label, text(), json!({"automountServiceAccountToken": false})),
@@ -80,7 +80,7 @@ fn sample(kind: &Kind) -> Sample {
     Sample { manifest, field, values }
 }
 
-/// The field to change, a number if it is no label, and the body of the kinds that feature level 5 brought.
+/// Returns the field to change, which is a label or a number, and the body for the kinds added in feature level 5.
 fn of_level_5(kind: &str) -> Option<(&'static str, Value)> {
     let label = "/metadata/labels/step";
     let labels = json!({"app": "none"});
@@ -162,13 +162,13 @@ fn of_level_5(kind: &str) -> Option<(&'static str, Value)> {
     })
 }
 
-/// Lays one document over another.
+/// Applies `above` to `below` as a JSON merge patch.
 fn merged(mut below: Value, above: &Value) -> Value {
     json_patch::merge(&mut below, above);
     below
 }
 
-/// Makes the document that has nothing but `value` at a pointer.
+/// Builds a document that contains only `value` at `pointer`.
 fn nested(pointer: &str, value: &Value) -> Value {
     pointer.rsplit('/').filter(|name| !name.is_empty()).fold(value.clone(), |inner, name| json!({name: inner}))
 }
@@ -183,14 +183,14 @@ fn names(list: &Value) -> Vec<&str> {
     list["items"].as_array().into_iter().flatten().filter_map(|o| o["metadata"]["name"].as_str()).collect()
 }
 
-/// Reads an object once the cluster has said all there is to say about it.
+/// Reads an object once the controllers have stopped changing it.
 async fn settled(cluster: &Cluster, path: &str) -> Value {
     let mut calm = 0;
     let mut last = cluster.get(path).await.1;
     while calm < 10 {
         tokio::time::sleep(std::time::Duration::from_millis(5)).await;
         let now = cluster.get(path).await.1;
-        // An autoscaler says something only once load was measured.
+        // An autoscaler gets its status only after the first metrics collection.
         let is_silent = now["kind"] == "HorizontalPodAutoscaler" && !now.to_string().contains("AbleToScale");
         calm = if now == last && !is_silent { calm + 1 } else { 0 };
         last = now;
@@ -198,7 +198,7 @@ async fn settled(cluster: &Cluster, path: &str) -> Value {
     last
 }
 
-/// Takes an object of one kind from its creation to its end.
+/// Takes an object of one kind from creation to deletion.
 async fn lives(cluster: &Cluster, kind: &'static Kind) {
     let Sample { manifest, field, values } = sample(kind);
     let all = collection(kind, "default");
@@ -224,7 +224,7 @@ async fn lives(cluster: &Cluster, kind: &'static Kind) {
         newest = version(&settled(cluster, &one).await);
     }
     let (code, again) = cluster.patch("strategic-merge", &one, &patches[2].1).await;
-    assert_eq!((code, version(&again)), (200, newest), "{kind}: the same once more changes nothing");
+    assert_eq!((code, version(&again)), (200, newest), "{kind}: repeating a patch changes nothing");
 
     let (code, status) = cluster.put(&one, &made).await;
     assert_eq!((code, &status["reason"]), (409, &json!("Conflict")), "{kind}: {status}");
@@ -302,7 +302,7 @@ async fn what_is_computed_is_there_again_after_its_deletion() {
         }
         if all == leases {
             let renewed = cluster.until(&path, |o| o["spec"]["renewTime"] != before["spec"]["renewTime"]).await;
-            assert_eq!(renewed["metadata"]["uid"], uids[0], "it stays the one that it is");
+            assert_eq!(renewed["metadata"]["uid"], uids[0], "a renewal keeps the UID");
         }
     }
     cluster.create(maps, &json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "own"}})).await;
@@ -326,7 +326,7 @@ async fn a_namespace_that_is_finalized_does_not_wait_for_what_is_in_it() {
         cluster.put(&format!("{namespace}/finalize"), &asked).await
     };
     let (code, alive) = finalize().await;
-    assert_eq!((code, &alive["spec"]["finalizers"]), (200, &json!(["kubernetes"])), "nobody wants it gone");
+    assert_eq!((code, &alive["spec"]["finalizers"]), (200, &json!(["kubernetes"])), "the namespace is not being deleted");
     assert_eq!(cluster.get(&format!("{namespace}/finalize")).await.0, 405);
     assert_eq!(cluster.delete(namespace).await.0, 200);
     let held = format!("{namespace}/configmaps/held");
@@ -354,7 +354,7 @@ async fn what_every_node_computes_cannot_be_written() {
             .until(path, |o| o["metadata"]["uid"].is_string() && o["metadata"]["uid"] != before["metadata"]["uid"])
             .await;
         whole["metadata"]["uid"] = before["metadata"]["uid"].clone();
-        // A lease is renewed all the time: only the newest may be replaced.
+        // A node Lease is renewed constantly, and only its newest version may be replaced.
         whole["metadata"]["resourceVersion"] = cluster.get(path).await.1["metadata"]["resourceVersion"].take();
         refused.push(cluster.put(path, &whole).await);
         for (code, status) in refused {

@@ -1,8 +1,8 @@
-//! The API over the real node: a disk in memory that loses what was not synced, a fake Docker, no network.
+//! API tests against the real node, with an in-memory disk that loses unsynced data, a fake Docker and no network.
 //!
-//! Time is virtual and runs fifty times as fast as the clock on the wall, so that a rollout takes no time to test.
+//! Time is virtual and runs fifty times as fast as the wall clock, so rollouts are quick to test.
 
-#![allow(clippy::disallowed_methods, reason = "the API is an edge room: its tests have tasks and a clock")]
+#![allow(clippy::disallowed_methods, reason = "the API is I/O code: its tests use tasks and a clock")]
 
 mod autoscaling;
 mod bad_input;

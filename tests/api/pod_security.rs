@@ -1,4 +1,4 @@
-//! Pod Security Standards: pods that a namespace does not let in, whoever makes them.
+//! Pod Security Standards: a namespace rejects violating pods from both clients and controllers.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ fn path(group: &str, plural: &str) -> String {
     format!("{group}/namespaces/shop/{plural}")
 }
 
-/// Makes the namespace `shop` with labels `pod-security.kubernetes.io/...`.
+/// Creates the namespace `shop` with `pod-security.kubernetes.io/...` labels.
 async fn shop(cluster: &Cluster, labels: &[(&str, &str)]) {
     let labels = labels.iter().map(|(name, value)| (format!("pod-security.kubernetes.io/{name}"), json!(value)));
     let labels: serde_json::Map<_, _> = labels.collect();
@@ -32,7 +32,7 @@ fn on_host(name: &str) -> Value {
     pod
 }
 
-/// Posts, and returns the code and the warnings.
+/// Sends a POST request, and returns the status code and the warnings.
 async fn warned(cluster: &Cluster, path: &str, object: &Value) -> (u16, Vec<String>) {
     let request = Request::post(path).header("content-type", "application/json").body(Body::from(object.to_string()));
     let response = cluster.answer(request.expect("a request")).await;
@@ -68,7 +68,7 @@ async fn a_pod_that_breaks_what_is_enforced_is_refused() {
     let message = status["message"].as_str().unwrap_or_default();
     assert!(code == 403 && message.contains("container \"sh\" must set"), "{status}");
     let other = "/api/v1/namespaces/default/pods";
-    assert_eq!(warned(&cluster, other, &on_host("free")).await, (201, vec![]), "without labels all is let in");
+    assert_eq!(warned(&cluster, other, &on_host("free")).await, (201, vec![]), "without labels every pod is admitted");
 }
 
 #[tokio::test]
@@ -155,7 +155,7 @@ async fn an_agent_raises_the_default_and_never_lowers_it() {
         cluster.crash(0).await;
         let is = |system: &Value| system["metadata"]["labels"]["skein.dev/default-pod-security"] == expected;
         cluster.until(SYSTEM, is).await;
-        // In virtual time this is long enough to do harm.
+        // In virtual time this is long enough for a wrong write to happen.
         tokio::time::sleep(Duration::from_millis(500)).await;
         assert!(is(&cluster.get(SYSTEM).await.1), "{started_with}");
     }
@@ -165,6 +165,6 @@ async fn an_agent_raises_the_default_and_never_lowers_it() {
     assert_eq!(
         cluster.post("/api/v1/namespaces/default/pods", &on_host("a")).await.0,
         201,
-        "who lowers it is not overruled"
+        "a user who lowers the default is not overruled"
     );
 }

@@ -1,4 +1,4 @@
-//! ValidatingAdmissionPolicies: what must hold of writes, clients' and controllers'.
+//! ValidatingAdmissionPolicies, applied to the writes of clients and controllers.
 
 use axum::body::Body;
 use axum::http::Request;
@@ -11,7 +11,7 @@ const BINDINGS: &str = "/apis/admissionregistration.k8s.io/v1/validatingadmissio
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
-/// A policy for a resource.
+/// Returns a policy for a resource.
 fn policy(name: &str, group: &str, resource: &str, spec: Value) -> Value {
     let rule = json!({"operations": ["CREATE", "UPDATE"], "apiGroups": [group], "apiVersions": ["v1"], "resources": [resource]});
     let mut spec = spec;

@@ -1,9 +1,13 @@
-//! The history checker: whatever is killed and whoever is slow, within a node versions never go back and never repeat, a
-//! list and the watch from it miss nothing and repeat nothing, bookmarks can be gone on from, and a version that this
-//! process has not given is told to list again.
+//! The watch history checker. Despite crashes and slow clients, one node's API must guarantee that:
+//! * resource versions never go back and never repeat;
+//! * a list followed by a watch misses nothing and repeats nothing;
+//! * a watch can resume from a bookmark;
+//! * a watch from a version that this process has not issued expires, so that the client lists again.
 //!
-//!     cargo test --test api history                                  the gate's seeds
-//!     SKEIN_SEED=42 cargo test --test api history::replay            one of them
+//! ```text
+//! cargo test --test api history                                  the default seeds
+//! SKEIN_SEED=42 cargo test --test api history::replay            one seed
+//! ```
 
 mod run;
 
@@ -11,7 +15,7 @@ use std::collections::BTreeMap;
 
 use run::{Bug, Run};
 
-/// What must have happened in the gate's runs.
+/// Events that must each occur at least once over the default seeds.
 const COUNTED: &[&str] = &[
     "bursts",
     "crashes",
@@ -26,7 +30,7 @@ const COUNTED: &[&str] = &[
     "writes",
 ];
 
-/// Planted bugs, and the words by which they are caught.
+/// Injected bugs, and the violation messages that detect them.
 const PLANTED: &[(Bug, &[&str])] = &[
     (Bug::LostEvents, &["something is missed"]),
     (Bug::RepeatedEvents, &["something is repeated", "something is missed or repeated"]),
@@ -61,7 +65,7 @@ async fn runs(seeds: u64) -> Counts {
 async fn forty_histories_with_kills_are_whole() {
     let counts = runs(40).await;
     for what in COUNTED {
-        assert!(counts.get(what).is_some_and(|n| *n > 0), "nothing of this kind ever happened: {what}");
+        assert!(counts.get(what).is_some_and(|n| *n > 0), "this event never occurred: {what}");
     }
 }
 
@@ -72,7 +76,7 @@ async fn long_a_thousand_histories_with_kills_are_whole() {
     assert!(counts["crashes"] > 1_000 && counts["lines"] > 100_000, "{counts:?}");
 }
 
-/// The checker has teeth.
+/// Verifies that the checker detects each injected bug.
 #[tokio::test]
 async fn a_planted_bug_breaks_a_history() {
     for (bug, words) in PLANTED {

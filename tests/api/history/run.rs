@@ -1,4 +1,4 @@
-//! One run: a node that is killed, users who write, watchers who read; all drawn from a seed.
+//! One randomized run, determined by a seed: a node that crashes, clients that write, and watchers that read.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -22,9 +22,9 @@ use crate::harness::Machine;
 use crate::watchers::watcher::get;
 use crate::watchers::{Broken, NoLogs, Scope, Truth, Watcher, Way, admin, version};
 
-/// How many things happen in a run.
+/// Number of steps in a run.
 const STEPS: u32 = 220;
-/// How often everybody else may run before a turn is over: more than a request takes hops.
+/// Number of yields to other tasks per step. More than a request needs to complete.
 const HOPS: u32 = 24;
 
 const SCOPES: [Scope; 6] = [
@@ -45,15 +45,15 @@ pub enum Bug {
     RepeatedEvents,
     /// One in fifty events arrives after the next.
     SwappedEvents,
-    /// A watch from before a crash goes on from what is shown now.
+    /// A watch from before a crash resumes from the current state.
     ForgivenVersions,
-    /// The ceiling of versions does not reach the disk, and the clock stands still.
+    /// The version ceiling is not persisted, and the clock is frozen.
     ForgottenCeiling,
-    /// A snapshot is published of which a write was left out until the next one.
+    /// Some snapshots are not published, so a write appears only with the next one.
     LatePublication,
 }
 
-/// What a user's request came to: the method, and code and document of the answer.
+/// The result of a write: the method, whether it used another node's version, the status code and the response.
 type Outcome = (Method, bool, u16, Value);
 
 pub struct Run {
@@ -67,12 +67,12 @@ pub struct Run {
     truth: Truth,
     watchers: Vec<Watcher>,
     outcomes: Arc<Mutex<Vec<Outcome>>>,
-    /// What happened how often.
+    /// Number of occurrences of each event.
     pub counts: BTreeMap<&'static str, u64>,
 }
 
 impl Run {
-    /// Starts a node and lets it make its namespaces.
+    /// Starts a node and lets it create its namespaces.
     pub async fn new(seed: u64, bug: Option<Bug>) -> Result<Self, Broken> {
         let mut machine = Machine::new();
         machine.forgets_ceilings = bug == Some(Bug::ForgottenCeiling);
@@ -96,7 +96,7 @@ impl Run {
         Ok(run)
     }
 
-    /// Runs it; `burst`: more happens at once than a watch may be behind.
+    /// Runs all steps. With `burst`, also writes more events at once than a watch may lag.
     pub async fn run(&mut self, burst: bool) -> Result<(), Broken> {
         for step in 0..STEPS {
             match self.random.random_range(0..100) {
@@ -115,7 +115,7 @@ impl Run {
             self.turn().await?;
             self.read_watchers().await?;
         }
-        // All that is under way ends, all who sleep wake up, and everybody agrees.
+        // Finish the writes in flight and wake all watchers, which must then agree with the node.
         for watcher in &mut self.watchers {
             watcher.asleep = 0;
         }
@@ -130,7 +130,7 @@ impl Run {
         *self.counts.entry(what).or_default() += 1;
     }
 
-    /// Lets everybody run until they wait for the disk or the clock.
+    /// Runs all tasks until they wait for the disk or the clock.
     async fn turn(&mut self) -> Result<(), Broken> {
         for _ in 0..HOPS {
             tokio::task::yield_now().await;
@@ -160,9 +160,9 @@ impl Run {
         Ok(())
     }
 
-    /// Takes the answers of writes.
+    /// Checks the responses to writes.
     fn hear(&mut self) -> Result<(), Broken> {
-        let outcomes = std::mem::take(&mut *self.outcomes.lock().expect("nobody panics with it"));
+        let outcomes = std::mem::take(&mut *self.outcomes.lock().expect("the lock is not poisoned"));
         for (method, foreign, code, answer) in outcomes {
             match code {
                 200 | 201 if foreign => return Err(format!("another node's version is taken for ours: {answer}")),
@@ -177,7 +177,7 @@ impl Run {
         Ok(())
     }
 
-    /// A user writes, and does not wait for the answer.
+    /// Starts a write without waiting for the response.
     fn write(&mut self) {
         let namespace = if self.random.random_bool(0.7) { "default" } else { "kube-public" };
         let (which, n) = (self.random.random_range(0..4), self.random.random_range(0..1_000));
@@ -215,14 +215,14 @@ impl Run {
             let code = response.status().as_u16();
             let bytes = response.into_body().collect().await.expect("a whole body").to_bytes();
             let answer = serde_json::from_slice(&bytes).unwrap_or(Value::Null);
-            // What dies with the process is not answered.
+            // A request that dies with the process has no result.
             if code != 503 {
-                outcomes.lock().expect("nobody panics with it").push((method, foreign, code, answer));
+                outcomes.lock().expect("the lock is not poisoned").push((method, foreign, code, answer));
             }
         });
     }
 
-    /// A user reads one object.
+    /// Reads one object.
     async fn read(&mut self) -> Result<(), Broken> {
         let which = self.random.random_range(0..4);
         let object = get(&self.api, &format!("/api/v1/namespaces/default/configmaps/c{which}")).await?;
@@ -253,7 +253,7 @@ impl Run {
         }
         let mut from = self.watchers[which].at();
         if choice == 0 {
-            // Moved here from another node.
+            // Simulate a client that has moved here from another node.
             self.count("versions of another node");
             from ^= 8;
         } else if self.truth.is_of_this_process(from) {
@@ -285,7 +285,7 @@ impl Run {
         Ok(())
     }
 
-    /// More happens than the history of a kind holds.
+    /// Writes more events than the watch history of a kind holds.
     async fn burst(&mut self) -> Result<(), Broken> {
         let path = "/api/v1/namespaces/default/configmaps";
         let body = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "burst"}});
@@ -310,7 +310,7 @@ impl Run {
         Ok(())
     }
 
-    /// Kills the agent; what was not synced is lost. It starts again.
+    /// Kills the agent, losing unsynced data, and restarts it.
     fn crash(&mut self) -> Result<(), Broken> {
         self.count("crashes");
         let times = if self.random.random_bool(0.2) { 2 } else { 1 };
@@ -320,7 +320,7 @@ impl Run {
             self.machine.take_told();
         }
         self.waiting.clear();
-        // Answers that were sent and not heard were heard all the same.
+        // Responses sent before the crash count even if they are not checked yet.
         self.hear()?;
         for watcher in &mut self.watchers {
             watcher.hang_up();

@@ -1,4 +1,4 @@
-//! Priority and runtime classes, and pods that make room for more important ones.
+//! Priority classes, runtime classes and preemption.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ fn class(name: &str, value: i64) -> Value {
     json!({"metadata": {"name": name}, "value": value})
 }
 
-/// A pod of a class that asks for processors. The node has four.
+/// Returns a pod of a priority class with a CPU request. The node has four CPUs.
 fn pod(name: &str, class: &str, cpu: &str) -> Value {
     let resources = json!({"requests": {"cpu": cpu}});
     json!({"metadata": {"name": name}, "spec": {"priorityClassName": class, "terminationGracePeriodSeconds": 1,
@@ -90,9 +90,9 @@ async fn a_less_important_pod_makes_room_and_is_told_why() {
     }
     cluster.create(PODS, &pod("urgent", "high", "2")).await;
     let urgent = cluster.until(&format!("{PODS}/urgent"), |pod| pod["status"]["phase"] == "Running").await;
-    assert_eq!(urgent["status"]["nominatedNodeName"], Value::Null, "it is there");
+    assert_eq!(urgent["status"]["nominatedNodeName"], Value::Null, "the pod is bound");
     let left = cluster.get(PODS).await.1;
-    assert_eq!(left["items"].as_array().map(Vec::len), Some(2), "one was enough");
+    assert_eq!(left["items"].as_array().map(Vec::len), Some(2), "one victim was enough");
     let events = cluster.until(EVENTS, |list| list.to_string().contains("\"Preempted\"")).await;
     let uid = urgent["metadata"]["uid"].as_str().unwrap_or_default();
     assert!(events.to_string().contains(&format!("Preempted by pod {uid} on node n1")), "{events}");
@@ -118,7 +118,7 @@ async fn a_node_that_cannot_run_a_pod_refuses_it_and_few_more_are_made() {
     assert_eq!((&status["phase"], &status["containerStatuses"]), (&json!("Failed"), &Value::Null));
     let why = "Pod was rejected: Node didn't have enough resource: cpu, requested: 5000, used: 0, capacity: 4000";
     assert_eq!(status["message"], why);
-    // Fifty seconds, at the pace of this cluster.
+    // Fifty seconds of virtual time.
     tokio::time::sleep(Duration::from_secs(1)).await;
     let made = failed(&cluster.get(PODS).await.1);
     assert!(made <= 4, "{made}");

@@ -1,4 +1,4 @@
-//! LimitRanges and ResourceQuotas: what they give, refuse and count, for clients and for controllers.
+//! LimitRanges and ResourceQuotas: defaults, rejections and usage, for clients and for controllers.
 
 use std::collections::BTreeSet;
 
@@ -22,12 +22,12 @@ fn quota(hard: &Value) -> Value {
     json!({"metadata": {"name": "few"}, "spec": {"hard": hard}})
 }
 
-/// Starts a cluster whose level lets quotas in.
+/// Starts a cluster whose feature level allows quotas.
 pub async fn started() -> Cluster {
     Cluster::that_takes(QUOTAS, &quota(&json!({"pods": "1"}))).await
 }
 
-/// Waits until a quota says that so much is used.
+/// Waits until the quota reports this usage.
 async fn used(cluster: &Cluster, used: &Value) {
     cluster.until(&format!("{QUOTAS}/few"), |quota| quota["status"]["used"] == *used).await;
 }
@@ -47,7 +47,7 @@ async fn a_quota_is_never_exceeded_and_what_goes_makes_room_at_once() {
                 limited: requests.cpu=1";
     assert_eq!((code, &status["reason"], &status["message"]), (403, &json!("Forbidden"), &json!(text)));
 
-    // All at once: none is shown yet when the others are judged.
+    // Create all concurrently: none is visible yet when the others are admitted.
     let names: Vec<String> = (0..12).map(|n| format!("p{n}")).collect();
     let pods: Vec<Value> = names.iter().map(|name| pod(name, &asks("100m"))).collect();
     let answers = join_all(pods.iter().map(|pod| cluster.post(PODS, pod))).await;
@@ -55,11 +55,11 @@ async fn a_quota_is_never_exceeded_and_what_goes_makes_room_at_once() {
     assert_eq!(made.len(), 3, "{answers:?}");
     assert!(answers.iter().all(|(code, _)| [201, 403].contains(code)));
     used(&cluster, &json!({"pods": "3", "requests.cpu": "300m"})).await;
-    // A dry run is told the same.
+    // A dry run gets the same response.
     assert_eq!(cluster.post(&format!("{PODS}?dryRun=All"), &pod("dry", &asks("100m"))).await.0, 403);
 
     let name = made[0]["metadata"]["name"].as_str().expect("a name");
-    assert_eq!(cluster.post(PODS, &pod(name, &asks("100m"))).await.0, 409, "it is there already");
+    assert_eq!(cluster.post(PODS, &pod(name, &asks("100m"))).await.0, 409, "the pod already exists");
     cluster.delete(&format!("{PODS}/{name}?gracePeriodSeconds=0")).await;
     cluster.until_gone(&format!("{PODS}/{name}")).await;
     cluster.create(PODS, &pod("next", &asks("100m"))).await;
@@ -149,7 +149,7 @@ async fn a_service_that_comes_to_take_more_is_counted_too() {
                 services.nodeports=1, limited: services.nodeports=1";
     assert_eq!((code, &status["message"]), (403, &json!(text)));
     let label = json!({"metadata": {"labels": {"a": "b"}}});
-    assert_eq!(cluster.patch("merge", &format!("{SERVICES}/a"), &label).await.0, 200, "it takes no more than before");
+    assert_eq!(cluster.patch("merge", &format!("{SERVICES}/a"), &label).await.0, 200, "the update uses no more quota");
     // `kubernetes` is the third.
     used(&cluster, &json!({"services": "3", "services.nodeports": "1"})).await;
     assert_eq!(cluster.post(SERVICES, &service("c")).await.0, 403);
@@ -171,7 +171,7 @@ async fn a_limit_range_completes_pods_before_anybody_judges_them() {
             403,
             "pods \"bad\" is forbidden: maximum cpu usage per Container is 1, but limit is 2",
         ),
-        // What is given must fit what was asked for.
+        // The defaulted limit must be consistent with the explicit request.
         (
             json!({"requests": {"cpu": "700m"}}),
             422,
@@ -185,6 +185,6 @@ async fn a_limit_range_completes_pods_before_anybody_judges_them() {
     cluster.create(DEPLOYMENTS, &deployment("web", 2)).await;
     let pods = format!("{PODS}?labelSelector=app%3Dweb");
     let made = cluster.until(&pods, |pods| pods["items"].as_array().is_some_and(|pods| pods.len() == 1)).await;
-    assert_eq!(made["items"][0]["spec"]["containers"][0]["resources"], resources, "also those of controllers");
+    assert_eq!(made["items"][0]["spec"]["containers"][0]["resources"], resources, "controllers' pods get the defaults too");
     used(&cluster, &json!({"limits.cpu": "1"})).await;
 }

@@ -1,4 +1,4 @@
-//! Bad input: refused as Kubernetes refuses it, the field named, and nothing stored.
+//! Invalid input is rejected as Kubernetes rejects it, with the field named and nothing stored.
 
 use axum::body::Body;
 use axum::http::Request;
@@ -10,7 +10,7 @@ use crate::cluster::{Cluster, deployment};
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 const CONTAINER: &str = "/spec/template/spec/containers/0";
 
-/// A Deployment with one thing wrong.
+/// Returns a Deployment with one field set to `value`.
 fn with(pointer: &str, value: Value) -> Value {
     let mut object = deployment("bad", 1);
     let (parent, name) = pointer.rsplit_once('/').expect("a pointer");
@@ -116,10 +116,10 @@ async fn what_is_immutable_stays() {
     }
 }
 
-/// How much memory this process has resident, in KiB.
+/// Returns the process's resident memory in KiB.
 fn resident() -> u64 {
-    let status = std::fs::read_to_string("/proc/self/status").expect("the kernel tells");
-    let line = status.lines().find(|line| line.starts_with("VmRSS:")).expect("it is resident");
+    let status = std::fs::read_to_string("/proc/self/status").expect("/proc/self/status is readable");
+    let line = status.lines().find(|line| line.starts_with("VmRSS:")).expect("the status has a VmRSS line");
     line.split_whitespace().nth(1).and_then(|kb| kb.parse().ok()).expect("a number")
 }
 

@@ -1,4 +1,4 @@
-//! Secrets that the cluster fills.
+//! Secrets that the cluster populates.
 
 use serde_json::json;
 

@@ -1,4 +1,5 @@
-//! StatefulSets, from the request to what runs on the host: names, history, size, and claims that nobody makes.
+//! StatefulSets, from the API request to the containers on the host: names, revision history, scaling and unprovisioned
+//! claims.
 
 use serde_json::{Value, json};
 use skein::runtime::fake::Image;
@@ -67,7 +68,7 @@ async fn it_is_scaled_and_goes_with_all_that_is_its_own() {
     cluster.until(REVISIONS, |list| items(list).is_empty()).await;
 }
 
-/// What `kubectl rollout undo` sends is the data of a revision, as it is.
+/// `kubectl rollout undo` sends the data of a revision verbatim.
 #[tokio::test]
 async fn a_revision_undoes_a_rollout() {
     let cluster = Cluster::new().await;

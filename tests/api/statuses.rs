@@ -1,11 +1,11 @@
-//! What clients write into the status of workloads, as upstream's conformance tests do.
+//! Client writes to the status of workloads, as upstream's conformance tests make them.
 
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, condition, pod_spec};
 use crate::quotas::started;
 
-/// Where each kind of workload is, and which field of its status counts the ready pods.
+/// The collection of each workload kind, and the status field that counts its ready pods.
 pub const WORKLOADS: [(&str, &str); 5] = [
     ("/apis/apps/v1/namespaces/default/deployments", "readyReplicas"),
     ("/apis/apps/v1/namespaces/default/replicasets", "readyReplicas"),
@@ -14,14 +14,14 @@ pub const WORKLOADS: [(&str, &str); 5] = [
     ("/api/v1/namespaces/default/replicationcontrollers", "readyReplicas"),
 ];
 
-/// A workload of one pod, of the kind that a collection has. All have the same selector.
+/// Returns a one-pod workload of the kind of `collection`. All have the same selector.
 pub fn workload(collection: &str, name: &str) -> Value {
     let labels = json!({"app": "same"});
     let selector = if collection.starts_with("/api/") { labels.clone() } else { json!({"matchLabels": labels}) };
     json!({"metadata": {"name": name}, "spec": {"selector": selector, "template": {"metadata": {"labels": labels}, "spec": pod_spec()}}})
 }
 
-/// Patches a status, and returns the object as it is answered.
+/// Patches a status and returns the object from the response.
 async fn say(cluster: &Cluster, path: &str, status: Value) -> Value {
     let (code, said) = cluster.patch("merge", &format!("{path}/status"), &json!({"status": status})).await;
     assert_eq!(code, 200, "{said}");
@@ -50,7 +50,7 @@ async fn counts_are_shown_until_the_controller_puts_them_right_and_conditions_st
         cluster.until(&path, |web| web["status"][ready] == 1).await;
         assert_eq!(condition(&say(&cluster, &path, json!({"conditions": null})).await, "Mine"), "");
 
-        // As Go writes a patch of labels.
+        // A label patch as Go's client serializes it.
         let label =
             json!({"metadata": {"creationTimestamp": null, "labels": {"a": "b"}}, "spec": {}, "status": {ready: 0}});
         let (code, said) = cluster.patch("strategic-merge", &path, &label).await;
@@ -71,7 +71,7 @@ async fn a_job_keeps_its_counts_and_takes_conditions_and_a_cron_job_its_time() {
     cluster.until(&path, |job| job["status"]["ready"] == 1).await;
     let said = say(&cluster, &path, json!({"ready": 0, "conditions": [{"type": "Mine", "status": "True"}]})).await;
     assert_eq!((&said["status"]["ready"], condition(&said, "Mine")), (&json!(1), "True"));
-    // Its controller writes the status again, with the condition that it has read.
+    // The controller rewrites the status, including the condition that it has read.
     cluster.patch("merge", &path, &json!({"spec": {"parallelism": 0}})).await;
     cluster.until(&path, |job| job["status"]["ready"] == 0).await;
     let said = say(&cluster, &path, json!({"conditions": [{"type": "Mine", "status": "False"}]})).await;

@@ -1,4 +1,4 @@
-//! The plug is pulled: what was acknowledged is there, as it was acknowledged.
+//! Durability across power failures: every acknowledged write survives unchanged.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -37,7 +37,7 @@ async fn what_was_acknowledged_survives_a_crash_right_after() {
 
         cluster.crash(round * 7).await;
         let (_, list) = cluster.get(MAPS).await;
-        assert!(version(&list) > newest, "versions go on growing");
+        assert!(version(&list) > newest, "versions keep increasing");
         newest = version(&list);
         let found: BTreeMap<String, Value> = list["items"]
             .as_array()
@@ -57,7 +57,7 @@ async fn what_was_acknowledged_survives_a_crash_right_after() {
 #[tokio::test]
 async fn a_request_that_dies_with_the_agent_is_not_acknowledged() {
     let mut cluster = Cluster::new().await;
-    // Handed in, but the loop has not come to it.
+    // The request is submitted, but the event loop has not handled it yet.
     let request = Request::post(MAPS).header("content-type", "application/json");
     let request = request.body(Body::from(config_map("lost").to_string())).unwrap();
     let (api, admin) = (Arc::clone(&cluster.api), admin());
@@ -86,7 +86,7 @@ async fn pods_stay_where_they_are_through_a_crash() {
     cluster.crash(0).await;
     cluster.until(&web, |d| d["status"]["readyReplicas"] == 3).await;
     cluster.until(PODS, |list| what(list) == before).await;
-    // Ten seconds later still.
+    // Still unchanged ten virtual seconds later.
     tokio::time::sleep(std::time::Duration::from_millis(200)).await;
     assert_eq!(what(&cluster.get(PODS).await.1), before);
     assert_eq!(cluster.machine().docker.starts().len(), starts);

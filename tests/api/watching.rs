@@ -1,4 +1,4 @@
-//! Watches of what controllers, scheduler and kubelet do: in order, and nothing missed.
+//! Watches of the changes made by the controllers, the scheduler and the kubelet: ordered and complete.
 
 use std::time::Duration;
 
@@ -16,14 +16,14 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// Begins a watch of a collection at the revision at which it is now.
+    /// Starts a watch of a collection at its current revision.
     pub async fn of(cluster: &Cluster, collection: &str) -> Self {
         let (code, list) = cluster.get(collection).await;
         assert_eq!(code, 200, "{collection}: {list}");
         Self::from(cluster, collection, version(&list)).await
     }
 
-    /// Begins a watch of a collection at a revision.
+    /// Starts a watch of a collection at `revision`.
     pub async fn from(cluster: &Cluster, collection: &str, revision: u64) -> Self {
         let path = format!("{collection}?watch=true&resourceVersion={revision}");
         let response = cluster.answer(Request::get(path).body(Body::empty()).expect("a request")).await;
@@ -39,8 +39,8 @@ impl Watch {
                 return serde_json::from_slice(&line).expect("a JSON document a line");
             }
             let piece = tokio::time::timeout(Duration::from_secs(30), self.stream.next()).await;
-            let piece = piece.expect("an event within 30 s").expect("the watch goes on");
-            self.rest.extend_from_slice(&piece.expect("a piece"));
+            let piece = piece.expect("an event within 30 s").expect("the watch stays open");
+            self.rest.extend_from_slice(&piece.expect("a body chunk"));
         }
     }
 

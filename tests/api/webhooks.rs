@@ -1,4 +1,4 @@
-//! Admission webhooks, which real servers of the test's own answer over TLS.
+//! Admission webhooks, served over TLS by real servers that the tests run.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -24,13 +24,13 @@ const MUTATING: &str = "/apis/admissionregistration.k8s.io/v1/mutatingwebhookcon
 const VALIDATING: &str = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
-/// What a webhook answers: the `response` without its uid.
+/// A webhook handler. Returns the `response` without its `uid`.
 type Answer = fn(&Value) -> Value;
 
-/// A server of webhooks.
+/// A webhook server.
 struct Server {
     address: SocketAddr,
-    /// Its certificate, as a configuration has it.
+    /// The server's certificate, encoded as a `caBundle`.
     authority: String,
     asked: Arc<Mutex<Vec<Value>>>,
 }
@@ -67,7 +67,7 @@ impl Server {
         Self { address, authority: STANDARD.encode(pair.cert.pem()), asked }
     }
 
-    /// A webhook of this server for writes of ConfigMaps.
+    /// Returns a webhook of this server for writes to ConfigMaps.
     fn hook(&self, name: &str) -> Value {
         let rule = json!({"operations": ["CREATE", "UPDATE", "DELETE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["configmaps"]});
         let selector = json!({"matchLabels": {"kubernetes.io/metadata.name": "default"}});
@@ -76,7 +76,7 @@ impl Server {
     }
 
     fn asked(&self) -> Vec<Value> {
-        std::mem::take(&mut *self.asked.lock().expect("nobody panics with it"))
+        std::mem::take(&mut *self.asked.lock().expect("the lock is not poisoned"))
     }
 }
 
@@ -87,7 +87,7 @@ async fn respond(
 ) -> Result<Response<Full<bytes::Bytes>>, hyper::Error> {
     let body = request.into_body().collect().await?.to_bytes();
     let review: Value = serde_json::from_slice(&body).unwrap_or_default();
-    heard.lock().expect("nobody panics with it").push(review["request"].clone());
+    heard.lock().expect("the lock is not poisoned").push(review["request"].clone());
     let mut response = answer(&review["request"]);
     if response["sleep"] == true {
         tokio::time::sleep(Duration::from_secs(5)).await;
@@ -99,7 +99,7 @@ async fn respond(
     Ok(Response::new(Full::from(review.to_string())))
 }
 
-/// Allows, and sets `data.NAME`.
+/// Returns a response that allows the request and adds `value` at `path`.
 fn patch(path: &str, value: &Value) -> Value {
     let patch = json!([{"op": "add", "path": path, "value": value}]).to_string();
     json!({"allowed": true, "patchType": "JSONPatch", "patch": STANDARD.encode(patch)})
@@ -160,10 +160,10 @@ async fn a_webhook_that_judges_refuses_in_upstreams_words() {
         (code, status["message"].as_str()),
         (400, Some("admission webhook \"judge.test.dev\" denied the request without explanation"))
     );
-    assert_eq!(server.asked().last().expect("it was asked")["oldObject"]["data"], json!({"k": "v"}));
+    assert_eq!(server.asked().last().expect("the webhook was called")["oldObject"]["data"], json!({"k": "v"}));
 
     assert_eq!(cluster.delete(&format!("{MAPS}/good")).await.0, 200);
-    let heard = server.asked().pop().expect("it was asked");
+    let heard = server.asked().pop().expect("the webhook was called");
     assert_eq!(
         (&heard["operation"], &heard["object"], &heard["oldObject"]["metadata"]["name"]),
         (&json!("DELETE"), &Value::Null, &json!("good"))
@@ -245,7 +245,7 @@ async fn what_a_webhook_makes_is_judged_and_what_it_mends_is_taken() {
     let deployments = "/apis/apps/v1/namespaces/default/deployments";
     let mut wrong = deployment("web", 0);
     wrong["spec"]["replicas"] = json!(-1);
-    assert_eq!(cluster.create(deployments, &wrong).await["spec"]["replicas"], 2, "it was wrong before it was mended");
+    assert_eq!(cluster.create(deployments, &wrong).await["spec"]["replicas"], 2, "the object was invalid before the mutation");
     let broken = Server::start(|_| patch("/spec/replicas", &json!(-5))).await;
     let mut hook = broken.hook("breaks.test.dev");
     hook["rules"] =
@@ -303,17 +303,17 @@ async fn a_dry_run_asks_only_those_without_side_effects_and_configurations_are_n
     hook.as_object_mut().expect("an object").remove("namespaceSelector");
     cluster.create(VALIDATING, &configuration("all", &[hook])).await;
     assert_eq!(cluster.post(&format!("{MAPS}?dryRun=All"), &map("x")).await.0, 400);
-    // The cluster's own controllers may just be making something too.
+    // The cluster's own controllers may be creating objects at the same time.
     assert!(server.asked().iter().any(|asked| asked["dryRun"] == true));
     let label = json!({"metadata": {"labels": {"a": "b"}}});
     assert_eq!(cluster.patch("merge", &format!("{VALIDATING}/all"), &label).await.0, 200);
     assert_eq!(cluster.delete(&format!("{VALIDATING}/all")).await.0, 200);
     let about_hooks = |asked: &Value| asked["resource"]["group"] == "admissionregistration.k8s.io";
-    assert!(!server.asked().iter().any(about_hooks), "nobody is asked about webhooks");
+    assert!(!server.asked().iter().any(about_hooks), "webhook configurations are exempt from webhooks");
     assert_eq!(cluster.post(MAPS, &map("x")).await.0, 201, "it is gone");
 }
 
-/// A webhook of this server for pods that are made.
+/// Returns a webhook of this server for the creation of pods.
 fn for_pods(server: &Server, name: &str) -> Value {
     let mut hook = server.hook(name);
     hook["rules"] =
@@ -411,11 +411,11 @@ async fn a_webhook_is_asked_only_if_its_conditions_hold() {
     assert_eq!(cluster.post(MAPS, &sized("small", "3")).await.0, 201);
     assert_eq!(cluster.post(MAPS, &sized("large", "7")).await.0, 400);
     let (code, status) = cluster.post(MAPS, &sized("odd", "many")).await;
-    assert_eq!((code, &status["reason"]), (403, &json!("Forbidden")), "a condition that cannot be computed: {status}");
+    assert_eq!((code, &status["reason"]), (403, &json!("Forbidden")), "a condition that fails to evaluate: {status}");
     assert_eq!(judge.asked().len(), 1);
 }
 
-/// Allows, with these operations as the patch.
+/// Returns a response that allows the request, with these operations as the patch.
 fn operations(operations: &Value) -> Value {
     json!({"allowed": true, "patchType": "JSONPatch", "patch": STANDARD.encode(operations.to_string())})
 }

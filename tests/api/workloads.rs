@@ -1,4 +1,4 @@
-//! What becomes of what is asked for: Deployments, DaemonSets and ReplicationControllers run, scale, roll and go.
+//! Workload controllers: Deployments, DaemonSets and ReplicationControllers run, scale, roll out and are deleted.
 
 use serde_json::{Value, json};
 use skein::runtime::fake::Image;
@@ -14,7 +14,7 @@ fn items(list: &Value) -> &Vec<Value> {
     list["items"].as_array().expect("a list")
 }
 
-/// The containers that run on the host, by image.
+/// Returns the images of the containers that run on the host.
 fn running(cluster: &Cluster) -> Vec<String> {
     let machine = cluster.machine();
     let pods = machine.docker.listed();
@@ -83,7 +83,7 @@ async fn a_daemon_set_runs_rolls_and_goes_back_as_kubectl_asks() {
     set["spec"].as_object_mut().unwrap().retain(|field, _| ["selector", "template"].contains(&field.as_str()));
     cluster.create(SETS, &set).await;
     let path = format!("{SETS}/log");
-    // What `kubectl rollout status` waits for.
+    // The condition that `kubectl rollout status` waits for.
     let done = |set: &Value| {
         let status = &set["status"];
         status["observedGeneration"] == set["metadata"]["generation"]
@@ -95,7 +95,7 @@ async fn a_daemon_set_runs_rolls_and_goes_back_as_kubectl_asks() {
     assert_eq!(cluster.patch("strategic-merge", &path, &image).await.0, 200);
     cluster.until(&path, done).await;
     assert_eq!(running(&cluster), ["app:2"]);
-    // `kubectl rollout undo` sends what the older revision holds.
+    // `kubectl rollout undo` sends the data of the older revision.
     let revisions = cluster.get(REVISIONS).await.1;
     let first = items(&revisions).iter().find(|revision| revision["revision"] == 1).expect("it is kept");
     assert_eq!(cluster.patch("strategic-merge", &path, &first["data"]).await.0, 200);
@@ -178,7 +178,7 @@ async fn a_pod_that_fits_nowhere_is_told_why_beside_what_others_say_of_it() {
     let gate = json!({"type": "example.com/gate", "status": "True", "lastTransitionTime": "2020-01-01T00:00:00Z"});
     let patch = json!({"status": {"conditions": [gate]}});
     assert_eq!(cluster.patch("strategic-merge", &format!("{big}/status"), &patch).await.0, 200);
-    // Some seconds of the cluster's.
+    // A few seconds of virtual time.
     tokio::time::sleep(std::time::Duration::from_millis(100)).await;
     cordon(false).await;
     let after = cluster.until(&big, |pod| about(pod, "Insufficient cpu")).await;

@@ -39,11 +39,11 @@ const SCOPES: [Scope; 6] = [
 /// Bugs that the checker must catch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bug {
-    /// One in fifty events does not arrive.
+    /// Drops one in fifty watch events.
     LostEvents,
-    /// One in fifty events arrives twice.
+    /// Delivers one in fifty watch events twice.
     RepeatedEvents,
-    /// One in fifty events arrives after the next.
+    /// Delivers one in fifty watch events after the next one.
     SwappedEvents,
     /// A watch from before a crash resumes from the current state.
     ForgivenVersions,

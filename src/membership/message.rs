@@ -31,7 +31,7 @@ pub enum Message {
         #[cbor(with = "node")]
         about: NodeId,
     },
-    /// The result of a [`Message::IndirectProbe`].
+    /// The result of a [`Message::Ask`].
     #[n(3)]
     Told {
         /// The request number.

@@ -2,12 +2,12 @@
 
 use serde::{Deserialize, Serialize};
 
-/// How urgent a frame is: each lane has a stream of its own, so that bulk never holds up a heartbeat.
+/// The priority class of a frame. Each lane has its own stream, so bulk traffic never delays a heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Lane {
-    /// Small and urgent: membership, election, asks. When its queue is full the oldest frames are dropped.
+    /// Small, urgent messages: membership, election and requests. A full queue drops its oldest frames.
     Control,
-    /// Records. When its queue is full new frames are dropped, and repaired later.
+    /// Records. A full queue drops new frames, and gossip repairs the loss later.
     Bulk,
 }
 
@@ -21,12 +21,12 @@ pub enum Protocol {
 }
 
 impl Protocol {
-    /// Reads the field `protocol`; `None` for one that is not carried.
+    /// Parses a `protocol` field. Returns `None` for unsupported protocols.
     pub fn of(text: Option<&str>) -> Option<Self> {
         [Self::Tcp, Self::Udp].into_iter().find(|protocol| protocol.name() == text.unwrap_or("TCP"))
     }
 
-    /// Returns its name in manifests.
+    /// Returns the name used in manifests.
     pub fn name(self) -> &'static str {
         match self {
             Self::Tcp => "TCP",
@@ -34,7 +34,7 @@ impl Protocol {
         }
     }
 
-    /// Returns its number in packets.
+    /// Returns the IP protocol number.
     pub fn number(self) -> u8 {
         match self {
             Self::Tcp => 6,

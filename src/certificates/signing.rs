@@ -16,7 +16,7 @@ use skein_routing::http::Pair;
 
 use super::clerk::Clerk;
 
-/// A certificate with its key, and the certificate of the gateway CA if that has signed it.
+/// A certificate with its key, plus the gateway CA's certificate if that CA signed it.
 pub(super) type Issued = (Pair, Option<String>);
 
 /// Issues the certificate of an order, and creates the gateway CA when it is first needed.
@@ -39,7 +39,7 @@ async fn gateway_ca(clerk: &Clerk, now: Wall) -> Result<Authority, String> {
     }
     let failed = |error: String| format!("failed to create Secret kube-system/{GATEWAY_CA}: {error}");
     let pair = KeyPair::generate().map_err(|error| failed(error.to_string()))?;
-    // Clients tell CAs apart by name, and may trust those of several clusters.
+    // Clients distinguish CAs by name, and may trust those of several clusters.
     let name = format!("skein-gateway-{}", &blake3::hash(pair.public_key_pem().as_bytes()).to_hex()[..8]);
     let ca = Authority::new(pair, &name, now).map_err(|error| failed(error.to_string()))?;
     let data = json!({"tls.crt": STANDARD.encode(ca.pem()), "tls.key": STANDARD.encode(ca.key_pem())});
@@ -56,8 +56,10 @@ fn sign(ca: &Authority, hosts: &[String], now: Wall) -> Result<Pair, String> {
     Ok(Pair { chain, key: key.serialize_pem() })
 }
 
-/// Tells whether the cluster's CA has signed `current` for all of `hosts` and for no IP address. A tenant can write anything
-/// into a Secret, so only the signature counts; and it can copy the API's certificate, which has addresses.
+/// Returns whether the cluster CA signed `current` for all of `hosts` and for no IP address.
+///
+/// A tenant can write anything into a Secret, so only the signature counts. A tenant can also copy the API's
+/// certificate, which is recognizable by its addresses.
 fn keeps_cluster_ca(cluster: &Authority, current: Option<&str>, hosts: &[String]) -> bool {
     use x509_parser::extensions::GeneralName;
     let check = || {

@@ -2,14 +2,14 @@
 
 use tokio::process::Command;
 
-/// Lets what comes from a link or goes to it pass the chain FORWARD, whose policy Docker sets to DROP.
+/// Allows traffic from and to `link` through the FORWARD chain, whose policy Docker sets to DROP.
 ///
 /// # Errors
-/// [`FirewallError`] if iptables refuses.
+/// Returns a [`FirewallError`] if iptables fails.
 pub async fn let_through(link: &str) -> Result<(), FirewallError> {
     let [out, back] = passage(link);
     match out.ensure().await.and(back.ensure().await) {
-        // Docker from version 29 on can do without it, and drops nothing then.
+        // Docker 29 and later can run without iptables, and then drops nothing.
         Err(FirewallError::Missing(error)) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
         done => done,
     }
@@ -20,10 +20,10 @@ pub async fn is_passage_missing(link: &str) -> bool {
     passage(link)[0].iptables("-C").await.is_ok_and(|found| !found.status.success())
 }
 
-/// Undoes [`let_through`].
+/// Undoes [`allow_forwarding`].
 ///
 /// # Errors
-/// [`FirewallError::Missing`] if iptables cannot be run.
+/// Returns [`FirewallError::Missing`] if iptables cannot be run.
 pub async fn shut_out(link: &str) -> Result<(), FirewallError> {
     let [out, back] = passage(link);
     out.remove().await.and(back.remove().await)
@@ -33,7 +33,7 @@ fn passage(link: &str) -> [Rule; 2] {
     ["-o", "-i"].map(|way| Rule::new("filter", "FORWARD", &format!("{way} {link} -j ACCEPT")))
 }
 
-/// One iptables rule that has to be there.
+/// An iptables rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rule {
     table: &'static str,
@@ -41,32 +41,32 @@ pub struct Rule {
     spec: Vec<String>,
 }
 
-/// A rule could not be put in place.
+/// An error installing an iptables rule.
 #[derive(Debug, thiserror::Error)]
 pub enum FirewallError {
-    /// The program is not there.
-    #[error("iptables cannot be run: {0}")]
+    /// iptables could not be run.
+    #[error("failed to run iptables: {0}")]
     Missing(#[from] std::io::Error),
-    /// It refused.
+    /// iptables exited with an error.
     #[error("iptables {args}: {message}")]
     Refused {
-        /// What it was asked.
+        /// The command's arguments.
         args: String,
-        /// What it said.
+        /// The command's error output.
         message: String,
     },
 }
 
 impl Rule {
-    /// Makes a rule of words as iptables takes them: `-i br0 -o br0 -j ACCEPT`.
+    /// Creates a rule from iptables arguments, such as `-i br0 -o br0 -j ACCEPT`.
     pub fn new(table: &'static str, chain: &'static str, spec: &str) -> Self {
         Self { table, chain, spec: spec.split_whitespace().map(str::to_owned).collect() }
     }
 
-    /// Puts the rule at the head of its chain unless it is in the chain already.
+    /// Inserts the rule at the head of its chain unless it is already present.
     ///
     /// # Errors
-    /// [`FirewallError`] if iptables is missing or refuses.
+    /// Returns a [`FirewallError`] if iptables is missing or fails.
     pub async fn ensure(&self) -> Result<(), FirewallError> {
         if self.iptables("-C").await?.status.success() {
             return Ok(());
@@ -81,10 +81,10 @@ impl Rule {
         })
     }
 
-    /// Takes the rule out of its chain, if it is there.
+    /// Removes the rule from its chain, if present.
     ///
     /// # Errors
-    /// [`FirewallError::Missing`] if iptables cannot be run.
+    /// Returns [`FirewallError::Missing`] if iptables cannot be run.
     pub async fn remove(&self) -> Result<(), FirewallError> {
         self.iptables("-D").await.map(drop)
     }

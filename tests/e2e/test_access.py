@@ -91,7 +91,7 @@ def last_words(node):
 
 def key(node="n1"):
     """The name of the key of Secrets, once there is only one."""
-    return eventually("one key", lambda: agent(node, "access", "ls").partition("sealed with key ")[2][:16])
+    return eventually("one key", lambda: agent(node, "access", "ls").partition("encrypted with key ")[2][:16])
 
 
 class Story(unittest.TestCase):
@@ -107,7 +107,7 @@ class Story(unittest.TestCase):
         self.assertEqual(holding("canary-of-nobody", RUN / "backup", *folders), [])
         eventually("the authority's key to be sealed", lambda: not holding("PRIVATE KEY", *(folder / "identity" for folder in folders)))
         restore = "restore", RUN / "backup", "--data", RUN / "restored", "--node-name", "m1"
-        self.assertIn("name that file with --key", refused("n2", *restore))
+        self.assertIn("pass that file with --key", refused("n2", *restore))
         agent("n2", *restore, "--key", RUN / "backup.key")
 
     def test_02_a_worker_runs_a_pod_with_a_secret_a_token_and_a_volume(self):
@@ -176,11 +176,11 @@ class Story(unittest.TestCase):
             eventually(f"{node} to refuse it", lambda: is_refused(laptop, *at(node)), 5)
         eventually("another", lambda: on("n2", "kubectl", "get", "nodes"), 10)
         testnet("kubeconfig")
-        self.assertIn("is no serial number", refused("n1", "access", "revoke", "xyz"))
+        self.assertIn("is not a serial number", refused("n1", "access", "revoke", "xyz"))
 
     def test_06_the_authority_is_replaced_and_kubeconfigs_go_on(self):
         laptop, before = kept("n1", "laptop"), {node: agent(node, "kubeconfig") for node in NODES}
-        self.assertIn("has a new authority", agent("n2", "access", "rotate"))
+        self.assertIn("has a new CA", agent("n2", "access", "rotate"))
         for node in NODES:
             eventually(f"a new kubeconfig on {node}", lambda: agent(node, "kubeconfig") != before[node])
             sh(*laptop, *at(node), "get", "nodes")
@@ -280,7 +280,7 @@ class Story(unittest.TestCase):
         agents.gone(agents.kill("n3"))
         shutil.copytree(RUN / "n3/data", RUN / "loot", ignore=shutil.ignore_patterns("*.sock", "pods"))
         told = agent("n1", "remove", "n3", "--lost")
-        self.assertIn("the cluster has a new one", told)
+        self.assertIn("the cluster has a new CA", told)
         self.assertIn("  default/other\n", told)
         for node in ("n1", "n2"):
             eventually(f"{node} to refuse its kubeconfig", lambda: is_refused(thief, *at(node)), 5)

@@ -57,12 +57,12 @@ class Story(unittest.TestCase):
         self.assertIn("is undone", agent("undo", "deployment/web", rolled["change"]))
         spec = get("deployment", "web")["spec"]
         self.assertEqual((spec["replicas"], spec["template"]["spec"]["containers"][0]["image"]), (2, "web:1"))
-        self.assertIn("nothing is left of change", refused("undo", "deployment/web", rolled["change"]))
+        self.assertIn("nothing to undo for change", refused("undo", "deployment/web", rolled["change"]))
         kubectl("scale", "deployment/web", "--replicas=4")
-        self.assertIn("has touched spec.replicas since", refused("undo", "deployment/web", scaled["change"]))
+        self.assertIn("has modified spec.replicas since", refused("undo", "deployment/web", scaled["change"]))
         agent("undo", "--force", "deployment/web", scaled["change"])
         self.assertEqual(get("deployment", "web")["spec"]["replicas"], 3)
-        self.assertIn("services/default/nothing is not there", refused("history", "svc/nothing"))
+        self.assertIn("services/default/nothing not found", refused("history", "svc/nothing"))
 
     def test_2_values_of_secrets_are_not_told(self):
         create(apiVersion="v1", kind="Secret", metadata={"name": "password"}, data={"word": "c2VzYW1l"})
@@ -82,7 +82,7 @@ class Story(unittest.TestCase):
         damaged = RUN / "damaged.backup"
         damaged.write_bytes(FILE.read_bytes()[:-100])
         text = refused("restore", damaged, "--data", RUN / "nowhere")
-        self.assertRegex(text, r"^agent: the backup .* is refused: it is cut short: it ends within record \d+ of \d+\n$")
+        self.assertRegex(text, r"^agent: failed to load the backup .*: the file is truncated within record \d+ of \d+\n$")
         self.assertFalse((RUN / "nowhere").exists())
         self.assertIn("is not empty", refused("restore", FILE, "--data", DATA))
 

@@ -224,7 +224,7 @@ class Story(unittest.TestCase):
         size = len(n1.logged())
         n1.start()
         self.assertEqual(n1.maps(), before)
-        self.assertIn("the data folder cannot be written", n1.logged(size))
+        self.assertIn("the data directory cannot be written", n1.logged(size))
         code, answer = n1.write("m-refused")
         self.assertEqual((code, answer["reason"]), (503, "ServiceUnavailable"), answer)
         self.assertIn("takes no writes", answer["message"])

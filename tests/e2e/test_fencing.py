@@ -207,7 +207,7 @@ class Story(unittest.TestCase):
         self.assertEqual(shown(), [before])
         served(before, 80, "db.example")
         self.assertRegex(on("n3", "agent", "settings", "ls"), rf"lan-addresses +{lan(240)}-{lan(249)}\nacme +<unset>")
-        for value, why in (("10.96.0.0/28", "a range overlaps that of the pods or Services"), ("x", "a range is written like")):
+        for value, why in (("10.96.0.0/28", "a range overlaps that of the pods or Services"), ("x", "expected a range such as")):
             self.assertIn(f'lan-addresses "{value}": {why}', on_said("n3", "agent", "settings", "set", "lan-addresses", value)[1])
         on("n3", "agent", "settings", "set", "lan-addresses", f"{lan(230)}-{lan(239)}")
         eventually("an address of the new range", lambda: shown()[0][-3:-1] == "23")

@@ -119,7 +119,7 @@ class Hosts(unittest.TestCase):
             if command == ["up"]:
                 on("x1", "agent", "leave")
             board.terminate()
-            self.assertIn("as a member tells it", board.communicate(timeout=30)[1])
+            self.assertIn("as reported by a member", board.communicate(timeout=30)[1])
             sh("find", RUN / "x1/data", "-exec", "touch", "-d", "90 days ago", "{}", "+")
 
     def test_5_a_long_line_has_one_time_and_no_line_comes_twice_at_a_rotation(self):
@@ -179,17 +179,17 @@ class Upgrade(unittest.TestCase):
         head = bytearray((RUN / "old").read_bytes()[:64])
         head[18] = 183
         (RUN / "arm").write_bytes(head)
-        for given, sentence in ((__file__, "is no binary of the agent"), (RUN / "arm", "none of the files is for that"),
-                                ("/bin/false", "is no agent that can be upgraded to"), ("9.9.9", "give --releases")):
+        for given, sentence in ((__file__, "is not an agent binary"), (RUN / "arm", "none of the files is for that"),
+                                ("/bin/false", "is not an agent that supports upgrades"), ("9.9.9", "pass --releases")):
             code, text = upgrade(given)
             self.assertTrue(code == 1 and sentence in text, text)
         self.all_run(RUN / "old")
 
     def test_2_from_a_build_that_fails_the_first_node_goes_back(self):
-        builds = {"return 5": "it has ended (exit status: 5)", "pause()": "it was not found well within a minute"}
+        builds = {"return 5": "it exited (exit status: 5)", "pause()": "it was not confirmed healthy within a minute"}
         for then, why in list(builds.items())[:2 if os.environ.get("SKEIN_LONG") else 1]:
             code, text = upgrade(bad_build("bad", then))
-            self.assertEqual((code, text), (1, f"agent: the upgrade stops at node n1: it is back on its former build; the new one has failed: {why}\n"))
+            self.assertEqual((code, text), (1, f"agent: the upgrade stopped at node n1: it rolled back to its previous build because the new one failed: {why}\n"))
             # Pods of a node that is away for a minute are replaced.
             type(self).pods = identity(settled()) if then == "pause()" else self.pods
             self.all_run(RUN / "old")
@@ -213,7 +213,7 @@ class Upgrade(unittest.TestCase):
         binary, key = release / "agent-x86_64", ("--release-key", RUN / "release.pub")
         sign(binary, "skein 9.9.9 x86_64")
         self.assertIn("give --release-key", upgrade("9.9.9")[1])
-        self.assertIn("is not what SHA256SUMS there says", upgrade("9.9.9", *key)[1])
+        self.assertIn("does not match SHA256SUMS", upgrade("9.9.9", *key)[1])
         (release / "SHA256SUMS").write_text(f"{digest(RUN / 'new')}  agent-x86_64\n")
         (release / "agent-x86_64.minisig").unlink()
         self.assertIn("agent-x86_64.minisig", upgrade("9.9.9", *key)[1])

@@ -319,7 +319,7 @@ class Story(unittest.TestCase):
 
         code, text = start("--data", "/proc/nowhere")
         self.assertEqual(code, 1)
-        self.assertRegex(text, r"data folder /proc/nowhere cannot be written")
+        self.assertRegex(text, r"failed to write the data directory /proc/nowhere")
         code, text = start("--data", str(RUN / "other"))
         self.assertEqual(code, 1)
         self.assertRegex(text, r"port 6443 is taken")

@@ -550,8 +550,8 @@ class Strangers(unittest.TestCase):
         token = self.token()
         middle = len(token) // 2
         other = "A" if token[middle] != "A" else "B"
-        self.assertRegex(self.join(token[:middle] + other + token[middle + 1:]), "cut or mistyped|not a join token")
-        self.assertRegex(self.join(token[:-4]), "cut or mistyped|not a join token")
+        self.assertRegex(self.join(token[:middle] + other + token[middle + 1:]), "truncated or mistyped|not a join token")
+        self.assertRegex(self.join(token[:-4]), "truncated or mistyped|not a join token")
         self.assertEqual(ready_nodes("n1"), set(NODES))
 
     def test_02_a_used_token_is_refused(self):

@@ -248,7 +248,7 @@ class Story(unittest.TestCase):
         self.assertEqual([ask(*moved, "/app", "POST", b"x" * size).status for size in (1024, 1025)], [200, 413])
         self.assertIn(" 413 ", raw(f"PUT /app HTTP/1.1\nHost: moved.example\nConnection: close\nTransfer-Encoding: chunked\n\n401\n{'x' * 1025}\n0\n\n"))
         self.assertEqual(ask(*moved, "/app/slow").status, 504)
-        says("ingress", "moved", "not acted on: nginx.ingress.kubernetes.io/affinity")
+        says("ingress", "moved", "unsupported annotations: nginx.ingress.kubernetes.io/affinity")
         self.assertEqual([ask(*main, path).status for path in ("/admin", "//admin/", "/%61dmin", "/x/%2e%2e/admin")], [403, 403, 403, 400])
         self.assertTrue(50 < collections.Counter(ask(*main).pod for _ in range(300))["b"] < 130)
         self.assertEqual({(word, ask(*main, bird=word).pod) for word in ("always", "never") * 15}, {("always", "b"), ("never", "a1")})
@@ -301,7 +301,7 @@ class Story(unittest.TestCase):
         told = sh("curl", "-sS", "--noproxy", "*", "--cacert", one[0], "--resolve", f"one.example:443:{lan(1)}", "-w", "%{http_version}",
                   "-H", "Cookie: a=1", "-H", "Cookie: b=2", "-d", "x", "https://one.example/")
         self.assertEqual((told[-1], json.loads(told[:-1])["headers"]["cookie"]), ("2", "a=1; b=2"))
-        says("ingress", "mixed", "Secret default/mixed: tls.key is not the key of tls.crt")
+        says("ingress", "mixed", "Secret default/mixed: tls.key does not match tls.crt")
         self.assertRaises(ssl.SSLError, connect, lan(1), 443, "mixed.example", one[0])
         apply(secret("one", *newer))
         served(lan(1), 443, "one.example", trust=newer[0])

@@ -53,14 +53,14 @@ class Story(unittest.TestCase):
         sql("create table notes as select 'first' as note")
         inside("redis-0", "redis-cli set note first")
         self.assertRegex(kubectl("get", "pvc"), rf"{POSTGRES} +Bound +pvc-\S+ +2Gi +RWO +local")
-        says("pvc", POSTGRES, "0 of 1 copies can be kept")
+        says("pvc", POSTGRES, "0 of 1 replicas can be kept")
         kubectl("annotate", "pvc", "--all", "skein.dev/copy-every=2s")
         kubectl("uncordon", "n3")
         self.assertEqual([copied(name, 0)[0] for name in (POSTGRES, REDIS)], ["n3", "n3"])
         kubectl("uncordon", "n1")
         self.assertRegex(kubectl("describe", "pvc", POSTGRES), r"CopyOn-n3 +True .* Copied +\d+ KiB sent")
         self.assertEqual(on_said("n1", "agent", "volume", "promote", POSTGRES),
-                         (1, f"agent: the volume of default/{POSTGRES} is on node n2, which answers: drain that to move it\n"))
+                         (1, f"agent: the volume of default/{POSTGRES} is on node n2, which is still reachable: drain that node to move it\n"))
 
     def test_02_data_outlives_pod_and_machine_also_without_a_leader(self):
         kubectl("delete", "pod", "postgres-0", "--force", "--grace-period=0")
@@ -158,12 +158,12 @@ class Story(unittest.TestCase):
         inside("redis-0", "ln -s /etc /data/out")
         run("leaves", of(REDIS), {"subPath": "out"})
         run("nfs", {"nfs": {"server": "127.0.0.1", "path": "/none"}})
-        says("pvc", "huge", "it asks for 100Pi, and the most that it can have is")
+        says("pvc", "huge", "requested 100Pi, but at most")
         says("pod", "huge", "3 node(s) did not have enough free storage")
-        says("pod", "second", "is on node n2, and only pods there can have it")
+        says("pod", "second", "is on node n2, and only pods on that node can mount it")
         says("pod", "leaves", 'subPath "out" leads out of its volume')
         says("pod", "nfs", "FailedMount")
-        says("pod", "nfs", "cannot mount 127.0.0.1:/none" if "\tnfs\n" in Path("/proc/filesystems").read_text() else "kernel has no NFS")
+        says("pod", "nfs", "failed to mount 127.0.0.1:/none" if "\tnfs\n" in Path("/proc/filesystems").read_text() else "kernel has no NFS")
         kubectl("delete", "pvc/huge", "pod/huge", "pod/second", "pod/leaves", "pod/nfs")
 
     def test_07_disks_fill_up_and_fail(self):
@@ -188,7 +188,7 @@ class Story(unittest.TestCase):
                 eventually("a mapped write", lambda: (other / "copy/data/note").read_bytes()[:3] == word, despite=[OSError])
                 time.sleep(4 * (word == b"two"))
         inside("small", "head -c 9000000 /dev/urandom > /data/large; echo ten > /data/note")
-        says("pvc", "small", "the disk of the copy is too full")
+        says("pvc", "small", "the replica's disk is too full")
         self.assertEqual((os.listdir(other / "copy/data"), (other / "copy/data/note").read_text()), (["note"], "six\n"))
         # A copy that is gone is not counted on while it is made anew.
         (other / "copy").rename(other / "away")
@@ -197,7 +197,7 @@ class Story(unittest.TestCase):
         (home / "data-0/large").unlink()
         copied("small", 0)
         (home / "data-0").rename(home / "deleted")
-        says("pvc", "small", f"On node n3 the volume's folder {home}/data-0 is gone")
+        says("pvc", "small", f"On node n3 the volume's directory {home}/data-0 is gone")
         on("n1", "agent", "volume", "promote", "small")
         run("rescued", of("small"))
         self.assertEqual(inside("rescued", "cat /data/*"), "ten")

@@ -1,5 +1,6 @@
-//! A node that sleeps past the horizon, while the others delete things and collect the tombstones, comes back: it brings
-//! nothing back, and what it alone had written is in its file. Horizons take a second here instead of a day.
+//! Scenario: a node stays offline past the GC watermark while the others delete objects and collect the tombstones. On
+//! its return it resurrects nothing, and the writes that only it had are saved in its displaced file. The watermark
+//! advances every second here instead of daily.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -31,20 +32,20 @@ impl Away {
 
     fn of(seed: u64, plan: Plan) -> Self {
         let mut world = World::new(3 * seed, plan);
-        // No users and no faults but those below.
+        // No users, and no faults except those below.
         world.storm = false;
         Self { world, asked: 1 << 40 }
     }
 
     fn run(&mut self, seconds: u64) {
         let end = self.world.now + Duration::from_secs(seconds);
-        self.world.run_until(end).expect("keeps its promises");
+        self.world.run_until(end).expect("invariants hold");
     }
 
     fn ask(&mut self, host: usize, change: Change) {
         self.asked += 1;
         let request = Request { change, dry_run: false, user: None };
-        self.world.give(host, Input::Request { id: RequestId(self.asked), request }).expect("keeps its promises");
+        self.world.give(host, Input::Request { id: RequestId(self.asked), request }).expect("invariants hold");
     }
 
     fn create(&mut self, host: usize, name: &str) {
@@ -54,7 +55,7 @@ impl Away {
     }
 
     fn change(&mut self, host: usize, name: &str, to: &str) {
-        let mut object = self.get(host, name).expect("it is there");
+        let mut object = self.get(host, name).expect("object exists");
         object["data"]["k"] = to.into();
         self.ask(host, Change::Update { key: key(name), object, when: Precondition::default() });
     }
@@ -67,7 +68,7 @@ impl Away {
         self.world.hosts[host].view.get(&key(name)).map(|entry| entry.value())
     }
 
-    /// Cuts a host off from the others. Returns the cut.
+    /// Partitions a host from the others and returns the partition's id.
     fn isolate(&mut self, host: usize) -> u64 {
         let others: Vec<usize> = (0..self.world.hosts.len()).filter(|other| *other != host).collect();
         self.world.network.cut(others.iter().flat_map(|other| [(host, *other), (*other, host)]).collect())
@@ -91,13 +92,13 @@ fn many_tombstones_go_at_once_while_all_are_there_and_wait_for_who_is_away() {
     make_and_delete(&mut away, "a");
     away.run(60);
     let horizon = away.horizon(0);
-    assert_eq!((horizon.number, horizon.floor), (1, 1), "within a minute of a day");
+    assert_eq!((horizon.number, horizon.floor), (1, 1), "the watermark advances within a minute instead of a day");
 
     let cut = away.isolate(2);
     away.run(10);
     make_and_delete(&mut away, "b");
     away.run(30);
-    assert_eq!(away.horizon(0).number, 1, "who is away must not grow old in minutes");
+    assert_eq!(away.horizon(0).number, 1, "an absent node must not fall behind the watermark within minutes");
     away.world.network.mend(cut);
     away.run(60);
     let horizon = away.horizon(2);
@@ -116,7 +117,7 @@ fn sleep_past_the_horizon(seed: u64) {
     away.run(20);
     let count = away.world.hosts.len();
     assert!(away.world.hosts.iter().all(|host| host.node.is_some()), "all have joined");
-    // The founder leads in the first run.
+    // The founding node leads in the first run.
     let sleeper = usize::try_from(seed).expect("few seeds") % count;
     let awake: Vec<usize> = (0..count).filter(|host| *host != sleeper).collect();
     for n in 0..10 {
@@ -132,7 +133,7 @@ fn sleep_past_the_horizon(seed: u64) {
     away.delete(sleeper, "old-1");
     away.run(10);
     assert!(away.get(sleeper, "alone").is_some() && away.get(sleeper, "old-1").is_none());
-    away.world.kill(sleeper).expect("it dies");
+    away.world.kill(sleeper).expect("kill succeeds");
     away.world.network.mend(cut);
     for n in 2..10 {
         away.delete(awake[0], &format!("old-{n}"));
@@ -143,18 +144,18 @@ fn sleep_past_the_horizon(seed: u64) {
         away.delete(awake[1], &format!("passing-{n}"));
     }
     let horizon = away.horizon(awake[0]);
-    assert!(horizon.floor > 5, "horizons have passed without the sleeper: {horizon:?}");
+    assert!(horizon.floor > 5, "the watermark advanced without the offline node: {horizon:?}");
 
-    away.world.start_agent(sleeper).expect("it starts");
+    away.world.start_agent(sleeper).expect("start succeeds");
     assert!(away.get(sleeper, "old-5").is_some(), "it does not know yet");
-    // It dies once more as soon as it knows, and knows it still afterwards.
+    // Kill the node as soon as it learns of the watermark. It must still know it after the restart.
     while away.horizon(sleeper).floor == 0 {
         let soon = away.world.now + Duration::from_millis(10);
-        away.world.run_until(soon).expect("keeps its promises");
+        away.world.run_until(soon).expect("invariants hold");
     }
     assert!(away.world.hosts[sleeper].displaced.is_empty(), "it has not taken the cluster's state yet");
-    away.world.kill(sleeper).expect("it dies");
-    away.world.start_agent(sleeper).expect("it starts");
+    away.world.kill(sleeper).expect("kill succeeds");
+    away.world.start_agent(sleeper).expect("start succeeds");
     away.run(30);
     let check = |away: &Away| {
         invariants::same(&away.world.hosts).unwrap_or_else(|broken| panic!("seed {seed}: {broken}"));
@@ -162,7 +163,7 @@ fn sleep_past_the_horizon(seed: u64) {
         let maps = view.list(&kinds::CONFIG_MAP, Some("default")).map(|entry| entry.key.name.clone());
         let names: BTreeSet<String> = maps.filter(|name| name != skein_state::store::class::ROOT_CA).collect();
         assert_eq!(names, ["old-0".to_owned(), "old-1".to_owned()].into());
-        assert_eq!(away.get(sleeper, "old-0").expect("it is there")["data"]["k"], "0");
+        assert_eq!(away.get(sleeper, "old-0").expect("object exists")["data"]["k"], "0");
     };
     check(&away);
     let files = &away.world.hosts[sleeper].displaced;
@@ -173,23 +174,23 @@ fn sleep_past_the_horizon(seed: u64) {
     assert!(kept.contains("alone") && kept.contains("old-0"), "{kept:?}");
     assert_eq!(list["deletedHere"], json!([key("old-1").to_string()]));
 
-    // It is a member like the others again, and its disk has forgotten what it has.
+    // The node is a normal member again, and its disk no longer holds the discarded records.
     away.create(sleeper, "fresh");
     away.run(5);
     assert!((0..count).all(|host| away.get(host, "fresh").is_some()));
     away.delete(awake[0], "fresh");
-    away.world.kill(sleeper).expect("it dies");
-    away.world.start_agent(sleeper).expect("it starts");
+    away.world.kill(sleeper).expect("kill succeeds");
+    away.world.start_agent(sleeper).expect("start succeeds");
     away.run(60);
     check(&away);
     assert_eq!(away.world.hosts[sleeper].displaced.len(), 1);
 
-    // Nor does one come short that has lost its log: to it all is new.
-    away.world.kill(sleeper).expect("it dies");
+    // A node that has lost its log displaces nothing either, since all records are new to it.
+    away.world.kill(sleeper).expect("kill succeeds");
     away.world.hosts[sleeper].disk.durable.clear();
     away.world.hosts[sleeper].newest = skein_base::ids::Revision(0);
-    away.world.start_agent(sleeper).expect("it starts");
+    away.world.start_agent(sleeper).expect("start succeeds");
     away.run(20);
     check(&away);
-    assert_eq!(away.world.hosts[sleeper].displaced.len(), 1, "it held nothing alone");
+    assert_eq!(away.world.hosts[sleeper].displaced.len(), 1, "the node had no unshared writes");
 }

@@ -1,4 +1,5 @@
-//! Sides of a cut without a leader: a caretaker keeps running what needs nobody's leave.
+//! Scenarios for partitions without a leader, in which a caretaker (acting leader without a quorum) keeps running
+//! whatever needs no quorum.
 
 use std::time::Duration;
 
@@ -21,34 +22,34 @@ fn apply(world: &mut World, host: usize, name: &str, replicas: u32) {
         "spec": {"replicas": replicas, "selector": {"matchLabels": {"app": name}}, "template": {
             "metadata": {"labels": {"app": name}}, "spec": {"containers": [{"name": "main", "image": "app:1"}]}}},
     });
-    let written = write::create_value(&kinds::DEPLOYMENT, "default", object).expect("it is valid");
+    let written = write::create_value(&kinds::DEPLOYMENT, "default", object).expect("valid object");
     ask(world, host, Change::Create { key: deployment(name), object: written.object });
 }
 
 fn edit(world: &mut World, host: usize, name: &str, edit: impl FnOnce(&mut serde_json::Value)) {
-    let entry = world.hosts[host].view.get(&deployment(name)).expect("it is there").clone();
+    let entry = world.hosts[host].view.get(&deployment(name)).expect("object exists").clone();
     let mut object = entry.value();
     edit(&mut object);
     ask(world, host, Change::Update { key: deployment(name), object, when: Precondition::default() });
 }
 
-/// Takes a host's power, so that nothing answers there.
+/// Powers a host off, so that it responds to nothing.
 fn kill(world: &mut World, host: usize) {
-    world.lose_power(host).expect("keeps its promises");
+    world.lose_power(host).expect("invariants hold");
     world.keep_down(host);
 }
 
-/// How often containers were started in all.
+/// Returns the total number of container starts.
 fn started(world: &World) -> usize {
     world.hosts.iter().map(|host| host.docker.starts().len()).sum()
 }
 
 pub fn leader(world: &World) -> usize {
     let leads = |host: &crate::host::Host| host.node.as_ref().and_then(Node::leads).is_some();
-    world.hosts.iter().position(leads).expect("somebody leads")
+    world.hosts.iter().position(leads).expect("a leader exists")
 }
 
-/// How many pods of an app a host shows as ready, on which of the hosts.
+/// Returns the node of each pod of `app` that `host` sees as ready.
 fn ready(world: &World, host: usize, app: &str) -> Vec<String> {
     let pods = world.hosts[host].view.list(&kinds::POD, None);
     let is_ready = |value: &serde_json::Value| {
@@ -62,7 +63,7 @@ fn ready(world: &World, host: usize, app: &str) -> Vec<String> {
 }
 
 fn counted(world: &World, host: usize, app: &str) -> serde_json::Value {
-    world.hosts[host].view.get(&deployment(app)).expect("it is there").value()["status"]["readyReplicas"].clone()
+    world.hosts[host].view.get(&deployment(app)).expect("object exists").value()["status"]["readyReplicas"].clone()
 }
 
 #[test]
@@ -83,7 +84,7 @@ fn of_two_nodes_either_goes_on_alone() {
         assert_eq!(ready(&world, survivor, "web").len(), 4, "and scales");
         assert_eq!(counted(&world, survivor, "web"), 4);
 
-        world.bring_back(1 - survivor).expect("keeps its promises");
+        world.bring_back(1 - survivor).expect("invariants hold");
         pass(&mut world, 30);
         for host in [0, 1] {
             assert_eq!((ready(&world, host, "web").len(), ready(&world, host, "new").len()), (4, 3));
@@ -103,7 +104,7 @@ fn a_dead_agent_on_a_living_host_has_thirty_seconds() {
         let other = (dead + 1) % hosts;
         let before = started(&world);
         for seconds in [25, 40] {
-            world.crash(dead).expect("keeps its promises");
+            world.crash(dead).expect("invariants hold");
             world.keep_down(dead);
             pass(&mut world, 3);
             assert_eq!(ready(&world, other, "web").len(), hosts - 1, "it is out of routing at once");
@@ -111,7 +112,7 @@ fn a_dead_agent_on_a_living_host_has_thirty_seconds() {
             let replaced = ready(&world, other, "web").len() == hosts;
             assert_eq!(replaced, seconds == 40, "after {seconds} s of {hosts}");
             assert_eq!(started(&world) > before, replaced);
-            world.bring_back(dead).expect("keeps its promises");
+            world.bring_back(dead).expect("invariants hold");
             pass(&mut world, 30);
             assert_eq!(ready(&world, other, "web").len(), hosts);
         }
@@ -147,20 +148,20 @@ fn a_caretaker_decides_nothing_more_once_it_follows_a_leader() {
     let gone = [(left + 1) % 3, (left + 2) % 3];
     gone.iter().for_each(|host| kill(&mut world, *host));
     pass(&mut world, 20);
-    // They find each other first, and elect one of them.
+    // The two returning nodes find each other first and elect a leader.
     world.isolate(left);
-    gone.iter().for_each(|host| world.bring_back(*host).expect("keeps its promises"));
+    gone.iter().for_each(|host| world.bring_back(*host).expect("invariants hold"));
     pass(&mut world, 4);
     world.heal();
     let lease = Key::new(&kinds::LEASE, "kube-node-lease", skein_node::LEADER);
     let (mut was_caretaker, mut idle) = (false, 0);
     for _ in 0..200 {
-        world.run_until(world.now + Duration::from_millis(10)).expect("keeps its promises");
+        world.run_until(world.now + Duration::from_millis(10)).expect("invariants hold");
         let follows = world.hosts[left].view.get(&lease).is_some();
         let decides = world.hosts[left].node.as_ref().is_some_and(Node::is_caretaker);
         assert!(!(follows && decides), "else it replaces what the leader stops");
         was_caretaker |= decides;
-        // It may hear of a leader from another before it is connected to it, which is tried every second.
+        // The node may learn of the leader indirectly before connecting to it, which is retried every second.
         idle += u32::from(!follows && !decides);
     }
     assert!(was_caretaker && world.hosts[left].view.get(&lease).is_some());
@@ -197,12 +198,12 @@ fn who_stood_still_does_not_conclude_that_nobody_leads() {
         world.hosts[still].stalled = Some(Vec::new());
         pass(&mut world, 9);
         let meanwhile = world.hosts[still].stalled.take().expect("it is stalled");
-        // Its timer is quicker than what waits in its sockets.
+        // The timer fires before the queued messages are read.
         for input in std::iter::once(Input::Tick).chain(meanwhile) {
-            world.give(still, input).expect("keeps its promises");
+            world.give(still, input).expect("invariants hold");
             assert!(world.hosts[still].view.get(&caretaker).is_none(), "n{} sees a caretaker", still + 1);
         }
-        // What it has not heard itself still counts.
+        // A real loss of contact still makes the node a caretaker.
         world.isolate(still);
         pass(&mut world, 10);
         assert!(world.hosts[still].view.get(&caretaker).is_some());
@@ -218,7 +219,7 @@ fn nothing_is_bound_that_a_leader_may_have_bound() {
     let pod = |name: &str| {
         let object = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "namespace": "default"},
             "spec": {"containers": [{"name": "main", "image": "app:1"}]}});
-        let written = write::create_value(&kinds::POD, "default", object).expect("it is valid");
+        let written = write::create_value(&kinds::POD, "default", object).expect("valid object");
         Change::Create { key: Key::new(&kinds::POD, "default", name), object: written.object }
     };
     world.isolate(alone);
@@ -227,7 +228,7 @@ fn nothing_is_bound_that_a_leader_may_have_bound() {
     ask(&mut world, alone, pod("late"));
     pass(&mut world, 5);
     let node = |world: &World, name: &str| {
-        world.hosts[alone].view.get(&Key::new(&kinds::POD, "default", name)).expect("it is there").node.clone()
+        world.hosts[alone].view.get(&Key::new(&kinds::POD, "default", name)).expect("object exists").node.clone()
     };
     assert_eq!(node(&world, "early"), None, "it may have reached the leader");
     assert_eq!(node(&world, "late"), Some(format!("n{}", alone + 1)));

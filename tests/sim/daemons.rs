@@ -1,4 +1,4 @@
-//! DaemonSets while the cluster is in two: each node keeps its pod, and has exactly one afterwards.
+//! DaemonSets during a partition: each node keeps its pod, and has exactly one afterwards.
 
 use serde_json::{Value, json};
 
@@ -20,11 +20,11 @@ fn apply(world: &mut World) {
             "metadata": {"labels": {"app": "log"}},
             "spec": {"terminationGracePeriodSeconds": 1, "containers": [{"name": "main", "image": "app:1"}]}}},
     });
-    let written = write::create_value(&kinds::DAEMON_SET, "default", object).expect("it is valid");
+    let written = write::create_value(&kinds::DAEMON_SET, "default", object).expect("valid object");
     ask(world, 0, Change::Create { key: key(), object: written.object });
 }
 
-/// The daemon pods as a host shows them: node, name, and whether they are ready.
+/// Returns the daemon pods that `host` sees: node, name and readiness.
 fn pods(world: &World, host: usize) -> Vec<(String, String, bool)> {
     let is_ready = |value: &Value| {
         let conditions = value["status"]["conditions"].as_array();
@@ -61,7 +61,7 @@ fn a_node_that_is_cut_off_keeps_its_daemon_and_has_one_when_it_is_back() {
     world.isolate(alone);
     pass(&mut world, 15);
     assert_eq!(on(&world, alone, alone), before);
-    // Users of both sides delete it: only its own side can put another in its place.
+    // Users on both sides delete the pod. Only its own side can replace it.
     delete(&mut world, alone, &before);
     delete(&mut world, other, &before);
     pass(&mut world, 15);
@@ -71,7 +71,7 @@ fn a_node_that_is_cut_off_keeps_its_daemon_and_has_one_when_it_is_back() {
         pods(&world, alone).iter().any(|(_, name, ready)| *name == substitute && *ready),
         "it runs without a leader"
     );
-    let edited = world.hosts[other].view.get(&key()).expect("it is there").clone();
+    let edited = world.hosts[other].view.get(&key()).expect("object exists").clone();
     let mut object = edited.value();
     object["spec"]["template"]["metadata"]["labels"]["tier"] = "gold".into();
     ask(&mut world, other, Change::Update { key: key(), object, when: Precondition::default() });
@@ -88,6 +88,6 @@ fn a_node_that_is_cut_off_keeps_its_daemon_and_has_one_when_it_is_back() {
         assert!(
             view.list(&kinds::POD, None).all(|pod| !pod.labels.contains_key("app") || pod.labels.contains_key("tier"))
         );
-        assert_eq!(view.get(&key()).expect("it is there").value()["status"]["numberAvailable"], 3);
+        assert_eq!(view.get(&key()).expect("object exists").value()["status"]["numberAvailable"], 3);
     }
 }

@@ -96,7 +96,7 @@ fn the_agents_ports_are_not_taken_though_they_are_free() {
         let traffic = Traffic::with(Config { reserved: vec![6443], ..Config::default() }).await;
         let (local, bridge) = (SocketAddrV4::new(Ipv4Addr::LOCALHOST, 6443), SocketAddrV4::new(GATEWAY, 6443));
         let node = |port| Listen::Node { protocol: Protocol::Tcp, port };
-        // Places are opened in their order, so this one is the last.
+        // Listeners are opened in order, so this one is last.
         let last = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 6444);
         let outer = |address| Listen::Outer { protocol: Protocol::Tcp, address };
         let endpoints: &[SocketAddrV4] = &[at(&a)];
@@ -189,10 +189,10 @@ fn without_a_ready_endpoint_connections_are_refused_at_once() {
         eventually("the port is closed", || call(vip(1, 80)).is_err());
         blocking(|| assert_refused(|| call(vip(1, 80))));
         a.within(|| assert_refused(|| call(vip(1, 80))));
-        // Who was connected stays connected, whatever becomes of the routes.
+        // Established connections survive any route change.
         let mut echo = |text: &[u8]| {
             blocking(|| {
-                kept.write_all(text).expect("it is sent");
+                kept.write_all(text).expect("send succeeds");
                 let mut answer = vec![0; text.len()];
                 kept.read_exact(&mut answer).expect("it comes back");
                 assert_eq!(answer, text);
@@ -215,7 +215,7 @@ fn a_failed_dial_is_repeated_elsewhere_before_the_client_notices() {
         let pods = [Pod::new(5), Pod::new(6), Pod::new(7)];
         let [_first, second, _third] = pods.each_ref().map(|pod| pod.serve(8080, greet));
         let mut endpoints = pods.each_ref().map(at).to_vec();
-        // One that nobody answers for, one that swallows all it is sent.
+        // Add an address that does not exist, and make one pod drop all packets.
         endpoints.push(SocketAddrV4::new(Ipv4Addr::new(10, 240, 0, 99), 8080));
         pods[2].within(|| run("iptables -w 5 -A INPUT -p tcp --dport 8080 -j DROP"));
         let traffic = Traffic::start().await;
@@ -224,13 +224,13 @@ fn a_failed_dial_is_repeated_elsewhere_before_the_client_notices() {
         let mut second = Some(second);
         for n in 0..60 {
             if n == 20 {
-                // It dies, and the routes do not know yet.
+                // The pod dies before the routes know about it.
                 drop(second.take());
             }
             let start = Instant::now();
             let name = blocking(|| hear(vip(1, 80))).expect("the client notices nothing");
             assert!(name == "10.240.0.5" || (name == "10.240.0.6" && n < 20), "{name}");
-            // Two silent ones in a row, and a busy machine.
+            // Allow for two unresponsive endpoints in a row and a busy machine.
             assert!(start.elapsed() < Duration::from_secs(3), "{:?}", start.elapsed());
         }
     });
@@ -255,7 +255,7 @@ fn when_no_endpoint_answers_the_connection_is_reset() {
 fn each_side_finishes_on_its_own_and_a_reset_passes_through() {
     machine(|| async {
         let a = Pod::new(5);
-        // Waits for the end of what it is sent, then answers with its length.
+        // Reads to end of stream, then replies with the length.
         let _counting = a.serve(8080, |mut stream, _| {
             let mut text = Vec::new();
             stream.read_to_end(&mut text).expect("the client finishes");
@@ -264,7 +264,7 @@ fn each_side_finishes_on_its_own_and_a_reset_passes_through() {
         });
         let _resetting = a.serve(8081, |mut stream, _| {
             let _ = stream.read(&mut [0]);
-            socket2::SockRef::from(&stream).set_linger(Some(Duration::ZERO)).expect("it is set");
+            socket2::SockRef::from(&stream).set_linger(Some(Duration::ZERO)).expect("socket option is set");
         });
         let traffic = Traffic::start().await;
         let resetting = SocketAddrV4::new(a.address, 8081);
@@ -275,16 +275,16 @@ fn each_side_finishes_on_its_own_and_a_reset_passes_through() {
         blocking(|| {
             let mut stream = TcpStream::connect(vip(1, 80)).expect("a connection");
             let much = vec![7; 3_000_000];
-            stream.write_all(&much).expect("it is sent");
+            stream.write_all(&much).expect("send succeeds");
             stream.shutdown(Shutdown::Write).expect("the client finishes");
             let mut answer = String::new();
             stream.read_to_string(&mut answer).expect("the server answers after that");
             assert_eq!(answer, "3000000");
 
             let mut stream = TcpStream::connect(vip(1, 81)).expect("a connection");
-            stream.write_all(b"x").expect("it is sent");
-            stream.set_read_timeout(Some(LONG)).expect("it is set");
-            let error = stream.read(&mut [0]).expect_err("a reset is no end");
+            stream.write_all(b"x").expect("send succeeds");
+            stream.set_read_timeout(Some(LONG)).expect("socket option is set");
+            let error = stream.read(&mut [0]).expect_err("a reset must not look like end of stream");
             assert_eq!(error.kind(), ErrorKind::ConnectionReset);
         });
     });
@@ -314,11 +314,11 @@ fn beyond_the_limit_clients_wait_for_their_turn() {
             let first = call(vip(1, 80)).expect("one");
             let _second = call(vip(1, 80)).expect("two");
             let mut third = TcpStream::connect(vip(1, 80)).expect("the kernel takes it in");
-            third.set_read_timeout(Some(Duration::from_millis(300))).expect("it is set");
+            third.set_read_timeout(Some(Duration::from_millis(300))).expect("socket option is set");
             let error = third.read(&mut [0; 64]).expect_err("not its turn yet");
             assert_eq!(error.kind(), ErrorKind::WouldBlock);
             drop(first);
-            third.set_read_timeout(Some(LONG)).expect("it is set");
+            third.set_read_timeout(Some(LONG)).expect("socket option is set");
             assert!(third.read(&mut [0; 64]).expect("its turn") > 0);
         });
     });
@@ -375,7 +375,7 @@ fn open_connections_may_finish_when_the_proxy_stops_but_not_for_ever() {
         traffic.shutdown.cancel();
         eventually("the port is closed", || call(vip(1, 80)).is_err());
         blocking(|| {
-            stream.write_all(b"bye").expect("it is sent");
+            stream.write_all(b"bye").expect("send succeeds");
             assert_eq!(stream.read(&mut [0; 64]).expect("it comes back"), 3);
         });
         traffic.running.await.expect("the proxy ends");
@@ -390,7 +390,7 @@ fn what_a_killed_agent_left_is_taken_over_and_what_is_closed_leaves_nothing() {
     machine(|| async {
         let a = Pod::new(5);
         let _server = a.serve(8080, greet);
-        // The links and the route of an agent that was killed.
+        // The links and route left by a killed agent.
         run("ip link add sk-test type veth peer name left-over");
         run("ip addr add 169.254.77.1/30 dev sk-test && ip link set sk-test up && ip link set left-over up");
         run("ip route add 10.96.0.0/16 via 169.254.77.2 dev sk-test");
@@ -399,7 +399,7 @@ fn what_a_killed_agent_left_is_taken_over_and_what_is_closed_leaves_nothing() {
         open(vip(1, 80));
         let rules = || run("iptables -w 5 -S FORWARD | grep -c sk-test || true");
         assert_eq!(rules(), "2");
-        // Others set the firewall up anew, then ours is asserted again.
+        // Another program resets the firewall, and our rules are restored.
         run("iptables -w 5 -F FORWARD");
         traffic.namespace.permit().await.expect("permitted");
         traffic.namespace.permit().await.expect("permitted");

@@ -38,7 +38,7 @@ fn a_virtual_address_answers_host_and_pods_beside_what_the_host_listens_on() {
         }
         blocking(|| assert_refused(|| ask(vip(1, 54), "?")));
         b.within(|| assert_refused(|| ask(vip(2, 53), "?")));
-        host.set_nonblocking(true).expect("it is set");
+        host.set_nonblocking(true).expect("socket option is set");
         assert!(host.recv(&mut [0; 9]).is_err(), "the host's own socket saw nothing of it");
     });
 }
@@ -54,10 +54,10 @@ fn a_client_stays_with_its_endpoint_until_that_goes() {
         open(vip(1, 53));
         blocking(|| {
             let socket = UdpSocket::bind("0.0.0.0:0").expect("a socket");
-            socket.set_read_timeout(Some(LONG)).expect("it is set");
+            socket.set_read_timeout(Some(LONG)).expect("socket option is set");
             socket.connect(vip(1, 53)).expect("connected");
             let exchange = || {
-                socket.send(b"").expect("it is sent");
+                socket.send(b"").expect("send succeeds");
                 let mut buffer = [0; 64];
                 let length = socket.recv(&mut buffer).expect("an answer");
                 String::from_utf8_lossy(&buffer[..length]).trim().to_owned()
@@ -70,7 +70,7 @@ fn a_client_stays_with_its_endpoint_until_that_goes() {
             traffic.route(&[(listen, &others)]);
             eventually("it moved on", || exchange() != first);
             traffic.route(&[(listen, &[])]);
-            // What arrives while the port closes is lost, and nobody says so.
+            // A datagram that arrives while the port is closing is silently lost.
             eventually("the port is closed", || is_refused(vip(1, 53)));
             assert_refused(|| ask(vip(1, 53), "?"));
         });
@@ -83,17 +83,17 @@ fn an_endpoint_that_is_not_there_is_passed_over() {
         let (a, b) = (Pod::new(5), Pod::new(6));
         a.echo(5353);
         let traffic = Traffic::start().await;
-        // Nothing listens in b: its kernel says `port unreachable`.
+        // Nothing listens in b, so its kernel replies with `port unreachable`.
         traffic.route(&[(udp(vip(1, 53)), &[at(&a), at(&b)])]);
         blocking(|| {
             let socket = UdpSocket::bind("0.0.0.0:0").expect("a socket");
-            socket.set_read_timeout(Some(Duration::from_millis(300))).expect("it is set");
+            socket.set_read_timeout(Some(Duration::from_millis(300))).expect("socket option is set");
             eventually("answered", || {
                 let _ = socket.send_to(b"?", vip(1, 53));
                 socket.recv(&mut [0; 64]).is_ok()
             });
             let lost = (0..50).filter(|_| {
-                socket.send_to(b"?", vip(1, 53)).expect("it is sent");
+                socket.send_to(b"?", vip(1, 53)).expect("send succeeds");
                 socket.recv(&mut [0; 64]).is_err()
             });
             assert_eq!(lost.count(), 0, "a client that found its endpoint keeps it");
@@ -112,12 +112,12 @@ fn flows_are_bounded_and_the_oldest_gives_way() {
         blocking(|| {
             let socket = || {
                 let socket = UdpSocket::bind("0.0.0.0:0").expect("a socket");
-                socket.set_read_timeout(Some(LONG)).expect("it is set");
+                socket.set_read_timeout(Some(LONG)).expect("socket option is set");
                 socket
             };
             let clients: Vec<_> = std::iter::repeat_with(socket).take(12).collect();
             for client in &clients {
-                client.send_to(b"?", vip(1, 53)).expect("it is sent");
+                client.send_to(b"?", vip(1, 53)).expect("send succeeds");
                 client.recv(&mut [0; 64]).expect("every new client is answered");
             }
         });
@@ -130,7 +130,7 @@ fn a_flood_ends_no_flow_of_another_client_and_leaves_room_for_other_services() {
         let (server, flooder) = (Pod::new(5), Pod::new(6));
         let to = at(&server);
         let socket = server.within(move || UdpSocket::bind(to).expect("the pod's port is free"));
-        // It tells whom it sees, which is another port for every flow.
+        // The server replies with the source address, whose port differs for every flow.
         std::thread::spawn(move || {
             while let Ok((_, flow)) = socket.recv_from(&mut [0; 64]) {
                 socket.send_to(flow.to_string().as_bytes(), flow).ok();
@@ -140,7 +140,7 @@ fn a_flood_ends_no_flow_of_another_client_and_leaves_room_for_other_services() {
         traffic.route(&[(udp(vip(1, 53)), &[to]), (udp(vip(2, 53)), &[to])]);
         open(vip(1, 53));
         let quiet = UdpSocket::bind("0.0.0.0:0").expect("a socket");
-        quiet.set_read_timeout(Some(LONG)).expect("it is set");
+        quiet.set_read_timeout(Some(LONG)).expect("socket option is set");
         let seen_as = || {
             let mut answer = [0; 64];
             quiet.send_to(b"?", vip(1, 53)).and_then(|_| quiet.recv(&mut answer)).expect("an answer");
@@ -162,7 +162,7 @@ fn silent_flows_end_and_large_datagrams_arrive_whole() {
         let traffic = Traffic::with(Config { flows: 1, udp_idle: idle, ..Config::default() }).await;
         let endpoints: &[SocketAddrV4] = &[at(&a)];
         traffic.route(&[(udp(vip(1, 53)), endpoints), (udp(vip(2, 53)), endpoints)]);
-        // The one flow belongs to another listener, which keeps it until it has been silent for long enough.
+        // The only flow slot belongs to another listener until that flow expires.
         open(vip(1, 53));
         let patient = || {
             let socket = UdpSocket::bind("0.0.0.0:0")?;

@@ -1,4 +1,4 @@
-//! Which pods wait for a node, and in which order.
+//! The scheduling queue: which pods are pending, and in what order.
 
 use std::cmp::Reverse;
 
@@ -10,7 +10,7 @@ use skein_base::time::Wall;
 use skein_object::time::KubeTime;
 use skein_state::store::Entry;
 
-/// Tells whether this scheduler is to find a node for `pod` now.
+/// Returns whether this scheduler should schedule `pod` now.
 pub fn is_waiting(pod: &Pod) -> bool {
     let Some(spec) = &pod.spec else { return false };
     let phase = pod.status.as_ref().and_then(|s| s.phase.as_deref());
@@ -21,7 +21,7 @@ pub fn is_waiting(pod: &Pod) -> bool {
         && !matches!(phase, Some("Succeeded" | "Failed"))
 }
 
-/// When a pod has its turn among those that wait: the most important first, then the oldest.
+/// A pod's position in the queue: highest priority first, then oldest.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Rank {
     priority: Reverse<i32>,
@@ -37,7 +37,7 @@ impl Rank {
     }
 }
 
-/// The part of a pod that its rank is read from.
+/// Partial pod for deserializing only the fields of a [`Rank`].
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Ranked {

@@ -1,4 +1,4 @@
-//! Messages in, messages out.
+//! Tests for DNS message handling.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -40,13 +40,13 @@ fn with_payload(mut message: Message, payload: u16) -> Message {
 }
 
 fn ask(message: &Message) -> Outcome {
-    decide(&routes(), DOMAIN, &message.to_vec().expect("it encodes"), false)
+    decide(&routes(), DOMAIN, &message.to_vec().expect("encoding succeeds"), false)
 }
 
 fn sent(outcome: Outcome) -> (Message, usize) {
     let Outcome::Send(reply) = outcome else { panic!("not an answer: {outcome:?}") };
-    let bytes = reply.encode().expect("it encodes");
-    (Message::from_vec(&bytes).expect("it decodes"), bytes.len())
+    let bytes = reply.encode().expect("encoding succeeds");
+    (Message::from_vec(&bytes).expect("decoding succeeds"), bytes.len())
 }
 
 #[test]
@@ -90,7 +90,7 @@ fn an_answer_is_cut_to_what_the_client_takes() {
         (plain, true, 65_535, false),
     ];
     for (query, stream, limit, cut) in table {
-        let packet = query.to_vec().expect("it encodes");
+        let packet = query.to_vec().expect("encoding succeeds");
         let (answer, length) = sent(decide(&routes(), DOMAIN, &packet, stream));
         assert!(length <= limit, "{length} > {limit}");
         assert_eq!(answer.metadata.truncation, cut);
@@ -120,7 +120,7 @@ fn other_names_are_forwarded_and_aliases_completed() {
     let Outcome::Complete { reply, target } = ask(&query("out.shop.svc.cluster.local.", RecordType::AAAA)) else {
         panic!("not completed")
     };
-    // Behind it stand flags, as other parts of the program have the library built.
+    // Flags may follow, depending on the library features that other parts of the program enable.
     assert!(target.to_string().starts_with("example.com. IN AAAA"), "{target}");
     let mut found = Message::response(0, OpCode::Query);
     found.add_answer(Record::from_rdata(target.name().clone(), 9, RData::A(A::new(192, 0, 2, 1))));
@@ -169,7 +169,7 @@ fn what_is_no_query_is_ignored_and_what_is_garbled_is_said_to_be() {
     let mut response = query(WEB, RecordType::A);
     response.metadata.message_type = MessageType::Response;
     assert!(matches!(ask(&response), Outcome::Ignore));
-    let packet = query(WEB, RecordType::A).to_vec().expect("it encodes");
+    let packet = query(WEB, RecordType::A).to_vec().expect("encoding succeeds");
     let mut ignored = 0;
     for length in 0..packet.len() {
         match decide(&routes(), DOMAIN, &packet[..length], false) {
@@ -177,14 +177,14 @@ fn what_is_no_query_is_ignored_and_what_is_garbled_is_said_to_be() {
             outcome => assert_eq!(sent(outcome).0.metadata.response_code, ResponseCode::FormErr),
         }
     }
-    assert_eq!(ignored, 12, "without a header there is nobody to answer");
+    assert_eq!(ignored, 12, "packets without a full header are ignored");
 }
 
 proptest::proptest! {
     #[test]
     fn no_packet_is_too_much(packet in proptest::collection::vec(proptest::prelude::any::<u8>(), 0..64), at in 0..40usize) {
         decide(&routes(), DOMAIN, &packet, false);
-        let mut query = query(WEB, RecordType::A).to_vec().expect("it encodes");
+        let mut query = query(WEB, RecordType::A).to_vec().expect("encoding succeeds");
         for (byte, noise) in query.iter_mut().skip(at).zip(&packet) {
             *byte ^= noise;
         }

@@ -1,10 +1,10 @@
-//! What is written into others' chains, by iptables.
+//! Rules that must go into other programs' chains, written with iptables.
 
 use skein_io::iptables::{Rule, is_passage_missing, let_through};
 
 use super::table::Config;
 
-/// Lets pods through again if somebody has emptied the chain, as firewalld does at each reload.
+/// Restores the FORWARD rules if the chain was flushed, as firewalld does on every reload.
 pub(super) async fn mend(Config { bridge, tunnel, .. }: &Config) {
     if is_passage_missing(tunnel).await {
         for link in [bridge, tunnel] {
@@ -13,15 +13,16 @@ pub(super) async fn mend(Config { bridge, tunnel, .. }: &Config) {
     }
 }
 
-/// Gives what pods send to the world the host's address where the table cannot, or stops doing so.
+/// Adds or removes the fallback masquerade rules for pods' outbound traffic, used when the nftables table cannot be
+/// written.
 pub(super) async fn masquerade(Config { bridge, own_pods, pods, services, .. }: &Config, wanted: bool) {
-    // A rule holds one `! -d` only, so the second goes in front of the first.
+    // A rule can have only one `! -d`, so the second rule is inserted in front of the first.
     for spec in [format!("! -d {pods} ! -o {bridge} -j MASQUERADE"), format!("-d {services} -j RETURN")] {
         let rule = Rule::new("nat", "POSTROUTING", &format!("-s {own_pods} {spec}"));
         if !wanted {
             rule.remove().await.ok();
         } else if let Err(error) = rule.ensure().await {
-            tracing::warn!(%error, "pods may not reach the world");
+            tracing::warn!(%error, "failed to add the MASQUERADE rule; pods may have no outbound access");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The PriorityClasses that every cluster has.
+//! Tests of the built-in PriorityClasses.
 
 use skein_object::Key;
 use skein_object::kinds::PRIORITY_CLASS;

@@ -53,7 +53,7 @@ fn run(turns: &AtomicU64, shutdown: &CancellationToken) {
         match count.look(turns.load(Ordering::Relaxed)) {
             Finding::Turns => tell(NotifyState::Watchdog),
             Finding::Nothing => {}
-            Finding::Stuck => begin_anew(),
+            Finding::Stuck => restart(),
         }
         std::thread::sleep(LOOK);
     }
@@ -69,7 +69,7 @@ fn tell(state: NotifyState<'_>) {
 }
 
 /// Re-executes the agent with the same arguments. The process id stays the same, so the parent notices nothing.
-fn begin_anew() {
+fn restart() {
     let seconds = PATIENCE * u32::try_from(LOOK.as_secs()).unwrap_or(1);
     tracing::error!("the event loop has stalled for {seconds} s; restarting the agent; pods keep running");
     let mut arguments = std::env::args_os();

@@ -80,7 +80,7 @@ impl Pace {
     }
 
     /// Forgets the timed-out leader, on entering a new generation.
-    pub fn begins_anew(&mut self) {
+    pub fn reset_leader(&mut self) {
         self.given_up = None;
     }
 

@@ -55,7 +55,7 @@ impl Election {
         self.told.clear();
         self.recall = Recall::default();
         if first != self.me {
-            self.holding.begin_anew();
+            self.holding.reset_stamps();
         }
         self.holding.note(RECOVERY, proof);
         self.saver.registers_changed();
@@ -66,6 +66,6 @@ impl Election {
         self.ballot.voted_for = None;
         self.saver.ballot_changed();
         self.step_down();
-        self.pace.begins_anew();
+        self.pace.reset_leader();
     }
 }

@@ -176,7 +176,7 @@ impl Holding {
     }
 
     /// Keeps only the committed registers and clears their stamps, for a new generation of the cluster.
-    pub fn begin_anew(&mut self) {
+    pub fn reset_stamps(&mut self) {
         for register in self.committed.values_mut() {
             register.stamp = Stamp::default();
         }

@@ -69,7 +69,7 @@ impl Node {
     pub(super) fn decide_next(&mut self, now: Now) {
         if !self.cluster.leading.is_leader() {
             self.guard.deciding.look_again();
-            self.guard.turning.begin_anew(now.mono);
+            self.guard.turning.restart(now.mono);
             self.guard.granting = Granting::default();
             for (asker, _) in std::mem::take(&mut self.guard.deciding.queue) {
                 self.answer_order(asker, Err(no_leader()));

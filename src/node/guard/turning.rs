@@ -42,7 +42,7 @@ pub(super) struct Turning {
 }
 
 impl Turning {
-    pub fn begin_anew(&mut self, now: Mono) {
+    pub fn restart(&mut self, now: Mono) {
         *self = Self { next: now, ..Self::default() };
     }
 

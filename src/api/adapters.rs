@@ -90,8 +90,8 @@ async fn get(api: &Api, (service, spec): &(Key, Value), path: &str) -> Result<(S
     let stream = if spec["insecureSkipTLSVerify"] == true {
         encrypted(stream).await.map_err(|e| e.to_string())?
     } else {
-        let authorities = STANDARD.decode(spec["caBundle"].as_str().unwrap_or_default()).unwrap_or_default();
-        outbound::verified(stream, &host, &authorities).await?
+        let ca_bundle = STANDARD.decode(spec["caBundle"].as_str().unwrap_or_default()).unwrap_or_default();
+        outbound::verified(stream, &host, &ca_bundle).await?
     };
     let token = token(api).ok_or_else(|| format!("{} does not exist yet", adapter::account()))?;
     let request = Request::get(path)

@@ -31,8 +31,8 @@ impl Verifier {
     ///
     /// # Errors
     /// [`ApiError::Tls`] if `ca` is not a certificate.
-    pub fn new(authority: &str, provider: Arc<CryptoProvider>) -> Result<Self, ApiError> {
-        Ok(Self { first: believing(authority, &provider)?, provider })
+    pub fn new(ca: &str, provider: Arc<CryptoProvider>) -> Result<Self, ApiError> {
+        Ok(Self { first: believing(ca, &provider)?, provider })
     }
 
     /// Verifies the chain of a completed handshake. Returns the result and, if it is valid, the credential.
@@ -63,10 +63,10 @@ impl Verifier {
     }
 }
 
-fn believing(authorities: &str, provider: &Arc<CryptoProvider>) -> Result<Arc<dyn ClientCertVerifier>, ApiError> {
+fn believing(ca_bundle: &str, provider: &Arc<CryptoProvider>) -> Result<Arc<dyn ClientCertVerifier>, ApiError> {
     let mut roots = RootCertStore::empty();
-    for authority in certificates(authorities)? {
-        roots.add(authority).map_err(tls_error)?;
+    for ca in certificates(ca_bundle)? {
+        roots.add(ca).map_err(tls_error)?;
     }
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider));
     verifier.allow_unauthenticated().build().map_err(tls_error)
@@ -122,7 +122,7 @@ mod tests {
 
     use skein_auth::trust::credential::Entry;
     use skein_auth::trust::fixtures::{cluster, id, key, signed_member};
-    use skein_auth::trust::{Authorities, Authority, Members, Removal};
+    use skein_auth::trust::{CaBundle, Ca, Members, Removal};
 
     use super::*;
 
@@ -131,14 +131,14 @@ mod tests {
     }
 
     /// Returns a CA and the admin certificate of member 2.
-    fn issued() -> (Authority, String) {
-        let authority = Authority::new(KeyPair::generate().unwrap(), "skein", day(0)).unwrap();
-        let admin = authority.administrator(&KeyPair::generate().unwrap(), &id(2), day(0)).unwrap();
-        (authority, admin)
+    fn issued() -> (Ca, String) {
+        let ca = Ca::new(KeyPair::generate().unwrap(), "skein", day(0)).unwrap();
+        let admin = ca.administrator(&KeyPair::generate().unwrap(), &id(2), day(0)).unwrap();
+        (ca, admin)
     }
 
-    fn holds((authority, certificate): &(Authority, String), roll: &Roll, on: u64) -> bool {
-        let verifier = Verifier::new(authority.pem(), Arc::new(rustls::crypto::ring::default_provider())).unwrap();
+    fn holds((ca, certificate): &(Ca, String), roll: &Roll, on: u64) -> bool {
+        let verifier = Verifier::new(ca.pem(), Arc::new(rustls::crypto::ring::default_provider())).unwrap();
         matches!(verifier.shown(&certificates(certificate).unwrap(), roll, day(on)).0, Shown::Proven(_))
     }
 
@@ -172,7 +172,7 @@ mod tests {
     fn a_former_authority_is_believed_during_the_overlap() {
         let (admin, mut roll) = (issued(), Roll::default());
         let (next, bridge) = admin.0.successor(KeyPair::generate().unwrap(), day(1)).unwrap();
-        let first = Authorities::first(admin.0.pem().into());
+        let first = CaBundle::first(admin.0.pem().into());
         roll.summary.authorities = Some(first.followed_by(next.pem().into(), bridge, day(5), day(1)));
         assert_eq!([4, 6].map(|on| holds(&admin, &roll, on)), [true, false]);
     }

@@ -32,9 +32,9 @@ pub async fn to_service(api: &Api, namespace: &str, name: &str, port: u16) -> Re
 }
 
 /// Performs a TLS handshake, verifying `host` against the PEM certificates in `ca_bundle`.
-pub async fn verified(stream: Stream, host: &str, authorities: &[u8]) -> Result<Stream, String> {
+pub async fn verified(stream: Stream, host: &str, ca_bundle: &[u8]) -> Result<Stream, String> {
     let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned()).map_err(|e| e.to_string())?;
-    let tls = TlsConnector::from(Arc::new(trusting(authorities)?));
+    let tls = TlsConnector::from(Arc::new(trusting(ca_bundle)?));
     Ok(Box::new(tls.connect(name, stream).await.map_err(|e| format!("tls: failed to verify certificate: {e}"))?))
 }
 
@@ -59,9 +59,9 @@ pub fn successful((status, body): (StatusCode, Vec<u8>)) -> Result<Vec<u8>, Stri
 }
 
 /// Builds a TLS client config that trusts `ca_bundle`.
-fn trusting(authorities: &[u8]) -> Result<ClientConfig, String> {
+fn trusting(ca_bundle: &[u8]) -> Result<ClientConfig, String> {
     let mut roots = RootCertStore::empty();
-    for certificate in CertificateDer::pem_slice_iter(authorities) {
+    for certificate in CertificateDer::pem_slice_iter(ca_bundle) {
         let certificate = certificate.map_err(|e| format!("caBundle: {e}"))?;
         roots.add(certificate).map_err(|e| format!("caBundle: {e}"))?;
     }

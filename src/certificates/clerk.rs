@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
-use skein_auth::trust::Authority;
+use skein_auth::trust::Ca;
 use skein_base::time::Wall;
 use skein_handle::Handle;
 use skein_node::leads;
@@ -37,7 +37,7 @@ pub struct Clerk {
     /// The node's name.
     pub node: String,
     /// Returns the cluster CA, if this node has its key.
-    pub authority: Box<dyn Fn() -> Option<Arc<Authority>> + Send + Sync>,
+    pub authority: Box<dyn Fn() -> Option<Arc<Ca>> + Send + Sync>,
     /// Returns the wall time.
     pub clock: fn() -> Wall,
 }

@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use rcgen::KeyPair;
 use serde_json::json;
 
-use skein_auth::trust::Authority;
+use skein_auth::trust::Ca;
 use skein_base::time::Wall;
 use skein_object::{Key, kinds};
 use skein_routing::certificates::{GATEWAY_CA, Order};
@@ -29,11 +29,11 @@ pub(super) async fn issue(clerk: &Clerk, order: &Order) -> Result<Issued, String
     Ok((sign(&ca, &order.hosts, now)?, Some(ca.pem().to_owned())))
 }
 
-async fn gateway_ca(clerk: &Clerk, now: Wall) -> Result<Authority, String> {
+async fn gateway_ca(clerk: &Clerk, now: Wall) -> Result<Ca, String> {
     let key = Key::new(&kinds::SECRET, "kube-system", GATEWAY_CA);
     if let Some(secret) = clerk.handle.snapshot().get(&key) {
         let Pair { chain, key } = Pair::of(&secret.value());
-        return Authority::of_pem(&chain, &key).map_err(|error| {
+        return Ca::of_pem(&chain, &key).map_err(|error| {
             format!("failed to load Secret kube-system/{GATEWAY_CA}: {error}; delete it for a new CA")
         });
     }
@@ -41,7 +41,7 @@ async fn gateway_ca(clerk: &Clerk, now: Wall) -> Result<Authority, String> {
     let pair = KeyPair::generate().map_err(|error| failed(error.to_string()))?;
     // Clients distinguish CAs by name, and may trust those of several clusters.
     let name = format!("skein-gateway-{}", &blake3::hash(pair.public_key_pem().as_bytes()).to_hex()[..8]);
-    let ca = Authority::new(pair, &name, now).map_err(|error| failed(error.to_string()))?;
+    let ca = Ca::new(pair, &name, now).map_err(|error| failed(error.to_string()))?;
     let data = json!({"tls.crt": STANDARD.encode(ca.pem()), "tls.key": STANDARD.encode(ca.key_pem())});
     clerk
         .edit(key, |secret| (secret["type"], secret["data"]) = ("kubernetes.io/tls".into(), data))
@@ -50,7 +50,7 @@ async fn gateway_ca(clerk: &Clerk, now: Wall) -> Result<Authority, String> {
     Ok(ca)
 }
 
-fn sign(ca: &Authority, hosts: &[String], now: Wall) -> Result<Pair, String> {
+fn sign(ca: &Ca, hosts: &[String], now: Wall) -> Result<Pair, String> {
     let key = KeyPair::generate().map_err(|error| error.to_string())?;
     let chain = ca.server(&key, hosts, &[], now).map_err(|error| error.to_string())?;
     Ok(Pair { chain, key: key.serialize_pem() })
@@ -60,7 +60,7 @@ fn sign(ca: &Authority, hosts: &[String], now: Wall) -> Result<Pair, String> {
 ///
 /// A tenant can write anything into a Secret, so only the signature counts. A tenant can also copy the API's
 /// certificate, which is recognizable by its addresses.
-fn keeps_cluster_ca(cluster: &Authority, current: Option<&str>, hosts: &[String]) -> bool {
+fn keeps_cluster_ca(cluster: &Ca, current: Option<&str>, hosts: &[String]) -> bool {
     use x509_parser::extensions::GeneralName;
     let check = || {
         let [ca, leaf] = [cluster.pem(), current?].map(|pem| x509_parser::pem::parse_x509_pem(pem.as_bytes()).ok());
@@ -82,7 +82,7 @@ mod tests {
     #[test]
     fn the_cluster_ca_renews_only_what_it_signed_for_an_ingress() {
         let now = Wall::from_secs(1_800_000_000);
-        let [cluster, forged] = [(); 2].map(|()| Authority::new(KeyPair::generate().unwrap(), "skein", now).unwrap());
+        let [cluster, forged] = [(); 2].map(|()| Ca::new(KeyPair::generate().unwrap(), "skein", now).unwrap());
         let hosts = ["photos.lan".to_owned()];
         let own = sign(&cluster, &hosts, now).unwrap().chain;
         assert!(keeps_cluster_ca(&cluster, Some(&own), &hosts));

@@ -115,7 +115,7 @@ pub struct Config {
     /// The agent's data directory, which pods must not access.
     pub folder: PathBuf,
     /// The cluster's CA certificate in PEM, published in every namespace.
-    pub authority: String,
+    pub ca_certificate: String,
     /// Store configuration.
     pub store: store::Config,
     /// Kubelet configuration.
@@ -152,7 +152,7 @@ impl Node {
         let guard = Guard::new(config.store.key.clone(), config.store.seed, run);
         let (_, keys) = keys_in(cluster.leading.registers(), &config.store.key);
         let (desk, machine) = (Desk::new(&config), Machine::new(&config));
-        let host = Host::new(machine, run, config.leases, config.authority, config.kubelet, config.routing);
+        let host = Host::new(machine, run, config.leases, config.ca_certificate, config.kubelet, config.routing);
         let (store, report) = Store::open_with(config.store, keys, is_worker, records, now);
         let seen = store.snapshot().revision();
         let ledger = Ledger::new(store, config.name, config.ballot.term, is_worker);

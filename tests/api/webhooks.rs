@@ -31,7 +31,7 @@ type Answer = fn(&Value) -> Value;
 struct Server {
     address: SocketAddr,
     /// The server's certificate, encoded as a `caBundle`.
-    authority: String,
+    ca_bundle: String,
     asked: Arc<Mutex<Vec<Value>>>,
 }
 
@@ -64,7 +64,7 @@ impl Server {
                 });
             }
         });
-        Self { address, authority: STANDARD.encode(pair.cert.pem()), asked }
+        Self { address, ca_bundle: STANDARD.encode(pair.cert.pem()), asked }
     }
 
     /// Returns a webhook of this server for writes to ConfigMaps.
@@ -72,7 +72,7 @@ impl Server {
         let rule = json!({"operations": ["CREATE", "UPDATE", "DELETE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["configmaps"]});
         let selector = json!({"matchLabels": {"kubernetes.io/metadata.name": "default"}});
         json!({"name": name, "admissionReviewVersions": ["v1"], "sideEffects": "None", "rules": [rule], "namespaceSelector": selector,
-            "clientConfig": {"url": format!("https://{}/x", self.address), "caBundle": self.authority}})
+            "clientConfig": {"url": format!("https://{}/x", self.address), "caBundle": self.ca_bundle}})
     }
 
     fn asked(&self) -> Vec<Value> {
@@ -284,11 +284,11 @@ async fn a_webhook_that_fails_is_an_error_or_is_passed_over() {
     let (code, message) = judged(liar.hook("liar.test.dev")).await;
     assert!(code == 500 && message.contains("received invalid webhook response: expected response.uid="), "{message}");
     let mut stranger = slow.hook("stranger.test.dev");
-    stranger["clientConfig"]["caBundle"] = json!(liar.authority);
+    stranger["clientConfig"]["caBundle"] = json!(liar.ca_bundle);
     let (code, message) = judged(stranger).await;
     assert!(code == 500 && message.contains("failed to verify certificate"), "{message}");
     let mut nobody = slow.hook("nobody.test.dev");
-    nobody["clientConfig"] = json!({"service": {"namespace": "default", "name": "none"}, "caBundle": slow.authority});
+    nobody["clientConfig"] = json!({"service": {"namespace": "default", "name": "none"}, "caBundle": slow.ca_bundle});
     let (code, message) = judged(nobody).await;
     let text = "failed to call webhook: Post \"https://none.default.svc:443/?timeout=10s\": service \"none\" not found";
     assert!(code == 500 && message.ends_with(text), "{message}");
@@ -375,7 +375,7 @@ async fn a_webhook_that_is_not_there_holds_pods_up_unless_it_may_be_passed_over(
     let gone = Server::start(|_| json!({"allowed": true})).await;
     let cluster = started().await;
     let mut hook = for_pods(&gone, "gone.test.dev");
-    hook["clientConfig"] = json!({"service": {"namespace": "default", "name": "none"}, "caBundle": gone.authority});
+    hook["clientConfig"] = json!({"service": {"namespace": "default", "name": "none"}, "caBundle": gone.ca_bundle});
     cluster.create(VALIDATING, &configuration("gone", &[hook])).await;
     cluster.create(DEPLOYMENTS, &deployment("web", 1)).await;
     let told = cluster.until(EVENTS, |events| events["items"][0]["message"].is_string()).await;

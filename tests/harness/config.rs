@@ -62,7 +62,7 @@ pub fn config_of(member: &Member, key: SigningKey, incarnation: u64, seed: [u8; 
         witness: false,
         pod_security: None,
         folder: "/var/lib/skein".into(),
-        authority: "a certificate".into(),
+        ca_certificate: "a certificate".into(),
         store: store::Config {
             node: member.id,
             key: key.clone(),

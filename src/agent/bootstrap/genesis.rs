@@ -12,7 +12,7 @@ use ipnet::Ipv4Net;
 use rcgen::KeyPair;
 
 use skein_auth::trust::ring::Parcel;
-use skein_auth::trust::{Admission, Authority, ClusterSettings, Member, Members, Role, SignedMember};
+use skein_auth::trust::{Admission, Ca, ClusterSettings, Member, Members, Role, SignedMember};
 use skein_base::features;
 use skein_base::ids::{ClusterId, NodeId, Term};
 use skein_base::time::Wall;
@@ -252,7 +252,7 @@ fn alone(identity: &Identity, me: NodeId, traces: &Traces) -> Registry {
 
 fn found(files: &mut dyn Files, config: &Config, wall: Wall) -> Result<Identity, GenesisError> {
     let key = SigningKey::from_bytes(&rand::random());
-    let authority = Authority::new(KeyPair::generate()?, "skein", wall)?;
+    let authority = Ca::new(KeyPair::generate()?, "skein", wall)?;
     let mut identity = Identity {
         key: hex::encode(key.to_bytes()),
         name: config.node_name.clone(),
@@ -353,7 +353,7 @@ pub struct Joined {
 pub fn settle(files: &mut dyn Files, cluster: ClusterId, joined: Joined) -> Result<Member, GenesisError> {
     let Joined { key, key_in, admission, authority, authority_key, witness, seeds } = joined;
     if let Some(key) = &authority_key {
-        Authority::of_pem(&authority, key)?;
+        Ca::of_pem(&authority, key)?;
     }
     let members = Members::of(cluster, admission.members.iter().map(Vec::as_slice));
     let member = members.get(&id_of(&key)).ok_or(GenesisError::NoMembership)?.clone();

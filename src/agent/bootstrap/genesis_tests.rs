@@ -120,7 +120,7 @@ fn a_crash_at_any_point_of_the_founding_leaves_a_folder_that_starts() {
 #[test]
 fn a_folder_of_the_release_before_becomes_a_cluster_of_one_member() {
     let mut files = MemoryFiles::default();
-    let authority = Authority::new(KeyPair::generate().unwrap(), "skein", WALL).unwrap();
+    let authority = Ca::new(KeyPair::generate().unwrap(), "skein", WALL).unwrap();
     let key = SigningKey::from_bytes(&[7; 32]);
     let identity = serde_json::json!({
         "key": hex::encode(key.to_bytes()), "name": "n1", "cluster": ClusterId::founded_by(id_of(&key)).to_string(),

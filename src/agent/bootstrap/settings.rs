@@ -81,7 +81,7 @@ pub fn node_config(config: &Config, genesis: &Genesis, address: Ipv4Addr, seeds:
         witness: genesis.identity.witness,
         pod_security: config.pod_security,
         folder: std::path::absolute(&config.data).unwrap_or_else(|_| config.data.clone()),
-        authority: genesis.identity.authority.clone(),
+        ca_certificate: genesis.identity.authority.clone(),
         store,
         kubelet,
         routing: routing::Config {

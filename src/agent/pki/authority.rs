@@ -8,7 +8,7 @@ use rcgen::KeyPair;
 use tokio::sync::watch;
 
 use skein_auth::trust::ring::Private;
-use skein_auth::trust::{Authorities, Authority, Roll, TrustError};
+use skein_auth::trust::{CaBundle, Ca, Roll, TrustError};
 use skein_base::ids::NodeId;
 use skein_handle::Handle;
 use skein_node::{Order, Succession};
@@ -33,7 +33,7 @@ struct Inner {
     /// The CA certificate from the identity file, in PEM.
     first: String,
     /// The cached signing CA, with the serial number of the key ring it came from.
-    ready: Mutex<(u64, Option<Arc<Authority>>)>,
+    ready: Mutex<(u64, Option<Arc<Ca>>)>,
 }
 
 impl Keyholder {
@@ -47,7 +47,7 @@ impl Keyholder {
         key: Option<&str>,
         rolls: watch::Receiver<Arc<Roll>>,
     ) -> Result<Self, TrustError> {
-        let own = key.map(|key| Authority::of_pem(authority, key)).transpose()?;
+        let own = key.map(|key| Ca::of_pem(authority, key)).transpose()?;
         Ok(Self(Arc::new(Inner { me, rolls, first: authority.into(), ready: Mutex::new((0, own.map(Arc::new))) })))
     }
 
@@ -62,12 +62,12 @@ impl Keyholder {
     }
 
     /// Returns the certificates of the current CA and its predecessors.
-    pub fn authorities(&self) -> Authorities {
-        self.roll().authorities().cloned().unwrap_or_else(|| Authorities::first(self.0.first.clone()))
+    pub fn authorities(&self) -> CaBundle {
+        self.roll().authorities().cloned().unwrap_or_else(|| CaBundle::first(self.0.first.clone()))
     }
 
     /// Returns the signing CA, if this node has its key.
-    pub fn signer(&self) -> Option<Arc<Authority>> {
+    pub fn signer(&self) -> Option<Arc<Ca>> {
         let (roll, mut ready) = (self.roll(), self.0.ready.lock().unwrap_or_else(PoisonError::into_inner));
         if let Some((ring, _)) =
             roll.ring.as_ref().filter(|(ring, _)| ring.authority.is_some() && ring.serial != ready.0)
@@ -79,7 +79,7 @@ impl Keyholder {
 
     /// Returns the signing CA if this node is one of the `MAX_SIGNERS` oldest trusted members, which sign for users and
     /// gateways.
-    pub fn public_signer(&self) -> Option<Arc<Authority>> {
+    pub fn public_signer(&self) -> Option<Arc<Ca>> {
         let roll = self.roll();
         let own = roll.members.get(&self.0.me)?;
         let elders = roll.members.trusted().filter(|member| (member.joined, member.id) < (own.joined, own.id));
@@ -94,7 +94,7 @@ impl Keyholder {
         let (key, now) = (KeyPair::generate()?, clock::now().wall);
         let (next, bridge) = match self.signer() {
             Some(signer) => signer.successor(key, now)?,
-            None => (Authority::new(key, "skein", now)?, String::new()),
+            None => (Ca::new(key, "skein", now)?, String::new()),
         };
         Ok(Succession {
             after: self.authorities().current,

@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use skein_api as api;
 use skein_auth::trust::authority::ADMIN_LIFETIME;
-use skein_auth::trust::{Authority, Credential, Roll, TrustError};
+use skein_auth::trust::{Ca, Credential, Roll, TrustError};
 use skein_base::ids::NodeId;
 use skein_base::time::Wall;
 use skein_io::{Call, Calls, Stream};
@@ -145,7 +145,7 @@ pub struct Signed {
 ///
 /// # Errors
 /// Returns a message if this node has no CA key or the request is invalid.
-pub fn sign(authority: Option<&Authority>, node: &NodeId, request: &SignRequest, now: Wall) -> Result<Signed, String> {
+pub fn sign(authority: Option<&Ca>, node: &NodeId, request: &SignRequest, now: Wall) -> Result<Signed, String> {
     let authority = authority.ok_or("this node does not hold the CA key")?;
     if request.names.is_empty() || request.names.len() + request.addresses.len() > MAX_NAMES {
         return Err(format!("a certificate must have 1 to {MAX_NAMES} names and addresses"));
@@ -164,7 +164,7 @@ pub fn sign(authority: Option<&Authority>, node: &NodeId, request: &SignRequest,
 ///
 /// # Errors
 /// Returns any I/O error on the stream.
-pub async fn serve(authority: Option<&Authority>, from: &NodeId, mut stream: Stream) -> io::Result<()> {
+pub async fn serve(authority: Option<&Ca>, from: &NodeId, mut stream: Stream) -> io::Result<()> {
     let request: SignRequest = wire::read(&mut stream).await?;
     wire::write(&mut stream, &sign(authority, from, &request, clock::now().wall)).await
 }
@@ -391,7 +391,7 @@ mod tests {
     const ME: NodeId = NodeId([2; 32]);
 
     /// A fake connection to n1, which signs with the given CA if there is one.
-    struct Wire(Option<Arc<Authority>>);
+    struct Wire(Option<Arc<Ca>>);
 
     impl Calls for Wire {
         fn call(&self, _: &str, _: Call) -> BoxFuture<'static, io::Result<Stream>> {
@@ -404,24 +404,24 @@ mod tests {
         }
     }
 
-    fn authority() -> Arc<Authority> {
-        Arc::new(Authority::new(KeyPair::generate().unwrap(), "skein", clock::now().wall).unwrap())
+    fn authority() -> Arc<Ca> {
+        Arc::new(Ca::new(KeyPair::generate().unwrap(), "skein", clock::now().wall).unwrap())
     }
 
-    fn certificates(own: Option<&Authority>, far: Option<Arc<Authority>>, files: &MemoryFiles) -> Certificates {
+    fn certificates(own: Option<&Ca>, far: Option<Arc<Ca>>, files: &MemoryFiles) -> Certificates {
         stored_with(AtRest::new(&key(2), KeyPlace::File), own, far, files)
     }
 
     fn stored_with(
         at_rest: AtRest,
-        own: Option<&Authority>,
-        far: Option<Arc<Authority>>,
+        own: Option<&Ca>,
+        far: Option<Arc<Ca>>,
         files: &MemoryFiles,
     ) -> Certificates {
         let peer = Peer { name: "n1".into(), addresses: Vec::new() };
         let directory = watch::Sender::new(Arc::new(Directory::from([(id(1), peer)])));
         let roll = Roll { members: Members::of(cluster(), [&signed_member(1, 1)[..]]), ..Roll::default() };
-        let (pem, key) = (own.map_or("", Authority::pem), own.map(Authority::key_pem));
+        let (pem, key) = (own.map_or("", Ca::pem), own.map(Ca::key_pem));
         let own = Keyholder::new(ME, pem, key.as_deref(), watch::channel(Arc::new(roll)).1).unwrap();
         let node = (ME, "n2".to_owned(), Ipv4Addr::new(10, 96, 0, 1));
         Certificates::open(node, own, Arc::new(Wire(far)), directory.subscribe(), Box::new(files.clone()), at_rest)

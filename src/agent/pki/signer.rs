@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
-use skein_auth::trust::Authority;
+use skein_auth::trust::Ca;
 use skein_auth::trust::request::SigningRequest;
 use skein_base::time::Wall;
 use skein_handle::Handle;
@@ -71,7 +71,7 @@ fn waits(request: &Value) -> bool {
 }
 
 /// Returns the request's new status, with either the certificate or a `Failed` condition.
-fn decided(request: &Value, authority: &Authority, now: Wall) -> Value {
+fn decided(request: &Value, authority: &Ca, now: Wall) -> Value {
     let mut status = request["status"].clone();
     match issue(&request["spec"], authority, now) {
         Ok(certificate) => status["certificate"] = STANDARD.encode(certificate).into(),
@@ -86,7 +86,7 @@ fn decided(request: &Value, authority: &Authority, now: Wall) -> Value {
     status
 }
 
-fn issue(spec: &Value, authority: &Authority, now: Wall) -> Result<String, String> {
+fn issue(spec: &Value, authority: &Ca, now: Wall) -> Result<String, String> {
     let usages: Vec<&str> = spec["usages"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
     if !usages.contains(&USAGES[2]) || usages.iter().any(|usage| !USAGES.contains(usage)) {
         return Err(format!("usages {usages:?}: \"client auth\" is required, and only {USAGES:?} are allowed"));
@@ -123,7 +123,7 @@ mod tests {
     #[test]
     fn what_cannot_be_signed_fails_with_the_reason() {
         let key = rcgen::KeyPair::generate().expect("a key");
-        let authority = Authority::new(key, "test", Wall::from_secs(1_763_882_730)).expect("an authority");
+        let authority = Ca::new(key, "test", Wall::from_secs(1_763_882_730)).expect("an authority");
         let mut request = request(&json!([{"type": "Approved", "status": "True"}]));
         let failed = |request: &Value| {
             let status = decided(request, &authority, Wall::from_secs(1_763_882_730));

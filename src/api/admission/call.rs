@@ -58,7 +58,7 @@ fn target(hook: &Hook) -> Result<Target, String> {
 }
 
 async fn post(api: &Api, hook: &Hook, target: &Target, review: &Value) -> Result<Vec<u8>, String> {
-    let stream = outbound::verified(connect(api, hook, target).await?, &target.host, &hook.authorities).await?;
+    let stream = outbound::verified(connect(api, hook, target).await?, &target.host, &hook.ca_bundle).await?;
     let request = Request::post(&target.path)
         .header(CONTENT_TYPE, "application/json")
         .header(ACCEPT, "application/json")

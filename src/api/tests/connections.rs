@@ -23,7 +23,7 @@ use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 
-use skein_auth::trust::{ADMINS, Authority};
+use skein_auth::trust::{ADMINS, Ca};
 
 use crate::clock::now;
 use crate::{Config, MAX_BODY, Server, Tls, serve};
@@ -37,7 +37,7 @@ const NAME: &str = "kubernetes";
 pub(super) struct Served {
     pub(super) cluster: Cluster,
     address: std::net::SocketAddr,
-    authority: Authority,
+    authority: Ca,
     server: JoinHandle<()>,
 }
 
@@ -47,7 +47,7 @@ struct Client<'a> {
     versions: &'static [&'static SupportedProtocolVersion],
     alpn: &'static [&'static str],
     /// The CA that signed the client's certificate; `None` for a client without one.
-    signed_by: Option<&'a Authority>,
+    signed_by: Option<&'a Ca>,
 }
 
 async fn served() -> Served {
@@ -60,7 +60,7 @@ pub(super) async fn serving(cluster: Cluster) -> Served {
 
 /// Starts a server with a limit of `max_connections`.
 async fn serving_many(cluster: Cluster, room: usize) -> Served {
-    let authority = Authority::new(KeyPair::generate().unwrap(), "skein", now()).unwrap();
+    let authority = Ca::new(KeyPair::generate().unwrap(), "skein", now()).unwrap();
     let key = KeyPair::generate().unwrap();
     let chain = authority.server(&key, &[NAME.into()], &["127.0.0.1".parse().unwrap()], now()).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -145,8 +145,8 @@ async fn every_way_to_connect_is_served() {
 #[tokio::test]
 async fn only_a_certificate_of_ours_proves_anything() {
     let served = served().await;
-    let stranger = Authority::new(KeyPair::generate().unwrap(), "skein", now()).unwrap();
-    let expired = Authority::new(KeyPair::generate().unwrap(), "skein", skein_base::time::Wall(0)).unwrap();
+    let stranger = Ca::new(KeyPair::generate().unwrap(), "skein", now()).unwrap();
+    let expired = Ca::new(KeyPair::generate().unwrap(), "skein", skein_base::time::Wall(0)).unwrap();
     for (signed_by, code, reason) in
         [(None, 403, "Forbidden"), (Some(&stranger), 401, "Unauthorized"), (Some(&expired), 401, "Unauthorized")]
     {

@@ -38,7 +38,7 @@ pub const BACKDATED: Duration = Duration::from_secs(60 * 60);
 
 /// The public certificates of the current CA and its predecessors, in PEM.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Authorities {
+pub struct CaBundle {
     /// The CA that signs now.
     pub current: String,
     /// Former CAs, each with the time until which its client certificates are trusted.
@@ -48,7 +48,7 @@ pub struct Authorities {
     pub bridges: Vec<String>,
 }
 
-impl Authorities {
+impl CaBundle {
     /// Creates the bundle of a cluster that has never rotated its CA.
     pub fn first(current: String) -> Self {
         Self { current, ..Self::default() }
@@ -77,20 +77,20 @@ impl Authorities {
 }
 
 /// A certificate authority: its certificate and signing key.
-pub struct Authority {
+pub struct Ca {
     issuer: Issuer<'static, KeyPair>,
     pem: String,
     /// The cross-signed certificates appended to every server certificate.
     bridges: String,
 }
 
-impl Authority {
+impl Ca {
     /// Creates a self-signed CA for `cluster` with `key`.
     ///
     /// # Errors
     /// Fails if the key cannot sign or the time is out of range.
     pub fn new(key: KeyPair, cluster: &str, now: Wall) -> Result<Self, TrustError> {
-        let params = of_authority(&key, cluster, now)?;
+        let params = ca_params(&key, cluster, now)?;
         let pem = params.self_signed(&key).map_err(refused(|| format!("the CA of {cluster:?}")))?.pem();
         Ok(Self { issuer: Issuer::new(params, key), pem, bridges: String::new() })
     }
@@ -102,7 +102,7 @@ impl Authority {
     pub fn successor(&self, key: KeyPair, now: Wall) -> Result<(Self, String), TrustError> {
         // Clients distinguish CAs by name.
         let name = format!("skein-{}", hex::encode(&Sha256::digest(key.der_bytes())[..4]));
-        let mut params = of_authority(&key, &name, now)?;
+        let mut params = ca_params(&key, &name, now)?;
         params.use_authority_key_identifier_extension = true;
         let bridge = self.sign(&params, &key, || format!("the CA of {name:?}"))?;
         Ok((Self::new(key, &name, now)?, bridge))
@@ -224,13 +224,13 @@ impl Authority {
     }
 }
 
-impl std::fmt::Debug for Authority {
+impl std::fmt::Debug for Ca {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Authority").field("pem", &self.pem).finish_non_exhaustive()
     }
 }
 
-fn of_authority(key: &KeyPair, cluster: &str, now: Wall) -> Result<CertificateParams, TrustError> {
+fn ca_params(key: &KeyPair, cluster: &str, now: Wall) -> Result<CertificateParams, TrustError> {
     let mut params = leaf(key, cluster, now, CA_LIFETIME)?;
     params.distinguished_name = name(&format!("{cluster}-ca"));
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -297,8 +297,8 @@ mod tests {
         CertificateDer::from_pem_slice(pem.as_bytes()).unwrap()
     }
 
-    fn authority() -> Authority {
-        Authority::new(KeyPair::generate().unwrap(), "skein", NOW).unwrap()
+    fn authority() -> Ca {
+        Ca::new(KeyPair::generate().unwrap(), "skein", NOW).unwrap()
     }
 
     #[test]
@@ -338,7 +338,7 @@ mod tests {
     #[test]
     fn an_authority_taken_up_from_disk_issues_under_the_same_name_and_key() {
         let first = authority();
-        let again = Authority::of_pem(first.pem(), &first.key_pem()).unwrap();
+        let again = Ca::of_pem(first.pem(), &first.key_pem()).unwrap();
         assert_eq!(again.pem(), first.pem());
         let pem = again.client(&KeyPair::generate().unwrap(), "admin", &[], NOW).unwrap();
         let (ca, leaf) = (der(first.pem()), der(&pem));
@@ -359,10 +359,10 @@ mod tests {
 
     #[test]
     fn rubbish_is_an_error_not_a_panic() {
-        assert!(Authority::of_pem("rubbish", "rubbish").is_err());
+        assert!(Ca::of_pem("rubbish", "rubbish").is_err());
         let key = KeyPair::generate().unwrap();
-        assert!(Authority::of_pem("rubbish", &key.serialize_pem()).is_err());
-        assert!(matches!(Authority::of_pem(authority().pem(), &key.serialize_pem()), Err(TrustError::ForeignKey)));
+        assert!(Ca::of_pem("rubbish", &key.serialize_pem()).is_err());
+        assert!(matches!(Ca::of_pem(authority().pem(), &key.serialize_pem()), Err(TrustError::ForeignKey)));
         assert!(authority().server(&key, &["bücher".into()], &[], NOW).is_err());
     }
 }

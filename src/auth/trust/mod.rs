@@ -25,7 +25,7 @@ pub mod token;
 pub mod user;
 
 pub use admission::{Admission, Declined, JoinRequest, Refused};
-pub use authority::{Authorities, Authority};
+pub use authority::{CaBundle, Ca};
 pub use credential::Credential;
 pub use invitation::{Invitation, Presented};
 pub use kubeconfig::{Context, Kubeconfig};

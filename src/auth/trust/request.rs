@@ -11,7 +11,7 @@ use x509_parser::prelude::FromDer as _;
 use skein_base::time::Wall;
 
 use super::authority::LEAF_LIFETIME;
-use super::{ADMINS, Authority, TrustError, User};
+use super::{ADMINS, Ca, TrustError, User};
 
 /// Minimum lifetime that may be requested. Same as in Kubernetes.
 pub const LEAST: Duration = Duration::from_secs(600);
@@ -48,7 +48,7 @@ impl SigningRequest {
     ///
     /// # Errors
     /// Returns [`TrustError::Administrators`] if `system:masters` is requested, or [`TrustError::TooManyGroups`].
-    pub fn sign(&self, authority: &Authority, lifetime: Option<Duration>, now: Wall) -> Result<String, TrustError> {
+    pub fn sign(&self, authority: &Ca, lifetime: Option<Duration>, now: Wall) -> Result<String, TrustError> {
         let User { name, groups, .. } = &self.user;
         if groups.iter().any(|group| group == ADMINS) {
             return Err(TrustError::Administrators);
@@ -64,8 +64,8 @@ mod tests {
 
     use super::*;
 
-    fn authority() -> Authority {
-        Authority::new(KeyPair::generate().unwrap(), "test", Wall::from_secs(1_763_882_730)).unwrap()
+    fn authority() -> Ca {
+        Ca::new(KeyPair::generate().unwrap(), "test", Wall::from_secs(1_763_882_730)).unwrap()
     }
 
     fn request(name: &str, group: &str) -> String {

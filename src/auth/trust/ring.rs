@@ -17,7 +17,7 @@ use skein_base::crypto::{Seal, SealId};
 use skein_base::ids::NodeId;
 use skein_base::time::Wall;
 
-use super::{Authorities, Authority};
+use super::{CaBundle, Ca};
 
 /// Name prefix of the registers that hold members' key envelopes.
 pub const REGISTERS: &str = "keys/";
@@ -36,7 +36,7 @@ pub struct Ring {
     /// The creation time of the newest key.
     pub since: Wall,
     /// The CA certificates and key, once a member that held the key has handed it over.
-    pub authority: Option<(Authorities, Private)>,
+    pub authority: Option<(CaBundle, Private)>,
 }
 
 /// A private key in PEM. Its `Debug` output is redacted.
@@ -61,7 +61,7 @@ pub struct Summary {
     /// The creation time of the newest key.
     pub since: Wall,
     /// The CA certificates.
-    pub authorities: Option<Authorities>,
+    pub authorities: Option<CaBundle>,
 }
 
 /// A worker's keys, by the cluster key they are derived from and then by the Secret's `namespace/name`.
@@ -86,9 +86,9 @@ impl Ring {
     }
 
     /// Returns the signing CA, if the ring has its key.
-    pub fn signer(&self) -> Option<Authority> {
+    pub fn signer(&self) -> Option<Ca> {
         let (authorities, key) = self.authority.as_ref()?;
-        Some(Authority::of_pem(&authorities.current, &key.0).ok()?.with_bridges(&authorities.bridges))
+        Some(Ca::of_pem(&authorities.current, &key.0).ok()?.with_bridges(&authorities.bridges))
     }
 }
 

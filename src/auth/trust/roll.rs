@@ -6,7 +6,7 @@ use skein_base::time::Wall;
 
 use super::credential::Credentials;
 use super::ring::Summary;
-use super::{Authorities, Credential, Members, Ring, SignedMember};
+use super::{CaBundle, Credential, Members, Ring, SignedMember};
 
 /// The committed decisions about members, keys and certificates.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -31,7 +31,7 @@ pub struct Roll {
 
 impl Roll {
     /// Returns the CA certificates, or `None` while they exist only in each member's identity file.
-    pub fn authorities(&self) -> Option<&Authorities> {
+    pub fn authorities(&self) -> Option<&CaBundle> {
         self.summary.authorities.as_ref()
     }
 

@@ -96,12 +96,12 @@ mod tests {
 
     use skein_base::time::Wall;
 
-    use crate::trust::Authority;
+    use crate::trust::Ca;
 
     use super::*;
 
     fn issued(user: &str, groups: &[&str]) -> Result<User, TrustError> {
-        let ca = Authority::new(KeyPair::generate().unwrap(), "skein", Wall(0)).unwrap();
+        let ca = Ca::new(KeyPair::generate().unwrap(), "skein", Wall(0)).unwrap();
         let groups: Vec<_> = groups.iter().map(|&g| g.to_owned()).collect();
         let pem = ca.client(&KeyPair::generate().unwrap(), user, &groups, Wall(0))?;
         User::of_der(&CertificateDer::from_pem_slice(pem.as_bytes()).unwrap())

@@ -37,14 +37,14 @@ pub struct Unsigned {
 impl Unsigned {
     /// Returns the change that stores `token` and the PEM CA certificate in the Secret. It fails if the Secret has
     /// changed, so only one of two concurrent tokens is kept.
-    pub fn filled(&self, token: &str, authority: &str) -> Change {
+    pub fn filled(&self, token: &str, ca: &str) -> Change {
         let Self { secret: entry, account } = self;
         let mut secret = entry.value();
         edit::annotate(&mut secret, UID, &account.uid.to_string());
         if !secret["data"].is_object() {
             secret["data"] = json!({});
         }
-        for (key, text) in [("token", token), ("ca.crt", authority), ("namespace", &entry.key.namespace)] {
+        for (key, text) in [("token", token), ("ca.crt", ca), ("namespace", &entry.key.namespace)] {
             secret["data"][key] = STANDARD.encode(text).into();
         }
         Change::Update { key: entry.key.clone(), object: secret, when: Precondition::unchanged(entry) }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use skein_auth::trust::{Authorities, Declined, Ring};
+use skein_auth::trust::{CaBundle, Declined, Ring};
 use skein_base::features::Feature;
 use skein_base::time::{Mono, Now};
 use skein_consensus::election::{self, ProposalId, Undecided};
@@ -152,7 +152,7 @@ impl Node {
             }
             Order::Entrust { .. } if ring.authority.is_some() => return Ok(Default::default()),
             Order::Entrust { certificate, key } => {
-                ring.authority = Some((Authorities::first(certificate), key));
+                ring.authority = Some((CaBundle::first(certificate), key));
                 String::new()
             }
             Order::Succeed { succession, overlap } => {
@@ -205,7 +205,7 @@ pub(super) fn succeed(ring: &mut Ring, succession: Succession, overlap: Duration
             return Err(Declined::for_now("the CA has just changed"));
         }
         Some((former, _)) => former,
-        None => Authorities::first(after),
+        None => CaBundle::first(after),
     };
     ring.authority = Some((former.followed_by(certificate, bridge, now.wall + overlap, now.wall), key));
     Ok(())

@@ -181,7 +181,7 @@ impl Node {
     pub(super) fn show_roll(&mut self, now: Now) {
         let roll = self.roll();
         if let Some(authorities) = roll.authorities() {
-            self.host.set_authority(now, &mut self.ledger, authorities.believed(now.wall));
+            self.host.set_ca_certificate(now, &mut self.ledger, authorities.believed(now.wall));
         }
         let lost = roll.members.removed().filter(|(_, removal)| removal.lost.is_some()).count();
         if self.is_removed() {

@@ -57,7 +57,7 @@ impl Host {
         machine: Machine,
         run: u64,
         leases: BTreeMap<Uid, Mono>,
-        authority: String,
+        ca_certificate: String,
         kubelet: kubelet::Config,
         routing: routing::Config,
     ) -> Self {
@@ -67,7 +67,7 @@ impl Host {
             kubelet: Kubelet::new(kubelet),
             holding: Holding::new(run, leases),
             traffic: Traffic::new(routing),
-            root_ca: RootCa::new(authority),
+            root_ca: RootCa::new(ca_certificate),
             retired: None,
             unsaved_seen: None,
         }
@@ -80,8 +80,8 @@ impl Host {
     }
 
     /// Publishes the CA bundle for pods if it has changed.
-    pub fn set_authority(&mut self, now: Now, ledger: &mut Ledger, authority: String) {
-        let root_ca = RootCa::new(authority);
+    pub fn set_ca_certificate(&mut self, now: Now, ledger: &mut Ledger, ca_certificate: String) {
+        let root_ca = RootCa::new(ca_certificate);
         if root_ca != self.root_ca {
             self.root_ca = root_ca;
             self.root_ca.show_everywhere(now, &mut ledger.store);

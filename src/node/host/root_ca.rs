@@ -14,8 +14,8 @@ use skein_state::store::class::ROOT_CA;
 pub(super) struct RootCa(String);
 
 impl RootCa {
-    pub fn new(authority: String) -> Self {
-        Self(authority)
+    pub fn new(ca_certificate: String) -> Self {
+        Self(ca_certificate)
     }
 
     /// Publishes the ConfigMap in every namespace.

@@ -29,7 +29,7 @@ pub struct Hook {
     /// Address of the webhook.
     pub at: Place,
     /// PEM-encoded CA certificates that verify the webhook's serving certificate.
-    pub authorities: Vec<u8>,
+    pub ca_bundle: Vec<u8>,
     /// The webhook's `matchConditions`.
     pub conditions: Conditions,
 }
@@ -75,7 +75,7 @@ impl Hook {
             reinvoked: json["reinvocationPolicy"] == "IfNeeded",
             timeout: Duration::from_secs(json["timeoutSeconds"].as_u64().unwrap_or(TIMEOUT).clamp(1, 30)),
             at,
-            authorities: config["caBundle"].as_str().and_then(|ca| STANDARD.decode(ca).ok()).unwrap_or_default(),
+            ca_bundle: config["caBundle"].as_str().and_then(|ca| STANDARD.decode(ca).ok()).unwrap_or_default(),
             conditions: Conditions::of(&json["matchConditions"]),
         })
     }

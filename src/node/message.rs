@@ -96,7 +96,7 @@ pub enum Message {
     /// The sender's feature level. Accompanies every membership message.
     Level(u32),
     /// The newest leader heartbeat that the sender knows. Accompanies every membership message.
-    Beat(Beat),
+    Heartbeat(Heartbeat),
     /// The sender's wall time. Accompanies every membership message, except from builds that predate it.
     Clock(Wall),
     /// The committed membership records that the sender knows.
@@ -173,7 +173,7 @@ pub enum Ask {
 
 /// A leader heartbeat: a counter that the established leader increments. The greatest value is the newest.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Beat {
+pub struct Heartbeat {
     /// The leader's term.
     pub term: Term,
     /// The number of heartbeats in that term.
@@ -208,7 +208,7 @@ const ANSWER: u8 = 5;
 const REFUSAL: u8 = 6;
 const LEVEL: u8 = 20;
 const MEMBERS: u8 = 21;
-const BEAT: u8 = 22;
+const HEARTBEAT: u8 = 22;
 const STANDING: u8 = 16;
 const ELECTION_OF: u8 = 40;
 const RECOVERY: u8 = 41;
@@ -349,8 +349,8 @@ impl Message {
                 (MEMBERS, minicbor::to_vec(records).expect("writing to a Vec cannot fail"))
             }
             Self::Level(level) => (LEVEL, minicbor::to_vec(level).expect("writing to a Vec cannot fail")),
-            Self::Beat(Beat { term, count }) => {
-                (BEAT, minicbor::to_vec((term.0, count)).expect("writing to a Vec cannot fail"))
+            Self::Heartbeat(Heartbeat { term, count }) => {
+                (HEARTBEAT, minicbor::to_vec((term.0, count)).expect("writing to a Vec cannot fail"))
             }
             Self::Clock(wall) => (CLOCK, minicbor::to_vec(wall.0).expect("writing to a Vec cannot fail")),
             Self::Held { run, held } => (HELD, run_leases::held(*run, held)),
@@ -388,9 +388,9 @@ impl Message {
             RECOVERY => Self::Recovery(bytes.to_vec()),
             GOSSIP => Self::Gossip(gossip::Message::of_bytes(bytes).map_err(bad)?),
             LEVEL => Self::Level(minicbor::decode(bytes).map_err(|e| BadFrame(e.to_string()))?),
-            BEAT => {
+            HEARTBEAT => {
                 let (term, count) = minicbor::decode(bytes).map_err(|e| BadFrame(e.to_string()))?;
-                Self::Beat(Beat { term: Term(term), count })
+                Self::Heartbeat(Heartbeat { term: Term(term), count })
             }
             CLOCK => Self::Clock(Wall(minicbor::decode(bytes).map_err(|e| BadFrame(e.to_string()))?)),
             MEMBERS => {

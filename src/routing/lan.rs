@@ -18,7 +18,7 @@ use skein_base::time::Mono;
 use super::fence::Freshness;
 
 /// Interval between a holder's heartbeats.
-pub const BEAT: Duration = Duration::from_millis(300);
+pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(300);
 /// Time without a heartbeat after which the first node probes. The others follow up to 255 ms later.
 const SILENCE: Duration = Duration::from_millis(1_000);
 /// Time to wait for a reply to a probe.
@@ -95,7 +95,7 @@ pub enum Say {
     /// Asks who has the address.
     Ask,
     /// Confirms the claim without changing any ARP cache.
-    Beat(Claim),
+    Heartbeat(Claim),
     /// Announces the claim and redirects all clients to this node.
     Announce(Claim),
 }
@@ -112,7 +112,7 @@ pub struct Seat {
     fitness: Fitness,
     /// The last claim received directly from a holder, with its sender and time.
     #[serde(skip)]
-    last_beat: Option<(Station, Claim, Mono)>,
+    last_heartbeat: Option<(Station, Claim, Mono)>,
     /// Time since which this node has been fitter than the holder.
     #[serde(skip)]
     better_since: Option<Mono>,
@@ -131,9 +131,9 @@ impl Seat {
     /// Creates the state. The first probe is due after a delay derived from `priority`.
     pub fn new(now: Mono, lot: u32) -> Self {
         let claim = Claim { lot, ..Claim::default() };
-        let (company, fitness, last_beat, better_since, announce_until) = Default::default();
+        let (company, fitness, last_heartbeat, better_since, announce_until) = Default::default();
         let due = now.0 + stagger(lot);
-        Self { claim, company, stage: Stage::Waiting, due, fitness, last_beat, better_since, announce_until }
+        Self { claim, company, stage: Stage::Waiting, due, fitness, last_heartbeat, better_since, announce_until }
     }
 
     /// Returns this node's claim if it holds the address.
@@ -170,16 +170,16 @@ impl Seat {
             }
             Stage::Holding { announcements } => announcements,
         };
-        (self.stage, self.due) = (Stage::Holding { announcements: announcements.saturating_sub(1) }, now.0 + BEAT);
+        (self.stage, self.due) = (Stage::Holding { announcements: announcements.saturating_sub(1) }, now.0 + HEARTBEAT_INTERVAL);
         let announces = announcements > 0 || missing == 0 && now < self.announce_until;
-        Some(if announces { Say::Announce(self.claim) } else { Say::Beat(self.claim) })
+        Some(if announces { Say::Announce(self.claim) } else { Say::Heartbeat(self.claim) })
     }
 
     /// Handles a received frame and returns the claims to relay, each with its recipient. The caller answers probes
     /// using [`Self::holds`].
     pub fn receive(&mut self, now: Mono, from: Station, heard: Heard) -> Vec<(Station, Claim)> {
         let is_fresh = |(station, _, at): &(Station, Claim, Mono)| *station != from && now.since(*at) < RELAY_MAX_AGE;
-        let other_holder = self.last_beat.filter(is_fresh).filter(|_| self.holds().is_none());
+        let other_holder = self.last_heartbeat.filter(is_fresh).filter(|_| self.holds().is_none());
         match heard {
             Heard::Ask => return other_holder.map(|(_, claim, _)| (from, claim)).into_iter().collect(),
             Heard::Relayed(claim) => self.heard(now, Some(claim)),
@@ -187,7 +187,7 @@ impl Seat {
             Heard::Holder(claim) => {
                 self.heard(now, Some(claim));
                 self.consider_takeover(now, claim);
-                self.last_beat = Some((from, claim, now));
+                self.last_heartbeat = Some((from, claim, now));
                 if let Some((station, other, _)) = other_holder {
                     return vec![(from, other), (station, claim)];
                 }
@@ -200,7 +200,7 @@ impl Seat {
         let Fitness { company, missing, may_take_over } = self.fitness;
         // With fewer visible nodes, this node's claim would lose to the holder's.
         let is_better = may_take_over && missing < holder.missing && company >= holder.company;
-        let was_heard = self.last_beat.is_some_and(|(_, _, at)| now.since(at) < SILENCE);
+        let was_heard = self.last_heartbeat.is_some_and(|(_, _, at)| now.since(at) < SILENCE);
         let since = self.better_since.filter(|_| was_heard).unwrap_or(now);
         self.better_since = Some(since).filter(|_| is_better && self.holds().is_none());
         if self.better_since.is_some() && (holder.missing == OUTDATED || now.since(since) >= TAKEOVER_DELAY) {

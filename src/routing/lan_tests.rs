@@ -37,7 +37,7 @@ impl Segment {
                 }
                 let heard = said.map(|said| match said {
                     Say::Ask => Heard::Ask,
-                    Say::Beat(claim) | Say::Announce(claim) => Heard::Holder(claim),
+                    Say::Heartbeat(claim) | Say::Announce(claim) => Heard::Holder(claim),
                 });
                 heard.into_iter().for_each(|heard| (0..self.seats.len()).for_each(|to| self.send(from, to, heard)));
             }

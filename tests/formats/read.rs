@@ -55,7 +55,7 @@ pub fn message_name(message: &Message) -> String {
         Message::Ask { .. } => "AskJoin".into(),
         Message::Answer { answer, .. } => if answer.is_ok() { "Answer" } else { "Refusal" }.into(),
         Message::Level(_) => "Level".into(),
-        Message::Beat(_) => "Beat".into(),
+        Message::Heartbeat(_) => "Beat".into(),
         Message::Clock(_) => "Clock".into(),
         Message::Members(_) => "Members".into(),
         Message::Standing { .. } => "Standing".into(),
@@ -263,7 +263,7 @@ fn what_members_tell_since_the_third_level_is_read() {
     for level in LEVELS.into_iter().filter(|level| *level > 1) {
         let read = |name: &str| decode(&fs::read(corpus(level).join("frames").join(name)).unwrap()).unwrap();
         assert!(matches!(read("Level")[..], [Message::Level(7)]));
-        assert!(matches!(read("Beat")[..], [Message::Beat(beat)] if (beat.term, beat.count) == (Term(3), 40)));
+        assert!(matches!(read("Beat")[..], [Message::Heartbeat(heartbeat)] if (heartbeat.term, heartbeat.count) == (Term(3), 40)));
         let Message::Standing { said, ask: true } = read("Standing")[0] else { panic!("a standing") };
         let standing = said.standing;
         assert_eq!((standing.acked, standing.floor, standing.cleared, said.blank), (3, 2, 1, false));

@@ -22,7 +22,7 @@ use skein_base::time::{Mono, Wall};
 use skein_consensus::election::{self, Ballot, Register, Registers, Stamp, Voters, VotersId};
 use skein_consensus::membership;
 use skein_node::leases::record as lease_record;
-use skein_node::message::{Ask, Beat, Held as HeldSlots, LeaseWrite, Leased, Message, Refusal, Said, encode};
+use skein_node::message::{Ask, Heartbeat, Held as HeldSlots, LeaseWrite, Leased, Message, Refusal, Said, encode};
 use skein_node::{Order, keys_in};
 use skein_object::hold::Slot;
 use skein_object::{Key, kinds};
@@ -234,7 +234,7 @@ fn write_frames(to: &Path, genesis: &Genesis) {
     messages.push(Message::Answer { id: 1, answer: Ok(admission) });
     messages.push(Message::Answer { id: 2, answer: Err(Declined::for_now("not now")) });
     messages.push(Message::Level(7));
-    messages.push(Message::Beat(Beat { term: Term(3), count: 40 }));
+    messages.push(Message::Heartbeat(Heartbeat { term: Term(3), count: 40 }));
     messages.push(Message::Clock(WALL));
     let standing = HorizonProgress { acked: 3, floor: 2, cleared: 1 };
     messages.push(Message::Standing { said: Said { standing, blank: false }, ask: true });
@@ -295,7 +295,7 @@ fn elections(genesis: &Genesis) -> Vec<Message> {
         Said::PreVoted { term },
         Said::Vote { term, voters: voters.clone() },
         Said::Voted { term, held, seat: 0 },
-        Said::Beat { term, voters, commit: 4 },
+        Said::Heartbeat { term, voters, commit: 4 },
         Said::Ack { term, voters: id, held, seat: 0 },
         Said::Read { term },
         Said::Held { term, registers: registers.clone() },

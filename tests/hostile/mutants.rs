@@ -165,7 +165,7 @@ pub fn elections() -> Vec<Vec<u8>> {
         Message::PreVote { term, voters: voters.clone() },
         Message::Vote { term, voters: voters.clone() },
         Message::Voted { term, held, seat: 5 },
-        Message::Beat { term, voters, commit: 8 },
+        Message::Heartbeat { term, voters, commit: 8 },
         Message::Ack { term, voters: VotersId { term, version: 1 }, held, seat: 5 },
         Message::Held { term, registers: registers.clone() },
         Message::Write { term, after: 0, upto: 8, registers },

@@ -125,7 +125,7 @@ impl DataPaths {
         let heard = match said {
             None => return,
             Some(Say::Ask) => Heard::Ask,
-            Some(Say::Beat(claim)) => Heard::Holder(claim),
+            Some(Say::Heartbeat(claim)) => Heard::Holder(claim),
             Some(Say::Announce(claim)) => {
                 self.holder = Some(host);
                 Heard::Holder(claim)

@@ -141,7 +141,7 @@ impl Driver {
             tracing::warn!(%error, "nobody watches whether the node's loop turns");
         }
         loop {
-            self.pulse.beat();
+            self.pulse.tick();
             // Durability first, since others wait for it; then what members say of being alive and of leading; then
             // what happened here; then what is asked.
             let asked = if std::mem::take(&mut bulky) { self.door.requests.try_recv().ok() } else { None };

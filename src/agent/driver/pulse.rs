@@ -28,7 +28,7 @@ pub struct Pulse(Arc<AtomicU64>);
 
 impl Pulse {
     /// Records one iteration.
-    pub fn beat(&self) {
+    pub fn tick(&self) {
         self.0.fetch_add(1, Ordering::Relaxed);
     }
 

@@ -46,7 +46,7 @@ impl Election {
         true
     }
 
-    pub(super) fn on_beat(&mut self, from: NodeId, term: Term, voters: Voters, commit: u64) {
+    pub(super) fn on_heartbeat(&mut self, from: NodeId, term: Term, voters: Voters, commit: u64) {
         if !voters.members.contains(&from) || voters.term != term || !self.hear(from, term) {
             return;
         }

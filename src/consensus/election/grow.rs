@@ -34,7 +34,7 @@ impl Election {
         }
         self.ballot.voters.version += 1;
         self.saver.ballot_changed();
-        self.beat();
+        self.send_heartbeats();
     }
 
     /// Returns whether the voter set may change: a majority holds exactly this configuration, stamped with this term,

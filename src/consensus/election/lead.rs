@@ -28,7 +28,7 @@ pub(super) struct Leader {
     writes: BTreeMap<u64, Write>,
     /// Replication progress of the other members.
     pub peers: BTreeMap<NodeId, Peer>,
-    pub next_beat: Mono,
+    pub next_heartbeat: Mono,
     /// The target of a leadership transfer, and the time at which it was first asked.
     pub asked: Option<(NodeId, Mono)>,
 }
@@ -97,7 +97,7 @@ impl Election {
             commit: 0,
             writes: BTreeMap::new(),
             peers: BTreeMap::new(),
-            next_beat: self.now,
+            next_heartbeat: self.now,
             asked: None,
         }));
         self.meet_peers();
@@ -313,16 +313,16 @@ impl Election {
         for id in writes.into_values().filter_map(|write| write.proposal) {
             self.emit(Output::Decided { id, result: Ok(()) });
         }
-        self.beat();
+        self.send_heartbeats();
     }
 
     /// Sends a heartbeat to every member.
-    pub(super) fn beat(&mut self) {
+    pub(super) fn send_heartbeats(&mut self) {
         let Part::Leader(leader) = &self.part else { return };
-        let beat = Message::Beat { term: self.ballot.term, voters: self.ballot.voters.clone(), commit: leader.commit };
+        let heartbeat = Message::Heartbeat { term: self.ballot.term, voters: self.ballot.voters.clone(), commit: leader.commit };
         let peers: Vec<NodeId> = leader.peers.keys().copied().collect();
         for node in peers {
-            self.send(node, beat.clone());
+            self.send(node, heartbeat.clone());
         }
     }
 
@@ -338,16 +338,16 @@ impl Election {
         if !self.ballot.voters.most(heard) {
             return self.step_down();
         }
-        if self.now < leader.next_beat {
+        if self.now < leader.next_heartbeat {
             return;
         }
         let Part::Leader(leader) = &mut self.part else { return };
-        leader.next_beat = self.now + self.timing.beat;
+        leader.next_heartbeat = self.now + self.timing.heartbeat;
         for peer in leader.peers.values_mut() {
             // Unacknowledged writes may be lost. The response to this heartbeat will show it.
             peer.sent = 0;
         }
-        self.beat();
+        self.send_heartbeats();
         self.take_over();
         self.hand_over();
         self.change_voters();

@@ -267,7 +267,7 @@ impl Election {
             Message::PreVoted { term } => self.on_pre_voted(from, term),
             Message::Vote { term, voters } => self.on_vote(from, term, &voters, mine),
             Message::Voted { term, held, seat } => self.on_voted(from, term, held, seat),
-            Message::Beat { term, voters, commit } => self.on_beat(from, term, voters, commit),
+            Message::Heartbeat { term, voters, commit } => self.on_heartbeat(from, term, voters, commit),
             Message::Ack { term, voters, held, seat } => self.on_ack(from, term, voters, held, seat),
             Message::Read { term } => self.on_read(from, term),
             Message::Held { term, registers } => self.on_held(from, term, registers),

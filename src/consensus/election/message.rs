@@ -67,7 +67,7 @@ pub enum Message {
     },
     /// The leader's heartbeat. Answered by [`Message::Ack`].
     #[n(4)]
-    Beat {
+    Heartbeat {
         /// The leader's term.
         #[cbor(n(0), with = "wire::term")]
         term: Term,
@@ -207,7 +207,7 @@ impl Message {
             | Self::PreVoted { term }
             | Self::Vote { term, .. }
             | Self::Voted { term, .. }
-            | Self::Beat { term, .. }
+            | Self::Heartbeat { term, .. }
             | Self::Ack { term, .. }
             | Self::Read { term }
             | Self::Held { term, .. }
@@ -243,7 +243,7 @@ impl Message {
         within("term", self.term().0)?;
         match self {
             Self::PreVote { voters, .. } | Self::Vote { voters, .. } => check_voters(voters),
-            Self::Beat { voters, commit, .. } => within("commit", *commit).and_then(|()| check_voters(voters)),
+            Self::Heartbeat { voters, commit, .. } => within("commit", *commit).and_then(|()| check_voters(voters)),
             Self::Voted { held, .. } => check_stamp(*held),
             Self::Ack { voters, held, .. } => {
                 within("voters", voters.term.0.max(voters.version)).and_then(|()| check_stamp(*held))

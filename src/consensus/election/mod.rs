@@ -205,7 +205,7 @@ pub enum Role {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
     /// Interval between a leader's heartbeats.
-    pub beat: std::time::Duration,
+    pub heartbeat: std::time::Duration,
     /// The minimum election timeout. Each follower adds a delay for its rank among the voters and random jitter. The
     /// timeout grows where live leaders have been silent for longer.
     pub patience: std::time::Duration,
@@ -216,6 +216,6 @@ pub struct Timing {
 /// timeout adapts (see the `timeout` module).
 impl Default for Timing {
     fn default() -> Self {
-        Self { beat: std::time::Duration::from_millis(90), patience: std::time::Duration::from_millis(330) }
+        Self { heartbeat: std::time::Duration::from_millis(90), patience: std::time::Duration::from_millis(330) }
     }
 }

@@ -91,7 +91,7 @@ impl Election {
             Message::Ack { term, voters, held, seat } => {
                 Told { seat: *seat, term: *term, voters: *voters, held: *held }
             }
-            Message::Beat { term, voters, .. } => {
+            Message::Heartbeat { term, voters, .. } => {
                 Told { seat: voters.seat(&from), term: *term, voters: voters.id(), held: Stamp::default() }
             }
             _ => return,

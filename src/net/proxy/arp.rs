@@ -114,7 +114,7 @@ impl Lan {
             match seat.tick(now, wire.fitness[&address]) {
                 None => {}
                 Some(Say::Ask) => wire.send(address, Ipv4Addr::UNSPECIFIED, None, None),
-                Some(Say::Beat(claim)) => wire.send(address, Ipv4Addr::UNSPECIFIED, None, Some(claim)),
+                Some(Say::Heartbeat(claim)) => wire.send(address, Ipv4Addr::UNSPECIFIED, None, Some(claim)),
                 Some(Say::Announce(claim)) => wire.send(address, address, None, Some(claim)),
             }
             if !held && seat.holds().is_some() {

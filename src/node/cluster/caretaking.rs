@@ -34,7 +34,7 @@ use skein_state::store::{Author, Change, Entry, WatchEvent};
 
 use crate::Node;
 use crate::ledger::Ledger;
-use crate::message::Beat;
+use crate::message::Heartbeat;
 
 use super::Cluster;
 use super::leading::show_office;
@@ -77,7 +77,7 @@ impl Office {
 #[derive(Debug)]
 pub(super) struct Caretaking {
     pub(super) pace: super::pace::Pace,
-    newest: Beat,
+    newest: Heartbeat,
     /// Arrival time of the newest heartbeat, moved forward by the time this node was stalled since.
     heard: Mono,
     /// Time of the last leader liveness check.
@@ -94,7 +94,7 @@ impl Caretaking {
     pub fn new(now: Mono) -> Self {
         Self {
             pace: Default::default(),
-            newest: Beat::default(),
+            newest: Heartbeat::default(),
             heard: now,
             looked: now,
             office: None,
@@ -104,7 +104,7 @@ impl Caretaking {
     }
 
     /// Returns the newest known leader heartbeat.
-    pub fn newest_beat(&self) -> Beat {
+    pub fn newest_heartbeat(&self) -> Heartbeat {
         self.newest
     }
 
@@ -149,9 +149,9 @@ impl Caretaking {
         now.since(self.heard) < self.pace.stretch(SILENCE)
     }
 
-    fn count(&mut self, beat: Beat, now: Mono) {
-        if beat > self.newest {
-            self.newest = beat;
+    fn count(&mut self, heartbeat: Heartbeat, now: Mono) {
+        if heartbeat > self.newest {
+            self.newest = heartbeat;
             self.heard = now;
         }
     }
@@ -183,8 +183,8 @@ impl Cluster {
     }
 
     /// Records a leader heartbeat relayed by a member.
-    pub(super) fn heard_of_a_leader(&mut self, now: Now, beat: Beat) {
-        self.caretaking.count(beat, now.mono);
+    pub(super) fn heard_of_a_leader(&mut self, now: Now, heartbeat: Heartbeat) {
+        self.caretaking.count(heartbeat, now.mono);
     }
 
     /// Returns whether this node is a caretaker that has just learned of a leader. It makes no decisions until it has
@@ -246,9 +246,9 @@ impl Node {
     pub(crate) fn take_care(&mut self, now: Now) {
         self.cluster.caretaking.doubt_self(now.mono);
         if let Some(term) = self.leads() {
-            let Beat { term: last, count } = self.cluster.caretaking.newest;
+            let Heartbeat { term: last, count } = self.cluster.caretaking.newest;
             let count = if last == term { count + 1 } else { 1 };
-            self.cluster.caretaking.count(Beat { term, count }, now.mono);
+            self.cluster.caretaking.count(Heartbeat { term, count }, now.mono);
         }
         let hears = self.cluster.caretaking.hears_a_leader(now.mono);
         let caretaker = (!hears && self.may_use(Feature::Caretakers))

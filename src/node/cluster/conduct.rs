@@ -129,7 +129,7 @@ impl Cluster {
             }
             Message::Grant(_) => return Some(message),
             // Every member sends these, but they are only as trustworthy as their sender.
-            Message::Beat(_) | Message::Clock(_) | Message::Members(_) => return None,
+            Message::Heartbeat(_) | Message::Clock(_) | Message::Members(_) => return None,
             Message::Election(said) => return self.sift_election(now, ledger, from, said).map(Message::Election),
             Message::ElectionOf(generation, said) => {
                 return self.sift_election(now, ledger, from, said).map(|said| Message::ElectionOf(generation, said));

@@ -220,7 +220,7 @@ impl Node {
                 Message::Grant(message) => self.grant_message(now, from, message),
                 // Already handled by the compatibility check above.
                 Message::Level(_) => {}
-                Message::Beat(beat) => self.cluster.heard_of_a_leader(now, beat),
+                Message::Heartbeat(heartbeat) => self.cluster.heard_of_a_leader(now, heartbeat),
                 Message::Clock(wall) => self.cluster.clock.heard(from, wall, now),
                 Message::Members(records) => {
                     if self.cluster.hear_of_members(records) {

@@ -271,7 +271,7 @@ impl Cluster {
                     ledger.out.say(to, Message::Membership(message, numbers));
                     ledger.out.say(to, Message::Level(self.levels.own));
                     self.clock.tell(now, &mut ledger.out, to);
-                    ledger.out.say(to, Message::Beat(self.caretaking.newest_beat()));
+                    ledger.out.say(to, Message::Heartbeat(self.caretaking.newest_heartbeat()));
                 }
                 Output::Changed { peer, state } => {
                     changed = true;

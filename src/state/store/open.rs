@@ -247,10 +247,10 @@ impl Store {
                 let stamp = Stamp { major: stamp.0, minor: stamp.1, author: record.author };
                 let register = Register::signed(stamp, Arc::clone(&record.raw), value.clone());
                 if *slot == Slot::Observation {
-                    if register.beats(object.observed.get(&record.author)) {
+                    if register.wins_over(object.observed.get(&record.author)) {
                         object.observed.insert(record.author, register);
                     }
-                } else if register.beats(parts.registers.get(slot)) {
+                } else if register.wins_over(parts.registers.get(slot)) {
                     Arc::make_mut(&mut parts.registers).insert(*slot, register);
                 }
             }

@@ -19,7 +19,7 @@ fn samples() -> Vec<Message> {
         Message::PreVoted { term },
         Message::Vote { term, voters: voters.clone() },
         Message::Voted { term, held, seat: 5 },
-        Message::Beat { term, voters, commit: 8 },
+        Message::Heartbeat { term, voters, commit: 8 },
         Message::Ack { term, voters: VotersId { term, version: 1 }, held, seat: 5 },
         Message::Read { term },
         Message::Held { term, registers: registers.clone() },
@@ -66,9 +66,9 @@ fn what_the_release_before_says_has_seat_nought() {
     let voted = [0x82, 3, 0xa2, 0, 5, 1, 0xa2, 0, 2, 1, 8];
     let held = Stamp { term: Term(2), seq: 8 };
     assert_eq!(Message::of_bytes(&voted), Ok(Message::Voted { term: Term(5), held, seat: 0 }));
-    let beat = [0x82, 4, 0xa3, 0, 5, 1, 0xa3, 0, 3, 1, 4, 2, 0x80, 2, 9];
+    let heartbeat = [0x82, 4, 0xa3, 0, 5, 1, 0xa3, 0, 3, 1, 4, 2, 0x80, 2, 9];
     let voters = Voters { term: Term(3), version: 4, ..Voters::default() };
-    assert_eq!(Message::of_bytes(&beat), Ok(Message::Beat { term: Term(5), voters, commit: 9 }));
+    assert_eq!(Message::of_bytes(&heartbeat), Ok(Message::Heartbeat { term: Term(5), voters, commit: 9 }));
 }
 
 proptest! {

@@ -72,7 +72,7 @@ async fn a_silent_peer_is_gone_without_reset_and_redialled_when_the_line_is_mend
     let mut two = Node::start(2, b, directory(&[(1, None)])).await;
     one.connected(two.id).await;
     two.connected(one.id).await;
-    let _beats = (one.beat(two.id), two.beat(one.id));
+    let _heartbeats = (one.heartbeat(two.id), two.heartbeat(one.id));
     // The connection stays open while data arrives.
     let quiet = tokio::time::sleep(Duration::from_millis(2_500));
     tokio::pin!(quiet);
@@ -104,7 +104,7 @@ async fn dials_that_cross_settle_without_a_gap() {
             tokio::join!(Node::start(n, a, directory(&[(m, Some(b))])), Node::start(m, b, directory(&[(n, Some(a))])),);
         one.connected(id(m)).await;
         two.connected(id(n)).await;
-        let _beats = (one.beat(two.id), two.beat(one.id));
+        let _heartbeats = (one.heartbeat(two.id), two.heartbeat(one.id));
         let until = Instant::now() + limits::SETTLE + 3 * limits::TICK;
         while let Some(left) = until.checked_duration_since(Instant::now()) {
             let event = timeout(left, async {

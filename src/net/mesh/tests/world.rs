@@ -25,11 +25,11 @@ pub struct Node {
     pub events: mpsc::Receiver<Event>,
     pub address: SocketAddrV4,
     pub stop: CancellationToken,
-    beats: Vec<tokio_util::sync::DropGuard>,
+    heartbeats: Vec<tokio_util::sync::DropGuard>,
 }
 
 /// A heartbeat.
-const BEAT: Bytes = Bytes::from_static(b"beat");
+const HEARTBEAT: Bytes = Bytes::from_static(b"beat");
 
 /// Returns the key of a node.
 pub fn key(n: u8) -> ed25519_dalek::SigningKey {
@@ -68,14 +68,14 @@ impl Node {
         let stop = CancellationToken::new();
         let config = Config { key: key(n), listen: address, discover: false };
         let mesh = Mesh::start(config, directory, events_in, stop.clone()).await.unwrap();
-        Self { id: id(n), mesh, events, address, stop, beats: Vec::new() }
+        Self { id: id(n), mesh, events, address, stop, heartbeats: Vec::new() }
     }
 
     /// Waits for the next event that is not a heartbeat.
     pub async fn next(&mut self) -> Event {
         loop {
             match timeout(PATIENCE, self.events.recv()).await.expect("an event comes in time").expect("the mesh runs") {
-                Event::Frame { frame, .. } if frame == BEAT => {}
+                Event::Frame { frame, .. } if frame == HEARTBEAT => {}
                 // Dials are refused whenever a node has not started yet.
                 Event::Refused { .. } => {}
                 event => return event,
@@ -114,12 +114,12 @@ impl Node {
     }
 
     /// Sends a heartbeat to `to` five times a second, until the token is dropped or cancelled.
-    pub fn beat(&self, to: NodeId) -> tokio_util::sync::DropGuard {
+    pub fn heartbeat(&self, to: NodeId) -> tokio_util::sync::DropGuard {
         let (mesh, stop) = (self.mesh.clone(), self.stop.child_token());
         let ends = stop.clone();
         tokio::spawn(async move {
             while !ends.is_cancelled() {
-                mesh.send(to, Lane::Control, BEAT);
+                mesh.send(to, Lane::Control, HEARTBEAT);
                 tokio::time::sleep(Duration::from_millis(200)).await;
             }
         });
@@ -153,8 +153,8 @@ pub async fn pair() -> (Node, Node) {
     let mut two = Node::start(2, b, directory(&[(1, None), (2, Some(b))])).await;
     one.connected(two.id).await;
     two.connected(one.id).await;
-    one.beats.push(one.beat(two.id));
-    two.beats.push(two.beat(one.id));
+    one.heartbeats.push(one.heartbeat(two.id));
+    two.heartbeats.push(two.heartbeat(one.id));
     (one, two)
 }
 

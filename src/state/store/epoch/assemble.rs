@@ -38,7 +38,7 @@ pub fn assemble(uid: Uid, epochs: Vec<Epoch>, found: &[Found]) -> Assembled {
     let misnamed = misnamed(uid, &epochs, found);
     let stands = |epoch: &Epoch| !misnamed.contains(&epoch.name.hash);
     let epochs: Vec<Arc<Epoch>> = epochs.into_iter().filter(stands).map(Arc::new).collect();
-    let epoch = epochs.iter().reduce(|one, other| if other.beats(one) { other } else { one }).cloned();
+    let epoch = epochs.iter().reduce(|one, other| if other.wins_over(one) { other } else { one }).cloned();
     let mut out = Assembled {
         spec_changes: epoch.as_ref().map_or(0, |epoch| epoch.decision.generation),
         birth: epoch.as_ref().map(|epoch| epoch.birth.clone()),

@@ -180,7 +180,7 @@ impl Epoch {
 
     /// Returns whether this epoch wins over `other`. The higher name wins; for equal names the record bytes break the
     /// tie.
-    pub fn beats(&self, other: &Self) -> bool {
+    pub fn wins_over(&self, other: &Self) -> bool {
         self.name > other.name || self.name == other.name && self.record < other.record
     }
 

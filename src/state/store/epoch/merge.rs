@@ -92,7 +92,7 @@ impl Store {
                     return Err(MergeError::Name { uid, known, given });
                 }
                 self.rename(uid, &epoch.birth);
-            } else if object.epoch.as_ref().is_some_and(|known| !epoch.beats(known)) {
+            } else if object.epoch.as_ref().is_some_and(|known| !epoch.wins_over(known)) {
                 return Ok(Merged::Known);
             }
         }

@@ -328,7 +328,7 @@ impl Store {
             Body::Register { slot, stamp, value, .. } => {
                 let stamp = Stamp { major: stamp.0, minor: stamp.1, author: record.author };
                 let register = Register::signed(stamp, Arc::clone(&record.raw), value.clone());
-                if !register.beats(after.registers.get(slot)) {
+                if !register.wins_over(after.registers.get(slot)) {
                     return false;
                 }
                 Arc::make_mut(&mut after.registers).insert(*slot, register);
@@ -356,7 +356,7 @@ impl Store {
     fn merge_observation(&mut self, uid: Uid, register: Register) -> bool {
         let Some(object) = self.objects.get_mut(&uid) else { return false };
         let author = register.stamp.author;
-        if !register.beats(object.observed.get(&author)) {
+        if !register.wins_over(object.observed.get(&author)) {
             return false;
         }
         // No caller waits for an observation, so it goes into the next batch without making it urgent.
@@ -417,7 +417,7 @@ pub(in crate::store) fn merge_told(
     let mut new = false;
     for (part, value) in fields {
         let told = Told { stamp, value: value.clone(), record: Some(Arc::clone(&record.raw)) };
-        if told.beats(after.told.get(part)) {
+        if told.wins_over(after.told.get(part)) {
             Arc::make_mut(&mut after.told).insert(part.clone(), told);
             new = true;
         }

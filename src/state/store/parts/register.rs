@@ -84,7 +84,7 @@ impl Register {
 
     /// Returns whether this value replaces `other`. Stamps should never be equal; if they are, the value and the record
     /// break the tie, so that every node keeps the same record.
-    pub fn beats(&self, other: Option<&Self>) -> bool {
+    pub fn wins_over(&self, other: Option<&Self>) -> bool {
         other.is_none_or(|other| (self.stamp, self.value(), &self.record) > (other.stamp, other.value(), &other.record))
     }
 }
@@ -102,7 +102,7 @@ pub struct Told {
 
 impl Told {
     /// Returns whether this value replaces `other`.
-    pub fn beats(&self, other: Option<&Self>) -> bool {
+    pub fn wins_over(&self, other: Option<&Self>) -> bool {
         other.is_none_or(|other| (self.stamp, &self.value, &self.record) > (other.stamp, &other.value, &other.record))
     }
 }

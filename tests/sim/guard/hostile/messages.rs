@@ -11,7 +11,7 @@ use skein_base::time::Wall;
 use skein_consensus::election::{self, Register, Registers, Stamp, Told, Voters};
 use skein_consensus::membership::{self, Rumour};
 use skein_node::leases::record;
-use skein_node::message::{Ask, Beat, Held, LeaseWrite, Leased, Message, Refusal, Said};
+use skein_node::message::{Ask, Heartbeat, Held, LeaseWrite, Leased, Message, Refusal, Said};
 use skein_node::{Petition, Succession};
 use skein_object::hold::Slot;
 use skein_state::gossip::{self, Numbers, Origin, Part, Records, SessionId, Step};
@@ -25,8 +25,8 @@ type MembershipMessage = membership::Message;
 type GossipMessage = gossip::Message;
 
 kinds_of!(Message as MessageKind: Membership, Election, ElectionOf, Recovery, Gossip, Standing, Ask, Answer, LeaseAsk, LeaseAnswer,
-    Order, Done, Grant, Level, Beat, Clock, Members, Held, Leased, Vouch, Vouched);
-kinds_of!(ElectionMessage as ElectionKind: PreVote, PreVoted, Vote, Voted, Beat, Ack, Read, Held, Write, Newer, HandOver, Recall,
+    Order, Done, Grant, Level, Heartbeat, Clock, Members, Held, Leased, Vouch, Vouched);
+kinds_of!(ElectionMessage as ElectionKind: PreVote, PreVoted, Vote, Voted, Heartbeat, Ack, Read, Held, Write, Newer, HandOver, Recall,
     Recalled);
 kinds_of!(MembershipMessage as MembershipKind: Probe, Ack, Ask, Told, News);
 kinds_of!(GossipMessage as GossipKind: Batches, Pull, Lacking, Exchange);
@@ -80,7 +80,7 @@ impl Attacker {
                 vec![Message::Grant(message.unwrap_or_else(|| GrantMessage::Stored(Some(number.to_string()))))]
             }
             MessageKind::Level => return vec![Message::Level(self.pick(&[0, 7, 9, u32::MAX]))],
-            MessageKind::Beat => vec![Message::Beat(Beat { term, count: number })],
+            MessageKind::Heartbeat => vec![Message::Heartbeat(Heartbeat { term, count: number })],
             MessageKind::Clock => vec![Message::Clock(Wall(self.pick(&[0, i64::MIN, i64::MAX])))],
             MessageKind::Members => vec![Message::Members(self.member_records(world))],
             MessageKind::Held => {
@@ -153,7 +153,7 @@ impl Attacker {
             ElectionKind::PreVoted => election::Message::PreVoted { term },
             ElectionKind::Vote => election::Message::Vote { term, voters },
             ElectionKind::Voted => election::Message::Voted { term, held, seat },
-            ElectionKind::Beat => election::Message::Beat { term, voters, commit: count },
+            ElectionKind::Heartbeat => election::Message::Heartbeat { term, voters, commit: count },
             ElectionKind::Ack => election::Message::Ack { term, voters: voters.id(), held, seat },
             ElectionKind::Read => election::Message::Read { term },
             ElectionKind::Held => election::Message::Held { term, registers },

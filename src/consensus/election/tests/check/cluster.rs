@@ -234,7 +234,7 @@ impl Model for Cluster {
         }
         for n in 0..NODES {
             actions.extend((0..NODES).filter(|other| *other != n).map(|other| (n, Event::Learns(other))));
-            actions.extend([Event::Saved, Event::Timeout, Event::Beat, Event::Propose].map(|event| (n, event)));
+            actions.extend([Event::Saved, Event::Timeout, Event::Heartbeat, Event::Propose].map(|event| (n, event)));
             if state.crashes < self.bounds.crashes {
                 actions.extend((0..3).map(|part| (n, Event::Crash(part))));
             }

@@ -26,7 +26,7 @@ use super::cluster::Bounds;
 const KEY: &str = "key";
 /// The frozen time. The constants below are the times at which a heartbeat and all other timers are due.
 const NOW: Mono = Mono(Duration::from_secs(1000));
-const BEAT: Mono = Mono(Duration::from_secs(1001));
+const HEARTBEAT: Mono = Mono(Duration::from_secs(1001));
 const LATE: Mono = Mono(Duration::from_secs(5000));
 const NEVER: Mono = Mono(Duration::from_secs(1_000_000));
 
@@ -42,7 +42,7 @@ pub enum Event {
     /// The node's timeout fires.
     Timeout,
     /// The node is the leader, and its next heartbeat is due.
-    Beat,
+    Heartbeat,
     /// The node is the leader, finds the register empty and proposes a value.
     Propose,
     /// The node crashes with this much of the save on disk (0: nothing, 1: the hard state, 2: everything), and
@@ -147,9 +147,9 @@ impl Local {
             }
             Event::Saved => self.save(&mut step)?,
             Event::Timeout => self.timeout(bounds, &mut step)?,
-            Event::Beat => {
+            Event::Heartbeat => {
                 self.leader()?;
-                self.input(BEAT, Input::Tick, &mut step);
+                self.input(HEARTBEAT, Input::Tick, &mut step);
             }
             Event::Propose => {
                 let leader = self.leader()?;
@@ -238,7 +238,7 @@ impl Local {
             Part::Asking { again, .. } => *again = LATE,
             Part::Candidate { again, deadline, .. } => (*again, *deadline) = (LATE, LATE),
             Part::Leader(leader) => {
-                leader.next_beat = BEAT;
+                leader.next_heartbeat = HEARTBEAT;
                 leader.peers.values_mut().for_each(|peer| (peer.heard, peer.gone) = (NOW, false));
             }
         }

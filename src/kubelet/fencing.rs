@@ -11,7 +11,7 @@ use skein_base::time::{Mono, Now};
 use skein_object::NoteType::Warning;
 
 use super::action::Exit;
-use super::gauges::Chore;
+use super::gauges::HostAction;
 use super::pod::{Context, Worker};
 use super::slot::{raw_id, terminated};
 use super::{Kubelet, Output, Runtime};
@@ -43,7 +43,7 @@ impl Kubelet {
             let Some(first) = worker.kill_at(outage.since) else { continue };
             let mut due = outage.retries.get(uid).copied().unwrap_or(first);
             if due <= now.mono {
-                out.push(Output::Chore(Chore::Kill(worker.pod.clone(), worker.container_ids())));
+                out.push(Output::Host(HostAction::Kill(worker.pod.clone(), worker.container_ids())));
                 due = now.mono + RETRY_INTERVAL;
                 outage.retries.insert(*uid, due);
             }

@@ -45,7 +45,7 @@ pub struct Image {
 
 /// A host-level action for the runtime.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Chore {
+pub enum HostAction {
     /// Measures the memory usage of these pods. Response: `Measured`.
     WeighMemory(Vec<PodRef>),
     /// Measures the disk usage of these pods, which walks all their files. Response: `Measured`.

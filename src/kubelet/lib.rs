@@ -159,7 +159,7 @@ pub enum Output {
     /// Run a pod action on the runtime.
     Act(Action),
     /// Run a host-level action on the runtime.
-    Chore(gauges::Chore),
+    Host(gauges::HostAction),
     /// Write a pod's status.
     Status {
         /// The pod.
@@ -325,8 +325,8 @@ impl Kubelet {
                 self.workers.values_mut().for_each(Worker::forget_commands);
             }
             Observation::Gauged(gauges) => {
-                let chores = self.pressure.gauged(now, &self.config.options, &gauges, &self.workers);
-                out.extend(chores.into_iter().map(Output::Chore));
+                let volume_actions = self.pressure.gauged(now, &self.config.options, &gauges, &self.workers);
+                out.extend(volume_actions.into_iter().map(Output::Host));
                 self.report.gauged(gauges, self.pressure.shown());
             }
             Observation::Weighed(weights) => {

@@ -13,7 +13,7 @@ use skein_base::time::{Mono, Now};
 
 use super::Options;
 use super::eviction::{self, Lack};
-use super::gauges::{Chore, Gauges, Space, Weights};
+use super::gauges::{HostAction, Gauges, Space, Weights};
 use super::pod::Worker;
 
 /// Time for which a pressure condition stays set after an eviction, so that the replacement pod is not scheduled right
@@ -68,31 +68,31 @@ impl Pressure {
         options: &Options,
         gauges: &Gauges,
         workers: &BTreeMap<Uid, Worker>,
-    ) -> Vec<Chore> {
+    ) -> Vec<HostAction> {
         self.memory.read(now.mono, options.least_memory, gauges.memory.unwrap_or(u64::MAX));
         for (signal, space) in self.disks.iter_mut().zip([gauges.volumes, gauges.containers]) {
             let (least, available) = space.map_or((0, 0), |space| (least_of(options, space), space.available));
             signal.read(now.mono, least, available);
         }
         let running = || workers.values().filter(|worker| worker.is_alive() && worker.takes_room());
-        let mut chores = Vec::new();
+        let mut actions = Vec::new();
         if self.memory.lack.is_some() && now.mono >= self.next[0] {
             self.next[0] = now.mono + LOST;
-            chores.push(Chore::WeighMemory(running().map(|worker| worker.pod.clone()).collect()));
+            actions.push(HostAction::WeighMemory(running().map(|worker| worker.pod.clone()).collect()));
         }
         let images = self.needless_images(now, options, gauges);
         if !images.is_empty() {
-            chores.push(Chore::RemoveImages(images));
+            actions.push(HostAction::RemoveImages(images));
         } else if now.mono >= self.next[1] {
             let short = self.disks.iter().any(|disk| disk.lack.is_some());
             let weighed = running().filter(|worker| short || worker.spec().is_some_and(eviction::limits_files));
             let pods: Vec<_> = weighed.map(|worker| worker.pod.clone()).collect();
             if !pods.is_empty() {
                 self.next[1] = now.mono + LOST;
-                chores.push(Chore::WeighFiles(pods));
+                actions.push(HostAction::WeighFiles(pods));
             }
         }
-        chores
+        actions
     }
 
     /// Picks images to remove once free space is below three times the threshold, aiming for four times. On a small

@@ -12,7 +12,7 @@ use skein_base::transport::Lane;
 use skein_consensus::election::{Ballot, Registers, SaveId};
 use skein_control::controllers::{Measured, Survey, Unsigned};
 use skein_kubelet::action::{Action, DnsSpec, Observation};
-use skein_kubelet::gauges::Chore;
+use skein_kubelet::gauges::HostAction;
 use skein_object::Note;
 use skein_routing::Routes;
 use skein_state::store::{Change, Committed, Rejected, Snapshot};
@@ -194,7 +194,7 @@ pub enum Effect {
     /// Runs a pod action in the container runtime.
     Act(Box<Action>),
     /// Runs a machine-wide task in the container runtime.
-    Chore(Chore),
+    VolumeAction(HostAction),
     /// Sets the deadlines at which pods' remaining containers are killed, before any later effect runs. The list is
     /// complete: other pods have no deadline.
     Deadlines(BTreeMap<Uid, Mono>),

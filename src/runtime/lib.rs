@@ -13,7 +13,7 @@ use futures_util::future::BoxFuture;
 
 use skein_base::ids::Uid;
 use skein_kubelet::action::Action;
-use skein_kubelet::gauges::Chore;
+use skein_kubelet::gauges::HostAction;
 use skein_kubelet::lasting::Lasting;
 
 pub mod docker;
@@ -35,7 +35,7 @@ pub trait Runtime: Send + Sync {
     fn act(&self, action: Action);
 
     /// Starts a host action and returns immediately. A runtime that reports no gauges receives none.
-    fn see_to(&self, _chore: Chore) {}
+    fn see_to(&self, _volume_action: HostAction) {}
 }
 
 /// The data path as seen by the runtime: it routes and filters pod traffic.

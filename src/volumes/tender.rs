@@ -10,7 +10,7 @@ use skein_base::ids::Revision;
 use skein_kubelet::lasting::Share;
 use skein_object::NoteType::{self, Normal, Warning};
 use skein_object::Quantity;
-use skein_state::storage::chores::{self, Chore};
+use skein_state::storage::chores::{self, VolumeAction};
 use skein_state::storage::damage::{self, Cause};
 use skein_state::storage::disk::Disk;
 use skein_state::storage::{Claim, Deed, Sort, Volume, copies, snapshots};
@@ -97,34 +97,34 @@ impl Tender {
             // Treat an unreadable disk as holding no usable data.
             Err(_) => (chores::Held::default(), true),
         };
-        let chore = chores::next(&self.keeper.handle.snapshot(), &self.keeper.config.node, &self.name, &held);
-        if !matches!(chore, Some(Chore::Tend(..) | Chore::Give(..) | Chore::Miss(_))) {
+        let volume_action = chores::next(&self.keeper.handle.snapshot(), &self.keeper.config.node, &self.name, &held);
+        if !matches!(volume_action, Some(VolumeAction::Tend(..) | VolumeAction::Give(..) | VolumeAction::Miss(_))) {
             self.runtime_down_since = None;
             self.keeper.set_damaged(&self.name, false).await;
         }
-        let Some(chore) = chore else { return Ok(is_here.then_some(LOOK)) };
-        if held.may_be_foreign && matches!(chore, Chore::Tend(..) | Chore::Give(..) | Chore::Promote(_)) {
+        let Some(volume_action) = volume_action else { return Ok(is_here.then_some(LOOK)) };
+        if held.may_be_foreign && matches!(volume_action, VolumeAction::Tend(..) | VolumeAction::Give(..) | VolumeAction::Promote(_)) {
             let shelf = self.shelf.clone();
             tokio::task::spawn_blocking(move || shelf.assign_to(cluster)).await.ok();
         }
-        let reason = match chore {
-            Chore::Make(..) => "ProvisioningFailed",
-            Chore::Erase(..) | Chore::Discard => "VolumeFailedDelete",
-            Chore::Tend(..) | Chore::Miss(_) => "VolumeFailed",
+        let reason = match volume_action {
+            VolumeAction::Make(..) => "ProvisioningFailed",
+            VolumeAction::Erase(..) | VolumeAction::Discard => "VolumeFailedDelete",
+            VolumeAction::Tend(..) | VolumeAction::Miss(_) => "VolumeFailed",
             _ => "MoveFailed",
         };
-        self.carry_out(chore).await.map(Some).map_err(|error| (reason, error))
+        self.carry_out(volume_action).await.map(Some).map_err(|error| (reason, error))
     }
 
-    async fn carry_out(&mut self, chore: Chore) -> io::Result<Duration> {
-        if let Chore::Give(deed, _) = &chore
+    async fn carry_out(&mut self, volume_action: VolumeAction) -> io::Result<Duration> {
+        if let VolumeAction::Give(deed, _) = &volume_action
             && !self.is_sound(deed).await?
         {
             return Ok(LOOK);
         }
-        let given_up = match &chore {
-            Chore::Give(deed, _) | Chore::Erase(deed, _) => Some(deed.tenure),
-            Chore::Demote(tenure) | Chore::SetAside(tenure) => Some(*tenure),
+        let given_up = match &volume_action {
+            VolumeAction::Give(deed, _) | VolumeAction::Erase(deed, _) => Some(deed.tenure),
+            VolumeAction::Demote(tenure) | VolumeAction::SetAside(tenure) => Some(*tenure),
             _ => None,
         };
         if let Some(tenure) = given_up
@@ -132,21 +132,21 @@ impl Tender {
         {
             return Ok(SOON);
         }
-        if !matches!(chore, Chore::Tend(..) | Chore::Give(..)) {
+        if !matches!(volume_action, VolumeAction::Tend(..) | VolumeAction::Give(..)) {
             self.rounds = Rounds::default();
         }
-        match chore {
-            Chore::Tend(deed, volume) => return self.tend(&deed, &volume).await,
-            Chore::Miss(deed) => return self.is_sound(&deed).await.map(|_| LOOK),
-            Chore::Make(deed, claim) => self.make(&deed, &claim).await?,
-            Chore::Give(deed, to) => self.give(&deed, &to).await?,
-            Chore::Take(deed) => self.take(&deed).await?,
-            Chore::Decline => return self.decline().await.map(|()| LOOK),
-            Chore::Promote(tenure) => self.on_shelf(move |shelf| shelf.promote(&shelf.copy(), tenure)).await?,
-            Chore::Demote(tenure) => self.demote(tenure).await?,
-            Chore::SetAside(tenure) => self.set_aside(tenure).await?,
-            Chore::Erase(deed, volume) => self.erase(&deed, &volume).await?,
-            Chore::Discard => self.on_shelf(Shelf::discard_copy).await?,
+        match volume_action {
+            VolumeAction::Tend(deed, volume) => return self.tend(&deed, &volume).await,
+            VolumeAction::Miss(deed) => return self.is_sound(&deed).await.map(|_| LOOK),
+            VolumeAction::Make(deed, claim) => self.make(&deed, &claim).await?,
+            VolumeAction::Give(deed, to) => self.give(&deed, &to).await?,
+            VolumeAction::Take(deed) => self.take(&deed).await?,
+            VolumeAction::Decline => return self.decline().await.map(|()| LOOK),
+            VolumeAction::Promote(tenure) => self.on_shelf(move |shelf| shelf.promote(&shelf.copy(), tenure)).await?,
+            VolumeAction::Demote(tenure) => self.demote(tenure).await?,
+            VolumeAction::SetAside(tenure) => self.set_aside(tenure).await?,
+            VolumeAction::Erase(deed, volume) => self.erase(&deed, &volume).await?,
+            VolumeAction::Discard => self.on_shelf(Shelf::discard_copy).await?,
         }
         Ok(SOON)
     }

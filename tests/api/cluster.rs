@@ -287,7 +287,7 @@ async fn drive(mut door: Door, machine: Arc<Mutex<Machine>>, api: Arc<Api>) {
                 | Effect::Scrub
                 | Effect::SaveGrant(_)
                 | Effect::Done { .. }
-                | Effect::Chore(_)
+                | Effect::VolumeAction(_)
                 | Effect::Deadlines(_)
                 | Effect::Displaced { .. }
                 | Effect::Partitions(_)

@@ -6,7 +6,7 @@ use rand::RngExt;
 
 use skein_base::ids::Uid;
 use skein_kubelet::action::{Action, ContainerSpec, Observation, PodEvent, Step};
-use skein_kubelet::gauges::Chore;
+use skein_kubelet::gauges::HostAction;
 use skein_node::{Effect, Input, Node};
 use skein_object::{hold, kinds};
 use skein_state::store::Snapshot;
@@ -89,14 +89,14 @@ impl World {
                     self.at(REVIEW, Due::Reviewed(index, self.hosts[index].incarnation, review));
                 }
                 Effect::Measure(survey) => self.at(REVIEW, Due::Measured(index, survey)),
-                Effect::Chore(Chore::Kill(pod, containers)) => {
+                Effect::VolumeAction(HostAction::Kill(pod, containers)) => {
                     let host = &mut self.hosts[index];
                     let now = host.clock(self.now);
                     containers.iter().for_each(|id| host.docker.kill(now, id));
                     self.give(index, Input::Observed(Observation::Pod { pod, event: PodEvent::Killed }))?;
                 }
                 // Simulated machines never run out of resources, and no Secret waits for a token.
-                Effect::Chore(_) | Effect::Sign(_) => {}
+                Effect::VolumeAction(_) | Effect::Sign(_) => {}
                 Effect::Done { done, .. } => self.hosts[index].done = Some(done),
                 // The simulator has no mesh or API authentication, and nothing reads obsolete log records.
                 Effect::Roll(_) | Effect::Scrub => {}

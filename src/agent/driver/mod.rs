@@ -309,7 +309,7 @@ impl Driver {
                 Effect::Done { id, done } => drop(callers.ordering.remove(&id).map(|caller| caller.send(done))),
                 Effect::Route(routes) => drop(self.door.routes.send_replace(routes)),
                 Effect::Act(action) => self.runtime.act(*action),
-                Effect::Chore(chore) => self.runtime.see_to(chore),
+                Effect::VolumeAction(volume_action) => self.runtime.see_to(volume_action),
                 Effect::Peers(peers) => {
                     let peer = |(name, addresses)| Peer { name, addresses };
                     let directory = Arc::new(peers.into_iter().map(|(id, p)| (id, peer(p))).collect::<Directory>());

@@ -11,7 +11,7 @@ use skein_state::store::Snapshot;
 
 use crate::action::{Action, Observation, Step};
 use crate::fake::{FakeRuntime, Image, Knobs};
-use crate::gauges::Chore;
+use crate::gauges::HostAction;
 use crate::{Input, Kubelet, Output};
 
 use super::world;
@@ -31,7 +31,7 @@ pub struct Drive {
     pub statuses: Vec<(String, Value)>,
     pub node: Vec<Value>,
     pub finished: Vec<String>,
-    pub chores: Vec<Chore>,
+    pub host_actions: Vec<HostAction>,
     /// Whether the agent is dead, so that inputs are dropped.
     pub dead: bool,
     saved: BTreeMap<Key, Value>,
@@ -57,7 +57,7 @@ impl Drive {
             statuses: Vec::new(),
             node: Vec::new(),
             finished: Vec::new(),
-            chores: Vec::new(),
+            host_actions: Vec::new(),
             dead: false,
             saved: BTreeMap::new(),
         };
@@ -122,8 +122,8 @@ impl Drive {
                 self.fake.act(self.now(), action);
                 false
             }
-            Output::Chore(chore) => {
-                self.chores.push(chore);
+            Output::Host(volume_action) => {
+                self.host_actions.push(volume_action);
                 false
             }
             Output::Note(note) => {

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::action::Observation;
-use crate::gauges::{Chore, Files, Gauges, Image, Space, Weights};
+use crate::gauges::{HostAction, Files, Gauges, Image, Space, Weights};
 
 use super::drive::{Drive, key, web};
 use super::world;
@@ -48,7 +48,7 @@ fn who_is_over_its_request_goes_one_at_a_time_the_least_important_first() {
     for round in 1..=5 {
         drive.secs(5);
         drive.say(left(50));
-        assert_eq!(drive.chores.len(), round);
+        assert_eq!(drive.host_actions.len(), round);
         (0..2).for_each(|_| drive.say(Observation::Weighed(used.clone())));
         assert_eq!(evicted(&drive), ["far-over", "over", "important"][..round.min(3)]);
     }
@@ -80,13 +80,13 @@ fn images_go_before_pods_and_only_those_that_were_pulled_for_pods() {
     let left = |drive: &mut Drive, mi| {
         let containers = Some(Space { capacity: 10_000 * MI, available: mi * MI });
         drive.say(Observation::Gauged(Gauges { containers, images: images.to_vec(), ..Gauges::default() }));
-        std::mem::take(&mut drive.chores)
+        std::mem::take(&mut drive.host_actions)
     };
     assert_eq!(left(&mut drive, 1_600), []);
-    assert_eq!(left(&mut drive, 1_400), [Chore::RemoveImages(vec!["oldest".into()])]);
+    assert_eq!(left(&mut drive, 1_400), [HostAction::RemoveImages(vec!["oldest".into()])]);
     assert_eq!(condition(&drive, 1), "False");
-    assert_eq!(left(&mut drive, 400), [Chore::RemoveImages(vec!["old".into()])]);
-    assert!(matches!(left(&mut drive, 400)[..], [Chore::WeighFiles(_)]));
+    assert_eq!(left(&mut drive, 400), [HostAction::RemoveImages(vec!["old".into()])]);
+    assert!(matches!(left(&mut drive, 400)[..], [HostAction::WeighFiles(_)]));
     assert_eq!(condition(&drive, 1), "True");
     drive.say(written("web", 1, 500));
     assert_eq!(evicted(&drive), [""; 0], "its volume is on another disk");
@@ -108,7 +108,7 @@ fn a_pod_is_held_to_what_it_said_it_would_write() {
         drive.pod("unlimited", web());
         drive.secs(5);
         drive.say(Observation::Gauged(Gauges::default()));
-        assert!(matches!(&drive.chores[..], [Chore::WeighFiles(pods)] if pods.len() == 1));
+        assert!(matches!(&drive.host_actions[..], [HostAction::WeighFiles(pods)] if pods.len() == 1));
         drive.say(written("web", container, volume));
         drive.secs(5);
         assert_eq!(drive.status("web")["message"], why);

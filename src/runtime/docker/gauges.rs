@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skein_kubelet::action::Observation;
-use skein_kubelet::gauges::{Chore, Gauges, Image, Space};
+use skein_kubelet::gauges::{HostAction, Gauges, Image, Space};
 
 use super::error::Error;
 use super::{Engine, blocking, lock, usage, weigh};
@@ -67,12 +67,12 @@ async fn list_images(engine: &Engine) -> Result<Vec<Image>, Error> {
 }
 
 /// Executes a host action.
-pub async fn see_to(engine: Arc<Engine>, chore: Chore) {
-    let weights = match chore {
-        Chore::WeighMemory(pods) => weigh::memory(&engine, pods).await,
-        Chore::WeighFiles(pods) => weigh::files(&engine, pods).await,
-        Chore::Kill(pod, containers) => return engine.kill(&pod, containers).await,
-        Chore::RemoveImages(ids) => return remove_images(&engine, ids).await,
+pub async fn see_to(engine: Arc<Engine>, action: HostAction) {
+    let weights = match action {
+        HostAction::WeighMemory(pods) => weigh::memory(&engine, pods).await,
+        HostAction::WeighFiles(pods) => weigh::files(&engine, pods).await,
+        HostAction::Kill(pod, containers) => return engine.kill(&pod, containers).await,
+        HostAction::RemoveImages(ids) => return remove_images(&engine, ids).await,
     };
     engine.reporter.send(Observation::Weighed(weights)).await;
 }

@@ -63,7 +63,7 @@ use skein_base::ids::Uid;
 use skein_base::time::Wall;
 use skein_io::{LogOptions, LogStream, Logs, Meters, Session, Sessions, Talk, Usage};
 use skein_kubelet::action::{Action, Observation, PodEvent, PodRef};
-use skein_kubelet::gauges::Chore;
+use skein_kubelet::gauges::HostAction;
 
 use super::{Mounts, Runtime, Traffic};
 
@@ -172,8 +172,8 @@ impl Runtime for Docker {
         worker::act(&self.engine, action);
     }
 
-    fn see_to(&self, chore: Chore) {
-        worker::spawn(&self.engine, gauges::see_to(self.engine.clone(), chore));
+    fn see_to(&self, action: HostAction) {
+        worker::spawn(&self.engine, gauges::see_to(self.engine.clone(), action));
     }
 }
 

@@ -34,7 +34,7 @@ pub struct HeldCopy {
 
 /// The next action for a volume on one node.
 #[derive(Clone, Debug)]
-pub enum Chore {
+pub enum VolumeAction {
     /// Create the directory, then create the PersistentVolume with [`Volume::provisioned`].
     Make(Deed, Claim),
     /// The volume is on this node: maintain its quota, snapshots and replicas.
@@ -61,48 +61,48 @@ pub enum Chore {
 }
 
 /// Returns the next action of node `me` for a volume, if any.
-pub fn next(view: &Snapshot, me: &str, name: &str, held: &Held) -> Option<Chore> {
+pub fn next(view: &Snapshot, me: &str, name: &str, held: &Held) -> Option<VolumeAction> {
     if is_garbage(view, name, held) {
-        return Some(Chore::Discard);
+        return Some(VolumeAction::Discard);
     }
-    if let Some(chore) = view.with_unsaved().and_then(|unsaved| reclaim_early(&unsaved, me, name, held)) {
-        return Some(chore);
+    if let Some(volume_action) = view.with_unsaved().and_then(|unsaved| reclaim_early(&unsaved, me, name, held)) {
+        return Some(volume_action);
     }
     let deed = Deed::of(view, name)?;
     if let Some(&old) = held.tenures.first().filter(|tenure| **tenure < deed.tenure) {
         let was_given = old + 1 == deed.tenure && deed.given_by.as_deref() == Some(me);
-        return Some(if was_given { Chore::Demote(old) } else { Chore::SetAside(old) });
+        return Some(if was_given { VolumeAction::Demote(old) } else { VolumeAction::SetAside(old) });
     }
     // Data of this cluster is never ahead of the binding, but it may be ahead of the snapshot of a node that has just
     // restarted.
     let may_be_stale = !held.may_be_foreign || deed.to.as_deref() == Some(me);
     if let Some(&other) = held.tenures.iter().find(|it| !may_be_stale && (deed.home != me || **it != deed.tenure)) {
-        return Some(Chore::SetAside(other));
+        return Some(VolumeAction::SetAside(other));
     }
     let copy = held.copy.filter(|copy| copy.is_whole);
     if deed.home != me {
         let is_asked = deed.forced && deed.to.as_deref() == Some(me);
-        let taken = copy.filter(|copy| is_asked || copy.is_restored).map(|_| Chore::Take(deed));
-        return taken.or(is_asked.then_some(Chore::Decline));
+        let taken = copy.filter(|copy| is_asked || copy.is_restored).map(|_| VolumeAction::Take(deed));
+        return taken.or(is_asked.then_some(VolumeAction::Decline));
     }
     let claim = deed.claim.and_then(|uid| Claim::with(view, uid));
     let Some(volume) = Volume::named(view, name) else {
         let waits = |claim: &Claim| deed.tenure == 0 && claim.volume_name().is_none() && !claim.entry.terminating;
-        return claim.filter(waits).map(|claim| Chore::Make(deed, claim));
+        return claim.filter(waits).map(|claim| VolumeAction::Make(deed, claim));
     };
     if deed.claim.is_none() && volume.is_doomed(view) {
-        return Some(Chore::Erase(deed, volume));
+        return Some(VolumeAction::Erase(deed, volume));
     }
     if deed.sort != Sort::Local {
         return None;
     }
     if !held.tenures.contains(&deed.tenure) {
-        return Some(if copy.is_some() { Chore::Promote(deed.tenure) } else { Chore::Miss(deed) });
+        return Some(if copy.is_some() { VolumeAction::Promote(deed.tenure) } else { VolumeAction::Miss(deed) });
     }
     let is_idle = claim.is_some_and(|claim| claim.users(view).all(|(_, node)| node != me));
     Some(match deed.to.clone().filter(|_| is_idle && !deed.forced) {
-        Some(to) => Chore::Give(deed, to),
-        None => Chore::Tend(deed, volume),
+        Some(to) => VolumeAction::Give(deed, to),
+        None => VolumeAction::Tend(deed, volume),
     })
 }
 
@@ -116,13 +116,13 @@ fn is_garbage(view: &Snapshot, name: &str, held: &Held) -> bool {
 
 /// Finds data to delete in a snapshot with unsaved changes, on a node whose WAL needs the space. Such a node may never
 /// learn that the binding was released, so the volume's phase is used instead.
-fn reclaim_early(view: &Snapshot, me: &str, name: &str, held: &Held) -> Option<Chore> {
+fn reclaim_early(view: &Snapshot, me: &str, name: &str, held: &Held) -> Option<VolumeAction> {
     if is_garbage(view, name, held) {
-        return Some(Chore::Discard);
+        return Some(VolumeAction::Discard);
     }
     let deed = Deed::of(view, name).filter(|deed| deed.home == me && deed.sort == Sort::Local)?;
     let volume = Volume::named(view, name).filter(|volume| volume.entry.phase.as_deref() == Some("Released"))?;
-    volume.is_doomed(view).then_some(Chore::Erase(deed, volume))
+    volume.is_doomed(view).then_some(VolumeAction::Erase(deed, volume))
 }
 
 /// Returns the revisions of a volume's own objects. While they are unchanged, storage events concern other volumes.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::json;
 
 use skein_object::{Key, kinds};
-use skein_state::storage::chores::{self, Chore};
+use skein_state::storage::chores::{self, VolumeAction};
 use skein_state::storage::{Claim, Deed, PROMOTE, damage};
 use skein_state::store::{Change, DeleteOptions};
 
@@ -244,7 +244,7 @@ fn a_node_whose_log_is_full_erases_a_deleted_volume_unless_it_is_retained() {
         story.delete(user, Key::new(&kinds::STATEFUL_SET, "default", "db"));
         story.delete(user, claim());
         pass(&mut story.world, 20);
-        let chore = chores::next(&story.world.hosts[1].view, NODES[1], &volume, &story.shelves.held(1));
-        assert_eq!((story.writers(), matches!(chore, Some(Chore::Erase(..)))), (vec![], policy == "Delete"));
+        let volume_action = chores::next(&story.world.hosts[1].view, NODES[1], &volume, &story.shelves.held(1));
+        assert_eq!((story.writers(), matches!(volume_action, Some(VolumeAction::Erase(..)))), (vec![], policy == "Delete"));
     }
 }

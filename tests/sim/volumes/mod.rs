@@ -72,8 +72,8 @@ impl Story {
                 let other = other.filter(|_| !runs || self.world.hosts[host].docker_up);
                 let now = self.world.hosts[host].clock(self.world.now).wall;
                 let done = match fault {
-                    None => self.shelves.chore(&views, host, other, runs),
-                    Some(_) => self.shelves.chore_despite(&views, host, other, runs, (fault, now)),
+                    None => self.shelves.step(&views, host, other, runs),
+                    Some(_) => self.shelves.step_with_fault(&views, host, other, runs, (fault, now)),
                 };
                 let done = done.expect("nothing is lost");
                 measured.into_iter().chain(done).for_each(|change| ask(&mut self.world, host, change));

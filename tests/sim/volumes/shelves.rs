@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use skein_base::time::Wall;
 use skein_object::kinds;
-use skein_state::storage::chores::{self, Chore, Held, HeldCopy};
+use skein_state::storage::chores::{self, VolumeAction, Held, HeldCopy};
 use skein_state::storage::damage::{self, Cause};
 use skein_state::storage::{Claim, Volume, copies};
 use skein_state::store::{Change, Snapshot};
@@ -55,8 +55,8 @@ impl<C> Task<C> {
         mut keep: impl FnMut(Change) -> C,
     ) -> Self {
         let (Some(claim), me) = (claim(view), NODES[host]) else { return Self::Rest };
-        let chore = chores::next(view, me, &format!("pvc-{}", claim.entry.uid), held);
-        if matches!(chore, Some(Chore::Tend(..) | Chore::Give(..))) {
+        let volume_action = chores::next(view, me, &format!("pvc-{}", claim.entry.uid), held);
+        if matches!(volume_action, Some(VolumeAction::Tend(..) | VolumeAction::Give(..))) {
             match damage::report(&claim, me, fault.map(|cause| (cause, "it fails")), now) {
                 Some(change) => return Self::Ask(keep(change)),
                 None if fault == Some(Cause::Volume) => return Self::Rest,
@@ -64,29 +64,29 @@ impl<C> Task<C> {
             }
         }
         let behind = |node: &str| copies::behind(&claim, node, copies::BEHIND, "its disk takes nothing", Wall(0));
-        match chore {
+        match volume_action {
             None => Self::Rest,
-            Some(Chore::Make(deed, claim)) => {
+            Some(VolumeAction::Make(deed, claim)) => {
                 Self::Make(claim.class(view).map(|class| keep(Volume::made(&deed, &claim, &class))))
             }
-            Some(Chore::Tend(deed, _)) => Self::Tend {
+            Some(VolumeAction::Tend(deed, _)) => Self::Tend {
                 tenure: deed.tenure,
                 dropped: copies::dropped(&claim, me).map(&mut keep),
                 copied: NODES
                     .map(|node| (node != me).then(|| copies::copied(&claim, node, Wall(0), ""))?.map(&mut keep)),
                 behind: NODES.map(|node| (node != me).then(|| behind(node))?.map(&mut keep)),
             },
-            Some(Chore::Give(deed, to)) => {
+            Some(VolumeAction::Give(deed, to)) => {
                 let (given, to) =
                     (keep(deed.give(&to)), NODES.iter().position(|node| *node == to).expect("it is a node"));
                 Self::Give { tenure: deed.tenure, to, given, behind: behind(NODES[to]).map(keep) }
             }
-            Some(Chore::Take(deed)) => Self::Ask(keep(deed.take(me))),
-            Some(Chore::Decline) => copies::missing(&claim, me, Wall(0)).map(keep).map_or(Self::Rest, Self::Ask),
-            Some(Chore::Promote(tenure)) => Self::Promote(tenure),
-            Some(Chore::Demote(tenure)) => Self::Demote(tenure),
-            Some(Chore::SetAside(tenure)) => Self::SetAside(tenure),
-            Some(Chore::Miss(_) | Chore::Erase(..) | Chore::Discard) => Self::Lose,
+            Some(VolumeAction::Take(deed)) => Self::Ask(keep(deed.take(me))),
+            Some(VolumeAction::Decline) => copies::missing(&claim, me, Wall(0)).map(keep).map_or(Self::Rest, Self::Ask),
+            Some(VolumeAction::Promote(tenure)) => Self::Promote(tenure),
+            Some(VolumeAction::Demote(tenure)) => Self::Demote(tenure),
+            Some(VolumeAction::SetAside(tenure)) => Self::SetAside(tenure),
+            Some(VolumeAction::Miss(_) | VolumeAction::Erase(..) | VolumeAction::Discard) => Self::Lose,
         }
     }
 }
@@ -144,18 +144,18 @@ impl Shelves {
     }
 
     /// Executes a host's next action, with `other` as the reachable peer. Returns the change that it requests.
-    pub fn chore(
+    pub fn step(
         &mut self,
         views: &[Snapshot; 3],
         host: usize,
         other: Option<usize>,
         runs: bool,
     ) -> Result<Option<Change>, String> {
-        self.chore_despite(views, host, other, runs, (None, Wall(0)))
+        self.step_with_fault(views, host, other, runs, (None, Wall(0)))
     }
 
     /// Like [`Self::step`], on a host that detects a volume fault at the given time.
-    pub fn chore_despite(
+    pub fn step_with_fault(
         &mut self,
         views: &[Snapshot; 3],
         host: usize,

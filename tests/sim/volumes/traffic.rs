@@ -83,7 +83,7 @@ impl Run {
             let other = Some((host + 1 + self.world.now.as_secs() as usize % 2) % 3);
             let other = other.filter(|other| has_agent(&self.world, *other) && linked(&self.world, host, *other));
             let measured = Disk::of(&views[host], NODES[host]).and_then(|disk| disk.measured(10 << 30));
-            let done = self.shelves.chore(&views, host, other, self.running(host).is_some())?;
+            let done = self.shelves.step(&views, host, other, self.running(host).is_some())?;
             measured.into_iter().chain(done).for_each(|change| ask(&mut self.world, host, change));
         }
         Ok(())

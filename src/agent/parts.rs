@@ -19,7 +19,7 @@ use tokio_util::task::TaskTracker;
 
 use skein_api as api;
 use skein_auth::trust::{Issuer, JoinRequest, Role};
-use skein_certificates::{Clerk, publish_api_names};
+use skein_certificates::{CertIssuer, publish_api_names};
 use skein_control::controllers::Unsigned;
 use skein_handle::{self as handle, Handle};
 use skein_io::{Calls, Containers};
@@ -302,7 +302,7 @@ impl Site<'_> {
             }));
         }
         let authority = Box::new(move || keyholder.public_signer());
-        self.until_shutdown(Clerk { handle, node, authority, clock: || clock::now().wall }.run());
+        self.until_shutdown(CertIssuer { handle, node, authority, clock: || clock::now().wall }.run());
         Ok((door, feed))
     }
 

@@ -15,7 +15,7 @@ use skein_object::kinds;
 use skein_routing::certificates::Failure;
 use skein_routing::http::{Pair, data};
 
-use super::clerk::{Clerk, ours};
+use super::clerk::{CertIssuer, ours};
 use super::client::{Client, Error};
 
 /// Time for a challenge to reach every node that the server may contact.
@@ -23,15 +23,15 @@ const SPREAD: Duration = Duration::from_secs(2);
 const POLLING: RetryPolicy = RetryPolicy::new().timeout(Duration::from_secs(70));
 const ACCOUNT_DOES_NOT_EXIST: &str = "urn:ietf:params:acme:error:accountDoesNotExist";
 
-pub(super) async fn obtain(clerk: &Clerk, server: &str, hosts: &[String]) -> Result<Pair, Failure> {
-    let client = Client::new(clerk.clock);
+pub(super) async fn obtain(cert_issuer: &CertIssuer, server: &str, hosts: &[String]) -> Result<Pair, Failure> {
+    let client = Client::new(cert_issuer.clock);
     let obtained = async {
         let names: Vec<_> = hosts.iter().cloned().map(Identifier::Dns).collect();
         let mut refusals = Vec::new();
         // Many home networks have only one of ports 80 and 443 open.
         for (name, kind) in [("HTTP-01", ChallengeType::Http01), ("TLS-ALPN-01", ChallengeType::TlsAlpn01)] {
-            let mut order = new_order(clerk, server, client.clone(), &names).await?;
-            match prove(clerk, &mut order, &kind).await {
+            let mut order = new_order(cert_issuer, server, client.clone(), &names).await?;
+            match prove(cert_issuer, &mut order, &kind).await {
                 Ok(()) => return finish(order, hosts).await,
                 Err(why) => refusals.push(format!("{name}: {why}")),
             }
@@ -44,14 +44,14 @@ pub(super) async fn obtain(clerk: &Clerk, server: &str, hosts: &[String]) -> Res
 /// Creates an order with the cluster's account at the server. Registers an account first if there is none, or if the
 /// server no longer knows it (RFC 8555, section 6.7), as after the reset of a private CA.
 async fn new_order(
-    clerk: &Clerk,
+    cert_issuer: &CertIssuer,
     server: &str,
     client: impl HttpClient + Clone,
     names: &[Identifier],
 ) -> Result<Order, Error> {
     let (key, name) = (ours(&kinds::SECRET), blake3::hash(server.as_bytes()).to_string());
     let stored =
-        clerk.handle.snapshot().get(&key).and_then(|secret| serde_json::from_str(&data(&secret.value(), &name)).ok());
+        cert_issuer.handle.snapshot().get(&key).and_then(|secret| serde_json::from_str(&data(&secret.value(), &name)).ok());
     if let Some(credentials) = stored {
         let account = Account::builder_with_http(Box::new(client.clone())).from_credentials(credentials).await?;
         match account.new_order(&NewOrder::new(names)).await {
@@ -65,11 +65,11 @@ async fn new_order(
     let builder = Account::builder_with_http(Box::new(client));
     let (account, credentials) = builder.create(&request, server.to_owned(), None).await?;
     let credentials = STANDARD.encode(serde_json::to_vec(&credentials)?);
-    clerk.edit(key, |secret| secret["data"][name] = credentials.into()).await?;
+    cert_issuer.edit(key, |secret| secret["data"][name] = credentials.into()).await?;
     Ok(account.new_order(&NewOrder::new(names)).await?)
 }
 
-async fn prove(clerk: &Clerk, order: &mut Order, kind: &ChallengeType) -> Result<(), Error> {
+async fn prove(cert_issuer: &CertIssuer, order: &mut Order, kind: &ChallengeType) -> Result<(), Error> {
     let (mut answers, mut all) = (BTreeMap::new(), order.authorizations());
     while let Some(mut authorization) = all.next().await.transpose()? {
         if authorization.status != AuthorizationStatus::Valid {
@@ -77,7 +77,7 @@ async fn prove(clerk: &Clerk, order: &mut Order, kind: &ChallengeType) -> Result
             answers.insert(challenge.identifier().to_string(), challenge.key_authorization().as_str().to_owned());
         }
     }
-    clerk.at_desk(|desk| desk.challenges = answers).await?;
+    cert_issuer.at_desk(|desk| desk.challenges = answers).await?;
     tokio::time::sleep(SPREAD).await;
     let mut all = order.authorizations();
     while let Some(mut authorization) = all.next().await.transpose()? {

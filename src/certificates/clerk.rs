@@ -31,7 +31,7 @@ const REST: Duration = Duration::from_secs(1);
 const LOOK: Duration = Duration::from_secs(3_600);
 
 /// Issues certificates on one node. The leader handles ACME orders, and nodes with the CA key sign the others.
-pub struct Clerk {
+pub struct CertIssuer {
     /// The handle to the node's event loop.
     pub handle: Handle,
     /// The node's name.
@@ -42,7 +42,7 @@ pub struct Clerk {
     pub clock: fn() -> Wall,
 }
 
-impl Clerk {
+impl CertIssuer {
     /// Runs until the event loop stops.
     pub async fn run(self) -> Option<()> {
         let (mut rest, mut queue) = (REST, Queue::default());

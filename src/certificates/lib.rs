@@ -13,4 +13,4 @@ mod queue;
 mod signing;
 
 pub use api_names::publish_api_names;
-pub use clerk::Clerk;
+pub use clerk::CertIssuer;

@@ -53,8 +53,8 @@ impl Votes {
         let voters = vote.ballot.as_ref().map(|b| b.voters.clone()).unwrap_or_default();
         let registry = Registry { voters, registers };
         let ledger = Ledger::new(registry.clone());
-        let clerk = Clerk { files, vote, registry, ledger, owed, report, desk: Arc::clone(&desk) };
-        let thread = std::thread::Builder::new().name("votes".into()).spawn(move || clerk.run());
+        let worker = VoteWorker { files, vote, registry, ledger, owed, report, desk: Arc::clone(&desk) };
+        let thread = std::thread::Builder::new().name("votes".into()).spawn(move || worker.run());
         Self { desk, thread: Some(thread.expect("the system can start a thread")) }
     }
 
@@ -100,7 +100,7 @@ fn counts(known: &Voters, new: &Voters) -> bool {
     restamped != *new || (new.members.len() == 1 && known != new)
 }
 
-struct Clerk<F, R> {
+struct VoteWorker<F, R> {
     files: F,
     vote: Vote,
     registry: Registry,
@@ -110,7 +110,7 @@ struct Clerk<F, R> {
     desk: Arc<Desk>,
 }
 
-impl<F: Files, R: FnMut(Report)> Clerk<F, R> {
+impl<F: Files, R: FnMut(Report)> VoteWorker<F, R> {
     fn run(mut self) {
         if self.owed && !self.insist(true, false) {
             return;

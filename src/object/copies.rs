@@ -20,7 +20,7 @@ pub const SETTINGS: [&str; 4] = ["copies", "copy-every", "copies-on", "when-lost
 #[derive(Clone, Debug)]
 pub struct Wish {
     /// Number of replicas on other nodes, 0 to 4.
-    pub copies: usize,
+    pub replicas: usize,
     /// Interval between syncs.
     pub every: Duration,
     /// Selector for the nodes that may hold a replica.
@@ -31,7 +31,7 @@ pub struct Wish {
 
 impl Default for Wish {
     fn default() -> Self {
-        Self { copies: 0, every: Duration::from_secs(30), on: Selector::everything(), promote_after: None }
+        Self { replicas: 0, every: Duration::from_secs(30), on: Selector::everything(), promote_after: None }
     }
 }
 
@@ -54,7 +54,7 @@ impl Wish {
     /// A description of the valid values, or of the valid names if `name` is unknown.
     pub fn set(&mut self, name: &str, text: &str) -> Result<(), &'static str> {
         match name {
-            "copies" => self.copies = text.parse().ok().filter(|n| *n <= 4).ok_or("must be a number from 0 to 4")?,
+            "copies" => self.replicas = text.parse().ok().filter(|n| *n <= 4).ok_or("must be a number from 0 to 4")?,
             "copy-every" => self.every = span(text).ok_or("must be a duration of 1s or more, such as 30s or 1h")?,
             "copies-on" => self.on = text.parse().map_err(|_| "must be a label selector, such as site=shop-12")?,
             "when-lost" if text == "wait" => self.promote_after = None,

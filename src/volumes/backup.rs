@@ -70,7 +70,7 @@ impl Vault {
 
     /// Returns the replica of a volume. Symlinks outside its `data` are refused: through one, a backup would overwrite
     /// this host's files, and a restore would copy them into a volume.
-    fn copy(&self, volume: &str) -> io::Result<Replica> {
+    fn replica(&self, volume: &str) -> io::Result<Replica> {
         let replica = Replica(Shelf::of(&self.folder, volume)?.0);
         let mut entries = walkdir::WalkDir::new(&replica.0).follow_root_links(false).max_depth(2).into_iter();
         while let Some(entry) = entries.next() {
@@ -91,7 +91,7 @@ impl Vault {
 
     /// Updates the backup of a volume through the agent at `socket`.
     pub fn fetch(&self, socket: &Path, volume: &str) -> io::Result<()> {
-        let replica = self.copy(volume)?;
+        let replica = self.replica(volume)?;
         let mut stream = UnixStream::connect(socket)
             .map_err(|why| Error::other(format!("failed to connect to a local agent that runs pods: {why}")))?;
         writeln!(stream, "{volume}")?;
@@ -101,21 +101,21 @@ impl Vault {
     /// Copies a volume into a node's volume directory, where the node will take it over. Returns whether the backup
     /// contains it.
     pub fn restore(&self, volume: &str, volumes: &Path) -> io::Result<bool> {
-        let (from, shelf) = (self.copy(volume)?, Shelf::of(volumes, volume)?);
+        let (from, shelf) = (self.replica(volume)?, Shelf::of(volumes, volume)?);
         // The state of a first backup appears only when its committed journal has been applied.
         if from.state().is_none() && !from.0.join("committed").exists() {
             return Ok(false);
         }
         let held = shelf.held()?;
         // A replica that the lost cluster left here is probably newer than the backup.
-        if !held.tenures.is_empty() || held.copy.is_some_and(|copy| copy.is_whole && !copy.is_restored) {
+        if !held.tenures.is_empty() || held.replica.is_some_and(|copy| copy.is_whole && !copy.is_restored) {
             return Err(Error::other(format!("{} already exists; move it away", shelf.0.display())));
         }
         from.settle()?;
         if from.state().is_none() {
             return Ok(false);
         }
-        let (to, index) = (shelf.begin_copy(None)?, Index::passing(&shelf.0)?);
+        let (to, index) = (shelf.prepare_replica(None)?, Index::passing(&shelf.0)?);
         Round { folder: &from.data(), spool: &shelf.0, index: &index, freeze: &nobody_writes }.copy(&to)?;
         shelf.mark_restored().map(|()| true)
     }
@@ -182,7 +182,7 @@ mod tests {
     /// Returns a backup of `pvc-1`, and the node's directory of that volume.
     fn backup(dir: &Path) -> (Vault, Shelf) {
         let vault = Vault::open(&dir.join("backup")).unwrap();
-        fill(&vault.copy("pvc-1").unwrap(), "monday");
+        fill(&vault.replica("pvc-1").unwrap(), "monday");
         (vault, Shelf::of(&dir.join("volumes"), "pvc-1").unwrap())
     }
 
@@ -190,9 +190,9 @@ mod tests {
     fn a_restore_does_not_overwrite_a_replica() {
         let dir = tempfile::tempdir().unwrap();
         let (vault, local) = backup(dir.path());
-        fill(&local.copy(), "friday");
+        fill(&local.replica(), "friday");
         let restored = vault.restore("pvc-1", &dir.path().join("volumes"));
-        assert_eq!((&*note(&local.copy()), restored.is_ok()), ("friday", false));
+        assert_eq!((&*note(&local.replica()), restored.is_ok()), ("friday", false));
     }
 
     #[test]
@@ -202,7 +202,7 @@ mod tests {
         for _ in 0..2 {
             assert!(vault.restore("pvc-1", &dir.path().join("volumes")).unwrap());
         }
-        assert_eq!(note(&local.copy()), "monday");
+        assert_eq!(note(&local.replica()), "monday");
     }
 
     #[test]
@@ -213,7 +213,7 @@ mod tests {
         fs::create_dir(saved.join("committed")).unwrap();
         fs::rename(saved.join("state"), saved.join("committed/state")).unwrap();
         assert!(vault.restore("pvc-1", &dir.path().join("volumes")).unwrap());
-        assert_eq!(note(&local.copy()), "monday");
+        assert_eq!(note(&local.replica()), "monday");
     }
 
     #[test]

@@ -54,7 +54,7 @@ impl Mounter {
 async fn local(shelf: &Shelf, tenure: u32) -> io::Result<PathBuf> {
     // Wait for a promotion: the manager learns of the failover at the same moment as the kubelet.
     for _ in 0..100 {
-        if shelf.data(tenure).exists() || !shelf.copy().0.exists() {
+        if shelf.data(tenure).exists() || !shelf.replica().0.exists() {
             break;
         }
         tokio::time::sleep(Duration::from_millis(20)).await;

@@ -29,7 +29,7 @@ const RESPITE: u32 = 20;
 /// Sync state of all replicas of one volume.
 #[derive(Default)]
 pub struct Rounds {
-    copies: BTreeMap<String, Course>,
+    replicas: BTreeMap<String, Course>,
     /// The time of the last `TooFewCopies` warning.
     warned: Option<Instant>,
 }
@@ -60,12 +60,12 @@ impl Rounds {
         let surplus: Vec<_> =
             surplus.map(|node| (Disk::of(&view, &node).filter(|_| node != deed.home), node)).collect();
         drop(view);
-        if wanted.len() < wish.copies && self.warned.is_none_or(|at| at.elapsed() > REMINDER) {
+        if wanted.len() < wish.replicas && self.warned.is_none_or(|at| at.elapsed() > REMINDER) {
             self.warned = Some(Instant::now());
             let message = format!(
                 "{} of {} replicas can be kept: no other node is reachable, schedulable and has enough capacity",
                 wanted.len(),
-                wish.copies
+                wish.replicas
             );
             keeper.tell(&claim.entry, Warning, "TooFewCopies", message);
         }
@@ -73,26 +73,26 @@ impl Rounds {
             if disk.is_none()
                 || disk.is_some_and(|disk| disk.answers()) && keeper.have_discarded(deed, &node).await.is_ok()
             {
-                self.copies.remove(&node);
+                self.replicas.remove(&node);
                 std::fs::remove_file(shelf.index(&node)).ok();
                 report(keeper, deed, |claim| copies::dropped(claim, &node)).await?;
             }
         }
         let mut next = Duration::MAX;
         for node in wanted {
-            if self.copies.entry(node.clone()).or_default().wait(wish.every).is_zero() {
+            if self.replicas.entry(node.clone()).or_default().wait(wish.every).is_zero() {
                 // A failure is reported in the claim.
                 self.make(keeper, shelf, deed, &node).await.ok();
             }
-            next = next.min(self.copies[&node].wait(wish.every));
+            next = next.min(self.replicas[&node].wait(wish.every));
         }
         Ok(next)
     }
 
     /// Runs one sync to `node` and reports the result in the claim.
     pub async fn make(&mut self, keeper: &Keeper, shelf: &Shelf, deed: &Deed, node: &str) -> io::Result<()> {
-        let course = self.copies.entry(node.to_owned()).or_default();
-        let known = |claim: &Claim| copies::known(claim).into_iter().find(|copy| copy.node == node);
+        let course = self.replicas.entry(node.to_owned()).or_default();
+        let known = |claim: &Claim| copies::known(claim).into_iter().find(|replica| replica.node == node);
         let first = |claim: &Claim| copies::begun(claim, node, (keeper.clock)());
         let began = Instant::now();
         let sent = async {
@@ -111,7 +111,7 @@ impl Rounds {
         let told = report(keeper, deed, |claim| match &sent {
             Ok(done) => {
                 let is_told =
-                    known(claim).is_some_and(|copy| copy.is_sound && copy.of.is_some_and(|of| now < of + REMINDER));
+                    known(claim).is_some_and(|replica| replica.is_sound && replica.of.is_some_and(|of| now < of + REMINDER));
                 let of = Wall(now.0 - i64::try_from(done.of.elapsed().as_micros()).ok()?);
                 let message = format!("{} KiB sent, frozen for {} ms", done.sent >> 10, done.frozen.as_millis());
                 copies::copied(claim, node, of, &message).filter(|_| done.changed || !is_told)
@@ -137,12 +137,12 @@ async fn send(
         // The final sync runs without the stored index, so that a node with a full disk can be drained.
         *kept = None;
         std::fs::remove_file(shelf.index(node)).ok();
-        return keeper.copy_to(deed, node, None).await;
+        return keeper.sync_to(deed, node, None).await;
     }
     // Take the index out, so that it is reopened after a disk error.
     let (open, path) = (kept.take(), shelf.index(node));
     let index = apart(move || open.map_or_else(|| Index::open(&path).map(Arc::new), Ok)).await?;
-    let done = keeper.copy_to(deed, node, Some(Arc::clone(&index))).await?;
+    let done = keeper.sync_to(deed, node, Some(Arc::clone(&index))).await?;
     *kept = Some(index);
     Ok(done)
 }

@@ -22,7 +22,7 @@ use rustix::io::Errno;
 
 use skein_base::ids::{ClusterId, Uid};
 use skein_io::safe_fs::{self, unless_gone};
-use skein_state::storage::chores::{Held, HeldCopy};
+use skein_state::storage::chores::{Held, LocalReplica};
 
 use crate::replication::Replica;
 
@@ -67,18 +67,18 @@ impl Shelf {
         self.0.join(format!("index-{}", node.replace('/', "_")))
     }
 
-    pub fn copy(&self) -> Replica {
+    pub fn replica(&self) -> Replica {
         Replica(self.0.join("copy"))
     }
 
     pub fn held(&self) -> io::Result<Held> {
         let tenures = names(&self.0)?.iter().filter_map(|name| name.strip_prefix("data-")?.parse().ok()).collect();
-        let copy = Some(self.copy()).filter(|copy| copy.0.exists()).map(|copy| HeldCopy {
-            of: fs::read_to_string(copy.0.join("of")).ok().and_then(|uid| uid.parse().ok()),
-            is_whole: copy.state().is_some(),
-            is_restored: copy.0.join("restored").exists(),
+        let replica = Some(self.replica()).filter(|replica| replica.0.exists()).map(|replica| LocalReplica {
+            of: fs::read_to_string(replica.0.join("of")).ok().and_then(|uid| uid.parse().ok()),
+            is_whole: replica.state().is_some(),
+            is_restored: replica.0.join("restored").exists(),
         });
-        Ok(Held { tenures, copy, has_draft: self.0.join("new").exists(), may_be_foreign: false })
+        Ok(Held { tenures, replica, has_draft: self.0.join("new").exists(), may_be_foreign: false })
     }
 
     /// Returns whether the directories belong to `cluster`; `None` if the build that made them did not record it.
@@ -102,19 +102,19 @@ impl Shelf {
     }
 
     /// Creates the replica's directories if needed, and records the volume's UID.
-    pub fn begin_copy(&self, of: Option<Uid>) -> io::Result<Replica> {
-        let (copy, label) = (prepared(self.copy())?, self.copy().0.join("of"));
+    pub fn prepare_replica(&self, of: Option<Uid>) -> io::Result<Replica> {
+        let (replica, label) = (prepared(self.replica())?, self.replica().0.join("of"));
         if let Some(uid) =
             of.map(|uid| uid.to_string()).filter(|uid| fs::read_to_string(&label).ok().as_ref() != Some(uid))
         {
             fs::write(label, uid)?;
         }
-        Ok(copy)
+        Ok(replica)
     }
 
     pub fn mark_restored(&self) -> io::Result<()> {
-        File::create(self.copy().0.join("restored"))?;
-        File::open(self.copy().0)?.sync_all()
+        File::create(self.replica().0.join("restored"))?;
+        File::open(self.replica().0)?.sync_all()
     }
 
     /// Creates the directories of a new volume, world-writable like an `emptyDir`.
@@ -136,8 +136,8 @@ impl Shelf {
         self.delete(|name| name.starts_with("index-") || name == "copy")?;
         // Remove the quota, since the volume may be expanded while this is its replica.
         quota::limit(&self.data(tenure), 0).ok();
-        self.copy().adopt(&self.data(tenure))?;
-        self.begin_copy(of).map(drop)
+        self.replica().adopt(&self.data(tenure))?;
+        self.prepare_replica(of).map(drop)
     }
 
     /// Sets aside the data of a generation and returns its new path.
@@ -148,10 +148,10 @@ impl Shelf {
     }
 
     /// Sets aside a complete replica and returns its new path.
-    pub fn set_copy_aside(&self) -> io::Result<PathBuf> {
-        let (copy, kept) = (self.copy(), self.unused("kept-copy"));
-        copy.settle()?;
-        safe_fs::rename(&copy.data(), &kept).map(|()| kept)
+    pub fn set_replica_aside(&self) -> io::Result<PathBuf> {
+        let (replica, kept) = (self.replica(), self.unused("kept-copy"));
+        replica.settle()?;
+        safe_fs::rename(&replica.data(), &kept).map(|()| kept)
     }
 
     /// Returns a path called `name`, with a suffix if that is taken: a restored cluster counts through the same generations again.
@@ -164,7 +164,7 @@ impl Shelf {
         path
     }
 
-    pub fn discard_copy(&self) -> io::Result<()> {
+    pub fn discard_replica(&self) -> io::Result<()> {
         let has_volume = !self.held()?.tenures.is_empty();
         self.delete(|name| name == "copy" || name == "new" || !has_volume && (name == "claim" || name == "cluster"))
     }
@@ -183,11 +183,11 @@ impl Shelf {
 
     /// Deletes the entries selected by the predicate, and the directory itself if it is then empty.
     fn delete(&self, goes: impl Fn(&str) -> bool) -> io::Result<()> {
-        if goes("copy") && self.copy().0.exists() {
+        if goes("copy") && self.replica().0.exists() {
             // On a full disk the replica is deleted in place. Its label goes last, so that the deletion resumes after a
             // crash.
-            self.copy().invalidate()?;
-            safe_fs::delete(&self.copy().data(), &self.0.join("heap"))?;
+            self.replica().invalidate()?;
+            safe_fs::delete(&self.replica().data(), &self.0.join("heap"))?;
         }
         for name in names(&self.0)?.iter().filter(|name| *name == "heap" || goes(name)) {
             // Every delete also empties the trash directory, so deleting a nonexistent name clears what a crash left
@@ -247,8 +247,8 @@ mod tests {
         }
         shelf.promote(&shelf.begin_new().unwrap(), 1).unwrap();
         fs::write(shelf.data(1).join("note"), "third").unwrap();
-        shelf.demote(1, None).and_then(|()| shelf.set_copy_aside()).unwrap();
-        assert!(shelf.copy().state().is_none());
+        shelf.demote(1, None).and_then(|()| shelf.set_replica_aside()).unwrap();
+        assert!(shelf.replica().state().is_none());
         shelf.erase().unwrap();
         let kept = ["kept-1", "kept-1.2", "kept-copy"]
             .map(|name| fs::read_to_string(shelf.0.join(name).join("note")).unwrap());
@@ -259,11 +259,11 @@ mod tests {
     fn directories_belong_to_the_cluster_that_used_them_last() {
         let top = tempfile::tempdir().unwrap();
         let (shelf, [old, new]) = (Shelf::of(top.path(), "pvc-1").unwrap(), [1, 2].map(|n| ClusterId([n; 32])));
-        shelf.begin_copy(None).unwrap();
+        shelf.prepare_replica(None).unwrap();
         assert_eq!(shelf.belongs_to(old), None);
         shelf.assign_to(old);
         assert_eq!([old, new].map(|cluster| shelf.belongs_to(cluster)), [Some(true), Some(false)]);
-        shelf.discard_copy().unwrap();
+        shelf.discard_replica().unwrap();
         assert!(!shelf.0.exists());
     }
 }

@@ -142,11 +142,11 @@ impl Tender {
             VolumeAction::Give(deed, to) => self.give(&deed, &to).await?,
             VolumeAction::Take(deed) => self.take(&deed).await?,
             VolumeAction::Decline => return self.decline().await.map(|()| LOOK),
-            VolumeAction::Promote(tenure) => self.on_shelf(move |shelf| shelf.promote(&shelf.copy(), tenure)).await?,
+            VolumeAction::Promote(tenure) => self.on_shelf(move |shelf| shelf.promote(&shelf.replica(), tenure)).await?,
             VolumeAction::Demote(tenure) => self.demote(tenure).await?,
             VolumeAction::SetAside(tenure) => self.set_aside(tenure).await?,
             VolumeAction::Erase(deed, volume) => self.erase(&deed, &volume).await?,
-            VolumeAction::Discard => self.on_shelf(Shelf::discard_copy).await?,
+            VolumeAction::Discard => self.on_shelf(Shelf::discard_replica).await?,
         }
         Ok(SOON)
     }
@@ -163,8 +163,8 @@ impl Tender {
             let (source, new) = (source.map_err(Error::other)?, self.on_shelf(Shelf::begin_new).await?);
             if let Some(source) = source {
                 let (_lock, from) = (self.keeper.locks.lock(&source.name).await, self.keeper.shelf(&source.name)?);
-                let folder = source.tenure.map_or_else(|| from.copy().data(), |tenure| from.data(tenure));
-                self.keeper.copy_here(folder, new.clone()).await?;
+                let folder = source.tenure.map_or_else(|| from.replica().data(), |tenure| from.data(tenure));
+                self.keeper.sync_local(folder, new.clone()).await?;
             }
             self.on_shelf(move |shelf| shelf.promote(&new, 0)).await?;
         }
@@ -226,11 +226,11 @@ impl Tender {
 
     async fn snapshot(&self, deed: &Deed, volume: &Volume, snapshot: &Entry) -> io::Result<()> {
         let (keeper, name) = (&self.keeper, snapshots::content_name(snapshot));
-        let (_lock, copy) = (keeper.locks.lock(&name).await, keeper.shelf(&name)?.copy());
+        let (_lock, replica) = (keeper.locks.lock(&name).await, keeper.shelf(&name)?.replica());
         let begun = snapshots::begun(&keeper.handle.snapshot(), snapshot, volume, &deed.home);
         keeper.commit(begun.map_err(Error::other)?).await?;
-        if copy.state().is_none() {
-            keeper.copy_here(self.shelf.data(deed.tenure), copy).await?;
+        if replica.state().is_none() {
+            keeper.sync_local(self.shelf.data(deed.tenure), replica).await?;
         }
         let content = snapshots::content(&keeper.handle.snapshot(), snapshot).cloned();
         for change in content
@@ -259,8 +259,8 @@ impl Tender {
 
     async fn take(&self, deed: &Deed) -> io::Result<()> {
         let me = &self.keeper.config.node;
-        let held = self.on_shelf(|shelf| shelf.copy().settle().and_then(|()| shelf.held())).await?;
-        if held.copy.is_some_and(|copy| copy.is_restored) {
+        let held = self.on_shelf(|shelf| shelf.replica().settle().and_then(|()| shelf.held())).await?;
+        if held.replica.is_some_and(|replica| replica.is_restored) {
             self.report(copies::all_dropped).await?;
         }
         if self.keeper.commit(deed.take(me)).await? {
@@ -299,7 +299,7 @@ impl Tender {
         );
         self.tell(Warning, "NewerDataKept", message);
         // A restored claim may still list a replica on this node that no longer exists.
-        if self.shelf.copy().state().is_none() {
+        if self.shelf.replica().state().is_none() {
             self.report(|claim| copies::dropped(claim, me)).await?;
         }
         Ok(())

@@ -39,12 +39,12 @@ const STALL: Duration = Duration::from_secs(120);
 
 impl Keeper {
     /// Syncs a directory to a replica on this machine.
-    pub(super) async fn copy_here(&self, folder: PathBuf, to: Replica) -> io::Result<Report> {
+    pub(super) async fn sync_local(&self, folder: PathBuf, to: Replica) -> io::Result<Report> {
         apart(self.round(folder, None, None, move |round| round.copy(&to))).await
     }
 
     /// Syncs a volume to its replica on another node.
-    pub(super) async fn copy_to(&self, deed: &Deed, node: &str, index: Option<Arc<Index>>) -> io::Result<Report> {
+    pub(super) async fn sync_to(&self, deed: &Deed, node: &str, index: Option<Arc<Index>>) -> io::Result<Report> {
         let _turn = self.turn(deed, node).await;
         // Yield to a pending move, which cannot start while a sync to another node is waiting or running.
         let holds = |now: &Deed| stands(deed, now) && now.to.as_ref().is_none_or(|to| to == node);
@@ -103,8 +103,8 @@ impl Keeper {
             (Err(why), _) => refuse(stream, &format!("node {} refuses: {why}", self.config.node)).await,
             (Ok((deed, _)), Errand::Send) => self.send(&deed, None, stream, |now| stands(&deed, now)).await.map(drop),
             (Ok((deed, of)), Errand::Receive) => {
-                let copy = match self.begin_copy(&deed, shelf, of).await {
-                    Ok(copy) => copy,
+                let replica = match self.prepare_replica(&deed, shelf, of).await {
+                    Ok(replica) => replica,
                     Err(why) => {
                         return refuse(stream, &format!("node {} failed to create a replica: {why}", self.config.node)).await;
                     }
@@ -112,12 +112,12 @@ impl Keeper {
                 let (here, there) = UnixStream::pair()?;
                 let work = move || {
                     be_nice(LOW);
-                    copy.receive(&there)
+                    replica.receive(&there)
                 };
                 self.carry(self.as_long_as(&deed, |now| stands(&deed, now)), here, stream, apart(work)).await
             }
             (Ok(_), Errand::Discard) => {
-                apart(move || shelf.discard_copy()).await?;
+                apart(move || shelf.discard_replica()).await?;
                 stream.write_u8(1).await?;
                 stream.shutdown().await
             }
@@ -126,13 +126,13 @@ impl Keeper {
 
     /// Creates a replica's directories. If the replica is incomplete, as on a new disk, corrects the claim's condition.
     /// Otherwise other replicas could be deleted on the strength of this one.
-    async fn begin_copy(&self, deed: &Deed, shelf: Shelf, of: Option<Uid>) -> io::Result<Replica> {
+    async fn prepare_replica(&self, deed: &Deed, shelf: Shelf, of: Option<Uid>) -> io::Result<Replica> {
         let cluster = self.cluster;
-        let (kept, copy, state) = apart(move || {
-            let is_foreign = shelf.belongs_to(cluster) == Some(false) && shelf.copy().state().is_some();
-            let (kept, copy) = (is_foreign.then(|| shelf.set_copy_aside()).transpose()?, shelf.begin_copy(of)?);
+        let (kept, replica, state) = apart(move || {
+            let is_foreign = shelf.belongs_to(cluster) == Some(false) && shelf.replica().state().is_some();
+            let (kept, replica) = (is_foreign.then(|| shelf.set_replica_aside()).transpose()?, shelf.prepare_replica(of)?);
             shelf.assign_to(cluster);
-            Ok((kept, copy.clone(), copy.state()))
+            Ok((kept, replica.clone(), replica.state()))
         })
         .await?;
         if let Some((kept, claim)) = kept.zip(deed.claim.and_then(|uid| Claim::with(&self.handle.snapshot(), uid))) {
@@ -147,13 +147,13 @@ impl Keeper {
             self.news.send_replace(());
             let me = &self.config.node;
             let is_told =
-                |claim: &Claim| storage::copies::known(claim).iter().any(|copy| copy.node == *me && copy.of.is_some());
+                |claim: &Claim| storage::copies::known(claim).iter().any(|replica| replica.node == *me && replica.of.is_some());
             self.write(|view| {
                 storage::copies::begun(&Claim::with(view, deed.claim?).filter(is_told)?, me, (self.clock)())
             })
             .await?;
         }
-        Ok(copy)
+        Ok(replica)
     }
 
     /// Sends one sync of the volume, and aborts it if its binding stops satisfying `holds`.

@@ -26,7 +26,7 @@ pub(super) struct Volumes {
     /// A reason that rules out every node.
     pub obstacle: Option<String>,
     /// The replicas of the volumes that have to move.
-    replicas: Vec<copies::Copy>,
+    replicas: Vec<copies::ReplicaStatus>,
     is_in_use: bool,
     /// Node names that the chosen node must all equal.
     homes: Vec<String>,
@@ -95,7 +95,7 @@ impl Volumes {
         let cluster = view.cluster();
         let is_drained = Disk::of(cluster, &deed.home).is_some_and(|home| home.is_cordoned() && home.answers());
         let is_idle = claim.users(cluster).next().is_none();
-        if is_drained && is_idle && !view.is_cautious() && claim.wish(cluster).copies > 0 {
+        if is_drained && is_idle && !view.is_cautious() && claim.wish(cluster).replicas > 0 {
             self.moving = self.moving.saturating_add(claim.size());
             self.replicas.extend(copies::known(claim));
         } else {

@@ -184,7 +184,7 @@ impl Partings {
         let Some(open) = &mut self.open else { return };
         let there = open.away.contains_key(&act.author);
         self.changed = true;
-        if displaced::is_called_copy(&key) {
+        if displaced::is_copy_name(&key) {
             // Created during conflict resolution.
             return;
         }

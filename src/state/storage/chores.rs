@@ -14,7 +14,7 @@ pub struct Held {
     /// The generations for which the node has a primary data directory.
     pub tenures: BTreeSet<u32>,
     /// The node's replica, if any.
-    pub copy: Option<HeldCopy>,
+    pub replica: Option<LocalReplica>,
     /// Whether there is a partially filled directory for a new volume.
     pub has_draft: bool,
     /// Whether the directories may come from another cluster, as on a machine that joins after a restore.
@@ -23,7 +23,7 @@ pub struct Held {
 
 /// A replica on a node's disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct HeldCopy {
+pub struct LocalReplica {
     /// The volume's UID.
     pub of: Option<Uid>,
     /// Whether a sync has ever completed.
@@ -79,10 +79,10 @@ pub fn next(view: &Snapshot, me: &str, name: &str, held: &Held) -> Option<Volume
     if let Some(&other) = held.tenures.iter().find(|it| !may_be_stale && (deed.home != me || **it != deed.tenure)) {
         return Some(VolumeAction::SetAside(other));
     }
-    let copy = held.copy.filter(|copy| copy.is_whole);
+    let replica = held.replica.filter(|replica| replica.is_whole);
     if deed.home != me {
         let is_asked = deed.forced && deed.to.as_deref() == Some(me);
-        let taken = copy.filter(|copy| is_asked || copy.is_restored).map(|_| VolumeAction::Take(deed));
+        let taken = replica.filter(|replica| is_asked || replica.is_restored).map(|_| VolumeAction::Take(deed));
         return taken.or(is_asked.then_some(VolumeAction::Decline));
     }
     let claim = deed.claim.and_then(|uid| Claim::with(view, uid));
@@ -97,7 +97,7 @@ pub fn next(view: &Snapshot, me: &str, name: &str, held: &Held) -> Option<Volume
         return None;
     }
     if !held.tenures.contains(&deed.tenure) {
-        return Some(if copy.is_some() { VolumeAction::Promote(deed.tenure) } else { VolumeAction::Miss(deed) });
+        return Some(if replica.is_some() { VolumeAction::Promote(deed.tenure) } else { VolumeAction::Miss(deed) });
     }
     let is_idle = claim.is_some_and(|claim| claim.users(view).all(|(_, node)| node != me));
     Some(match deed.to.clone().filter(|_| is_idle && !deed.forced) {
@@ -110,8 +110,8 @@ pub fn next(view: &Snapshot, me: &str, name: &str, held: &Held) -> Option<Volume
 fn is_garbage(view: &Snapshot, name: &str, held: &Held) -> bool {
     let is_deleted = |uid: Uid| view.is_gone(uid) && !view.is_displaced(uid);
     let claim = name.strip_prefix("pvc-").and_then(|uid| uid.parse().ok());
-    held.copy.and_then(|copy| copy.of).is_some_and(is_deleted)
-        || held.has_draft && held.copy.is_none() && claim.is_some_and(is_deleted)
+    held.replica.and_then(|replica| replica.of).is_some_and(is_deleted)
+        || held.has_draft && held.replica.is_none() && claim.is_some_and(is_deleted)
 }
 
 /// Finds data to delete in a snapshot with unsaved changes, on a node whose WAL needs the space. Such a node may never
@@ -152,7 +152,7 @@ pub fn accepts(view: &Snapshot, name: &str, held: &Held, from: &str, tenure: u32
     if Deed::of(view, name).is_none_or(|deed| deed.home != from || deed.tenure != tenure || deed.forced) {
         return Err("it knows of a different primary for the volume");
     }
-    if !held.tenures.is_empty() || held.copy.is_some_and(|copy| copy.is_restored) {
+    if !held.tenures.is_empty() || held.replica.is_some_and(|replica| replica.is_restored) {
         return Err("it has not yet set aside its own data for the volume");
     }
     Ok(())

@@ -27,7 +27,7 @@ const PATIENCE: Duration = Duration::from_secs(600);
 
 /// The reported status of one replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Copy {
+pub struct ReplicaStatus {
     /// The node that holds the replica.
     pub node: String,
     /// The point in time that the replica reflects; `None` until it is complete.
@@ -41,21 +41,21 @@ pub struct Copy {
 }
 
 /// Lists the replicas in a claim's conditions, newest first.
-pub fn known(claim: &Claim) -> Vec<Copy> {
+pub fn known(claim: &Claim) -> Vec<ReplicaStatus> {
     told(&claim.object)
 }
 
 /// Lists the replicas of a claim given as JSON, newest first.
-pub fn told(claim: &Value) -> Vec<Copy> {
+pub fn told(claim: &Value) -> Vec<ReplicaStatus> {
     let read = |condition: &Value| {
         let node = text(&condition["type"]).strip_prefix(COPY_ON)?.to_owned();
         let of = serde_json::from_value(condition["lastProbeTime"].clone()).ok().map(|time| Wall::of(&time));
         let reason = text(&condition["reason"]);
         let is_failing = reason == BEHIND && !text(&condition["message"]).contains(FREEZE_FAILED);
-        Some(Copy { node, of, is_sound: reason == "Copied", is_missing: reason == MISSING, is_failing })
+        Some(ReplicaStatus { node, of, is_sound: reason == "Copied", is_missing: reason == MISSING, is_failing })
     };
-    let mut all: Vec<Copy> = items(&claim["status"]["conditions"]).filter_map(read).collect();
-    all.sort_by_key(|copy| std::cmp::Reverse(copy.of));
+    let mut all: Vec<ReplicaStatus> = items(&claim["status"]["conditions"]).filter_map(read).collect();
+    all.sort_by_key(|replica| std::cmp::Reverse(replica.of));
     all
 }
 
@@ -64,30 +64,30 @@ pub fn told(claim: &Value) -> Vec<Copy> {
 pub fn wanted(view: &Snapshot, claim: &Claim, deed: &Deed, now: Wall) -> Vec<String> {
     let (wish, home) = (claim.wish(view), deed.home.as_str());
     let suits = |disk: &Disk| disk.name() != home && wish.on.matches(&disk.entry.labels);
-    let mut have = Vec::from_iter(known(claim).into_iter().map(|copy| copy.node));
+    let mut have = Vec::from_iter(known(claim).into_iter().map(|replica| replica.node));
     // The previous primary has a replica too, even if it has not reported it yet.
     have.extend(deed.given_by.clone().filter(|former| !have.contains(former)));
     let have = have.iter().filter_map(|node| Disk::of(view, node));
     let have = have.filter(|disk| suits(disk) && disk.lost_since().is_none_or(|since| now < since + PATIENCE));
     let mut have: Vec<Disk> = have.collect();
     have.sort_by_key(|disk| !disk.answers());
-    if have.len() < wish.copies {
+    if have.len() < wish.replicas {
         let is_new = |disk: &Disk| have.iter().all(|has| has.name() != disk.name());
         let mut others: Vec<Disk> = Disk::open(view).filter(|disk| suits(disk) && is_new(disk)).collect();
         others.sort_by_cached_key(|disk| {
             Uid::derived(&[&claim.entry.key.namespace, home, disk.name()].map(str::as_bytes))
         });
-        have.extend(others.into_iter().filter(|disk| disk::free(view, &disk.node) >= claim.size()).take(wish.copies));
+        have.extend(others.into_iter().filter(|disk| disk::free(view, &disk.node) >= claim.size()).take(wish.replicas));
     }
-    have.iter().take(wish.copies).map(|disk| disk.name().to_owned()).collect()
+    have.iter().take(wish.replicas).map(|disk| disk.name().to_owned()).collect()
 }
 
 /// Returns the nodes whose replicas can be deleted. None is deleted until the desired number of other replicas is
 /// healthy.
 pub fn surplus(view: &Snapshot, claim: &Claim, home: &str, wanted: &[String]) -> Vec<String> {
-    let (kept, others): (Vec<_>, Vec<_>) = known(claim).into_iter().partition(|copy| wanted.contains(&copy.node));
-    let enough = kept.iter().filter(|copy| copy.is_sound).count() >= claim.wish(view).copies;
-    others.into_iter().map(|copy| copy.node).filter(|node| enough || node == home).collect()
+    let (kept, others): (Vec<_>, Vec<_>) = known(claim).into_iter().partition(|replica| wanted.contains(&replica.node));
+    let enough = kept.iter().filter(|replica| replica.is_sound).count() >= claim.wish(view).replicas;
+    others.into_iter().map(|replica| replica.node).filter(|node| enough || node == home).collect()
 }
 
 /// Returns the change that reports a successful sync and the point in time that it reflects.
@@ -97,7 +97,7 @@ pub fn copied(claim: &Claim, node: &str, of: Wall, message: &str) -> Option<Chan
 
 /// Returns the change that reports why a replica is not being updated.
 pub fn behind(claim: &Claim, node: &str, reason: &str, message: &str, now: Wall) -> Option<Change> {
-    let of = known(claim).into_iter().find(|copy| copy.node == node).and_then(|copy| copy.of);
+    let of = known(claim).into_iter().find(|replica| replica.node == node).and_then(|replica| replica.of);
     tell(claim, node, of, reason, message, now)
 }
 

@@ -232,5 +232,5 @@ impl Answers {
 }
 
 fn holding(held: &Held) -> Holding {
-    (held.tenures.iter().map(|tenure| 1 << tenure).sum(), held.copy.is_some())
+    (held.tenures.iter().map(|tenure| 1 << tenure).sum(), held.replica.is_some())
 }

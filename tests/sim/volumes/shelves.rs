@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use skein_base::time::Wall;
 use skein_object::kinds;
-use skein_state::storage::chores::{self, VolumeAction, Held, HeldCopy};
+use skein_state::storage::chores::{self, VolumeAction, Held, LocalReplica};
 use skein_state::storage::damage::{self, Cause};
 use skein_state::storage::{Claim, Volume, copies};
 use skein_state::store::{Change, Snapshot};
@@ -104,7 +104,7 @@ pub fn accepts(view: &Snapshot, held: &Held, from: usize, tenure: u32) -> bool {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Shelves {
     volumes: [BTreeMap<u32, Content>; 3],
-    copies: [Option<Content>; 3],
+    replicas: [Option<Content>; 3],
     writes: usize,
     /// The initial contents of each generation, and the final contents of those that were handed over.
     begun: BTreeMap<u32, Content>,
@@ -139,8 +139,8 @@ impl Shelves {
     }
 
     pub fn held(&self, host: usize) -> Held {
-        let copy = self.copies[host].as_ref().map(|_| HeldCopy { is_whole: true, ..HeldCopy::default() });
-        Held { tenures: self.volumes[host].keys().copied().collect(), copy, ..Held::default() }
+        let replica = self.replicas[host].as_ref().map(|_| LocalReplica { is_whole: true, ..LocalReplica::default() });
+        Held { tenures: self.volumes[host].keys().copied().collect(), replica, ..Held::default() }
     }
 
     /// Executes a host's next action, with `other` as the reachable peer. Returns the change that it requests.
@@ -179,7 +179,7 @@ impl Shelves {
         let mut round = |shelves: &mut Self, to: usize, tenure: u32| {
             let is_taken = accepts(to, &shelves.held(to), tenure);
             if is_taken {
-                shelves.copies[to] = Some(shelves.volumes[host][&tenure]);
+                shelves.replicas[to] = Some(shelves.volumes[host][&tenure]);
             }
             is_taken
         };
@@ -214,12 +214,12 @@ impl Shelves {
             }
             Task::Ask(change) => return Ok(Some(change)),
             Task::Promote(tenure) => {
-                let content = self.copies[host].take().expect("it has a copy");
+                let content = self.replicas[host].take().expect("it has a copy");
                 self.begin(host, tenure, content)?;
             }
             Task::Demote(tenure) if !runs => {
-                self.copies[host] = self.volumes[host].remove(&tenure);
-                self.ended.extend(self.copies[host].map(|content| (tenure, content)));
+                self.replicas[host] = self.volumes[host].remove(&tenure);
+                self.ended.extend(self.replicas[host].map(|content| (tenure, content)));
             }
             Task::SetAside(tenure) if !runs => {
                 self.set_aside += self.volumes[host].remove(&tenure).iter().count();

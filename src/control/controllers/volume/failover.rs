@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use skein_base::time::Wall;
 use skein_object::NoteType::Warning;
-use skein_state::storage::copies::{self, Copy};
+use skein_state::storage::copies::{self, ReplicaStatus};
 use skein_state::storage::damage::{self, Cause};
 use skein_state::storage::disk::{self, Disk};
 use skein_state::storage::{Claim, Deed, PROMOTE};
@@ -102,7 +102,7 @@ fn request(claim: &Claim) -> Option<&str> {
 /// Finds the newest replica on a node that can take the volume. One whose node cannot run the pod is promoted only on request.
 fn best_replica(view: &Snapshot, deed: &Deed, claim: &Claim) -> Option<(String, Wall)> {
     let request = request(claim);
-    let is_meant = |copy: &Copy| copy.node != deed.home && request.is_none_or(|it| it == "true" || it == copy.node);
+    let is_meant = |copy: &ReplicaStatus| copy.node != deed.home && request.is_none_or(|it| it == "true" || it == copy.node);
     let ranked = copies::known(claim).into_iter().filter(is_meant).filter_map(|copy| {
         let is_idle = Disk::of(view, &copy.node).filter(Disk::can_take_volumes)?.runtime_failure().is_some();
         (!is_idle || request.is_some()).then_some(((copy.is_missing, is_idle), copy.node, copy.of?))

@@ -27,7 +27,7 @@ const MOST_METADATA: usize = 64 << 10;
 const MOST_NAME: usize = 200;
 
 /// Returns whether `key` follows the naming scheme of copies.
-pub fn is_called_copy(key: &Key) -> bool {
+pub fn is_copy_name(key: &Key) -> bool {
     (*key.kind == kinds::CONFIG_MAP || *key.kind == kinds::SECRET) && key.name.starts_with("displaced-")
 }
 

@@ -178,7 +178,7 @@ impl Store {
         }
         let mut kept = None;
         if wants_copy(key, &parts) {
-            match self.copy_out(term, key, uid, &parts) {
+            match self.ensure_copy(term, key, uid, &parts) {
                 Ok(Some(found)) => kept = Some(found),
                 Ok(None) => return Step::Wait,
                 Err(why) => {
@@ -230,7 +230,7 @@ impl Store {
     }
 
     /// Creates or finds the copy of an object. Returns the copy's key and uid once it is published.
-    fn copy_out(&mut self, term: Term, key: &Key, uid: Uid, parts: &Parts) -> Result<Option<(Key, Uid)>, String> {
+    fn ensure_copy(&mut self, term: Term, key: &Key, uid: Uid, parts: &Parts) -> Result<Option<(Key, Uid)>, String> {
         let own = copy_key(key, uid, &key.namespace);
         let at = if key.kind.namespaced && self.home(&own).is_ok() { own } else { copy_key(key, uid, LAST_RESORT) };
         if let Some((copy_uid, found)) = self.holder(&at) {

@@ -18,7 +18,7 @@ static BUILT_IN: LazyLock<Vec<Arc<Definition>>> =
 
 /// Cache of the most recently built catalog.
 #[derive(Debug, Default)]
-pub struct Customs(ArcSwapOption<Read>);
+pub struct CrdCache(ArcSwapOption<Read>);
 
 /// The CRD catalog at one revision.
 #[derive(Debug, Default)]
@@ -31,7 +31,7 @@ pub struct Read {
     definitions: BTreeMap<Uid, (Revision, Arc<Definition>)>,
 }
 
-impl Customs {
+impl CrdCache {
     /// Returns the current catalog, rebuilding it if a CRD has changed.
     pub fn now(&self, handle: &Handle) -> Arc<Read> {
         let snapshot = handle.snapshot();

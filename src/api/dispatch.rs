@@ -58,7 +58,7 @@ impl Api {
         let (mut head, body) = request.into_parts();
         let params = Params::parse(head.uri.query().unwrap_or_default());
         let path = head.uri.path().to_owned();
-        let route = routes::parse(&path).or_else(|| routes::parse_custom(&path, &self.customs().catalog));
+        let route = routes::parse(&path).or_else(|| routes::parse_custom(&path, &self.crds().catalog));
         // Health and version checks must work whatever the state of RBAC, and are not audited. Invalid credentials are
         // still rejected on every path.
         let open = matches!(route, Some(Route::Health(_) | Route::Version));
@@ -84,7 +84,7 @@ impl Api {
     /// Adds the deprecation warning of a custom resource version.
     fn warn_of_version(&self, kind: Option<&Kind>, response: Response<Body>) -> Response<Body> {
         let Some(kind) = kind.filter(|kind| kind.is_custom()) else { return response };
-        let version = self.customs().catalog.version(kind).cloned();
+        let version = self.crds().catalog.version(kind).cloned();
         let warning = version.and_then(|version| version.warning.clone());
         warn(response, warning.as_slice())
     }
@@ -115,16 +115,16 @@ impl Api {
                 Ok(answer::with_type(StatusCode::OK, "application/jwk-set+json", keys))
             }
             Route::OpenApiV2 => v2::document(&call.head.headers),
-            Route::OpenApiIndex => self.openapi.index(&call.head.headers, &self.customs().catalog).await,
+            Route::OpenApiIndex => self.openapi.index(&call.head.headers, &self.crds().catalog).await,
             Route::OpenApiDocument { group, version } if !is_builtin(group) => {
-                let customs = self.customs();
-                let document = self.documents.get(&self.handle, &customs.catalog, group, version)?;
+                let crds = self.crds();
+                let document = self.documents.get(&self.handle, &crds.catalog, group, version)?;
                 document.answer(&call.head.headers, &call.params)
             }
             Route::OpenApiDocument { group, version } => {
                 self.openapi.document(group, version, &call.head.headers, &call.params).await
             }
-            other => discovery::discover(&other, &call.head, &self.customs().catalog),
+            other => discovery::discover(&other, &call.head, &self.crds().catalog),
         }
     }
 

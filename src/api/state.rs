@@ -21,7 +21,7 @@ use super::audit::Audit;
 use super::authenticate::Tokens;
 use super::charges::Charges;
 use super::clock::now;
-use super::customs::{Customs, Read};
+use super::customs::{CrdCache, Read};
 use super::hooks::Hooks;
 use super::lists::Lists;
 use super::openapi::{Documents, OpenApi};
@@ -50,7 +50,7 @@ pub struct Api {
     pub(super) reviews: Semaphore,
     pub(super) lists: Lists,
     pub(super) openapi: OpenApi,
-    pub(super) customs: Customs,
+    pub(super) crds: CrdCache,
     pub(super) hooks: Hooks,
     /// Pending quota reservations.
     pub(super) charges: Charges,
@@ -106,7 +106,7 @@ impl Api {
             reviews: Semaphore::new(MAX_REVIEWS),
             lists: Lists::default(),
             openapi: OpenApi::default(),
-            customs: Customs::default(),
+            crds: CrdCache::default(),
             hooks: Hooks::default(),
             charges: Charges::default(),
             documents: Documents::default(),
@@ -141,8 +141,8 @@ impl Api {
     }
 
     /// Returns the current CRD catalog.
-    pub(super) fn customs(&self) -> Arc<Read> {
-        self.customs.now(&self.handle)
+    pub(super) fn crds(&self) -> Arc<Read> {
+        self.crds.now(&self.handle)
     }
 
     /// Returns the renderer for `kind` in the format that the client requests.
@@ -154,7 +154,7 @@ impl Api {
         if !kind.is_custom() {
             return Ok(lens);
         }
-        let version = self.customs().catalog.version(kind).cloned();
+        let version = self.crds().catalog.version(kind).cloned();
         Ok(lens.of_version(version.ok_or_else(Status::no_such_path)?))
     }
 }

@@ -120,8 +120,8 @@ impl Api {
     /// Looks up a built-in or custom kind by `apiVersion` and `kind`.
     fn kind(&self, version: &str, name: &str) -> Option<&'static Kind> {
         let fits = |kind: &&'static Kind| kind.kind == name && kind.api_version() == version;
-        let customs = self.customs();
-        let versions = customs.catalog.definitions().flat_map(|definition| &definition.versions);
+        let crds = self.crds();
+        let versions = crds.catalog.definitions().flat_map(|definition| &definition.versions);
         SERVED.iter().copied().find(fits).or_else(|| versions.map(|version| version.kind).find(fits))
     }
 

@@ -93,8 +93,8 @@ impl Api {
         if !kind.is_custom() {
             return reach.form(operation, kind, subresource, forms(kind));
         }
-        let customs = self.customs();
-        let mut same = customs.catalog.definitions().filter(|d| d.group == kind.group && d.plural == kind.plural);
+        let crds = self.crds();
+        let mut same = crds.catalog.definitions().filter(|d| d.group == kind.group && d.plural == kind.plural);
         let versions = same.next().into_iter().flat_map(|definition| &definition.versions);
         reach.form(operation, kind, subresource, versions.map(|version| version.kind))
     }

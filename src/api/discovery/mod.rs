@@ -23,7 +23,7 @@ pub use builtin::verbs;
 ///
 /// # Errors
 /// 406 if the client accepts none of the offered formats.
-pub fn discover(route: &Route, head: &Parts, customs: &Catalog) -> Result<Response<Body>, Status> {
+pub fn discover(route: &Route, head: &Parts, crds: &Catalog) -> Result<Response<Body>, Status> {
     let aggregates = matches!(route, Route::CoreVersions | Route::Groups);
     let wanted = negotiate(&head.headers, if aggregates { DISCOVERY } else { WHOLE })?;
     let value: Value = match route {
@@ -31,7 +31,7 @@ pub fn discover(route: &Route, head: &Parts, customs: &Catalog) -> Result<Respon
             let is_core = *route == Route::CoreVersions;
             let mut value = builtin::aggregated(is_core);
             if !is_core {
-                custom::add_to_aggregated(&mut value, customs);
+                custom::add_to_aggregated(&mut value, crds);
             }
             return Ok(aggregated(&value));
         }
@@ -39,12 +39,12 @@ pub fn discover(route: &Route, head: &Parts, customs: &Catalog) -> Result<Respon
             let host = head.headers.get(HOST).and_then(|h| h.to_str().ok());
             builtin::core_versions(host.or(head.uri.authority().map(|a| a.as_str())).unwrap_or_default())
         }
-        Route::Groups => with(builtin::groups(), |value| custom::add_to_groups(value, customs)),
-        Route::Group(group) => custom::group(customs, group).unwrap_or_else(|| builtin::group(group)),
+        Route::Groups => with(builtin::groups(), |value| custom::add_to_groups(value, crds)),
+        Route::Group(group) => custom::group(crds, group).unwrap_or_else(|| builtin::group(group)),
         Route::Resources { group, version } => {
-            custom::resources(customs, group, version).unwrap_or_else(|| builtin::resources(group, version))
+            custom::resources(crds, group, version).unwrap_or_else(|| builtin::resources(group, version))
         }
-        _ => with(builtin::root(), |value| custom::add_to_root(value, customs)),
+        _ => with(builtin::root(), |value| custom::add_to_root(value, crds)),
     };
     let mut response = answer::document(wanted.form, StatusCode::OK, json::write(&value));
     if aggregates {

@@ -43,11 +43,11 @@ impl OpenApi {
     ///
     /// # Errors
     /// 406 if the client does not accept JSON.
-    pub async fn index(&self, headers: &HeaderMap, customs: &Catalog) -> Result<Response<Body>, Status> {
+    pub async fn index(&self, headers: &HeaderMap, crds: &Catalog) -> Result<Response<Body>, Status> {
         negotiate(headers, WHOLE)?;
         let made = self.made().await?;
         let mut index: Value = serde_json::from_slice(&made.index).map_err(Status::internal)?;
-        Documents::add_to_index(&mut index, customs);
+        Documents::add_to_index(&mut index, crds);
         Ok(answer::with_type(StatusCode::OK, "application/json", json::write(&index)))
     }
 

@@ -202,8 +202,8 @@ fn understands(genesis: &Genesis) -> anyhow::Result<()> {
 fn announce(config: &Config, genesis: &Genesis, address: Ipv4Addr) {
     let cluster = &genesis.identity.cluster[..16];
     let node = &config.node_name;
-    let deed = if genesis.fresh { "founded a cluster" } else { "resuming" };
-    tracing::info!(cluster, node, %address, pods = %genesis.identity.pod_range, services = %config.services, "{deed}");
+    let action = if genesis.fresh { "founded a cluster" } else { "resuming" };
+    tracing::info!(cluster, node, %address, pods = %genesis.identity.pod_range, services = %config.services, "{action}");
     if !checks::memory_cgroup() {
         tracing::warn!(
             "the kernel's memory cgroup is off, so memory limits are not enforced: \

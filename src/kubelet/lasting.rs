@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::{Pod, Volume as PodVolume};
 use serde_json::{Value, json};
 
 use skein_state::storage::disk::Disk;
-use skein_state::storage::{Claim, Deed, Sort, Volume, drivers, items, text};
+use skein_state::storage::{Claim, VolumeBinding, Sort, Volume, drivers, items, text};
 use skein_state::store::Snapshot;
 
 use super::action::{VolumeSource, VolumeSpec};
@@ -150,13 +150,13 @@ impl Finder<'_> {
     }
 
     fn local(&self, name: &str) -> Result<VolumeSpec, String> {
-        let deed = Deed::of(self.view, name).ok_or_else(|| format!("no leader has assigned volume {name} to a node yet"))?;
-        match deed.to {
-            Some(to) => Err(format!("volume {name} is moving from node {} to node {to}", deed.home)),
-            None if deed.home != self.node => {
-                Err(format!("volume {name} is on node {}, and only pods on that node can mount it", deed.home))
+        let binding = VolumeBinding::of(self.view, name).ok_or_else(|| format!("no leader has assigned volume {name} to a node yet"))?;
+        match binding.to {
+            Some(to) => Err(format!("volume {name} is moving from node {} to node {to}", binding.home)),
+            None if binding.home != self.node => {
+                Err(format!("volume {name} is on node {}, and only pods on that node can mount it", binding.home))
             }
-            None => Ok(self.spec(Lasting::Local { volume: deed.volume, tenure: deed.tenure }, true)),
+            None => Ok(self.spec(Lasting::Local { volume: binding.volume, tenure: binding.tenure }, true)),
         }
     }
 

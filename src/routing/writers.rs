@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use skein_base::ids::Uid;
 use skein_object::{Key, kinds};
-use skein_state::storage::{Deed, Sort, Volume, copies};
+use skein_state::storage::{VolumeBinding, Sort, Volume, copies};
 use skein_state::store::Entry;
 
 use super::reader::{Reader, items, mentions, text};
@@ -95,9 +95,9 @@ impl Writer {
 fn mounted(reader: &Reader, pod: &Entry, claim: &str) -> Option<(String, u32)> {
     let claim = reader.get(&kinds::PERSISTENT_VOLUME_CLAIM, &pod.key.namespace, claim)?.value();
     let volume = claim["spec"]["volumeName"].as_str()?;
-    let Key { kind, namespace, name } = Deed::key(volume);
-    let decided = reader.get(kind, &namespace, &name).and_then(Deed::read);
-    let shown = reader.get(&kinds::PERSISTENT_VOLUME, "", volume).and_then(|volume| Volume::read(volume).shown_deed());
+    let Key { kind, namespace, name } = VolumeBinding::key(volume);
+    let decided = reader.get(kind, &namespace, &name).and_then(VolumeBinding::read);
+    let shown = reader.get(&kinds::PERSISTENT_VOLUME, "", volume).and_then(|volume| Volume::read(volume).recorded_binding());
     // Either may lag: the binding arrives late after a restart, and the PersistentVolume is derived from it.
     let binding = shown.into_iter().chain(decided).max_by_key(|binding| binding.tenure)?;
     let generation = if pod.node.as_ref() == Some(&binding.home) {
@@ -115,7 +115,7 @@ pub fn generations(reader: &Reader) -> Generations {
     let volumes = reader.any(&kinds::PERSISTENT_VOLUME).list(&kinds::PERSISTENT_VOLUME, None);
     // Few volumes have moved, and parsing is a hundred times slower than this search.
     let moved = volumes.filter(|volume| !mentions(volume, r#""skein.dev/tenure":"0""#));
-    moved.filter_map(|volume| Volume::read(volume).shown_deed()).map(|shown| (shown.volume, shown.tenure)).collect()
+    moved.filter_map(|volume| Volume::read(volume).recorded_binding()).map(|shown| (shown.volume, shown.tenure)).collect()
 }
 
 #[cfg(test)]
@@ -138,11 +138,11 @@ mod tests {
         view([pod, claim])
     }
 
-    fn binding(home: &str, tenure: u32) -> Deed {
-        Deed { tenure, ..Deed::new("pvc-1", Sort::Local, None, home) }
+    fn binding(home: &str, tenure: u32) -> VolumeBinding {
+        VolumeBinding { tenure, ..VolumeBinding::new("pvc-1", Sort::Local, None, home) }
     }
 
-    fn show_volume(view: &mut Snapshot, binding: &Deed) {
+    fn show_volume(view: &mut Snapshot, binding: &VolumeBinding) {
         let mut volume = json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "pvc-1"}});
         Volume::show(&mut volume, binding);
         show(view, volume);

@@ -16,7 +16,7 @@ use tokio::net::UnixListener;
 use skein_io::Errand;
 use skein_io::safe_fs::unless_gone;
 use skein_kubelet::lasting::Share;
-use skein_state::storage::Deed;
+use skein_state::storage::VolumeBinding;
 
 use crate::replication::{Index, Replica, Round, nobody_writes};
 
@@ -148,15 +148,15 @@ fn listen(socket: &Path) -> io::Result<UnixListener> {
 async fn connect(keeper: &Keeper, mut stream: BufReader<tokio::net::UnixStream>) -> io::Result<()> {
     let mut line = String::new();
     (&mut stream).take(256).read_line(&mut line).await?;
-    let Some(deed) = Deed::of(&keeper.handle.snapshot(), line.trim_end()) else {
+    let Some(binding) = VolumeBinding::of(&keeper.handle.snapshot(), line.trim_end()) else {
         return refuse(stream, "no leader has assigned the volume to a node yet").await;
     };
-    if deed.home == keeper.config.node {
-        return keeper.serve(&deed.volume, (&deed.home, deed.tenure), Errand::Send, Box::new(stream)).await;
+    if binding.home == keeper.config.node {
+        return keeper.serve(&binding.volume, (&binding.home, binding.tenure), Errand::Send, Box::new(stream)).await;
     }
-    match keeper.call(&deed, &deed.home, Errand::Send).await {
+    match keeper.call(&binding, &binding.home, Errand::Send).await {
         Ok(mut home) => tokio::io::copy_bidirectional(&mut stream, &mut home).await.map(drop),
-        Err(why) => refuse(stream, &format!("node {} does not answer: {why}", deed.home)).await,
+        Err(why) => refuse(stream, &format!("node {} does not answer: {why}", binding.home)).await,
     }
 }
 

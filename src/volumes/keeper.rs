@@ -17,7 +17,7 @@ use skein_io::Calls;
 use skein_object::{Note, NoteType, kinds};
 use skein_runtime::Writers;
 use skein_state::storage::disk::Disk;
-use skein_state::storage::{self, Deed, snapshots};
+use skein_state::storage::{self, VolumeBinding, snapshots};
 use skein_state::store::{Change, Entry, Rejected, Snapshot};
 
 use super::locks::Locks;
@@ -102,7 +102,7 @@ impl Keeper {
             let place = folder.clone();
             let looked = tokio::task::spawn_blocking(move || (shelf::volumes(&place), shelf::capacity(&place)));
             let Ok((mut names, capacity)) = looked.await else { return };
-            names.extend(Deed::of_node(&self.handle.snapshot(), node).map(|deed| deed.volume));
+            names.extend(VolumeBinding::of_node(&self.handle.snapshot(), node).map(|binding| binding.volume));
             while tasks.try_join_next().is_some() {}
             tended.retain(|_, task: &mut tokio::task::AbortHandle| !task.is_finished());
             for (shelf, name) in names.into_iter().filter_map(|name| Some((self.shelf(&name).ok()?, name))) {

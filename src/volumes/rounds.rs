@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use skein_base::time::Wall;
 use skein_object::NoteType::Warning;
 use skein_state::storage::disk::{self, Disk};
-use skein_state::storage::{Claim, Deed, copies};
+use skein_state::storage::{Claim, VolumeBinding, copies};
 use skein_state::store::Change;
 
 use crate::replication::{Index, Report};
@@ -53,12 +53,12 @@ impl Course {
 
 impl Rounds {
     /// Runs the syncs that are due and deletes surplus replicas. Returns the time until the next sync.
-    pub async fn keep(&mut self, keeper: &Keeper, shelf: &Shelf, deed: &Deed, claim: &Claim) -> io::Result<Duration> {
+    pub async fn keep(&mut self, keeper: &Keeper, shelf: &Shelf, binding: &VolumeBinding, claim: &Claim) -> io::Result<Duration> {
         let view = keeper.handle.snapshot();
-        let (wish, wanted) = (claim.wish(&view), copies::wanted(&view, claim, deed, (keeper.clock)()));
-        let surplus = copies::surplus(&view, claim, &deed.home, &wanted).into_iter();
+        let (wish, wanted) = (claim.wish(&view), copies::wanted(&view, claim, binding, (keeper.clock)()));
+        let surplus = copies::surplus(&view, claim, &binding.home, &wanted).into_iter();
         let surplus: Vec<_> =
-            surplus.map(|node| (Disk::of(&view, &node).filter(|_| node != deed.home), node)).collect();
+            surplus.map(|node| (Disk::of(&view, &node).filter(|_| node != binding.home), node)).collect();
         drop(view);
         if wanted.len() < wish.replicas && self.warned.is_none_or(|at| at.elapsed() > REMINDER) {
             self.warned = Some(Instant::now());
@@ -71,18 +71,18 @@ impl Rounds {
         }
         for (disk, node) in surplus {
             if disk.is_none()
-                || disk.is_some_and(|disk| disk.answers()) && keeper.have_discarded(deed, &node).await.is_ok()
+                || disk.is_some_and(|disk| disk.answers()) && keeper.have_discarded(binding, &node).await.is_ok()
             {
                 self.replicas.remove(&node);
                 std::fs::remove_file(shelf.index(&node)).ok();
-                report(keeper, deed, |claim| copies::dropped(claim, &node)).await?;
+                report(keeper, binding, |claim| copies::dropped(claim, &node)).await?;
             }
         }
         let mut next = Duration::MAX;
         for node in wanted {
             if self.replicas.entry(node.clone()).or_default().wait(wish.every).is_zero() {
                 // A failure is reported in the claim.
-                self.make(keeper, shelf, deed, &node).await.ok();
+                self.make(keeper, shelf, binding, &node).await.ok();
             }
             next = next.min(self.replicas[&node].wait(wish.every));
         }
@@ -90,14 +90,14 @@ impl Rounds {
     }
 
     /// Runs one sync to `node` and reports the result in the claim.
-    pub async fn make(&mut self, keeper: &Keeper, shelf: &Shelf, deed: &Deed, node: &str) -> io::Result<()> {
+    pub async fn make(&mut self, keeper: &Keeper, shelf: &Shelf, binding: &VolumeBinding, node: &str) -> io::Result<()> {
         let course = self.replicas.entry(node.to_owned()).or_default();
         let known = |claim: &Claim| copies::known(claim).into_iter().find(|replica| replica.node == node);
         let first = |claim: &Claim| copies::begun(claim, node, (keeper.clock)());
         let began = Instant::now();
         let sent = async {
-            report(keeper, deed, |claim| first(claim).filter(|_| known(claim).is_none())).await?;
-            send(keeper, shelf, deed, node, &mut course.index).await
+            report(keeper, binding, |claim| first(claim).filter(|_| known(claim).is_none())).await?;
+            send(keeper, shelf, binding, node, &mut course.index).await
         };
         let (sent, now) = (sent.await, (keeper.clock)());
         let cost = match &sent {
@@ -108,7 +108,7 @@ impl Rounds {
         course.last = Some((Instant::now(), cost * RESPITE));
         course.failures = if sent.is_ok() { 0 } else { course.failures + 1 };
         let is_in_trouble = course.failures > 1;
-        let told = report(keeper, deed, |claim| match &sent {
+        let told = report(keeper, binding, |claim| match &sent {
             Ok(done) => {
                 let is_told =
                     known(claim).is_some_and(|replica| replica.is_sound && replica.of.is_some_and(|of| now < of + REMINDER));
@@ -126,27 +126,27 @@ impl Rounds {
 async fn send(
     keeper: &Keeper,
     shelf: &Shelf,
-    deed: &Deed,
+    binding: &VolumeBinding,
     node: &str,
     kept: &mut Option<Arc<Index>>,
 ) -> io::Result<Report> {
     if !disk::answers(&keeper.handle.snapshot(), node) {
         return Err(io::Error::other(format!("node {node} does not answer")));
     }
-    if deed.to.is_some() && shelf.is_full() {
+    if binding.to.is_some() && shelf.is_full() {
         // The final sync runs without the stored index, so that a node with a full disk can be drained.
         *kept = None;
         std::fs::remove_file(shelf.index(node)).ok();
-        return keeper.sync_to(deed, node, None).await;
+        return keeper.sync_to(binding, node, None).await;
     }
     // Take the index out, so that it is reopened after a disk error.
     let (open, path) = (kept.take(), shelf.index(node));
     let index = apart(move || open.map_or_else(|| Index::open(&path).map(Arc::new), Ok)).await?;
-    let done = keeper.sync_to(deed, node, Some(Arc::clone(&index))).await?;
+    let done = keeper.sync_to(binding, node, Some(Arc::clone(&index))).await?;
     *kept = Some(index);
     Ok(done)
 }
 
-async fn report(keeper: &Keeper, deed: &Deed, plan: impl Fn(&Claim) -> Option<Change>) -> io::Result<()> {
-    keeper.write(|view| plan(&Claim::with(view, deed.claim?)?)).await
+async fn report(keeper: &Keeper, binding: &VolumeBinding, plan: impl Fn(&Claim) -> Option<Change>) -> io::Result<()> {
+    keeper.write(|view| plan(&Claim::with(view, binding.claim?)?)).await
 }

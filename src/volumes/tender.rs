@@ -13,7 +13,7 @@ use skein_object::Quantity;
 use skein_state::storage::chores::{self, VolumeAction};
 use skein_state::storage::damage::{self, Cause};
 use skein_state::storage::disk::Disk;
-use skein_state::storage::{Claim, Deed, Sort, Volume, copies, snapshots};
+use skein_state::storage::{Claim, VolumeBinding, Sort, Volume, copies, snapshots};
 use skein_state::store::{Change, Entry};
 
 use super::keeper::{Keeper, LOOK};
@@ -117,13 +117,13 @@ impl Tender {
     }
 
     async fn carry_out(&mut self, volume_action: VolumeAction) -> io::Result<Duration> {
-        if let VolumeAction::Give(deed, _) = &volume_action
-            && !self.is_sound(deed).await?
+        if let VolumeAction::Give(binding, _) = &volume_action
+            && !self.is_sound(binding).await?
         {
             return Ok(LOOK);
         }
         let given_up = match &volume_action {
-            VolumeAction::Give(deed, _) | VolumeAction::Erase(deed, _) => Some(deed.tenure),
+            VolumeAction::Give(binding, _) | VolumeAction::Erase(binding, _) => Some(binding.tenure),
             VolumeAction::Demote(tenure) | VolumeAction::SetAside(tenure) => Some(*tenure),
             _ => None,
         };
@@ -136,27 +136,27 @@ impl Tender {
             self.rounds = Rounds::default();
         }
         match volume_action {
-            VolumeAction::Tend(deed, volume) => return self.tend(&deed, &volume).await,
-            VolumeAction::Miss(deed) => return self.is_sound(&deed).await.map(|_| LOOK),
-            VolumeAction::Make(deed, claim) => self.make(&deed, &claim).await?,
-            VolumeAction::Give(deed, to) => self.give(&deed, &to).await?,
-            VolumeAction::Take(deed) => self.take(&deed).await?,
+            VolumeAction::Tend(binding, volume) => return self.tend(&binding, &volume).await,
+            VolumeAction::Miss(binding) => return self.is_sound(&binding).await.map(|_| LOOK),
+            VolumeAction::Make(binding, claim) => self.make(&binding, &claim).await?,
+            VolumeAction::Give(binding, to) => self.give(&binding, &to).await?,
+            VolumeAction::Take(binding) => self.take(&binding).await?,
             VolumeAction::Decline => return self.decline().await.map(|()| LOOK),
             VolumeAction::Promote(tenure) => self.on_shelf(move |shelf| shelf.promote(&shelf.replica(), tenure)).await?,
             VolumeAction::Demote(tenure) => self.demote(tenure).await?,
             VolumeAction::SetAside(tenure) => self.set_aside(tenure).await?,
-            VolumeAction::Erase(deed, volume) => self.erase(&deed, &volume).await?,
+            VolumeAction::Erase(binding, volume) => self.erase(&binding, &volume).await?,
             VolumeAction::Discard => self.on_shelf(Shelf::discard_replica).await?,
         }
         Ok(SOON)
     }
 
-    async fn make(&self, deed: &Deed, claim: &Claim) -> io::Result<()> {
+    async fn make(&self, binding: &VolumeBinding, claim: &Claim) -> io::Result<()> {
         let view = self.keeper.handle.snapshot();
         let missing = || Error::other(format!("storageclass.storage.k8s.io {:?} not found", claim.class_name()));
-        let (class, source) = (claim.class(&view).ok_or_else(missing)?, claim.source(&view, deed.sort));
+        let (class, source) = (claim.class(&view).ok_or_else(missing)?, claim.source(&view, binding.sort));
         drop(view);
-        if deed.sort == Sort::Nfs {
+        if binding.sort == Sort::Nfs {
             let (share, name) = (Share::of(&class.0["parameters"], &class.0["mountOptions"]), self.name.clone());
             apart(move || Visit::begin(&share)?.make(&name)).await?;
         } else if !self.shelf.data(0).exists() {
@@ -168,16 +168,16 @@ impl Tender {
             }
             self.on_shelf(move |shelf| shelf.promote(&new, 0)).await?;
         }
-        if self.keeper.commit(Volume::made(deed, claim, &class)).await? {
+        if self.keeper.commit(Volume::made(binding, claim, &class)).await? {
             self.tell(Normal, "ProvisioningSucceeded", format!("Successfully provisioned volume {}", self.name));
         }
         Ok(())
     }
 
-    async fn tend(&mut self, deed: &Deed, volume: &Volume) -> io::Result<Duration> {
-        let is_sound = self.is_sound(deed).await?;
+    async fn tend(&mut self, binding: &VolumeBinding, volume: &Volume) -> io::Result<Duration> {
+        let is_sound = self.is_sound(binding).await?;
         let Some(claim) = self.claim().filter(|_| is_sound) else { return Ok(LOOK) };
-        let (tenure, size) = (deed.tenure, volume.size());
+        let (tenure, size) = (binding.tenure, volume.size());
         if self.limited.replace((tenure, size)) != Some((tenure, size)) {
             let whose = format!("{}/{}", claim.entry.key.namespace, claim.entry.key.name);
             if let Err(why) = self.on_shelf(move |shelf| quota::limit(&shelf.data(tenure), size.unsigned_abs())).await {
@@ -185,7 +185,7 @@ impl Tender {
                 self.tell(
                     Normal,
                     "SizeNotEnforced",
-                    format!("{} on node {} can grow beyond {size}: {why}", folder.display(), deed.home),
+                    format!("{} on node {} can grow beyond {size}: {why}", folder.display(), binding.home),
                 );
             }
             self.on_shelf(move |shelf| shelf.label(&whose)).await?;
@@ -193,17 +193,17 @@ impl Tender {
         if self.snapshots_at <= Instant::now() {
             let wanted = snapshots::wanted(&self.keeper.handle.snapshot(), &claim);
             for snapshot in wanted {
-                if let Err(why) = self.snapshot(deed, volume, &snapshot).await {
+                if let Err(why) = self.snapshot(binding, volume, &snapshot).await {
                     self.snapshots_at = Instant::now() + LOOK;
                     self.keeper.commit(snapshots::failed(&snapshot, &why.to_string())).await?;
                 }
             }
         }
-        Ok(LOOK.min(self.rounds.keep(&self.keeper, &self.shelf, deed, &claim).await?))
+        Ok(LOOK.min(self.rounds.keep(&self.keeper, &self.shelf, binding, &claim).await?))
     }
 
     /// Returns whether the volume's files can be used, and reports in the claim and the Node whether a pod can use them.
-    async fn is_sound(&mut self, &Deed { tenure, .. }: &Deed) -> io::Result<bool> {
+    async fn is_sound(&mut self, &VolumeBinding { tenure, .. }: &VolumeBinding) -> io::Result<bool> {
         let fault = self.on_shelf(move |shelf| Ok(shelf.fault(tenure))).await?.map(|why| (Cause::Volume, why));
         let is_sound = fault.is_none();
         let fault = fault.or(self.runtime_fault().map(|why| (Cause::Runtime, why)));
@@ -224,13 +224,13 @@ impl Tender {
         why.filter(|_| is_lasting).map(|why| format!("the {why}"))
     }
 
-    async fn snapshot(&self, deed: &Deed, volume: &Volume, snapshot: &Entry) -> io::Result<()> {
+    async fn snapshot(&self, binding: &VolumeBinding, volume: &Volume, snapshot: &Entry) -> io::Result<()> {
         let (keeper, name) = (&self.keeper, snapshots::content_name(snapshot));
         let (_lock, replica) = (keeper.locks.lock(&name).await, keeper.shelf(&name)?.replica());
-        let begun = snapshots::begun(&keeper.handle.snapshot(), snapshot, volume, &deed.home);
+        let begun = snapshots::begun(&keeper.handle.snapshot(), snapshot, volume, &binding.home);
         keeper.commit(begun.map_err(Error::other)?).await?;
         if replica.state().is_none() {
-            keeper.sync_local(self.shelf.data(deed.tenure), replica).await?;
+            keeper.sync_local(self.shelf.data(binding.tenure), replica).await?;
         }
         let content = snapshots::content(&keeper.handle.snapshot(), snapshot).cloned();
         for change in content
@@ -245,29 +245,29 @@ impl Tender {
         Ok(())
     }
 
-    async fn give(&mut self, deed: &Deed, to: &str) -> io::Result<()> {
-        self.rounds.make(&self.keeper, &self.shelf, deed, to).await?;
-        if self.keeper.commit(deed.give(to)).await? {
+    async fn give(&mut self, binding: &VolumeBinding, to: &str) -> io::Result<()> {
+        self.rounds.make(&self.keeper, &self.shelf, binding, to).await?;
+        if self.keeper.commit(binding.give(to)).await? {
             self.tell(
                 Normal,
                 "Moved",
-                format!("The volume has moved from node {} to node {to}, with no data lost", deed.home),
+                format!("The volume has moved from node {} to node {to}, with no data lost", binding.home),
             );
         }
         Ok(())
     }
 
-    async fn take(&self, deed: &Deed) -> io::Result<()> {
+    async fn take(&self, binding: &VolumeBinding) -> io::Result<()> {
         let me = &self.keeper.config.node;
         let held = self.on_shelf(|shelf| shelf.replica().settle().and_then(|()| shelf.held())).await?;
         if held.replica.is_some_and(|replica| replica.is_restored) {
             self.report(copies::all_dropped).await?;
         }
-        if self.keeper.commit(deed.take(me)).await? {
+        if self.keeper.commit(binding.take(me)).await? {
             self.tell(
                 Warning,
                 "Promoted",
-                format!("The replica on node {me} has replaced the volume on node {}", deed.home),
+                format!("The replica on node {me} has replaced the volume on node {}", binding.home),
             );
         }
         Ok(())
@@ -305,8 +305,8 @@ impl Tender {
         Ok(())
     }
 
-    async fn erase(&self, deed: &Deed, volume: &Volume) -> io::Result<()> {
-        if deed.sort == Sort::Nfs {
+    async fn erase(&self, binding: &VolumeBinding, volume: &Volume) -> io::Result<()> {
+        if binding.sort == Sort::Nfs {
             let (spec, name) = (&volume.object["spec"], self.name.clone());
             let share = Share::of(&spec["nfs"], &spec["mountOptions"]);
             let above =
@@ -329,7 +329,7 @@ impl Tender {
 
     fn claim(&self) -> Option<Claim> {
         let view = self.keeper.handle.snapshot();
-        Claim::with(&view, Deed::of(&view, &self.name)?.claim?)
+        Claim::with(&view, VolumeBinding::of(&view, &self.name)?.claim?)
     }
 
     async fn report(&self, plan: impl Fn(&Claim) -> Option<Change>) -> io::Result<()> {

@@ -15,7 +15,7 @@ use skein_base::ids::Uid;
 use skein_io::{Call, Errand, Stream};
 use skein_object::NoteType::Warning;
 use skein_state::storage::copies::FREEZE_FAILED;
-use skein_state::storage::{self, Claim, Deed, Volume, chores};
+use skein_state::storage::{self, Claim, VolumeBinding, Volume, chores};
 
 use crate::replication::{self, Index, Replica, Report, Round, Thaw};
 
@@ -44,35 +44,35 @@ impl Keeper {
     }
 
     /// Syncs a volume to its replica on another node.
-    pub(super) async fn sync_to(&self, deed: &Deed, node: &str, index: Option<Arc<Index>>) -> io::Result<Report> {
-        let _turn = self.turn(deed, node).await;
+    pub(super) async fn sync_to(&self, binding: &VolumeBinding, node: &str, index: Option<Arc<Index>>) -> io::Result<Report> {
+        let _turn = self.turn(binding, node).await;
         // Yield to a pending move, which cannot start while a sync to another node is waiting or running.
-        let holds = |now: &Deed| stands(deed, now) && now.to.as_ref().is_none_or(|to| to == node);
-        if !self.holds(deed, &holds) {
+        let holds = |now: &VolumeBinding| stands(binding, now) && now.to.as_ref().is_none_or(|to| to == node);
+        if !self.holds(binding, &holds) {
             return Err(Error::other("the volume is about to move"));
         }
-        let stream = self.call(deed, node, Errand::Receive).await?;
-        self.send(deed, index, stream, holds).await
+        let stream = self.call(binding, node, Errand::Receive).await?;
+        self.send(binding, index, stream, holds).await
     }
 
     /// Waits for a sync permit. Stops waiting once the volume is to move, because a pod is then waiting for it.
-    async fn turn(&self, deed: &Deed, node: &str) -> Option<OwnedSemaphorePermit> {
+    async fn turn(&self, binding: &VolumeBinding, node: &str) -> Option<OwnedSemaphorePermit> {
         let new = || Arc::new(Semaphore::new(ROUNDS));
         let turns = Arc::clone(self.turns.lock().await.entry(node.to_owned()).or_insert_with(new));
         tokio::select! {
             turn = turns.acquire_owned() => turn.ok(),
-            () = self.as_long_as(deed, |now| stands(deed, now) && now.to.is_none()) => None,
+            () = self.as_long_as(binding, |now| stands(binding, now) && now.to.is_none()) => None,
         }
     }
 
     /// Asks another node to delete its replica.
-    pub(super) async fn have_discarded(&self, deed: &Deed, node: &str) -> io::Result<()> {
-        let answer = timeout(LOOK, async { self.call(deed, node, Errand::Discard).await?.read_u8().await }).await??;
+    pub(super) async fn have_discarded(&self, binding: &VolumeBinding, node: &str) -> io::Result<()> {
+        let answer = timeout(LOOK, async { self.call(binding, node, Errand::Discard).await?.read_u8().await }).await??;
         if answer == 1 { Ok(()) } else { Err(Error::other("the node did not delete its replica")) }
     }
 
-    pub(super) async fn call(&self, deed: &Deed, node: &str, errand: Errand) -> io::Result<Stream> {
-        let Deed { volume, home, tenure, .. } = deed.clone();
+    pub(super) async fn call(&self, binding: &VolumeBinding, node: &str, errand: Errand) -> io::Result<Stream> {
+        let VolumeBinding { volume, home, tenure, .. } = binding.clone();
         self.calls.call(node, Call::Volume { volume, home, tenure, errand }).await
     }
 
@@ -90,20 +90,20 @@ impl Keeper {
         let (_lock, shelf) = (self.locks.lock(volume).await, self.shelf(volume)?);
         let checked = {
             let view = self.handle.snapshot();
-            let deed = Deed::of(&view, volume).ok_or("it does not know the volume");
-            let deed = match errand {
-                Errand::Send => deed.and_then(|deed| {
-                    (deed.home == self.config.node).then_some(deed).ok_or("it is not the volume's primary")
+            let binding = VolumeBinding::of(&view, volume).ok_or("it does not know the volume");
+            let binding = match errand {
+                Errand::Send => binding.and_then(|binding| {
+                    (binding.home == self.config.node).then_some(binding).ok_or("it is not the volume's primary")
                 }),
-                _ => chores::accepts(&view, volume, &shelf.held()?, home, tenure).and(deed),
+                _ => chores::accepts(&view, volume, &shelf.held()?, home, tenure).and(binding),
             };
-            deed.map(|deed| (deed, Volume::named(&view, volume).map(|volume| volume.entry.uid)))
+            binding.map(|binding| (binding, Volume::named(&view, volume).map(|volume| volume.entry.uid)))
         };
         match (checked, errand) {
             (Err(why), _) => refuse(stream, &format!("node {} refuses: {why}", self.config.node)).await,
-            (Ok((deed, _)), Errand::Send) => self.send(&deed, None, stream, |now| stands(&deed, now)).await.map(drop),
-            (Ok((deed, of)), Errand::Receive) => {
-                let replica = match self.prepare_replica(&deed, shelf, of).await {
+            (Ok((binding, _)), Errand::Send) => self.send(&binding, None, stream, |now| stands(&binding, now)).await.map(drop),
+            (Ok((binding, of)), Errand::Receive) => {
+                let replica = match self.prepare_replica(&binding, shelf, of).await {
                     Ok(replica) => replica,
                     Err(why) => {
                         return refuse(stream, &format!("node {} failed to create a replica: {why}", self.config.node)).await;
@@ -114,7 +114,7 @@ impl Keeper {
                     be_nice(LOW);
                     replica.receive(&there)
                 };
-                self.carry(self.as_long_as(&deed, |now| stands(&deed, now)), here, stream, apart(work)).await
+                self.carry(self.as_long_as(&binding, |now| stands(&binding, now)), here, stream, apart(work)).await
             }
             (Ok(_), Errand::Discard) => {
                 apart(move || shelf.discard_replica()).await?;
@@ -126,7 +126,7 @@ impl Keeper {
 
     /// Creates a replica's directories. If the replica is incomplete, as on a new disk, corrects the claim's condition.
     /// Otherwise other replicas could be deleted on the strength of this one.
-    async fn prepare_replica(&self, deed: &Deed, shelf: Shelf, of: Option<Uid>) -> io::Result<Replica> {
+    async fn prepare_replica(&self, binding: &VolumeBinding, shelf: Shelf, of: Option<Uid>) -> io::Result<Replica> {
         let cluster = self.cluster;
         let (kept, replica, state) = apart(move || {
             let is_foreign = shelf.belongs_to(cluster) == Some(false) && shelf.replica().state().is_some();
@@ -135,7 +135,7 @@ impl Keeper {
             Ok((kept, replica.clone(), replica.state()))
         })
         .await?;
-        if let Some((kept, claim)) = kept.zip(deed.claim.and_then(|uid| Claim::with(&self.handle.snapshot(), uid))) {
+        if let Some((kept, claim)) = kept.zip(binding.claim.and_then(|uid| Claim::with(&self.handle.snapshot(), uid))) {
             let (me, kept) = (&self.config.node, kept.display());
             let message = format!(
                 "Node {me} had a replica from before the restore: it is kept there in {kept} until you delete it"
@@ -149,7 +149,7 @@ impl Keeper {
             let is_told =
                 |claim: &Claim| storage::copies::known(claim).iter().any(|replica| replica.node == *me && replica.of.is_some());
             self.write(|view| {
-                storage::copies::begun(&Claim::with(view, deed.claim?).filter(is_told)?, me, (self.clock)())
+                storage::copies::begun(&Claim::with(view, binding.claim?).filter(is_told)?, me, (self.clock)())
             })
             .await?;
         }
@@ -159,18 +159,18 @@ impl Keeper {
     /// Sends one sync of the volume, and aborts it if its binding stops satisfying `holds`.
     async fn send(
         &self,
-        deed: &Deed,
+        binding: &VolumeBinding,
         index: Option<Arc<Index>>,
         stream: Stream,
-        holds: impl Fn(&Deed) -> bool,
+        holds: impl Fn(&VolumeBinding) -> bool,
     ) -> io::Result<Report> {
         let (here, there) = UnixStream::pair()?;
-        let shelf = self.shelf(&deed.volume)?;
+        let shelf = self.shelf(&binding.volume)?;
         // The socket's directory is in memory. No pod writes during a move, so only the index goes there.
-        let spool = self.config.socket.parent().filter(|_| index.is_none() && deed.to.is_some() && shelf.is_full());
+        let spool = self.config.socket.parent().filter(|_| index.is_none() && binding.to.is_some() && shelf.is_full());
         let work =
-            self.round(shelf.data(deed.tenure), spool.map(PathBuf::from), index, move |round| round.send(&there));
-        self.carry(self.as_long_as(deed, holds), here, stream, apart(work)).await
+            self.round(shelf.data(binding.tenure), spool.map(PathBuf::from), index, move |round| round.send(&there));
+        self.carry(self.as_long_as(binding, holds), here, stream, apart(work)).await
     }
 
     /// Returns a closure that runs one sync of a directory on a thread. Temporary files go into `spool`, or else beside
@@ -255,13 +255,13 @@ impl Keeper {
     }
 
     /// Waits until the volume's binding no longer satisfies `holds`.
-    async fn as_long_as(&self, deed: &Deed, holds: impl Fn(&Deed) -> bool) {
+    async fn as_long_as(&self, binding: &VolumeBinding, holds: impl Fn(&VolumeBinding) -> bool) {
         let mut news = self.news.subscribe();
-        while self.holds(deed, &holds) && news.changed().await.is_ok() {}
+        while self.holds(binding, &holds) && news.changed().await.is_ok() {}
     }
 
-    fn holds(&self, deed: &Deed, holds: &impl Fn(&Deed) -> bool) -> bool {
-        Deed::of(&self.handle.snapshot(), &deed.volume).is_some_and(|now| holds(&now))
+    fn holds(&self, binding: &VolumeBinding, holds: &impl Fn(&VolumeBinding) -> bool) -> bool {
+        VolumeBinding::of(&self.handle.snapshot(), &binding.volume).is_some_and(|now| holds(&now))
     }
 }
 
@@ -271,7 +271,7 @@ async fn hand_over(piece: &[u8], to: &mut (impl AsyncWrite + Unpin), patience: D
 }
 
 /// Returns whether a volume still has the same generation and claim, and no failover is pending.
-fn stands(was: &Deed, now: &Deed) -> bool {
+fn stands(was: &VolumeBinding, now: &VolumeBinding) -> bool {
     (now.tenure, now.claim) == (was.tenure, was.claim) && !now.forced
 }
 

@@ -12,7 +12,7 @@ use skein_base::ids::{NodeId, RequestId, Uid};
 use skein_consensus::election::{MAX_ALL, OVERHEAD};
 use skein_node::{Input, Node, Order, Request};
 use skein_object::{Key, kinds, write};
-use skein_state::storage::{Deed, Sort};
+use skein_state::storage::{VolumeBinding, Sort};
 use skein_state::store::{Change, DeleteOptions, Precondition, Rejected};
 
 use crate::stories::{ask, make, pass, world};
@@ -99,7 +99,7 @@ fn hold_pod(namespace: &str, name: &str, mut annotations: Value) -> Change {
 /// volume.
 fn binding(n: usize, claim: Option<Uid>) -> Change {
     let uid = Uid::derived(&[&n.to_be_bytes()]);
-    Deed::new(&format!("pvc-{uid}"), Sort::Foreign, Some(claim.unwrap_or(uid)), "a-node-in-another-shop").write()
+    VolumeBinding::new(&format!("pvc-{uid}"), Sort::Foreign, Some(claim.unwrap_or(uid)), "a-node-in-another-shop").write()
 }
 
 #[test]
@@ -237,7 +237,7 @@ fn below_level_8_the_registers_stay_within_what_an_old_build_takes() {
     world.crash(0).expect("no invariant breaks");
     world.hosts[0].level = LEVEL;
     pass(&mut world, 30);
-    assert_eq!(Deed::count(&world.hosts[0].view), 1_100 - refused.len());
+    assert_eq!(VolumeBinding::count(&world.hosts[0].view), 1_100 - refused.len());
     assert_eq!(submit(&mut world, 0, (2_000..2_500).map(|n| binding(n, None))), []);
 }
 
@@ -317,7 +317,7 @@ fn bindings_survive(count: usize) {
     world.keep_down(absent);
     let step = |world: &World, name: &str| {
         for host in world.hosts.iter().filter(|host| host.node.is_some()) {
-            assert_eq!(Deed::count(&host.view), count, "{name}: {}", host.name());
+            assert_eq!(VolumeBinding::count(&host.view), count, "{name}: {}", host.name());
         }
         println!("{name}: {:?}", started.elapsed());
     };
@@ -337,8 +337,8 @@ fn bindings_survive(count: usize) {
 
     // Of two writes based on the same version, one wins.
     let Change::Create { key, .. } = binding(0, None) else { panic!("a binding is created") };
-    let deed = world.hosts[absent].view.get(&key).and_then(Deed::read).expect("it exists");
-    let refused = submit(&mut world, absent, [deed.take("left"), deed.take("right")]);
+    let volume_binding = world.hosts[absent].view.get(&key).and_then(VolumeBinding::read).expect("it exists");
+    let refused = submit(&mut world, absent, [volume_binding.take("left"), volume_binding.take("right")]);
     assert!(matches!(refused[..], [Rejected::Stale { .. }]), "{refused:?}");
 
     pass(&mut world, 125);
@@ -358,7 +358,7 @@ fn bindings_survive(count: usize) {
     world.bring_back(first).expect("no invariant breaks");
     pass(&mut world, 10);
     step(&world, "recovery");
-    assert_eq!(world.hosts[first].view.get(&key).and_then(Deed::read).map(|deed| deed.tenure), Some(1));
+    assert_eq!(world.hosts[first].view.get(&key).and_then(VolumeBinding::read).map(|volume_binding| volume_binding.tenure), Some(1));
     assert_eq!(submit(&mut world, first, [binding(count, None)]), []);
 }
 

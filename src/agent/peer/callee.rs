@@ -16,7 +16,7 @@ use skein_base::ids::NodeId;
 use skein_handle::Handle;
 use skein_io::{Call, Containers, Errand, Stream};
 use skein_net::datapath::Door;
-use skein_state::storage::Deed;
+use skein_state::storage::VolumeBinding;
 use skein_volumes::Keeper;
 
 use crate::agent::admin::upgrade::Upgrader;
@@ -195,7 +195,7 @@ fn forbidden(view: &skein_state::store::Snapshot, worker: &str, call: &Call) -> 
         Call::Tcp(_) | Call::Udp(_) | Call::For { .. } | Call::Packets | Call::Fence | Call::Api | Call::Join => None,
         Call::Volume { errand: Errand::Send, .. } => Some("read volumes of other nodes"),
         Call::Volume { volume, home, .. }
-            if home == worker && Deed::of(view, volume).is_some_and(|deed| deed.home == worker) =>
+            if home == worker && VolumeBinding::of(view, volume).is_some_and(|binding| binding.home == worker) =>
         {
             None
         }

@@ -80,7 +80,7 @@ impl Feed {
     /// Waits until `node` has fenced its pods of a volume that has moved away. Returns whether it confirmed that in
     /// time.
     pub async fn await_fence(&self, node: &str, volume: &str) -> bool {
-        let shown = Volume::named(&self.handle.snapshot(), volume).and_then(|volume| volume.shown_deed());
+        let shown = Volume::named(&self.handle.snapshot(), volume).and_then(|volume| volume.recorded_binding());
         let Some(generation) = shown.map(|shown| shown.tenure) else { return false };
         let mut fenced = self.fenced.subscribe();
         let confirmed = fenced.wait_for(|all| all.get(node).and_then(|own| own.get(volume)) >= Some(&generation));

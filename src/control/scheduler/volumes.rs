@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::Pod;
 
 use skein_state::storage::class::Class;
 use skein_state::storage::disk::{self, Disk};
-use skein_state::storage::{Claim, Deed, Sort, Volume, copies};
+use skein_state::storage::{Claim, VolumeBinding, Sort, Volume, copies};
 use skein_state::store::Snapshot;
 
 use super::view::{NodeView, View};
@@ -69,10 +69,10 @@ impl Volumes {
             return Err(format!("persistentvolumeclaim {name:?} is being deleted"));
         }
         self.is_in_use |= claim.has_mode("ReadWriteOncePod") && claim.users(cluster).next().is_some();
-        let deed = Deed::of_claim(cluster, claim.entry.uid);
-        let volume = claim.volume(cluster).or_else(|| Volume::named(cluster, &deed.as_ref()?.volume));
-        match (deed, volume) {
-            (Some(deed), _) if deed.sort == Sort::Local => self.add_local(view, &claim, deed),
+        let binding = VolumeBinding::of_claim(cluster, claim.entry.uid);
+        let volume = claim.volume(cluster).or_else(|| Volume::named(cluster, &binding.as_ref()?.volume));
+        match (binding, volume) {
+            (Some(binding), _) if binding.sort == Sort::Local => self.add_local(view, &claim, binding),
             (_, Some(volume)) => self.bound.push(volume),
             (Some(_), None) => {}
             (None, None) => {
@@ -91,15 +91,15 @@ impl Volumes {
 
     /// Pins the pod to the primary node of its volume. A replicated volume follows the pod instead if that node is
     /// being drained.
-    fn add_local(&mut self, view: &View, claim: &Claim, deed: Deed) {
+    fn add_local(&mut self, view: &View, claim: &Claim, binding: VolumeBinding) {
         let cluster = view.cluster();
-        let is_drained = Disk::of(cluster, &deed.home).is_some_and(|home| home.is_cordoned() && home.answers());
+        let is_drained = Disk::of(cluster, &binding.home).is_some_and(|home| home.is_cordoned() && home.answers());
         let is_idle = claim.users(cluster).next().is_none();
         if is_drained && is_idle && !view.is_cautious() && claim.wish(cluster).replicas > 0 {
             self.moving = self.moving.saturating_add(claim.size());
             self.replicas.extend(copies::known(claim));
         } else {
-            self.homes.push(deed.home);
+            self.homes.push(binding.home);
         }
     }
 
@@ -139,7 +139,7 @@ impl Volumes {
         let pods = cluster.on_node(&node.name).filter(|pod| pod.phase.as_deref() == Some("Pending"));
         let claims =
             pods.flat_map(|pod| pod.ties.iter().filter_map(|name| Claim::named(cluster, &pod.key.namespace, name)));
-        let claims = claims.filter(|claim| Deed::of_claim(cluster, claim.entry.uid).is_none());
+        let claims = claims.filter(|claim| VolumeBinding::of_claim(cluster, claim.entry.uid).is_none());
         let earlier: Vec<Unbound> = claims.filter_map(|claim| Unbound::of(cluster, claim)).collect();
         let mut free = disk::free(cluster, &node.node).max(0).saturating_sub(self.moving);
         let (labels, mut taken) = (node.node.metadata.labels.clone().unwrap_or_default(), BTreeSet::new());

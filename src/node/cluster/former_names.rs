@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use skein_auth::trust::{Declined, JoinRequest, Member, Members, Presented, Role};
 use skein_object::{Key, kinds};
-use skein_state::storage::{Deed, HOME, copies};
+use skein_state::storage::{VolumeBinding, HOME, copies};
 use skein_state::store::{Entry, Snapshot};
 
 const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
@@ -43,7 +43,7 @@ pub(super) fn check(
 
 /// Describes one object that a node called `name` would inherit, if there is any.
 fn inheritance(view: &Snapshot, name: &str) -> Option<String> {
-    if let Some(binding) = Deed::of_node(view, name).next() {
+    if let Some(binding) = VolumeBinding::of_node(view, name).next() {
         return Some(format!("volume {}", binding.volume));
     }
     // The substring search avoids parsing nearly every object.

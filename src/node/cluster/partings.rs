@@ -25,7 +25,7 @@ use skein_state::store::{Store, Verified, WatchEvent, displaced};
 use crate::Effect;
 use crate::ledger::Ledger;
 
-use super::partition::{Deed, Names, Partition, Pods, name};
+use super::partition::{ChangeKind, Names, Partition, Pods, name};
 use super::peers::Peers;
 
 /// Number of healed partitions that are kept.
@@ -58,7 +58,7 @@ struct Open {
     speaks: bool,
     caretaker: String,
     /// Changes by side (`true` for the other side) and object.
-    deeds: BTreeMap<(bool, Uid), Done>,
+    changes: BTreeMap<(bool, Uid), Done>,
     more: bool,
     /// Created pods, and whether each was created on the other side.
     pods: BTreeMap<Uid, bool>,
@@ -93,7 +93,7 @@ struct Done {
 pub(super) struct Act {
     author: NodeId,
     uid: Uid,
-    deed: Deed,
+    kind: ChangeKind,
     /// The object's key, if the record contains it.
     pub key: Option<Key>,
 }
@@ -101,14 +101,14 @@ pub(super) struct Act {
 impl Act {
     /// Extracts a record's effect on the desired state. Observations and decisions are ignored.
     fn of(record: &Record) -> Option<Self> {
-        let (uid, deed, key) = match &record.body {
-            Body::Change { uid, birth: Some(birth), .. } => (*uid, Deed::Made, Some(birth.key.clone())),
-            Body::Change { uid, .. } => (*uid, Deed::Changed, None),
-            Body::Mark { uid, .. } => (*uid, Deed::Deleted, None),
-            Body::Tombstone { uid, birth, displaced: false } => (*uid, Deed::Deleted, Some(birth.key.clone())),
+        let (uid, kind, key) = match &record.body {
+            Body::Change { uid, birth: Some(birth), .. } => (*uid, ChangeKind::Made, Some(birth.key.clone())),
+            Body::Change { uid, .. } => (*uid, ChangeKind::Changed, None),
+            Body::Mark { uid, .. } => (*uid, ChangeKind::Deleted, None),
+            Body::Tombstone { uid, birth, displaced: false } => (*uid, ChangeKind::Deleted, Some(birth.key.clone())),
             _ => return None,
         };
-        Some(Self { author: record.author, uid, deed, key })
+        Some(Self { author: record.author, uid, kind, key })
     }
 
     /// Returns the object's UID.
@@ -189,18 +189,18 @@ impl Partings {
             return;
         }
         if *key.kind == kinds::POD {
-            if act.deed == Deed::Made && open.pods.len() < MOST {
+            if act.kind == ChangeKind::Made && open.pods.len() < MOST {
                 open.pods.insert(act.uid, there);
             }
             return;
         }
-        if open.deeds.len() >= MOST && !open.deeds.contains_key(&(there, act.uid)) {
+        if open.changes.len() >= MOST && !open.changes.contains_key(&(there, act.uid)) {
             open.more = true;
             return;
         }
-        let done = open.deeds.entry((there, act.uid)).or_insert(Done { key, made: false, deleted: false });
-        done.made |= act.deed == Deed::Made;
-        done.deleted |= act.deed == Deed::Deleted;
+        let done = open.changes.entry((there, act.uid)).or_insert(Done { key, made: false, deleted: false });
+        done.made |= act.kind == ChangeKind::Made;
+        done.deleted |= act.kind == ChangeKind::Deleted;
     }
 
     /// Tracks pods created by caretakers, and Events about the heal.
@@ -310,18 +310,18 @@ impl Open {
         };
         partition.here.sort();
         partition.there.sort();
-        for ((there, uid), done) in &self.deeds {
-            let deed = match (done.made, done.deleted) {
+        for ((there, uid), done) in &self.changes {
+            let kind = match (done.made, done.deleted) {
                 // Created and deleted during the partition.
                 (true, true) => continue,
-                (true, false) => Deed::Made,
-                (false, true) => Deed::Deleted,
-                (false, false) => Deed::Changed,
+                (true, false) => ChangeKind::Made,
+                (false, true) => ChangeKind::Deleted,
+                (false, false) => ChangeKind::Changed,
             };
             let side = if *there { &mut partition.done_there } else { &mut partition.done_here };
-            side.add(deed, name(&done.key));
+            side.add(kind, name(&done.key));
             side.more = self.more;
-            if *there && self.deeds.contains_key(&(false, *uid)) {
+            if *there && self.changes.contains_key(&(false, *uid)) {
                 partition.both.add(name(&done.key));
             }
         }

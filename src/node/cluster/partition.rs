@@ -26,9 +26,9 @@ pub struct Partition {
     /// The last caretaker of this side, or empty if there was none.
     pub caretaker: String,
     /// Changes made on this side, excluding pods.
-    pub done_here: Deeds,
+    pub done_here: ChangeCounts,
     /// Changes made on the other side and received in the heal, excluding pods.
-    pub done_there: Deeds,
+    pub done_there: ChangeCounts,
     /// Objects that both sides have changed.
     pub both: Names,
     /// Objects displaced by an older object with the same name, or by the deletion of their namespace.
@@ -44,7 +44,7 @@ pub struct Partition {
 /// Numbers of objects created, changed and deleted on one side.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Deeds {
+pub struct ChangeCounts {
     /// Objects that were created and still exist.
     pub made: u64,
     /// Objects that were only changed.
@@ -89,7 +89,7 @@ impl Names {
 
 /// The kind of change made to an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Deed {
+pub enum ChangeKind {
     /// The object was created.
     Made,
     /// The object was changed.
@@ -98,13 +98,13 @@ pub enum Deed {
     Deleted,
 }
 
-impl Deeds {
+impl ChangeCounts {
     /// Counts one change.
-    pub fn add(&mut self, deed: Deed, name: String) {
-        match deed {
-            Deed::Made => self.made += 1,
-            Deed::Changed => self.changed += 1,
-            Deed::Deleted => self.deleted += 1,
+    pub fn add(&mut self, kind: ChangeKind, name: String) {
+        match kind {
+            ChangeKind::Made => self.made += 1,
+            ChangeKind::Changed => self.changed += 1,
+            ChangeKind::Deleted => self.deleted += 1,
         }
         remember(&mut self.first, name);
     }
@@ -209,7 +209,7 @@ mod tests {
             caretaker: "n1".into(),
             ..Partition::default()
         };
-        partition.done_here.add(Deed::Made, "configmap default/a".into());
+        partition.done_here.add(ChangeKind::Made, "configmap default/a".into());
         assert_eq!(
             partition.lines(),
             [
@@ -229,7 +229,7 @@ mod tests {
             ..Partition::default()
         };
         for n in 0..7 {
-            partition.done_there.add(Deed::Changed, format!("secret default/s{n}"));
+            partition.done_there.add(ChangeKind::Changed, format!("secret default/s{n}"));
         }
         partition.displaced.add("configmap default/twice".into());
         for _ in 0..2 {

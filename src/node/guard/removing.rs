@@ -10,7 +10,7 @@ use skein_auth::trust::{Declined, Member, Ring, Role, service_account};
 use skein_base::time::{Now, Wall};
 use skein_consensus::election;
 use skein_object::{Key, NoteType, kinds};
-use skein_state::storage::{self, Deed, Sort};
+use skein_state::storage::{self, VolumeBinding, Sort};
 use skein_state::store::{Author, Entry, Keys, Snapshot};
 
 use crate::Node;
@@ -202,9 +202,9 @@ impl Node {
 }
 
 fn volumes_on(view: &Snapshot, node: &str) -> Vec<String> {
-    Deed::of_node(view, node)
-        .filter(|deed| deed.sort == Sort::Local && deed.home == node)
-        .map(|deed| deed.volume)
+    VolumeBinding::of_node(view, node)
+        .filter(|binding| binding.sort == Sort::Local && binding.home == node)
+        .map(|binding| binding.volume)
         .collect()
 }
 

@@ -11,7 +11,7 @@ use skein_base::time::Wall;
 use skein_object::{Key, Kind, kinds, write};
 use skein_routing::reader::Reader;
 use skein_routing::{members, sleep};
-use skein_state::storage::{self, Claim, Deed, HOME, Volume, chores, copies, disk, snapshots, text};
+use skein_state::storage::{self, Claim, VolumeBinding, HOME, Volume, chores, copies, disk, snapshots, text};
 use skein_state::store::{Author, Change, DeleteOptions, Entry, Precondition, Snapshot};
 
 use crate::cluster::{MESH_ADDRESS, check_types};
@@ -94,9 +94,9 @@ fn create(view: &Snapshot, worker: &Member, object: &Value) -> Result<Option<Cha
             let owner = json!({"apiVersion": "v1", "kind": "Node", "name": name, "uid": node.uid});
             checked(&kinds::CSI_NODE, json!({"metadata": {"ownerReferences": [owner]}, "spec": object["spec"]}))
         }),
-        "PersistentVolume" => Deed::of(view, name).filter(|deed| deed.home == worker.name).and_then(|deed| {
-            let claim = Claim::with(view, deed.claim?)?;
-            Some(Volume::made(&deed, &claim, &claim.class(view)?))
+        "PersistentVolume" => VolumeBinding::of(view, name).filter(|binding| binding.home == worker.name).and_then(|binding| {
+            let claim = Claim::with(view, binding.claim?)?;
+            Some(Volume::made(&binding, &claim, &claim.class(view)?))
         }),
         "VolumeSnapshotContent" => snapshots_at(view, &worker.name).into_iter().find_map(|(snapshot, claim)| {
             let volume = claim.volume(view).filter(|_| snapshots::content_name(&snapshot) == name)?;
@@ -145,8 +145,8 @@ fn edit(view: &Snapshot, worker: &str, entry: &Entry, patch: &Value) -> Option<C
 fn may_report(view: &Snapshot, worker: &str, entry: &Entry) -> bool {
     match Claim::with(view, entry.uid) {
         Some(claim) => {
-            Deed::of_claim(view, entry.uid)
-                .is_some_and(|deed| deed.home == worker || deed.to.as_deref() == Some(worker))
+            VolumeBinding::of_claim(view, entry.uid)
+                .is_some_and(|binding| binding.home == worker || binding.to.as_deref() == Some(worker))
                 || copies::known(&claim).iter().any(|copy| copy.node == worker)
                 || claim.users(view).any(|(_, node)| node == worker)
         }
@@ -160,15 +160,15 @@ fn may_report(view: &Snapshot, worker: &str, entry: &Entry) -> bool {
 
 fn is_doomed_volume(view: &Snapshot, worker: &str, entry: &std::sync::Arc<Entry>) -> bool {
     *entry.key.kind == kinds::PERSISTENT_VOLUME
-        && Deed::of(view, &entry.key.name).is_some_and(|deed| deed.home == worker)
+        && VolumeBinding::of(view, &entry.key.name).is_some_and(|binding| binding.home == worker)
         && Volume::read(entry).is_doomed(view)
 }
 
 /// Lists the volume snapshots that a node should take, with their claims.
 fn snapshots_at(view: &Snapshot, worker: &str) -> Vec<(std::sync::Arc<Entry>, Claim)> {
-    let claims = Deed::of_node(view, worker)
-        .filter(|deed| deed.home == worker)
-        .filter_map(|deed| Claim::with(view, deed.claim?));
+    let claims = VolumeBinding::of_node(view, worker)
+        .filter(|binding| binding.home == worker)
+        .filter_map(|binding| Claim::with(view, binding.claim?));
     claims
         .flat_map(|claim| snapshots::wanted(view, &claim).into_iter().map(move |snapshot| (snapshot, claim.clone())))
         .collect()
@@ -185,8 +185,8 @@ fn sleepers(view: &Snapshot, entry: &Entry) -> impl Iterator<Item = String> + us
 
 /// Returns whether a worker may make a Lease write: handing over a volume as requested, or accepting or declining one.
 pub(super) fn may_write_lease(view: &Snapshot, worker: &str, key: &Key, object: &Value) -> bool {
-    let new = Deed::read(&std::sync::Arc::new(Entry::of(key.clone(), Default::default(), object)));
-    let (Some(old), Some(new)) = (view.get(key).and_then(Deed::read), new) else { return false };
+    let new = VolumeBinding::read(&std::sync::Arc::new(Entry::of(key.clone(), Default::default(), object)));
+    let (Some(old), Some(new)) = (view.get(key).and_then(VolumeBinding::read), new) else { return false };
     // An owner reference or a finalizer would tie the Lease to objects that are not the worker's.
     let before = old.entry.as_ref().map(|entry| entry.value()).unwrap_or_default();
     let links = ["ownerReferences", "finalizers", "deletionTimestamp"];

@@ -8,7 +8,7 @@ use skein_base::ids::Uid;
 use skein_base::time::{Mono, Now};
 use skein_object::time::KubeTime;
 use skein_object::{Key, kinds, write};
-use skein_state::storage::Deed;
+use skein_state::storage::VolumeBinding;
 use skein_state::store::class::NODE_LEASES;
 use skein_state::store::{Author, Change, Precondition, Store};
 
@@ -132,7 +132,7 @@ fn ensure(now: Now, ledger: &mut Ledger, key: &Key, mut object: Value) {
 fn renew_lease(now: Now, store: &mut Store, name: &str) {
     let node = store.snapshot().get(&Key::cluster(&kinds::NODE, name));
     // After `kubectl delete node` only the lease shows that the machine with a volume is alive.
-    if node.is_none() && Deed::of_node(store.snapshot(), name).next().is_none() {
+    if node.is_none() && VolumeBinding::of_node(store.snapshot(), name).next().is_none() {
         return;
     }
     let mut lease = json!({

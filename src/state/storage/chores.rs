@@ -6,7 +6,7 @@ use skein_base::ids::{Revision, Uid};
 
 use crate::store::{Change, Snapshot};
 
-use super::{Claim, Deed, Sort, VOLUME_PROTECTION, Volume, delete, items, snapshots, update};
+use super::{Claim, VolumeBinding, Sort, VOLUME_PROTECTION, Volume, delete, items, snapshots, update};
 
 /// The on-disk state of a volume on one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -36,15 +36,15 @@ pub struct LocalReplica {
 #[derive(Clone, Debug)]
 pub enum VolumeAction {
     /// Create the directory, then create the PersistentVolume with [`Volume::provisioned`].
-    Make(Deed, Claim),
+    Make(VolumeBinding, Claim),
     /// The volume is on this node: maintain its quota, snapshots and replicas.
-    Tend(Deed, Volume),
+    Tend(VolumeBinding, Volume),
     /// This node is the primary, but the data is missing.
-    Miss(Deed),
+    Miss(VolumeBinding),
     /// Once no container uses the volume, send a final sync to the given node, then call [`VolumeBinding::hand_over`].
-    Give(Deed, String),
+    Give(VolumeBinding, String),
     /// Become the primary with [`VolumeBinding::take_over`].
-    Take(Deed),
+    Take(VolumeBinding),
     /// A failover targets this node, but it has no complete replica: report that with
     /// [`replicas::missing`](super::replicas::missing).
     Decline,
@@ -55,7 +55,7 @@ pub enum VolumeAction {
     /// This generation ended without a final sync: once no container uses its directory, set it aside.
     SetAside(u32),
     /// Once no container uses the volume, delete its data and then the PersistentVolume, with [`erased`].
-    Erase(Deed, Volume),
+    Erase(VolumeBinding, Volume),
     /// Delete the replica, and the draft of a new volume.
     Discard,
 }
@@ -68,41 +68,41 @@ pub fn next(view: &Snapshot, me: &str, name: &str, held: &Held) -> Option<Volume
     if let Some(volume_action) = view.with_unsaved().and_then(|unsaved| reclaim_early(&unsaved, me, name, held)) {
         return Some(volume_action);
     }
-    let deed = Deed::of(view, name)?;
-    if let Some(&old) = held.tenures.first().filter(|tenure| **tenure < deed.tenure) {
-        let was_given = old + 1 == deed.tenure && deed.given_by.as_deref() == Some(me);
+    let binding = VolumeBinding::of(view, name)?;
+    if let Some(&old) = held.tenures.first().filter(|tenure| **tenure < binding.tenure) {
+        let was_given = old + 1 == binding.tenure && binding.given_by.as_deref() == Some(me);
         return Some(if was_given { VolumeAction::Demote(old) } else { VolumeAction::SetAside(old) });
     }
     // Data of this cluster is never ahead of the binding, but it may be ahead of the snapshot of a node that has just
     // restarted.
-    let may_be_stale = !held.may_be_foreign || deed.to.as_deref() == Some(me);
-    if let Some(&other) = held.tenures.iter().find(|it| !may_be_stale && (deed.home != me || **it != deed.tenure)) {
+    let may_be_stale = !held.may_be_foreign || binding.to.as_deref() == Some(me);
+    if let Some(&other) = held.tenures.iter().find(|it| !may_be_stale && (binding.home != me || **it != binding.tenure)) {
         return Some(VolumeAction::SetAside(other));
     }
     let replica = held.replica.filter(|replica| replica.is_whole);
-    if deed.home != me {
-        let is_asked = deed.forced && deed.to.as_deref() == Some(me);
-        let taken = replica.filter(|replica| is_asked || replica.is_restored).map(|_| VolumeAction::Take(deed));
+    if binding.home != me {
+        let is_asked = binding.forced && binding.to.as_deref() == Some(me);
+        let taken = replica.filter(|replica| is_asked || replica.is_restored).map(|_| VolumeAction::Take(binding));
         return taken.or(is_asked.then_some(VolumeAction::Decline));
     }
-    let claim = deed.claim.and_then(|uid| Claim::with(view, uid));
+    let claim = binding.claim.and_then(|uid| Claim::with(view, uid));
     let Some(volume) = Volume::named(view, name) else {
-        let waits = |claim: &Claim| deed.tenure == 0 && claim.volume_name().is_none() && !claim.entry.terminating;
-        return claim.filter(waits).map(|claim| VolumeAction::Make(deed, claim));
+        let waits = |claim: &Claim| binding.tenure == 0 && claim.volume_name().is_none() && !claim.entry.terminating;
+        return claim.filter(waits).map(|claim| VolumeAction::Make(binding, claim));
     };
-    if deed.claim.is_none() && volume.is_doomed(view) {
-        return Some(VolumeAction::Erase(deed, volume));
+    if binding.claim.is_none() && volume.is_doomed(view) {
+        return Some(VolumeAction::Erase(binding, volume));
     }
-    if deed.sort != Sort::Local {
+    if binding.sort != Sort::Local {
         return None;
     }
-    if !held.tenures.contains(&deed.tenure) {
-        return Some(if replica.is_some() { VolumeAction::Promote(deed.tenure) } else { VolumeAction::Miss(deed) });
+    if !held.tenures.contains(&binding.tenure) {
+        return Some(if replica.is_some() { VolumeAction::Promote(binding.tenure) } else { VolumeAction::Miss(binding) });
     }
     let is_idle = claim.is_some_and(|claim| claim.users(view).all(|(_, node)| node != me));
-    Some(match deed.to.clone().filter(|_| is_idle && !deed.forced) {
-        Some(to) => VolumeAction::Give(deed, to),
-        None => VolumeAction::Tend(deed, volume),
+    Some(match binding.to.clone().filter(|_| is_idle && !binding.forced) {
+        Some(to) => VolumeAction::Give(binding, to),
+        None => VolumeAction::Tend(binding, volume),
     })
 }
 
@@ -120,17 +120,17 @@ fn reclaim_early(view: &Snapshot, me: &str, name: &str, held: &Held) -> Option<V
     if is_garbage(view, name, held) {
         return Some(VolumeAction::Discard);
     }
-    let deed = Deed::of(view, name).filter(|deed| deed.home == me && deed.sort == Sort::Local)?;
+    let binding = VolumeBinding::of(view, name).filter(|binding| binding.home == me && binding.sort == Sort::Local)?;
     let volume = Volume::named(view, name).filter(|volume| volume.entry.phase.as_deref() == Some("Released"))?;
-    volume.is_doomed(view).then_some(VolumeAction::Erase(deed, volume))
+    volume.is_doomed(view).then_some(VolumeAction::Erase(binding, volume))
 }
 
 /// Returns the revisions of a volume's own objects. While they are unchanged, storage events concern other volumes.
 pub fn grounds(view: &Snapshot, name: &str) -> Vec<Revision> {
-    let deed = Deed::of(view, name);
-    let claim = deed.as_ref().and_then(|deed| Claim::with(view, deed.claim?));
+    let binding = VolumeBinding::of(view, name);
+    let claim = binding.as_ref().and_then(|binding| Claim::with(view, binding.claim?));
     let snapshots = claim.as_ref().map(|claim| snapshots::wanted(view, claim)).unwrap_or_default();
-    let own = [deed.and_then(|deed| deed.entry), claim.map(|c| c.entry), Volume::named(view, name).map(|v| v.entry)];
+    let own = [binding.and_then(|binding| binding.entry), claim.map(|c| c.entry), Volume::named(view, name).map(|v| v.entry)];
     own.into_iter().flatten().chain(snapshots).map(|entry| entry.revision).collect()
 }
 
@@ -149,7 +149,7 @@ pub fn erased(volume: &Volume) -> Option<Change> {
 /// # Errors
 /// Returns the reason for refusing.
 pub fn accepts(view: &Snapshot, name: &str, held: &Held, from: &str, tenure: u32) -> Result<(), &'static str> {
-    if Deed::of(view, name).is_none_or(|deed| deed.home != from || deed.tenure != tenure || deed.forced) {
+    if VolumeBinding::of(view, name).is_none_or(|binding| binding.home != from || binding.tenure != tenure || binding.forced) {
         return Err("it knows of a different primary for the volume");
     }
     if !held.tenures.is_empty() || held.replica.is_some_and(|replica| replica.is_restored) {

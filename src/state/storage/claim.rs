@@ -11,7 +11,7 @@ use skein_object::{Key, Quantity, Selector, kinds};
 use crate::store::{Entry, Snapshot};
 
 use super::class::{self, Class};
-use super::{Deed, Sort, Volume, bytes, items, snapshots, text};
+use super::{VolumeBinding, Sort, Volume, bytes, items, snapshots, text};
 
 /// The finalizer that keeps a claim while a pod uses it.
 pub const CLAIM_PROTECTION: &str = "kubernetes.io/pvc-protection";
@@ -147,7 +147,7 @@ impl Claim {
         let free = view.tied(&kinds::PERSISTENT_VOLUME, None, "");
         let free = free.filter(|volume| selector.as_ref().is_none_or(|selector| selector.matches(&volume.labels)));
         let all = view.tied(&kinds::PERSISTENT_VOLUME, None, &self.entry.key.name).chain(free).map(Volume::read);
-        let is_untaken = |volume: &Volume| Deed::of(view, volume.name()).is_none_or(|deed| deed.claim.is_none());
+        let is_untaken = |volume: &Volume| VolumeBinding::of(view, volume.name()).is_none_or(|binding| binding.claim.is_none());
         let mut all: Vec<_> = all.filter(|v| v.is_for(self) && self.mismatch(v).is_none() && is_untaken(v)).collect();
         all.sort_by_key(|volume| (!volume.is_reserved(), volume.size()));
         all
@@ -191,8 +191,8 @@ impl Claim {
             (Sort::Local, "VolumeSnapshot") if is_near => snapshots::source(view, namespace, name),
             (Sort::Local, "PersistentVolumeClaim") if is_near => Self::named(view, namespace, name).and_then(|other| {
                 let volume = other.volume(view)?;
-                let deed = Deed::of(view, volume.name()).filter(|deed| deed.sort == Sort::Local)?;
-                Some(Source { name: deed.volume, tenure: Some(deed.tenure), home: deed.home, size: volume.size() })
+                let binding = VolumeBinding::of(view, volume.name()).filter(|binding| binding.sort == Sort::Local)?;
+                Some(Source { name: binding.volume, tenure: Some(binding.tenure), home: binding.home, size: volume.size() })
             }),
             _ => return Err(format!("volumes of this class cannot be populated from {kind} {name:?}")),
         };

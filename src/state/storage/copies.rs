@@ -14,7 +14,7 @@ use skein_object::time::KubeTime;
 use crate::store::{Change, Entry, Snapshot, WatchEvent};
 
 use super::disk::{self, Disk};
-use super::{Claim, Deed, items, report, text};
+use super::{Claim, VolumeBinding, items, report, text};
 
 /// The start of the message of a sync that failed because the pod could not be frozen, which is no fault of the replica.
 pub const FREEZE_FAILED: &str = "failed to freeze the pod";
@@ -61,12 +61,12 @@ pub fn told(claim: &Value) -> Vec<ReplicaStatus> {
 
 /// Returns the nodes that should hold a replica: current holders first, then new ones. Volumes with the same namespace
 /// and primary prefer the same nodes, so that a pod with several finds them together.
-pub fn wanted(view: &Snapshot, claim: &Claim, deed: &Deed, now: Wall) -> Vec<String> {
-    let (wish, home) = (claim.wish(view), deed.home.as_str());
+pub fn wanted(view: &Snapshot, claim: &Claim, binding: &VolumeBinding, now: Wall) -> Vec<String> {
+    let (wish, home) = (claim.wish(view), binding.home.as_str());
     let suits = |disk: &Disk| disk.name() != home && wish.on.matches(&disk.entry.labels);
     let mut have = Vec::from_iter(known(claim).into_iter().map(|replica| replica.node));
     // The previous primary has a replica too, even if it has not reported it yet.
-    have.extend(deed.given_by.clone().filter(|former| !have.contains(former)));
+    have.extend(binding.given_by.clone().filter(|former| !have.contains(former)));
     let have = have.iter().filter_map(|node| Disk::of(view, node));
     let have = have.filter(|disk| suits(disk) && disk.lost_since().is_none_or(|since| now < since + PATIENCE));
     let mut have: Vec<Disk> = have.collect();

@@ -48,7 +48,7 @@ impl Sort {
 
 /// The quorum-decided state of one volume.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Deed {
+pub struct VolumeBinding {
     /// The volume's name. The PersistentVolume may not exist yet.
     pub volume: String,
     /// The kind of volume.
@@ -70,7 +70,7 @@ pub struct Deed {
     pub entry: Option<Arc<Entry>>,
 }
 
-impl Deed {
+impl VolumeBinding {
     /// Creates a binding in generation 0.
     pub fn new(volume: &str, sort: Sort, claim: Option<Uid>, home: &str) -> Self {
         let (volume, home) = (volume.to_owned(), home.to_owned());

@@ -13,7 +13,7 @@ use skein_object::{Key, Quantity, kinds};
 use crate::store::class::NODE_LEASES;
 use crate::store::{Change, Entry, RETURNING, Snapshot, UNREACHABLE};
 
-use super::{Claim, Deed, Sort, Volume, update};
+use super::{Claim, VolumeBinding, Sort, Volume, update};
 
 /// The Node annotation that holds the size of its volume disk. A node without it hosts no volumes.
 pub const CAPACITY: &str = "skein.dev/volume-capacity";
@@ -149,11 +149,11 @@ pub fn capacity(node: &Node) -> i64 {
 
 /// Returns the bytes of a node's capacity that are not allocated to volumes.
 pub fn free(view: &Snapshot, node: &Node) -> i64 {
-    let deeds = Deed::of_node(view, node.metadata.name.as_deref().unwrap_or_default());
-    let sizes = deeds.filter(|deed| deed.sort == Sort::Local).filter_map(|deed| {
-        Volume::named(view, &deed.volume)
+    let bindings = VolumeBinding::of_node(view, node.metadata.name.as_deref().unwrap_or_default());
+    let sizes = bindings.filter(|binding| binding.sort == Sort::Local).filter_map(|binding| {
+        Volume::named(view, &binding.volume)
             .map(|volume| volume.size())
-            .or_else(|| Some(Claim::with(view, deed.claim?)?.size()))
+            .or_else(|| Some(Claim::with(view, binding.claim?)?.size()))
     });
     sizes.fold(capacity(node), i64::saturating_sub)
 }

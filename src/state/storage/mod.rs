@@ -35,7 +35,7 @@ use skein_object::{Key, Kind, Quantity, Selector, kinds};
 use crate::store::{Change, DeleteOptions, Entry, Precondition, Snapshot, WatchEvent};
 
 pub use claim::{CLAIM_PROTECTION, Claim, PROMOTE, Source};
-pub use deed::{Deed, HOME, Sort};
+pub use deed::{VolumeBinding, HOME, Sort};
 pub use volume::{VOLUME_PROTECTION, Volume};
 
 /// Adds the protection finalizer to a claim or volume, and the default class to a claim without one.
@@ -69,7 +69,7 @@ pub fn concerns(event: &WatchEvent) -> bool {
     *kind == kinds::PERSISTENT_VOLUME
         || *kind == kinds::PERSISTENT_VOLUME_CLAIM && !copies::is_routine(event)
         || [kinds::STORAGE_CLASS.group, snapshots::GROUP].contains(&kind.group)
-        || Deed::is_at(event.key())
+        || VolumeBinding::is_at(event.key())
 }
 
 /// Returns a change that replaces `entry` with `object`, on condition that `entry` is unchanged.

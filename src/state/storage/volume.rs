@@ -13,7 +13,7 @@ use skein_object::{Key, fit, kinds};
 use crate::store::{Change, Entry, Snapshot};
 
 use super::class::{self, Class};
-use super::{Claim, Deed, HOME, Sort, bytes, create, is_deleted, text};
+use super::{Claim, VolumeBinding, HOME, Sort, bytes, create, is_deleted, text};
 
 /// The finalizer that keeps a volume while it is bound and, if its data is to be deleted, until that is done.
 pub const VOLUME_PROTECTION: &str = "kubernetes.io/pv-protection";
@@ -103,21 +103,21 @@ impl Volume {
     }
 
     /// Reconstructs the binding from the volume's metadata. Backups contain no Leases, and users can delete them.
-    pub fn shown_deed(&self) -> Option<Deed> {
+    pub fn recorded_binding(&self) -> Option<VolumeBinding> {
         let tenure = text(&self.object["metadata"]["annotations"][TENURE]).parse().ok()?;
-        Some(Deed { tenure, ..Deed::new(self.name(), Sort::Local, None, self.entry.labels.get(HOME)?) })
+        Some(VolumeBinding { tenure, ..VolumeBinding::new(self.name(), Sort::Local, None, self.entry.labels.get(HOME)?) })
     }
 
     /// Records a binding's primary and generation in a local volume's metadata and node affinity.
-    pub fn show(object: &mut Value, deed: &Deed) {
-        object["metadata"]["labels"][HOME] = deed.home.clone().into();
-        object["metadata"]["annotations"][TENURE] = deed.tenure.to_string().into();
-        let node = json!({"key": "kubernetes.io/hostname", "operator": "In", "values": [deed.home]});
+    pub fn show(object: &mut Value, binding: &VolumeBinding) {
+        object["metadata"]["labels"][HOME] = binding.home.clone().into();
+        object["metadata"]["annotations"][TENURE] = binding.tenure.to_string().into();
+        let node = json!({"key": "kubernetes.io/hostname", "operator": "In", "values": [binding.home]});
         object["spec"]["nodeAffinity"] = json!({"required": {"nodeSelectorTerms": [{"matchExpressions": [node]}]}});
     }
 
     /// Returns the change that creates the PersistentVolume, once a node has created the directory for a claim.
-    pub fn made(deed: &Deed, claim: &Claim, Class(class): &Class) -> Change {
+    pub fn made(binding: &VolumeBinding, claim: &Claim, Class(class): &Class) -> Change {
         let asked = &claim.object["spec"];
         let mut object = json!({
             "metadata": {"annotations": {PROVISIONED_BY: class["provisioner"]}, "finalizers": [VOLUME_PROTECTION]},
@@ -127,19 +127,19 @@ impl Volume {
                 "storageClassName": claim.class_name(), "volumeMode": "Filesystem",
             },
         });
-        if deed.sort == Sort::Local {
-            object["spec"]["csi"] = json!({"driver": LOCAL, "volumeHandle": deed.volume});
+        if binding.sort == Sort::Local {
+            object["spec"]["csi"] = json!({"driver": LOCAL, "volumeHandle": binding.volume});
             if let Some(parameters) = class.get("parameters") {
                 object["spec"]["csi"]["volumeAttributes"] = parameters.clone();
             }
-            Self::show(&mut object, deed);
+            Self::show(&mut object, binding);
         } else {
-            let path = format!("{}/{}", text(&class["parameters"]["path"]).trim_end_matches('/'), deed.volume);
+            let path = format!("{}/{}", text(&class["parameters"]["path"]).trim_end_matches('/'), binding.volume);
             object["spec"]["nfs"] = json!({"server": class["parameters"]["server"], "path": path});
             if let Some(options) = class.get("mountOptions") {
                 object["spec"]["mountOptions"] = options.clone();
             }
         }
-        create(Key::cluster(&kinds::PERSISTENT_VOLUME, &deed.volume), object)
+        create(Key::cluster(&kinds::PERSISTENT_VOLUME, &binding.volume), object)
     }
 }

@@ -16,7 +16,7 @@ use skein_kubelet::lasting;
 use skein_object::{Key, kinds};
 use skein_state::storage::chores::Held;
 use skein_state::storage::damage::Cause;
-use skein_state::storage::{self, Deed, PROMOTE, class, disk};
+use skein_state::storage::{self, VolumeBinding, PROMOTE, class, disk};
 use skein_state::store::{Change, Entry, Precondition, Snapshot, UNREACHABLE};
 
 use crate::volumes::shelves::{self, NODES, Task};
@@ -26,7 +26,7 @@ pub const CLASS: usize = 3;
 pub const CLAIM: usize = 4;
 pub const POD: usize = 5;
 pub const VOLUME: usize = 6;
-pub const DEED: usize = 7;
+pub const BINDING: usize = 7;
 
 /// The id of an interned object text.
 pub type Text = u32;
@@ -125,7 +125,7 @@ pub struct Answers {
     starts: BTreeMap<(Sight, usize), Option<u32>>,
     rounds: BTreeMap<(Sight, Holding, usize, u32), bool>,
     words: BTreeMap<Text, Text>,
-    deeds: BTreeMap<Text, Deed>,
+    bindings: BTreeMap<Text, VolumeBinding>,
 }
 
 impl Answers {
@@ -134,8 +134,8 @@ impl Answers {
             (NODES.map(|node| Key::cluster(&kinds::NODE, node)), format!("pvc-{}", Texts::uid(CLAIM)));
         let (claim, pod) =
             (Key::new(&kinds::PERSISTENT_VOLUME_CLAIM, "default", "data"), Key::new(&kinds::POD, "default", "db"));
-        let (class, deed) = (Key::cluster(&kinds::STORAGE_CLASS, "local"), Deed::key(&volume));
-        let keys = [n1, n2, n3, class, claim, pod, Key::cluster(&kinds::PERSISTENT_VOLUME, volume), deed];
+        let (class, binding) = (Key::cluster(&kinds::STORAGE_CLASS, "local"), VolumeBinding::key(&volume));
+        let keys = [n1, n2, n3, class, claim, pod, Key::cluster(&kinds::PERSISTENT_VOLUME, volume), binding];
         let mut texts = Texts { keys, entries: Vec::new(), numbers: BTreeMap::new() };
         let nodes = [0, 1, 2].map(|place| {
             [json!([]), json!([{"key": UNREACHABLE, "effect": "NoSchedule"}])].map(|taints| {
@@ -155,8 +155,8 @@ impl Answers {
             texts
                 .made(CLAIM, json!({"metadata": {"annotations": {"skein.dev/copies": "2"}}, "spec": {}, "status": {}})),
         );
-        let (plans, tasks, starts, rounds, words, deeds) = Default::default();
-        Self { texts, is_narrow, first, nodes, pods, plans, tasks, starts, rounds, words, deeds }
+        let (plans, tasks, starts, rounds, words, bindings) = Default::default();
+        Self { texts, is_narrow, first, nodes, pods, plans, tasks, starts, rounds, words, bindings }
     }
 
     /// Returns the number of cached results of each kind.
@@ -174,8 +174,8 @@ impl Answers {
     pub fn plan(&mut self, sight: Sight) -> Vec<Write> {
         let now = Now { mono: Mono::default(), wall: Wall(0) };
         // Once the volume exists, the claim controller has no more choices to make.
-        let of_claim = if sight[VOLUME].is_some() && sight[DEED].is_some() {
-            self.without(sight, &[0, 1, 2, POD, DEED])
+        let of_claim = if sight[VOLUME].is_some() && sight[BINDING].is_some() {
+            self.without(sight, &[0, 1, 2, POD, BINDING])
         } else {
             sight
         };
@@ -213,7 +213,7 @@ impl Answers {
             let view = self.texts.view(&sight);
             let pod = view.on_node(NODES[host]).next()?.typed().expect("it is a pod");
             lasting::find(&view, NODES[host], &pod).ok()?;
-            Some(Deed::of(&view, &self.texts.keys[VOLUME].name).expect("it has one").tenure)
+            Some(VolumeBinding::of(&view, &self.texts.keys[VOLUME].name).expect("it has one").tenure)
         })
     }
 
@@ -226,8 +226,8 @@ impl Answers {
         })
     }
 
-    pub fn deed(&mut self, text: Text) -> &Deed {
-        self.deeds.entry(text).or_insert_with(|| Deed::read(&self.texts.entries[text as usize]).expect("it is a deed"))
+    pub fn binding(&mut self, text: Text) -> &VolumeBinding {
+        self.bindings.entry(text).or_insert_with(|| VolumeBinding::read(&self.texts.entries[text as usize]).expect("it is a deed"))
     }
 }
 

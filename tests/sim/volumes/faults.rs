@@ -6,7 +6,7 @@ use serde_json::json;
 
 use skein_object::{Key, kinds};
 use skein_state::storage::chores::{self, VolumeAction};
-use skein_state::storage::{Claim, Deed, PROMOTE, damage};
+use skein_state::storage::{Claim, VolumeBinding, PROMOTE, damage};
 use skein_state::store::{Change, DeleteOptions};
 
 use crate::stories::{ask, make, pass};
@@ -237,7 +237,7 @@ fn a_move_that_fails_is_redirected_or_undone_by_uncordon() {
 fn a_node_whose_log_is_full_erases_a_deleted_volume_unless_it_is_retained() {
     for policy in ["Delete", "Retain"] {
         let (mut story, user) = Story::with_home(1, "run");
-        let volume = Deed::of_node(&story.world.hosts[user].view, NODES[1]).next().expect("it has one").volume;
+        let volume = VolumeBinding::of_node(&story.world.hosts[user].view, NODES[1]).next().expect("it has one").volume;
         story.world.fill_disk(1, true).expect("invariants hold");
         let patch = json!({"spec": {"persistentVolumeReclaimPolicy": policy}});
         story.edit(user, &Key::cluster(&kinds::PERSISTENT_VOLUME, &volume), &patch);

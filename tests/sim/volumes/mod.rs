@@ -18,7 +18,7 @@ use skein_node::Input;
 use skein_object::{Key, kinds};
 use skein_state::storage::damage::Cause;
 use skein_state::storage::disk::Disk;
-use skein_state::storage::{self, Deed, PROMOTE};
+use skein_state::storage::{self, VolumeBinding, PROMOTE};
 
 use crate::seeds::number;
 use crate::stories::{ask, make, world};
@@ -86,8 +86,8 @@ impl Story {
         let (view, me) = (&self.world.hosts[host].view, NODES[host]);
         let disk = Disk::of(view, me)?;
         let fault = self.shelves.fault(host).or(disk.runtime_failure().map(|_| Cause::Runtime));
-        let own = Deed::of_node(view, me).filter(|deed| deed.home == me && fault.is_some());
-        let damaged: BTreeSet<String> = own.map(|deed| deed.volume).collect();
+        let own = VolumeBinding::of_node(view, me).filter(|binding| binding.home == me && fault.is_some());
+        let damaged: BTreeSet<String> = own.map(|binding| binding.volume).collect();
         if damaged.is_empty() == disk.damaged_volumes().is_some() {
             self.world.give(host, Input::DamagedVolumes(damaged)).expect("invariants hold");
         }

@@ -9,14 +9,14 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use crate::seeds::{number, planted_bugs_are_caught};
-use crate::volumes::answers::{Answers, CLAIM, DEED, Needs, POD, Sight, Text, Write};
+use crate::volumes::answers::{Answers, CLAIM, BINDING, Needs, POD, Sight, Text, Write};
 use crate::volumes::shelves::{DiskState, Shelves};
 
 const STEPS: usize = 150;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Bug {
-    DeedsMerge,
+    BindingsMerge,
     NobodyWaitsForContainers,
 }
 
@@ -58,7 +58,7 @@ impl<'a> Run<'a> {
     }
 
     fn apply(&mut self, Write { place, text, needs }: Write, seen: Option<Version>) {
-        let (old, merges) = (self.truth[place], place == DEED && self.bug == Some(Bug::DeedsMerge));
+        let (old, merges) = (self.truth[place], place == BINDING && self.bug == Some(Bug::BindingsMerge));
         let counts = match needs {
             Needs::Absent => old.is_none() || merges,
             Needs::Unchanged => old.is_some() && (old == seen || merges),
@@ -74,9 +74,9 @@ impl<'a> Run<'a> {
         self.revision += 1;
         let (revision, born) = (self.revision, self.truth[place].map_or(self.revision, |old| old.born));
         self.truth[place] = text.map(|text| Version { text, revision, born });
-        let deed = text.filter(|_| place == DEED).map(|text| self.answers.deed(text));
-        if let Some(deed) = deed.filter(|deed| deed.given_by.is_none()) {
-            self.promoted = deed.tenure;
+        let binding = text.filter(|_| place == BINDING).map(|text| self.answers.binding(text));
+        if let Some(binding) = binding.filter(|binding| binding.given_by.is_none()) {
+            self.promoted = binding.tenure;
         }
     }
 
@@ -99,8 +99,8 @@ impl<'a> Run<'a> {
 
     fn keep(&mut self, host: usize, other: usize) -> Result<(), String> {
         let Self { answers, views, shelves, .. } = self;
-        let hasty = views[host][DEED].filter(|_| self.bug == Some(Bug::NobodyWaitsForContainers));
-        let hasty = hasty.map(|deed| answers.deed(deed.text).tenure);
+        let hasty = views[host][BINDING].filter(|_| self.bug == Some(Bug::NobodyWaitsForContainers));
+        let hasty = hasty.map(|binding| answers.binding(binding.text).tenure);
         let runs = self.running[host].is_some_and(|(_, tenure)| hasty != Some(tenure));
         let task = answers.task(sight(&views[host]), host, &shelves.held(host), shelves.fault(host));
         let asked = shelves.work(task, host, Some(other), runs, |to, held, tenure| {
@@ -142,7 +142,7 @@ fn run_on_disks(answers: &mut Answers, seed: u64, bug: Option<Bug>, disks_fail: 
             let claim = run.truth[CLAIM].map(|claim| run.answers.with_word(claim.text));
             run.put(CLAIM, claim);
         }
-        for heard in [0..DEED, DEED..DEED + 1].into_iter().filter(|_| random.random_bool(0.7)) {
+        for heard in [0..BINDING, BINDING..BINDING + 1].into_iter().filter(|_| random.random_bool(0.7)) {
             run.views[host][heard.clone()].copy_from_slice(&run.truth[heard]);
         }
         if random.random_bool(0.4) {
@@ -183,7 +183,7 @@ fn a_volume_never_has_two_writers() {
     let mut answers = Answers::new(true);
     all_keep_the_volume(&mut answers, number("SKEIN_SEEDS").unwrap_or(100));
     nothing_that_is_left_out_is_read(&mut answers, 20);
-    let planted = [(Bug::DeedsMerge, "two primaries"), (Bug::NobodyWaitsForContainers, "writes of generation")];
+    let planted = [(Bug::BindingsMerge, "two primaries"), (Bug::NobodyWaitsForContainers, "writes of generation")];
     planted_bugs_are_caught(&planted, |seed, bug| run(&mut answers, seed, Some(bug)).map(drop));
 }
 

@@ -66,22 +66,22 @@ impl<C> Task<C> {
         let behind = |node: &str| copies::behind(&claim, node, copies::BEHIND, "its disk takes nothing", Wall(0));
         match volume_action {
             None => Self::Rest,
-            Some(VolumeAction::Make(deed, claim)) => {
-                Self::Make(claim.class(view).map(|class| keep(Volume::made(&deed, &claim, &class))))
+            Some(VolumeAction::Make(binding, claim)) => {
+                Self::Make(claim.class(view).map(|class| keep(Volume::made(&binding, &claim, &class))))
             }
-            Some(VolumeAction::Tend(deed, _)) => Self::Tend {
-                tenure: deed.tenure,
+            Some(VolumeAction::Tend(binding, _)) => Self::Tend {
+                tenure: binding.tenure,
                 dropped: copies::dropped(&claim, me).map(&mut keep),
                 copied: NODES
                     .map(|node| (node != me).then(|| copies::copied(&claim, node, Wall(0), ""))?.map(&mut keep)),
                 behind: NODES.map(|node| (node != me).then(|| behind(node))?.map(&mut keep)),
             },
-            Some(VolumeAction::Give(deed, to)) => {
+            Some(VolumeAction::Give(binding, to)) => {
                 let (given, to) =
-                    (keep(deed.give(&to)), NODES.iter().position(|node| *node == to).expect("it is a node"));
-                Self::Give { tenure: deed.tenure, to, given, behind: behind(NODES[to]).map(keep) }
+                    (keep(binding.give(&to)), NODES.iter().position(|node| *node == to).expect("it is a node"));
+                Self::Give { tenure: binding.tenure, to, given, behind: behind(NODES[to]).map(keep) }
             }
-            Some(VolumeAction::Take(deed)) => Self::Ask(keep(deed.take(me))),
+            Some(VolumeAction::Take(binding)) => Self::Ask(keep(binding.take(me))),
             Some(VolumeAction::Decline) => copies::missing(&claim, me, Wall(0)).map(keep).map_or(Self::Rest, Self::Ask),
             Some(VolumeAction::Promote(tenure)) => Self::Promote(tenure),
             Some(VolumeAction::Demote(tenure)) => Self::Demote(tenure),

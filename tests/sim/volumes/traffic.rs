@@ -105,7 +105,7 @@ impl Run {
     /// Returns the generation that `agent volume promote` would report on a host.
     fn reported(&self, host: usize) -> Option<u32> {
         let volume = self.world.hosts[host].view.list(&kinds::PERSISTENT_VOLUME, None).next()?;
-        Some(Volume::read(volume).shown_deed()?.tenure)
+        Some(Volume::read(volume).recorded_binding()?.tenure)
     }
 
     /// Writes on every connection that was ever opened.

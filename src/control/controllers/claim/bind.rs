@@ -6,7 +6,7 @@ use skein_object::NoteType::{Normal, Warning};
 use skein_object::Quantity;
 use skein_state::storage::class::Class;
 use skein_state::storage::disk::{self, Disk};
-use skein_state::storage::{self, Claim, Deed, Sort, Volume, text};
+use skein_state::storage::{self, Claim, VolumeBinding, Sort, Volume, text};
 use skein_state::store::Snapshot;
 
 use super::super::volumes::{doing, telling};
@@ -22,8 +22,8 @@ pub fn next(view: &Snapshot, claim: &Claim) -> Plan {
     if let Some(name) = claim.volume_name() {
         return named(view, claim, name);
     }
-    if let Some(deed) = Deed::of_claim(view, claim.entry.uid) {
-        let volume = Volume::named(view, &deed.volume).filter(|volume| volume.is_for(claim));
+    if let Some(binding) = VolumeBinding::of_claim(view, claim.entry.uid) {
+        let volume = Volume::named(view, &binding.volume).filter(|volume| volume.is_for(claim));
         return volume.map(|volume| bind(view, claim, &volume)).unwrap_or_default();
     }
     let class = claim.class(view);
@@ -52,7 +52,7 @@ pub fn next(view: &Snapshot, claim: &Claim) -> Plan {
         None => Err("the class has no provisioner, and none of its volumes matches".into()),
         Some(Sort::Foreign) => Ok(ask_driver(claim, &class, node.as_ref())),
         Some(sort) => choose_home(view, claim, &class, sort, node).map(|home| match home.filter(|_| !waits) {
-            Some(home) => decide(claim, &Deed::new(&format!("pvc-{}", claim.entry.uid), sort, None, &home)),
+            Some(home) => decide(claim, &VolumeBinding::new(&format!("pvc-{}", claim.entry.uid), sort, None, &home)),
             None => waiting(claim),
         }),
     };
@@ -68,7 +68,7 @@ fn waiting(claim: &Claim) -> Plan {
 
 /// Binds a claim to the volume in its `spec.volumeName`.
 fn named(view: &Snapshot, claim: &Claim, name: &str) -> Plan {
-    let is_taken = Deed::of(view, name).and_then(|deed| deed.claim).is_some_and(|uid| uid != claim.entry.uid);
+    let is_taken = VolumeBinding::of(view, name).and_then(|binding| binding.claim).is_some_and(|uid| uid != claim.entry.uid);
     let (reason, message) = match Volume::named(view, name) {
         Some(volume) if volume.is_for(claim) && !is_taken => match claim.mismatch(&volume) {
             None => return bind(view, claim, &volume),
@@ -91,8 +91,8 @@ fn lost(claim: &Claim) -> Plan {
 }
 
 fn bind(view: &Snapshot, claim: &Claim, volume: &Volume) -> Plan {
-    match Deed::of(view, volume.name()) {
-        Some(deed) if deed.claim == Some(claim.entry.uid) => {
+    match VolumeBinding::of(view, volume.name()) {
+        Some(binding) if binding.claim == Some(claim.entry.uid) => {
             let mut object = volume.object.clone();
             object["spec"]["claimRef"] = claim.reference();
             if !volume.is_reserved() {
@@ -100,16 +100,16 @@ fn bind(view: &Snapshot, claim: &Claim, volume: &Volume) -> Plan {
             }
             doing([edit::update(&volume.entry, object)])
         }
-        Some(deed) => decide(claim, &deed),
-        None if volume.sort() == Sort::Foreign => decide(claim, &Deed::new(volume.name(), Sort::Foreign, None, "")),
+        Some(binding) => decide(claim, &binding),
+        None if volume.sort() == Sort::Foreign => decide(claim, &VolumeBinding::new(volume.name(), Sort::Foreign, None, "")),
         // A volume binding that names the primary node is about to be written.
         None => Plan::default(),
     }
 }
 
 /// Writes the volume binding with `claim` as its claim.
-fn decide(claim: &Claim, deed: &Deed) -> Plan {
-    doing([Deed { claim: Some(claim.entry.uid), ..deed.clone() }.write()])
+fn decide(claim: &Claim, binding: &VolumeBinding) -> Plan {
+    doing([VolumeBinding { claim: Some(claim.entry.uid), ..binding.clone() }.write()])
 }
 
 /// Chooses the primary node, which creates the directory: the node of the data source, else the pod's node, else the

@@ -6,7 +6,7 @@ use skein_base::time::Now;
 use skein_object::NoteType::{Normal, Warning};
 use skein_object::{Key, Quantity, kinds};
 use skein_state::storage::disk::{self, Disk};
-use skein_state::storage::{self, CLAIM_PROTECTION, Claim, Deed, Sort, Volume};
+use skein_state::storage::{self, CLAIM_PROTECTION, Claim, VolumeBinding, Sort, Volume};
 use skein_state::store::{Entry, Snapshot};
 
 use super::volumes::{doing, telling};
@@ -50,7 +50,7 @@ pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {
 /// without a class takes precedence: it was created for such a claim and may hold its data.
 fn may_get_default_class(view: &Snapshot, claim: &Claim) -> bool {
     storage::class::named_by(&claim.object).is_none()
-        && Deed::of_claim(view, claim.entry.uid).is_none()
+        && VolumeBinding::of_claim(view, claim.entry.uid).is_none()
         && claim.candidates(view).is_empty()
 }
 
@@ -77,7 +77,7 @@ fn bound(view: &Snapshot, claim: &Claim, volume: &Volume) -> Plan {
 fn grow(view: &Snapshot, claim: &Claim, volume: &Volume) -> Plan {
     let asked = &claim.object["spec"]["resources"]["requests"]["storage"];
     if volume.sort() == Sort::Local {
-        let Some(home) = Deed::of(view, volume.name()).and_then(|deed| Disk::of(view, &deed.home)) else {
+        let Some(home) = VolumeBinding::of(view, volume.name()).and_then(|binding| Disk::of(view, &binding.home)) else {
             return Plan::default();
         };
         let most = disk::free(view, &home.node).max(0).saturating_add(volume.size());

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use skein_object::time::KubeTime;
 use skein_object::{Key, kinds};
 use skein_state::storage::chores::{self, VolumeAction, Held};
-use skein_state::storage::{self, Claim, Deed, PROMOTE, Volume, copies, disk};
+use skein_state::storage::{self, Claim, VolumeBinding, PROMOTE, Volume, copies, disk};
 use skein_state::store::Propagation::Background;
 use skein_state::store::{UNREACHABLE, WatchEvent};
 
@@ -83,11 +83,11 @@ fn with_local() -> (Cluster, Key, String) {
 fn with_made(mut c: Cluster, class: &str) -> (Cluster, Key, String) {
     let key = claim(&mut c, "data", "1Gi", json!({"storageClassName": class}));
     pod(&mut c, "db", "n1");
-    let name = Deed::of_node(&c.view, "n1").next().unwrap().volume;
-    let Some(VolumeAction::Make(deed, claim)) = chores::next(&c.view, "n1", &name, &Held::default()) else {
+    let name = VolumeBinding::of_node(&c.view, "n1").next().unwrap().volume;
+    let Some(VolumeAction::Make(binding, claim)) = chores::next(&c.view, "n1", &name, &Held::default()) else {
         panic!("n1 should provision the volume")
     };
-    c.apply(Volume::made(&deed, &claim, &claim.class(&c.view).unwrap())).unwrap();
+    c.apply(Volume::made(&binding, &claim, &claim.class(&c.view).unwrap())).unwrap();
     c.settle();
     assert_eq!(phase(&c, &key), "Bound");
     (c, key, name)
@@ -193,7 +193,7 @@ fn what_is_in_use_stays_and_a_retained_volume_is_had_again_by_hand() {
     assert_eq!([phase(&c, &key), phase(&c, &volume)], ["Bound"; 2]);
     c.delete(&key, Background);
     c.settle();
-    assert!(!c.exists(&volume) && Deed::count(&c.view) == 0);
+    assert!(!c.exists(&volume) && VolumeBinding::count(&c.view) == 0);
 }
 
 #[test]
@@ -218,9 +218,9 @@ fn a_local_volume_grows_within_its_disk_and_gets_its_deed_back() {
         assert_eq!(c.value(&key)["status"]["capacity"]["storage"], "4Gi");
     }
     assert_eq!(c.messages("VolumeResizeFailed")[0], "node n1 has room for 10Gi, but 11Gi was requested");
-    let read = |c: &Cluster| Deed { entry: None, ..Deed::of(&c.view, &name).unwrap() };
+    let read = |c: &Cluster| VolumeBinding { entry: None, ..VolumeBinding::of(&c.view, &name).unwrap() };
     let before = read(&c);
-    c.delete(&Deed::key(&name), Background);
+    c.delete(&VolumeBinding::key(&name), Background);
     c.settle();
     assert_eq!(read(&c), before);
 }
@@ -230,12 +230,12 @@ fn only_a_leader_that_has_heard_of_everything_takes_a_missing_node_for_deleted()
     let mut c = with_disks();
     claim(&mut c, "data", "1Gi", json!({"storageClassName": "local"}));
     pod(&mut c, "db", "n1");
-    let deed = Deed::of_node(&c.view, "n1").next().unwrap();
+    let binding = VolumeBinding::of_node(&c.view, "n1").next().unwrap();
     let mut view = c.view.clone();
     view.show(&Key::cluster(&kinds::NODE, "n1"), None, view.revision().next());
-    for (is_complete, changes) in [(false, None), (true, deed.end())] {
+    for (is_complete, changes) in [(false, None), (true, binding.end())] {
         view.set_complete(is_complete);
-        let plan = reconcile(Controller::Volume, &view, &Deed::key(&deed.volume), c.now);
+        let plan = reconcile(Controller::Volume, &view, &VolumeBinding::key(&binding.volume), c.now);
         assert_eq!(plan.changes, Vec::from_iter(changes));
     }
 }
@@ -250,12 +250,12 @@ fn a_copy_is_promoted_only_when_its_time_has_come_and_no_old_word_counts() {
     let lost = json!([{"key": UNREACHABLE, "effect": "NoExecute", "timeAdded": c.now.wall.to_string()}]);
     c.edit(&Key::cluster(&kinds::NODE, "n1"), |node| node["spec"]["taints"] = lost);
     c.wait(9);
-    assert_eq!(Deed::of(&c.view, &name).unwrap().to, None);
+    assert_eq!(VolumeBinding::of(&c.view, &name).unwrap().to, None);
     assert!(c.messages("VolumeUnavailable")[0].contains("Node n2 has a copy of 2025-11-23T12:13:20Z"));
     c.wait(1);
-    let deed = Deed::of(&c.view, &name).unwrap();
-    assert_eq!((deed.to.as_deref(), deed.forced, c.pod_names().len()), (Some("n2"), true, 1));
-    c.apply(deed.take("n2")).unwrap();
+    let binding = VolumeBinding::of(&c.view, &name).unwrap();
+    assert_eq!((binding.to.as_deref(), binding.forced, c.pod_names().len()), (Some("n2"), true, 1));
+    c.apply(binding.take("n2")).unwrap();
     c.settle();
     assert!(c.pod_names().is_empty());
 }
@@ -346,7 +346,7 @@ fn copies_outlive_the_class_that_asked_for_them() {
     tell_of_round(&mut c, "n2");
     c.delete(&class, Background);
     c.settle();
-    let wanted = copies::wanted(&c.view, &data(&c), &Deed::of(&c.view, &name).unwrap(), c.now.wall);
+    let wanted = copies::wanted(&c.view, &data(&c), &VolumeBinding::of(&c.view, &name).unwrap(), c.now.wall);
     assert_eq!(wanted, ["n2"]);
     assert!(copies::surplus(&c.view, &data(&c), "n1", &wanted).is_empty());
 }
@@ -365,7 +365,7 @@ fn a_copy_that_its_node_does_not_find_makes_way_for_an_older_one() {
     assert!(matches!(chores::next(&c.view, "n2", &name, &Held::default()), Some(VolumeAction::Decline)));
     c.apply(copies::missing(&data(&c), "n2", c.now.wall).unwrap()).unwrap();
     c.settle();
-    assert_eq!(Deed::of(&c.view, &name).unwrap().to.as_deref(), Some("n3"));
+    assert_eq!(VolumeBinding::of(&c.view, &name).unwrap().to.as_deref(), Some("n3"));
 }
 
 #[test]
@@ -426,7 +426,7 @@ fn a_released_volume_goes_once_its_node_has_left_the_cluster() {
     c.wait(39);
     assert_eq!(phase(&c, &volume), "Released", "the machine may be alive, and would delete the data");
     c.wait(1);
-    assert!(!c.exists(&volume) && Deed::of(&c.view, &name).is_none());
+    assert!(!c.exists(&volume) && VolumeBinding::of(&c.view, &name).is_none());
     assert!(c.messages("VolumeAbandoned")[0].starts_with("Node n1 has left the cluster"));
 }
 
@@ -440,7 +440,7 @@ fn data_of_another_cluster_is_set_aside_but_not_what_a_stale_view_does_not_know(
     assert!(aside(&c, "n2", 0, true) && aside(&c, "n2", 1, true) && aside(&c, "n1", 2, true));
     assert!(!aside(&c, "n2", 1, false), "its view is behind its disk");
     assert!(!aside(&c, "n1", 0, true), "after a restore without volumes this is the volume");
-    c.apply(Deed { to: Some("n2".into()), ..Deed::of(&c.view, &name).unwrap() }.write()).unwrap();
+    c.apply(VolumeBinding { to: Some("n2".into()), ..VolumeBinding::of(&c.view, &name).unwrap() }.write()).unwrap();
     assert!(!aside(&c, "n2", 1, true), "an earlier build may just have taken it");
 }
 

@@ -11,7 +11,7 @@ use skein_object::NoteType::Warning;
 use skein_state::storage::copies::{self, ReplicaStatus};
 use skein_state::storage::damage::{self, Cause};
 use skein_state::storage::disk::{self, Disk};
-use skein_state::storage::{Claim, Deed, PROMOTE};
+use skein_state::storage::{Claim, VolumeBinding, PROMOTE};
 use skein_state::store::Snapshot;
 
 use super::super::volumes::{doing, telling};
@@ -32,11 +32,11 @@ pub struct Outage {
 
 impl Outage {
     /// Returns the outage of a volume's primary node, if there is one.
-    pub fn of(view: &Snapshot, deed: &Deed, claim: &Claim, home: Option<&Disk>, now: Wall) -> Option<Self> {
+    pub fn of(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, home: Option<&Disk>, now: Wall) -> Option<Self> {
         let after = |since: Option<Wall>| Some(since? + claim.wish(view).promote_after?);
         let Some(home) = home else {
             // A live machine recreates its Node. Once it is presumed dead, there is nothing to wait for.
-            let gone = disk::presumed_alive_until(view, &deed.home);
+            let gone = disk::presumed_alive_until(view, &binding.home);
             let (state, due) = ((gone <= now).then_some("is lost"), claim.wish(view).promote_after.map(|_| gone));
             return Some(Self { state, due, changes_at: Some(gone), can_hand_over: false });
         };
@@ -44,7 +44,7 @@ impl Outage {
             let since = home.lost_since();
             return Some(Self { state: since.map(|_| "is lost"), due: after(since), ..Self::default() });
         }
-        let damage = damage::of(claim, home, &deed.volume);
+        let damage = damage::of(claim, home, &binding.volume);
         // A node that has just returned may hold the record that clears the condition.
         let settled = damage.filter(|_| !home.is_returning());
         // Without Docker the pod usually keeps running and nothing is synced, so only the user may decide to discard
@@ -63,19 +63,19 @@ impl Outage {
 }
 
 /// Plans the promotion of a replica, if the user requested it or `promote-after` has elapsed.
-pub fn promote(view: &Snapshot, deed: &Deed, claim: &Claim, outage: &Outage, now: Wall) -> Option<Plan> {
+pub fn promote(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, outage: &Outage, now: Wall) -> Option<Plan> {
     let is_wanted = request(claim).is_some() || outage.due.is_some_and(|due| due <= now);
-    let to = is_wanted.then(|| best_replica(view, deed, claim)).flatten().map(|(node, _)| node);
-    let is_asked = deed.forced && deed.to == to;
-    (to.is_some() || deed.forced)
-        .then(|| doing((!is_asked).then(|| Deed { forced: to.is_some(), to, ..deed.clone() }.write())))
+    let to = is_wanted.then(|| best_replica(view, binding, claim)).flatten().map(|(node, _)| node);
+    let is_asked = binding.forced && binding.to == to;
+    (to.is_some() || binding.forced)
+        .then(|| doing((!is_asked).then(|| VolumeBinding { forced: to.is_some(), to, ..binding.clone() }.write())))
 }
 
 /// Plans an Event that lists the user's options, and a requeue for the next change of the outage.
-pub fn warn(view: &Snapshot, deed: &Deed, claim: &Claim, outage: &Outage, now: Wall) -> Plan {
+pub fn warn(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, outage: &Outage, now: Wall) -> Plan {
     let mut plan = outage.state.map_or_else(Plan::default, |state| {
         let key = &claim.entry.key;
-        let remedy = match (best_replica(view, deed, claim), request(claim).filter(|node| *node != "true")) {
+        let remedy = match (best_replica(view, binding, claim), request(claim).filter(|node| *node != "true")) {
             (Some((node, of)), _) => format!(
                 "Node {node} has a copy of {of}. To promote it and discard later writes: kubectl annotate -n {} \
                  pvc {} {PROMOTE}=true",
@@ -85,7 +85,7 @@ pub fn warn(view: &Snapshot, deed: &Deed, claim: &Claim, outage: &Outage, now: W
             (None, None) => "No reachable node has a copy".into(),
         };
         let drain = if outage.can_hand_over { ". Draining the node loses no data" } else { "" };
-        let message = format!("The volume is on node {}, which {state}. {remedy}{drain}", deed.home);
+        let message = format!("The volume is on node {}, which {state}. {remedy}{drain}", binding.home);
         telling(&claim.entry, Warning, "VolumeUnavailable", message)
     });
     for at in [outage.due, outage.changes_at].into_iter().flatten().filter(|at| *at > now) {
@@ -100,9 +100,9 @@ fn request(claim: &Claim) -> Option<&str> {
 }
 
 /// Finds the newest replica on a node that can take the volume. One whose node cannot run the pod is promoted only on request.
-fn best_replica(view: &Snapshot, deed: &Deed, claim: &Claim) -> Option<(String, Wall)> {
+fn best_replica(view: &Snapshot, binding: &VolumeBinding, claim: &Claim) -> Option<(String, Wall)> {
     let request = request(claim);
-    let is_meant = |copy: &ReplicaStatus| copy.node != deed.home && request.is_none_or(|it| it == "true" || it == copy.node);
+    let is_meant = |copy: &ReplicaStatus| copy.node != binding.home && request.is_none_or(|it| it == "true" || it == copy.node);
     let ranked = copies::known(claim).into_iter().filter(is_meant).filter_map(|copy| {
         let is_idle = Disk::of(view, &copy.node).filter(Disk::can_take_volumes)?.runtime_failure().is_some();
         (!is_idle || request.is_some()).then_some(((copy.is_missing, is_idle), copy.node, copy.of?))

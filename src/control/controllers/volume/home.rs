@@ -8,7 +8,7 @@ use skein_object::NoteType::{Normal, Warning};
 use skein_object::kinds;
 use skein_object::time::KubeTime;
 use skein_state::storage::disk::{self, Disk};
-use skein_state::storage::{Claim, Deed, PROMOTE, copies, damage};
+use skein_state::storage::{Claim, VolumeBinding, PROMOTE, copies, damage};
 use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Snapshot};
 
 use super::super::volumes::{doing, telling};
@@ -22,16 +22,16 @@ const REDIRECT_AFTER: Duration = Duration::from_secs(15);
 const RETRY_OTHERS_AFTER: Duration = Duration::from_secs(120);
 
 /// Takes the next step for a local volume that is bound.
-pub fn next(view: &Snapshot, deed: &Deed, claim: &Claim, now: Wall) -> Plan {
-    let home = Disk::of(view, &deed.home);
-    if let Some(change) = home.as_ref().and_then(|home| damage::relay(claim, home, &deed.volume, now)) {
+pub fn next(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, now: Wall) -> Plan {
+    let home = Disk::of(view, &binding.home);
+    if let Some(change) = home.as_ref().and_then(|home| damage::relay(claim, home, &binding.volume, now)) {
         return doing([change]);
     }
-    if let Some(outage) = Outage::of(view, deed, claim, home.as_ref(), now) {
-        return failover::promote(view, deed, claim, &outage, now).unwrap_or_else(|| {
-            let mut plan = failover::warn(view, deed, claim, &outage, now);
+    if let Some(outage) = Outage::of(view, binding, claim, home.as_ref(), now) {
+        return failover::promote(view, binding, claim, &outage, now).unwrap_or_else(|| {
+            let mut plan = failover::warn(view, binding, claim, &outage, now);
             if outage.can_hand_over {
-                let Plan { changes, notes, again, .. } = follow_pods(view, deed, claim, now);
+                let Plan { changes, notes, again, .. } = follow_pods(view, binding, claim, now);
                 plan.changes = changes;
                 plan.notes.extend(notes);
                 again.into_iter().for_each(|wait| plan.look_again(wait));
@@ -43,50 +43,50 @@ pub fn next(view: &Snapshot, deed: &Deed, claim: &Claim, now: Wall) -> Plan {
     if edit::annotation(&object, PROMOTE).is_some() {
         // If left in place, the annotation would trigger a promotion the next time the primary is briefly unreachable.
         edit::unannotate(&mut object, PROMOTE);
-        let message = format!("The volume is on node {}, which is reachable: removed the annotation {PROMOTE}", deed.home);
+        let message = format!("The volume is on node {}, which is reachable: removed the annotation {PROMOTE}", binding.home);
         return Plan {
             changes: vec![edit::update(&claim.entry, object)],
             ..telling(&claim.entry, Normal, "AtHome", message)
         };
     }
-    follow_pods(view, deed, claim, now)
+    follow_pods(view, binding, claim, now)
 }
 
 /// Requests a move to the node where a pod is waiting, and deletes pods on other nodes.
-fn follow_pods(view: &Snapshot, deed: &Deed, claim: &Claim, now: Wall) -> Plan {
-    let to = destination(view, deed, claim);
-    if to != deed.to.as_deref() || deed.forced {
-        return doing([Deed { to: to.map(str::to_owned), forced: false, ..deed.clone() }.write()]);
+fn follow_pods(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, now: Wall) -> Plan {
+    let to = destination(view, binding, claim);
+    if to != binding.to.as_deref() || binding.forced {
+        return doing([VolumeBinding { to: to.map(str::to_owned), forced: false, ..binding.clone() }.write()]);
     }
-    let mut plan = to.and_then(|to| give_up_move(view, deed, claim, to, now)).unwrap_or_default();
-    let strays = claim.users(view).filter(|(_, node)| *node != deed.home && Some(*node) != to);
+    let mut plan = to.and_then(|to| give_up_move(view, binding, claim, to, now)).unwrap_or_default();
+    let strays = claim.users(view).filter(|(_, node)| *node != binding.home && Some(*node) != to);
     plan.changes.extend(strays.filter_map(|(pod, node)| end_stray(view, pod, node)));
     plan
 }
 
 /// Returns the node on which a pod is waiting for the volume, if the volume may move there.
-fn destination<'a>(view: &'a Snapshot, deed: &Deed, claim: &'a Claim) -> Option<&'a str> {
-    if claim.users(view).any(|(_, node)| node == deed.home) || claim.wish(view).replicas == 0 {
+fn destination<'a>(view: &'a Snapshot, binding: &VolumeBinding, claim: &'a Claim) -> Option<&'a str> {
+    if claim.users(view).any(|(_, node)| node == binding.home) || claim.wish(view).replicas == 0 {
         return None;
     }
     let waiting = claim.users(view).filter(|(pod, _)| !pod.terminating && !has_begun(pod)).map(|(_, node)| node);
     let able = waiting.filter(|node| Disk::of(view, node).is_some_and(|disk| disk.can_take_volumes()));
-    able.min_by_key(|node| Some(*node) != deed.to.as_deref())
+    able.min_by_key(|node| Some(*node) != binding.to.as_deref())
 }
 
 /// Deletes the pods waiting on node `to` if the final sync to it is failing, so that their replacements are scheduled
 /// to the primary or elsewhere.
-fn give_up_move(view: &Snapshot, deed: &Deed, claim: &Claim, to: &str, now: Wall) -> Option<Plan> {
+fn give_up_move(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, to: &str, now: Wall) -> Option<Plan> {
     let known = copies::known(claim);
     let is_failing = |node: &str| known.iter().any(|copy| copy.node == node && copy.is_failing);
     if !is_failing(to) {
         return None;
     }
     let is_able = |disk: &Disk| disk.runtime_failure().is_none();
-    let wait = if Disk::of(view, &deed.home).is_some_and(|home| !home.is_cordoned() && is_able(&home)) {
+    let wait = if Disk::of(view, &binding.home).is_some_and(|home| !home.is_cordoned() && is_able(&home)) {
         Duration::ZERO
     } else {
-        let others = Disk::open(view).filter(|disk| disk.name() != to && disk.name() != deed.home && is_able(disk));
+        let others = Disk::open(view).filter(|disk| disk.name() != to && disk.name() != binding.home && is_able(disk));
         let others = others.filter(|disk| disk::free(view, &disk.node) >= claim.size());
         others.map(|disk| if is_failing(disk.name()) { RETRY_OTHERS_AFTER } else { REDIRECT_AFTER }).min()?
     };

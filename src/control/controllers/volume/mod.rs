@@ -11,7 +11,7 @@ use skein_base::time::{Now, Wall};
 use skein_object::Key;
 use skein_object::NoteType::Warning;
 use skein_state::storage::disk::{self, Disk};
-use skein_state::storage::{self, Claim, Deed, Sort, VOLUME_PROTECTION, Volume, text};
+use skein_state::storage::{self, Claim, VolumeBinding, Sort, VOLUME_PROTECTION, Volume, text};
 use skein_state::store::{Change, Snapshot};
 
 use super::volumes::{doing, telling};
@@ -19,23 +19,23 @@ use super::{Plan, edit};
 
 /// Reconciles the volume or volume binding at `key`, one step at a time.
 pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
-    if Deed::is_at(key) {
-        let alone = view.get(key).and_then(Deed::read).filter(|deed| Volume::named(view, &deed.volume).is_none());
-        return doing(alone.and_then(|deed| end_alone(view, &deed)));
+    if VolumeBinding::is_at(key) {
+        let alone = view.get(key).and_then(VolumeBinding::read).filter(|binding| Volume::named(view, &binding.volume).is_none());
+        return doing(alone.and_then(|binding| end_alone(view, &binding)));
     }
-    let deed = Deed::of(view, &key.name);
+    let binding = VolumeBinding::of(view, &key.name);
     let Some(volume) = Volume::named(view, &key.name) else {
-        return doing(deed.and_then(|deed| end_alone(view, &deed)));
+        return doing(binding.and_then(|binding| end_alone(view, &binding)));
     };
     let claim = volume.claim().and_then(|uid| Claim::with(view, uid));
-    let change = mend_deed(view, &volume, deed.as_ref(), claim.as_ref())
+    let change = sync_binding(view, &volume, binding.as_ref(), claim.as_ref())
         .or_else(|| tell_phase(view, &volume, claim.as_ref(), now.wall))
-        .or_else(|| mend_object(view, &volume, deed.as_ref(), now.wall));
-    match (change, deed, claim) {
+        .or_else(|| mend_object(view, &volume, binding.as_ref(), now.wall));
+    match (change, binding, claim) {
         (Some(change), ..) => doing([change]),
-        (None, Some(deed), Some(claim)) if deed.sort == Sort::Local => home::next(view, &deed, &claim, now.wall),
-        (None, Some(deed), None) if deed.sort == Sort::Local && volume.is_doomed(view) => {
-            await_erasure(view, &volume, &deed, now.wall)
+        (None, Some(binding), Some(claim)) if binding.sort == Sort::Local => home::next(view, &binding, &claim, now.wall),
+        (None, Some(binding), None) if binding.sort == Sort::Local && volume.is_doomed(view) => {
+            await_erasure(view, &volume, &binding, now.wall)
         }
         (None, _, claim) => attach::next(view, &volume, claim.as_ref()),
     }
@@ -43,8 +43,8 @@ pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
 
 /// Reports why the data of a released volume is not deleted yet, and deletes the volume if its node has left the
 /// cluster.
-fn await_erasure(view: &Snapshot, volume: &Volume, deed: &Deed, now: Wall) -> Plan {
-    let node = &deed.home;
+fn await_erasure(view: &Snapshot, volume: &Volume, binding: &VolumeBinding, now: Wall) -> Plan {
+    let node = &binding.home;
     if let Some(home) = Disk::of(view, node) {
         let message = format!("The data is on node {node}, which is lost: bring it back, or run `agent remove {node}`");
         return home
@@ -62,36 +62,36 @@ fn await_erasure(view: &Snapshot, volume: &Volume, deed: &Deed, now: Wall) -> Pl
 }
 
 /// Deletes a volume binding whose volume no longer exists or will never be created.
-fn end_alone(view: &Snapshot, deed: &Deed) -> Option<Change> {
+fn end_alone(view: &Snapshot, binding: &VolumeBinding) -> Option<Change> {
     // A leader that has not received the Node may be missing the volume too. The claim would then get a second, empty
     // volume.
-    let is_homeless = view.is_complete() && deed.sort != Sort::Foreign && Disk::of(view, &deed.home).is_none();
-    deed.end().filter(|_| deed.claim.is_none() || is_left(view, deed) || is_homeless)
+    let is_homeless = view.is_complete() && binding.sort != Sort::Foreign && Disk::of(view, &binding.home).is_none();
+    binding.end().filter(|_| binding.claim.is_none() || is_left(view, binding) || is_homeless)
 }
 
 /// Returns whether the claim in a volume binding is deleted or bound to another volume.
-fn is_left(view: &Snapshot, deed: &Deed) -> bool {
-    let has_another = |claim: Claim| claim.volume_name().is_some_and(|name| name != deed.volume);
-    deed.claim.is_some_and(|uid| view.is_gone(uid) || Claim::with(view, uid).is_some_and(has_another))
+fn is_left(view: &Snapshot, binding: &VolumeBinding) -> bool {
+    let has_another = |claim: Claim| claim.volume_name().is_some_and(|name| name != binding.volume);
+    binding.claim.is_some_and(|uid| view.is_gone(uid) || Claim::with(view, uid).is_some_and(has_another))
 }
 
-fn mend_deed(view: &Snapshot, volume: &Volume, deed: Option<&Deed>, claim: Option<&Claim>) -> Option<Change> {
+fn sync_binding(view: &Snapshot, volume: &Volume, binding: Option<&VolumeBinding>, claim: Option<&Claim>) -> Option<Change> {
     let own = claim.filter(|claim| claim.volume_name().is_none_or(|name| name == volume.name())).map(|c| c.entry.uid);
-    let Some(deed) = deed else {
-        let deed = match volume.sort() {
-            Sort::Local => volume.shown_deed()?,
-            Sort::Nfs => Deed::new(volume.name(), Sort::Nfs, None, Disk::open(view).next()?.name()),
+    let Some(binding) = binding else {
+        let binding = match volume.sort() {
+            Sort::Local => volume.recorded_binding()?,
+            Sort::Nfs => VolumeBinding::new(volume.name(), Sort::Nfs, None, Disk::open(view).next()?.name()),
             Sort::Foreign => return None,
         };
-        return Some(Deed { claim: own, ..deed }.write());
+        return Some(VolumeBinding { claim: own, ..binding }.write());
     };
-    let is_given_away = deed.claim.and_then(|uid| Claim::with(view, uid)).is_some_and(|claim| !volume.is_for(&claim));
-    let is_free = deed.claim.is_none() || is_left(view, deed) || is_given_away;
-    match deed.sort {
-        Sort::Foreign if is_free => deed.end(),
-        Sort::Nfs if Disk::of(view, &deed.home).is_none() => deed.end(),
+    let is_given_away = binding.claim.and_then(|uid| Claim::with(view, uid)).is_some_and(|claim| !volume.is_for(&claim));
+    let is_free = binding.claim.is_none() || is_left(view, binding) || is_given_away;
+    match binding.sort {
+        Sort::Foreign if is_free => binding.end(),
+        Sort::Nfs if Disk::of(view, &binding.home).is_none() => binding.end(),
         _ => {
-            (is_free && deed.claim != own).then(|| Deed { claim: own, to: None, forced: false, ..deed.clone() }.write())
+            (is_free && binding.claim != own).then(|| VolumeBinding { claim: own, to: None, forced: false, ..binding.clone() }.write())
         }
     }
 }
@@ -114,14 +114,14 @@ fn tell_phase(view: &Snapshot, volume: &Volume, claim: Option<&Claim>, now: Wall
     (volume.entry.phase.as_deref() != Some(phase)).then(|| storage::report(&volume.entry, status))
 }
 
-fn mend_object(view: &Snapshot, volume: &Volume, deed: Option<&Deed>, now: Wall) -> Option<Change> {
+fn mend_object(view: &Snapshot, volume: &Volume, binding: Option<&VolumeBinding>, now: Wall) -> Option<Change> {
     let mut object = volume.object.clone();
-    if let Some(deed) = deed.filter(|deed| deed.sort == Sort::Local) {
-        Volume::show(&mut object, deed);
+    if let Some(binding) = binding.filter(|binding| binding.sort == Sort::Local) {
+        Volume::show(&mut object, binding);
     }
-    let is_bound = volume.entry.phase.as_deref() == Some("Bound") || deed.is_some_and(|deed| deed.claim.is_some());
+    let is_bound = volume.entry.phase.as_deref() == Some("Bound") || binding.is_some_and(|binding| binding.claim.is_some());
     let is_there = |node: &str| Disk::of(view, node).is_some() || disk::presumed_alive_until(view, node) > now;
-    let awaits_home = volume.is_doomed(view) && deed.is_some_and(|deed| is_there(&deed.home));
+    let awaits_home = volume.is_doomed(view) && binding.is_some_and(|binding| is_there(&binding.home));
     if !volume.entry.terminating {
         storage::admit(view, volume.entry.key.kind, &mut object);
     } else if !is_bound && !awaits_home && edit::has_finalizer(&object, VOLUME_PROTECTION) {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use skein_object::Key;
 use skein_object::kinds::{self, CSI_DRIVER, NODE, PERSISTENT_VOLUME, PERSISTENT_VOLUME_CLAIM, POD, STORAGE_CLASS};
 use skein_state::storage::disk::{self, Disk};
-use skein_state::storage::{Deed, snapshots, text};
+use skein_state::storage::{VolumeBinding, snapshots, text};
 use skein_state::store::{Entry, Snapshot, WatchEvent};
 
 /// Returns the claims that `event` affects.
@@ -27,10 +27,10 @@ pub fn claims(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
             keys.extend(naming(&entry.key.name));
             // The volume may be available for binding, or be the data source of another claim.
             offers |= named.is_null() || event.old.is_none();
-        } else if let Some(deed) = Deed::read(entry) {
-            keys.extend(deed.claim.and_then(|uid| view.by_uid(uid)).map(|claim| claim.key.clone()));
-            keys.extend(naming(&deed.volume));
-            offers |= deed.claim.is_none() || event.new.is_none();
+        } else if let Some(binding) = VolumeBinding::read(entry) {
+            keys.extend(binding.claim.and_then(|uid| view.by_uid(uid)).map(|claim| claim.key.clone()));
+            keys.extend(naming(&binding.volume));
+            offers |= binding.claim.is_none() || event.new.is_none();
         }
     }
     if offers {
@@ -41,7 +41,7 @@ pub fn claims(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
 
 /// Returns whether `entry` is a PersistentVolume or a volume binding.
 pub fn is_volume(entry: &Entry) -> bool {
-    *entry.key.kind == PERSISTENT_VOLUME || Deed::is_at(&entry.key)
+    *entry.key.kind == PERSISTENT_VOLUME || VolumeBinding::is_at(&entry.key)
 }
 
 /// Returns the volumes that `event` affects.
@@ -54,7 +54,7 @@ pub fn volumes(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
                 entry.ties.iter().filter_map(|name| view.get(&Key::new(&PERSISTENT_VOLUME_CLAIM, namespace, name)));
             names.extend(claims.flat_map(|claim| claim.ties.iter().cloned()));
         } else if *kind == PERSISTENT_VOLUME_CLAIM {
-            names.extend(entry.ties.iter().cloned().chain(Deed::of_claim(view, entry.uid).map(|deed| deed.volume)));
+            names.extend(entry.ties.iter().cloned().chain(VolumeBinding::of_claim(view, entry.uid).map(|binding| binding.volume)));
             if event.new.is_none() || event.old.as_ref().is_none_or(|old| old.ties != entry.ties) {
                 names.extend(view.tied(&PERSISTENT_VOLUME, None, name).map(|volume| volume.key.name.clone()));
             }
@@ -63,16 +63,16 @@ pub fn volumes(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
         } else if *kind == PERSISTENT_VOLUME {
             names.push(name.clone());
         } else {
-            names.extend(Deed::read(entry).map(|deed| deed.volume));
+            names.extend(VolumeBinding::read(entry).map(|binding| binding.volume));
         }
     }
     let any_is_there = || {
-        view.list(&PERSISTENT_VOLUME, None).next().is_some() || Deed::of_node(view, &event.key().name).next().is_some()
+        view.list(&PERSISTENT_VOLUME, None).next().is_some() || VolumeBinding::of_node(view, &event.key().name).next().is_some()
     };
     // Any volume may have a replica or a pod on that node, and replicas are not indexed.
     if *kind == CSI_DRIVER || *kind == STORAGE_CLASS || *kind == NODE && any_is_there() && is_other_disk(event) {
         names.extend(view.list(&PERSISTENT_VOLUME, None).map(|volume| volume.key.name.clone()));
-        names.extend(Deed::of_node(view, &event.key().name).map(|deed| deed.volume));
+        names.extend(VolumeBinding::of_node(view, &event.key().name).map(|binding| binding.volume));
     }
     names.into_iter().filter(|name| !name.is_empty()).map(|name| Key::cluster(&PERSISTENT_VOLUME, name)).collect()
 }

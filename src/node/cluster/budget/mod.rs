@@ -16,7 +16,7 @@ use skein_base::ids::Term;
 use skein_base::time::Now;
 use skein_consensus::election::{self, Registers};
 use skein_object::{Key, Note, NoteType, kinds};
-use skein_state::storage::Deed;
+use skein_state::storage::VolumeBinding;
 use skein_state::store::{Entry, Snapshot};
 
 use crate::Node;
@@ -140,13 +140,13 @@ fn lease_demand(view: &Snapshot, register: &str, value: &[u8]) -> (Demand, Optio
         register: register.to_owned(),
         value_bytes: value.len(),
     };
-    if !Deed::is_at(&key) {
+    if !VolumeBinding::is_at(&key) {
         return (demand(Pool::Leases, namespace), None);
     }
     // Using the snapshot saves a new leader from parsing thousands of records.
     let parsed =
         || Record::read(value).map(|(_, object)| Arc::new(Entry::of(key.clone(), Default::default(), &object)));
-    let claim = view.get(&key).cloned().or_else(parsed).and_then(|lease| Deed::claim_key(view, &lease));
+    let claim = view.get(&key).cloned().or_else(parsed).and_then(|lease| VolumeBinding::claim_key(view, &lease));
     (demand(Pool::Bindings, claim.as_ref().map_or(SYSTEM_NAMESPACE, |claim| claim.namespace.as_str())), claim)
 }
 

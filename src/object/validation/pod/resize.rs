@@ -60,12 +60,12 @@ fn container(spec: &Field<'_>, new: &Field<'_>, old: &Field<'_>, causes: &mut Ca
         return;
     }
     let [now, before] = [new, old].map(|container| container.child("resources").child("limits").key("memory"));
-    let deed = match (Quantity::of(now.value), Quantity::of(before.value)) {
+    let change = match (Quantity::of(now.value), Quantity::of(before.value)) {
         (Ok(_), _) if !before.is_set() && now.is_set() => "added",
         (Ok(now), Ok(before)) if now < before => "decreased",
         _ => return,
     };
-    causes.forbidden(&now, &format!("memory limits cannot be {deed} unless resizePolicy is RestartContainer"));
+    causes.forbidden(&now, &format!("memory limits cannot be {change} unless resizePolicy is RestartContainer"));
 }
 
 #[cfg(test)]

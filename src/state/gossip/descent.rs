@@ -23,7 +23,7 @@ const MOST_LISTED: usize = 16 << 10;
 
 /// The state of a search for differing ranges.
 #[derive(Debug)]
-pub(super) struct Descent {
+pub(super) struct RangeSearch {
     /// The ranges whose ids will be listed.
     listed: Vec<Range>,
     /// The ranges that are being split.
@@ -42,14 +42,14 @@ pub(super) struct Frame {
     pub ids: Vec<super::RecordId>,
 }
 
-impl Descent {
+impl RangeSearch {
     /// Starts a search within the differing ranges in `found`.
     pub fn new(found: &[Difference], holdings: &dyn Holdings) -> Self {
         let mut watch = Watch::new(holdings);
         watch.add(found.iter().map(|found| found.range));
-        let mut descent = Self { listed: Vec::new(), asked: BTreeSet::new(), rest: false, watch };
-        descent.sort_out(found);
-        descent
+        let mut search = Self { listed: Vec::new(), asked: BTreeSet::new(), rest: false, watch };
+        search.sort_out(found);
+        search
     }
 
     /// Continues the search with the peer's answer to the last probes.

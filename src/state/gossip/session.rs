@@ -8,7 +8,7 @@ use skein_base::time::Mono;
 
 use crate::store::{Range, RecordId};
 
-use super::descent::{Descent, Watch};
+use super::descent::{RangeSearch, Watch};
 use super::fingerprint::{Buckets, Difference, Fingerprint, Mask, Probe};
 use super::message::{FRAME_IDS, MOST_RANGES, Message, Part, Records, SessionId, Step};
 use super::refused::Known;
@@ -50,7 +50,7 @@ enum Stage {
     /// Initiator: the peer's reply to this fingerprint and these buckets.
     Reply(Fingerprint, Buckets),
     /// Initiator: the peer's answer to the last probes.
-    Descent(Box<Descent>),
+    Search(Box<RangeSearch>),
     /// Responder: the initiator's first probes or id list.
     Ids,
     /// Responder: further probes, or the id list.
@@ -150,7 +150,7 @@ impl Session {
         self.heard = cx.now;
         match step {
             Step::Reply { buckets, numbers } if self.mine => self.compare(peer, buckets.as_ref(), numbers, cx),
-            Step::Probes { rest, probes } if matches!(self.stage, Stage::Descent(_)) => {
+            Step::Probes { rest, probes } if matches!(self.stage, Stage::Search(_)) => {
                 self.descend(peer, &probes, rest, cx);
             }
             Step::Probes { probes, .. } if self.takes_ids() => self.probed(peer, &probes, cx),
@@ -197,7 +197,7 @@ impl Session {
         // Compare with the current set, so that records received since the start count too.
         let found = theirs.differing(cx.holdings);
         self.told = told;
-        self.search(peer, Descent::new(&found, cx.holdings), cx);
+        self.search(peer, RangeSearch::new(&found, cx.holdings), cx);
         if found.is_empty() {
             self.outgoing = Some(Outgoing::default());
             self.received(false);
@@ -206,22 +206,22 @@ impl Session {
 
     /// Initiator: continues the search with the peer's probes.
     fn descend(&mut self, peer: NodeId, probes: &[Probe], rest: bool, cx: &mut Context<'_>) {
-        if let Stage::Descent(mut descent) = std::mem::replace(&mut self.stage, Stage::Records) {
-            descent.go_on(probes, rest, cx.holdings);
-            self.search(peer, *descent, cx);
+        if let Stage::Search(mut search) = std::mem::replace(&mut self.stage, Stage::Records) {
+            search.go_on(probes, rest, cx.holdings);
+            self.search(peer, *search, cx);
         }
     }
 
     /// Initiator: sends the next probes, or lists its ids in the differing ranges.
-    fn search(&mut self, peer: NodeId, descent: Descent, cx: &mut Context<'_>) {
-        let probes = descent.probes(cx.holdings);
+    fn search(&mut self, peer: NodeId, search: RangeSearch, cx: &mut Context<'_>) {
+        let probes = search.probes(cx.holdings);
         if !probes.is_empty() {
-            self.stage = Stage::Descent(Box::new(descent));
+            self.stage = Stage::Search(Box::new(search));
             self.say(peer, Step::Probes { rest: false, probes }, cx);
             return;
         }
         self.stage = Stage::Records;
-        let (frames, rest) = descent.list(cx.holdings);
+        let (frames, rest) = search.list(cx.holdings);
         self.rest = rest;
         // Every version understands `Ids`, so use it if only whole buckets are listed.
         let ranges: Vec<Range> = frames.iter().flat_map(|frame| frame.ranges.iter().copied()).collect();

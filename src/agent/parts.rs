@@ -141,8 +141,8 @@ pub async fn start(site: &Site<'_>, listener: TcpListener) -> anyhow::Result<Han
     site.until_shutdown(farewell::ask(mesh.clone(), watched.directory.subscribe(), urgent_in.clone()));
     site.until_shutdown(authority::keep(handle.clone(), site.files()?, identity.clone(), ca_key));
     let calls = Arc::new(mesh.clone());
-    let desk = orders::Desk { node: name, handle: handle.clone(), keyholder: keyholder.clone(), calls, upgrader, feed };
-    site.until_shutdown(desk.serve(folder));
+    let admin_server = orders::AdminServer { node: name, handle: handle.clone(), keyholder: keyholder.clone(), calls, upgrader, feed };
+    site.until_shutdown(admin_server.serve(folder));
     site.until_shutdown(firewalld::trust([site.config.api_port, site.config.mesh_port]));
     let inlets = Inlets { urgent: urgent_in, bulk: bulk_in };
     site.tasks.spawn(frames::run(events, inlets, callee, site.tasks.clone(), site.shutdown.clone()));

@@ -118,11 +118,11 @@ type Answer = Result<(), Status>;
 
 /// This node's pending quota requests, by namespace.
 #[derive(Default)]
-pub struct Charges(Mutex<BTreeMap<String, Arc<Desk>>>);
+pub struct Charges(Mutex<BTreeMap<String, Arc<NamespaceQueue>>>);
 
 /// The pending requests of one namespace. The task that holds `state` processes all of them.
 #[derive(Default)]
-struct Desk {
+struct NamespaceQueue {
     waiting: Mutex<Vec<(Wish, oneshot::Sender<Answer>)>>,
     /// Charges whose objects were not created after all.
     void: Mutex<BTreeSet<Uid>>,
@@ -161,15 +161,15 @@ impl Charges {
     /// # Errors
     /// 403 with upstream's message if a quota is exceeded; 503 if the ledger is unavailable.
     pub async fn charge(&self, handle: &Handle, wish: Wish) -> Answer {
-        let desk = self.desk(handle, &wish.key.namespace);
+        let queue = self.queue(handle, &wish.key.namespace);
         loop {
             let (sender, mut answer) = oneshot::channel();
-            lock(&desk.waiting).push((wish.clone(), sender));
-            let mut notes = desk.turn.lock().await;
+            lock(&queue.waiting).push((wish.clone(), sender));
+            let mut notes = queue.turn.lock().await;
             // The previous lock holder may have processed this request too.
             match answer.try_recv() {
                 Ok(answer) => return answer,
-                Err(oneshot::error::TryRecvError::Empty) => desk.work(&mut notes, handle, &wish.key.namespace).await,
+                Err(oneshot::error::TryRecvError::Empty) => queue.work(&mut notes, handle, &wish.key.namespace).await,
                 Err(oneshot::error::TryRecvError::Closed) => {}
             }
             if let Ok(answer) = answer.try_recv() {
@@ -181,20 +181,20 @@ impl Charges {
 
     /// Cancels the charge of an object that was not created.
     pub fn discharge(&self, handle: &Handle, namespace: &str, uid: Uid) {
-        lock(&self.desk(handle, namespace).void).insert(uid);
+        lock(&self.queue(handle, namespace).void).insert(uid);
     }
 
-    fn desk(&self, handle: &Handle, namespace: &str) -> Arc<Desk> {
-        let mut desks = lock(&self.0);
-        if !desks.contains_key(namespace) {
+    fn queue(&self, handle: &Handle, namespace: &str) -> Arc<NamespaceQueue> {
+        let mut queues = lock(&self.0);
+        if !queues.contains_key(namespace) {
             let view = handle.snapshot();
-            desks.retain(|name, desk| Arc::strong_count(desk) > 1 || view.tally(name).is_some());
+            queues.retain(|name, queue| Arc::strong_count(queue) > 1 || view.tally(name).is_some());
         }
-        Arc::clone(desks.entry(namespace.to_owned()).or_default())
+        Arc::clone(queues.entry(namespace.to_owned()).or_default())
     }
 }
 
-impl Desk {
+impl NamespaceQueue {
     /// Processes all pending requests as one batch. A request that gets no result has to be resubmitted.
     async fn work(&self, notes: &mut Notes, handle: &Handle, namespace: &str) {
         let mut waiting = std::mem::take(&mut *lock(&self.waiting));

@@ -77,7 +77,7 @@ async fn prove(cert_issuer: &CertIssuer, order: &mut Order, kind: &ChallengeType
             answers.insert(challenge.identifier().to_string(), challenge.key_authorization().as_str().to_owned());
         }
     }
-    cert_issuer.at_desk(|desk| desk.challenges = answers).await?;
+    cert_issuer.edit_state(|state| state.challenges = answers).await?;
     tokio::time::sleep(SPREAD).await;
     let mut all = order.authorizations();
     while let Some(mut authorization) = all.next().await.transpose()? {

@@ -12,7 +12,7 @@ use skein_handle::Handle;
 use skein_node::leads;
 use skein_object::time::KubeTime;
 use skein_object::{Key, Kind, Note, NoteType, kinds, write};
-use skein_routing::certificates::{self, Desk, Failure, NAME, Order};
+use skein_routing::certificates::{self, OrderState, Failure, NAME, Order};
 use skein_routing::duties::{creation, warning};
 use skein_routing::reader::Reader;
 use skein_state::store::{Change, Precondition};
@@ -89,11 +89,11 @@ impl CertIssuer {
             Err(failure) => Some(failure),
         };
         // The outcome must be recorded, or the order would be repeated immediately.
-        let mut close = |desk: &mut Desk| {
-            desk.close(order, failure.as_ref(), (self.clock)());
-            queue.trim(desk, (self.clock)());
+        let mut close = |state: &mut OrderState| {
+            state.close(order, failure.as_ref(), (self.clock)());
+            queue.trim(state, (self.clock)());
         };
-        while self.at_desk(&mut close).await.is_err() {
+        while self.edit_state(&mut close).await.is_err() {
             sleep(AFTER).await;
         }
         // Other failures become Events through their record.
@@ -141,11 +141,11 @@ impl CertIssuer {
         if is_free { Ok(()) } else { Err("another node is running an order".into()) }
     }
 
-    pub(super) async fn at_desk(&self, edit: impl FnOnce(&mut Desk)) -> Result<(), String> {
+    pub(super) async fn edit_state(&self, edit: impl FnOnce(&mut OrderState)) -> Result<(), String> {
         self.edit(ours(&kinds::CONFIG_MAP), |map| {
-            let mut desk = Desk::of(map);
-            edit(&mut desk);
-            desk.write(map);
+            let mut state = OrderState::of(map);
+            edit(&mut state);
+            state.write(map);
         })
         .await
     }

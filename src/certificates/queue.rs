@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::json;
 
 use skein_base::time::Wall;
-use skein_routing::certificates::{Desk, Order};
+use skein_routing::certificates::{OrderState, Order};
 
 /// Maximum total size of the failure records. They share one ConfigMap, without which no order can start or finish.
 const MAX_RECORD_BYTES: usize = 256 * 1024;
@@ -40,9 +40,9 @@ impl Queue {
 
     /// Evicts failure records until all fit, starting with the largest record of the namespace that uses the most
     /// space.
-    pub fn trim(&mut self, desk: &mut Desk, now: Wall) {
+    pub fn trim(&mut self, state: &mut OrderState, now: Wall) {
         let mut namespaces = BTreeMap::<String, Vec<(usize, String)>>::new();
-        for (name, record) in &desk.refusals {
+        for (name, record) in &state.refusals {
             let namespace = name.split('/').next().unwrap_or_default();
             namespaces
                 .entry(namespace.into())
@@ -56,7 +56,7 @@ impl Queue {
             && let Some((bytes, name)) = namespaces.values_mut().max_by_key(|records| size(records)).and_then(Vec::pop)
         {
             total -= bytes;
-            desk.refusals.remove(&name);
+            state.refusals.remove(&name);
             self.evicted.insert(name, now + EVICTED_BACKOFF);
         }
     }
@@ -103,17 +103,17 @@ mod tests {
     #[test]
     fn failures_of_one_namespace_neither_fill_the_config_map_nor_repeat_at_once() {
         let failure = Failure { why: "too many names".into(), reached: true, not_before: None };
-        let (mut queue, mut desk, mut map) = (Queue::default(), Desk::default(), json!({}));
+        let (mut queue, mut state, mut map) = (Queue::default(), OrderState::default(), json!({}));
         let large = (0..30).map(|n| order("a", &format!("tls-{n}"), 1_000, Wall(0)));
         let orders = Vec::from_iter([order("b", "tls", 1, Wall(0))].into_iter().chain(large));
         for order in &orders {
-            desk.close(order, Some(&failure), NOW);
-            queue.trim(&mut desk, NOW);
+            state.close(order, Some(&failure), NOW);
+            queue.trim(&mut state, NOW);
         }
-        desk.write(&mut map);
+        state.write(&mut map);
         assert!(map.to_string().len() < 2 * MAX_RECORD_BYTES);
-        assert!(desk.refusals.contains_key("b/tls"));
-        let evicted = orders.iter().filter(|order| !desk.refusals.contains_key(&order.name()));
+        assert!(state.refusals.contains_key("b/tls"));
+        let evicted = orders.iter().filter(|order| !state.refusals.contains_key(&order.name()));
         assert_eq!(queue.next(evicted, NOW).unwrap().1, EVICTED_BACKOFF);
     }
 }

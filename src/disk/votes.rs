@@ -21,12 +21,12 @@ const RETRY: Duration = Duration::from_millis(500);
 /// The handle to the vote writer thread. Dropping it writes the pending save and joins the thread.
 #[derive(Debug)]
 pub struct Votes {
-    desk: Arc<Desk>,
+    queue: Arc<SaveQueue>,
     thread: Option<JoinHandle<()>>,
 }
 
 #[derive(Debug, Default)]
-struct Desk {
+struct SaveQueue {
     waiting: Mutex<Waiting>,
     bell: Condvar,
 }
@@ -49,36 +49,36 @@ impl Votes {
         owed: bool,
         report: impl FnMut(Report) + Send + 'static,
     ) -> Self {
-        let desk = Arc::new(Desk::default());
+        let queue = Arc::new(SaveQueue::default());
         let voters = vote.ballot.as_ref().map(|b| b.voters.clone()).unwrap_or_default();
         let registry = Registry { voters, registers };
         let ledger = Ledger::new(registry.clone());
-        let worker = VoteWorker { files, vote, registry, ledger, owed, report, desk: Arc::clone(&desk) };
+        let worker = VoteWorker { files, vote, registry, ledger, owed, report, queue: Arc::clone(&queue) };
         let thread = std::thread::Builder::new().name("votes".into()).spawn(move || worker.run());
-        Self { desk, thread: Some(thread.expect("the system can start a thread")) }
+        Self { queue, thread: Some(thread.expect("the system can start a thread")) }
     }
 
     /// Submits a save without blocking on the disk. Ids must be in order, and are reported in order.
     pub fn save(&self, id: SaveId, ballot: Option<Ballot>, registers: Option<Registers>) {
-        let mut waiting = self.desk.lock();
+        let mut waiting = self.queue.lock();
         waiting.last = Some(id);
         waiting.ballot = ballot.or(waiting.ballot.take());
         waiting.registers = registers.or(waiting.registers.take());
-        self.desk.bell.notify_one();
+        self.queue.bell.notify_one();
     }
 }
 
 impl Drop for Votes {
     fn drop(&mut self) {
-        self.desk.lock().closed = true;
-        self.desk.bell.notify_one();
+        self.queue.lock().closed = true;
+        self.queue.bell.notify_one();
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();
         }
     }
 }
 
-impl Desk {
+impl SaveQueue {
     fn lock(&self) -> MutexGuard<'_, Waiting> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -107,7 +107,7 @@ struct VoteWorker<F, R> {
     ledger: Ledger,
     owed: bool,
     report: R,
-    desk: Arc<Desk>,
+    queue: Arc<SaveQueue>,
 }
 
 impl<F: Files, R: FnMut(Report)> VoteWorker<F, R> {
@@ -115,7 +115,7 @@ impl<F: Files, R: FnMut(Report)> VoteWorker<F, R> {
         if self.owed && !self.insist(true, false) {
             return;
         }
-        while let Some((id, ballot, registers)) = self.desk.take() {
+        while let Some((id, ballot, registers)) = self.queue.take() {
             let new_vote = ballot.is_some();
             if let Some(ballot) = ballot {
                 self.vote.ballot = Some(ballot);
@@ -142,7 +142,7 @@ impl<F: Files, R: FnMut(Report)> VoteWorker<F, R> {
         loop {
             match self.write(vote, registry) {
                 Ok(()) => break,
-                Err(_) if self.desk.lock().closed => return false,
+                Err(_) if self.queue.lock().closed => return false,
                 Err(error) => {
                     let sentence = format!("failed to write the vote: {error}");
                     if trouble.as_ref() != Some(&sentence) {

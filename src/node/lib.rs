@@ -64,7 +64,7 @@ use cluster::{Asker, Cluster, Office};
 use guard::Guard;
 use host::{Host, Machine};
 use ledger::Ledger;
-use office::Desk;
+use office::LeaderTasks;
 use slice::Slice;
 
 pub use cluster::{CARETAKER, LEADER, leads, leases, partition};
@@ -129,7 +129,7 @@ pub struct Config {
 pub struct Node {
     ledger: Ledger,
     cluster: Cluster,
-    desk: Desk,
+    leader_tasks: LeaderTasks,
     guard: Guard,
     host: Host,
     slice: Slice,
@@ -151,12 +151,12 @@ impl Node {
         let is_worker = cluster.peers.members.ever(&config.store.node).is_some_and(|me| me.role == Role::Worker);
         let guard = Guard::new(config.store.key.clone(), config.store.seed, run);
         let (_, keys) = keys_in(cluster.leading.registers(), &config.store.key);
-        let (desk, machine) = (Desk::new(&config), Machine::new(&config));
+        let (leader_tasks, machine) = (LeaderTasks::new(&config), Machine::new(&config));
         let host = Host::new(machine, run, config.leases, config.ca_certificate, config.kubelet, config.routing);
         let (store, report) = Store::open_with(config.store, keys, is_worker, records, now);
         let seen = store.snapshot().revision();
         let ledger = Ledger::new(store, config.name, config.ballot.term, is_worker);
-        let mut node = Self { ledger, cluster, desk, guard, host, slice: Slice::default(), left: false, seen };
+        let mut node = Self { ledger, cluster, leader_tasks, guard, host, slice: Slice::default(), left: false, seen };
         node.read_roll(now);
         node.cluster.learn_horizon(now, &mut node.ledger);
         node.cluster.show_all_leases(now, &mut node.ledger);
@@ -267,9 +267,9 @@ impl Node {
             self.dispatch(now, &events);
             self.left = false;
             if let Some(office) = self.may_act(now) {
-                self.desk.place_pods(now, &mut self.ledger, &mut self.cluster, &mut self.slice, office);
+                self.leader_tasks.place_pods(now, &mut self.ledger, &mut self.cluster, &mut self.slice, office);
                 self.run_work(now, office);
-                self.left = self.desk.is_due(now);
+                self.left = self.leader_tasks.is_due(now);
             }
             self.ledger.tell_losses(now);
             self.host.refresh_traffic(now, &mut self.ledger, self.seen);
@@ -329,7 +329,7 @@ impl Node {
                 // No controller acts on Events.
                 Err(_) if *kind == kinds::EVENT => {}
                 // The watch history overflowed: resync everything.
-                Err(_) => self.desk.work.look_again(),
+                Err(_) => self.leader_tasks.work.look_again(),
             }
         }
         events.sort_by_key(|e| e.revision);
@@ -339,18 +339,18 @@ impl Node {
 
     fn dispatch(&mut self, now: Now, events: &[Arc<WatchEvent>]) {
         let decides = self.cluster.decides().is_some();
-        if self.desk.work.must_look_again() {
+        if self.leader_tasks.work.must_look_again() {
             if decides {
-                self.desk.look_at_everything();
+                self.leader_tasks.look_at_everything();
             }
             self.host.look_again(now, &mut self.ledger);
         }
         for event in events {
             self.cluster.notice(now, &self.ledger.store, event);
             if decides {
-                self.desk.notice(now, self.ledger.store.snapshot(), event);
+                self.leader_tasks.notice(now, self.ledger.store.snapshot(), event);
             }
-            self.desk.rebalancing.notice(now.mono, event);
+            self.leader_tasks.rebalancing.notice(now.mono, event);
             self.ledger.recorder.notice(event);
             self.host.notice(now, &mut self.ledger, event);
         }

@@ -77,8 +77,8 @@ impl Node {
     pub(super) fn tell(&mut self, now: Now, waiter: Waiter, committed: Committed) {
         match waiter {
             Waiter::Request(id) => self.ledger.out.answer(id, Ok(committed)),
-            Waiter::Work(work) => self.desk.work.change_shown(&work, now.mono),
-            Waiter::Binding => self.desk.binding_shown(),
+            Waiter::Work(work) => self.leader_tasks.work.change_shown(&work, now.mono),
+            Waiter::Binding => self.leader_tasks.binding_shown(),
             Waiter::Nobody => {}
         }
     }
@@ -89,7 +89,7 @@ impl Node {
             Waiter::Request(id) => self.ledger.out.answer(id, Err(rejected)),
             Waiter::Work(work) => {
                 tracing::debug!(controller = ?work.0, key = %work.1, %rejected, "change refused");
-                self.desk.work.change_failed(&work, now.mono);
+                self.leader_tasks.work.change_failed(&work, now.mono);
             }
             Waiter::Binding | Waiter::Nobody => {}
         }

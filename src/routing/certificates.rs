@@ -120,7 +120,7 @@ impl Order {
 /// Replicated state of certificate orders, stored in a ConfigMap.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Desk {
+pub struct OrderState {
     /// Key authorizations of the pending order, by host.
     pub challenges: BTreeMap<String, String>,
     /// Failed orders, by [`Order::name`].
@@ -154,7 +154,7 @@ pub struct Failure {
     pub not_before: Option<Wall>,
 }
 
-impl Desk {
+impl OrderState {
     /// Parses the state from its ConfigMap.
     pub fn of(map: &Value) -> Self {
         serde_json::from_str(text(&map["data"]["orders"])).unwrap_or_default()
@@ -201,7 +201,7 @@ pub(super) fn plan(reader: &Reader, needs: Vec<Need>) -> (Vec<Order>, Vec<Note>)
         merged.insert(need.secret.clone(), need);
     }
     let members = if merged.is_empty() { Vec::new() } else { members::all(reader) };
-    let (desk, mut orders, mut notes) = (Desk::read(reader), Vec::new(), Vec::new());
+    let (state, mut orders, mut notes) = (OrderState::read(reader), Vec::new(), Vec::new());
     for need in merged.into_values() {
         let secret = reader.get(&kinds::SECRET, &need.secret.namespace, &need.secret.name).map(|secret| secret.value());
         if secret.as_ref().is_some_and(|secret| !is_ours(secret)) {
@@ -215,7 +215,7 @@ pub(super) fn plan(reader: &Reader, needs: Vec<Need>) -> (Vec<Order>, Vec<Note>)
         {
             order.due = renewal(&Pair::of(&secret)).unwrap_or(order.due);
         }
-        if let Some(refusal) = desk.refusals.get(&order.name()).filter(|refusal| refusal.terms == order.terms()) {
+        if let Some(refusal) = state.refusals.get(&order.name()).filter(|refusal| refusal.terms == order.terms()) {
             order.due = order.due.max(Wall(refusal.until));
             notes.push(warning(&need.by, "CertificateFailed", refusal.to_string()));
         }

@@ -102,7 +102,7 @@ pub async fn tell(folder: &Path, wish: &Wish) -> anyhow::Result<(String, UnixStr
 }
 
 /// The server side of the admin socket.
-pub(crate) struct Desk {
+pub(crate) struct AdminServer {
     /// This node's name.
     pub node: String,
     pub handle: Handle,
@@ -112,7 +112,7 @@ pub(crate) struct Desk {
     pub feed: Arc<Feed>,
 }
 
-impl Desk {
+impl AdminServer {
     /// Serves commands until the future is dropped.
     pub async fn serve(self, folder: PathBuf) {
         let listener = match datapath::listen(&socket(&folder)) {

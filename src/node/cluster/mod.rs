@@ -247,7 +247,7 @@ impl Node {
     pub(super) fn merge_arrivals(&mut self, now: Now) {
         let is_another = self.cluster.merge_arrivals(now, &mut self.ledger, &mut self.host.health);
         if is_another && self.cluster.leading.is_leader() {
-            self.desk.look_at_everything();
+            self.leader_tasks.look_at_everything();
         }
     }
 
@@ -285,7 +285,7 @@ impl Node {
     pub(super) fn refresh_directory(&mut self) {
         if self.cluster.peers.refresh_directory(&mut self.ledger) {
             // A new member has no node Lease yet.
-            self.desk.upkeep.soon();
+            self.leader_tasks.upkeep.soon();
         }
     }
 
@@ -311,7 +311,7 @@ impl Node {
                 Output::Committed(new) => self.in_effect_now(now, &new),
                 Output::Decided { id, result } => {
                     self.cluster.levels.decided(id);
-                    self.desk.horizon_decided(&mut self.ledger.store, id, result);
+                    self.leader_tasks.horizon_decided(&mut self.ledger.store, id, result);
                     self.lease_decided(now, id, result);
                     self.holder_decided(now, id, result);
                     self.join_decided(now, id, result);
@@ -346,7 +346,7 @@ impl Node {
                 self.cluster.leading.begin(now.mono);
                 self.cluster.caretaking.give_up();
                 self.ledger.round = 0;
-                self.desk.take_office(now, &mut self.ledger, &self.cluster);
+                self.leader_tasks.take_office(now, &mut self.ledger, &self.cluster);
                 // A member's records are not known to be complete until an anti-entropy session with it in this term.
                 self.cluster.refresh_reaches(now, &mut self.ledger);
             }
@@ -368,7 +368,7 @@ impl Node {
 
     /// Stops the leader tasks when this node ceases to be the leader or the caretaker.
     fn leave_office(&mut self, now: Now) {
-        self.desk.leave_office(now, &mut self.ledger);
+        self.leader_tasks.leave_office(now, &mut self.ledger);
         self.cluster.refresh_reaches(now, &mut self.ledger);
         self.cluster.joining.end(&mut self.ledger.out);
         self.no_lease_can_be_decided(now);

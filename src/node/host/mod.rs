@@ -170,7 +170,7 @@ impl Node {
     pub fn forget_the_loss(&mut self, now: Now) {
         self.host.forget_the_loss(now, &mut self.ledger);
         if self.cluster.decides().is_some() {
-            self.desk.look_at_everything();
+            self.leader_tasks.look_at_everything();
         }
     }
 

@@ -11,7 +11,7 @@ use skein_state::store::{Horizon, HorizonProgress, RecordId, Store};
 
 use crate::cluster::{Cluster, HORIZON};
 
-use super::Desk;
+use super::LeaderTasks;
 
 /// A watermark period is counted in this many slices, so that it elapses even under short-lived leaders.
 const SLICES: u32 = 8;
@@ -121,7 +121,7 @@ fn may_hurry(cluster: &Cluster, known: &Horizon, idle: bool) -> bool {
     known.cleared == known.number && !cluster.peers.is_anyone_silent() && idle
 }
 
-impl Desk {
+impl LeaderTasks {
     /// Handles the outcome of a watermark proposal.
     pub fn horizon_decided(&mut self, store: &mut Store, id: ProposalId, result: Result<(), Undecided>) {
         self.collecting.decided(store, id, result);

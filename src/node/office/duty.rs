@@ -17,7 +17,7 @@ use skein_state::store::Store;
 
 use crate::Node;
 
-use super::Desk;
+use super::LeaderTasks;
 
 /// Maximum time without progress in scheduling a pod that fits, or in writing to the disk.
 const IDLE: Duration = Duration::from_secs(5);
@@ -72,7 +72,7 @@ impl Duty {
     }
 }
 
-impl Desk {
+impl LeaderTasks {
     /// Lists unscheduled pods that fit on a node.
     fn fitting(&mut self, store: &Store) -> Vec<Key> {
         let view = store.snapshot();
@@ -96,34 +96,34 @@ impl Node {
 
     /// Transfers leadership because the agent is about to stop.
     pub(crate) fn leave(&mut self, now: Now) {
-        self.desk.duty.leaving = true;
+        self.leader_tasks.duty.leaving = true;
         self.elect(now, election::Input::Resign);
     }
 
     /// Transfers leadership if this node does not get its work done.
     pub(crate) fn look_after_duty(&mut self, now: Now) {
-        if self.desk.duty.leaving {
+        if self.leader_tasks.duty.leaving {
             self.elect(now, election::Input::Resign);
         }
-        if now.mono < self.desk.duty.next {
+        if now.mono < self.leader_tasks.duty.next {
             return;
         }
-        self.desk.duty.next = now.mono + LOOK;
+        self.leader_tasks.duty.next = now.mono + LOOK;
         let waits = self.host.health.check(&self.ledger.name).is_err() || self.ledger.durable < self.ledger.taken;
-        if self.desk.duty.watch_disk(now.mono, waits.then_some(self.ledger.durable)) {
+        if self.leader_tasks.duty.watch_disk(now.mono, waits.then_some(self.ledger.durable)) {
             self.say_whether_able(now);
         }
         if !self.cluster.leading.is_leader() {
-            return self.desk.duty.done();
+            return self.leader_tasks.duty.done();
         }
-        if self.desk.duty.hindered {
+        if self.leader_tasks.duty.hindered {
             return self.leave_for_the_disk(now);
         }
         if self.must_learn_first(now) {
-            return self.desk.duty.done();
+            return self.leader_tasks.duty.done();
         }
-        let fitting = self.desk.fitting(&self.ledger.store);
-        if let Some(pod) = self.desk.duty.judge(now.mono, &fitting) {
+        let fitting = self.leader_tasks.fitting(&self.ledger.store);
+        if let Some(pod) = self.leader_tasks.duty.judge(now.mono, &fitting) {
             tracing::warn!(%pod, "failed to schedule a pod that fits; transferring leadership");
             self.elect(now, election::Input::Resign);
         }
@@ -131,13 +131,13 @@ impl Node {
 
     /// Passes this node's fitness to lead to the election. A witness leads only if no other node does.
     pub(crate) fn say_whether_able(&mut self, now: Now) {
-        let able = !self.desk.duty.hindered && !self.host.machine.is_witness();
+        let able = !self.leader_tasks.duty.hindered && !self.host.machine.is_witness();
         self.elect(now, election::Input::Able(able));
     }
 
     fn leave_for_the_disk(&mut self, now: Now) {
-        if self.is_in_office() && self.desk.duty.asked.is_none_or(|asked| now.mono.since(asked) >= IDLE) {
-            self.desk.duty.asked = Some(now.mono);
+        if self.is_in_office() && self.leader_tasks.duty.asked.is_none_or(|asked| now.mono.since(asked) >= IDLE) {
+            self.leader_tasks.duty.asked = Some(now.mono);
             tracing::warn!("the disk takes no writes; transferring leadership");
             self.elect(now, election::Input::Resign);
         }

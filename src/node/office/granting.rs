@@ -254,7 +254,7 @@ impl Node {
             return;
         }
         let slots = held.slots.clone();
-        if self.desk.granting.hear(from, run, held) {
+        if self.leader_tasks.granting.hear(from, run, held) {
             self.give_slots(now, from, slots);
             self.give_leases(now, from);
         }
@@ -264,7 +264,7 @@ impl Node {
     fn give_slots(&mut self, now: Now, node: NodeId, slots: Vec<(Slot, Uid)>) {
         for (slot, pod) in slots {
             let (view, wanted) = (self.ledger.store.snapshot(), Holder::new(pod, node));
-            if !self.desk.granting.may_give(now.mono, &self.cluster, view, &slot, wanted) {
+            if !self.leader_tasks.granting.may_give(now.mono, &self.cluster, view, &slot, wanted) {
                 continue;
             }
             let Some(key) = view.by_uid(pod).map(|pod| pod.key.clone()) else { continue };
@@ -280,18 +280,18 @@ impl Node {
     fn decide_holder(&mut self, now: Now, slot: Slot, value: Vec<u8>) {
         let id = self.cluster.leading.number();
         let key = format!("{REGISTERS}{slot}");
-        self.desk.granting.deciding.insert(id, slot);
+        self.leader_tasks.granting.deciding.insert(id, slot);
         self.elect(now, election::Input::Propose { id, key, value });
     }
 
     /// Handles the outcome of a holder proposal.
     pub(crate) fn holder_decided(&mut self, now: Now, id: ProposalId, result: Result<(), election::Undecided>) {
-        let Some(slot) = self.desk.granting.deciding.remove(&id) else { return };
+        let Some(slot) = self.leader_tasks.granting.deciding.remove(&id) else { return };
         if result.is_ok()
             && let Some(holder) = holder_of(self.cluster.leading.registers(), &slot)
         {
             // The former holder's lease has ended, and the new holder has none yet.
-            self.desk.granting.granted.remove(&slot);
+            self.leader_tasks.granting.granted.remove(&slot);
             self.give_leases(now, holder.node());
         }
     }
@@ -300,7 +300,7 @@ impl Node {
     fn give_leases(&mut self, now: Now, node: NodeId) {
         let Some(term) = self.leads() else { return };
         let me = self.ledger.store.node_id();
-        let given = self.desk.granting.leases(now.mono, me, &self.cluster.leading, self.ledger.store.snapshot(), node);
+        let given = self.leader_tasks.granting.leases(now.mono, me, &self.cluster.leading, self.ledger.store.snapshot(), node);
         let Some((run, number, leased)) = given else { return };
         if node == me {
             self.leased(now, term, run, number, &leased);
@@ -313,8 +313,8 @@ impl Node {
     pub(crate) fn keep_granting(&mut self, now: Now) {
         let Some(term) = self.leads() else { return };
         let (me, voters) = (self.ledger.store.node_id(), self.cluster.leading.voters());
-        self.desk.granting.have_vouched(now.mono, me, term, voters, &mut self.ledger.out);
-        for slot in self.desk.granting.idle_slots(now.mono, &self.cluster, self.ledger.store.snapshot()) {
+        self.leader_tasks.granting.have_vouched(now.mono, me, term, voters, &mut self.ledger.out);
+        for slot in self.leader_tasks.granting.idle_slots(now.mono, &self.cluster, self.ledger.store.snapshot()) {
             self.decide_holder(now, slot, Vec::new());
         }
     }
@@ -332,7 +332,7 @@ impl Node {
         if self.leads() != Some(term) || at > now.mono {
             return;
         }
-        let last = self.desk.granting.vouched.entry(from).or_default();
+        let last = self.leader_tasks.granting.vouched.entry(from).or_default();
         *last = (*last).max(at);
     }
 }

@@ -6,9 +6,9 @@ use skein_control::controllers::Controller;
 use crate::cluster::Cluster;
 use crate::ledger::Ledger;
 
-use super::Desk;
+use super::LeaderTasks;
 
-impl Desk {
+impl LeaderTasks {
     /// Resolves the conflicts left by merges, once every reachable member has synced.
     pub(super) fn put_in_order(&mut self, now: Now, ledger: &mut Ledger, cluster: &mut Cluster) {
         let (Some(office), Some(since)) = (cluster.leading.since(), ledger.store.in_disorder_since()) else { return };

@@ -49,7 +49,7 @@ pub use securing::classify;
 pub(super) use work::Work;
 
 /// The state of the leader tasks. On a node that is neither leader nor caretaker, only the per-node upkeep is active.
-pub(super) struct Desk {
+pub(super) struct LeaderTasks {
     pub work: WorkQueue,
     pub upkeep: Upkeep,
     pub rebalancing: Rebalancing,
@@ -63,7 +63,7 @@ pub(super) struct Desk {
     epochs: Epochs,
 }
 
-impl Desk {
+impl LeaderTasks {
     pub fn new(config: &Config) -> Self {
         Self {
             upkeep: Upkeep::default(),
@@ -123,18 +123,18 @@ impl Desk {
 impl Node {
     /// Creates the missing built-in objects and renews the node Leases.
     pub(super) fn upkeep(&mut self, now: Now) {
-        let Desk { upkeep, securing, .. } = &mut self.desk;
+        let LeaderTasks { upkeep, securing, .. } = &mut self.leader_tasks;
         upkeep.run(now, &mut self.ledger, &mut self.cluster, &self.host.machine, securing);
     }
 
     /// Runs the due maintenance: name conflicts after merges, history compaction and tombstone collection.
     pub(super) fn tidy_up(&mut self, now: Now) {
-        self.desk.put_in_order(now, &mut self.ledger, &mut self.cluster);
-        self.desk.epochs.cut_histories(now, &mut self.ledger, &mut self.cluster);
-        if self.desk.upkeep.is_due(now.mono) {
+        self.leader_tasks.put_in_order(now, &mut self.ledger, &mut self.cluster);
+        self.leader_tasks.epochs.cut_histories(now, &mut self.ledger, &mut self.cluster);
+        if self.leader_tasks.upkeep.is_due(now.mono) {
             self.upkeep(now);
         }
-        if let Some(proposal) = self.desk.collect_tombstones(now, &mut self.ledger.store, &mut self.cluster) {
+        if let Some(proposal) = self.leader_tasks.collect_tombstones(now, &mut self.ledger.store, &mut self.cluster) {
             self.elect(now, proposal);
         }
     }

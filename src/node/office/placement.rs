@@ -22,7 +22,7 @@ use crate::cluster::{Cluster, Office};
 use crate::ledger::{Ledger, Waiter};
 use crate::slice::Slice;
 
-use super::Desk;
+use super::LeaderTasks;
 use super::preempting::{end_nomination, nominated};
 
 /// Maximum interval between retries of an unschedulable pod.
@@ -268,7 +268,7 @@ fn offer(node: &Entry) -> impl PartialEq + use<> {
     (metadata.labels, spec, status.allocatable, conditions, disk)
 }
 
-impl Desk {
+impl LeaderTasks {
     /// Tries to schedule the pods that are due.
     pub fn place_pods(
         &mut self,

@@ -16,7 +16,7 @@ use skein_state::store::{Author, Change, DeleteOptions, Entry, Precondition};
 use crate::cluster::Office;
 use crate::ledger::{Ledger, Waiter};
 
-use super::Desk;
+use super::LeaderTasks;
 use super::placement::{Turn, note};
 
 /// Returns the pod's nominated node.
@@ -24,7 +24,7 @@ pub(super) fn nominated(pod: &Pod) -> Option<String> {
     pod.status.as_ref()?.nominated_node_name.clone().filter(|node| !node.is_empty())
 }
 
-impl Desk {
+impl LeaderTasks {
     /// Tries preemption for `pod`. Returns the nominated node; if preemption fails, adds the reason to `why`.
     pub(super) fn make_room(
         &mut self,

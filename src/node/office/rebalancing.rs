@@ -62,13 +62,13 @@ fn readiness(node: &Entry) -> Option<bool> {
 impl Node {
     /// Continues the rebalancing pass if one is active and due.
     pub(crate) fn rebalance(&mut self, now: Now) {
-        if self.desk.rebalancing.back.is_empty() || now.mono < self.desk.rebalancing.next {
+        if self.leader_tasks.rebalancing.back.is_empty() || now.mono < self.leader_tasks.rebalancing.next {
             return;
         }
         if self.may_act(now) != Some(Office::Leader) {
-            return self.desk.rebalancing.back.clear();
+            return self.leader_tasks.rebalancing.back.clear();
         }
-        let (round, cluster) = (&mut self.desk.rebalancing, self.ledger.store.snapshot().clone());
+        let (round, cluster) = (&mut self.leader_tasks.rebalancing, self.ledger.store.snapshot().clone());
         let from = round.done.clone().unwrap_or_else(|| Key::new(&kinds::REPLICA_SET, "", ""));
         let mut sets = cluster.all_after(Some(&from)).take_while(|entry| *entry.key.kind == kinds::REPLICA_SET);
         for _ in 0..STRETCH {
@@ -76,7 +76,7 @@ impl Node {
             let nodes = cluster.controlled_by(set.uid, &kinds::POD).filter_map(|pod| pod.node.as_ref());
             let arrived = Some(nodes.filter(|node| round.back.contains(*node)).count());
             let found =
-                self.desk.placement.with_view(&cluster, |view| scheduler::misplaced(view, &cluster, set, &round.back));
+                self.leader_tasks.placement.with_view(&cluster, |view| scheduler::misplaced(view, &cluster, set, &round.back));
             let Some((pod, to)) = found.filter(|_| arrived > round.arrived) else {
                 (round.done, round.arrived) = (Some(set.key.clone()), None);
                 continue;

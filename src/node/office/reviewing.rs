@@ -28,7 +28,7 @@ use crate::cluster::Office;
 use crate::io::{Effect, Review};
 use crate::ledger::Ledger;
 
-use super::Desk;
+use super::LeaderTasks;
 use super::work::Work;
 
 /// Timeout for all webhooks together. The API layer times out earlier.
@@ -133,7 +133,7 @@ impl Reviews {
     }
 }
 
-impl Desk {
+impl LeaderTasks {
     /// Drops all reviews in flight when this node becomes the leader or steps down.
     pub(super) fn forget_reviews(&mut self, now: Now, ledger: &mut Ledger) {
         for (_, Asked { work, .. }) in std::mem::take(&mut self.reviews.asked) {
@@ -159,7 +159,7 @@ impl Node {
     /// Handles the result of a review: commits the mutated change, or records the denial.
     pub(crate) fn reviewed(&mut self, now: Now, id: u64, result: Result<Change, String>) {
         // A review requested in an earlier leadership period is no longer known.
-        let Some(Asked { work, change, office, .. }) = self.desk.reviews.asked.remove(&id) else { return };
+        let Some(Asked { work, change, office, .. }) = self.leader_tasks.reviews.asked.remove(&id) else { return };
         let made = match result {
             Ok(change)
                 if self.may_act(now) == Some(office)
@@ -171,15 +171,15 @@ impl Node {
             Err(why) => Err(Some(why)),
         };
         if let Err(why) = made {
-            self.desk.work.refuse(now, &mut self.ledger, &work, &change, why);
-            self.desk.reviews.plans.entry(work.clone()).and_modify(|held| held.refused = true);
+            self.leader_tasks.work.refuse(now, &mut self.ledger, &work, &change, why);
+            self.leader_tasks.reviews.plans.entry(work.clone()).and_modify(|held| held.refused = true);
         }
-        self.desk.answered_for(now, &mut self.ledger, &work);
+        self.leader_tasks.answered_for(now, &mut self.ledger, &work);
     }
 
     /// Fails the reviews that have timed out.
     pub(crate) fn give_up_on_reviews(&mut self, now: Now) {
-        let late = self.desk.reviews.asked.iter().filter(|(_, asked)| asked.until <= now.mono).map(|(id, _)| *id);
+        let late = self.leader_tasks.reviews.asked.iter().filter(|(_, asked)| asked.until <= now.mono).map(|(id, _)| *id);
         for id in late.collect::<Vec<_>>() {
             let why = "Timeout: request did not complete within requested timeout - context deadline exceeded";
             self.reviewed(now, id, Err(why.into()));

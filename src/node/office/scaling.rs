@@ -47,18 +47,18 @@ impl Scaling {
 impl Node {
     /// Requests the autoscalers' metrics when that is due.
     pub(crate) fn measure_load(&mut self, now: Now) {
-        if now.mono < self.desk.scaling.next {
+        if now.mono < self.leader_tasks.scaling.next {
             return;
         }
-        self.desk.scaling.next = now.mono + PERIOD;
+        self.leader_tasks.scaling.next = now.mono + PERIOD;
         let view = self.ledger.store.snapshot();
         let there: BTreeSet<Uid> = view.list(&HORIZONTAL_POD_AUTOSCALER, None).map(|entry| entry.uid).collect();
         if there.is_empty() || self.may_act(now) != Some(Office::Leader) {
             // Every new leader starts without history, including this node when it leads again.
-            self.desk.scaling.memories.clear();
+            self.leader_tasks.scaling.memories.clear();
             return;
         }
-        self.desk.scaling.memories.retain(|uid, _| there.contains(uid));
+        self.leader_tasks.scaling.memories.retain(|uid, _| there.contains(uid));
         let survey = controllers::survey(self.ledger.store.snapshot());
         self.ledger.out.push(Effect::Measure(survey));
     }
@@ -69,8 +69,8 @@ impl Node {
         let keys: BTreeSet<Key> = view.list(&HORIZONTAL_POD_AUTOSCALER, None).map(|entry| entry.key.clone()).collect();
         let work = keys.iter().map(|key| (Controller::HorizontalPodAutoscaler, key.clone()));
         if self.may_act(now) == Some(Office::Leader) {
-            self.desk.work.add_all(work, now.mono);
-            (self.desk.scaling.measured, self.desk.scaling.fresh) = (measured, keys);
+            self.leader_tasks.work.add_all(work, now.mono);
+            (self.leader_tasks.scaling.measured, self.leader_tasks.scaling.fresh) = (measured, keys);
         }
     }
 }

@@ -116,7 +116,7 @@ impl Node {
     /// # Errors
     /// The reason for the failure, if it is worth reporting.
     pub(super) fn make(&mut self, now: Now, office: Office, work: &Work, change: Change) -> Result<(), Option<String>> {
-        if let Some(why) = self.desk.securing.forbidden(self.ledger.store.snapshot(), &change) {
+        if let Some(why) = self.leader_tasks.securing.forbidden(self.ledger.store.snapshot(), &change) {
             return Err(Some(why));
         }
         self.commit(now, office.author(), None, change, Waiter::Work(work.clone())).map_err(reason)

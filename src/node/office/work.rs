@@ -148,35 +148,35 @@ impl Node {
             Office::Caretaker => controllers::look_after,
         };
         if !self.cluster.returns.waits_for_others() {
-            self.desk.work.go_on(self.slice.room());
+            self.leader_tasks.work.go_on(self.slice.room());
         }
         if self.slice.room() > 0 {
-            self.desk.work.sweep(now, &self.ledger.store);
+            self.leader_tasks.work.sweep(now, &self.ledger.store);
         }
         while self.slice.room() > 0 {
-            let Some(work) = self.desk.work.due.next(now.mono) else { break };
+            let Some(work) = self.leader_tasks.work.due.next(now.mono) else { break };
             self.slice.spend(slice::LOOK);
             if !self.cluster.returns.may_decide_about(self.ledger.store.snapshot(), &work.1) {
-                self.desk.work.parked.insert(work, now.mono);
+                self.leader_tasks.work.parked.insert(work, now.mono);
                 continue;
             }
             if let Some(deployment) = deployment_of(self.ledger.store.snapshot(), &work) {
                 // After a merge the ReplicaSet may have the other side's size, and reconciling it first would delete
                 // needed pods.
-                if self.desk.work.due.has(&deployment, now.mono) {
-                    self.desk.work.due.add(work, now.mono);
+                if self.leader_tasks.work.due.has(&deployment, now.mono) {
+                    self.leader_tasks.work.due.add(work, now.mono);
                     continue;
                 }
-                if self.desk.work.is_changing(&deployment, &work.1) {
+                if self.leader_tasks.work.is_changing(&deployment, &work.1) {
                     // The change wakes the key when it becomes visible.
-                    self.desk.work.due.add(work, now.mono + TICK);
+                    self.leader_tasks.work.due.add(work, now.mono + TICK);
                     continue;
                 }
             }
             let view = self.ledger.store.snapshot();
             let plan = match (office, &work) {
                 // Metrics are not part of the snapshot.
-                (Office::Leader, (Controller::HorizontalPodAutoscaler, key)) => self.desk.scaling.plan(now, view, key),
+                (Office::Leader, (Controller::HorizontalPodAutoscaler, key)) => self.leader_tasks.scaling.plan(now, view, key),
                 (_, (controller, key)) => reconcile(*controller, view, key, now),
             };
             self.slice.spend(slice::CHANGE * plan.changes.len());
@@ -194,17 +194,17 @@ impl Node {
         let updates = changes.iter().filter(|change| matches!(change, Change::Update { .. }));
         let updates = updates.map(|change| change.key().clone()).collect();
         let again = again.map(|wait| now.mono + wait);
-        self.desk.work.busy.insert(work.clone(), Busy { changes: changes.len() + 1, updates, again });
+        self.leader_tasks.work.busy.insert(work.clone(), Busy { changes: changes.len() + 1, updates, again });
         let quiet = changes.is_empty();
         let mut refused = false;
         for change in changes {
             if let Err((change, why)) = self.carry_out_change(now, office, work, change) {
                 refused = true;
-                self.desk.work.refuse(now, &mut self.ledger, work, &change, why);
+                self.leader_tasks.work.refuse(now, &mut self.ledger, work, &change, why);
             }
         }
-        if let Some(notes) = self.desk.reviews.hold_plan(work, refused, notes) {
-            self.desk.work.handed_in(now, &mut self.ledger, work, refused, notes, quiet);
+        if let Some(notes) = self.leader_tasks.reviews.hold_plan(work, refused, notes) {
+            self.leader_tasks.work.handed_in(now, &mut self.ledger, work, refused, notes, quiet);
         }
     }
 
@@ -224,7 +224,7 @@ impl Node {
         let complete = complete.map_err(|why| (change.clone(), Some(why)))?;
         let done = self.check_kind(&complete).map_err(reason);
         let done =
-            done.and_then(|()| match self.desk.reviews.have_reviewed(now, &mut self.ledger, office, work, complete) {
+            done.and_then(|()| match self.leader_tasks.reviews.have_reviewed(now, &mut self.ledger, office, work, complete) {
                 Some(complete) => self.make(now, office, work, complete),
                 None => Ok(()),
             });

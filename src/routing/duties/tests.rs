@@ -1,7 +1,7 @@
 use skein_state::store::Snapshot;
 
 use crate::addresses::Pool;
-use crate::certificates::{Desk, Failure};
+use crate::certificates::{OrderState, Failure};
 use crate::fixtures::{make, named, node, pod, remove, service_key, settle, show, thing, view};
 use crate::members::{ACME, CLOUD_PROVIDER, LAN_ADDRESSES};
 use crate::reader::text;
@@ -199,12 +199,12 @@ fn certificates_of_a_former_gateway_ca_are_replaced() {
 
 #[test]
 fn a_server_that_refuses_is_asked_ever_more_rarely_and_not_before_it_says() {
-    let (mut view, mut desk) = (secured("a.example.org", json!({})), Desk::default());
+    let (mut view, mut state) = (secured("a.example.org", json!({})), OrderState::default());
     let mut map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"namespace": "kube-system", "name": certificates::NAME}});
     for (reached, not_before, due) in [(false, 0, 60), (true, 0, 900), (true, 5, 2_700), (true, 600_000, 600_000)] {
         let failure = Failure { why: "too many".into(), reached, not_before: Some(Wall::from_secs(not_before)) };
-        desk.close(&order(&view).unwrap(), Some(&failure), Wall(0));
-        desk.write(&mut map);
+        state.close(&order(&view).unwrap(), Some(&failure), Wall(0));
+        state.write(&mut map);
         show(&mut view, map.clone());
         assert_eq!(order(&view).unwrap().due, Wall::from_secs(due));
     }

@@ -8,7 +8,7 @@ use serde_json::Value;
 use skein_object::{Key, Note, kinds};
 
 use crate::addresses::Pool;
-use crate::certificates::{Desk, Need};
+use crate::certificates::{OrderState, Need};
 use crate::duties::warning;
 use crate::members::{self, Member};
 use crate::reader::{Object, Reader, text};
@@ -64,22 +64,22 @@ pub(super) struct Builder<'a> {
     pub report: Report,
     pub web: Web,
     entrances: BTreeMap<Listen, Entrance>,
-    desk: Desk,
+    order_state: OrderState,
     members: Option<Vec<Member>>,
     /// Cache of the Services found by ClusterIP.
     pub cluster_ips: BTreeMap<Ipv4Addr, Option<Key>>,
 }
 
 pub(crate) fn compile(reader: &Reader) -> (Web, Report) {
-    let (backends, desk) = (Backends::new(reader), Desk::read(reader));
-    let web = Web { challenges: desk.challenges.clone(), ..Web::default() };
+    let (backends, order_state) = (Backends::new(reader), OrderState::read(reader));
+    let web = Web { challenges: order_state.challenges.clone(), ..Web::default() };
     let mut builder = Builder {
         reader,
         backends,
         report: Report::default(),
         web,
         entrances: BTreeMap::new(),
-        desk,
+        order_state,
         members: None,
         cluster_ips: BTreeMap::new(),
     };
@@ -172,7 +172,7 @@ impl Builder<'_> {
         let whole = format!("{namespace}/{name}");
         if !self.web.certificates.contains_key(&whole) {
             let Some(secret) = self.reader.get(&kinds::SECRET, namespace, name) else {
-                let why = self.desk.refusals.get(&whole).map(|refusal| format!(": {refusal}")).unwrap_or_default();
+                let why = self.order_state.refusals.get(&whole).map(|refusal| format!(": {refusal}")).unwrap_or_default();
                 return Err(format!("Secret {whole} does not exist{why}"));
             };
             let pair = Pair::of(&secret.value());

@@ -24,7 +24,7 @@ use skein_control::controllers::Unsigned;
 use skein_handle::{self as handle, Handle};
 use skein_io::{Calls, Containers};
 use skein_kubelet::action::Observation;
-use skein_net::datapath::Door;
+use skein_net::datapath::DataPathClient;
 use skein_net::firewall::firewalld;
 use skein_net::mesh::{self, Directory, Mesh};
 use skein_node::Node;
@@ -100,8 +100,8 @@ pub async fn start(site: &Site<'_>, listener: TcpListener) -> anyhow::Result<Han
     let (address, seeds) = site.look_around();
     announce(site.config, site.genesis, address);
     let (node, log, damage) = site.open_node(address, seeds)?;
-    let (handle, door) = handle::door(node.snapshot().clone());
-    door.roll.send_replace(node.roll());
+    let (handle, inbox) = handle::channel(node.snapshot().clone());
+    inbox.roll.send_replace(node.roll());
     let (identity, ca_key) = (&site.genesis.identity, site.genesis.authority_key());
     let keyholder = Keyholder::new(site.genesis.node_id(), &identity.authority, ca_key.as_deref(), handle.rolls())?;
     let (observer, observations) = mpsc::channel(OBSERVATIONS);
@@ -160,7 +160,7 @@ pub async fn start(site: &Site<'_>, listener: TcpListener) -> anyhow::Result<Han
     site.tasks.spawn(machine::follow_resolver(site.config.dns_address(), resolver_in, site.shutdown.clone()));
     let driver = Driver {
         node,
-        door,
+        inbox,
         keepsakes: Keepsakes::new(site.folder.path().to_owned()),
         data: site.folder.path().to_owned(),
         writer,
@@ -285,8 +285,8 @@ impl Site<'_> {
         calls: Arc<dyn Calls>,
         keyholder: Keyholder,
         watched: &Watched,
-    ) -> anyhow::Result<(Door, Arc<Feed>)> {
-        let door = Door::new(settings::data_path(self.config, self.genesis)?);
+    ) -> anyhow::Result<(DataPathClient, Arc<Feed>)> {
+        let door = DataPathClient::new(settings::data_path(self.config, self.genesis)?);
         let attached = door.attach().await?;
         let (members, own_pods) = (watched.directory.subscribe(), self.genesis.identity.pod_range);
         let feed = Arc::new(Feed::new(handle.clone(), members, self.config, own_pods));

@@ -47,7 +47,7 @@ pub struct Handle {
 
 /// The loop's side of the door.
 #[derive(Debug)]
-pub struct Door {
+pub struct Inbox {
     /// Requests come out here.
     pub requests: mpsc::Receiver<Letter>,
     /// Who wants a new generation of the cluster.
@@ -67,7 +67,7 @@ pub struct Door {
 }
 
 /// Makes a door that shows `snapshot` first.
-pub fn door(snapshot: Snapshot) -> (Handle, Door) {
+pub fn channel(snapshot: Snapshot) -> (Handle, Inbox) {
     let (requests_in, requests) = mpsc::channel(MAILBOX);
     let (recoveries_in, recoveries) = mpsc::channel(1);
     let (notes_in, notes) = mpsc::channel(MAILBOX);
@@ -88,7 +88,7 @@ pub fn door(snapshot: Snapshot) -> (Handle, Door) {
     };
     (
         handle,
-        Door {
+        Inbox {
             requests,
             recoveries,
             notes,
@@ -222,7 +222,7 @@ mod tests {
 
     #[tokio::test]
     async fn who_waits_for_something_rare_sees_it_and_not_every_snapshot_before() {
-        let (handle, door) = door(Snapshot::default());
+        let (handle, door) = channel(Snapshot::default());
         let mut looks = 0;
         let waiting = handle.until(|view| {
             looks += 1;

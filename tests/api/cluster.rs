@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use skein_api::Api;
 use skein_base::ids::RequestId;
-use skein_handle::{Answer, Door, door};
+use skein_handle::{Answer, Inbox, channel};
 use skein_io::{Amounts, ContainerUsage, LogOptions, LogStream, Logs, Meters, Session, Sessions, Talk, Usage};
 use skein_kubelet::fake::Image;
 use skein_node::{self as node, Effect, Input};
@@ -224,7 +224,7 @@ impl Meters for Busy {
 
 fn serve(machine: &Arc<Mutex<Machine>>, load: &Load) -> (Arc<Api>, JoinHandle<()>) {
     let view = machine.lock().expect("the lock is not poisoned").view();
-    let (handle, door) = door(view);
+    let (handle, door) = channel(view);
     let containers = Busy { machine: Arc::clone(machine), load: Arc::clone(load) };
     let api = Arc::new(Api::new(handle, Arc::new(containers), CancellationToken::new()));
     let driver = tokio::spawn(drive(door, Arc::clone(machine), Arc::clone(&api)));
@@ -232,7 +232,7 @@ fn serve(machine: &Arc<Mutex<Machine>>, load: &Load) -> (Arc<Api>, JoinHandle<()
 }
 
 /// Runs the event loop, as the agent's driver does.
-async fn drive(mut door: Door, machine: Arc<Mutex<Machine>>, api: Arc<Api>) {
+async fn drive(mut door: Inbox, machine: Arc<Mutex<Machine>>, api: Arc<Api>) {
     let mut waiting: BTreeMap<RequestId, oneshot::Sender<Answer>> = BTreeMap::new();
     let mut next = RequestId::default();
     let mut reviews = JoinSet::new();

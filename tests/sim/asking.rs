@@ -72,8 +72,8 @@ impl World {
         if members.is_empty() {
             return Ok(());
         }
-        let door = members[self.random.random_range(0..members.len())];
-        let (host, issuer) = (&self.hosts[door], &self.hosts[0]);
+        let contact = members[self.random.random_range(0..members.len())];
+        let (host, issuer) = (&self.hosts[contact], &self.hosts[0]);
         let number = u8::try_from(index).expect("few hosts");
         let token = Token {
             cluster: host.cluster().expect("it is a member"),
@@ -92,7 +92,7 @@ impl World {
             address: None,
         };
         self.line(format!("n{} asks {} to join", index + 1, host.name()));
-        self.give(door, Input::Join { id: RequestId(index as u64), request })
+        self.give(contact, Input::Join { id: RequestId(index as u64), request })
     }
 
     pub fn admitted(&mut self, id: RequestId, result: Result<Admission, Declined>) -> Result<(), String> {

@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use skein_api::Api;
 use skein_base::ids::RequestId;
-use skein_handle::{Door, door};
+use skein_handle::{Inbox, channel};
 use skein_node::{Input, Request};
 use skein_object::{Key, kinds, write};
 use skein_state::store::{Change, DeleteOptions, Precondition, Snapshot};
@@ -76,7 +76,7 @@ enum Bug {
 /// A host's API server and its clients.
 struct Seat {
     /// The agent's incarnation, its inbox and its API. `None` while the agent is down.
-    api: Option<(u64, Door, Api)>,
+    api: Option<(u64, Inbox, Api)>,
     truth: Truth,
     watchers: Vec<Watcher>,
 }
@@ -84,15 +84,15 @@ struct Seat {
 impl Seat {
     /// Publishes a snapshot from the agent's `incarnation`th start.
     fn show(&mut self, incarnation: u64, view: Snapshot) -> Result<(), Broken> {
-        if let Some((_, door, _)) = self.api.as_ref().filter(|(of, ..)| *of == incarnation) {
+        if let Some((_, inbox, _)) = self.api.as_ref().filter(|(of, ..)| *of == incarnation) {
             self.truth.published(&view)?;
-            door.snapshot.send_replace(view);
+            inbox.snapshot.send_replace(view);
             return Ok(());
         }
         self.close();
         self.truth.restarted(&view)?;
-        let (handle, door) = door(view);
-        self.api = Some((incarnation, door, Api::new(handle, Arc::new(NoLogs), CancellationToken::new())));
+        let (handle, inbox) = channel(view);
+        self.api = Some((incarnation, inbox, Api::new(handle, Arc::new(NoLogs), CancellationToken::new())));
         Ok(())
     }
 

@@ -12,7 +12,7 @@ use skein_auth::trust::{Admission, JoinRequest, Member, Members, Removal};
 use skein_base::features;
 use skein_consensus::election::Register;
 use skein_io::{LogOptions, LogStream, Logs, Meters, Session, Sessions, Talk};
-use skein_net::datapath::Door;
+use skein_net::datapath::DataPathClient;
 
 use crate::agent::admin::invite;
 use crate::agent::admin::upgrade::Upgrader;
@@ -101,7 +101,7 @@ impl Cluster {
         let mesh_config = mesh::Config { key: genesis.key.clone(), listen: at, discover: false };
         let mesh = Mesh::start(mesh_config, Directory::new(), events_in, stop.clone()).await.unwrap();
         let (joins, mut asked) = mpsc::channel::<(JoinRequest, oneshot::Sender<Verdict>)>(1);
-        let handle = skein_handle::door(Default::default()).0;
+        let handle = skein_handle::channel(Default::default()).0;
         let keyholder = Keyholder::new(genesis.node_id(), &genesis.identity.authority, None, handle.rolls()).unwrap();
         let upgrader = Arc::new(Upgrader::new("n1".into(), folder.path().into(), handle.clone(), stop.clone()));
         let welcome = Welcome {
@@ -114,7 +114,7 @@ impl Cluster {
         };
         let quiet = Config { access_log: Some("off".into()), ..config(folder.path(), "n1") };
         let (exit, tasks) =
-            (Door::new(crate::agent::bootstrap::settings::data_path(&quiet, &genesis).unwrap()), TaskTracker::new());
+            (DataPathClient::new(crate::agent::bootstrap::settings::data_path(&quiet, &genesis).unwrap()), TaskTracker::new());
         let places = watch::Sender::new(places).subscribe();
         let callee = Callee::new(
             Local { exit, containers: Arc::new(NoLogs), keeper: None, handle, api: None, upgrader },

@@ -25,7 +25,7 @@ use skein_auth::trust::{Admission, Declined, JoinRequest};
 use skein_base::ids::RequestId;
 use skein_base::time::Now;
 use skein_control::controllers::Unsigned;
-use skein_handle::{Answer, Door, Letter, Recovery};
+use skein_handle::{Answer, Inbox, Letter, Recovery};
 use skein_kubelet::action::{DnsSpec, Observation};
 use skein_net::mesh::{Directory, Mesh, Peer};
 use skein_node::io::TICK;
@@ -55,7 +55,7 @@ pub struct Driver {
     /// The machine.
     pub node: Node,
     /// Where requests come from and snapshots and routes go.
-    pub door: Door,
+    pub inbox: Inbox,
     /// What only this node held when it came back after too long.
     pub keepsakes: Keepsakes,
     /// The data directory, where a worker's key grant goes.
@@ -144,7 +144,7 @@ impl Driver {
             self.pulse.tick();
             // Durability first, since others wait for it; then what members say of being alive and of leading; then
             // what happened here; then what is asked.
-            let asked = if std::mem::take(&mut bulky) { self.door.requests.try_recv().ok() } else { None };
+            let asked = if std::mem::take(&mut bulky) { self.inbox.requests.try_recv().ok() } else { None };
             let input = tokio::select! {
                            biased;
                            Some(letter) = std::future::ready(asked) => callers.admit(letter),
@@ -186,10 +186,10 @@ impl Driver {
                            }
                            Some(Ok(input)) = self.reviews.join_next() => input,
                            Some(join) = self.joins.recv() => callers.admit_member(join),
-                           Some(recovery) = self.door.recoveries.recv() => callers.admit_recovery(recovery),
-                           Some(order) = self.door.orders.recv() => callers.admit_order(order),
-                           Some(note) = self.door.notes.recv() => note,
-                           Some(letter) = self.door.requests.recv() => callers.admit(letter),
+                           Some(recovery) = self.inbox.recoveries.recv() => callers.admit_recovery(recovery),
+                           Some(order) = self.inbox.orders.recv() => callers.admit_order(order),
+                           Some(note) = self.inbox.notes.recv() => note,
+                           Some(letter) = self.inbox.requests.recv() => callers.admit(letter),
                            () = std::future::ready(()), if self.node.has_work() => Input::Continue,
                        };
             let now = clock::now();
@@ -294,12 +294,12 @@ impl Driver {
                         self.mesh.send(to, lane, Bytes::from(frame));
                     }
                 }
-                Effect::Publish(snapshot) => drop(self.door.snapshot.send_replace(snapshot)),
+                Effect::Publish(snapshot) => drop(self.inbox.snapshot.send_replace(snapshot)),
                 Effect::Answer { id, result } => callers.answer(id, result),
-                Effect::Partitions(partitions) => drop(self.door.partitions.send_replace(partitions)),
+                Effect::Partitions(partitions) => drop(self.inbox.partitions.send_replace(partitions)),
                 Effect::Roll(roll) => {
                     self.mesh.set_slow(roll.slow);
-                    self.door.roll.send_replace(roll);
+                    self.inbox.roll.send_replace(roll);
                 }
                 Effect::SaveGrant(envelope) => {
                     let data = self.data.clone();
@@ -307,7 +307,7 @@ impl Driver {
                 }
                 Effect::Scrub => self.writer.write(Job::Compact(self.node.records())),
                 Effect::Done { id, done } => drop(callers.ordering.remove(&id).map(|caller| caller.send(done))),
-                Effect::Route(routes) => drop(self.door.routes.send_replace(routes)),
+                Effect::Route(routes) => drop(self.inbox.routes.send_replace(routes)),
                 Effect::Act(action) => self.runtime.act(*action),
                 Effect::VolumeAction(volume_action) => self.runtime.see_to(volume_action),
                 Effect::Peers(peers) => {

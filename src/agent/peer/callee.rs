@@ -15,7 +15,7 @@ use skein_api::Relay;
 use skein_base::ids::NodeId;
 use skein_handle::Handle;
 use skein_io::{Call, Containers, Errand, Stream};
-use skein_net::datapath::Door;
+use skein_net::datapath::DataPathClient;
 use skein_state::storage::VolumeBinding;
 use skein_volumes::Keeper;
 
@@ -46,7 +46,7 @@ pub struct Callee(Arc<Inner>);
 /// The local services that other nodes may call.
 pub struct Local {
     /// Forwards traffic to local pods.
-    pub exit: Door,
+    pub exit: DataPathClient,
     /// The container runtime.
     pub containers: Arc<dyn Containers>,
     /// The volume manager; `None` on a witness.
@@ -60,7 +60,7 @@ pub struct Local {
 }
 
 struct Inner {
-    exit: Door,
+    exit: DataPathClient,
     containers: Arc<dyn Containers>,
     keeper: Option<Arc<Keeper>>,
     round_room: Arc<Semaphore>,

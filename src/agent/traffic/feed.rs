@@ -13,7 +13,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
 use skein_handle::Handle;
-use skein_net::datapath::{Door, HEARTBEAT_INTERVAL, Order, Report, receive, send};
+use skein_net::datapath::{DataPathClient, HEARTBEAT_INTERVAL, Order, Report, receive, send};
 use skein_net::mesh::Directory;
 use skein_object::kinds;
 use skein_routing::delta::Delta;
@@ -88,7 +88,7 @@ impl Feed {
     }
 
     /// Feeds the attached data path, and starts a new one whenever it exits.
-    pub async fn run(self: Arc<Self>, door: Door, mut attached: UnixStream, steward: Arc<Steward>) {
+    pub async fn run(self: Arc<Self>, door: DataPathClient, mut attached: UnixStream, steward: Arc<Steward>) {
         loop {
             let ((reader, writer), applied) = (attached.split(), Notify::new());
             let Err(mut error) = tokio::try_join!(self.tell(writer, &applied), self.hear(reader, &applied, &steward))

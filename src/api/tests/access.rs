@@ -65,7 +65,7 @@ impl Cluster {
 }
 
 /// An API endpoint: method, path, and the RBAC rule that it requires.
-struct Door {
+struct Endpoint {
     method: Method,
     path: String,
     rule: Value,
@@ -82,8 +82,8 @@ fn method(verb: &str) -> Method {
 }
 
 /// Returns every endpoint in discovery, and every non-resource path.
-fn doors() -> Vec<Door> {
-    let mut doors = Vec::new();
+fn all_endpoints() -> Vec<Endpoint> {
+    let mut endpoints = Vec::new();
     for (group, version) in builtin::group_versions() {
         let root = if group.is_empty() { format!("/api/{version}") } else { format!("/apis/{group}/{version}") };
         for resource in builtin::resources(group, version)["resources"].as_array().unwrap() {
@@ -107,16 +107,16 @@ fn doors() -> Vec<Door> {
                 let is_session = ["pods/exec", "pods/attach", "pods/portforward"].contains(&name);
                 let right = if is_session { "create" } else { verb };
                 let rule = json!([{"apiGroups": [group], "resources": [name], "verbs": [right]}]);
-                doors.push(Door { method: method(verb), path: format!("{root}{home}/{plural}{object}{query}"), rule });
+                endpoints.push(Endpoint { method: method(verb), path: format!("{root}{home}/{plural}{object}{query}"), rule });
             }
         }
     }
     for (method, path) in PATHS {
         let verb = method.to_lowercase();
         let rule = json!([{"nonResourceURLs": [path], "verbs": [verb]}]);
-        doors.push(Door { method: method.parse().unwrap(), path: (*path).into(), rule });
+        endpoints.push(Endpoint { method: method.parse().unwrap(), path: (*path).into(), rule });
     }
-    doors
+    endpoints
 }
 
 /// Non-resource paths.
@@ -140,12 +140,12 @@ const PATHS: &[(&str, &str)] = &[
 /// Paths that need no authentication.
 const OPEN: &[&str] = &["/healthz", "/livez", "/readyz", "/version"];
 
-fn request(door: &Door) -> axum::http::request::Builder {
-    Request::builder().method(door.method.clone()).uri(&door.path).header("content-type", "application/json")
+fn request(endpoint: &Endpoint) -> axum::http::request::Builder {
+    Request::builder().method(endpoint.method.clone()).uri(&endpoint.path).header("content-type", "application/json")
 }
 
-fn with_token(door: &Door, token: &str) -> Request<Body> {
-    request(door).header("authorization", format!("Bearer {token}")).body(Body::from("{}")).unwrap()
+fn with_token(endpoint: &Endpoint, token: &str) -> Request<Body> {
+    request(endpoint).header("authorization", format!("Bearer {token}")).body(Body::from("{}")).unwrap()
 }
 
 #[tokio::test]
@@ -154,34 +154,34 @@ async fn every_door_opens_to_its_own_right_and_to_no_other() {
     cluster.role("key", &json!([])).await;
     cluster.bind("jane", "key").await;
     let expired = cluster.token("robot", Duration::from_secs(7200), Duration::from_secs(3600)).await;
-    let doors = doors();
-    assert!(doors.len() > 120, "{} endpoints", doors.len());
-    for door in &doors {
-        let name = format!("{} {}", door.method, door.path);
-        let plain = || request(door).body(Body::from("{}")).unwrap();
+    let endpoints = all_endpoints();
+    assert!(endpoints.len() > 120, "{} endpoints", endpoints.len());
+    for endpoint in &endpoints {
+        let name = format!("{} {}", endpoint.method, endpoint.path);
+        let plain = || request(endpoint).body(Body::from("{}")).unwrap();
         let nobody = cluster.ask_as(None, plain()).await;
         assert_eq!((nobody.0, &nobody.1["reason"]), (403, &json!("Forbidden")), "{name}: {}", nobody.1);
         assert!(nobody.1["message"].as_str().unwrap().contains("\"system:anonymous\" cannot"), "{}", nobody.1);
-        assert_eq!(cluster.ask_as(None, with_token(door, &expired)).await.0, 401, "{name}, expired");
-        assert_eq!(cluster.ask_as(None, with_token(door, "rubbish")).await.0, 401, "{name}, rubbish");
+        assert_eq!(cluster.ask_as(None, with_token(endpoint, &expired)).await.0, 401, "{name}, expired");
+        assert_eq!(cluster.ask_as(None, with_token(endpoint, "rubbish")).await.0, 401, "{name}, rubbish");
         // Recreate these, since some endpoints delete all accounts or bindings.
         cluster.bind("jane", "key").await;
         let robot = cluster.token("robot", Duration::ZERO, Duration::from_secs(3600)).await;
-        assert_eq!(cluster.ask_as(None, with_token(door, &robot)).await.0, 403, "{name}, without a role");
+        assert_eq!(cluster.ask_as(None, with_token(endpoint, &robot)).await.0, 403, "{name}, without a role");
         // A permission for something else.
-        let mut other = door.rule.clone();
+        let mut other = endpoint.rule.clone();
         other[0]["verbs"] = json!(["other"]);
         cluster.role("key", &other).await;
         assert_eq!(cluster.ask_as(Some(&jane()), plain()).await.0, 403, "{name}, wrong verb");
-        let mut other = door.rule.clone();
+        let mut other = endpoint.rule.clone();
         for part in ["resources", "nonResourceURLs"] {
-            if door.rule[0][part].is_array() {
+            if endpoint.rule[0][part].is_array() {
                 other[0][part] = json!(["other", "*/other", "/other/*"]);
             }
         }
         cluster.role("key", &other).await;
         assert_eq!(cluster.ask_as(Some(&jane()), plain()).await.0, 403, "{name}, wrong thing");
-        cluster.role("key", &door.rule).await;
+        cluster.role("key", &endpoint.rule).await;
         let (code, answer) = cluster.ask_as(Some(&jane()), plain()).await;
         assert!(code != 401 && code != 403, "{name}: {code} {answer}");
     }

@@ -20,7 +20,7 @@ fn create_namespace() -> Request<Body> {
 
 #[tokio::test]
 async fn a_write_is_logged_although_its_client_disconnects() {
-    let (dir, (handle, mut door)) = (tempfile::tempdir().unwrap(), door(fake::empty()));
+    let (dir, (handle, mut door)) = (tempfile::tempdir().unwrap(), channel(fake::empty()));
     let (api, admin) = (audited(handle, dir.path()), admin());
     // The server drops the handler when the connection closes, but the node has the write by then.
     tokio::select! {
@@ -36,7 +36,7 @@ async fn a_write_is_logged_although_its_client_disconnects() {
 
 #[tokio::test]
 async fn a_user_without_rights_cannot_flush_the_log() {
-    let (dir, (handle, door)) = (tempfile::tempdir().unwrap(), door(fake::empty()));
+    let (dir, (handle, door)) = (tempfile::tempdir().unwrap(), channel(fake::empty()));
     tokio::spawn(fake::run(door));
     let api = audited(handle, dir.path());
     assert_eq!(api.answer(create_namespace(), Some(&admin())).await.status(), 201);

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use skein_base::ids::{Revision, Uid};
-use skein_handle::{Door, Handle, door};
+use skein_handle::{Inbox, Handle, channel};
 use skein_object::Key;
 use skein_object::kinds::{self, POD, RESOURCE_QUOTA};
 use skein_object::quota::{Cost, ledger_of};
@@ -77,7 +77,7 @@ fn nodes(pods: usize, leads: bool) -> Arc<[Node; 2]> {
     let mut requests = Vec::new();
     let node = |_| {
         let view = Snapshot::starting_at(Revision(1 << 16));
-        let (handle, Door { requests: letters, snapshot, .. }) = door(view.clone());
+        let (handle, Inbox { requests: letters, snapshot, .. }) = channel(view.clone());
         requests.push(letters);
         Node { view: Mutex::new(view), shown: snapshot, handle, charges: Charges::default() }
     };

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use skein_base::ids::{Revision, Uid};
-use skein_handle::{Answer, Door};
+use skein_handle::{Answer, Inbox};
 use skein_node::Request;
 use skein_object::Key;
 use skein_object::kinds::NAMESPACE;
@@ -18,7 +18,7 @@ pub fn empty() -> Snapshot {
 }
 
 /// Serves requests until every handle is dropped.
-pub async fn run(mut door: Door) {
+pub async fn run(mut door: Inbox) {
     let mut shown = empty();
     let mut recoveries = door.recoveries;
     tokio::spawn(async move {

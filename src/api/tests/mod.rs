@@ -33,7 +33,7 @@ use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use skein_auth::trust::{ADMINS, Issuer, User};
-use skein_handle::{Handle, door};
+use skein_handle::{Handle, channel};
 use skein_io::{LogOptions, LogStream, Logs, Meters, Session, Sessions, Talk, Usage};
 
 use super::{Api, Tokens};
@@ -86,7 +86,7 @@ impl Cluster {
 
     /// Creates a cluster that closes watches that are not read for `stall_timeout`.
     async fn with_patience(patience: Duration) -> Self {
-        let (handle, door) = door(fake::empty());
+        let (handle, door) = channel(fake::empty());
         tokio::spawn(fake::run(door));
         let shutdown = CancellationToken::new();
         let api = Api::with_patience(handle.clone(), Arc::new(FakeLogs), shutdown.clone(), patience);

@@ -7,7 +7,7 @@ use super::*;
 #[tokio::test]
 async fn pods_that_break_what_is_audited_are_let_in_and_noted() {
     let folder = tempfile::tempdir().unwrap();
-    let (handle, door) = door(fake::empty());
+    let (handle, door) = channel(fake::empty());
     tokio::spawn(fake::run(door));
     let api = Api::new(handle, Arc::new(FakeLogs), CancellationToken::new());
     let api = api.with_audit(Audit::open(folder.path(), 1 << 20).unwrap());

@@ -10,7 +10,7 @@ use instant_acme::{BodyWrapper, BytesResponse};
 use serde_json::json;
 
 use skein_base::time::Wall;
-use skein_handle::{Door, door};
+use skein_handle::{Inbox, channel};
 use skein_state::store::{Change, Committed, Entry, Snapshot};
 
 use super::*;
@@ -42,7 +42,7 @@ impl HttpClient for Server {
 }
 
 /// A fake event loop that commits every write.
-async fn store(mut door: Door, mut view: Snapshot) {
+async fn store(mut door: Inbox, mut view: Snapshot) {
     while let Some((request, answer)) = door.requests.recv().await {
         let (Change::Create { key, mut object } | Change::Update { key, mut object, .. }) = request.change else {
             continue;
@@ -59,7 +59,7 @@ async fn store(mut door: Door, mut view: Snapshot) {
 #[tokio::test]
 async fn an_account_is_reused_until_the_server_forgets_it() {
     let (view, server) = (Snapshot::starting_at(Default::default()), Server::default());
-    let (handle, door) = door(view.clone());
+    let (handle, door) = channel(view.clone());
     tokio::spawn(store(door, view));
     let cert_issuer = CertIssuer { handle, node: "n1".into(), authority: Box::new(|| None), clock: || Wall(0) };
     for (is_reset, registrations) in [(false, 1), (false, 1), (true, 2), (false, 2)] {

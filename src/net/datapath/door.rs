@@ -24,13 +24,13 @@ const PATIENCE: Duration = Duration::from_secs(5);
 
 /// A handle to a node's data path. Cheap to clone.
 #[derive(Clone)]
-pub struct Door {
+pub struct DataPathClient {
     setup: Arc<Setup>,
     /// Limits streams relayed through the agent, each of which uses a file descriptor.
     room: Arc<Semaphore>,
 }
 
-impl Door {
+impl DataPathClient {
     /// Creates the client without starting a process.
     pub fn new(setup: Setup) -> Self {
         Self { room: Arc::new(Semaphore::new(setup.proxy.connections + setup.proxy.exits)), setup: Arc::new(setup) }
@@ -70,15 +70,15 @@ impl Door {
 
     /// Hands over an accepted socket for a tunnel connection.
     pub fn trunk(&self, socket: TcpStream) {
-        let door = self.clone();
-        self.spawn(async move { send_file(&door.open(&Hello::Trunk).await?, &socket).await });
+        let client = self.clone();
+        self.spawn(async move { send_file(&client.open(&Hello::Trunk).await?, &socket).await });
     }
 
     /// Relays an incoming traffic call to the data path.
     pub fn call(&self, from: NodeId, call: Call, mut stream: Stream) {
-        let door = self.clone();
+        let client = self.clone();
         self.spawn(async move {
-            tokio::io::copy_bidirectional(&mut door.open(&Hello::Call(from, call)).await?, &mut stream).await.map(drop)
+            tokio::io::copy_bidirectional(&mut client.open(&Hello::Call(from, call)).await?, &mut stream).await.map(drop)
         });
     }
 

@@ -22,7 +22,7 @@ mod session;
 mod ways;
 mod wire;
 
-pub use door::{COMMAND, Door};
+pub use door::{COMMAND, DataPathClient};
 pub use estate::listen;
 pub use process::run;
 pub use session::{HEARTBEAT_INTERVAL, Voice};

@@ -215,10 +215,10 @@ fn walls(Config { link, dns, own_pods, .. }: &Config, Rules { policy, shut, .. }
         let elements = set(spans.iter().map(span)).map(|all| format!("elements = {all};")).unwrap_or_default();
         parts.push(format!("set peers{n} {{ type ipv4_addr; flags interval; {elements} }}\n"));
     }
-    let mut doors = Vec::new();
+    let mut jumps = Vec::new();
     for (n, (pods, places)) in shut.iter().enumerate() {
         parts.push(chain(&format!("shut{n}"), set(pods.iter()).map(|pods| format!("ip saddr {pods} counter drop"))));
-        doors.extend(places.iter().map(|at| format!("{} . {} : jump shut{n}", at.ip(), at.port())));
+        jumps.extend(places.iter().map(|at| format!("{} . {} : jump shut{n}", at.ip(), at.port())));
     }
     for (name, own, other) in [("from", "saddr", "daddr"), ("to", "daddr", "saddr")] {
         let out = name == "from";
@@ -239,7 +239,7 @@ fn walls(Config { link, dns, own_pods, .. }: &Config, Rules { policy, shut, .. }
             format!("{pod} : goto {name}-{pod}")
         }));
         let lines = [
-            set(doors.iter().filter(|_| out)).map(|map| format!("ip daddr . tcp dport vmap {map}")),
+            set(jumps.iter().filter(|_| out)).map(|map| format!("ip daddr . tcp dport vmap {map}")),
             // The proxy checks the policy itself once it knows the endpoint.
             out.then(|| {
                 format!("ip saddr {own_pods} fib saddr type != local oifname \"{link}\" ip daddr != {dns} return")

@@ -21,7 +21,7 @@ use skein_io::Calls;
 use skein_io::iptables::FirewallError;
 use skein_routing::Routes;
 use skein_routing::machine::Machine;
-use skein_routing::policy::{Doors, Shut};
+use skein_routing::policy::{ServiceBlocker, Shut};
 use skein_routing::routes::Listen;
 
 use crate::firewall::{Firewall, Rules, Shortcut};
@@ -60,7 +60,7 @@ pub struct Proxy {
     shared: Arc<Shared>,
     sockets: Arc<Sockets>,
     firewall: Option<Firewall>,
-    doors: Doors,
+    blocker: ServiceBlocker,
     has_stand_ins: bool,
     open: BTreeMap<Listen, Open>,
     /// Ports that failed to open, with the attempt count and the error.
@@ -93,7 +93,7 @@ impl Proxy {
             shared: Arc::new(Shared::new(config, calls, Arc::new(access))),
             sockets: Arc::default(),
             firewall: None,
-            doors: Doors::default(),
+            blocker: ServiceBlocker::default(),
             has_stand_ins: false,
             open: BTreeMap::new(),
             failing: BTreeMap::new(),
@@ -240,13 +240,13 @@ impl Proxy {
 
     /// Computes the blocked Services on a blocking thread, since checking every pod against every Service can be slow.
     async fn shut(&mut self, routes: &Arc<Routes>) -> Shut {
-        let (mut doors, routes) = (std::mem::take(&mut self.doors), Arc::clone(routes));
+        let (mut blocker, routes) = (std::mem::take(&mut self.blocker), Arc::clone(routes));
         if routes.policy.guarded.is_none() {
             return Shut::new();
         }
-        let (shut, doors) =
-            tokio::task::spawn_blocking(move || (doors.follow(&routes), doors)).await.unwrap_or_default();
-        self.doors = doors;
+        let (shut, blocker) =
+            tokio::task::spawn_blocking(move || (blocker.follow(&routes), blocker)).await.unwrap_or_default();
+        self.blocker = blocker;
         shut
     }
 

@@ -18,12 +18,12 @@ pub type Shut = BTreeMap<Arc<[Ipv4Addr]>, Vec<SocketAddrV4>>;
 
 /// Caches the blocked pods of each Service, so that a change to one Service recomputes only that one.
 #[derive(Default)]
-pub struct Doors {
+pub struct ServiceBlocker {
     policy: Arc<Policy>,
     known: BTreeMap<SocketAddrV4, (Arc<Backends>, Arc<[Ipv4Addr]>)>,
 }
 
-impl Doors {
+impl ServiceBlocker {
     /// Returns the blocked Services for `routes`.
     pub fn follow(&mut self, routes: &Routes) -> Shut {
         let (mut before, mut shut) = (std::mem::take(&mut self.known), Shut::new());

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use skein_base::transport::Protocol;
 
-pub use doors::{Doors, Shut};
+pub use doors::{ServiceBlocker, Shut};
 
 /// Pseudo address that represents any node's gateway. No packet has it as its source.
 pub const GATEWAY: Ipv4Addr = Ipv4Addr::new(0, 0, 0, 1);

@@ -40,12 +40,12 @@ fn policy_of(number: u8, specs: &[&str]) -> Policy {
 }
 
 /// Returns the pods for which a Service with these endpoints is blocked.
-fn kept_out(doors: &mut Doors, policy: Policy, endpoints: &[&str]) -> Vec<String> {
+fn kept_out(blocker: &mut ServiceBlocker, policy: Policy, endpoints: &[&str]) -> Vec<String> {
     let endpoints = endpoints.iter().map(|to| Endpoint { address: to.parse().unwrap(), node: None }).collect();
     let mut routes = Routes { policy: Arc::new(policy), ..Routes::default() };
     let listen = Listen::Virtual { protocol: Protocol::Tcp, address: "10.96.7.7:80".parse().unwrap() };
     routes.listeners.insert(listen, Arc::new(Backends { endpoints, ..Backends::default() }));
-    doors.follow(&routes).keys().flat_map(|pods| pods.iter()).map(ToString::to_string).collect()
+    blocker.follow(&routes).keys().flat_map(|pods| pods.iter()).map(ToString::to_string).collect()
 }
 
 fn allows(policy: &Policy, from: &str, to: &str) -> bool {
@@ -61,7 +61,7 @@ fn who_is_let_in() {
         ("n2", "10.240.2.0"),
         ("lan", "192.0.2.200"),
     ];
-    let mut doors = Doors::default();
+    let mut blocker = ServiceBlocker::default();
     for (rules, expected) in [
         ("", ""),
         ("{}", "web far other n2 lan"),
@@ -85,7 +85,7 @@ fn who_is_let_in() {
         let specs = [spec.as_str(), "policyTypes: [Ingress]"];
         // The node of `far` and `other` must predict the verdict of `db`'s node.
         let refused: Vec<_> = clients[1..3].iter().filter(|(name, _)| !expected.contains(name)).map(|c| c.1).collect();
-        assert_eq!(kept_out(&mut doors, policy_of(2, &specs), &["10.240.1.3:8080"]), refused, "{rules}");
+        assert_eq!(kept_out(&mut blocker, policy_of(2, &specs), &["10.240.1.3:8080"]), refused, "{rules}");
         let policy = policy(&specs);
         let found: Vec<_> =
             clients.iter().filter(|(_, from)| allows(&policy, from, "10.240.1.3:8080")).map(|c| c.0).collect();
@@ -103,15 +103,15 @@ fn a_named_port_on_the_way_out_is_the_other_pods() {
 
 #[test]
 fn a_service_is_shut_only_to_those_who_may_reach_none_of_its_endpoints() {
-    let (mut doors, policy) =
-        (Doors::default(), policy(&["policyTypes: [Ingress, Egress], egress: [{ports: [{port: 1}]}]"]));
+    let (mut blocker, policy) =
+        (ServiceBlocker::default(), policy(&["policyTypes: [Ingress, Egress], egress: [{ports: [{port: 1}]}]"]));
     for (endpoints, expected) in [
         (&["10.240.2.2:2"][..], &["10.240.1.3"][..]),
         (&["10.240.2.2:2", "10.240.2.3:1"], &[]),
         (&["10.240.1.3:1"], &["10.240.1.2"]),
         (&[], &[]),
     ] {
-        assert_eq!(kept_out(&mut doors, policy.clone(), endpoints), expected, "{endpoints:?}");
+        assert_eq!(kept_out(&mut blocker, policy.clone(), endpoints), expected, "{endpoints:?}");
     }
 }
 

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use skein_api::Api;
 use skein_base::ids::RequestId;
-use skein_handle::{Answer, Door, door};
+use skein_handle::{Answer, Inbox, channel};
 use skein_node::{Effect, Input};
 use skein_state::store::snapshot::HISTORY_PER_KIND;
 
@@ -62,7 +62,7 @@ pub struct Run {
     bug: Option<Bug>,
     machine: Machine,
     api: Arc<Api>,
-    door: Door,
+    door: Inbox,
     waiting: BTreeMap<RequestId, oneshot::Sender<Answer>>,
     next: RequestId,
     truth: Truth,
@@ -79,7 +79,7 @@ impl Run {
         machine.forgets_ceilings = bug == Some(Bug::ForgottenCeiling);
         machine.run(Duration::from_secs(1));
         machine.take_told();
-        let (handle, door) = door(machine.view());
+        let (handle, door) = channel(machine.view());
         let mut run = Self {
             random: StdRng::seed_from_u64(seed),
             bug,
@@ -326,7 +326,7 @@ impl Run {
         for watcher in &mut self.watchers {
             watcher.hang_up();
         }
-        let (handle, door) = door(self.machine.view());
+        let (handle, door) = channel(self.machine.view());
         self.api = Arc::new(Api::new(handle, Arc::new(NoLogs), CancellationToken::new()));
         self.door = door;
         self.truth.restarted(&self.machine.view())

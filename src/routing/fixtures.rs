@@ -146,11 +146,11 @@ pub(super) fn make(view: &mut Snapshot, change: Change) {
 /// Applies the leader's status plan at time `seconds` until it converges. Returns the remaining Event messages.
 pub(super) fn settle(view: &mut Snapshot, seconds: i64) -> Vec<String> {
     for _ in 0..5 {
-        let (duties, _) = Reader::track(view, |reader| duties::plan(reader, Wall::from_secs(seconds)));
-        if duties.changes.is_empty() {
-            return duties.notes.into_iter().map(|note| format!("{}: {}", note.regarding.name, note.message)).collect();
+        let (plan, _) = Reader::track(view, |reader| duties::plan(reader, Wall::from_secs(seconds)));
+        if plan.changes.is_empty() {
+            return plan.notes.into_iter().map(|note| format!("{}: {}", note.regarding.name, note.message)).collect();
         }
-        duties.changes.into_iter().for_each(|change| make(view, change));
+        plan.changes.into_iter().for_each(|change| make(view, change));
     }
     panic!("the status plan did not converge");
 }

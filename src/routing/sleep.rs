@@ -15,7 +15,7 @@ use skein_object::time::KubeTime;
 use skein_object::{Selector, kinds};
 use skein_state::store::{Change, Entry, Precondition};
 
-use super::duties::Duties;
+use super::duties::StatusPlan;
 use super::reader::{Reader, duration, text};
 
 /// Service label that enables scale to zero. Its value is the idle time, such as `10m`.
@@ -37,7 +37,7 @@ pub fn used(reader: &Reader, namespace: &str, name: &str, now: Wall) -> Vec<Chan
 }
 
 /// Scales down the workloads whose idle time has expired.
-pub(super) fn plan(reader: &Reader, duties: &mut Duties) {
+pub(super) fn plan(reader: &Reader, plan: &mut StatusPlan) {
     let mut namespaces = BTreeMap::new();
     for service in reader.labelled(&kinds::SERVICE, LABEL) {
         let Some(idle) = idle(&service.entry) else {
@@ -45,20 +45,20 @@ pub(super) fn plan(reader: &Reader, duties: &mut Duties) {
                 "the label {LABEL} is {:?}: expected a duration between 5s and one year, such as 10m",
                 service.entry.labels[LABEL]
             );
-            duties.warn(&service.entry, "InvalidIdleTime", why);
+            plan.warn(&service.entry, "InvalidIdleTime", why);
             continue;
         };
         let all =
             namespaces.entry(service.namespace().to_owned()).or_insert_with(|| workloads(reader, service.namespace()));
         for (entry, mut object) in selected(&service.entry, all).into_iter().filter(|(_, object)| !is_asleep(object)) {
             match until(&object) {
-                None => duties.changes.push(keep_awake(&entry, object, duties.now, idle)),
-                Some(until) if duties.now < until => {
-                    duties.again = Some(duties.again.map_or(until, |at| at.min(until)));
+                None => plan.changes.push(keep_awake(&entry, object, plan.now, idle)),
+                Some(until) if plan.now < until => {
+                    plan.again = Some(plan.again.map_or(until, |at| at.min(until)));
                 }
                 Some(_) => {
                     let replicas = std::mem::replace(&mut object["spec"]["replicas"], 0.into());
-                    duties.changes.push(annotated(&entry, object, (REPLICAS, replicas.to_string()), UNTIL));
+                    plan.changes.push(annotated(&entry, object, (REPLICAS, replicas.to_string()), UNTIL));
                 }
             }
         }

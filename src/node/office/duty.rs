@@ -28,7 +28,7 @@ const FEW: usize = 16;
 
 /// Tracks whether this node makes progress as the leader.
 #[derive(Default)]
-pub(super) struct Duty {
+pub(super) struct SelfCheck {
     next: Mono,
     /// The last durable batch, and the time since which the next one has been waiting.
     waits: Option<(PersistId, Mono)>,
@@ -42,7 +42,7 @@ pub(super) struct Duty {
     undone: Option<(Key, Mono)>,
 }
 
-impl Duty {
+impl SelfCheck {
     /// Resets the timer because a pod was scheduled or this node has stepped down.
     pub fn done(&mut self) {
         self.undone = None;
@@ -96,34 +96,34 @@ impl Node {
 
     /// Transfers leadership because the agent is about to stop.
     pub(crate) fn leave(&mut self, now: Now) {
-        self.leader_tasks.duty.leaving = true;
+        self.leader_tasks.self_check.leaving = true;
         self.elect(now, election::Input::Resign);
     }
 
     /// Transfers leadership if this node does not get its work done.
     pub(crate) fn look_after_duty(&mut self, now: Now) {
-        if self.leader_tasks.duty.leaving {
+        if self.leader_tasks.self_check.leaving {
             self.elect(now, election::Input::Resign);
         }
-        if now.mono < self.leader_tasks.duty.next {
+        if now.mono < self.leader_tasks.self_check.next {
             return;
         }
-        self.leader_tasks.duty.next = now.mono + LOOK;
+        self.leader_tasks.self_check.next = now.mono + LOOK;
         let waits = self.host.health.check(&self.ledger.name).is_err() || self.ledger.durable < self.ledger.taken;
-        if self.leader_tasks.duty.watch_disk(now.mono, waits.then_some(self.ledger.durable)) {
+        if self.leader_tasks.self_check.watch_disk(now.mono, waits.then_some(self.ledger.durable)) {
             self.say_whether_able(now);
         }
         if !self.cluster.leading.is_leader() {
-            return self.leader_tasks.duty.done();
+            return self.leader_tasks.self_check.done();
         }
-        if self.leader_tasks.duty.hindered {
+        if self.leader_tasks.self_check.hindered {
             return self.leave_for_the_disk(now);
         }
         if self.must_learn_first(now) {
-            return self.leader_tasks.duty.done();
+            return self.leader_tasks.self_check.done();
         }
         let fitting = self.leader_tasks.fitting(&self.ledger.store);
-        if let Some(pod) = self.leader_tasks.duty.judge(now.mono, &fitting) {
+        if let Some(pod) = self.leader_tasks.self_check.judge(now.mono, &fitting) {
             tracing::warn!(%pod, "failed to schedule a pod that fits; transferring leadership");
             self.elect(now, election::Input::Resign);
         }
@@ -131,13 +131,13 @@ impl Node {
 
     /// Passes this node's fitness to lead to the election. A witness leads only if no other node does.
     pub(crate) fn say_whether_able(&mut self, now: Now) {
-        let able = !self.leader_tasks.duty.hindered && !self.host.machine.is_witness();
+        let able = !self.leader_tasks.self_check.hindered && !self.host.machine.is_witness();
         self.elect(now, election::Input::Able(able));
     }
 
     fn leave_for_the_disk(&mut self, now: Now) {
-        if self.is_in_office() && self.leader_tasks.duty.asked.is_none_or(|asked| now.mono.since(asked) >= IDLE) {
-            self.leader_tasks.duty.asked = Some(now.mono);
+        if self.is_in_office() && self.leader_tasks.self_check.asked.is_none_or(|asked| now.mono.since(asked) >= IDLE) {
+            self.leader_tasks.self_check.asked = Some(now.mono);
             tracing::warn!("the disk takes no writes; transferring leadership");
             self.elect(now, election::Input::Resign);
         }
@@ -158,43 +158,43 @@ mod tests {
 
     #[test]
     fn five_idle_seconds_are_too_many() {
-        let mut duty = Duty::default();
-        assert_eq!(duty.judge(at(10), &[]), None);
+        let mut check = SelfCheck::default();
+        assert_eq!(check.judge(at(10), &[]), None);
         for second in 11..16 {
-            assert_eq!(duty.judge(at(second), &[pod("a"), pod("b")]), None);
+            assert_eq!(check.judge(at(second), &[pod("a"), pod("b")]), None);
         }
-        assert_eq!(duty.judge(at(16), &[pod("a")]), Some(pod("a")));
-        assert_eq!(duty.judge(at(17), &[pod("a")]), None, "the timer restarts after a transfer request");
+        assert_eq!(check.judge(at(16), &[pod("a")]), Some(pod("a")));
+        assert_eq!(check.judge(at(17), &[pod("a")]), None, "the timer restarts after a transfer request");
     }
 
     #[test]
     fn a_disk_may_take_its_time_but_not_stand_still() {
-        let mut duty = Duty::default();
+        let mut check = SelfCheck::default();
         for second in 0..20 {
-            assert!(!duty.watch_disk(at(second), Some(PersistId(second / 4))), "the disk makes progress");
+            assert!(!check.watch_disk(at(second), Some(PersistId(second / 4))), "the disk makes progress");
         }
-        assert!(!duty.watch_disk(at(20), Some(PersistId(5))) && !duty.watch_disk(at(24), Some(PersistId(5))));
-        assert!(duty.watch_disk(at(25), Some(PersistId(5))) && duty.hindered);
-        assert!(!duty.watch_disk(at(26), Some(PersistId(5))), "the stall is reported once");
-        assert!(duty.watch_disk(at(27), None) && !duty.hindered);
+        assert!(!check.watch_disk(at(20), Some(PersistId(5))) && !check.watch_disk(at(24), Some(PersistId(5))));
+        assert!(check.watch_disk(at(25), Some(PersistId(5))) && check.hindered);
+        assert!(!check.watch_disk(at(26), Some(PersistId(5))), "the stall is reported once");
+        assert!(check.watch_disk(at(27), None) && !check.hindered);
     }
 
     #[test]
     fn one_that_places_pods_works() {
-        let mut duty = Duty::default();
+        let mut check = SelfCheck::default();
         for second in 10..30 {
-            assert_eq!(duty.judge(at(second), &[pod("a")]), None);
+            assert_eq!(check.judge(at(second), &[pod("a")]), None);
             if second % 4 == 0 {
-                duty.done();
+                check.done();
             }
         }
     }
 
     #[test]
     fn a_pod_that_is_placed_at_last_is_no_reproach() {
-        let mut duty = Duty::default();
+        let mut check = SelfCheck::default();
         for second in 10..30 {
-            assert_eq!(duty.judge(at(second), &[pod(&format!("pod-{}", second / 4))]), None);
+            assert_eq!(check.judge(at(second), &[pod(&format!("pod-{}", second / 4))]), None);
         }
     }
 }

@@ -33,7 +33,7 @@ use super::ledger::Ledger;
 use super::{Config, Node};
 
 use collecting::Collecting;
-use duty::Duty;
+use duty::SelfCheck;
 use epochs::Epochs;
 use granting::Granting;
 use placement::Placement;
@@ -57,7 +57,7 @@ pub(super) struct LeaderTasks {
     scaling: Scaling,
     securing: Securing,
     placement: Placement,
-    duty: Duty,
+    self_check: SelfCheck,
     granting: Granting,
     collecting: Collecting,
     epochs: Epochs,
@@ -73,7 +73,7 @@ impl LeaderTasks {
             scaling: Scaling::default(),
             securing: Securing::new(config.folder.clone(), config.pod_security),
             placement: Placement::default(),
-            duty: Duty::default(),
+            self_check: SelfCheck::default(),
             granting: Granting::default(),
             collecting: Collecting::new(config.horizon, config.tombstones),
             epochs: Epochs::default(),
@@ -116,7 +116,7 @@ impl LeaderTasks {
     /// Records that a pod's binding has become visible.
     pub fn binding_shown(&mut self) {
         self.placement.binding_shown();
-        self.duty.done();
+        self.self_check.done();
     }
 }
 

@@ -27,7 +27,7 @@ const MOST_ADDRESSES: usize = 16;
 
 /// The writes and Events computed by [`plan`].
 #[derive(Debug)]
-pub struct Duties {
+pub struct StatusPlan {
     /// Changes to apply, at most one per object.
     pub changes: Vec<Change>,
     /// All Events that currently apply.
@@ -38,11 +38,11 @@ pub struct Duties {
 }
 
 /// Compares the desired statuses with the snapshot. Yields no changes once they have converged.
-pub fn plan(reader: &Reader, now: Wall) -> Duties {
-    let mut duties = Duties { changes: Vec::new(), notes: Vec::new(), again: None, now };
+pub fn plan(reader: &Reader, now: Wall) -> StatusPlan {
+    let mut plan = StatusPlan { changes: Vec::new(), notes: Vec::new(), again: None, now };
     let (members, (_, mut report)) = (members::all(reader), http::compile(reader));
-    duties.notes = certificates::plan(reader, std::mem::take(&mut report.needs)).1;
-    duties.notes.extend(settings::warnings(reader));
+    plan.notes = certificates::plan(reader, std::mem::take(&mut report.needs)).1;
+    plan.notes.extend(settings::warnings(reader));
     let balanced = services::ours(reader, &members);
     let wishes: Vec<_> = balanced.iter().map(services::wish).chain(web::wishes(&report)).collect();
     let mut answers = wishes.iter().zip(addresses::grant(&wishes, &members));
@@ -50,12 +50,12 @@ pub fn plan(reader: &Reader, now: Wall) -> Duties {
         if granted == Ok(Granted::Nodes) {
             web::give_way(&mut report, wish);
         }
-        services::tell(reader, &mut duties, service, &members, (wish, granted));
+        services::tell(reader, &mut plan, service, &members, (wish, granted));
     }
-    web::tell(&mut duties, report, &members, answers);
-    web::classes(reader, &mut duties);
-    sleep::plan(reader, &mut duties);
-    duties
+    web::tell(&mut plan, report, &members, answers);
+    web::classes(reader, &mut plan);
+    sleep::plan(reader, &mut plan);
+    plan
 }
 
 /// Builds a warning Event about an object.
@@ -83,7 +83,7 @@ pub fn creation(key: Key, mut object: Value) -> Change {
     Change::Create { key, object }
 }
 
-impl Duties {
+impl StatusPlan {
     pub(super) fn warn(&mut self, about: &Entry, reason: &'static str, message: String) {
         self.notes.push(warning(about, reason, message));
     }

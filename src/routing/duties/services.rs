@@ -15,7 +15,7 @@ use crate::reader::{Object, Reader, items, number, text};
 use crate::routes::Listen;
 use crate::slices::SERVICE_NAME;
 
-use super::{Duties, reached_at};
+use super::{StatusPlan, reached_at};
 
 /// The `loadBalancerClass` of the built-in load balancer.
 const CLASS: &str = "skein.dev/lan";
@@ -65,7 +65,7 @@ pub fn wish(service: &Object) -> Wish {
 
 pub fn tell(
     reader: &Reader,
-    duties: &mut Duties,
+    plan: &mut StatusPlan,
     service: &Object,
     members: &[Member],
     (wish, granted): (&Wish, Result<Granted, String>),
@@ -81,14 +81,14 @@ pub fn tell(
         }
     };
     if let Some(why) = &trouble {
-        duties.warn(&service.entry, "SyncLoadBalancerFailed", why.clone());
+        plan.warn(&service.entry, "SyncLoadBalancerFailed", why.clone());
     }
     let condition =
         Condition { name: BALANCED, holds: !addresses.is_empty(), reason, message: trouble.unwrap_or_default() };
-    let conditions = duties.conditions(service, &service.value["status"]["conditions"], &[condition]);
+    let conditions = plan.conditions(service, &service.value["status"]["conditions"], &[condition]);
     let points: Vec<_> = addresses.iter().map(|address| json!({"ip": address, "ipMode": "VIP"})).collect();
     let balancer = if points.is_empty() { json!({}) } else { json!({"ingress": points}) };
-    duties.show(service, [("loadBalancer", balancer), ("conditions", conditions)]);
+    plan.show(service, [("loadBalancer", balancer), ("conditions", conditions)]);
 }
 
 fn nodes_with_pods(reader: &Reader, service: &Object) -> BTreeSet<String> {

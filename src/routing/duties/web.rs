@@ -11,7 +11,7 @@ use crate::members::Member;
 use crate::reader::{Object, Reader, items};
 use crate::routes::Listen;
 
-use super::{Duties, creation, reached_at, warning};
+use super::{StatusPlan, creation, reached_at, warning};
 
 const INGRESS_PORTS: [Listen; 2] =
     [Listen::Node { protocol: Protocol::Tcp, port: 80 }, Listen::Node { protocol: Protocol::Tcp, port: 443 }];
@@ -29,18 +29,18 @@ const FEATURES: &str = "BackendTLSPolicy BackendTLSPolicySANValidation GRPCRoute
     HTTPRouteSchemeRedirect ReferenceGrant TCPRoute TLSRoute TLSRouteModeMixed TLSRouteModeTerminate UDPRoute";
 
 /// Creates the `skein` IngressClass and GatewayClass if they are missing.
-pub fn classes(reader: &Reader, duties: &mut Duties) {
+pub fn classes(reader: &Reader, plan: &mut StatusPlan) {
     if reader.get(&kinds::INGRESS_CLASS, "", CLASS).is_none() {
         let is_default = http::default_class(reader).is_none().to_string();
         let class =
             json!({"metadata": {"annotations": {DEFAULT_CLASS: is_default}}, "spec": {"controller": CONTROLLER}});
-        duties.changes.push(creation(Key::cluster(&kinds::INGRESS_CLASS, CLASS), class));
+        plan.changes.push(creation(Key::cluster(&kinds::INGRESS_CLASS, CLASS), class));
     }
     let kind = gateway::kind("GatewayClass");
     // A terminating CRD waits until all its objects are gone.
     let is_going = reader.get(&kinds::CUSTOM_RESOURCE_DEFINITION, "", &kind.to_string()).is_some_and(|d| d.terminating);
     if reader.get(kind, "", CLASS).is_none() && !is_going {
-        duties.changes.push(creation(Key::cluster(kind, CLASS), json!({"spec": {"controllerName": CONTROLLER}})));
+        plan.changes.push(creation(Key::cluster(kind, CLASS), json!({"spec": {"controllerName": CONTROLLER}})));
     }
 }
 
@@ -83,39 +83,39 @@ pub fn give_way(report: &mut Report, service: &Wish) {
 
 /// Writes all statuses. `results` correspond to [`address_requests`].
 pub fn tell<'a>(
-    duties: &mut Duties,
+    plan: &mut StatusPlan,
     report: Report,
     members: &[Member],
     mut answers: impl Iterator<Item = (&'a Wish, Result<Granted, String>)>,
 ) {
-    duties.notes.extend(report.notes);
+    plan.notes.extend(report.notes);
     for (class, accepted) in report.classes {
-        let conditions = duties.conditions(&class, &class.value["status"]["conditions"], &[accepted]);
+        let conditions = plan.conditions(&class, &class.value["status"]["conditions"], &[accepted]);
         let features = FEATURES.split_whitespace().map(|name| json!({"name": name})).collect();
-        duties.show(&class, [("conditions", conditions), ("supportedFeatures", features)]);
+        plan.show(&class, [("conditions", conditions), ("supportedFeatures", features)]);
     }
     for (gateway, (wish, granted)) in report.gateways.iter().zip(&mut answers) {
-        tell_gateway(duties, gateway, members, wish, &granted);
+        tell_gateway(plan, gateway, members, wish, &granted);
     }
     if let Some((wish, granted)) = answers.next() {
         let (addresses, trouble) = reached_at(granted.unwrap_or(Granted::Nodes), &wish.ports, members.iter());
         let points: Vec<_> = addresses.iter().map(|address| json!({"ip": address})).collect();
         let balancer = if points.is_empty() { json!({}) } else { json!({"ingress": points}) };
         for ingress in &report.ingresses {
-            duties.show(ingress, [("loadBalancer", balancer.clone())]);
-            trouble.iter().for_each(|why| duties.warn(&ingress.entry, "PortUnavailable", why.clone()));
+            plan.show(ingress, [("loadBalancer", balancer.clone())]);
+            trouble.iter().for_each(|why| plan.warn(&ingress.entry, "PortUnavailable", why.clone()));
         }
     }
     for (route, parents) in &report.routes {
-        tell_relatives(duties, route, ("parents", "parentRef"), parents);
+        tell_relatives(plan, route, ("parents", "parentRef"), parents);
     }
     for (policy, ancestors) in &report.policies {
-        tell_relatives(duties, policy, ("ancestors", "ancestorRef"), ancestors);
+        tell_relatives(plan, policy, ("ancestors", "ancestorRef"), ancestors);
     }
 }
 
 fn tell_gateway(
-    duties: &mut Duties,
+    plan: &mut StatusPlan,
     gateway: &Gateway,
     members: &[Member],
     wish: &Wish,
@@ -150,7 +150,7 @@ fn tell_gateway(
         let old = items(&before["listeners"]).find(|old| old["name"] == listener.name).unwrap_or(&Value::Null);
         let kinds: Vec<_> = listener.kinds.iter().map(|kind| json!({"group": gateway::GROUP, "kind": kind})).collect();
         json!({"name": listener.name, "supportedKinds": kinds, "attachedRoutes": listener.attached,
-            "conditions": duties.conditions(object, &old["conditions"], &conditions)})
+            "conditions": plan.conditions(object, &old["conditions"], &conditions)})
     });
     let listeners: Value = listeners.collect();
     let (holds, reason) = match (accepted.holds, addresses.is_empty()) {
@@ -160,21 +160,21 @@ fn tell_gateway(
         (true, false) => (true, "Programmed"),
     };
     let programmed = Condition { name: "Programmed", holds, reason, message: trouble.unwrap_or_default() };
-    let conditions = duties.conditions(object, &before["conditions"], &[accepted.clone(), programmed]);
+    let conditions = plan.conditions(object, &before["conditions"], &[accepted.clone(), programmed]);
     let addresses = addresses.iter().map(|address| json!({"type": "IPAddress", "value": address})).collect();
-    duties.show(object, [("addresses", addresses), ("conditions", conditions), ("listeners", listeners)]);
+    plan.show(object, [("addresses", addresses), ("conditions", conditions), ("listeners", listeners)]);
 }
 
 /// Replaces our entries in a status list shared with other controllers, which may reorder it.
-fn tell_relatives(duties: &mut Duties, object: &Object, (list, field): (&str, &str), ours: &[(Value, Vec<Condition>)]) {
+fn tell_relatives(plan: &mut StatusPlan, object: &Object, (list, field): (&str, &str), ours: &[(Value, Vec<Condition>)]) {
     let (before, others): (Vec<_>, Vec<_>) =
         items(&object.value["status"][list]).partition(|item| item["controllerName"] == CONTROLLER);
     let item = |(relative, conditions): &(Value, Vec<Condition>)| {
         let old = before.iter().find(|old| old[field] == *relative).map_or(&Value::Null, |old| &old["conditions"]);
-        json!({field: relative, "controllerName": CONTROLLER, "conditions": duties.conditions(object, old, conditions)})
+        json!({field: relative, "controllerName": CONTROLLER, "conditions": plan.conditions(object, old, conditions)})
     };
     let after: Vec<_> = ours.iter().map(item).collect();
     if after.len() != before.len() || after.iter().any(|item| !before.contains(&item)) {
-        duties.show(object, [(list, others.into_iter().cloned().chain(after).collect())]);
+        plan.show(object, [(list, others.into_iter().cloned().chain(after).collect())]);
     }
 }

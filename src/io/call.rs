@@ -84,14 +84,15 @@ pub enum Call {
         /// How many have had it before.
         tenure: u32,
         /// What the far agent is to do.
-        errand: Errand,
+        #[serde(rename = "errand")]
+volume_op: VolumeOp,
     },
 }
 
 /// What an agent is asked to do about a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Errand {
+pub enum VolumeOp {
     /// Take a round for its copy: the frames of `copies`, both ways.
     Receive,
     /// Send one, for a backup.

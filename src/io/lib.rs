@@ -10,7 +10,7 @@ mod logs;
 mod session;
 mod usage;
 
-pub use call::{Call, Calls, Duplex, Errand, Stream};
+pub use call::{Call, Calls, Duplex, VolumeOp, Stream};
 pub use logs::{LogOptions, LogStream, Logs};
 pub use session::{Ended, Frame, PIECE, Session, Sessions, Streams, Talk, talk};
 pub use usage::{Amounts, ContainerUsage, Meters, Usage};

@@ -13,7 +13,7 @@ use futures_util::StreamExt as _;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::net::UnixListener;
 
-use skein_io::Errand;
+use skein_io::VolumeOp;
 use skein_io::safe_fs::unless_gone;
 use skein_kubelet::lasting::Share;
 use skein_state::storage::VolumeBinding;
@@ -152,9 +152,9 @@ async fn connect(keeper: &Keeper, mut stream: BufReader<tokio::net::UnixStream>)
         return refuse(stream, "no leader has assigned the volume to a node yet").await;
     };
     if binding.home == keeper.config.node {
-        return keeper.serve(&binding.volume, (&binding.home, binding.tenure), Errand::Send, Box::new(stream)).await;
+        return keeper.serve(&binding.volume, (&binding.home, binding.tenure), VolumeOp::Send, Box::new(stream)).await;
     }
-    match keeper.call(&binding, &binding.home, Errand::Send).await {
+    match keeper.call(&binding, &binding.home, VolumeOp::Send).await {
         Ok(mut home) => tokio::io::copy_bidirectional(&mut stream, &mut home).await.map(drop),
         Err(why) => refuse(stream, &format!("node {} does not answer: {why}", binding.home)).await,
     }

@@ -12,7 +12,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use skein_base::ids::Uid;
-use skein_io::{Call, Errand, Stream};
+use skein_io::{Call, VolumeOp, Stream};
 use skein_object::NoteType::Warning;
 use skein_state::storage::copies::FREEZE_FAILED;
 use skein_state::storage::{self, Claim, VolumeBinding, Volume, chores};
@@ -51,7 +51,7 @@ impl Keeper {
         if !self.holds(binding, &holds) {
             return Err(Error::other("the volume is about to move"));
         }
-        let stream = self.call(binding, node, Errand::Receive).await?;
+        let stream = self.call(binding, node, VolumeOp::Receive).await?;
         self.send(binding, index, stream, holds).await
     }
 
@@ -67,13 +67,13 @@ impl Keeper {
 
     /// Asks another node to delete its replica.
     pub(super) async fn have_discarded(&self, binding: &VolumeBinding, node: &str) -> io::Result<()> {
-        let answer = timeout(LOOK, async { self.call(binding, node, Errand::Discard).await?.read_u8().await }).await??;
+        let answer = timeout(LOOK, async { self.call(binding, node, VolumeOp::Discard).await?.read_u8().await }).await??;
         if answer == 1 { Ok(()) } else { Err(Error::other("the node did not delete its replica")) }
     }
 
-    pub(super) async fn call(&self, binding: &VolumeBinding, node: &str, errand: Errand) -> io::Result<Stream> {
+    pub(super) async fn call(&self, binding: &VolumeBinding, node: &str, volume_op: VolumeOp) -> io::Result<Stream> {
         let VolumeBinding { volume, home, tenure, .. } = binding.clone();
-        self.calls.call(node, Call::Volume { volume, home, tenure, errand }).await
+        self.calls.call(node, Call::Volume { volume, home, tenure, volume_op }).await
     }
 
     /// Serves a peer's request for a volume, given the primary and generation that the peer believes it has.
@@ -84,25 +84,25 @@ impl Keeper {
         &self,
         volume: &str,
         (home, tenure): (&str, u32),
-        errand: Errand,
+        volume_op: VolumeOp,
         mut stream: Stream,
     ) -> io::Result<()> {
         let (_lock, shelf) = (self.locks.lock(volume).await, self.shelf(volume)?);
         let checked = {
             let view = self.handle.snapshot();
             let binding = VolumeBinding::of(&view, volume).ok_or("it does not know the volume");
-            let binding = match errand {
-                Errand::Send => binding.and_then(|binding| {
+            let binding = match volume_op {
+                VolumeOp::Send => binding.and_then(|binding| {
                     (binding.home == self.config.node).then_some(binding).ok_or("it is not the volume's primary")
                 }),
                 _ => chores::accepts(&view, volume, &shelf.held()?, home, tenure).and(binding),
             };
             binding.map(|binding| (binding, Volume::named(&view, volume).map(|volume| volume.entry.uid)))
         };
-        match (checked, errand) {
+        match (checked, volume_op) {
             (Err(why), _) => refuse(stream, &format!("node {} refuses: {why}", self.config.node)).await,
-            (Ok((binding, _)), Errand::Send) => self.send(&binding, None, stream, |now| stands(&binding, now)).await.map(drop),
-            (Ok((binding, of)), Errand::Receive) => {
+            (Ok((binding, _)), VolumeOp::Send) => self.send(&binding, None, stream, |now| stands(&binding, now)).await.map(drop),
+            (Ok((binding, of)), VolumeOp::Receive) => {
                 let replica = match self.prepare_replica(&binding, shelf, of).await {
                     Ok(replica) => replica,
                     Err(why) => {
@@ -116,7 +116,7 @@ impl Keeper {
                 };
                 self.carry(self.as_long_as(&binding, |now| stands(&binding, now)), here, stream, apart(work)).await
             }
-            (Ok(_), Errand::Discard) => {
+            (Ok(_), VolumeOp::Discard) => {
                 apart(move || shelf.discard_replica()).await?;
                 stream.write_u8(1).await?;
                 stream.shutdown().await

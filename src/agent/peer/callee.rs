@@ -14,7 +14,7 @@ use tokio_util::task::TaskTracker;
 use skein_api::Relay;
 use skein_base::ids::NodeId;
 use skein_handle::Handle;
-use skein_io::{Call, Containers, Errand, Stream};
+use skein_io::{Call, Containers, VolumeOp, Stream};
 use skein_net::datapath::DataPathClient;
 use skein_state::storage::VolumeBinding;
 use skein_volumes::Keeper;
@@ -35,7 +35,7 @@ const SESSIONS: usize = 256;
 /// Maximum number of concurrent volume syncs from other nodes. Each uses a thread.
 const ROUNDS: usize = 16;
 /// Maximum number of concurrent calls of other kinds. Joins have a separate limit of the same size.
-const ERRANDS: usize = 16;
+const MAX_OTHER_CALLS: usize = 16;
 /// Timeout for usage, signing and join calls. An unknown peer's connection lives no longer than this either.
 const PATIENCE: Duration = Duration::from_secs(15);
 
@@ -74,7 +74,7 @@ struct Inner {
     places: watch::Receiver<Places>,
     log_room: Arc<Semaphore>,
     session_room: Arc<Semaphore>,
-    errand_room: Arc<Semaphore>,
+    other_permits: Arc<Semaphore>,
     tasks: TaskTracker,
     shutdown: CancellationToken,
 }
@@ -91,7 +91,7 @@ impl Callee {
         shutdown: CancellationToken,
     ) -> Self {
         let room = |count| Arc::new(Semaphore::new(count));
-        let (log_room, session_room, errand_room) = (room(LOGS), room(SESSIONS), room(ERRANDS));
+        let (log_room, session_room, other_permits) = (room(LOGS), room(SESSIONS), room(MAX_OTHER_CALLS));
         Self(Arc::new(Inner {
             exit,
             containers,
@@ -102,12 +102,12 @@ impl Callee {
             api,
             upgrader,
             relay_room: room(MAX_RELAYED),
-            join_room: room(ERRANDS),
+            join_room: room(MAX_OTHER_CALLS),
             welcome,
             places,
             log_room,
             session_room,
-            errand_room,
+            other_permits,
             tasks,
             shutdown,
         }))
@@ -140,21 +140,21 @@ impl Callee {
                     async move { sessions::serve(&*inner.containers, session, stream).await },
                 );
             }
-            Call::Volume { volume, home, tenure, errand } => self.spawn(&self.0.round_room, async move {
+            Call::Volume { volume, home, tenure, volume_op } => self.spawn(&self.0.round_room, async move {
                 let keeper = inner.keeper.as_ref().ok_or(io::ErrorKind::Unsupported)?;
-                keeper.serve(&volume, (&home, tenure), errand, stream).await
+                keeper.serve(&volume, (&home, tenure), volume_op, stream).await
             }),
-            Call::Usage => self.spawn(&self.0.errand_room, async move {
+            Call::Usage => self.spawn(&self.0.other_permits, async move {
                 timeout(PATIENCE, meters::serve(&*inner.containers, stream)).await?
             }),
-            Call::Sign => self.spawn(&self.0.errand_room, async move {
+            Call::Sign => self.spawn(&self.0.other_permits, async move {
                 timeout(PATIENCE, certificates::serve(inner.keyholder.signer().as_deref(), &from, stream)).await?
             }),
             Call::Api => self.spawn(&self.0.relay_room, async move {
                 let worker = inner.handle.roll().members.get(&from).ok_or(io::ErrorKind::NotFound)?.name.clone();
                 inner.api.as_ref().ok_or(io::ErrorKind::Unsupported)?.serve(Relay { worker, address }, stream).await
             }),
-            Call::Upgrade => self.spawn(&self.0.errand_room, async move { inner.upgrader.serve(stream).await }),
+            Call::Upgrade => self.spawn(&self.0.other_permits, async move { inner.upgrader.serve(stream).await }),
             Call::Join => self.spawn(&self.0.join_room, async move {
                 let from = (from, if let Some(IpAddr::V4(address)) = address { Some(address) } else { None });
                 let addresses = inner.places.borrow().all();
@@ -193,7 +193,7 @@ impl Callee {
 fn forbidden(view: &skein_state::store::Snapshot, worker: &str, call: &Call) -> Option<&'static str> {
     match call {
         Call::Tcp(_) | Call::Udp(_) | Call::For { .. } | Call::Packets | Call::Fence | Call::Api | Call::Join => None,
-        Call::Volume { errand: Errand::Send, .. } => Some("read volumes of other nodes"),
+        Call::Volume { volume_op: VolumeOp::Send, .. } => Some("read volumes of other nodes"),
         Call::Volume { volume, home, .. }
             if home == worker && VolumeBinding::of(view, volume).is_some_and(|binding| binding.home == worker) =>
         {
@@ -215,16 +215,16 @@ mod tests {
     #[test]
     fn a_worker_calls_for_traffic_and_for_nothing_that_reaches_into_a_node() {
         let view = skein_state::store::Snapshot::default();
-        let volume = |errand| Call::Volume { volume: "pvc-1".into(), home: "w".into(), tenure: 0, errand };
+        let volume = |volume_op| Call::Volume { volume: "pvc-1".into(), home: "w".into(), tenure: 0, volume_op };
         let log = Call::Log { container: "c".into(), options: Default::default() };
         for call in [
             log,
             Call::Upgrade,
             Call::Usage,
             Call::Sign,
-            volume(Errand::Send),
-            volume(Errand::Receive),
-            volume(Errand::Discard),
+            volume(VolumeOp::Send),
+            volume(VolumeOp::Receive),
+            volume(VolumeOp::Discard),
         ] {
             assert!(forbidden(&view, "w", &call).is_some(), "{call:?}");
         }

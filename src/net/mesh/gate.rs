@@ -45,7 +45,7 @@ pub(super) struct Gate {
     /// Inbound connections that are still in their handshake.
     pending: BTreeMap<ConnectionId, Option<IpAddr>>,
     links: BTreeMap<ConnectionId, Arc<Link>>,
-    errands: BTreeMap<ConnectionId, Reached>,
+    direct_dials: BTreeMap<ConnectionId, Reached>,
     closing: VecDeque<(PeerId, ConnectionId)>,
     waker: Option<Waker>,
     looked: Instant,
@@ -66,7 +66,7 @@ impl Gate {
             shutdown,
             pending: BTreeMap::new(),
             links: BTreeMap::new(),
-            errands: BTreeMap::new(),
+            direct_dials: BTreeMap::new(),
             closing: VecDeque::new(),
             waker: None,
             looked: Instant::now(),
@@ -90,7 +90,7 @@ impl Gate {
 
     /// Allows an outbound dial to a peer that may not be a member.
     pub(super) fn expect(&mut self, dial: ConnectionId, reached: Reached) {
-        self.errands.insert(dial, reached);
+        self.direct_dials.insert(dial, reached);
     }
 
     /// Closes connections that have been silent, and unknown peers that have stayed too long.
@@ -146,7 +146,7 @@ impl Gate {
         if let Some(member) = self.members.get(&link.node).cloned() {
             self.attach(&link, &member);
         }
-        if let Some(reached) = self.errands.remove(&id) {
+        if let Some(reached) = self.direct_dials.remove(&id) {
             let _ = reached.send(Ok(link));
         }
     }
@@ -263,7 +263,7 @@ impl NetworkBehaviour for Gate {
         _: PortUse,
     ) -> Result<Handler, ConnectionDenied> {
         let node = identity::node_of(&peer).ok_or_else(|| denied("its key is not an Ed25519 key"))?;
-        if !self.members.contains_key(&node) && !self.errands.contains_key(&id) {
+        if !self.members.contains_key(&node) && !self.direct_dials.contains_key(&id) {
             return Err(denied("no longer a member"));
         }
         Ok(self.link(id, peer, node, (true, host_of(remote))))
@@ -283,7 +283,7 @@ impl NetworkBehaviour for Gate {
             }
             FromSwarm::DialFailure(DialFailure { connection_id, error, .. }) => {
                 self.links.remove(&connection_id);
-                if let Some(reached) = self.errands.remove(&connection_id) {
+                if let Some(reached) = self.direct_dials.remove(&connection_id) {
                     let _ = reached.send(Err(dial::reason(error)));
                 }
             }

@@ -62,7 +62,7 @@ pub const ADDRESSES: usize = 16;
 /// Maximum number of those addresses that come from discovery on the local network.
 pub const FOUND: usize = 4;
 /// Capacity of the swarm task's queue of dials by address.
-pub const ERRANDS: usize = 16;
+pub const DIAL_QUEUE_CAPACITY: usize = 16;
 
 /// Time without a byte from a member after which its connection is closed. Nothing else detects a partition for tens of
 /// seconds.

@@ -68,7 +68,7 @@ use skein_io::{Call, Calls, Stream};
 
 use self::gate::Members;
 use self::link::Link;
-use self::swarm::{Errand, Task};
+use self::swarm::{DialRequest, Task};
 
 /// The configuration of a mesh.
 pub struct Config {
@@ -159,7 +159,7 @@ struct Shared {
     me: NodeId,
     roster: ArcSwap<Roster>,
     directory: watch::Sender<Arc<Directory>>,
-    errands: mpsc::Sender<Errand>,
+    dial_requests: mpsc::Sender<DialRequest>,
     slow: AtomicBool,
 }
 
@@ -183,10 +183,10 @@ impl Mesh {
     ) -> Result<Self, MeshError> {
         let directory = Arc::new(directory);
         let (changes, directories) = watch::channel(directory.clone());
-        let (errands, requests) = mpsc::channel(limits::ERRANDS);
+        let (dial_requests, requests) = mpsc::channel(limits::DIAL_QUEUE_CAPACITY);
         let me = NodeId(config.key.verifying_key().to_bytes());
         let shared =
-            Arc::new(Shared { me, roster: ArcSwap::default(), directory: changes, errands, slow: false.into() });
+            Arc::new(Shared { me, roster: ArcSwap::default(), directory: changes, dial_requests, slow: false.into() });
         let mut task = Task::new(&config, shared.clone(), events, shutdown)?;
         task.set_directory(&directory);
         tokio::spawn(task.run(directories, requests));
@@ -244,8 +244,8 @@ impl Mesh {
     ) -> Result<(NodeId, Stream), String> {
         let stopping = || "the mesh is shutting down".to_owned();
         let (reached, link) = oneshot::channel();
-        let errand = Errand { address, expected, reached };
-        self.shared.errands.send(errand).await.map_err(|_| stopping())?;
+        let request = DialRequest { address, expected, reached };
+        self.shared.dial_requests.send(request).await.map_err(|_| stopping())?;
         let link = link.await.map_err(|_| stopping())??;
         let stream = calls::open(&link, call).await.map_err(|e| format!("connected, but failed to open the call: {e}"))?;
         Ok((link.node, stream))

@@ -24,7 +24,7 @@ use super::member::Member;
 use super::{Config, Directory, Event, MeshError, Roster, Shared, identity, limits, transport};
 
 /// A request to dial a peer by address, whether or not it is a member.
-pub(super) struct Errand {
+pub(super) struct DialRequest {
     pub(super) address: SocketAddrV4,
     pub(super) expected: Option<NodeId>,
     pub(super) reached: Reached,
@@ -81,7 +81,7 @@ impl Task {
     pub(super) async fn run(
         mut self,
         mut directory: watch::Receiver<Arc<Directory>>,
-        mut errands: mpsc::Receiver<Errand>,
+        mut dial_requests: mpsc::Receiver<DialRequest>,
     ) {
         let mut tick = tokio::time::interval(limits::TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -93,7 +93,7 @@ impl Task {
                     let directory = directory.borrow_and_update().clone();
                     self.set_directory(&directory);
                 }
-                Some(errand) = errands.recv() => self.errand(errand),
+                Some(request) = dial_requests.recv() => self.dial_address(request),
                 event = self.swarm.select_next_some() => self.note(event),
                 _ = tick.tick() => {
                     let is_slow = self.shared.slow.load(std::sync::atomic::Ordering::Relaxed);
@@ -148,9 +148,9 @@ impl Task {
         }
     }
 
-    fn errand(&mut self, errand: Errand) {
-        let address = identity::multiaddr(errand.address);
-        let options = match errand.expected.map(identity::peer_of) {
+    fn dial_address(&mut self, request: DialRequest) {
+        let address = identity::multiaddr(request.address);
+        let options = match request.expected.map(identity::peer_of) {
             None => DialOpts::unknown_peer_id().address(address).allocate_new_port().build(),
             Some(Some(peer)) => DialOpts::peer_id(peer)
                 .condition(PeerCondition::Always)
@@ -158,14 +158,14 @@ impl Task {
                 .allocate_new_port()
                 .build(),
             Some(None) => {
-                let _ = errand.reached.send(Err("the expected node's id is not a valid key".into()));
+                let _ = request.reached.send(Err("the expected node's id is not a valid key".into()));
                 return;
             }
         };
         // A dial that fails immediately is reported to the gate like any other.
-        self.swarm.behaviour_mut().gate.expect(options.connection_id(), errand.reached);
+        self.swarm.behaviour_mut().gate.expect(options.connection_id(), request.reached);
         if let Err(error) = self.swarm.dial(options) {
-            debug!(address = %errand.address, reason = dial::reason(&error), "failed to dial a peer by address");
+            debug!(address = %request.address, reason = dial::reason(&error), "failed to dial a peer by address");
         }
     }
 

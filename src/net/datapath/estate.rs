@@ -27,7 +27,7 @@ use super::wire::{Hello, Setup, receive, receive_file, send, send_file};
 /// Timeout for a predecessor's reply.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-pub(super) struct Estate {
+pub(super) struct HostResources {
     pub control: UnixListener,
     pub namespace: Namespace,
     pub tunnel: Option<Tunnel>,
@@ -52,7 +52,7 @@ pub(super) enum Will {
     },
 }
 
-impl Estate {
+impl HostResources {
     /// Takes over from a predecessor, whose connection is returned too, or creates all resources.
     pub async fn acquire(setup: &Setup) -> io::Result<(Self, Option<UnixStream>)> {
         if let Ok(mut other) = UnixStream::connect(&setup.socket).await {

@@ -24,7 +24,7 @@ use crate::firewall::Firewall;
 use crate::mesh::trunk::Trunks;
 use crate::proxy::{Exit, Proxy};
 
-use super::estate::{Estate, Will};
+use super::estate::{HostResources, Will};
 use super::session::{Session, Voice};
 use super::ways::Ways;
 use super::wire::{Hello, Report, Setup, receive, receive_file, send};
@@ -56,8 +56,8 @@ pub async fn run(setup: Setup, voice: Voice) -> io::Result<()> {
     let (started, mut word) = (start(setup, voice).await, Vec::new());
     send(&mut word, &started.as_ref().map(drop).map_err(io::Error::to_string)).await?;
     io::stdout().write_all(&word).and_then(|()| io::stdout().flush())?;
-    let (process, estate) = started?;
-    if process.attend(estate).await? {
+    let (process, host_resources) = started?;
+    if process.attend(host_resources).await? {
         process.retired.cancel();
         sleep(GRACE).await;
         process.tasks.spawn(process.exit.clone().run(process.retired.clone()));
@@ -68,15 +68,15 @@ pub async fn run(setup: Setup, voice: Voice) -> io::Result<()> {
     Ok(())
 }
 
-async fn start(setup: Setup, voice: Voice) -> io::Result<(Arc<Process>, Arc<Estate>)> {
-    let (estate, predecessor) = Estate::acquire(&setup).await?;
+async fn start(setup: Setup, voice: Voice) -> io::Result<(Arc<Process>, Arc<HostResources>)> {
+    let (host_resources, predecessor) = HostResources::acquire(&setup).await?;
     let trunks = Arc::new(Trunks::new(&setup.key.into())?);
     let ways = Arc::new(Ways { trunks: Arc::clone(&trunks), agent: Arc::new(setup.agent_socket()) });
     let (routes, mut first) = watch::channel(Arc::default());
-    let proxy = Proxy::new(setup.proxy.clone(), estate.namespace.clone(), routes.subscribe(), ways.clone());
-    let proxy = proxy.with(Firewall::new(setup.firewall.clone()), Arc::clone(&estate.sockets)).await;
+    let proxy = Proxy::new(setup.proxy.clone(), host_resources.namespace.clone(), routes.subscribe(), ways.clone());
+    let proxy = proxy.with(Firewall::new(setup.firewall.clone()), Arc::clone(&host_resources.sockets)).await;
     let address = SocketAddrV4::new(setup.firewall.dns, 53);
-    let reserve = |protocol| estate.sockets.reserve(&estate.namespace, Listen::Virtual { protocol, address });
+    let reserve = |protocol| host_resources.sockets.reserve(&host_resources.namespace, Listen::Virtual { protocol, address });
     let names = (
         UdpSocket::from_std(reserve(Protocol::Udp).await?.into())?,
         TcpListener::from_std(reserve(Protocol::Tcp).await?.into())?,
@@ -86,20 +86,20 @@ async fn start(setup: Setup, voice: Voice) -> io::Result<(Arc<Process>, Arc<Esta
         trunks,
         routes,
         applied: proxy.applied(),
-        takes_packets: estate.tunnel.is_some(),
-        fencer: Arc::clone(&estate.fencer),
+        takes_packets: host_resources.tunnel.is_some(),
+        fencer: Arc::clone(&host_resources.fencer),
         trusted: watch::Sender::new(BTreeSet::new()),
         last_order: watch::Sender::new(tokio::time::Instant::now()),
         detached: Notify::new(),
     });
     let (serving, retired, tasks) = Default::default();
     let both =
-        (Arc::new(Process { setup, session, ways, exit: proxy.exit(), serving, retired, tasks }), Arc::new(estate));
-    let (process, estate) = both.clone();
+        (Arc::new(Process { setup, session, ways, exit: proxy.exit(), serving, retired, tasks }), Arc::new(host_resources));
+    let (process, host_resources) = both.clone();
     tokio::spawn(async move {
         // Wait for routes: without them, the process would deny all names and remove all policies.
         first.changed().await.ok();
-        process.serve(proxy, names, estate);
+        process.serve(proxy, names, host_resources);
         process.session.applied.clone().changed().await.ok();
         if let Some(mut predecessor) = predecessor {
             tracing::info!("the data path is replaced; the old process exits after its last connection");
@@ -110,7 +110,7 @@ async fn start(setup: Setup, voice: Voice) -> io::Result<(Arc<Process>, Arc<Esta
 }
 
 impl Process {
-    fn serve(self: &Arc<Self>, mut proxy: Proxy, (udp, tcp): (UdpSocket, TcpListener), estate: Arc<Estate>) {
+    fn serve(self: &Arc<Self>, mut proxy: Proxy, (udp, tcp): (UdpSocket, TcpListener), host_resources: Arc<HostResources>) {
         let routes = self.session.routes.subscribe();
         let names = dns::Server::new(
             dns::Config { domain: self.setup.domain.clone(), ..dns::Config::default() },
@@ -119,27 +119,27 @@ impl Process {
         self.tasks.spawn(names.run(udp, tcp, self.retired.clone()));
         let voice = self.session.voice.clone();
         tokio::spawn(proxy.demand().map(move |services| voice.say(Report::Demand(services))).collect::<()>());
-        let (fencer, name) = (Arc::clone(&estate.fencer), self.setup.proxy.node.clone());
+        let (fencer, name) = (Arc::clone(&host_resources.fencer), self.setup.proxy.node.clone());
         let blocked = proxy.fence(fencer.addresses.subscribe());
         let fencing = fencer.run(Arc::clone(&self.session), Arc::clone(&self.ways), blocked, name);
         tokio::spawn(self.retired.clone().run_until_cancelled_owned(fencing));
-        let offering = Arc::clone(self).offer_trunks(Arc::downgrade(&estate));
+        let offering = Arc::clone(self).offer_trunks(Arc::downgrade(&host_resources));
         tokio::spawn(self.retired.clone().run_until_cancelled_owned(offering));
         self.tasks.spawn(proxy.run(self.retired.clone()));
-        let (process, lan, watched) = (Arc::clone(self), Arc::clone(&estate), routes.clone());
+        let (process, lan, watched) = (Arc::clone(self), Arc::clone(&host_resources), routes.clone());
         self.until_retired("ARP responder failed; LAN addresses are not announced", async move {
             lan.lan.run(watched, || lan.fencer.freshness(&process.session)).await
         });
         let ways = Arc::clone(&self.ways);
         self.until_retired("packet tunnel failed", async move {
-            let Some(tunnel) = &estate.tunnel else { return Ok(()) };
+            let Some(tunnel) = &host_resources.tunnel else { return Ok(()) };
             tokio::try_join!(tunnel.route(routes.clone()), tunnel.send(routes, ways)).map(drop)
         });
         self.serving.cancel();
     }
 
     /// Keeps a reverse tunnel connection open to every other node while the agent, and so the mesh port, is down.
-    async fn offer_trunks(self: Arc<Self>, estate: Weak<Estate>) {
+    async fn offer_trunks(self: Arc<Self>, host_resources: Weak<HostResources>) {
         let mut offered: BTreeMap<String, CancellationToken> = BTreeMap::new();
         loop {
             timeout(REDIAL_INTERVAL, self.session.detached.notified()).await.ok();
@@ -151,15 +151,15 @@ impl Process {
             for node in &machine.fencing_peers {
                 offered.entry(node.clone()).or_insert_with(|| {
                     let released = CancellationToken::new();
-                    self.tasks.spawn(Arc::clone(&self).offer(node.clone(), released.clone(), estate.clone()));
+                    self.tasks.spawn(Arc::clone(&self).offer(node.clone(), released.clone(), host_resources.clone()));
                     released
                 });
             }
         }
     }
 
-    async fn offer(self: Arc<Self>, node: String, released: CancellationToken, estate: Weak<Estate>) {
-        let callee = |from, call: Call, stream| self.answer(&estate, from, &call, stream);
+    async fn offer(self: Arc<Self>, node: String, released: CancellationToken, host_resources: Weak<HostResources>) {
+        let callee = |from, call: Call, stream| self.answer(&host_resources, from, &call, stream);
         // Errors are not logged: one per second would push everything else out of the report queue for the agent.
         self.ways.trunks.offer(&node, &self.retired, &released, callee).await.ok();
         released.cancel();
@@ -172,16 +172,16 @@ impl Process {
 
     /// Serves the control socket. Returns `true` if a successor has taken over, or `false` if the process must exit
     /// immediately.
-    async fn attend(self: &Arc<Self>, estate: Arc<Estate>) -> io::Result<bool> {
+    async fn attend(self: &Arc<Self>, host_resources: Arc<HostResources>) -> io::Result<bool> {
         let (mut looks, fingerprint) =
             (tokio::time::interval_at(tokio::time::Instant::now() + LOOK, LOOK), self.setup.fingerprint()?);
         loop {
             let mut stream = tokio::select! {
-                Ok((stream, _)) = estate.control.accept() => stream,
-                _ = looks.tick() => if self.is_wanted(&estate).await { continue } else { return Ok(false) },
+                Ok((stream, _)) = host_resources.control.accept() => stream,
+                _ = looks.tick() => if self.is_wanted(&host_resources).await { continue } else { return Ok(false) },
             };
             let Ok(Ok(hello)) = timeout(LOOK, receive(&mut stream)).await else { continue };
-            let (process, weak) = (Arc::clone(self), Arc::downgrade(&estate));
+            let (process, weak) = (Arc::clone(self), Arc::downgrade(&host_resources));
             match hello {
                 Hello::Attach(theirs) if theirs == fingerprint => {
                     drop(tokio::spawn(async move { process.session.run(stream).await }));
@@ -194,13 +194,13 @@ impl Process {
                 })),
                 Hello::Succeed(_) if self.session.voice.is_heard() => drop(send(&mut stream, &Will::Refused).await),
                 Hello::Succeed(links) if links == self.setup.namespace && self.serving.is_cancelled() => {
-                    if estate.bequeath(stream).await.is_ok() {
+                    if host_resources.bequeath(stream).await.is_ok() {
                         return Ok(true);
                     }
                 }
                 Hello::Succeed(links) => {
                     if links != self.setup.namespace {
-                        estate.clear(&self.setup).await;
+                        host_resources.clear(&self.setup).await;
                     }
                     // The successor proceeds when the kernel closes this socket on exit, which also frees all ports.
                     std::mem::forget(stream);
@@ -210,11 +210,11 @@ impl Process {
         }
     }
 
-    async fn is_wanted(&self, estate: &Estate) -> bool {
+    async fn is_wanted(&self, host_resources: &HostResources) -> bool {
         if self.session.voice.is_heard() {
-            return estate.namespace.is_plugged().await;
+            return host_resources.namespace.is_plugged().await;
         }
-        if !estate.namespace.is_plugged().await {
+        if !host_resources.namespace.is_plugged().await {
             // An agent from a build without a data path may have taken the link, and does not know about the table.
             if nix::net::if_::if_nametoindex(&*self.setup.namespace.link).is_ok() {
                 Firewall::new(self.setup.firewall.clone()).remove().await;
@@ -223,23 +223,23 @@ impl Process {
         }
         let is_gone = self.setup.identity.try_exists().is_ok_and(|exists| !exists);
         if is_gone {
-            estate.clear(&self.setup).await;
+            host_resources.clear(&self.setup).await;
         }
         !is_gone && self.serving.is_cancelled()
     }
 
-    async fn trunk(&self, agent: UnixStream, estate: Weak<Estate>) -> io::Result<()> {
+    async fn trunk(&self, agent: UnixStream, host_resources: Weak<HostResources>) -> io::Result<()> {
         let socket = TcpStream::from_std(receive_file(&agent).await?.into())?;
         drop(agent);
         self.serving.cancelled().await;
         self.ways
             .trunks
-            .serve(socket, &self.retired, |from, call, stream| self.answer(&estate, from, &call, stream))
+            .serve(socket, &self.retired, |from, call, stream| self.answer(&host_resources, from, &call, stream))
             .await
     }
 
     /// Dispatches a call from another node. `resources` is gone once the process has retired.
-    fn answer(&self, estate: &Weak<Estate>, from: NodeId, call: &Call, stream: Stream) {
+    fn answer(&self, resources: &Weak<HostResources>, from: NodeId, call: &Call, stream: Stream) {
         if *call == Call::Fence {
             let retired = self.retired.clone().cancelled_owned();
             return self.session.fencer.serve(Arc::clone(&self.session), from, stream, retired);
@@ -247,10 +247,10 @@ impl Process {
         if *call != Call::Packets {
             return self.exit.serve_from(self.ways.trunks.name_of(from).as_deref(), call, stream);
         }
-        let (Some(estate), Some(node)) = (estate.upgrade(), self.ways.trunks.name_of(from)) else { return };
+        let (Some(resources), Some(node)) = (resources.upgrade(), self.ways.trunks.name_of(from)) else { return };
         let routes = self.session.routes.subscribe();
         tokio::spawn(self.retired.clone().run_until_cancelled_owned(async move {
-            if let Some(tunnel) = &estate.tunnel {
+            if let Some(tunnel) = &resources.tunnel {
                 tunnel.receive(&node, &routes, stream).await;
             }
         }));

@@ -265,7 +265,7 @@ impl Node {
             self.cluster.refresh_reaches(now, &mut self.ledger);
         }
         if self.cluster.decides().is_some() {
-            self.cluster.ask_for_exchanges(now, &mut self.ledger);
+            self.cluster.request_exchanges(now, &mut self.ledger);
         }
     }
 

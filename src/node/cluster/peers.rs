@@ -27,7 +27,7 @@ pub(crate) const MESH_ADDRESS: &str = "skein.dev/mesh-address";
 const MOST_HEARD: usize = 256;
 
 /// Interval at which an anti-entropy session that has not completed is requested again.
-const EXCHANGE_AGAIN: std::time::Duration = std::time::Duration::from_secs(3);
+const EXCHANGE_RETRY_INTERVAL: std::time::Duration = std::time::Duration::from_secs(3);
 
 /// This node's knowledge of the other members.
 pub(crate) struct Peers {
@@ -314,7 +314,7 @@ impl Cluster {
 
     /// Expires the connections of members that connected but did not become reachable.
     pub fn doubt_connections(&mut self, now: Now, ledger: &mut Ledger) {
-        let is_old = |at: &mut Mono| now.mono.since(*at) >= EXCHANGE_AGAIN;
+        let is_old = |at: &mut Mono| now.mono.since(*at) >= EXCHANGE_RETRY_INTERVAL;
         let old = self.peers.contacts.values_mut().filter_map(|s| s.connected.take_if(is_old)).count();
         if old > 0 {
             self.refresh_reaches(now, ledger);
@@ -343,9 +343,9 @@ impl Cluster {
 
     /// Requests anti-entropy with returning members. A leader must know every member's records before it deletes
     /// anything.
-    pub(super) fn ask_for_exchanges(&mut self, now: Now, ledger: &mut Ledger) {
+    pub(super) fn request_exchanges(&mut self, now: Now, ledger: &mut Ledger) {
         let office = self.in_office_since();
-        let due = |contact: &Contact| contact.asked.is_none_or(|asked| now.mono.since(asked) >= EXCHANGE_AGAIN);
+        let due = |contact: &Contact| contact.asked.is_none_or(|asked| now.mono.since(asked) >= EXCHANGE_RETRY_INTERVAL);
         let returning = |id: &NodeId| self.peers.reach(id, office, false) == Reach::Returning;
         let wanted: Vec<NodeId> =
             self.peers.contacts.iter().filter(|(id, s)| due(s) && returning(id)).map(|(id, _)| *id).collect();
@@ -363,7 +363,7 @@ impl Cluster {
     /// Starts anti-entropy with `peer` unless it was requested recently.
     pub fn exchange_soon(&mut self, now: Now, ledger: &mut Ledger, peer: NodeId) {
         let asked = self.peers.contacts.get(&peer).and_then(|contact| contact.asked);
-        if asked.is_none_or(|asked| now.mono.since(asked) >= EXCHANGE_AGAIN) {
+        if asked.is_none_or(|asked| now.mono.since(asked) >= EXCHANGE_RETRY_INTERVAL) {
             self.exchange(now, ledger, peer);
         }
     }

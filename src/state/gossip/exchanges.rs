@@ -30,7 +30,7 @@ const BUSY: Duration = Duration::from_millis(200);
 
 /// The anti-entropy sessions of one node.
 #[derive(Debug)]
-pub(super) struct Exchanges {
+pub(super) struct AntiEntropy {
     me: Origin,
     random: StdRng,
     /// The number of sessions that this node has initiated.
@@ -98,7 +98,7 @@ impl Peer {
     }
 }
 
-impl Exchanges {
+impl AntiEntropy {
     /// Creates the scheduler for the run `me`.
     pub fn new(me: Origin, seed: u64) -> Self {
         let random = StdRng::seed_from_u64(seed ^ first_bytes(me.node));

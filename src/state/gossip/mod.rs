@@ -75,7 +75,7 @@ use skein_base::time::Mono;
 
 use crate::store::{PARTS, Range, RecordId, Sum, Verified};
 
-use exchanges::Exchanges;
+use exchanges::AntiEntropy;
 use logs::{Logs, Taken};
 use refused::{Known, Refused};
 use session::Context;
@@ -211,7 +211,7 @@ pub struct Gossip {
     connected: BTreeSet<NodeId>,
     random: StdRng,
     logs: Logs,
-    exchanges: Exchanges,
+    exchanges: AntiEntropy,
     refused: Refused,
     /// The value of [`BatchLogs::numbers`] at least [`SETTLE_DELAY`] ago.
     settled: Numbers,
@@ -225,7 +225,7 @@ impl Gossip {
             connected: BTreeSet::new(),
             random: StdRng::seed_from_u64(seed.rotate_left(1) ^ first_bytes(me.node)),
             logs: Logs::new(me),
-            exchanges: Exchanges::new(me, seed),
+            exchanges: AntiEntropy::new(me, seed),
             refused: Refused::default(),
             settled: Numbers::new(),
             settling: VecDeque::new(),
@@ -328,7 +328,7 @@ impl Gossip {
 
     fn tick(&mut self, now: Mono, holdings: &dyn Holdings, out: &mut Vec<Output>) {
         self.settle(now);
-        self.exchange(now, holdings, out, Exchanges::tick);
+        self.exchange(now, holdings, out, AntiEntropy::tick);
         for wish in self.logs.wishes(now, &self.connected, |peer| self.exchanges.is_busy(peer)) {
             match wish {
                 logs::Wish::Pull { from, origin, numbers } => {
@@ -345,7 +345,7 @@ impl Gossip {
         now: Mono,
         holdings: &dyn Holdings,
         out: &mut Vec<Output>,
-        go: impl FnOnce(&mut Exchanges, &mut Context<'_>),
+        go: impl FnOnce(&mut AntiEntropy, &mut Context<'_>),
     ) {
         let holdings = &Known { holdings, refused: &self.refused };
         let (learnt, unheard) = (Vec::new(), BTreeSet::new());

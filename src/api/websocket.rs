@@ -17,7 +17,7 @@ use super::status::Status;
 /// Maximum message size in bytes. client-go sends up to 32 KiB plus one byte.
 const MAX_MESSAGE: usize = 4 << 20;
 /// Time that a client gets to reply to a Close frame.
-const FAREWELL: Duration = Duration::from_secs(5);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Acquires a session permit.
 ///
@@ -58,5 +58,5 @@ pub async fn close(mut sink: SplitSink<WebSocket, Message>, mut stream: SplitStr
     // If the client sent Close first, it has its reply once the stream ends.
     let said = async { drop(sink.send(Message::Close(Some(close))).await) };
     let answered = async { while let Some(Ok(_)) = stream.next().await {} };
-    let _ = tokio::time::timeout(FAREWELL, async { tokio::join!(said, answered) }).await;
+    let _ = tokio::time::timeout(CLOSE_TIMEOUT, async { tokio::join!(said, answered) }).await;
 }

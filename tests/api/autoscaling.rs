@@ -80,10 +80,10 @@ async fn a_custom_resource_is_scaled_where_its_definition_says() {
     let definition = json!({"metadata": {"name": "flocks.example.com"}, "spec": {"group": "example.com", "scope": "Namespaced",
         "names": {"plural": "flocks", "kind": "Flock"}, "versions": [version]}});
     cluster.create("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", &definition).await;
-    let flocks = "/apis/example.com/v1/namespaces/default/flocks";
+    let sims = "/apis/example.com/v1/namespaces/default/flocks";
     cluster
         .create(
-            flocks,
+            sims,
             &json!({"apiVersion": "example.com/v1", "kind": "Flock", "metadata": {"name": "f"}, "spec": {"geese": 9}}),
         )
         .await;
@@ -91,7 +91,7 @@ async fn a_custom_resource_is_scaled_where_its_definition_says() {
     cluster
         .create(SCALERS, &json!({"metadata": {"name": "f"}, "spec": {"maxReplicas": 7, "scaleTargetRef": target}}))
         .await;
-    cluster.until(&format!("{flocks}/f"), |flock| flock["spec"] == json!({"geese": 7})).await;
+    cluster.until(&format!("{sims}/f"), |sim| sim["spec"] == json!({"geese": 7})).await;
 }
 
 #[tokio::test]

@@ -63,7 +63,7 @@ impl Flock {
             let machine = Membership::new(*id, config, seed);
             Member { id: *id, machine, dead: false, stalled: None, waiting: Vec::new(), stalls: None }
         };
-        let mut flock = Self {
+        let mut sim = Self {
             now,
             members: ids.iter().map(member).collect(),
             places: ids.iter().copied().zip(0..).collect(),
@@ -77,11 +77,11 @@ impl Flock {
         };
         for at in 0..count {
             let others = ids.iter().filter(|id| **id != ids[at]).copied().collect();
-            flock.input(at, Input::Members(others));
-            let first = flock.draw((0, 99));
-            flock.post(flock.now + first, at, Event::Tick);
+            sim.input(at, Input::Members(others));
+            let first = sim.draw((0, 99));
+            sim.post(sim.now + first, at, Event::Tick);
         }
-        flock
+        sim
     }
 
     fn draw(&mut self, (least, most): (u64, u64)) -> Duration {

@@ -5,19 +5,19 @@ use super::*;
 
 /// Kills one member. Returns the time until all others see it as unreachable, and as lost.
 fn death(count: usize, seed: u64) -> (Duration, Duration) {
-    let mut flock = Flock::new(count, seed, 10, Config::default());
-    flock.run(ms(5_000 + seed * 37 % 400));
-    let (died, dead) = (flock.now, seed as usize % count);
-    flock.kill(dead);
+    let mut sim = Flock::new(count, seed, 10, Config::default());
+    sim.run(ms(5_000 + seed * 37 % 400));
+    let (died, dead) = (sim.now, seed as usize % count);
+    sim.kill(dead);
     let mut times = Vec::new();
     for state in [State::Unreachable, State::Lost] {
-        while (0..count).any(|at| at != dead && flock.state(at, dead) < state) {
-            flock.run(ms(20));
-            assert!(flock.now.since(died) < ms(60_000), "seed {seed}: not seen by all");
+        while (0..count).any(|at| at != dead && sim.state(at, dead) < state) {
+            sim.run(ms(20));
+            assert!(sim.now.since(died) < ms(60_000), "seed {seed}: not seen by all");
         }
-        times.push(flock.now.since(died));
+        times.push(sim.now.since(died));
     }
-    let others = flock.changes.iter().filter(|(_, _, of, state)| *of != dead && *state == State::Lost).count();
+    let others = sim.changes.iter().filter(|(_, _, of, state)| *of != dead && *state == State::Lost).count();
     assert_eq!(others, 0, "seed {seed}: a live member is lost");
     (times[0], times[1])
 }
@@ -57,15 +57,15 @@ fn long_a_death_is_seen_by_all_of_few_in_three_seconds_and_of_many_in_five() {
 /// unreachable. No stall is long enough to make a member lost.
 fn false_deaths(count: usize, seed: u64, long: (u64, u64), time: Duration, local_health: bool) -> usize {
     let stalling = count.div_ceil(10);
-    let mut flock = Flock::new(count, seed, 10, Config { local_health, ..Config::default() });
-    flock.run(ms(2_000));
+    let mut sim = Flock::new(count, seed, 10, Config { local_health, ..Config::default() });
+    sim.run(ms(2_000));
     for at in 0..stalling {
-        flock.stalls(at, Stalls { every: (10, 1_000), long });
+        sim.stalls(at, Stalls { every: (10, 1_000), long });
     }
-    flock.run(time);
-    let lost = flock.changes.iter().find(|(_, _, _, state)| *state == State::Lost);
+    sim.run(time);
+    let lost = sim.changes.iter().find(|(_, _, _, state)| *state == State::Lost);
     assert!(!local_health || lost.is_none(), "{count} members, seed {seed}: a pod is moved: {lost:?}");
-    flock.changes.iter().filter(|(_, _, of, state)| *of >= stalling && *state == State::Unreachable).count()
+    sim.changes.iter().filter(|(_, _, of, state)| *of >= stalling && *state == State::Unreachable).count()
 }
 
 /// Returns the false positives over many seeds: with stalls up to 1.5 s, up to 5 s, and up to 5 s without local health.
@@ -140,33 +140,33 @@ fn a_link_that_comes_and_goes_is_left_alone_until_it_is_steady() {
 
 #[test]
 fn halves_that_are_cut_lose_each_other_and_are_back_at_once() {
-    let mut flock = Flock::new(40, 7, 10, Config::default());
+    let mut sim = Flock::new(40, 7, 10, Config::default());
     let across = |a: &usize, b: &usize| (*a < 25) != (*b < 25);
-    flock.run(ms(3_000));
-    flock.cut = (0..40).flat_map(|a| (0..40).map(move |b| (a, b))).filter(|(a, b)| across(a, b)).collect();
-    flock.run(ms(20_000));
+    sim.run(ms(3_000));
+    sim.cut = (0..40).flat_map(|a| (0..40).map(move |b| (a, b))).filter(|(a, b)| across(a, b)).collect();
+    sim.run(ms(20_000));
     for a in 0..40 {
         for b in (0..40).filter(|b| *b != a) {
             let expected = if across(&a, &b) { State::Lost } else { State::Alive };
-            assert_eq!(flock.state(a, b), expected, "{a} of {b}");
+            assert_eq!(sim.state(a, b), expected, "{a} of {b}");
         }
     }
-    flock.cut.clear();
-    let healed = flock.now;
-    while (0..40).any(|a| (0..40).any(|b| a != b && flock.state(a, b) != State::Alive)) {
-        flock.run(ms(50));
-        assert!(flock.now.since(healed) < ms(10_000));
+    sim.cut.clear();
+    let healed = sim.now;
+    while (0..40).any(|a| (0..40).any(|b| a != b && sim.state(a, b) != State::Alive)) {
+        sim.run(ms(50));
+        assert!(sim.now.since(healed) < ms(10_000));
     }
-    println!("40 members, halves: all alive {:?} after the heal", flock.now.since(healed));
+    println!("40 members, halves: all alive {:?} after the heal", sim.now.since(healed));
 }
 
 /// Runs a cluster that loses one message in twenty. No member may be declared lost.
 fn lossy(count: usize, seed: u64, time: Duration) {
-    let mut flock = Flock::new(count, seed, 50, Config::default());
-    flock.run(time);
-    let lost = flock.changes.iter().filter(|(_, _, _, state)| *state == State::Lost).count();
-    let unreachable = flock.changes.iter().filter(|(_, _, _, state)| *state == State::Unreachable).count();
-    let a_second = flock.sent as u128 * 1_000 / time.as_millis() / count as u128;
+    let mut sim = Flock::new(count, seed, 50, Config::default());
+    sim.run(time);
+    let lost = sim.changes.iter().filter(|(_, _, _, state)| *state == State::Lost).count();
+    let unreachable = sim.changes.iter().filter(|(_, _, _, state)| *state == State::Unreachable).count();
+    let a_second = sim.sent as u128 * 1_000 / time.as_millis() / count as u128;
     println!(
         "{count} members, {time:?} at 5 % loss: {lost} lost, {unreachable} unreachable, {a_second} messages a member a second"
     );
@@ -189,11 +189,11 @@ fn long_one_message_in_twenty_lost_moves_no_pod_in_a_day() {
 #[test]
 fn a_seed_fixes_everything() {
     let run = || {
-        let mut flock = Flock::new(30, 3, 50, Config::default());
-        flock.stalls(0, Stalls { every: (300, 3_000), long: (100, 5_000) });
-        flock.kill(5);
-        flock.run(ms(20_000));
-        (flock.changes, flock.sent)
+        let mut sim = Flock::new(30, 3, 50, Config::default());
+        sim.stalls(0, Stalls { every: (300, 3_000), long: (100, 5_000) });
+        sim.kill(5);
+        sim.run(ms(20_000));
+        (sim.changes, sim.sent)
     };
     assert_eq!(run(), run());
 }

@@ -15,7 +15,7 @@ struct Faults {
 }
 
 fn storm(seed: u64) -> (World, Faults) {
-    let mut world = World::flock(3 + u8::try_from(seed % 3).unwrap(), seed);
+    let mut world = World::connected(3 + u8::try_from(seed % 3).unwrap(), seed);
     let mut faults = Faults::default();
     world.weather = Weather { lost: 100, twice: 50, delay: ms(1), jitter: ms(60) };
     for _ in 0..60 {

@@ -48,7 +48,7 @@ fn every_message_survives_the_wire() {
 #[test]
 fn mutated_bytes_neither_panic_nor_stop_a_node() {
     let mut random = StdRng::seed_from_u64(5);
-    let mut world = World::flock(3, 1);
+    let mut world = World::connected(3, 1);
     let (mut refused, mut read) = (0, 0);
     for message in messages() {
         let bytes = message.to_bytes();
@@ -84,7 +84,7 @@ fn mutated_bytes_neither_panic_nor_stop_a_node() {
 
 #[test]
 fn a_liar_about_numbers_costs_little() {
-    let mut world = World::flock(3, 1);
+    let mut world = World::connected(3, 1);
     world.sent.clear();
     let liar = world.nodes[0].id;
     let victim = world.nodes[1].id;
@@ -103,7 +103,7 @@ fn a_liar_about_numbers_costs_little() {
 
 #[test]
 fn exchanges_begun_without_end_are_not_all_answered() {
-    let mut world = World::flock(2, 1);
+    let mut world = World::connected(2, 1);
     let from = world.nodes[0].id;
     let held = Held::default();
     let mut answers = 0;

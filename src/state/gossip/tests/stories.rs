@@ -6,7 +6,7 @@ use super::world::*;
 
 #[test]
 fn what_is_published_is_everywhere_after_one_hop() {
-    let mut world = World::flock(4, 1);
+    let mut world = World::connected(4, 1);
     world.sent.clear();
     world.publish(2, 3, 100);
     world.run(ms(1));
@@ -17,7 +17,7 @@ fn what_is_published_is_everywhere_after_one_hop() {
 
 #[test]
 fn much_is_published_in_batches_of_bounded_size() {
-    let mut world = World::flock(2, 1);
+    let mut world = World::connected(2, 1);
     world.sent.clear();
     world.publish(0, 64, 10);
     world.publish(0, 65, 10);
@@ -47,7 +47,7 @@ fn a_chain_passes_batches_on_within_a_second() {
 
 #[test]
 fn a_lost_batch_is_pulled_within_a_second() {
-    let mut world = World::flock(3, 1);
+    let mut world = World::connected(3, 1);
     world.sent.clear();
     world.swallow = |_, to, message| to == 2 && matches!(message, Message::Batches { .. });
     world.publish(0, 1, 100);
@@ -67,7 +67,7 @@ fn a_lost_batch_is_pulled_within_a_second() {
 
 #[test]
 fn a_batch_that_is_merely_late_is_not_pulled() {
-    let mut world = World::flock(3, 1);
+    let mut world = World::connected(3, 1);
     world.sent.clear();
     world.weather = Weather { jitter: ms(150), ..FAIR };
     for _ in 0..50 {
@@ -80,7 +80,7 @@ fn a_batch_that_is_merely_late_is_not_pulled() {
 
 #[test]
 fn a_long_outage_of_batches_is_made_good_by_pulls_in_bounded_messages() {
-    let mut world = World::flock(2, 1);
+    let mut world = World::connected(2, 1);
     world.sent.clear();
     world.swallow = |_, _, message| matches!(message, Message::Batches { .. });
     (0..30).for_each(|_| world.publish(0, 1, 30_000));
@@ -91,7 +91,7 @@ fn a_long_outage_of_batches_is_made_good_by_pulls_in_bounded_messages() {
 
 #[test]
 fn what_nobody_keeps_any_more_is_exchanged() {
-    let mut world = World::flock(2, 1);
+    let mut world = World::connected(2, 1);
     world.swallow = |_, _, message| matches!(message, Message::Batches { .. });
     (0..300).for_each(|_| world.publish(0, 1, 10));
     world.swallow = |_, _, _| false;
@@ -147,7 +147,7 @@ fn an_exchange_of_few_differences_lists_only_their_parts() {
 
 #[test]
 fn both_may_begin_at_once_and_one_exchange_serves_both() {
-    let mut world = World::flock(2, 1);
+    let mut world = World::connected(2, 1);
     world.write(0, 1, 100);
     world.write(1, 1, 100);
     world.run(ms(200));
@@ -165,7 +165,7 @@ fn both_may_begin_at_once_and_one_exchange_serves_both() {
 fn of_two_that_begin_at_once_neither_waits_for_what_the_other_gave_up() {
     let mut slowest = Duration::ZERO;
     for seed in 0..200 {
-        let mut world = World::flock(2, seed);
+        let mut world = World::connected(2, seed);
         world.weather = Weather { jitter: ms(20), ..FAIR };
         for (at, peer) in [(1, 0), (0, 1)] {
             world.input(at, Input::Exchange(world.nodes[peer].id));
@@ -250,7 +250,7 @@ fn an_exchange_that_lost_a_message_begins_again() {
 
 #[test]
 fn a_newcomer_among_many_is_served_though_few_exchanges_go_at_a_time() {
-    let mut world = World::flock(8, 1);
+    let mut world = World::connected(8, 1);
     world.publish(0, 20, 100);
     world.run(ms(100));
     world.restart(7);
@@ -265,7 +265,7 @@ fn a_newcomer_among_many_is_served_though_few_exchanges_go_at_a_time() {
 
 #[test]
 fn a_restarted_node_counts_anew_and_its_batches_are_taken() {
-    let mut world = World::flock(3, 1);
+    let mut world = World::connected(3, 1);
     (0..20).for_each(|_| world.publish(0, 1, 10));
     world.run(ms(10));
     world.restart(0);
@@ -302,7 +302,7 @@ fn a_wanted_record_that_is_gone_makes_for_another_exchange() {
 
 #[test]
 fn a_quiet_flock_compares_fingerprints_and_no_more() {
-    let mut world = World::flock(3, 1);
+    let mut world = World::connected(3, 1);
     (0..3).for_each(|at| world.publish(at, 200, 100));
     world.run(ms(20_000));
     (world.sent, world.bytes) = (BTreeMap::new(), 0);
@@ -333,7 +333,7 @@ fn an_exchange_vouches_only_for_what_can_be_durable() {
 
 #[test]
 fn what_is_not_signed_rightly_is_left_out_and_not_passed_on() {
-    let mut world = World::flock(2, 1);
+    let mut world = World::connected(2, 1);
     let origin = Origin { node: world.nodes[0].id, incarnation: 1 };
     let good: Vec<Arc<[u8]>> = world.write(0, 2, 10).iter().map(|r| Arc::clone(&r.record().raw)).collect();
     let mut bad = good[1].to_vec();
@@ -354,7 +354,7 @@ fn what_is_not_signed_rightly_is_left_out_and_not_passed_on() {
 
 #[test]
 fn frames_of_strangers_and_of_other_exchanges_do_nothing() {
-    let mut world = World::flock(2, 1);
+    let mut world = World::connected(2, 1);
     let peer = world.nodes[0].id;
     let held = Held::default();
     let session = message::SessionId { incarnation: 9, number: 9 };

@@ -156,7 +156,7 @@ impl World {
     }
 
     /// Creates nodes that are fully connected, synced and idle.
-    pub fn flock(count: u8, seed: u64) -> Self {
+    pub fn connected(count: u8, seed: u64) -> Self {
         let mut world = Self::new(count, seed);
         for (a, b) in world.pairs() {
             world.connect(a, b);

@@ -117,14 +117,14 @@ const STORE_FOR_ALL: &str = "now objects scribe";
 fn folders_of_the_store_touch_only_their_parts() {
     let mut named: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for (_, path, code) in sources().into_iter().filter(|(room, ..)| room == "store") {
-        let folder = path.parent().unwrap().file_name().unwrap().to_string_lossy();
-        for methods in code.split("\nimpl Store {").skip(1).filter(|_| folder != "store") {
+        let dir = path.parent().unwrap().file_name().unwrap().to_string_lossy();
+        for methods in code.split("\nimpl Store {").skip(1).filter(|_| dir != "store") {
             let parts = fields_named(methods.split("\n}").next().unwrap());
             let parts = parts.filter(|part| !STORE_FOR_ALL.split(' ').any(|common| common == part));
-            named.entry(folder.to_string()).or_default().extend(parts);
+            named.entry(dir.to_string()).or_default().extend(parts);
         }
     }
-    let table = STORE.iter().map(|(folder, parts)| (folder.to_string(), parts.split(' ').map(Into::into).collect()));
+    let table = STORE.iter().map(|(dir, parts)| (dir.to_string(), parts.split(' ').map(Into::into).collect()));
     assert_eq!(named, table.collect());
 }
 
@@ -195,8 +195,8 @@ fn files_of_a_room_in_layers_import_each_other_in_no_circle() {
 #[test]
 fn comments_stand_by_themselves() {
     let mut files = Vec::new();
-    for folder in ["src", "tests"] {
-        walk_all(&Path::new(env!("CARGO_MANIFEST_DIR")).join(folder), &mut files);
+    for dir in ["src", "tests"] {
+        walk_all(&Path::new(env!("CARGO_MANIFEST_DIR")).join(dir), &mut files);
     }
     let mut wrong = Vec::new();
     for path in files {
@@ -232,8 +232,8 @@ fn cites_a_paper(comment: &str) -> bool {
 }
 
 /// Finds every source file, tests too.
-fn walk_all(folder: &Path, out: &mut Vec<PathBuf>) {
-    for entry in fs::read_dir(folder).unwrap() {
+fn walk_all(dir: &Path, out: &mut Vec<PathBuf>) {
+    for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {
             walk_all(&path, out);
@@ -264,8 +264,8 @@ fn sources() -> Vec<(String, PathBuf, String)> {
         .collect()
 }
 
-fn walk(folder: &Path, out: &mut Vec<PathBuf>) {
-    for entry in fs::read_dir(folder).unwrap() {
+fn walk(dir: &Path, out: &mut Vec<PathBuf>) {
+    for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         let name = path.file_stem().unwrap().to_string_lossy().into_owned();
         if name == "tests" || name.ends_with("_tests") {

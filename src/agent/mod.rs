@@ -29,7 +29,7 @@ use skein_base::features;
 use skein_handle::Handle;
 
 use crate::config::Config;
-use crate::disk::DataFolder;
+use crate::disk::DataDir;
 use crate::disk::identity::IDENTITY;
 
 use admin::{backup, farewell, upgrade};
@@ -54,19 +54,19 @@ const DRAIN: Duration = Duration::from_secs(10);
 /// # Errors
 /// Fails if the agent cannot start, is refused by the cluster, or has been removed from it ([`Removed`]).
 pub async fn run(mut config: Config, ticket: Option<Ticket>) -> anyhow::Result<()> {
-    let folder = enter(&config, ticket.as_ref()).await?;
+    let dir = enter(&config, ticket.as_ref()).await?;
     if let Some(why) = upgrade::trial::failure() {
         tracing::warn!("rolled back the new build: {why}");
     }
     let listener = listen(config.listen, config.api_port).await?;
-    genesis::adopt(&folder.files()?, &mut config)?;
+    genesis::adopt(&dir.files()?, &mut config)?;
     match checks::ranges(&config, &routes::all().await) {
         // Only warn: a member cannot change its ranges, and a VPN that is up at boot must not keep it from starting.
-        Err(overlap) if folder.path().join(IDENTITY).exists() => tracing::warn!("{}", overlap.for_joiner()),
+        Err(overlap) if dir.path().join(IDENTITY).exists() => tracing::warn!("{}", overlap.for_joiner()),
         checked => checked?,
     }
     let now = clock::now().wall;
-    let genesis = genesis::load_traced(&mut folder.files()?, &config, now, &|me| damage::traces(&folder, me))?;
+    let genesis = genesis::load_traced(&mut dir.files()?, &config, now, &|me| damage::traces(&dir, me))?;
     understands(&genesis)?;
     checks::role(&config, genesis::role_of(&genesis.identity))?;
     routes::keep_in_main(&config, &genesis, true).await;
@@ -75,7 +75,7 @@ pub async fn run(mut config: Config, ticket: Option<Ticket>) -> anyhow::Result<(
     let site = Site {
         config: &config,
         genesis: &genesis,
-        folder: &folder,
+        dir: &dir,
         tasks: &tasks,
         parting: &parting,
         shutdown: &shutdown,
@@ -92,12 +92,12 @@ pub async fn run(mut config: Config, ticket: Option<Ticket>) -> anyhow::Result<(
     }
     if let Some(sentence) = farewell::sentence(&handle.roll(), &genesis.node_id()) {
         skein_runtime::docker::remove_bridge(&settings::docker_config(&config, &genesis).bridge).await;
-        farewell::wipe(folder.path(), &sentence)?;
+        farewell::wipe(dir.path(), &sentence)?;
         routes::keep_in_main(&config, &genesis, false).await;
         bail!(Removed(sentence));
     }
     if parting.trying.is_cancelled() {
-        bail!("failed to start the trial of the new build: {}", upgrade::trial::begin(folder.path()));
+        bail!("failed to start the trial of the new build: {}", upgrade::trial::begin(dir.path()));
     }
     Ok(())
 }
@@ -112,31 +112,31 @@ pub struct Removed(String);
 ///
 /// # Errors
 /// See [`run`].
-pub async fn enter(config: &Config, ticket: Option<&Ticket>) -> anyhow::Result<DataFolder> {
+pub async fn enter(config: &Config, ticket: Option<&Ticket>) -> anyhow::Result<DataDir> {
     checks::root()?;
     // Check this first, so that a join token is not spent on a machine that cannot start.
     upgrade::required_keys(config)?;
-    let folder = open_folder(&config.data).await?;
-    backup::whole(&folder)?;
-    if let Some(sentence) = farewell::read(folder.path()) {
+    let dir = open_dir(&config.data).await?;
+    backup::whole(&dir)?;
+    if let Some(sentence) = farewell::read(dir.path()) {
         // Finish the cleanup, in case a crash interrupted it.
-        farewell::wipe(folder.path(), &sentence)?;
+        farewell::wipe(dir.path(), &sentence)?;
         anyhow::ensure!(ticket.is_some(), Removed(sentence));
     }
     let is_here = || std::net::UdpSocket::bind((config.listen, 0)).is_ok();
     waiting::until(&format!("the address {} of --listen", config.listen), is_here).await;
-    wait_for_clock(&folder, ticket.is_some()).await?;
+    wait_for_clock(&dir, ticket.is_some()).await?;
     if let Some(ticket) = ticket {
         ports_are_free(config)?;
-        join::join(config, &folder, ticket).await?;
-        skein_io::safe_fs::unless_gone(std::fs::remove_file(folder.path().join(farewell::FILE)))?;
+        join::join(config, &dir, ticket).await?;
+        skein_io::safe_fs::unless_gone(std::fs::remove_file(dir.path().join(farewell::FILE)))?;
     }
-    Ok(folder)
+    Ok(dir)
 }
 
 /// Opens the data directory, waiting until its disk is mounted. Otherwise the node would find an empty directory and
 /// create a new cluster.
-async fn open_folder(path: &Path) -> anyhow::Result<DataFolder> {
+async fn open_dir(path: &Path) -> anyhow::Result<DataDir> {
     if !path.join(IDENTITY).exists()
         && let Some(disk) = checks::missing_disk(path)
     {
@@ -144,20 +144,20 @@ async fn open_folder(path: &Path) -> anyhow::Result<DataFolder> {
             format!("the disk of the data directory {}: /etc/fstab mounts it at {}", path.display(), disk.display());
         waiting::until(&what, || checks::missing_disk(path).is_none()).await;
     }
-    Ok(DataFolder::open(path)?)
+    Ok(DataDir::open(path)?)
 }
 
 /// Handles an unset wall clock: boards without a clock battery boot in 1970.
 ///
 /// A member resumes from the time of its last write until a peer reports the time. A node that creates a cluster waits
 /// for the clock to be set, because certificates and tokens carry dates.
-async fn wait_for_clock(folder: &DataFolder, joins: bool) -> anyhow::Result<()> {
+async fn wait_for_clock(dir: &DataDir, joins: bool) -> anyhow::Result<()> {
     if clock::is_set() {
         return Ok(());
     }
     let says = clock::now().wall;
-    if genesis::cluster_in(&folder.files()?)?.is_some() {
-        let last = clock::go_on_from(folder.path());
+    if genesis::cluster_in(&dir.files()?)?.is_some() {
+        let last = clock::go_on_from(dir.path());
         tracing::warn!("the clock is not set (it reads {says}): resuming from {last} until a member or the network provides \
              the time");
     } else if joins {

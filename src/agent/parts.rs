@@ -32,7 +32,7 @@ use skein_runtime::{Docker, Nothing, Runtime};
 use skein_volumes::{Keeper, Mounter};
 
 use crate::config::Config;
-use crate::disk::{DataFolder, FolderFiles, Log, Votes, Writer};
+use crate::disk::{DataDir, DirFiles, Log, Votes, Writer};
 
 use super::admin::upgrade::{self, Upgrader};
 use super::admin::{farewell, orders};
@@ -73,7 +73,7 @@ pub struct Site<'a> {
     /// The node's identity and election state.
     pub genesis: &'a Genesis,
     /// The data directory.
-    pub folder: &'a DataFolder,
+    pub dir: &'a DataDir,
     /// Tracks all spawned tasks.
     pub tasks: &'a TaskTracker,
     /// The signals that coordinate the steps before shutdown.
@@ -132,8 +132,8 @@ pub async fn start(site: &Site<'_>, listener: TcpListener) -> anyhow::Result<Han
     let (bulk_in, bulk) = mpsc::channel(frames::BULK);
     let at = SocketAddrV4::new(site.config.listen, site.config.api_port);
     let at = site.is_trusted().then(|| relay::RelayServer::new(at, relays));
-    let (folder, name) = (site.folder.path().to_owned(), site.config.node_name.clone());
-    let upgrader = Upgrader::new(name.clone(), folder.clone(), handle.clone(), site.parting.trying.clone());
+    let (dir, name) = (site.dir.path().to_owned(), site.config.node_name.clone());
+    let upgrader = Upgrader::new(name.clone(), dir.clone(), handle.clone(), site.parting.trying.clone());
     let upgrader = Arc::new(upgrader.requiring(upgrade::required_keys(site.config)?));
     let local =
         Local { exit, containers: local, keeper, handle: handle.clone(), api: at, upgrader: Arc::clone(&upgrader) };
@@ -142,7 +142,7 @@ pub async fn start(site: &Site<'_>, listener: TcpListener) -> anyhow::Result<Han
     site.until_shutdown(authority::keep(handle.clone(), site.files()?, identity.clone(), ca_key));
     let calls = Arc::new(mesh.clone());
     let admin_server = orders::AdminServer { node: name, handle: handle.clone(), keyholder: keyholder.clone(), calls, upgrader, feed };
-    site.until_shutdown(admin_server.serve(folder));
+    site.until_shutdown(admin_server.serve(dir));
     site.until_shutdown(firewalld::trust([site.config.api_port, site.config.mesh_port]));
     let inlets = Inlets { urgent: urgent_in, bulk: bulk_in };
     site.tasks.spawn(frames::run(events, inlets, callee, site.tasks.clone(), site.shutdown.clone()));
@@ -161,8 +161,8 @@ pub async fn start(site: &Site<'_>, listener: TcpListener) -> anyhow::Result<Han
     let driver = Driver {
         node,
         inbox,
-        keepsakes: Keepsakes::new(site.folder.path().to_owned()),
-        data: site.folder.path().to_owned(),
+        keepsakes: Keepsakes::new(site.dir.path().to_owned()),
+        data: site.dir.path().to_owned(),
         writer,
         votes,
         damage,
@@ -170,7 +170,7 @@ pub async fn start(site: &Site<'_>, listener: TcpListener) -> anyhow::Result<Han
         reports,
         observations,
         runtime,
-        board: Board::new(site.folder.path()),
+        board: Board::new(site.dir.path()),
         mesh,
         urgent,
         bulk,
@@ -185,8 +185,8 @@ pub async fn start(site: &Site<'_>, listener: TcpListener) -> anyhow::Result<Han
         pulse: Pulse::default(),
     };
     site.tasks.spawn(driver.run(site.parting.clone(), site.shutdown.clone()));
-    let (name, folder) = (site.config.node_name.clone(), site.config.static_pods.clone());
-    site.tasks.spawn(static_pods::keep(handle.clone(), name, folder, site.shutdown.clone()));
+    let (name, dir) = (site.config.node_name.clone(), site.config.static_pods.clone());
+    site.tasks.spawn(static_pods::keep(handle.clone(), name, dir, site.shutdown.clone()));
     tell_systemd(&handle, site.config.node_name.clone(), site.tasks, site.shutdown);
     Ok(handle)
 }
@@ -196,13 +196,13 @@ impl Site<'_> {
         genesis::role_of(&self.genesis.identity) != Role::Worker
     }
 
-    fn files(&self) -> anyhow::Result<FolderFiles> {
-        Ok(self.folder.files()?)
+    fn files(&self) -> anyhow::Result<DirFiles> {
+        Ok(self.dir.files()?)
     }
 
     /// Returns this host's address and the seed addresses of members.
     fn look_around(&self) -> (Ipv4Addr, Vec<SocketAddrV4>) {
-        let places = Places::read(self.folder.path());
+        let places = Places::read(self.dir.path());
         let (last, seen) = places.map_or((None, Vec::new()), |places| (Some(*places.own.ip()), places.others));
         let seeds = self.seeds(&seen);
         let found = address::find(self.config.address, &seeds, last);
@@ -216,14 +216,14 @@ impl Site<'_> {
         &self,
         address: Ipv4Addr,
         seeds: Vec<SocketAddrV4>,
-    ) -> anyhow::Result<(Node, Log<FolderFiles>, Damage)> {
-        let (log, mut recovered) = Log::open(self.folder.log_files()?).context("failed to read the write-ahead log")?;
+    ) -> anyhow::Result<(Node, Log<DirFiles>, Damage)> {
+        let (log, mut recovered) = Log::open(self.dir.log_files()?).context("failed to read the write-ahead log")?;
         let config = settings::node_config(self.config, self.genesis, address, seeds);
         let (mut node, report) = Node::new(config, std::mem::take(&mut recovered.records), clock::now());
         if let Some(envelope) = super::driver::grant_file::load(&self.files()?) {
             node.load_grant(clock::now(), &envelope);
         }
-        let damage = Damage::note(self.folder.path(), &recovered, &report, clock::now().wall);
+        let damage = Damage::note(self.dir.path(), &recovered, &report, clock::now().wall);
         if !damage.lines().is_empty() {
             node.lost_records(damage.lines().to_vec());
         }
@@ -330,10 +330,10 @@ impl Site<'_> {
     fn api(&self, handle: &Handle, containers: Arc<dyn Containers>) -> anyhow::Result<Arc<api::Api>> {
         let tokens = api::Tokens { issuer: Issuer::new(self.genesis.key.clone()), roll: handle.rolls() };
         let mut api = api::Api::new(handle.clone(), containers, self.shutdown.clone());
-        api = api.with_tokens(tokens).with_folder(self.folder.path());
+        api = api.with_tokens(tokens).with_dir(self.dir.path());
         if self.config.audit_log > 0 {
             let limit = u64::from(self.config.audit_log) << 20;
-            api = api.with_audit(api::Audit::open(self.folder.path(), limit)?);
+            api = api.with_audit(api::Audit::open(self.dir.path(), limit)?);
         }
         Ok(Arc::new(api))
     }
@@ -359,7 +359,7 @@ impl Site<'_> {
         // A node that has no CA key and no stored certificate asks its peers once they connect.
         let first = certificates.refresh(address).await;
         let access = Access {
-            folder: self.folder.path().to_owned(),
+            dir: self.dir.path().to_owned(),
             node: (self.config.node_name.clone(), self.config.api_port),
             handle: handle.clone(),
             in_memory: self.genesis.at_rest().is_on,
@@ -411,10 +411,10 @@ impl Site<'_> {
     fn watch(&self, watched: Watched) {
         let Watched { address, directory, places } = watched;
         let known = places.subscribe();
-        let folder = self.folder.path().to_owned();
+        let dir = self.dir.path().to_owned();
         let (here, directory) = (address.subscribe(), directory.subscribe());
         let own = (self.config.address, self.config.mesh_port);
-        self.tasks.spawn(places::keep(folder, own, here, directory, places, self.shutdown.clone()));
+        self.tasks.spawn(places::keep(dir, own, here, directory, places, self.shutdown.clone()));
         let (given, api) = (self.config.address, self.config.api_port);
         self.tasks.spawn(address::follow(given, api, known, address, self.shutdown.clone()));
     }

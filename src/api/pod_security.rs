@@ -33,10 +33,10 @@ impl Api {
         let verdict = match asked.part {
             Part::Spec if *kind == NAMESPACE => return self.secure_namespace(&asked.key.name, objects),
             Part::Spec | Part::EphemeralContainers if *kind == POD => {
-                self.rules_of(&asked.key.namespace)?.on_pod(objects.new, objects.old, &self.folder)
+                self.rules_of(&asked.key.namespace)?.on_pod(objects.new, objects.old, &self.dir)
             }
             Part::Spec => match pod_security::template(kind, objects.new) {
-                Some(template) => self.rules_of(&asked.key.namespace)?.on_template(template, &self.folder),
+                Some(template) => self.rules_of(&asked.key.namespace)?.on_template(template, &self.dir),
                 None => return Ok(Vec::new()),
             },
             _ => return Ok(Vec::new()),

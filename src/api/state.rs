@@ -61,7 +61,7 @@ pub struct Api {
     pub(super) tokens: Option<Tokens>,
     pub(super) audit: Option<Audit>,
     /// The agent's data directory, which pods must not access.
-    pub(super) folder: PathBuf,
+    pub(super) dir: PathBuf,
     /// Cache of the RBAC rules.
     pub(super) rules: ArcSwapOption<Indexed>,
 }
@@ -114,7 +114,7 @@ impl Api {
             shutdown,
             tokens: None,
             audit: None,
-            folder: "/var/lib/skein".into(),
+            dir: "/var/lib/skein".into(),
             rules: ArcSwapOption::empty(),
         }
     }
@@ -128,8 +128,8 @@ impl Api {
 
     /// Sets the agent's data directory.
     #[must_use]
-    pub fn with_folder(mut self, folder: &Path) -> Self {
-        self.folder = std::path::absolute(folder).unwrap_or_else(|_| folder.to_owned());
+    pub fn with_dir(mut self, dir: &Path) -> Self {
+        self.dir = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
         self
     }
 

@@ -61,21 +61,21 @@ impl From<Command> for Wish {
 }
 
 /// Sends a command to the agent and prints its response.
-pub fn run(folder: &Path, wish: &Wish) -> anyhow::Result<()> {
-    invite::trusted(folder)?;
-    println!("{}", orders::ask(folder, wish)?);
+pub fn run(dir: &Path, wish: &Wish) -> anyhow::Result<()> {
+    invite::trusted(dir)?;
+    println!("{}", orders::ask(dir, wish)?);
     Ok(())
 }
 
 /// Removes this machine from its cluster and waits until its agent has deleted its identity.
-pub fn leave(folder: &Path) -> anyhow::Result<()> {
+pub fn leave(dir: &Path) -> anyhow::Result<()> {
     // Ask first, because a removed agent has no state left. Older builds do not support this request.
-    let held = orders::ask(folder, &Wish::HeldSecrets).unwrap_or_default();
+    let held = orders::ask(dir, &Wish::HeldSecrets).unwrap_or_default();
     // The agent exits without responding if it learns of its removal first.
-    let asked = orders::ask(folder, &Wish::Remove { node: None, lost: false });
+    let asked = orders::ask(dir, &Wish::Remove { node: None, lost: false });
     let is_refused = asked.as_ref().is_err_and(|why| !why.is::<orders::Unanswered>());
     let end = Instant::now() + if is_refused { Duration::ZERO } else { LEAVING };
-    while farewell::read(folder).is_none() || folder.join("identity").exists() {
+    while farewell::read(dir).is_none() || dir.join("identity").exists() {
         if Instant::now() >= end {
             asked?;
             anyhow::bail!("this machine was removed, but its agent did not exit within {} s", LEAVING.as_secs());

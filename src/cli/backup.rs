@@ -12,8 +12,8 @@ use super::client::{self, Client};
 use super::{kubeconfig, volume};
 
 /// Writes a backup and prints a summary.
-pub fn create(folder: &Path, to: &Path, key: Option<&Path>) -> anyhow::Result<()> {
-    let made = backup::create(folder, to, key)?;
+pub fn create(dir: &Path, to: &Path, key: Option<&Path>) -> anyhow::Result<()> {
+    let made = backup::create(dir, to, key)?;
     for damage in &made.damage {
         eprintln!("agent: the log is damaged, so the backup is incomplete: {damage}");
     }
@@ -23,13 +23,13 @@ pub fn create(folder: &Path, to: &Path, key: Option<&Path>) -> anyhow::Result<()
 }
 
 /// Writes the state and all local volumes to a directory or URL. A failed volume does not stop the others.
-pub fn create_with_volumes(folder: &Path, to: &Path, key: Option<&Path>) -> anyhow::Result<()> {
-    let volumes = client::wait(volume::local(&Client::of(&kubeconfig::read(folder)?)?))?;
+pub fn create_with_volumes(dir: &Path, to: &Path, key: Option<&Path>) -> anyhow::Result<()> {
+    let volumes = client::wait(volume::local(&Client::of(&kubeconfig::read(dir)?)?))?;
     let vault = Vault::open(to).with_context(|| format!("failed to write {}", to.display()))?;
-    create(folder, &vault.folder.join(backup::STATE), key)?;
+    create(dir, &vault.dir.join(backup::STATE), key)?;
     let mut failed = 0;
     for volume::Local { name, claim, .. } in &volumes {
-        match vault.fetch(&backup::socket(folder), name) {
+        match vault.fetch(&backup::socket(dir), name) {
             Ok(()) => println!("the volume of {claim} is in {}", to.join(name).display()),
             Err(why) => {
                 failed += 1;

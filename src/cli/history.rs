@@ -25,8 +25,8 @@ pub struct Home {
 }
 
 /// Prints an object's history.
-pub fn show(folder: &Path, object: &str, home: &Home, format: Format) -> anyhow::Result<()> {
-    let history = history::read(folder, &history::target(object, &home.namespace)?)?;
+pub fn show(dir: &Path, object: &str, home: &Home, format: Format) -> anyhow::Result<()> {
+    let history = history::read(dir, &history::target(object, &home.namespace)?)?;
     match format {
         Format::Json => println!("{}", serde_json::to_string_pretty(&history)?),
         Format::Text => print!("{}", table(&history)),
@@ -35,13 +35,13 @@ pub fn show(folder: &Path, object: &str, home: &Home, format: Format) -> anyhow:
 }
 
 /// Reverts a change.
-pub fn undo(folder: &Path, object: &str, home: &Home, change: &str, force: bool) -> anyhow::Result<()> {
+pub fn undo(dir: &Path, object: &str, home: &Home, change: &str, force: bool) -> anyhow::Result<()> {
     let key = history::target(object, &home.namespace)?;
-    let (client, path) = (Client::of(&kubeconfig::read(folder)?)?, history::path(&key));
+    let (client, path) = (Client::of(&kubeconfig::read(dir)?)?, history::path(&key));
     client::wait(async {
         for _ in 0..ATTEMPTS {
             let shown = client.get(&path).await?;
-            let wanted = history::undone(folder, &key, &shown, change, force)?;
+            let wanted = history::undone(dir, &key, &shown, change, force)?;
             if client.put(&path, &wanted).await? {
                 println!("change {change} of {key} is undone");
                 return Ok(());

@@ -9,12 +9,12 @@ use anyhow::{anyhow, bail};
 ///
 /// # Errors
 /// Fails if no agent has run there or the file is unreadable.
-pub fn read(folder: &Path) -> anyhow::Result<String> {
-    let path = folder.join("kubeconfig");
+pub fn read(dir: &Path) -> anyhow::Result<String> {
+    let path = dir.join("kubeconfig");
     match std::fs::read_to_string(&path) {
         Ok(text) => Ok(text),
         Err(error) if error.kind() == ErrorKind::NotFound => {
-            crate::agent::admin::invite::trusted(folder)?;
+            crate::agent::admin::invite::trusted(dir)?;
             bail!(
                 "{} does not exist: start the agent first (agent up), or pass its data directory with --data",
                 path.display()
@@ -25,7 +25,7 @@ pub fn read(folder: &Path) -> anyhow::Result<String> {
 }
 
 /// Prints the kubeconfig.
-pub fn run(folder: &Path) -> anyhow::Result<()> {
-    print!("{}", read(folder)?);
+pub fn run(dir: &Path) -> anyhow::Result<()> {
+    print!("{}", read(dir)?);
     Ok(())
 }

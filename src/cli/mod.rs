@@ -119,7 +119,7 @@ enum Command {
     #[command(hide = true)]
     Manual {
         /// The directory to write the manual pages to
-        folder: PathBuf,
+        dir: PathBuf,
     },
     #[command(hide = true, name = agent::admin::upgrade::LEVEL_COMMAND)]
     Level,
@@ -188,7 +188,7 @@ enum Command {
     #[command(hide = true, name = agent::host::warden::COMMAND)]
     Warden {
         /// The directory that holds the deadline file
-        folder: PathBuf,
+        dir: PathBuf,
     },
     #[command(hide = true, name = skein_net::datapath::COMMAND)]
     Traffic,
@@ -304,48 +304,48 @@ pub fn main() -> ExitCode {
         }
         Command::Upgrade { to, releases, release_key, place } => from_file(cli.config.clone()).and_then(|file| {
             let keys = release_key.or(file.release_key).unwrap_or_default();
-            upgrade::run(&folder(place, cli.config)?, &to, releases.as_deref(), &keys)
+            upgrade::run(&resolve_data_dir(place, cli.config)?, &to, releases.as_deref(), &keys)
         }),
         Command::Completions { shell } => {
             let mut text = Vec::new();
             clap_complete::generate(shell, &mut Cli::command(), "agent", &mut text);
             std::io::stdout().write_all(&text).map_err(Into::into)
         }
-        Command::Manual { folder } => clap_mangen::generate_to(Cli::command(), folder).map_err(Into::into),
+        Command::Manual { dir } => clap_mangen::generate_to(Cli::command(), dir).map_err(Into::into),
         Command::Level => writeln!(std::io::stdout(), "{}", skein_base::features::LEVEL).map_err(Into::into),
         Command::Token { command: token::Command::Create { ttl, role, from, name, place } } => {
-            folder(place, cli.config).and_then(|f| token::create(&f, ttl, role, from, name.as_deref()))
+            resolve_data_dir(place, cli.config).and_then(|f| token::create(&f, ttl, role, from, name.as_deref()))
         }
-        Command::Status { place, output } => folder(place, cli.config).and_then(|f| status::run(&f, output)),
-        Command::Kubeconfig { place } => folder(place, cli.config).and_then(|f| kubeconfig::run(&f)),
-        Command::Backup { file, volumes, key, place } => folder(place, cli.config).and_then(|f| {
+        Command::Status { place, output } => resolve_data_dir(place, cli.config).and_then(|f| status::run(&f, output)),
+        Command::Kubeconfig { place } => resolve_data_dir(place, cli.config).and_then(|f| kubeconfig::run(&f)),
+        Command::Backup { file, volumes, key, place } => resolve_data_dir(place, cli.config).and_then(|f| {
             file.map_or(Ok(()), |file| backup::create(&f, &file, key.as_deref()))?;
             volumes.map_or(Ok(()), |to| backup::create_with_volumes(&f, &to, key.as_deref()))
         }),
         Command::Volume { command: volume::Command::Promote { claim, namespace, to, place } } => {
-            folder(place, cli.config).and_then(|f| volume::promote(&f, &namespace, &claim, to.as_deref()))
+            resolve_data_dir(place, cli.config).and_then(|f| volume::promote(&f, &namespace, &claim, to.as_deref()))
         }
         Command::Restore { file, key, settings } => {
             complete(settings, cli.config).and_then(|c| backup::restore(c, &file, key.as_deref()))
         }
         Command::Remove { node, lost, place } => {
-            folder(place, cli.config).and_then(|f| access::run(&f, &Wish::Remove { node: Some(node), lost }))
+            resolve_data_dir(place, cli.config).and_then(|f| access::run(&f, &Wish::Remove { node: Some(node), lost }))
         }
-        Command::Leave { place } => folder(place, cli.config).and_then(|f| access::leave(&f)),
+        Command::Leave { place } => resolve_data_dir(place, cli.config).and_then(|f| access::leave(&f)),
         Command::Access { command, data } => {
-            folder(Place { data }, cli.config).and_then(|f| access::run(&f, &command.into()))
+            resolve_data_dir(Place { data }, cli.config).and_then(|f| access::run(&f, &command.into()))
         }
         Command::Settings { command, data } => {
-            folder(Place { data }, cli.config).and_then(|f| settings::run(&f, &command))
+            resolve_data_dir(Place { data }, cli.config).and_then(|f| settings::run(&f, &command))
         }
-        Command::Pace { pace, place } => folder(place, cli.config)
+        Command::Pace { pace, place } => resolve_data_dir(place, cli.config)
             .and_then(|f| access::run(&f, &Wish::Pace(pace.map(|pace| pace == access::Pace::Slow)))),
         Command::History { object, home, output, place } => {
-            folder(place, cli.config).and_then(|f| history::show(&f, &object, &home, output))
+            resolve_data_dir(place, cli.config).and_then(|f| history::show(&f, &object, &home, output))
         }
-        Command::Warden { folder } => {
+        Command::Warden { dir } => {
             agent::host::open_files::as_before();
-            agent::host::warden::run(&folder)
+            agent::host::warden::run(&dir)
         }
         Command::Traffic => {
             #[cfg(target_env = "gnu")]
@@ -353,9 +353,9 @@ pub fn main() -> ExitCode {
             agent::traffic::carry(|voice, json| log_to(move || voice.clone(), json))
         }
         Command::Undo { object, change, force, home, place } => {
-            folder(place, cli.config).and_then(|f| history::undo(&f, &object, &home, &change, force))
+            resolve_data_dir(place, cli.config).and_then(|f| history::undo(&f, &object, &home, &change, force))
         }
-        Command::Recover { force, place } => folder(place, cli.config).and_then(|f| recover::run(&f, force)),
+        Command::Recover { force, place } => resolve_data_dir(place, cli.config).and_then(|f| recover::run(&f, force)),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,
@@ -419,7 +419,7 @@ fn from_file(file: Option<PathBuf>) -> anyhow::Result<Settings> {
     Ok(file.map(|path| Settings::read(&path)).transpose()?.unwrap_or_default())
 }
 
-fn folder(place: Place, file: Option<PathBuf>) -> anyhow::Result<PathBuf> {
+fn resolve_data_dir(place: Place, file: Option<PathBuf>) -> anyhow::Result<PathBuf> {
     let configured = from_file(file)?.data;
     Ok(place.data.or(configured).unwrap_or_else(|| crate::config::DATA.into()))
 }

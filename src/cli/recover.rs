@@ -6,8 +6,8 @@ use super::client::{self, Client};
 use super::kubeconfig;
 
 /// Asks the agent to continue without the lost voters, and prints what is given up.
-pub fn run(folder: &Path, force: bool) -> anyhow::Result<()> {
-    let client = Client::of(&kubeconfig::read(folder)?)?;
+pub fn run(dir: &Path, force: bool) -> anyhow::Result<()> {
+    let client = Client::of(&kubeconfig::read(dir)?)?;
     let path = if force { "/skein.dev/recover?force=true" } else { "/skein.dev/recover" };
     println!("{}", client::wait(client.post(path))?);
     Ok(())

@@ -33,7 +33,7 @@ fn sha256_of(file: &Path) -> io::Result<String> {
 
 /// A version on the release server, with a temporary directory for its downloaded files.
 pub struct Download {
-    folder: PathBuf,
+    dir: PathBuf,
     url: String,
     version: String,
     keys: ReleaseKeys,
@@ -47,10 +47,10 @@ impl Download {
             releases.context("this build has no release URL: pass --releases URL, or a file")?;
         ensure!(releases.starts_with("https://"), "--releases {releases:?} must begin with https://");
         let keys = ReleaseKeys::load(keys)?;
-        let folder = std::env::temp_dir().join(format!("skein-{:032x}", rand::random::<u128>()));
-        std::fs::DirBuilder::new().mode(0o700).create(&folder).with_context(|| folder.display().to_string())?;
+        let dir = std::env::temp_dir().join(format!("skein-{:032x}", rand::random::<u128>()));
+        std::fs::DirBuilder::new().mode(0o700).create(&dir).with_context(|| dir.display().to_string())?;
         Ok(Self {
-            folder,
+            dir,
             url: format!("{}/v{version}", releases.trim_end_matches('/')),
             version: version.into(),
             keys,
@@ -75,7 +75,7 @@ impl Download {
 
     /// Downloads a file with curl, which honors the machine's proxy settings and CA certificates.
     fn fetch(&self, name: &str) -> anyhow::Result<PathBuf> {
-        let (url, file) = (format!("{}/{name}", self.url), self.folder.join(name));
+        let (url, file) = (format!("{}/{name}", self.url), self.dir.join(name));
         let mut curl = Command::new("curl");
         curl.args([
             "-fsSLg",
@@ -101,6 +101,6 @@ impl Download {
 
 impl Drop for Download {
     fn drop(&mut self) {
-        std::fs::remove_dir_all(&self.folder).ok();
+        std::fs::remove_dir_all(&self.dir).ok();
     }
 }

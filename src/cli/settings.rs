@@ -36,10 +36,10 @@ fn setting() -> impl TypedValueParser<Value = Setting> {
 }
 
 /// Runs the command against the agent of a data directory.
-pub fn run(folder: &Path, command: &Command) -> anyhow::Result<()> {
-    let client = Client::of(&kubeconfig::read(folder)?)?;
+pub fn run(dir: &Path, command: &Command) -> anyhow::Result<()> {
+    let client = Client::of(&kubeconfig::read(dir)?)?;
     ensure!(
-        cluster_settings::are_stored(folder)?,
+        cluster_settings::are_stored(dir)?,
         "settings are stored in the cluster once all nodes are upgraded; until then the flags of `agent up` apply"
     );
     let path = format!("/api/v1/namespaces/{NAMESPACE}");
@@ -55,7 +55,7 @@ pub fn run(folder: &Path, command: &Command) -> anyhow::Result<()> {
         Command::Set { name, value } => (*name, name.parse(value).map_err(|error| anyhow!(error))?),
         Command::Unset { name } => (*name, String::new()),
     };
-    cluster_settings::check_ranges(folder, setting, &value)?;
+    cluster_settings::check_ranges(dir, setting, &value)?;
     client::wait(async {
         loop {
             let mut namespace = client.get(&path).await?;

@@ -80,12 +80,12 @@ struct Pods {
 }
 
 /// Prints the report. Fails if the agent does not respond or a node is not ready.
-pub fn run(folder: &Path, format: Format) -> anyhow::Result<()> {
-    let config = kubeconfig::read(folder)?;
-    let cluster = crate::agent::admin::invite::cluster(folder)?;
-    let level = crate::agent::admin::invite::level(folder)?;
+pub fn run(dir: &Path, format: Format) -> anyhow::Result<()> {
+    let config = kubeconfig::read(dir)?;
+    let cluster = crate::agent::admin::invite::cluster(dir)?;
+    let level = crate::agent::admin::invite::level(dir)?;
     let mut report = client::wait(report(&config, cluster, level))?;
-    report.displaced = displaced(folder);
+    report.displaced = displaced(dir);
     match format {
         Format::Json => println!("{}", serde_json::to_string_pretty(&report)?),
         Format::Text => print(&report),
@@ -147,8 +147,8 @@ fn heading(partition: &Partition) -> String {
 }
 
 /// Lists the displaced files in the data directory; see docs/forgetting.md.
-fn displaced(folder: &Path) -> Vec<String> {
-    let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
+fn displaced(dir: &Path) -> Vec<String> {
+    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
     let names = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());
     let mut names: Vec<String> = names.filter(|name| name.starts_with("displaced-")).collect();
     names.sort();

@@ -54,7 +54,7 @@ pub enum Role {
 
 /// Prints only the token on standard output, for scripts, and a usage hint on standard error.
 pub fn create(
-    folder: &Path,
+    dir: &Path,
     ttl: Duration,
     role: Role,
     from: Option<Ipv4Net>,
@@ -65,7 +65,7 @@ pub fn create(
         Role::Witness => trust::Role::Witness,
         Role::Worker => trust::Role::Worker,
     };
-    let token = invite::create(folder, ttl, role, from, name)?;
+    let token = invite::create(dir, ttl, role, from, name)?;
     println!("{token}");
     if std::io::stderr().is_terminal() {
         eprintln!("This token lets one machine join within {}: agent join TOKEN", spoken(ttl));

@@ -30,15 +30,15 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Upgrades the cluster to the given files, one per architecture, or to a version from `releases` signed with one of
 /// `keys`.
-pub fn run(folder: &Path, to: &[PathBuf], releases: Option<&str>, keys: &[String]) -> anyhow::Result<()> {
-    invite::trusted(folder)?;
+pub fn run(dir: &Path, to: &[PathBuf], releases: Option<&str>, keys: &[String]) -> anyhow::Result<()> {
+    invite::trusted(dir)?;
     let mut builds = match releases::version_in(to) {
         Some(version) => Builds { known: BTreeMap::new(), download: Some(Download::of(releases, version, keys)?) },
         None => Builds::of_files(to)?,
     };
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-        let (names, members) = (orders::tell(folder, &Wish::Members).await?.0, invite::members(folder)?);
-        let nodes = names.lines().map(|name| Node { folder, name: name.into() });
+        let (names, members) = (orders::tell(dir, &Wish::Members).await?.0, invite::members(dir)?);
+        let nodes = names.lines().map(|name| Node { dir, name: name.into() });
         let (workers, trusted): (Vec<_>, Vec<_>) =
             nodes.partition(|node| members.workers().any(|worker| worker.name == node.name));
         let mut left_out = LeftOut::default();
@@ -158,7 +158,7 @@ impl Builds {
 
 struct Node<'a> {
     /// The data directory of the local agent, which forwards requests to this node.
-    folder: &'a Path,
+    dir: &'a Path,
     name: String,
 }
 
@@ -204,7 +204,7 @@ impl Node<'_> {
 
     async fn ask(&self, step: &Step) -> anyhow::Result<(Standing, UnixStream)> {
         let asked = async {
-            let (_, mut stream) = orders::tell(self.folder, &Wish::Upgrade(self.name.clone())).await?;
+            let (_, mut stream) = orders::tell(self.dir, &Wish::Upgrade(self.name.clone())).await?;
             wire::write(&mut stream, step).await?;
             Ok((answer(&mut stream).await?, stream))
         };
@@ -253,7 +253,7 @@ mod tests {
     #[tokio::test]
     async fn workers_that_lie_or_fail_are_named_and_stop_nobody() {
         let data = tempfile::tempdir().unwrap();
-        let run = warden::folder_of(data.path());
+        let run = warden::runtime_dir(data.path());
         let listener = skein_net::datapath::listen(&run.join("orders.sock")).unwrap();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
@@ -261,7 +261,7 @@ mod tests {
             }
         });
         let nodes =
-            |names: &[&str]| names.iter().map(|name| Node { folder: data.path(), name: (*name).into() }).collect();
+            |names: &[&str]| names.iter().map(|name| Node { dir: data.path(), name: (*name).into() }).collect();
         let binary = Binary { offer: Offer { build: build("arm64", "new"), signature: None }, file: PathBuf::new() };
         let mut builds = Builds { known: [("arm64".into(), binary)].into(), download: None };
         let mut left_out = LeftOut::default();

@@ -52,8 +52,8 @@ pub async fn local(client: &Client) -> anyhow::Result<Vec<Local>> {
 }
 
 /// Requests the promotion by annotating the claim, and waits for the outcome.
-pub fn promote(folder: &Path, namespace: &str, name: &str, to: Option<&str>) -> anyhow::Result<()> {
-    let client = Client::of(&kubeconfig::read(folder)?)?;
+pub fn promote(dir: &Path, namespace: &str, name: &str, to: Option<&str>) -> anyhow::Result<()> {
+    let client = Client::of(&kubeconfig::read(dir)?)?;
     let [within, named] = [namespace, name].map(|part| utf8_percent_encode(part, NON_ALPHANUMERIC));
     let path = format!("/api/v1/namespaces/{within}/persistentvolumeclaims/{named}");
     let look = || {
@@ -80,7 +80,7 @@ pub fn promote(folder: &Path, namespace: &str, name: &str, to: Option<&str>) -> 
         let (claim, home) = look()?;
         if let Some(of) = known.iter().find(|copy| copy.node == home && home != former).and_then(|copy| copy.of) {
             let volume = text(&claim["spec"]["volumeName"]).to_owned();
-            if let Err(error) = orders::ask(folder, &Wish::AwaitFence { node: former, volume }) {
+            if let Err(error) = orders::ask(dir, &Wish::AwaitFence { node: former, volume }) {
                 eprintln!("warning: {error:#}. If the pod still runs, clients that reach it write to the old volume");
             }
             println!("the volume of {namespace}/{name} is on node {home} now, as it was at {of}");

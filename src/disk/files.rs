@@ -47,7 +47,7 @@ pub trait Files: Send {
     ///
     /// # Errors
     /// Returns any I/O error.
-    fn sync_folder(&mut self) -> io::Result<()>;
+    fn sync_dir(&mut self) -> io::Result<()>;
 }
 
 /// Removes a file if it exists.
@@ -63,13 +63,13 @@ pub fn remove_if_there(files: &mut (impl Files + ?Sized), name: &str) -> io::Res
 
 /// [`Files`] backed by a real directory. Files are readable by their owner only.
 #[derive(Debug)]
-pub struct FolderFiles {
+pub struct DirFiles {
     path: PathBuf,
     /// The file last appended to, kept open.
     open: Option<(String, File)>,
 }
 
-impl FolderFiles {
+impl DirFiles {
     /// Opens a directory, creating it if needed.
     ///
     /// # Errors
@@ -99,7 +99,7 @@ impl FolderFiles {
     }
 }
 
-impl Files for FolderFiles {
+impl Files for DirFiles {
     fn list(&self) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in fs::read_dir(&self.path)? {
@@ -135,7 +135,7 @@ impl Files for FolderFiles {
         fs::remove_file(self.path.join(name))
     }
 
-    fn sync_folder(&mut self) -> io::Result<()> {
+    fn sync_dir(&mut self) -> io::Result<()> {
         File::open(&self.path)?.sync_all()
     }
 }

@@ -7,18 +7,18 @@ use std::path::{Path, PathBuf};
 
 use nix::fcntl::{Flock, FlockArg};
 
-use super::files::FolderFiles;
+use super::files::DirFiles;
 
 /// An open, locked data directory. The agent holds it for its whole lifetime.
 #[derive(Debug)]
-pub struct DataFolder {
+pub struct DataDir {
     path: PathBuf,
     _lock: Flock<File>,
 }
 
 /// An error opening a data directory.
 #[derive(Debug, thiserror::Error)]
-pub enum FolderError {
+pub enum DataDirError {
     /// The directory cannot be created or written.
     #[error("failed to write the data directory {path}: {error}")]
     Unwritable {
@@ -45,17 +45,17 @@ fn lock_file(path: &Path) -> io::Result<File> {
     }
 }
 
-impl DataFolder {
+impl DataDir {
     /// Opens and locks the directory. If it is missing, creates it with access for its owner only.
     ///
     /// # Errors
     /// Fails if the directory is not writable or another agent holds the lock.
-    pub fn open(path: &Path) -> Result<Self, FolderError> {
-        let unwritable = |error| FolderError::Unwritable { path: path.to_owned(), error };
+    pub fn open(path: &Path) -> Result<Self, DataDirError> {
+        let unwritable = |error| DataDirError::Unwritable { path: path.to_owned(), error };
         fs::DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(unwritable)?;
         let lock = lock_file(path);
         let lock = Flock::lock(lock.map_err(unwritable)?, FlockArg::LockExclusiveNonblock)
-            .map_err(|_| FolderError::InUse { path: path.to_owned() })?;
+            .map_err(|_| DataDirError::InUse { path: path.to_owned() })?;
         Ok(Self { path: path.to_owned(), _lock: lock })
     }
 
@@ -68,7 +68,7 @@ impl DataFolder {
     ///
     /// # Errors
     /// Returns [`DataDirError::Unwritable`] if the directory cannot be opened.
-    pub fn files(&self) -> Result<FolderFiles, FolderError> {
+    pub fn files(&self) -> Result<DirFiles, DataDirError> {
         self.open_files(self.path.clone())
     }
 
@@ -76,11 +76,11 @@ impl DataFolder {
     ///
     /// # Errors
     /// Returns [`DataDirError::Unwritable`] if the directory cannot be opened.
-    pub fn log_files(&self) -> Result<FolderFiles, FolderError> {
+    pub fn log_files(&self) -> Result<DirFiles, DataDirError> {
         self.open_files(self.path.join("log"))
     }
 
-    fn open_files(&self, path: PathBuf) -> Result<FolderFiles, FolderError> {
-        FolderFiles::open(path.clone()).map_err(|error| FolderError::Unwritable { path, error })
+    fn open_files(&self, path: PathBuf) -> Result<DirFiles, DataDirError> {
+        DirFiles::open(path.clone()).map_err(|error| DataDirError::Unwritable { path, error })
     }
 }

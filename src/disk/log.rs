@@ -87,7 +87,7 @@ impl<F: Files> Log<F> {
         for name in files.list()?.iter().filter(|name| segment_number(name).is_some()) {
             unless_read_only(files.sync(name))?;
         }
-        unless_read_only(files.sync_folder())?;
+        unless_read_only(files.sync_dir())?;
         let mut segments = read_segments(&files)?;
         let dead = take_dead(&mut segments).into_iter().map(segment_name);
         let drafts = files.list()?.into_iter().filter(|name| name.ends_with(".tmp"));
@@ -196,7 +196,7 @@ impl<F: Files> Log<F> {
         for (number, _) in dead {
             remove_if_there(&mut self.files, &segment_name(number))?;
         }
-        self.files.sync_folder()
+        self.files.sync_dir()
     }
 
     /// Writes a segment atomically, through a synced temporary file.
@@ -211,7 +211,7 @@ impl<F: Files> Log<F> {
             return Err(error);
         }
         self.files.rename(&draft, &name)?;
-        self.files.sync_folder()
+        self.files.sync_dir()
     }
 
     fn beginning(&self, whole: bool) -> Vec<u8> {
@@ -224,7 +224,7 @@ impl<F: Files> Log<F> {
     fn sync_current(&mut self) -> io::Result<()> {
         self.files.sync(&segment_name(self.current))?;
         if !self.named {
-            self.files.sync_folder()?;
+            self.files.sync_dir()?;
             self.named = true;
         }
         Ok(())

@@ -292,7 +292,7 @@ impl Files for MemoryFiles {
         Ok(())
     }
 
-    fn sync_folder(&mut self) -> io::Result<()> {
+    fn sync_dir(&mut self) -> io::Result<()> {
         let mut disk = self.disk();
         disk.spend().0?;
         disk.durable = disk.live.clone();

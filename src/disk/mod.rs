@@ -26,8 +26,8 @@ pub mod writer;
 #[cfg(test)]
 mod tests;
 
-pub use files::{Files, FolderFiles};
-pub use folder::{DataFolder, FolderError};
+pub use files::{Files, DirFiles};
+pub use folder::{DataDir, DataDirError};
 pub use identity::{Identity, Joining, Registry, Vote};
 pub use log::{Log, Piece, Recovered, look};
 pub use memory::{MemoryFiles, Tail};

@@ -121,7 +121,7 @@ impl Journal {
         for name in [REGISTERS_LOG, REGISTERS_LOG_COPY] {
             let mut written = files.append(name, &bytes).and_then(|()| files.sync(name));
             if self.bytes == 0 {
-                written = written.and_then(|()| files.sync_folder());
+                written = written.and_then(|()| files.sync_dir());
             }
             written.map_err(|error| SealError::Io { name: name.to_owned(), error })?;
         }

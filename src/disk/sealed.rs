@@ -98,7 +98,7 @@ fn replace(files: &mut dyn Files, name: &str, draft: &str, bytes: &[u8]) -> io::
     files.append(draft, bytes)?;
     files.sync(draft)?;
     files.rename(draft, name)?;
-    files.sync_folder()
+    files.sync_dir()
 }
 
 #[cfg(test)]

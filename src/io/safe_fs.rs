@@ -19,8 +19,8 @@ use rustix::fs::{AtFlags, Mode, OFlags, openat, unlinkat};
 use rustix::io::Errno;
 
 /// Opens a directory by a host path that no pod can modify.
-pub fn enter(folder: &Path) -> io::Result<Dir> {
-    Dir::open_ambient_dir(folder, ambient_authority())
+pub fn enter(dir: &Path) -> io::Result<Dir> {
+    Dir::open_ambient_dir(dir, ambient_authority())
 }
 
 /// Creates a directory unless it exists, and opens it. Fails if the last component is a symlink.
@@ -47,15 +47,15 @@ pub fn find_itself(root: &Dir, path: &Path) -> io::Result<fs::File> {
 
 /// Recursively gives a group ownership and read-write access, as `fsGroup` requires. The root directory is changed
 /// last, so that with `trusts_root` a matching root proves that the rest is done.
-pub fn give_to_group(folder: &Path, group: u32, trusts_root: bool) -> io::Result<()> {
+pub fn give_to_group(dir: &Path, group: u32, trusts_root: bool) -> io::Result<()> {
     let bits = |found: &fs::Metadata| found.mode() | if found.is_dir() { 0o2770 } else { 0o660 };
     let is_given = |found: &fs::Metadata| found.is_symlink() || found.gid() == group && found.mode() == bits(found);
-    if trusts_root && is_given(&fs::metadata(folder)?) {
+    if trusts_root && is_given(&fs::metadata(dir)?) {
         return Ok(());
     }
-    let root = enter(folder)?;
+    let root = enter(dir)?;
     let give = |path: &Path| {
-        let opened = find_itself(&root, &Path::new(".").join(path.strip_prefix(folder).unwrap_or(path)))?;
+        let opened = find_itself(&root, &Path::new(".").join(path.strip_prefix(dir).unwrap_or(path)))?;
         let found = opened.metadata()?;
         if !is_given(&found) {
             chown(itself(&opened), None, Some(group))?;
@@ -63,7 +63,7 @@ pub fn give_to_group(folder: &Path, group: u32, trusts_root: bool) -> io::Result
         }
         io::Result::Ok(())
     };
-    let mut all = walkdir::WalkDir::new(folder).contents_first(true).into_iter();
+    let mut all = walkdir::WalkDir::new(dir).contents_first(true).into_iter();
     // Another pod may be deleting files concurrently.
     all.try_for_each(|entry| unless_gone(entry.map_err(io::Error::from).and_then(|entry| give(entry.path()))).map(drop))
 }
@@ -79,7 +79,7 @@ pub fn unless_gone<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 /// Renames a path and fsyncs both parent directories.
 pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     fs::rename(from, to)?;
-    [to, from].iter().filter_map(|path| path.parent()).try_for_each(|folder| fs::File::open(folder)?.sync_all())
+    [to, from].iter().filter_map(|path| path.parent()).try_for_each(|dir| fs::File::open(dir)?.sync_all())
 }
 
 /// Returns the `/proc/self/fd` path of an open file, which stays valid whatever happens to its name.
@@ -88,12 +88,12 @@ pub fn itself(opened: &impl AsFd) -> PathBuf {
 }
 
 /// Creates the missing directories of `path` and calls `finish` on each new one.
-pub fn make_folders(root: &Dir, path: &Path, finish: impl Fn(&Path) -> io::Result<()>) -> io::Result<()> {
-    let mut folder = PathBuf::new();
+pub fn create_dirs(root: &Dir, path: &Path, finish: impl Fn(&Path) -> io::Result<()>) -> io::Result<()> {
+    let mut dir = PathBuf::new();
     for part in path.components() {
-        folder.push(part);
-        match root.create_dir(&folder) {
-            Ok(()) => finish(&itself(&root.open_dir(&folder)?))?,
+        dir.push(part);
+        match root.create_dir(&dir) {
+            Ok(()) => finish(&itself(&root.open_dir(&dir)?))?,
             Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
             Err(error) => return Err(error),
         }

@@ -27,7 +27,7 @@ pub enum Lasting {
         tenure: u32,
     },
     /// A directory created by the node's administrator (a `local` PersistentVolume).
-    Folder(String),
+    Dir(String),
     /// A directory on an NFS server.
     Nfs(Share),
     /// A volume mounted by a CSI driver.
@@ -166,7 +166,7 @@ impl Finder<'_> {
             let source = VolumeSource::Host { path: text(&host["path"]).into(), kind: text(&host["type"]).into() };
             Ok(VolumeSpec { name: self.volume.name.clone(), source, group: None })
         } else if let Some(local) = spec.get("local") {
-            Ok(self.spec(Lasting::Folder(text(&local["path"]).into()), true))
+            Ok(self.spec(Lasting::Dir(text(&local["path"]).into()), true))
         } else if let Some(nfs) = spec.get("nfs") {
             Ok(self.spec(Lasting::Nfs(Share::of(nfs, &spec["mountOptions"])), false))
         } else if spec["csi"].is_object() {

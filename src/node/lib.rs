@@ -113,7 +113,7 @@ pub struct Config {
     /// Lower bound for the cluster's default Pod Security Standard.
     pub pod_security: Option<Level>,
     /// The agent's data directory, which pods must not access.
-    pub folder: PathBuf,
+    pub dir: PathBuf,
     /// The cluster's CA certificate in PEM, published in every namespace.
     pub ca_certificate: String,
     /// Store configuration.

@@ -51,7 +51,7 @@ pub trait Mounts: Send + Sync {
     fn mount<'a>(&'a self, pod: Uid, data: &'a Lasting, place: &'a Path) -> BoxFuture<'a, Result<(), String>>;
 
     /// Undoes the external mounts (CSI publications) for the volumes in a pod's directory.
-    fn unmount<'a>(&'a self, folder: &'a Path) -> BoxFuture<'a, Result<(), String>>;
+    fn unmount<'a>(&'a self, dir: &'a Path) -> BoxFuture<'a, Result<(), String>>;
 }
 
 /// A freeze guard that thaws when awaited or dropped. Resolves to the duration of the freeze, or to the reason that it
@@ -62,8 +62,8 @@ pub type Frozen = BoxFuture<'static, Result<Duration, String>>;
 /// any of them may be running.
 pub trait Writers: Send + Sync {
     /// Returns whether any container of those pods is running.
-    fn run_on(&self, folder: PathBuf) -> BoxFuture<'_, Result<bool, String>>;
+    fn run_on(&self, dir: PathBuf) -> BoxFuture<'_, Result<bool, String>>;
 
     /// Freezes the processes of those pods for at most a few seconds, and blocks container starts meanwhile.
-    fn freeze(&self, folder: PathBuf) -> BoxFuture<'_, Result<Frozen, String>>;
+    fn freeze(&self, dir: PathBuf) -> BoxFuture<'_, Result<Frozen, String>>;
 }

@@ -31,7 +31,7 @@ const LOCK_FILE: &str = ".lock";
 /// An open, locked backup directory.
 pub struct Vault {
     /// The local path of the backup.
-    pub folder: PathBuf,
+    pub dir: PathBuf,
     /// Keeps two concurrent commands from interleaving their syncs.
     _locks: Vec<fs::File>,
     _mounted: Option<Visit>,
@@ -55,23 +55,23 @@ impl Vault {
                 return Err(Error::other(format!("{other}:// is not supported: use a directory or nfs://SERVER/PATH")));
             }
         };
-        let folder = mounted.as_ref().map_or(place, |visit| &visit.0).to_owned();
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;
+        let dir = mounted.as_ref().map_or(place, |visit| &visit.0).to_owned();
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
         // NFS forwards only locks on regular files to the server. A read-only backup gets only the directory lock.
         let mut options = fs::File::options();
         options.read(true).write(true).create(true).truncate(false).mode(0o600).custom_flags(nix::libc::O_NOFOLLOW);
-        let mut locks = vec![fs::File::open(&folder)?];
-        locks.extend(options.open(folder.join(LOCK_FILE)).ok());
+        let mut locks = vec![fs::File::open(&dir)?];
+        locks.extend(options.open(dir.join(LOCK_FILE)).ok());
         if locks.iter().any(|lock| matches!(lock.try_lock(), Err(fs::TryLockError::WouldBlock))) {
             return Err(Error::other("another backup or restore is using that directory"));
         }
-        Ok(Self { folder, _locks: locks, _mounted: mounted })
+        Ok(Self { dir, _locks: locks, _mounted: mounted })
     }
 
     /// Returns the replica of a volume. Symlinks outside its `data` are refused: through one, a backup would overwrite
     /// this host's files, and a restore would copy them into a volume.
     fn replica(&self, volume: &str) -> io::Result<Replica> {
-        let replica = Replica(Shelf::of(&self.folder, volume)?.0);
+        let replica = Replica(Shelf::of(&self.dir, volume)?.0);
         let mut entries = walkdir::WalkDir::new(&replica.0).follow_root_links(false).max_depth(2).into_iter();
         while let Some(entry) = entries.next() {
             let Some(entry) = unless_gone(entry.map_err(Error::from))? else { continue };
@@ -116,7 +116,7 @@ impl Vault {
             return Ok(false);
         }
         let (to, index) = (shelf.prepare_replica(None)?, Index::passing(&shelf.0)?);
-        Round { folder: &from.data(), spool: &shelf.0, index: &index, freeze: &nobody_writes }.copy(&to)?;
+        Round { dir: &from.data(), spool: &shelf.0, index: &index, freeze: &nobody_writes }.copy(&to)?;
         shelf.mark_restored().map(|()| true)
     }
 }
@@ -172,7 +172,7 @@ mod tests {
         let (source, index) = (dir.path().join("source"), Index::passing(dir.path()).unwrap());
         fs::create_dir(&source).unwrap();
         fs::write(source.join("note"), text).unwrap();
-        Round { folder: &source, spool: dir.path(), index: &index, freeze: &nobody_writes }.copy(replica).unwrap();
+        Round { dir: &source, spool: dir.path(), index: &index, freeze: &nobody_writes }.copy(replica).unwrap();
     }
 
     fn note(replica: &Replica) -> String {
@@ -209,7 +209,7 @@ mod tests {
     fn a_first_backup_that_crashed_after_its_commit_is_restored() {
         let dir = tempfile::tempdir().unwrap();
         let (vault, local) = backup(dir.path());
-        let saved = vault.folder.join("pvc-1");
+        let saved = vault.dir.join("pvc-1");
         fs::create_dir(saved.join("committed")).unwrap();
         fs::rename(saved.join("state"), saved.join("committed/state")).unwrap();
         assert!(vault.restore("pvc-1", &dir.path().join("volumes")).unwrap());
@@ -221,8 +221,8 @@ mod tests {
         for part in ["pvc-1", "pvc-1/data"] {
             let dir = tempfile::tempdir().unwrap();
             let ((vault, _), host) = (backup(dir.path()), dir.path().join("host"));
-            fs::rename(vault.folder.join(part), &host).unwrap();
-            symlink(&host, vault.folder.join(part)).unwrap();
+            fs::rename(vault.dir.join(part), &host).unwrap();
+            symlink(&host, vault.dir.join(part)).unwrap();
             let restored = vault.restore("pvc-1", &dir.path().join("volumes"));
             assert!(restored.is_err_and(|error| error.to_string().contains("symbolic link")), "{part}");
             let fetched = vault.fetch(&dir.path().join("no.sock"), "pvc-1");

@@ -98,8 +98,8 @@ impl Keeper {
     async fn tend_all(self: &Arc<Self>) {
         let (mut news, mut tasks, mut tended) = (self.news.subscribe(), JoinSet::new(), BTreeMap::new());
         loop {
-            let Config { node, folder, .. } = &self.config;
-            let place = folder.clone();
+            let Config { node, dir, .. } = &self.config;
+            let place = dir.clone();
             let looked = tokio::task::spawn_blocking(move || (shelf::volumes(&place), shelf::capacity(&place)));
             let Ok((mut names, capacity)) = looked.await else { return };
             names.extend(VolumeBinding::of_node(&self.handle.snapshot(), node).map(|binding| binding.volume));
@@ -149,7 +149,7 @@ impl Keeper {
     }
 
     pub(super) fn shelf(&self, name: &str) -> io::Result<Shelf> {
-        Shelf::of(&self.config.folder, name)
+        Shelf::of(&self.config.dir, name)
     }
 
     /// Commits a change and returns whether it applied. Losing a race is not an error, because a notification follows.

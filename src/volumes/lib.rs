@@ -40,7 +40,7 @@ pub struct Config {
     /// This node's name.
     pub node: String,
     /// The directory that holds the volumes.
-    pub folder: PathBuf,
+    pub dir: PathBuf,
     /// Bandwidth limit for all syncs together, in bytes per second; 0 for no limit.
     pub bandwidth: u64,
     /// The kubelet root directory that CSI drivers expect.

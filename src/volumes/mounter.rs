@@ -18,21 +18,21 @@ use super::{Config, apart, nfs};
 
 /// The mounter for local, NFS and CSI volumes.
 pub struct Mounter {
-    folder: PathBuf,
+    dir: PathBuf,
     pub(super) drivers: Arc<Drivers>,
 }
 
 impl Mounter {
     /// Creates a mounter. It discovers CSI drivers once a [`VolumeManager`](super::VolumeManager) runs with it.
     pub fn new(config: &Config) -> Self {
-        Self { folder: config.folder.clone(), drivers: Arc::new(Drivers::new(config.kubelet.clone())) }
+        Self { dir: config.dir.clone(), drivers: Arc::new(Drivers::new(config.kubelet.clone())) }
     }
 
     async fn provide(&self, pod: Uid, data: &Lasting, place: &Path) -> io::Result<()> {
-        let folder = match data {
-            Lasting::Local { volume, tenure } => local(&Shelf::of(&self.folder, volume)?, *tenure).await?,
-            Lasting::Folder(path) if Path::new(path).is_dir() => path.into(),
-            Lasting::Folder(path) => {
+        let dir = match data {
+            Lasting::Local { volume, tenure } => local(&Shelf::of(&self.dir, volume)?, *tenure).await?,
+            Lasting::Dir(path) if Path::new(path).is_dir() => path.into(),
+            Lasting::Dir(path) => {
                 return Err(io::Error::other(format!("path {path:?} does not exist or is not a directory")));
             }
             Lasting::Csi(volume) => self.drivers.publish(pod, volume, place).await?,
@@ -41,11 +41,11 @@ impl Mounter {
                 return apart(move || nfs::mount(&share, &place)).await;
             }
         };
-        if std::fs::read_link(place).is_ok_and(|to| to == folder) {
+        if std::fs::read_link(place).is_ok_and(|to| to == dir) {
             return Ok(());
         }
         unless_gone(std::fs::remove_file(place))?;
-        std::os::unix::fs::symlink(folder, place)
+        std::os::unix::fs::symlink(dir, place)
     }
 }
 
@@ -67,8 +67,8 @@ impl Mounts for Mounter {
         Box::pin(async move { self.provide(pod, data, place).await.map_err(|error| error.to_string()) })
     }
 
-    fn unmount<'a>(&'a self, folder: &'a Path) -> BoxFuture<'a, Result<(), String>> {
-        Box::pin(async move { self.drivers.unpublish(folder).await.map_err(|error| error.to_string()) })
+    fn unmount<'a>(&'a self, dir: &'a Path) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async move { self.drivers.unpublish(dir).await.map_err(|error| error.to_string()) })
     }
 }
 

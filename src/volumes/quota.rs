@@ -29,20 +29,20 @@ const FS_QUOTA_PDQ_ENFD: u16 = 1 << 5;
 const OURS: u32 = 1 << 30;
 
 /// Assigns an empty directory its own project, with no limit.
-pub fn make_project(folder: &Path) -> io::Result<()> {
-    let opened = enforcing(folder)?;
+pub fn make_project(dir: &Path) -> io::Result<()> {
+    let opened = enforcing(dir)?;
     let (mut attributes, number) = (attributes(&opened)?, opened.metadata()?.ino());
     attributes[0] |= FS_XFLAG_PROJINHERIT;
     // Reduce modulo a prime, because XFS puts the allocation group in the upper bits of the inode number.
     attributes[3] = OURS + u32::try_from(number % 1_073_741_789).expect("the remainder fits in 32 bits");
     // SAFETY: this call reads a `struct fsxattr`.
     unsafe { ioctl(&opened, Setter::<SET, Attributes>::new(attributes)) }?;
-    limit(folder, 0)
+    limit(dir, 0)
 }
 
 /// Sets a directory's size limit in bytes; 0 for no limit.
-pub fn limit(folder: &Path, bytes: u64) -> io::Result<()> {
-    let opened = enforcing(folder)?;
+pub fn limit(dir: &Path, bytes: u64) -> io::Result<()> {
+    let opened = enforcing(dir)?;
     let project = Some(attributes(&opened)?[3]).filter(|project| *project >= OURS);
     let project =
         project.ok_or_else(|| io::Error::other("its directory was created before the file system had project quotas"))?;
@@ -54,8 +54,8 @@ pub fn limit(folder: &Path, bytes: u64) -> io::Result<()> {
 }
 
 /// Opens a directory if its file system enforces project quotas.
-fn enforcing(folder: &Path) -> io::Result<File> {
-    let (opened, mut state) = (File::open(folder)?, [0_u16; 64]);
+fn enforcing(dir: &Path) -> io::Result<File> {
+    let (opened, mut state) = (File::open(dir)?, [0_u16; 64]);
     // SAFETY: this command writes a `struct fs_quota_stat`, 80 bytes at most, with the flags in the third and fourth.
     let asked = unsafe { control(&opened, Q_XGETQSTAT, 0, &mut state) };
     let enforces = asked.is_ok() && state[1] & FS_QUOTA_PDQ_ENFD != 0;

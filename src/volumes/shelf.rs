@@ -36,27 +36,27 @@ const MIN_SYNC_BYTES: u64 = 32 << 20;
 pub struct Shelf(pub PathBuf);
 
 /// Lists the volumes that have a subdirectory in the given directory.
-pub fn volumes(folder: &Path) -> BTreeSet<String> {
-    names(folder).unwrap_or_default().into_iter().filter(|name| name.starts_with("pvc-")).collect()
+pub fn volumes(dir: &Path) -> BTreeSet<String> {
+    names(dir).unwrap_or_default().into_iter().filter(|name| name.starts_with("pvc-")).collect()
 }
 
-fn names(folder: &Path) -> io::Result<Vec<String>> {
-    let entries = unless_gone(fs::read_dir(folder))?.into_iter().flatten();
+fn names(dir: &Path) -> io::Result<Vec<String>> {
+    let entries = unless_gone(fs::read_dir(dir))?.into_iter().flatten();
     entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
 }
 
 /// Returns the size of the disk that holds a directory, or its nearest existing ancestor.
-pub fn capacity(folder: &Path) -> Option<i64> {
-    let disk = folder.ancestors().find_map(|path| rustix::fs::statvfs(path).ok())?;
+pub fn capacity(dir: &Path) -> Option<i64> {
+    let disk = dir.ancestors().find_map(|path| rustix::fs::statvfs(path).ok())?;
     (disk.f_blocks * disk.f_frsize).try_into().ok()
 }
 
 impl Shelf {
-    pub fn of(folder: &Path, volume: &str) -> io::Result<Self> {
+    pub fn of(dir: &Path, volume: &str) -> io::Result<Self> {
         if Path::new(volume).file_name() != Some(volume.as_ref()) {
             return Err(io::Error::other(format!("volume name {volume:?} is not a valid file name")));
         }
-        Ok(Self(folder.join(volume)))
+        Ok(Self(dir.join(volume)))
     }
 
     pub fn data(&self, tenure: u32) -> PathBuf {

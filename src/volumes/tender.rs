@@ -163,8 +163,8 @@ impl Tender {
             let (source, new) = (source.map_err(Error::other)?, self.on_shelf(Shelf::begin_new).await?);
             if let Some(source) = source {
                 let (_lock, from) = (self.keeper.locks.lock(&source.name).await, self.keeper.shelf(&source.name)?);
-                let folder = source.tenure.map_or_else(|| from.replica().data(), |tenure| from.data(tenure));
-                self.keeper.sync_local(folder, new.clone()).await?;
+                let dir = source.tenure.map_or_else(|| from.replica().data(), |tenure| from.data(tenure));
+                self.keeper.sync_local(dir, new.clone()).await?;
             }
             self.on_shelf(move |shelf| shelf.promote(&new, 0)).await?;
         }
@@ -181,11 +181,11 @@ impl Tender {
         if self.limited.replace((tenure, size)) != Some((tenure, size)) {
             let whose = format!("{}/{}", claim.entry.key.namespace, claim.entry.key.name);
             if let Err(why) = self.on_shelf(move |shelf| quota::limit(&shelf.data(tenure), size.unsigned_abs())).await {
-                let (folder, size) = (self.shelf.data(tenure), Quantity::binary(size));
+                let (dir, size) = (self.shelf.data(tenure), Quantity::binary(size));
                 self.tell(
                     Normal,
                     "SizeNotEnforced",
-                    format!("{} on node {} can grow beyond {size}: {why}", folder.display(), binding.home),
+                    format!("{} on node {} can grow beyond {size}: {why}", dir.display(), binding.home),
                 );
             }
             self.on_shelf(move |shelf| shelf.label(&whose)).await?;

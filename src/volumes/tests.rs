@@ -58,12 +58,12 @@ fn kernel_mounts_nfs_for_claims_and_backups() {
     for word in ["six", "ten"] {
         fs::write(writer.join("note"), word).unwrap();
         let round = Round {
-            folder: Path::new("/mnt/xfs/pvc-2"),
+            dir: Path::new("/mnt/xfs/pvc-2"),
             spool: run,
             index: &Index::passing(run).unwrap(),
             freeze: &nobody_writes,
         };
-        round.copy(&Replica(vault.folder.join("pvc-3"))).unwrap();
+        round.copy(&Replica(vault.dir.join("pvc-3"))).unwrap();
     }
     assert!(vault.restore("pvc-3", Path::new("/mnt/ext4")).unwrap());
     assert_eq!(fs::read("/mnt/ext4/pvc-3/copy/data/note").unwrap(), b"ten");

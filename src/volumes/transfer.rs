@@ -39,8 +39,8 @@ const STALL: Duration = Duration::from_secs(120);
 
 impl Keeper {
     /// Syncs a directory to a replica on this machine.
-    pub(super) async fn sync_local(&self, folder: PathBuf, to: Replica) -> io::Result<Report> {
-        apart(self.round(folder, None, None, move |round| round.copy(&to))).await
+    pub(super) async fn sync_local(&self, dir: PathBuf, to: Replica) -> io::Result<Report> {
+        apart(self.round(dir, None, None, move |round| round.copy(&to))).await
     }
 
     /// Syncs a volume to its replica on another node.
@@ -177,7 +177,7 @@ impl Keeper {
     /// the directory.
     fn round<F: FnOnce(&Round<'_>) -> io::Result<Report>>(
         &self,
-        folder: PathBuf,
+        dir: PathBuf,
         spool: Option<PathBuf>,
         index: Option<Arc<Index>>,
         make: F,
@@ -187,7 +187,7 @@ impl Keeper {
             let freeze = || -> io::Result<Thaw> {
                 // Raise the priority, since a frozen pod now waits for this thread.
                 be_nice(0);
-                let frozen = executor.block_on(async { writers.freeze(folder.clone()).await });
+                let frozen = executor.block_on(async { writers.freeze(dir.clone()).await });
                 let frozen = frozen.map_err(|why| Error::other(format!("{FREEZE_FAILED}: {why}")))?;
                 let executor = executor.clone();
                 Ok(Box::new(move || {
@@ -198,9 +198,9 @@ impl Keeper {
                 }))
             };
             be_nice(LOW);
-            let spool = spool.as_deref().or(folder.parent()).unwrap_or(&folder);
+            let spool = spool.as_deref().or(dir.parent()).unwrap_or(&dir);
             let index = index.map_or_else(|| Index::passing(spool).map(Arc::new), Ok)?;
-            make(&Round { folder: &folder, spool, index: &index, freeze: &freeze })
+            make(&Round { dir: &dir, spool, index: &index, freeze: &freeze })
         }
     }
 

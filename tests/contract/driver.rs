@@ -23,7 +23,7 @@ pub const IMAGE: &str = "skein/test-busybox:1";
 pub const POD_RANGE: &str = "10.240.7.0/24";
 
 pub struct DockerDriver {
-    pub folder: PathBuf,
+    pub dir: PathBuf,
     runtime: Option<tokio::runtime::Runtime>,
     pub docker: Arc<Docker>,
     observations: mpsc::Receiver<Observation>,
@@ -34,10 +34,10 @@ pub struct DockerDriver {
 impl DockerDriver {
     /// Starts a runtime on the test host's daemon.
     pub fn new() -> Self {
-        let folder = PathBuf::from(std::env::var(place::FOLDER).expect("the outer test sets the directory"));
-        import_busybox(&folder);
-        let (runtime, docker, observations) = start_agent(&folder);
-        let mut driver = Self { folder, runtime: Some(runtime), docker, observations, daemon: None, addresses: 1 };
+        let dir = PathBuf::from(std::env::var(place::DIR).expect("the outer test sets the directory"));
+        import_busybox(&dir);
+        let (runtime, docker, observations) = start_agent(&dir);
+        let mut driver = Self { dir, runtime: Some(runtime), docker, observations, daemon: None, addresses: 1 };
         let first = driver.next(Duration::from_secs(20));
         assert!(matches!(&first, Some(Observation::Listed { pods, .. }) if pods.is_empty()), "{first:?}");
         driver
@@ -49,7 +49,7 @@ impl DockerDriver {
 
     /// Inspects a container through the Docker API.
     pub fn inspect(&self, id: &str) -> bollard::models::ContainerInspectResponse {
-        let found = place::with_docker(&place::socket(&self.folder), async |docker| {
+        let found = place::with_docker(&place::socket(&self.dir), async |docker| {
             docker.inspect_container(id, None).await.expect("the container is there")
         });
         found.expect("the daemon answers")
@@ -63,7 +63,7 @@ impl DockerDriver {
     /// Lists the names of all the daemon's containers.
     pub fn containers(&self) -> Vec<String> {
         let all = bollard::query_parameters::ListContainersOptionsBuilder::default().all(true).build();
-        let listed = place::with_docker(&place::socket(&self.folder), async |docker| {
+        let listed = place::with_docker(&place::socket(&self.dir), async |docker| {
             docker.list_containers(Some(all)).await.expect("a list")
         });
         listed.expect("the daemon answers").into_iter().flat_map(|c| c.names.unwrap_or_default()).collect()
@@ -76,21 +76,21 @@ impl DockerDriver {
         let links = String::from_utf8_lossy(&links).into_owned();
         left.extend(links.lines().filter(|l| l.contains(": sk") && l.contains('@')).map(str::to_owned));
         let mounts = std::fs::read_to_string("/proc/self/mountinfo").expect("a mount table");
-        let pods = self.folder.join("agent/pods");
+        let pods = self.dir.join("agent/pods");
         left.extend(mounts.lines().filter(|l| l.contains(&pods.display().to_string())).map(str::to_owned));
-        let folders = std::fs::read_dir(pods).into_iter().flatten().flatten();
-        left.extend(folders.map(|f| f.path().display().to_string()));
+        let dirs = std::fs::read_dir(pods).into_iter().flatten().flatten();
+        left.extend(dirs.map(|f| f.path().display().to_string()));
         left
     }
 }
 
-fn start_agent(folder: &std::path::Path) -> (tokio::runtime::Runtime, Arc<Docker>, mpsc::Receiver<Observation>) {
+fn start_agent(dir: &std::path::Path) -> (tokio::runtime::Runtime, Arc<Docker>, mpsc::Receiver<Observation>) {
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime");
     let (out, observations) = mpsc::channel(64);
     let config = Config {
-        socket: place::socket(folder),
-        folder: folder.join("agent"),
+        socket: place::socket(dir),
+        dir: dir.join("agent"),
         node: "contract/n1".into(),
         bridge: "skbr0".into(),
         pod_range: POD_RANGE.parse().expect("a range"),
@@ -128,9 +128,9 @@ pub fn busybox() -> Vec<u8> {
     archive.into_inner().expect("writing to memory succeeds")
 }
 
-fn import_busybox(folder: &std::path::Path) {
+fn import_busybox(dir: &std::path::Path) {
     let archive = busybox();
-    place::with_docker(&place::socket(folder), async |docker| {
+    place::with_docker(&place::socket(dir), async |docker| {
         use futures_util::TryStreamExt;
         let (repository, tag) = IMAGE.split_once(':').expect("a tag");
         let options = bollard::query_parameters::CreateImageOptionsBuilder::default();
@@ -182,20 +182,20 @@ impl Driver for DockerDriver {
     }
 
     fn stop_daemon(&mut self) {
-        place::stop_daemon(&self.folder, Signal::SIGKILL);
+        place::stop_daemon(&self.dir, Signal::SIGKILL);
         if let Some(mut child) = self.daemon.take() {
             let _ = child.wait();
         }
     }
 
     fn start_daemon(&mut self) {
-        self.daemon = Some(place::start_daemon(&self.folder, &[]));
+        self.daemon = Some(place::start_daemon(&self.dir, &[]));
     }
 
     fn restart_agent(&mut self) {
         // Like `kill -9`: no task gets to shut down cleanly.
         self.runtime.take().expect("the tokio runtime exists outside restarts").shutdown_background();
-        let (runtime, docker, observations) = start_agent(&self.folder);
+        let (runtime, docker, observations) = start_agent(&self.dir);
         (self.runtime, self.docker, self.observations) = (Some(runtime), docker, observations);
     }
 }

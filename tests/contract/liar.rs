@@ -27,7 +27,7 @@ const VERSION: &str = r#"{"ApiVersion": "1.41"}"#;
 const INFO: &str = r#"{"ServerVersion": "1", "NCPU": 1, "MemTotal": 1}"#;
 
 fn an_absent_daemon_is_told(driver: &mut DockerDriver) {
-    let socket = driver.folder.join("absent.sock");
+    let socket = driver.dir.join("absent.sock");
     let path = socket.display().to_string();
     assert_eq!(down(driver, &socket), format!("cannot reach Docker at {path}: no such file or directory"));
     drop(UnixListener::bind(&socket).expect("a socket"));
@@ -49,7 +49,7 @@ fn a_lying_daemon_is_told(driver: &mut DockerDriver) {
         }),
     ];
     for (name, expected, reply) in lies {
-        let socket = driver.folder.join(format!("{name}.sock"));
+        let socket = driver.dir.join(format!("{name}.sock"));
         serve(&socket, reply);
         let message = down(driver, &socket);
         assert!(message.contains(expected) && !message.contains('\n'), "{name}: {message}");
@@ -57,7 +57,7 @@ fn a_lying_daemon_is_told(driver: &mut DockerDriver) {
 }
 
 fn a_list_of_nonsense_is_survived(driver: &mut DockerDriver) {
-    let socket = driver.folder.join("nonsense.sock");
+    let socket = driver.dir.join("nonsense.sock");
     serve(&socket, |path| {
         let long = "9".repeat(400);
         Some(json(&match path {
@@ -143,7 +143,7 @@ fn observe(
     let shutdown = CancellationToken::new();
     let config = Config {
         socket: socket.to_owned(),
-        folder: driver.folder.join("liar"),
+        dir: driver.dir.join("liar"),
         node: "contract/liar".into(),
         bridge: "skbr0".into(),
         pod_range: crate::driver::POD_RANGE.parse().expect("a range"),

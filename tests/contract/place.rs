@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 /// Environment variable that passes the test directory to the inner test.
-pub const FOLDER: &str = "SKEIN_CONTRACT_FOLDER";
+pub const DIR: &str = "SKEIN_CONTRACT_FOLDER";
 /// Environment variable that passes the outside namespace's path to the inner test.
 pub const OUTSIDE: &str = "SKEIN_CONTRACT_OUTSIDE";
 /// The addresses of the host and of the outside peer.
@@ -18,7 +18,7 @@ const LIMIT: Duration = Duration::from_secs(600);
 /// A test host, torn down on drop.
 pub struct Place {
     name: String,
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
     daemon: Option<Child>,
 }
 
@@ -27,10 +27,10 @@ impl Place {
     pub fn new() -> Self {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let name = format!("skc{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
-        let folder = tempfile::Builder::new().prefix("skc").tempdir().expect("a temporary directory");
-        let mut place = Self { name, folder, daemon: None };
+        let dir = tempfile::Builder::new().prefix("skc").tempdir().expect("a temporary directory");
+        let mut place = Self { name, dir, daemon: None };
         place.make_network();
-        place.daemon = Some(start_daemon(place.folder.path(), &["nsenter", &place.enter()]));
+        place.daemon = Some(start_daemon(place.dir.path(), &["nsenter", &place.enter()]));
         place
     }
 
@@ -59,7 +59,7 @@ impl Place {
             .arg(self.enter())
             .arg(program)
             .args(["--exact", test, "--ignored", "--nocapture", "--test-threads=1"])
-            .env(FOLDER, self.folder.path())
+            .env(DIR, self.dir.path())
             .env(OUTSIDE, format!("/run/netns/{}-out", self.name))
             // Hide the inner harness's test counts on stdout. Scenarios write to stderr.
             .stdout(Stdio::null())
@@ -67,23 +67,23 @@ impl Place {
             .expect("nsenter runs");
         let status = wait(&mut inner, LIMIT);
         let passed = status.is_some_and(|s| s.success());
-        assert!(passed, "{test} failed; the end of the daemon's log:\n{}", last_words(self.folder.path()));
+        assert!(passed, "{test} failed; the end of the daemon's log:\n{}", last_words(self.dir.path()));
     }
 }
 
 impl Drop for Place {
     fn drop(&mut self) {
         // Containers outlive their daemon. The inner test may have replaced the daemon, so use the PID file to find it.
-        if !answers(&socket(self.folder.path())) {
-            self.daemon = Some(spawn_daemon(self.folder.path(), &["nsenter", &self.enter()]));
-            let _ = await_daemon(self.folder.path());
+        if !answers(&socket(self.dir.path())) {
+            self.daemon = Some(spawn_daemon(self.dir.path(), &["nsenter", &self.enter()]));
+            let _ = await_daemon(self.dir.path());
         }
-        remove_containers(&socket(self.folder.path()));
-        stop_daemon(self.folder.path(), nix::sys::signal::Signal::SIGTERM);
+        remove_containers(&socket(self.dir.path()));
+        stop_daemon(self.dir.path(), nix::sys::signal::Signal::SIGTERM);
         if let Some(mut child) = self.daemon.take() {
             let _ = child.wait();
         }
-        unmount_below(self.folder.path());
+        unmount_below(self.dir.path());
         for namespace in [self.name.clone(), format!("{}-out", self.name)] {
             let _ = Command::new("ip").args(["netns", "del", &namespace]).status();
         }
@@ -91,21 +91,21 @@ impl Drop for Place {
 }
 
 /// The daemon's socket.
-pub fn socket(folder: &Path) -> PathBuf {
-    folder.join("docker.sock")
+pub fn socket(dir: &Path) -> PathBuf {
+    dir.join("docker.sock")
 }
 
 /// Starts a dockerd below `folder` and waits until it answers.
-pub fn start_daemon(folder: &Path, through: &[&str]) -> Child {
-    let child = spawn_daemon(folder, through);
-    assert!(await_daemon(folder), "dockerd does not answer:\n{}", last_words(folder));
+pub fn start_daemon(dir: &Path, through: &[&str]) -> Child {
+    let child = spawn_daemon(dir, through);
+    assert!(await_daemon(dir), "dockerd does not answer:\n{}", last_words(dir));
     child
 }
 
-fn await_daemon(folder: &Path) -> bool {
+fn await_daemon(dir: &Path) -> bool {
     let patience = Instant::now() + Duration::from_secs(60);
     while Instant::now() < patience {
-        if answers(&socket(folder)) {
+        if answers(&socket(dir)) {
             return true;
         }
         std::thread::sleep(Duration::from_millis(50));
@@ -113,14 +113,14 @@ fn await_daemon(folder: &Path) -> bool {
     false
 }
 
-fn spawn_daemon(folder: &Path, through: &[&str]) -> Child {
-    let log = fs::OpenOptions::new().create(true).append(true).open(folder.join("log")).expect("a log");
+fn spawn_daemon(dir: &Path, through: &[&str]) -> Child {
+    let log = fs::OpenOptions::new().create(true).append(true).open(dir.join("log")).expect("a log");
     let mut words: Vec<String> = through.iter().map(|w| (*w).to_owned()).collect();
     words.extend(["dockerd", "--live-restore", "--userland-proxy=false"].map(str::to_owned));
     for (flag, path) in [("--data-root", "data"), ("--exec-root", "exec"), ("--pidfile", "pid")] {
-        words.extend([flag.to_owned(), folder.join(path).display().to_string()]);
+        words.extend([flag.to_owned(), dir.join(path).display().to_string()]);
     }
-    words.extend(["-H".to_owned(), format!("unix://{}", socket(folder).display())]);
+    words.extend(["-H".to_owned(), format!("unix://{}", socket(dir).display())]);
     Command::new(&words[0])
         .args(&words[1..])
         .stdin(Stdio::null())
@@ -143,9 +143,9 @@ pub fn with_docker<T>(socket: &Path, ask: impl AsyncFnOnce(bollard::Docker) -> T
 }
 
 /// Stops the daemon named by the PID file, and waits for it and its containerd to exit. Containers keep running.
-pub fn stop_daemon(folder: &Path, signal: nix::sys::signal::Signal) {
+pub fn stop_daemon(dir: &Path, signal: nix::sys::signal::Signal) {
     let of = |file: &str| {
-        let text = fs::read_to_string(folder.join(file)).unwrap_or_default();
+        let text = fs::read_to_string(dir.join(file)).unwrap_or_default();
         text.trim().parse().ok().map(nix::unistd::Pid::from_raw)
     };
     let (daemon, containerd) = (of("pid"), of("exec/containerd/containerd.pid"));
@@ -160,7 +160,7 @@ pub fn stop_daemon(folder: &Path, signal: nix::sys::signal::Signal) {
         }
     }
     for file in ["pid", "exec/containerd/containerd.pid"] {
-        let _ = fs::remove_file(folder.join(file));
+        let _ = fs::remove_file(dir.join(file));
     }
 }
 
@@ -181,16 +181,16 @@ fn remove_containers(socket: &Path) {
     });
 }
 
-fn unmount_below(folder: &Path) {
+fn unmount_below(dir: &Path) {
     let table = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-    let points = table.lines().filter_map(|l| l.split(' ').nth(4)).filter(|p| Path::new(p).starts_with(folder));
+    let points = table.lines().filter_map(|l| l.split(' ').nth(4)).filter(|p| Path::new(p).starts_with(dir));
     for point in points.collect::<Vec<_>>().into_iter().rev() {
         let _ = nix::mount::umount2(point, nix::mount::MntFlags::MNT_DETACH);
     }
 }
 
-fn last_words(folder: &Path) -> String {
-    let log = fs::read_to_string(folder.join("log")).unwrap_or_default();
+fn last_words(dir: &Path) -> String {
+    let log = fs::read_to_string(dir.join("log")).unwrap_or_default();
     let lines: Vec<_> = log.lines().collect();
     lines[lines.len().saturating_sub(20)..].join("\n")
 }

@@ -23,7 +23,7 @@ pub const SCENARIOS: &[(&str, Play)] = &[
     ("container_gets_its_pod_configuration", a_container_finds_what_its_pod_promises),
     ("extreme_names_and_limits_are_accepted", whatever_kubernetes_allows_is_made),
     ("volumes_are_shared_kept_and_cleaned_up", volumes_are_shared_kept_and_cleaned_up),
-    ("mounting_the_data_dir_needs_permission", the_agents_own_folder_is_for_few_to_mount),
+    ("mounting_the_data_dir_needs_permission", mounting_the_data_dir_needs_permission),
     ("only_logs_are_left_of_a_finished_pod", only_logs_are_left_of_a_finished_pod),
     ("oom_kill_is_reported", a_container_killed_for_memory_says_so),
     ("commands_probe_containers", commands_probe_containers),
@@ -105,7 +105,7 @@ fn whatever_kubernetes_allows_is_made(driver: &mut DockerDriver) {
 }
 
 fn volumes_are_shared_kept_and_cleaned_up(driver: &mut DockerDriver) {
-    let own = driver.folder.join("of-the-host");
+    let own = driver.dir.join("of-the-host");
     fs::create_dir_all(&own).expect("a directory");
     fs::write(own.join("precious"), "x").expect("a file");
     let volume = |name: &str, source| VolumeSpec { name: name.into(), source, group: None };
@@ -156,8 +156,8 @@ fn volumes_are_shared_kept_and_cleaned_up(driver: &mut DockerDriver) {
     assert!(own.join("precious").exists() && own.join("made/here/b").exists(), "host files survive the pod's removal");
 }
 
-fn the_agents_own_folder_is_for_few_to_mount(driver: &mut DockerDriver) {
-    let (agents, own) = (driver.folder.join("agent"), driver.folder.join("with-a-link"));
+fn mounting_the_data_dir_needs_permission(driver: &mut DockerDriver) {
+    let (agents, own) = (driver.dir.join("agent"), driver.dir.join("with-a-link"));
     fs::create_dir_all(&own).expect("a directory");
     std::os::unix::fs::symlink(&agents, own.join("link")).expect("a link");
     let volume = |name: &str, path: &std::path::Path| {
@@ -169,7 +169,7 @@ fn the_agents_own_folder_is_for_few_to_mount(driver: &mut DockerDriver) {
         vec![MountSpec { volume, path, sub_path: sub_path.into(), read_only: false }]
     };
     let mut pod = Pod::new(driver, "curious");
-    let above = pod.driver.folder.clone();
+    let above = pod.driver.dir.clone();
     pod.plan.volumes = vec![volume("own", &own), volume("link", &own.join("link")), volume("above", &above)];
     pod.sandbox();
     for (name, sub_path) in [("link", ""), ("above", ""), ("above", "agent"), ("own", "link/pods")] {
@@ -196,7 +196,7 @@ fn the_agents_own_folder_is_for_few_to_mount(driver: &mut DockerDriver) {
 }
 
 fn mounts_are_passed_on_as_asked(driver: &mut DockerDriver) {
-    let shared = driver.folder.join("shared");
+    let shared = driver.dir.join("shared");
     fs::create_dir_all(shared.join("disk")).expect("a directory");
     let mut pod = Pod::new(driver, "mounting");
     let source = VolumeSource::Host { path: shared.display().to_string(), kind: String::new() };
@@ -234,7 +234,7 @@ fn only_logs_are_left_of_a_finished_pod(driver: &mut DockerDriver) {
     pod.act(Step::EndSandbox);
     pod.expect("SandboxEnded", |e| (*e == PodEvent::SandboxEnded).then_some(()));
     let left = pod.driver.leftovers();
-    assert!(matches!(&left[..], [container, _folder] if container.contains("k8s_work_over")), "{left:?}");
+    assert!(matches!(&left[..], [container, _dir] if container.contains("k8s_work_over")), "{left:?}");
     assert_eq!(log(pod.driver, &id, LogOptions::default()).as_deref(), Ok("done\n"));
     pod.remove();
 }
@@ -328,7 +328,7 @@ fn what_somebody_else_removes_is_noticed(driver: &mut DockerDriver) {
     let mut pod = Pod::new(driver, "robbed");
     pod.sandbox();
     let (id, _) = pod.start("web", 0, &Behaviour::Run);
-    place::with_docker(&place::socket(&pod.driver.folder), async |docker| {
+    place::with_docker(&place::socket(&pod.driver.dir), async |docker| {
         let force = RemoveContainerOptionsBuilder::default().force(true).build();
         docker.remove_container(&id, Some(force)).await.expect("the removal succeeds");
     });
@@ -359,7 +359,7 @@ fn what_died_while_the_daemon_was_away_is_listed_dead(driver: &mut DockerDriver)
 fn a_hanging_daemon_is_noticed(driver: &mut DockerDriver) {
     let mut pod = Pod::new(driver, "patient");
     let sandbox = pod.sandbox();
-    let pid = fs::read_to_string(pod.driver.folder.join("pid")).expect("a pid file");
+    let pid = fs::read_to_string(pod.driver.dir.join("pid")).expect("a pid file");
     let pid = Pid::from_raw(pid.trim().parse().expect("a pid"));
     kill(pid, Signal::SIGSTOP).expect("it runs");
     let message = pod.observe("Down", |o| match o {

@@ -42,7 +42,7 @@ fn write(pod: &mut Pod<'_, DockerDriver>, volume: VolumeSpec) {
 }
 
 fn secrets_are_in_memory_and_follow_changes_after_a_restart(driver: &mut DockerDriver) {
-    let folder = driver.folder.join("agent/pods");
+    let dir = driver.dir.join("agent/pods");
     let mut pod = Pod::new(driver, "secret");
     pod.plan.volumes = vec![key("hush", true)];
     pod.sandbox();
@@ -58,13 +58,13 @@ fn secrets_are_in_memory_and_follow_changes_after_a_restart(driver: &mut DockerD
     write(&mut pod, key("hush again", true));
     assert_eq!(said(&mut pod, &id, "cat /key/word"), "hush again");
     let mounted = fs::read_to_string("/proc/self/mountinfo").expect("a mount table");
-    let own = mounted.lines().filter(|line| line.contains(&folder.display().to_string()));
+    let own = mounted.lines().filter(|line| line.contains(&dir.display().to_string()));
     assert_eq!(own.count(), 1, "{mounted}");
     pod.remove();
 }
 
 fn secrets_that_were_on_the_disk_leave_it(driver: &mut DockerDriver) {
-    let on_disk = driver.folder.join("agent/pods");
+    let on_disk = driver.dir.join("agent/pods");
     let mut pod = Pod::new(driver, "once");
     let on_disk = on_disk.join(pod.plan.pod.uid.to_string()).join("volumes/key");
     // Simulate an older agent: the files are on disk and writable by the container.
@@ -97,7 +97,7 @@ fn secrets_that_were_on_the_disk_leave_it(driver: &mut DockerDriver) {
 }
 
 fn links_in_a_volume_do_not_lead_to_the_host(driver: &mut DockerDriver) {
-    let host = driver.folder.join("behind-links");
+    let host = driver.dir.join("behind-links");
     fs::create_dir_all(&host).expect("a directory");
     let mut pod = Pod::new(driver, "links");
     let data = VolumeSource::Empty { memory: false, limit: None };

@@ -55,7 +55,7 @@ fn by_runtime(driver: &mut DockerDriver, round: usize) -> (Duration, Duration) {
 }
 
 fn start_by_hand(driver: &mut DockerDriver, round: usize) -> Duration {
-    let taken = place::with_docker(&place::socket(&driver.folder), async |docker| {
+    let taken = place::with_docker(&place::socket(&driver.dir), async |docker| {
         let name = |what: &str| CreateContainerOptionsBuilder::default().name(&format!("{what}-{round}")).build();
         let labels = HashMap::from([("by".to_owned(), "hand".to_owned())]);
         let began = Instant::now();

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fs;
 
 use skein::agent::driver::grant_file;
-use skein::disk::FolderFiles;
+use skein::disk::DirFiles;
 use skein_auth::trust::fixtures::{id, key, signed_member};
 use skein_auth::trust::grant::{self, GrantMessage};
 use skein_auth::trust::{Invitation, Removal, Ring, Token};
@@ -58,7 +58,7 @@ fn a_removal_names_its_manifest() {
 
 #[test]
 fn a_grant_opens_from_its_file_and_from_its_frame() {
-    let stored = grant_file::load(&FolderFiles::open(corpus(8)).unwrap()).unwrap();
+    let stored = grant_file::load(&DirFiles::open(corpus(8)).unwrap()).unwrap();
     let (ring, secrets) = ring_and_secrets();
     assert_eq!(grant::decrypt(&stored, &key(3)), Some(ring.grant(&secrets)));
     let sent = decode(&fs::read(corpus(8).join("frames/KeyGrant")).unwrap()).unwrap();

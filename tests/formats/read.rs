@@ -11,7 +11,7 @@ use skein::agent::admin::backup;
 use skein::agent::bootstrap::{genesis, settings};
 use skein::config::{Config, Settings};
 use skein::disk::identity::{IDENTITY, JOINING};
-use skein::disk::{Files, FolderFiles, Identity, Joining, Log, MemoryFiles, sealed};
+use skein::disk::{Files, DirFiles, Identity, Joining, Log, MemoryFiles, sealed};
 use skein_auth::trust::recovery::Recovery;
 use skein_auth::trust::{Member, Members, Removal, Role, Token};
 use skein_base::ids::{ClusterId, NodeId, Term, Uid};
@@ -73,8 +73,8 @@ fn first_word(text: &str) -> String {
     text.chars().take_while(|c| c.is_alphanumeric()).collect()
 }
 
-fn names(folder: &Path) -> Vec<String> {
-    let entries = fs::read_dir(folder).unwrap_or_else(|e| panic!("{}: {e}", folder.display()));
+fn names(dir: &Path) -> Vec<String> {
+    let entries = fs::read_dir(dir).unwrap_or_else(|e| panic!("{}: {e}", dir.display()));
     let mut names: Vec<String> =
         entries.map(|entry| entry.unwrap().file_name().to_string_lossy().into_owned()).collect();
     names.sort();
@@ -82,13 +82,13 @@ fn names(folder: &Path) -> Vec<String> {
 }
 
 /// Copies a data directory into memory, so that tests do not modify the corpus.
-fn copy(folder: &Path) -> MemoryFiles {
+fn copy(dir: &Path) -> MemoryFiles {
     let mut files = MemoryFiles::default();
-    for name in names(folder).iter().filter(|name| folder.join(name).is_file()) {
-        files.append(name, &fs::read(folder.join(name)).unwrap()).unwrap();
+    for name in names(dir).iter().filter(|name| dir.join(name).is_file()) {
+        files.append(name, &fs::read(dir.join(name)).unwrap()).unwrap();
         files.sync(name).unwrap();
     }
-    files.sync_folder().unwrap();
+    files.sync_dir().unwrap();
     files
 }
 
@@ -112,8 +112,8 @@ fn holds(new: &Value, old: &Value) -> bool {
 #[test]
 fn a_data_folder_of_each_level_resumes_with_all_its_objects() {
     for level in LEVELS {
-        let folder = corpus(level);
-        let mut files = copy(&folder.join("data"));
+        let dir = corpus(level);
+        let mut files = copy(&dir.join("data"));
         let identity: Identity = sealed::read(&files, IDENTITY).unwrap().unwrap();
         assert_eq!((identity.name.as_str(), identity.tag), ("n1", 1));
         let joining: Joining = sealed::read(&files, JOINING).unwrap().unwrap();
@@ -129,7 +129,7 @@ fn a_data_folder_of_each_level_resumes_with_all_its_objects() {
         let range: Ipv4Net = "10.240.1.0/24".parse().unwrap();
         assert_eq!(members.named("n2").map(|m| (m.tag, m.pod_range)), Some((2, range)));
 
-        let (_, recovered) = Log::open(copy(&folder.join("data/log"))).unwrap();
+        let (_, recovered) = Log::open(copy(&dir.join("data/log"))).unwrap();
         assert!(recovered.damage.is_empty(), "{:?}", recovered.damage);
         let address = "192.0.2.1".parse().unwrap();
         let node = settings::node_config(&config(), &genesis, address, Vec::new());
@@ -137,7 +137,7 @@ fn a_data_folder_of_each_level_resumes_with_all_its_objects() {
         let (store, report) = Store::open_with(node.store, keys, false, recovered.records, now());
         assert!(report.refused.is_empty(), "{:?}", report.refused);
         assert_eq!(report.tombstones, 1);
-        let expected: Vec<Value> = serde_json::from_slice(&fs::read(folder.join("objects.json")).unwrap()).unwrap();
+        let expected: Vec<Value> = serde_json::from_slice(&fs::read(dir.join("objects.json")).unwrap()).unwrap();
         let shown: Vec<Value> = store.snapshot().all().map(|entry| entry.value()).collect();
         assert_eq!(shown.len(), expected.len());
         for (shown, expected) in shown.iter().zip(&expected) {
@@ -162,15 +162,15 @@ fn a_record_of_each_kind_and_level_is_read_as_what_it_was() {
         "Tombstone",
     ];
     for level in LEVELS {
-        let folder = corpus(level).join("records");
-        assert!(names(&folder).iter().map(String::as_str).collect::<BTreeSet<_>>().is_superset(&all.into()));
-        for name in names(&folder) {
-            let raw = fs::read(folder.join(&name)).unwrap();
+        let dir = corpus(level).join("records");
+        assert!(names(&dir).iter().map(String::as_str).collect::<BTreeSet<_>>().is_superset(&all.into()));
+        for name in names(&dir) {
+            let raw = fs::read(dir.join(&name)).unwrap();
             let verified = Verified::read(raw.clone()).unwrap_or_else(|e| panic!("{name}: {e}"));
             assert_eq!(record_name(verified.record()), name);
             assert_eq!(&*verified.record().raw, raw);
         }
-        let read = |name: &str| Record::read(fs::read(folder.join(name)).unwrap()).unwrap();
+        let read = |name: &str| Record::read(fs::read(dir.join(name)).unwrap()).unwrap();
         let Body::Register { slot: Slot::Binding, stamp: (3, _), value, .. } = read("RegisterBinding").body else {
             panic!("a binding of term 3")
         };
@@ -214,10 +214,10 @@ fn a_message_of_each_kind_and_level_is_read_as_what_it_was() {
         "Want",
     ];
     for level in LEVELS {
-        let folder = corpus(level).join("frames");
-        assert!(names(&folder).iter().map(String::as_str).collect::<BTreeSet<_>>().is_superset(&all.into()));
-        let read = |name: &str| decode(&fs::read(folder.join(name)).unwrap()).unwrap();
-        for name in names(&folder) {
+        let dir = corpus(level).join("frames");
+        assert!(names(&dir).iter().map(String::as_str).collect::<BTreeSet<_>>().is_superset(&all.into()));
+        let read = |name: &str| decode(&fs::read(dir.join(name)).unwrap()).unwrap();
+        for name in names(&dir) {
             let messages = read(&name);
             assert_eq!(messages.iter().map(message_name).collect::<Vec<_>>(), [name]);
         }
@@ -240,7 +240,7 @@ fn a_message_of_each_kind_and_level_is_read_as_what_it_was() {
 fn a_token_of_each_level_is_read() {
     for level in LEVELS {
         let token = Token::parse(&fs::read_to_string(corpus(level).join("token")).unwrap()).unwrap();
-        let files = FolderFiles::open(corpus(level).join("data")).unwrap();
+        let files = DirFiles::open(corpus(level).join("data")).unwrap();
         let identity: Identity = sealed::read(&files, IDENTITY).unwrap().unwrap();
         assert_eq!((token.cluster.to_string(), token.addresses.len()), (identity.cluster, 2));
         assert_eq!(token.expires.0, 4_000_000_000_000_000);
@@ -289,7 +289,7 @@ fn what_members_tell_since_the_fourth_level_is_read() {
         let Message::ElectionOf(generation, _) = read("ElectionOfNewer")[0] else { panic!("of a generation") };
         assert_eq!(generation, 1 << 24);
         let Message::Recovery(raw) = &read("Recovery")[0] else { panic!("a recovery") };
-        let files = FolderFiles::open(corpus(level).join("data")).unwrap();
+        let files = DirFiles::open(corpus(level).join("data")).unwrap();
         let identity: Identity = sealed::read(&files, IDENTITY).unwrap().unwrap();
         let mut cluster = [0; 32];
         hex::decode_to_slice(&identity.cluster, &mut cluster).unwrap();

@@ -12,7 +12,7 @@ use skein::agent::bootstrap::genesis::{self, Genesis};
 use skein::agent::bootstrap::settings;
 use skein::config::Settings;
 use skein::disk::identity::{JOINING, REGISTERS, VOTE};
-use skein::disk::{FolderFiles, Log, Registry, sealed};
+use skein::disk::{DirFiles, Log, Registry, sealed};
 use skein_auth::trust::ring::{self, Parcel};
 use skein_auth::trust::{self, Admission, Declined, JoinRequest, Removal, Ring, Role, Token, TokenId};
 use skein_base::crypto::Seal;
@@ -39,10 +39,10 @@ use super::{WALL, now};
 pub fn corpus() {
     let to = super::corpus(features::LEVEL);
     let _ = fs::remove_dir_all(&to);
-    for folder in ["data/log", "frames", "records"] {
-        fs::create_dir_all(to.join(folder)).unwrap();
+    for dir in ["data/log", "frames", "records"] {
+        fs::create_dir_all(to.join(dir)).unwrap();
     }
-    let genesis = data_folder(&to.join("data"));
+    let genesis = data_dir(&to.join("data"));
     let records = state(&genesis, &to);
     write_log(&to, &records);
     write_records(&to.join("records"), &genesis, &records);
@@ -68,8 +68,8 @@ fn token(genesis: &Genesis) -> Token {
     }
 }
 
-fn data_folder(folder: &Path) -> Genesis {
-    let mut files = FolderFiles::open(folder.to_owned()).unwrap();
+fn data_dir(dir: &Path) -> Genesis {
+    let mut files = DirFiles::open(dir.to_owned()).unwrap();
     let config = Settings { node_name: Some("n1".into()), ..Settings::default() }.complete("host").unwrap();
     let mut genesis = genesis::load(&mut files, &config, WALL).unwrap();
     genesis::draft(&mut files, genesis.cluster, skein::config::KeyPlace::File).unwrap();
@@ -95,7 +95,7 @@ fn data_folder(folder: &Path) -> Genesis {
     sealed::write(&mut files, REGISTERS, &registry).unwrap();
     genesis.vote.ballot = Some(Ballot { term: Term(3), voted_for: Some(genesis.node_id()), voters, seat: 0 });
     sealed::write(&mut files, VOTE, &genesis.vote).unwrap();
-    assert!(folder.join(JOINING).exists());
+    assert!(dir.join(JOINING).exists());
     genesis
 }
 
@@ -194,7 +194,7 @@ fn state(genesis: &Genesis, to: &Path) -> Vec<Vec<u8>> {
 }
 
 fn write_log(to: &Path, records: &[Vec<u8>]) {
-    let (mut log, _) = Log::open(FolderFiles::open(to.join("data/log")).unwrap()).unwrap();
+    let (mut log, _) = Log::open(DirFiles::open(to.join("data/log")).unwrap()).unwrap();
     log.append(records).unwrap();
     log.sync().unwrap();
 }

@@ -61,7 +61,7 @@ pub fn config_of(member: &Member, key: SigningKey, incarnation: u64, seed: [u8; 
         level: skein_base::features::LEVEL,
         witness: false,
         pod_security: None,
-        folder: "/var/lib/skein".into(),
+        dir: "/var/lib/skein".into(),
         ca_certificate: "a certificate".into(),
         store: store::Config {
             node: member.id,

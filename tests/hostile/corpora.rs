@@ -95,11 +95,11 @@ fn seeds_are_as_committed_or_are_written() {
         return;
     }
     for (target, seeds) in seeds() {
-        let folder = corpus(target);
-        fs::create_dir_all(&folder).unwrap();
+        let dir = corpus(target);
+        fs::create_dir_all(&dir).unwrap();
         for (n, seed) in seeds.into_iter().enumerate() {
             assert!(target != "journal" || skein::disk::registry::fuzz(&seed) > 0, "the journal seed is readable");
-            fs::write(folder.join(format!("seed{n:02}")), seed).unwrap();
+            fs::write(dir.join(format!("seed{n:02}")), seed).unwrap();
         }
     }
 }

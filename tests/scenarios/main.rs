@@ -28,12 +28,12 @@ macro_rules! scripts {
     ($($name:ident)*) => {
         $(#[test]
         fn $name() {
-            script::check(&folder().join(concat!(stringify!($name), ".txt")));
+            script::check(&dir().join(concat!(stringify!($name), ".txt")));
         })*
 
         #[test]
         fn every_script_is_a_test() {
-            let mut found: Vec<_> = std::fs::read_dir(folder()).unwrap().map(|f| f.unwrap().file_name()).collect();
+            let mut found: Vec<_> = std::fs::read_dir(dir()).unwrap().map(|f| f.unwrap().file_name()).collect();
             found.sort();
             let mut known = [$(concat!(stringify!($name), ".txt")),*];
             known.sort_unstable();
@@ -58,6 +58,6 @@ scripts! {
     unschedulable_pod_gets_room
 }
 
-fn folder() -> PathBuf {
+fn dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scenarios/node")
 }

@@ -139,13 +139,13 @@ fn compare(what: &str, pids: [&[String]; 2], measure: impl Fn(usize) -> f64) {
 fn beside_haproxy() {
     machine(|| async {
         let (client, pod) = (Pod::new(5), Pod::new(6));
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = |name: &str| folder.path().join(name).display().to_string();
+        let dir = tempfile::tempdir().expect("a folder");
+        let path = |name: &str| dir.path().join(name).display().to_string();
         let pem = path("both.pem");
         run(&format!(
             "cd {0} && openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 9 -subj /CN=x \
              -keyout k -out c 2>/dev/null && cat c k >{pem}",
-            folder.path().display()
+            dir.path().display()
         ));
         let fill = |text: &str| {
             text.replace("GW", &GATEWAY.to_string()).replace("NEAR", &pod.address.to_string()).replace("PEM", &pem)
@@ -155,8 +155,8 @@ fn beside_haproxy() {
         }
         let nginx = std::env::var("NGINX").unwrap_or_else(|_| "nginx".into());
         let (near, far, conf) = (path("near"), path("far"), path("nginx"));
-        run(&format!("haproxy -D -p {0}/pid1 -f {near} && haproxy -D -p {0}/pid2 -f {far}", folder.path().display()));
-        let pids = folder.path().display().to_string();
+        run(&format!("haproxy -D -p {0}/pid1 -f {near} && haproxy -D -p {0}/pid2 -f {far}", dir.path().display()));
+        let pids = dir.path().display().to_string();
         pod.within(move || {
             run(&format!("iperf3 -s -D -I {pids}/pid3; {nginx} -c {conf} >/dev/null 2>&1 & echo $! >{pids}/pid4"));
         });
@@ -197,6 +197,6 @@ fn beside_haproxy() {
                 }
             }
         });
-        run(&format!("cd {} && kill $(cat pid1 pid2 pid4) $(tr -d '\\0' <pid3)", folder.path().display()));
+        run(&format!("cd {} && kill $(cat pid1 pid2 pid4) $(tr -d '\\0' <pid3)", dir.path().display()));
     });
 }

@@ -67,19 +67,19 @@ pub(crate) fn sentence(roll: &Roll, me: &NodeId) -> Option<String> {
 }
 
 /// Reads the removal message from a data directory.
-pub fn read(folder: &Path) -> Option<String> {
-    std::fs::read_to_string(folder.join(FILE)).ok()
+pub fn read(dir: &Path) -> Option<String> {
+    std::fs::read_to_string(dir.join(FILE)).ok()
 }
 
 /// Durably writes the removal message, then deletes the cluster's keys and state.
-pub(crate) fn wipe(folder: &Path, sentence: &str) -> anyhow::Result<()> {
+pub(crate) fn wipe(dir: &Path, sentence: &str) -> anyhow::Result<()> {
     let wiped = || {
-        replace_file(&folder.join(FILE), sentence.as_bytes())?;
-        std::fs::File::open(folder.join(FILE))?.sync_all()?;
-        std::fs::File::open(folder)?.sync_all()?;
-        unless_gone(std::fs::remove_dir_all(folder.join("log")))?;
-        unless_gone(std::fs::remove_file(access::volatile_path(folder)))?;
-        for entry in std::fs::read_dir(folder)? {
+        replace_file(&dir.join(FILE), sentence.as_bytes())?;
+        std::fs::File::open(dir.join(FILE))?.sync_all()?;
+        std::fs::File::open(dir)?.sync_all()?;
+        unless_gone(std::fs::remove_dir_all(dir.join("log")))?;
+        unless_gone(std::fs::remove_file(access::volatile_path(dir)))?;
+        for entry in std::fs::read_dir(dir)? {
             let entry = entry?;
             if OF_THE_CLUSTER.iter().any(|name| entry.file_name().as_encoded_bytes().starts_with(name.as_bytes()))
                 && (entry.file_type()?.is_file() || entry.file_name() == "kubeconfig")
@@ -87,7 +87,7 @@ pub(crate) fn wipe(folder: &Path, sentence: &str) -> anyhow::Result<()> {
                 std::fs::remove_file(entry.path())?;
             }
         }
-        std::fs::File::open(folder)?.sync_all()
+        std::fs::File::open(dir)?.sync_all()
     };
-    wiped().with_context(|| format!("{sentence}; failed to delete its keys in {}", folder.display()))
+    wiped().with_context(|| format!("{sentence}; failed to delete its keys in {}", dir.display()))
 }

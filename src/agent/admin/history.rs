@@ -19,7 +19,7 @@ use crate::agent::bootstrap::genesis;
 use crate::agent::host::clock;
 use crate::config::{NODE_PORTS, Settings};
 use crate::disk::identity::REGISTERS;
-use crate::disk::{FolderFiles, look, registry};
+use crate::disk::{DirFiles, look, registry};
 
 use super::invite;
 
@@ -97,12 +97,12 @@ pub fn path(key: &Key) -> String {
 ///
 /// # Errors
 /// Fails if no agent has run in the data directory, it is unreadable, or the object does not exist.
-pub fn read(folder: &Path, key: &Key) -> anyhow::Result<History> {
-    let identity = invite::identity(folder)?;
-    let files = FolderFiles::open(folder.to_owned()).with_context(|| folder.display().to_string())?;
+pub fn read(dir: &Path, key: &Key) -> anyhow::Result<History> {
+    let identity = invite::identity(dir)?;
+    let files = DirFiles::open(dir.to_owned()).with_context(|| dir.display().to_string())?;
     let registry = registry::read(&files, REGISTERS)?.unwrap_or_default();
     let members = Members::of(genesis::cluster_of(&identity)?, registry.registers.values().map(|r| r.value.as_slice()));
-    let edits = edits(folder, key)?;
+    let edits = edits(dir, key)?;
     let node = |edit: &Edit| {
         let name = edit.credit.node.clone().or_else(|| Some(members.ever(&edit.node)?.name.clone()));
         name.unwrap_or_else(|| hex::encode(&edit.node.0[..4]))
@@ -123,8 +123,8 @@ pub fn read(folder: &Path, key: &Key) -> anyhow::Result<History> {
 ///
 /// # Errors
 /// As [`read`]. Also fails if the change cannot be reverted.
-pub fn undone(folder: &Path, key: &Key, shown: &Value, change: &str, force: bool) -> anyhow::Result<Value> {
-    Ok(store::undo(key, schema::list_map_keys, shown, &edits(folder, key)?, change, force)?)
+pub fn undone(dir: &Path, key: &Key, shown: &Value, change: &str, force: bool) -> anyhow::Result<Value> {
+    Ok(store::undo(key, schema::list_map_keys, shown, &edits(dir, key)?, change, force)?)
 }
 
 fn user(edit: &Edit) -> String {
@@ -146,14 +146,14 @@ fn told(kind: &Kind, edit: &FieldEdit) -> Field {
 }
 
 /// Returns the object's edits, by opening a store with only the records for `key`.
-fn edits(folder: &Path, key: &Key) -> anyhow::Result<Vec<Edit>> {
+fn edits(dir: &Path, key: &Key) -> anyhow::Result<Vec<Edit>> {
     // Opening the files would create the directory.
-    let log = FolderFiles::open(folder.join("log")).and_then(|files| look(&files));
-    let log = log.with_context(|| format!("failed to read the write-ahead log in {}", folder.display()))?;
+    let log = DirFiles::open(dir.join("log")).and_then(|files| look(&files));
+    let log = log.with_context(|| format!("failed to read the write-ahead log in {}", dir.display()))?;
     let uid = |raw: &Vec<u8>| Record::read(raw.as_slice()).ok().and_then(|record| record.body.uid());
     let named: BTreeSet<Uid> = log.records.iter().filter_map(|raw| born(raw, key)).collect();
     let records: Vec<_> = log.records.into_iter().filter(|raw| uid(raw).is_some_and(|u| named.contains(&u))).collect();
-    let keys = if *key.kind == kinds::SECRET { super::backup::keys(folder)?.1 } else { store::Keys::default() };
+    let keys = if *key.kind == kinds::SECRET { super::backup::keys(dir)?.1 } else { store::Keys::default() };
     let mut store = Store::open_with(reader()?, keys, false, records, clock::now()).0;
     match store.history(key) {
         Some(edits) => Ok(edits),

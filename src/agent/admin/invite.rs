@@ -14,7 +14,7 @@ use crate::agent::bootstrap::genesis;
 use crate::agent::host::clock;
 use crate::agent::peer::places::Places;
 use crate::disk::identity::{IDENTITY, REGISTERS};
-use crate::disk::{FolderFiles, Identity, registry, sealed};
+use crate::disk::{DirFiles, Identity, registry, sealed};
 
 /// Creates a token that is valid for `ttl`, optionally restricted to machines in the range `from` and to the node name
 /// `name`.
@@ -22,16 +22,16 @@ use crate::disk::{FolderFiles, Identity, registry, sealed};
 /// # Errors
 /// Fails if no agent has run in the data directory or it is unreadable.
 pub fn create(
-    folder: &Path,
+    dir: &Path,
     ttl: Duration,
     role: Role,
     from: Option<ipnet::Ipv4Net>,
     name: Option<&str>,
 ) -> anyhow::Result<String> {
-    let (identity, places) = (identity(folder)?, Places::read(folder));
+    let (identity, places) = (identity(dir)?, Places::read(dir));
     no_worker(&identity)?;
-    let Some(places) = places else { bail!(none(folder)) };
-    let (members, mut addresses) = (members(folder)?, places.all());
+    let Some(places) = places else { bail!(none(dir)) };
+    let (members, mut addresses) = (members(dir)?, places.all());
     // A token holds only a few addresses, so put workers, which cannot admit nodes, last.
     addresses.sort_by_key(|address| places.owners.get(address).is_some_and(|owner| !members.is_trusted(owner)));
     if addresses.is_empty() {
@@ -50,7 +50,7 @@ pub fn create(
         role,
         from: from.filter(|from| from.prefix_len() > 0).map(|from| from.trunc()),
     };
-    if !Feature::JoinProofs.is_in(level(folder)?) {
+    if !Feature::JoinProofs.is_in(level(dir)?) {
         let needed = Feature::JoinProofs.level();
         anyhow::ensure!(name.is_none(), "--name needs feature level {needed}: upgrade all members first");
         return Ok(token.text(&key));
@@ -69,8 +69,8 @@ pub fn create(
 ///
 /// # Errors
 /// See [`create`].
-pub fn members(folder: &Path) -> anyhow::Result<Members> {
-    let (cluster, registers) = (genesis::cluster_of(&identity(folder)?)?, registers(folder)?);
+pub fn members(dir: &Path) -> anyhow::Result<Members> {
+    let (cluster, registers) = (genesis::cluster_of(&identity(dir)?)?, registers(dir)?);
     let records = registers.iter().filter(|(name, _)| name.starts_with(member::REGISTERS));
     Ok(Members::of(cluster, records.map(|(_, register)| register.value.as_slice())))
 }
@@ -79,11 +79,11 @@ pub fn members(folder: &Path) -> anyhow::Result<Members> {
 ///
 /// # Errors
 /// Fails if the node is a worker or has been removed.
-pub fn trusted(folder: &Path) -> anyhow::Result<()> {
-    if let Some(sentence) = super::farewell::read(folder) {
+pub fn trusted(dir: &Path) -> anyhow::Result<()> {
+    if let Some(sentence) = super::farewell::read(dir) {
         bail!(sentence);
     }
-    identity(folder).map_or(Ok(()), |identity| no_worker(&identity))
+    identity(dir).map_or(Ok(()), |identity| no_worker(&identity))
 }
 
 pub(crate) fn no_worker(identity: &Identity) -> anyhow::Result<()> {
@@ -100,22 +100,22 @@ pub(crate) fn no_worker(identity: &Identity) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// See [`create`].
-pub fn cluster(folder: &Path) -> anyhow::Result<String> {
-    Ok(identity(folder)?.cluster)
+pub fn cluster(dir: &Path) -> anyhow::Result<String> {
+    Ok(identity(dir)?.cluster)
 }
 
 /// Returns the cluster's feature level, as last known to the node in a data directory.
 ///
 /// # Errors
 /// See [`create`].
-pub fn level(folder: &Path) -> anyhow::Result<u32> {
-    identity(folder)?;
-    Ok(genesis::level_of(&registers(folder)?))
+pub fn level(dir: &Path) -> anyhow::Result<u32> {
+    identity(dir)?;
+    Ok(genesis::level_of(&registers(dir)?))
 }
 
-fn registers(folder: &Path) -> anyhow::Result<Registers> {
-    let files = FolderFiles::open(folder.to_owned()).with_context(|| folder.display().to_string())?;
-    let registry = registry::read(&files, REGISTERS).with_context(|| folder.display().to_string())?;
+fn registers(dir: &Path) -> anyhow::Result<Registers> {
+    let files = DirFiles::open(dir.to_owned()).with_context(|| dir.display().to_string())?;
+    let registry = registry::read(&files, REGISTERS).with_context(|| dir.display().to_string())?;
     Ok(registry.unwrap_or_default().registers)
 }
 
@@ -123,24 +123,24 @@ fn registers(folder: &Path) -> anyhow::Result<Registers> {
 ///
 /// # Errors
 /// See [`create`].
-pub(crate) fn identity(folder: &Path) -> anyhow::Result<Identity> {
+pub(crate) fn identity(dir: &Path) -> anyhow::Result<Identity> {
     // Opening the files would create the directory.
-    if !folder.exists() {
-        bail!(none(folder));
+    if !dir.exists() {
+        bail!(none(dir));
     }
-    if let Some(sentence) = super::farewell::read(folder) {
+    if let Some(sentence) = super::farewell::read(dir) {
         bail!(sentence);
     }
-    let files = FolderFiles::open(folder.to_owned()).with_context(|| folder.display().to_string())?;
-    let identity = sealed::read(&files, IDENTITY).with_context(|| folder.display().to_string())?;
-    identity.with_context(|| none(folder))
+    let files = DirFiles::open(dir.to_owned()).with_context(|| dir.display().to_string())?;
+    let identity = sealed::read(&files, IDENTITY).with_context(|| dir.display().to_string())?;
+    identity.with_context(|| none(dir))
 }
 
-fn none(folder: &Path) -> String {
+fn none(dir: &Path) -> String {
     format!(
         "no agent has started with the data directory {}: start it first (agent up), or pass its directory with \
          --data",
-        folder.display()
+        dir.display()
     )
 }
 
@@ -152,8 +152,8 @@ mod tests {
 
     #[test]
     fn a_folder_without_an_agent_says_so() {
-        let folder = tempfile::tempdir().unwrap();
-        let missing = folder.path().join("x");
+        let dir = tempfile::tempdir().unwrap();
+        let missing = dir.path().join("x");
         assert!(
             create(&missing, Duration::from_secs(1), Role::Voter, None, None)
                 .unwrap_err()
@@ -162,7 +162,7 @@ mod tests {
         );
         assert!(!missing.exists());
         assert!(
-            create(folder.path(), Duration::from_secs(1), Role::Voter, None, None)
+            create(dir.path(), Duration::from_secs(1), Role::Voter, None, None)
                 .unwrap_err()
                 .to_string()
                 .contains("no agent has started")
@@ -171,23 +171,23 @@ mod tests {
 
     #[test]
     fn a_token_is_made_of_identity_and_addresses() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut files = FolderFiles::open(folder.path().to_owned()).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let mut files = DirFiles::open(dir.path().to_owned()).unwrap();
         let config = Settings::default().complete("n1").unwrap();
         let genesis = genesis::load(&mut files, &config, clock::now().wall).unwrap();
-        std::fs::write(folder.path().join("addresses"), r#"{"own":"192.0.2.1:7443","others":["192.0.2.2:7443"]}"#)
+        std::fs::write(dir.path().join("addresses"), r#"{"own":"192.0.2.1:7443","others":["192.0.2.2:7443"]}"#)
             .unwrap();
-        let text = create(folder.path(), Duration::from_secs(60), Role::Voter, None, None).unwrap();
+        let text = create(dir.path(), Duration::from_secs(60), Role::Voter, None, None).unwrap();
         let token = Token::parse(&text).unwrap();
         assert_eq!((token.cluster, token.issuer), (genesis.cluster, genesis.node_id()));
         assert_eq!(token.addresses.len(), 2);
         assert!(token.expires > clock::now().wall);
-        let named = create(folder.path(), Duration::from_secs(60), Role::Worker, None, Some("till"));
+        let named = create(dir.path(), Duration::from_secs(60), Role::Worker, None, Some("till"));
         assert!(named.unwrap_err().to_string().contains("--name needs feature level 8"));
-        assert_eq!(cluster(folder.path()).unwrap(), genesis.cluster.to_string());
-        std::fs::write(folder.path().join("addresses"), r#"{"own":"127.0.0.1:0","others":[]}"#).unwrap();
+        assert_eq!(cluster(dir.path()).unwrap(), genesis.cluster.to_string());
+        std::fs::write(dir.path().join("addresses"), r#"{"own":"127.0.0.1:0","others":[]}"#).unwrap();
         assert!(
-            create(folder.path(), Duration::from_secs(60), Role::Voter, None, None)
+            create(dir.path(), Duration::from_secs(60), Role::Voter, None, None)
                 .unwrap_err()
                 .to_string()
                 .contains("no address yet")

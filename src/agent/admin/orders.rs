@@ -76,26 +76,26 @@ pub enum Wish {
 #[error("the agent exited without responding")]
 pub struct Unanswered;
 
-fn socket(folder: &Path) -> PathBuf {
-    warden::folder_of(folder).join("orders.sock")
+fn socket(dir: &Path) -> PathBuf {
+    warden::runtime_dir(dir).join("orders.sock")
 }
 
 /// Sends a command to the agent of a data directory and blocks for its response.
 ///
 /// # Errors
 /// Fails if the agent is not running or refuses the command.
-pub fn ask(folder: &Path, wish: &Wish) -> anyhow::Result<String> {
+pub fn ask(dir: &Path, wish: &Wish) -> anyhow::Result<String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    Ok(runtime.block_on(tell(folder, wish))?.0)
+    Ok(runtime.block_on(tell(dir, wish))?.0)
 }
 
 /// Sends a command, and returns the response together with the open connection.
 ///
 /// # Errors
 /// See [`request`].
-pub async fn tell(folder: &Path, wish: &Wish) -> anyhow::Result<(String, UnixStream)> {
-    let nobody = || format!("no agent is running with the data directory {}, or you are not root", folder.display());
-    let mut stream = UnixStream::connect(socket(folder)).await.with_context(nobody)?;
+pub async fn tell(dir: &Path, wish: &Wish) -> anyhow::Result<(String, UnixStream)> {
+    let nobody = || format!("no agent is running with the data directory {}, or you are not root", dir.display());
+    let mut stream = UnixStream::connect(socket(dir)).await.with_context(nobody)?;
     wire::write(&mut stream, wish).await?;
     let answer: Result<String, String> = wire::read(&mut stream).await.context(Unanswered)?;
     Ok((answer.map_err(|why| anyhow!(why))?, stream))
@@ -114,8 +114,8 @@ pub(crate) struct AdminServer {
 
 impl AdminServer {
     /// Serves commands until the future is dropped.
-    pub async fn serve(self, folder: PathBuf) {
-        let listener = match datapath::listen(&socket(&folder)) {
+    pub async fn serve(self, dir: PathBuf) {
+        let listener = match datapath::listen(&socket(&dir)) {
             Ok(listener) => listener,
             Err(error) => {
                 return tracing::warn!(%error, "failed to open the admin socket; members cannot be removed and certificates cannot be revoked \

@@ -12,7 +12,7 @@ use crate::agent::bootstrap::{genesis, settings};
 use crate::agent::host::{clock, routes, warden};
 use crate::agent::peer::places::Places;
 use crate::config::Config;
-use crate::disk::DataFolder;
+use crate::disk::DataDir;
 use crate::disk::identity::IDENTITY;
 
 use super::farewell;
@@ -20,7 +20,7 @@ use super::farewell;
 /// The files in a data directory that do not belong to the cluster. Only known names are deleted, because the directory
 /// may hold unrelated files.
 const FILES: [&str; 5] = [farewell::FILE, "joining", "audit.log", "audit.log.1", "lock"];
-const FOLDERS: [&str; 2] = ["pods", "pulled"];
+const DIRS: [&str; 2] = ["pods", "pulled"];
 const WIPED: &str = "this machine is being uninstalled";
 /// Maximum time for the data path to notice that its node is gone.
 const PATIENCE: Duration = Duration::from_secs(15);
@@ -47,17 +47,17 @@ pub async fn vacate(mut config: Config, anyway: bool) -> anyhow::Result<()> {
     let has = |name| config.data.join(name).exists();
     let (is_member, was_member) = (has(IDENTITY), has(farewell::FILE));
     if is_member || was_member {
-        let folder = DataFolder::open(&config.data)?;
+        let dir = DataDir::open(&config.data)?;
         if is_member {
-            genesis::adopt(&folder.files()?, &mut config)?;
-            of_a_member(&config, &folder, anyway).await?;
+            genesis::adopt(&dir.files()?, &mut config)?;
+            of_a_member(&config, &dir, anyway).await?;
         } else {
             // The pods stopped when the node left, but their images remain.
             docker::clear_up(&config.docker, &config.data).await.map_err(|why| anyhow!(why))?;
             farewell::wipe(&config.data, WIPED)?;
             data_path_has_ended().await;
         }
-        for name in FOLDERS {
+        for name in DIRS {
             unless_gone(std::fs::remove_dir_all(config.data.join(name)))
                 .with_context(|| format!("failed to delete {name}"))?;
         }
@@ -68,16 +68,16 @@ pub async fn vacate(mut config: Config, anyway: bool) -> anyhow::Result<()> {
     firewalld::forget().await;
     warden::forget(&config.data);
     let plugins = ["plugins_registry", "plugins", "pods"].map(|name| config.kubelet_dir.join(name));
-    for folder in plugins.iter().chain([&config.kubelet_dir, &config.volumes, &config.data, &settings::SOCKETS.into()])
+    for dir in plugins.iter().chain([&config.kubelet_dir, &config.volumes, &config.data, &settings::SOCKETS.into()])
     {
         // Fails harmlessly unless the directory is empty.
-        std::fs::remove_dir(folder).ok();
+        std::fs::remove_dir(dir).ok();
     }
     Ok(())
 }
 
-async fn of_a_member(config: &Config, folder: &DataFolder, anyway: bool) -> anyhow::Result<()> {
-    let genesis = genesis::load(&mut folder.files()?, config, clock::now().wall)?;
+async fn of_a_member(config: &Config, dir: &DataDir, anyway: bool) -> anyhow::Result<()> {
+    let genesis = genesis::load(&mut dir.files()?, config, clock::now().wall)?;
     let pods = settings::docker_config(config, &genesis);
     docker::vacate(&pods, anyway || genesis.identity.witness)
         .await

@@ -67,18 +67,18 @@ pub fn root() -> Result<(), CheckError> {
 
 /// Returns the mount point above `dir` that `/etc/fstab` lists but that is not mounted yet, if any. A disk may be slow
 /// to come up, and until then the path refers to a different directory.
-pub fn missing_disk(folder: &Path) -> Option<PathBuf> {
+pub fn missing_disk(dir: &Path) -> Option<PathBuf> {
     // A symlink into an unmounted disk dangles, so it cannot be canonicalized.
-    let real = std::fs::canonicalize(folder).or_else(|_| std::fs::read_link(folder));
-    let folder = real.or_else(|_| std::path::absolute(folder)).unwrap_or_else(|_| folder.to_owned());
+    let real = std::fs::canonicalize(dir).or_else(|_| std::fs::read_link(dir));
+    let dir = real.or_else(|_| std::path::absolute(dir)).unwrap_or_else(|_| dir.to_owned());
     let read = |path| std::fs::read_to_string(path).unwrap_or_default();
-    unmounted(&folder, &read("/etc/fstab"), &read("/proc/self/mounts"))
+    unmounted(&dir, &read("/etc/fstab"), &read("/proc/self/mounts"))
 }
 
-fn unmounted(folder: &Path, wanted: &str, mounted: &str) -> Option<PathBuf> {
+fn unmounted(dir: &Path, wanted: &str, mounted: &str) -> Option<PathBuf> {
     let mounted: Vec<PathBuf> = mount_points(mounted).map(|(point, _)| point).collect();
     let above = mount_points(wanted).filter(|(point, options)| {
-        folder.starts_with(point) && point != Path::new("/") && !options.split(',').any(|option| option == "noauto")
+        dir.starts_with(point) && point != Path::new("/") && !options.split(',').any(|option| option == "noauto")
     });
     above.map(|(point, _)| point).find(|point| !mounted.contains(point))
 }
@@ -134,7 +134,7 @@ mod tests {
         let fstab = "# <file system> <mount point> <type> <options>\n\
             UUID=1 / ext4 defaults 0 1\nUUID=2 none swap sw 0 0\n\
             UUID=3 /mnt/my\\040disk ext4 defaults,nofail 0 2\nUUID=4 /mnt/stick ext4 noauto 0 0\n";
-        let missing = |folder: &str, mounted: &str| unmounted(Path::new(folder), fstab, mounted);
+        let missing = |dir: &str, mounted: &str| unmounted(Path::new(dir), fstab, mounted);
         let disk = Some(PathBuf::from("/mnt/my disk"));
         assert_eq!(missing("/mnt/my disk/skein", "/dev/sda1 / ext4 rw 0 0\n"), disk);
         assert_eq!(missing("/mnt/my disk/skein", "/dev/sdb1 /mnt/my\\040disk ext4 rw 0 0\n"), None);

@@ -15,7 +15,7 @@ use skein_net::mesh::{self, Directory, Mesh};
 
 use crate::agent::host::{address, routes};
 use crate::config::{Config, KeyPlace};
-use crate::disk::DataFolder;
+use crate::disk::DataDir;
 
 use super::checks;
 use super::genesis::{self, Joined};
@@ -42,10 +42,10 @@ pub struct Ticket {
 ///
 /// # Errors
 /// Fails if the token, data directory or settings are unsuitable, no member answers, or the cluster refuses.
-pub async fn join(config: &Config, folder: &DataFolder, ticket: &Ticket) -> anyhow::Result<()> {
+pub async fn join(config: &Config, dir: &DataDir, ticket: &Ticket) -> anyhow::Result<()> {
     let invitation = Invitation::parse(&ticket.token)?;
     let token = &invitation.token;
-    let mut files = folder.files()?;
+    let mut files = dir.files()?;
     if let Some(there) = genesis::cluster_in(&files)? {
         return resume(there, token.cluster, config);
     }

@@ -26,7 +26,7 @@ use crate::agent::peer::places::Places;
 use crate::agent::pki::authority::Keyholder;
 use crate::config::Settings;
 use crate::disk::identity::REGISTERS;
-use crate::disk::{FolderFiles, registry, sealed};
+use crate::disk::{DirFiles, registry, sealed};
 
 use super::*;
 
@@ -48,15 +48,15 @@ impl Sessions for NoLogs {
 
 /// A one-member cluster whose stub node admits like the real one but stores nothing.
 struct Cluster {
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
     at: SocketAddrV4,
     /// Every request that reached the node.
     requests: watch::Receiver<Vec<JoinRequest>>,
     _stop: tokio_util::sync::DropGuard,
 }
 
-fn config(folder: &Path, name: &str) -> Config {
-    let settings = Settings { data: Some(folder.into()), node_name: Some(name.into()), ..Settings::default() };
+fn config(dir: &Path, name: &str) -> Config {
+    let settings = Settings { data: Some(dir.into()), node_name: Some(name.into()), ..Settings::default() };
     settings.complete("host").unwrap()
 }
 
@@ -70,32 +70,32 @@ fn admit(genesis: &Genesis, request: &JoinRequest) -> Verdict {
     Ok(Admission { member, members, settings: genesis.settings.clone() })
 }
 
-fn set_register(folder: &Path, name: &str, value: Vec<u8>) {
-    let mut files = FolderFiles::open(folder.to_owned()).unwrap();
+fn set_register(dir: &Path, name: &str, value: Vec<u8>) {
+    let mut files = DirFiles::open(dir.to_owned()).unwrap();
     let mut registry = registry::read(&files, REGISTERS).unwrap().unwrap();
     registry.registers.insert(name.into(), Register { stamp: Default::default(), value });
     sealed::write(&mut files, REGISTERS, &registry).unwrap();
 }
 
-fn load(folder: &Path) -> Genesis {
-    let mut files = FolderFiles::open(folder.to_owned()).unwrap();
-    genesis::load(&mut files, &config(folder, "any"), clock::now().wall).unwrap()
+fn load(dir: &Path) -> Genesis {
+    let mut files = DirFiles::open(dir.to_owned()).unwrap();
+    genesis::load(&mut files, &config(dir, "any"), clock::now().wall).unwrap()
 }
 
 impl Cluster {
     async fn start() -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let mut files = DataFolder::open(folder.path()).unwrap().files().unwrap();
-        let genesis = genesis::load(&mut files, &config(folder.path(), "n1"), clock::now().wall).unwrap();
-        set_register(folder.path(), features::REGISTER, features::write(features::LEVEL));
-        Self::serve(folder, genesis).await
+        let dir = tempfile::tempdir().unwrap();
+        let mut files = DataDir::open(dir.path()).unwrap().files().unwrap();
+        let genesis = genesis::load(&mut files, &config(dir.path(), "n1"), clock::now().wall).unwrap();
+        set_register(dir.path(), features::REGISTER, features::write(features::LEVEL));
+        Self::serve(dir, genesis).await
     }
 
-    async fn serve(folder: tempfile::TempDir, genesis: Genesis) -> Self {
+    async fn serve(dir: tempfile::TempDir, genesis: Genesis) -> Self {
         let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
         let at = SocketAddrV4::new(Ipv4Addr::LOCALHOST, port);
         let places = Places::of(at, &Directory::new());
-        std::fs::write(folder.path().join("addresses"), serde_json::to_vec(&places).unwrap()).unwrap();
+        std::fs::write(dir.path().join("addresses"), serde_json::to_vec(&places).unwrap()).unwrap();
         let stop = CancellationToken::new();
         let (events_in, events) = mpsc::channel(16);
         let mesh_config = mesh::Config { key: genesis.key.clone(), listen: at, discover: false };
@@ -103,7 +103,7 @@ impl Cluster {
         let (joins, mut asked) = mpsc::channel::<(JoinRequest, oneshot::Sender<Verdict>)>(1);
         let handle = skein_handle::channel(Default::default()).0;
         let keyholder = Keyholder::new(genesis.node_id(), &genesis.identity.authority, None, handle.rolls()).unwrap();
-        let upgrader = Arc::new(Upgrader::new("n1".into(), folder.path().into(), handle.clone(), stop.clone()));
+        let upgrader = Arc::new(Upgrader::new("n1".into(), dir.path().into(), handle.clone(), stop.clone()));
         let welcome = Welcome {
             chain: genesis.identity.chain.clone(),
             settings: genesis.settings.clone(),
@@ -112,7 +112,7 @@ impl Cluster {
             roll: handle.rolls(),
             joins,
         };
-        let quiet = Config { access_log: Some("off".into()), ..config(folder.path(), "n1") };
+        let quiet = Config { access_log: Some("off".into()), ..config(dir.path(), "n1") };
         let (exit, tasks) =
             (DataPathClient::new(crate::agent::bootstrap::settings::data_path(&quiet, &genesis).unwrap()), TaskTracker::new());
         let places = watch::Sender::new(places).subscribe();
@@ -134,40 +134,40 @@ impl Cluster {
                 let _ = verdict.send(admit(&genesis, &request));
             }
         });
-        Self { folder, at, requests, _stop: stop.drop_guard() }
+        Self { dir, at, requests, _stop: stop.drop_guard() }
     }
 
     fn token(&self) -> String {
-        invite::create(self.folder.path(), Duration::from_secs(60), Role::Voter, None, None).unwrap()
+        invite::create(self.dir.path(), Duration::from_secs(60), Role::Voter, None, None).unwrap()
     }
 
     /// Admits a second voter that listens on its own address. Also returns its membership record.
     async fn second_voter(&self) -> (Self, Vec<u8>) {
-        let folder = tempfile::tempdir().unwrap();
-        let member = join_as(folder.path(), "n2", &self.token()).await.unwrap();
-        let genesis = load(folder.path());
+        let dir = tempfile::tempdir().unwrap();
+        let member = join_as(dir.path(), "n2", &self.token()).await.unwrap();
+        let genesis = load(dir.path());
         let record = hex::decode(&genesis.identity.chain[0]).unwrap();
-        set_register(self.folder.path(), &Member::register(&member.id), record.clone());
-        (Self::serve(folder, genesis).await, record)
+        set_register(self.dir.path(), &Member::register(&member.id), record.clone());
+        (Self::serve(dir, genesis).await, record)
     }
 
     /// Sets the addresses that tokens list, in this order.
     fn advertise(&self, own: SocketAddrV4, others: &[SocketAddrV4]) {
         let places = serde_json::json!({"own": own, "others": others});
-        std::fs::write(self.folder.path().join("addresses"), places.to_string()).unwrap();
+        std::fs::write(self.dir.path().join("addresses"), places.to_string()).unwrap();
     }
 
     fn id(&self) -> String {
-        invite::cluster(self.folder.path()).unwrap()
+        invite::cluster(self.dir.path()).unwrap()
     }
 }
 
-async fn join_as(folder: &Path, name: &str, token: &str) -> anyhow::Result<Member> {
-    let data = DataFolder::open(folder)?;
+async fn join_as(dir: &Path, name: &str, token: &str) -> anyhow::Result<Member> {
+    let data = DataDir::open(dir)?;
     let ticket = Ticket { token: token.to_owned(), witness: false };
-    join(&config(folder, name), &data, &ticket).await?;
+    join(&config(dir, name), &data, &ticket).await?;
     let mut files = data.files()?;
-    let mut config = config(folder, name);
+    let mut config = config(dir, name);
     genesis::adopt(&files, &mut config)?;
     let genesis = genesis::load(&mut files, &config, clock::now().wall)?;
     Ok(Member::read(&hex::decode(&genesis.identity.chain[0])?)?)
@@ -175,21 +175,21 @@ async fn join_as(folder: &Path, name: &str, token: &str) -> anyhow::Result<Membe
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_machine_joins_and_is_a_member_from_then_on() {
-    let (cluster, folder) = (Cluster::start().await, tempfile::tempdir().unwrap());
+    let (cluster, dir) = (Cluster::start().await, tempfile::tempdir().unwrap());
     let token = cluster.token();
-    let member = join_as(folder.path(), "n1", &token).await.unwrap();
+    let member = join_as(dir.path(), "n1", &token).await.unwrap();
     assert_eq!((member.name.as_str(), member.tag), ("n1-2", 2));
-    assert_eq!(cluster.id(), invite::cluster(folder.path()).unwrap());
+    assert_eq!(cluster.id(), invite::cluster(dir.path()).unwrap());
     // The second join contacts no member and does not validate the token with the cluster.
     drop(cluster);
-    assert_eq!(join_as(folder.path(), "n1", &token).await.unwrap(), member);
+    assert_eq!(join_as(dir.path(), "n1", &token).await.unwrap(), member);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_that_joins_as_a_witness_is_one_at_every_start() {
-    let (cluster, folder) = (Cluster::start().await, tempfile::tempdir().unwrap());
-    let data = DataFolder::open(folder.path()).unwrap();
-    let config = config(folder.path(), "w");
+    let (cluster, dir) = (Cluster::start().await, tempfile::tempdir().unwrap());
+    let data = DataDir::open(dir.path()).unwrap();
+    let config = config(dir.path(), "w");
     join(&config, &data, &Ticket { token: cluster.token(), witness: true }).await.unwrap();
     for _ in 0..2 {
         let genesis = genesis::load(&mut data.files().unwrap(), &config, clock::now().wall).unwrap();
@@ -201,52 +201,52 @@ async fn one_that_joins_as_a_witness_is_one_at_every_start() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_folder_of_another_cluster_is_refused_naming_both() {
     let (one, two) = (Cluster::start().await, Cluster::start().await);
-    let why = join_as(two.folder.path(), "n1", &one.token()).await.unwrap_err().to_string();
+    let why = join_as(two.dir.path(), "n1", &one.token()).await.unwrap_err().to_string();
     assert!(why.contains(&one.id()[..16]) && why.contains(&two.id()[..16]), "{why}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_refusal_and_a_conflict_of_ranges_are_one_sentence() {
-    let (cluster, folder) = (Cluster::start().await, tempfile::tempdir().unwrap());
-    let expired = invite::create(cluster.folder.path(), Duration::ZERO, Role::Voter, None, None).unwrap();
-    let why = join_as(folder.path(), "n2", &expired).await.unwrap_err().to_string();
+    let (cluster, dir) = (Cluster::start().await, tempfile::tempdir().unwrap());
+    let expired = invite::create(cluster.dir.path(), Duration::ZERO, Role::Voter, None, None).unwrap();
+    let why = join_as(dir.path(), "n2", &expired).await.unwrap_err().to_string();
     assert!(why.contains("has expired"), "{why}");
-    assert!(join_as(folder.path(), "n2", "SK1x").await.unwrap_err().to_string().contains("truncated or mistyped"));
-    let mut other = config(folder.path(), "n2");
+    assert!(join_as(dir.path(), "n2", "SK1x").await.unwrap_err().to_string().contains("truncated or mistyped"));
+    let mut other = config(dir.path(), "n2");
     other.given.pods = Some("10.0.0.0/12".parse().unwrap());
-    let data = DataFolder::open(folder.path()).unwrap();
+    let data = DataDir::open(dir.path()).unwrap();
     let why = join(&other, &data, &Ticket { token: cluster.token(), witness: false }).await.unwrap_err().to_string();
     assert!(why.contains("10.0.0.0/12") && why.contains("--pods"), "{why}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_first_address_that_answers_for_the_cluster_will_do() {
-    let (cluster, folder) = (Cluster::start().await, tempfile::tempdir().unwrap());
+    let (cluster, dir) = (Cluster::start().await, tempfile::tempdir().unwrap());
     let nobody = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 1);
     cluster.advertise(nobody, &[cluster.at]);
-    assert_eq!(join_as(folder.path(), "n2", &cluster.token()).await.unwrap().name, "n2");
+    assert_eq!(join_as(dir.path(), "n2", &cluster.token()).await.unwrap().name, "n2");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removed_voter_at_a_tokens_address_gets_nothing_and_admits_nobody() {
-    let (cluster, folder) = (Cluster::start().await, tempfile::tempdir().unwrap());
+    let (cluster, dir) = (Cluster::start().await, tempfile::tempdir().unwrap());
     let (removed, record) = cluster.second_voter().await;
-    let founder = load(cluster.folder.path());
+    let founder = load(cluster.dir.path());
     let removal = Removal { at: clock::now().wall, by: founder.node_id(), lost: None, manifest: None };
     let register = Member::register(&Member::read(&record).unwrap().id);
-    set_register(cluster.folder.path(), &register, removal.sign(&record, &founder.key));
+    set_register(cluster.dir.path(), &register, removal.sign(&record, &founder.key));
     cluster.advertise(removed.at, &[cluster.at]);
-    let member = join_as(folder.path(), "n3", &cluster.token()).await.unwrap();
+    let member = join_as(dir.path(), "n3", &cluster.token()).await.unwrap();
     assert_eq!((member.by, removed.requests.borrow().len()), (founder.node_id(), 0));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn another_voter_admits_but_cannot_use_the_token_for_another_key() {
-    let (cluster, folder) = (Cluster::start().await, tempfile::tempdir().unwrap());
+    let (cluster, dir) = (Cluster::start().await, tempfile::tempdir().unwrap());
     let (second, _) = cluster.second_voter().await;
     cluster.advertise(second.at, &[]);
-    join_as(folder.path(), "n3", &cluster.token()).await.unwrap();
-    let (seen, founder) = (second.requests.borrow()[0].clone(), load(cluster.folder.path()));
+    join_as(dir.path(), "n3", &cluster.token()).await.unwrap();
+    let (seen, founder) = (second.requests.borrow()[0].clone(), load(cluster.dir.path()));
     assert!(admit(&founder, &seen).is_ok());
     assert!(admit(&founder, &JoinRequest { id: skein_auth::trust::fixtures::id(9), ..seen }).is_err());
 }
@@ -255,7 +255,7 @@ async fn another_voter_admits_but_cannot_use_the_token_for_another_key() {
 async fn machines_behind_one_address_all_join_at_once() {
     let cluster = Cluster::start().await;
     let machines: Vec<_> = (0..8).map(|_| (tempfile::tempdir().unwrap(), cluster.token())).collect();
-    let joins = machines.iter().map(|(folder, token)| join_as(folder.path(), "n2", token));
+    let joins = machines.iter().map(|(dir, token)| join_as(dir.path(), "n2", token));
     for joined in futures_util::future::join_all(joins).await {
         joined.unwrap();
     }

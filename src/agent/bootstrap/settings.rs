@@ -80,7 +80,7 @@ pub fn node_config(config: &Config, genesis: &Genesis, address: Ipv4Addr, seeds:
         level: crate::agent::admin::upgrade::trial::level(),
         witness: genesis.identity.witness,
         pod_security: config.pod_security,
-        folder: std::path::absolute(&config.data).unwrap_or_else(|_| config.data.clone()),
+        dir: std::path::absolute(&config.data).unwrap_or_else(|_| config.data.clone()),
         ca_certificate: genesis.identity.authority.clone(),
         store,
         kubelet,
@@ -100,7 +100,7 @@ fn tag(genesis: &Genesis) -> String {
 pub(crate) fn docker_config(config: &Config, genesis: &Genesis) -> docker::Config {
     docker::Config {
         socket: config.docker.clone(),
-        folder: config.data.clone(),
+        dir: config.data.clone(),
         node: hex::encode(genesis.node_id().0),
         bridge: format!("{}b{}", checks::OUR_LINKS, tag(genesis)),
         pod_range: genesis.identity.pod_range,
@@ -112,7 +112,7 @@ pub(crate) fn volumes_config(config: &Config) -> volumes::Config {
     let absolute = |path: &PathBuf| std::path::absolute(path).unwrap_or_else(|_| path.clone());
     volumes::Config {
         node: config.node_name.clone(),
-        folder: absolute(&config.volumes),
+        dir: absolute(&config.volumes),
         bandwidth: config.copy_bandwidth,
         kubelet: absolute(&config.kubelet_dir),
         socket: crate::agent::admin::backup::socket(&config.data),
@@ -179,8 +179,8 @@ fn access_log(config: &Config) -> std::io::Result<Option<PathBuf>> {
         Some(off) if off.as_os_str() == "off" => Ok(None),
         Some(file) => std::path::absolute(file).map(Some),
         None => {
-            let folder = warden::folder_of(&config.data);
-            std::fs::create_dir_all(&folder).map(|()| Some(folder.join("access.log")))
+            let dir = warden::runtime_dir(&config.data);
+            std::fs::create_dir_all(&dir).map(|()| Some(dir.join("access.log")))
         }
     }
 }

@@ -11,7 +11,7 @@ use skein_state::store::{OpenReport, Slot};
 
 use crate::agent::bootstrap::genesis::Traces;
 use crate::agent::replace_file;
-use crate::disk::{DataFolder, Recovered, look};
+use crate::disk::{DataDir, Recovered, look};
 
 /// The report's file name in the data directory. It has one line per damaged piece.
 pub const FILE: &str = "damage";
@@ -33,8 +33,8 @@ pub struct Damage {
 
 impl Damage {
     /// Loads the report, and appends and logs any damage found during this startup.
-    pub fn note(folder: &Path, recovered: &Recovered, report: &OpenReport, now: Wall) -> Self {
-        let path = folder.join(FILE);
+    pub fn note(dir: &Path, recovered: &Recovered, report: &OpenReport, now: Wall) -> Self {
+        let path = dir.join(FILE);
         let before = std::fs::read_to_string(&path).unwrap_or_default();
         let mut lines: Vec<String> = before.lines().map(str::to_owned).collect();
         for torn in &recovered.torn {
@@ -110,8 +110,8 @@ fn about(bytes: &[u8]) -> String {
 
 /// Scans the WAL of a node that has lost its ballot and registers. Returns `None` if another node has written records
 /// or the WAL is damaged.
-pub fn traces(folder: &DataFolder, me: NodeId) -> Option<Traces> {
-    let recovered = look(&folder.log_files().ok()?).ok()?;
+pub fn traces(dir: &DataDir, me: NodeId) -> Option<Traces> {
+    let recovered = look(&dir.log_files().ok()?).ok()?;
     let mut term = Term(0);
     for raw in &recovered.records {
         let record = Record::read(raw.as_slice()).ok()?;
@@ -137,10 +137,10 @@ mod tests {
 
     #[test]
     fn what_is_lost_is_remembered_until_it_is_back() {
-        let folder = tempfile::tempdir().unwrap();
-        let note = |recovered: &Recovered| Damage::note(folder.path(), recovered, &OpenReport::default(), Wall(0));
+        let dir = tempfile::tempdir().unwrap();
+        let note = |recovered: &Recovered| Damage::note(dir.path(), recovered, &OpenReport::default(), Wall(0));
         assert!(note(&Recovered::default()).lines().is_empty());
-        assert!(!folder.path().join(FILE).exists());
+        assert!(!dir.path().join(FILE).exists());
         assert_eq!(note(&lost("a is damaged")).lines().len(), 1);
         assert_eq!(note(&lost("a is damaged")).lines().len(), 1, "reported only once");
         assert_eq!(note(&lost("b is damaged")).lines().len(), 2);
@@ -152,10 +152,10 @@ mod tests {
 
     #[test]
     fn who_removes_the_file_gives_up_what_is_lost() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut damage = Damage::note(folder.path(), &lost("a"), &OpenReport::default(), Wall(0));
+        let dir = tempfile::tempdir().unwrap();
+        let mut damage = Damage::note(dir.path(), &lost("a"), &OpenReport::default(), Wall(0));
         assert!(!damage.is_given_up(Mono(LOOK)));
-        std::fs::remove_file(folder.path().join(FILE)).unwrap();
+        std::fs::remove_file(dir.path().join(FILE)).unwrap();
         assert!(!damage.is_given_up(Mono(LOOK)), "checks are rate limited");
         assert!(damage.is_given_up(Mono(LOOK * 2)));
     }

@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 use skein_auth::trust::ring::Parcel;
 use skein_node::Input;
 
-use crate::disk::{FolderFiles, sealed};
+use crate::disk::{DirFiles, sealed};
 
 /// The file's name in the data directory.
 pub const FILE: &str = "grants";
 
 /// Reads the stored grant. A damaged file counts as none: the leader sends the grant again.
-pub fn load(files: &FolderFiles) -> Option<Parcel> {
+pub fn load(files: &DirFiles) -> Option<Parcel> {
     sealed::read(files, FILE)
         .inspect_err(|error| tracing::warn!(%error, "failed to read the key grant; Secrets wait for the leader"))
         .ok()?
@@ -19,7 +19,7 @@ pub fn load(files: &FolderFiles) -> Option<Parcel> {
 
 /// Replaces the stored grant, durably, and returns the result for the node. Blocks.
 pub fn save(directory: &Path, envelope: &Parcel) -> Input {
-    let write = || anyhow::Ok(sealed::write(&mut FolderFiles::open(PathBuf::from(directory))?, FILE, envelope)?);
+    let write = || anyhow::Ok(sealed::write(&mut DirFiles::open(PathBuf::from(directory))?, FILE, envelope)?);
     let result = write().inspect_err(|error| {
         tracing::warn!(%error, "failed to store the key grant; after a reboot, pods may wait for the leader");
     });
@@ -35,7 +35,7 @@ mod tests {
     #[test]
     fn a_saved_grant_is_loaded_and_a_damaged_file_is_none() {
         let directory = tempfile::tempdir().unwrap();
-        let files = FolderFiles::open(directory.path().to_owned()).unwrap();
+        let files = DirFiles::open(directory.path().to_owned()).unwrap();
         assert_eq!(load(&files), None);
         let envelope = Parcel::close(&"keys", "digest".into(), &key(1), &id(2)).unwrap();
         assert!(matches!(save(directory.path(), &envelope), Input::GrantSaved { is_durable: true }));

@@ -7,14 +7,14 @@ use crate::agent::replace_file;
 
 /// Writes displaced files and retries failed writes.
 pub struct Keepsakes {
-    folder: PathBuf,
+    dir: PathBuf,
     waiting: Vec<(String, Vec<u8>)>,
 }
 
 impl Keepsakes {
     /// Creates a writer for the given data directory.
-    pub fn new(folder: PathBuf) -> Self {
-        Self { folder, waiting: Vec::new() }
+    pub fn new(dir: PathBuf) -> Self {
+        Self { dir, waiting: Vec::new() }
     }
 
     /// Writes a file durably, or queues it until the disk is writable.
@@ -25,11 +25,11 @@ impl Keepsakes {
 
     /// Retries the queued writes.
     pub fn try_again(&mut self) {
-        let folder = &self.folder;
+        let dir = &self.dir;
         self.waiting.retain(|(name, text)| {
-            let path = folder.join(name);
+            let path = dir.join(name);
             let kept = replace_file(&path, text).and_then(|()| File::open(&path)?.sync_all());
-            let kept = kept.and_then(|()| File::open(folder)?.sync_all());
+            let kept = kept.and_then(|()| File::open(dir)?.sync_all());
             match &kept {
                 Ok(()) => tracing::warn!(file = name, "saved data that only this node held"),
                 Err(error) => tracing::error!(file = name, %error, "failed to save data that only this node held; will retry"),
@@ -45,13 +45,13 @@ mod tests {
 
     #[test]
     fn what_the_disk_does_not_take_is_tried_again() {
-        let folder = tempfile::tempdir().expect("a directory");
-        let mut keepsakes = Keepsakes::new(folder.path().join("later"));
+        let dir = tempfile::tempdir().expect("a directory");
+        let mut keepsakes = Keepsakes::new(dir.path().join("later"));
         keepsakes.keep("displaced-1.json".into(), b"{}".to_vec());
         assert_eq!(keepsakes.waiting.len(), 1);
-        std::fs::create_dir(folder.path().join("later")).expect("a directory");
+        std::fs::create_dir(dir.path().join("later")).expect("a directory");
         keepsakes.try_again();
         assert_eq!(keepsakes.waiting.len(), 0);
-        assert_eq!(std::fs::read(folder.path().join("later/displaced-1.json")).expect("a file"), b"{}");
+        assert_eq!(std::fs::read(dir.path().join("later/displaced-1.json")).expect("a file"), b"{}");
     }
 }

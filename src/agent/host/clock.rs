@@ -40,8 +40,8 @@ pub fn is_set() -> bool {
 }
 
 /// Sets the clock to the time of the last write in `dir`, as an estimate, and returns that time.
-pub fn go_on_from(folder: &Path) -> Wall {
-    let last = last_written(folder).max(EPOCH);
+pub fn go_on_from(dir: &Path) -> Wall {
+    let last = last_written(dir).max(EPOCH);
     guess(last);
     last
 }
@@ -90,8 +90,8 @@ fn corrected(host: Wall, ahead: i64) -> Wall {
     if host < EPOCH { Wall(host.0.saturating_add(ahead)) } else { host }
 }
 
-fn last_written(folder: &Path) -> Wall {
-    let entries = [folder.to_owned(), folder.join("log")].into_iter().filter_map(|f| std::fs::read_dir(f).ok());
+fn last_written(dir: &Path) -> Wall {
+    let entries = [dir.to_owned(), dir.join("log")].into_iter().filter_map(|f| std::fs::read_dir(f).ok());
     let written = entries.flatten().flatten().filter_map(|entry| entry.metadata().ok()?.modified().ok());
     let newest = written.filter_map(|time| time.duration_since(UNIX_EPOCH).ok()).max();
     newest.map_or(Wall(0), |since| Wall(0) + since)
@@ -111,10 +111,10 @@ mod tests {
 
     #[test]
     fn a_clock_that_is_not_set_goes_on_from_the_last_write_and_counts_once_it_is_set() {
-        let folder = tempfile::tempdir().unwrap();
-        std::fs::create_dir(folder.path().join("log")).unwrap();
-        std::fs::write(folder.path().join("log/1"), "x").unwrap();
-        let last = last_written(folder.path());
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir(dir.path().join("log")).unwrap();
+        std::fs::write(dir.path().join("log/1"), "x").unwrap();
+        let last = last_written(dir.path());
         assert!(host().0 - last.0 < 60_000_000, "{last}");
         // Five seconds after a boot with the clock at 1970.
         let ahead = last.0;

@@ -17,14 +17,14 @@ use skein_state::store::{Change, MAX_OBJECT_BYTES};
 const LOOK: Duration = Duration::from_secs(2);
 
 /// Reconciles the node's static pods until `shutdown`. Without a directory, the node has none.
-pub async fn keep(handle: Handle, node: String, folder: Option<PathBuf>, shutdown: CancellationToken) {
+pub async fn keep(handle: Handle, node: String, dir: Option<PathBuf>, shutdown: CancellationToken) {
     let mut told = BTreeMap::new();
     while shutdown.run_until_cancelled(tokio::time::sleep(LOOK)).await.is_some() {
-        let troubles = match folder.clone() {
+        let troubles = match dir.clone() {
             None => carry_out(&handle, &node, Manifests::new()).await,
-            Some(folder) => {
-                let (name, place) = (node.clone(), folder.display().to_string());
-                match tokio::task::spawn_blocking(move || read_all(&name, &folder)).await {
+            Some(dir) => {
+                let (name, place) = (node.clone(), dir.display().to_string());
+                match tokio::task::spawn_blocking(move || read_all(&name, &dir)).await {
                     Ok(Ok(manifests)) => carry_out(&handle, &node, manifests).await,
                     // The disk may not be mounted yet, so leave running pods alone.
                     Ok(Err(error)) => [(place, error.to_string())].into(),
@@ -59,9 +59,9 @@ async fn carry_out(handle: &Handle, node: &str, manifests: Manifests) -> BTreeMa
 }
 
 /// Reads all manifests, skipping hidden files and the backups that editors and package managers leave.
-fn read_all(node: &str, folder: &Path) -> io::Result<Manifests> {
+fn read_all(node: &str, dir: &Path) -> io::Result<Manifests> {
     let mut manifests = Manifests::new();
-    for entry in std::fs::read_dir(folder)? {
+    for entry in std::fs::read_dir(dir)? {
         let path = entry?.path();
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let is_manifest = [".yaml", ".yml", ".json"].iter().any(|end| name.to_lowercase().ends_with(end));

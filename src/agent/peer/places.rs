@@ -49,13 +49,13 @@ impl Places {
     }
 
     /// Reads the file from a data directory. Returns `None` if it is missing or malformed.
-    pub fn read(folder: &Path) -> Option<Self> {
-        serde_json::from_slice(&std::fs::read(folder.join(FILE)).ok()?).ok()
+    pub fn read(dir: &Path) -> Option<Self> {
+        serde_json::from_slice(&std::fs::read(dir.join(FILE)).ok()?).ok()
     }
 
-    fn write(&self, folder: &Path) {
+    fn write(&self, dir: &Path) {
         let text = serde_json::to_vec(self).expect("addresses are valid JSON");
-        if let Err(error) = replace_file(&folder.join(FILE), &text) {
+        if let Err(error) = replace_file(&dir.join(FILE), &text) {
             tracing::warn!(%error, "failed to write the file {FILE}; new join tokens will contain stale addresses");
         }
     }
@@ -63,7 +63,7 @@ impl Places {
 
 /// Updates `places` and the file whenever this host's address or the mesh directory changes.
 pub async fn keep(
-    folder: PathBuf,
+    dir: PathBuf,
     (given, mesh_port): (Option<Ipv4Addr>, u16),
     mut here: watch::Receiver<Ipv4Addr>,
     mut directory: watch::Receiver<Arc<Directory>>,
@@ -74,7 +74,7 @@ pub async fn keep(
         loop {
             let own = address::to_dial(*here.borrow_and_update(), mesh_port, given);
             let now = Places::of(own, &directory.borrow_and_update());
-            now.write(&folder);
+            now.write(&dir);
             places.send_replace(now);
             let changed = tokio::select! {
                 changed = here.changed() => changed,
@@ -106,9 +106,9 @@ mod tests {
         assert_eq!(places.all(), ["192.0.2.1:7443", "192.0.2.2:7443", "192.0.2.3:7443"].map(at));
         let nowhere = Places::of(at("127.0.0.1:0"), &directory);
         assert_eq!(nowhere.all().len(), 3, "an unreachable own address is omitted");
-        let folder = tempfile::tempdir().unwrap();
-        assert_eq!(Places::read(folder.path()), None);
-        places.write(folder.path());
-        assert_eq!(Places::read(folder.path()), Some(places));
+        let dir = tempfile::tempdir().unwrap();
+        assert_eq!(Places::read(dir.path()), None);
+        places.write(dir.path());
+        assert_eq!(Places::read(dir.path()), Some(places));
     }
 }

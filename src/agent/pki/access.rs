@@ -30,7 +30,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// Keeps the admin kubeconfig up to date.
 pub struct Access {
     /// The data directory.
-    pub folder: PathBuf,
+    pub dir: PathBuf,
     /// This node's name and API port.
     pub node: (String, u16),
     /// Used to skip workers, whose addresses are not in any API server certificate.
@@ -46,11 +46,11 @@ impl Access {
     /// # Errors
     /// Returns any file system error.
     pub fn prepare(&self) -> std::io::Result<()> {
-        let (link, target) = (self.folder.join(FILE), volatile_path(&self.folder));
+        let (link, target) = (self.dir.join(FILE), volatile_path(&self.dir));
         if !self.in_memory {
             return unless_gone(std::fs::remove_file(target)).map(drop);
         }
-        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(warden::folder_of(&self.folder))?;
+        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(warden::runtime_dir(&self.dir))?;
         if std::fs::read_link(&link).is_ok_and(|known| known == target) {
             return Ok(());
         }
@@ -66,7 +66,7 @@ impl Access {
     /// Fails if the file cannot be written.
     pub fn write(&self, (Pair { certificate, key }, ca): &(Pair, String), contexts: &[Context]) -> anyhow::Result<()> {
         let text = Kubeconfig { user: ADMIN, contexts, ca, certificate, key }.yaml();
-        let path = if self.in_memory { volatile_path(&self.folder) } else { self.folder.join(FILE) };
+        let path = if self.in_memory { volatile_path(&self.dir) } else { self.dir.join(FILE) };
         self.prepare().and_then(|()| replace_file(&path, text.as_bytes())).context("failed to write the kubeconfig")
     }
 
@@ -119,8 +119,8 @@ impl Access {
 }
 
 /// Returns the path under `/run` that holds a data directory's kubeconfig when it must stay off the disk.
-pub(crate) fn volatile_path(folder: &Path) -> PathBuf {
-    warden::folder_of(folder).join(FILE)
+pub(crate) fn volatile_path(dir: &Path) -> PathBuf {
+    warden::runtime_dir(dir).join(FILE)
 }
 
 fn context(name: &str, server: SocketAddr) -> Context {

@@ -15,7 +15,7 @@ use skein_node::{Order, Succession};
 
 use crate::agent::host::clock;
 use crate::disk::identity::IDENTITY;
-use crate::disk::{FolderFiles, Identity, sealed};
+use crate::disk::{DirFiles, Identity, sealed};
 
 /// Number of members that sign users' requests. Any member with the key could, but all would write the same object at
 /// once.
@@ -107,7 +107,7 @@ impl Keyholder {
 
 /// Hands the CA key from the identity file to the leader, then stores a copy of this node's key envelope in its place.
 /// Returns when the event loop stops.
-pub(crate) async fn keep(handle: Handle, mut files: FolderFiles, mut identity: Identity, ca_key: Option<String>) {
+pub(crate) async fn keep(handle: Handle, mut files: DirFiles, mut identity: Identity, ca_key: Option<String>) {
     let mut rolls = handle.rolls();
     loop {
         let (roll, mut again) = (handle.roll(), false);

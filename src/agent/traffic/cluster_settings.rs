@@ -28,19 +28,19 @@ const PASS_INTERVAL: Duration = Duration::from_millis(200);
 ///
 /// # Errors
 /// Fails if the agent does not respond.
-pub fn are_stored(folder: &Path) -> anyhow::Result<bool> {
-    Ok(Feature::ClusterSettings.is_in(orders::ask(folder, &Wish::Level)?.parse()?))
+pub fn are_stored(dir: &Path) -> anyhow::Result<bool> {
+    Ok(Feature::ClusterSettings.is_in(orders::ask(dir, &Wish::Level)?.parse()?))
 }
 
 /// Checks that LAN addresses lie outside the cluster's own ranges.
 ///
 /// # Errors
 /// Fails if the value is invalid or overlaps, or the data directory cannot be read.
-pub fn check_ranges(folder: &Path, setting: Setting, value: &str) -> anyhow::Result<()> {
+pub fn check_ranges(dir: &Path, setting: Setting, value: &str) -> anyhow::Result<()> {
     if setting != Setting::LanAddresses || value.is_empty() {
         return Ok(());
     }
-    let (identity, pool) = (invite::identity(folder)?, value.parse::<Pool>().map_err(|why| anyhow!(why))?);
+    let (identity, pool) = (invite::identity(dir)?, value.parse::<Pool>().map_err(|why| anyhow!(why))?);
     let pods = identity.pods.map_or_else(|| crate::config::PODS.parse(), Ok)?;
     ensure!(
         !pool.iter().any(|address| pods.contains(&address) || identity.service_range.contains(&address)),

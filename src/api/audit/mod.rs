@@ -60,12 +60,12 @@ impl Audit {
     ///
     /// # Errors
     /// Fails if the writer thread cannot be spawned.
-    pub fn open(folder: &Path, limit: u64) -> io::Result<Self> {
+    pub fn open(dir: &Path, limit: u64) -> io::Result<Self> {
         let (sender, lines) = sync_channel(WAITING);
         let refused = Arc::<Mutex<Refused>>::default();
         let unprivileged = Arc::<Mutex<Unprivileged>>::default();
         let writer = Writer {
-            path: folder.join(FILE),
+            path: dir.join(FILE),
             limit,
             refused: Arc::clone(&refused),
             unprivileged: Arc::clone(&unprivileged),
@@ -268,15 +268,15 @@ mod tests {
 
     #[test]
     fn two_files_are_kept_and_nothing_is_lost_at_the_end() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         for run in 0..2 {
-            let audit = Audit::open(folder.path(), 200_000).unwrap();
+            let audit = Audit::open(dir.path(), 200_000).unwrap();
             for n in 0..300 {
                 audit.lines.as_ref().unwrap().send(line(run * 300 + n)).unwrap();
             }
             drop(audit);
         }
-        let read = |name: &str| fs::read_to_string(folder.path().join(name)).unwrap();
+        let read = |name: &str| fs::read_to_string(dir.path().join(name)).unwrap();
         let (old, new) = (read("audit.log.1"), read(FILE));
         assert!(old.len() <= 200_000 && new.len() <= 200_000, "{} {}", old.len(), new.len());
         let last: Value = serde_json::from_str(new.lines().last().unwrap()).unwrap();
@@ -284,13 +284,13 @@ mod tests {
         let count = old.lines().chain(new.lines()).count();
         let first: Value = serde_json::from_str(old.lines().next().unwrap()).unwrap();
         assert_eq!(first["n"], 600 - count, "no gap between them");
-        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 2);
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2);
     }
 
     #[test]
     fn a_folder_that_is_gone_stops_the_log_only() {
-        let folder = tempfile::tempdir().unwrap();
-        let audit = Audit::open(&folder.path().join("none"), 1_000).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let audit = Audit::open(&dir.path().join("none"), 1_000).unwrap();
         audit.write(Value::Null);
         drop(audit);
     }
@@ -310,8 +310,8 @@ mod tests {
     }
 
     /// Returns the log in a directory, as text and as parsed events.
-    fn read(folder: &Path) -> (String, Vec<Value>) {
-        let text = fs::read_to_string(folder.join(FILE)).unwrap();
+    fn read(dir: &Path) -> (String, Vec<Value>) {
+        let text = fs::read_to_string(dir.join(FILE)).unwrap();
         let events = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
         (text, events)
     }
@@ -323,8 +323,8 @@ mod tests {
 
     #[test]
     fn strangers_do_not_push_out_what_the_known_did() {
-        let folder = tempfile::tempdir().unwrap();
-        let audit = Audit::open(folder.path(), 100_000).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let audit = Audit::open(dir.path(), 100_000).unwrap();
         let name = "n".repeat(60_000);
         let asked = Asked { verb: "get".into(), resource: "pods", name, ..Asked::default() };
         let jane = User { name: "jane".into(), ..User::default() };
@@ -334,7 +334,7 @@ mod tests {
             (0..times).for_each(|_| audit.tell(&outside("/api/v1/pods"), &trace, code, now()));
         }
         drop(audit);
-        let (text, events) = read(folder.path());
+        let (text, events) = read(dir.path());
         assert_eq!(events.len(), 3, "{text}");
         assert!(text.len() < 5_000, "{} bytes", text.len());
         assert_eq!(events[0]["user"]["username"], "jane");
@@ -345,13 +345,13 @@ mod tests {
     #[test]
     fn text_of_clients_stays_text() {
         let name = "a\n\"b\" \u{1b}[31m \u{7f}\u{9b}2J\u{2028}\u{202e}\u{e9}";
-        let folder = tempfile::tempdir().unwrap();
-        let audit = Audit::open(folder.path(), 100_000).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let audit = Audit::open(dir.path(), 100_000).unwrap();
         let asked = Asked { resource: "pods", name: name.into(), ..Asked::default() };
         let trace = Trace { asked: Some(asked), allowed: true, ..Trace::default() };
         audit.tell(&outside("/api/v1/pods"), &trace, 200, now());
         drop(audit);
-        let (text, events) = read(folder.path());
+        let (text, events) = read(dir.path());
         assert_eq!(events.len(), 1);
         assert_eq!(events[0]["objectRef"]["name"], name);
         assert!(text.trim_end().chars().all(|c| c == '\u{e9}' || (' '..='~').contains(&c)), "{text:?}");

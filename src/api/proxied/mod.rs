@@ -34,7 +34,7 @@ const OWN: [HeaderName; 6] = [CONNECTION, TE, TRAILER, TRANSFER_ENCODING, UPGRAD
 pub async fn pass(api: &Api, key: &Key, head: Parts, body: Body) -> Result<Response<Body>, Status> {
     let rest = rest(head.uri.path(), key.kind.namespaced);
     if rest.is_empty() && [Method::GET, Method::HEAD].contains(&head.method) {
-        return Ok(to_folder(&head.uri));
+        return Ok(redirect_with_slash(&head.uri));
     }
     let place = place::find(&api.handle.snapshot(), key)?;
     let failed = |why: &dyn std::fmt::Display| Status::unavailable(format!("error trying to reach service: {why}"));
@@ -81,7 +81,7 @@ fn switch(head: Parts, response: Response<Body>) -> Response<Body> {
 }
 
 /// Redirects to the path with a trailing slash, without which relative links would break.
-fn to_folder(uri: &Uri) -> Response<Body> {
+fn redirect_with_slash(uri: &Uri) -> Response<Body> {
     let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
     let mut response = answer::with_type(StatusCode::MOVED_PERMANENTLY, "text/plain", Body::empty());
     if let Ok(there) = HeaderValue::from_str(&format!("{}/{query}", uri.path())) {

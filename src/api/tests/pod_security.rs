@@ -6,11 +6,11 @@ use super::*;
 
 #[tokio::test]
 async fn pods_that_break_what_is_audited_are_let_in_and_noted() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let (handle, door) = channel(fake::empty());
     tokio::spawn(fake::run(door));
     let api = Api::new(handle, Arc::new(FakeLogs), CancellationToken::new());
-    let api = api.with_audit(Audit::open(folder.path(), 1 << 20).unwrap());
+    let api = api.with_audit(Audit::open(dir.path(), 1 << 20).unwrap());
     let labels = json!({"pod-security.kubernetes.io/audit": "baseline"});
     let namespace = json!({"metadata": {"name": "default", "labels": labels}});
     let mut on_host = pod("web");
@@ -21,7 +21,7 @@ async fn pods_that_break_what_is_audited_are_let_in_and_noted() {
         assert_eq!((answer.status().as_u16(), answer.headers().get("warning")), (201, None));
     }
     drop(api);
-    let log = std::fs::read_to_string(folder.path().join("audit.log")).unwrap();
+    let log = std::fs::read_to_string(dir.path().join("audit.log")).unwrap();
     let event: Value = serde_json::from_str(log.lines().last().unwrap()).unwrap();
     let notes = &event["annotations"];
     assert_eq!(notes["pod-security.kubernetes.io/enforce-policy"], "privileged:latest");

@@ -160,8 +160,8 @@ async fn equal_questions_are_bounded_and_the_bound_is_given_back() {
 
 #[tokio::test]
 async fn the_file_is_read_and_ourselves_left_out() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let file = folder.path().join("resolv.conf");
+    let dir = tempfile::tempdir().expect("a folder");
+    let file = dir.path().join("resolv.conf");
     let text = "# by hand\nsearch lan\nnameserver 10.96.0.10\nnameserver 192.0.2.53\n nameserver\t2001:db8::53 \n\
         nameserver fe80::1%eth0\nnameserver\noptions ndots:5\nnameserver 192.0.2.54\nnameserver 192.0.2.55\n";
     std::fs::write(&file, text).expect("write succeeds");

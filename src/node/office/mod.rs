@@ -71,7 +71,7 @@ impl LeaderTasks {
             rebalancing: Rebalancing::default(),
             reviews: Reviews::default(),
             scaling: Scaling::default(),
-            securing: Securing::new(config.folder.clone(), config.pod_security),
+            securing: Securing::new(config.dir.clone(), config.pod_security),
             placement: Placement::default(),
             self_check: SelfCheck::default(),
             granting: Granting::default(),

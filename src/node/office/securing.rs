@@ -23,14 +23,14 @@ use super::work::{Work, reason};
 /// This agent's pod security settings.
 pub(super) struct Securing {
     /// The agent's data directory, which pods must not access.
-    folder: PathBuf,
+    dir: PathBuf,
     /// The level to which the cluster's default still has to be raised.
     wanted: Option<Level>,
 }
 
 impl Securing {
-    pub fn new(folder: PathBuf, wanted: Option<Level>) -> Self {
-        Self { folder, wanted }
+    pub fn new(dir: PathBuf, wanted: Option<Level>) -> Self {
+        Self { dir, wanted }
     }
 
     /// Returns the reason if a pod is forbidden, in the words that a client would get.
@@ -40,7 +40,7 @@ impl Securing {
             return None;
         }
         let labels = |name: &str| Some(Arc::clone(&view.get(&Key::cluster(&NAMESPACE, name))?.labels));
-        let verdict = Rules::of(&key.namespace, labels).on_pod(object, &Value::Null, &self.folder);
+        let verdict = Rules::of(&key.namespace, labels).on_pod(object, &Value::Null, &self.dir);
         verdict.refused.map(|why| format!("pods {:?} is forbidden: {why}", key.name))
     }
 

@@ -25,11 +25,11 @@ pub fn shows_data(path: &str) -> String {
 }
 
 /// Returns the error for the first volume of a pod that exposes the data directory, if any.
-pub(super) fn shown(spec: &Value, folder: &Path) -> Option<String> {
+pub(super) fn shown(spec: &Value, dir: &Path) -> Option<String> {
     let volumes = spec["volumes"].as_array().into_iter().flatten();
     let mut paths = volumes.filter_map(|volume| volume["hostPath"]["path"].as_str());
-    let folder = plain(folder);
-    paths.find(|path| meet(&plain(Path::new(path)), &folder)).map(shows_data)
+    let dir = plain(dir);
+    paths.find(|path| meet(&plain(Path::new(path)), &dir)).map(shows_data)
 }
 
 /// Returns whether one path equals or contains the other.

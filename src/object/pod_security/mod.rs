@@ -88,11 +88,11 @@ impl Rules {
     }
 
     /// Evaluates a pod on creation (`old` is null) or update. `dir` is the agent's data directory.
-    pub fn on_pod(&self, pod: &Value, old: &Value, folder: &Path) -> Verdict {
+    pub fn on_pod(&self, pod: &Value, old: &Value, dir: &Path) -> Verdict {
         let mut verdict = self.on_standards(pod, old);
         // Volumes are immutable, so check them only on creation.
         if verdict.refused.is_none() && old.is_null() && !self.sees_data {
-            verdict.refused = data::shown(&pod["spec"], folder);
+            verdict.refused = data::shown(&pod["spec"], dir);
         }
         verdict
     }
@@ -110,10 +110,10 @@ impl Rules {
     }
 
     /// Evaluates a pod template.
-    pub fn on_template(&self, template: &Value, folder: &Path) -> Verdict {
+    pub fn on_template(&self, template: &Value, dir: &Path) -> Verdict {
         let mut verdict = self.standards_of_template(template);
         if !self.sees_data {
-            let shown = data::shown(&template["spec"], folder);
+            let shown = data::shown(&template["spec"], dir);
             verdict.warnings.extend(shown.map(|why| format!("its pods will be refused: {why}")));
         }
         verdict

@@ -45,11 +45,11 @@ impl Engine {
         spec: &ContainerSpec,
         mut mounts: Vec<Mount>,
     ) -> (Vec<Mount>, Vec<String>) {
-        let (folder, mut binds) = (self.folder(pod.uid), Vec::new());
+        let (dir, mut binds) = (self.dir(pod.uid), Vec::new());
         if self.selinux.load(Ordering::Relaxed) {
             mounts.retain(|mount| {
                 let volume = spec.mounts.iter().find(|given| Some(&given.path) == mount.target.as_ref());
-                let bind = shared_bind(mount).filter(|_| volume.is_none_or(|given| folder.is_own(&given.volume)));
+                let bind = shared_bind(mount).filter(|_| volume.is_none_or(|given| dir.is_own(&given.volume)));
                 bind.map(|bind| binds.push(bind)).is_none()
             });
         }
@@ -61,7 +61,7 @@ impl Engine {
         if !is_plain(Path::new(name)) {
             return Err(Error::Files(format!("seccomp profile {name:?} must be a relative path inside the seccomp profile directory")));
         }
-        let path = self.config.folder.join("seccomp").join(name);
+        let path = self.config.dir.join("seccomp").join(name);
         let text = tokio::fs::read_to_string(&path).await.map_err(failed("load seccomp profile", &path))?;
         let profile: serde_json::Value = serde_json::from_str(text.trim_start_matches('\u{feff}'))
             .map_err(|error| Error::Files(format!("failed to load seccomp profile {}: {error}", path.display())))?;

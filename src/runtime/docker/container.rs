@@ -72,7 +72,7 @@ impl Engine {
         self.confine(&spec.security, body.host_config.get_or_insert_default()).await?;
 
         let _permit = self.starts.acquire().await.expect("the semaphore is never closed");
-        let _thawed = if self.folder(pod.uid).lasting().exists() { Some(self.thawed.read().await) } else { None };
+        let _thawed = if self.dir(pod.uid).lasting().exists() { Some(self.thawed.read().await) } else { None };
         let mut tries = NAME_TRIES;
         let made = loop {
             match self.create(&client, pod, &name, body.clone()).await {
@@ -122,7 +122,7 @@ impl Engine {
     /// Unmounts the temporary bind mounts made for a container, which now has its own mount namespace. Host paths must
     /// not stay mounted under the data directory, where deleting that directory would delete them too.
     async fn let_go_of_parts(&self, pod: &PodRef, container: &str) {
-        let parts = self.folder(pod.uid).parts(container);
+        let parts = self.dir(pod.uid).parts(container);
         let done = blocking(move || if parts.exists() { mounts::unmount_below(&parts) } else { Ok(()) }).await;
         if let Err(error) = done {
             tracing::warn!(pod = %pod.name, namespace = %pod.namespace, container, %error, "failed to unmount temporary mounts; they remain until the pod is removed");
@@ -130,14 +130,14 @@ impl Engine {
     }
 
     async fn mounts(&self, pod: &PodRef, spec: &ContainerSpec) -> Result<Vec<Mount>, Error> {
-        let (folder, spec, own) = (self.folder(pod.uid), spec.clone(), self.config.folder.clone());
+        let (dir, spec, own) = (self.dir(pod.uid), spec.clone(), self.config.dir.clone());
         blocking(move || {
             let mut binds = Vec::new();
             for (index, mount) in spec.mounts.iter().enumerate() {
-                let mut source = folder.volume(&mount.volume)?;
+                let mut source = dir.volume(&mount.volume)?;
                 let both_ways = spec.propagation.iter().find(|(path, _)| *path == mount.path).map(|(_, both)| *both);
-                if !spec.sees_data && folder.is_of_host(&mount.volume) {
-                    let place = folder.parts(&spec.name).join(format!("{index}.host"));
+                if !spec.sees_data && dir.is_of_host(&mount.volume) {
+                    let place = dir.parts(&spec.name).join(format!("{index}.host"));
                     host_paths::pin(&source, &place, &own)?;
                     // A pinned mount does not propagate mounts back to the host. Bidirectional propagation implies full
                     // control of the host anyway.
@@ -146,7 +146,7 @@ impl Engine {
                     }
                 }
                 if !mount.sub_path.is_empty() {
-                    let place = folder.parts(&spec.name).join(index.to_string());
+                    let place = dir.parts(&spec.name).join(index.to_string());
                     mounts::mount_part(&source, &mount.sub_path, &place)?;
                     source = place;
                 }
@@ -157,12 +157,12 @@ impl Engine {
             }
             let is_free = |path: &str| !path.is_empty() && !spec.mounts.iter().any(|m| m.path == path);
             if is_free("/etc/hosts") {
-                binds.push(body::bind(&folder.hosts(), "/etc/hosts", false));
+                binds.push(body::bind(&dir.hosts(), "/etc/hosts", false));
             }
-            if is_free("/etc/resolv.conf") && folder.resolver().exists() {
-                binds.push(body::bind(&folder.resolver(), "/etc/resolv.conf", spec.security.read_only_root));
+            if is_free("/etc/resolv.conf") && dir.resolver().exists() {
+                binds.push(body::bind(&dir.resolver(), "/etc/resolv.conf", spec.security.read_only_root));
             }
-            let message = folder.make_message(&spec.name, spec.attempt)?;
+            let message = dir.make_message(&spec.name, spec.attempt)?;
             if is_free(&spec.termination_message_path) {
                 binds.push(body::bind(&message, &spec.termination_message_path, false));
             }
@@ -255,10 +255,10 @@ impl Engine {
         worker::persist("remove a container", pod, || async {
             let client = self.client()?;
             if let Ok(found) = client.inspect(&id).await {
-                let (folder, attempt) = (self.folder(pod.uid), attempt_of(&found));
+                let (dir, attempt) = (self.dir(pod.uid), attempt_of(&found));
                 let name = label_of(&found, labels::CONTAINER_NAME).unwrap_or_default().to_owned();
                 blocking(move || {
-                    folder.forget_message(&name, attempt);
+                    dir.forget_message(&name, attempt);
                     Ok(())
                 })
                 .await?;
@@ -303,9 +303,9 @@ impl Engine {
     }
 
     pub(super) async fn exit(&self, pod: &PodRef, found: &ContainerInspectResponse) -> Exit {
-        let (folder, attempt) = (self.folder(pod.uid), attempt_of(found));
+        let (dir, attempt) = (self.dir(pod.uid), attempt_of(found));
         let name = label_of(found, labels::CONTAINER_NAME).unwrap_or_default().to_owned();
-        let mut message = blocking(move || Ok(folder.read_message(&name, attempt))).await.unwrap_or_default();
+        let mut message = blocking(move || Ok(dir.read_message(&name, attempt))).await.unwrap_or_default();
         let state = state_of(found);
         if message.is_empty() && state.exit_code != Some(0) && label_of(found, labels::MESSAGE_FROM_LOG).is_some() {
             message = logs::last_words(self, found.id.as_deref().unwrap_or_default()).await.unwrap_or_default();

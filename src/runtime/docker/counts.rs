@@ -22,18 +22,18 @@ pub fn of(container: &str, pid: i64) -> Option<Counts> {
 /// Reads the counters given `table`, the contents of /proc/PID/cgroup. A controller without a v1 hierarchy belongs to
 /// v2.
 fn read(root: &Path, table: &str, container: &str) -> Option<Counts> {
-    let folder = |controller: &str| Some(root.join(controller).join(place(table, controller, container)?));
-    let cpu = match folder("cpuacct") {
+    let dir = |controller: &str| Some(root.join(controller).join(place(table, controller, container)?));
+    let cpu = match dir("cpuacct") {
         Some(first) => number(&first.join("cpuacct.usage"))?,
-        None => field(&folder("")?.join("cpu.stat"), "usage_usec")?.saturating_mul(1_000),
+        None => field(&dir("")?.join("cpu.stat"), "usage_usec")?.saturating_mul(1_000),
     };
-    let (folder, used, idle) = match folder("memory") {
+    let (dir, used, idle) = match dir("memory") {
         Some(first) => (first, "memory.usage_in_bytes", "total_inactive_file"),
-        None => (folder("")?, "memory.current", "inactive_file"),
+        None => (dir("")?, "memory.current", "inactive_file"),
     };
     // Inactive page cache is reclaimable, so Kubernetes excludes it from the working set.
-    let idle = field(&folder.join("memory.stat"), idle).unwrap_or_default();
-    Some(Counts { cpu, memory: number(&folder.join(used))?.saturating_sub(idle) })
+    let idle = field(&dir.join("memory.stat"), idle).unwrap_or_default();
+    Some(Counts { cpu, memory: number(&dir.join(used))?.saturating_sub(idle) })
 }
 
 /// Returns a container's own cgroup in the hierarchy of `controller`, or in the v2 hierarchy for `""`. The main process

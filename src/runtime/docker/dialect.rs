@@ -61,7 +61,7 @@ pub fn has(info: &SystemInfo, option: &str) -> bool {
 }
 
 /// Returns the reason, if any, that the daemon cannot run pods whose files are in the given directory.
-pub fn unfit(info: &SystemInfo, folder: &Path) -> Option<String> {
+pub fn unfit(info: &SystemInfo, dir: &Path) -> Option<String> {
     if has(info, "rootless") {
         return Some(
             "rootless Docker cannot access pod files or networks; pass the socket of a rootful Docker with \
@@ -69,11 +69,11 @@ pub fn unfit(info: &SystemInfo, folder: &Path) -> Option<String> {
         );
     }
     let is_snap = info.docker_root_dir.as_ref().is_some_and(|root| root.starts_with("/var/snap/"));
-    (is_snap && folder.starts_with("/var/lib")).then(|| {
+    (is_snap && dir.starts_with("/var/lib")).then(|| {
         format!(
             "Docker from snap cannot access {}; move it to /var/snap/docker/common/skein and pass that path with \
              --data",
-            folder.display()
+            dir.display()
         )
     })
 }

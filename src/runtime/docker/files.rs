@@ -72,18 +72,18 @@ impl Volume<'_> {
     /// Returns whether the volume already holds exactly these files. An identical rewrite must not trigger file
     /// watchers.
     fn holds(&self, files: &Files<'_>) -> bool {
-        let mut folders = BTreeMap::from([(PathBuf::from(DATA), BTreeSet::new())]);
+        let mut dirs = BTreeMap::from([(PathBuf::from(DATA), BTreeSet::new())]);
         for part in files.keys().flat_map(|path| path.ancestors()) {
             if let (Some(above), Some(name)) = (part.parent(), part.file_name()) {
-                folders.entry(Path::new(DATA).join(above)).or_default().insert(name.to_owned());
+                dirs.entry(Path::new(DATA).join(above)).or_default().insert(name.to_owned());
             }
         }
-        let has = |folder: &Path, names: &BTreeSet<_>| -> io::Result<bool> {
+        let has = |dir: &Path, names: &BTreeSet<_>| -> io::Result<bool> {
             // Reading one extra entry is enough to detect a difference.
-            let there = self.dir.read_dir(folder)?.take(names.len() + 1);
+            let there = self.dir.read_dir(dir)?.take(names.len() + 1);
             Ok(there.map(|entry| Ok(entry?.file_name())).collect::<io::Result<BTreeSet<_>>>()? == *names)
         };
-        folders.iter().all(|(folder, names)| has(folder, names).unwrap_or(false))
+        dirs.iter().all(|(dir, names)| has(dir, names).unwrap_or(false))
             && files.iter().all(|(path, file)| self.is_same(path, file).unwrap_or(false))
     }
 
@@ -114,10 +114,10 @@ impl Volume<'_> {
             }
         };
         let fresh = self.dir.open_dir(&name)?;
-        let finish = |folder: &Path| self.own(folder, 0o755);
+        let finish = |dir: &Path| self.own(dir, 0o755);
         finish(&safe_fs::itself(&fresh))?;
         for (path, file) in files {
-            safe_fs::make_folders(&fresh, path.parent().unwrap_or(Path::new("")), finish)?;
+            safe_fs::create_dirs(&fresh, path.parent().unwrap_or(Path::new("")), finish)?;
             let mut written = fresh.open_with(path, OpenOptions::new().write(true).create_new(true).mode(0o600))?;
             written.write_all(&file.bytes)?;
             self.own(&safe_fs::itself(&written), file.mode & 0o7777)?;
@@ -129,9 +129,9 @@ impl Volume<'_> {
 
     /// Sets the group and mode. Directories with a group get the setgid bit.
     fn own(&self, what: &Path, mode: u32) -> io::Result<()> {
-        let is_folder = fs::metadata(what)?.is_dir();
+        let is_dir = fs::metadata(what)?.is_dir();
         chown(what, None, self.group)?;
-        let inherit = if self.group.is_some() && is_folder { 0o2000 } else { 0 };
+        let inherit = if self.group.is_some() && is_dir { 0o2000 } else { 0 };
         fs::set_permissions(what, Permissions::from_mode(mode | inherit))
     }
 

@@ -109,7 +109,7 @@ impl Session<'_> {
         let client = Client::connect(&engine.config.socket).await?;
         let info = client.info().await?;
         engine.systemd.store(info.cgroup_driver == Some(SystemInfoCgroupDriverEnum::SYSTEMD), Ordering::Relaxed);
-        if let Some(why) = dialect::unfit(&info, &engine.config.folder) {
+        if let Some(why) = dialect::unfit(&info, &engine.config.dir) {
             return Err(Error::Disconnected(why));
         }
         engine.apparmor.store(dialect::has(&info, "apparmor"), Ordering::Relaxed);

@@ -32,14 +32,14 @@ const LONGEST: Duration = Duration::from_secs(5);
 const COMMAND: Duration = Duration::from_millis(300);
 
 impl Writers for Docker {
-    fn run_on(&self, folder: PathBuf) -> BoxFuture<'_, Result<bool, String>> {
-        Box::pin(async { Ok(!self.engine.running_on(folder).await.map_err(|error| error.to_string())?.is_empty()) })
+    fn run_on(&self, dir: PathBuf) -> BoxFuture<'_, Result<bool, String>> {
+        Box::pin(async { Ok(!self.engine.running_on(dir).await.map_err(|error| error.to_string())?.is_empty()) })
     }
 
-    fn freeze(&self, folder: PathBuf) -> BoxFuture<'_, Result<Frozen, String>> {
+    fn freeze(&self, dir: PathBuf) -> BoxFuture<'_, Result<Frozen, String>> {
         let ((frozen_in, frozen), (release, released)) = (oneshot::channel(), oneshot::channel());
         // Not cancelled at shutdown, which would leave the pod frozen.
-        let held = self.engine.tasks.spawn(hold(Arc::clone(&self.engine), folder, frozen_in, released));
+        let held = self.engine.tasks.spawn(hold(Arc::clone(&self.engine), dir, frozen_in, released));
         let thaw: Frozen = Box::pin(async move {
             drop(release);
             held.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
@@ -50,12 +50,12 @@ impl Writers for Docker {
 
 async fn hold(
     engine: Arc<Engine>,
-    folder: PathBuf,
+    dir: PathBuf,
     frozen: oneshot::Sender<()>,
     released: oneshot::Receiver<()>,
 ) -> Result<Duration, Error> {
     let _gate = engine.thawed.write().await;
-    let switches = engine.switches(folder).await?;
+    let switches = engine.switches(dir).await?;
     let (list, lines) =
         (engine.frozen_list(), String::from_iter(switches.iter().map(|one| format!("{}\n", one.0.display()))));
     fs::write(&list, lines).map_err(failed("write", &list))?;
@@ -105,9 +105,9 @@ impl Engine {
         format!("/run/skein-frozen-{}", self.config.node).into()
     }
 
-    async fn switches(&self, folder: PathBuf) -> Result<Vec<Switch>, Error> {
+    async fn switches(&self, dir: PathBuf) -> Result<Vec<Switch>, Error> {
         let mut switches = Vec::new();
-        for id in self.running_on(folder).await?.into_iter().filter(|c| !is_sandbox(c)).filter_map(|c| c.id) {
+        for id in self.running_on(dir).await?.into_iter().filter(|c| !is_sandbox(c)).filter_map(|c| c.id) {
             let state = state_of(&self.client()?.inspect(&id).await?);
             // Leave externally paused containers paused.
             let Some(pid) = state.pid.filter(|pid| *pid > 0 && state.paused != Some(true)) else { continue };
@@ -119,11 +119,11 @@ impl Engine {
     }
 
     /// Lists the running containers and sandboxes of the pods that link to a directory.
-    async fn running_on(&self, folder: PathBuf) -> Result<Vec<ContainerSummary>, Error> {
-        let inside = |folder: PathBuf| fs::read_dir(folder).into_iter().flatten().flatten();
-        let pods = inside(self.config.folder.join("pods")).filter_map(|pod| pod.file_name().to_str()?.parse().ok());
+    async fn running_on(&self, dir: PathBuf) -> Result<Vec<ContainerSummary>, Error> {
+        let inside = |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().flatten();
+        let pods = inside(self.config.dir.join("pods")).filter_map(|pod| pod.file_name().to_str()?.parse().ok());
         let has = |pod: &Uid| {
-            inside(self.folder(*pod).lasting()).any(|link| fs::read_link(link.path()).is_ok_and(|to| to == folder))
+            inside(self.dir(*pod).lasting()).any(|link| fs::read_link(link.path()).is_ok_and(|to| to == dir))
         };
         let mut running = Vec::new();
         // Killed pods need no Docker call, so their volumes can move while it is down.

@@ -27,7 +27,7 @@ pub async fn run(engine: &Engine) {
         if changed || round.is_multiple_of(IMAGES_EVERY) {
             images = list_images(engine).await.unwrap_or(images);
         }
-        let (own, daemons, images) = (engine.config.folder.clone(), lock(&engine.root).clone(), images.clone());
+        let (own, daemons, images) = (engine.config.dir.clone(), lock(&engine.root).clone(), images.clone());
         let read = move || {
             Ok(Gauges { memory: usage::available_memory(), volumes: space(&own), containers: space(&daemons), images })
         };

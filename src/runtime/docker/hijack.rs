@@ -141,8 +141,8 @@ mod tests {
     #[tokio::test]
     async fn what_is_said_together_with_the_answer_is_heard_first() {
         const HEAD: &str = "HTTP/1.1 101 UPGRADED\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n\r\n";
-        let folder = tempfile::tempdir().unwrap();
-        let socket = folder.path().join("docker.sock");
+        let dir = tempfile::tempdir().unwrap();
+        let socket = dir.path().join("docker.sock");
         let listener = UnixListener::bind(&socket).unwrap();
         for early in ["", "prompt> "] {
             let daemon = async {

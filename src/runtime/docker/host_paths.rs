@@ -48,8 +48,8 @@ pub fn pin(path: &Path, place: &Path, own: &Path) -> Result<(), Error> {
         return Err(Error::Files(shows_data(&path.display().to_string())));
     }
     let source = itself(&opened);
-    let is_folder = fs::metadata(&source).map_err(failed("read", path))?.is_dir();
-    make_place(place, is_folder)?;
+    let is_dir = fs::metadata(&source).map_err(failed("read", path))?.is_dir();
+    make_place(place, is_dir)?;
     let at = |source: Option<&Path>, flags| mount(source, place, None::<&str>, flags, None::<&str>);
     at(Some(&source), MsFlags::MS_BIND | MsFlags::MS_REC)
         // Otherwise an unmount here would propagate to the host.
@@ -140,10 +140,10 @@ fn read(text: &str) -> Vec<Mount> {
 }
 
 /// Lists all paths at which a directory, or a part of it, is visible.
-fn places(table: &[Mount], folder: &Spot) -> Vec<PathBuf> {
-    let mut places = vec![folder.path.clone()];
-    let Some(of) = table.iter().find(|mount| mount.id == folder.mount) else { return places };
-    let Ok(rest) = folder.path.strip_prefix(&of.point) else { return places };
+fn places(table: &[Mount], dir: &Spot) -> Vec<PathBuf> {
+    let mut places = vec![dir.path.clone()];
+    let Some(of) = table.iter().find(|mount| mount.id == dir.mount) else { return places };
+    let Ok(rest) = dir.path.strip_prefix(&of.point) else { return places };
     let inside = of.root.join(rest);
     for mount in table.iter().filter(|mount| mount.device == of.device) {
         if let Ok(rest) = inside.strip_prefix(&mount.root) {
@@ -170,9 +170,9 @@ mod tests {
              24 21 8:2 / /mnt/all rw - ext4 /dev/sdb1 rw\n\
              25 21 8:2 /other /mnt/other rw - ext4 /dev/sdb1 rw\n",
         );
-        let folder = Spot { mount: 22, path: "/data/skein".into() };
+        let dir = Spot { mount: 22, path: "/data/skein".into() };
         let expected = ["/data/skein", "/data/skein", "/srv/part two", "/mnt/all/skein"];
-        assert_eq!(places(&table, &folder), expected.map(PathBuf::from));
+        assert_eq!(places(&table, &dir), expected.map(PathBuf::from));
     }
 
     #[test]

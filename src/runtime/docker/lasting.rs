@@ -21,18 +21,18 @@ impl Engine {
     async fn mount_one(&self, pod: &PodRef, volume: &VolumeSpec) -> Result<(), Error> {
         let VolumeSource::Lasting { place: data, trusts_root } = volume.source.clone() else { return Ok(()) };
         let mounts = self.lasting.get().ok_or_else(|| Error::Files("this node does not host persistent volumes".into()))?;
-        let folder = self.folder(pod.uid);
-        mounts.mount(pod.uid, &data, &folder.lasting_place(&volume.name)?).await.map_err(Error::Files)?;
+        let dir = self.dir(pod.uid);
+        mounts.mount(pod.uid, &data, &dir.lasting_place(&volume.name)?).await.map_err(Error::Files)?;
         if matches!(data, Lasting::Local { .. }) {
-            folder.note_own(&volume.name)?;
+            dir.note_own(&volume.name)?;
         }
         let Some(group) = volume.group else { return Ok(()) };
-        let path = folder.volume(&volume.name)?;
+        let path = dir.volume(&volume.name)?;
         blocking(move || safe_fs::give_to_group(&path, group, trusts_root).map_err(failed("set the group of", &path))).await
     }
 
     pub(super) async fn unmount_lasting(&self, pod: &PodRef) -> Result<(), Error> {
         let Some(mounts) = self.lasting.get() else { return Ok(()) };
-        mounts.unmount(&self.folder(pod.uid).lasting()).await.map_err(Error::Files)
+        mounts.unmount(&self.dir(pod.uid).lasting()).await.map_err(Error::Files)
     }
 }

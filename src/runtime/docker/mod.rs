@@ -70,7 +70,7 @@ use super::{Mounts, Runtime, Traffic};
 use client::Client;
 use error::Error;
 use network::Network;
-use volumes::PodFolder;
+use volumes::PodDir;
 use worker::Pod;
 
 /// Maximum concurrent container starts. Starts are CPU-bound, so more would only slow each other down.
@@ -87,7 +87,7 @@ pub struct Config {
     /// The daemon's socket.
     pub socket: PathBuf,
     /// Directory for volumes, hosts files and termination messages.
-    pub folder: PathBuf,
+    pub dir: PathBuf,
     /// The cluster and node identity, used as the value of [`labels::NODE`](skein_kubelet::action::labels::NODE). Only
     /// containers with this label are managed.
     pub node: String,
@@ -110,11 +110,11 @@ impl Docker {
     pub fn new(config: Config, observations: mpsc::Sender<Observation>, shutdown: CancellationToken) -> Self {
         let network = Network::new(config.bridge.clone(), config.pod_range);
         // Resolve symlinks, so that the path matches the kernel's mount table.
-        let folder = std::fs::canonicalize(&config.folder).or_else(|_| std::path::absolute(&config.folder));
-        let folder = folder.unwrap_or_else(|_| config.folder.clone());
+        let dir = std::fs::canonicalize(&config.dir).or_else(|_| std::path::absolute(&config.dir));
+        let dir = dir.unwrap_or_else(|_| config.dir.clone());
         let waiting = format!("cannot reach Docker at {}: not tried yet", config.socket.display());
         let engine = Engine {
-            config: Config { folder, ..config },
+            config: Config { dir, ..config },
             network,
             reporter: Reporter { turn: tokio::sync::Mutex::new(()), out: observations },
             shutdown,
@@ -239,8 +239,8 @@ impl Engine {
         lock(&self.client).clone().map_err(Error::Disconnected)
     }
 
-    fn folder(&self, uid: Uid) -> PodFolder {
-        PodFolder::new(&self.config.folder, uid)
+    fn dir(&self, uid: Uid) -> PodDir {
+        PodDir::new(&self.config.dir, uid)
     }
 
     /// Places an at-most-once pod's container in a cgroup where it can be found without Docker.

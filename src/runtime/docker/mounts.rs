@@ -42,8 +42,8 @@ pub fn mount_part(volume: &Path, sub_path: &str, place: &Path) -> Result<(), Err
     let root = safe_fs::enter(volume).map_err(failed("open", volume))?;
     let part = find_or_make(&root, Path::new(sub_path))?;
     let source = safe_fs::itself(&part);
-    let is_folder = fs::metadata(&source).map_err(failed("read", volume))?.is_dir();
-    make_place(place, is_folder)?;
+    let is_dir = fs::metadata(&source).map_err(failed("read", volume))?.is_dir();
+    make_place(place, is_dir)?;
     mount(Some(&source), place, None::<&str>, MsFlags::MS_BIND | MsFlags::MS_REC, None::<&str>)
         // Otherwise unmounting here would propagate to host mounts below the path.
         .and_then(|()| mount(None::<&str>, place, None::<&str>, MsFlags::MS_SLAVE | MsFlags::MS_REC, None::<&str>))
@@ -65,16 +65,16 @@ fn find_or_make(root: &Dir, path: &Path) -> Result<File, Error> {
         result => return result.map_err(fails),
     }
     let open_to = fs::metadata(safe_fs::itself(root)).map_err(failed("read volume of subPath", path))?.permissions();
-    safe_fs::make_folders(root, path, |made| fs::set_permissions(made, open_to.clone())).map_err(fails)?;
+    safe_fs::create_dirs(root, path, |made| fs::set_permissions(made, open_to.clone())).map_err(fails)?;
     safe_fs::find(root, path).map_err(fails)
 }
 
 /// Creates an empty directory or file as a mount point, after unmounting any earlier attempt.
-pub fn make_place(place: &Path, is_folder: bool) -> Result<(), Error> {
+pub fn make_place(place: &Path, is_dir: bool) -> Result<(), Error> {
     unmount_below(place)?;
     let _ = fs::remove_file(place);
     let _ = fs::remove_dir(place);
-    if is_folder {
+    if is_dir {
         return fs::create_dir_all(place).map_err(failed("create", place));
     }
     if let Some(parent) = place.parent() {
@@ -87,9 +87,9 @@ pub fn make_place(place: &Path, is_folder: bool) -> Result<(), Error> {
 ///
 /// # Errors
 /// Returns [`Error::Files`] if an unmount fails or something is still mounted afterwards.
-pub fn unmount_below(folder: &Path) -> Result<(), Error> {
+pub fn unmount_below(dir: &Path) -> Result<(), Error> {
     let below = || -> Result<Vec<PathBuf>, Error> {
-        Ok(mount_points()?.into_iter().filter(|p| p.starts_with(folder)).collect())
+        Ok(mount_points()?.into_iter().filter(|p| p.starts_with(dir)).collect())
     };
     for point in below()?.iter().rev() {
         // Containers that still use the mount keep it in their own namespace.

@@ -20,7 +20,7 @@ const OUTPUT_LIMIT: usize = 10 * 1024;
 /// Tries a probe once and reports.
 pub async fn run(engine: Arc<Engine>, pod: PodRef, spec: ProbeSpec) {
     let hook = matches!(spec.id.probe, ProbeKind::PostStart | ProbeKind::PreStop);
-    let may_freeze = || engine.folder(pod.uid).lasting().exists();
+    let may_freeze = || engine.dir(pod.uid).lasting().exists();
     if (hook || engine.thawed.try_read().is_err()) && may_freeze() {
         engine.make_way_for_command().await;
     }
@@ -157,7 +157,7 @@ mod tests {
         let config = Config {
             most_processes: None,
             socket: "/nonexistent/docker.sock".into(),
-            folder: "unused".into(),
+            dir: "unused".into(),
             node: "n1".into(),
             bridge: "none".into(),
             pod_range: "10.240.1.0/24".parse().unwrap(),

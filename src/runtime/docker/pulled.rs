@@ -17,7 +17,7 @@ pub struct Pulled(PathBuf);
 
 impl Engine {
     pub(super) fn pulled(&self) -> Pulled {
-        Pulled(self.config.folder.join("pulled"))
+        Pulled(self.config.dir.join("pulled"))
     }
 }
 

@@ -29,9 +29,9 @@ impl Engine {
 
     async fn make_sandbox(&self, pod: &PodRef, spec: SandboxSpec) -> Result<ListedSandbox, Error> {
         let client = self.client()?;
-        let (folder, files) = (self.folder(pod.uid), spec.clone());
+        let (dir, files) = (self.dir(pod.uid), spec.clone());
         let labels = self.labels_of(pod);
-        let (prepared, there) = tokio::join!(blocking(move || folder.prepare(&files)), client.list(&labels));
+        let (prepared, there) = tokio::join!(blocking(move || dir.prepare(&files)), client.list(&labels));
         prepared?;
         if let Some(found) = self.find_or_clear(&client, pod, &spec, there?).await? {
             return Ok(found);
@@ -151,8 +151,8 @@ impl Engine {
         let client = self.client()?;
         let _permit = self.removals.acquire().await.expect("the semaphore is never closed");
         // Remove the sandbox last: while it is listed, a restarted agent knows that cleanup is incomplete.
-        let folder = self.folder(pod.uid);
-        blocking(move || folder.clear()).await?;
+        let dir = self.dir(pod.uid);
+        blocking(move || dir.clear()).await?;
         self.network.unplug(pod.uid).await?;
         let there = client.list(&self.labels_of(pod)).await?;
         for id in there.into_iter().filter(is_sandbox).filter_map(|s| s.id) {
@@ -182,8 +182,8 @@ impl Engine {
             join_all(ids.map(|id| client.remove(id))).await.into_iter().collect::<Result<Vec<_>, _>>()?;
         }
         self.network.unplug(pod.uid).await?;
-        let folder = self.folder(pod.uid);
-        blocking(move || folder.delete()).await
+        let dir = self.dir(pod.uid);
+        blocking(move || dir.delete()).await
     }
 
     /// Stops a container of a terminating pod. If that fails, its removal kills it.

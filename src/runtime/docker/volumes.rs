@@ -29,12 +29,12 @@ const MESSAGE_LIMIT: u64 = 4_096;
 
 /// The host directory of one pod.
 #[derive(Clone, Debug)]
-pub struct PodFolder(PathBuf);
+pub struct PodDir(PathBuf);
 
-impl PodFolder {
+impl PodDir {
     /// Returns the directory of pod `uid` under the runtime's directory.
-    pub fn new(folder: &Path, uid: Uid) -> Self {
-        Self(folder.join("pods").join(uid.to_string()))
+    pub fn new(dir: &Path, uid: Uid) -> Self {
+        Self(dir.join("pods").join(uid.to_string()))
     }
 
     /// The file that containers see as /etc/hosts.
@@ -59,7 +59,7 @@ impl PodFolder {
 
     /// Creates the directory of the persistent volumes and returns the path for volume `name`.
     pub fn lasting_place(&self, name: &str) -> Result<PathBuf, Error> {
-        folder(&self.lasting(), 0o700, None)?;
+        create_dir(&self.lasting(), 0o700, None)?;
         self.place("lasting", name)
     }
 
@@ -91,7 +91,7 @@ impl PodFolder {
                 VolumeSource::Files { files, secret: false } => write_files(&path, files, volume.group)?,
                 VolumeSource::Files { files, secret: true } => {
                     let memory = self.0.join("secrets");
-                    folder(&memory, 0o755, None)?;
+                    create_dir(&memory, 0o755, None)?;
                     mounts::mount_memory(&memory, None)?;
                     write_files(&self.place("secrets", &volume.name)?, files, volume.group)?;
                     // A container started by an older agent still mounts the on-disk files.
@@ -216,9 +216,9 @@ impl PodFolder {
 }
 
 /// Deletes a directory that pods have written to, if it exists.
-pub fn delete(folder: &Path) -> Result<(), Error> {
-    match safe_fs::delete(folder, &folder.with_added_extension("old")) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed("delete", folder)(error)),
+pub fn delete(dir: &Path) -> Result<(), Error> {
+    match safe_fs::delete(dir, &dir.with_added_extension("old")) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed("delete", dir)(error)),
         _ => Ok(()),
     }
 }
@@ -241,7 +241,7 @@ pub fn failed<'a>(what: &'a str, path: &'a Path) -> impl Fn(io::Error) -> Error 
 
 /// Creates a directory with exactly these permissions, regardless of the umask. With a group, it also sets the setgid
 /// bit.
-fn folder(path: &Path, bits: u32, group: Option<u32>) -> Result<(), Error> {
+fn create_dir(path: &Path, bits: u32, group: Option<u32>) -> Result<(), Error> {
     fs::create_dir_all(path).map_err(failed("create", path))?;
     if group.is_none() {
         return mode(path, bits);
@@ -259,11 +259,11 @@ fn empty(path: &Path, memory: bool, limit: Option<u64>, group: Option<u32>) -> R
         fs::create_dir_all(path).map_err(failed("create", path))?;
         mounts::mount_memory(path, limit)?;
     }
-    folder(path, 0o777, group)
+    create_dir(path, 0o777, group)
 }
 
 fn write_files(path: &Path, files: &[FileSpec], group: Option<u32>) -> Result<(), Error> {
-    folder(path, 0o777, group)?;
+    create_dir(path, 0o777, group)?;
     files::write(path, files, group)
 }
 
@@ -288,7 +288,7 @@ fn host_path(path: &Path, kind: &str) -> Result<(), Error> {
         // Create a missing path, as container runtimes do for a mount source.
         "" if found.is_none() => fs::create_dir_all(path).map_err(failed("create", path)),
         "" => Ok(()),
-        "DirectoryOrCreate" if found.is_none() => folder(path, 0o755, None),
+        "DirectoryOrCreate" if found.is_none() => create_dir(path, 0o755, None),
         "FileOrCreate" if found.is_none() => {
             fs::File::create(path).map_err(failed("create", path))?;
             mode(path, 0o644)
@@ -351,10 +351,10 @@ fn hosts_file(spec: &SandboxSpec) -> String {
 mod tests {
     use super::*;
 
-    fn pod() -> (tempfile::TempDir, PodFolder) {
-        let folder = tempfile::tempdir().unwrap();
-        let pod = PodFolder::new(folder.path(), Uid::derived(&[b"pod"]));
-        (folder, pod)
+    fn pod() -> (tempfile::TempDir, PodDir) {
+        let dir = tempfile::tempdir().unwrap();
+        let pod = PodDir::new(dir.path(), Uid::derived(&[b"pod"]));
+        (dir, pod)
     }
 
     fn volume(name: &str, source: VolumeSource) -> VolumeSpec {

@@ -27,8 +27,8 @@ pub async fn memory(engine: &Engine, pods: Vec<PodRef>) -> Weights {
 pub async fn files(engine: &Engine, pods: Vec<PodRef>) -> Weights {
     let mut all = BTreeMap::new();
     for pod in pods {
-        let folder = engine.folder(pod.uid).volumes();
-        let volumes = blocking(move || Ok(of_volumes(&folder))).await.unwrap_or_default();
+        let dir = engine.dir(pod.uid).volumes();
+        let volumes = blocking(move || Ok(of_volumes(&dir))).await.unwrap_or_default();
         all.insert(pod.uid, Files { volumes, containers: of_containers(engine, &pod).await.unwrap_or_default() });
     }
     Weights::Files(all)
@@ -51,9 +51,9 @@ async fn of_containers(engine: &Engine, pod: &PodRef) -> Result<BTreeMap<String,
 
 /// Sums the disk usage of each subdirectory, staying on one file system. Symlinks are not followed, so host paths do
 /// not count.
-fn of_volumes(folder: &Path) -> BTreeMap<String, u64> {
+fn of_volumes(dir: &Path) -> BTreeMap<String, u64> {
     let (mut sizes, mut linked, mut volume) = (BTreeMap::new(), BTreeSet::new(), String::new());
-    for entry in WalkDir::new(folder).min_depth(1).same_file_system(true).into_iter().flatten() {
+    for entry in WalkDir::new(dir).min_depth(1).same_file_system(true).into_iter().flatten() {
         if entry.depth() == 1 {
             volume = entry.file_name().to_string_lossy().into_owned();
         } else if let Ok(file) = entry.metadata()
@@ -71,13 +71,13 @@ mod tests {
 
     #[test]
     fn only_what_takes_room_counts_and_once() {
-        let folder = tempfile::tempdir().unwrap();
-        let at = |path: &str| folder.path().join(path);
+        let dir = tempfile::tempdir().unwrap();
+        let at = |path: &str| dir.path().join(path);
         fs::create_dir(at("data")).unwrap();
         fs::write(at("data/file"), vec![1; 1 << 20]).unwrap();
         fs::hard_link(at("data/file"), at("data/same")).unwrap();
         fs::File::create(at("data/sparse")).unwrap().set_len(1 << 30).unwrap();
         std::os::unix::fs::symlink(at("data"), at("host")).unwrap();
-        assert_eq!(of_volumes(folder.path()), [("data".to_owned(), 1 << 20)].into());
+        assert_eq!(of_volumes(dir.path()), [("data".to_owned(), 1 << 20)].into());
     }
 }

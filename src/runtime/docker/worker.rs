@@ -120,8 +120,8 @@ async fn perform(engine: &Engine, pod: &PodRef, step: Step) {
         }
         Step::RemoveContainer { id } => engine.remove_container(pod, id).await,
         Step::WriteVolumes(volumes) => {
-            let folder = engine.folder(pod.uid);
-            match blocking(move || folder.write_volumes(&volumes)).await {
+            let dir = engine.dir(pod.uid);
+            match blocking(move || dir.write_volumes(&volumes)).await {
                 Ok(()) => PodEvent::VolumesWritten,
                 Err(error) => PodEvent::SandboxFailed { message: error.to_string() },
             }

@@ -114,8 +114,8 @@ impl Drivers {
     }
 
     /// Unpublishes all volumes recorded in a pod's directory.
-    pub async fn unpublish(&self, folder: &Path) -> io::Result<()> {
-        let files = unless_gone(fs::read_dir(folder))?.into_iter().flatten().flatten().map(|entry| entry.path());
+    pub async fn unpublish(&self, dir: &Path) -> io::Result<()> {
+        let files = unless_gone(fs::read_dir(dir))?.into_iter().flatten().flatten().map(|entry| entry.path());
         for file in files.filter(|path| path.extension() == Some("csi".as_ref())) {
             // A truncated record means that power failed while it was written, so the mounts are gone too.
             if let Ok(record) = serde_json::from_slice(&fs::read(&file)?) {
@@ -130,7 +130,7 @@ impl Drivers {
         let (socket, _lock) = (self.socket(&record.driver)?, self.locks.lock(&record.handle).await);
         let undo = |path: &Path| Undo { volume: record.handle.clone(), path: text(path) };
         // Remove only empty directories, so that no data is lost if the driver did not unmount.
-        let tidy = |path: &Path, levels| path.ancestors().take(levels).for_each(|folder| drop(fs::remove_dir(folder)));
+        let tidy = |path: &Path, levels| path.ancestors().take(levels).for_each(|dir| drop(fs::remove_dir(dir)));
         call::<_, ()>(&socket, "/csi.v1.Node/NodeUnpublishVolume", undo(&record.target)).await?;
         tidy(&record.target, 5);
         let Some(((users, own), staging)) = record.user().zip(record.staging.as_ref()) else { return Ok(()) };

@@ -32,15 +32,15 @@ pub struct Tree {
 }
 
 impl Tree {
-    pub fn open(folder: &Path) -> io::Result<Self> {
-        let (root, heap) = (safe_fs::enter(folder)?, folder.with_extension("old"));
+    pub fn open(dir: &Path) -> io::Result<Self> {
+        let (root, heap) = (safe_fs::enter(dir)?, dir.with_extension("old"));
         Ok(Self { root, heap, open: None, touched: BTreeSet::new() })
     }
 
     pub fn apply(&mut self, path: &[u8], step: &Step) -> io::Result<()> {
         if self.touched.len() <= FEW {
-            let folder = &path[..path.iter().rposition(|byte| *byte == b'/').unwrap_or_default()];
-            self.touched.extend([path.to_vec(), [folder, b"/."].concat()]);
+            let dir = &path[..path.iter().rposition(|byte| *byte == b'/').unwrap_or_default()];
+            self.touched.extend([path.to_vec(), [dir, b"/."].concat()]);
         }
         self.try_apply(path, step).map_err(at(path))
     }
@@ -52,7 +52,7 @@ impl Tree {
             return self.sync_all();
         }
         for path in &self.touched {
-            let Ok((_folder, place)) = self.find(path) else { return self.sync_all() };
+            let Ok((_dir, place)) = self.find(path) else { return self.sync_all() };
             match unless_gone(fs::symlink_metadata(&place))? {
                 Some(found) if found.is_file() || found.is_dir() => File::open(&place)?.sync_all()?,
                 Some(_) => return self.sync_all(),
@@ -85,16 +85,16 @@ impl Tree {
         if name.is_empty() || name == b".." {
             return Err(nonsense());
         }
-        let folder = self.root.open_dir(OsStr::from_bytes(parent))?;
-        let place = safe_fs::itself(&folder).join(OsStr::from_bytes(name));
-        Ok((folder, place))
+        let dir = self.root.open_dir(OsStr::from_bytes(parent))?;
+        let place = safe_fs::itself(&dir).join(OsStr::from_bytes(name));
+        Ok((dir, place))
     }
 
     fn file(&mut self, path: &[u8]) -> io::Result<&File> {
         let open = match self.open.take().filter(|(known, _)| known == path) {
             Some(open) => open,
             None => {
-                let (_folder, place) = self.find(path)?;
+                let (_dir, place) = self.find(path)?;
                 if !fs::symlink_metadata(&place)?.is_file() {
                     return Err(ErrorKind::NotFound.into());
                 }
@@ -116,7 +116,7 @@ impl Tree {
     fn make(&mut self, place: &Path, shape: &Shape) -> io::Result<()> {
         self.remove(place)?;
         match shape {
-            Shape::Folder => fs::create_dir(place),
+            Shape::Dir => fs::create_dir(place),
             Shape::File(size) => File::create_new(place)?.set_len(*size),
             Shape::Symlink(target) => symlink(OsStr::from_bytes(target), place),
             Shape::Link(first) => fs::hard_link(&self.find(first)?.1, place),

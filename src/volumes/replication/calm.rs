@@ -61,8 +61,8 @@ impl Calm {
     }
 
     fn look(&self, root: &Dir, path: &[u8]) -> io::Result<(u64, Vec<Vec<u8>>)> {
-        let folder = root.open_dir(OsStr::from_bytes(path))?;
-        let place = safe_fs::itself(&folder);
+        let dir = root.open_dir(OsStr::from_bytes(path))?;
+        let place = safe_fs::itself(&dir);
         let (mut sum, mut within) = (self.add(0, b".", &fs::metadata(&place)?), Vec::new());
         for entry in fs::read_dir(&place)? {
             let entry = entry?;

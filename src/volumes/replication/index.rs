@@ -26,8 +26,8 @@ impl Index {
     }
 
     /// Creates a temporary index for a single sync.
-    pub fn passing(folder: &Path) -> io::Result<Self> {
-        Self::of(nameless(folder)?)
+    pub fn passing(dir: &Path) -> io::Result<Self> {
+        Self::of(nameless(dir)?)
     }
 
     fn of(file: File) -> io::Result<Self> {
@@ -52,8 +52,8 @@ impl Index {
 }
 
 /// Creates an unlinked temporary file.
-pub(super) fn nameless(folder: &Path) -> io::Result<File> {
-    let path = folder.join(format!("spool-{:x}", rand::random::<u64>()));
+pub(super) fn nameless(dir: &Path) -> io::Result<File> {
+    let path = dir.join(format!("spool-{:x}", rand::random::<u64>()));
     let file = File::create_new(&path)?;
     fs::remove_file(path).map(|()| file)
 }

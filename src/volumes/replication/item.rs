@@ -23,7 +23,7 @@ const BLUR: i128 = 1_100_000_000;
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Shape {
     #[n(0)]
-    Folder,
+    Dir,
     /// A regular file of the given size.
     #[n(1)]
     File(#[n(0)] u64),
@@ -40,7 +40,7 @@ pub enum Shape {
 impl Shape {
     pub fn read(path: &Path, found: &Metadata) -> io::Result<Self> {
         Ok(match found.file_type() {
-            kind if kind.is_dir() => Self::Folder,
+            kind if kind.is_dir() => Self::Dir,
             kind if kind.is_file() => Self::File(found.len()),
             kind if kind.is_symlink() => Self::Symlink(fs::read_link(path)?.into_os_string().into_vec().into()),
             _ => Self::Special(found.mode() & !0o7777, found.rdev()),

@@ -83,10 +83,10 @@ impl Replica {
     }
 
     /// Turns a directory into the replica, which must not exist yet.
-    pub fn adopt(&self, folder: &Path) -> io::Result<()> {
+    pub fn adopt(&self, dir: &Path) -> io::Result<()> {
         fs::create_dir_all(&self.0)?;
         write_state(&self.0, None)?;
-        safe_fs::rename(folder, &self.data())
+        safe_fs::rename(dir, &self.data())
     }
 
     /// Replays a committed journal and discards an uncommitted one.
@@ -95,7 +95,7 @@ impl Replica {
         // Check the version first, or a newer build's journal would be discarded as corrupt.
         [&self.0, &committed]
             .into_iter()
-            .filter_map(|folder| read_state(folder))
+            .filter_map(|dir| read_state(dir))
             .try_for_each(|state| check_version(state.version))?;
         // A backup may be on a read-only disk.
         if self.0.join("journal").exists() {
@@ -269,13 +269,13 @@ fn is_for_good(error: &io::Error) -> bool {
     is_tampered_with || is_damaged || is_beyond_the_disk
 }
 
-fn read_state(folder: &Path) -> Option<State> {
-    serde_json::from_slice(&fs::read(folder.join("state")).ok()?).ok()
+fn read_state(dir: &Path) -> Option<State> {
+    serde_json::from_slice(&fs::read(dir.join("state")).ok()?).ok()
 }
 
-fn write_state(folder: &Path, round: Option<u64>) -> io::Result<()> {
-    let mut file = File::create(folder.join("state"))?;
+fn write_state(dir: &Path, round: Option<u64>) -> io::Result<()> {
+    let mut file = File::create(dir.join("state"))?;
     file.write_all(&serde_json::to_vec(&State { round, version: Some(VERSION) })?)?;
     file.sync_all()?;
-    File::open(folder)?.sync_all()
+    File::open(dir)?.sync_all()
 }

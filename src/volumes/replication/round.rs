@@ -49,7 +49,7 @@ pub struct Report {
 /// The parameters of one sync.
 pub struct Round<'a> {
     /// The source directory.
-    pub folder: &'a Path,
+    pub dir: &'a Path,
     /// The directory for temporary files, ideally on the same file system.
     pub spool: &'a Path,
     /// The index of the replica.
@@ -83,7 +83,7 @@ impl Round<'_> {
     }
 
     fn converse(&self, rows: &mut Rows<'_>, stream: &UnixStream) -> io::Result<Report> {
-        let root = safe_fs::enter(self.folder)?;
+        let root = safe_fs::enter(self.dir)?;
         let had = learn(rows, stream)?;
         let mut out = BufWriter::with_capacity(64 << 10, Counted { stream, bytes: 0 });
         let mut report = Report { of: Instant::now(), changed: false, sent: 0, frozen: Duration::ZERO };
@@ -101,7 +101,7 @@ impl Round<'_> {
             }
         }
         // Fail if the source directory was deleted manually, rather than emptying the replica too.
-        std::fs::metadata(self.folder)?;
+        std::fs::metadata(self.dir)?;
         let round = had.filter(|_| !report.changed).unwrap_or_else(rand::random);
         out.write_all(&Message::Commit(round).frame())?;
         out.flush()?;

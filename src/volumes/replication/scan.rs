@@ -55,7 +55,7 @@ pub struct Scan<'a, 'r> {
     found: Found,
     /// The first path of each hard-linked file, by device and inode number.
     linked: BTreeMap<(u64, u64), Vec<u8>>,
-    folders: Vec<Vec<u8>>,
+    dirs: Vec<Vec<u8>>,
     /// Number of threads that read a file.
     threads: usize,
 }
@@ -69,7 +69,7 @@ impl<'a, 'r> Scan<'a, 'r> {
             mode,
             found: Found::default(),
             linked: BTreeMap::new(),
-            folders: vec![b".".to_vec()],
+            dirs: vec![b".".to_vec()],
             threads,
         }
     }
@@ -81,10 +81,10 @@ impl<'a, 'r> Scan<'a, 'r> {
 
     /// Scans the tree, skipping the `unchanged` directories.
     pub fn run_past(mut self, root: &Dir, mut unchanged: Unchanged) -> io::Result<Found> {
-        while let Some(path) = self.folders.pop() {
+        while let Some(path) = self.dirs.pop() {
             match unchanged.remove(&path) {
-                Some(within) => self.folders.extend(within),
-                None => self.folder(root, &path)?,
+                Some(within) => self.dirs.extend(within),
+                None => self.scan_dir(root, &path)?,
             }
         }
         Ok(self.found)
@@ -99,15 +99,15 @@ impl<'a, 'r> Scan<'a, 'r> {
         Ok(before.steps + self.found.steps)
     }
 
-    fn folder(&mut self, root: &Dir, path: &[u8]) -> io::Result<()> {
+    fn scan_dir(&mut self, root: &Dir, path: &[u8]) -> io::Result<()> {
         let before = self.found.steps;
         let opened = match root.open_dir(OsStr::from_bytes(path)) {
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => None,
             other => Some(other.map_err(at(path))?),
         };
         let mut entries = BTreeMap::new();
-        if let Some(folder) = &opened {
-            for entry in fs::read_dir(safe_fs::itself(folder)).map_err(at(path))? {
+        if let Some(dir) = &opened {
+            for entry in fs::read_dir(safe_fs::itself(dir)).map_err(at(path))? {
                 let entry = entry.map_err(at(path))?;
                 entries.insert(entry.file_name().into_vec(), entry);
             }
@@ -116,14 +116,14 @@ impl<'a, 'r> Scan<'a, 'r> {
             |name: &io::Result<Vec<u8>>| !name.as_ref().is_ok_and(|name| name == b"." || entries.contains_key(name));
         let gone: Vec<_> = self.rows.within(path, &[])?.filter(is_gone).collect::<io::Result<_>>()?;
         gone.iter().try_for_each(|name| self.remove(path, name))?;
-        let Some(folder) = opened else {
+        let Some(dir) = opened else {
             self.found.touched = true;
             return Ok(());
         };
         // Becomes `None` at the first entry that the next pass must recheck.
         let mut sum = Some(0);
         for (name, entry) in entries {
-            let looked = entry.metadata().and_then(|found| Ok((self.name(&folder, path, &name, &found)?, found)));
+            let looked = entry.metadata().and_then(|found| Ok((self.name(&dir, path, &name, &found)?, found)));
             let looked = unless_gone(looked).map_err(at(&name))?;
             if looked.is_none() {
                 self.remove(path, &name)?;
@@ -131,7 +131,7 @@ impl<'a, 'r> Scan<'a, 'r> {
             let calm = looked.filter(|(is_calm, _)| *is_calm);
             sum = sum.zip(calm).map(|(sum, (_, found))| self.found.calm.add(sum, &name, &found));
         }
-        let itself = self.folder_itself(&folder, path, self.found.steps > before).map_err(at(path))?;
+        let itself = self.scan_dir_attributes(&dir, path, self.found.steps > before).map_err(at(path))?;
         if let Some((sum, found)) = sum.zip(itself) {
             let sum = self.found.calm.add(sum, b".", &found);
             self.found.calm.keep(path, sum);
@@ -141,8 +141,8 @@ impl<'a, 'r> Scan<'a, 'r> {
 
     /// Syncs a directory's attributes. This follows its entries, because each of them changes the replica's mtime.
     /// Returns the metadata if a further change would be visible in it.
-    fn folder_itself(&mut self, folder: &Dir, path: &[u8], is_changed: bool) -> io::Result<Option<Metadata>> {
-        let (place, key) = (safe_fs::itself(folder).join("."), key(path, b"."));
+    fn scan_dir_attributes(&mut self, dir: &Dir, path: &[u8], is_changed: bool) -> io::Result<Option<Metadata>> {
+        let (place, key) = (safe_fs::itself(dir).join("."), key(path, b"."));
         let (found, known) = (fs::metadata(&place)?, self.rows.item(&key)?);
         if !is_changed && known.as_ref().is_some_and(|known| known.is_as(&found)) {
             return Ok(Some(found));
@@ -151,25 +151,25 @@ impl<'a, 'r> Scan<'a, 'r> {
         if is_changed || known.and_then(|known| known.attributes).as_ref() != Some(&attributes) {
             self.send(&[path, b"/."].concat(), Step::Finish(attributes.clone()))?;
         }
-        self.note(&key, &Item { shape: Shape::Folder, attributes: Some(attributes), stamp })?;
+        self.note(&key, &Item { shape: Shape::Dir, attributes: Some(attributes), stamp })?;
         Ok(stamp.map(|_| found))
     }
 
     /// Syncs one entry. Returns whether the next pass can skip it while its metadata is unchanged. That never holds for
     /// a hard-linked file, whose first path depends on other directories.
-    fn name(&mut self, folder: &Dir, parent: &[u8], name: &[u8], found: &Metadata) -> io::Result<bool> {
+    fn name(&mut self, dir: &Dir, parent: &[u8], name: &[u8], found: &Metadata) -> io::Result<bool> {
         let (key, path) = (key(parent, name), [parent, b"/", name].concat());
         let known = self.rows.item(&key)?;
         let number = (found.is_file() && found.nlink() > 1).then(|| (found.dev(), found.ino()));
         let shape = if found.is_dir() {
-            self.folders.push(path.clone());
-            Shape::Folder
+            self.dirs.push(path.clone());
+            Shape::Dir
         } else if let Some(first) = number.and_then(|number| self.linked.get(&number)) {
             Shape::Link(first.clone().into())
         } else {
             let mut is_settled = true;
             if known.as_ref().is_none_or(|known| !known.is_as(found)) {
-                let item = self.read(folder, Path::new(OsStr::from_bytes(name)), &path, found, known.as_ref())?;
+                let item = self.read(dir, Path::new(OsStr::from_bytes(name)), &path, found, known.as_ref())?;
                 self.note(&key, &item)?;
                 is_settled = item.stamp.is_some();
             }
@@ -186,18 +186,18 @@ impl<'a, 'r> Scan<'a, 'r> {
     /// Reads an entry that may have changed, and sends the differences.
     fn read(
         &mut self,
-        folder: &Dir,
+        dir: &Dir,
         name: &Path,
         path: &[u8],
         found: &Metadata,
         known: Option<&Item>,
     ) -> io::Result<Item> {
-        let (place, before) = (safe_fs::itself(folder).join(name), self.found.steps);
+        let (place, before) = (safe_fs::itself(dir).join(name), self.found.steps);
         let (stamp, shape, attributes) =
             (self.stamp(found), Shape::read(&place, found)?, Attributes::read(&place, found)?);
         // Open the file before sending any operation. If it has vanished it gets removed, and a pass that modifies and
         // then removes a file cannot be replayed after a crash.
-        let file = found.is_file().then(|| open(folder, name)).transpose()?;
+        let file = found.is_file().then(|| open(dir, name)).transpose()?;
         self.reshape(path, known, &shape)?;
         if let Some(file) = file {
             let size = found.len();
@@ -264,8 +264,8 @@ fn send(out: &mut dyn Write, mode: Mode<'_>, found: &mut Found, path: &[u8], ste
 }
 
 /// Opens a regular file for reading. Its type is checked first, since a pod may have replaced it with a device.
-fn open(folder: &Dir, name: &Path) -> io::Result<File> {
-    let found = safe_fs::find_itself(folder, name)?;
+fn open(dir: &Dir, name: &Path) -> io::Result<File> {
+    let found = safe_fs::find_itself(dir, name)?;
     if found.metadata()?.is_file() { File::open(safe_fs::itself(&found)) } else { Err(ErrorKind::NotFound.into()) }
 }
 

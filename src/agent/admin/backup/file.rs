@@ -97,8 +97,8 @@ pub fn write(path: &Path, header: &Header, records: &[Vec<u8>]) -> io::Result<()
         let _ = fs::remove_file(&draft);
     }
     written?;
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    File::open(folder)?.sync_all()
+    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    File::open(dir)?.sync_all()
 }
 
 fn write_to(path: &Path, header: &Header, records: &[Vec<u8>]) -> io::Result<()> {

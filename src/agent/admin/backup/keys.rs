@@ -17,7 +17,7 @@ use skein_state::store::Keys;
 use crate::agent::admin::invite;
 use crate::agent::bootstrap::genesis;
 use crate::disk::identity::REGISTERS;
-use crate::disk::{FolderFiles, registry};
+use crate::disk::{DirFiles, registry};
 
 const LABEL: &str = "backup";
 
@@ -33,9 +33,9 @@ pub struct Enclosed {
 }
 
 /// Reads the key ring and Secret keys from a data directory.
-pub(crate) fn keys(folder: &Path) -> anyhow::Result<(Option<Ring>, Keys)> {
-    let key = genesis::key_of(&invite::identity(folder)?.key)?;
-    let files = FolderFiles::open(folder.to_owned()).with_context(|| folder.display().to_string())?;
+pub(crate) fn keys(dir: &Path) -> anyhow::Result<(Option<Ring>, Keys)> {
+    let key = genesis::key_of(&invite::identity(dir)?.key)?;
+    let files = DirFiles::open(dir.to_owned()).with_context(|| dir.display().to_string())?;
     Ok(keys_in(&registry::read(&files, REGISTERS)?.unwrap_or_default().registers, &key))
 }
 

@@ -28,7 +28,7 @@ use skein_state::store::{self, Slot};
 
 use crate::config::Config;
 use crate::disk::identity::{REGISTERS, VOTE};
-use crate::disk::{DataFolder, Files, FolderFiles, Log, Vote, look, registry, sealed};
+use crate::disk::{DataDir, Files, DirFiles, Log, Vote, look, registry, sealed};
 
 pub use file::{BadBackup, Header};
 pub(crate) use keys::keys;
@@ -60,16 +60,16 @@ pub struct Made {
 ///
 /// # Errors
 /// Fails if no agent has ever run in the directory, the directory is unreadable, or the file cannot be written.
-pub fn create(folder: &Path, to: &Path, key: Option<&Path>) -> anyhow::Result<Made> {
-    let identity = invite::identity(folder)?;
+pub fn create(dir: &Path, to: &Path, key: Option<&Path>) -> anyhow::Result<Made> {
+    let identity = invite::identity(dir)?;
     invite::no_worker(&identity)?;
-    let former = keys(folder)?.0.unwrap_or_default().seals;
-    let files = FolderFiles::open(folder.to_owned()).with_context(|| folder.display().to_string())?;
-    let log = FolderFiles::open(folder.join("log")).and_then(|files| look(&files));
-    let log = log.with_context(|| format!("failed to read the write-ahead log in {}", folder.display()))?;
+    let former = keys(dir)?.0.unwrap_or_default().seals;
+    let files = DirFiles::open(dir.to_owned()).with_context(|| dir.display().to_string())?;
+    let log = DirFiles::open(dir.join("log")).and_then(|files| look(&files));
+    let log = log.with_context(|| format!("failed to read the write-ahead log in {}", dir.display()))?;
     let registry = registry::read(&files, REGISTERS)?.unwrap_or_default();
     let vote: Option<Vote> = sealed::read(&files, VOTE).unwrap_or_default();
-    let mut ring = keys(folder)?.0;
+    let mut ring = keys(dir)?.0;
     if let Some(Ring { seals, .. }) = &mut ring {
         // A key may have been retired while the WAL was being read.
         let gone: Vec<_> = former.into_iter().filter(|seal| !seals.contains(seal)).collect();
@@ -103,8 +103,8 @@ pub fn create(folder: &Path, to: &Path, key: Option<&Path>) -> anyhow::Result<Ma
 }
 
 /// Returns the path of the socket on which a data directory's agent serves volume backups.
-pub fn socket(folder: &Path) -> PathBuf {
-    crate::agent::host::warden::folder_of(folder).join("volumes.sock")
+pub fn socket(dir: &Path) -> PathBuf {
+    crate::agent::host::warden::runtime_dir(dir).join("volumes.sock")
 }
 
 /// Drops superseded records from `log` and counts live objects by kind. Records that cannot be parsed are kept.
@@ -175,7 +175,7 @@ pub struct Done {
 pub fn restore(mut config: Config, from: &Path, key: Option<&Path>) -> anyhow::Result<Done> {
     let named = || format!("failed to load the backup {}", from.display());
     let vault = Vault::is_at(from).then(|| Vault::open(from)).transpose().with_context(named)?;
-    let state = vault.as_ref().map_or(from.to_owned(), |vault| vault.folder.join(STATE));
+    let state = vault.as_ref().map_or(from.to_owned(), |vault| vault.dir.join(STATE));
     let (header, records) = file::read(&state).with_context(named)?;
     if header.level > features::LEVEL {
         let sentence = features::too_old(features::LEVEL, header.level);
@@ -184,10 +184,10 @@ pub fn restore(mut config: Config, from: &Path, key: Option<&Path>) -> anyhow::R
     let ring = header.keys.as_ref().map(|enclosed| keys::disclose(enclosed, key)).transpose().with_context(named)?;
     adopt(&mut config, &header)?;
     empty(&config.data)?;
-    let folder = DataFolder::open(&config.data)?;
-    let mut files = folder.files()?;
+    let dir = DataDir::open(&config.data)?;
+    let mut files = dir.files()?;
     files.append(RESTORING, b"")?;
-    files.sync_folder()?;
+    files.sync_dir()?;
 
     let now = clock::now();
     let genesis = genesis::found_after(&mut files, &config, header.term, now.wall)?;
@@ -200,7 +200,7 @@ pub fn restore(mut config: Config, from: &Path, key: Option<&Path>) -> anyhow::R
     if let Some(parcel) = ring.and_then(|ring| Parcel::close(&ring, digest(&ring), &genesis.key, &genesis.node_id())) {
         genesis::endow(&mut files, &genesis, &parcel)?;
     }
-    let (mut log, _) = Log::open(folder.log_files()?)?;
+    let (mut log, _) = Log::open(dir.log_files()?)?;
     for records in restored.records.chunks(AT_ONCE) {
         log.append(records)?;
         log.sync()?;
@@ -211,7 +211,7 @@ pub fn restore(mut config: Config, from: &Path, key: Option<&Path>) -> anyhow::R
         volumes.push((name.clone(), had.with_context(|| format!("failed to restore volume {name}"))?));
     }
     files.remove(RESTORING)?;
-    files.sync_folder()?;
+    files.sync_dir()?;
     Ok(Done {
         header,
         cluster: genesis.cluster.to_string(),
@@ -226,9 +226,9 @@ pub fn restore(mut config: Config, from: &Path, key: Option<&Path>) -> anyhow::R
 ///
 /// # Errors
 /// Fails if a restore was interrupted.
-pub fn whole(folder: &DataFolder) -> anyhow::Result<()> {
-    if folder.path().join(RESTORING).exists() {
-        bail!("a restore into {} was interrupted: empty the directory and restore again", folder.path().display());
+pub fn whole(dir: &DataDir) -> anyhow::Result<()> {
+    if dir.path().join(RESTORING).exists() {
+        bail!("a restore into {} was interrupted: empty the directory and restore again", dir.path().display());
     }
     Ok(())
 }
@@ -248,10 +248,10 @@ fn adopt(config: &mut Config, header: &Header) -> anyhow::Result<()> {
 }
 
 /// Fails unless the directory is empty or missing.
-fn empty(folder: &Path) -> anyhow::Result<()> {
-    let entries = match std::fs::read_dir(folder) {
+fn empty(dir: &Path) -> anyhow::Result<()> {
+    let entries = match std::fs::read_dir(dir) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
-        entries => entries.with_context(|| folder.display().to_string())?,
+        entries => entries.with_context(|| dir.display().to_string())?,
     };
     for entry in entries {
         let name = entry?.file_name();
@@ -259,7 +259,7 @@ fn empty(folder: &Path) -> anyhow::Result<()> {
         if name != "lock" && name != "lost+found" {
             bail!(
                 "the data directory {} is not empty (it holds {}): restore into a fresh one",
-                folder.display(),
+                dir.display(),
                 name.display()
             );
         }

@@ -14,9 +14,9 @@ use crate::config::Settings;
 
 use super::*;
 
-fn config(folder: &Path, name: &str) -> Config {
+fn config(dir: &Path, name: &str) -> Config {
     let settings = Settings {
-        data: Some(folder.to_owned()),
+        data: Some(dir.to_owned()),
         node_name: Some(name.into()),
         services: Some("10.97.0.0/16".parse().unwrap()),
         ..Settings::default()
@@ -31,7 +31,7 @@ fn store_of(config: &Config, genesis: &Genesis, records: Vec<Vec<u8>>) -> Store 
     store
 }
 
-fn flush(store: &mut Store, log: &mut Log<FolderFiles>) {
+fn flush(store: &mut Store, log: &mut Log<DirFiles>) {
     while let Some(batch) = store.take_batch() {
         log.append(&batch.records).unwrap();
         log.sync().unwrap();
@@ -53,9 +53,9 @@ fn make(store: &mut Store, key: &Key, mut object: serde_json::Value) {
 
 /// Creates a data directory with a few objects.
 fn cluster() -> TempDir {
-    let folder = tempfile::tempdir().unwrap();
-    let config = config(folder.path(), "n1");
-    let data = DataFolder::open(folder.path()).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let config = config(dir.path(), "n1");
+    let data = DataDir::open(dir.path()).unwrap();
     let genesis = founding::load(&mut data.files().unwrap(), &config, clock::now().wall).unwrap();
     let (mut log, _) = Log::open(data.log_files().unwrap()).unwrap();
     let mut store = store_of(&config, &genesis, Vec::new());
@@ -68,7 +68,7 @@ fn cluster() -> TempDir {
     let change = Change::Update { key: settings_map(), object, when: store::Precondition::default() };
     store.commit_for(clock::now(), Author::Client, Some("ann".into()), Term(1), change).unwrap();
     flush(&mut store, &mut log);
-    folder
+    dir
 }
 
 fn backup(of: &TempDir) -> (std::path::PathBuf, Made) {
@@ -98,7 +98,7 @@ fn a_backup_becomes_a_new_cluster_with_the_same_objects() {
     let done = restore(wanted.clone(), &file, None).unwrap();
     assert_eq!((done.kept, done.left.len()), (3, 0));
     assert_ne!(done.cluster, made.header.cluster);
-    let data = DataFolder::open(&target).unwrap();
+    let data = DataDir::open(&target).unwrap();
     whole(&data).unwrap();
     founding::adopt(&data.files().unwrap(), &mut wanted).unwrap();
     assert_eq!(wanted.services, made.header.services);
@@ -118,8 +118,8 @@ fn a_history_and_its_node_survive_a_restore_and_secrets_are_never_told() {
     let (old, fresh) = (cluster(), tempfile::tempdir().unwrap());
     let (file, _) = backup(&old);
     restore(config(&fresh.path().join("data"), "m1"), &file, None).unwrap();
-    for folder in [old.path().to_owned(), fresh.path().join("data")] {
-        let told = history::read(&folder, &settings_map()).unwrap();
+    for dir in [old.path().to_owned(), fresh.path().join("data")] {
+        let told = history::read(&dir, &settings_map()).unwrap();
         let last = told.changes.last().unwrap();
         assert_eq!((last.user.as_str(), last.node.as_str(), told.changes.len()), ("ann", "n1", 2));
         let field = &last.fields[0];
@@ -127,7 +127,7 @@ fn a_history_and_its_node_survive_a_restore_and_secrets_are_never_told() {
             (field.field.as_str(), &field.old, &field.new),
             ("data.colour", &Some("red".into()), &Some("blue".into()))
         );
-        let secret = history::read(&folder, &Key::new(&kinds::SECRET, "shop", "password")).unwrap();
+        let secret = history::read(&dir, &Key::new(&kinds::SECRET, "shop", "password")).unwrap();
         let text = serde_json::to_string(&secret).unwrap();
         assert!(text.contains("data.word") && text.contains(history::HIDDEN) && !text.contains("c2VzYW1l"), "{text}");
     }
@@ -183,7 +183,7 @@ fn a_restore_keeps_off_what_is_there_and_ranges_that_are_not_the_backups() {
     let error = restore(config(&target, "m1"), &file, None).unwrap_err().to_string();
     assert!(error.contains(&features::too_old(features::LEVEL, features::LEVEL + 1)), "{error}");
     assert!(!target.exists());
-    let data = DataFolder::open(&target).unwrap();
+    let data = DataDir::open(&target).unwrap();
     data.files().unwrap().append(RESTORING, b"").unwrap();
     assert!(whole(&data).unwrap_err().to_string().contains("interrupted"));
 }
@@ -191,7 +191,7 @@ fn a_restore_keeps_off_what_is_there_and_ranges_that_are_not_the_backups() {
 #[test]
 fn a_backup_leaves_out_what_was_replaced() {
     let old = cluster();
-    let log = Log::open(FolderFiles::open(old.path().join("log")).unwrap()).unwrap().1.records;
+    let log = Log::open(DirFiles::open(old.path().join("log")).unwrap()).unwrap().1.records;
     let (living, _) = living(&[log.clone(), log.clone()].concat());
     let ceilings = |records: &[Vec<u8>]| {
         let is = |raw: &&Vec<u8>| matches!(Record::read(raw.as_slice()).unwrap().body, Body::Ceiling { .. });

@@ -69,7 +69,7 @@ fn installed() -> io::Result<PathBuf> {
 /// # Errors
 /// Fails if the path of the running binary is unknown.
 pub fn staged(data: &Path) -> io::Result<PathBuf> {
-    let name = warden::folder_of(data).file_name().unwrap_or_default().display().to_string();
+    let name = warden::runtime_dir(data).file_name().unwrap_or_default().display().to_string();
     Ok(installed()?.with_file_name(format!(".{name}")))
 }
 
@@ -116,7 +116,7 @@ fn install(staged: &Path, installed: &Path) -> io::Result<()> {
     std::fs::rename(staged, installed)?;
     tracing::info!("the new build is installed as {}", installed.display());
     // The rename has taken effect, so ignore a failed sync.
-    installed.parent().and_then(|folder| std::fs::File::open(folder).ok()).map(|folder| folder.sync_all());
+    installed.parent().and_then(|dir| std::fs::File::open(dir).ok()).map(|dir| dir.sync_all());
     Ok(())
 }
 

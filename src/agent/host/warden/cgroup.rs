@@ -30,9 +30,9 @@ pub fn leave_unit(name: &str) -> std::io::Result<()> {
         // cgroup v2 is mounted at the root, or at `unified` in hybrid mode.
         let named = if hierarchy.is_empty() { "unified" } else { hierarchy };
         let root = Some(Path::new(ROOT).join(named)).filter(|root| root.is_dir());
-        let folder = root.unwrap_or_else(|| ROOT.into()).join("skein").join(name);
+        let dir = root.unwrap_or_else(|| ROOT.into()).join("skein").join(name);
         // Writing 0 moves the calling process.
-        let moved = std::fs::create_dir_all(&folder).and_then(|()| std::fs::write(folder.join(PROCESSES), "0"));
+        let moved = std::fs::create_dir_all(&dir).and_then(|()| std::fs::write(dir.join(PROCESSES), "0"));
         if hierarchy.is_empty() || hierarchy == "systemd" {
             result = result.and(moved.map_err(|error| std::io::Error::new(error.kind(), format!("{path}: {error}"))));
         }
@@ -52,10 +52,10 @@ fn hierarchies(table: &str) -> impl Iterator<Item = (&str, &str)> {
 /// Kills all processes of a pod and returns their number.
 pub fn kill(pod: Uid) -> usize {
     let mut killed = 0;
-    for folder in folders(pod) {
+    for dir in dirs(pod) {
         // cgroup v1 has no such file.
-        let at_once = std::fs::write(folder.join(KILL), "1");
-        let found = processes(&folder);
+        let at_once = std::fs::write(dir.join(KILL), "1");
+        let found = processes(&dir);
         if at_once.is_err() {
             for pid in &found {
                 // The process may have exited already.
@@ -69,30 +69,30 @@ pub fn kill(pod: Uid) -> usize {
 
 /// Removes a pod's cgroups if they are empty.
 pub fn forget(pod: Uid) {
-    folders(pod).iter().for_each(|folder| drop(std::fs::remove_dir(folder)));
+    dirs(pod).iter().for_each(|dir| drop(std::fs::remove_dir(dir)));
 }
 
 /// Removes all empty cgroups under `skein`, in every hierarchy.
 pub fn tidy() {
-    let listed = |folder: &Path| std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
+    let listed = |dir: &Path| std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
     for ours in listed(ROOT.as_ref()).chain([ROOT.into()]).map(|root| root.join("skein")) {
-        listed(&ours).chain([ours.clone()]).for_each(|folder| drop(std::fs::remove_dir(folder)));
+        listed(&ours).chain([ours.clone()]).for_each(|dir| drop(std::fs::remove_dir(dir)));
     }
 }
 
-fn folders(pod: Uid) -> Vec<PathBuf> {
+fn dirs(pod: Uid) -> Vec<PathBuf> {
     let root = Path::new(ROOT);
     let hierarchies = std::fs::read_dir(root).into_iter().flatten().flatten().map(|entry| entry.path());
     let roots = hierarchies.chain([root.to_owned()]);
     let all = roots.flat_map(|root| cgroup_parents(pod).map(|parent| root.join(parent)));
-    all.filter(|folder| folder.is_dir()).collect()
+    all.filter(|dir| dir.is_dir()).collect()
 }
 
 /// Returns the ids of all processes in a cgroup and its descendants.
-fn processes(folder: &Path) -> Vec<i32> {
-    let own = std::fs::read_to_string(folder.join(PROCESSES)).unwrap_or_default();
+fn processes(dir: &Path) -> Vec<i32> {
+    let own = std::fs::read_to_string(dir.join(PROCESSES)).unwrap_or_default();
     let mut found: Vec<i32> = own.lines().filter_map(|line| line.parse().ok()).collect();
-    let below = std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
+    let below = std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
     found.extend(below.filter(|path| path.is_dir()).flat_map(|path| processes(&path)));
     found
 }

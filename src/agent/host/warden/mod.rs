@@ -46,7 +46,7 @@ const LOCK: &str = "lock";
 /// The agent's side of the pod fencer: writes the deadline file and starts the fencer process.
 #[derive(Debug)]
 pub struct Board {
-    folder: PathBuf,
+    dir: PathBuf,
     boot: String,
     child: Option<Child>,
     /// The last error logged, to avoid repeating it.
@@ -54,7 +54,7 @@ pub struct Board {
 }
 
 /// Returns a data directory's runtime directory under `/run`, which does not survive a reboot.
-pub fn folder_of(data: &Path) -> PathBuf {
+pub fn runtime_dir(data: &Path) -> PathBuf {
     let data = std::path::absolute(data).unwrap_or_else(|_| data.to_owned());
     let name = hex::encode(&Sha256::digest(data.as_os_str().as_encoded_bytes())[..8]);
     Path::new(RUN).join(format!("skein-{name}"))
@@ -62,19 +62,19 @@ pub fn folder_of(data: &Path) -> PathBuf {
 
 /// Removes a data directory's runtime directory and all of the agent's empty cgroups.
 pub(crate) fn forget(data: &Path) {
-    std::fs::remove_dir_all(folder_of(data)).ok();
+    std::fs::remove_dir_all(runtime_dir(data)).ok();
     cgroup::tidy();
 }
 
 impl Board {
     /// Creates the deadline file handle for a data directory.
     pub fn new(data: &Path) -> Self {
-        Self { folder: folder_of(data), boot: boot_id(), child: None, trouble: None }
+        Self { dir: runtime_dir(data), boot: boot_id(), child: None, trouble: None }
     }
 
     /// Reads the deadlines last written by an earlier agent during this boot.
     pub fn read(&self) -> BTreeMap<Uid, Mono> {
-        read(&self.folder, &self.boot).unwrap_or_default()
+        read(&self.dir, &self.boot).unwrap_or_default()
     }
 
     /// Writes each pod's deadline, and ensures that a fencer is running if there are any.
@@ -82,7 +82,7 @@ impl Board {
         let written = self.try_write(deadlines).err().map(|error| error.to_string());
         if let Some(error) = written.as_ref().filter(|_| written != self.trouble) {
             tracing::error!(
-                folder = %self.folder.display(), error,
+                dir = %self.dir.display(), error,
                 "failed to set up pod fencing; if this agent dies, pods that must never run twice keep running"
             );
         }
@@ -90,14 +90,14 @@ impl Board {
     }
 
     fn try_write(&mut self, deadlines: &BTreeMap<Uid, Mono>) -> std::io::Result<()> {
-        std::fs::create_dir_all(&self.folder)?;
+        std::fs::create_dir_all(&self.dir)?;
         let mut text = format!("{}\n", self.boot);
         for (pod, until) in deadlines {
             text.push_str(&format!("{pod} {}\n", until.0.as_micros()));
         }
-        let draft = self.folder.join(format!("{DEADLINES}.tmp"));
+        let draft = self.dir.join(format!("{DEADLINES}.tmp"));
         std::fs::write(&draft, text)?;
-        std::fs::rename(draft, self.folder.join(DEADLINES))?;
+        std::fs::rename(draft, self.dir.join(DEADLINES))?;
         if deadlines.is_empty() { Ok(()) } else { self.ensure_warden() }
     }
 
@@ -107,12 +107,12 @@ impl Board {
         {
             return Ok(());
         }
-        if lock(&self.folder)?.is_none() {
+        if lock(&self.dir)?.is_none() {
             // A fencer started by an earlier agent is still running.
             return Ok(());
         }
         let mut command = Command::new("/proc/self/exe");
-        command.arg0("skein-warden").arg(COMMAND).arg(&self.folder);
+        command.arg0("skein-warden").arg(COMMAND).arg(&self.dir);
         // Use a separate process group, so that Ctrl-C at the agent's terminal does not kill the fencer.
         let command = command.process_group(0).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::inherit());
         self.child = Some(command.spawn()?);
@@ -124,8 +124,8 @@ impl Board {
 ///
 /// # Errors
 /// Fails if the lock file cannot be opened.
-pub fn run(folder: &Path) -> anyhow::Result<()> {
-    let Some(_lock) = lock(folder)? else { return Ok(()) };
+pub fn run(dir: &Path) -> anyhow::Result<()> {
+    let Some(_lock) = lock(dir)? else { return Ok(()) };
     if let Err(error) = leave_unit(COMMAND) {
         eprintln!("agent warden: will be killed with the agent: failed to leave the cgroup {error}");
     }
@@ -135,7 +135,7 @@ pub fn run(folder: &Path) -> anyhow::Result<()> {
     loop {
         let now = clock::now().mono;
         // If the file is unreadable, keep the previous deadlines.
-        let deadlines = read(folder, &boot).unwrap_or_else(|_| known.clone());
+        let deadlines = read(dir, &boot).unwrap_or_else(|_| known.clone());
         for gone in known.keys().filter(|pod| !deadlines.contains_key(pod)) {
             cgroup::forget(*gone);
         }
@@ -157,8 +157,8 @@ pub fn run(folder: &Path) -> anyhow::Result<()> {
 }
 
 /// Takes the fencer's lock. Returns `None` if another process holds it.
-fn lock(folder: &Path) -> std::io::Result<Option<File>> {
-    let file = File::options().create(true).truncate(false).write(true).open(folder.join(LOCK))?;
+fn lock(dir: &Path) -> std::io::Result<Option<File>> {
+    let file = File::options().create(true).truncate(false).write(true).open(dir.join(LOCK))?;
     match file.try_lock() {
         Ok(()) => Ok(Some(file)),
         Err(TryLockError::WouldBlock) => Ok(None),
@@ -167,8 +167,8 @@ fn lock(folder: &Path) -> std::io::Result<Option<File>> {
 }
 
 /// Reads the deadline file. A file from another boot counts as empty, because the monotonic clock restarts at boot.
-fn read(folder: &Path, boot: &str) -> std::io::Result<BTreeMap<Uid, Mono>> {
-    let text = match std::fs::read_to_string(folder.join(DEADLINES)) {
+fn read(dir: &Path, boot: &str) -> std::io::Result<BTreeMap<Uid, Mono>> {
+    let text = match std::fs::read_to_string(dir.join(DEADLINES)) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(BTreeMap::new()),
         other => other?,
     };
@@ -192,35 +192,35 @@ fn boot_id() -> String {
 mod tests {
     use super::*;
 
-    fn board(folder: &Path, boot: &str) -> Board {
-        Board { folder: folder.to_owned(), boot: boot.to_owned(), child: None, trouble: None }
+    fn board(dir: &Path, boot: &str) -> Board {
+        Board { dir: dir.to_owned(), boot: boot.to_owned(), child: None, trouble: None }
     }
 
     #[test]
     fn what_is_written_is_read_in_the_same_boot_only() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         // Hold the lock so that no fencer is started.
-        let _other = lock(folder.path()).unwrap().unwrap();
+        let _other = lock(dir.path()).unwrap().unwrap();
         let deadlines = BTreeMap::from([(Uid([7; 16]), Mono(Duration::from_micros(12_345_678)))]);
-        board(folder.path(), "a").write(&deadlines);
-        assert_eq!(board(folder.path(), "a").read(), deadlines);
-        assert_eq!(board(folder.path(), "b").read(), BTreeMap::new());
+        board(dir.path(), "a").write(&deadlines);
+        assert_eq!(board(dir.path(), "a").read(), deadlines);
+        assert_eq!(board(dir.path(), "b").read(), BTreeMap::new());
     }
 
     #[test]
     fn a_damaged_line_costs_no_other() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let text = format!("a\nnonsense\n{} x\n{} 5\n", Uid([1; 16]), Uid([2; 16]));
-        std::fs::write(folder.path().join(DEADLINES), text).unwrap();
-        assert_eq!(read(folder.path(), "a").unwrap(), BTreeMap::from([(Uid([2; 16]), Mono(Duration::from_micros(5)))]));
+        std::fs::write(dir.path().join(DEADLINES), text).unwrap();
+        assert_eq!(read(dir.path(), "a").unwrap(), BTreeMap::from([(Uid([2; 16]), Mono(Duration::from_micros(5)))]));
     }
 
     #[test]
     fn there_is_one_warden() {
-        let folder = tempfile::tempdir().unwrap();
-        let first = lock(folder.path()).unwrap();
-        assert!(first.is_some() && lock(folder.path()).unwrap().is_none());
+        let dir = tempfile::tempdir().unwrap();
+        let first = lock(dir.path()).unwrap();
+        assert!(first.is_some() && lock(dir.path()).unwrap().is_none());
         drop(first);
-        assert!(lock(folder.path()).unwrap().is_some());
+        assert!(lock(dir.path()).unwrap().is_some());
     }
 }

@@ -27,7 +27,7 @@ fn what_the_disk_cannot_hold_is_refused_before_the_copy_is_touched() {
 fn a_journal_that_can_never_be_applied_does_not_keep_out_later_rounds() {
     let pair = Pair::new();
     pair.sync();
-    let too_long = Message::Step([&b"./"[..], &[b'a'; 300]].concat().into(), Step::Make(Shape::Folder));
+    let too_long = Message::Step([&b"./"[..], &[b'a'; 300]].concat().into(), Step::Make(Shape::Dir));
     let round: Vec<_> = [too_long, Message::Pass, Message::Commit(1)].iter().flat_map(Message::frame).collect();
     receive(&pair.to, &round).0.unwrap_err();
     assert_eq!(pair.to.state(), None);

@@ -17,7 +17,7 @@ fn attributes(mode: u32) -> Attributes {
 fn journal() -> Vec<Message> {
     let steps = [
         ("./gone", Step::Remove),
-        ("./folder", Step::Make(Shape::Folder)),
+        ("./folder", Step::Make(Shape::Dir)),
         ("./folder/file", Step::Make(Shape::File(4))),
         ("./folder/file", Step::Resize(100)),
         ("./folder/file", Step::Write(1, vec![b'a'; 99].into())),
@@ -110,7 +110,7 @@ fn a_later_format_is_refused_and_left_as_it_is() {
         .write_all(&Message::Has(None, Some(2)).frame())
         .and_then(|()| there.shutdown(std::net::Shutdown::Write))
         .unwrap();
-    let round = Round { folder: &pair.from, spool: pair.top.path(), index: &pair.index, freeze: &nobody_writes };
+    let round = Round { dir: &pair.from, spool: pair.top.path(), index: &pair.index, freeze: &nobody_writes };
     assert_eq!(round.send(&here).unwrap_err().to_string(), refusal);
 }
 

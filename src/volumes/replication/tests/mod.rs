@@ -39,7 +39,7 @@ impl Pair {
     }
 
     fn round(&self, freeze: Freeze<'_>) -> io::Result<Report> {
-        Round { folder: &self.from, spool: self.top.path(), index: &self.index, freeze }.copy(&self.to)
+        Round { dir: &self.from, spool: self.top.path(), index: &self.index, freeze }.copy(&self.to)
     }
 
     fn sync(&self) -> Report {
@@ -228,7 +228,7 @@ fn no_step_leaves_the_copy() {
     symlink(pair.from.join("own"), pair.to.data().join("file")).unwrap();
     let (before, mut tree) = (listing(&pair.from), Tree::open(&pair.to.data()).unwrap());
     for path in ["./../../from/own", "./folder/own", pair.from.join("own").to_str().unwrap(), "./..", "own"] {
-        for step in [Step::Remove, Step::Resize(0), Step::Make(Shape::Folder), Step::Finish(Default::default())] {
+        for step in [Step::Remove, Step::Resize(0), Step::Make(Shape::Dir), Step::Finish(Default::default())] {
             tree.apply(path.as_bytes(), &step).unwrap_err();
         }
         tree.apply(b"./link", &Step::Make(Shape::Link(path.as_bytes().to_vec().into()))).unwrap_err();
